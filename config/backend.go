@@ -31,15 +31,15 @@ var backendSection = section[backendDecoder, backend]{
 
 	Advise: syntax.AddressAdvice,
 	Keys: []key[backendDecoder, backend]{
-		{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost", Doc: "an IPv6 address with or without brackets; a socket as in a route",
+		{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost", Doc: "an IPv6 address may be written with or without brackets; a socket is written as in a route",
 			Read: func(r backendDecoder, v value, b *backend) { b.host.Take(v, r.backendHost) }},
 		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "",
 			Read: func(r backendDecoder, v value, b *backend) { b.port.Take(v, r.Port) }},
-		{Name: "weight", Form: "number, 0 to 1000", Default: "1", Doc: "the share of the requests, relative to the other backends; 0: no new requests",
+		{Name: "weight", Form: "number, 0 to 1000", Default: "1", Doc: "the share of requests, relative to the other backends; 0 sends no new requests",
 			Read: func(r backendDecoder, v value, b *backend) { b.weight.Take(v, r.AsUint32(0, maxWeight)) }},
-		{Name: "ssl", Form: "true or false", Default: "false", Doc: "TLS to this backend",
+		{Name: "ssl", Form: "true or false", Default: "false", Doc: "connect to this backend over TLS",
 			Read: func(r backendDecoder, v value, b *backend) { b.ssl.Take(v, r.Bool) }},
-		{Name: "http2", Form: "auto, true or false", Doc: "as in a route; the default is that of the route",
+		{Name: "http2", Form: "auto, true or false", Doc: "overrides the route's `http2` for this backend",
 			Read: func(r backendDecoder, v value, b *backend) {
 				if b.http2.Take(v, r.http2); b.http2.IsSet() && b.http2.Value == resourcev1.Http2_HTTP2_UNSPECIFIED {
 					b.http2.Value = resourcev1.Http2_HTTP2_AUTO // explicit, so that it overrides the route's value

@@ -38,15 +38,15 @@ type balancingDecoder struct{ *syntax.Reader }
 var balancingSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 	Form: "a mapping such as {policy: least_request}",
 	Keys: []key[balancingDecoder, resourcev1.LoadBalancing]{
-		{Name: "policy", Form: visible.OneOf(balancingPolicies), Default: "round_robin", Doc: "how a backend is selected; all policies use the weights",
+		{Name: "policy", Form: visible.OneOf(balancingPolicies), Default: "round_robin", Doc: "the load balancing algorithm; all policies honor weights",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				if word, ok := r.Choice(v, balancingPolicies); ok {
 					l.Policy = resourcev1.BalancingPolicy(resourcev1.BalancingPolicy_value["BALANCING_POLICY_"+strings.ToUpper(word)])
 				}
 			}},
-		{Name: "hash", Form: "section", Doc: "with " + hashPolicyNames() + ": the part of the request that selects the backend; the default is the client's address",
+		{Name: "hash", Form: "section", Doc: "with " + hashPolicyNames() + ": the request attribute to hash; the default is the client address",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) { r.hash(v, l) }},
-		{Name: "panic_percent", Form: "number, 0 to 100", Default: "1", Doc: "if a smaller percentage of the backends is healthy, requests go to all of them; with the default, this happens if none is healthy; 0: unhealthy backends are never used",
+		{Name: "panic_percent", Form: "number, 0 to 100", Default: "1", Doc: "if the percentage of healthy backends falls below this, requests go to all backends; by default that happens only if none is healthy; 0 never uses unhealthy backends",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				l.PanicPercent = new(uint32)
 				r.CountInto(v, 100, l.PanicPercent)
@@ -57,13 +57,13 @@ var balancingSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 var hashSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 	Form: "a mapping such as {on: header, name: X-User}",
 	Keys: []key[balancingDecoder, resourcev1.LoadBalancing]{
-		{Name: "on", Form: "client_ip, header, cookie or path", Default: "client_ip", Doc: "client_ip: the client's address, as in X-Real-IP; header and cookie: the value of the one in `name`, or the client's address if the request has none; path: the path without the query",
+		{Name: "on", Form: "client_ip, header, cookie or path", Default: "client_ip", Doc: "client_ip: the client address, as in X-Real-IP; header and cookie: the value selected by `name`, or the client address if it is absent; path: the path without the query",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				if word, ok := r.Choice(v, []string{"client_ip", "header", "cookie", "path"}); ok {
 					l.HashOn = resourcev1.HashOn(resourcev1.HashOn_value["HASH_ON_"+strings.ToUpper(word)])
 				}
 			}},
-		{Name: "name", Form: "name of a header or cookie", Doc: "the name of the header or cookie",
+		{Name: "name", Form: "header or cookie name", Doc: "the header or cookie to hash",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				if name, ok := r.Token(v, "a name such as X-User"); ok {
 					l.HashName = name

@@ -19,9 +19,9 @@ type certificateFiles struct{ certFile, keyFile option[string] }
 var certificateSection = section[sslDecoder, certificateFiles]{
 	Form: "a mapping such as {cert_file: shop.pem, key_file: shop.key}",
 	Keys: []key[sslDecoder, certificateFiles]{
-		{Name: "cert_file", Form: "file name", Doc: "PEM: the certificate, then its intermediates",
+		{Name: "cert_file", Form: "file name", Doc: "the PEM certificate, followed by its intermediates",
 			Read: func(r sslDecoder, v value, c *certificateFiles) { c.certFile.Take(v, r.FileName) }},
-		{Name: "key_file", Form: "file name", Doc: "PEM: the certificate's private key, without a passphrase",
+		{Name: "key_file", Form: "file name", Doc: "the certificate's unencrypted PEM private key",
 			Read: func(r sslDecoder, v value, c *certificateFiles) { c.keyFile.Take(v, r.FileName) }},
 	},
 }

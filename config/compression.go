@@ -30,13 +30,13 @@ type compressionDecoder struct{ *syntax.Reader }
 var compressionSection = section[compressionDecoder, compressionSettings]{
 	Form: "true, or a mapping such as {algorithms: [gzip]}",
 	Keys: []key[compressionDecoder, compressionSettings]{
-		{Name: "algorithms", Form: "list of zstd, br and gzip", Default: "[zstd, br, gzip]", Doc: "the algorithms, in the order of preference; the client's preference counts first",
+		{Name: "algorithms", Form: "list of zstd, br and gzip", Default: "[zstd, br, gzip]", Doc: "the algorithms in order of preference; the client's preference takes precedence",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) { s.algorithms.Take(v, r.codings) }},
-		{Name: "types", Form: "list of media types", Default: "[]", Doc: "the types of bodies that are compressed, such as `text/*`; without it, text, JSON, XML and the like, but no event streams",
+		{Name: "types", Form: "list of media types", Default: "[]", Doc: "the media types to compress, such as `text/*`; the default is text, JSON, XML and similar types, except event streams",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) {
 				s.types.Take(v, r.AsSet("a list such as [text/html, application/json]", maxTypes, r.compressedType))
 			}},
-		{Name: "min_bytes", Form: "number of bytes, 0 to 1073741824", Default: "1024", Doc: "shorter bodies are not compressed",
+		{Name: "min_bytes", Form: "number of bytes, 0 to 1073741824", Default: "1024", Doc: "the minimum body size to compress",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) {
 				s.minBytes.Take(v, r.AsBytes(0, 1<<30))
 			}},

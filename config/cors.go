@@ -31,25 +31,25 @@ type corsDecoder struct{ *syntax.Reader }
 var corsSection = section[corsDecoder, corsSettings]{
 	Form: "a mapping such as {origins: [https://app.example.com]}",
 	Keys: []key[corsDecoder, corsSettings]{
-		{Name: "origins", Form: "list of origins", Doc: "the sites whose pages may use the route: `https://app.example.com`, `https://*.example.com` for every name below example.com, or `\"*\"` for every site; required, and `[]` is like `off`",
+		{Name: "origins", Form: "list of origins", Doc: "the allowed origins: `https://app.example.com`, `https://*.example.com` for any subdomain, or `\"*\"` for any origin; required; `[]` is equivalent to `off`",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
 				s.origins.Take(v, r.AsSet("a list such as [https://app.example.com]", maxOrigins, r.origin))
 			}},
-		{Name: "methods", Form: "list of methods", Default: `["*"]`, Doc: "the methods that pages may use; `\"*\"` is every method",
+		{Name: "methods", Form: "list of methods", Default: `["*"]`, Doc: "the allowed methods; `\"*\"` allows any method",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
 				s.methods.Take(v, r.AsSet("a list such as [GET, POST]", maxMethods, r.orEverything(r.Method)))
 			}},
-		{Name: "headers", Form: "list of header names", Default: `["*"]`, Doc: "the request headers that pages may set; `\"*\"` is every header",
+		{Name: "headers", Form: "list of header names", Default: `["*"]`, Doc: "the allowed request headers; `\"*\"` allows any header",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
 				s.headers.Take(v, r.AsSet("a list such as [Authorization, Content-Type]", maxEdits, r.orEverything(r.headerName)))
 			}},
-		{Name: "expose", Form: "list of header names", Default: "[]", Doc: "the response headers that pages may read, beside the common ones",
+		{Name: "expose", Form: "list of header names", Default: "[]", Doc: "the response headers exposed to scripts, in addition to the safelisted headers",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
 				s.expose.Take(v, r.AsSet("a list such as [X-Request-ID]", maxEdits, r.orEverything(r.headerName)))
 			}},
-		{Name: "credentials", Form: "true or false", Default: "false", Doc: "pages may send cookies and client certificates; not with the origin `\"*\"`",
+		{Name: "credentials", Form: "true or false", Default: "false", Doc: "allows cookies and client certificates; cannot be combined with the origin `\"*\"`",
 			Read: func(r corsDecoder, v value, s *corsSettings) { s.credentials.Take(v, r.Bool) }},
-		{Name: "max_age", Form: "time, 0s to 24h", Default: "10m", Doc: "how long browsers may reuse the response to a preflight",
+		{Name: "max_age", Form: "duration, 0s to 24h", Default: "10m", Doc: "how long browsers may cache a preflight response",
 			Read: func(r corsDecoder, v value, s *corsSettings) { s.maxAge.Take(v, r.AsDuration(0, 24*time.Hour)) }},
 	},
 }

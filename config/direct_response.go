@@ -28,11 +28,11 @@ type responseDecoder struct{ *fileReader }
 var redirectSection = section[responseDecoder, redirectSettings]{
 	Form: `a mapping such as {to: "https://example.com{path}", status: 308}`,
 	Keys: []key[responseDecoder, redirectSettings]{
-		{Name: "to", Form: "URL or path, a template", Doc: "the target; the request's query is added unless the target has `?`, `#` or `{query}`",
+		{Name: "to", Form: "URL or path template", Doc: "the target; the request's query is appended unless the target contains `?`, `#` or `{query}`",
 			Read: func(r responseDecoder, v value, s *redirectSettings) {
 				s.to.Take(v, r.AsTemplate(`a URL such as "https://example.com{path}"`))
 			}},
-		{Name: "status", Form: "301, 302, 303, 307 or 308", Default: "308", Doc: "301 and 308 are permanent, and browsers cache them; with 303, the next request is a GET; 307 and 308 keep method and body",
+		{Name: "status", Form: "301, 302, 303, 307 or 308", Default: "308", Doc: "301 and 308 are permanent and cached by browsers; 303 changes the method to GET; 307 and 308 preserve the method and body",
 			Read: func(r responseDecoder, v value, s *redirectSettings) { s.status.Take(v, r.redirectStatus) }},
 	},
 }
@@ -95,11 +95,11 @@ type respondSettings struct {
 var respondSection = section[responseDecoder, respondSettings]{
 	Form: `a mapping such as {status: 200, body: "ok"}`,
 	Keys: []key[responseDecoder, respondSettings]{
-		{Name: "status", Form: "number, 200 to 599", Default: "200", Doc: "the status of the response",
+		{Name: "status", Form: "number, 200 to 599", Default: "200", Doc: "the response status",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.status.Take(v, r.AsUint32(200, 599)) }},
-		{Name: "body", Form: "text, `{literal: TEXT}` or `{file: NAME}`, at most 64 KiB", Doc: "can have [variables](#variables); other braces, and a text from a file, are sent literally",
+		{Name: "body", Form: "text, `{literal: TEXT}` or `{file: NAME}`, at most 64 KiB", Doc: "may contain [variables](#variables); other braces and file contents are sent literally",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.body.Take(v, r.body) }},
-		{Name: "content_type", Form: "media type", Default: "text/plain; charset=utf-8", Doc: "the type of the body",
+		{Name: "content_type", Form: "media type", Default: "text/plain; charset=utf-8", Doc: "the `Content-Type` of the body",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.media.Take(v, r.MediaType) }},
 	},
 }

@@ -43,7 +43,7 @@ var dnsSection = section[dnsDecoder, dnsSettings]{
 		{Name: "names", Form: "list of host names",
 			Doc:  "names whose A and AAAA records the leader sets to the serving nodes' public addresses",
 			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.names.Take(v, r.dnsNames) }},
-		{Name: "ttl", Form: "time, 1s to 24h", Default: "30s", Doc: "the records' TTL",
+		{Name: "ttl", Form: "duration, 1s to 24h", Default: "30s", Doc: "the records' TTL",
 			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.ttl.Take(v, r.dnsTTL) }},
 	}, dnsProviderKeys(func(s *dnsSettings) *dnsProviderSettings { return &s.provider })...),
 }

@@ -12,13 +12,13 @@ type faultDecoder struct{ *syntax.Reader }
 var faultSection = section[faultDecoder, resourcev1.Fault]{
 	Form: "a mapping such as {delay: 200ms, abort: 503, percent: 10}",
 	Keys: []key[faultDecoder, resourcev1.Fault]{
-		{Name: "delay", Form: "time, 1ms to 1h", Doc: "the time that an affected request waits before it continues",
+		{Name: "delay", Form: "duration, 1ms to 1h", Doc: "the delay added to affected requests",
 			Read: func(r faultDecoder, v value, f *resourcev1.Fault) {
 				r.DurationInto(v, time.Millisecond, time.Hour, &f.Delay)
 			}},
-		{Name: "abort", Form: "number, 400 to 599", Doc: "the status with which an affected request is rejected, after the delay",
+		{Name: "abort", Form: "number, 400 to 599", Doc: "the status returned for affected requests, after the delay",
 			Read: func(r faultDecoder, v value, f *resourcev1.Fault) { f.Abort, _ = r.Uint32(v, 400, 599) }},
-		{Name: "percent", Form: "number, 0 to 100", Default: "100", Doc: "the share of requests that are affected",
+		{Name: "percent", Form: "number, 0 to 100", Default: "100", Doc: "the percentage of requests affected",
 			Read: func(r faultDecoder, v value, f *resourcev1.Fault) { f.Percent, _ = r.Uint32(v, 0, 100) }},
 	},
 }

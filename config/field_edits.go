@@ -67,13 +67,13 @@ type headerDecoder struct{ *fileReader }
 var fieldEditsSection = section[headerDecoder, fieldEdits]{
 	Form: "a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
 	Keys: []key[headerDecoder, fieldEdits]{
-		{Name: "set", Form: "mapping of names to values or `{file: NAME}`", Doc: "replaces all fields with that name",
+		{Name: "set", Form: "mapping of names to values or `{file: NAME}`", Doc: "sets a header, replacing any existing values",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Set = r.fields(v, e, false) }},
-		{Name: "add", Form: "mapping of names to values or `{file: NAME}`, or to lists of them", Doc: "adds a field and keeps others with that name",
+		{Name: "add", Form: "mapping of names to values or `{file: NAME}`, or to lists of them", Doc: "adds a header, keeping any existing values",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Add = r.fields(v, e, true) }},
-		{Name: "remove", Form: "list of names", Doc: "deletes the fields with these names",
+		{Name: "remove", Form: "list of names", Doc: "removes the named headers",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Remove = r.removed(v, e) }},
-		{Name: "replace", Form: "mapping of names to `{regex: …, to: …}`", Doc: "replaces the first match of an RE2 expression in each field with that name, before the other changes; `to` is a template that can have groups by number or name",
+		{Name: "replace", Form: "mapping of names to `{regex: …, to: …}`", Doc: "replaces the first match of an RE2 regex in each header with that name, before the other edits; `to` is a template that may reference groups by number or name",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Replace = r.replacements(v, e) }},
 	},
 }

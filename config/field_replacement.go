@@ -18,7 +18,7 @@ type replacementSettings struct{ regex, to option[string] }
 var replacementSection = section[headerDecoder, replacementSettings]{
 	Form: `a mapping such as {regex: "^https:", to: "http:"}`,
 	Keys: []key[headerDecoder, replacementSettings]{
-		{Name: "regex", Form: "RE2 expression", Doc: "",
+		{Name: "regex", Form: "RE2 regex", Doc: "",
 			Read: func(r headerDecoder, v value, s *replacementSettings) {
 				s.regex.Take(v, r.AsText(`an expression such as "^https:"`))
 			}},

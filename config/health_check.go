@@ -42,23 +42,23 @@ type healthCheckDecoder struct{ *syntax.Reader }
 var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 	Form: "a mapping such as {type: http, path: /healthz}",
 	Keys: []key[healthCheckDecoder, checkSettings]{
-		{Name: "type", Form: "tcp, http, grpc, websocket or none", Default: "tcp", Doc: "tcp: a connection opens (with `ssl`, the handshake succeeds); http: GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
+		{Name: "type", Form: "tcp, http, grpc, websocket or none", Default: "tcp", Doc: "tcp: a connection succeeds (with `ssl`, including the handshake); http: GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
 				s.kind.Take(v, r.AsChoice("tcp", "http", "grpc", "websocket", "none"))
 			}},
-		{Name: "path", Form: "path, with a query if need be", Default: "/", Doc: "the path of the request, with type http and websocket; with type grpc, `/` and the name of a service, such as `/shop.Cart`, or `/` for the whole server",
+		{Name: "path", Form: "path, with an optional query", Default: "/", Doc: "the request path for http and websocket; for grpc, `/` followed by a service name, such as `/shop.Cart`, or `/` for the whole server",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.path.Take(v, r.probePath) }},
-		{Name: "interval", Form: "time, 100ms to 1h", Default: "5s", Doc: "the time between two probes of a backend",
+		{Name: "interval", Form: "duration, 100ms to 1h", Default: "5s", Doc: "the time between probes of a backend",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
 				s.interval.Take(v, r.AsDuration(leastInterval, mostInterval))
 			}},
-		{Name: "timeout", Form: "time, 10ms to `interval`", Default: "2s", Doc: "how long a probe may take; if `interval` is shorter than 2s, it is the default",
+		{Name: "timeout", Form: "duration, 10ms to `interval`", Default: "2s", Doc: "the probe timeout; the default is capped at `interval`",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
 				s.timeout.Take(v, r.AsDuration(leastTimeout, mostInterval))
 			}},
-		{Name: "healthy_threshold", Form: "number, 1 to 100", Default: "2", Doc: "successes in a row that make an unhealthy backend healthy",
+		{Name: "healthy_threshold", Form: "number, 1 to 100", Default: "2", Doc: "the number of consecutive successes that marks a backend healthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.healthy.Take(v, r.AsUint32(1, mostThreshold)) }},
-		{Name: "unhealthy_threshold", Form: "number, 1 to 100", Default: "3", Doc: "failures in a row that make a healthy backend unhealthy",
+		{Name: "unhealthy_threshold", Form: "number, 1 to 100", Default: "3", Doc: "the number of consecutive failures that marks a backend unhealthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
 				s.unhealthy.Take(v, r.AsUint32(1, mostThreshold))
 			}},

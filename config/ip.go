@@ -18,13 +18,13 @@ type ipDecoder struct{ *fileReader }
 var addressSection = section[ipDecoder, addressSettings]{
 	Form: "a mapping such as {allow: [10.0.0.0/8]}",
 	Keys: []key[ipDecoder, addressSettings]{
-		{Name: "allow", Form: "list of networks and addresses", Default: "[]", Doc: "only these clients are served; without `allow` and `allow_file`, all that are not denied",
+		{Name: "allow", Form: "list of networks and addresses", Default: "[]", Doc: "the allowed clients; without `allow` and `allow_file`, every client that is not denied is allowed",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.allow.Take(v, r.Networks) }},
-		{Name: "deny", Form: "list of networks and addresses", Default: "[]", Doc: "these clients are not served, even if they are allowed",
+		{Name: "deny", Form: "list of networks and addresses", Default: "[]", Doc: "the denied clients; takes precedence over `allow`",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.deny.Take(v, r.Networks) }},
-		{Name: "allow_file", Form: "file name", Doc: "more allowed clients: a network, address or range such as 192.0.2.1-192.0.2.9 a line, with comments after `#` or `;`",
+		{Name: "allow_file", Form: "file name", Doc: "additional allowed clients: one network, address or range (192.0.2.1-192.0.2.9) per line; `#` or `;` starts a comment",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.allowFile.Take(v, r.ListFileName) }},
-		{Name: "deny_file", Form: "file name", Doc: "more denied clients, such as a published block list",
+		{Name: "deny_file", Form: "file name", Doc: "additional denied clients, such as a published block list",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.denyFile.Take(v, r.ListFileName) }},
 	},
 }

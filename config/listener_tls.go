@@ -32,25 +32,25 @@ type sslDecoder struct{ *fileReader }
 var sslSection = section[sslDecoder, sslSettings]{
 	Form: "a mapping with enabled, cert_file and key_file",
 	Keys: []key[sslDecoder, sslSettings]{
-		{Name: "enabled", Form: "true or false", Default: "false", Doc: "`server.port` speaks TLS (1.2 and up; HTTP/1.1 and HTTP/2), and only TLS",
+		{Name: "enabled", Form: "true or false", Default: "false", Doc: "`server.port` accepts only TLS (1.2 or later, with HTTP/1.1 and HTTP/2)",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.enabled.Take(v, r.Bool) }},
-		{Name: "cert_file", Form: "file name", Doc: "PEM: the certificate, then its intermediates; read next to the document and sent along with it. Clients that send no name, or an unknown one, get this certificate",
+		{Name: "cert_file", Form: "file name", Doc: "the PEM certificate, followed by its intermediates; relative to the config file and uploaded with it. This is the default certificate for clients that send no server name or an unknown one",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.certFile.Take(v, r.FileName) }},
-		{Name: "key_file", Form: "file name", Doc: "PEM: the certificate's private key, without a passphrase",
+		{Name: "key_file", Form: "file name", Doc: "the certificate's unencrypted PEM private key",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.keyFile.Take(v, r.FileName) }},
-		{Name: "certificates", Form: "list of cert_file and key_file", Default: "[]", Doc: "further certificates, for clients that send one of their names; without `cert_file`, the first is the default",
+		{Name: "certificates", Form: "list of cert_file and key_file", Default: "[]", Doc: "additional certificates, selected by SNI; without `cert_file`, the first is the default",
 			Read: func(r sslDecoder, v value, s *sslSettings) {
 				before := r.ErrorCount()
 				s.certificates = r.certificateList(v)
 				s.hasInvalidList = r.ErrorCount() > before
 			}},
-		{Name: "min_version", Form: "1.2 or 1.3", Default: `"1.2"`, Doc: "the lowest version of TLS",
+		{Name: "min_version", Form: "1.2 or 1.3", Default: `"1.2"`, Doc: "the minimum TLS version",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.minVersion.Take(v, r.tlsVersion) }},
-		{Name: "hsts", Form: "time, 0s to 17520h", Default: "0s", Doc: "browsers use only HTTPS for this time after a response over TLS (`Strict-Transport-Security`); a backend's own header stays. 0s: no header",
+		{Name: "hsts", Form: "duration, 0s to 17520h", Default: "0s", Doc: "the `max-age` of `Strict-Transport-Security` on TLS responses; a header set by the backend is kept; 0s omits the header",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.hsts.Take(v, r.AsDuration(0, mostHSTS)) }},
-		{Name: "client_auth", Form: "section", Doc: "certificates of clients",
+		{Name: "client_auth", Form: "section", Doc: "client certificate authentication",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.clientAuth.Take(v, r.clientAuth) }},
-		{Name: "acme", Form: "section", Doc: "certificates that control gets and renews; see [TLS and certificates](tls.md)",
+		{Name: "acme", Form: "section", Doc: "certificates that the control node obtains and renews; see [TLS and certificates](tls.md)",
 			Read: func(r sslDecoder, v value, s *sslSettings) {
 				s.hasACME = true
 				s.acme.Take(v, acmeDecoder{r.fileReader}.decode)
@@ -110,13 +110,13 @@ const defaultSubjectHeader = "X-Client-Subject"
 var clientAuthSection = section[sslDecoder, clientAuth]{
 	Form: "a mapping such as {mode: require, ca_file: clients.pem}",
 	Keys: []key[sslDecoder, clientAuth]{
-		{Name: "mode", Form: "off, request or require", Default: "off", Doc: "request: clients can show a certificate; require: connections without one are refused. An invalid certificate is refused with both",
+		{Name: "mode", Form: "off, request or require", Default: "off", Doc: "request: a client certificate is optional; require: connections without one are rejected. Both modes reject invalid certificates",
 			Read: func(r sslDecoder, v value, c *clientAuth) {
 				c.mode.TakeUnlessOff(r, v, "off", r.AsChoice("off", "request", "require"))
 			}},
-		{Name: "ca_file", Form: "file name", Doc: "PEM: the authorities that may have signed the clients' certificates",
+		{Name: "ca_file", Form: "file name", Doc: "PEM roots that verify client certificates",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.caFile.Take(v, r.FileName) }},
-		{Name: "subject_header", Form: "header name", Default: defaultSubjectHeader, Doc: "has the subject of the client's certificate, such as `CN=alice,O=Example`. Backends get it, and routes can require it with `headers`. From all other requests it is removed, also if `mode` is off",
+		{Name: "subject_header", Form: "header name", Default: defaultSubjectHeader, Doc: "the header that carries the client certificate's subject, such as `CN=alice,O=Example`. It is sent to backends, and routes can match it with `headers`. It is removed from all other requests, even if `mode` is off",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.subjectHeader.Take(v, r.subjectHeader) }},
 	},
 }

@@ -138,9 +138,9 @@ type condition struct {
 var conditionSection = section[matchDecoder, condition]{
 	Form: `a text such as "2", or {regex: "^2"}, or {present: true}`,
 	Keys: []key[matchDecoder, condition]{
-		{Name: "regex", Form: "expression", Doc: "RE2; finds its expression anywhere in the value unless anchored",
+		{Name: "regex", Form: "regex", Doc: "an RE2 regex; matches anywhere in the value unless anchored",
 			Read: func(r matchDecoder, v value, c *condition) { c.regex.Take(v, r.valueExpression) }},
-		{Name: "present", Form: "true or false", Doc: "true: it is there, with whatever value; false: it is not there",
+		{Name: "present", Form: "true or false", Doc: "true: must be present, with any value; false: must be absent",
 			Read: func(r matchDecoder, v value, c *condition) { c.present.Take(v, r.Bool) }},
 	},
 }

@@ -10,7 +10,7 @@ type mirrorDecoder struct{ *syntax.Reader }
 var mirrorSection = section[mirrorDecoder, resourcev1.Mirror]{
 	Form: "a mapping such as {host: 10.0.0.9, port: 8000, percent: 10}",
 	Keys: []key[mirrorDecoder, resourcev1.Mirror]{
-		{Name: "host", Form: "host name or IP address", Doc: "the backend that gets the copies; required",
+		{Name: "host", Form: "host name or IP address", Doc: "the backend that receives the copies; required",
 			Read: func(r mirrorDecoder, v value, m *resourcev1.Mirror) {
 				if _, socket := syntax.SocketPath(v.Node.Value); socket {
 					r.Errorf(v, "a mirror cannot have a Unix socket: write a host name or an IP address")
@@ -18,13 +18,13 @@ var mirrorSection = section[mirrorDecoder, resourcev1.Mirror]{
 					m.Host = host
 				}
 			}},
-		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "its port",
+		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "the backend's port",
 			Read: func(r mirrorDecoder, v value, m *resourcev1.Mirror) {
 				if port, ok := r.Port(v); ok {
 					m.Port = port
 				}
 			}},
-		{Name: "percent", Form: "number, 1 to 100", Default: "100", Doc: "the share of the requests that are copied",
+		{Name: "percent", Form: "number, 1 to 100", Default: "100", Doc: "the percentage of requests to mirror",
 			Read: func(r mirrorDecoder, v value, m *resourcev1.Mirror) {
 				if percent, ok := r.Uint32(v, 1, 100); ok {
 					m.Percent = percent

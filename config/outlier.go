@@ -37,35 +37,35 @@ type outlierDecoder struct{ *syntax.Reader }
 var outlierSection = section[outlierDecoder, resourcev1.OutlierDetection]{
 	Form: "a mapping such as {consecutive_failures: 5, base_ejection_time: 30s}",
 	Keys: []key[outlierDecoder, resourcev1.OutlierDetection]{
-		{Name: "consecutive_failures", Form: "number, 0 to 10000", Default: "5", Doc: "the number of consecutive failures that ejects a backend; 0: disabled",
+		{Name: "consecutive_failures", Form: "number, 0 to 10000", Default: "5", Doc: "the number of consecutive failures that ejects a backend; 0 disables this check",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, mostConsecutive, &o.ConsecutiveFailures)
 			}},
-		{Name: "failure_percent", Form: "number, 0 to 100", Default: "0", Doc: "the percentage of failed requests that ejects a backend; 0: disabled",
+		{Name: "failure_percent", Form: "number, 0 to 100", Default: "0", Doc: "the percentage of failed requests that ejects a backend; 0 disables this check",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, 100, &o.FailurePercent)
 			}},
-		{Name: "minimum_requests", Form: "number, 0 to 1000000", Default: "20", Doc: "the number of requests within `interval` that `failure_percent` needs",
+		{Name: "minimum_requests", Form: "number, 0 to 1000000", Default: "20", Doc: "the minimum number of requests per `interval` for `failure_percent` to apply",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, mostMinimumRequests, &o.MinimumRequests)
 			}},
-		{Name: "interval", Form: "time, 1s to 1h", Default: "10s", Doc: "the period over which `failure_percent` is measured; each period without an ejection shortens the next one by `base_ejection_time`",
+		{Name: "interval", Form: "duration, 1s to 1h", Default: "10s", Doc: "the period over which `failure_percent` is measured; each period without an ejection shortens the next ejection by `base_ejection_time`",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.DurationInto(v, leastOutlierWindow, mostOutlierWindow, &o.Interval)
 			}},
-		{Name: "base_ejection_time", Form: "time, 100ms to 24h", Default: "30s", Doc: "the duration of the first ejection; the second lasts twice as long, the third three times, and so on",
+		{Name: "base_ejection_time", Form: "duration, 100ms to 24h", Default: "30s", Doc: "the duration of the first ejection; the second lasts twice as long, the third three times, and so on",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.DurationInto(v, leastEjection, mostEjection, &o.BaseEjectionTime)
 			}},
-		{Name: "max_ejection_time", Form: "time, 100ms to 24h", Default: "5m", Doc: "the maximum duration of an ejection; if `base_ejection_time` is longer, it is the default",
+		{Name: "max_ejection_time", Form: "duration, 100ms to 24h", Default: "5m", Doc: "the maximum duration of an ejection; the default is raised to `base_ejection_time` if that is longer",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.DurationInto(v, leastEjection, mostEjection, &o.MaxEjectionTime)
 			}},
-		{Name: "max_ejection_percent", Form: "number, 0 to 100", Default: "50", Doc: "the maximum percentage of the route's backends that are ejected at a time, rounded down: none of one, one of three",
+		{Name: "max_ejection_percent", Form: "number, 0 to 100", Default: "50", Doc: "the maximum percentage of the route's backends ejected at once, rounded down: 50 allows none of one backend, or one of three",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, 100, &o.MaxEjectionPercent)
 			}},
-		{Name: "panic_percent", Form: "number, 0 to 100", Default: "0", Doc: "if health checks and ejections would leave no backend, or a smaller percentage than this, ejections are ignored",
+		{Name: "panic_percent", Form: "number, 0 to 100", Default: "0", Doc: "ejections are ignored if they and failed health checks would leave no backends, or less than this percentage",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) { r.CountInto(v, 100, &o.PanicPercent) }},
 	},
 }

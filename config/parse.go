@@ -144,7 +144,7 @@ var documentSection = section[*reader, documentSettings]{
 	Form:         "sections, such as server:",
 	AnchorPrefix: "x-",
 	Keys: []key[*reader, documentSettings]{
-		{Name: "server", Form: "section", Doc: "where the nodes listen, and the routes",
+		{Name: "server", Form: "section", Doc: "the listeners and routes",
 			Read: func(r *reader, v value, d *documentSettings) {
 				r.defaultGuards = r.guardsOfDefaults(v) // the defaults may follow the routes
 				serverSection.Read(r, v, &d.server)
@@ -153,7 +153,7 @@ var documentSection = section[*reader, documentSettings]{
 			Read: func(r *reader, v value, d *documentSettings) {
 				d.ssl.Take(v, func(v value) (s sslSettings, ok bool) { return s, sslSection.Read(sslDecoder{r.fileReader}, v, &s) })
 			}},
-		{Name: "extensions", Form: "list of extensions", Default: "[]", Doc: "PyServe's extensions; those of type routing define routes",
+		{Name: "extensions", Form: "list of extensions", Default: "[]", Doc: "the Python server's extensions; those of type routing define routes",
 			Read: func(r *reader, v value, d *documentSettings) {
 				r.legacy.Extensions(v, &d.locations.all, &d.security.Security)
 			}},
@@ -198,41 +198,41 @@ type serverSettings struct {
 var serverSection = section[*reader, serverSettings]{
 	Form: "a mapping with host, port and reverse_proxy",
 	Keys: []key[*reader, serverSettings]{
-		{Name: "host", Form: "host name or IP address", Doc: "the address that every node listens on, unless its `--listen` differs; without it every address, IPv4 and IPv6, and with `0.0.0.0` only IPv4",
+		{Name: "host", Form: "host name or IP address", Doc: "the address that every node listens on, unless overridden by `--listen`; the default is all IPv4 and IPv6 addresses, and `0.0.0.0` is IPv4 only",
 			Read: func(r *reader, v value, s *serverSettings) { s.host.Take(v, listenerDecoder{r.Reader}.listenHost) }},
 		{Name: "port", Form: "number, 1 to 65535", Default: "8000", Doc: "the port that every node listens on",
 			Read: func(r *reader, v value, s *serverSettings) { s.port.Take(v, r.Port) }},
-		{Name: "http_port", Form: "number, 1 to 65535", Doc: "plain HTTP beside TLS: redirects to https, for the hosts of routes and certificates",
+		{Name: "http_port", Form: "number, 1 to 65535", Doc: "an additional plain HTTP port that redirects the hosts of routes and certificates to HTTPS",
 			Read: func(r *reader, v value, s *serverSettings) { s.httpPort.Take(v, r.Port) }},
-		{Name: "https_port", Form: "number, 1 to 65535", Doc: "the port in these redirects and for HTTP/3, if clients use another one than `port`",
+		{Name: "https_port", Form: "number, 1 to 65535", Doc: "the public port used in HTTPS redirects and advertised for HTTP/3, if it differs from `port`",
 			Read: func(r *reader, v value, s *serverSettings) { s.httpsPort.Take(v, r.Port) }},
-		{Name: "http3", Form: "true or false", Default: "false", Doc: "HTTP/3 beside HTTP/1.1 and HTTP/2, on the UDP port of the same number; see [HTTP/3](http3.md)",
+		{Name: "http3", Form: "true or false", Default: "false", Doc: "also serves HTTP/3, on the same port number over UDP; see [HTTP/3](http3.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.http3.Take(v, r.Bool) }},
-		{Name: "listeners", Form: "list of listeners", Default: "[]", Doc: "further addresses that every node listens on",
+		{Name: "listeners", Form: "list of listeners", Default: "[]", Doc: "additional addresses that every node listens on",
 			Read: func(r *reader, v value, s *serverSettings) { s.listeners.Take(v, listenerDecoder{r.Reader}.decode) }},
-		{Name: "proxy_protocol", Form: "true or false", Default: "false", Doc: "connections from trusted proxies begin with a PROXY protocol header, version 1 or 2, with the client's address; other connections are served without one",
+		{Name: "proxy_protocol", Form: "true or false", Default: "false", Doc: "expects a PROXY protocol header (version 1 or 2) with the client address on connections from trusted proxies; other connections are served without one",
 			Read: func(r *reader, v value, s *serverSettings) { s.proxyProtocol.Take(v, r.Bool) }},
 		{Name: "trusted_proxies", Form: "list of networks and addresses", Default: "[]", Doc: "X-Forwarded-* and X-Request-ID from these addresses are trusted and extended, and so is `Forwarded` without X-Forwarded-*; from other clients they are replaced, and `Forwarded` is removed",
 			Read: func(r *reader, v value, s *serverSettings) { s.trustedProxies.Take(v, r.Networks) }},
-		{Name: "timeouts", Form: "section", Doc: "timeouts for clients, and how a node stops",
+		{Name: "timeouts", Form: "section", Doc: "client and shutdown timeouts",
 			Read: func(r *reader, v value, s *serverSettings) {
 				s.timeouts.Take(v, timeoutsDecoder{r.Reader}.decodeClient)
 			}},
 		{Name: "request_sample", Form: "true or false", Default: "true", Doc: "nodes keep a sample of the last hour's requests in memory, for `pyservectl plan`; see [Security](security.md#sampled-requests)",
 			Read: func(r *reader, v value, s *serverSettings) { s.requestSample.Take(v, r.Bool) }},
-		{Name: "dns", Form: "section", Doc: "DNS records that follow the nodes; see [DNS](dns.md)",
+		{Name: "dns", Form: "section", Doc: "DNS records that track the nodes; see [DNS](dns.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.dns.Take(v, dnsDecoder{r.fileReader}.decode) }},
-		{Name: "tracing", Form: "section", Doc: "traces of requests, for an OpenTelemetry collector; see [Traces](tracing.md)",
+		{Name: "tracing", Form: "section", Doc: "exports request traces to an OpenTelemetry collector; see [Traces](tracing.md)",
 			Read: func(r *reader, v value, s *serverSettings) {
 				s.tracing.TakeUnlessOff(r, v, nil, tracingDecoder{r.fileReader}.decode)
 			}},
-		{Name: "rollout", Form: "section", Doc: "how a new configuration reaches the nodes; see [rollouts](rollouts.md)",
+		{Name: "rollout", Form: "section", Doc: "how a new config is rolled out to the nodes; see [rollouts](rollouts.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.rollout.Take(v, rolloutDecoder{r.Reader}.decode) }},
-		{Name: "defaults", Form: "options of a route", Doc: "for every route without its own value",
+		{Name: "defaults", Form: "route options", Doc: "default options for routes that do not set them",
 			Read: func(r *reader, v value, s *serverSettings) { s.defaults.Take(v, r.defaults) }},
-		{Name: "reverse_proxy", Form: "list of routes", Default: "[]", Doc: "which requests go to which backends",
+		{Name: "reverse_proxy", Form: "list of routes", Default: "[]", Doc: "the routes, which map requests to backends",
 			Read: func(r *reader, v value, s *serverSettings) { s.routes.Take(v, r.routes) }},
-		{Name: "redirect_instructions", Form: "list of paths and URLs", Default: "[]", Doc: "PyServe's redirects: requests for exactly this path are redirected with status 302, unless a route or location matches it",
+		{Name: "redirect_instructions", Form: "list of paths and URLs", Default: "[]", Doc: "the Python server's redirects: requests for the exact path get a 302 redirect, unless a route or location matches",
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.Redirects(v, &s.redirects) }},
 		{Name: "backlog", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
 		{Name: "proxy_timeout", Use: syntax.Unused, Note: "the cluster does not use this setting: write timeout in a location, or timeouts in a route"},

@@ -31,19 +31,19 @@ type rateLimitDecoder struct{ *syntax.Reader }
 var rateLimitSection = section[rateLimitDecoder, rateSettings]{
 	Form: "a mapping such as {requests: 100, per: 1s}",
 	Keys: []key[rateLimitDecoder, rateSettings]{
-		{Name: "requests", Form: "number, 1 to 1000000", Doc: "the number of requests allowed in each `per`; required",
+		{Name: "requests", Form: "number, 1 to 1000000", Doc: "the number of requests allowed in each period; required",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.requests.Take(v, r.AsUint32(1, model.MaxRateRequests))
 			}},
-		{Name: "per", Form: "time, 100ms to 24h", Default: "1s", Doc: "the period of `requests`",
+		{Name: "per", Form: "duration, 100ms to 24h", Default: "1s", Doc: "the length of the period",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.per.Take(v, r.AsDuration(leastPer, mostPer)) }},
-		{Name: "burst", Form: "number, 1 to 1000000", Default: "requests", Doc: "how many requests may arrive at once after a pause; the burst refills evenly, by `requests` in each `per`",
+		{Name: "burst", Form: "number, 1 to 1000000", Default: "requests", Doc: "the number of requests allowed at once after an idle period; it refills steadily at the configured rate",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.burst.Take(v, r.AsUint32(1, model.MaxRateRequests))
 			}},
-		{Name: "key", Form: "client_ip, route or header:NAME", Default: "client_ip", Doc: "what has its own limit: each client address (the first 64 bits of IPv6), each value of a header field, or the whole route",
+		{Name: "key", Form: "client_ip, route or header:NAME", Default: "client_ip", Doc: "what the limit applies to: each client address (each /64 for IPv6), each value of a header, or the whole route",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.key.Take(v, r.rateKey) }},
-		{Name: "scope", Form: "node or cluster", Default: "node", Doc: "node: the limit applies to each node; cluster: it applies to all nodes together",
+		{Name: "scope", Form: "node or cluster", Default: "node", Doc: "node: the limit applies to each node; cluster: it is shared by all nodes",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.scope.Take(v, r.AsChoice("node", "cluster"))
 			}},

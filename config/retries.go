@@ -40,13 +40,13 @@ type retriesDecoder struct{ *syntax.Reader }
 var retriesSection = section[retriesDecoder, resourcev1.Retries]{
 	Form: "a mapping such as {attempts: 2, on: [connect_failure, 503]}",
 	Keys: []key[retriesDecoder, resourcev1.Retries]{
-		{Name: "attempts", Form: "number, 0 to 10", Default: "2", Doc: "the maximum number of retries of a request, each to another backend if possible; 0: none",
+		{Name: "attempts", Form: "number, 0 to 10", Default: "2", Doc: "the maximum number of retries per request, each to a different backend if possible; 0 disables retries",
 			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.CountInto(v, maxAttempts, &t.Attempts) }},
-		{Name: "on", Form: "list of connect_failure, of statuses, 400 to 599, such as 503, 5xx or 502-504, and of gRPC statuses such as unavailable", Default: "[connect_failure, 502, 503, 504]", Doc: "the failures after which a request is retried; a gRPC call is retried after the gRPC statuses in the list, if the response has no message",
+		{Name: "on", Form: "list of connect_failure, statuses from 400 to 599 (503, 5xx, 502-504) and gRPC statuses (unavailable)", Default: "[connect_failure, 502, 503, 504]", Doc: "the failures that trigger a retry; a gRPC call is retried on a listed gRPC status only if the response contains no message",
 			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.retriedOn(v, t) }},
-		{Name: "per_try_timeout", Form: "time, 1ms to 8784h, or 0s", Default: "0s", Doc: "how long one attempt may take until the response header, including the connect; 0s: only `timeouts` apply",
+		{Name: "per_try_timeout", Form: "duration, 1ms to 8784h, or 0s", Default: "0s", Doc: "the timeout of each attempt, from connecting to receiving the response headers; with 0s, only `timeouts` apply",
 			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.timeLimitInto(v, &t.PerTryTimeout) }},
-		{Name: "budget_percent", Form: "number, 0 to 1000", Default: "20", Doc: "the maximum number of retries per hundred requests of the route, counted by each node; ten retries in ten seconds are always allowed",
+		{Name: "budget_percent", Form: "number, 0 to 1000", Default: "20", Doc: "the maximum number of retries as a percentage of the route's requests, per node; ten retries in ten seconds are always allowed",
 			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) {
 				r.CountInto(v, maxBudgetPercent, &t.BudgetPercent)
 			}},

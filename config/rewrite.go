@@ -32,15 +32,15 @@ type rewriteDecoder struct{ *fileReader }
 var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 	Form: `a mapping such as {regex: "^/v1/(.*)", to: "/{1}"}`,
 	Keys: []key[rewriteDecoder, rewriteSettings]{
-		{Name: "regex", Form: "RE2 expression", Doc: "the first match in the path is replaced by `to`; without it, `to` replaces the whole path",
+		{Name: "regex", Form: "RE2 regex", Doc: "the first match in the path is replaced by `to`; without it, `to` replaces the whole path",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.regex.Take(v, r.AsText(`an expression such as "^/v1/(.*)"`))
 			}},
-		{Name: "to", Form: "path, a template", Doc: "can have the groups of `regex` by number or name: `{1}`, `{id}`",
+		{Name: "to", Form: "path template", Doc: "the replacement; may reference the groups of `regex` by number or name: `{1}`, `{id}`",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.to.Take(v, r.AsTemplate(`a path such as "/{1}"`))
 			}},
-		{Name: "add_prefix", Form: "path, a template", Doc: "written before the path, after the replacement",
+		{Name: "add_prefix", Form: "path template", Doc: "prepended to the path after the replacement",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.prefix.Take(v, r.AsTemplate("a path such as /app"))
 			}},
@@ -52,9 +52,9 @@ var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 var queryEditsSection = section[rewriteDecoder, queryEdits]{
 	Form: "a mapping such as {set: {lang: en}, remove: [debug]}",
 	Keys: []key[rewriteDecoder, queryEdits]{
-		{Name: "set", Form: "mapping of names to templates or `{file: NAME}`", Doc: "replaces all parameters with that name; the values are plain text, which the node encodes",
+		{Name: "set", Form: "mapping of names to templates or `{file: NAME}`", Doc: "sets a parameter, replacing any existing values; the node percent-encodes the value",
 			Read: func(r rewriteDecoder, v value, q *queryEdits) { r.parameters(v, q) }},
-		{Name: "remove", Form: "list of names", Doc: "deletes the parameters with these names",
+		{Name: "remove", Form: "list of names", Doc: "removes the named parameters",
 			Read: func(r rewriteDecoder, v value, q *queryEdits) {
 				r.List(r.Words(v), "a list of names such as [debug]", func(item value) {
 					if name, ok := r.Text(item, "a parameter's name such as debug"); ok {

@@ -28,17 +28,17 @@ type rolloutDecoder struct{ *syntax.Reader }
 var rolloutSection = section[rolloutDecoder, rolloutSettings]{
 	Form: "a mapping with strategy",
 	Keys: []key[rolloutDecoder, rolloutSettings]{
-		{Name: "strategy", Form: "all or waves", Default: "all", Doc: "whether all nodes switch to a new configuration at once, or more and more of them",
+		{Name: "strategy", Form: "all or waves", Default: "all", Doc: "whether nodes switch to a new config all at once or in waves",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
 				s.strategy.Take(v, r.AsChoice(model.RolloutAll, model.RolloutWaves))
 			}},
-		{Name: "waves", Form: "list of numbers and percentages", Default: "[1, 10%, 50%, 100%]", Doc: "how many nodes have the new configuration in each wave; then all have it",
+		{Name: "waves", Form: "list of numbers and percentages", Default: "[1, 10%, 50%, 100%]", Doc: "the cumulative number of nodes with the new config in each wave; the remaining nodes follow the last wave",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) { s.waves.Take(v, r.waves) }},
-		{Name: "max_wait", Form: "time, 10s to 24h", Default: "10m", Doc: "how long a wave waits for enough traffic to compare the nodes",
+		{Name: "max_wait", Form: "duration, 10s to 24h", Default: "10m", Doc: "how long a wave waits for enough traffic to compare the nodes",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
 				s.maxWait.Take(v, r.AsDuration(10*time.Second, 24*time.Hour))
 			}},
-		{Name: "on_little_traffic", Form: "continue or stop", Default: "continue", Doc: "what follows `max_wait`: the next wave, or the old configuration on all nodes",
+		{Name: "on_little_traffic", Form: "continue or stop", Default: "continue", Doc: "the action after `max_wait`: continue with the next wave, or stop and roll back all nodes",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
 				s.onLittleTraffic.Take(v, r.AsChoice(model.OnLittleTrafficContinue, model.OnLittleTrafficStop))
 			}},

@@ -107,27 +107,27 @@ var entrySection = section[*reader, entry]{
 
 // destinationKeys declares a route's match conditions and backends.
 var destinationKeys = []key[*reader, entry]{
-	{Name: "name", Form: "text, at most 128 bytes", Doc: "the route's name in metrics, logs and commands; the default consists of the route's conditions, with a short hash instead of each value",
+	{Name: "name", Form: "text, at most 128 bytes", Doc: "the route's name in metrics, logs and commands; the default is built from the route's conditions, with each value replaced by a short hash",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().label.Take(v, matchDecoder{r.Reader}.routeName) }},
-	{Name: "path", Form: "path, or expression with match regex", Default: "/", Doc: "the path to match; a prefix ends at a segment: `/api` matches `/api` and `/api/x`, but not `/apix`",
+	{Name: "path", Form: "path, or regex with match regex", Default: "/", Doc: "the path to match; a prefix matches whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`",
 		Read: func(r *reader, v value, e *entry) { e.path.Take(v, matchDecoder{r.Reader}.routePath) }},
-	{Name: "match", Form: "prefix, exact or regex", Default: "prefix", Doc: "how `path` is compared; regex is an RE2 expression, which matches anywhere in the path unless it is anchored",
+	{Name: "match", Form: "prefix, exact or regex", Default: "prefix", Doc: "how `path` is matched; a regex uses RE2 syntax and matches anywhere in the path unless anchored",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().match.Take(v, matchDecoder{r.Reader}.match) }},
-	{Name: "hosts", Form: "list of hosts", Doc: "matches only requests for these hosts; `\"*.example.com\"` is every name below example.com, `\"*\"` every host",
+	{Name: "hosts", Form: "list of hosts", Doc: "matches only requests for these hosts; `\"*.example.com\"` matches any subdomain, and `\"*\"` any host",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().hosts.Take(v, matchDecoder{r.Reader}.hostPatterns)
 		}},
-	{Name: "listeners", Form: "list of names", Doc: "only these listeners serve the route: names of `server.listeners`, `main` for `server.port`, `http` for `server.http_port`; the default is the main one and those with `default: true`",
+	{Name: "listeners", Form: "list of names", Doc: "the listeners that serve the route: names from `server.listeners`, `main` for `server.port`, or `http` for `server.http_port`; the default is the main listener and any with `default: true`",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().listeners.Take(v, matchDecoder{r.Reader}.listenersOfRoute)
 		}},
-	{Name: "methods", Form: "list of methods", Doc: "matches only requests with these methods; GET does not include HEAD; `\"*\"` is every method",
+	{Name: "methods", Form: "list of methods", Doc: "matches only requests with these methods; GET does not include HEAD; `\"*\"` matches any method",
 		Read: func(r *reader, v value, e *entry) { e.ownConditions().methods.Take(v, matchDecoder{r.Reader}.methods) }},
-	{Name: "headers", Form: "mapping of names to conditions", Doc: "matches only requests with these header fields: `{X-Version: \"2\"}`, `{X-Version: {regex: \"^2\"}}`, `{X-Debug: {present: true}}`",
+	{Name: "headers", Form: "mapping of names to conditions", Doc: "matches only requests with these headers: `{X-Version: \"2\"}`, `{X-Version: {regex: \"^2\"}}`, `{X-Debug: {present: true}}`",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().headers.Take(v, matchDecoder{r.Reader}.headerMatches)
 		}},
-	{Name: "query", Form: "mapping of names to conditions", Doc: "matches only requests with these query parameters; the conditions are those of `headers`",
+	{Name: "query", Form: "mapping of names to conditions", Doc: "matches only requests with these query parameters; conditions are written as in `headers`",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().query.Take(v, matchDecoder{r.Reader}.queryMatches)
 		}},
@@ -136,15 +136,15 @@ var destinationKeys = []key[*reader, entry]{
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().priority.Take(v, matchDecoder{r.Reader}.priority)
 		}},
-	{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost", Doc: "the backend; a socket is `unix:/run/app.sock`, without a port, and each node uses its own",
+	{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost", Doc: "the backend; a Unix socket is written `unix:/run/app.sock`, without a port, and is local to each node",
 		Read: func(r *reader, v value, e *entry) { e.single[0].host.Take(v, backendDecoder{r.Reader}.backendHost) }},
 	{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "the backend's port",
 		Read: func(r *reader, v value, e *entry) { e.single[0].port.Take(v, r.Port) }},
-	{Name: "ssl", Form: "true or false", Default: "false", Doc: "TLS to the backend",
+	{Name: "ssl", Form: "true or false", Default: "false", Doc: "connect to the backend over TLS",
 		Read: func(r *reader, v value, e *entry) { e.single[0].ssl.Take(v, r.Bool) }},
-	{Name: "backends", Form: "list of backends", Doc: "instead of host, port and ssl: several backends",
+	{Name: "backends", Form: "list of backends", Doc: "multiple backends, instead of `host`, `port` and `ssl`",
 		Read: func(r *reader, v value, e *entry) { e.backends.Take(v, backendDecoder{r.Reader}.backends) }},
-	{Name: "split", Form: "list of parts", Doc: "instead of host, port, ssl and backends: several sets of backends, each with its share of the requests",
+	{Name: "split", Form: "list of parts", Doc: "splits traffic by weight between groups of backends, instead of `host`, `port`, `ssl` and `backends`",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().split.Take(v, backendDecoder{r.Reader}.split) }},
 }
 

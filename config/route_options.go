@@ -88,34 +88,34 @@ var routeOptions = []routeOption{
 	{name: "strip_path", form: "true or false", initial: "true", about: "`/api/x` is forwarded as `/x`; false for match regex",
 		value: func(p *policies) syntax.Setting { return &p.stripPath },
 		read:  func(r *reader, v value, e *entry) { e.stripPath.Take(v, r.Bool) }},
-	{name: "preserve_host", form: "true or false", initial: "false", about: "the backend gets the client's Host instead of its own",
+	{name: "preserve_host", form: "true or false", initial: "false", about: "forwards the client's `Host` instead of the backend's address",
 		value: func(p *policies) syntax.Setting { return &p.preserveHost },
 		read:  func(r *reader, v value, e *entry) { e.preserveHost.Take(v, r.Bool) }},
-	{name: "timeouts", form: "section", about: "how long the parts of a request may take",
+	{name: "timeouts", form: "section", about: "the timeouts for each phase of a request",
 		value: func(p *policies) syntax.Setting { return &p.timeouts },
 		read: func(r *reader, v value, e *entry) {
 			e.timeouts.TakeUnlessOff(r, v, noTimeouts.Resource(), timeoutsDecoder{r.Reader}.decode)
 		}},
-	{name: "ip", form: "section", about: "which clients are served, by their address; the default is all",
+	{name: "ip", form: "section", about: "allows or denies clients by address; by default all are allowed",
 		value: func(p *policies) syntax.Setting { return &p.ip },
 		read: func(r *reader, v value, e *entry) {
 			e.ip.TakeUnlessOff(r, v, nil, ipDecoder{r.fileReader}.decode)
 		},
 		withoutBackend: true},
-	{name: "rate_limit", form: "section", about: "how many requests are allowed; the default is no limit",
+	{name: "rate_limit", form: "section", about: "limits the request rate; the default is no limit",
 		value: func(p *policies) syntax.Setting { return &p.rateLimit },
 		read: func(r *reader, v value, e *entry) {
 			e.rateLimit.TakeUnlessOff(r, v, nil, rateLimitDecoder{r.Reader}.decode)
 		},
 		withoutBackend: true},
-	{name: "auth", form: "section", about: "how clients authenticate; the default is not at all",
+	{name: "auth", form: "section", about: "client authentication; disabled by default",
 		value:          func(p *policies) syntax.Setting { return &p.auth },
 		read:           func(r *reader, v value, e *entry) { e.auth.TakeUnlessOff(r, v, nil, authDecoder{r}.decode) },
 		withoutBackend: true},
-	{name: "max_body_bytes", form: "number of bytes, 0 to 1099511627776", initial: "0", about: "the maximum length of a request body; longer requests get 413. 0: no limit",
+	{name: "max_body_bytes", form: "number of bytes, 0 to 1099511627776", initial: "0", about: "the maximum request body size; larger requests get 413; 0 means no limit",
 		value: func(p *policies) syntax.Setting { return &p.maxBody },
 		read:  func(r *reader, v value, e *entry) { e.maxBody.TakeUnlessOff(r, v, 0, r.AsBytes(0, maxBodyLimit)) }},
-	{name: "rewrite_redirects", form: "true or false", initial: "true", about: "URLs of the backend in response headers become public ones, and public ones in `Destination` become the backend's; false: URLs are not changed",
+	{name: "rewrite_redirects", form: "true or false", initial: "true", about: "rewrites backend URLs in response headers to public URLs, and public URLs in `Destination` to backend URLs",
 		value: func(p *policies) syntax.Setting { return &p.keepURLs },
 		read: func(r *reader, v value, e *entry) {
 			e.keepURLs.Take(v, func(v value) (keep, ok bool) {
@@ -123,49 +123,49 @@ var routeOptions = []routeOption{
 				return !rewrite, ok
 			})
 		}},
-	{name: "rewrite", form: "section", about: "changes to the path and query that the backend gets; `strip_path` comes before",
+	{name: "rewrite", form: "section", about: "rewrites the path and query sent to the backend, after `strip_path`",
 		value: func(p *policies) syntax.Setting { return &p.rewrite },
 		read: func(r *reader, v value, e *entry) {
 			e.rewrite.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.Rewrite, bool) { return rewriteDecoder{r.fileReader}.decode(v, e) })
 		}},
-	{name: "request_headers", form: "section", about: "changes to the header fields of requests to the backend",
+	{name: "request_headers", form: "section", about: "edits the request headers sent to the backend",
 		value: func(p *policies) syntax.Setting { return &p.requestHeaders },
 		read: func(r *reader, v value, e *entry) {
 			e.requestHeaders.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return headerDecoder{r.fileReader}.decode(v, e, true) })
 		},
 		emptyAgrees: true},
-	{name: "response_headers", form: "section", about: "changes to the header fields of responses, including those of `redirect` and `respond`",
+	{name: "response_headers", form: "section", about: "edits response headers, including for `redirect` and `respond`",
 		value: func(p *policies) syntax.Setting { return &p.responseHeaders },
 		read: func(r *reader, v value, e *entry) {
 			e.responseHeaders.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return headerDecoder{r.fileReader}.decode(v, e, false) })
 		},
 		emptyAgrees: true, withoutBackend: true},
-	{name: "redirect", form: "section", about: "instead of backends: a redirect to another URL",
+	{name: "redirect", form: "section", about: "redirects to another URL instead of using a backend",
 		value: func(p *policies) syntax.Setting { return &p.redirect },
 		read: func(r *reader, v value, e *entry) {
 			e.redirect.Take(v, func(v value) (*resourcev1.Redirect, bool) { return responseDecoder{r.fileReader}.redirect(v, e) })
 		},
 		withoutBackend: true, perRoute: true},
-	{name: "respond", form: "section", about: "instead of backends: a fixed response",
+	{name: "respond", form: "section", about: "sends a fixed response instead of using a backend",
 		value:          func(p *policies) syntax.Setting { return &p.respond },
 		read:           func(r *reader, v value, e *entry) { e.respond.Take(v, responseDecoder{r.fileReader}.respond) },
 		withoutBackend: true, perRoute: true},
-	{name: "retries", form: "section", about: "when a request is retried; the default is one retry, if the connection failed and the request is safe to repeat",
+	{name: "retries", form: "section", about: "the retry policy; by default a request is retried once if the connection failed and it is safe to repeat",
 		value: func(p *policies) syntax.Setting { return &p.retries },
 		read: func(r *reader, v value, e *entry) {
 			e.retries.TakeUnlessOff(r, v, noRetries(), retriesDecoder{r.Reader}.decode)
 		}},
-	{name: "sticky", form: "section", about: "a cookie keeps each client on the backend of its first request",
+	{name: "sticky", form: "section", about: "uses a cookie to pin each client to the backend of its first request",
 		value: func(p *policies) syntax.Setting { return &p.sticky },
 		read: func(r *reader, v value, e *entry) {
 			e.sticky.TakeUnlessOff(r, v, nil, stickyDecoder{r.Reader}.decode)
 		}},
-	{name: "health_check", form: "section", about: "how backends are probed",
+	{name: "health_check", form: "section", about: "active health checks of the backends",
 		value: func(p *policies) syntax.Setting { return &p.check },
 		read: func(r *reader, v value, e *entry) {
 			e.check.TakeUnlessOff(r, v, &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, healthCheckDecoder{r.Reader}.decode)
 		}},
-	{name: "tls", form: "section", about: "TLS to the backends that have `ssl: true`",
+	{name: "tls", form: "section", about: "TLS settings for backends with `ssl: true`",
 		value: func(p *policies) syntax.Setting { return &p.tls },
 		read: func(r *reader, v value, e *entry) {
 			e.tls.TakeUnlessOff(r, v, &resourcev1.BackendTls{}, backendTLSDecoder{r.fileReader}.decode)
@@ -175,59 +175,59 @@ var routeOptions = []routeOption{
 		read: func(r *reader, v value, e *entry) {
 			e.balancing.TakeUnlessOff(r, v, nil, balancingDecoder{r.Reader}.decode)
 		}},
-	{name: "slow_start", form: "time, 1s to 1h, or 0s", initial: "0s", about: "how long the share of a new or recovered backend grows to its full value; not with " + hashPolicyNames(),
+	{name: "slow_start", form: "duration, 1s to 1h, or 0s", initial: "0s", about: "the time over which a new or recovered backend ramps up to its full weight; ignored with " + hashPolicyNames(),
 		value: func(p *policies) syntax.Setting { return &p.slowStart },
 		read: func(r *reader, v value, e *entry) {
 			e.slowStart.TakeUnlessOff(r, v, nil, balancingDecoder{r.Reader}.slowStart)
 		}},
-	{name: "outlier_detection", form: "section", about: "when a backend is ejected because its requests fail; the default is after three consecutive requests without a response",
+	{name: "outlier_detection", form: "section", about: "ejects backends whose requests fail; by default after three consecutive requests without a response",
 		value: func(p *policies) syntax.Setting { return &p.outliers },
 		read: func(r *reader, v value, e *entry) {
 			e.outliers.TakeUnlessOff(r, v, noOutlierDetection(), outlierDecoder{r.Reader}.decode)
 		}},
-	{name: "circuit_breaker", form: "section", about: "how many concurrent requests the backends get; the default is no limit",
+	{name: "circuit_breaker", form: "section", about: "limits concurrent requests to the backends; the default is no limit",
 		value: func(p *policies) syntax.Setting { return &p.breaker },
 		read: func(r *reader, v value, e *entry) {
 			e.breaker.TakeUnlessOff(r, v, nil, breakerDecoder{r.Reader}.decode)
 		}},
-	{name: "http2", form: "auto, true or false", initial: "auto", about: "whether requests are sent to the backends over HTTP/2: `auto` for gRPC calls and, with `ssl`, if the backend selects HTTP/2 by ALPN; `true` for all requests but WebSockets, in plain text without a negotiation",
+	{name: "http2", form: "auto, true or false", initial: "auto", about: "whether to use HTTP/2 to the backends: `auto` for gRPC calls and, with `ssl`, if negotiated by ALPN; `true` for all requests except WebSockets, using prior knowledge without TLS",
 		value: func(p *policies) syntax.Setting { return &p.http2 },
 		read:  func(r *reader, v value, e *entry) { e.http2.Take(v, backendDecoder{r.Reader}.http2) }},
-	{name: "grpc_web", form: "true or false", initial: "false", about: "the backends are gRPC servers that browsers call by gRPC-Web and Connect",
+	{name: "grpc_web", form: "true or false", initial: "false", about: "translates gRPC-Web and Connect calls from browsers for gRPC backends",
 		value: func(p *policies) syntax.Setting { return &p.grpcWeb },
 		read:  func(r *reader, v value, e *entry) { e.grpcWeb.Take(v, r.Bool) }},
-	{name: "buffering", form: "section", about: "whether a request's body is read completely before a backend is used; the default is to send it as it arrives",
+	{name: "buffering", form: "section", about: "reads the whole request body before contacting a backend; by default the body is streamed",
 		value: func(p *policies) syntax.Setting { return &p.buffering },
 		read: func(r *reader, v value, e *entry) {
 			e.buffering.TakeUnlessOff(r, v, nil, bufferingDecoder{r.Reader}.decode)
 		}},
-	{name: "mirror", form: "section", about: "a further backend that gets copies of requests; its responses are dropped",
+	{name: "mirror", form: "section", about: "sends copies of requests to an additional backend and discards its responses",
 		value: func(p *policies) syntax.Setting { return &p.mirror },
 		read: func(r *reader, v value, e *entry) {
 			e.mirror.TakeUnlessOff(r, v, nil, mirrorDecoder{r.Reader}.decode)
 		}},
-	{name: "cors", form: "section", about: "which pages of other sites may use the route from a browser; the default is what the backends say",
+	{name: "cors", form: "section", about: "the cross-origin resource sharing policy; by default CORS is left to the backends",
 		value: func(p *policies) syntax.Setting { return &p.cors },
 		read: func(r *reader, v value, e *entry) {
 			e.cors.TakeUnlessOff(r, v, nil, corsDecoder{r.Reader}.decode)
 		},
 		withoutBackend: true},
-	{name: "compression", form: "section, or true", about: "compresses response bodies for clients that accept it; the default is not to",
+	{name: "compression", form: "section, or true", about: "compresses response bodies for clients that accept it; disabled by default",
 		value: func(p *policies) syntax.Setting { return &p.compression },
 		read: func(r *reader, v value, e *entry) {
 			e.compression.TakeUnlessOff(r, v, nil, compressionDecoder{r.Reader}.decode)
 		}},
-	{name: "error_pages", form: "mapping of statuses to files", about: "own pages for the proxy's errors, such as `{404: not-found.html, 5xx: error.html}`; with `backend: true` also for those of the backends; those of `server.defaults` also for requests that no route matches",
+	{name: "error_pages", form: "mapping of statuses to files", about: "custom pages for proxy errors, such as `{404: not-found.html, 5xx: error.html}`; `backend: true` applies them to backend errors too; pages in `server.defaults` also apply to unmatched requests",
 		value: func(p *policies) syntax.Setting { return &p.errorPages },
 		read: func(r *reader, v value, e *entry) {
 			e.errorPages.TakeUnlessOff(r, v, nil, errorPagesDecoder{r.fileReader}.decode)
 		},
 		withoutBackend: true},
-	{name: "security_headers", form: "true or false", initial: "false", about: "adds the usual security headers to responses without them: see [Responses](responses.md#security-headers)",
+	{name: "security_headers", form: "true or false", initial: "false", about: "adds common security headers to responses that lack them: see [Responses](responses.md#security-headers)",
 		value:          func(p *policies) syntax.Setting { return &p.securityHeaders },
 		read:           func(r *reader, v value, e *entry) { e.securityHeaders.Take(v, r.Bool) },
 		withoutBackend: true},
-	{name: "fault", form: "section", about: "delays or aborts requests, to test clients; the default is no faults",
+	{name: "fault", form: "section", about: "delays or aborts requests, to test clients; disabled by default",
 		value: func(p *policies) syntax.Setting { return &p.fault },
 		read: func(r *reader, v value, e *entry) {
 			e.fault.TakeUnlessOff(r, v, nil, faultDecoder{r.Reader}.decode)

@@ -20,7 +20,7 @@ type secretSettings struct{ file option[string] }
 var secretSection = section[*fileReader, secretSettings]{
 	Form: "a text, {file: NAME} or {literal: TEXT}",
 	Keys: []key[*fileReader, secretSettings]{
-		{Name: "file", Form: "file name", Doc: "the file that has the text; read next to the document and sent along with it",
+		{Name: "file", Form: "file name", Doc: "the file that contains the value; relative to the config file and uploaded with it",
 			Read: func(r *fileReader, v value, s *secretSettings) {
 				s.file.Take(v, r.AsFilePath("a file with the text"))
 			}},

@@ -19,9 +19,9 @@ type part struct {
 var splitSection = section[backendDecoder, part]{
 	Form: "a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 	Keys: []key[backendDecoder, part]{
-		{Name: "weight", Form: "number, 0 to 1000", Default: "1", Doc: "its share of the requests, relative to the other parts; 0: none",
+		{Name: "weight", Form: "number, 0 to 1000", Default: "1", Doc: "the share of requests, relative to the other parts; 0 sends no requests",
 			Read: func(r backendDecoder, v value, p *part) { p.weight.Take(v, r.AsUint32(0, maxWeight)) }},
-		{Name: "backends", Form: "list of backends", Doc: "the backends of this part; a backend can be in only one part",
+		{Name: "backends", Form: "list of backends", Doc: "the backends of this part; a backend may belong to only one part",
 			Read: func(r backendDecoder, v value, p *part) { p.backends.Take(v, r.backends) }},
 	},
 }

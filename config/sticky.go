@@ -20,17 +20,17 @@ type stickyDecoder struct{ *syntax.Reader }
 var stickySection = section[stickyDecoder, resourcev1.Sticky]{
 	Form: "a mapping such as {cookie: pyserve_backend, ttl: 1h}",
 	Keys: []key[stickyDecoder, resourcev1.Sticky]{
-		{Name: "cookie", Form: "name of a cookie", Default: defaultStickyCookie, Doc: "the name of the cookie, which the first response to a client sets",
+		{Name: "cookie", Form: "cookie name", Default: defaultStickyCookie, Doc: "the name of the cookie, which is set on the first response to a client",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) {
 				if name, ok := r.Token(v, "a name such as "+defaultStickyCookie); ok {
 					s.Cookie = name
 				}
 			}},
-		{Name: "ttl", Form: "time, 1s to 9600h", Doc: "how long the client keeps the cookie after the response that sets it; without `ttl`, until the browser is closed",
+		{Name: "ttl", Form: "duration, 1s to 9600h", Doc: "the cookie's lifetime; by default it lasts until the browser is closed",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) {
 				r.DurationInto(v, leastStickyTTL, mostStickyTTL, &s.Ttl)
 			}},
-		{Name: "same_site", Form: "lax, strict or none", Default: "lax", Doc: "which requests from other sites have the cookie: lax: only links; strict: none; none: all, including those of frames, over HTTPS",
+		{Name: "same_site", Form: "lax, strict or none", Default: "lax", Doc: "which cross-site requests carry the cookie: lax: only top-level navigations; strict: none; none: all HTTPS requests, including from frames",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) { r.sameSite(v, &s.SameSite) }},
 	},
 }

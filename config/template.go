@@ -174,7 +174,7 @@ func (e *entry) addTemplate(use templateUse) {
 	extras.templates = append(extras.templates, use)
 }
 
-// translate replaces the nginx variables of a template, and warns of what looks like a variable and is literal text.
+// translate converts a template's nginx variables, and warns about literal text that resembles a variable.
 func (r *reader) translate(use *templateUse, e *entry) {
 	isRedirect := e.redirect.Value != nil && use.into == &e.redirect.Value.To
 	r.checkOtherVariables(use.at, use.text)

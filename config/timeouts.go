@@ -23,18 +23,18 @@ type timeoutsDecoder struct{ *syntax.Reader }
 var timeoutsSection = section[timeoutsDecoder, model.Timeouts]{
 	Form: "a mapping such as {connect: 5s, response_header: 60s}",
 	Keys: []key[timeoutsDecoder, model.Timeouts]{
-		{Name: "connect", Form: "time, 1ms to 10m", Default: "5s", Doc: "DNS, TCP and TLS to the backend",
+		{Name: "connect", Form: "duration, 1ms to 10m", Default: "5s", Doc: "the timeout for DNS resolution, the TCP connection and the TLS handshake",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.connectTimeout(v, &t.Connect) }},
-		{Name: "response_header", Form: "time, 1ms to 8784h, or 0s", Default: "60s",
-			Doc:  "from the end of the request to the response header; 0s: no limit. gRPC calls can wait longer than the default",
+		{Name: "response_header", Form: "duration, 1ms to 8784h, or 0s", Default: "60s",
+			Doc:  "the timeout from the end of the request to the response headers; 0s means no limit. gRPC calls can wait longer than the default",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.ResponseHeader) }},
-		{Name: "idle", Form: "time, 1ms to 8784h, or 0s", Default: "60s", Doc: "how long a body may stand still without a byte, upload or response; 0s: no limit",
+		{Name: "idle", Form: "duration, 1ms to 8784h, or 0s", Default: "60s", Doc: "how long a request or response body may stall; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.Idle) }},
-		{Name: "request", Form: "time, 1ms to 8784h, or 0s", Default: "0s", Doc: "the whole request, from its head to the last byte of the response; 0s: no limit",
+		{Name: "request", Form: "duration, 1ms to 8784h, or 0s", Default: "0s", Doc: "the timeout from the request headers to the last byte of the response; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.Request) }},
-		{Name: "websocket_idle", Form: "time, 1ms to 8784h, or 0s", Default: "1h", Doc: "how long an upgraded connection may be without a byte either way; 0s: no limit",
+		{Name: "websocket_idle", Form: "duration, 1ms to 8784h, or 0s", Default: "1h", Doc: "how long an upgraded connection may be idle in both directions; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.WebSocketIdle) }},
-		{Name: "keep_alive", Form: "time, 0s to 1h", Default: "60s", Doc: "how long a connection to the backend is kept without a request; shorter than the backend keeps it; 0s: a new connection for each request",
+		{Name: "keep_alive", Form: "duration, 0s to 1h", Default: "60s", Doc: "how long an idle backend connection is kept; set it below the backend's idle timeout; 0s opens a new connection for each request",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) {
 				if d, ok := r.Duration(v, 0, mostKeepAlive); ok {
 					t.KeepAlive = d
@@ -80,17 +80,17 @@ const (
 var clientTimeoutsSection = section[timeoutsDecoder, model.ClientTimeouts]{
 	Form: "a mapping such as {keep_alive: 90s, drain: 20s}",
 	Keys: []key[timeoutsDecoder, model.ClientTimeouts]{
-		{Name: "request_header", Form: "time, 1ms to 10m", Default: "30s", Doc: "from a request's first byte to the end of its header fields",
+		{Name: "request_header", Form: "duration, 1ms to 10m", Default: "30s", Doc: "the timeout from a request's first byte to the end of its headers",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
 				r.clientTimeout(v, model.MinTimeout, mostRequestHeader, &t.RequestHeader)
 			}},
-		{Name: "keep_alive", Form: "time, 1ms to 1h", Default: "90s", Doc: "how long a client connection is kept without a request",
+		{Name: "keep_alive", Form: "duration, 1ms to 1h", Default: "90s", Doc: "how long an idle client connection is kept",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
 				r.clientTimeout(v, model.MinTimeout, mostKeepAlive, &t.KeepAlive)
 			}},
-		{Name: "drain", Form: "time, 0s to 24h", Default: "20s", Doc: "how long requests and upgraded connections may take to finish when a node stops, after `shutdown_delay`",
+		{Name: "drain", Form: "duration, 0s to 24h", Default: "20s", Doc: "the grace period for requests and upgraded connections when a node stops, after `shutdown_delay`",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) { r.clientTimeout(v, 0, mostDrain, &t.Drain) }},
-		{Name: "shutdown_delay", Form: "time, 0s to 1h", Default: "5s", Doc: "how long a stopping node still accepts new clients while `/readyz` returns 503, so that load balancers remove it first",
+		{Name: "shutdown_delay", Form: "duration, 0s to 1h", Default: "5s", Doc: "how long a stopping node keeps accepting connections while `/readyz` returns 503, so that load balancers can remove it first",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
 				r.clientTimeout(v, 0, mostShutdownDelay, &t.ShutdownDelay)
 			}},
