@@ -91,7 +91,7 @@ func (r acmeDecoder) acmeFallback(v value) (s fallbackCA, ok bool) {
 		r.Errorf(v, "directory is missing: write the URL of the fallback CA's ACME directory")
 	}
 	if s.caFile.IsSet() {
-		s.roots = r.authorities(s.caFile)
+		s.roots = r.caBundle(s.caFile)
 	}
 	return s, r.ErrorCount() == before
 }
@@ -238,7 +238,7 @@ func (r acmeDecoder) decode(v value) (*resourcev1.Acme, bool) {
 	var roots []byte
 	isMapping := acmeSection.Read(r, v, &s)
 	if s.caFile.IsSet() { // even after errors: the first parse collects all file names
-		roots = r.authorities(s.caFile)
+		roots = r.caBundle(s.caFile)
 	}
 	if !isMapping || r.ErrorCount() != before {
 		return nil, false

@@ -90,7 +90,7 @@ func (r authDecoder) basicAuth(v value) (*resourcev1.BasicAuth, bool) {
 // users checks an htpasswd file.
 func (r authDecoder) users(file option[string], data []byte) []byte {
 	users, weak, wrong := credentials.ParseUsers(data)
-	r.refuseLines(file, wrong)
+	r.rejectLines(file, wrong)
 	for _, warning := range weak {
 		r.Warnf(file.At, "%s, %s", quote(file.Value), warning)
 	}
@@ -104,7 +104,7 @@ func (r authDecoder) users(file option[string], data []byte) []byte {
 }
 
 func (r authDecoder) realm(v value) (string, bool) {
-	text, ok := r.Text(v, "a text such as Staff")
+	text, ok := r.Text(v, "a string such as Staff")
 	invalid := func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }
 	if ok && (len(text) > 128 || strings.ContainsFunc(text, invalid)) {
 		r.Errorf(v, "%s is not a valid realm: write at most 128 letters, digits and spaces", quote(text))
@@ -166,7 +166,7 @@ func (r authDecoder) apiKeyAuth(v value) (*resourcev1.ApiKeyAuth, bool) {
 // apiKeys validates an API key file and replaces the keys with their hashes.
 func (r authDecoder) apiKeys(file option[string], data []byte) []byte {
 	keys, warnings, wrong := credentials.ParseAPIKeys(data)
-	r.refuseLines(file, wrong)
+	r.rejectLines(file, wrong)
 	for _, warning := range warnings {
 		r.Warnf(file.At, "%s, %s", quote(file.Value), warning)
 	}
@@ -205,7 +205,8 @@ var forwardAuthSection = section[authDecoder, resourcev1.ForwardAuth]{
 }
 
 var (
-	// unsentServiceHeaders never reach an authentication service, because they describe the client's connection or body.
+	// unsentServiceHeaders never reach an authentication service, because they describe the client's
+	// connection or body.
 	unsentServiceHeaders = strings.Fields(`connection content-length expect host http2-settings keep-alive proxy-authenticate
 		proxy-authentication-info proxy-connection te trailer transfer-encoding upgrade`)
 	// proxyServiceHeaders always reach an authentication service, with the proxy's value.

@@ -158,7 +158,8 @@ func (r authDecoder) claimHeaders(v value) (out []*resourcev1.ClaimHeader) {
 			return
 		}
 		at := child
-		at.Node = &yaml.Node{Kind: yaml.ScalarNode, Tag: syntax.StringTag, Value: name, Line: child.Node.Line, Column: child.Node.Column}
+		at.Node = &yaml.Node{Kind: yaml.ScalarNode, Tag: syntax.StringTag, Value: name, Line: child.Node.Line,
+			Column: child.Node.Column}
 		if header, ok := r.identityField(at); ok {
 			r.refuseSameField(at, header, headers)
 			headers = append(headers, header)

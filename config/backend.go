@@ -31,11 +31,13 @@ var backendSection = section[backendDecoder, backend]{
 
 	Advise: syntax.AddressAdvice,
 	Keys: []key[backendDecoder, backend]{
-		{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost", Doc: "an IPv6 address may be written with or without brackets; a socket is written as in a route",
+		{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost",
+			Doc:  "an IPv6 address may be written with or without brackets; a socket is written as in a route",
 			Read: func(r backendDecoder, v value, b *backend) { b.host.Take(v, r.backendHost) }},
 		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "",
 			Read: func(r backendDecoder, v value, b *backend) { b.port.Take(v, r.Port) }},
-		{Name: "weight", Form: "number, 0 to 1000", Default: "1", Doc: "the share of requests, relative to the other backends; 0 sends no new requests",
+		{Name: "weight", Form: "number, 0 to 1000", Default: "1",
+			Doc:  "the share of requests, relative to the other backends; 0 sends no new requests",
 			Read: func(r backendDecoder, v value, b *backend) { b.weight.Take(v, r.AsUint32(0, maxWeight)) }},
 		{Name: "ssl", Form: "true or false", Default: "false", Doc: "connect to this backend over TLS",
 			Read: func(r backendDecoder, v value, b *backend) { b.ssl.Take(v, r.Bool) }},

@@ -16,15 +16,18 @@ type backendTLSDecoder struct{ *fileReader }
 var tlsSection = section[backendTLSDecoder, tlsSettings]{
 	Form: "a mapping such as {ca_file: ./ca.pem}",
 	Keys: []key[backendTLSDecoder, tlsSettings]{
-		{Name: "ca_file", Form: "file name", Doc: "PEM roots that verify the backend's certificate; the default is the node's system roots",
+		{Name: "ca_file", Form: "file name",
+			Doc:  "PEM roots that verify the backend's certificate; the default is the node's system roots",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.caFile.Take(v, r.FileName) }},
 		{Name: "cert_file", Form: "file name", Doc: "the PEM client certificate to present to the backend",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.certFile.Take(v, r.FileName) }},
 		{Name: "key_file", Form: "file name", Doc: "the client certificate's unencrypted PEM private key",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.keyFile.Take(v, r.FileName) }},
-		{Name: "server_name", Form: "host name", Doc: "the name used for SNI and certificate verification; the default is the `Host` sent to the backend",
+		{Name: "server_name", Form: "host name",
+			Doc:  "the name used for SNI and certificate verification; the default is the `Host` sent to the backend",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.serverName.Take(v, r.serverName) }},
-		{Name: "insecure_skip_verify", Form: "true or false", Default: "false", Doc: "disables verification of the backend's certificate",
+		{Name: "insecure_skip_verify", Form: "true or false", Default: "false",
+			Doc:  "disables verification of the backend's certificate",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.insecure.Take(v, r.Bool) }},
 		{Name: "renegotiation", Form: "true or false",
 			Doc:  "allow the backend to renegotiate a TLS 1.2 connection; by default only if `cert_file` is set",
@@ -51,7 +54,7 @@ func (r backendTLSDecoder) decode(v value) (*resourcev1.BackendTls, bool) {
 		out.Renegotiation = new(s.renegotiation.Value)
 	}
 	if s.caFile.IsSet() {
-		out.CaPem = r.authorities(s.caFile)
+		out.CaPem = r.caBundle(s.caFile)
 		if s.insecure.Value {
 			r.Warnf(s.caFile.At, "is not used: insecure_skip_verify is true")
 		}

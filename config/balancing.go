@@ -38,15 +38,19 @@ type balancingDecoder struct{ *syntax.Reader }
 var balancingSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 	Form: "a mapping such as {policy: least_request}",
 	Keys: []key[balancingDecoder, resourcev1.LoadBalancing]{
-		{Name: "policy", Form: visible.OneOf(balancingPolicies), Default: "round_robin", Doc: "the load balancing algorithm; all policies honor weights",
+		{Name: "policy", Form: visible.OneOf(balancingPolicies), Default: "round_robin",
+			Doc: "the load balancing algorithm; all policies honor weights",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				if word, ok := r.Choice(v, balancingPolicies); ok {
 					l.Policy = resourcev1.BalancingPolicy(resourcev1.BalancingPolicy_value["BALANCING_POLICY_"+strings.ToUpper(word)])
 				}
 			}},
-		{Name: "hash", Form: "section", Doc: "with " + hashPolicyNames() + ": the request attribute to hash; the default is the client address",
+		{Name: "hash", Form: "section",
+			Doc:  "with " + hashPolicyNames() + ": the request attribute to hash; the default is the client address",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) { r.hash(v, l) }},
-		{Name: "panic_percent", Form: "number, 0 to 100", Default: "1", Doc: "if the percentage of healthy backends falls below this, requests go to all backends; by default that happens only if none is healthy; 0 never uses unhealthy backends",
+		{Name: "panic_percent", Form: "number, 0 to 100", Default: "1",
+			Doc: "if the percentage of healthy backends falls below this, requests go to all backends; " +
+				"by default that happens only if none is healthy; 0 never uses unhealthy backends",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				l.PanicPercent = new(uint32)
 				r.CountInto(v, 100, l.PanicPercent)
@@ -57,7 +61,9 @@ var balancingSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 var hashSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 	Form: "a mapping such as {on: header, name: X-User}",
 	Keys: []key[balancingDecoder, resourcev1.LoadBalancing]{
-		{Name: "on", Form: "client_ip, header, cookie or path", Default: "client_ip", Doc: "client_ip: the client address, as in X-Real-IP; header and cookie: the value selected by `name`, or the client address if it is absent; path: the path without the query",
+		{Name: "on", Form: "client_ip, header, cookie or path", Default: "client_ip",
+			Doc: "client_ip: the client address, as in X-Real-IP; header and cookie: " +
+				"the value selected by `name`, or the client address if it is absent; path: the path without the query",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				if word, ok := r.Choice(v, []string{"client_ip", "header", "cookie", "path"}); ok {
 					l.HashOn = resourcev1.HashOn(resourcev1.HashOn_value["HASH_ON_"+strings.ToUpper(word)])
@@ -88,7 +94,7 @@ func (r balancingDecoder) decode(v value) (*resourcev1.LoadBalancing, bool) {
 		return l, true
 	}
 	if l.HashOn != resourcev1.HashOn_HASH_ON_UNSPECIFIED {
-		r.Errorf(v, "hash is for the policies %s: write one of them, or delete hash", hashPolicyNames())
+		r.Errorf(v, "hash applies only to the policies %s: write one of them, or delete hash", hashPolicyNames())
 		return nil, false
 	}
 	if l.Policy == resourcev1.BalancingPolicy_BALANCING_POLICY_UNSPECIFIED {
@@ -116,7 +122,7 @@ func (r balancingDecoder) hash(v value, l *resourcev1.LoadBalancing) {
 		}
 	default:
 		if l.HashName != "" {
-			r.Errorf(v, "name is for on: header and on: cookie: write one of them, or delete name")
+			r.Errorf(v, "name applies only to on: header and on: cookie: write one of them, or delete name")
 		}
 		if l.HashOn == resourcev1.HashOn_HASH_ON_UNSPECIFIED {
 			l.HashOn = resourcev1.HashOn_HASH_ON_CLIENT_IP
@@ -125,17 +131,17 @@ func (r balancingDecoder) hash(v value, l *resourcev1.LoadBalancing) {
 }
 
 // Bounds of slow_start.
-const leastSlowStart, mostSlowStart = time.Second, time.Hour
+const minSlowStart, maxSlowStart = time.Second, time.Hour
 
 // slowStart reads the slow start duration. It returns nil for 0, which disables slow start.
 func (r balancingDecoder) slowStart(v value) (*durationpb.Duration, bool) {
-	d, ok := r.Duration(v, 0, mostSlowStart)
+	d, ok := r.Duration(v, 0, maxSlowStart)
 	switch {
 	case !ok:
 		return nil, false
 	case d == 0:
 		return nil, true
-	case d < leastSlowStart:
+	case d < minSlowStart:
 		r.Errorf(v, "%s is too short to have an effect: write 1s or more, or 0s for no slow start", visible.Duration(d))
 		return nil, false
 	}

@@ -13,7 +13,8 @@ type bufferingDecoder struct{ *syntax.Reader }
 var bufferingSection = section[bufferingDecoder, resourcev1.Buffering]{
 	Form: "a mapping such as {max_bytes: 1MiB}",
 	Keys: []key[bufferingDecoder, resourcev1.Buffering]{
-		{Name: "max_bytes", Form: "number of bytes, 0 to 67108864", Default: "0", Doc: "the maximum body size to buffer; larger requests get 413; 0 disables buffering",
+		{Name: "max_bytes", Form: "number of bytes, 0 to 67108864", Default: "0",
+			Doc: "the maximum body size to buffer; larger requests get 413; 0 disables buffering",
 			Read: func(r bufferingDecoder, v value, b *resourcev1.Buffering) {
 				if n, ok := r.Bytes(v, 0, maxBuffering); ok {
 					b.MaxBytes = n

@@ -66,7 +66,8 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 	}
 	if s.certFile.IsSet() || s.keyFile.IsSet() || len(all) == 0 && !s.hasInvalidList && !s.hasACME {
 		if !s.certFile.IsSet() {
-			r.Errorf(at, "TLS needs a certificate: write cert_file, the path of a PEM file, or acme for one that control gets")
+			r.Errorf(at, "TLS needs a certificate: "+
+				"write cert_file, the path of a PEM file, or acme for one that the control node obtains")
 		}
 		if !s.keyFile.IsSet() {
 			r.Errorf(at, "TLS needs the certificate's key: write key_file, the path of a PEM file")
@@ -91,11 +92,12 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 		if pair.leaf != nil {
 			pairs = append(pairs, filePair{file, pair.leaf})
 			if i > 0 && len(model.CertificateNames(pair.leaf)) == 0 {
-				r.Warnf(file.At, "the certificate in %s has no host name, so no client gets it: write it as ssl.cert_file, the default", quote(file.Value))
+				r.Warnf(file.At, "the certificate in %s has no host name, so it is never served: "+
+					"write it as ssl.cert_file, the default", quote(file.Value))
 			}
 		}
 	}
-	r.warnOfSharedNames(pairs)
+	r.warnSharedNames(pairs)
 	return pairs
 }
 
@@ -112,9 +114,9 @@ type filePair struct {
 	leaf *x509.Certificate
 }
 
-// warnOfSharedNames warns about certificates that are shadowed by another certificate for the same name.
+// warnSharedNames warns about certificates that are shadowed by another certificate for the same name.
 // Certificates with different key types do not conflict.
-func (r sslDecoder) warnOfSharedNames(pairs []filePair) {
+func (r sslDecoder) warnSharedNames(pairs []filePair) {
 	type claim struct {
 		name string
 		rank int
@@ -130,7 +132,9 @@ func (r sslDecoder) warnOfSharedNames(pairs []filePair) {
 	}
 	for _, p := range pairs {
 		names := model.CertificateNames(p.leaf)
-		lost := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return best[claim{name, model.KeyRank(p.leaf)}].file == p.file })
+		lost := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+			return best[claim{name, model.KeyRank(p.leaf)}].file == p.file
+		})
 		if len(lost) == 0 {
 			continue
 		}
@@ -139,15 +143,16 @@ func (r sslDecoder) warnOfSharedNames(pairs []filePair) {
 			also = fmt.Sprintf(" and %d more names", len(lost)-1)
 		}
 		winner := best[claim{lost[0], model.KeyRank(p.leaf)}]
-		r.Warnf(p.file.At, "two certificates are for %s%s: clients get the one in %s, which expires on %s, and not the one in %s", lost[0], also,
+		r.Warnf(p.file.At, "two certificates cover %s%s: "+
+			"clients get the one in %s, which expires on %s, and not the one in %s", lost[0], also,
 			quote(winner.file.Value), winner.leaf.NotAfter.UTC().Format(time.DateOnly), quote(p.file.Value))
 	}
 }
 
-// warnOfHostsWithoutCertificate warns about TLS hosts that no certificate file covers. Clients would be
+// warnHostsWithoutCertificate warns about TLS hosts that no certificate file covers. Clients would be
 // served another host's certificate and reject it. With ssl.acme, the control node obtains the missing
 // certificates.
-func (r sslDecoder) warnOfHostsWithoutCertificate(at located, certificates []filePair, out *model.Resources) {
+func (r sslDecoder) warnHostsWithoutCertificate(at located, certificates []filePair, out *model.Resources) {
 	isKnown := len(certificates) > 0 && len(certificates) == len(out.Certificates) // else some exist only in the store
 	if !isKnown || !model.HasTLS(out.Listener) || out.ACME != nil || r.ErrorCount() > 0 {
 		return
@@ -172,5 +177,5 @@ func (r sslDecoder) warnOfHostsWithoutCertificate(at located, certificates []fil
 	if more := len(uncovered) - 1; more > 0 {
 		also = " and " + visible.Count(more, "more host")
 	}
-	r.Warnf(at, "no certificate is for %s%s: clients will reject the connection; add one below certificates", uncovered[0], also)
+	r.Warnf(at, "no certificate covers %s%s: clients will reject the connection; add one below certificates", uncovered[0], also)
 }

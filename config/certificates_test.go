@@ -45,11 +45,11 @@ func TestCertificatesThatShareANameOrFile(t *testing.T) {
 	files := make(map[string][]byte)
 	files["a.pem"], files["a.key"] = a.pairFor("a.example", "*.b.example")
 	files["b.pem"], files["b.key"] = a.complete(&x509.Certificate{NotAfter: today.AddDate(2, 0, 0), DNSNames: []string{"A.example", "*.b.example"}})
-	wantProblems(t, twoCertificates, files, `5: ssl.certificates[0].cert_file: warning: two certificates are for a.example and 1 more names: `+
+	wantProblems(t, twoCertificates, files, `5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more names: `+
 		`clients get the one in "b.pem", which expires on 2028-05-01, and not the one in "a.pem"`)
 	wantProblems(t, twoCertificates+"    - {cert_file: b.pem, key_file: b.key}\n  cert_file: b.pem\n  key_file: b.key\n",
 		map[string][]byte{"a.pem": files["a.pem"], "a.key": files["a.key"], "b.pem": files["b.pem"], "b.key": files["b.key"]},
-		`5: ssl.certificates[0].cert_file: warning: two certificates are for a.example and 1 more names: clients get the one in "b.pem", which expires on 2028-05-01, and not the one in "a.pem"`,
+		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more names: clients get the one in "b.pem", which expires on 2028-05-01, and not the one in "a.pem"`,
 		`6: ssl.certificates[1].cert_file: warning: "b.pem" is listed twice: delete one of the entries`,
 		`7: ssl.certificates[2].cert_file: warning: "b.pem" is listed twice: delete one of the entries`)
 }
@@ -99,9 +99,9 @@ func TestCertificatesThatClientsReject(t *testing.T) {
 		`the certificate in "./ssl/cert.pem" has only a common name: most clients will reject it; request one with the host as subject alternative name`: {template: x509.Certificate{NotAfter: end}},
 		`"./ssl/cert.pem" has no intermediate certificate: many clients will reject it; use the file with the full chain, often called fullchain.pem`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names, IssuingCertificateURL: []string{"http://ca.example/ca.der"}}},
-		`"./ssl/cert.pem" has no certificate of the authority that signed its first one: many clients will reject it; use the chain that the authority sent with it`: {
+		`"./ssl/cert.pem" lacks the issuer of its first certificate: many clients will reject it; use the chain that the CA provided`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names}, more: inPEM(other.certificate)},
-		`the certificate in "./ssl/cert.pem" demands a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; request one without that`: {
+		`the certificate in "./ssl/cert.pem" requires a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; request one without that`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names, ExtraExtensions: []pkix.Extension{{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 24}, Value: []byte{0x30, 3, 2, 1, 5}}}}},
 	} {
 		chain, key := a.complete(&c.template)
@@ -117,7 +117,7 @@ func TestHostWithoutCertificate(t *testing.T) {
 	}
 	wantProblems(t, document("a.example, c.b.example, '*.b.example'", ""), files)
 	wantProblems(t, document("c.example", ", listeners: [http]"), files)
-	const at = "2: ssl: warning: no certificate is for "
+	const at = "2: ssl: warning: no certificate covers "
 	const advice = ": clients will reject the connection; add one below certificates"
 	wantProblems(t, document("A.example, c.example", ""), files, at+"c.example"+advice)
 	wantProblems(t, document("b.example, c.d.b.example, 10.0.0.1", ""), files, at+"10.0.0.1 and 2 more hosts"+advice)

@@ -13,8 +13,8 @@ const (
 	// maxConcurrency is the upper bound of the limits on concurrent and pending requests.
 	maxConcurrency = 1_000_000
 	// Bounds and default of pending_timeout.
-	leastPending, mostPending = time.Millisecond, time.Hour
-	defaultPending            = 5 * time.Second
+	minPendingTimeout, maxPendingTimeout = time.Millisecond, time.Hour
+	defaultPending                       = 5 * time.Second
 )
 
 // breakerSettings is the circuit_breaker section as written.
@@ -28,17 +28,22 @@ type breakerDecoder struct{ *syntax.Reader }
 var circuitBreakerSection = section[breakerDecoder, breakerSettings]{
 	Form: "a mapping such as {max_requests: 1000, max_pending: 100}",
 	Keys: []key[breakerDecoder, breakerSettings]{
-		{Name: "max_connections", Form: "number, 0 to 1000000", Default: "0", Doc: "the maximum number of concurrent requests and upgraded connections per backend; excess requests go to other backends; 0 means no limit",
+		{Name: "max_connections", Form: "number, 0 to 1000000", Default: "0",
+			Doc: "the maximum number of concurrent requests and upgraded connections per backend; " +
+				"excess requests go to other backends; 0 means no limit",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) {
 				s.connections.Take(v, r.AsUint32(0, maxConcurrency))
 			}},
-		{Name: "max_requests", Form: "number, 0 to 1000000", Default: "0", Doc: "the same limit across all backends; 0 means no limit",
+		{Name: "max_requests", Form: "number, 0 to 1000000", Default: "0",
+			Doc:  "the same limit across all backends; 0 means no limit",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.requests.Take(v, r.AsUint32(0, maxConcurrency)) }},
-		{Name: "max_pending", Form: "number, 0 to 1000000", Default: "0", Doc: "the maximum number of requests queued when a limit is reached; excess requests get 503; 0 disables queuing",
+		{Name: "max_pending", Form: "number, 0 to 1000000", Default: "0",
+			Doc:  "the maximum number of requests queued when a limit is reached; excess requests get 503; 0 disables queuing",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.pending.Take(v, r.AsUint32(0, maxConcurrency)) }},
-		{Name: "pending_timeout", Form: "duration, 1ms to 1h", Default: "5s", Doc: "how long a request may be queued before it gets 503",
+		{Name: "pending_timeout", Form: "duration, 1ms to 1h", Default: "5s",
+			Doc: "how long a request may be queued before it gets 503",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) {
-				s.timeout.Take(v, r.AsDuration(leastPending, mostPending))
+				s.timeout.Take(v, r.AsDuration(minPendingTimeout, maxPendingTimeout))
 			}},
 	},
 }

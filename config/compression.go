@@ -30,9 +30,12 @@ type compressionDecoder struct{ *syntax.Reader }
 var compressionSection = section[compressionDecoder, compressionSettings]{
 	Form: "true, or a mapping such as {algorithms: [gzip]}",
 	Keys: []key[compressionDecoder, compressionSettings]{
-		{Name: "algorithms", Form: "list of zstd, br and gzip", Default: "[zstd, br, gzip]", Doc: "the algorithms in order of preference; the client's preference takes precedence",
+		{Name: "algorithms", Form: "list of zstd, br and gzip", Default: "[zstd, br, gzip]",
+			Doc:  "the algorithms in order of preference; the client's preference takes precedence",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) { s.algorithms.Take(v, r.codings) }},
-		{Name: "types", Form: "list of media types", Default: "[]", Doc: "the media types to compress, such as `text/*`; the default is text, JSON, XML and similar types, except event streams",
+		{Name: "types", Form: "list of media types", Default: "[]",
+			Doc: "the media types to compress, such as `text/*`; " +
+				"the default is text, JSON, XML and similar types, except event streams",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) {
 				s.types.Take(v, r.AsSet("a list such as [text/html, application/json]", maxTypes, r.compressedType))
 			}},
@@ -54,7 +57,8 @@ func (r compressionDecoder) decode(v value) (*resourcev1.Compression, bool) {
 	if v.Node.Kind != yaml.ScalarNode || r.Recording() {
 		compressionSection.Read(r, v, &s)
 	}
-	return &resourcev1.Compression{Algorithms: s.algorithms.Or(defaultCodings()), Types: s.types.Value, MinBytes: s.minBytes.Or(defaultMinBytes)},
+	return &resourcev1.Compression{Algorithms: s.algorithms.Or(defaultCodings()), Types: s.types.Value,
+			MinBytes: s.minBytes.Or(defaultMinBytes)},
 		r.ErrorCount() == before
 }
 
@@ -67,7 +71,8 @@ func (g *routeGroup) checkCoding(r *reader) {
 	}
 	isCoding := func(name string) bool { return strings.EqualFold(name, "content-encoding") }
 	if g.policies.compression.Value != nil && slices.ContainsFunc(append(names, edits.GetRemove()...), isCoding) {
-		r.Errorf(g.responseHeaders.At, "Content-Encoding cannot be changed in a route with compression: write compression: false in this route")
+		r.Errorf(g.responseHeaders.At, "Content-Encoding cannot be changed in a route with compression: "+
+			"write compression: false in this route")
 	}
 }
 
@@ -111,7 +116,8 @@ func (r compressionDecoder) compressedType(v value) (string, bool) {
 	text = strings.ToLower(text)
 	major, minor, _ := strings.Cut(text, "/")
 	if strings.ContainsAny(text, "; ") || strings.Contains(major, "*") || strings.Contains(minor, "*") && minor != "*" {
-		r.Errorf(v, "%s is not a media type: write one such as application/json, without parameters, or text/* for all types of text", quote(text))
+		r.Errorf(v, "%s is not a media type: "+
+			"write one such as application/json, without parameters, or text/* for all types of text", quote(text))
 		return "", false
 	}
 	return text, true

@@ -31,23 +31,28 @@ type corsDecoder struct{ *syntax.Reader }
 var corsSection = section[corsDecoder, corsSettings]{
 	Form: "a mapping such as {origins: [https://app.example.com]}",
 	Keys: []key[corsDecoder, corsSettings]{
-		{Name: "origins", Form: "list of origins", Doc: "the allowed origins: `https://app.example.com`, `https://*.example.com` for any subdomain, or `\"*\"` for any origin; required; `[]` is equivalent to `off`",
+		{Name: "origins", Form: "list of origins",
+			Doc: "the allowed origins: `https://app.example.com`, `https://*.example.com` for any subdomain, " +
+				"or `\"*\"` for any origin; required; `[]` is equivalent to `off`",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
 				s.origins.Take(v, r.AsSet("a list such as [https://app.example.com]", maxOrigins, r.origin))
 			}},
 		{Name: "methods", Form: "list of methods", Default: `["*"]`, Doc: "the allowed methods; `\"*\"` allows any method",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
-				s.methods.Take(v, r.AsSet("a list such as [GET, POST]", maxMethods, r.orEverything(r.Method)))
+				s.methods.Take(v, r.AsSet("a list such as [GET, POST]", maxMethods, r.orWildcard(r.Method)))
 			}},
-		{Name: "headers", Form: "list of header names", Default: `["*"]`, Doc: "the allowed request headers; `\"*\"` allows any header",
+		{Name: "headers", Form: "list of header names", Default: `["*"]`,
+			Doc: "the allowed request headers; `\"*\"` allows any header",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
-				s.headers.Take(v, r.AsSet("a list such as [Authorization, Content-Type]", maxEdits, r.orEverything(r.headerName)))
+				s.headers.Take(v, r.AsSet("a list such as [Authorization, Content-Type]", maxEdits, r.orWildcard(r.headerName)))
 			}},
-		{Name: "expose", Form: "list of header names", Default: "[]", Doc: "the response headers exposed to scripts, in addition to the safelisted headers",
+		{Name: "expose", Form: "list of header names", Default: "[]",
+			Doc: "the response headers exposed to scripts, in addition to the safelisted headers",
 			Read: func(r corsDecoder, v value, s *corsSettings) {
-				s.expose.Take(v, r.AsSet("a list such as [X-Request-ID]", maxEdits, r.orEverything(r.headerName)))
+				s.expose.Take(v, r.AsSet("a list such as [X-Request-ID]", maxEdits, r.orWildcard(r.headerName)))
 			}},
-		{Name: "credentials", Form: "true or false", Default: "false", Doc: "allows cookies and client certificates; cannot be combined with the origin `\"*\"`",
+		{Name: "credentials", Form: "true or false", Default: "false",
+			Doc:  "allows cookies and client certificates; cannot be combined with the origin `\"*\"`",
 			Read: func(r corsDecoder, v value, s *corsSettings) { s.credentials.Take(v, r.Bool) }},
 		{Name: "max_age", Form: "duration, 0s to 24h", Default: "10m", Doc: "how long browsers may cache a preflight response",
 			Read: func(r corsDecoder, v value, s *corsSettings) { s.maxAge.Take(v, r.AsDuration(0, 24*time.Hour)) }},
@@ -64,7 +69,7 @@ func (r corsDecoder) decode(v value) (*resourcev1.Cors, bool) {
 		return nil, true // equivalent to omitting cors
 	}
 	if !s.origins.IsSet() {
-		r.Errorf(v, `origins is missing: write the sites whose pages may use the route, such as [https://app.example.com], or ["*"] for every site`)
+		r.Errorf(v, `origins is missing: write the allowed origins, such as [https://app.example.com], or ["*"] for every site`)
 		return nil, false
 	}
 	out := &resourcev1.Cors{
@@ -88,16 +93,18 @@ func orAll(list []string) []string {
 func (r corsDecoder) checkCredentials(s *corsSettings) {
 	switch {
 	case slices.Contains(s.origins.Value, syntax.Wildcard):
-		r.Errorf(s.credentials.At, `cannot be combined with the origin "*": every site could act for the users who are logged in; write the origins that may`)
+		r.Errorf(s.credentials.At, `cannot be combined with the origin "*": `+
+			`any site could act on behalf of logged-in users; list the allowed origins`)
 	case slices.Contains(s.origins.Value, "null"):
-		r.Errorf(s.credentials.At, `cannot be combined with the origin "null", which every site can have in a frame: write the origins that may`)
+		r.Errorf(s.credentials.At, `cannot be combined with the origin "null", which any site can send from a frame: `+
+			`list the allowed origins`)
 	case slices.Contains(s.expose.Value, syntax.Wildcard):
-		r.Errorf(s.expose.At, `browsers take "*" for the name of a header if credentials is true: write the names`)
+		r.Errorf(s.expose.At, `browsers treat "*" as a literal header name if credentials is true: write the names`)
 	}
 }
 
-// orEverything wraps a reader so that it also accepts "*".
-func (r corsDecoder) orEverything(one func(value) (string, bool)) func(value) (string, bool) {
+// orWildcard wraps a reader so that it also accepts "*".
+func (r corsDecoder) orWildcard(one func(value) (string, bool)) func(value) (string, bool) {
 	return func(v value) (string, bool) {
 		if syntax.IsWildcard(v, syntax.Wildcard) {
 			return syntax.Wildcard, true
@@ -108,7 +115,7 @@ func (r corsDecoder) orEverything(one func(value) (string, bool)) func(value) (s
 
 func (r corsDecoder) headerName(v value) (string, bool) {
 	name, ok := r.Text(v, "a header name such as X-Request-ID")
-	if ok && (!syntax.IsToken(name) || len(name) > longestFieldName) {
+	if ok && (!syntax.IsToken(name) || len(name) > maxHeaderNameBytes) {
 		r.Errorf(v, "%s is not a header name: write one such as X-Request-ID", quote(name))
 		return "", false
 	}
@@ -132,9 +139,11 @@ func (r corsDecoder) origin(v value) (string, bool) {
 	case !hasScheme:
 		r.Errorf(v, "%s has no scheme: write https://%s, or http:// if the page is not encrypted", quote(written), text)
 	case strings.Contains(domain, "*"):
-		r.Errorf(v, "%s has a * in the middle: write one such as https://*.example.com, for every name below example.com", quote(written))
+		r.Errorf(v, "%s has a * in the middle: write one such as https://*.example.com, for every name below example.com",
+			quote(written))
 	case !ok || !isScheme(scheme):
-		r.Errorf(v, "%s is not an origin: write a scheme, a host and, if it is not the default, a port, such as https://app.example.com", quote(written))
+		r.Errorf(v, "%s is not an origin: "+
+			"write a scheme, a host and, if it is not the default, a port, such as https://app.example.com", quote(written))
 	default:
 		name := address.Host
 		if strings.Contains(name, ":") {

@@ -10,13 +10,13 @@ import (
 // defaultsSection declares server.defaults, the options that routes inherit.
 var defaultsSection = section[*reader, entry]{
 	Form: "a mapping such as {preserve_host: true}",
-	Keys: slices.Concat(optionKeys(false), ofOneRoute(destinationKeys), ofOneRoute(optionKeys(true)), ofOneRoute(formerKeys)),
+	Keys: slices.Concat(optionKeys(false), asMisplaced(destinationKeys), asMisplaced(optionKeys(true)), asMisplaced(formerKeys)),
 }
 
-func ofOneRoute(keys []key[*reader, entry]) []key[*reader, entry] {
+func asMisplaced(keys []key[*reader, entry]) []key[*reader, entry] {
 	out := slices.Clone(keys)
 	for i := range out {
-		out[i].Use, out[i].Note = syntax.Misplaced, "write it in the routes that it is for"
+		out[i].Use, out[i].Note = syntax.Misplaced, "write it in each route that needs it"
 	}
 	return out
 }
@@ -68,7 +68,8 @@ func (g *routeGroup) inherit(r *reader, defaults *entry) {
 		g.preserveHost = option[bool]{}
 	}
 	if toBackend && g.preserveHost.Value && setsHost(g.requestHeaders.Value) {
-		r.Errorf(g.preserveHost.At, "cannot be combined with Host in request_headers of server.defaults: write request_headers here too, or delete this key")
+		r.Errorf(g.preserveHost.At, "cannot be combined with Host in request_headers of server.defaults: "+
+			"write request_headers here too, or delete this key")
 	}
 	if isRegex && (fromDefaults(g.requestHeaders.At) || fromDefaults(g.responseHeaders.At) || fromDefaults(g.rewrite.At)) {
 		g.checkInherited(r, defaults.templates)

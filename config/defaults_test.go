@@ -58,8 +58,8 @@ func TestProblemsOfDefaultsAreReportedOnce(t *testing.T) {
 	for _, c := range []struct{ document, problem string }{
 		{document("timeouts: {idle: 5}", "{path: /a}", "{path: /b}"), `2: server.defaults.timeouts.idle: 5 has no unit: write "5s" for seconds (ms, s, m and h are known)`},
 		{document("preserve_hosts: true", "{path: /a}", "{path: /b}"), "2: server.defaults.preserve_hosts: unknown key: did you mean preserve_host?"},
-		{document("host: a", "{path: /a}", "{path: /b}"), "2: server.defaults.host: does not belong here: write it in the routes that it is for"},
-		{document("redirect: {to: /}", "{path: /a}"), "2: server.defaults.redirect: does not belong here: write it in the routes that it is for"},
+		{document("host: a", "{path: /a}", "{path: /b}"), "2: server.defaults.host: does not belong here: write it in each route that needs it"},
+		{document("redirect: {to: /}", "{path: /a}"), "2: server.defaults.redirect: does not belong here: write it in each route that needs it"},
 		{document("request_headers: {set: {A: '{user}'}}", "{path: /a}", "{path: /b}"),
 			`2: server.defaults.request_headers.set.A: "{user}": {user} is not a known variable: write {path}, {host}, {query}, {client_ip}, or "{{" for a brace`},
 		{document("preserve_host: true, request_headers: {set: {Host: a}}", "{path: /a}", "{path: /b}"),

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// longestBody limits the size of a configured response body, because every node keeps it in memory.
-	longestBody = 64 << 10
+	// maxResponseBodyBytes limits the size of a configured response body, because every node keeps it in memory.
+	maxResponseBodyBytes = 64 << 10
 )
 
 // redirectSettings is the redirect section as written.
@@ -28,11 +28,14 @@ type responseDecoder struct{ *fileReader }
 var redirectSection = section[responseDecoder, redirectSettings]{
 	Form: `a mapping such as {to: "https://example.com{path}", status: 308}`,
 	Keys: []key[responseDecoder, redirectSettings]{
-		{Name: "to", Form: "URL or path template", Doc: "the target; the request's query is appended unless the target contains `?`, `#` or `{query}`",
+		{Name: "to", Form: "URL or path template",
+			Doc: "the target; the request's query is appended unless the target contains `?`, `#` or `{query}`",
 			Read: func(r responseDecoder, v value, s *redirectSettings) {
 				s.to.Take(v, r.AsTemplate(`a URL such as "https://example.com{path}"`))
 			}},
-		{Name: "status", Form: "301, 302, 303, 307 or 308", Default: "308", Doc: "301 and 308 are permanent and cached by browsers; 303 changes the method to GET; 307 and 308 preserve the method and body",
+		{Name: "status", Form: "301, 302, 303, 307 or 308", Default: "308",
+			Doc: "301 and 308 are permanent and cached by browsers; 303 changes the method to GET; " +
+				"307 and 308 preserve the method and body",
 			Read: func(r responseDecoder, v value, s *redirectSettings) { s.status.Take(v, r.redirectStatus) }},
 	},
 }
@@ -80,7 +83,8 @@ func (r responseDecoder) redirectStatus(v value) (uint32, bool) {
 
 // keepQuery trims a trailing "?{query}" from a redirect template, because the query is appended by default.
 func keepQuery(to string) string {
-	if rest, ok := strings.CutSuffix(to, "?{query}"); ok && !strings.ContainsAny(rest, "?#") && !strings.Contains(rest, "{query}") {
+	if rest, ok := strings.CutSuffix(to, "?{query}"); ok && !strings.ContainsAny(rest, "?#") &&
+		!strings.Contains(rest, "{query}") {
 		return rest
 	}
 	return to
@@ -97,7 +101,8 @@ var respondSection = section[responseDecoder, respondSettings]{
 	Keys: []key[responseDecoder, respondSettings]{
 		{Name: "status", Form: "number, 200 to 599", Default: "200", Doc: "the response status",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.status.Take(v, r.AsUint32(200, 599)) }},
-		{Name: "body", Form: "text, `{literal: TEXT}` or `{file: NAME}`, at most 64 KiB", Doc: "may contain [variables](#variables); other braces and file contents are sent literally",
+		{Name: "body", Form: "text, `{literal: TEXT}` or `{file: NAME}`, at most 64 KiB",
+			Doc:  "may contain [variables](#variables); other braces and file contents are sent literally",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.body.Take(v, r.body) }},
 		{Name: "content_type", Form: "media type", Default: "text/plain; charset=utf-8", Doc: "the `Content-Type` of the body",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.media.Take(v, r.MediaType) }},
@@ -115,8 +120,9 @@ func (r responseDecoder) respond(v value) (*resourcev1.Respond, bool) {
 	}
 	out := &resourcev1.Respond{Status: s.status.Or(http.StatusOK), Body: s.body.Value}
 	switch bare := out.Status == 204 || out.Status == 205 || out.Status == 304; {
-	case len(out.Body) > longestBody:
-		r.Errorf(s.body.At, "the body has %d bytes: write at most %d, or send it from a backend", len(out.Body), longestBody)
+	case len(out.Body) > maxResponseBodyBytes:
+		r.Errorf(s.body.At, "the body has %d bytes: write at most %d, or send it from a backend",
+			len(out.Body), maxResponseBodyBytes)
 	case bare && out.Body != "":
 		r.Errorf(s.body.At, "a response with status %d has no body: delete it", out.Status)
 	case out.Body != "":
@@ -134,7 +140,7 @@ func (r responseDecoder) body(v value) (string, bool) {
 	if v.Node.Kind == yaml.MappingNode {
 		return r.Literal(v)
 	}
-	return r.Text(v, `a text such as "ok"`)
+	return r.Text(v, `a string such as "ok"`)
 }
 
 // respondsDirectly reports whether the entry uses redirect or respond instead of a backend.

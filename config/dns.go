@@ -90,7 +90,8 @@ func (r dnsDecoder) decode(v value) (*resourcev1.DnsRecords, bool) {
 		}
 	}
 	return &resourcev1.DnsRecords{
-		Names: s.names.Value, Ttl: durationpb.New(s.ttl.Or(model.DefaultDNSTTL)), Hook: provider.GetHook(), Rfc2136: provider.GetRfc2136(),
+		Names: s.names.Value, Ttl: durationpb.New(s.ttl.Or(model.DefaultDNSTTL)), Hook: provider.GetHook(),
+		Rfc2136: provider.GetRfc2136(),
 	}, r.ErrorCount() == before
 }
 
@@ -165,7 +166,8 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	if r.ErrorCount() != before {
 		return nil, false
 	}
-	out := &resourcev1.DnsUpdate{Server: s.server.Value, Zone: s.zone.Value, Key: s.key.Value, Algorithm: s.algorithm.Or(defaultTSIGAlgorithm)}
+	out := &resourcev1.DnsUpdate{Server: s.server.Value, Zone: s.zone.Value, Key: s.key.Value,
+		Algorithm: s.algorithm.Or(defaultTSIGAlgorithm)}
 	if r.isNameOnly(s.secretFile) {
 		out.SecretSha256 = []byte(s.secretFile.Value)
 		return out, true

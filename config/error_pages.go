@@ -31,7 +31,8 @@ type errorPagesDecoder struct{ *fileReader }
 // decode reads a mapping of statuses to files. The special key "backend" is an option, not a status.
 func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 	if r.RecordsShape(v, func() shape {
-		return shape{"type": []string{"object", "null"}, "additionalProperties": false, "properties": map[string]shape{"backend": syntax.BooleanShape},
+		return shape{"type": []string{"object", "null"}, "additionalProperties": false,
+			"properties":        map[string]shape{"backend": syntax.BooleanShape},
 			"patternProperties": map[string]shape{statusKey.String(): syntax.TextShape}}
 	}) {
 		return nil, false
@@ -48,12 +49,14 @@ func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 			continue
 		}
 		if !statusKey.MatchString(name.Value) {
-			r.Errorf(syntax.PlaceOf(name, child.Step), "%s is not the status of an error: write one from 400 to 599, 4xx or 5xx", quote(name.Value))
+			r.Errorf(syntax.PlaceOf(name, child.Step), "%s is not the status of an error: "+
+				"write one from 400 to 599, 4xx or 5xx", quote(name.Value))
 			continue
 		}
 		page, ok := r.errorPage(child, strings.ToLower(name.Value))
-		if ok && slices.ContainsFunc(out.Pages, func(p *resourcev1.ErrorPage) bool { return p.First == page.First && p.Last == page.Last }) {
-			r.Errorf(syntax.PlaceOf(name, child.Step), "is listed twice, in two spellings: keep one of them")
+		if ok && slices.ContainsFunc(out.Pages,
+			func(p *resourcev1.ErrorPage) bool { return p.First == page.First && p.Last == page.Last }) {
+			r.Errorf(syntax.PlaceOf(name, child.Step), "is listed twice with different case: keep one of them")
 		} else if ok {
 			out.Pages = append(out.Pages, page)
 		}
@@ -79,7 +82,8 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 		return nil, false
 	}
 	if page.Type = pageTypes[strings.ToLower(filepath.Ext(file.Value))]; page.Type == "" {
-		r.Errorf(v, "%s has an unknown type: write the name of a file that ends in .html, .txt or .json", syntax.QuoteFile(file.Value))
+		r.Errorf(v, "%s has an unknown type: write the name of a file that ends in .html, .txt or .json",
+			syntax.QuoteFile(file.Value))
 		return nil, false
 	}
 	as := list{file.Value, "an error page"}
@@ -97,8 +101,9 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 		r.Errorf(v, "%s is not UTF-8: save it as UTF-8", quote(file.Value))
 	case strings.TrimSpace(text) == "":
 		r.Errorf(v, "%s is empty: write the page into it", quote(file.Value))
-	case len(text) > longestBody:
-		r.Errorf(v, "%s has %d bytes, and a page at most %d: leave images and fonts on a server", quote(file.Value), len(text), longestBody)
+	case len(text) > maxResponseBodyBytes:
+		r.Errorf(v, "%s has %d bytes, but a page may have at most %d: serve images and fonts separately",
+			quote(file.Value), len(text), maxResponseBodyBytes)
 	default:
 		page.Text = r.shareText(text)
 		r.files.normalized[as] = page.Text

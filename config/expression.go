@@ -13,8 +13,8 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// beginning describes the common prefix of all paths that a regex matches.
-type beginning struct {
+// regexPrefix describes the common prefix of all paths that a regex matches.
+type regexPrefix struct {
 	// literal is the prefix of every matching path. It is at least "/".
 	literal string
 	// covered is a prefix under which every path matches. It is empty if none is known.
@@ -25,10 +25,10 @@ type beginning struct {
 	only bool
 }
 
-func beginningOf(expression string) beginning {
+func regexPrefixOf(expression string) regexPrefix {
 	parsed, err := resyntax.Parse(expression, resyntax.Perl)
 	if err != nil {
-		return beginning{literal: "/"}
+		return regexPrefix{literal: "/"}
 	}
 	parts := sequence(parsed, nil)
 	anchored := len(parts) > 0 && parts[0].Op == resyntax.OpBeginText
@@ -40,7 +40,7 @@ func beginningOf(expression string) beginning {
 		literal.WriteString(string(parts[0].Rune))
 		parts = parts[1:]
 	}
-	b := beginning{literal: cmp.Or(literal.String(), "/")}
+	b := regexPrefix{literal: cmp.Or(literal.String(), "/")}
 	if matchesAnything(parts) {
 		b.covered = b.literal
 	}
@@ -104,8 +104,8 @@ func endsSegment(parts []*resyntax.Regexp, steps *int) bool {
 	return false
 }
 
-// placeInBraces matches a placeholder such as "{id}", which is not a group in a regex.
-var placeInBraces = regexp.MustCompile(`\\?\{([A-Za-z_]\w*)\\?\}`)
+// bracePlaceholder matches a placeholder such as "{id}", which is not a group in a regex.
+var bracePlaceholder = regexp.MustCompile(`\\?\{([A-Za-z_]\w*)\\?\}`)
 
 // unmatchable explains why a regex cannot match any path and suggests a fix. It returns "" if the regex may
 // match.
@@ -120,22 +120,23 @@ func unmatchable(expression string) string {
 		case part.Op == resyntax.OpEndText && slices.ContainsFunc(parts[i+1:], needsText):
 			return `"$" matches only the end of the path: write \$ for a dollar sign`
 		case part.Op == resyntax.OpBeginText && slices.ContainsFunc(parts[:i], needsText):
-			return `"^" matches only the beginning of the path: write it first, or write one expression for each`
+			return `"^" matches only the beginning of the path: write it first, or write a separate regex for each path`
 		}
 	}
 	if len(parts) > 1 && parts[0].Op == resyntax.OpBeginText && parts[1].Op == resyntax.OpLiteral && parts[1].Rune[0] != '/' {
 		if _, rest, ok := strings.Cut(expression, "://"); ok {
-			return fmt.Sprintf("a path has no scheme or host: write hosts, and an expression that begins with ^/, not with %s", quote(expression[:len(expression)-len(rest)]))
+			return fmt.Sprintf("a path has no scheme or host: write hosts, and a regex that begins with ^/, not with %s",
+				quote(expression[:len(expression)-len(rest)]))
 		}
 		return fmt.Sprintf("every path begins with /: write %s", quote("^/"+strings.TrimPrefix(expression, "^")))
 	}
 	missing := foreignCharacter(parsed)
-	place := placeInBraces.FindStringSubmatch(expression)
+	place := bracePlaceholder.FindStringSubmatch(expression)
 	switch {
 	case missing == "":
 		return ""
 	case missing == "{" && place != nil:
-		return fmt.Sprintf("%s is literal text in an expression: write (?P<%s>[^/]+)", quote(place[0]), place[1])
+		return fmt.Sprintf("%s is literal text in a regex: write (?P<%s>[^/]+)", quote(place[0]), place[1])
 	case missing == "?":
 		return `a path ends before the "?": write what follows it as conditions below query`
 	case missing == "#":

@@ -169,7 +169,7 @@ func TestProblemsOfLocations(t *testing.T) {
 		`'~^/a++': ` + back:                                              `"~^/a++": "^/a++" has a possessive or atomic group, which RE2 does not support: write it without the last + or the ?>`,
 		`'~^/a\Z': ` + back:                                              `"~^/a\\Z": "^/a\\Z" has \Z: write \z`,
 		`'~^/(a': ` + back:                                               `"~^/(a": "^/(a" is not a regular expression (RE2): missing closing ) in "^/(a"`,
-		`"api": ` + back:                                                 `api: is not a pattern: write "=/path", "~expression", "~*expression", "^~/prefix", "/prefix" or "__default__"`,
+		`"api": ` + back:                                                 `api: is not a pattern: write "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`,
 		`"/{x}": {proxy_pass: "http://b/y"}`:                             `"/{x}": "{x}" is literal text in a path: write "~^/(?P<x>[^/]+)$"`,
 		`"/a/*/b": ` + back:                                              `"/a/*/b": warning: "*" is literal text in a path: write "~^/a/[^/]*/b$"`,
 		`"^/a": ` + back:                                                 `"^/a": "^/a" is a regular expression: write "~^/a"`,
@@ -182,7 +182,7 @@ func TestProblemsOfLocations(t *testing.T) {
 		`"/a": {proxy_pass: "http://b:99999"}`:                           `"/a".proxy_pass: "99999" is not a port: write a number from 1 to 65535`,
 		`"/a": {proxy_pass: "http://b?x=1"}`:                             `"/a".proxy_pass: "http://b?x=1" has more than a host, port and path: delete the rest`,
 		`"~^/v(?P<n>[0-9])": {proxy_pass: "http://b{n}:1"}`:              `"~^/v(?P<n>[0-9])".proxy_pass: "http://b{n}:1" lets the request select the backend: write a location for each`,
-		`"~a": {proxy_pass: "http://b/c"}`:                               `"~a".proxy_pass: the part of the path to replace is ambiguous: begin the expression with ^, or write a group such as (?P<rest>.*) there and {rest} here`,
+		`"~a": {proxy_pass: "http://b/c"}`:                               `"~a".proxy_pass: the part of the path to replace is ambiguous: begin the regex with ^, or write a group such as (?P<rest>.*) there and {rest} here`,
 		`"/a": {proxy_pass: "http://b/c/../d"}`:                          `"/a".proxy_pass: "/c/../d{rest}": is not a normalized path: write it without . and .. segments, and with percent-encodings`,
 		`"~^/f/(?P<path>.*)$": {proxy_pass: "http://b/{path}"}`:          `"~^/f/(?P<path>.*)$".proxy_pass: "/{path}": {path} is both a variable and a regex group: rename the group`,
 		`"/a": {return: OK}`:                                             `"/a".return: "OK" does not begin with a status from 200 to 599: write one such as "200 OK"`,
@@ -274,7 +274,7 @@ func TestRoutesFollowLocations(t *testing.T) {
 
 func TestShadowedLocationIsReported(t *testing.T) {
 	wantProblems(t, routing(`"/": {return: 200 a}`+"\n"+`"__default__": {return: 200 b}`), nil,
-		"6: extensions[0].config.regex_locations.__default__: warning: is never used, in PyServe neither: the location on line 5 matches all its requests")
+		"6: extensions[0].config.regex_locations.__default__: warning: is never used, even in PyServe: the location on line 5 matches all its requests")
 }
 
 // PyServe tries the routes after the locations.

@@ -17,29 +17,30 @@ import (
 const (
 	// maxEdits is the maximum number of headers in each of set, add and remove.
 	maxEdits = 64
-	// longestFieldValue is the maximum length of a header value as written, in bytes.
-	longestFieldValue = 4096
-	// longestFieldName is the maximum length of a header name, in bytes.
-	longestFieldName = 128
+	// maxHeaderValueBytes is the maximum length of a header value as written, in bytes.
+	maxHeaderValueBytes = 4096
+	// maxHeaderNameBytes is the maximum length of a header name, in bytes.
+	maxHeaderNameBytes = 128
 )
 
 // fieldRules maps the lower-case names of headers that a config cannot change to the reason.
 type fieldRules map[string]string
 
 const (
-	ofConnection = "is a hop-by-hop field, which the proxy handles"
-	ofBody       = "describes the length of the body, which the proxy does not change"
-	ofHandshake  = "is part of the WebSocket handshake, which would fail"
+	reasonHopByHop  = "is a hop-by-hop header, which the proxy handles"
+	reasonFraming   = "describes the length of the body, which the proxy does not change"
+	reasonHandshake = "is part of the WebSocket handshake, which would fail"
 )
 
 // fixedFields cannot be changed in requests or in responses.
 var fixedFields = fieldRules{
-	"connection": ofConnection, "keep-alive": ofConnection, "proxy-connection": ofConnection, "te": ofConnection,
-	"upgrade": ofConnection, "http2-settings": ofConnection, "proxy-authenticate": ofConnection,
-	"proxy-authorization": ofConnection, "proxy-authentication-info": ofConnection,
-	"content-length": ofBody, "transfer-encoding": ofBody, "trailer": "lists the fields after the body, which the proxy does not change",
-	"sec-websocket-key": ofHandshake, "sec-websocket-accept": ofHandshake, "sec-websocket-version": ofHandshake,
-	"sec-websocket-extensions": ofHandshake,
+	"connection": reasonHopByHop, "keep-alive": reasonHopByHop, "proxy-connection": reasonHopByHop, "te": reasonHopByHop,
+	"upgrade": reasonHopByHop, "http2-settings": reasonHopByHop, "proxy-authenticate": reasonHopByHop,
+	"proxy-authorization": reasonHopByHop, "proxy-authentication-info": reasonHopByHop,
+	"content-length": reasonFraming, "transfer-encoding": reasonFraming, "trailer": "lists the trailers, " +
+		"which the proxy does not change",
+	"sec-websocket-key": reasonHandshake, "sec-websocket-accept": reasonHandshake, "sec-websocket-version": reasonHandshake,
+	"sec-websocket-extensions": reasonHandshake,
 }
 
 var (
@@ -47,7 +48,7 @@ var (
 		"expect": "is handled by the proxy", "max-forwards": "is decremented by each proxy",
 		"via": "is set by the proxy, which uses it to detect loops",
 	}
-	responseFields = fieldRules{"date": "is required in every response", "sec-websocket-protocol": ofHandshake}
+	responseFields = fieldRules{"date": "is required in every response", "sec-websocket-protocol": reasonHandshake}
 	// replacedFields are set by the proxy and must not be repeated. A config can set them but not add to
 	// them.
 	replacedFields = []string{"host", "x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-real-ip", "x-request-id"}
@@ -69,11 +70,14 @@ var fieldEditsSection = section[headerDecoder, fieldEdits]{
 	Keys: []key[headerDecoder, fieldEdits]{
 		{Name: "set", Form: "mapping of names to values or `{file: NAME}`", Doc: "sets a header, replacing any existing values",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Set = r.fields(v, e, false) }},
-		{Name: "add", Form: "mapping of names to values or `{file: NAME}`, or to lists of them", Doc: "adds a header, keeping any existing values",
+		{Name: "add", Form: "mapping of names to values or `{file: NAME}`, or to lists of them",
+			Doc:  "adds a header, keeping any existing values",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Add = r.fields(v, e, true) }},
 		{Name: "remove", Form: "list of names", Doc: "removes the named headers",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Remove = r.removed(v, e) }},
-		{Name: "replace", Form: "mapping of names to `{regex: …, to: …}`", Doc: "replaces the first match of an RE2 regex in each header with that name, before the other edits; `to` is a template that may reference groups by number or name",
+		{Name: "replace", Form: "mapping of names to `{regex: …, to: …}`",
+			Doc: "replaces the first match of an RE2 regex in each header with that name, before the other edits; " +
+				"`to` is a template that may reference groups by number or name",
 			Read: func(r headerDecoder, v value, e *fieldEdits) { e.Replace = r.replacements(v, e) }},
 	},
 }
@@ -116,7 +120,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 		}
 		same := func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name.Value) }
 		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // a longer list is rejected below
-			r.Errorf(at, "is listed twice, in two spellings: keep one of them")
+			r.Errorf(at, "is listed twice with different case: keep one of them")
 			continue
 		}
 		r.checkSide(at, name.Value, e.request)
@@ -135,7 +139,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 			}
 			if text, ok := r.fieldValue(item, name.Value, e); ok {
 				if e.request && model.IsCredential(name.Value, text) {
-					r.Warnf(item, "everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}")
+					r.Warnf(item, "anyone who can view the config can read this value: move it to a file and write {file: NAME}")
 				}
 				field := &resourcev1.Field{Name: name.Value, Value: text}
 				use := &e.entry.templates[len(e.entry.templates)-1]
@@ -150,7 +154,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 		}
 	}
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d fields: write at most %d", len(out), maxEdits)
+		r.Errorf(v, "the list has %d headers: write at most %d", len(out), maxEdits)
 	}
 	slices.SortStableFunc(out, func(a, b *resourcev1.Field) int {
 		return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name))
@@ -159,7 +163,8 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 }
 
 // requestOnly lists the request-only headers in lower case.
-var requestOnly = []string{"authorization", "cookie", "user-agent", "referer", "if-none-match", "if-modified-since", "if-match", "if-unmodified-since", "range"}
+var requestOnly = []string{"authorization", "cookie", "user-agent", "referer", "if-none-match", "if-modified-since",
+	"if-match", "if-unmodified-since", "range"}
 
 // checkSide warns about response headers that are set on requests, and vice versa.
 func (r headerDecoder) checkSide(at place, name string, request bool) {
@@ -167,9 +172,9 @@ func (r headerDecoder) checkSide(at place, name string, request bool) {
 	switch {
 	case request && folded == "content-disposition":
 	case request && syntax.IsResponseHeader(name):
-		r.Warnf(at, "%s is a header of responses: write it below response_headers", name)
+		r.Warnf(at, "%s is a response header: write it below response_headers", name)
 	case !request && slices.Contains(requestOnly, folded):
-		r.Warnf(at, "%s is a header of requests: write it below request_headers", name)
+		r.Warnf(at, "%s is a request header: write it below request_headers", name)
 	}
 }
 
@@ -192,7 +197,7 @@ func (r headerDecoder) removed(v value, e *fieldEdits) []string {
 		}
 	})
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d fields: write at most %d", len(out), maxEdits)
+		r.Errorf(v, "the list has %d headers: write at most %d", len(out), maxEdits)
 	}
 	slices.Sort(out)
 	return out
@@ -208,9 +213,9 @@ func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add boo
 	}
 	switch {
 	case !syntax.IsToken(name):
-		r.Errorf(at, "%s is not the name of a header field: write letters, digits and hyphens", quote(name))
-	case len(name) > longestFieldName:
-		r.Errorf(at, "the name has %d bytes: write at most %d", len(name), longestFieldName)
+		r.Errorf(at, "%s is not a header name: write letters, digits and hyphens", quote(name))
+	case len(name) > maxHeaderNameBytes:
+		r.Errorf(at, "the name has %d bytes: write at most %d", len(name), maxHeaderNameBytes)
 	case fixed:
 		r.Errorf(at, "%s %s: delete it", name, reason)
 	case add && e.request && slices.Contains(replacedFields, folded):
@@ -237,8 +242,8 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 	switch {
 	case !ok:
 		return "", false
-	case len(text) > longestFieldValue:
-		r.Errorf(v, "the value has %d bytes: write at most %d", len(text), longestFieldValue)
+	case len(text) > maxHeaderValueBytes:
+		r.Errorf(v, "the value has %d bytes: write at most %d", len(text), maxHeaderValueBytes)
 		return "", false
 	case strings.ContainsFunc(text, syntax.IsControl):
 		r.Errorf(v, "%s has a control character, such as a line break: delete it", syntax.QuoteUnlessSecret(v, text))

@@ -20,11 +20,11 @@ var replacementSection = section[headerDecoder, replacementSettings]{
 	Keys: []key[headerDecoder, replacementSettings]{
 		{Name: "regex", Form: "RE2 regex", Doc: "",
 			Read: func(r headerDecoder, v value, s *replacementSettings) {
-				s.regex.Take(v, r.AsText(`an expression such as "^https:"`))
+				s.regex.Take(v, r.AsText(`a regex such as "^https:"`))
 			}},
 		{Name: "to", Form: "template", Doc: "",
 			Read: func(r headerDecoder, v value, s *replacementSettings) {
-				s.to.Take(v, r.AsTemplate(`a text such as "http:"`))
+				s.to.Take(v, r.AsTemplate(`a string such as "http:"`))
 			}},
 	},
 }
@@ -50,7 +50,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 		}
 		same := func(f *resourcev1.FieldReplacement) bool { return strings.EqualFold(f.Name, name.Value) }
 		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // a longer list is rejected below
-			r.Errorf(at, "is listed twice, in two spellings: keep one of them")
+			r.Errorf(at, "is listed twice with different case: keep one of them")
 			continue
 		}
 		if one := r.replacement(child, e); one != nil {
@@ -59,7 +59,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 		}
 	}
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d fields: write at most %d", len(out), maxEdits)
+		r.Errorf(v, "the list has %d headers: write at most %d", len(out), maxEdits)
 	}
 	slices.SortFunc(out, func(a, b *resourcev1.FieldReplacement) int {
 		return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name))
@@ -78,8 +78,8 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 		return nil
 	case !r.CheckRegex(s.regex.At, s.regex.Value):
 		return nil
-	case len(to) > longestFieldValue:
-		r.Errorf(s.to.At, "the value has %d bytes: write at most %d", len(to), longestFieldValue)
+	case len(to) > maxHeaderValueBytes:
+		r.Errorf(s.to.At, "the value has %d bytes: write at most %d", len(to), maxHeaderValueBytes)
 		return nil
 	case strings.ContainsFunc(to, syntax.IsControl):
 		r.Errorf(s.to.At, "%s has a control character, such as a line break: delete it", quote(to))

@@ -58,15 +58,15 @@ type Files func(name string) ([]byte, error)
 // ErrStored means that a file is missing locally, but the control node stored it during an earlier apply. If
 // [Files] returns it without content, the resources contain the file name as a placeholder and are only good
 // for validating the rest of the config.
-var ErrStored = errors.New("only control has the file")
+var ErrStored = errors.New("only the control node has the file")
 
 // fileCache ensures that each file is read and parsed once, and its problems reported once, however many
 // routes reference it.
 type fileCache struct {
-	read        Files
-	content     map[string]fileContent
-	keyPairs    map[[2]string]keyPair
-	authorities map[string][]byte
+	read      Files
+	content   map[string]fileContent
+	keyPairs  map[[2]string]keyPair
+	caBundles map[string][]byte
 	// normalized holds the resource name of each list and error page. forNodes holds the content of the
 	// lists.
 	normalized map[list]string
@@ -75,7 +75,8 @@ type fileCache struct {
 
 func newFileCache(read Files) *fileCache {
 	return &fileCache{
-		read, make(map[string]fileContent), make(map[[2]string]keyPair), make(map[string][]byte), make(map[list]string), make(map[string][]byte),
+		read, make(map[string]fileContent), make(map[[2]string]keyPair), make(map[string][]byte), make(map[list]string),
+		make(map[string][]byte),
 	}
 }
 
@@ -200,8 +201,8 @@ func (r *fileReader) nodeFile(file option[string], content listKind, normalize f
 	return name
 }
 
-// refuseLines reports the invalid lines of a file.
-func (r *fileReader) refuseLines(file option[string], problems []error) {
+// rejectLines reports the invalid lines of a file.
+func (r *fileReader) rejectLines(file option[string], problems []error) {
 	for _, problem := range problems {
 		r.Errorf(file.At, "%s, %s", quote(file.Value), problem)
 	}

@@ -18,11 +18,14 @@ var otherTexts = []struct {
 	has *regexp.Regexp
 	is  string
 }{
-	{regexp.MustCompile(`(?m)^\s*(?:http|server|events|stream|upstream\s+\S+|location\s[^{:]*)\s*\{[^}]*;`), "an nginx configuration"},
-	{regexp.MustCompile(`(?mi)^\s*<VirtualHost\b|^\s*(?:ProxyPass|ProxyPassReverse)\s+/`), "a Apache configuration"},
+	{regexp.MustCompile(`(?m)^\s*(?:http|server|events|stream|upstream\s+\S+|location\s[^{:]*)\s*\{[^}]*;`),
+		"an nginx configuration"},
+	{regexp.MustCompile(`(?mi)^\s*<VirtualHost\b|^\s*(?:ProxyPass|ProxyPassReverse)\s+/`), "an Apache configuration"},
 	{regexp.MustCompile(`(?m)^(?:frontend|backend|listen)\s+[^:\s]+\s*$|^(?:global|defaults)\s*$`), "a HAProxy configuration"},
-	{regexp.MustCompile(`(?m)^\s*(?:reverse_proxy|php_fastcgi|handle_path)\s+[^:\s]|^\s*file_server(?:\s+browse)?\s*$`), "a Caddyfile"},
-	{regexp.MustCompile(`(?m)^\s*\[+\s*(?:http|tcp|udp|entryPoints|providers|certificatesResolvers)\b`), "a Traefik configuration"},
+	{regexp.MustCompile(`(?m)^\s*(?:reverse_proxy|php_fastcgi|handle_path)\s+[^:\s]|^\s*file_server(?:\s+browse)?\s*$`),
+		"a Caddyfile"},
+	{regexp.MustCompile(`(?m)^\s*\[+\s*(?:http|tcp|udp|entryPoints|providers|certificatesResolvers)\b`),
+		"a Traefik configuration"},
 	{regexp.MustCompile(`(?m)^apiVersion:[^\n]*\n(?:[^\n]*\n)*?kind:`), "a Kubernetes manifest"},
 }
 
@@ -38,7 +41,7 @@ var otherKeys = []struct {
 	{"entryPoints", nil, "a Traefik configuration"},
 	{"providers", []string{"docker", "file", "kubernetesIngress", "kubernetesCRD", "swarm"}, "a Traefik configuration"},
 	{"apps", []string{"http", "tls"}, "a Caddy configuration"},
-	{"static_resources", nil, "a Envoy configuration"},
+	{"static_resources", nil, "an Envoy configuration"},
 	{"_format_version", nil, "a Kong configuration"},
 	{"services", nil, "a Docker Compose file"},
 }
@@ -85,8 +88,8 @@ func otherText(document []byte) Problems {
 	return nil
 }
 
-// refuseOther rejects another program's config with a single error rather than one per key.
-func (r *reader) refuseOther(top value) bool {
+// rejectForeignConfig rejects another program's config with a single error rather than one per key.
+func (r *reader) rejectForeignConfig(top value) bool {
 	for name := range syntax.Pairs(top.Node) {
 		if documentSection.Knows(name.Value) {
 			continue
@@ -96,7 +99,8 @@ func (r *reader) refuseOther(top value) bool {
 			return true
 		}
 		if top.Has("type") && top.Has("config") && !top.Has("server") {
-			r.Errorf(top, "this is the file of an extension, not a document: name it in a document, such as extensions: [{type: routing, source: ./routing.yaml}]")
+			r.Errorf(top, "this is an extension file, not a config: reference it from a config, such as extensions: "+
+				"[{type: routing, source: ./routing.yaml}]")
 			return true
 		}
 		return false
@@ -112,7 +116,7 @@ func foreignTree(document []byte, root *yaml.Node) Problems {
 	r := newReader(nil, time.Time{})
 	top := value{Node: syntax.Resolve(root)}
 	if top.Node.Kind == yaml.MappingNode && syntax.CheckTree(r.Reader, root) {
-		if r = newReader(nil, time.Time{}); r.refuseOther(top) {
+		if r = newReader(nil, time.Time{}); r.rejectForeignConfig(top) {
 			return r.Problems()
 		}
 	}

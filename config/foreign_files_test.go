@@ -14,18 +14,18 @@ func TestFilesOfOtherPrograms(t *testing.T) {
 		":80\nfile_server\n":                                                                    "a Caddyfile",
 		`{"apps": {"http": {"servers": {}}}}`:                                                   "a Caddy configuration",
 		"defaults\n  mode http\nfrontend web\n  bind *:80\n":                                    "a HAProxy configuration",
-		"<VirtualHost *:80>\nProxyPass /a http://a:1/\n</VirtualHost>\n":                        "a Apache configuration",
+		"<VirtualHost *:80>\nProxyPass /a http://a:1/\n</VirtualHost>\n":                        "an Apache configuration",
 		"entryPoints:\n  web: {address: ':80'}\n":                                               "a Traefik configuration",
 		"[http.routers.a]\n  rule = \"Path(`/a`)\"\n":                                           "a Traefik configuration",
 		"version: '3'\nservices:\n  web: {image: nginx}\n":                                      "a Docker Compose file",
 		"apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {name: a}\n":                "a Kubernetes manifest",
 		"apiVersion: v1\nkind: Service\n---\napiVersion: networking.k8s.io/v1\nkind: Ingress\n": "a Kubernetes manifest",
-		"static_resources: {listeners: []}\n":                                                   "a Envoy configuration",
+		"static_resources: {listeners: []}\n":                                                   "an Envoy configuration",
 	} {
 		wantProblems(t, document, nil, "1: this is not a PyServe configuration but "+is+": write its routes below server.reverse_proxy")
 	}
 	wantProblems(t, "type: routing\nconfig: {regex_locations: {}}\n", nil,
-		"1: this is the file of an extension, not a document: name it in a document, such as extensions: [{type: routing, source: ./routing.yaml}]")
+		"1: this is an extension file, not a config: reference it from a config, such as extensions: [{type: routing, source: ./routing.yaml}]")
 }
 
 func TestInvalidDocumentIsNotTakenForAnotherProgram(t *testing.T) {

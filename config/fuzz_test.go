@@ -100,8 +100,8 @@ func checkTimeouts(t *testing.T, r *model.Resources) {
 	limited := func(d time.Duration) bool { return d == 0 || d >= model.MinTimeout && d <= model.MaxTimeout }
 	for name, route := range r.Routes {
 		got := model.TimeoutsOf(route)
-		if got.Connect < model.MinTimeout || got.Connect > mostConnect || !limited(got.ResponseHeader) || !limited(got.Idle) ||
-			!limited(got.Request) || !limited(got.WebSocketIdle) || got.KeepAlive < 0 || got.KeepAlive > mostKeepAlive {
+		if got.Connect < model.MinTimeout || got.Connect > maxConnectTimeout || !limited(got.ResponseHeader) || !limited(got.Idle) ||
+			!limited(got.Request) || !limited(got.WebSocketIdle) || got.KeepAlive < 0 || got.KeepAlive > maxKeepAlive {
 			t.Fatalf("%s has timeouts out of their bounds: %+v", name, got)
 		}
 		if !proto.Equal(got.Resource(), route.Timeouts) {

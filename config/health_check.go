@@ -21,11 +21,11 @@ import (
 // Health check bounds. Shorter intervals would overload backends, and longer ones would detect failures too
 // late.
 const (
-	leastInterval, mostInterval = 100 * time.Millisecond, time.Hour
-	leastTimeout                = 10 * time.Millisecond
-	mostThreshold               = 100
-	// longestExpectedBody limits expected_body, in bytes, because every probe searches for it.
-	longestExpectedBody = 1 << 10
+	minProbeInterval, maxProbeInterval = 100 * time.Millisecond, time.Hour
+	minProbeTimeout                    = 10 * time.Millisecond
+	maxThreshold                       = 100
+	// maxExpectedBodyBytes limits expected_body, in bytes, because every probe searches for it.
+	maxExpectedBodyBytes = 1 << 10
 )
 
 // checkSettings is the health_check section as written.
@@ -42,29 +42,39 @@ type healthCheckDecoder struct{ *syntax.Reader }
 var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 	Form: "a mapping such as {type: http, path: /healthz}",
 	Keys: []key[healthCheckDecoder, checkSettings]{
-		{Name: "type", Form: "tcp, http, grpc, websocket or none", Default: "tcp", Doc: "tcp: a connection succeeds (with `ssl`, including the handshake); http: GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
+		{Name: "type", Form: "tcp, http, grpc, websocket or none", Default: "tcp",
+			Doc: "tcp: a connection succeeds (with `ssl`, including the handshake); http: " +
+				"GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: " +
+				"a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
 				s.kind.Take(v, r.AsChoice("tcp", "http", "grpc", "websocket", "none"))
 			}},
-		{Name: "path", Form: "path, with an optional query", Default: "/", Doc: "the request path for http and websocket; for grpc, `/` followed by a service name, such as `/shop.Cart`, or `/` for the whole server",
+		{Name: "path", Form: "path, with an optional query", Default: "/",
+			Doc: "the request path for http and websocket; " +
+				"for grpc, `/` followed by a service name, such as `/shop.Cart`, or `/` for the whole server",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.path.Take(v, r.probePath) }},
 		{Name: "interval", Form: "duration, 100ms to 1h", Default: "5s", Doc: "the time between probes of a backend",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
-				s.interval.Take(v, r.AsDuration(leastInterval, mostInterval))
+				s.interval.Take(v, r.AsDuration(minProbeInterval, maxProbeInterval))
 			}},
-		{Name: "timeout", Form: "duration, 10ms to `interval`", Default: "2s", Doc: "the probe timeout; the default is capped at `interval`",
+		{Name: "timeout", Form: "duration, 10ms to `interval`", Default: "2s",
+			Doc: "the probe timeout; the default is capped at `interval`",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
-				s.timeout.Take(v, r.AsDuration(leastTimeout, mostInterval))
+				s.timeout.Take(v, r.AsDuration(minProbeTimeout, maxProbeInterval))
 			}},
-		{Name: "healthy_threshold", Form: "number, 1 to 100", Default: "2", Doc: "the number of consecutive successes that marks a backend healthy",
-			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.healthy.Take(v, r.AsUint32(1, mostThreshold)) }},
-		{Name: "unhealthy_threshold", Form: "number, 1 to 100", Default: "3", Doc: "the number of consecutive failures that marks a backend unhealthy",
+		{Name: "healthy_threshold", Form: "number, 1 to 100", Default: "2",
+			Doc:  "the number of consecutive successes that marks a backend healthy",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.healthy.Take(v, r.AsUint32(1, maxThreshold)) }},
+		{Name: "unhealthy_threshold", Form: "number, 1 to 100", Default: "3",
+			Doc: "the number of consecutive failures that marks a backend unhealthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
-				s.unhealthy.Take(v, r.AsUint32(1, mostThreshold))
+				s.unhealthy.Take(v, r.AsUint32(1, maxThreshold))
 			}},
-		{Name: "expected_status", Form: "statuses and ranges", Default: `"200-399"`, Doc: "such as 200, 2xx, \"200,204\" or \"200-299,404\"; only with type http",
+		{Name: "expected_status", Form: "statuses and ranges", Default: `"200-399"`,
+			Doc:  "such as 200, 2xx, \"200,204\" or \"200-299,404\"; only with type http",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.statuses.Take(v, r.statuses) }},
-		{Name: "expected_body", Form: "text, at most 1 KiB", Doc: "text that the first 64 KiB of the response body must contain, case-sensitive; only with type http",
+		{Name: "expected_body", Form: "text, at most 1 KiB",
+			Doc:  "text that the first 64 KiB of the response body must contain, case-sensitive; only with type http",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.body.Take(v, r.expectedBody) }},
 	},
 }
@@ -76,15 +86,16 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 		return nil, false
 	}
 	kind := s.kind.Or("tcp")
-	s.refuseKeys(r, kind)
+	s.rejectKeys(r, kind)
 	if kind == "none" {
-		s.warnOfUnused(r)
+		s.warnUnused(r)
 		return &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, r.ErrorCount() == before
 	}
 	interval := s.interval.Or(model.DefaultProbeInterval)
 	timeout := s.timeout.Or(min(model.DefaultProbeTimeout, interval))
 	if timeout > interval {
-		r.Errorf(s.timeout.At, "%s is longer than the interval: write at most %s", visible.Duration(timeout), visible.Duration(interval))
+		r.Errorf(s.timeout.At, "%s is longer than the interval: write at most %s",
+			visible.Duration(timeout), visible.Duration(interval))
 	}
 	check := &resourcev1.HealthCheck{
 		Type:               resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
@@ -113,14 +124,15 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 	return check, r.ErrorCount() == before
 }
 
-// refuseKeys rejects keys that do not apply to the health check type.
-func (s *checkSettings) refuseKeys(r healthCheckDecoder, kind string) {
+// rejectKeys rejects keys that do not apply to the health check type.
+func (s *checkSettings) rejectKeys(r healthCheckDecoder, kind string) {
 	if s.path.IsSet() && (kind == "tcp" || kind == "none") {
-		r.Errorf(s.path.At, "is for type: http, grpc and websocket, and the type is %s: write one of them, or delete this key", kind)
+		r.Errorf(s.path.At, "applies only to type: http, grpc and websocket, but the type is %s: "+
+			"write one of them, or delete this key", kind)
 	}
 	for _, at := range []place{s.statuses.At, s.body.At} {
 		if at.IsSet() && kind != "http" {
-			r.Errorf(at, "is for type: http, and the type is %s: write type: http, or delete this key", kind)
+			r.Errorf(at, "applies only to type: http, but the type is %s: write type: http, or delete this key", kind)
 		}
 	}
 }
@@ -144,7 +156,7 @@ func (r healthCheckDecoder) escapes(at place, path string) {
 	}
 }
 
-func (s *checkSettings) warnOfUnused(r healthCheckDecoder) {
+func (s *checkSettings) warnUnused(r healthCheckDecoder) {
 	for _, at := range []place{s.interval.At, s.timeout.At, s.healthy.At, s.unhealthy.At} {
 		if at.IsSet() {
 			r.Warnf(at, "is not used: type none sends no probes")
@@ -174,13 +186,13 @@ func (r healthCheckDecoder) probePath(v value) (string, bool) {
 
 // expectedBody reads the string that a response body must contain.
 func (r healthCheckDecoder) expectedBody(v value) (string, bool) {
-	text, ok := r.Text(v, `a text such as "ready"`)
+	text, ok := r.Text(v, `a string such as "ready"`)
 	switch {
 	case !ok:
 	case text == "":
-		r.Errorf(v, `the text is empty, and every body contains it: write a text such as "ready", or delete the key`)
-	case len(text) > longestExpectedBody:
-		r.Errorf(v, "the text has %d bytes: write at most %d", len(text), longestExpectedBody)
+		r.Errorf(v, `the text is empty, and every body contains it: write a string such as "ready", or delete the key`)
+	case len(text) > maxExpectedBodyBytes:
+		r.Errorf(v, "the text has %d bytes: write at most %d", len(text), maxExpectedBodyBytes)
 	default:
 		return text, true
 	}

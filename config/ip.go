@@ -18,11 +18,15 @@ type ipDecoder struct{ *fileReader }
 var addressSection = section[ipDecoder, addressSettings]{
 	Form: "a mapping such as {allow: [10.0.0.0/8]}",
 	Keys: []key[ipDecoder, addressSettings]{
-		{Name: "allow", Form: "list of networks and addresses", Default: "[]", Doc: "the allowed clients; without `allow` and `allow_file`, every client that is not denied is allowed",
+		{Name: "allow", Form: "list of networks and addresses", Default: "[]",
+			Doc:  "the allowed clients; without `allow` and `allow_file`, every client that is not denied is allowed",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.allow.Take(v, r.Networks) }},
-		{Name: "deny", Form: "list of networks and addresses", Default: "[]", Doc: "the denied clients; takes precedence over `allow`",
+		{Name: "deny", Form: "list of networks and addresses", Default: "[]",
+			Doc:  "the denied clients; takes precedence over `allow`",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.deny.Take(v, r.Networks) }},
-		{Name: "allow_file", Form: "file name", Doc: "additional allowed clients: one network, address or range (192.0.2.1-192.0.2.9) per line; `#` or `;` starts a comment",
+		{Name: "allow_file", Form: "file name",
+			Doc: "additional allowed clients: one network, address or range (192.0.2.1-192.0.2.9) per line; " +
+				"`#` or `;` starts a comment",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.allowFile.Take(v, r.ListFileName) }},
 		{Name: "deny_file", Form: "file name", Doc: "additional denied clients, such as a published block list",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.denyFile.Take(v, r.ListFileName) }},
@@ -38,7 +42,8 @@ func (r ipDecoder) decode(v value) (*resourcev1.AddressFilter, bool) {
 	}
 	out := &resourcev1.AddressFilter{
 		Allow: networkTexts(s.allow.Value), Deny: networkTexts(s.deny.Value),
-		AllowFile: r.nodeFile(s.allowFile, "allowed addresses", r.allowedRanges), DenyFile: r.nodeFile(s.denyFile, "denied addresses", r.ranges),
+		AllowFile: r.nodeFile(s.allowFile, "allowed addresses", r.allowedRanges),
+		DenyFile:  r.nodeFile(s.denyFile, "denied addresses", r.ranges),
 	}
 	switch {
 	case r.ErrorCount() > before:
@@ -71,11 +76,11 @@ func (r ipDecoder) allowedRanges(file option[string], data []byte) []byte {
 func (r ipDecoder) rangesOfAtLeast(least int, file option[string], data []byte) []byte {
 	set, wrong := ipset.Parse(data)
 	if wrong != nil {
-		r.refuseLines(file, wrong)
+		r.rejectLines(file, wrong)
 		return nil
 	}
 	if set.Len() < least {
-		r.Errorf(file.At, "%s has no address: write those of the clients that are served", quote(file.Value))
+		r.Errorf(file.At, "%s has no address: write the addresses of the allowed clients", quote(file.Value))
 	}
 	return set.Text()
 }

@@ -86,7 +86,7 @@ func (l *location) prefix(r *reader, e *entry) {
 		return
 	}
 	if !strings.HasPrefix(text, "/") {
-		r.Errorf(l.At, `is not a pattern: write "=/path", "~expression", "~*expression", "^~/prefix", "/prefix" or "__default__"`)
+		r.Errorf(l.At, `is not a pattern: write "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`)
 		return
 	}
 	path, err := syntax.CheckPath(text, false)
@@ -114,11 +114,13 @@ func (l *location) applyReturn(r *reader, e *entry) {
 	redirects := slices.Contains(redirectStatuses, uint32(status))
 	switch {
 	case err != nil || status < 200 || status > 599:
-		r.Errorf(l.Return.At, `%s does not begin with a status from 200 to 599: write one such as "200 OK"`, quote(l.Return.Value))
+		r.Errorf(l.Return.At, `%s does not begin with a status from 200 to 599: write one such as "200 OK"`,
+			quote(l.Return.Value))
 	case redirects:
 		to := keepQuery(l.template(r, l.Return.At, text, e))
 		if strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes {
-			r.Errorf(l.Return.At, `%s has no target for the redirect: write one such as "301 https://example.com/"`, quote(l.Return.Value))
+			r.Errorf(l.Return.At, `%s has no target for the redirect: write one such as "301 https://example.com/"`,
+				quote(l.Return.Value))
 			return
 		}
 		if e.match.Value == "exact" && text == e.path.Value {
@@ -130,20 +132,20 @@ func (l *location) applyReturn(r *reader, e *entry) {
 		if name := syntax.NginxVariableIn(text); name != "" {
 			r.Warnf(l.Return.At, "%s is sent literally, because return has no variables: delete it, or write proxy_pass", name)
 		}
-		l.warnOfGroupsInBody(r, text, e)
+		l.warnGroupsInBody(r, text, e)
 		answer := &resourcev1.Respond{Status: uint32(status)}
 		if bare := status == 204 || status == 205 || status == 304; text != "" && !bare {
 			answer.Body, answer.ContentType = text, l.ContentType.Or("text/plain")
 		}
-		if len(text) > longestBody {
-			r.Errorf(l.Return.At, "the text has %d bytes: write at most %d, or write proxy_pass", len(text), longestBody)
+		if len(text) > maxResponseBodyBytes {
+			r.Errorf(l.Return.At, "the text has %d bytes: write at most %d, or write proxy_pass", len(text), maxResponseBodyBytes)
 		}
 		e.respond = syntax.OptionAt(answer, l.Return.At)
 	}
 }
 
-// warnOfGroupsInBody warns about a group reference in the body of return, which does not expand variables.
-func (l *location) warnOfGroupsInBody(r *reader, text string, e *entry) {
+// warnGroupsInBody warns about a group reference in the body of return, which does not expand variables.
+func (l *location) warnGroupsInBody(r *reader, text string, e *entry) {
 	for _, word := range wordsInBraces(text) {
 		if visible.Nearest(word, e.groups()) != "" {
 			r.Warnf(l.Return.At, "{%s} is sent literally, because return has no variables: write a route with respond", word)
@@ -158,7 +160,7 @@ func (l *location) template(r *reader, at place, text string, e *entry) string {
 		return text
 	}
 	return r.fromNginx(at, text, e, func(text string) string {
-		l.warnOfUnknownGroups(r, at, text, e)
+		l.warnUnknownGroups(r, at, text, e)
 		text = model.EscapeTemplate(text)
 		for _, group := range e.groups() {
 			text = strings.ReplaceAll(text, "{{"+group+"}", "{"+group+"}")
@@ -168,10 +170,11 @@ func (l *location) template(r *reader, at place, text string, e *entry) string {
 }
 
 // nginxNames maps route variables to their equivalents in locations.
-var nginxNames = map[string]string{"path": "$uri", "host": "$host", "query": "$args", "client_ip": "$remote_addr", "scheme": "$scheme"}
+var nginxNames = map[string]string{"path": "$uri", "host": "$host", "query": "$args", "client_ip": "$remote_addr",
+	"scheme": "$scheme"}
 
-// warnOfUnknownGroups warns about references to undefined groups, which remain literal text.
-func (l *location) warnOfUnknownGroups(r *reader, at place, text string, e *entry) {
+// warnUnknownGroups warns about references to undefined groups, which remain literal text.
+func (l *location) warnUnknownGroups(r *reader, at place, text string, e *entry) {
 	groups := e.groups()
 	if group := syntax.GroupReference.FindString(text); group != "" {
 		r.Warnf(at, `%s is not a group of the pattern: write a pattern with groups, such as "~^/old/(.*)"`, group)
@@ -218,7 +221,8 @@ func (l *location) applyHeaders(r *reader, e *entry) {
 		}
 	}
 	if l.CacheControl.IsSet() {
-		at := value{Node: &yaml.Node{Line: int(l.CacheControl.At.Line), Column: int(l.CacheControl.At.Column)}, Step: l.CacheControl.At.Step}
+		at := value{Node: &yaml.Node{Line: int(l.CacheControl.At.Line), Column: int(l.CacheControl.At.Column)},
+			Step: l.CacheControl.At.Step}
 		l.setField(r, response, at, "Cache-Control", l.template(r, at.Where(), l.CacheControl.Value, e))
 	}
 	if len(request.Set) > 0 {
@@ -239,7 +243,8 @@ func (l *location) setField(r *reader, into *fieldEdits, at value, name, text st
 	if !(headerDecoder{r.fileReader}).fieldName(at, name, into, false) {
 		return
 	}
-	written := value{Node: &yaml.Node{Kind: yaml.ScalarNode, Tag: syntax.StringTag, Value: text, Line: at.Node.Line, Column: at.Node.Column}, Step: at.Step}
+	written := value{Node: &yaml.Node{Kind: yaml.ScalarNode, Tag: syntax.StringTag, Value: text, Line: at.Node.Line,
+		Column: at.Node.Column}, Step: at.Step}
 	text, ok := headerDecoder{r.fileReader}.fieldValue(written, name, into)
 	if !ok {
 		return
@@ -248,14 +253,14 @@ func (l *location) setField(r *reader, into *fieldEdits, at value, name, text st
 		into.Add = append(into.Add, &resourcev1.Field{Name: name, Value: text})
 		slices.SortStableFunc(into.Add, byFieldName)
 		if len(into.Add) == maxEdits+1 {
-			r.Errorf(at, "a location adds at most %d fields: delete this one", maxEdits)
+			r.Errorf(at, "a location adds at most %d headers: delete this one", maxEdits)
 		}
 		return
 	}
 	into.Set = slices.DeleteFunc(into.Set, func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name) })
 	into.Set = append(into.Set, &resourcev1.Field{Name: name, Value: text})
 	if len(into.Set) == maxEdits+1 {
-		r.Errorf(at, "a location sets at most %d fields: delete this one", maxEdits)
+		r.Errorf(at, "a location sets at most %d headers: delete this one", maxEdits)
 	}
 	slices.SortFunc(into.Set, byFieldName)
 }

@@ -70,7 +70,8 @@ func (s *locationSet) addTo(routes *routeSet) {
 			if e.respond.Value.GetStatus() == http.StatusNotFound {
 				refuse = r.Refusef // 0.1.0 accepted this, but it leaves the backend unprotected
 			}
-			refuse(e.at, "in PyServe, this location comes before the route on %s, which would get its requests here: write that route as a location, or delete it", r.LineOf(shadow.at))
+			refuse(e.at, "in PyServe, this location comes before the route on %s, which would get its requests here: "+
+				"write that route as a location, or delete it", r.LineOf(shadow.at))
 		}
 		entries = append(entries, e)
 	}
@@ -87,7 +88,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 			s.addMoved(routes, moved)
 		}
 		if other, ok := routes.byKey[e.key()]; ok {
-			r.Warnf(e.at, "is never used, in PyServe neither: the location on %s matches all its requests", r.LineOf(other.first.at))
+			r.Warnf(e.at, "is never used, even in PyServe: the location on %s matches all its requests", r.LineOf(other.first.at))
 			continue
 		}
 		routes.add(e)
@@ -107,7 +108,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 // addMoved appends routes after the locations added so far.
 func (s *locationSet) addMoved(routes *routeSet, moved []*routeGroup) {
 	for _, g := range moved {
-		routes.addAsExpression(g)
+		routes.addAsRegex(g)
 		if s.redirects {
 			if expression, err := regexp.Compile(g.first.path.Value); err == nil {
 				s.matchers = append(s.matchers, pathMatcher{at: g.first.at, expression: expression})
@@ -204,19 +205,20 @@ const maxMoved = 100
 
 // canMove reports whether a route can be converted to a regex. It must use only the Python server's keys.
 func (s *routeSet) canMove(p routePath) bool {
-	return !p.exact && s.defaults == nil && p.group.first.isOfPyServe() && !p.group.first.split.IsSet() && reflect.ValueOf(*p.group.policies).IsZero()
+	return !p.exact && s.defaults == nil && p.group.first.hasOnlyLegacyKeys() && !p.group.first.split.IsSet() &&
+		reflect.ValueOf(*p.group.policies).IsZero()
 }
 
-// remove removes a route so that addAsExpression can add it again.
+// remove removes a route so that addAsRegex can add it again.
 func (s *routeSet) remove(g *routeGroup) {
 	delete(s.byKey, g.first.key())
 	delete(s.byName, g.name)
 	s.groups = slices.DeleteFunc(s.groups, func(other *routeGroup) bool { return other == g })
 }
 
-// addAsExpression converts a prefix route to a regex route and appends it. The Python server tries locations
+// addAsRegex converts a prefix route to a regex route and appends it. The Python server tries locations
 // before server.reverse_proxy, but nodes match prefixes before regexes.
-func (s *routeSet) addAsExpression(g *routeGroup) {
+func (s *routeSet) addAsRegex(g *routeGroup) {
 	e, path := g.first, g.first.path.Or("/")
 	e.ownExtras().match = syntax.OptionAt("regex", e.at)
 	e.path = syntax.OptionAt("^/.*", e.at)

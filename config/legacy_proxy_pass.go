@@ -81,7 +81,8 @@ func (l *location) backendAt(r *reader, scheme, authority string) (b backend, ok
 	}
 	u, err := url.Parse(scheme + "://" + authority)
 	if err != nil || u.Host == "" {
-		r.Errorf(at, "%s has no valid host and port: write a URL such as \"http://localhost:3000\"", quote(scheme+"://"+authority))
+		r.Errorf(at, "%s has no valid host and port: write a URL such as \"http://localhost:3000\"",
+			quote(scheme+"://"+authority))
 		return b, false
 	}
 	host, err := syntax.ParseHost(u.Hostname(), syntax.Address.HostOnly)
@@ -123,8 +124,9 @@ func (l *location) forwardPath(r *reader, e *entry, path string) {
 	template := l.template(r, l.ProxyPass.At, path, e)
 	switch {
 	case template != path || e.match.Value == "exact" || strings.Contains(path, "{"):
-	case !strings.HasPrefix(path, "/"), !beginsAtStart(e.path.Value):
-		r.Errorf(l.ProxyPass.At, "the part of the path to replace is ambiguous: begin the expression with ^, or write a group such as (?P<rest>.*) there and {rest} here")
+	case !strings.HasPrefix(path, "/"), !isAnchored(e.path.Value):
+		r.Errorf(l.ProxyPass.At, "the part of the path to replace is ambiguous: "+
+			"begin the regex with ^, or write a group such as (?P<rest>.*) there and {rest} here")
 		return
 	default:
 		group := "rest"
@@ -139,8 +141,8 @@ func (l *location) forwardPath(r *reader, e *entry, path string) {
 	l.forwardAs(e, template)
 }
 
-// beginsAtStart reports whether a regex is anchored at the start of the path.
-func beginsAtStart(expression string) bool {
+// isAnchored reports whether a regex is anchored at the start of the path.
+func isAnchored(expression string) bool {
 	parsed, err := resyntax.Parse(expression, resyntax.Perl)
 	return err == nil && anchored(parsed)
 }

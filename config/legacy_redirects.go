@@ -12,8 +12,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxComparedExpressions limits the number of regexes that redirect targets are checked against.
-const maxComparedExpressions = 100
+// maxComparedRegexes limits the number of regexes that redirect targets are checked against.
+const maxComparedRegexes = 100
 
 // redirect adds routes for the Python server's redirects. That server tries locations and reverse_proxy
 // first, so a redirect whose path they match is never used.
@@ -30,7 +30,8 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 	}
 	for _, one := range all {
 		if last[one.Path] != one.At {
-			s.r.Warnf(one.At, "is not used: %s is also on %s, and the last one takes precedence", one.Path, s.r.LineOf(last[one.Path]))
+			s.r.Warnf(one.At, "is not used: %s is also on %s, and the last one takes precedence",
+				one.Path, s.r.LineOf(last[one.Path]))
 			continue
 		}
 		e := newPathEntry(one.At, "exact", one.Path)
@@ -40,8 +41,10 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 			at, taken = paths.find(one.Path)
 		}
 		if taken {
-			s.r.Warnf(one.At, "is never used, in PyServe neither: the route on %s matches %s first. To redirect anyway, write %s below server.reverse_proxy",
-				s.r.LineOf(at), one.Path, fmt.Sprintf("{path: %s, match: exact, redirect: {to: %q, status: 302}}", one.Path, one.To))
+			s.r.Warnf(one.At, "is never used, even in PyServe: the route on %s matches %s first. "+
+				"To redirect anyway, write %s below server.reverse_proxy",
+				s.r.LineOf(at), one.Path, fmt.Sprintf("{path: %s, match: exact, redirect: {to: %q, status: 302}}",
+					one.Path, one.To))
 			continue
 		}
 		s.add(e)
@@ -56,7 +59,8 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 		switch {
 		case to != "" && !served(to):
 			entries[one.Path].isDeadEnd = true
-			s.r.Warnf(one.At, "redirects to %s, which no route matches: nodes do not serve files, so write a route to a server that does", to)
+			s.r.Warnf(one.At, "redirects to %s, which no route matches: "+
+				"nodes do not serve files, so write a route to a server that does", to)
 		case to == one.Path || to != "" && next[to] == one.Path:
 			s.r.Warnf(one.At, "redirects back to %s in an endless loop: write another target", one.Path)
 		}
@@ -64,7 +68,7 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 }
 
 // served returns a function that reports whether any route could match a path, ignoring hosts and conditions.
-// With more than [maxComparedExpressions] regexes, the function always returns true.
+// With more than [maxComparedRegexes] regexes, the function always returns true.
 func (s *routeSet) served() func(path string) bool {
 	exact, prefixes := make(map[string]bool), make(map[string]bool)
 	var expressions []*regexp.Regexp
@@ -75,7 +79,7 @@ func (s *routeSet) served() func(path string) bool {
 			exact[path] = true
 		case g.first.match.Value != "regex":
 			prefixes[path] = true
-		case len(expressions) < maxComparedExpressions:
+		case len(expressions) < maxComparedRegexes:
 			if expression, err := regexp.Compile(path); err == nil {
 				expressions = append(expressions, expression)
 			}

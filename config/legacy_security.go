@@ -14,7 +14,7 @@ import (
 
 // covering returns the unconditional route with the longest prefix of path, or nil.
 func (s *routeSet) covering(path string) *routeGroup {
-	for _, rule := range placesOf(path)[1:] { // the first is the exact path
+	for _, rule := range matchingRules(path)[1:] { // the first is the exact path
 		if g := s.claimant(claim{rule: rule}); g != nil {
 			return g
 		}
@@ -95,10 +95,11 @@ func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 	for _, l := range locations {
 		auth := syntax.OptionAt(l.Auth, l.At)
 		if other := s.particular(l.Path); other != nil {
-			s.r.Restrictf(l.At, "the route on %s gets some of these requests: write auth in that route, or a route for %s with the same conditions", s.r.LineOf(other.first.at), l.Path)
+			s.r.Restrictf(l.At, "the route on %s gets some of these requests: "+
+				"write auth in that route, or a route for %s with the same conditions", s.r.LineOf(other.first.at), l.Path)
 			continue
 		}
-		if own := s.claimant(claim{rule: placesOf(l.Path)[0]}); own != nil { // a route for exactly this path
+		if own := s.claimant(claim{rule: matchingRules(l.Path)[0]}); own != nil { // a route for exactly this path
 			if !own.auth.IsSet() {
 				own.ownPolicies()
 				own.auth = auth
@@ -118,10 +119,12 @@ func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 			continue
 		}
 		if len(parent.first.groups()) > 0 || parent.first.forwardPath != "" {
-			s.r.Restrictf(l.At, "the route on %s gets these requests: write a route for %s with auth", s.r.LineOf(parent.first.at), l.Path)
+			s.r.Restrictf(l.At, "the route on %s gets these requests: write a route for %s with auth",
+				s.r.LineOf(parent.first.at), l.Path)
 			continue
 		}
-		if g := s.narrow(parent, l.Path, "exact", l.At); g != nil && g.auth.Value == nil { // auth: off covers only the parent's other paths
+		if g := s.narrow(parent, l.Path, "exact", l.At); g != nil &&
+			g.auth.Value == nil { // auth: off covers only the parent's other paths
 			g.ownPolicies()
 			g.auth = auth
 		}
@@ -158,7 +161,7 @@ func (s *securitySettings) rateFor(g *routeGroup) option[*resourcev1.RateLimit] 
 	}
 	start := g.first.path.Or("/")
 	if g.order > 0 {
-		start = beginningOf(start).literal
+		start = regexPrefixOf(start).literal
 	}
 	for _, rule := range s.Rules {
 		if isBelow(start, rule.Path) {
@@ -214,7 +217,8 @@ func (s *securitySettings) narrow(routes *routeSet) {
 		parent, particular := routes.covering(rule.Path), routes.particular(rule.Path)
 		switch {
 		case particular != nil:
-			routes.r.Restrictf(rule.At, "the route on %s gets only some of these requests: write rate_limit in that route, and in one for %s", routes.r.LineOf(particular.first.at), rule.Path)
+			routes.r.Restrictf(rule.At, "the route on %s gets only some of these requests: "+
+				"write rate_limit in that route, and in one for %s", routes.r.LineOf(particular.first.at), rule.Path)
 		case parent == nil:
 			s.warnPartial(routes, rule)
 		case parent.first.path.Or("/") != rule.Path:
@@ -226,8 +230,9 @@ func (s *securitySettings) narrow(routes *routeSet) {
 // warnPartial warns about regex routes that a rule covers only in part.
 func (s *securitySettings) warnPartial(routes *routeSet, rule legacy.RateRule) {
 	for _, g := range routes.groups {
-		if g.order > 0 && isBelow(rule.Path, beginningOf(g.first.path.Value).literal) && !g.first.isUnserved {
-			routes.r.Warnf(rule.At, "the location on %s also has other paths, so its own limit applies: write a location for %s", routes.r.LineOf(g.first.at), rule.Path)
+		if g.order > 0 && isBelow(rule.Path, regexPrefixOf(g.first.path.Value).literal) && !g.first.isUnserved {
+			routes.r.Warnf(rule.At, "the location on %s also has other paths, so its own limit applies: "+
+				"write a location for %s", routes.r.LineOf(g.first.at), rule.Path)
 			return
 		}
 	}

@@ -40,7 +40,7 @@ func TestRouteLimit(t *testing.T) {
 		t.Fatalf("%d routes were refused:\n%s", MaxRoutes, joined(problems))
 	}
 	b.WriteString("    - {path: /more}\n    - {path: /and/more}\n")
-	wantOneProblem(t, []byte(b.String()), nil, "100003: server.reverse_proxy[100000]: the document has more than 100000 routes: write fewer")
+	wantOneProblem(t, []byte(b.String()), nil, "100003: server.reverse_proxy[100000]: the config has more than 100000 routes: write fewer")
 }
 
 func TestBackendLimit(t *testing.T) {
@@ -53,7 +53,7 @@ func TestBackendLimit(t *testing.T) {
 	for i := range 500 {
 		fmt.Fprintf(&b, "    - {path: /a%d, backends: *all}\n", i)
 	}
-	wantOneProblem(t, []byte(b.String()), nil, "1504: server.reverse_proxy[500]: the document has more than 500000 backends: write fewer")
+	wantOneProblem(t, []byte(b.String()), nil, "1504: server.reverse_proxy[500]: the config has more than 500000 backends: write fewer")
 }
 
 func TestNamesLimit(t *testing.T) {

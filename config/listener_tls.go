@@ -24,21 +24,25 @@ type sslSettings struct {
 	hasACME           bool // true even if the section is invalid
 }
 
-// mostHSTS is twice the minimum for browser preload lists.
-const mostHSTS = 2 * 365 * 24 * time.Hour
+// maxHSTS is twice the minimum for browser preload lists.
+const maxHSTS = 2 * 365 * 24 * time.Hour
 
 type sslDecoder struct{ *fileReader }
 
 var sslSection = section[sslDecoder, sslSettings]{
 	Form: "a mapping with enabled, cert_file and key_file",
 	Keys: []key[sslDecoder, sslSettings]{
-		{Name: "enabled", Form: "true or false", Default: "false", Doc: "`server.port` accepts only TLS (1.2 or later, with HTTP/1.1 and HTTP/2)",
+		{Name: "enabled", Form: "true or false", Default: "false",
+			Doc:  "`server.port` accepts only TLS (1.2 or later, with HTTP/1.1 and HTTP/2)",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.enabled.Take(v, r.Bool) }},
-		{Name: "cert_file", Form: "file name", Doc: "the PEM certificate, followed by its intermediates; relative to the config file and uploaded with it. This is the default certificate for clients that send no server name or an unknown one",
+		{Name: "cert_file", Form: "file name",
+			Doc: "the PEM certificate, followed by its intermediates; relative to the config file and uploaded with it. " +
+				"This is the default certificate for clients that send no server name or an unknown one",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.certFile.Take(v, r.FileName) }},
 		{Name: "key_file", Form: "file name", Doc: "the certificate's unencrypted PEM private key",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.keyFile.Take(v, r.FileName) }},
-		{Name: "certificates", Form: "list of cert_file and key_file", Default: "[]", Doc: "additional certificates, selected by SNI; without `cert_file`, the first is the default",
+		{Name: "certificates", Form: "list of cert_file and key_file", Default: "[]",
+			Doc: "additional certificates, selected by SNI; without `cert_file`, the first is the default",
 			Read: func(r sslDecoder, v value, s *sslSettings) {
 				before := r.ErrorCount()
 				s.certificates = r.certificateList(v)
@@ -46,11 +50,14 @@ var sslSection = section[sslDecoder, sslSettings]{
 			}},
 		{Name: "min_version", Form: "1.2 or 1.3", Default: `"1.2"`, Doc: "the minimum TLS version",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.minVersion.Take(v, r.tlsVersion) }},
-		{Name: "hsts", Form: "duration, 0s to 17520h", Default: "0s", Doc: "the `max-age` of `Strict-Transport-Security` on TLS responses; a header set by the backend is kept; 0s omits the header",
-			Read: func(r sslDecoder, v value, s *sslSettings) { s.hsts.Take(v, r.AsDuration(0, mostHSTS)) }},
+		{Name: "hsts", Form: "duration, 0s to 17520h", Default: "0s",
+			Doc: "the `max-age` of `Strict-Transport-Security` on TLS responses; a header set by the backend is kept; " +
+				"0s omits the header",
+			Read: func(r sslDecoder, v value, s *sslSettings) { s.hsts.Take(v, r.AsDuration(0, maxHSTS)) }},
 		{Name: "client_auth", Form: "section", Doc: "client certificate authentication",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.clientAuth.Take(v, r.clientAuth) }},
-		{Name: "acme", Form: "section", Doc: "certificates that the control node obtains and renews; see [TLS and certificates](tls.md)",
+		{Name: "acme", Form: "section",
+			Doc: "certificates that the control node obtains and renews; see [TLS and certificates](tls.md)",
 			Read: func(r sslDecoder, v value, s *sslSettings) {
 				s.hasACME = true
 				s.acme.Take(v, acmeDecoder{r.fileReader}.decode)
@@ -110,13 +117,18 @@ const defaultSubjectHeader = "X-Client-Subject"
 var clientAuthSection = section[sslDecoder, clientAuth]{
 	Form: "a mapping such as {mode: require, ca_file: clients.pem}",
 	Keys: []key[sslDecoder, clientAuth]{
-		{Name: "mode", Form: "off, request or require", Default: "off", Doc: "request: a client certificate is optional; require: connections without one are rejected. Both modes reject invalid certificates",
+		{Name: "mode", Form: "off, request or require", Default: "off",
+			Doc: "request: a client certificate is optional; require: connections without one are rejected. " +
+				"Both modes reject invalid certificates",
 			Read: func(r sslDecoder, v value, c *clientAuth) {
 				c.mode.TakeUnlessOff(r, v, "off", r.AsChoice("off", "request", "require"))
 			}},
 		{Name: "ca_file", Form: "file name", Doc: "PEM roots that verify client certificates",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.caFile.Take(v, r.FileName) }},
-		{Name: "subject_header", Form: "header name", Default: defaultSubjectHeader, Doc: "the header that carries the client certificate's subject, such as `CN=alice,O=Example`. It is sent to backends, and routes can match it with `headers`. It is removed from all other requests, even if `mode` is off",
+		{Name: "subject_header", Form: "header name", Default: defaultSubjectHeader,
+			Doc: "the header that carries the client certificate's subject, such as `CN=alice,O=Example`. " +
+				"It is sent to backends, and routes can match it with `headers`. " +
+				"It is removed from all other requests, even if `mode` is off",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.subjectHeader.Take(v, r.subjectHeader) }},
 	},
 }
@@ -127,9 +139,9 @@ func (r sslDecoder) clientAuth(v value) (clientAuth, bool) {
 	clientAuthSection.Read(r, v, &c)
 	switch isOn := c.mode.IsSet() && c.mode.Value != "off"; {
 	case isOn && !c.caFile.IsSet():
-		r.Errorf(c.mode.At, "needs the authorities of the clients' certificates: write ca_file")
+		r.Errorf(c.mode.At, "needs a CA to verify client certificates: write ca_file")
 	case isOn:
-		c.ca = r.authorities(c.caFile)
+		c.ca = r.caBundle(c.caFile)
 	case c.caFile.IsSet() && !c.mode.IsSet():
 		r.Warnf(c.caFile.At, "is not used: write mode: request or require")
 	}
@@ -138,7 +150,7 @@ func (r sslDecoder) clientAuth(v value) (clientAuth, bool) {
 
 // subjectHeader reads the name of a request header that only the proxy may set.
 func (r sslDecoder) subjectHeader(v value) (string, bool) {
-	name, ok := r.Text(v, "the name of a header field, such as "+defaultSubjectHeader)
+	name, ok := r.Text(v, "a header name such as "+defaultSubjectHeader)
 	if !ok {
 		return "", false
 	}
@@ -149,8 +161,8 @@ func (r sslDecoder) subjectHeader(v value) (string, bool) {
 		reserved = reserved || folded == field
 	}
 	switch {
-	case !syntax.IsToken(name) || len(name) > longestFieldName:
-		r.Errorf(v, "%s is not the name of a header field: write letters, digits and hyphens", quote(name))
+	case !syntax.IsToken(name) || len(name) > maxHeaderNameBytes:
+		r.Errorf(v, "%s is not a header name: write letters, digits and hyphens", quote(name))
 	case reserved:
 		r.Errorf(v, "%s has another meaning: write a name such as %s", quote(name), defaultSubjectHeader)
 	default:

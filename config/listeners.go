@@ -16,8 +16,8 @@ import (
 const (
 	// maxListeners limits server.listeners. Every node opens a port per listener.
 	maxListeners = 100
-	// longestListenerName is the maximum length of a listener name, in bytes.
-	longestListenerName = 64
+	// maxListenerNameBytes is the maximum length of a listener name, in bytes.
+	maxListenerNameBytes = 64
 )
 
 // listenerSettings is an item of server.listeners as written.
@@ -40,15 +40,18 @@ var listenersSection = section[listenerDecoder, listenerSettings]{
 	Keys: []key[listenerDecoder, listenerSettings]{
 		{Name: "name", Form: "text", Doc: "identifies the listener in a route's `listeners`, in commands and in logs",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.name.Take(v, r.newListenerName) }},
-		{Name: "host", Form: "host name or IP address", Doc: "the address that every node listens on, unless overridden by `--listen`; the default is all addresses",
+		{Name: "host", Form: "host name or IP address",
+			Doc:  "the address that every node listens on, unless overridden by `--listen`; the default is all addresses",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.host.Take(v, r.listenHost) }},
 		{Name: "port", Form: "number, 1 to 65535", Doc: "",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.port.Take(v, r.Port) }},
-		{Name: "ssl", Form: "true or false", Default: "false", Doc: "enables TLS with the certificates in the `ssl` section, even if `ssl.enabled` is false",
+		{Name: "ssl", Form: "true or false", Default: "false",
+			Doc:  "enables TLS with the certificates in the `ssl` section, even if `ssl.enabled` is false",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.ssl.Take(v, r.Bool) }},
 		{Name: "proxy_protocol", Form: "true or false", Default: "false", Doc: "see `server.proxy_protocol`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.proxyProtocol.Take(v, r.Bool) }},
-		{Name: "default", Form: "true or false", Default: "false", Doc: "the listener also serves routes that do not set `listeners`",
+		{Name: "default", Form: "true or false", Default: "false",
+			Doc:  "the listener also serves routes that do not set `listeners`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.isDefault.Take(v, r.Bool) }},
 		{Name: "http3", Form: "true or false", Default: "false", Doc: "see `server.http3`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.http3.Take(v, r.Bool) }},
@@ -62,7 +65,8 @@ func (r listenerDecoder) checkHTTP3(on, proxyProtocol option[bool], tls bool, en
 	case !tls:
 		r.Errorf(on.At, "HTTP/3 is always encrypted, and this listener has no TLS: %s, or delete http3", enable)
 	case proxyProtocol.Value:
-		r.Errorf(on.At, "HTTP/3 has no PROXY protocol, so nodes would take the proxy for the client: delete http3 or proxy_protocol")
+		r.Errorf(on.At, "HTTP/3 has no PROXY protocol, so nodes would mistake the proxy for the client: "+
+			"delete http3 or proxy_protocol")
 	}
 }
 
@@ -109,8 +113,9 @@ func (r listenerDecoder) listenerName(v value) (string, bool) {
 		return "", false
 	}
 	odd := func(c rune) bool { return !model.IsUnreserved(byte(c)) || c >= 0x80 || c == '~' }
-	if name == "" || len(name) > longestListenerName || strings.ContainsFunc(name, odd) {
-		r.Errorf(v, "%s is not a name: write up to %d letters, digits, dots, underscores and hyphens", quote(name), longestListenerName)
+	if name == "" || len(name) > maxListenerNameBytes || strings.ContainsFunc(name, odd) {
+		r.Errorf(v, "%s is not a name: write up to %d letters, digits, dots, underscores and hyphens",
+			quote(name), maxListenerNameBytes)
 		return "", false
 	}
 	if name == model.MainListener {
@@ -119,8 +124,8 @@ func (r listenerDecoder) listenerName(v value) (string, bool) {
 	return name, true
 }
 
-// listenersOfRoute reads a route's listeners and sorts them, since their order is insignificant.
-func (r matchDecoder) listenersOfRoute(v value) ([]string, bool) {
+// routeListeners reads a route's listeners and sorts them, since their order is insignificant.
+func (r matchDecoder) routeListeners(v value) ([]string, bool) {
 	before := r.ErrorCount()
 	var names []string
 	r.List(r.Words(v), "a list such as [internal]", func(item value) {
@@ -148,10 +153,12 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 	further := make(map[string]*resourcev1.Listener)
 	if s.httpPort.IsSet() {
 		plain := &resourcev1.Listener{
-			Host: out.Listener.Host, Port: s.httpPort.Value, ProxyProtocol: out.Listener.ProxyProtocol, HttpsRedirect: true, HttpsPort: s.httpsPort.Value,
+			Host: out.Listener.Host, Port: s.httpPort.Value, ProxyProtocol: out.Listener.ProxyProtocol, HttpsRedirect: true,
+			HttpsPort: s.httpsPort.Value,
 		}
 		if out.Listener.Certificate == "" {
-			r.Errorf(s.httpPort.At, "redirects to https, but ssl is off: switch it on with ssl: {enabled: true}, or write server.port for plain HTTP")
+			r.Errorf(s.httpPort.At, "redirects to https, but ssl is off: switch it on with ssl: {enabled: "+
+				"true}, or write server.port for plain HTTP")
 		}
 		ports.add(model.PlainListenerName, s.httpPort, plain)
 		further[model.PlainListenerName] = plain
@@ -165,7 +172,7 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 		}
 		if l.ssl.Value {
 			if resource.Certificate = model.CertificateName; !certificate {
-				r.Errorf(l.ssl.At, "TLS needs a certificate: write cert_file and key_file in the section ssl")
+				r.Errorf(l.ssl.At, "TLS needs a certificate: write cert_file and key_file in the ssl section")
 			}
 		}
 		r.checkHTTP3(l.http3, l.proxyProtocol, l.ssl.Value, "write ssl: true")
@@ -236,18 +243,19 @@ func (s *routeSet) checkListeners(all map[string]*resourcev1.Listener) {
 				continue
 			}
 			if name == model.ListenerName || l.GetHttpsRedirect() || l.GetAdditional().GetDefault() {
-				s.refuseTwice(g, name)
+				s.rejectDuplicate(g, name)
 			}
 		}
 	}
 }
 
-// refuseTwice rejects g if a route without listeners matches the same requests.
-func (s *routeSet) refuseTwice(g *routeGroup, listener string) {
+// rejectDuplicate rejects g if a route without listeners matches the same requests.
+func (s *routeSet) rejectDuplicate(g *routeGroup, listener string) {
 	rule := g.first.rule()
 	for _, host := range g.first.claimedHosts() {
 		if other := s.claimant(claim{rule, site{host: host}}); other != nil {
-			s.r.Errorf(g.first.listeners.At, "the listener %s already serves the route on %s, which matches the same requests and names no listener: write listeners there too",
+			s.r.Errorf(g.first.listeners.At, "the listener %s already serves the route on %s, "+
+				"which matches the same requests and names no listener: write listeners there too",
 				model.ShownListener(listener), s.r.LineOf(other.first.at))
 			return
 		}

@@ -78,7 +78,7 @@ func TestHTTP3(t *testing.T) {
 		t.Errorf("%v, %v", x, y)
 	}
 	const withProxy = "server:\n  trusted_proxies: [10.0.0.1]\n  proxy_protocol: true\n  http3: true\n  reverse_proxy: [{}]\n"
-	wantProblems(t, withProxy+ssl, files, "4: server.http3: HTTP/3 has no PROXY protocol, so nodes would take the proxy for the client: delete http3 or proxy_protocol")
+	wantProblems(t, withProxy+ssl, files, "4: server.http3: HTTP/3 has no PROXY protocol, so nodes would mistake the proxy for the client: delete http3 or proxy_protocol")
 }
 
 func TestInvalidListeners(t *testing.T) {
@@ -96,7 +96,7 @@ func TestInvalidListeners(t *testing.T) {
 		{"  listeners: [{name: x}]\n" + route, "2: server.listeners[0]: the listener has no port: write one, such as port: 8081"},
 		{"  listeners: [{name: main, port: 1}]\n" + route, `2: server.listeners[0].name: "main" is the name of the listener of server.port: write another name`},
 		{"  listeners: [{name: 'a=b', port: 1}]\n" + route, `2: server.listeners[0].name: "a=b" is not a name: write up to 64 letters, digits, dots, underscores and hyphens`},
-		{"  listeners: [{name: x, port: 1, ssl: true}]\n" + route, "2: server.listeners[0].ssl: TLS needs a certificate: write cert_file and key_file in the section ssl"},
+		{"  listeners: [{name: x, port: 1, ssl: true}]\n" + route, "2: server.listeners[0].ssl: TLS needs a certificate: write cert_file and key_file in the ssl section"},
 		{"  listeners: [{name: x, port: 1, proxy_protocol: true}]\n" + route, "2: server.listeners[0].proxy_protocol: needs trusted_proxies: write the addresses of the proxies that send the header"},
 		{"  listeners: [{name: x, port: 1, http3: true}]\n" + route, "2: server.listeners[0].http3: HTTP/3 is always encrypted, and this listener has no TLS: write ssl: true, or delete http3"},
 		{"  reverse_proxy: [{listeners: [http]}]\n", `2: server.reverse_proxy[0].listeners: there is no listener "http": write server.http_port, or another name`},

@@ -14,8 +14,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// warnOfLoops warns about redirects that lead back to the same route on any listener.
-func (s *routeSet) warnOfLoops(listeners map[string]*resourcev1.Listener) {
+// warnLoops warns about redirects that lead back to the same route on any listener.
+func (s *routeSet) warnLoops(listeners map[string]*resourcev1.Listener) {
 	steps := maxReachSteps
 	for _, g := range s.groups {
 		to := g.redirect.Value
@@ -27,7 +27,8 @@ func (s *routeSet) warnOfLoops(listeners map[string]*resourcev1.Listener) {
 				continue
 			}
 			advice := "redirects to this route again: write another path or host, or delete the route"
-			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.Or("prefix") == "prefix" && strings.Trim(to.To, "/") != strings.Trim(g.first.path.Or("/"), "/") || to.To == g.first.path.Value+"/" {
+			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.Or("prefix") == "prefix" &&
+				strings.Trim(to.To, "/") != strings.Trim(g.first.path.Or("/"), "/") || to.To == g.first.path.Value+"/" {
 				advice = "is a path of this route too, so it redirects again: write match: exact"
 			}
 			s.r.Warnf(g.redirect.At, "%s %s", quote(to.To), advice)
@@ -137,7 +138,8 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 	if g.first.listeners.IsSet() {
 		own.listener = cmp.Or(at.listener, model.ListenerName)
 	}
-	if !slices.Contains(g.first.sites(), own) || own.listener == "" && l.GetAdditional() != nil && !l.GetAdditional().GetDefault() {
+	if !slices.Contains(g.first.sites(), own) || own.listener == "" && l.GetAdditional() != nil &&
+		!l.GetAdditional().GetDefault() {
 		return false
 	}
 	if s.rivalled(g, path, steps) {
@@ -152,7 +154,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 	} else if l.GetAdditional() == nil || l.GetAdditional().GetDefault() {
 		sites = append(sites, site{host: at.host})
 	}
-	for _, rule := range placesOf(path) {
+	for _, rule := range matchingRules(path) {
 		for _, at := range sites {
 			if s.alike[claim{rule, at}] > 0 && g.place(at).rule != rule {
 				return false
@@ -172,7 +174,8 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 		if *steps--; *steps < 0 {
 			return false
 		}
-		if other.order == 0 || other.priority() != 0 || !slices.ContainsFunc(other.first.sites(), func(of site) bool { return slices.Contains(sites, of) }) {
+		if other.order == 0 || other.priority() != 0 ||
+			!slices.ContainsFunc(other.first.sites(), func(of site) bool { return slices.Contains(sites, of) }) {
 			continue
 		}
 		*steps -= 1000 // compiling is much slower than comparing
@@ -183,8 +186,8 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 	return false
 }
 
-// placesOf returns the exact and prefix rules that match path, in order of precedence.
-func placesOf(path string) []string {
+// matchingRules returns the exact and prefix rules that match path, in order of precedence.
+func matchingRules(path string) []string {
 	rules := []string{"= " + path}
 	for end := len(path); end > 0; end = strings.LastIndexByte(path[:end], '/') {
 		if path[end-1] != '/' {

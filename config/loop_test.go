@@ -66,11 +66,11 @@ func TestRedirectLoopsBetweenListeners(t *testing.T) {
 func TestHeadersOfTheWrongDirection(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for written, want := range map[string]string{
-		"request_headers: {set: {Set-Cookie: a=b}}":                      "request_headers.set.Set-Cookie: warning: Set-Cookie is a header of responses: write it below response_headers",
-		"request_headers: {add: {Strict-Transport-Security: max-age=1}}": "request_headers.add.Strict-Transport-Security: warning: Strict-Transport-Security is a header of responses: write it below response_headers",
-		"request_headers: {set: {Access-Control-Allow-Origin: '*'}}":     "request_headers.set.Access-Control-Allow-Origin: warning: Access-Control-Allow-Origin is a header of responses: write it below response_headers",
-		"request_headers: {set: {Server: a}}":                            "request_headers.set.Server: warning: Server is a header of responses: write it below response_headers",
-		"response_headers: {set: {Authorization: a}}":                    "response_headers.set.Authorization: warning: Authorization is a header of requests: write it below request_headers",
+		"request_headers: {set: {Set-Cookie: a=b}}":                      "request_headers.set.Set-Cookie: warning: Set-Cookie is a response header: write it below response_headers",
+		"request_headers: {add: {Strict-Transport-Security: max-age=1}}": "request_headers.add.Strict-Transport-Security: warning: Strict-Transport-Security is a response header: write it below response_headers",
+		"request_headers: {set: {Access-Control-Allow-Origin: '*'}}":     "request_headers.set.Access-Control-Allow-Origin: warning: Access-Control-Allow-Origin is a response header: write it below response_headers",
+		"request_headers: {set: {Server: a}}":                            "request_headers.set.Server: warning: Server is a response header: write it below response_headers",
+		"response_headers: {set: {Authorization: a}}":                    "response_headers.set.Authorization: warning: Authorization is a request header: write it below request_headers",
 		"response_headers: {set: {X-A: a}, remove: [x-a]}":               "response_headers: warning: X-A is listed below set and below remove: delete one of them",
 	} {
 		wantProblems(t, routeEntry(written), nil, at+want)

@@ -15,10 +15,10 @@ import (
 const (
 	// maxMethods and maxFieldMatches are small enough for a linear scan per request.
 	maxMethods, maxFieldMatches = 32, 32
-	// longestMatchName and longestMatchValue are in bytes.
-	longestMatchName, longestMatchValue = 128, 1 << 10
-	// maxAlike limits the conditional routes per host and path, which are matched sequentially.
-	maxAlike = 1000
+	// maxMatchNameBytes and maxMatchValueBytes are in bytes.
+	maxMatchNameBytes, maxMatchValueBytes = 128, 1 << 10
+	// maxConditionalRoutes limits the conditional routes per host and path, which are matched sequentially.
+	maxConditionalRoutes = 1000
 )
 
 type matchDecoder struct{ *syntax.Reader }
@@ -65,7 +65,9 @@ func (r matchDecoder) queryMatches(v value) ([]*resourcev1.FieldMatch, bool) {
 }
 
 // fieldMatches reads a mapping of names to conditions. It calls one to parse and validate each entry.
-func (r matchDecoder) fieldMatches(v value, form string, one func(at place, name string, v value) (*resourcev1.FieldMatch, bool)) ([]*resourcev1.FieldMatch, bool) {
+func (r matchDecoder) fieldMatches(
+	v value, form string, one func(at place, name string, v value) (*resourcev1.FieldMatch, bool),
+) ([]*resourcev1.FieldMatch, bool) {
 	before := r.ErrorCount()
 	if v.Node.Kind != yaml.MappingNode || len(v.Node.Content) == 0 {
 		r.WrongValue(v, "write "+form+", or delete the key")
@@ -81,7 +83,7 @@ func (r matchDecoder) fieldMatches(v value, form string, one func(at place, name
 			r.Errorf(at, "a route has at most %d conditions here: write fewer", maxFieldMatches)
 			return nil, false
 		case slices.ContainsFunc(out, func(other *resourcev1.FieldMatch) bool { return other.Name == m.Name }):
-			r.Errorf(at, "is listed twice, in two spellings: keep one of them")
+			r.Errorf(at, "is listed twice with different case: keep one of them")
 		default:
 			out = append(out, m)
 		}
@@ -97,7 +99,7 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 	case instead != "":
 		r.Errorf(at, "%s is not a header: write %s", name, instead)
 		return nil, false
-	case !syntax.IsToken(name) || len(name) > longestMatchName:
+	case !syntax.IsToken(name) || len(name) > maxMatchNameBytes:
 		r.Errorf(at, "%s is not a header name: write one such as X-Version", quote(name))
 		return nil, false
 	case m.Name == "host":
@@ -121,8 +123,8 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 }
 
 func (r matchDecoder) parameterMatch(at place, name string, v value) (*resourcev1.FieldMatch, bool) {
-	if name == "" || len(name) > longestMatchName {
-		r.Errorf(at, "the name of a parameter must have 1 to %d bytes: write it without percent-encodings", longestMatchName)
+	if name == "" || len(name) > maxMatchNameBytes {
+		r.Errorf(at, "the name of a parameter must have 1 to %d bytes: write it without percent-encodings", maxMatchNameBytes)
 		return nil, false
 	}
 	m := &resourcev1.FieldMatch{Name: name}
@@ -136,10 +138,10 @@ type condition struct {
 }
 
 var conditionSection = section[matchDecoder, condition]{
-	Form: `a text such as "2", or {regex: "^2"}, or {present: true}`,
+	Form: `a string such as "2", or {regex: "^2"}, or {present: true}`,
 	Keys: []key[matchDecoder, condition]{
 		{Name: "regex", Form: "regex", Doc: "an RE2 regex; matches anywhere in the value unless anchored",
-			Read: func(r matchDecoder, v value, c *condition) { c.regex.Take(v, r.valueExpression) }},
+			Read: func(r matchDecoder, v value, c *condition) { c.regex.Take(v, r.valueRegex) }},
 		{Name: "present", Form: "true or false", Doc: "true: must be present, with any value; false: must be absent",
 			Read: func(r matchDecoder, v value, c *condition) { c.present.Take(v, r.Bool) }},
 	},
@@ -153,8 +155,8 @@ func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
 	}
 	if v.Node.Kind != yaml.MappingNode {
 		text, ok := r.Text(v, conditionSection.Form)
-		if ok && len(text) > longestMatchValue {
-			r.Errorf(v, "the value has %d bytes: write at most %d", len(text), longestMatchValue)
+		if ok && len(text) > maxMatchValueBytes {
+			r.Errorf(v, "the value has %d bytes: write at most %d", len(text), maxMatchValueBytes)
 			return false
 		}
 		if ok && !strings.HasPrefix(m.Name, "if-") { // "*" is a valid value of If-Match
@@ -194,8 +196,8 @@ func (r matchDecoder) checkExact(v value, text string) {
 	}
 }
 
-func (r matchDecoder) valueExpression(v value) (string, bool) {
-	text, ok := r.Text(v, `an expression such as "^2"`)
+func (r matchDecoder) valueRegex(v value) (string, bool) {
+	text, ok := r.Text(v, `a regex such as "^2"`)
 	return text, ok && r.CheckRegex(v, text)
 }
 

@@ -46,7 +46,7 @@ func TestLongNamesAreTruncated(t *testing.T) {
 		t.Fatal(got)
 	}
 	for _, name := range got {
-		if len(name) > longestRouteName || !utf8.ValidString(name) || !strings.HasPrefix(name, "~ ^(/sehr-läng/sehr") {
+		if len(name) > maxRouteNameBytes || !utf8.ValidString(name) || !strings.HasPrefix(name, "~ ^(/sehr-läng/sehr") {
 			t.Errorf("%d bytes: %q", len(name), name)
 		}
 	}
@@ -139,7 +139,7 @@ func TestConditionProblems(t *testing.T) {
 		"query:":                                        `query: the value is missing: write a mapping such as {beta: "1"}, or delete the key`,
 		"headers: {Host: a.com}":                        "headers.Host: the host is not a header: write hosts",
 		"headers: {'X A': a}":                           `headers."X A": "X A" is not a header name: write one such as X-Version`,
-		"headers: {X-A: 1, x-a: 1}":                     "headers.x-a: is listed twice, in two spellings: keep one of them",
+		"headers: {X-A: 1, x-a: 1}":                     "headers.x-a: is listed twice with different case: keep one of them",
 		"headers: {X-A: ' a'}":                          `headers.X-A: " a" begins or ends with a space, which headers ignore: delete it`,
 		`headers: {X-A: "a\nb"}`:                        `headers.X-A: "a\nb" has a control character, which headers cannot have: delete it`,
 		"headers: {X-A: true}":                          `headers.X-A: true is not text: write "true", in quotes`,
@@ -163,7 +163,7 @@ func TestLimitsOfConditions(t *testing.T) {
 	wantProblems(t, routeEntry("query: {"+many.String()+"}"), nil, "3: server.reverse_proxy[0].query.p32: a route has at most 32 conditions here: write fewer")
 	var b strings.Builder
 	b.WriteString("server:\n  reverse_proxy:\n")
-	for i := range maxAlike {
+	for i := range maxConditionalRoutes {
 		fmt.Fprintf(&b, "    - {path: /a, query: {v: '%d'}}\n", i)
 	}
 	b.WriteString("    - {path: /a}\n    - {path: /a, port: 80, hosts: [a.com], query: {v: a}}\n")

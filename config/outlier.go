@@ -13,9 +13,9 @@ import (
 // Outlier detection bounds. An ejection shorter than a request has no effect, and a backend that needs more
 // than a day should be removed from the config.
 const (
-	leastEjection, mostEjection             = 100 * time.Millisecond, 24 * time.Hour
-	leastOutlierWindow, mostOutlierWindow   = time.Second, time.Hour
-	mostConsecutive, mostMinimumRequests    = 10_000, 1_000_000
+	minEjection, maxEjection                = 100 * time.Millisecond, 24 * time.Hour
+	minOutlierWindow, maxOutlierWindow      = time.Second, time.Hour
+	maxConsecutive, maxMinimumRequests      = 10_000, 1_000_000
 	defaultBaseEjection, defaultMaxEjection = 30 * time.Second, 5 * time.Minute
 )
 
@@ -37,35 +37,45 @@ type outlierDecoder struct{ *syntax.Reader }
 var outlierSection = section[outlierDecoder, resourcev1.OutlierDetection]{
 	Form: "a mapping such as {consecutive_failures: 5, base_ejection_time: 30s}",
 	Keys: []key[outlierDecoder, resourcev1.OutlierDetection]{
-		{Name: "consecutive_failures", Form: "number, 0 to 10000", Default: "5", Doc: "the number of consecutive failures that ejects a backend; 0 disables this check",
+		{Name: "consecutive_failures", Form: "number, 0 to 10000", Default: "5",
+			Doc: "the number of consecutive failures that ejects a backend; 0 disables this check",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
-				r.CountInto(v, mostConsecutive, &o.ConsecutiveFailures)
+				r.CountInto(v, maxConsecutive, &o.ConsecutiveFailures)
 			}},
-		{Name: "failure_percent", Form: "number, 0 to 100", Default: "0", Doc: "the percentage of failed requests that ejects a backend; 0 disables this check",
+		{Name: "failure_percent", Form: "number, 0 to 100", Default: "0",
+			Doc: "the percentage of failed requests that ejects a backend; 0 disables this check",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, 100, &o.FailurePercent)
 			}},
-		{Name: "minimum_requests", Form: "number, 0 to 1000000", Default: "20", Doc: "the minimum number of requests per `interval` for `failure_percent` to apply",
+		{Name: "minimum_requests", Form: "number, 0 to 1000000", Default: "20",
+			Doc: "the minimum number of requests per `interval` for `failure_percent` to apply",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
-				r.CountInto(v, mostMinimumRequests, &o.MinimumRequests)
+				r.CountInto(v, maxMinimumRequests, &o.MinimumRequests)
 			}},
-		{Name: "interval", Form: "duration, 1s to 1h", Default: "10s", Doc: "the period over which `failure_percent` is measured; each period without an ejection shortens the next ejection by `base_ejection_time`",
+		{Name: "interval", Form: "duration, 1s to 1h", Default: "10s",
+			Doc: "the period over which `failure_percent` is measured; " +
+				"each period without an ejection shortens the next ejection by `base_ejection_time`",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
-				r.DurationInto(v, leastOutlierWindow, mostOutlierWindow, &o.Interval)
+				r.DurationInto(v, minOutlierWindow, maxOutlierWindow, &o.Interval)
 			}},
-		{Name: "base_ejection_time", Form: "duration, 100ms to 24h", Default: "30s", Doc: "the duration of the first ejection; the second lasts twice as long, the third three times, and so on",
+		{Name: "base_ejection_time", Form: "duration, 100ms to 24h", Default: "30s",
+			Doc: "the duration of the first ejection; the second lasts twice as long, the third three times, and so on",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
-				r.DurationInto(v, leastEjection, mostEjection, &o.BaseEjectionTime)
+				r.DurationInto(v, minEjection, maxEjection, &o.BaseEjectionTime)
 			}},
-		{Name: "max_ejection_time", Form: "duration, 100ms to 24h", Default: "5m", Doc: "the maximum duration of an ejection; the default is raised to `base_ejection_time` if that is longer",
+		{Name: "max_ejection_time", Form: "duration, 100ms to 24h", Default: "5m",
+			Doc: "the maximum duration of an ejection; the default is raised to `base_ejection_time` if that is longer",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
-				r.DurationInto(v, leastEjection, mostEjection, &o.MaxEjectionTime)
+				r.DurationInto(v, minEjection, maxEjection, &o.MaxEjectionTime)
 			}},
-		{Name: "max_ejection_percent", Form: "number, 0 to 100", Default: "50", Doc: "the maximum percentage of the route's backends ejected at once, rounded down: 50 allows none of one backend, or one of three",
+		{Name: "max_ejection_percent", Form: "number, 0 to 100", Default: "50",
+			Doc: "the maximum percentage of the route's backends ejected at once, rounded down: " +
+				"50 allows none of one backend, or one of three",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, 100, &o.MaxEjectionPercent)
 			}},
-		{Name: "panic_percent", Form: "number, 0 to 100", Default: "0", Doc: "ejections are ignored if they and failed health checks would leave no backends, or less than this percentage",
+		{Name: "panic_percent", Form: "number, 0 to 100", Default: "0",
+			Doc:  "ejections are ignored if they and failed health checks would leave no backends, or less than this percentage",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) { r.CountInto(v, 100, &o.PanicPercent) }},
 	},
 }
@@ -82,7 +92,8 @@ func (r outlierDecoder) decode(v value) (*resourcev1.OutlierDetection, bool) {
 	case o.MaxEjectionTime == nil:
 		o.MaxEjectionTime = durationpb.New(max(base, defaultMaxEjection))
 	case o.MaxEjectionTime.AsDuration() < base:
-		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time, which is %s: write at least that, or delete max_ejection_time", visible.Duration(base))
+		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time, which is %s: "+
+			"write at least that, or delete max_ejection_time", visible.Duration(base))
 		return nil, false
 	}
 	if o.ConsecutiveFailures == 0 && o.FailurePercent == 0 {

@@ -49,7 +49,7 @@ func NamedFiles(document []byte) []string {
 		if !isFileMarker(name) {
 			names = append(names, name)
 		}
-		return nil, errors.New("only its name is wanted")
+		return nil, errors.New("only the name is needed")
 	}, time.Now())
 	return names
 }
@@ -95,7 +95,7 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 		}
 		return nil, r.Problems()
 	}
-	if r.refuseOther(top) {
+	if r.rejectForeignConfig(top) {
 		return nil, r.Problems()
 	}
 	r.scheme = schemeOf(top)
@@ -151,16 +151,19 @@ var documentSection = section[*reader, documentSettings]{
 			}},
 		{Name: "ssl", Form: "section", Doc: "TLS between clients and nodes",
 			Read: func(r *reader, v value, d *documentSettings) {
-				d.ssl.Take(v, func(v value) (s sslSettings, ok bool) { return s, sslSection.Read(sslDecoder{r.fileReader}, v, &s) })
+				d.ssl.Take(v, func(v value) (s sslSettings, ok bool) {
+					return s, sslSection.Read(sslDecoder{r.fileReader}, v, &s)
+				})
 			}},
-		{Name: "extensions", Form: "list of extensions", Default: "[]", Doc: "the Python server's extensions; those of type routing define routes",
+		{Name: "extensions", Form: "list of extensions", Default: "[]",
+			Doc: "the Python server's extensions; those of type routing define routes",
 			Read: func(r *reader, v value, d *documentSettings) {
 				r.legacy.Extensions(v, &d.locations.all, &d.security.Security)
 			}},
 		{Name: "http", Use: syntax.Unused, Note: notUsed + ": nodes serve no files"},
 		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
 			Read: func(r *reader, v value, d *documentSettings) { r.legacy.PasswordLocations(v, &d.server.passwords) }},
-		{Name: "logging", Use: syntax.Unused, Note: notUsed + ": nodes log as their --log-format and --log-level say"},
+		{Name: "logging", Use: syntax.Unused, Note: notUsed + ": use --log-format and --log-level on the nodes"},
 		{Name: "redirect_instructions", Use: syntax.Unused, Note: "write it below server",
 			Read: func(r *reader, v value, d *documentSettings) { r.legacy.Redirects(v, &d.redirects) }},
 		{Name: "backlog", Use: syntax.Unused, Note: notUsed},
@@ -198,27 +201,39 @@ type serverSettings struct {
 var serverSection = section[*reader, serverSettings]{
 	Form: "a mapping with host, port and reverse_proxy",
 	Keys: []key[*reader, serverSettings]{
-		{Name: "host", Form: "host name or IP address", Doc: "the address that every node listens on, unless overridden by `--listen`; the default is all IPv4 and IPv6 addresses, and `0.0.0.0` is IPv4 only",
+		{Name: "host", Form: "host name or IP address",
+			Doc: "the address that every node listens on, unless overridden by `--listen`; " +
+				"the default is all IPv4 and IPv6 addresses, and `0.0.0.0` is IPv4 only",
 			Read: func(r *reader, v value, s *serverSettings) { s.host.Take(v, listenerDecoder{r.Reader}.listenHost) }},
 		{Name: "port", Form: "number, 1 to 65535", Default: "8000", Doc: "the port that every node listens on",
 			Read: func(r *reader, v value, s *serverSettings) { s.port.Take(v, r.Port) }},
-		{Name: "http_port", Form: "number, 1 to 65535", Doc: "an additional plain HTTP port that redirects the hosts of routes and certificates to HTTPS",
+		{Name: "http_port", Form: "number, 1 to 65535",
+			Doc:  "an additional plain HTTP port that redirects the hosts of routes and certificates to HTTPS",
 			Read: func(r *reader, v value, s *serverSettings) { s.httpPort.Take(v, r.Port) }},
-		{Name: "https_port", Form: "number, 1 to 65535", Doc: "the public port used in HTTPS redirects and advertised for HTTP/3, if it differs from `port`",
+		{Name: "https_port", Form: "number, 1 to 65535",
+			Doc:  "the public port used in HTTPS redirects and advertised for HTTP/3, if it differs from `port`",
 			Read: func(r *reader, v value, s *serverSettings) { s.httpsPort.Take(v, r.Port) }},
-		{Name: "http3", Form: "true or false", Default: "false", Doc: "also serves HTTP/3, on the same port number over UDP; see [HTTP/3](http3.md)",
+		{Name: "http3", Form: "true or false", Default: "false",
+			Doc:  "also serves HTTP/3, on the same port number over UDP; see [HTTP/3](http3.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.http3.Take(v, r.Bool) }},
 		{Name: "listeners", Form: "list of listeners", Default: "[]", Doc: "additional addresses that every node listens on",
 			Read: func(r *reader, v value, s *serverSettings) { s.listeners.Take(v, listenerDecoder{r.Reader}.decode) }},
-		{Name: "proxy_protocol", Form: "true or false", Default: "false", Doc: "expects a PROXY protocol header (version 1 or 2) with the client address on connections from trusted proxies; other connections are served without one",
+		{Name: "proxy_protocol", Form: "true or false", Default: "false",
+			Doc: "expects a PROXY protocol header (version 1 or 2) with the client address on connections from trusted " +
+				"proxies; other connections are served without one",
 			Read: func(r *reader, v value, s *serverSettings) { s.proxyProtocol.Take(v, r.Bool) }},
-		{Name: "trusted_proxies", Form: "list of networks and addresses", Default: "[]", Doc: "X-Forwarded-* and X-Request-ID from these addresses are trusted and extended, and so is `Forwarded` without X-Forwarded-*; from other clients they are replaced, and `Forwarded` is removed",
+		{Name: "trusted_proxies", Form: "list of networks and addresses", Default: "[]",
+			Doc: "X-Forwarded-* and X-Request-ID from these addresses are trusted and extended, " +
+				"and so is `Forwarded` without X-Forwarded-*; " +
+				"from other clients they are replaced, and `Forwarded` is removed",
 			Read: func(r *reader, v value, s *serverSettings) { s.trustedProxies.Take(v, r.Networks) }},
 		{Name: "timeouts", Form: "section", Doc: "client and shutdown timeouts",
 			Read: func(r *reader, v value, s *serverSettings) {
 				s.timeouts.Take(v, timeoutsDecoder{r.Reader}.decodeClient)
 			}},
-		{Name: "request_sample", Form: "true or false", Default: "true", Doc: "nodes keep a sample of the last hour's requests in memory, for `pyservectl plan`; see [Security](security.md#sampled-requests)",
+		{Name: "request_sample", Form: "true or false", Default: "true",
+			Doc: "nodes keep a sample of the last hour's requests in memory, for `pyservectl plan`; " +
+				"see [Security](security.md#sampled-requests)",
 			Read: func(r *reader, v value, s *serverSettings) { s.requestSample.Take(v, r.Bool) }},
 		{Name: "dns", Form: "section", Doc: "DNS records that track the nodes; see [DNS](dns.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.dns.Take(v, dnsDecoder{r.fileReader}.decode) }},
@@ -232,10 +247,13 @@ var serverSection = section[*reader, serverSettings]{
 			Read: func(r *reader, v value, s *serverSettings) { s.defaults.Take(v, r.defaults) }},
 		{Name: "reverse_proxy", Form: "list of routes", Default: "[]", Doc: "the routes, which map requests to backends",
 			Read: func(r *reader, v value, s *serverSettings) { s.routes.Take(v, r.routes) }},
-		{Name: "redirect_instructions", Form: "list of paths and URLs", Default: "[]", Doc: "the Python server's redirects: requests for the exact path get a 302 redirect, unless a route or location matches",
+		{Name: "redirect_instructions", Form: "list of paths and URLs", Default: "[]",
+			Doc: "the Python server's redirects: " +
+				"requests for the exact path get a 302 redirect, unless a route or location matches",
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.Redirects(v, &s.redirects) }},
 		{Name: "backlog", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
-		{Name: "proxy_timeout", Use: syntax.Unused, Note: "the cluster does not use this setting: write timeout in a location, or timeouts in a route"},
+		{Name: "proxy_timeout", Use: syntax.Unused, Note: "the cluster does not use this setting: " +
+			"write timeout in a location, or timeouts in a route"},
 		{Name: "default_root", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
 		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.PasswordLocations(v, &s.passwords) }},
@@ -307,7 +325,8 @@ func (r *reader) document(top value) *model.Resources {
 		usedByOther := slices.ContainsFunc(d.server.listeners.Value, func(l listenerSettings) bool { return l.ssl.Value })
 		certificates = sslDecoder{r.fileReader}.addCertificates(d.ssl.At, &d.ssl.Value, usedByOther, out)
 	}
-	listenerDecoder{r.Reader}.checkHTTP3(d.server.http3, d.server.proxyProtocol, out.Listener.Certificate != "", "switch it on with ssl: {enabled: true}")
+	listenerDecoder{r.Reader}.checkHTTP3(d.server.http3, d.server.proxyProtocol, out.Listener.Certificate != "",
+		"switch it on with ssl: {enabled: true}")
 	if out.Listener.Http3 = d.server.http3.Value; out.Listener.Http3 {
 		out.Listener.Http3Port = d.server.httpsPort.Value
 	}
@@ -320,7 +339,7 @@ func (r *reader) document(top value) *model.Resources {
 	routes.defaults = d.server.defaults.Value
 	routes.checkListeners(out.Listeners())
 	routes.checkUnreached()
-	routes.warnOfLoops(out.Listeners())
+	routes.warnLoops(out.Listeners())
 	redirects := append(d.redirects, d.server.redirects...)
 	d.locations.redirects = len(redirects) > 0
 	d.locations.addTo(routes)
@@ -328,29 +347,30 @@ func (r *reader) document(top value) *model.Resources {
 	d.security.narrow(routes)
 	routes.protect(d.server.passwords)
 	routes.security = &d.security
-	isOfUse := func(g *routeGroup) bool {
+	isUseful := func(g *routeGroup) bool {
 		return !g.first.isUnserved && !(g.first.isDeadEnd && legacy.ServesFiles(top))
 	}
-	hasRoute := slices.ContainsFunc(routes.groups, isOfUse)
+	hasRoute := slices.ContainsFunc(routes.groups, isUseful)
 	routes.resources(out)
 	r.addFiles(out)
 	acmeDecoder{r.fileReader}.checkACME(&d.ssl.Value, out)
-	sslDecoder{r.fileReader}.warnOfHostsWithoutCertificate(d.ssl.At, certificates, out)
+	sslDecoder{r.fileReader}.warnHostsWithoutCertificate(d.ssl.At, certificates, out)
 	out.Secrets, out.ControlSecrets = r.secrets, r.controlSecrets
 	if r.ErrorCount() == 0 && !hasRoute {
-		r.refuseEmpty(top)
+		r.rejectEmpty(top)
 	}
 	return out
 }
 
-// refuseEmpty rejects a config without routes. This prevents the active routes from being wiped out by
+// rejectEmpty rejects a config without routes. This prevents the active routes from being wiped out by
 // another program's config, a truncated file, or a Python server config that only serves files.
-func (r *reader) refuseEmpty(top value) {
-	cause, advice := "the document has no route, so every request would get 404", "write a route"
+func (r *reader) rejectEmpty(top value) {
+	cause, advice := "the config has no route, so every request would get 404", "write a route"
 	switch is := otherProgram(top); {
 	case is != "":
 		cause, advice = foreignFile(is), writeRoutes
-	case !slices.ContainsFunc(documentSection.Keys, func(k key[*reader, documentSettings]) bool { return k.Use == syntax.Supported && top.Has(k.Name) }):
+	case !slices.ContainsFunc(documentSection.Keys,
+		func(k key[*reader, documentSettings]) bool { return k.Use == syntax.Supported && top.Has(k.Name) }):
 		cause, advice = "this is not a PyServe configuration", "write a server section"
 	case legacy.ServesFiles(top):
 		advice = "write a route to a web server, because nodes do not serve files"

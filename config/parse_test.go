@@ -133,7 +133,7 @@ func TestUnusedSections(t *testing.T) {
 		"10: server.backlog: "+setting,
 		"11: server.default_root: "+setting,
 		`13: server.redirect_instructions[0]."/start": warning: redirects to /index.html, which no route matches: nodes do not serve files, so write a route to a server that does`,
-		"23: logging: "+section+": nodes log as their --log-format and --log-level say",
+		"23: logging: "+section+": use --log-format and --log-level on the nodes",
 	)
 }
 
@@ -218,7 +218,7 @@ func TestBooleansOfYAML11(t *testing.T) {
 // Such a document would take down the whole site.
 func TestDocumentWithoutRoutes(t *testing.T) {
 	const traefik = "http:\n  routers:\n    api: {rule: \"PathPrefix(`/api`)\", service: api}\n"
-	const none = "the document has no route, so every request would get 404: "
+	const none = "the config has no route, so every request would get 404: "
 	const empty, files = none + "write a route", none + "write a route to a web server, because nodes do not serve files"
 	const foreign = "this is not a PyServe configuration: write a server section"
 	for document, message := range map[string]string{
@@ -259,7 +259,7 @@ ssl:
 		`6: server.reverse_proxy[0].port: "http" is not valid here: write a whole number from 1 to 65535`,
 		`8: server.reverse_proxy[1].hosts[0]: "https://b.example.com/x" is more than a host: write b.example.com, and the rest as path`,
 		`9: server.reverse_proxy[1].health_check.interval: 5 has no unit: write "5s" for seconds (ms, s, m and h are known)`,
-		"11: ssl.enabled: TLS needs a certificate: write cert_file, the path of a PEM file, or acme for one that control gets",
+		"11: ssl.enabled: TLS needs a certificate: write cert_file, the path of a PEM file, or acme for one that the control node obtains",
 		"11: ssl.enabled: TLS needs the certificate's key: write key_file, the path of a PEM file",
 	)
 }

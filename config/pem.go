@@ -55,14 +55,16 @@ func (r *fileReader) readKeyPair(certFile, keyFile option[string]) keyPair {
 	pair := keyPair{encodeCertificates(certificates), pem.EncodeToMemory(key), certificates[0]}
 	if _, err := tls.X509KeyPair(pair.chain, pair.key); err != nil {
 		if strings.Contains(err.Error(), "does not match") {
-			r.Errorf(keyFile.At, "%s is not the key of the certificate in %s: write the names of a matching pair", quote(keyFile.Value), quote(certFile.Value))
+			r.Errorf(keyFile.At, "%s is not the key of the certificate in %s: write the names of a matching pair",
+				quote(keyFile.Value), quote(certFile.Value))
 		} else {
-			r.Errorf(keyFile.At, "the key in %s has an unknown format: write a PKCS #8, PKCS #1 or SEC 1 key in PEM", quote(keyFile.Value))
+			r.Errorf(keyFile.At, "the key in %s has an unknown format: write a PKCS #8, PKCS #1 or SEC 1 key in PEM",
+				quote(keyFile.Value))
 		}
 		return keyPair{}
 	}
-	r.warnOfDates(certFile, certificates[0])
-	r.warnOfChain(certFile, certificates)
+	r.warnDates(certFile, certificates[0])
+	r.warnChain(certFile, certificates)
 	return pair
 }
 
@@ -96,12 +98,14 @@ func (r *fileReader) certificates(file option[string], isChain bool) []*x509.Cer
 		}
 		number++
 		if block.Problem != "" {
-			r.Problemf(!isChain || r.Tolerates(AcceptedBefore), file.At, "certificate %d in %s %s", number, quote(file.Value), block.Problem)
+			r.Problemf(!isChain || r.Tolerates(AcceptedBefore), file.At, "certificate %d in %s %s",
+				number, quote(file.Value), block.Problem)
 			continue
 		}
 		certificate, err := x509.ParseCertificate(block.DER)
 		if err != nil {
-			r.Errorf(file.At, "certificate %d in %s cannot be read: %s", number, quote(file.Value), strings.TrimPrefix(err.Error(), "x509: "))
+			r.Errorf(file.At, "certificate %d in %s cannot be read: %s",
+				number, quote(file.Value), strings.TrimPrefix(err.Error(), "x509: "))
 			return nil
 		}
 		out = append(out, certificate)
@@ -112,7 +116,8 @@ func (r *fileReader) certificates(file option[string], isChain bool) []*x509.Cer
 	case out == nil && number > 0:
 		r.Errorf(file.At, "%s contains no readable certificate: write the name of another file", quote(file.Value))
 	case out == nil:
-		r.Errorf(file.At, "%s %s", quote(file.Value), credentials.DescribeMissing(data, blocks, "certificate", "-----BEGIN CERTIFICATE-----"))
+		r.Errorf(file.At, "%s %s", quote(file.Value),
+			credentials.DescribeMissing(data, blocks, "certificate", "-----BEGIN CERTIFICATE-----"))
 	}
 	return out
 }
@@ -125,14 +130,17 @@ func encodeCertificates(certificates []*x509.Certificate) []byte {
 	return out
 }
 
-func (r *fileReader) warnOfDates(file option[string], certificate *x509.Certificate) {
+func (r *fileReader) warnDates(file option[string], certificate *x509.Certificate) {
 	switch {
 	case r.now.After(certificate.NotAfter):
-		r.Warnf(file.At, "the certificate in %s expired on %s: clients will reject it", quote(file.Value), certificate.NotAfter.UTC().Format(time.DateOnly))
+		r.Warnf(file.At, "the certificate in %s expired on %s: clients will reject it",
+			quote(file.Value), certificate.NotAfter.UTC().Format(time.DateOnly))
 	case r.now.Before(certificate.NotBefore):
-		r.Warnf(file.At, "the certificate in %s is not valid before %s: clients will reject it", quote(file.Value), certificate.NotBefore.UTC().Format("2006-01-02 15:04 UTC"))
+		r.Warnf(file.At, "the certificate in %s is not valid before %s: clients will reject it",
+			quote(file.Value), certificate.NotBefore.UTC().Format("2006-01-02 15:04 UTC"))
 	case model.ExpiresSoon(certificate.NotAfter, r.now):
-		r.Warnf(file.At, "the certificate in %s expires on %s: renew it", quote(file.Value), certificate.NotAfter.UTC().Format(time.DateOnly))
+		r.Warnf(file.At, "the certificate in %s expires on %s: renew it",
+			quote(file.Value), certificate.NotAfter.UTC().Format(time.DateOnly))
 	}
 }
 
@@ -146,12 +154,14 @@ func (r *fileReader) privateKey(file option[string]) *pem.Block {
 	blocks := credentials.ParsePEM(data)
 	i := slices.IndexFunc(blocks, credentials.PEMBlock.IsKey)
 	if i < 0 {
-		r.Errorf(file.At, "%s %s", quote(file.Value), credentials.DescribeMissing(data, blocks, "private key", "-----BEGIN PRIVATE KEY-----"))
+		r.Errorf(file.At, "%s %s", quote(file.Value),
+			credentials.DescribeMissing(data, blocks, "private key", "-----BEGIN PRIVATE KEY-----"))
 		return nil
 	}
 	switch key := blocks[i]; {
 	case key.Encrypted:
-		r.Errorf(file.At, "the key in %s is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)", quote(file.Value))
+		r.Errorf(file.At, "the key in %s is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)",
+			quote(file.Value))
 	case key.Problem != "":
 		r.Errorf(file.At, "the key in %s %s", quote(file.Value), key.Problem)
 	case key.Kind == "OPENSSH PRIVATE KEY":
@@ -162,16 +172,16 @@ func (r *fileReader) privateKey(file option[string]) *pem.Block {
 	return nil
 }
 
-// authorities returns the CA certificates in a file as PEM. Each file is parsed once.
-func (r *fileReader) authorities(file option[string]) []byte {
-	bundle, ok := r.files.authorities[file.Value]
+// caBundle returns the CA certificates in a file as PEM. Each file is parsed once.
+func (r *fileReader) caBundle(file option[string]) []byte {
+	bundle, ok := r.files.caBundles[file.Value]
 	if !ok {
 		if r.isNameOnly(file) {
 			bundle = []byte(file.Value)
 		} else {
 			bundle = encodeCertificates(r.certificates(file, false))
 		}
-		r.files.authorities[file.Value] = bundle
+		r.files.caBundles[file.Value] = bundle
 	}
 	return bundle
 }
@@ -233,26 +243,30 @@ var (
 	tlsFeature = asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 24}
 )
 
-// warnOfChain warns about defects other than validity dates that cause clients to reject a chain. The leaf
+// warnChain warns about defects other than validity dates that cause clients to reject a chain. The leaf
 // must be first.
-func (r *fileReader) warnOfChain(file option[string], chain []*x509.Certificate) {
+func (r *fileReader) warnChain(file option[string], chain []*x509.Certificate) {
 	leaf := chain[0]
 	has := func(id asn1.ObjectIdentifier) bool {
 		return slices.ContainsFunc(leaf.Extensions, func(e pkix.Extension) bool { return e.Id.Equal(id) })
 	}
 	if len(leaf.DNSNames)+len(leaf.IPAddresses) == 0 {
-		r.Warnf(file.At, "the certificate in %s has only a common name: most clients will reject it; request one with the host as subject alternative name", quote(file.Value))
+		r.Warnf(file.At, "the certificate in %s has only a common name: most clients will reject it; "+
+			"request one with the host as subject alternative name", quote(file.Value))
 	}
 	// Public CAs never sign a leaf directly with a trusted root. Private CAs may.
 	isPublic := len(leaf.IssuingCertificateURL) > 0 || has(signedTimestamps)
 	switch isSelfSigned := isIssuer(leaf, leaf); {
 	case isSelfSigned:
 	case len(chain) > 1 && !isIssuer(chain[1], leaf):
-		r.Warnf(file.At, "%s has no certificate of the authority that signed its first one: many clients will reject it; use the chain that the authority sent with it", quote(file.Value))
+		r.Warnf(file.At, "%s lacks the issuer of its first certificate: many clients will reject it; "+
+			"use the chain that the CA provided", quote(file.Value))
 	case len(chain) == 1 && isPublic:
-		r.Warnf(file.At, "%s has no intermediate certificate: many clients will reject it; use the file with the full chain, often called fullchain.pem", quote(file.Value))
+		r.Warnf(file.At, "%s has no intermediate certificate: many clients will reject it; "+
+			"use the file with the full chain, often called fullchain.pem", quote(file.Value))
 	}
 	if has(tlsFeature) {
-		r.Warnf(file.At, "the certificate in %s demands a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; request one without that", quote(file.Value))
+		r.Warnf(file.At, "the certificate in %s requires a stapled OCSP response (must-staple), "+
+			"which nodes do not send: some clients will reject it; request one without that", quote(file.Value))
 	}
 }

@@ -57,7 +57,7 @@ func (index priorityIndex) hiding(g *routeGroup) (by *routeGroup) {
 	}
 	rules := []string{"/"}
 	if g.first.match.Value != "regex" {
-		if rules = placesOf(g.first.path.Or("/")); g.first.match.Value != "exact" {
+		if rules = matchingRules(g.first.path.Or("/")); g.first.match.Value != "exact" {
 			rules = rules[1:] // an exact route does not hide a prefix
 		}
 	}

@@ -14,9 +14,9 @@ import (
 
 const (
 	// Bounds of the per key.
-	leastPer, mostPer = 100 * time.Millisecond, 24 * time.Hour
-	// mostFill is the maximum time to refill a full burst.
-	mostFill = 30 * 24 * time.Hour
+	minRatePeriod, maxRatePeriod = 100 * time.Millisecond, 24 * time.Hour
+	// maxRefillTime is the maximum time to refill a full burst.
+	maxRefillTime = 30 * 24 * time.Hour
 )
 
 // rateSettings is the rate_limit section as written.
@@ -36,14 +36,19 @@ var rateLimitSection = section[rateLimitDecoder, rateSettings]{
 				s.requests.Take(v, r.AsUint32(1, model.MaxRateRequests))
 			}},
 		{Name: "per", Form: "duration, 100ms to 24h", Default: "1s", Doc: "the length of the period",
-			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.per.Take(v, r.AsDuration(leastPer, mostPer)) }},
-		{Name: "burst", Form: "number, 1 to 1000000", Default: "requests", Doc: "the number of requests allowed at once after an idle period; it refills steadily at the configured rate",
+			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
+				s.per.Take(v, r.AsDuration(minRatePeriod, maxRatePeriod))
+			}},
+		{Name: "burst", Form: "number, 1 to 1000000", Default: "requests",
+			Doc: "the number of requests allowed at once after an idle period; it refills steadily at the configured rate",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.burst.Take(v, r.AsUint32(1, model.MaxRateRequests))
 			}},
-		{Name: "key", Form: "client_ip, route or header:NAME", Default: "client_ip", Doc: "what the limit applies to: each client address (each /64 for IPv6), each value of a header, or the whole route",
+		{Name: "key", Form: "client_ip, route or header:NAME", Default: "client_ip",
+			Doc:  "what the limit applies to: each client address (/64 for IPv6), each header value, or the whole route",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.key.Take(v, r.rateKey) }},
-		{Name: "scope", Form: "node or cluster", Default: "node", Doc: "node: the limit applies to each node; cluster: it is shared by all nodes",
+		{Name: "scope", Form: "node or cluster", Default: "node",
+			Doc: "node: the limit applies to each node; cluster: it is shared by all nodes",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.scope.Take(v, r.AsChoice("node", "cluster"))
 			}},
@@ -61,10 +66,10 @@ func (r rateLimitDecoder) rateKey(v value) (string, bool) {
 	name, isHeader := strings.CutPrefix(word, headerKey)
 	switch {
 	case word == "client_ip" || word == "route":
-	case isHeader && len(name) <= longestFieldName && syntax.IsToken(name):
+	case isHeader && len(name) <= maxHeaderNameBytes && syntax.IsToken(name):
 		return headerKey + strings.ToLower(name), true
 	case isHeader:
-		r.Errorf(v, "%s is not the name of a header field: write one such as %sX-Api-Key", quote(name), headerKey)
+		r.Errorf(v, "%s is not a header name: write one such as %sX-Api-Key", quote(name), headerKey)
 		return "", false
 	default:
 		r.Errorf(v, "%s is not valid here: write client_ip, route or header:NAME", quote(word))
@@ -83,8 +88,9 @@ func (r rateLimitDecoder) decode(v value) (*resourcev1.RateLimit, bool) {
 		return nil, false
 	}
 	per, burst := s.per.Or(time.Second), s.burst.Or(s.requests.Value)
-	if per/time.Duration(s.requests.Value) > mostFill/time.Duration(burst) {
-		r.Errorf(v, "a burst of %d would take more than %s to refill: write a smaller burst, or a shorter per", burst, visible.Duration(mostFill))
+	if per/time.Duration(s.requests.Value) > maxRefillTime/time.Duration(burst) {
+		r.Errorf(v, "a burst of %d would take more than %s to refill: write a smaller burst, or a shorter per",
+			burst, visible.Duration(maxRefillTime))
 		return nil, false
 	}
 	out := &resourcev1.RateLimit{

@@ -26,7 +26,7 @@ type reach struct {
 	expressions map[claim][]*routeGroup
 	// lengths holds the distinct lengths of those prefixes.
 	lengths []int
-	begins  map[*entry]beginning
+	begins  map[*entry]regexPrefix
 	// first maps each regex and host to the order of its first route.
 	first map[claim]uint32
 	steps int
@@ -46,16 +46,16 @@ func (g *routeGroup) placeFor(match resourcev1.PathMatch, path string, at site) 
 
 func (s *routeSet) reach() *reach {
 	f := &reach{routeSet: s, conditional: make(map[claim][]*routeGroup), wide: make(map[claim]bool),
-		begins: make(map[*entry]beginning), expressions: make(map[claim][]*routeGroup), first: make(map[claim]uint32),
+		begins: make(map[*entry]regexPrefix), expressions: make(map[claim][]*routeGroup), first: make(map[claim]uint32),
 		priorities: s.indexPriorities()}
 	for _, g := range s.groups {
 		conditional, isRegex := g.first.conditions().Count() > 0, g.first.match.Value == "regex"
 		if !conditional && !isRegex {
 			continue
 		}
-		begins := beginning{}
+		begins := regexPrefix{}
 		if isRegex {
-			begins = beginningOf(g.first.path.Value)
+			begins = regexPrefixOf(g.first.path.Value)
 			f.begins[g.first] = begins
 		}
 		for _, of := range g.first.sites() {
@@ -129,7 +129,7 @@ func (f *reach) check(g *routeGroup) {
 		at = g.first.at
 	}
 	if slices.Contains(f.r.advised, g.first) {
-		f.r.Warnf(at, "that expression would get no requests: %s", f.advice(g, by))
+		f.r.Warnf(at, "that regex would get no requests: %s", f.advice(g, by))
 		return
 	}
 	// A shadowed route with auth or ip leaves the backend unprotected. 0.2.0 accepted this if a prefix
@@ -154,7 +154,7 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 	}
 	begins, known := f.begins[g.first]
 	if !known {
-		begins = beginningOf(g.first.path.Value)
+		begins = regexPrefixOf(g.first.path.Value)
 	}
 	const exact, prefix = resourcev1.PathMatch_PATH_MATCH_EXACT, resourcev1.PathMatch_PATH_MATCH_PREFIX
 	if by := f.winnerAt(g, g.placeFor(exact, begins.literal, of)); by != nil && begins.only {
@@ -183,7 +183,8 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 			if other.priority() != g.priority() {
 				earlier = other.priority() > g.priority()
 			}
-			if f.steps++; f.steps < maxReachSteps && earlier && other != g && covers(other.first.conditions(), g.first.conditions()) {
+			if f.steps++; f.steps < maxReachSteps && earlier && other != g &&
+				covers(other.first.conditions(), g.first.conditions()) {
 				return other
 			}
 		}
@@ -244,7 +245,8 @@ func isWide(c model.Conditions) bool {
 
 // covers reports whether every request that satisfies b also satisfies a. False negatives are possible.
 func covers(a, b model.Conditions) bool {
-	if len(a.Methods) > 0 && (len(b.Methods) == 0 || slices.ContainsFunc(b.Methods, func(m string) bool { return !slices.Contains(a.Methods, m) })) {
+	if len(a.Methods) > 0 && (len(b.Methods) == 0 ||
+		slices.ContainsFunc(b.Methods, func(m string) bool { return !slices.Contains(a.Methods, m) })) {
 		return false
 	}
 	return coverFields(a.Headers, b.Headers) && coverFields(a.Query, b.Query)
@@ -287,11 +289,13 @@ func (f *reach) advice(g, by *routeGroup) string {
 		return fmt.Sprintf("the route on %s matches them all with priority %d", line, by.priority())
 	case by.place(site{}) == g.place(site{}):
 		if len(g.first.methods.Value) > 0 && len(by.first.methods.Value) > 0 {
-			return fmt.Sprintf("the route on %s takes precedence for %s: delete them there, or delete this route", line, strings.Join(shared(g, by), " and "))
+			return fmt.Sprintf("the route on %s takes precedence for %s: delete them there, or delete this route",
+				line, strings.Join(shared(g, by), " and "))
 		}
-		return fmt.Sprintf("the route on %s takes precedence for the same requests: write one more condition here, such as methods", line)
+		return fmt.Sprintf("the route on %s takes precedence for the same requests: "+
+			"write one more condition here, such as methods", line)
 	case by.first.match.Value == "regex":
-		return fmt.Sprintf("the expression on %s takes precedence for the same requests: write this route above it", line)
+		return fmt.Sprintf("the regex on %s takes precedence for the same requests: write this route above it", line)
 	case by.first.match.Value == "exact":
 		return fmt.Sprintf("the route on %s matches exactly this path: delete one of them", line)
 	case path == "/":
@@ -299,17 +303,22 @@ func (f *reach) advice(g, by *routeGroup) string {
 		if below {
 			move = ""
 		}
-		return fmt.Sprintf("the route on %s has the prefix /, and prefixes come before expressions: write match: regex and path: '^/' there%s", line, move)
+		return fmt.Sprintf("the route on %s has the prefix /, and prefixes are matched before regexes: write match: "+
+			"regex and path: '^/' there%s", line, move)
 	}
-	literal := beginningOf(g.first.path.Value).literal
+	literal := regexPrefixOf(g.first.path.Value).literal
 	longer := literal[:strings.LastIndexByte(literal, '/')]
 	if len(longer) > len(path) {
-		return fmt.Sprintf("the route on %s has the prefix %s, and prefixes come before expressions: write match: prefix, path: %s and strip_path: false", line, path, longer)
+		return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: write match: "+
+			"prefix, path: %s and strip_path: false", line, path, longer)
 	}
-	return fmt.Sprintf("the route on %s has the prefix %s, and prefixes come before expressions: write a route here for each longer prefix that is meant, such as %s/v1", line, path, path)
+	return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: "+
+		"write a route here for each longer prefix that is meant, such as %s/v1", line, path, path)
 }
 
 // shared returns the methods common to both routes.
 func shared(a, b *routeGroup) []string {
-	return slices.DeleteFunc(slices.Clone(a.first.methods.Value), func(m string) bool { return !slices.Contains(b.first.methods.Value, m) })
+	return slices.DeleteFunc(slices.Clone(a.first.methods.Value), func(m string) bool {
+		return !slices.Contains(b.first.methods.Value, m)
+	})
 }

@@ -33,7 +33,7 @@ func TestRedirectInstructionsBecomeRoutes(t *testing.T) {
 // PyServe tries redirects last.
 func TestRedirectOfAMatchedPathIsNeverUsed(t *testing.T) {
 	const instead = " matches /old/a first. To redirect anyway, write {path: /old/a, match: exact, redirect: {to: \"/new\", status: 302}} below server.reverse_proxy"
-	const never = `2: server.redirect_instructions[0]."/old/a": warning: is never used, in PyServe neither: the route on line `
+	const never = `2: server.redirect_instructions[0]."/old/a": warning: is never used, even in PyServe: the route on line `
 	for _, path := range []string{"/", "/old", "/old/a", "{path: /old/a, match: exact}"} {
 		if path[0] != '{' {
 			path = "{path: " + path + "}"

@@ -36,7 +36,7 @@ func TestCORSWithoutOriginsIsOff(t *testing.T) {
 
 func TestProblemsOfCORS(t *testing.T) {
 	for option, want := range map[string]string{
-		"{}":                                                               `origins is missing: write the sites`,
+		"{}":                                                               `origins is missing: write the allowed origins`,
 		"{origins: [a.example]}":                                           `"a.example" has no scheme: write https://a.example`,
 		"{origins: ['*.a.example']}":                                       `write https://*.a.example`,
 		"{origins: [https://a.example/]}":                                  `is more than an origin: write https://a.example`,
@@ -46,7 +46,7 @@ func TestProblemsOfCORS(t *testing.T) {
 		"{origins: ['*'], credentials: true}":                              `cannot be combined with the origin "*"`,
 		"{origins: [https://a.example, '*'], credentials: true}":           `cannot be combined with the origin "*"`,
 		"{origins: ['null'], credentials: true}":                           `cannot be combined with the origin "null"`,
-		"{origins: [https://a.example], credentials: true, expose: ['*']}": `browsers take "*" for the name of a header`,
+		"{origins: [https://a.example], credentials: true, expose: ['*']}": `browsers treat "*" as a literal header name`,
 		"{origins: [https://a.example], headers: [a b:]}":                  `is not a header name`,
 		"{origins: [https://a.example], methods: [get]}":                   `write GET`,
 		"{origins: [https://a.example], max_age: 600}":                     `has no unit`,
@@ -123,12 +123,12 @@ func TestRoutesShareTheirErrorPages(t *testing.T) {
 
 func TestProblemsOfErrorPages(t *testing.T) {
 	files := map[string][]byte{
-		"a.html": []byte("a"), "a.png": []byte("a"), "empty.html": []byte(" \n"), "latin.html": []byte("\xe4"), "large.html": make([]byte, longestBody+1),
+		"a.html": []byte("a"), "a.png": []byte("a"), "empty.html": []byte(" \n"), "latin.html": []byte("\xe4"), "large.html": make([]byte, maxResponseBodyBytes+1),
 	}
 	for option, want := range map[string]string{
 		"{}": "there is no page", "{backend: true}": "there is no page", "error.html": "write a mapping", "{200: a.html}": `"200" is not the status of an error`,
 		"{6xx: a.html}": "is not the status", "{502: none.html}": "cannot be read", "{502: a.png}": "ends in .html, .txt or .json", "{502: empty.html}": "is empty",
-		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "a page at most 65536", "{502: a.html, backend: 5}": "write true or false",
+		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "a page may have at most 65536", "{502: a.html, backend: 5}": "write true or false",
 	} {
 		if _, problems := parse([]byte(routeWith("error_pages: "+option)), memory(files), today); !problems.HasErrors() || !strings.Contains(joined(problems), want) {
 			t.Errorf("%s:\n%s\nwant %s", option, joined(problems), want)
@@ -138,7 +138,7 @@ func TestProblemsOfErrorPages(t *testing.T) {
 
 func TestErrorPageInTwoSpellings(t *testing.T) {
 	wantProblems(t, routeWith("error_pages: {5xx: a.html, 5XX: b.html}"), map[string][]byte{"a.html": []byte("a"), "b.html": []byte("b")},
-		"1: server.reverse_proxy[0].error_pages.5XX: is listed twice, in two spellings: keep one of them")
+		"1: server.reverse_proxy[0].error_pages.5XX: is listed twice with different case: keep one of them")
 }
 
 func TestDefaultErrorPagesAreForRequestsWithoutARoute(t *testing.T) {

@@ -19,7 +19,7 @@ func MissingRestrictions(document []byte, served *model.Resources) Problems {
 	}
 	missing := all // in case the config cannot be parsed
 	parseNames(document, func(names *model.Resources) bool {
-		missing = lackingIn(served, names)
+		missing = missingPolicies(served, names)
 		return len(missing) == 0
 	})
 	if len(missing) == len(all) {
@@ -35,8 +35,8 @@ func accessProblems(document []byte, missing []Tolerance) Problems {
 	return slices.DeleteFunc(problems, func(p Problem) bool { return !p.Access })
 }
 
-// lackingIn returns the policies that are set on a route in wanted but not on the same route in served.
-func lackingIn(served, wanted *model.Resources) (missing []Tolerance) {
+// missingPolicies returns the policies that are set on a route in wanted but not on the same route in served.
+func missingPolicies(served, wanted *model.Resources) (missing []Tolerance) {
 	routes := model.RoutesByKey(served.Routes)
 	lacks := func(has func(*resourcev1.Route) bool) bool {
 		for _, r := range wanted.Routes {

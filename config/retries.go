@@ -22,7 +22,7 @@ const (
 	// connectFailure is the only value of `on` that is not a status.
 	connectFailure = "connect_failure"
 	// Only error statuses can be retried.
-	leastRetried, mostRetried = 400, 599
+	minRetryStatus, maxRetryStatus = 400, 599
 )
 
 func defaultRetries() *resourcev1.Retries {
@@ -40,13 +40,20 @@ type retriesDecoder struct{ *syntax.Reader }
 var retriesSection = section[retriesDecoder, resourcev1.Retries]{
 	Form: "a mapping such as {attempts: 2, on: [connect_failure, 503]}",
 	Keys: []key[retriesDecoder, resourcev1.Retries]{
-		{Name: "attempts", Form: "number, 0 to 10", Default: "2", Doc: "the maximum number of retries per request, each to a different backend if possible; 0 disables retries",
+		{Name: "attempts", Form: "number, 0 to 10", Default: "2",
+			Doc:  "the maximum number of retries per request, each to a different backend if possible; 0 disables retries",
 			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.CountInto(v, maxAttempts, &t.Attempts) }},
-		{Name: "on", Form: "list of connect_failure, statuses from 400 to 599 (503, 5xx, 502-504) and gRPC statuses (unavailable)", Default: "[connect_failure, 502, 503, 504]", Doc: "the failures that trigger a retry; a gRPC call is retried on a listed gRPC status only if the response contains no message",
+		{Name: "on", Form: "list of connect_failure, statuses from 400 to 599 (503, 5xx, " +
+			"502-504) and gRPC statuses (unavailable)", Default: "[connect_failure, 502, 503, 504]",
+			Doc: "the failures that trigger a retry; " +
+				"a gRPC call is retried on a listed gRPC status only if the response contains no message",
 			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.retriedOn(v, t) }},
-		{Name: "per_try_timeout", Form: "duration, 1ms to 8784h, or 0s", Default: "0s", Doc: "the timeout of each attempt, from connecting to receiving the response headers; with 0s, only `timeouts` apply",
+		{Name: "per_try_timeout", Form: "duration, 1ms to 8784h, or 0s", Default: "0s",
+			Doc:  "the timeout of each attempt, from connecting to the response headers; with 0s, only `timeouts` apply",
 			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) { r.timeLimitInto(v, &t.PerTryTimeout) }},
-		{Name: "budget_percent", Form: "number, 0 to 1000", Default: "20", Doc: "the maximum number of retries as a percentage of the route's requests, per node; ten retries in ten seconds are always allowed",
+		{Name: "budget_percent", Form: "number, 0 to 1000", Default: "20",
+			Doc: "the maximum number of retries as a percentage of the route's requests, per node; " +
+				"ten retries in ten seconds are always allowed",
 			Read: func(r retriesDecoder, v value, t *resourcev1.Retries) {
 				r.CountInto(v, maxBudgetPercent, &t.BudgetPercent)
 			}},
@@ -90,18 +97,19 @@ func (r retriesDecoder) retriedOn(v value, t *resourcev1.Retries) {
 
 // retryWords translates the failure names of nginx, Envoy and Traefik. "0" stands for connect_failure.
 var retryWords = map[string]string{
-	connectFailure: "0", "connect-failure": "0", "error": "0", "reset": "0", "timeout": "504", "invalid_header": "502", "gateway-error": "502-504",
+	connectFailure: "0", "connect-failure": "0", "error": "0", "reset": "0", "timeout": "504", "invalid_header": "502",
+	"gateway-error": "502-504",
 }
 
 // retriedStatuses reads a status range, a gRPC status, or connect_failure, for which it returns 0.
 func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 	if r.Recording() {
-		r.RecordsShape(v, func() shape { return syntax.NumberShape(leastRetried, mostRetried) })
+		r.RecordsShape(v, func() shape { return syntax.NumberShape(minRetryStatus, maxRetryStatus) })
 		r.RecordsShape(v, func() shape { return syntax.TextShape })
 		return 0, 0, false
 	}
 	if v.Node.Tag != syntax.StringTag {
-		first, ok = r.Uint32(v, leastRetried, mostRetried)
+		first, ok = r.Uint32(v, minRetryStatus, maxRetryStatus)
 		return first, first, ok
 	}
 	text := strings.ToLower(v.Node.Value)
@@ -114,14 +122,17 @@ func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 	}
 	statuses, err := parseStatusRange(text)
 	switch guess := visible.Nearest(text, append([]string{connectFailure}, lowerCase(model.GRPCStatuses[1:])...)); {
-	case err == nil && statuses.First >= leastRetried:
+	case err == nil && statuses.First >= minRetryStatus:
 		return statuses.First, statuses.Last, true
 	case err == nil:
-		r.Errorf(v, "%s is not the status of an error: write statuses from %d to %d", quote(v.Node.Value), leastRetried, mostRetried)
+		r.Errorf(v, "%s is not the status of an error: write statuses from %d to %d",
+			quote(v.Node.Value), minRetryStatus, maxRetryStatus)
 	case guess != "":
 		r.Errorf(v, "%s is not valid here: did you mean %s?", quote(v.Node.Value), guess)
 	default:
-		r.Errorf(v, "%s is not valid here: write connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable", quote(v.Node.Value))
+		r.Errorf(v, "%s is not valid here: "+
+			"write connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable",
+			quote(v.Node.Value))
 	}
 	return 0, 0, false
 }

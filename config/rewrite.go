@@ -32,11 +32,13 @@ type rewriteDecoder struct{ *fileReader }
 var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 	Form: `a mapping such as {regex: "^/v1/(.*)", to: "/{1}"}`,
 	Keys: []key[rewriteDecoder, rewriteSettings]{
-		{Name: "regex", Form: "RE2 regex", Doc: "the first match in the path is replaced by `to`; without it, `to` replaces the whole path",
+		{Name: "regex", Form: "RE2 regex",
+			Doc: "the first match in the path is replaced by `to`; without it, `to` replaces the whole path",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
-				s.regex.Take(v, r.AsText(`an expression such as "^/v1/(.*)"`))
+				s.regex.Take(v, r.AsText(`a regex such as "^/v1/(.*)"`))
 			}},
-		{Name: "to", Form: "path template", Doc: "the replacement; may reference the groups of `regex` by number or name: `{1}`, `{id}`",
+		{Name: "to", Form: "path template",
+			Doc: "the replacement; may reference the groups of `regex` by number or name: `{1}`, `{id}`",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.to.Take(v, r.AsTemplate(`a path such as "/{1}"`))
 			}},
@@ -52,7 +54,8 @@ var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 var queryEditsSection = section[rewriteDecoder, queryEdits]{
 	Form: "a mapping such as {set: {lang: en}, remove: [debug]}",
 	Keys: []key[rewriteDecoder, queryEdits]{
-		{Name: "set", Form: "mapping of names to templates or `{file: NAME}`", Doc: "sets a parameter, replacing any existing values; the node percent-encodes the value",
+		{Name: "set", Form: "mapping of names to templates or `{file: NAME}`",
+			Doc:  "sets a parameter, replacing any existing values; the node percent-encodes the value",
 			Read: func(r rewriteDecoder, v value, q *queryEdits) { r.parameters(v, q) }},
 		{Name: "remove", Form: "list of names", Doc: "removes the named parameters",
 			Read: func(r rewriteDecoder, v value, q *queryEdits) {
@@ -85,8 +88,8 @@ func (r rewriteDecoder) parameters(v value, q *queryEdits) {
 		ok := false
 		if isSecret(item) {
 			field.Value, ok = r.secretField(item, name.Value)
-		} else if field.Value, ok = r.Template(item, "a value such as en"); len(field.Value) > longestFieldValue {
-			r.Errorf(item, "the value has %d bytes: write at most %d", len(field.Value), longestFieldValue)
+		} else if field.Value, ok = r.Template(item, "a value such as en"); len(field.Value) > maxHeaderValueBytes {
+			r.Errorf(item, "the value has %d bytes: write at most %d", len(field.Value), maxHeaderValueBytes)
 		}
 		if q.Set = append(q.Set, field); ok && !isSecret(item) {
 			q.templates[field] = item.Where()
@@ -150,7 +153,8 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 		switch part.Variable {
 		case model.NoVariable:
 			if i := strings.IndexAny(part.Literal, "?#"); i >= 0 {
-				return fmt.Errorf(`a path ends before %s: write parameters below query, such as query: {set: {id: "{1}"}}`, quote(part.Literal[i:i+1]))
+				return fmt.Errorf(`a path ends before %s: write parameters below query, such as query: {set: {id: "{1}"}}`,
+					quote(part.Literal[i:i+1]))
 			}
 			sample.WriteString(part.Literal)
 		case model.VariablePath:
@@ -174,7 +178,8 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 			return errors.New(`does not begin with "/": write "/" first`)
 		}
 		if normal, err := syntax.NormalizePath(text); err != nil || normal != text {
-			return errors.New("is not a normalized path: write it without . and .. segments, and with percent-encodings in upper case")
+			return errors.New("is not a normalized path: write it without . and .. " +
+				"segments, and with percent-encodings in upper case")
 		}
 		return nil
 	}
@@ -210,7 +215,8 @@ func checkSample(t model.Template, own *resyntax.Regexp) error {
 			}
 		}
 		if out += sample[m[1]:]; out != "" && out[0] != '/' {
-			return fmt.Errorf(`makes %s of the path %s, which does not begin with "/": write "/" first`, quote(out), quote(sample))
+			return fmt.Errorf(`yields %s for the path %s, and the result does not begin with "/": write "/" first`,
+				quote(out), quote(sample))
 		}
 	}
 	return nil
@@ -222,7 +228,7 @@ func (r *reader) warnStripped(e *entry) {
 	if e.rewrite.Value.GetRegex() == "" || e.match.Value == "regex" || !e.stripPath.Or(true) || path == "/" {
 		return
 	}
-	if literal := beginningOf(e.rewrite.Value.Regex).literal; literal == path || strings.HasPrefix(literal, path+"/") {
-		r.Warnf(e.rewrite.At, "strip_path has removed %s before: write strip_path: false, or an expression without it", path)
+	if literal := regexPrefixOf(e.rewrite.Value.Regex).literal; literal == path || strings.HasPrefix(literal, path+"/") {
+		r.Warnf(e.rewrite.At, "strip_path has already removed %s: write strip_path: false, or a regex without it", path)
 	}
 }

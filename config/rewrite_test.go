@@ -43,7 +43,7 @@ func TestRewriteRefused(t *testing.T) {
 		`{regex: "^/v1/(.*"}`:                 at + `regex: "^/v1/(.*" is not a regular expression (RE2): missing closing ) in "^/v1/(.*"`,
 		`{regex: "^/v1/(.*)"}`:                at + `regex: needs to, which replaces its match: write it, such as to: "/{1}"`,
 		`{regex: "^v1", to: /}`:               at + `regex: warning: no path matches "^v1": every path begins with /: write "^/v1"`,
-		`{regex: "^/v1/", to: ""}`:            at + `to: "": makes "x" of the path "/v1/x", which does not begin with "/": write "/" first`,
+		`{regex: "^/v1/", to: ""}`:            at + `to: "": yields "x" for the path "/v1/x", and the result does not begin with "/": write "/" first`,
 		`{regex: "^/v1/(.*)", to: "/{2}"}`:    at + `to: "/{2}": {2} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
 		`{to: "/$1"}`:                         at + `to: warning: $1 is not a group: write regex with a group, such as "^/old/(.*)", and {1}`,
 		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at + `to: "/s?q={1}": a path ends before "?": write parameters below query, such as query: {set: {id: "{1}"}}`,
@@ -51,12 +51,12 @@ func TestRewriteRefused(t *testing.T) {
 		`{to: "/a/../b"}`:                     at + `to: "/a/../b": is not a normalized path: write it without . and .. segments, and with percent-encodings in upper case`,
 		`{to: "{query}"}`:                     at + `to: "{query}": a path has no query, and the request's query is forwarded anyway: delete {query}`,
 		`{add_prefix: app}`:                   at + `add_prefix: "app": does not begin with "/": write "/" first`,
-		`{query: {set: {a: {}}}}`:             at + `query.set.a: the file is missing: write {file: NAME}, or a text`,
+		`{query: {set: {a: {}}}}`:             at + `query.set.a: the file is missing: write {file: NAME}, or a string`,
 	} {
 		wantProblems(t, routeEntry("rewrite: "+written), nil, want)
 	}
 	wantProblems(t, routeEntry(`{path: /v1, rewrite: {regex: "^/v1/(.*)", to: "/{1}"}}`), nil,
-		"3: server.reverse_proxy[0].rewrite: warning: strip_path has removed /v1 before: write strip_path: false, or an expression without it")
+		"3: server.reverse_proxy[0].rewrite: warning: strip_path has already removed /v1: write strip_path: false, or a regex without it")
 }
 
 func TestReplacedFields(t *testing.T) {
@@ -71,7 +71,7 @@ func TestReplacedFields(t *testing.T) {
 		"{Location: {regex: (, to: a}}":       at + `.Location.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
 		`{Location: {regex: a, to: "b\r\n"}}`: at + `.Location.to: in double quotes \r and \n are control characters: write single quotes`,
 		"{Location: {regex: a, to: '{1}'}}":   at + `.Location.to: "{1}": {1} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
-		"{Connection: {regex: a, to: b}}":     at + ".Connection: Connection is a hop-by-hop field, which the proxy handles: delete it",
+		"{Connection: {regex: a, to: b}}":     at + ".Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
 		"[a]":                                 at + `: a list is not valid here: write a mapping such as {Destination: {regex: "^https:", to: "http:"}}`,
 	} {
 		wantProblems(t, routeEntry("response_headers: {replace: "+written+"}"), nil, want)

@@ -96,14 +96,14 @@ func TestFieldEditsRefused(t *testing.T) {
 		"request_headers: [A]":                         at + "request_headers: a list is not valid here: write a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
 		"request_headers: {set: [A]}":                  at + "request_headers.set: a list is not valid here: write a mapping such as {X-Frame-Options: DENY}",
 		"request_headers: {set: {A: [b]}}":             at + `request_headers.set.A: a list is not valid here: write a value such as "nosniff"`,
-		"request_headers: {set: {'a b': c}}":           at + `request_headers.set."a b": "a b" is not the name of a header field: write letters, digits and hyphens`,
-		"request_headers: {set: {A: b, a: c}}":         at + "request_headers.set.a: is listed twice, in two spellings: keep one of them",
+		"request_headers: {set: {'a b': c}}":           at + `request_headers.set."a b": "a b" is not a header name: write letters, digits and hyphens`,
+		"request_headers: {set: {A: b, a: c}}":         at + "request_headers.set.a: is listed twice with different case: keep one of them",
 		`request_headers: {set: {A: "b\x9b31m"}}`:      at + `request_headers.set.A: warning: "b\u009b31m" contains an invisible or control character: delete it`,
 		`response_headers: {add: {A: ["b\u202e"]}}`:    at + `response_headers.add.A[0]: warning: "b\u202e" contains an invisible or control character: delete it`,
 		`request_headers: {set: {A: "b\r\nX: c"}}`:     at + `request_headers.set.A: "b\r\nX: c" has a control character, such as a line break: delete it`,
 		"request_headers: {set: {A: ' b'}}":            at + `request_headers.set.A: " b" begins or ends with a space, which headers ignore: delete it`,
 		"request_headers: {set: {A: '{hots}'}}":        at + `request_headers.set.A: "{hots}": {hots} is not a known variable: did you mean {host}? "{{" is a brace`,
-		"request_headers: {set: {Connection: x}}":      at + "request_headers.set.Connection: Connection is a hop-by-hop field, which the proxy handles: delete it",
+		"request_headers: {set: {Connection: x}}":      at + "request_headers.set.Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
 		"request_headers: {remove: [content_length]}":  at + "request_headers.remove[0]: content_length describes the length of the body, which the proxy does not change: delete it",
 		"request_headers: {remove: [Host]}":            at + "request_headers.remove[0]: Host is required in every request: delete it here",
 		"request_headers: {add: {X-Forwarded-For: x}}": at + "request_headers.add.X-Forwarded-For: X-Forwarded-For is set by the proxy and cannot occur twice: write it below set",
@@ -314,7 +314,7 @@ func TestUnsupportedVariablesOfNginx(t *testing.T) {
 		"$time_local":    "write a literal, {path}, {host}, {query} or {client_ip}",
 	} {
 		document := routeEntry("request_headers: {set: {X-A: secret" + text + "}}")
-		wantProblems(t, document, nil, at+"warning: "+text+" of nginx is not supported, so it is literal text: "+why)
+		wantProblems(t, document, nil, at+"warning: nginx's "+text+" is not supported, so it is literal text: "+why)
 		if got, want := only(t, document).RequestHeaders.Set[0].Value, "secret"+text; got != want {
 			t.Errorf("got the value %q, want %q", got, want)
 		}

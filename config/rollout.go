@@ -28,17 +28,21 @@ type rolloutDecoder struct{ *syntax.Reader }
 var rolloutSection = section[rolloutDecoder, rolloutSettings]{
 	Form: "a mapping with strategy",
 	Keys: []key[rolloutDecoder, rolloutSettings]{
-		{Name: "strategy", Form: "all or waves", Default: "all", Doc: "whether nodes switch to a new config all at once or in waves",
+		{Name: "strategy", Form: "all or waves", Default: "all",
+			Doc: "whether nodes switch to a new config all at once or in waves",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
 				s.strategy.Take(v, r.AsChoice(model.RolloutAll, model.RolloutWaves))
 			}},
-		{Name: "waves", Form: "list of numbers and percentages", Default: "[1, 10%, 50%, 100%]", Doc: "the cumulative number of nodes with the new config in each wave; the remaining nodes follow the last wave",
+		{Name: "waves", Form: "list of numbers and percentages", Default: "[1, 10%, 50%, 100%]",
+			Doc:  "the cumulative number of nodes with the new config in each wave; the remaining nodes follow the last wave",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) { s.waves.Take(v, r.waves) }},
-		{Name: "max_wait", Form: "duration, 10s to 24h", Default: "10m", Doc: "how long a wave waits for enough traffic to compare the nodes",
+		{Name: "max_wait", Form: "duration, 10s to 24h", Default: "10m",
+			Doc: "how long a wave waits for enough traffic to compare the nodes",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
 				s.maxWait.Take(v, r.AsDuration(10*time.Second, 24*time.Hour))
 			}},
-		{Name: "on_little_traffic", Form: "continue or stop", Default: "continue", Doc: "the action after `max_wait`: continue with the next wave, or stop and roll back all nodes",
+		{Name: "on_little_traffic", Form: "continue or stop", Default: "continue",
+			Doc: "the action after `max_wait`: continue with the next wave, or stop and roll back all nodes",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
 				s.onLittleTraffic.Take(v, r.AsChoice(model.OnLittleTrafficContinue, model.OnLittleTrafficStop))
 			}},
@@ -52,7 +56,8 @@ func (r rolloutDecoder) decode(v value) (*resourcev1.Rollout, bool) {
 	}
 	return &resourcev1.Rollout{
 		Strategy: s.strategy.Or(model.RolloutAll), Waves: s.waves.Or(slices.Clone(model.DefaultWaves)),
-		MaxWait: durationpb.New(s.maxWait.Or(model.DefaultMaxWait)), OnLittleTraffic: s.onLittleTraffic.Or(model.OnLittleTrafficContinue),
+		MaxWait:         durationpb.New(s.maxWait.Or(model.DefaultMaxWait)),
+		OnLittleTraffic: s.onLittleTraffic.Or(model.OnLittleTrafficContinue),
 	}, true
 }
 

@@ -94,7 +94,8 @@ func newEntry(at place) *entry {
 
 // newPathEntry returns an entry derived from a Python server section. Its policies are not shared.
 func newPathEntry(at place, match, path string) *entry {
-	return &entry{at: at, path: syntax.OptionAt(path, at), entryConditions: &noConditions, policies: new(policies), entryExtras: &entryExtras{match: syntax.OptionAt(match, at)}}
+	return &entry{at: at, path: syntax.OptionAt(path, at), entryConditions: &noConditions, policies: new(policies),
+		entryExtras: &entryExtras{match: syntax.OptionAt(match, at)}}
 }
 
 // entrySection declares the keys of a route.
@@ -107,27 +108,38 @@ var entrySection = section[*reader, entry]{
 
 // destinationKeys declares a route's match conditions and backends.
 var destinationKeys = []key[*reader, entry]{
-	{Name: "name", Form: "text, at most 128 bytes", Doc: "the route's name in metrics, logs and commands; the default is built from the route's conditions, with each value replaced by a short hash",
+	{Name: "name", Form: "text, at most 128 bytes",
+		Doc: "the route's name in metrics, logs and commands; " +
+			"the default is built from the route's conditions, with each value replaced by a short hash",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().label.Take(v, matchDecoder{r.Reader}.routeName) }},
-	{Name: "path", Form: "path, or regex with match regex", Default: "/", Doc: "the path to match; a prefix matches whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`",
+	{Name: "path", Form: "path, or regex with `match: regex`", Default: "/",
+		Doc:  "the path to match; a prefix matches whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`",
 		Read: func(r *reader, v value, e *entry) { e.path.Take(v, matchDecoder{r.Reader}.routePath) }},
-	{Name: "match", Form: "prefix, exact or regex", Default: "prefix", Doc: "how `path` is matched; a regex uses RE2 syntax and matches anywhere in the path unless anchored",
+	{Name: "match", Form: "prefix, exact or regex", Default: "prefix",
+		Doc:  "how `path` is matched; a regex uses RE2 syntax and matches anywhere in the path unless anchored",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().match.Take(v, matchDecoder{r.Reader}.match) }},
-	{Name: "hosts", Form: "list of hosts", Doc: "matches only requests for these hosts; `\"*.example.com\"` matches any subdomain, and `\"*\"` any host",
+	{Name: "hosts", Form: "list of hosts",
+		Doc: "matches only requests for these hosts; `\"*.example.com\"` matches any subdomain, and `\"*\"` any host",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().hosts.Take(v, matchDecoder{r.Reader}.hostPatterns)
 		}},
-	{Name: "listeners", Form: "list of names", Doc: "the listeners that serve the route: names from `server.listeners`, `main` for `server.port`, or `http` for `server.http_port`; the default is the main listener and any with `default: true`",
+	{Name: "listeners", Form: "list of names",
+		Doc: "the listeners that serve the route: names from `server.listeners`, `main` for `server.port`, " +
+			"or `http` for `server.http_port`; the default is the main listener and any with `default: true`",
 		Read: func(r *reader, v value, e *entry) {
-			e.ownConditions().listeners.Take(v, matchDecoder{r.Reader}.listenersOfRoute)
+			e.ownConditions().listeners.Take(v, matchDecoder{r.Reader}.routeListeners)
 		}},
-	{Name: "methods", Form: "list of methods", Doc: "matches only requests with these methods; GET does not include HEAD; `\"*\"` matches any method",
+	{Name: "methods", Form: "list of methods",
+		Doc:  "matches only requests with these methods; GET does not include HEAD; `\"*\"` matches any method",
 		Read: func(r *reader, v value, e *entry) { e.ownConditions().methods.Take(v, matchDecoder{r.Reader}.methods) }},
-	{Name: "headers", Form: "mapping of names to conditions", Doc: "matches only requests with these headers: `{X-Version: \"2\"}`, `{X-Version: {regex: \"^2\"}}`, `{X-Debug: {present: true}}`",
+	{Name: "headers", Form: "mapping of names to conditions",
+		Doc: "matches only requests with these headers: `{X-Version: \"2\"}`, `{X-Version: {regex: " +
+			"\"^2\"}}`, `{X-Debug: {present: true}}`",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().headers.Take(v, matchDecoder{r.Reader}.headerMatches)
 		}},
-	{Name: "query", Form: "mapping of names to conditions", Doc: "matches only requests with these query parameters; conditions are written as in `headers`",
+	{Name: "query", Form: "mapping of names to conditions",
+		Doc: "matches only requests with these query parameters; conditions are written as in `headers`",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().query.Take(v, matchDecoder{r.Reader}.queryMatches)
 		}},
@@ -136,7 +148,8 @@ var destinationKeys = []key[*reader, entry]{
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().priority.Take(v, matchDecoder{r.Reader}.priority)
 		}},
-	{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost", Doc: "the backend; a Unix socket is written `unix:/run/app.sock`, without a port, and is local to each node",
+	{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost",
+		Doc:  "the backend; a Unix socket is written `unix:/run/app.sock`, without a port, and is local to each node",
 		Read: func(r *reader, v value, e *entry) { e.single[0].host.Take(v, backendDecoder{r.Reader}.backendHost) }},
 	{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "the backend's port",
 		Read: func(r *reader, v value, e *entry) { e.single[0].port.Take(v, r.Port) }},
@@ -144,7 +157,8 @@ var destinationKeys = []key[*reader, entry]{
 		Read: func(r *reader, v value, e *entry) { e.single[0].ssl.Take(v, r.Bool) }},
 	{Name: "backends", Form: "list of backends", Doc: "multiple backends, instead of `host`, `port` and `ssl`",
 		Read: func(r *reader, v value, e *entry) { e.backends.Take(v, backendDecoder{r.Reader}.backends) }},
-	{Name: "split", Form: "list of parts", Doc: "splits traffic by weight between groups of backends, instead of `host`, `port`, `ssl` and `backends`",
+	{Name: "split", Form: "list of parts",
+		Doc:  "splits traffic by weight between groups of backends, instead of `host`, `port`, `ssl` and `backends`",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().split.Take(v, backendDecoder{r.Reader}.split) }},
 }
 
@@ -222,12 +236,13 @@ func (r *reader) entry(v value) (*entry, bool) {
 	case e.split.IsSet():
 		r.takeSplit(e)
 	case e.backends.IsSet():
-		r.refuseBackendKeys(e)
+		r.rejectBackendKeys(e)
 	default:
 		e.single[0].at = e.at
 		e.backends.Value = e.single[:]
 		if b := &e.single[0]; e.hosts.IsSet() && !b.host.IsSet() && !b.port.IsSet() && r.ErrorCount() == before {
-			r.Warnf(e.hosts.At, "the route has no backend, so its requests go to localhost:80: hosts only selects requests; write host and port, or backends")
+			r.Warnf(e.hosts.At, "the route has no backend, so its requests go to localhost:80: "+
+				"hosts only selects requests; write host and port, or backends")
 		}
 	}
 	r.checkHostEdit(e)
@@ -295,10 +310,11 @@ func (r *reader) advise(e *entry, expression string) string {
 
 func (r *reader) checkRegex(e *entry) {
 	if e.stripPath.Value {
-		r.Errorf(e.stripPath.At, "a regular expression cannot be stripped from a path: write strip_path: false, or delete the key")
+		r.Errorf(e.stripPath.At, "a regular expression cannot be stripped from a path: write strip_path: "+
+			"false, or delete the key")
 	}
 	if !e.path.IsSet() {
-		r.Errorf(e.match.At, `match: regex needs an expression: write path, such as path: "^/v[0-9]+/"`)
+		r.Errorf(e.match.At, `match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`)
 		return
 	}
 	if r.CheckRegex(e.path.At, e.path.Value) {
@@ -308,7 +324,7 @@ func (r *reader) checkRegex(e *entry) {
 	}
 }
 
-func (r *reader) refuseBackendKeys(e *entry) {
+func (r *reader) rejectBackendKeys(e *entry) {
 	const message = "cannot be combined with backends: write it there, or delete backends"
 	for _, at := range e.single[0].written() {
 		if at.IsSet() {

@@ -8,12 +8,13 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// longestRouteName limits route names, in bytes, because they appear in metric labels and in every log line.
-const longestRouteName = 128
+// maxRouteNameBytes limits route names, in bytes, because they appear in metric labels and in every log line.
+const maxRouteNameBytes = 128
 
 // key returns the [model.RouteKey] of the entry's route.
 func (e *entry) key() string {
-	return model.RuleText(e.hosts.Value, e.pathMatch(), e.path.Or("/"), model.WithListeners(e.conditions().String(), e.listeners.Value))
+	return model.RuleText(e.hosts.Value, e.pathMatch(), e.path.Or("/"),
+		model.WithListeners(e.conditions().String(), e.listeners.Value))
 }
 
 // rule returns the key without listeners and hosts.
@@ -28,13 +29,14 @@ func (e *entry) name(key string) string {
 	}
 	name := key
 	if shown := e.conditions().Shown(); shown != nil {
-		name = model.RuleText(e.hosts.Value, e.pathMatch(), e.path.Or("/"), model.WithListeners(strings.Join(shown, " "), e.listeners.Value))
+		name = model.RuleText(e.hosts.Value, e.pathMatch(), e.path.Or("/"),
+			model.WithListeners(strings.Join(shown, " "), e.listeners.Value))
 	}
-	if len(name) <= longestRouteName {
+	if len(name) <= maxRouteNameBytes {
 		return name
 	}
 	const hash = len(" #12345678")
-	end := longestRouteName - hash
+	end := maxRouteNameBytes - hash
 	for !utf8.RuneStart(name[end]) {
 		end--
 	}
@@ -47,8 +49,8 @@ func (r matchDecoder) routeName(v value) (string, bool) {
 	name, ok := r.Text(v, "a name such as shop")
 	switch {
 	case !ok, name == "":
-	case len(name) > longestRouteName:
-		r.Errorf(v, "the name has %d bytes: write at most %d", len(name), longestRouteName)
+	case len(name) > maxRouteNameBytes:
+		r.Errorf(v, "the name has %d bytes: write at most %d", len(name), maxRouteNameBytes)
 	case strings.TrimSpace(name) != name || strings.ContainsFunc(name, func(c rune) bool { return !unicode.IsPrint(c) }):
 		r.Errorf(v, "%s is not a name: write one such as shop", quote(name))
 	case strings.HasSuffix(name, "]"):

@@ -88,7 +88,8 @@ var routeOptions = []routeOption{
 	{name: "strip_path", form: "true or false", initial: "true", about: "`/api/x` is forwarded as `/x`; false for match regex",
 		value: func(p *policies) syntax.Setting { return &p.stripPath },
 		read:  func(r *reader, v value, e *entry) { e.stripPath.Take(v, r.Bool) }},
-	{name: "preserve_host", form: "true or false", initial: "false", about: "forwards the client's `Host` instead of the backend's address",
+	{name: "preserve_host", form: "true or false", initial: "false",
+		about: "forwards the client's `Host` instead of the backend's address",
 		value: func(p *policies) syntax.Setting { return &p.preserveHost },
 		read:  func(r *reader, v value, e *entry) { e.preserveHost.Take(v, r.Bool) }},
 	{name: "timeouts", form: "section", about: "the timeouts for each phase of a request",
@@ -112,10 +113,12 @@ var routeOptions = []routeOption{
 		value:          func(p *policies) syntax.Setting { return &p.auth },
 		read:           func(r *reader, v value, e *entry) { e.auth.TakeUnlessOff(r, v, nil, authDecoder{r}.decode) },
 		withoutBackend: true},
-	{name: "max_body_bytes", form: "number of bytes, 0 to 1099511627776", initial: "0", about: "the maximum request body size; larger requests get 413; 0 means no limit",
+	{name: "max_body_bytes", form: "number of bytes, 0 to 1099511627776", initial: "0",
+		about: "the maximum request body size; larger requests get 413; 0 means no limit",
 		value: func(p *policies) syntax.Setting { return &p.maxBody },
 		read:  func(r *reader, v value, e *entry) { e.maxBody.TakeUnlessOff(r, v, 0, r.AsBytes(0, maxBodyLimit)) }},
-	{name: "rewrite_redirects", form: "true or false", initial: "true", about: "rewrites backend URLs in response headers to public URLs, and public URLs in `Destination` to backend URLs",
+	{name: "rewrite_redirects", form: "true or false", initial: "true",
+		about: "rewrites backend URLs in response headers to public URLs, and public URLs in `Destination` to backend URLs",
 		value: func(p *policies) syntax.Setting { return &p.keepURLs },
 		read: func(r *reader, v value, e *entry) {
 			e.keepURLs.Take(v, func(v value) (keep, ok bool) {
@@ -126,18 +129,24 @@ var routeOptions = []routeOption{
 	{name: "rewrite", form: "section", about: "rewrites the path and query sent to the backend, after `strip_path`",
 		value: func(p *policies) syntax.Setting { return &p.rewrite },
 		read: func(r *reader, v value, e *entry) {
-			e.rewrite.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.Rewrite, bool) { return rewriteDecoder{r.fileReader}.decode(v, e) })
+			e.rewrite.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.Rewrite, bool) {
+				return rewriteDecoder{r.fileReader}.decode(v, e)
+			})
 		}},
 	{name: "request_headers", form: "section", about: "edits the request headers sent to the backend",
 		value: func(p *policies) syntax.Setting { return &p.requestHeaders },
 		read: func(r *reader, v value, e *entry) {
-			e.requestHeaders.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return headerDecoder{r.fileReader}.decode(v, e, true) })
+			e.requestHeaders.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.FieldEdits, bool) {
+				return headerDecoder{r.fileReader}.decode(v, e, true)
+			})
 		},
 		emptyAgrees: true},
 	{name: "response_headers", form: "section", about: "edits response headers, including for `redirect` and `respond`",
 		value: func(p *policies) syntax.Setting { return &p.responseHeaders },
 		read: func(r *reader, v value, e *entry) {
-			e.responseHeaders.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.FieldEdits, bool) { return headerDecoder{r.fileReader}.decode(v, e, false) })
+			e.responseHeaders.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.FieldEdits, bool) {
+				return headerDecoder{r.fileReader}.decode(v, e, false)
+			})
 		},
 		emptyAgrees: true, withoutBackend: true},
 	{name: "redirect", form: "section", about: "redirects to another URL instead of using a backend",
@@ -150,7 +159,8 @@ var routeOptions = []routeOption{
 		value:          func(p *policies) syntax.Setting { return &p.respond },
 		read:           func(r *reader, v value, e *entry) { e.respond.Take(v, responseDecoder{r.fileReader}.respond) },
 		withoutBackend: true, perRoute: true},
-	{name: "retries", form: "section", about: "the retry policy; by default a request is retried once if the connection failed and it is safe to repeat",
+	{name: "retries", form: "section",
+		about: "the retry policy; by default a request is retried once if the connection failed and it is safe to repeat",
 		value: func(p *policies) syntax.Setting { return &p.retries },
 		read: func(r *reader, v value, e *entry) {
 			e.retries.TakeUnlessOff(r, v, noRetries(), retriesDecoder{r.Reader}.decode)
@@ -163,7 +173,8 @@ var routeOptions = []routeOption{
 	{name: "health_check", form: "section", about: "active health checks of the backends",
 		value: func(p *policies) syntax.Setting { return &p.check },
 		read: func(r *reader, v value, e *entry) {
-			e.check.TakeUnlessOff(r, v, &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}, healthCheckDecoder{r.Reader}.decode)
+			e.check.TakeUnlessOff(r, v, &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE},
+				healthCheckDecoder{r.Reader}.decode)
 		}},
 	{name: "tls", form: "section", about: "TLS settings for backends with `ssl: true`",
 		value: func(p *policies) syntax.Setting { return &p.tls },
@@ -175,12 +186,14 @@ var routeOptions = []routeOption{
 		read: func(r *reader, v value, e *entry) {
 			e.balancing.TakeUnlessOff(r, v, nil, balancingDecoder{r.Reader}.decode)
 		}},
-	{name: "slow_start", form: "duration, 1s to 1h, or 0s", initial: "0s", about: "the time over which a new or recovered backend ramps up to its full weight; ignored with " + hashPolicyNames(),
+	{name: "slow_start", form: "duration, 1s to 1h, or 0s", initial: "0s",
+		about: "the time over which a new or recovered backend ramps up to its full weight; ignored with " + hashPolicyNames(),
 		value: func(p *policies) syntax.Setting { return &p.slowStart },
 		read: func(r *reader, v value, e *entry) {
 			e.slowStart.TakeUnlessOff(r, v, nil, balancingDecoder{r.Reader}.slowStart)
 		}},
-	{name: "outlier_detection", form: "section", about: "ejects backends whose requests fail; by default after three consecutive requests without a response",
+	{name: "outlier_detection", form: "section",
+		about: "ejects backends whose requests fail; by default after three consecutive requests without a response",
 		value: func(p *policies) syntax.Setting { return &p.outliers },
 		read: func(r *reader, v value, e *entry) {
 			e.outliers.TakeUnlessOff(r, v, noOutlierDetection(), outlierDecoder{r.Reader}.decode)
@@ -190,13 +203,17 @@ var routeOptions = []routeOption{
 		read: func(r *reader, v value, e *entry) {
 			e.breaker.TakeUnlessOff(r, v, nil, breakerDecoder{r.Reader}.decode)
 		}},
-	{name: "http2", form: "auto, true or false", initial: "auto", about: "whether to use HTTP/2 to the backends: `auto` for gRPC calls and, with `ssl`, if negotiated by ALPN; `true` for all requests except WebSockets, using prior knowledge without TLS",
+	{name: "http2", form: "auto, true or false", initial: "auto",
+		about: "whether to use HTTP/2 to the backends: `auto` for gRPC calls and, with `ssl`, if negotiated by ALPN; " +
+			"`true` for all requests except WebSockets, using prior knowledge without TLS",
 		value: func(p *policies) syntax.Setting { return &p.http2 },
 		read:  func(r *reader, v value, e *entry) { e.http2.Take(v, backendDecoder{r.Reader}.http2) }},
-	{name: "grpc_web", form: "true or false", initial: "false", about: "translates gRPC-Web and Connect calls from browsers for gRPC backends",
+	{name: "grpc_web", form: "true or false", initial: "false",
+		about: "translates gRPC-Web and Connect calls from browsers for gRPC backends",
 		value: func(p *policies) syntax.Setting { return &p.grpcWeb },
 		read:  func(r *reader, v value, e *entry) { e.grpcWeb.Take(v, r.Bool) }},
-	{name: "buffering", form: "section", about: "reads the whole request body before contacting a backend; by default the body is streamed",
+	{name: "buffering", form: "section",
+		about: "reads the whole request body before contacting a backend; by default the body is streamed",
 		value: func(p *policies) syntax.Setting { return &p.buffering },
 		read: func(r *reader, v value, e *entry) {
 			e.buffering.TakeUnlessOff(r, v, nil, bufferingDecoder{r.Reader}.decode)
@@ -212,18 +229,22 @@ var routeOptions = []routeOption{
 			e.cors.TakeUnlessOff(r, v, nil, corsDecoder{r.Reader}.decode)
 		},
 		withoutBackend: true},
-	{name: "compression", form: "section, or true", about: "compresses response bodies for clients that accept it; disabled by default",
+	{name: "compression", form: "section, or true",
+		about: "compresses response bodies for clients that accept it; disabled by default",
 		value: func(p *policies) syntax.Setting { return &p.compression },
 		read: func(r *reader, v value, e *entry) {
 			e.compression.TakeUnlessOff(r, v, nil, compressionDecoder{r.Reader}.decode)
 		}},
-	{name: "error_pages", form: "mapping of statuses to files", about: "custom pages for proxy errors, such as `{404: not-found.html, 5xx: error.html}`; `backend: true` applies them to backend errors too; pages in `server.defaults` also apply to unmatched requests",
+	{name: "error_pages", form: "mapping of statuses to files",
+		about: "custom pages for proxy errors, such as `{404: not-found.html, 5xx: error.html}`; `backend: " +
+			"true` applies them to backend errors too; pages in `server.defaults` also apply to unmatched requests",
 		value: func(p *policies) syntax.Setting { return &p.errorPages },
 		read: func(r *reader, v value, e *entry) {
 			e.errorPages.TakeUnlessOff(r, v, nil, errorPagesDecoder{r.fileReader}.decode)
 		},
 		withoutBackend: true},
-	{name: "security_headers", form: "true or false", initial: "false", about: "adds common security headers to responses that lack them: see [Responses](responses.md#security-headers)",
+	{name: "security_headers", form: "true or false", initial: "false",
+		about:          "adds common security headers to responses that lack them: see [Responses](responses.md#security-headers)",
 		value:          func(p *policies) syntax.Setting { return &p.securityHeaders },
 		read:           func(r *reader, v value, e *entry) { e.securityHeaders.Take(v, r.Bool) },
 		withoutBackend: true},
@@ -297,7 +318,8 @@ func agree(r *reader, have, other syntax.Setting) {
 	case !have.IsSet():
 		have.Assign(other)
 	case !have.Equal(other):
-		r.Errorf(other, "differs from line %d, in another entry of the same route: write the same value in both, or delete one", have.Where().Line)
+		r.Errorf(other, "differs from line %d, in another entry of the same route: "+
+			"write the same value in both, or delete one", have.Where().Line)
 	}
 }
 

@@ -73,7 +73,8 @@ type site struct {
 }
 
 func newRouteSet(r *reader) *routeSet {
-	return &routeSet{r: r, byKey: make(map[string]*routeGroup), byName: make(map[string]*routeGroup), claims: make(map[claim]*routeGroup), alike: make(map[claim]int)}
+	return &routeSet{r: r, byKey: make(map[string]*routeGroup), byName: make(map[string]*routeGroup),
+		claims: make(map[claim]*routeGroup), alike: make(map[claim]int)}
 }
 
 // add adds an entry as a new route, or adds its backends to an existing one.
@@ -196,11 +197,13 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 	for _, at := range e.sites() {
 		if other := s.claimant(claim{rule, at}); other != nil {
 			if !slices.Equal(other.first.listeners.Value, e.listeners.Value) {
-				s.r.Errorf(e.listeners.At, "the listener %s already has a route for %s on line %d: write the same listeners in both, or delete it from one",
+				s.r.Errorf(e.listeners.At, "the listener %s already has a route for %s on line %d: "+
+					"write the same listeners in both, or delete it from one",
 					model.ShownListener(at.listener), rule, other.first.at.Line)
 				return false
 			}
-			s.r.Errorf(e.hosts.At, "%s already has a route for %s on line %d: write the same hosts in both, or delete it from one",
+			s.r.Errorf(e.hosts.At, "%s already has a route for %s on line %d: "+
+				"write the same hosts in both, or delete it from one",
 				quote(at.host), rule, other.first.at.Line)
 			return false
 		}
@@ -213,9 +216,10 @@ func (s *routeSet) countConditional(e *entry) bool {
 	path := model.RuleText(nil, e.pathMatch(), e.path.Or("/"), "")
 	for _, of := range e.sites() {
 		at := claim{path, of}
-		if s.alike[at]++; s.alike[at] > maxAlike {
-			s.r.Errorf(e.at, "%s has more than %d routes with conditions, which are slow to compare: write fewer, or other paths or hosts",
-				path, maxAlike)
+		if s.alike[at]++; s.alike[at] > maxConditionalRoutes {
+			s.r.Errorf(e.at, "%s has more than %d routes with conditions, which are slow to compare: "+
+				"write fewer, or other paths or hosts",
+				path, maxConditionalRoutes)
 			return false
 		}
 	}
@@ -229,9 +233,9 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 	s.nameBytes += nameBytes
 	switch {
 	case nameBytes > 0 && len(s.groups) == MaxRoutes:
-		s.r.Errorf(e.at, "the document has more than %d routes: write fewer", MaxRoutes)
+		s.r.Errorf(e.at, "the config has more than %d routes: write fewer", MaxRoutes)
 	case s.backends > MaxBackends:
-		s.r.Errorf(e.at, "the document has more than %d backends: write fewer", MaxBackends)
+		s.r.Errorf(e.at, "the config has more than %d backends: write fewer", MaxBackends)
 	case s.nameBytes > maxNameBytes:
 		s.r.Errorf(e.at, "the paths and hosts up to here have more than %d MiB: write fewer aliases", maxNameBytes>>20)
 	default:
@@ -244,12 +248,13 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 // join merges another entry into the route. Options set in both must be equal.
 func (g *routeGroup) join(r *reader, e *entry) {
 	if g.first.split.IsSet() || e.split.IsSet() {
-		r.Errorf(e.at, "belongs to the same route as the entry on line %d, and only one entry can have a split: write all parts there", g.first.at.Line)
+		r.Errorf(e.at, "belongs to the same route as the entry on line %d, and only one entry can have a split: "+
+			"write all parts there", g.first.at.Line)
 		return
 	}
-	if len(g.backends) == 1 && g.first.isOfPyServe() && e.isOfPyServe() {
+	if len(g.backends) == 1 && g.first.hasOnlyLegacyKeys() && e.hasOnlyLegacyKeys() {
 		g.secondEntry = e.at
-	} else if !e.isOfPyServe() {
+	} else if !e.hasOnlyLegacyKeys() {
 		g.secondEntry = place{}
 	}
 	g.backends = append(g.backends, e.backends.Value...)
@@ -262,8 +267,8 @@ func (g *routeGroup) join(r *reader, e *entry) {
 	}
 }
 
-// isOfPyServe reports whether an entry uses only the Python server's keys: path, host, port and ssl.
-func (e *entry) isOfPyServe() bool {
+// hasOnlyLegacyKeys reports whether an entry uses only the Python server's keys: path, host, port and ssl.
+func (e *entry) hasOnlyLegacyKeys() bool {
 	return !e.label.IsSet() && !e.match.IsSet() && e.conditions().Count() == 0 && !e.priority.IsSet() &&
 		!e.hosts.IsSet() && !e.listeners.IsSet() && !e.backends.IsSet() && reflect.ValueOf(*e.policies).IsZero()
 }
@@ -273,7 +278,9 @@ func (e *entry) isOfPyServe() bool {
 func (g *routeGroup) warnShared(r *reader) {
 	first := model.BackendAddress(g.backends[0].resource())
 	if slices.ContainsFunc(g.backends, func(b backend) bool { return model.BackendAddress(b.resource()) != first }) {
-		r.Warnf(g.secondEntry, "matches the same requests as the entry on line %d, and both backends get a share, but PyServe's Python server uses only the first: delete this entry, or write both in backends of one entry", g.first.at.Line)
+		r.Warnf(g.secondEntry, "matches the same requests as the entry on line %d, and both backends get a share, "+
+			"but PyServe's Python server uses only the first: delete this entry, or write both in backends of one entry",
+			g.first.at.Line)
 	}
 }
 
@@ -313,14 +320,16 @@ func (s *routeSet) resources(out *model.Resources) {
 		for _, pool := range out.PoolsOf(route) {
 			size += proto.Size(pool)
 		}
-		if g.tls.IsSet() && !fromDefaults(g.tls.At) && !slices.ContainsFunc(g.backends, func(b backend) bool { return b.ssl.Value }) && !g.directResponse().IsSet() {
+		if g.tls.IsSet() && !fromDefaults(g.tls.At) &&
+			!slices.ContainsFunc(g.backends, func(b backend) bool { return b.ssl.Value }) && !g.directResponse().IsSet() {
 			s.r.Warnf(g.tls.At, "is not used: no backend of this route has ssl: true")
 		}
 		if g.secondEntry.IsSet() && s.defaults == nil {
 			g.warnShared(s.r)
 		}
 		if size > maxResourceBytes {
-			s.r.Errorf(g.first.at, "the resources up to here have more than %d MiB: write fewer aliases, or smaller files", maxResourceBytes>>20)
+			s.r.Errorf(g.first.at, "the resources up to here have more than %d MiB: write fewer aliases, or smaller files",
+				maxResourceBytes>>20)
 			return
 		}
 	}
@@ -357,7 +366,8 @@ func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *reso
 	g.policies.store(pool.ProtoReflect(), poolFields)
 	if pool.SlowStart != nil && pool.LoadBalancing.GetHashOn() != resourcev1.HashOn_HASH_ON_UNSPECIFIED {
 		if !fromDefaults(g.slowStart.At) {
-			r.Warnf(g.slowStart.At, "is not used with %s, because a growing share would move clients to another backend", model.FormatEnum(pool.LoadBalancing.Policy.Descriptor(), pool.LoadBalancing.Policy.Number()))
+			r.Warnf(g.slowStart.At, "is not used with %s, because a growing share would move clients to another backend",
+				model.FormatEnum(pool.LoadBalancing.Policy.Descriptor(), pool.LoadBalancing.Policy.Number()))
 		}
 		pool.SlowStart = nil
 	}
@@ -418,11 +428,14 @@ func (b *backend) resource() *resourcev1.Backend {
 func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int) {
 	switch sum := have.Weight + more.Weight; {
 	case have.Tls != more.Tls:
-		r.Errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them", model.BackendAddress(have), first)
+		r.Errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them",
+			model.BackendAddress(have), first)
 	case sum > maxWeight:
-		r.Errorf(b.at, "%s is also on line %d of this route, and the sum of the weights is more than %d: keep one of them", model.BackendAddress(have), first, maxWeight)
+		r.Errorf(b.at, "%s is also on line %d of this route, and the sum of the weights is more than %d: keep one of them",
+			model.BackendAddress(have), first, maxWeight)
 	default:
 		have.Weight = sum
-		r.Warnf(b.at, "%s is also on line %d of this route: it is one backend with weight %d", model.BackendAddress(have), first, sum)
+		r.Warnf(b.at, "%s is also on line %d of this route: it is one backend with weight %d",
+			model.BackendAddress(have), first, sum)
 	}
 }

@@ -85,7 +85,7 @@ func TestRegularExpressions(t *testing.T) {
 		{"{match: regex, path: '('}", path + `"(" is not a regular expression (RE2): missing closing ) in "("`},
 		{"{match: regex, path: '(?=a)'}", path + `"(?=a)" has a lookaround, which RE2 does not support: write the paths to match, and a route before this one for the others`},
 		{"{match: regex, path: ''}", path + `the value is missing: write a regex such as "^/v[0-9]+/"`},
-		{"{match: regex}", `3: server.reverse_proxy[0].match: match: regex needs an expression: write path, such as path: "^/v[0-9]+/"`},
+		{"{match: regex}", `3: server.reverse_proxy[0].match: match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`},
 		{"{match: regex, path: '" + strings.Repeat("x{999}", 11) + "'}", path + `"x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}" compiles to more than 10000 instructions: use smaller repetitions`},
 		{`{match: regex, path: "a\nb"}`, path + `in double quotes \n is a control character: write single quotes`},
 		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "the regex has 1025 bytes: write at most 1024"},

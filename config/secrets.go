@@ -18,9 +18,10 @@ import (
 type secretSettings struct{ file option[string] }
 
 var secretSection = section[*fileReader, secretSettings]{
-	Form: "a text, {file: NAME} or {literal: TEXT}",
+	Form: "a string, {file: NAME} or {literal: TEXT}",
 	Keys: []key[*fileReader, secretSettings]{
-		{Name: "file", Form: "file name", Doc: "the file that contains the value; relative to the config file and uploaded with it",
+		{Name: "file", Form: "file name",
+			Doc: "the file that contains the value; relative to the config file and uploaded with it",
 			Read: func(r *fileReader, v value, s *secretSettings) {
 				s.file.Take(v, r.AsFilePath("a file with the text"))
 			}},
@@ -52,8 +53,8 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 		return text, true
 	case text == "":
 		r.Errorf(v, "%s is empty: write the value into it", quote(file))
-	case len(text) > longestFieldValue:
-		r.Errorf(v, "%s has %d bytes: a header's value has at most %d", quote(file), len(text), longestFieldValue)
+	case len(text) > maxHeaderValueBytes:
+		r.Errorf(v, "%s has %d bytes: a header's value has at most %d", quote(file), len(text), maxHeaderValueBytes)
 	case strings.ContainsAny(text, "\r\n"):
 		r.Errorf(v, "%s has several lines: a header's value is one line", quote(file))
 	case !visible.Is(text):
@@ -74,7 +75,7 @@ func (r *fileReader) secretBody(v value) (string, bool) {
 	case isFileMarker(text):
 		return text, true
 	case strings.ContainsFunc(text, func(c rune) bool { return syntax.IsControl(c) && c != '\n' && c != '\r' }):
-		r.Errorf(v, "%s is not a text: send it from a backend", quote(file))
+		r.Errorf(v, "%s is not a text file: send it from a backend", quote(file))
 		return "", false
 	}
 	return r.keepSecret(text), true
@@ -88,7 +89,7 @@ func (r *fileReader) secret(v value) (text, file string, ok bool) {
 		return "", "", false
 	}
 	if !s.file.IsSet() {
-		r.Errorf(v, "the file is missing: write {file: NAME}, or a text")
+		r.Errorf(v, "the file is missing: write {file: NAME}, or a string")
 		return "", "", false
 	}
 	file = s.file.Value
@@ -119,7 +120,8 @@ func (r *fileReader) textOf(file option[string]) ([]byte, bool) {
 		r.Warnf(file.At, "%s was not found: control uses its stored copy", quote(file.Value))
 		return stored, true
 	case errors.Is(err, ErrStored):
-		r.Errorf(file.At, "%s was not found, and control has stored it as a key or certificate, not as a text", quote(file.Value))
+		r.Errorf(file.At, "%s was not found, and the control node has stored it as a key or certificate, not as text",
+			quote(file.Value))
 		return nil, false
 	}
 	return r.content(file) // reports the error

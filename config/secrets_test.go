@@ -63,13 +63,13 @@ func TestUnusableTextFromAFile(t *testing.T) {
 		wantProblems(t, routeEntry("request_headers: {set: {Authorization: {file: f}}}"), map[string][]byte{"f": []byte(text)}, want)
 	}
 	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {flie: f}}}"), nil, at+".flie: unknown key: did you mean file?")
-	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil, at+": the file is missing: write {file: NAME}, or a text")
+	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil, at+": the file is missing: write {file: NAME}, or a string")
 	wantProblems(t, routeEntry("request_headers: {set: {Host: {file: f}}}"), map[string][]byte{"f": []byte("a")},
 		"3: server.reverse_proxy[0].request_headers.set.Host: Host is not secret: write it here")
 }
 
 func TestLiteralCredentialCausesAWarning(t *testing.T) {
-	const warning = ": warning: everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}"
+	const warning = ": warning: anyone who can view the config can read this value: move it to a file and write {file: NAME}"
 	for _, name := range []string{"Authorization", "Cookie", "X-API-Key", "X-Auth-Token"} {
 		wantProblems(t, routeEntry("request_headers: {set: {"+name+": hunter2}}"), nil, "3: server.reverse_proxy[0].request_headers.set."+name+warning)
 	}
@@ -143,7 +143,7 @@ func TestStoredKeyIsNoText(t *testing.T) {
 		}
 		return nil, fs.ErrNotExist
 	})
-	if !problems.HasErrors() || !strings.Contains(joined(problems), "as a key or certificate, not as a text") {
+	if !problems.HasErrors() || !strings.Contains(joined(problems), "as a key or certificate, not as text") {
 		t.Error(joined(problems))
 	}
 }

@@ -68,5 +68,5 @@ func TestShadowedLocationInAnotherSourceFile(t *testing.T) {
 	document := sourced + "  - {type: routing, source: ./more.yaml}\n"
 	files := withRoutes("type: routing\nconfig:\n  regex_locations: {\"/a\": {return: 200}}\n")
 	files["./more.yaml"] = []byte("type: routing\nconfig: {regex_locations: {\"/a\": {return: 201}}}\n")
-	wantProblems(t, document, files, `5: extensions[1].source: warning: ./more.yaml:2: config.regex_locations."/a": is never used, in PyServe neither: the location on line 3 of ./routes.yaml matches all its requests`)
+	wantProblems(t, document, files, `5: extensions[1].source: warning: ./more.yaml:2: config.regex_locations."/a": is never used, even in PyServe: the location on line 3 of ./routes.yaml matches all its requests`)
 }

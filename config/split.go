@@ -19,7 +19,8 @@ type part struct {
 var splitSection = section[backendDecoder, part]{
 	Form: "a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 	Keys: []key[backendDecoder, part]{
-		{Name: "weight", Form: "number, 0 to 1000", Default: "1", Doc: "the share of requests, relative to the other parts; 0 sends no requests",
+		{Name: "weight", Form: "number, 0 to 1000", Default: "1",
+			Doc:  "the share of requests, relative to the other parts; 0 sends no requests",
 			Read: func(r backendDecoder, v value, p *part) { p.weight.Take(v, r.AsUint32(0, maxWeight)) }},
 		{Name: "backends", Form: "list of backends", Doc: "the backends of this part; a backend may belong to only one part",
 			Read: func(r backendDecoder, v value, p *part) { p.backends.Take(v, r.backends) }},
@@ -30,20 +31,21 @@ var splitSection = section[backendDecoder, part]{
 func (r backendDecoder) split(v value) ([]part, bool) {
 	before := r.ErrorCount()
 	var parts []part
-	r.List(v, "a list such as [{weight: 95, backends: [{host: a, port: 1}]}, {weight: 5, backends: [{host: b, port: 1}]}]", func(item value) {
-		p := part{at: item.Where()}
-		switch {
-		case syntax.IsNull(item.Node):
-			r.WrongValue(item, "write "+splitSection.Form)
-		case len(parts) == model.MaxParts:
-			r.Errorf(item, "a split has at most %d parts: write fewer", model.MaxParts)
-		case splitSection.Read(r, item, &p):
-			if !p.backends.IsSet() && r.ErrorCount() == before {
-				r.Errorf(item, "this part has no backends: write %s", splitSection.Form)
+	r.List(v, "a list such as [{weight: 95, backends: [{host: a, port: 1}]}, {weight: 5, backends: [{host: b, port: 1}]}]",
+		func(item value) {
+			p := part{at: item.Where()}
+			switch {
+			case syntax.IsNull(item.Node):
+				r.WrongValue(item, "write "+splitSection.Form)
+			case len(parts) == model.MaxParts:
+				r.Errorf(item, "a split has at most %d parts: write fewer", model.MaxParts)
+			case splitSection.Read(r, item, &p):
+				if !p.backends.IsSet() && r.ErrorCount() == before {
+					r.Errorf(item, "this part has no backends: write %s", splitSection.Form)
+				}
+				parts = append(parts, p)
 			}
-			parts = append(parts, p)
-		}
-	})
+		})
 	if r.ErrorCount() > before {
 		return nil, false
 	}
@@ -85,7 +87,7 @@ func (g *routeGroup) addPools(r *reader, check *resourcev1.HealthCheck, out *mod
 	}
 	whole := g.backends
 	defer func() { g.backends = whole }()
-	g.refuseShared(r)
+	g.rejectSharedBackends(r)
 	for i, p := range g.first.split.Value {
 		name := partPool(g.name, i+1)
 		g.backends = slices.DeleteFunc(slices.Clone(whole), func(b backend) bool { return b.part != i+1 })
@@ -95,9 +97,9 @@ func (g *routeGroup) addPools(r *reader, check *resourcev1.HealthCheck, out *mod
 	return parts
 }
 
-// refuseShared rejects a backend that appears in several parts, because a sticky client's backend determines
+// rejectSharedBackends rejects a backend that appears in several parts, because a sticky client's backend determines
 // its part.
-func (g *routeGroup) refuseShared(r *reader) {
+func (g *routeGroup) rejectSharedBackends(r *reader) {
 	first := make(map[string]*backend)
 	for i := range g.backends {
 		b := &g.backends[i]

@@ -11,8 +11,8 @@ import (
 
 // Browsers keep cookies for at most 400 days.
 const (
-	leastStickyTTL, mostStickyTTL = time.Second, 400 * 24 * time.Hour
-	defaultStickyCookie           = "pyserve_backend"
+	minStickyTTL, maxStickyTTL = time.Second, 400 * 24 * time.Hour
+	defaultStickyCookie        = "pyserve_backend"
 )
 
 type stickyDecoder struct{ *syntax.Reader }
@@ -20,17 +20,21 @@ type stickyDecoder struct{ *syntax.Reader }
 var stickySection = section[stickyDecoder, resourcev1.Sticky]{
 	Form: "a mapping such as {cookie: pyserve_backend, ttl: 1h}",
 	Keys: []key[stickyDecoder, resourcev1.Sticky]{
-		{Name: "cookie", Form: "cookie name", Default: defaultStickyCookie, Doc: "the name of the cookie, which is set on the first response to a client",
+		{Name: "cookie", Form: "cookie name", Default: defaultStickyCookie,
+			Doc: "the name of the cookie, which is set on the first response to a client",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) {
 				if name, ok := r.Token(v, "a name such as "+defaultStickyCookie); ok {
 					s.Cookie = name
 				}
 			}},
-		{Name: "ttl", Form: "duration, 1s to 9600h", Doc: "the cookie's lifetime; by default it lasts until the browser is closed",
+		{Name: "ttl", Form: "duration, 1s to 9600h",
+			Doc: "the cookie's lifetime; by default it lasts until the browser is closed",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) {
-				r.DurationInto(v, leastStickyTTL, mostStickyTTL, &s.Ttl)
+				r.DurationInto(v, minStickyTTL, maxStickyTTL, &s.Ttl)
 			}},
-		{Name: "same_site", Form: "lax, strict or none", Default: "lax", Doc: "which cross-site requests carry the cookie: lax: only top-level navigations; strict: none; none: all HTTPS requests, including from frames",
+		{Name: "same_site", Form: "lax, strict or none", Default: "lax",
+			Doc: "which cross-site requests carry the cookie: lax: only top-level navigations; strict: none; none: " +
+				"all HTTPS requests, including from frames",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) { r.sameSite(v, &s.SameSite) }},
 	},
 }
@@ -79,11 +83,14 @@ func (s *routeSet) sharedCookies() {
 		switch {
 		case other == nil || slices.Equal(addresses(g), addresses(other)):
 		case !fromDefaults(g.sticky.At):
-			s.r.Warnf(g.sticky.At, "the route on %s has the cookie %s too, but other backends, so a client of both routes would lose its backend at each switch: write another cookie in one of them",
+			s.r.Warnf(g.sticky.At, "the route on %s has the cookie %s too, but other backends, "+
+				"so a client of both routes would lose its backend at each switch: write another cookie in one of them",
 				s.r.LineOf(other.first.at), quote(cookie))
 		case !warned:
 			warned = true
-			s.r.Warnf(g.sticky.At, "the routes on %s and %s have the same cookie, but different backends, so a client of both routes would lose its backend at each switch: write sticky with another cookie in one of them",
+			s.r.Warnf(g.sticky.At, "the routes on %s and %s have the same cookie, but different backends, "+
+				"so a client of both routes would lose its backend at each switch: "+
+				"write sticky with another cookie in one of them",
 				s.r.LineOf(other.first.at), s.r.LineOf(g.first.at))
 		}
 	}

@@ -58,7 +58,9 @@ func (f storedFiles) addAll(names, made *model.Resources, routes map[string]*res
 	f.add(names.ACME.GetCaPem(), made.ACME.GetCaPem())
 	f.add(names.ACME.GetFallbackCaPem(), made.ACME.GetFallbackCaPem())
 	f.add(names.Listener.GetTracing().GetCaPem(), made.Listener.GetTracing().GetCaPem())
-	eachTracingSecret(names.Listener.GetTracing(), made.Listener.GetTracing(), func(text, name string) { f[fileMarker+name] = []byte(text) })
+	eachTracingSecret(names.Listener.GetTracing(), made.Listener.GetTracing(), func(text, name string) {
+		f[fileMarker+name] = []byte(text)
+	})
 	f.addPages(names.Listener.GetErrorPages(), made.Listener.GetErrorPages(), made)
 	all := true
 	for _, route := range names.Routes {

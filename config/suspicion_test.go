@@ -24,7 +24,7 @@ func TestSuspectedMistakesAreWarnings(t *testing.T) {
 		"path: /fhir/Subscription/$status":                                        `"$status" is literal text`,
 		"{path: /logs-*, strip_path: false}":                                      `"*" is literal text`,
 		"request_headers: {set: {X-Qualifier: $LATEST}}":                          `"$LATEST" is an unfilled placeholder`,
-		"request_headers: {set: {X-Frame-Options: SAMEORIGIN}}":                   "is a header of responses",
+		"request_headers: {set: {X-Frame-Options: SAMEORIGIN}}":                   "is a response header",
 		"{query: {q: '*'}, respond: {status: 400}}":                               `"*" is compared literally`,
 		"headers: {Accept-Version: ^2.0}":                                         `"^2.0" is compared literally`,
 		"{path: /, redirect: {to: /app/}}":                                        "redirects again",

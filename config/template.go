@@ -27,7 +27,8 @@ func (r *reader) checkOtherVariables(at place, text string) {
 		return
 	}
 	write, folded := "{path}, {host}, {query} or {client_ip}", strings.ToLower(found)
-	for _, known := range [][2]string{{"host", "{host}"}, {"authority", "{host}"}, {"remote", "{client_ip}"}, {"src", "{client_ip}"}, {"query", "{query}"},
+	for _, known := range [][2]string{{"host", "{host}"}, {"authority", "{host}"}, {"remote", "{client_ip}"},
+		{"src", "{client_ip}"}, {"query", "{query}"},
 		{"request_uri", "{path}?{query}"}, {"path", "{path}"}, {"uri", "{path}"}} {
 		if strings.Contains(folded, known[0]) {
 			write = known[1]
@@ -37,8 +38,8 @@ func (r *reader) checkOtherVariables(at place, text string) {
 	r.Suspectf(at, at, "%s is literal text here: write %s", quote(found), write)
 }
 
-// redirectPlace matches other programs' placeholders in a redirect target, as in "/new/:splat" and "/new/*".
-var redirectPlace = regexp.MustCompile(`/(:[A-Za-z]\w*|\*)(?:/|$)`)
+// redirectPlaceholder matches other programs' placeholders in a redirect target, as in "/new/:splat" and "/new/*".
+var redirectPlaceholder = regexp.MustCompile(`/(:[A-Za-z]\w*|\*)(?:/|$)`)
 
 // fromNginx converts text with nginx variables to a template, and warns about unsupported variables. literal
 // converts the text between variables. If it is nil, that text is already in template syntax.
@@ -80,15 +81,15 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 		return e.numberedGroup(int(name[0] - '0'))
 	}
 	if advice, ok := syntax.NginxAdvice(name); ok {
-		r.Warnf(at, "$%s of nginx is not supported, so it is literal text: %s", name, advice)
+		r.Warnf(at, "nginx's $%s is not supported, so it is literal text: %s", name, advice)
 	} else if guess := visible.Nearest(name, e.groups()); guess != "" {
 		r.Warnf(at, "$%s is not a group, so it is literal text: did you mean {%s}?", name, guess)
 	}
 	return "", false
 }
 
-// expressionGroups returns the group names of a regex, or nil if it is invalid.
-func expressionGroups(text string) []string {
+// regexGroups returns the group names of a regex, or nil if it is invalid.
+func regexGroups(text string) []string {
 	parsed, err := resyntax.Parse(text, resyntax.Perl)
 	if err != nil {
 		return nil // reported elsewhere
@@ -116,7 +117,8 @@ func (e *entry) numberedGroup(n int) (string, bool) {
 	}
 	at := groupStart(e.path.Value, n)
 	named := e.path.Value[:at] + "?P<" + name + ">" + e.path.Value[at:]
-	if parsed, err = resyntax.Parse(named, resyntax.Perl); err != nil || parsed.MaxCap() != len(names)-1 || parsed.CapNames()[n] != name {
+	if parsed, err = resyntax.Parse(named, resyntax.Perl); err != nil || parsed.MaxCap() != len(names)-1 ||
+		parsed.CapNames()[n] != name {
 		return "", false
 	}
 	e.path.Value = named
@@ -135,7 +137,8 @@ func groupStart(expression string, n int) int {
 			i++
 		case rest[0] == '[':
 			i += len(syntax.CharClass.FindString(rest)) - 1
-		case rest[0] == '(' && (!strings.HasPrefix(rest, "(?") || strings.HasPrefix(rest, "(?P<") || strings.HasPrefix(rest, "(?<")):
+		case rest[0] == '(' && (!strings.HasPrefix(rest, "(?") || strings.HasPrefix(rest, "(?P<") ||
+			strings.HasPrefix(rest, "(?<")):
 			if n--; n == 0 {
 				return i + 1
 			}
@@ -149,7 +152,7 @@ func (e *entry) groups() []string {
 	if e.match.Value != "regex" {
 		return nil
 	}
-	return expressionGroups(e.path.Value)
+	return regexGroups(e.path.Value)
 }
 
 // templateUse is a template of an entry. It is parsed after the entry's path is known.
@@ -178,8 +181,9 @@ func (e *entry) addTemplate(use templateUse) {
 func (r *reader) translate(use *templateUse, e *entry) {
 	isRedirect := e.redirect.Value != nil && use.into == &e.redirect.Value.To
 	r.checkOtherVariables(use.at, use.text)
-	if place := redirectPlace.FindStringSubmatch(use.text); place != nil && isRedirect {
-		r.Warnf(use.at, `%s is literal text here: write {path}, or match: regex, a path with a group such as "^/old/(?P<rest>.*)", and {rest}`, quote(place[1]))
+	if place := redirectPlaceholder.FindStringSubmatch(use.text); place != nil && isRedirect {
+		r.Warnf(use.at, `%s is literal text here: write {path}, or match: `+
+			`regex, a path with a group such as "^/old/(?P<rest>.*)", and {rest}`, quote(place[1]))
 	}
 	text := r.fromNginx(use.at, use.text, e, nil)
 	switch {
@@ -187,7 +191,7 @@ func (r *reader) translate(use *templateUse, e *entry) {
 	case isRedirect:
 		text = keepQuery(text)
 	case use.isHeader:
-		r.warnOfHeaderVariables(use.at, use.text, e)
+		r.warnHeaderVariables(use.at, use.text, e)
 	}
 	switch group := syntax.GroupReference.FindString(text); {
 	case group == "" || syntax.InCredential(use.at):
@@ -228,8 +232,8 @@ func (r *reader) checkTemplates(e *entry) {
 	}
 }
 
-// ownReference matches a group reference in other programs' syntax: $1, ${1}, ${name} and \1.
-var ownReference = regexp.MustCompile(`\$([0-9]+)|\$\{(\w+)\}|\\([0-9])`)
+// foreignGroupRef matches a group reference in other programs' syntax: $1, ${1}, ${name} and \1.
+var foreignGroupRef = regexp.MustCompile(`\$([0-9]+)|\$\{(\w+)\}|\\([0-9])`)
 
 // ownTemplate registers a template that uses the groups of the regex own, or of the route's path if own is
 // nil. It converts text to PyServe's template syntax in place.
@@ -237,8 +241,8 @@ func (r rewriteDecoder) ownTemplate(e *entry, at place, text *string, own *resyn
 	use := templateUse{at: at, check: check, into: text}
 	if own != nil && !r.IsLiteral(at) {
 		use.groups = model.GroupsOf(own.CapNames())
-		*text = ownReference.ReplaceAllStringFunc(*text, func(found string) string {
-			m := ownReference.FindStringSubmatch(found)
+		*text = foreignGroupRef.ReplaceAllStringFunc(*text, func(found string) string {
+			m := foreignGroupRef.FindStringSubmatch(found)
 			if group := m[1] + m[2] + m[3]; slices.Contains(use.groups, group) {
 				return "{" + group + "}"
 			}

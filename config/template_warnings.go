@@ -20,9 +20,9 @@ var (
 	operandBefore = regexp.MustCompile(`(?:[(,]|\s=|\breturn)\s*$`)
 )
 
-// warnOfBodyVariables warns about the first variable in a body that looks accidental, or the first misspelled
+// warnBodyVariables warns about the first variable in a body that looks accidental, or the first misspelled
 // group.
-func (r *reader) warnOfBodyVariables(at place, respond *resourcev1.Respond, groups []string) {
+func (r *reader) warnBodyVariables(at place, respond *resourcev1.Respond, groups []string) {
 	const context = 32 // bytes on each side
 	body := respond.Body
 	isScript := strings.Contains(respond.ContentType, "javascript") || strings.Contains(body, "<script")
@@ -38,17 +38,19 @@ func (r *reader) warnOfBodyVariables(at place, respond *resourcev1.Respond, grou
 			}
 		case codeBefore.MatchString(before), codeAfter.MatchString(after), isScript && operandBefore.MatchString(before),
 			name == "path" && strings.HasSuffix(before, "/"):
-			r.Warnf(at, "{%s} in the body is a variable and is replaced: write body: {literal: TEXT} to send the text as written", name)
+			r.Warnf(at, "{%s} in the body is a variable and is replaced: write body: {literal: "+
+				"TEXT} to send the text as written", name)
 			return
 		}
 	}
 }
 
-// warnOfHeaderVariables warns about the first nginx variable in a header value that looks accidental, because
+// warnHeaderVariables warns about the first nginx variable in a header value that looks accidental, because
 // it appears in a credential, in prose, inside a word, or after another program's escape character.
-func (r *reader) warnOfHeaderVariables(at place, text string, e *entry) {
+func (r *reader) warnHeaderVariables(at place, text string, e *entry) {
 	if syntax.InCredential(at) && syntax.NginxVariable.FindString(text) != text {
-		r.Warnf(at, "a $ in the value begins a variable, which is replaced: write {literal: TEXT} or {file: NAME} to send the text as written")
+		r.Warnf(at, "a $ in the value begins a variable, which is replaced: write {literal: TEXT} or {file: "+
+			"NAME} to send the text as written")
 		return
 	}
 	end := 0
@@ -62,7 +64,8 @@ func (r *reader) warnOfHeaderVariables(at place, text string, e *entry) {
 			}
 		}
 		if accidentalBefore.MatchString(before) && !strings.Contains(text, "://") || strings.HasPrefix(after, " ") {
-			r.Warnf(at, "%s is a variable and is replaced: write %s if that is intended, or {literal: TEXT} to send the text as written", found, template)
+			r.Warnf(at, "%s is a variable and is replaced: write %s if that is intended, or {literal: "+
+				"TEXT} to send the text as written", found, template)
 			return
 		}
 	}
@@ -83,15 +86,17 @@ func wordsInBraces(text string) (words []string) {
 // checkBody determines whether the respond body contains variables.
 func (r *reader) checkBody(e *entry) {
 	respond, at := e.respond.Value, e.respond.At
-	if respond == nil || !strings.Contains(respond.Body, "{") || r.secrets[respond.Body] || isFileMarker(respond.Body) || r.IsLiteral(at) {
+	if respond == nil || !strings.Contains(respond.Body, "{") || r.secrets[respond.Body] || isFileMarker(respond.Body) ||
+		r.IsLiteral(at) {
 		return
 	}
 	t, err := model.ParseBody(respond.Body, e.groups())
 	if err != nil || t.CountVariables() > model.MaxVariables {
-		r.Warnf(at, "the body has more than %d variables, so it is sent literally: write fewer, or body: {literal: TEXT}", model.MaxVariables)
+		r.Warnf(at, "the body has more than %d variables, so it is sent literally: write fewer, or body: {literal: TEXT}",
+			model.MaxVariables)
 		return
 	}
-	r.warnOfBodyVariables(at, respond, e.groups())
+	r.warnBodyVariables(at, respond, e.groups())
 	if t.CountVariables() > 0 {
 		e.ownExtras().bodyHasVariables = true
 	}

@@ -15,7 +15,7 @@ var noTimeouts = model.Timeouts{Connect: model.DefaultTimeouts.Connect, KeepAliv
 // The connect timeout cannot be disabled, because a request cannot fail over until its connection attempt
 // fails.
 const (
-	mostConnect = 10 * time.Minute
+	maxConnectTimeout = 10 * time.Minute
 )
 
 type timeoutsDecoder struct{ *syntax.Reader }
@@ -23,20 +23,27 @@ type timeoutsDecoder struct{ *syntax.Reader }
 var timeoutsSection = section[timeoutsDecoder, model.Timeouts]{
 	Form: "a mapping such as {connect: 5s, response_header: 60s}",
 	Keys: []key[timeoutsDecoder, model.Timeouts]{
-		{Name: "connect", Form: "duration, 1ms to 10m", Default: "5s", Doc: "the timeout for DNS resolution, the TCP connection and the TLS handshake",
+		{Name: "connect", Form: "duration, 1ms to 10m", Default: "5s",
+			Doc:  "the timeout for DNS resolution, the TCP connection and the TLS handshake",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.connectTimeout(v, &t.Connect) }},
 		{Name: "response_header", Form: "duration, 1ms to 8784h, or 0s", Default: "60s",
-			Doc:  "the timeout from the end of the request to the response headers; 0s means no limit. gRPC calls can wait longer than the default",
+			Doc: "the timeout from the end of the request to the response headers; 0s means no limit. " +
+				"gRPC calls can wait longer than the default",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.ResponseHeader) }},
-		{Name: "idle", Form: "duration, 1ms to 8784h, or 0s", Default: "60s", Doc: "how long a request or response body may stall; 0s means no limit",
+		{Name: "idle", Form: "duration, 1ms to 8784h, or 0s", Default: "60s",
+			Doc:  "how long a request or response body may stall; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.Idle) }},
-		{Name: "request", Form: "duration, 1ms to 8784h, or 0s", Default: "0s", Doc: "the timeout from the request headers to the last byte of the response; 0s means no limit",
+		{Name: "request", Form: "duration, 1ms to 8784h, or 0s", Default: "0s",
+			Doc:  "the timeout from the request headers to the last byte of the response; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.Request) }},
-		{Name: "websocket_idle", Form: "duration, 1ms to 8784h, or 0s", Default: "1h", Doc: "how long an upgraded connection may be idle in both directions; 0s means no limit",
+		{Name: "websocket_idle", Form: "duration, 1ms to 8784h, or 0s", Default: "1h",
+			Doc:  "how long an upgraded connection may be idle in both directions; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.WebSocketIdle) }},
-		{Name: "keep_alive", Form: "duration, 0s to 1h", Default: "60s", Doc: "how long an idle backend connection is kept; set it below the backend's idle timeout; 0s opens a new connection for each request",
+		{Name: "keep_alive", Form: "duration, 0s to 1h", Default: "60s",
+			Doc: "how long an idle backend connection is kept; set it below the backend's idle timeout; " +
+				"0s opens a new connection for each request",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) {
-				if d, ok := r.Duration(v, 0, mostKeepAlive); ok {
+				if d, ok := r.Duration(v, 0, maxKeepAlive); ok {
 					t.KeepAlive = d
 				}
 			}},
@@ -52,7 +59,7 @@ func (r timeoutsDecoder) decode(v value) (*resourcev1.Timeouts, bool) {
 }
 
 func (r timeoutsDecoder) connectTimeout(v value, into *time.Duration) {
-	if d, ok := r.Duration(v, model.MinTimeout, mostConnect); ok {
+	if d, ok := r.Duration(v, model.MinTimeout, maxConnectTimeout); ok {
 		*into = d
 	}
 }
@@ -63,7 +70,8 @@ func (r timeoutsDecoder) timeLimit(v value, into *time.Duration) {
 	switch {
 	case !ok:
 	case d > 0 && d < model.MinTimeout:
-		r.Errorf(v, "%s is out of range: write a duration from %s to %s, or 0s for no limit", quote(v.Node.Value), visible.Duration(model.MinTimeout), visible.Duration(model.MaxTimeout))
+		r.Errorf(v, "%s is out of range: write a duration from %s to %s, or 0s for no limit",
+			quote(v.Node.Value), visible.Duration(model.MinTimeout), visible.Duration(model.MaxTimeout))
 	default:
 		*into = d
 	}
@@ -71,28 +79,32 @@ func (r timeoutsDecoder) timeLimit(v value, into *time.Duration) {
 
 // Upper bounds of client timeouts. Upgraded connections may need hours to drain.
 const (
-	mostRequestHeader = 10 * time.Minute
-	mostKeepAlive     = time.Hour
-	mostDrain         = 24 * time.Hour
-	mostShutdownDelay = time.Hour
+	maxRequestHeaderTimeout = 10 * time.Minute
+	maxKeepAlive            = time.Hour
+	maxDrain                = 24 * time.Hour
+	maxShutdownDelay        = time.Hour
 )
 
 var clientTimeoutsSection = section[timeoutsDecoder, model.ClientTimeouts]{
 	Form: "a mapping such as {keep_alive: 90s, drain: 20s}",
 	Keys: []key[timeoutsDecoder, model.ClientTimeouts]{
-		{Name: "request_header", Form: "duration, 1ms to 10m", Default: "30s", Doc: "the timeout from a request's first byte to the end of its headers",
+		{Name: "request_header", Form: "duration, 1ms to 10m", Default: "30s",
+			Doc: "the timeout from a request's first byte to the end of its headers",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
-				r.clientTimeout(v, model.MinTimeout, mostRequestHeader, &t.RequestHeader)
+				r.clientTimeout(v, model.MinTimeout, maxRequestHeaderTimeout, &t.RequestHeader)
 			}},
 		{Name: "keep_alive", Form: "duration, 1ms to 1h", Default: "90s", Doc: "how long an idle client connection is kept",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
-				r.clientTimeout(v, model.MinTimeout, mostKeepAlive, &t.KeepAlive)
+				r.clientTimeout(v, model.MinTimeout, maxKeepAlive, &t.KeepAlive)
 			}},
-		{Name: "drain", Form: "duration, 0s to 24h", Default: "20s", Doc: "the grace period for requests and upgraded connections when a node stops, after `shutdown_delay`",
-			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) { r.clientTimeout(v, 0, mostDrain, &t.Drain) }},
-		{Name: "shutdown_delay", Form: "duration, 0s to 1h", Default: "5s", Doc: "how long a stopping node keeps accepting connections while `/readyz` returns 503, so that load balancers can remove it first",
+		{Name: "drain", Form: "duration, 0s to 24h", Default: "20s",
+			Doc:  "the grace period for requests and upgraded connections when a node stops, after `shutdown_delay`",
+			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) { r.clientTimeout(v, 0, maxDrain, &t.Drain) }},
+		{Name: "shutdown_delay", Form: "duration, 0s to 1h", Default: "5s",
+			Doc: "how long a stopping node keeps accepting connections while `/readyz` returns 503, " +
+				"so that load balancers can remove it first",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
-				r.clientTimeout(v, 0, mostShutdownDelay, &t.ShutdownDelay)
+				r.clientTimeout(v, 0, maxShutdownDelay, &t.ShutdownDelay)
 			}},
 	},
 }

@@ -77,7 +77,7 @@ func (r tracingDecoder) decode(v value) (*resourcev1.Tracing, bool) {
 	read := tracingSection.Read(r, v, &s)
 	var authorities []byte
 	if s.caFile.IsSet() { // even after errors, because a first pass may only collect file names
-		authorities = r.authorities(s.caFile)
+		authorities = r.caBundle(s.caFile)
 	}
 	if !read || r.ErrorCount() != before {
 		return nil, false
@@ -93,7 +93,8 @@ func (r tracingDecoder) decode(v value) (*resourcev1.Tracing, bool) {
 	}
 	return &resourcev1.Tracing{
 		Endpoint: endpoint.String(), Protocol: protocol, Headers: s.headers.Value, CaPem: authorities,
-		Percent: s.percent.Or(100), ContinueTraces: s.continueTraces.Or(true), Service: cmp.Or(s.service.Value, model.DefaultTracingService),
+		Percent: s.percent.Or(100), ContinueTraces: s.continueTraces.Or(true),
+		Service: cmp.Or(s.service.Value, model.DefaultTracingService),
 	}, r.ErrorCount() == before
 }
 
@@ -166,10 +167,11 @@ func (r tracingDecoder) tracingHeaders(v value) ([]*resourcev1.Field, bool) {
 		switch {
 		case !syntax.IsToken(name.Value), strings.HasPrefix(field.Name, "grpc-"),
 			slices.Contains([]string{"host", "content-type", "content-length", "connection", "te"}, field.Name):
-			r.Errorf(syntax.PlaceOf(name, item.Step), "%s cannot be set here: write a header such as Authorization", quote(name.Value))
+			r.Errorf(syntax.PlaceOf(name, item.Step), "%s cannot be set here: write a header such as Authorization",
+				quote(name.Value))
 			continue
 		case slices.ContainsFunc(out, func(f *resourcev1.Field) bool { return f.Name == field.Name }):
-			r.Errorf(syntax.PlaceOf(name, item.Step), "is listed twice, in two spellings: keep one of them")
+			r.Errorf(syntax.PlaceOf(name, item.Step), "is listed twice with different case: keep one of them")
 			continue
 		}
 		var ok bool
@@ -193,16 +195,17 @@ func (r tracingDecoder) tracingHeader(v value, name string) (string, bool) {
 	switch {
 	case !ok:
 		return "", false
-	case len(text) > longestFieldValue || strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' }):
-		r.Errorf(v, "invalid header value: write at most %d printable ASCII characters", longestFieldValue)
+	case len(text) > maxHeaderValueBytes || strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' }):
+		r.Errorf(v, "invalid header value: write at most %d printable ASCII characters", maxHeaderValueBytes)
 		return "", false
 	case model.IsCredential(name, text):
-		r.Warnf(v, "everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}")
+		r.Warnf(v, "anyone who can view the config can read this value: move it to a file and write {file: NAME}")
 	}
 	return text, true
 }
 
-// eachTracingSecret calls yield for each header whose value comes from a file. named holds file names instead of values.
+// eachTracingSecret calls yield for each header whose value comes from a file. named holds file names instead
+// of values.
 func eachTracingSecret(named, made *resourcev1.Tracing, yield func(text, file string)) {
 	for _, header := range named.GetHeaders() {
 		file, ok := strings.CutPrefix(header.Value, fileMarker)

@@ -46,8 +46,8 @@ func TestTracingProblems(t *testing.T) {
 		`{endpoint: "http://c", percent: 101}`:                 `2: server.tracing.percent: "101" is not valid here: write a number from 0 to 100, such as 0.5`,
 		`{endpoint: "http://c", percent: NaN}`:                 `2: server.tracing.percent: "NaN" is not valid here: write a number from 0 to 100, such as 0.5`,
 		`{endpoint: "http://c", headers: {Host: a}}`:           `2: server.tracing.headers.Host: "Host" cannot be set here: write a header such as Authorization`,
-		`{endpoint: "http://c", headers: {X-A: a, x-a: b}}`:    "2: server.tracing.headers.x-a: is listed twice, in two spellings: keep one of them",
-		`{endpoint: "http://c", headers: {Authorization: s3}}`: "2: server.tracing.headers.Authorization: warning: everyone who can see the configuration can read this value: put it into a file, and write {file: NAME}",
+		`{endpoint: "http://c", headers: {X-A: a, x-a: b}}`:    "2: server.tracing.headers.x-a: is listed twice with different case: keep one of them",
+		`{endpoint: "http://c", headers: {Authorization: s3}}`: "2: server.tracing.headers.Authorization: warning: anyone who can view the config can read this value: move it to a file and write {file: NAME}",
 		`{endpoint: "http://c", ca_file: ca.pem}`:              "2: server.tracing.ca_file: requires TLS: write https in endpoint, or delete ca_file",
 	} {
 		if _, problems := parse([]byte(tracingDocument(section)), func(string) ([]byte, error) { return storedSample(t)["ca.pem"], nil }, today); joined(problems) != want {

@@ -36,10 +36,10 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 		{Name: "return", Form: "status with a text or redirect target",
 			Doc: "a response without a backend: `200 OK`, `404`, `301 https://example.com/`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
-				l.Return.Take(v, r.AsText(`a status and a text such as "200 OK"`))
+				l.Return.Take(v, r.AsText(`a status and a string such as "200 OK"`))
 			}},
 		{Name: "body", Form: "text", Doc: "the response body, instead of the text of `return`",
-			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Body.Take(v, r.AsText("a text such as OK")) }},
+			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Body.Take(v, r.AsText("a string such as OK")) }},
 		{Name: "content_type", Form: "media type", Default: "text/plain", Doc: "the type of the response body",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.ContentType.Take(v, r.MediaType) }},
 		{Name: "headers", Form: "list of \"Name: value\"",
@@ -47,7 +47,7 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Headers = r.headerLines(v) }},
 		{Name: "cache_control", Form: "text", Doc: "the response's Cache-Control header",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
-				l.CacheControl.Take(v, r.AsText("a text such as no-cache"))
+				l.CacheControl.Take(v, r.AsText("a string such as no-cache"))
 			}},
 		{Name: "timeout", Form: "number of seconds", Doc: "the response header timeout and idle timeout",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Timeout.Take(v, r.seconds) }},
