@@ -77,11 +77,11 @@ func convertFile(name, from string, stdin io.Reader) (*convert.Result, error) {
 	} else if !slices.Contains(convert.Formats(), format) {
 		return nil, fmt.Errorf("--from must be nginx, traefik, caddy or haproxy, not %q", from)
 	}
-	folder := filepath.Dir(name)
+	included := includeResolver(name)
 	if name == "-" {
 		name = "standard input"
 	}
-	return convert.Convert(format, convert.File{Name: name, Text: text}, includeResolver(folder))
+	return convert.Convert(format, convert.File{Name: name, Text: text}, included)
 }
 
 // readForeign reads another proxy's config, normalizing its encoding and line endings.
@@ -93,24 +93,38 @@ func readForeign(name string, stdin io.Reader) (string, error) {
 	return strings.TrimPrefix(string(yamltext.UnixLines(config.Text(data))), "\uFEFF"), nil
 }
 
-// includeResolver returns a resolver for include directives. Absolute paths under /etc/nginx are
-// also tried next to the converted file, which may be a copy from another machine.
-func includeResolver(folder string) convert.Included {
+// includePaths returns the places to try for an include directive of a file. Paths under /etc/nginx are also tried
+// next to the file, which may be a copy from another machine. A copy of nginx.conf prefers its own neighbors.
+func includePaths(file, pattern string) []string {
+	folder := filepath.Dir(file)
+	rest, isNginx := strings.CutPrefix(pattern, "/etc/nginx/")
+	switch {
+	case isNginx && filepath.Base(file) == "nginx.conf":
+		return []string{filepath.Join(folder, rest), pattern}
+	case isNginx:
+		return []string{pattern, filepath.Join(folder, rest)}
+	case filepath.IsAbs(pattern):
+		return []string{pattern}
+	}
+	return []string{filepath.Join(folder, pattern), filepath.Join(folder, "..", pattern)}
+}
+
+// includeResolver returns a resolver for the include directives of a file.
+func includeResolver(file string) convert.Included {
+	isHidden := func(name string) bool { return strings.HasPrefix(filepath.Base(name), ".") }
 	return func(pattern string) ([]convert.File, error) {
-		patterns := []string{pattern}
-		if !filepath.IsAbs(pattern) {
-			patterns = []string{filepath.Join(folder, pattern), filepath.Join(folder, "..", pattern)}
-		} else if rest, ok := strings.CutPrefix(pattern, "/etc/nginx/"); ok {
-			patterns = append(patterns, filepath.Join(folder, rest))
-		}
-		for _, one := range patterns {
+		for _, one := range includePaths(file, pattern) {
 			names, err := filepath.Glob(one)
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", pattern, err)
 			}
 			var files []convert.File
 			for _, name := range names {
-				if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
+				if isHidden(name) && !isHidden(one) { // as in glob(3)
+					continue
+				}
+				// A broken link is not skipped: its file may have access rules.
+				if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
 					continue
 				}
 				text, err := readForeign(name, nil)

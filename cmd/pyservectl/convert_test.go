@@ -56,3 +56,28 @@ func TestConvert(t *testing.T) {
 		}
 	}
 }
+
+func TestConvertIncludes(t *testing.T) {
+	folder := t.TempDir()
+	file := filepath.Join(folder, "nginx.conf")
+	if got, want := includePaths(file, "/etc/nginx/a")[0], filepath.Join(folder, "a"); got != want {
+		t.Errorf("the first path is %s, want %s", got, want)
+	}
+	included := includeResolver(file)
+	for _, name := range []string{"site", ".site.swp"} {
+		if err := os.WriteFile(filepath.Join(folder, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, pattern := range []string{"*", ".site.*"} {
+		if files, err := included(pattern); len(files) != 1 {
+			t.Errorf("%s: got %v, %v, want one file", pattern, files, err)
+		}
+	}
+	if err := os.Symlink(filepath.Join(folder, "gone"), filepath.Join(folder, "link")); err != nil {
+		t.Fatal(err)
+	}
+	if files, err := included("*"); err == nil {
+		t.Errorf("with a broken link: got %v, %v, want an error", files, err)
+	}
+}
