@@ -62,11 +62,11 @@ var marks = []struct {
 	format Format
 	line   *regexp.Regexp
 }{
-	{HAProxy, regexp.MustCompile(`(?m)^(frontend|backend|listen|defaults|global)\b[^{;:]*$`)},
+	{HAProxy, regexp.MustCompile(`(?m)^(frontend|backend|listen|defaults|global)([ \t][^{;:\n]*)?$`)},
 	{Nginx, regexp.MustCompile(`(?m)^\s*((server|http|events|upstream\s+\S+|location\s[^{]+)\s*\{|` +
 		`(proxy_pass|server_name|listen|include|worker_processes)\s[^;{}]*;)`)},
 	{Traefik, regexp.MustCompile(`(?m)^\s*(\[?(http|tcp|udp)\.(routers|services|middlewares)\b|` +
-		`(http|"http"|tls|entryPoints):\s*$|(routers|services):\s*$)`)},
+		`(http|"http"|tls|entryPoints|routers|services):\s*(#.*)?$)`)},
 	{Caddy, regexp.MustCompile(`(?m)^(\S[^{}]*\{\s*$|\s*(reverse_proxy|redir|respond|file_server)\b)`)},
 }
 

@@ -246,6 +246,9 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 		"server { listen 80; if ($arg_token != s3cret) { return 403; } }",
 		"server { listen 80; set $args key=s3cret; }",
 		"server { listen 80; auth_ldap_bind s3cret; }",
+		"server { listen 80; location / { proxy_pass http://a/b?v=1&key=s3cret; } }",
+		"server { listen 80; location / { proxy_pass http://ann:s3cret@a; } }",
+		"server { listen 80; location / { rewrite ^ /b?key=s3cret break; } }",
 		"server { listen 443 ssl; ssl_certificate a.pem; ssl_certificate_key data:s3cret; }",
 		"frontend f\n mode http\n bind :80\n http-request deny unless { url_param(token) s3cret }\n stats auth ann:s3cret\n",
 		"userlist u\n user ann insecure-password s3cret\nfrontend f\n mode http\n bind :80\n http-request auth\n",
@@ -264,6 +267,8 @@ func TestDetect(t *testing.T) {
 		"global\n  maxconn 1\nfrontend x\n":                   HAProxy,
 		"http:\n  routers: {}\n":                              Traefik,
 		"example.com {\n\treverse_proxy a:80\n}":              Caddy,
+		"backend.example.com\nreverse_proxy a":                Caddy,
+		"http: # dynamic\n  routers: # all\n":                 Traefik,
 		"example.com\n\nreverse_proxy a:80":                   Caddy,
 		"{\n\temail a@b.c\n}\nexample.com {\n\trespond hi\n}": Caddy,
 	} {

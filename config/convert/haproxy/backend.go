@@ -40,6 +40,11 @@ func (p *proxy) forward(frontend *proxy) []model.Rule {
 	if s.last("compression", "algo") != nil || p.front.last("compression", "algo") != nil {
 		a.Set("compression", true)
 	}
+	if d := cmp.Or(s.last("option", "forwardfor"), p.front.last("option", "forwardfor")); d != nil {
+		if name := after(d.Args, "header"); name != "" && !model.OneOf(strings.ToLower(name), "x-forwarded-for x-real-ip") {
+			a.Request = append(a.Request, model.HeaderEdit{Op: model.Add, Name: name, Value: "{client_ip}"})
+		}
+	}
 	p.balance(a)
 	p.timeouts(a)
 	if checked {
@@ -65,7 +70,10 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 	if strings.HasPrefix(address, "/") {
 		b.Host = "unix:" + address
 	} else {
-		address, _, _ = strings.Cut(address, "/") // HAProxy ignores text after the port
+		address, _, _ = strings.Cut(address, "/")                         // HAProxy ignores text after the port
+		if !strings.Contains(address, ":") && len(p.front.sockets) == 1 { // the default is the port of the request
+			address += ":" + strconv.Itoa(p.front.sockets[0].Port)
+		}
 		var ok bool
 		if b.Host, b.Port, ok = splitAddress(address); !ok || has("redir") {
 			return "the server needs a fixed host and port"
@@ -75,7 +83,7 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 		p.Listf(d.Source, "server %s: left out: backup servers are not supported", d.Arg(0))
 		return ""
 	}
-	for _, name := range []string{"maxconn", "send-proxy", "send-proxy-v2", "sni", "source", "crl-file"} {
+	for _, name := range []string{"maxconn", "send-proxy", "send-proxy-v2", "sni", "source", "crl-file", "port", "addr"} {
 		if has(name) {
 			p.Listf(d.Source, "server %s: %s is not converted", d.Arg(0), name)
 		}

@@ -200,8 +200,9 @@ func (c *converter) bindOptions(d *directive) (problem string) {
 			c.SSL.AddCertificate(name, name)
 		}
 	}
-	if after(d.Args, "ssl-min-ver") == "TLSv1.3" {
-		if c.SSL.MinVersion = "1.3"; len(c.tlsBinds) > 1 {
+	if d.Has("ssl") && c.needsTLS13(d) {
+		c.SSL.MinVersion = "1.3"
+		if slices.ContainsFunc(c.tlsBinds, func(other *directive) bool { return !c.needsTLS13(other) }) {
 			c.Listf(d.Source, "ssl-min-ver: ssl.min_version applies to all listeners")
 		}
 	}
@@ -217,6 +218,15 @@ func (c *converter) bindOptions(d *directive) (problem string) {
 	}
 	c.SSL.ClientAuth = model.Map{"mode": mode, "ca_file": c.file("ca-base", ca)}
 	return problem
+}
+
+// needsTLS13 reports whether a bind line refuses TLS 1.2.
+func (c *converter) needsTLS13(bind *directive) bool {
+	var options []string
+	for _, d := range append(c.global.all("ssl-default-bind-options"), bind) {
+		options = append(options, d.Args...)
+	}
+	return after(options, "ssl-min-ver") == "TLSv1.3" || slices.Contains(options, "force-tlsv13")
 }
 
 // frontend returns the rules of a frontend or listen section.

@@ -45,7 +45,7 @@ const (
 	harmless = `errorfile errorfiles errorloc errorloc302 errorloc303 http-error stick source unique-id-header monitor
 		rate-limit http-send-name-header external-check dynamic-cookie-key force-persist ignore-persist`
 	ignoredOptions = `httplog httpslog tcplog dontlognull dontlog-normal log-health-checks log-separate-errors logasap forwardfor
-		forwarded http-server-close http-keep-alive httpclose forceclose http-pretend-keepalive httpchk tcp-check
+		http-server-close http-keep-alive httpclose forceclose http-pretend-keepalive httpchk tcp-check
 		ssl-hello-chk redispatch tcpka clitcpka srvtcpka http-no-delay abortonclose prefer-last-server socket-stats contstats
 		http-ignore-probes http-buffer-request allbackups splice-auto splice-request splice-response tcp-smart-accept
 		tcp-smart-connect http-use-htx`
@@ -133,6 +133,14 @@ func (p *proxy) action(d, a *directive, when *model.Cond) model.Rule {
 	case "redirect":
 		return p.redirect(d, a.Args[1:], when)
 	case "set-header", "add-header", "del-header":
+		if a.Arg(2) == "%[dst_port]" && len(p.front.sockets) > 1 {
+			for _, socket := range p.front.sockets {
+				constant := &directive{Args: []string{name, a.Arg(1), strconv.Itoa(socket.Port)}}
+				on := p.socketsWhere(func(s model.Socket) bool { return s == socket })
+				rule.Block = append(rule.Block, p.action(d, constant, on))
+			}
+			return rule
+		}
 		if edits, ok := p.headerEdit(d, a); ok {
 			rule.With = &model.Options{Request: edits}
 			if edits == nil {
@@ -261,6 +269,7 @@ func (p *proxy) headerEdit(d, a *directive) (_ []model.HeaderEdit, ok bool) {
 var sentByNodes = []string{
 	"x-forwarded-for %[src]", "x-real-ip %[src]", "x-forwarded-proto https if { ssl_fc }",
 	"x-forwarded-proto http if !{ ssl_fc }", "x-forwarded-proto http unless { ssl_fc }",
+	"x-forwarded-proto %[ssl_fc,iif(https,http)]",
 }
 
 // responseRules converts http-response or http-after-response rules.
@@ -304,6 +313,9 @@ func (p *proxy) rewrite(a *directive) *model.Rewrite {
 		return &model.Rewrite{Regex: pattern.Whole(), To: model.Template(backReference.ReplaceAllString(string(to), "{$1}"))}
 	}
 	if m := pathRegsub.FindStringSubmatch(a.Arg(1)); m != nil {
+		if m[2] == "" && strings.HasPrefix(m[1], "^/") && !strings.ContainsAny(m[1], "|$") { // strips a prefix
+			m[1], m[2] = m[1]+"/?", "/"
+		}
 		if pattern, err := model.Raw.Regex(m[1]); err == nil {
 			return &model.Rewrite{Regex: pattern.String(), To: model.Literal(m[2])}
 		}
@@ -324,7 +336,7 @@ var (
 	templates      = map[string]model.Template{
 		"%%": "%", "%[src]": "{client_ip}", "%ci": "{client_ip}", "%[hdr(host)]": "{host}", "%[req.hdr(host)]": "{host}",
 		"%[path]": "{path}", "%[pathq]": "{path}?{query}", "%[capture.req.uri]": "{path}?{query}", "%[query]": "{query}",
-		"%[method]": "{method}",
+		"%[method]": "{method}", "%[ssl_fc,iif(https,http)]": "{scheme}",
 	}
 )
 

@@ -1,6 +1,7 @@
 package model
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -24,9 +25,12 @@ func (d *Directive) Arg(i int) string {
 // Has reports whether word is among the arguments.
 func (d *Directive) Has(word string) bool { return slices.Contains(d.Args, word) }
 
-// String returns the directive without its block, shortened for messages.
+// urlSecret matches the user information and the query values of a URL.
+var urlSecret = regexp.MustCompile(`(://)[^/@\s]+(@)|([?&][\w.-]+=)[^&$\s][^&\s]*`)
+
+// String returns the directive without its block and without secrets in URLs, shortened for messages.
 func (d *Directive) String() string {
-	text := []rune(strings.Join(append([]string{d.Name}, d.Args...), " "))
+	text := []rune(urlSecret.ReplaceAllString(strings.Join(append([]string{d.Name}, d.Args...), " "), "$1$3...$2"))
 	if len(text) > 80 {
 		return string(text[:77]) + "..."
 	}

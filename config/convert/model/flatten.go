@@ -230,7 +230,6 @@ func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all 
 // byClient returns the outcome that is in for the clients and out for all others. Routes cannot be selected by
 // address, so this is exact only if one outcome is a plain 403 or both have the same action.
 func byClient(clients *addressSet, in, out outcome) outcome {
-	others := clients.complement()
 	keep := func(o, other outcome, denied *addressSet) outcome {
 		o.why = cmp.Or(o.why, other.why)
 		if o.denied = denied; denied == allAddresses {
@@ -245,16 +244,16 @@ func byClient(clients *addressSet, in, out outcome) outcome {
 	case in.forbids():
 		return keep(out, in, out.denied.union(clients))
 	case out.forbids():
-		return keep(in, out, in.denied.union(others))
+		return keep(in, out, in.denied.union(clients.complement()))
 	case reflect.DeepEqual(in.action, out.action):
-		return keep(out, in, in.denied.intersect(clients).union(out.denied.intersect(others)))
+		return keep(out, in, in.denied.intersect(clients).union(out.denied.intersect(clients.complement())))
 	}
 	at := in.at
 	if at.File == "" {
 		at = out.at
 	}
 	if out.action.Backends == nil && in.action.Backends != nil {
-		in, out, clients = out, in, others
+		in, out, clients = out, in, clients.complement()
 	}
 	out.why = findingf(at, "routes cannot be selected by the client's address: one route serves all clients or responds 403")
 	if in.action.Backends != nil && in.action.Auth == nil {

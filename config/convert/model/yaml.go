@@ -52,12 +52,34 @@ func (s *server) moveToDefaults() {
 
 // encode returns the file. comments has the lines above each route.
 func (d *document) encode(head []string, comments [][]string) ([]byte, error) {
+	// Each ip section is encoded once, because hundreds of routes can inherit a long block list.
+	lists, encoded := make([]*yaml.Node, len(d.Server.Routes)), map[*ipSection]*yaml.Node{}
+	for i, r := range d.Server.Routes {
+		ip, ok := r.Options["ip"].(*ipSection)
+		if !ok {
+			continue
+		}
+		if encoded[ip] == nil {
+			encoded[ip] = new(yaml.Node)
+			if err := encoded[ip].Encode(ip); err != nil {
+				return nil, err
+			}
+		}
+		lists[i], r.Options["ip"] = encoded[ip], nil
+	}
 	var root yaml.Node
 	if err := root.Encode(d); err != nil {
 		return nil, err
 	}
 	server := root.Content[1]
 	routes := server.Content[len(server.Content)-1].Content
+	for i, r := range routes {
+		for k := 0; k < len(r.Content); k += 2 {
+			if r.Content[k].Value == "ip" {
+				r.Content[k+1] = lists[i]
+			}
+		}
+	}
 	if shared := anchorRepeats(routes); shared.Content != nil {
 		root.Content = slices.Insert(root.Content, 0, scalar("x-shared"), shared)
 	}
@@ -81,10 +103,13 @@ func scalar(text string) *yaml.Node { return &yaml.Node{Kind: yaml.ScalarNode, V
 // anchorRepeats replaces long values that several routes have with aliases, and returns a mapping with the anchors.
 func anchorRepeats(routes []*yaml.Node) *yaml.Node {
 	shared := &yaml.Node{Kind: yaml.MappingNode}
-	first, counts := map[string]**yaml.Node{}, map[string]int{}
+	first, counts, texts := map[string]**yaml.Node{}, map[string]int{}, map[*yaml.Node]string{}
 	for _, r := range routes {
 		for i := 1; i < len(r.Content); i += 2 {
-			key, text := r.Content[i-1].Value, fingerprint(r.Content[i])
+			if texts[r.Content[i]] == "" { // routes can share a node
+				texts[r.Content[i]] = fingerprint(r.Content[i])
+			}
+			key, text := r.Content[i-1].Value, texts[r.Content[i]]
 			if r.Content[i].Kind == yaml.ScalarNode || len(text) < minAnchorWidth {
 				continue
 			}

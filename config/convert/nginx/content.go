@@ -2,6 +2,7 @@ package nginx
 
 import (
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -105,13 +106,16 @@ func (r request) handler() []model.Rule {
 	return r.do(model.Status(http.StatusNotImplemented))
 }
 
+// lineFold matches a line break within a header value, which clients read as a space (RFC 9112, section 5.2).
+var lineFold = regexp.MustCompile(`[ \t]*\n[ \t]+`)
+
 // withHeaders adds the headers of add_header directives to an action.
 func (r request) withHeaders(a *model.Action) *model.Action {
 	r.groups = nil
 	isError := a.Respond != nil && !slices.Contains([]int{200, 201, 204, 206, 304}, a.Respond.Status)
 	for _, d := range r.scope.all("add_header") {
 		name, always := d.Arg(0), d.Arg(2) == "always"
-		value, missing := r.template(d.Arg(1))
+		value, missing := r.template(lineFold.ReplaceAllString(d.Arg(1), " "))
 		switch {
 		case isError && !always:
 		case missing != "":

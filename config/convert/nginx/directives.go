@@ -32,7 +32,8 @@ const ignored = `user worker_* pid error_log events daemon master_process load_m
 	proxy_ssl_session_reuse proxy_ssl_protocols proxy_ssl_ciphers proxy_ssl_verify_depth proxy_pass_header grpc_buffer_size
 	gzip_* brotli_* index autoindex* disable_symlinks real_ip_recursive limit_req_* limit_conn_* rewrite_log
 	uninitialized_variable_warn msie_* chunked_transfer_encoding etag if_modified_since fastcgi_* uwsgi_* scgi_*
-	auth_request_set sub_filter_*`
+	auth_request_set sub_filter_* grpc_next_upstream* grpc_socket_keepalive proxy_force_ranges max_ranges read_ahead
+	send_lowat geoip*`
 
 // advice is for directives that are not converted and cannot affect access or routing.
 var advice = map[string]string{

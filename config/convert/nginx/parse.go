@@ -61,7 +61,7 @@ func (p *parser) block(depth int) ([]*directive, error) {
 		case end == '{':
 			d.Block, err = p.block(depth + 1)
 		case end != ';':
-			err = fmt.Errorf("%s does not end with a semicolon", d)
+			err = fmt.Errorf("%s does not end with a semicolon", strings.TrimSpace(d.Name+" "+d.Arg(0)))
 		}
 		if err != nil {
 			return nil, err

@@ -22,6 +22,10 @@ func (r request) proxy(pass *directive) []model.Rule {
 			return r.close(d, "nodes forward the whole request")
 		}
 	}
+	isPort := func(d *directive) bool { return d.Arg(1) == "$server_port" }
+	if len(r.server.sockets) > 1 && slices.ContainsFunc(r.scope.all("proxy_set_header"), isPort) {
+		return r.proxyByPort(pass)
+	}
 	m := passURL.FindStringSubmatch(r.substitute(pass.Arg(0)))
 	address, uri, useTLS := m[2], m[3], m[1] == "https" || m[1] == "grpcs"
 	a := &model.Action{}
@@ -54,6 +58,18 @@ func (r request) proxy(pass *directive) []model.Rule {
 	}
 	r.options(strings.TrimSuffix(pass.Name, "pass"), a)
 	return r.do(r.withHeaders(a))
+}
+
+// proxyByPort converts proxy_pass once for each port, so that $server_port is a constant.
+func (r request) proxyByPort(pass *directive) (rules []model.Rule) {
+	for _, socket := range r.server.sockets {
+		single, server := r, *r.server
+		server.sockets, single.server = []model.Socket{socket}, &server
+		when := r.socketsWhere(r.server, func(s model.Socket) bool { return s.Port == socket.Port })
+		rules = append(rules, model.Rule{At: pass.Source, When: when, Block: single.proxy(pass)})
+	}
+	rules[len(rules)-1].When = nil
+	return rules
 }
 
 func (r request) setsHost() bool {
@@ -275,6 +291,9 @@ func (r request) options(module string, a *model.Action) {
 		} else if d.Arg(0) != "default" {
 			r.Listf(d.Source, "%s: nodes translate the backend's own URLs; for others use response_headers.replace", d)
 		}
+	}
+	if r.scope.value("limit_req_dry_run") == "on" {
+		return
 	}
 	for i, d := range r.scope.all("limit_req") {
 		if limit := r.rateLimit(d); limit != nil && i == 0 {

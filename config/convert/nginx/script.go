@@ -179,6 +179,8 @@ func (r request) rewrite(d *directive, next func(request) []model.Rule, isLast b
 var (
 	plainUpstream = regexp.MustCompile(`^\w+://[^/$]*$`)
 	methodList    = regexp.MustCompile(`^\^\(?(?:\?:)?([A-Z]+(?:\|[A-Z]+)*\)|[A-Z]+)\$$`)
+	// hostList matches a regex that is a list of names.
+	hostList = regexp.MustCompile(`^\^(?:\((?:\?:)?((?:[\w|-]|\\\.)+)\)|((?:[\w-]|\\\.)+))\$$`)
 	// pathOnly matches a regex for $request_uri that cannot reach into the query.
 	pathOnly = regexp.MustCompile(`^\^(?:[\w/-]|\\[./]|\([\w/|-]+\))+$`)
 )
@@ -258,6 +260,10 @@ func (r *request) compare(d *directive, variable, operator, value string) *model
 			return model.Never()
 		}
 		return model.Hosts(value)
+	case name == "host" && hostList.MatchString(value):
+		m := hostList.FindStringSubmatch(value)
+		hosts := strings.Split(strings.ToLower(strings.ReplaceAll(m[1]+m[2], `\`, "")), "|")
+		return model.Hosts(slices.DeleteFunc(hosts, func(host string) bool { return host == "" || !e.MatchString(host) })...)
 	case name == "uri" || name == "document_uri":
 		return model.Path(model.Decoded.Exact(value))
 	case name == "request_uri" && isRegex && pathOnly.MatchString(value):
