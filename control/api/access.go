@@ -13,7 +13,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// accessServer serves the calls on tokens, contexts, keys and backups.
+// accessServer implements the RPCs for tokens, contexts, keys and backups.
 type accessServer struct {
 	operatorv1.UnimplementedAccessServer
 	control *control.Control

@@ -15,8 +15,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// beginAudit adds a note for the audit trail to the context of a call that changes something. finish records the end of
-// the call, unless a write of the call has recorded it already.
+// beginAudit attaches an audit note to the context of a mutating call. finish records the outcome, unless one
+// of the call's store writes already did.
 func (i interceptor) beginAudit(ctx context.Context, from identity.Peer, method string) (_ context.Context, finish func(error)) {
 	if !audited[method] {
 		return ctx, func(error) {}
@@ -24,7 +24,7 @@ func (i interceptor) beginAudit(ctx context.Context, from identity.Peer, method 
 	return i.beginNote(ctx, from, method)
 }
 
-// recordRefusal records a call of any method that was refused because of its caller.
+// recordRefusal records an authentication or authorization failure, whether or not the method is audited.
 func (i interceptor) recordRefusal(ctx context.Context, from identity.Peer, method string, err error) {
 	_, finish := i.beginNote(ctx, from, method)
 	finish(err)
@@ -49,7 +49,7 @@ func (i interceptor) beginNote(ctx context.Context, from identity.Peer, method s
 	}
 }
 
-// addressOf returns the address of a call's caller, also for a call that another control has forwarded.
+// addressOf returns the caller's address. For a forwarded call, it returns the original caller's address.
 func addressOf(ctx context.Context) string {
 	if origin, ok := ctx.Value(originKey{}).(string); ok {
 		return origin

@@ -38,7 +38,7 @@ func (w backupWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Restore receives a backup, sends the plan of the restore, and restores it after the caller's confirmation.
+// Restore receives a backup, replies with the restore plan, and restores the backup once the caller confirms.
 func (a *accessServer) Restore(stream grpc.BidiStreamingServer[operatorv1.RestoreRequest, operatorv1.RestoreResponse]) error {
 	file, err := a.control.Backups.TempFile()
 	if err != nil {

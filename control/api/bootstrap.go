@@ -28,7 +28,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// states are the states of package bootstrap in messages.
+// states maps wire values to bootstrap states.
 var states = map[fleetv1.BootstrapState]bootstrap.State{
 	fleetv1.BootstrapState_BOOTSTRAP_STATE_EMPTY:   bootstrap.Empty,
 	fleetv1.BootstrapState_BOOTSTRAP_STATE_JOINING: bootstrap.Joining,
@@ -44,7 +44,7 @@ func stateMessage(state bootstrap.State) fleetv1.BootstrapState {
 	return fleetv1.BootstrapState_BOOTSTRAP_STATE_UNSPECIFIED
 }
 
-// prove checks the proof in m for a token whose secret has this hash, and returns the response's.
+// prove verifies the client's proof in m against the token's secret hash and returns the server's proof.
 func prove(ctx context.Context, m *fleetv1.ProveTokenRequest, hash [32]byte) ([]byte, error) {
 	p, _ := peer.FromContext(ctx)
 	info, ok := p.AuthInfo.(credentials.TLSInfo)
@@ -54,11 +54,12 @@ func prove(ctx context.Context, m *fleetv1.ProveTokenRequest, hash [32]byte) ([]
 	return preshared.Prove(hash, info.State, m.GetProof())
 }
 
-// ProveToken costs a stranger a TLS handshake and this control two MACs: it writes nothing.
+// ProveToken is open to unauthenticated callers, so it must be cheap: it computes two MACs and writes
+// nothing.
 func (e *enrollment) ProveToken(ctx context.Context, m *fleetv1.ProveTokenRequest) (*fleetv1.ProveTokenResponse, error) {
 	proof, kind, err := e.control.Tokens.Prove(m.GetTokenId(), func(hash [32]byte) ([]byte, error) { return prove(ctx, m, hash) })
 	if errors.Is(err, preshared.ErrNotProved) {
-		err = identity.ErrTokenUnknown // the same for all, so that a stranger does not learn which tokens exist
+		err = identity.ErrTokenUnknown // do not reveal which tokens exist
 	}
 	if err != nil {
 		return nil, err
@@ -72,7 +73,7 @@ func (e *enrollment) ProveToken(ctx context.Context, m *fleetv1.ProveTokenReques
 	return response, nil
 }
 
-// starting serves ProveToken, and nothing else, while a control has no cluster or is not ready.
+// starting serves only ProveToken while the control node has no cluster or is not ready.
 type starting struct {
 	fleetv1.UnimplementedEnrollmentServer
 	token    preshared.Token
@@ -93,7 +94,7 @@ func (s *starting) ProveToken(ctx context.Context, m *fleetv1.ProveTokenRequest)
 	return &fleetv1.ProveTokenResponse{Proof: proof, Name: s.name, Instance: []byte(s.instance), State: stateMessage(state)}, nil
 }
 
-// NewStartingServer returns the server of a control that looks for its cluster. The other controls request its state there.
+// NewStartingServer returns the server that reports a control node's state to its peers during bootstrap.
 // token is the control token, and instance identifies the process.
 func NewStartingServer(name, instance string, token preshared.Token, state func() bootstrap.State) (*grpc.Server, error) {
 	certificate, err := newTemporaryCertificate()
@@ -114,7 +115,8 @@ func NewStartingServer(name, instance string, token preshared.Token, state func(
 	return s, nil
 }
 
-// newTemporaryCertificate returns a certificate that proves nothing: TLS needs one, and the token takes its place.
+// newTemporaryCertificate returns a throwaway certificate. TLS requires one, but the token authenticates the
+// server.
 func newTemporaryCertificate() (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -128,11 +130,11 @@ func newTemporaryCertificate() (*tls.Certificate, error) {
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
 }
 
-// roundTimeout bounds the request to one address. A control that does not respond in time counts as unreachable.
+// roundTimeout limits each state query. A control node that misses it is considered unreachable.
 const roundTimeout = 3 * time.Second
 
-// Controls requests the state of every control of --join. A name may lead to several controls, as that of a headless service
-// does.
+// Controls queries the state of every control node in --join. A name may resolve to several control nodes, as
+// with a headless service.
 func Controls(ctx context.Context, token preshared.Token, addresses []string) []bootstrap.Peer {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
@@ -165,7 +167,8 @@ func controlsAt(ctx context.Context, token preshared.Token, address string) []bo
 		})
 	}
 	requests.Wait()
-	// A name often has addresses of both families, and the controls listen on one.
+	// A name often resolves to both IPv4 and IPv6 addresses, while the control nodes listen on only one
+	// family.
 	var families [2][]bootstrap.Peer
 	var responses [2]int
 	for i, ip := range resolved {
@@ -196,12 +199,12 @@ func stateOf(ctx context.Context, token preshared.Token, address string) bootstr
 	case ctx.Err() != nil, errors.As(err, &network) && network.Timeout():
 		err = errors.New("no response")
 	case network != nil:
-		err = network.Err // without the address, which is known
+		err = network.Err // omit the redundant address
 	}
 	return bootstrap.Peer{Address: address, Err: err}
 }
 
-// JoinPreshared is [Join] with a token that the user has chosen.
+// JoinPreshared is like [Join] but uses a pre-shared token.
 func JoinPreshared(ctx context.Context, address string, token preshared.Token, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 	proving, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()

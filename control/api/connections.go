@@ -10,21 +10,21 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// connections closes accepted connections whose certificate is no longer valid. A client of gRPC keeps its connection, and
-// would be refused over it until one of the two sides restarts. After the connection is closed, the client opens another
-// one with its current certificate.
+// connections closes accepted connections whose certificate is no longer valid. gRPC clients reuse their
+// connection, so their calls would otherwise be rejected until either side restarts. Closing it makes the
+// client reconnect with its current certificate.
 type connections struct {
 	credentials.TransportCredentials
 	valid func(tls.ConnectionState) bool
 
 	mu   sync.Mutex // guards open and anonymous
 	open map[*connection]struct{}
-	// anonymous are the connections without a client certificate, the oldest first.
+	// anonymous holds the connections without a client certificate, oldest first.
 	anonymous []*connection
 }
 
-// Bounds for connections without a client certificate. Nodes and controls need one for some seconds, to enrol or join. Anyone
-// else can open them too, so a new one closes the oldest: a flood then ends itself and does not lock nodes out for long.
+// Limits for connections without a client certificate, which nodes and control nodes use briefly to enroll or
+// join. Anyone can open one, so a new connection evicts the oldest; a flood cannot lock nodes out for long.
 const (
 	maxAnonymous      = 256
 	anonymousLifetime = time.Minute
@@ -34,7 +34,7 @@ type connection struct {
 	net.Conn
 	all   *connections
 	state tls.ConnectionState
-	timer *time.Timer // ends an anonymous connection; nil: it has a certificate
+	timer *time.Timer // closes an anonymous connection; nil if authenticated
 }
 
 func newConnections(config *tls.Config, valid func(tls.ConnectionState) bool) *connections {

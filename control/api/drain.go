@@ -9,7 +9,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Drain makes a node send its clients to other nodes.
+// Drain moves a node's clients to other nodes.
 func (o *operator) Drain(request *operatorv1.DrainRequest, stream grpc.ServerStreamingServer[operatorv1.DrainEvent]) error {
 	audit.Describe(stream.Context(), "node %s", request.GetNode())
 	return o.control.Drains.Start(stream.Context(), request, stream.Send)

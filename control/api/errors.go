@@ -19,12 +19,12 @@ import (
 )
 
 var (
-	// errTooLarge and errMalformed are returned for messages that pyservectl does not send.
+	// errTooLarge and errMalformed report messages that pyservectl never sends.
 	errTooLarge  = errors.New("too large")
 	errMalformed = errors.New("malformed call")
 )
 
-// statusCodes are the codes of errors from other packages. An error that is not listed is Internal.
+// statusCodes maps errors to gRPC status codes. Unlisted errors map to Internal.
 var statusCodes = []struct {
 	err  error
 	code codes.Code
@@ -66,8 +66,8 @@ var statusCodes = []struct {
 	{store.ErrInvalidBackup, codes.InvalidArgument},
 	{store.ErrForeignBackup, codes.InvalidArgument},
 	{store.ErrBackupKey, codes.InvalidArgument},
-	{replication.ErrRemoved, codes.FailedPrecondition},      // Peers.Announce relies on it
-	{replication.ErrDuplicateIdentity, codes.AlreadyExists}, // so does it on this
+	{replication.ErrRemoved, codes.FailedPrecondition},      // Peers.Announce relies on this code
+	{replication.ErrDuplicateIdentity, codes.AlreadyExists}, // and on this one
 	{replication.ErrControlNotFound, codes.NotFound},
 	{acme.ErrNotManaged, codes.NotFound},
 	{store.ErrTooOld, codes.FailedPrecondition},
@@ -92,7 +92,7 @@ var statusCodes = []struct {
 	{errMalformed, codes.InvalidArgument},
 }
 
-// statusError converts an error to one with a status code. All errors of calls pass through it.
+// statusError converts err to a gRPC status error. Every RPC error passes through it.
 func statusError(err error) error {
 	if err == nil {
 		return nil

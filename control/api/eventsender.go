@@ -13,36 +13,35 @@ import (
 )
 
 const (
-	// maxQueuedBytes bounds the events that wait for a slow caller. Further events are dropped, except the result. The
-	// events for a change of every route of the largest document need half of it.
+	// maxQueuedBytes limits the events queued for a slow caller. Beyond it, all events but the result are
+	// dropped. Changing every route of a maximum-size config uses half of it.
 	maxQueuedBytes = 64 << 20
-	// readTimeout bounds the time between two events that the caller reads after the work is done, and finishTimeout
-	// the time for all of them.
+	// Once the work is done, the caller must read each remaining event within readTimeout, and all of them
+	// within finishTimeout.
 	readTimeout   = 10 * time.Second
 	finishTimeout = 5 * time.Minute
 )
 
-// errSlowCaller ends a call whose caller does not read the response.
+// errSlowCaller aborts a call whose caller has stopped reading.
 var errSlowCaller = errors.New("the caller does not read the response; pyservectl status and history show the outcome of the call")
 
-// eventSender sends events from a queue. A caller that does not read its events must not block an apply, because that
-// would block every other apply.
+// eventSender queues events so that a slow caller cannot block its apply, and with it every other apply.
 type eventSender struct {
 	ctx  context.Context
 	send func(*operatorv1.ApplyEvent) error
-	wake chan struct{} // capacity 1: the queue or ended has changed
-	sent chan struct{} // capacity 1: an event was sent
+	wake chan struct{} // capacity 1; signaled when queue or ended changes
+	sent chan struct{} // capacity 1; signaled after each send
 	done chan struct{} // closed when run returns
 
 	mu     sync.Mutex // guards the fields below
 	queue  []*operatorv1.ApplyEvent
-	bytes  int // in queue
+	bytes  int // size of queue
 	ended  bool
 	failed error
 }
 
-// newEventSender starts to send. The caller must call finish. The sender's goroutine may live until ctx, the context of
-// the call, ends: nothing else interrupts a blocked send.
+// newEventSender starts a sender. The caller must call finish. The goroutine may run until the call's
+// context, ctx, is done, because nothing else interrupts a blocked send.
 func newEventSender(ctx context.Context, send func(*operatorv1.ApplyEvent) error) *eventSender {
 	s := &eventSender{ctx: ctx, send: send, wake: make(chan struct{}, 1), sent: make(chan struct{}, 1), done: make(chan struct{})}
 	go s.run()
@@ -92,7 +91,7 @@ func (s *eventSender) run() {
 	}
 }
 
-// next removes the oldest event from the queue; nil: the queue is empty.
+// next dequeues the oldest event. It returns nil if the queue is empty.
 func (s *eventSender) next() (event *operatorv1.ApplyEvent, ended bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +105,7 @@ func (s *eventSender) next() (event *operatorv1.ApplyEvent, ended bool) {
 	return event, false
 }
 
-// fail records why no more events can be sent, and drops the queue.
+// fail records the send error and discards the queue.
 func (s *eventSender) fail(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,8 +115,8 @@ func (s *eventSender) fail(err error) {
 	s.queue, s.bytes = nil, 0
 }
 
-// finish waits until the caller has received all events. It fails if sending fails, and with errSlowCaller after a
-// timeout; the end of the call then ends the blocked send.
+// finish waits until the caller has received all events. It returns the send error, or errSlowCaller on
+// timeout, in which case returning from the RPC unblocks the pending send.
 func (s *eventSender) finish() error {
 	s.mu.Lock()
 	s.ended = true

@@ -22,30 +22,32 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 )
 
-// Metadata of a forwarded call. It is trusted only from a caller with the certificate of a control.
+// Metadata keys of a forwarded call. They are trusted only if the caller has a control node certificate.
 const (
 	callerHeader  = "pyserve-caller"
 	addressHeader = "pyserve-caller-address"
 )
 
 const (
-	// electionTimeout is how long a call for leaderOnly waits for a leader. An election takes less.
+	// electionTimeout is how long a leaderOnly call waits for a leader. It exceeds the duration of an
+	// election.
 	electionTimeout = 5 * time.Second
-	// leaderIfAnyTimeout is how long a call for leaderIfAny waits for a leader before this control serves it.
+	// leaderIfAnyTimeout is how long a leaderIfAny call waits for a leader before it is served locally.
 	leaderIfAnyTimeout = time.Second
-	// leaderPollInterval is how often the wait checks for a leader and its connection, beside changes of the store.
+	// leaderPollInterval is the polling interval for leader and connection changes that the store does not
+	// signal.
 	leaderPollInterval = 50 * time.Millisecond
 )
 
-// errNoLeader is returned for a change while there is no leader.
+// errNoLeader is returned for mutating calls while there is no leader.
 var errNoLeader = errors.New("there is no leader, because too few controls can be reached: nothing can be changed until a majority is back (pyservectl get controls)")
 
-// isForwarded reports whether another control has forwarded the call.
+// isForwarded reports whether another control node forwarded the call.
 func isForwarded(ctx context.Context) bool {
 	return len(metadata.ValueFromIncomingContext(ctx, addressHeader)) > 0
 }
 
-// originalCaller returns the caller of a forwarded call, or the control itself if the call is its own.
+// originalCaller returns the original caller of a forwarded call, or self if the call was not forwarded.
 func originalCaller(ctx context.Context, self identity.Peer) (from identity.Peer, err error) {
 	values := metadata.ValueFromIncomingContext(ctx, callerHeader)
 	switch {
@@ -64,7 +66,7 @@ func originalCaller(ctx context.Context, self identity.Peer) (from identity.Peer
 	return from, nil
 }
 
-// originKey is the context key of the address that a forwarded call came from.
+// originKey is the context key for the original caller's address.
 type originKey struct{}
 
 // withOrigin adds the caller's address to the context of a forwarded call.
@@ -75,7 +77,7 @@ func withOrigin(ctx context.Context) context.Context {
 	return ctx
 }
 
-// outgoing returns the context to forward a call with: its metadata has the caller's identity and address.
+// outgoing returns a context for forwarding a call, with the caller's identity and address in its metadata.
 func outgoing(ctx context.Context) (context.Context, error) {
 	ctx = metadata.AppendToOutgoingContext(ctx, addressHeader, addressOf(ctx))
 	from := caller(ctx)
@@ -89,8 +91,8 @@ func outgoing(ctx context.Context) (context.Context, error) {
 	return metadata.AppendToOutgoingContext(ctx, callerHeader, base64.StdEncoding.EncodeToString(raw)), nil
 }
 
-// forwardTo returns the connection to the control that must serve the call; nil: this one. The caller must call release
-// when the call has ended, if there is a connection.
+// forwardTo returns a connection to the control node that must serve the call, or nil to serve it locally. If
+// conn is non-nil, the caller must call release when the call is done.
 func (i interceptor) forwardTo(ctx context.Context, method string, request any) (conn *grpc.ClientConn, release func(), err error) {
 	by := servedBy[method]
 	if i.peers == nil || by == local || i.control.Leadership.IsLeader() {
@@ -115,12 +117,12 @@ func (i interceptor) forwardTo(ctx context.Context, method string, request any) 
 	return i.awaitLeader(ctx, by)
 }
 
-// awaitLeader waits for a leader that can be reached, and returns the connection. It returns nil if this control must
-// serve the call: because it leads by now, or because there is no leader and the call does not need one.
+// awaitLeader waits for a reachable leader and returns a connection to it. It returns nil if the call must be
+// served locally, because this control node became the leader or the call can proceed without one.
 func (i interceptor) awaitLeader(ctx context.Context, by server) (conn *grpc.ClientConn, release func(), err error) {
 	timeout := electionTimeout
 	var diskError error
-	if !i.control.Leadership.Replicated() { // no other control can become the leader
+	if !i.control.Leadership.Replicated() { // no other control node can become the leader
 		diskError = i.control.Leadership.DiskError()
 	}
 	if by == leaderIfAny || diskError != nil {
@@ -164,8 +166,8 @@ func (i interceptor) awaitLeader(ctx context.Context, by server) (conn *grpc.Cli
 	}
 }
 
-// awaitConnected waits until the connection to the leader is ready, and returns false if another control leads before.
-// A call over a broken connection would end with an unknown outcome.
+// awaitConnected waits until the connection to the leader is ready. It returns false if the leader changes
+// first. A call over a broken connection would have an unknown outcome.
 func (i interceptor) awaitConnected(ctx context.Context, conn *grpc.ClientConn, endpoint string) bool {
 	for i.control.Leadership.Leader() == endpoint {
 		state := conn.GetState()
@@ -183,10 +185,10 @@ func (i interceptor) awaitConnected(ctx context.Context, conn *grpc.ClientConn, 
 	return false
 }
 
-// notDelivered reports whether a forwarded call did not reach the leader, so that this control may serve it.
+// notDelivered reports whether a forwarded call failed to reach the leader and may be served locally.
 func notDelivered(err error) bool { return status.Code(err) == codes.Unavailable }
 
-// forwardUnary sends a call to another control and returns its response.
+// forwardUnary forwards a unary call and returns the response.
 func (i interceptor) forwardUnary(ctx context.Context, conn *grpc.ClientConn, method string, request any) (any, error) {
 	_, output, err := messageTypes(method)
 	if err != nil {
@@ -200,8 +202,8 @@ func (i interceptor) forwardUnary(ctx context.Context, conn *grpc.ClientConn, me
 	return response, conn.Invoke(ctx, method, request, response)
 }
 
-// forwardStream copies the messages of a stream from and to another control. responded reports whether the caller has
-// received any.
+// forwardStream proxies a stream to another control node. responded reports whether any message reached the
+// caller.
 func (i interceptor) forwardStream(stream grpc.ServerStream, conn *grpc.ClientConn, method string, info *grpc.StreamServerInfo) (responded bool, err error) {
 	input, output, err := messageTypes(method)
 	if err != nil {
@@ -214,7 +216,7 @@ func (i interceptor) forwardStream(stream grpc.ServerStream, conn *grpc.ClientCo
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if longRunning[method] {
-		go func() { // otherwise the call would delay the stop of this control
+		go func() { // keep the call from delaying shutdown
 			select {
 			case <-i.control.StreamsEnded():
 				cancel()
@@ -228,7 +230,7 @@ func (i interceptor) forwardStream(stream grpc.ServerStream, conn *grpc.ClientCo
 		return false, err
 	}
 	sent := make(chan error, 1)
-	go func() { sent <- copyRequests(stream, forwarded, input) }() // ends with the stream, at the latest when this call returns
+	go func() { sent <- copyRequests(stream, forwarded, input) }() // exits when the stream ends
 	for {
 		m := output.New().Interface()
 		err := forwarded.RecvMsg(m)
@@ -236,7 +238,7 @@ func (i interceptor) forwardStream(stream grpc.ServerStream, conn *grpc.ClientCo
 			return responded, nil
 		}
 		if err != nil && longRunning[method] && i.stopping() {
-			return responded, fleet.ErrClosed // the client calls another control; it would not after a cancelled call
+			return responded, fleet.ErrClosed // unlike a cancellation, this makes the client fail over
 		}
 		if err != nil {
 			return responded, err
@@ -268,7 +270,7 @@ func (i interceptor) stopping() bool {
 	}
 }
 
-// copyRequests forwards the caller's messages until the caller has sent all.
+// copyRequests forwards the caller's messages until EOF.
 func copyRequests(from grpc.ServerStream, to grpc.ClientStream, input protoreflect.MessageType) error {
 	for {
 		m := input.New().Interface()
@@ -280,7 +282,7 @@ func copyRequests(from grpc.ServerStream, to grpc.ClientStream, input protorefle
 			return err
 		}
 		if err := to.SendMsg(m); err != nil {
-			return nil // the other control has ended the call; RecvMsg returns its error
+			return nil // the peer ended the call; RecvMsg returns the error
 		}
 	}
 }

@@ -21,24 +21,23 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// interceptor runs before every call: it identifies the caller, checks its permission, and forwards the call if another
-// control must serve it.
+// interceptor authenticates and authorizes every call, and forwards it if another control node must serve it.
 type interceptor struct {
 	control *control.Control
-	peers   *Peers // nil: there are no other controls
+	peers   *Peers // nil if there are no other control nodes
 	logger  *slog.Logger
 }
 
-// callerKey is the context key of the caller's identity.
+// callerKey is the context key for the caller's identity.
 type callerKey struct{}
 
-// caller returns the identity of a call's caller; zero: anonymous.
+// caller returns the caller's identity, or the zero value if the caller is anonymous.
 func caller(ctx context.Context) identity.Peer {
 	p, _ := ctx.Value(callerKey{}).(identity.Peer)
 	return p
 }
 
-// authorize returns the call's context with the caller, or the error that refuses the call.
+// authorize checks that the caller may call method, and returns a context carrying the caller's identity.
 func (i interceptor) authorize(ctx context.Context, method string) (context.Context, error) {
 	need, known := permissions[method]
 	if !known {
@@ -64,7 +63,7 @@ func (i interceptor) authorize(ctx context.Context, method string) (context.Cont
 		return nil, err
 	}
 	if err := i.checkExpiry(from, method); err != nil {
-		if from.Role.IsUser() { // a machine repeats the call until someone repairs it
+		if from.Role.IsUser() { // machines retry indefinitely and would flood the audit trail
 			i.recordRefusal(ctx, from, method, err)
 		}
 		return nil, err
@@ -80,9 +79,9 @@ func (i interceptor) authorize(ctx context.Context, method string) (context.Cont
 	return context.WithValue(ctx, callerKey{}, from), nil
 }
 
-// checkExpiry refuses an expired certificate, except for a node that renews it: the node still has the registered key,
-// and control checks the registration again. Otherwise a machine that was off for a weekend would have to be enrolled
-// again by hand.
+// checkExpiry rejects an expired certificate unless a node is renewing it. That is safe because the node
+// still holds the registered key and the registration is checked again. Without this exception, a machine
+// that was off for a weekend would need manual re-enrollment.
 func (i interceptor) checkExpiry(from identity.Peer, method string) error {
 	now := i.control.Now()
 	if !from.Expired(now) {
@@ -108,7 +107,7 @@ func permissionError(from identity.Peer, need identity.Role, method string) erro
 	return status.Errorf(codes.PermissionDenied, "the certificate of %s does not allow to call %s", from.Name, method)
 }
 
-// identify returns the identity in the certificate of the connection.
+// identify returns the identity in the connection's client certificate.
 func (i interceptor) identify(ctx context.Context) (identity.Peer, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
@@ -121,8 +120,9 @@ func (i interceptor) identify(ctx context.Context) (identity.Peer, error) {
 	return i.control.Peer(info.State)
 }
 
-// keepsConnection reports whether a connection may stay open after an authority was removed. Nodes stay connected, so that
-// none is missing in status: their registration counts, and they renew certificates over new connections.
+// keepsConnection reports whether a connection may stay open after a CA is removed. Nodes stay connected so
+// that they remain in status; their registration authorizes them, and they renew certificates over new
+// connections.
 func (i interceptor) keepsConnection(state tls.ConnectionState) bool {
 	if len(state.PeerCertificates) == 0 || identity.IsNode(state) {
 		return true
@@ -185,7 +185,8 @@ func (i interceptor) stream(server any, stream grpc.ServerStream, info *grpc.Str
 	if conn != nil {
 		responded, err := i.forwardStream(streamWithContext{stream, ctx}, conn, info.FullMethod, info)
 		release()
-		// A client's stream cannot be served here afterwards: its messages have been read.
+		// A client-streaming call cannot fall back to local handling, because its messages have been
+		// consumed.
 		if !notDelivered(err) || responded || info.IsClientStream || servedBy[info.FullMethod] == leaderOnly {
 			return statusError(err)
 		}
@@ -201,7 +202,7 @@ func (i interceptor) stream(server any, stream grpc.ServerStream, info *grpc.Str
 	return statusError(err)
 }
 
-// recoverPanic turns the panic of one call into an error of that call. Without it, the panic would end the process.
+// recoverPanic converts a handler's panic into an error so that it does not crash the process.
 func (i interceptor) recoverPanic(method string, err *error) {
 	if r := recover(); r != nil {
 		i.logger.Error("a call panicked", "method", method, "panic", r, "stack", string(debug.Stack()))
@@ -209,7 +210,7 @@ func (i interceptor) recoverPanic(method string, err *error) {
 	}
 }
 
-// streamWithContext is a stream with another context.
+// streamWithContext overrides a stream's context.
 type streamWithContext struct {
 	grpc.ServerStream
 	ctx context.Context

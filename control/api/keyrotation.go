@@ -115,7 +115,7 @@ func sealKeySummary(s access.KeyStatus) *operatorv1.SealKeySummary {
 	}
 }
 
-// sinceOf returns when the stage of a key began, or nil for the cluster's first key.
+// sinceOf returns the start time of the key's current stage, or nil for the cluster's initial key.
 func sinceOf(s access.KeyStatus) *timestamppb.Timestamp {
 	if s.Since.IsZero() {
 		return nil

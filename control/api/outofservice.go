@@ -27,13 +27,13 @@ func (o *operator) UndrainBackend(ctx context.Context, request *operatorv1.Undra
 	return &operatorv1.UndrainBackendResponse{Delivery: delivery}, nil
 }
 
-// BeginMaintenance closes a route on every node for a while.
+// BeginMaintenance temporarily puts a route into maintenance on every node.
 func (o *operator) BeginMaintenance(ctx context.Context, request *operatorv1.BeginMaintenanceRequest) (*operatorv1.BeginMaintenanceResponse, error) {
 	audit.Describe(ctx, "route %.300q for %s", request.GetRoute(), request.GetLasts().AsDuration())
 	return o.control.OutOfService.BeginMaintenance(ctx, request, caller(ctx).Name)
 }
 
-// EndMaintenance opens a route again.
+// EndMaintenance takes a route out of maintenance.
 func (o *operator) EndMaintenance(ctx context.Context, request *operatorv1.EndMaintenanceRequest) (*operatorv1.EndMaintenanceResponse, error) {
 	audit.Describe(ctx, "route %.300q", request.GetRoute())
 	delivery, err := o.control.OutOfService.EndMaintenance(ctx, request.GetRoute(), caller(ctx).Name)

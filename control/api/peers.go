@@ -28,15 +28,16 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// maxPeerMessage bounds one message between controls: a forwarded response, or a resource as large as a bundle can be.
+// maxPeerMessage limits messages between control nodes. It must fit a forwarded response or a maximum-size
+// resource.
 const maxPeerMessage = 256 << 20
 
-// maxForwarded bounds a command that a follower sends to the leader, within gRPC's limit of 4 MiB. Only small records
-// are forwarded: revisions are stored by the leader.
+// maxForwarded keeps a command forwarded to the leader within gRPC's 4 MiB limit. Only small records are
+// forwarded; the leader stores revisions itself.
 const maxForwarded = 3 << 20
 
-// Peers keeps connections to the other controls, opened at the first use: one to each for the controls' own calls, and
-// more for forwarded calls. It implements [control.Peers].
+// Peers manages lazily opened connections to the other control nodes: one each for internal calls, plus a
+// pool for forwarded calls. It implements [control.Peers].
 type Peers struct {
 	tls func() (*tls.Config, error)
 
@@ -44,17 +45,17 @@ type Peers struct {
 	closed bool
 	conns  map[string]*grpc.ClientConn // by endpoint
 	shared map[string][]*sharedConn    // for forwarded calls, by endpoint
-	// replaced are open connections that no new call uses.
+	// replaced holds retired connections that are still open.
 	replaced []*grpc.ClientConn
 }
 
-// NewPeers returns Peers without connections. tls is called for each new connection, at the earliest during
+// NewPeers returns an empty Peers. tls is called for each new connection, but not before
 // [control.Control.Start].
 func NewPeers(tls func() (*tls.Config, error)) *Peers {
 	return &Peers{tls: tls, conns: map[string]*grpc.ClientConn{}, shared: map[string][]*sharedConn{}}
 }
 
-// Close closes all connections. New ones fail.
+// Close closes all connections and prevents new ones.
 func (p *Peers) Close() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -68,7 +69,7 @@ func (p *Peers) Close() error {
 	return errors.Join(problems...)
 }
 
-// setAside moves all connections to replaced. The caller holds mu.
+// setAside moves all connections to replaced. The caller must hold mu.
 func (p *Peers) setAside() {
 	p.replaced = slices.AppendSeq(p.replaced, maps.Values(p.conns))
 	for _, conns := range p.shared {
@@ -80,8 +81,8 @@ func (p *Peers) setAside() {
 	clear(p.shared)
 }
 
-// replaceConnections makes later calls use new connections, with this control's current certificate. Calls in progress go
-// on until closeReplaced.
+// replaceConnections makes subsequent calls reconnect with the current certificate. In-flight calls continue
+// until closeReplaced is called.
 func (p *Peers) replaceConnections() {
 	if p == nil {
 		return
@@ -128,7 +129,7 @@ func (p *Peers) dial(endpoint string) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient("passthrough:///"+endpoint,
 		grpc.WithTransportCredentials(credentials.NewTLS(config)),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}),
-		// Short pauses, so that a restarted control is reached at once: there are few controls.
+		// Back off only briefly, to reach a restarted control node quickly. There are few of them.
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 500 * time.Millisecond},
 			MinConnectTimeout: 5 * time.Second,
@@ -220,11 +221,11 @@ func (p *Peers) Verdicts(ctx context.Context, endpoint string) ([]*replicav1.Nod
 	}
 }
 
-// joinTimeout bounds the join. The leader of a single control must first start to replicate.
+// joinTimeout limits a join. It allows time for a standalone control node to start replication.
 const joinTimeout = 30 * time.Second
 
-// Join sends a request to join to the control at address. The token contains the hash of the cluster's certificate
-// authority, by which Join verifies that control. It sets the token of the request.
+// Join sets m's token and sends the join request to the control node at address. It verifies that control
+// node against the CA hash in the token.
 func Join(ctx context.Context, address, token string, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 	config, err := identity.JoinTLS(token)
 	if err != nil {

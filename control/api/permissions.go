@@ -10,12 +10,12 @@ import (
 // anonymous is the role of a caller without a certificate.
 const anonymous identity.Role = 0
 
-// permissions is the role that each method requires. Each role of users includes the ones before it: a viewer reads
-// the state, an editor applies configurations, an operator drains nodes, an admin manages access. The roles of machines
-// include no other. A call of an unlisted method is refused; a test checks that all are listed.
+// permissions maps each method to its required role. Each user role includes the previous ones: a viewer
+// reads state, an editor applies configs, an operator drains nodes, and an admin manages access. Machine
+// roles include no other role. Unlisted methods are rejected; a test checks that the list is complete.
 var permissions = map[string]identity.Role{
 	fleetv1.Enrollment_Enroll_FullMethodName:     anonymous,
-	fleetv1.Enrollment_Join_FullMethodName:       anonymous, // it checks a token instead
+	fleetv1.Enrollment_Join_FullMethodName:       anonymous, // authenticated by token
 	fleetv1.Enrollment_ProveToken_FullMethodName: anonymous,
 
 	replicav1.Replica_Attend_FullMethodName:       identity.RoleControl,
@@ -44,7 +44,7 @@ var permissions = map[string]identity.Role{
 	operatorv1.Operator_DiffRevisions_FullMethodName:    identity.RoleViewer,
 	operatorv1.Operator_GetApply_FullMethodName:         identity.RoleViewer,
 	operatorv1.Operator_Diff_FullMethodName:             identity.RoleViewer,
-	operatorv1.Operator_FindFiles_FullMethodName:        identity.RoleViewer, // for diff, which sends only the files that control does not hold
+	operatorv1.Operator_FindFiles_FullMethodName:        identity.RoleViewer, // lets diff skip stored files
 
 	operatorv1.Operator_GetRollout_FullMethodName: identity.RoleViewer,
 
@@ -87,8 +87,8 @@ var permissions = map[string]identity.Role{
 	operatorv1.Access_Restore_FullMethodName:          identity.RoleAdmin,
 }
 
-// audited are the methods that change something: each call gets an entry in the audit trail. A test compares the list
-// with the names of the methods.
+// audited is the set of mutating methods, whose calls are recorded in the audit trail. A test checks it
+// against the method names.
 var audited = map[string]bool{
 	fleetv1.Enrollment_Join_FullMethodName:              true,
 	operatorv1.Operator_RemoveControl_FullMethodName:    true,
@@ -116,6 +116,6 @@ var audited = map[string]bool{
 	operatorv1.Access_CancelReleaseKey_FullMethodName:   true,
 	operatorv1.Access_RotateSealKey_FullMethodName:      true,
 	operatorv1.Access_CancelSealKey_FullMethodName:      true,
-	operatorv1.Access_Backup_FullMethodName:             true, // it changes nothing, but exports all data
+	operatorv1.Access_Backup_FullMethodName:             true, // read-only, but exports all data
 	operatorv1.Access_Restore_FullMethodName:            true,
 }

@@ -16,7 +16,7 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// replica serves the calls between controls.
+// replica implements the RPCs between control nodes.
 type replica struct {
 	replicav1.UnimplementedReplicaServer
 	control *control.Control
@@ -26,8 +26,8 @@ func (r *replica) Attend(stream grpc.BidiStreamingServer[replicav1.FromFollower,
 	return r.control.Replicas.ServeFollower(caller(stream.Context()).Name, stream)
 }
 
-// Write returns a command that the log rejects as a response. An error means that the command was not tried, or that
-// its outcome is unknown.
+// Write reports a command rejected by the log in its response. An error means that the command was not
+// attempted or its outcome is unknown.
 func (r *replica) Write(ctx context.Context, m *replicav1.WriteRequest) (*replicav1.WriteResponse, error) {
 	err := r.control.Replicas.Write(ctx, m.GetCommand())
 	switch {
@@ -55,12 +55,12 @@ func (r *replica) ListVerdicts(_ *replicav1.ListVerdictsRequest, stream grpc.Ser
 	})
 }
 
-// Join adds a control to the cluster.
+// Join adds a control node to the cluster.
 func (e *enrollment) Join(ctx context.Context, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 	return e.control.Membership.Join(ctx, m)
 }
 
-// RemoveControl removes a control from the cluster.
+// RemoveControl removes a control node from the cluster.
 func (o *operator) RemoveControl(ctx context.Context, m *operatorv1.RemoveControlRequest) (*operatorv1.RemoveControlResponse, error) {
 	tokens, err := o.control.Membership.Remove(ctx, m.GetName())
 	if err != nil {

@@ -10,15 +10,16 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// revokes are the methods that end the access of someone. They must not fail because a leader hangs, and can be repeated.
+// revokes is the set of methods that revoke access. They are safe to retry and must not fail because of a
+// hung leader.
 var revokes = map[string]bool{
 	operatorv1.Access_RevokeNode_FullMethodName:    true,
 	operatorv1.Access_RevokeContext_FullMethodName: true,
 	operatorv1.Access_RevokeToken_FullMethodName:   true,
 }
 
-// forwardRevocation forwards a call to the leader, and to the next one if another control leads before the response. here
-// is true if this control must serve the call.
+// forwardRevocation forwards a call to the leader, and retries if the leader changes before it responds. here
+// reports whether the call must be served locally.
 func (i interceptor) forwardRevocation(ctx context.Context, method string, request any) (response any, here bool, err error) {
 	existed := i.revocable(request)
 	for repeated := false; ; repeated = true {
@@ -27,7 +28,7 @@ func (i interceptor) forwardRevocation(ctx context.Context, method string, reque
 			return nil, false, err
 		}
 		if conn == nil {
-			if repeated && existed && !i.revocable(request) { // by an earlier attempt
+			if repeated && existed && !i.revocable(request) { // an earlier attempt succeeded
 				return revoked(request), false, nil
 			}
 			return nil, true, nil
@@ -54,7 +55,8 @@ func (i interceptor) forwardRevocation(ctx context.Context, method string, reque
 	}
 }
 
-// revocable reports whether this control knows the node or token of a call. Contexts stay known after their revocation.
+// revocable reports whether the request's node or token exists. It does not apply to contexts, which remain
+// in the store after revocation.
 func (i interceptor) revocable(request any) bool {
 	switch m := request.(type) {
 	case *operatorv1.RevokeNodeRequest:
@@ -65,7 +67,7 @@ func (i interceptor) revocable(request any) bool {
 	return false
 }
 
-// revoked returns the response to a call that an earlier attempt has completed.
+// revoked returns the response for a revocation that an earlier attempt completed.
 func revoked(request any) any {
 	if m, ok := request.(*operatorv1.RevokeTokenRequest); ok {
 		return &operatorv1.RevokeTokenResponse{Summary: &operatorv1.TokenSummary{Id: m.GetId()}}
@@ -73,7 +75,7 @@ func revoked(request any) any {
 	return &operatorv1.RevokeNodeResponse{}
 }
 
-// whileLeading returns a context that ends when the current leader no longer leads. The caller must call end.
+// whileLeading returns a context that is canceled when the leader changes. The caller must call end.
 func (i interceptor) whileLeading(ctx context.Context) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	leader, done := i.control.Leadership.Leader(), make(chan struct{})

@@ -10,7 +10,7 @@ func (o *operator) GetRollout(context.Context, *operatorv1.GetRolloutRequest) (*
 	return &operatorv1.GetRolloutResponse{Rollout: o.control.Waves.Status()}, nil
 }
 
-// mayAbort reports whether a call can abort a rollout in waves. request is nil for a stream.
+// mayAbort reports whether a call can abort a wave rollout. request is nil for streaming calls.
 func mayAbort(method string, request any) bool {
 	change, _ := request.(*operatorv1.ChangeRolloutRequest)
 	return method == operatorv1.Operator_Rollback_FullMethodName ||

@@ -12,28 +12,27 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// server says which control serves a call. The zero value is none of them, so that a test finds methods missing from
-// servedBy.
+// server selects the control node that serves a call. The zero value is invalid, so that a test can detect
+// methods missing from servedBy.
 type server uint8
 
 const (
-	// local: the control that receives the call.
+	// local calls are served by the receiving control node.
 	local server = iota + 1
-	// leaderIfAny: the leader, because it knows the state of all nodes; without a leader, the control that receives the
-	// call.
+	// leaderIfAny calls are served by the leader, which sees all nodes, or locally if there is no leader.
 	leaderIfAny
-	// leaderOnly: the leader. Without one, the call fails.
+	// leaderOnly calls are served by the leader and fail if there is none.
 	leaderOnly
 )
 
-// servedBy says which control serves each method.
+// servedBy maps each method to the control node that serves it.
 var servedBy = map[string]server{
 	fleetv1.Enrollment_Enroll_FullMethodName:     leaderOnly,
 	fleetv1.Enrollment_Join_FullMethodName:       leaderOnly,
-	fleetv1.Enrollment_ProveToken_FullMethodName: local, // the proof is for this connection
+	fleetv1.Enrollment_ProveToken_FullMethodName: local, // the proof is bound to this connection
 
 	fleetv1.Fleet_Connect_FullMethodName: local,
-	// Any control can renew a certificate: a cluster without a leader must not let it expire.
+	// Any control node can renew a certificate, so that certificates do not expire in a leaderless cluster.
 	fleetv1.Fleet_Renew_FullMethodName: leaderIfAny,
 
 	replicav1.Replica_Attend_FullMethodName:       local,
@@ -64,9 +63,9 @@ var servedBy = map[string]server{
 	operatorv1.Operator_Apply_FullMethodName:            leaderOnly,
 	operatorv1.Operator_Rollback_FullMethodName:         leaderOnly,
 	operatorv1.Operator_RemoveControl_FullMethodName:    leaderOnly,
-	operatorv1.Operator_Drain_FullMethodName:            leaderOnly, // one control counts the draining nodes
+	operatorv1.Operator_Drain_FullMethodName:            leaderOnly, // the leader enforces the drain limit
 	operatorv1.Operator_Undrain_FullMethodName:          leaderOnly,
-	operatorv1.Operator_DrainBackend_FullMethodName:     leaderOnly, // it knows which nodes follow
+	operatorv1.Operator_DrainBackend_FullMethodName:     leaderOnly, // the leader tracks delivery
 	operatorv1.Operator_UndrainBackend_FullMethodName:   leaderOnly,
 	operatorv1.Operator_BeginMaintenance_FullMethodName: leaderOnly,
 	operatorv1.Operator_EndMaintenance_FullMethodName:   leaderOnly,
@@ -97,19 +96,19 @@ var servedBy = map[string]server{
 	operatorv1.Access_Restore_FullMethodName:          leaderOnly,
 }
 
-// longRunning are the methods whose responses do not end.
+// longRunning is the set of methods that stream indefinitely.
 var longRunning = map[string]bool{
 	operatorv1.Operator_WatchStatus_FullMethodName: true,
 	operatorv1.Operator_WatchEvents_FullMethodName: true,
 }
 
-// untilOtherLeads returns a context for an endless call that this control serves. It ends when another control leads and
-// can be reached, because that one knows the state of all nodes and this one does not. The client then calls again. The
-// caller must call stop.
+// untilOtherLeads returns a context for a long-running call served locally. It is canceled once another
+// control node is the leader and reachable, so that the client retries and sees all nodes. The caller must
+// call stop.
 func (i interceptor) untilOtherLeads(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, end := context.WithCancelCause(ctx)
 	go func() {
-		ticker := time.NewTicker(time.Second) // a new leader is not always a change of the store
+		ticker := time.NewTicker(time.Second) // the store does not signal every leader change
 		defer ticker.Stop()
 		for {
 			changed := i.control.Leadership.Changed()
@@ -128,7 +127,7 @@ func (i interceptor) untilOtherLeads(ctx context.Context) (_ context.Context, st
 	return ctx, func() { end(nil) }
 }
 
-// reaches reports whether there is a connection to another control, and opens one if there is none.
+// reaches reports whether the connection to endpoint is ready, and starts connecting if it is not.
 func (i interceptor) reaches(endpoint string) bool {
 	if i.peers == nil {
 		return false

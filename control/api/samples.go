@@ -6,7 +6,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ListSamples returns the counters of the nodes.
+// ListSamples returns the node counters.
 func (o *operator) ListSamples(ctx context.Context, request *operatorv1.ListSamplesRequest) (*operatorv1.ListSamplesResponse, error) {
 	return o.control.Commands.Samples(ctx, request), nil
 }

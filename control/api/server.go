@@ -1,7 +1,7 @@
-// Package api serves control's gRPC services. It identifies callers, checks their permissions, forwards calls to the
-// leader and converts errors to status codes. What a call does is in package control.
+// Package api implements the control node's gRPC services. It authenticates and authorizes callers, forwards
+// calls to the leader and maps errors to status codes. The operations themselves are in package control.
 //
-// The order of calls: [NewServer], Serve on a listener, [Stop].
+// Call [NewServer], then Serve on a listener, then [Stop].
 package api
 
 import (
@@ -19,19 +19,19 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// Receive windows of one stream and of one connection, in bytes. A document of 10 MiB takes a second at a round-trip
-// time of 100 ms.
+// Per-stream and per-connection receive windows, in bytes. A 10 MiB config takes one second at a 100 ms
+// round-trip time.
 const (
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
 
-// responseTime is how long connections stay open after their authority was removed: the call that removed it may have come
-// over one of them, and still needs its response.
+// responseTime is the grace period for connections after their CA is removed. The call that removed it may be
+// using one of them and still needs its response.
 const responseTime = time.Second
 
-// NewServer returns the gRPC server of a started control. tlsConfig is from [control.Control.ServerTLS]. peers connects
-// to the other controls; nil: there are none.
+// NewServer returns the gRPC server for a started control node. tlsConfig comes from
+// [control.Control.ServerTLS]. peers is nil if there are no other control nodes.
 func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *slog.Logger) *grpc.Server {
 	i := interceptor{control: c, peers: peers, logger: logger}
 	accepted := newConnections(tlsConfig, i.keepsConnection)
@@ -46,15 +46,15 @@ func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *
 		grpc.Creds(accepted),
 		grpc.ChainUnaryInterceptor(i.unary),
 		grpc.ChainStreamInterceptor(i.stream),
-		// Detects a broken connection or a frozen node within 8 s: applies wait for such a node. Nodes send a status every second, so that
-		// their connections need no pings.
+		// Detect a broken connection or frozen node within 8 s, because applies wait for it. Healthy nodes
+		// send a status every second and are never pinged.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 3 * time.Second, Timeout: 5 * time.Second}),
 		// Nodes ping every 10 s. The default policy would close their connections.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.ConnectionTimeout(10*time.Second),
 		grpc.MaxConcurrentStreams(64),
-		// With dynamic windows, gRPC sends a ping for nearly every message of a quiet stream: see
-		// control/nodes/fleet/DESIGN.md.
+		// With dynamic windows, gRPC sends a ping for nearly every message on a quiet stream; see
+		// control/nodes/DESIGN.md.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 	)
@@ -66,8 +66,8 @@ func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *
 	return s
 }
 
-// Stop stops the server. Calls in progress may finish until ctx ends. Call [control.Control.EndStreams] before: the
-// streams of nodes do not end by themselves.
+// Stop stops the server, letting in-flight calls finish until ctx is done. Call [control.Control.EndStreams]
+// first, because node streams never end on their own.
 func Stop(ctx context.Context, s *grpc.Server) {
 	graceful := make(chan struct{})
 	go func() {

@@ -77,8 +77,8 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 	})
 }
 
-// streamRollout runs an apply or a rollback and sends its events and result. The run does not wait for the caller to
-// read them.
+// streamRollout runs an apply or rollback and streams its events and result. A slow reader does not block
+// run.
 func streamRollout(stream grpc.ServerStreamingServer[operatorv1.ApplyEvent], o *operatorv1.ApplyOptions, run func(emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error)) error {
 	if o.GetDryRun() {
 		audit.Skip(stream.Context())
@@ -95,7 +95,7 @@ func streamRollout(stream grpc.ServerStreamingServer[operatorv1.ApplyEvent], o *
 	return err
 }
 
-// outcome describes, for the audit trail, the result of an apply that made no revision.
+// outcome returns the audit trail description of an apply that created no revision.
 func outcome(result *operatorv1.ApplyResult) string {
 	word := strings.ToLower(strings.TrimPrefix(result.GetOutcome().String(), "APPLY_OUTCOME_"))
 	return strings.TrimSuffix(word+": "+result.GetReason(), ": ")
@@ -108,7 +108,7 @@ func checkOptions(o *operatorv1.ApplyOptions) error {
 	return nil
 }
 
-// maxMessage bounds the message of a revision, in bytes.
+// maxMessage is the maximum length of a revision message, in bytes.
 const maxMessage = 1 << 10
 
 func (o *operator) Diff(stream grpc.ClientStreamingServer[operatorv1.DiffRequest, operatorv1.DiffResponse]) error {
@@ -135,7 +135,7 @@ func (o *operator) GetStatus(_ context.Context, m *operatorv1.GetStatusRequest) 
 	return o.control.Status.Nodes(), nil
 }
 
-// watchInterval is how often WatchStatus looks for changes of gossip, which sends no signal.
+// watchInterval is how often WatchStatus polls for gossip changes, which are not signaled.
 const watchInterval = time.Second
 
 func (o *operator) WatchStatus(_ *operatorv1.GetStatusRequest, stream grpc.ServerStreamingServer[operatorv1.GetStatusResponse]) error {
@@ -162,15 +162,15 @@ func (o *operator) WatchStatus(_ *operatorv1.GetStatusRequest, stream grpc.Serve
 	}
 }
 
-// partBytes is the size of one message of a long response, well under gRPC's limit of 4 MiB. A single row may be
-// larger: one route can have all backends of a document.
+// partBytes is the target message size for long responses, well under gRPC's 4 MiB limit. A single row may
+// exceed it, since one route can hold all of a config's backends.
 const partBytes = 1 << 20
 
 // sendRows sends a list in messages of about partBytes.
 func sendRows[M proto.Message](rows []M, send func([]M) error) error {
 	first, size := 0, 0
 	for i, row := range rows {
-		n := proto.Size(row) + 8 // its tag and length
+		n := proto.Size(row) + 8 // plus tag and length
 		if i > first && size+n > partBytes {
 			if err := send(rows[first:i]); err != nil {
 				return err

@@ -8,17 +8,17 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 )
 
-// maxSharedCalls is how many forwarded calls use one connection. A control accepts 64 streams on a connection, and
-// further calls wait until one ends; calls that follow events or the status never do.
+// maxSharedCalls limits the forwarded calls per connection. A control node accepts 64 streams per connection
+// and queues the rest, which would wait forever behind watch calls.
 const maxSharedCalls = 32
 
 // sharedConn is a connection for forwarded calls.
 type sharedConn struct {
 	*grpc.ClientConn
-	calls int // guarded by mu of Peers
+	calls int // guarded by Peers.mu
 }
 
-// lease returns a connection for one forwarded call. The caller must call release when the call has ended.
+// lease returns a connection for one forwarded call. The caller must call release when the call is done.
 func (p *Peers) lease(endpoint string) (conn *grpc.ClientConn, release func(), err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -40,7 +40,7 @@ func (p *Peers) lease(endpoint string) (conn *grpc.ClientConn, release func(), e
 	return used.ClientConn, func() { p.release(endpoint, used) }, nil
 }
 
-// release ends a lease. It closes the connection if it is unused and there is another one.
+// release returns a leased connection to the pool, and closes it if it is idle and not the last one.
 func (p *Peers) release(endpoint string, used *sharedConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -48,6 +48,6 @@ func (p *Peers) release(endpoint string, used *sharedConn) {
 	conns := p.shared[endpoint]
 	if at := slices.Index(conns, used); at >= 0 && used.calls == 0 && len(conns) > 1 {
 		p.shared[endpoint] = slices.Delete(conns, at, at+1)
-		_ = used.Close() // it has no calls that could fail
+		_ = used.Close() // no calls are in flight
 	}
 }

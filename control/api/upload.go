@@ -9,14 +9,14 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Limits of one upload. The document alone is at most 10 MiB; the rest is for its certificates.
+// Upload limits. The config file itself is at most 10 MiB; the remainder is for its certificates.
 const (
 	maxUpload = 32 << 20
 	maxFiles  = 10_000
 )
 
-// receiveDocument joins the parts of a document with its files. next returns [io.EOF] after the last part. A message
-// without a part is an error and not the end, since the first half of a document may be a valid document.
+// receiveDocument reassembles a config and its files. next returns [io.EOF] after the last part. A message
+// without a part is an error rather than the end of input, because a truncated config may still be valid.
 func receiveDocument(next func() (*operatorv1.FilePart, error)) (control.Document, error) {
 	d := control.Document{Files: map[string][]byte{}}
 	for size := 0; ; {

@@ -11,18 +11,18 @@ import (
 )
 
 const (
-	// absenceInterval is how often the leader looks for nodes that are gone.
+	// absenceInterval is how often the leader checks for absent nodes.
 	absenceInterval = time.Second
-	// storedAbsence is how long a node is disconnected before the time is stored. Without it, each leader would count
-	// the time of Options.ForgetAfter anew. Shorter absences are not stored: a failure of the network ends all streams at
-	// once.
+	// storedAbsence is how long a node must be disconnected before its disconnect time is persisted.
+	// Persisting it keeps each new leader from restarting the Options.ForgetAfter period. Shorter absences
+	// are skipped because a network failure drops all streams at once.
 	storedAbsence = time.Minute
-	// ephemeralAbsence is how long an ephemeral node that did not leave is disconnected before its registration ends.
-	// Gossip needs up to 11 s to detect that a node is dead.
+	// ephemeralAbsence is the grace period before an ephemeral node that disconnected without leaving is
+	// unregistered. Gossip takes up to 11 s to detect a dead node.
 	ephemeralAbsence = 10 * time.Second
 )
 
-// RunAbsences stores, on the leader, which nodes are gone, and ends the registration of ephemeral ones.
+// RunAbsences calls RecordAbsences periodically while this control node is the leader.
 func (n *Registry) RunAbsences(ctx context.Context) {
 	ticker := time.NewTicker(absenceInterval)
 	defer ticker.Stop()
@@ -38,7 +38,8 @@ func (n *Registry) RunAbsences(ctx context.Context) {
 	}
 }
 
-// RecordAbsences stops at the first write that fails; the next pass repeats it.
+// RecordAbsences persists disconnect times and unregisters absent ephemeral nodes. It stops at the first
+// failed write, which the next pass retries.
 func (n *Registry) RecordAbsences(ctx context.Context) {
 	gossip := replication.GossipStates(n.options.Members)
 	for _, node := range n.presence.RegisteredNodes() {
@@ -72,7 +73,7 @@ func (n *Registry) RecordAbsences(ctx context.Context) {
 	}
 }
 
-// gone reports whether a disconnected node has ended, and not only lost its connection to control.
+// gone reports whether a disconnected node has exited, rather than merely lost its connection.
 func (n *Registry) gone(node fleet.Node, gossip string) bool {
 	if node.Left {
 		return true
@@ -85,7 +86,7 @@ func (n *Registry) gone(node fleet.Node, gossip string) bool {
 func (n *Registry) replaceRecord(ctx context.Context, known, next store.Node) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, departuresTimeout) // begins here: many nodes may be enrolling
+	ctx, cancel := context.WithTimeout(ctx, departuresTimeout) // start after locking: many nodes may be enrolling
 	defer cancel()
 	if now, ok := n.store.Node(known.Name); !ok || now != known {
 		return nil
@@ -93,7 +94,7 @@ func (n *Registry) replaceRecord(ctx context.Context, known, next store.Node) er
 	return n.store.PutNode(ctx, next)
 }
 
-// forget ends the registration of a node that is gone. Its name is free then.
+// forget unregisters an absent node and frees its name.
 func (n *Registry) forget(ctx context.Context, known store.Node) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -111,7 +112,7 @@ func (n *Registry) forget(ctx context.Context, known store.Node) error {
 	return nil
 }
 
-// DropUnregistered drops what this control remembers of nodes that are no longer registered.
+// DropUnregistered discards the in-memory state of nodes that are no longer registered.
 func (n *Registry) DropUnregistered() {
 	n.fleet.ForgetIf(func(name string) bool {
 		_, registered := n.store.Node(name)

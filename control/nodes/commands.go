@@ -10,16 +10,17 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ErrInvalidQuery is returned for a query about a request that no client could send.
+// ErrInvalidQuery is returned for a query that does not describe a valid request.
 var ErrInvalidQuery = errors.New("not a request")
 
 // ErrNoServingNode is returned when no connected node serves a configuration.
 var ErrNoServingNode = errors.New("no connected node serves a configuration")
 
-// ErrCommandFailed is returned when a node did not carry out a command.
+// ErrCommandFailed is returned when a node fails to execute a command.
 var ErrCommandFailed = errors.New("did not carry out the command")
 
-// Commands sends commands to single nodes. For a name that is not registered, its errors say so.
+// Commands sends commands to individual nodes. Its errors distinguish unregistered nodes from disconnected
+// ones.
 type Commands struct {
 	fleet *fleet.Fleet
 	store *store.Store
@@ -28,14 +29,15 @@ type Commands struct {
 // NewCommands returns a Commands.
 func NewCommands(o Options) Commands { return Commands{fleet: o.Fleet, store: o.Store} }
 
-// Send sends a command and returns the node's result. It fails as [fleet.Fleet.SendCommand] does.
+// Send sends a command and returns the node's result. It returns the same errors as
+// [fleet.Fleet.SendCommand].
 func (c Commands) Send(ctx context.Context, name string, command *fleetv1.NodeCommand) (*fleetv1.NodeResult, error) {
 	result, err := c.fleet.SendCommand(ctx, name, command)
 	return result, c.withReason(name, err)
 }
 
-// withReason adds to [fleet.ErrNotConnected] that no node of that name is registered, or else what to do. After a restart of control, nodes
-// need some seconds to connect.
+// withReason adds a hint to [fleet.ErrNotConnected]: either the node is not registered, or the user should
+// retry, since nodes take a few seconds to reconnect after a control node restarts.
 func (c Commands) withReason(name string, err error) error {
 	if !errors.Is(err, fleet.ErrNotConnected) {
 		return err

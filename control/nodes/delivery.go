@@ -8,17 +8,19 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Delivery sends store entries that belong to no revision to the nodes: ACME certificates and challenges, backend
-// drains and maintenance. Every control node serves its own nodes; the leader learns from their status what they have.
+// Delivery distributes store entries that are not part of a revision: ACME certificates and challenges,
+// backend drains and route maintenance. Each control node updates the nodes connected to it, and the leader
+// tracks progress through their status reports.
 type Delivery struct {
 	store    *store.Store
 	fleet    *fleet.Fleet
 	presence *Presence
 	prefixes []string       // sorted
-	sent     store.EntrySet // only FollowStore uses it
+	sent     store.EntrySet // used only by FollowStore
 }
 
-// NewDelivery returns a delivery of the entries with these key prefixes. Each prefix ends with a slash.
+// NewDelivery returns a Delivery for the entries with the given key prefixes, each of which must end with a
+// slash.
 func NewDelivery(s *store.Store, f *fleet.Fleet, p *Presence, prefixes ...string) *Delivery {
 	return &Delivery{store: s, fleet: f, presence: p, prefixes: slices.Sorted(slices.Values(prefixes))}
 }
@@ -41,8 +43,8 @@ func (d *Delivery) FollowStore() {
 	d.fleet.SetIssued(next)
 }
 
-// Progress reports which nodes have an entry's current value. Only the leader knows all nodes. Nodes and control nodes
-// that disconnected a moment ago count as waiting, because they may be about to reconnect.
+// Progress reports which nodes have an entry's current value. The result is complete only on the leader.
+// Recently disconnected nodes and control nodes count as waiting, because they may be about to reconnect.
 func (d *Delivery) Progress(key string) fleet.IssuedProgress {
 	set := d.store.EntrySet()
 	at := slices.IndexFunc(set.All, func(e store.Entry) bool { return e.Key == key })

@@ -17,26 +17,28 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ErrDrainRefused is returned when a drain would leave too few nodes. The error names the nodes that are draining.
+// ErrDrainRefused is returned when a drain would leave too few nodes. The wrapping error lists the draining
+// nodes.
 var ErrDrainRefused = errors.New("use --force to drain it anyway")
 
 const (
-	// drainShare limits how many nodes drain at the same time: one in drainShare of the connected nodes, and at least
-	// one. The clients of a draining node move to the others at once.
+	// drainShare limits concurrent drains to 1/drainShare of the connected nodes, but at least one, because
+	// the other nodes must absorb the clients immediately.
 	drainShare = 4
-	// drainReportDelay is how long the first Status of a draining node may take to arrive.
+	// drainReportDelay is the time allowed for a node's Status to reflect a new drain.
 	drainReportDelay = 5 * time.Second
-	// drainPollInterval is how often a draining node is asked for its load.
+	// drainPollInterval is how often a draining node's load is polled.
 	drainPollInterval = time.Second
-	// drainCloseTime is how long a node may need after its deadline to close the last tunnels, and to report that.
+	// drainCloseTime is the time allowed after the deadline for a node to close its last tunnels and report
+	// back.
 	drainCloseTime = 10 * time.Second
-	// drainCommandTimeout bounds one command to the node.
+	// drainCommandTimeout is the timeout for each node command.
 	drainCommandTimeout = 10 * time.Second
-	// maxDrainDeadline bounds the deadline of a drain.
+	// maxDrainDeadline is the longest allowed drain deadline.
 	maxDrainDeadline = 24 * time.Hour
 )
 
-// Drains drains nodes: a draining node sends its clients to other nodes.
+// Drains coordinates node drains, which move a node's clients to other nodes.
 type Drains struct {
 	fleet    *fleet.Fleet
 	presence *Presence
@@ -47,8 +49,8 @@ type Drains struct {
 	// CloseTimeout is how long Start waits for the last report after the deadline. Zero means 10 s.
 	CloseTimeout time.Duration
 
-	mu    sync.Mutex           // held from counting the draining nodes until one more drains
-	begun map[string]time.Time // drains begun here that the nodes may not have reported yet
+	mu    sync.Mutex           // makes checking the limit and starting a drain atomic
+	begun map[string]time.Time // drains started here that nodes may not have reported yet
 }
 
 // NewDrains returns a Drains.
@@ -56,10 +58,12 @@ func NewDrains(o Options, p *Presence) *Drains {
 	return &Drains{fleet: o.Fleet, presence: p, commands: NewCommands(o), journal: o.Journal, now: o.Now}
 }
 
-// Start drains a node. Unless the request forces it, at most one in four connected nodes drains at the same time,
-// including nodes that drain because they stop, and the last serving node does not drain; Start waits for the others as
-// long as the request's patience. It calls emit with progress events, on the caller's goroutine. An error of emit ends
-// the call, but not the drain. Start fails with [ErrDrainRefused], or as [fleet.Fleet.SendCommand] does.
+// Start drains a node. Unless the request forces it, at most a quarter of the connected nodes drain at once,
+// counting nodes that are shutting down, and the last serving node is never drained. Start waits for a free
+// slot until the request's patience timeout expires.
+//
+// Progress events are passed to emit on the caller's goroutine. If emit fails, Start returns but the drain
+// continues. Start returns [ErrDrainRefused] or the errors of [fleet.Fleet.SendCommand].
 func (d *Drains) Start(ctx context.Context, m *operatorv1.DrainRequest, emit func(*operatorv1.DrainEvent) error) error {
 	deadline := m.GetDeadline().AsDuration()
 	if deadline < 0 || deadline > maxDrainDeadline {
@@ -85,7 +89,7 @@ func (d *Drains) begin(ctx context.Context, m *operatorv1.DrainRequest, emit fun
 	defer cancel()
 	changed, stop := d.fleet.Watch()
 	defer stop()
-	ticker := time.NewTicker(drainPollInterval) // entries of begun expire without a change of the fleet
+	ticker := time.NewTicker(drainPollInterval) // entries in begun expire without a fleet signal
 	defer ticker.Stop()
 	var emitted []string
 	for {
@@ -137,8 +141,8 @@ func (d *Drains) tryBegin(ctx context.Context, m *operatorv1.DrainRequest) (load
 	return load, nil, err
 }
 
-// blockedBy returns the draining nodes if no other node may drain, and nil if the node may. It returns an error if the
-// node is not connected, or no other node serves. The caller holds mu.
+// blockedBy returns the draining nodes if the drain limit is reached, or nil if the node may drain. It
+// returns an error if the node is disconnected or no other node is serving. The caller holds mu.
 func (d *Drains) blockedBy(name string) (draining []string, err error) {
 	connected, serving, found := 0, 0, false
 	for _, n := range d.fleet.Nodes() {
@@ -153,7 +157,7 @@ func (d *Drains) blockedBy(name string) (draining []string, err error) {
 		}
 		switch {
 		case n.Name == name && n.Status.GetDraining():
-			return nil, nil // the command only changes its deadline
+			return nil, nil // already draining; only the deadline changes
 		case n.Name == name:
 			found = true
 		case n.Status.GetDraining() || known:
@@ -209,7 +213,7 @@ func drainEvent(load *fleetv1.Load, done bool) *operatorv1.DrainEvent {
 	return &operatorv1.DrainEvent{Requests: load.GetRequests(), Tunnels: load.GetTunnels(), NoRoom: load.GetNoRoom(), Done: done}
 }
 
-// End makes a draining node accept clients again. It fails as [fleet.Fleet.SendCommand] does.
+// End makes a draining node accept clients again. It returns the same errors as [fleet.Fleet.SendCommand].
 func (d *Drains) End(ctx context.Context, name string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -228,7 +232,7 @@ func (d *Drains) command(ctx context.Context, name string, m *fleetv1.Drain) (*f
 	if err != nil {
 		return nil, err
 	}
-	if result.GetLoad() == nil { // a node of an older version takes the command for one that explains a request
+	if result.GetLoad() == nil { // older nodes mistake the command for an explain query
 		return nil, fmt.Errorf("node %s %w: %s", name, ErrCommandFailed, result.GetReason())
 	}
 	return result.GetLoad(), nil

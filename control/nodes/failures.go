@@ -12,17 +12,17 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ErrFailureNotFound is returned for a request ID that no node knows.
+// ErrFailureNotFound is returned when no node has a record of the request ID.
 var ErrFailureNotFound = errors.New("nodes keep the last 1,000 requests that failed, until they restart")
 
-// maxRequestID is more than the longest request ID that nodes accept, in bytes.
+// maxRequestID is an upper bound on the length of a request ID, in bytes.
 const maxRequestID = 200
 
-// maxListedFailures bounds ListFailures, so that the failures of all nodes fit into one message.
+// maxListedFailures limits ListFailures so that its response fits in one message.
 const maxListedFailures = 100
 
-// ListFailures returns the latest requests that failed, of all connected nodes. It leaves out nodes that do not respond in time, and those of
-// a version without such a list.
+// ListFailures returns the most recent failed requests across all connected nodes. It omits nodes that time
+// out or are too old to keep such a list.
 func (c Commands) ListFailures(ctx context.Context, limit uint32) *operatorv1.ListFailuresResponse {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
@@ -49,7 +49,7 @@ func (c Commands) ListFailures(ctx context.Context, limit uint32) *operatorv1.Li
 	return m
 }
 
-// latestOf adds the failures of a node to those of others, and keeps the newest.
+// latestOf merges a node's failures into all and keeps the newest limit entries.
 func latestOf(all []*operatorv1.ListedFailure, node string, more []*fleetv1.FailedRequest, limit uint32) []*operatorv1.ListedFailure {
 	for _, r := range more {
 		all = append(all, &operatorv1.ListedFailure{Node: node, Request: r})
@@ -60,7 +60,8 @@ func latestOf(all []*operatorv1.ListedFailure, node string, more []*fleetv1.Fail
 	return all[:min(len(all), int(limit))]
 }
 
-// ExplainFailure asks all connected nodes for a failed request. It fails with [ErrFailureNotFound].
+// ExplainFailure looks up a failed request on all connected nodes. It returns [ErrFailureNotFound] if none
+// has it.
 func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
 	if id == "" || len(id) > maxRequestID {
 		return nil, fmt.Errorf("%w: a request ID has 1 to %d characters", ErrInvalidQuery, maxRequestID)
@@ -84,7 +85,7 @@ func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.Ex
 	}
 	var found *operatorv1.ExplainFailureResponse
 	var silent []string
-	for range asked { // all, so that no goroutine is left
+	for range asked { // receive every result so that no goroutine leaks
 		switch o := <-outcomes; {
 		case o.err != nil || o.result.GetFailure() == nil:
 			if found == nil {

@@ -1,5 +1,5 @@
-// Package nodes manages the proxy nodes of a cluster: enrolment and revocation, which nodes are connected, drains, and
-// commands to single nodes. The streams themselves are in control/nodes/fleet.
+// Package nodes manages a cluster's proxy nodes: enrollment, revocation, presence, drains and node commands.
+// Package fleet manages their streams.
 package nodes
 
 import (
@@ -18,7 +18,7 @@ type Options struct {
 	Fleet      *fleet.Fleet
 	Leadership *replication.Leadership
 	Journal    *journal.Journal
-	// Members returns the nodes in gossip; nil if gossip does not run.
+	// Members returns the nodes known to gossip, or nil if gossip is not running.
 	Members func() []replication.Member
 	// Started is the start time of this control node.
 	Started time.Time

@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Presence reports which registered nodes and controls are connected. After a start or an election it waits for those
-// that have not reconnected yet.
+// Presence reports which registered nodes and control nodes are connected, and waits for them to reconnect
+// after a restart or election.
 type Presence struct {
 	store      *store.Store
 	fleet      *fleet.Fleet
@@ -31,8 +31,8 @@ func NewPresence(o Options) *Presence {
 	}
 }
 
-// Nodes returns the registered nodes that status lists, sorted by name: not those that have been gone for longer than
-// forgetAfter. A node without a stream since this control started has a zero Since.
+// Nodes returns the registered nodes shown in status, sorted by name. It omits nodes absent for longer than
+// forgetAfter. Since is zero for a node not seen since startup.
 func (p *Presence) Nodes() []fleet.Node {
 	return slices.DeleteFunc(p.RegisteredNodes(), p.Forgotten)
 }
@@ -57,13 +57,12 @@ func (p *Presence) RegisteredNodes() []fleet.Node {
 	return slices.SortedFunc(maps.Values(byName), func(a, b fleet.Node) int { return cmp.Compare(a.Name, b.Name) })
 }
 
-// Forgotten reports whether a node has been gone for longer than forgetAfter.
+// Forgotten reports whether a node has been absent for longer than forgetAfter.
 func (p *Presence) Forgotten(n fleet.Node) bool {
 	return !n.Connected && p.now().Sub(p.DisconnectedSince(n)) > p.forgetAfter
 }
 
-// DisconnectedSince returns since when a disconnected node is known to be gone: at the latest since this control could have seen
-// it.
+// DisconnectedSince returns a node's disconnect time, or ObservingSince if that time is unknown.
 func (p *Presence) DisconnectedSince(n fleet.Node) time.Time {
 	if !n.Since.IsZero() {
 		return n.Since
@@ -71,7 +70,7 @@ func (p *Presence) DisconnectedSince(n fleet.Node) time.Time {
 	return p.ObservingSince()
 }
 
-// ObservingSince returns since when this control sees the connections of all nodes.
+// ObservingSince returns the time when this control node began tracking all node connections.
 func (p *Presence) ObservingSince() time.Time {
 	if p.leadership.Replicated() {
 		return p.leadership.LeaderSince()
@@ -79,7 +78,8 @@ func (p *Presence) ObservingSince() time.Time {
 	return p.started
 }
 
-// neverConnected reports whether a node has enrolled and not connected since. It returns false if this control cannot know.
+// neverConnected reports whether a node has not connected since it enrolled. It returns false if that is
+// unknown.
 func (p *Presence) neverConnected(n store.Node) bool {
 	_, seen := p.fleet.Node(n.Name)
 	return !seen && !n.Enrolled.Before(p.ObservingSince())
@@ -100,7 +100,7 @@ func (p *Presence) DisconnectedNodes() (names []string) {
 	return names
 }
 
-// DisconnectedControls returns the names of the controls that this one has no connection with.
+// DisconnectedControls returns the names of the control nodes not connected to this one.
 func (p *Presence) DisconnectedControls() (names []string) {
 	for _, other := range p.store.Replica.OtherServers() {
 		if !p.ControlConnected(other.ID) {
@@ -110,32 +110,33 @@ func (p *Presence) DisconnectedControls() (names []string) {
 	return names
 }
 
-// ControlConnected reports whether another control is the leader or a connected follower.
+// ControlConnected reports whether another control node is the leader or a connected follower.
 func (p *Presence) ControlConnected(id string) bool {
 	leader, _ := p.store.Replica.Leader()
 	return id == leader.ID || slices.ContainsFunc(p.fleet.Followers(), func(f fleet.Follower) bool { return f.ID == id })
 }
 
 const (
-	// ReconnectTime is how long after its start control waits for registered nodes before it acts without them. A node
-	// retries within 5 s.
+	// ReconnectTime is how long a starting control node waits for registered nodes before proceeding without
+	// them. Nodes retry within 5 s.
 	ReconnectTime = 6 * time.Second
-	// electionReconnectTime is the same after an election: followers, and the nodes of the previous leader, look for
-	// another control without long pauses.
+	// electionReconnectTime is the corresponding wait after an election. It is shorter because followers and
+	// the previous leader's nodes fail over with little backoff.
 	electionReconnectTime = 1500 * time.Millisecond
 )
 
-// NodeWait returns how much longer a node may need to reconnect.
+// NodeWait returns the time remaining for nodes to reconnect.
 func (p *Presence) NodeWait() time.Duration {
 	return max(ReconnectTime-p.now().Sub(p.started), p.ControlWait())
 }
 
-// ControlWait returns how much longer a control may need to reconnect.
+// ControlWait returns the time remaining for control nodes to reconnect.
 func (p *Presence) ControlWait() time.Duration {
 	return electionReconnectTime - p.now().Sub(p.leadership.LeaderSince())
 }
 
-// Reconnecting returns the nodes that have been gone for only a moment, and the controls whose nodes this leader does not know yet.
+// Reconnecting returns the recently disconnected nodes, and the control nodes that have not yet reported
+// their nodes to this leader.
 func (p *Presence) Reconnecting() (names []string) {
 	for _, node := range p.Nodes() {
 		if !node.Connected && !node.Left && p.now().Sub(p.DisconnectedSince(node)) < ReconnectTime {
@@ -152,14 +153,15 @@ func (p *Presence) Reconnecting() (names []string) {
 	return names
 }
 
-// AwaitNodes waits after a start or an election until all nodes have reconnected or their time is over. An apply that
-// did not wait would ask only some of the nodes whether they accept the document.
+// AwaitNodes waits after a restart or election until all nodes have reconnected or NodeWait expires.
+// Otherwise an apply would validate the config on only some of the nodes.
 func (p *Presence) AwaitNodes(ctx context.Context) error {
 	return p.Await(ctx, p.NodeWait(), func() bool { return len(p.DisconnectedNodes()) > 0 })
 }
 
-// awaitReports is AwaitNodes, and also waits for their first reports: before, it is not known which nodes are draining. Every report has a gossip
-// address. Listen may be that of the previous connection.
+// awaitReports is like AwaitNodes but also waits for each node's first report, which reveals whether it is
+// draining. It checks the gossip address, which every report includes, because Listen may be left over from
+// the previous connection.
 func (p *Presence) awaitReports(ctx context.Context) error {
 	return p.Await(ctx, p.NodeWait(), func() bool {
 		return slices.ContainsFunc(p.Nodes(), func(n fleet.Node) bool {
@@ -168,8 +170,8 @@ func (p *Presence) awaitReports(ctx context.Context) error {
 	})
 }
 
-// AwaitMoved waits until all nodes that were connected before have reconnected, for at most ReconnectTime. It reports whether
-// one of them is still the same process: then it changed the control, and did not crash.
+// AwaitMoved waits up to ReconnectTime for the previously connected nodes to reconnect. It reports whether
+// any is still the same process, meaning that it switched control nodes rather than crashed.
 func (p *Presence) AwaitMoved(ctx context.Context, before []fleet.Node) (moved bool, err error) {
 	err = p.Await(ctx, ReconnectTime, func() bool {
 		now := map[string]fleet.Node{}
@@ -187,7 +189,7 @@ func (p *Presence) AwaitMoved(ctx context.Context, before []fleet.Node) (moved b
 	return moved, err
 }
 
-// Await waits while missing returns true, for at most limit. Running into the limit is not an error.
+// Await waits up to limit for missing to return false. A timeout is not an error.
 func (p *Presence) Await(ctx context.Context, limit time.Duration, missing func() bool) error {
 	changed, stop := p.fleet.Watch()
 	defer stop()
@@ -207,8 +209,8 @@ func (p *Presence) Await(ctx context.Context, limit time.Duration, missing func(
 	return nil
 }
 
-// mayReconnect reports whether a registered node may still be running although this control has not seen it: since this
-// control started or became the leader, the node has neither enrolled nor connected nor disconnected.
+// mayReconnect reports whether a registered node may still be running unseen: it has not enrolled, connected
+// or disconnected since this control node started or became the leader.
 func (p *Presence) mayReconnect(name string) bool {
 	since := p.ObservingSince()
 	known, ok := p.store.Node(name)

@@ -19,16 +19,17 @@ import (
 var (
 	// ErrNameTaken is returned when a connected node has the name.
 	ErrNameTaken = errors.New("the name is taken by a node that is connected; give each node a --name of its own")
-	// ErrNameReserved is returned when a disconnected node has the name, and the token does not allow to replace it.
+	// ErrNameReserved is returned when a disconnected node has the name and the token does not permit
+	// replacing it.
 	ErrNameReserved = errors.New("the name belongs to a node that is away")
-	// ErrSimilarName is returned when the name of a registered node differs in case only. Names become names of files
-	// and hosts, which may ignore case.
+	// ErrSimilarName is returned when a registered node's name differs only in case. Node names are used as
+	// file and host names, which may be case-insensitive.
 	ErrSimilarName = errors.New("names that differ only in case are the same for some file systems and for DNS; give the node another --name, or revoke the other one first: pyservectl node revoke NAME")
-	// ErrRevoked is returned to a node that has a valid certificate and is no longer registered.
+	// ErrRevoked is returned to a node that has a valid certificate but is no longer registered.
 	ErrRevoked = errors.New("the node's registration was revoked; to enrol it again, remove identity.json from its data directory and start it with a join token")
 	// ErrNotRegistered is returned to a node whose name was enrolled again with another key.
 	ErrNotRegistered = errors.New("the node's name now belongs to another key: another machine was enrolled under it; remove this node's data directory and enrol it under a --name of its own")
-	// ErrNodeNotFound is returned for a name that no registered node has.
+	// ErrNodeNotFound is returned for an unregistered node name.
 	ErrNodeNotFound = errors.New("no node of that name is registered")
 )
 
@@ -38,8 +39,8 @@ type Tokens interface {
 	RedeemForNode(ctx context.Context, token string, n store.Node) error
 }
 
-// Registry enrols nodes, serves their streams and revokes them. A node is registered with a name and a key; its
-// certificate alone does not give access.
+// Registry enrolls nodes, serves their streams and revokes them. A registration binds a name to a key; a
+// certificate alone does not grant access.
 type Registry struct {
 	options    Options
 	store      *store.Store
@@ -51,7 +52,7 @@ type Registry struct {
 	journal    *journal.Journal
 	streams    identity.Sessions
 
-	mu sync.Mutex // held from reading a node's record until it is written
+	mu sync.Mutex // serializes read-modify-write updates of node records
 }
 
 // NewRegistry returns a Registry. The caller runs RunAbsences and RunDepartures.
@@ -68,9 +69,9 @@ func (n *Registry) Freeze() (resume func()) {
 	return n.mu.Unlock
 }
 
-// Enroll registers a node by a join token and issues its certificate. A name belongs to the key that was enrolled with it
-// until the node is revoked, or gone for so long that status no longer lists it. Only some tokens can replace it earlier, see
-// [identity.TokenReplaces]; the old key then has no access.
+// Enroll registers a node using a join token and issues its certificate. A name stays bound to its key until
+// the node is revoked or has been absent long enough to drop out of status. Some tokens can replace the node
+// earlier, which revokes the old key; see [identity.TokenReplaces].
 func (n *Registry) Enroll(ctx context.Context, token, name string, request []byte) (*fleetv1.Identity, error) {
 	if err := identity.CheckToken(token, identity.TokenJoin, n.tokens.Record); err != nil {
 		audit.Describe(ctx, "node %.80q, token %.80q", name, identity.TokenID(token))
@@ -96,7 +97,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	replaces := identity.TokenReplaces(identity.TokenID(token))
 	if known, ok := n.store.Node(name); ok && (replaces || known.Ephemeral || known.KeyHash == hash) {
-		n.fleet.AwaitSilence(ctx, name) // its machine may have vanished a moment ago
+		n.fleet.AwaitSilence(ctx, name) // its machine may have just died
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -105,14 +106,14 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	replaced, held := n.store.Node(name)
 	held = held && replaced.KeyHash != hash
-	// A container that restarts with an empty disk has the name of the ephemeral node that it was. A node that was stopped before
-	// it could save its identity has no key any more.
+	// A container that restarts with an empty disk reuses its ephemeral node's name. A node stopped before it
+	// saved its identity has lost its key.
 	free := replaced.Ephemeral || n.presence.neverConnected(replaced) || !n.presence.lists(name)
 	if held && !free && !replaces {
 		return nil, fmt.Errorf("%q: %w. If this machine replaces that node, or lost its data directory, run this and start the node again: pyservectl node revoke %s. "+
 			"A token of `pyservectl token create --replace` needs no revocation. Otherwise give this node another --name", name, ErrNameReserved, name)
 	}
-	// Not for registered nodes: two whose names differ in case only may be older than this check.
+	// Skip registered nodes, whose names may predate this check.
 	if _, known := n.store.Node(name); !known {
 		if other := n.store.SimilarNodeName(name); other != "" {
 			return nil, fmt.Errorf("%q: there is a node %q already: %w", name, other, ErrSimilarName)
@@ -133,7 +134,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	return issued, nil
 }
 
-// Renew issues a new certificate for the key of a registered node.
+// Renew issues a new certificate for a registered node's key.
 func (n *Registry) Renew(peer identity.Peer, request []byte) (*fleetv1.Identity, error) {
 	if err := n.CheckRegistered(peer); err != nil {
 		return nil, err
@@ -154,9 +155,9 @@ func (n *Registry) Registered(name string) bool {
 	return known
 }
 
-// Revoke removes a node's registration. Every control ends the node's stream at once and rejects its certificate, and
-// status no longer lists it. The node keeps serving its last configuration. connected reports whether it was connected
-// to this control. Revoke fails with [ErrNodeNotFound].
+// Revoke unregisters a node. Every control node immediately closes its stream and rejects its certificate,
+// and status no longer lists it. The node keeps serving its last config. connected reports whether the node
+// was connected. Revoke returns [ErrNodeNotFound] for an unknown name.
 func (n *Registry) Revoke(ctx context.Context, name string) (connected bool, err error) {
 	audit.Describe(ctx, "node %.80q", name) // a restore parses this text
 	n.mu.Lock()
@@ -179,7 +180,7 @@ func (n *Registry) CheckRegistered(peer identity.Peer) error {
 	node, ok := n.store.Node(peer.Name)
 	switch {
 	case !ok && !n.store.IsLeader() && n.leadership.Leader() == "":
-		// Without a leader, this control does not see the writes that it had not applied yet.
+		// Without a leader, the local store may be stale.
 		return fmt.Errorf("%q: there is no leader, and this one cannot tell whether the node is registered: %w", peer.Name, replication.ErrNotLeader)
 	case !ok:
 		return fmt.Errorf("%q: %w", peer.Name, ErrRevoked)
@@ -189,10 +190,11 @@ func (n *Registry) CheckRegistered(peer identity.Peer) error {
 	return nil
 }
 
-// registrationDelay is how long the leader's registration of a node may take to reach this control.
+// registrationDelay is the time allowed for a new registration to replicate from the leader.
 const registrationDelay = 2 * time.Second
 
-// awaitRegistered is CheckRegistered for a node that may have enrolled through another control just before.
+// awaitRegistered is like CheckRegistered but waits in case the node just enrolled through another control
+// node.
 func (n *Registry) awaitRegistered(ctx context.Context, peer identity.Peer) error {
 	timer := time.NewTimer(registrationDelay)
 	defer timer.Stop()

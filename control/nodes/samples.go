@@ -12,13 +12,13 @@ import (
 const (
 	// sampleTimeout bounds the wait for a node's counters. Slower nodes are omitted.
 	sampleTimeout = 3 * time.Second
-	// maxSampleRoutes bounds the routes in one node's sample, and maxAllSampleRoutes the total, so that the samples of
-	// 1,000 nodes fit into one message. Nodes report their busiest routes.
+	// maxSampleRoutes limits the routes per sample, and maxAllSampleRoutes the total, so that samples from
+	// 1,000 nodes fit in one message. Nodes report their busiest routes.
 	maxSampleRoutes    = 1000
 	maxAllSampleRoutes = 10000
 )
 
-// Samples returns the counters of all connected nodes. A node that fails has its error in the response.
+// Samples returns the counters of all connected nodes. Per-node errors are reported in the response.
 func (c Commands) Samples(ctx context.Context, m *operatorv1.ListSamplesRequest) *operatorv1.ListSamplesResponse {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
@@ -49,7 +49,7 @@ func (c Commands) sample(ctx context.Context, name string, routes uint32) *opera
 	return &operatorv1.NodeSample{Node: name, Sample: result.GetSample()}
 }
 
-// RecentSamples returns the counters of the named nodes. A node that does not respond in time is missing.
+// RecentSamples returns the counters of the named nodes, omitting nodes that time out.
 func (c Commands) RecentSamples(ctx context.Context, names []string) map[string]*fleetv1.Sample {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
@@ -58,7 +58,7 @@ func (c Commands) RecentSamples(ctx context.Context, names []string) map[string]
 	var group sync.WaitGroup
 	for i, name := range names {
 		group.Go(func() {
-			// An error only means that the node is missing; the rollout notices a node that is gone.
+			// On error, omit the node. The rollout detects absent nodes separately.
 			results[i], _ = c.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: routes, Recent: true}})
 		})
 	}

@@ -10,8 +10,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ErrCannotFollow ends the node streams of a follower whose disk refuses writes: its nodes would prepare a revision
-// and never be told to commit it.
+// ErrCannotFollow ends the node streams of a follower that cannot write to disk. Its nodes would otherwise
+// prepare a revision and never be told to commit it.
 var ErrCannotFollow = errors.New("this control's disk refuses writes, so it cannot follow the leader; connect to another control")
 
 // Serve serves the stream of a registered node until the stream ends or the node is revoked.
@@ -19,7 +19,7 @@ func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
 	if err := n.awaitRegistered(stream.Context(), peer); err != nil {
 		return err
 	}
-	// Only a registered node may be added: EndRevokedStreams would end the stream of any other.
+	// Add only registered nodes, because EndRevokedStreams would close any other stream.
 	ctx, end := n.streams.Add(stream.Context(), peer)
 	defer end()
 	if err := n.CheckRegistered(peer); err != nil { // revoked before the stream was added
@@ -28,7 +28,7 @@ func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
 	if n.leadership.Stalled() {
 		return ErrCannotFollow
 	}
-	// The stream may have ended when the node's departure is stored; the store has a deadline of its own.
+	// The departure is stored after the stream may have ended. The store applies its own deadline.
 	writing := context.WithoutCancel(stream.Context())
 	n.setLeft(writing, peer, false)
 	left, err := n.fleet.Serve(peer.Name, &nodeStream{stream, ctx, func() []byte { return n.voucher(peer) }})
@@ -41,8 +41,8 @@ func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
 	return err
 }
 
-// nodeStream is a node's stream that ends when the node is revoked. It adds the node's gossip voucher to Welcome, and to new release
-// keys, which make the voucher before useless.
+// nodeStream wraps a node's stream so that it ends on revocation. It attaches the node's gossip voucher to
+// Welcome and to release key updates, which invalidate the previous voucher.
 type nodeStream struct {
 	fleet.Stream
 	ctx     context.Context
@@ -63,8 +63,8 @@ func (s *nodeStream) Send(m *fleetv1.ToNode) error {
 	return s.Stream.Send(m)
 }
 
-// voucher returns the gossip voucher for the key that the node connected with. Without one (nil) the other members of
-// gossip ignore the node.
+// voucher returns a gossip voucher for the node's key. It returns nil on error, in which case other gossip
+// members ignore the node.
 func (n *Registry) voucher(peer identity.Peer) []byte {
 	raw, err := n.ca.IssueVoucher(peer.Role, peer.Name, peer.Key, peer.Expires)
 	if err != nil {
@@ -76,18 +76,19 @@ func (n *Registry) voucher(peer identity.Peer) []byte {
 // EndRevokedStreams ends the streams of nodes that are no longer registered, or registered with another key.
 func (n *Registry) EndRevokedStreams() { n.streams.EndIf(n.CheckRegistered) }
 
-// EndStreamsIfStalled sends this control's nodes to other controls while it cannot store the leader's writes.
+// EndStreamsIfStalled makes the local nodes fail over while this control node cannot store the leader's
+// writes.
 func (n *Registry) EndStreamsIfStalled() {
 	if n.leadership.Stalled() {
 		n.streams.EndIf(func(identity.Peer) error { return ErrCannotFollow })
 	}
 }
 
-// setLeft stores whether a node left in an orderly way, if that has changed. Only status after a restart needs it, so a
-// disk that refuses writes does not keep a node out. It returns false if the value could not be stored.
+// setLeft persists whether a node left gracefully, and returns false if it cannot. The flag only affects
+// status after a restart, so a failed write does not keep the node from connecting.
 func (n *Registry) setLeft(ctx context.Context, peer identity.Peer, left bool) bool {
 	if !n.store.IsLeader() {
-		return false // the leader stores it, see RunDepartures
+		return false // the leader stores it; see RunDepartures
 	}
 	if node, ok := n.store.Node(peer.Name); !ok || node.Left == left {
 		return true
@@ -106,8 +107,8 @@ func (n *Registry) setLeft(ctx context.Context, peer identity.Peer, left bool) b
 	return true
 }
 
-// RunDepartures stores, on the leader, which nodes of other controls left; Serve does so for the leader's own nodes.
-// It has its own goroutine, because a write blocks while most controls are unreachable.
+// RunDepartures persists the departures of followers' nodes on the leader; Serve handles local nodes. It
+// needs a dedicated goroutine because writes block without a quorum.
 func (n *Registry) RunDepartures(ctx context.Context) {
 	changed, stop := n.fleet.Watch()
 	defer stop()
@@ -126,7 +127,7 @@ func (n *Registry) RunDepartures(ctx context.Context) {
 // departuresTimeout bounds the writes of one pass over all nodes.
 const departuresTimeout = 2 * time.Second
 
-// recordCurrentDepartures stops at the first write that fails; the next change of any node starts another pass.
+// recordCurrentDepartures stops at the first failed write. The next node change triggers another pass.
 func (n *Registry) recordCurrentDepartures(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, departuresTimeout)
 	defer cancel()

@@ -22,9 +22,9 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// Backends reports the backend states that the nodes of all control nodes see.
+// Backends aggregates the backend states reported by all nodes.
 type Backends struct {
-	peers     replication.Peers // nil without other control nodes
+	peers     replication.Peers // nil if there are no other control nodes
 	logger    *slog.Logger
 	store     *store.Store
 	fleet     *fleet.Fleet
@@ -36,8 +36,8 @@ func NewBackends(s *store.Store, f *fleet.Fleet, r *deploy.Revisions, peers repl
 	return &Backends{store: s, fleet: f, revisions: r, peers: peers, logger: logger}
 }
 
-// List returns the backends of the active routes with the state that the connected nodes report.
-// Drained backends that the configuration does not have are last, without a route.
+// List returns the backends of the active routes and their reported states. Drained backends that are not in
+// the config come last, without a route.
 func (s *Backends) List() ([]*operatorv1.BackendSummary, error) {
 	r, err := s.revisions.Resources(s.store.Active())
 	if err != nil {
@@ -59,7 +59,8 @@ func (s *Backends) List() ([]*operatorv1.BackendSummary, error) {
 	return s.appendUnconfigured(out), nil
 }
 
-// appendUnconfigured appends a row without a route for each drained backend that rows does not have. It is still drained when a later configuration has it.
+// appendUnconfigured appends a row without a route for each drained backend missing from rows. Such a backend
+// stays drained if a later config adds it back.
 func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*operatorv1.BackendSummary {
 	entries := s.store.Entries(deploy.DrainedPrefix)
 	if len(entries) == 0 {
@@ -82,7 +83,7 @@ func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*oper
 	return rows
 }
 
-// OwnVerdicts returns the backend states that the nodes connected to this control report.
+// OwnVerdicts returns the backend states reported by the local nodes.
 func (s *Backends) OwnVerdicts() []*replicav1.NodeVerdict {
 	var out []*replicav1.NodeVerdict
 	for _, verdicts := range s.fleet.Verdicts() {
@@ -93,10 +94,11 @@ func (s *Backends) OwnVerdicts() []*replicav1.NodeVerdict {
 	return out
 }
 
-// verdictTimeout bounds the responses of the other controls. The reports of a slower control's nodes are missing.
+// verdictTimeout is the timeout for querying other control nodes. Their nodes' reports are omitted if it
+// expires.
 const verdictTimeout = 2 * time.Second
 
-// verdicts returns what the nodes of all controls report for each backend, sorted by node name.
+// verdicts returns every node's report for each backend, sorted by node name.
 func (s *Backends) verdicts() map[fleet.BackendKey][]fleet.Verdict {
 	all := s.fleet.Verdicts()
 	others, peers := s.store.Replica.OtherServers(), s.peers
@@ -137,8 +139,8 @@ var backendStates = map[fleetv1.BackendState]string{
 	fleetv1.BackendState_BACKEND_STATE_EJECTED:     "ejected",
 }
 
-// summarize sets the row's state to the one that most nodes report; of two with as many nodes, to the worse one. If
-// nodes differ, the row also has the state for each node.
+// summarize sets the row's state to the most commonly reported one, breaking ties in favor of the worse
+// state. If nodes disagree, it also lists each node's state.
 func summarize(row *operatorv1.BackendSummary, verdicts []fleet.Verdict) {
 	byState := map[string][]fleet.Verdict{}
 	for _, v := range verdicts {

@@ -17,15 +17,16 @@ import (
 )
 
 const (
-	// explainTimeout bounds a node's result. A node responds at once, unless it is compiling a bundle.
+	// explainTimeout is the timeout for a node's result. Nodes respond immediately unless they are compiling
+	// a bundle.
 	explainTimeout = 15 * time.Second
-	// maxRequestHead is the size of the longest request head that nodes accept, in bytes.
+	// maxRequestHead is the maximum request header size that nodes accept, in bytes.
 	maxRequestHead = 64 << 10
-	// maxBackendAddress is more than a host name with a port can have, in bytes.
+	// maxBackendAddress is an upper bound on the length of host:port, in bytes.
 	maxBackendAddress = 300
 )
 
-// Queries returns information that only nodes have: how their live generation handles a request or judges a backend.
+// Queries asks nodes how their live generation would handle a request or how it assesses a backend.
 type Queries struct {
 	fleet     *fleet.Fleet
 	revisions *deploy.Revisions
@@ -38,8 +39,8 @@ func NewQueries(f *fleet.Fleet, c nodes.Commands, r *deploy.Revisions, w *waves.
 	return &Queries{fleet: f, commands: c, revisions: r, waves: w}
 }
 
-// Explain returns what a node would do with a request. The node runs the code that serves requests: control knows the
-// routes, but a second implementation of their rules would differ some day.
+// Explain returns how a node would handle a request. It asks a node, which runs the real request path,
+// because a second implementation in the control plane would eventually diverge.
 func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*operatorv1.ExplainResponse, error) {
 	command, err := explainCommand(m)
 	if err != nil {
@@ -57,8 +58,7 @@ func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*o
 	return response, nil
 }
 
-// ExplainBackend returns the evidence for a node's verdict on a backend. Control has the verdicts, but not the
-// evidence.
+// ExplainBackend returns the evidence behind a node's verdict on a backend. Only the node keeps it.
 func (q *Queries) ExplainBackend(ctx context.Context, m *operatorv1.ExplainBackendRequest) (*operatorv1.ExplainBackendResponse, error) {
 	_, _, err := net.SplitHostPort(m.GetAddress())
 	if err != nil && !strings.HasPrefix(m.GetAddress(), "unix:/") || len(m.GetAddress()) > maxBackendAddress {
@@ -91,7 +91,8 @@ func (q *Queries) send(ctx context.Context, name string, command *fleetv1.NodeCo
 	return name, result, err
 }
 
-// servingNode returns the name of a node that serves, preferably the active revision; empty: there is none.
+// servingNode returns the name of a serving node, preferring one on the active revision, or "" if there is
+// none.
 func (q *Queries) servingNode() string {
 	active, name := q.waves.Active(), ""
 	for _, n := range q.fleet.Nodes() {
@@ -106,8 +107,8 @@ func (q *Queries) servingNode() string {
 	return name
 }
 
-// explainCommand encodes the request as a client would send it. It rejects only what would turn it into another
-// request; the node finds any other error, as in every request.
+// explainCommand encodes the request as a client would send it. It rejects only input that would change the
+// request's framing, and leaves other validation to the node.
 func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) {
 	scheme, host, target := splitURL(m.GetUrl())
 	if scheme != "http" && scheme != "https" {
@@ -140,8 +141,8 @@ func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) 
 	return &fleetv1.NodeCommand{Head: head, Tls: scheme == "https", Port: portOf(m.GetUrl())}, nil
 }
 
-// splitURL splits a URL without decoding or normalizing it, unlike net/url. The scheme defaults to http. A URL that
-// begins with a slash, and "*", has no host. The fragment is not part of a request (RFC 9110, section 7.1).
+// splitURL splits a URL without decoding or normalizing it, unlike net/url. The scheme defaults to http. "*"
+// and URLs starting with a slash have no host. The fragment is not part of a request (RFC 9110, section 7.1).
 func splitURL(url string) (scheme, host, target string) {
 	url, _, _ = strings.Cut(url, "#")
 	scheme, rest, ok := strings.Cut(url, "://")
@@ -162,7 +163,7 @@ func splitURL(url string) (scheme, host, target string) {
 	return strings.ToLower(scheme), host, target
 }
 
-// portOf returns the port that a client of the URL connects to, or 0 if the URL has no scheme or no host.
+// portOf returns the URL's explicit or default port, or 0 if the URL has no scheme or host.
 func portOf(url string) uint32 {
 	scheme, host, _ := splitURL(url)
 	if host == "" || !strings.Contains(url, "://") {
@@ -180,7 +181,7 @@ func portOf(url string) uint32 {
 	return 80
 }
 
-// explainResponse converts a node's result; the backend states are those of status.
+// explainResponse converts a node's result, using the same backend state names as status.
 func explainResponse(name string, result *fleetv1.NodeResult) *operatorv1.ExplainResponse {
 	m := &operatorv1.ExplainResponse{
 		Route: result.GetRoute(), Reason: result.GetReason(), Status: result.GetStatus(), Node: name, Revision: result.GetRevision(),

@@ -10,8 +10,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// noteLoopbackGossip adds notes about nodes and controls whose gossip listens on loopback, the default, although the cluster has several machines.
-// One node alone does not need gossip.
+// noteLoopbackGossip warns about nodes and control nodes that gossip on loopback, the default, in a
+// multi-machine cluster. A single node does not need gossip.
 func noteLoopbackGossip(m *operatorv1.GetStatusResponse, nodes []fleet.Node, controls []store.Server) {
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n fleet.Node) bool { return !n.Connected || n.Host == "" })
 	if len(nodes) < 2 && len(controls) < 2 {

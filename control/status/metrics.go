@@ -19,7 +19,7 @@ type collector struct {
 	wave      *prometheus.Desc
 }
 
-// Collector returns the metrics of this control.
+// Collector returns a collector for this control node's metrics.
 func (s *Status) Collector() prometheus.Collector {
 	return &collector{
 		status:    s,
@@ -58,7 +58,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	gauge(c.controls, float64(len(c.status.options.Store.Replica.OtherServers())+1))
 	gauge(c.revision, float64(status.GetRevision()))
 	if partial {
-		return // so that sums over all controls are right
+		return // avoid double counting in sums across control nodes
 	}
 	gauge(c.converged, asFloat(status.GetConverged()))
 	states := map[string]float64{"joining": 0, "ready": 0, "draining": 0, "rejected": 0, "disconnected": 0, "left": 0}

@@ -1,5 +1,5 @@
-// Package status answers read-only questions about a cluster: the state of its nodes, control nodes and backends, what a node
-// would do with a request, and the control node's metrics.
+// Package status answers read-only queries about a cluster: the state of its nodes, control nodes and
+// backends, how a node would handle a request, and the control node's metrics.
 package status
 
 import (
@@ -35,7 +35,8 @@ type Options struct {
 	Presence   *nodes.Presence
 	Revisions  *deploy.Revisions
 	Waves      *waves.Runner
-	// Members and Controls return the nodes and the other control nodes in gossip; nil if gossip does not run.
+	// Members and Controls return the nodes and the other control nodes known to gossip, or nil if gossip is
+	// not running.
 	Members, Controls func() []replication.Member
 	// Notes returns additional warnings, such as those about certificates.
 	Notes func() []string
@@ -47,12 +48,13 @@ type Status struct{ options Options }
 // New returns a Status.
 func New(o Options) *Status { return &Status{o} }
 
-// Watch returns a channel that receives a value after a change of Nodes. The gossip column can change without one.
+// Watch returns a channel that is signaled when the result of Nodes changes. Gossip changes are not signaled.
 func (s *Status) Watch() (changed <-chan struct{}, stop func()) { return s.options.Fleet.Watch() }
 
-// Nodes returns the active revision and the state of each node. The cluster has converged when there is an active
-// revision, at least one node has not left, and every such node is connected and serves the revision; a draining node
-// does. A node that is stopping counts only while it serves the revision. Nodes that have been gone for longer than [nodes.Options.ForgetAfter] are missing, and do not count.
+// Nodes returns the active revision and each node's state. The cluster has converged when there is an active
+// revision, at least one node has not left, and every such node is connected and serving that revision, even
+// if draining. A stopping node counts only while it serves the revision. Nodes absent for longer than
+// [nodes.Options.ForgetAfter] are ignored.
 func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	m := &operatorv1.GetStatusResponse{}
 	if err := s.options.Leadership.DiskError(); err != nil {
@@ -97,7 +99,8 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	return m
 }
 
-// expected returns the revision that a node should serve, which is another one than the active one during a rollout in waves.
+// expected returns the revision that a node should serve, which can differ from the active one during a wave
+// rollout.
 func expected(r *storev1.Rollout, node string, active *store.Snapshot) *store.Snapshot {
 	if r.GetWave() == 0 || !waves.GetsNewRevision(r, node) {
 		return active
@@ -106,8 +109,8 @@ func expected(r *storev1.Rollout, node string, active *store.Snapshot) *store.Sn
 	return &store.Snapshot{Revision: store.Revision{Number: release.GetRevision(), Release: release}, Bundle: active.Bundle}
 }
 
-// AllNodes is Nodes with the registered nodes that have been gone for longer than [nodes.Options.ForgetAfter]. They do not
-// count for Converged.
+// AllNodes is like Nodes but includes registered nodes absent for longer than [nodes.Options.ForgetAfter].
+// They do not affect Converged.
 func (s *Status) AllNodes() *operatorv1.GetStatusResponse {
 	m, active, gossip := s.Nodes(), s.options.Store.Active(), replication.GossipStates(s.options.Members)
 	for _, node := range s.options.Presence.RegisteredNodes() {
@@ -119,7 +122,8 @@ func (s *Status) AllNodes() *operatorv1.GetStatusResponse {
 	return m
 }
 
-// versionNote names the controls that are to be upgraded before new functions can be used; empty: none.
+// versionNote names the control nodes that must be upgraded to enable new features. It returns "" if there
+// are none.
 func (s *Status) versionNote() string {
 	var old []string
 	highest := s.options.Store.Replica.CommandVersion()
@@ -138,7 +142,7 @@ func (s *Status) versionNote() string {
 	return fmt.Sprintf("new functions wait for the upgrade of control %s (cluster version %d, then %d)", strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
 }
 
-// addMainListener adds the listener of a node whose version reports only its address.
+// addMainListener fills in the listener for older nodes, which report only its address.
 func addMainListener(row *operatorv1.NodeStatus, active *store.Snapshot) {
 	if len(row.GetListeners()) > 0 || row.GetListen() == "" || active == nil {
 		return
@@ -179,13 +183,13 @@ func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1
 	return row
 }
 
-// joinNotes returns two notes as one. The first may be empty.
+// joinNotes concatenates two notes. The first may be empty.
 func joinNotes(note, more string) string { return strings.TrimPrefix(note+"; "+more, "; ") }
 
 const notInGossip = "gossip has not seen it yet"
 
-// withoutGossip returns the gossip state of a node that is not a member of gossip. A connected one may still be
-// joining, or its gossip port may be blocked.
+// withoutGossip returns the gossip state of a node unknown to gossip. A connected node may still be joining,
+// or its gossip port may be blocked.
 func withoutGossip(n fleet.Node, note string) (gossip, withNote string) {
 	switch {
 	case n.Connected && note == "":
@@ -231,7 +235,7 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 	return "ready", ""
 }
 
-// Controls returns the controls of the cluster, sorted by name, as this control sees them.
+// Controls returns this control node's view of the cluster's control nodes, sorted by name.
 func (s *Status) Controls() []*operatorv1.ControlSummary {
 	leader, _ := s.options.Store.Replica.Leader()
 	voters, gossip := s.options.Store.Replica.Voters(), replication.GossipStates(s.options.Controls)

@@ -1,29 +1,29 @@
 package fleet
 
-// candidate is a bundle that only some nodes serve, in a rollout in waves.
+// candidate is a bundle served by a subset of the nodes during a wave rollout.
 type candidate struct {
 	*Target
 	includes func(node string) bool
 }
 
-// SetCandidate sets what the nodes that includes accepts should serve instead of the target. A second call with the same release only
-// changes the nodes. includes must not call the fleet. A node that already serves the candidate does not return to the target unless that
-// has a newer release.
+// SetCandidate makes the nodes selected by includes serve t instead of the target. Calling it again with the
+// same release changes only the selection. includes must not call into the fleet. A node serving the
+// candidate returns to the target only if the target's release is newer.
 func (f *Fleet) SetCandidate(t *Target, includes func(node string) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.target != nil && Newer(f.target.Release, t.Release) {
-		return // it was rolled back meanwhile
+		return // already rolled back
 	}
 	if f.candidate != nil && sameRelease(f.candidate.Release, t.Release) {
-		t = f.candidate.Target // the value that offers refer to
+		t = f.candidate.Target // keep the pointer that offers refer to
 	}
 	f.candidate = &candidate{t, includes}
 	f.addDeltaBase(t.Bundle)
 	f.wakeAll()
 }
 
-// DropCandidate ends what SetCandidate began.
+// DropCandidate clears the candidate.
 func (f *Fleet) DropCandidate() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

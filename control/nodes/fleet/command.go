@@ -11,7 +11,7 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// The reasons why a command has no result. They follow the node's name in a sentence.
+// Command errors. Their messages are phrased to follow the node's name.
 var (
 	// ErrNotConnected means that the node has no stream.
 	ErrNotConnected = errors.New("is not connected")
@@ -22,26 +22,26 @@ var (
 )
 
 const (
-	// maxCommands is how many commands to one node may be pending. People send single commands; a client in a loop must
-	// not fill the memory or delay offers.
+	// maxCommands limits the pending commands per node. Operators send one at a time; the limit keeps a
+	// looping client from exhausting memory or delaying offers.
 	maxCommands = 16
-	// maxFollowerCommands is the same limit for all nodes of a follower together.
+	// maxFollowerCommands limits the pending commands across all of a follower's nodes.
 	maxFollowerCommands = 64
-	// maxResultBackends is how many backends of a result are kept. maxResultBytes bounds the whole result, which may be
-	// forwarded to the leader in one message.
+	// maxResultBackends limits the backends in a result. maxResultBytes limits its total size, because it may
+	// be forwarded to the leader in one message.
 	maxResultBackends = 1000
 	maxResultBytes    = 2 << 20
 )
 
-// command is a command that awaits its result. Its fields are guarded by the fleet's mu, except the channel.
+// command is a pending node command. Fleet.mu guards all fields except result.
 type command struct {
 	m      *fleetv1.NodeCommand
 	sent   bool
 	result chan *fleetv1.NodeResult // capacity 1
 }
 
-// SendCommand sends a command to a node and waits for the result. It sets the command's id. It fails with
-// [ErrNotConnected], [ErrBusy] or [ErrDisconnected], or with the cause of ctx: old nodes do not respond at all.
+// SendCommand assigns m an ID, sends it to a node and waits for the result. It returns [ErrNotConnected],
+// [ErrBusy], [ErrDisconnected] or ctx's cause. Old nodes never respond.
 func (f *Fleet) SendCommand(ctx context.Context, name string, m *fleetv1.NodeCommand) (*fleetv1.NodeResult, error) {
 	if fl := f.followerOf(name); fl != nil {
 		return fl.sendCommand(ctx, name, m)
@@ -64,7 +64,7 @@ func (f *Fleet) SendCommand(ctx context.Context, name string, m *fleetv1.NodeCom
 	}
 }
 
-// followerOf returns the follower that a node is connected to, or nil if it is connected here or not at all.
+// followerOf returns the follower that a node is connected to, or nil if the node is local or disconnected.
 func (f *Fleet) followerOf(name string) *follower {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -114,7 +114,7 @@ func (s *session) nextCommand() func() error {
 	return nil
 }
 
-// handleResult delivers a result to its waiting caller, if there still is one. The caller holds mu.
+// handleResult delivers a result if its caller is still waiting. The caller holds mu.
 func (s *session) handleResult(m *fleetv1.NodeResult) {
 	c := s.commands[m.GetId()]
 	if c == nil || !c.sent {

@@ -12,23 +12,23 @@ import (
 )
 
 const (
-	// copyMemory is how long a copied identity is reported after the copy's last attempt to connect. The copy retries within
-	// seconds, but perhaps at another control.
+	// copyMemory is how long a duplicate identity is reported after its last connection attempt. The
+	// duplicate retries within seconds, but possibly against another control node.
 	copyMemory = 30 * time.Second
-	// maxCopies bounds the copied identities that this control remembers, and those that one follower can report.
+	// maxCopies limits the duplicate identities tracked locally and per follower.
 	maxCopies = 1000
 )
 
-// copiedIdentity is a node's identity that a second process uses.
+// copiedIdentity records a second process using a node's identity.
 type copiedIdentity struct {
 	address string // of the second process
 	last    time.Time
 }
 
-// copies are copied identities by the node's name.
+// copies maps node names to their duplicates.
 type copies map[string]copiedIdentity
 
-// add stores a copy and reports whether it is new.
+// add records a duplicate and reports whether it is new.
 func (c copies) add(name, address string, now time.Time) (fresh bool) {
 	for known, copied := range c {
 		if now.Sub(copied.last) > copyMemory {
@@ -43,14 +43,14 @@ func (c copies) add(name, address string, now time.Time) (fresh bool) {
 	return !known
 }
 
-// recordCopy records a process that was refused because it has a copy of a node's identity.
+// recordCopy records a process that was rejected for using a copy of a node's identity.
 func (f *Fleet) recordCopy(ctx context.Context, name string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.addCopy(f.copies, name, remoteHost(ctx))
 }
 
-// addCopy adds a copy to c, and reports a new one. The caller holds mu.
+// addCopy adds a duplicate to c and journals it if it is new. The caller holds mu.
 func (f *Fleet) addCopy(c copies, name, address string) {
 	if !c.add(name, address, f.options.Now()) {
 		return
@@ -59,7 +59,7 @@ func (f *Fleet) addCopy(c copies, name, address string) {
 	f.notify()
 }
 
-// DuplicateNote describes the second process at an address.
+// DuplicateNote returns the status note for a duplicate process at address.
 func DuplicateNote(address string) string {
 	if address == "" {
 		address = "another address"
@@ -67,7 +67,7 @@ func DuplicateNote(address string) string {
 	return "a second process uses its identity, at " + address + ": its data directory was copied; that process is not ready"
 }
 
-// DuplicateIdentities returns the copied identities: the address of the second process by the node's name.
+// DuplicateIdentities maps the name of each duplicated node to the second process's address.
 func (f *Fleet) DuplicateIdentities() map[string]string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -86,7 +86,7 @@ func (f *Fleet) DuplicateIdentities() map[string]string {
 	return out
 }
 
-// copyReports returns the copies for the leader.
+// copyReports returns the duplicates to report to the leader.
 func (f *Fleet) copyReports() []*replicav1.CopiedIdentity {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -99,7 +99,7 @@ func (f *Fleet) copyReports() []*replicav1.CopiedIdentity {
 	return out
 }
 
-// remoteHost returns the address of a stream's client without its port, or "".
+// remoteHost returns the client's IP address, or "" if it is unknown.
 func remoteHost(ctx context.Context) string {
 	p, ok := peer.FromContext(ctx)
 	if !ok {

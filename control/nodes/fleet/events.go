@@ -17,8 +17,8 @@ func connectMessage(s *session) string {
 	return fmt.Sprintf("version %s, %s", s.node.Version, serving)
 }
 
-// journalRefusal records a refusal, but not again while the node repeats it: the bundle is offered every few seconds.
-// The caller holds mu.
+// journalRefusal journals a refusal unless it repeats the previous one, since the bundle is re-offered every
+// few seconds. The caller holds mu.
 func (s *session) journalRefusal(target *Target, refusals []*fleetv1.Refusal) {
 	text := fmt.Sprintf("revision %d: %s", target.Release.GetRevision(), describeRefusals(refusals))
 	if s.journaledRefusal == text {
@@ -28,7 +28,7 @@ func (s *session) journalRefusal(target *Target, refusals []*fleetv1.Refusal) {
 	s.journalEvent(journal.NodeRefused, s.name, text)
 }
 
-// One node may add maxNodeEvents to the journal per eventWindow, so that it cannot displace the events of others.
+// Each node may journal maxNodeEvents per eventWindow, so that it cannot crowd out other nodes' events.
 const (
 	maxNodeEvents = 30
 	eventWindow   = 10 * time.Second
@@ -60,8 +60,9 @@ func (s *session) journalEvent(kind journal.Kind, subject, message string) {
 	f.options.Journal.Add(kind, subject, message)
 }
 
-// maxTransitions is how many backends of one Status are recorded one by one, and maxTransitionRoutes how many routes of
-// each. A network failure takes down thousands of backends at once, and the journal is short.
+// At most maxTransitions backends per Status are journaled individually, each with at most
+// maxTransitionRoutes routes. A network failure can take down thousands of backends at once, and the journal
+// is small.
 const (
 	maxTransitions      = 10
 	maxTransitionRoutes = 3
@@ -72,7 +73,8 @@ type transition struct {
 	down            bool
 }
 
-// transitions are the changes in one Status. A backend that several routes use appears once.
+// transitions holds the backend health changes in one Status. A backend shared by several routes appears
+// once.
 type transitions struct {
 	order  []transition
 	routes map[transition][]string

@@ -1,11 +1,12 @@
-// Package fleet manages the streams of the connected nodes and brings every node to the bundle that it should serve.
+// Package fleet manages the streams of connected nodes and converges each node on its target bundle.
 //
-// Each node has one session with one sender goroutine and at most one outstanding offer. There is no queue: a node that
-// is slow or was away is offered only the newest bundle. The package does not decide what the nodes should serve
-// (control/deploy does, through [Fleet.Propose] and [Fleet.SetTarget]) and stores nothing on disk.
+// Each node has one session, with one sender goroutine and at most one outstanding offer. There is no queue:
+// a slow or reconnecting node is offered only the newest bundle. The package stores nothing on disk and does
+// not choose what nodes serve; control/deploy does, through [Fleet.Propose] and [Fleet.SetTarget].
 //
-// Order of calls: [New] → [Fleet.SetTarget] with the active revision → [Fleet.Serve] for every stream. For a new
-// bundle: Propose, watch the progress, then SetTarget or [Fleet.Withdraw]. [Fleet.Close] at the end.
+// Call [New], then [Fleet.SetTarget] with the active revision, then [Fleet.Serve] for each stream. To deploy
+// a bundle, call Propose, watch its progress, and call SetTarget or [Fleet.Withdraw]. Call [Fleet.Close] when
+// done.
 package fleet
 
 import (
@@ -34,70 +35,72 @@ type Target struct {
 type Options struct {
 	// Logger receives connects, disconnects and refusals. Required.
 	Logger *slog.Logger
-	// Journal records nodes that connect, disconnect or refuse a bundle, and the backends' health changes. May be nil.
+	// Journal records connects, disconnects, refusals and backend health changes. It may be nil.
 	Journal *journal.Journal
 	// Now is the clock; nil means time.Now.
 	Now func() time.Time
 	// Welcome returns the response to a Hello. Required.
 	Welcome func() *fleetv1.Welcome
-	// RefusedRetryDelay is the time before a refused bundle is offered again: its cause, such as a port in use, may be
-	// gone. 0 means 15 s.
+	// RefusedRetryDelay is the delay before a refused bundle is offered again, in case the cause was
+	// transient, such as a port in use. Zero means 15 s.
 	RefusedRetryDelay time.Duration
-	// MaxFullSends is how many bundles are sent in full at once. It bounds the memory when all nodes reconnect. 0 means
-	// 8.
+	// MaxFullSends limits concurrent full-bundle transfers, which bounds memory use when all nodes reconnect.
+	// Zero means 8.
 	MaxFullSends int
-	// SendTimeout is how long a node may take to receive one message before its stream is closed. Without it, a few
-	// nodes that read nothing could use up MaxFullSends. It must exceed the time that a node takes to compile a bundle,
-	// because the node reads nothing meanwhile, and be shorter than the timeout of an apply, so that such a node does
-	// not delay it. 0 means 30 s.
+	// SendTimeout is the per-message timeout after which a node's stream is closed. It keeps a few stalled
+	// nodes from exhausting MaxFullSends. It must exceed a bundle's compile time, during which the node does
+	// not read, and be shorter than the apply timeout, so that a stalled node does not hold up an apply. Zero
+	// means 30 s.
 	SendTimeout time.Duration
-	// Replaceable reports whether a node has been gone for so long that a process with a copy of its identity may take its place. Nil: never.
+	// Replaceable reports whether a node has been absent long enough for a process with a copy of its
+	// identity to replace it. If nil, nodes are never replaceable.
 	Replaceable func(name string) bool
-	// Host is the address of this control, which its nodes on the same machine have too.
+	// Host is this control node's address. It is also reported for nodes on the same machine.
 	Host string
-	// CommandVersion is reported to the leader: the highest version of the store's commands that this control reads.
+	// CommandVersion is the highest store command version that this control node supports. It is reported to
+	// the leader.
 	CommandVersion uint32
 }
 
-// Fleet is safe for concurrent use.
+// Fleet tracks the node and follower streams. It is safe for concurrent use.
 type Fleet struct {
 	options   Options
-	fullSends chan struct{} // semaphore for bundles that are sent in full
+	fullSends chan struct{} // semaphore for full-bundle transfers
 	closed    chan struct{}
-	group     sync.WaitGroup // the goroutines of streams; added to under mu, so that Close waits for all
+	group     sync.WaitGroup // stream goroutines; incremented under mu so that Close waits for all
 
 	mu             sync.Mutex // guards the fields below; never held during I/O
 	sessions       map[string]*session
 	disconnected   map[string]Node // last known state of nodes without a session
-	copies         copies          // seen at this control
+	copies         copies          // duplicates seen locally
 	target         *Target
 	proposed       *Target
-	candidate      *candidate          // nil: none
-	offeredTo      map[string]*session // sessions that are offered proposed
-	deltaBases     []*bundle.Bundle    // bundles that deltas can be made against, newest last
-	sharedDeltas   []*sharedDelta      // deltas that are being sent, or may be needed again
+	candidate      *candidate          // nil if unset
+	offeredTo      map[string]*session // sessions included in the proposal
+	deltaBases     []*bundle.Bundle    // possible delta bases, newest last
+	sharedDeltas   []*sharedDelta      // deltas in use or cached
 	nonce          uint64
 	lastCommandID  uint64
 	proposalNonce  uint64               // nonce of proposed for followers
-	streamSeq      uint64               // counts node streams, here and at followers
-	controls       []string             // endpoints of the controls
-	redirecting    bool                 // nodes are being sent to other controls
+	streamSeq      uint64               // numbers local and remote node streams
+	controls       []string             // control node endpoints
+	redirecting    bool                 // nodes are being redirected
 	redirectSpread time.Duration        // period over which they reconnect
-	followers      map[string]*follower // connected followers by id; empty unless this control is the leader
+	followers      map[string]*follower // by ID; empty except on the leader
 	watchers       map[chan struct{}]struct{}
-	// Hash of the authority that issues certificates; nil until SetCAHash.
+	// caHash is the hash of the issuing CA. It is nil until SetCAHash.
 	caHash     []byte
 	gossipKeys [][]byte       // empty until SetGossipKeys
 	issued     *issuedEntries // nil until SetIssued
 	sealDigest []byte         // nil until SetSealDigest
-	// The public keys that verify releases; empty until SetReleaseKeys.
+	// releaseKeys holds the public keys that verify releases. It is empty until SetReleaseKeys.
 	releaseKeys [][]byte
 }
 
-// maxDeltaBases is how many past bundles are kept as bases for deltas.
+// maxDeltaBases is the number of past bundles kept as delta bases.
 const maxDeltaBases = 4
 
-// New returns a fleet without nodes and without a target.
+// New returns an empty Fleet with no target.
 func New(options Options) *Fleet {
 	if options.Now == nil {
 		options.Now = time.Now
@@ -124,7 +127,7 @@ func New(options Options) *Fleet {
 	}
 }
 
-// Close ends every session and waits for the goroutines.
+// Close closes all sessions and waits for their goroutines.
 func (f *Fleet) Close() {
 	f.mu.Lock()
 	if !f.isClosed() {
@@ -140,8 +143,8 @@ func (f *Fleet) Close() {
 	f.group.Wait()
 }
 
-// Redirect sends every node to another control and accepts no new ones. It returns when all nodes have been notified or
-// ctx ends; Close ends the remaining streams.
+// Redirect tells every node to reconnect elsewhere and stops accepting new streams. It returns when all nodes
+// have been notified or ctx is done. Close ends any remaining streams.
 func (f *Fleet) Redirect(ctx context.Context) {
 	changed, stop := f.Watch()
 	defer stop()
@@ -161,8 +164,9 @@ func (f *Fleet) Redirect(ctx context.Context) {
 	}
 }
 
-// Redirected nodes reconnect within redirectSpreadPerNode times their number, at most maxRedirectSpread. The next leader delays
-// an apply until they are back, and would not serve a thousand simultaneous connections any faster.
+// Redirected nodes spread their reconnects over redirectSpreadPerNode per node, up to maxRedirectSpread. The
+// next leader delays applies until they are back, but could not accept a thousand simultaneous connections
+// any faster.
 const (
 	redirectSpreadPerNode = 200 * time.Microsecond
 	maxRedirectSpread     = 500 * time.Millisecond
@@ -174,7 +178,7 @@ func (f *Fleet) connected() int {
 	return len(f.sessions)
 }
 
-// Closed returns a channel that Close closes. Nodes that disconnect afterwards have not failed.
+// Closed returns a channel that is closed by Close. Later disconnects are not node failures.
 func (f *Fleet) Closed() <-chan struct{} { return f.closed }
 
 func (f *Fleet) isClosed() bool {
@@ -197,15 +201,15 @@ func (f *Fleet) start(run func()) bool {
 	return true
 }
 
-// Target returns what the nodes should serve, or nil.
+// Target returns the current target, or nil.
 func (f *Fleet) Target() *Target {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.target
 }
 
-// SetTarget sets what every node should serve. Nodes that have prepared it commit it; the others are offered it and
-// commit at once. A target that is not newer than the current one has no effect.
+// SetTarget sets the bundle that every node should serve. Nodes that have prepared it commit it; the rest are
+// offered it and commit immediately. SetTarget does nothing unless t is newer than the current target.
 func (f *Fleet) SetTarget(t *Target) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -213,7 +217,7 @@ func (f *Fleet) SetTarget(t *Target) {
 		return
 	}
 	if f.proposed != nil && sameRelease(f.proposed.Release, t.Release) {
-		t = f.proposed // the value that nodes have prepared
+		t = f.proposed // keep the pointer that nodes prepared
 		f.proposed, f.offeredTo = nil, nil
 	}
 	if f.candidate != nil && sameRelease(f.candidate.Release, t.Release) {
@@ -225,13 +229,13 @@ func (f *Fleet) SetTarget(t *Target) {
 	f.wakeAll()
 }
 
-// Propose offers t to every connected node, including those of followers, to prepare but not to serve yet. It returns
-// their names, sorted. A new proposal replaces the previous one.
+// Propose asks every connected node, including followers' nodes, to prepare t without serving it, and returns
+// their sorted names. It replaces any previous proposal.
 func (f *Fleet) Propose(t *Target) []string {
 	var logs []func()
 	defer func() {
 		for _, log := range logs {
-			log() // after the unlock
+			log() // after unlocking
 		}
 	}()
 	f.mu.Lock()
@@ -241,7 +245,7 @@ func (f *Fleet) Propose(t *Target) []string {
 	f.proposalNonce = f.nonce
 	for name, s := range f.sessions {
 		f.offeredTo[name] = s
-		if log := s.refuseUnsupported(t); log != nil { // now, so that the apply names all such nodes
+		if log := s.refuseUnsupported(t); log != nil { // check now, so that the apply lists all such nodes
 			logs = append(logs, log)
 		}
 	}
@@ -256,7 +260,8 @@ func (f *Fleet) Propose(t *Target) []string {
 	return names
 }
 
-// Withdraw cancels a proposal: nodes drop what they prepared. It does nothing if t is not the current proposal.
+// Withdraw cancels a proposal and makes nodes discard the prepared bundle. It does nothing if t is not the
+// current proposal.
 func (f *Fleet) Withdraw(t *Target) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -268,7 +273,7 @@ func (f *Fleet) Withdraw(t *Target) {
 	f.wakeAll()
 }
 
-// RetryRefused offers the target at once to the nodes of this control that have refused it. Otherwise they get it again after
+// RetryRefused re-offers the target to local nodes that refused it, without waiting for
 // [Options.RefusedRetryDelay].
 func (f *Fleet) RetryRefused() {
 	f.mu.Lock()
@@ -281,7 +286,7 @@ func (f *Fleet) RetryRefused() {
 	f.wakeAll()
 }
 
-// SetControls sets the endpoints of the controls, host:port, which every node receives.
+// SetControls sets the control node endpoints (host:port) advertised to every node.
 func (f *Fleet) SetControls(endpoints []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -294,9 +299,8 @@ func (f *Fleet) SetControls(endpoints []string) {
 	}
 }
 
-// Watch returns a channel that is signalled when a node connects, disconnects, or changes anything else that
-// [Fleet.Nodes] or [Fleet.AppendProgress] shows, except the health of backends. Quick successive changes are combined into
-// one signal. Call stop when done.
+// Watch returns a channel that is signaled on any change visible through [Fleet.Nodes] or
+// [Fleet.AppendProgress], except backend health. Signals are coalesced. Call stop when done.
 func (f *Fleet) Watch() (changed <-chan struct{}, stop func()) {
 	ch := make(chan struct{}, 1)
 	f.mu.Lock()
@@ -318,7 +322,7 @@ func (f *Fleet) addDeltaBase(b *bundle.Bundle) {
 	}
 }
 
-// deltaBase returns the bundle of a release if deltas can be made against it, otherwise nil. The caller holds mu.
+// deltaBase returns the release's bundle if it is available as a delta base, or nil. The caller holds mu.
 func (f *Fleet) deltaBase(release *fleetv1.Release) *bundle.Bundle {
 	for _, b := range f.deltaBases {
 		if digest := b.Digest(); bytes.Equal(digest[:], release.GetDigest()) {
@@ -349,7 +353,7 @@ func (f *Fleet) notify() {
 	}
 }
 
-// wanted returns what a node should prepare or serve. The caller holds mu.
+// wanted returns the target that the node should prepare or serve. The caller holds mu.
 func (s *session) wanted() *Target {
 	f := s.fleet
 	if f.proposed != nil && f.offeredTo[s.name] == s {
@@ -366,14 +370,14 @@ func sameRelease(a, b *fleetv1.Release) bool {
 		bytes.Equal(a.GetDigest(), b.GetDigest())
 }
 
-// Newer reports whether a came after b; nil is older than every release. A rollback is a new revision, so an older
-// release is always outdated information.
+// Newer reports whether a is newer than b; nil is older than any release. A rollback creates a new revision,
+// so an older release is always stale.
 func Newer(a, b *fleetv1.Release) bool {
 	return cmp.Or(cmp.Compare(a.GetEpoch(), b.GetEpoch()), cmp.Compare(a.GetRevision(), b.GetRevision())) > 0
 }
 
-// Stream is the stream of one node, as generated by gRPC. Its context ends when the handler that called [Fleet.Serve]
-// has returned; Send and Recv fail then.
+// Stream is a node's gRPC stream. Once the handler that called [Fleet.Serve] returns, its context is canceled
+// and Send and Recv fail.
 type Stream interface {
 	Context() context.Context
 	Send(*fleetv1.ToNode) error

@@ -9,25 +9,26 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// IssuedEntry is an issued certificate or an open challenge, encoded.
+// IssuedEntry is an encoded certificate or pending challenge.
 type IssuedEntry struct {
 	Key   string
 	Value []byte
-	// Changed is the number of the change that stored the value.
+	// Changed is the sequence number of the change that stored the value.
 	Changed uint64
 }
 
-// Issued is an immutable snapshot of the issued certificates and open challenges.
+// Issued is an immutable snapshot of the issued certificates and pending challenges.
 type Issued struct {
-	// Epoch is that of the store.
+	// Epoch is the store's epoch.
 	Epoch uint64
 	// Entries are ordered by key.
 	Entries []IssuedEntry
-	// Removed is the number of the change that was the last removal; 0: there was none. Removals is the number of all removals.
+	// Removed is the sequence number of the last removal, or zero if there was none. Removals is the total
+	// number of removals.
 	Removed, Removals uint64
 }
 
-// lastChange returns the number of the last change. It is the same at every control.
+// lastChange returns the sequence number of the last change. It is the same on every control node.
 func (i *Issued) lastChange() uint64 {
 	last := i.Removed
 	for _, e := range i.Entries {
@@ -36,14 +37,15 @@ func (i *Issued) lastChange() uint64 {
 	return last
 }
 
-// issuedEntries is what the nodes of this control should have. It is immutable except for updates, which the fleet's mu guards.
+// issuedEntries is the desired state of the local nodes. It is immutable except for updates, which Fleet.mu
+// guards.
 type issuedEntries struct {
 	Issued
 	number uint64 // of the last change
-	// removals are the last removals, oldest first. They are complete after the change number removalsAfter.
+	// removals holds the recent removals, oldest first. It includes every removal after change removalsAfter.
 	removals      []removedEntry
 	removalsAfter uint64
-	// updates are the encoded changes for nodes, by the number of the last change that a node has.
+	// updates caches encoded updates, keyed by the last change that the node has received.
 	updates map[uint64]*sharedIssued
 }
 
@@ -53,9 +55,9 @@ type removedEntry struct {
 }
 
 const (
-	// maxRemovals is how many removals are remembered. A node that lacks more of them receives a list of all keys.
+	// maxRemovals limits the removal history. A node that is further behind receives the full key list.
 	maxRemovals = 1000
-	// maxIssuedUpdates bounds the encoded updates. Nodes rarely lack different changes.
+	// maxIssuedUpdates limits the update cache. Nodes rarely need different updates.
 	maxIssuedUpdates = 100
 )
 
@@ -74,8 +76,8 @@ func (f *Fleet) SetIssued(next Issued) {
 	f.wakeAll()
 }
 
-// addRemovals continues the removals of old. If an entry was stored and removed in between, this control does not know its key, although nodes of others
-// may have it. Then the removals begin anew.
+// addRemovals extends old's removal history. If an entry was added and removed between the two snapshots, its
+// key is unknown here although other control nodes may have sent it, so the history restarts.
 func (i *issuedEntries) addRemovals(old *issuedEntries) {
 	removed := missingKeys(old.Entries, i.Entries)
 	if uint64(len(removed)) != i.Removals-old.Removals {
@@ -90,7 +92,7 @@ func (i *issuedEntries) addRemovals(old *issuedEntries) {
 	}
 }
 
-// missingKeys returns the keys of old that next does not have. Both are ordered by key.
+// missingKeys returns the keys in old that are not in next. Both must be sorted by key.
 func missingKeys(old, next []IssuedEntry) (missing []string) {
 	for _, e := range old {
 		for len(next) > 0 && next[0].Key < e.Key {
@@ -103,8 +105,8 @@ func missingKeys(old, next []IssuedEntry) (missing []string) {
 	return missing
 }
 
-// sharedIssued has the changes for all nodes that have the same version, encoded once. With 1,000 nodes and 2,000 certificates,
-// one copy for each node would take gigabytes.
+// sharedIssued is an update encoded once for all nodes at the same version. With 1,000 nodes and 2,000
+// certificates, per-node copies would take gigabytes.
 type sharedIssued struct {
 	once  sync.Once
 	parts []*fleetv1.ToNode // read-only once set
@@ -118,13 +120,13 @@ func (u *sharedIssued) messages(of *issuedEntries, since uint64) []*fleetv1.ToNo
 // issuedState identifies the last change that a node has received.
 type issuedState struct {
 	epoch, number uint64
-	// sent is set if this control has sent the change. Then number stays comparable in a new epoch, because it is from the same
-	// store.
+	// sent is set if this control node sent the change. In that case number comes from the same store and
+	// remains comparable across epochs.
 	sent bool
 }
 
-// lacksIssued reports whether a node lacks changes, and since which one. A node that received newer changes from another
-// control lacks none.
+// lacksIssued reports whether a node is missing changes, and the last change that it has. A node that
+// received newer changes from another control node is up to date.
 func (i *issuedEntries) lacksIssued(has issuedState) (since uint64, lacks bool) {
 	switch {
 	case has.epoch == i.Epoch:
@@ -137,7 +139,7 @@ func (i *issuedEntries) lacksIssued(has issuedState) (since uint64, lacks bool) 
 	return 0, true
 }
 
-// issuedUpdate returns the function that sends the certificates and challenges that a node lacks, or nil. The caller holds mu.
+// issuedUpdate returns a function that sends the node its missing entries, or nil. The caller holds mu.
 func (s *session) issuedUpdate() func() error {
 	current := s.fleet.issued
 	if current == nil || s.issued == nil {
@@ -176,7 +178,8 @@ func (s *session) sendIssued(parts []*fleetv1.ToNode) error {
 	return nil
 }
 
-// issuedOf returns the state that a node reports, or nil if its version does not support issued certificates.
+// issuedOf converts a node's reported version. It returns nil if the node does not support issued
+// certificates.
 func issuedOf(m *fleetv1.IssuedVersion) *issuedState {
 	if m == nil {
 		return nil
@@ -184,7 +187,7 @@ func issuedOf(m *fleetv1.IssuedVersion) *issuedState {
 	return &issuedState{epoch: m.GetEpoch(), number: m.GetNumber()}
 }
 
-// boundIssued returns a reported version without unknown fields.
+// boundIssued returns a copy of m without unknown fields.
 func boundIssued(m *fleetv1.IssuedVersion) *fleetv1.IssuedVersion {
 	if m == nil {
 		return nil
@@ -192,10 +195,10 @@ func boundIssued(m *fleetv1.IssuedVersion) *fleetv1.IssuedVersion {
 	return &fleetv1.IssuedVersion{Epoch: m.GetEpoch(), Number: m.GetNumber()}
 }
 
-// issuedPartBytes is the size of one message with issued entries.
+// issuedPartBytes is the target size of an Issued message.
 const issuedPartBytes = 512 << 10
 
-// encode returns the messages for a node that has all changes up to since; 0: none.
+// encode returns the messages for a node that has all changes up to since, which is zero for a new node.
 func (i *issuedEntries) encode(since uint64) []*fleetv1.ToNode {
 	var all []*fleetv1.Issued
 	part, size := &fleetv1.Issued{}, 0
@@ -239,13 +242,13 @@ func (i *issuedEntries) encode(since uint64) []*fleetv1.ToNode {
 type IssuedProgress struct {
 	// Using is the number of nodes that use the snapshot, or a newer one.
 	Using int
-	// Waiting are the nodes that have not confirmed the snapshot yet. Unsupported are the nodes whose version cannot use it. Both
-	// are sorted.
+	// Waiting lists the nodes that have not confirmed the snapshot, and Unsupported those too old to use it.
+	// Both are sorted.
 	Waiting, Unsupported []string
 }
 
-// IssuedProgress returns the progress of all connected nodes, here and at followers. epoch and number identify the snapshot's
-// last change.
+// IssuedProgress returns the progress of all connected nodes, local and remote. epoch and number identify the
+// snapshot's last change.
 func (f *Fleet) IssuedProgress(epoch, number uint64) (p IssuedProgress) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

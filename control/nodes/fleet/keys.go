@@ -10,8 +10,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// SetCAHash sets the hash of the authority that issues certificates. Every node receives it, now or when it
-// connects, and renews a certificate from another authority.
+// SetCAHash sets the hash of the issuing CA. Every node receives it, now or on connect, and renews its
+// certificate if a different CA issued it.
 func (f *Fleet) SetCAHash(hash []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -22,8 +22,7 @@ func (f *Fleet) SetCAHash(hash []byte) {
 	f.wakeAll()
 }
 
-// caUpdate returns the function that sends the authority to a node, or nil if the node already has it. The
-// caller holds mu.
+// caUpdate returns a function that sends the CA hash, or nil if the node is up to date. The caller holds mu.
 func (s *session) caUpdate() func() error {
 	f := s.fleet
 	if bytes.Equal(s.sentCAHash, f.caHash) {
@@ -32,14 +31,14 @@ func (s *session) caUpdate() func() error {
 	s.sentCAHash = f.caHash
 	hash := f.caHash
 	if s.missedReleaseKey() {
-		hash = make([]byte, len(hash)) // no authority has this hash, so the node renews its certificate at once
+		hash = make([]byte, len(hash)) // matches no CA, which forces an immediate renewal
 	}
 	m := &fleetv1.ToNode{Message: &fleetv1.ToNode_Authority{Authority: &fleetv1.AuthorityInUse{Sha256: hash}}}
 	return func() error { return s.transmit(m) }
 }
 
-// SetGossipKeys sets the gossip keys, the one for encryption first. Every node receives them, now or when it connects.
-// A follower also reports their digest to the leader.
+// SetGossipKeys sets the gossip keys, encryption key first. Every node receives them, now or on connect. A
+// follower also reports their digest to the leader.
 func (f *Fleet) SetGossipKeys(keys [][]byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -50,14 +49,14 @@ func (f *Fleet) SetGossipKeys(keys [][]byte) {
 	f.wakeAll()
 }
 
-// GossipKeys returns the keys that SetGossipKeys set, or none. Do not modify them.
+// GossipKeys returns the current gossip keys, if any. The caller must not modify them.
 func (f *Fleet) GossipKeys() [][]byte {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.gossipKeys
 }
 
-// gossipKeysUpdate returns the function that sends the gossip keys to a node, or nil if the node already has them. The
+// gossipKeysUpdate returns a function that sends the gossip keys, or nil if the node is up to date. The
 // caller holds mu.
 func (s *session) gossipKeysUpdate() func() error {
 	f := s.fleet
@@ -71,7 +70,7 @@ func (s *session) gossipKeysUpdate() func() error {
 
 func sameKeys(a, b [][]byte) bool { return slices.EqualFunc(a, b, slices.Equal) }
 
-// keysDigest returns a reported digest, or nil if it is not one.
+// keysDigest returns the reported digest, or nil if it is malformed.
 func keysDigest(reported []byte) []byte {
 	if len(reported) != len(keyring.Ring{}.Digest()) {
 		return nil
@@ -87,7 +86,7 @@ func (f *Fleet) gossipKeysDigest() []byte {
 	return nil
 }
 
-// SetSealDigest sets the digest of the keys that this control's store uses. A follower reports it to the leader.
+// SetSealDigest sets the digest of the storage encryption keys. A follower reports it to the leader.
 func (f *Fleet) SetSealDigest(digest []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -97,15 +96,15 @@ func (f *Fleet) SetSealDigest(digest []byte) {
 	}
 }
 
-// SealDigest returns what SetSealDigest set, or nil.
+// SealDigest returns the digest of the storage encryption keys, or nil if unset.
 func (f *Fleet) SealDigest() []byte {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.sealDigest
 }
 
-// SetReleaseKeys sets the public keys that verify releases, that of the key that signs first. Every node receives them, now or when
-// it connects. A follower also reports their digest to the leader.
+// SetReleaseKeys sets the public keys that verify releases, current signing key first. Every node receives
+// them, now or on connect. A follower also reports their digest to the leader.
 func (f *Fleet) SetReleaseKeys(keys [][]byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -116,7 +115,7 @@ func (f *Fleet) SetReleaseKeys(keys [][]byte) {
 	f.wakeAll()
 }
 
-// ReleaseKeys returns the keys that SetReleaseKeys set, or none. Do not modify them.
+// ReleaseKeys returns the current release keys, if any. The caller must not modify them.
 func (f *Fleet) ReleaseKeys() [][]byte {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -131,7 +130,7 @@ func (f *Fleet) ReleaseKeysDigest() []byte {
 	return nil
 }
 
-// releaseKeysUpdate returns the function that sends the release keys to a node, or nil if the node already has them. The
+// releaseKeysUpdate returns a function that sends the release keys, or nil if the node is up to date. The
 // caller holds mu.
 func (s *session) releaseKeysUpdate() func() error {
 	f := s.fleet
@@ -143,11 +142,12 @@ func (s *session) releaseKeysUpdate() func() error {
 	return func() error { return s.transmit(m) }
 }
 
-// renewalTime is how long a node may take to renew its certificate and learn the release key. Until then it refuses every bundle.
+// renewalTime is the time allowed for a node to renew its certificate and learn the release key. It refuses
+// every bundle until then.
 const renewalTime = 3 * time.Second
 
-// missedReleaseKey reports whether a node of an older version was away while the release key was replaced. Such a node learns the
-// new key only when it renews its certificate. The caller holds mu.
+// missedReleaseKey reports whether an older node was offline during a release key rotation. Such a node
+// learns the new key only by renewing its certificate. The caller holds mu.
 func (s *session) missedReleaseKey() bool {
 	if s.learnsReleaseKeys || s.applied == nil || len(s.fleet.releaseKeys) == 0 {
 		return false

@@ -10,32 +10,34 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Node is the state of a node at one moment.
+// Node is a snapshot of a node's state.
 type Node struct {
 	Name      string
 	Connected bool
-	// Left is set if the node announced that it stops.
+	// Left is set if the node announced its shutdown.
 	Left bool
-	// LostControl is the control that the node was connected to if that control disconnected; otherwise empty.
+	// LostControl names the node's control node if that control node disconnected. Otherwise it is empty.
 	LostControl string
-	// Since is when it connected or, if it is not connected, when its stream ended.
+	// Since is the time of the last connect or disconnect.
 	Since   time.Time
 	Version string
 	// BootID identifies the node's process: a node that reconnects with the same BootID has not restarted.
 	BootID string
-	// Ephemeral reports whether the node's registration ends as soon as the node is gone. Nil: unknown, because it is
-	// connected to a control of an older version.
+	// Ephemeral reports whether the node is unregistered as soon as it exits. It is nil if the node is
+	// connected to an older control node, which does not report it.
 	Ephemeral *bool
-	// Applied is the release that the node last reported to serve, or nil.
+	// Applied is the release that the node last reported serving, or nil.
 	Applied *fleetv1.Release
-	// Status is the node's last report, with bounded texts. Applied, refusals and backends are stored elsewhere. Until the first
-	// report, only issued is set.
+	// Status is the node's last report, with strings truncated. The applied release, refusals and backends
+	// are stored separately. Before the first report, only Issued is set.
 	Status *fleetv1.Status
-	// Host is the address that the node connects from, or control's own address for a node on the same machine. Empty: unknown.
+	// Host is the node's source address, or the control node's address if both run on one machine. It is
+	// empty if unknown.
 	Host string
-	// DuplicateNote describes a second process that uses the node's identity; empty: none is known. Only package control sets it.
+	// DuplicateNote describes a second process using the node's identity, if any. The Fleet does not set it.
 	DuplicateNote string
-	// Refused is the revision that the node refused last, unless it has served one since. 0: none.
+	// Refused is the last revision that the node refused, or zero if there is none or it has committed one
+	// since.
 	Refused uint64
 	// Rejected is set if the refused revision is the current target, not a withdrawn proposal.
 	Rejected bool
@@ -63,7 +65,7 @@ func (s *session) view() Node {
 	return n
 }
 
-// Nodes returns every node that has been connected since the start, here or at a follower, sorted by name.
+// Nodes returns every local or remote node seen since startup, sorted by name.
 func (f *Fleet) Nodes() []Node {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -72,7 +74,7 @@ func (f *Fleet) Nodes() []Node {
 	return nodes
 }
 
-// Node returns a node that has been connected since the start, here or at a follower.
+// Node looks up a local or remote node seen since startup.
 func (f *Fleet) Node(name string) (Node, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -80,7 +82,7 @@ func (f *Fleet) Node(name string) (Node, bool) {
 	return n, ok
 }
 
-// Connected reports whether the node has a stream, here or at a follower.
+// Connected reports whether the node is connected locally or to a follower.
 func (f *Fleet) Connected(name string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -88,8 +90,8 @@ func (f *Fleet) Connected(name string) bool {
 	return f.sessions[name] != nil || elsewhere != nil
 }
 
-// Silent reports whether a connected node has sent nothing for several seconds. A node whose machine vanished stays connected until keepalive
-// detects that.
+// Silent reports whether a connected node has sent nothing for several seconds. A node whose machine died
+// appears connected until the keepalive fails.
 func (f *Fleet) Silent(name string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -98,13 +100,14 @@ func (f *Fleet) Silent(name string) bool {
 }
 
 const (
-	// silencePoll is the time between two checks of AwaitSilence.
+	// silencePoll is the polling interval of AwaitSilence.
 	silencePoll = 100 * time.Millisecond
-	// deliveryTime is how long a message may take to arrive after its node has vanished.
+	// deliveryTime is how long a dead node's last message may remain in transit.
 	deliveryTime = 500 * time.Millisecond
 )
 
-// AwaitSilence waits until a node is silent or disconnected. It returns early if a message shows that the node still runs.
+// AwaitSilence waits until a node is silent or disconnected. It returns early if a message shows that the
+// node is alive.
 func (f *Fleet) AwaitSilence(ctx context.Context, name string) {
 	began := f.options.Now()
 	ticker := time.NewTicker(silencePoll)
@@ -128,7 +131,8 @@ func (f *Fleet) AwaitSilence(ctx context.Context, name string) {
 	}
 }
 
-// lastMessage returns the state of a node's newest stream. last is zero if the stream is at another control. The caller holds mu.
+// lastMessage returns the state of a node's newest stream. last is zero if the stream is remote. The caller
+// holds mu.
 func (f *Fleet) lastMessage(name string) (connected, silent bool, last time.Time) {
 	s := f.sessions[name]
 	var localSeq uint64
@@ -152,7 +156,7 @@ func (f *Fleet) Forget(name string) {
 	f.notify()
 }
 
-// ForgetIf drops the state of the disconnected nodes whose name gone accepts.
+// ForgetIf drops the state of each disconnected node for which gone returns true.
 func (f *Fleet) ForgetIf(gone func(name string) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -166,13 +170,13 @@ func (f *Fleet) ForgetIf(gone func(name string) bool) {
 // BackendKey identifies a backend of a route.
 type BackendKey struct{ Route, Address string }
 
-// Verdict is the health of a backend as one node reports it.
+// Verdict is one node's view of a backend's health.
 type Verdict struct {
 	Node   string
 	Status *fleetv1.BackendStatus
 }
 
-// Verdicts returns the health of each backend as reported by the nodes connected here, ordered by node name.
+// Verdicts returns each backend's health as reported by the local nodes, sorted by node name.
 func (f *Fleet) Verdicts() map[BackendKey][]Verdict {
 	f.mu.Lock()
 	defer f.mu.Unlock()

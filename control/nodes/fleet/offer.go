@@ -14,10 +14,11 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// partBytes is the size of one OfferPart. A node decodes a part without a pause for requests, which takes it less than a millisecond.
+// partBytes is the target size of an OfferPart. A node decodes one in under a millisecond, so it need not
+// yield to requests.
 const partBytes = 64 << 10
 
-// sendOffer sends a bundle, as a delta if base is not nil. It stops between two parts if the offer is superseded.
+// sendOffer sends a bundle, as a delta if base is not nil. It stops between parts if the offer is superseded.
 func (s *session) sendOffer(o *offer, base *bundle.Bundle) error {
 	f := s.fleet
 	if base == nil {
@@ -45,7 +46,7 @@ func (s *session) sendOffer(o *offer, base *bundle.Bundle) error {
 		if s.superseded(o) {
 			return nil
 		}
-		// The parts are shared by all nodes; the nonce belongs to this one.
+		// The parts are shared by all nodes; only the nonce differs.
 		part := &fleetv1.OfferPart{Nonce: o.nonce, Removed: cut.Removed, Upserted: cut.Upserted, Last: cut.Last}
 		if err := s.transmit(&fleetv1.ToNode{Message: &fleetv1.ToNode_OfferPart{OfferPart: part}}); err != nil {
 			return err
@@ -63,9 +64,9 @@ func (s *session) superseded(o *offer) bool {
 // sharedDelta is a bundle encoded for all nodes that serve the same base. For 1,000 nodes and 10,000 routes, computing
 // the difference for each node would dominate the cost of an apply.
 type sharedDelta struct {
-	base   *bundle.Bundle // nil: the full bundle
+	base   *bundle.Bundle // nil for a full bundle
 	target *Target
-	users  int // number of senders that use it; guarded by the fleet's mu
+	users  int // active senders; guarded by Fleet.mu
 
 	once  sync.Once
 	parts []*fleetv1.OfferPart // without a nonce; read-only once set
@@ -98,16 +99,16 @@ func (f *Fleet) releaseDelta(p *sharedDelta) {
 	f.dropUnusedDeltas()
 }
 
-// dropUnusedDeltas drops deltas that no sender uses. A delta to a current target is kept for later nodes. A full bundle
-// is not kept, because it is as large as the bundle. The caller holds mu.
+// dropUnusedDeltas discards deltas that no sender is using. Deltas to a current target stay cached for later
+// nodes, except full bundles, which are too large. The caller holds mu.
 func (f *Fleet) dropUnusedDeltas() {
 	f.sharedDeltas = slices.DeleteFunc(f.sharedDeltas, func(p *sharedDelta) bool {
 		return p.users == 0 && (p.base == nil || p.target != f.target && p.target != f.proposed && !f.isCandidate(p.target))
 	})
 }
 
-// splitDelta splits a delta into messages, of which the last is marked; there is at least one. A resource larger than
-// partBytes gets its own message. Such a message can exceed gRPC's default limit of 4 MiB, so nodes accept more.
+// splitDelta splits a delta into one or more messages and marks the last. A resource larger than partBytes is
+// sent alone and can exceed gRPC's default 4 MiB limit, so nodes raise that limit.
 func splitDelta(d bundle.Delta) func(yield func(*fleetv1.OfferPart) bool) {
 	return func(yield func(*fleetv1.OfferPart) bool) {
 		part, size := &fleetv1.OfferPart{}, 0
@@ -138,7 +139,7 @@ func splitDelta(d bundle.Delta) func(yield func(*fleetv1.OfferPart) bool) {
 	}
 }
 
-// offer is the one outstanding offer of a node.
+// offer is a node's single outstanding offer.
 type offer struct {
 	nonce    uint64
 	target   *Target
@@ -155,7 +156,7 @@ type refusal struct {
 	retry    time.Time
 }
 
-// blocks reports whether the node refused t so recently that t must not be offered again yet.
+// blocks reports whether the node refused t too recently for it to be offered again.
 func (r *refusal) blocks(t *Target, now time.Time) bool {
 	return r != nil && r.target == t && now.Before(r.retry)
 }
@@ -174,8 +175,8 @@ func (s *session) startOffer(want *Target) func() error {
 	return func() error { return s.sendOffer(o, base) }
 }
 
-// refuseUnsupported refuses a target for a node that does not support all of its options. It returns nil if the node
-// does. The caller holds mu.
+// refuseUnsupported records a refusal if the target uses options that the node does not support, and returns
+// nil otherwise. The caller holds mu.
 func (s *session) refuseUnsupported(target *Target) (log func()) {
 	missing := target.Bundle.MissingOptions(s.options)
 	if missing == nil {
@@ -192,8 +193,8 @@ func (s *session) refuseUnsupported(target *Target) (log func()) {
 	return log
 }
 
-// recordRefusal records why a node refused the offered bundle. It ignores a node that is stopping, because such a node refuses
-// every bundle.
+// recordRefusal records why a node refused the offered bundle. It ignores a node that is stopping, because
+// such a node refuses every bundle.
 func (s *session) recordRefusal(refusals []*fleetv1.Refusal) (log func()) {
 	if s.node.Status.GetStopping() {
 		return nil
@@ -224,8 +225,8 @@ func (s *session) recordCommit(applied *fleetv1.Release) (log func()) {
 	return nil
 }
 
-// handleNeedFull sends the full bundle next. If the node could not read a full bundle, that counts as a refusal,
-// because another one would not help.
+// handleNeedFull schedules a full bundle. If the failed offer was already full, resending would not help, so
+// it records a refusal instead.
 func (s *session) handleNeedFull(reason string) (log func()) {
 	if s.offer.full {
 		return s.recordRefusal([]*fleetv1.Refusal{{Reason: "cannot read the whole bundle: " + reason}})

@@ -8,14 +8,14 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// NodeProgress is a node's state for a target.
+// NodeProgress is a node's progress toward a target.
 type NodeProgress struct {
 	Name  string
 	State rollout.State
 	Note  string
 }
 
-// AppendProgress appends the progress of the named nodes to seen, in their order and all at one moment.
+// AppendProgress appends a consistent snapshot of the named nodes' progress to seen, in order.
 func (f *Fleet) AppendProgress(names []string, t *Target, seen []NodeProgress) []NodeProgress {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -26,7 +26,7 @@ func (f *Fleet) AppendProgress(names []string, t *Target, seen []NodeProgress) [
 	return seen
 }
 
-// progress is Progress for callers that hold mu.
+// progress returns a node's progress toward t. The caller holds mu.
 func (f *Fleet) progress(name string, t *Target) (rollout.State, string) {
 	s, here := f.sessions[name]
 	var localSeq uint64

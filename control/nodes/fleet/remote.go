@@ -16,10 +16,10 @@ const maxReportedNodes = 100_000
 // remoteNode is a node that is or was connected to a follower.
 type remoteNode struct {
 	report    *replicav1.NodeReport
-	streamSeq uint64 // orders the streams of one node by when this control learned of them
+	streamSeq uint64 // orders a node's streams by when they were first seen here
 }
 
-// disconnectNodes marks the nodes of a follower whose stream has ended as disconnected. The caller holds mu.
+// disconnectNodes marks the follower's nodes as disconnected after its stream ends. The caller holds mu.
 func (fl *follower) disconnectNodes() {
 	f := fl.fleet
 	for name, r := range fl.nodes {
@@ -34,8 +34,8 @@ func (fl *follower) disconnectNodes() {
 	clear(fl.nodes)
 }
 
-// applyReport stores a follower's report about a node. If another control reports the node too, the newer stream
-// counts. The caller holds mu.
+// applyReport stores a follower's node report. If several control nodes report the same node, the newest
+// stream wins. The caller holds mu.
 func (fl *follower) applyReport(r *replicav1.NodeReport) {
 	f := fl.fleet
 	if f.followers[fl.id] != fl || fl.nodes[r.GetName()] == nil && len(fl.nodes) >= maxReportedNodes {
@@ -57,7 +57,7 @@ func (fl *follower) applyReport(r *replicav1.NodeReport) {
 		next.streamSeq = f.streamSeq
 	}
 	fl.nodes[r.GetName()] = next
-	if fl.complete { // until then, the reports describe the past
+	if fl.complete { // earlier reports are the initial sync, not changes
 		fl.journalReport(old, r, connected)
 	}
 	if connected {
@@ -65,7 +65,7 @@ func (fl *follower) applyReport(r *replicav1.NodeReport) {
 	}
 }
 
-// journalReport records what changed at a follower's node. The caller holds mu.
+// journalReport journals a remote node's state change. The caller holds mu.
 func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, connected bool) {
 	f := fl.fleet
 	name := r.GetName()
@@ -82,9 +82,9 @@ func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, conn
 	}
 }
 
-// resolveDuplicate ends one of two streams if a node of a follower is also connected elsewhere. It ends the older
-// stream if both belong to the same process or the older one is silent. Otherwise it ends the newer stream, whose
-// identity was copied. The caller holds mu.
+// resolveDuplicate closes one stream if a follower's node is also connected elsewhere. It closes the older
+// stream if both belong to the same process or the older one is silent. Otherwise it closes the newer stream
+// as a duplicate identity. The caller holds mu.
 func (fl *follower) resolveDuplicate(r *replicav1.NodeReport) {
 	name, boot := r.GetName(), r.GetBootId()
 	if s := fl.fleet.sessions[name]; s != nil {
@@ -107,7 +107,7 @@ func (fl *follower) resolveDuplicate(r *replicav1.NodeReport) {
 	}
 }
 
-// resolveLocalDuplicate is resolveDuplicate for a new stream of this control. The caller holds mu.
+// resolveLocalDuplicate is like resolveDuplicate for a new local stream. The caller holds mu.
 func (s *session) resolveLocalDuplicate() {
 	for _, fl := range s.fleet.followers {
 		had := fl.nodes[s.name]
@@ -122,14 +122,14 @@ func (s *session) resolveLocalDuplicate() {
 	}
 }
 
-// silent reports whether a follower's node has stopped sending. All nodes of a silent follower count as silent: they may have
-// run on the follower's machine, which has restarted. The caller holds mu.
+// silent reports whether a follower's node has stopped sending. All nodes of a silent follower count as
+// silent: they may have run on the follower's machine, which has restarted. The caller holds mu.
 func (fl *follower) silent(n *remoteNode) bool {
 	return n.report.GetSilent() || fl.fleet.options.Now().Sub(fl.lastReceived) >= silenceTimeout
 }
 
-// newestRemote returns a node's newest connected stream at a follower, if it is newer than localSeq, the sequence of
-// the stream here, or 0. The caller holds mu.
+// newestRemote returns a node's newest live remote stream, if it is newer than localSeq. localSeq is the
+// local stream's sequence number, or zero if there is none. The caller holds mu.
 func (f *Fleet) newestRemote(name string, localSeq uint64) (*follower, *remoteNode) {
 	var at *follower
 	var found *remoteNode
@@ -169,8 +169,8 @@ func (f *Fleet) remoteProgress(r *replicav1.NodeReport, t *Target) (rollout.Stat
 	return rollout.Offered, ""
 }
 
-// allNodes returns the nodes of this control and its followers by name. A connected state takes precedence over a
-// disconnected one, and a newer one over an older. The caller holds mu.
+// allNodes returns all local and remote nodes by name. It prefers connected states to disconnected ones, then
+// newer states to older ones. The caller holds mu.
 func (f *Fleet) allNodes() map[string]Node {
 	out := maps.Clone(f.disconnected)
 	streamSeq := map[string]uint64{}
@@ -196,7 +196,7 @@ func (f *Fleet) allNodes() map[string]Node {
 	return out
 }
 
-// DisconnectReason returns why a node has no stream.
+// DisconnectReason describes why a node is disconnected.
 func (f *Fleet) DisconnectReason(name string) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()

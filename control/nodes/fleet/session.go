@@ -15,7 +15,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// session is the stream of one node. The fleet's mu guards all fields after the first group.
+// session is a node's stream and its state. Fleet.mu guards all fields after the first group.
 type session struct {
 	fleet  *Fleet
 	name   string
@@ -24,40 +24,41 @@ type session struct {
 	ctx    context.Context
 	end    context.CancelCauseFunc
 
-	node         Node // what status shows
+	node         Node // shown in status
 	applied      *fleetv1.Release
 	offer        *offer
 	refused      *refusal
-	options      []string // configuration options that the node supports, without those of 0.1.0
-	needsFull    bool     // the last delta did not match: send the full bundle
+	options      []string // supported config options added since 0.1.0
+	needsFull    bool     // the last delta failed to apply
 	leaving      bool
 	bootID       string
-	streamSeq    uint64    // orders the streams of one node
-	sentControls []string  // endpoints of the controls, as last sent
-	lastReceived time.Time // time of the last message
+	streamSeq    uint64   // orders a node's streams
+	sentControls []string // as last sent
+	lastReceived time.Time
 	backends     map[BackendKey]*fleetv1.BackendStatus
-	sentCAHash   []byte   // hash, as last sent
+	sentCAHash   []byte   // as last sent
 	sentKeys     [][]byte // gossip keys, as last sent
-	// issued is what the node has, or will have when it has received all messages; nil: its version does not support them.
+	// issued is the node's version once it receives all sent messages. It is nil if the node does not support
+	// issued certificates.
 	issued *issuedState
 
 	sentReleaseKeys   [][]byte // as last sent
-	learnsReleaseKeys bool     // the node's version reads them
+	learnsReleaseKeys bool     // the node supports release key updates
 	retryDelay        time.Duration
-	// backendBytes is the size of backends.
+	// backendBytes is the encoded size of backends.
 	backendBytes     int
 	commands         map[uint64]*command // by id
 	journaledRefusal string              // last refusal in the journal
 	eventBudget      eventBudget
 }
 
-// Reasons for the end of a node's stream. The node logs them too.
+// Errors that end a node's stream. The node logs them too.
 var (
-	// ErrClosed means that this control is stopping.
+	// ErrClosed means that this control node is shutting down.
 	ErrClosed = errors.New("control is stopping")
 	// ErrReplaced means that the node opened another stream.
 	ErrReplaced = errors.New("the node opened a newer stream")
-	// ErrDuplicateIdentity means that two running processes use the identity of one node.
+	// ErrDuplicateIdentity means that two running processes share a node's identity.
 	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; was its data directory copied? Enrol each node by itself")
 	// ErrHello means that the stream did not begin with Hello.
 	ErrHello = errors.New("the stream did not begin with Hello")
@@ -66,14 +67,15 @@ var (
 )
 
 const (
-	// helloTimeout is how long a node may take to send Hello.
+	// helloTimeout is the timeout for receiving Hello.
 	helloTimeout = 10 * time.Second
-	// silenceTimeout is the time after its last message when a node counts as silent. Nodes send a Status every second.
+	// silenceTimeout is the idle time after which a node is considered silent. Nodes send a Status every
+	// second.
 	silenceTimeout = 5 * time.Second
 )
 
-// Serve runs one node's stream until it ends. It returns no error if the node closed the stream. name comes from the
-// node's certificate. left reports that the node announced that it stops, which the caller may want to store.
+// Serve runs a node's stream until it ends, and returns a nil error if the node closed it. name comes from
+// the node's certificate. left reports whether the node announced its shutdown, which the caller may persist.
 func (f *Fleet) Serve(name string, stream Stream) (left bool, err error) {
 	hello, err := f.receiveHello(stream)
 	if err != nil {
@@ -129,8 +131,8 @@ func (f *Fleet) receiveHello(stream Stream) (*fleetv1.Hello, error) {
 	}
 }
 
-// addSession registers a session and starts its goroutines. They end with the stream's context, which ends only after
-// Serve has returned. So Close waits for them, not Serve.
+// addSession registers a session and starts its goroutines. They exit when the stream's context is done,
+// which happens only after Serve returns, so Close waits for them instead.
 func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*session, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -147,7 +149,11 @@ func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*s
 		options:      boundOptions(hello.GetOptions()),
 		lastReceived: f.options.Now(),
 		issued:       issuedOf(hello.GetIssued()),
-		node:         Node{Name: name, Connected: true, Since: f.options.Now(), Version: clip(hello.GetVersion()), BootID: clip(hello.GetBootId()), Ephemeral: &hello.Ephemeral, Host: f.hostOf(stream.Context()), Status: &fleetv1.Status{Issued: boundIssued(hello.GetIssued())}},
+		node: Node{
+			Name: name, Connected: true, Since: f.options.Now(), Version: clip(hello.GetVersion()),
+			BootID: clip(hello.GetBootId()), Ephemeral: &hello.Ephemeral, Host: f.hostOf(stream.Context()),
+			Status: &fleetv1.Status{Issued: boundIssued(hello.GetIssued())},
+		},
 
 		learnsReleaseKeys: len(hello.GetReleaseKeys()) > 0,
 	}
@@ -158,14 +164,14 @@ func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*s
 	before := f.disconnected[name]
 	if old := f.sessions[name]; old != nil {
 		before = old.node
-		// The same process may have reconnected. Another process may be a restart of one that is now silent.
+		// Allow the same process to reconnect, or a new process to replace a silent one.
 		if old.bootID != s.bootID && !old.silent() {
 			end(ErrDuplicateIdentity)
 			return nil, ErrDuplicateIdentity
 		}
 		old.end(ErrReplaced)
 	}
-	s.node.Status.Listen = before.Status.GetListen() // until the first Status, so that the address of a replaced process does not vanish for a moment
+	s.node.Status.Listen = before.Status.GetListen() // keep the address until the first Status
 	s.node.Status.Draining = before.BootID == s.bootID && before.Status.GetDraining()
 	f.streamSeq++
 	s.streamSeq = f.streamSeq
@@ -210,15 +216,14 @@ func (s *session) wakeUp() {
 	}
 }
 
-// transmit sends one message, and ends the stream if the node does not receive it in time: Send itself can block for
-// ever.
+// transmit sends one message and closes the stream on timeout, since Send can block forever.
 func (s *session) transmit(m *fleetv1.ToNode) error {
 	stalled := time.AfterFunc(s.fleet.options.SendTimeout, func() { s.end(ErrStalled) })
 	defer stalled.Stop()
 	return s.stream.Send(m)
 }
 
-// send runs the only goroutine that writes to the stream.
+// send is the only writer to the stream.
 func (s *session) send() error {
 	welcome := &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: s.fleet.options.Welcome()}}
 	s.sentControls, s.sentKeys = welcome.GetWelcome().GetControls(), welcome.GetWelcome().GetGossipKeys()
@@ -250,8 +255,8 @@ func (s *session) send() error {
 	}
 }
 
-// next returns the function that sends the next message to a node, or nil. A node that serves a newer release than the
-// target is not rolled back: it got that release from another control, and this one has not caught up yet.
+// next returns a function that sends the node's next message, or nil. A node ahead of the target is not
+// rolled back: it received its release from another control node, and this one has yet to catch up.
 func (s *session) next() func() error {
 	f := s.fleet
 	f.mu.Lock()
@@ -265,14 +270,14 @@ func (s *session) next() func() error {
 	if update := s.gossipKeysUpdate(); update != nil {
 		return update
 	}
-	if update := s.releaseKeysUpdate(); update != nil { // before an offer that the new key has signed
+	if update := s.releaseKeysUpdate(); update != nil { // must precede offers signed with the new key
 		return update
 	}
 	if f.controls != nil && !slices.Equal(f.controls, s.sentControls) {
 		s.sentControls = f.controls
 		return s.controlsUpdate(s.sentControls)
 	}
-	if update := s.issuedUpdate(); update != nil { // before the bundle: a new node is ready as soon as it serves one
+	if update := s.issuedUpdate(); update != nil { // must precede the bundle, which makes a new node ready
 		return update
 	}
 	if s.node.Status.GetStopping() {
@@ -290,7 +295,7 @@ func (s *session) next() func() error {
 		}
 	}
 	if s.offer != nil && s.offer.state == rollout.Refused && f.proposed != want {
-		s.offer = nil // the node was skipped: it gets the target later
+		s.offer = nil // the node was skipped and receives the target later
 	}
 	if want == nil {
 		return nil
@@ -311,7 +316,7 @@ func (s *session) next() func() error {
 	return nil
 }
 
-// redirect sends the last message of a session and then ends it. The caller holds mu.
+// redirect returns a function that sends a Redirect and ends the session. The caller holds mu.
 func (s *session) redirect() func() error {
 	m := &fleetv1.ToNode{Message: &fleetv1.ToNode_Redirect{Redirect: &fleetv1.Redirect{Spread: durationpb.New(s.fleet.redirectSpread)}}}
 	return func() error {
@@ -350,19 +355,19 @@ func (s *session) receive() error {
 		f.mu.Lock()
 		s.lastReceived = f.options.Now()
 		changed, log := s.handle(m)
-		if changed { // otherwise the sender has nothing to do, and the Status of every second wakes no goroutine
+		if changed { // an unchanged Status must not wake any goroutine
 			f.notify()
 			s.wakeUp()
 		}
 		f.mu.Unlock()
 		if log != nil {
-			log() // after the unlock: a log that blocks must not block the fleet
+			log() // after unlocking, because logging can block
 		}
 	}
 }
 
-// handle processes one message. It returns whether watchers need a signal, and a function that writes to the log, or
-// nil. Results with an outdated nonce are ignored. The caller holds mu.
+// handle processes one message, ignoring results with a stale nonce. It returns whether to notify watchers,
+// and an optional function to call for logging. The caller holds mu.
 func (s *session) handle(m *fleetv1.FromNode) (changed bool, log func()) {
 	switch m := m.GetMessage().(type) {
 	case *fleetv1.FromNode_Prepared:
@@ -396,5 +401,5 @@ func (s *session) handle(m *fleetv1.FromNode) (changed bool, log func()) {
 	return false, nil
 }
 
-// untilReconnect is longer than any stream lasts. A node's options only change with its program.
+// untilReconnect outlasts any stream. A node's supported options change only with its binary.
 const untilReconnect = 100 * 365 * 24 * time.Hour

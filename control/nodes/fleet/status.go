@@ -11,7 +11,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Limits of what control stores about one node. The excess is dropped.
+// Limits on the state stored per node. Anything beyond them is dropped.
 const (
 	maxBackends     = 500_000
 	maxBackendBytes = 64 << 20
@@ -42,7 +42,7 @@ func (s *session) updateStatus(m *fleetv1.Status) (changed bool) {
 	return !proto.Equal(before, s.node.Status) || !proto.Equal(applied, s.applied) || refusals != describeRefusals(s.node.Refusals)
 }
 
-// boundStatus removes from m what is stored elsewhere or too large to be valid.
+// boundStatus strips the fields of m that are stored separately or too large to be valid.
 func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	if m == nil {
 		return &fleetv1.Status{}
@@ -87,8 +87,8 @@ func (s *session) setBackend(b *fleetv1.BackendStatus) {
 	s.backends[key], s.backendBytes = b, size
 }
 
-// boundRelease returns the release that a node reports, or nil if it is too large to be one of ours. A follower
-// forwards it to the leader, and a message that the leader rejects would end the stream that reports all nodes.
+// boundRelease returns r, or nil if it is too large to be valid. Followers forward it to the leader, where an
+// oversized message would end the stream that carries all their nodes.
 func boundRelease(r *fleetv1.Release) *fleetv1.Release {
 	if proto.Size(r) > maxText {
 		return nil
@@ -125,5 +125,6 @@ func boundTexts(texts []string, most int) []string {
 	return texts
 }
 
-// clip shortens a text of a node, and escapes what deceives a reader: it may come from a backend.
+// clip truncates a node-supplied string and escapes misleading characters, since it may originate from a
+// backend.
 func clip(text string) string { return visible.Short(text, maxText) }

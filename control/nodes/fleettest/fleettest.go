@@ -1,5 +1,5 @@
-// Package fleettest provides the node's side of a fleet stream for tests: an in-memory connection and a simple node. Both work
-// with testing/synctest, because they use no clock.
+// Package fleettest provides an in-memory fleet stream and a fake node for tests. Neither uses a clock, so
+// both work with testing/synctest.
 package fleettest
 
 import (
@@ -11,11 +11,11 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Stream is control's end of a [Conn], like the stream that gRPC passes to a handler. Send blocks until the node
-// receives the message or the stream ends.
+// Stream is the server end of a [Conn], like the stream that gRPC passes to a handler. Send blocks until the
+// node receives the message or the stream ends.
 type Stream struct{ conn *Conn }
 
-// Context ends with the connection, or when the handler has returned.
+// Context returns a context that is canceled when the connection breaks or the handler returns.
 func (s Stream) Context() context.Context { return s.conn.ctx }
 
 func (s Stream) Send(m *fleetv1.ToNode) error {
@@ -49,13 +49,13 @@ type Conn struct {
 	err      error
 }
 
-// ErrBroken is the error that control gets from a broken connection.
+// ErrBroken is the error that the handler sees after Break.
 var ErrBroken = errors.New("connection reset by peer")
 
 var errReturned = errors.New("the handler has returned")
 
-// Open runs a handler with a new stream, in a goroutine. The goroutine ends after Break or CloseSend, or when the
-// handler returns by itself.
+// Open runs a handler on a new stream in a goroutine, which exits after Break or CloseSend, or when the
+// handler returns.
 func Open(serve func(Stream) error) *Conn {
 	c := &Conn{
 		toNode: make(chan *fleetv1.ToNode), fromNode: make(chan *fleetv1.FromNode),
@@ -70,7 +70,7 @@ func Open(serve func(Stream) error) *Conn {
 	return c
 }
 
-// Send sends a message to control. It returns false if the stream has ended.
+// Send sends a message to the handler. It returns false if the stream has ended.
 func (c *Conn) Send(m *fleetv1.FromNode) bool {
 	select {
 	case c.fromNode <- m:
@@ -80,7 +80,7 @@ func (c *Conn) Send(m *fleetv1.FromNode) bool {
 	}
 }
 
-// Receive returns control's next message, or nil if the stream has ended.
+// Receive returns the handler's next message, or nil if the stream has ended.
 func (c *Conn) Receive() *fleetv1.ToNode {
 	select {
 	case m := <-c.toNode:
@@ -90,16 +90,16 @@ func (c *Conn) Receive() *fleetv1.ToNode {
 	}
 }
 
-// Messages returns the channel of control's messages, for use in a select.
+// Messages returns the channel of incoming messages, for use in a select.
 func (c *Conn) Messages() <-chan *fleetv1.ToNode { return c.toNode }
 
-// Done is closed when the stream has ended.
+// Done returns a channel that is closed when the stream ends.
 func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
 
-// CloseSend closes the node's direction of the stream.
+// CloseSend closes the send direction of the stream.
 func (c *Conn) CloseSend() { close(c.closed) }
 
-// Break ends the stream like a lost connection.
+// Break simulates a lost connection.
 func (c *Conn) Break() { c.cancel(ErrBroken) }
 
 // Wait waits for the handler to return and returns its error.
@@ -108,7 +108,7 @@ func (c *Conn) Wait() error {
 	return c.err
 }
 
-// Hello and the functions below create messages from a node.
+// Hello returns a node's first message.
 func Hello(name string, applied *fleetv1.Release) *fleetv1.FromNode {
 	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{Name: name, BootId: "boot", Version: "test", Applied: applied, Options: model.NewerOptions()}}}
 }
@@ -133,12 +133,12 @@ func Status(m *fleetv1.Status) *fleetv1.FromNode {
 	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}}
 }
 
-// Leaving announces that the node stops on purpose.
+// Leaving announces a graceful shutdown.
 func Leaving() *fleetv1.FromNode {
 	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Leaving{Leaving: &fleetv1.Leaving{}}}
 }
 
-// Refusal creates one reason of a refusal.
+// Refusal returns a refusal reason.
 func Refusal(field, reason string) *fleetv1.Refusal {
 	return &fleetv1.Refusal{Field: field, Reason: reason}
 }

@@ -13,32 +13,33 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Node behaves like a node's agent without a proxy: it receives, prepares and commits bundles. Set its fields before
-// Connect. Its state survives a reconnect.
+// Node is a fake node agent that receives, prepares and commits bundles without running a proxy. Set its
+// fields before calling Connect. Its state survives a reconnect.
 type Node struct {
 	Name string
-	// Refuse returns the reasons to refuse a release, or none. A nil Refuse accepts every release. SetRefuse changes it
-	// later.
+	// Refuse returns the reasons to refuse a release, if any. If nil, every release is accepted. Use
+	// SetRefuse to change it after Connect.
 	Refuse func(*fleetv1.Release) []*fleetv1.Refusal
-	// BootID identifies the process to control; empty: that of Hello.
+	// BootID identifies the process. If empty, the default from [Hello] is used.
 	BootID string
-	// Options are the newer options that the node supports. Nil: those of this version.
+	// Options lists the supported options added since 0.1.0. If nil, all current options are supported.
 	Options []string
-	// Ephemeral is that of Hello.
+	// Ephemeral is reported in Hello.
 	Ephemeral bool
-	// IgnoreOffers makes the node not respond to offers. IgnoreCommits makes it not confirm commits.
+	// IgnoreOffers and IgnoreCommits suppress the responses to offers and commits.
 	IgnoreOffers, IgnoreCommits bool
-	// ConfirmWrongRelease makes it confirm another release than the one it committed.
+	// ConfirmWrongRelease makes the node confirm a release other than the committed one.
 	ConfirmWrongRelease bool
 	// HandleCommand returns the result of a command, without its id. If nil, the node does not respond to commands.
 	HandleCommand func(*fleetv1.NodeCommand) *fleetv1.NodeResult
-	// HandleKeys receives the gossip keys. If it returns true, the node reports to control that it uses them. May be
-	// nil.
+	// HandleKeys, if non-nil, receives the gossip keys. If it returns true, the node reports that it uses
+	// them.
 	HandleKeys func(keys [][]byte) bool
-	// WithoutIssued makes the node one of a version that does not know issued certificates. IgnoreIssued makes it not confirm them.
+	// WithoutIssued simulates a version without support for issued certificates. IgnoreIssued suppresses
+	// their confirmation.
 	WithoutIssued, IgnoreIssued bool
-	// HandleReleaseKeys is the same for the release keys. If nil, the node has a version that does not
-	// read them.
+	// HandleReleaseKeys is like HandleKeys for the release keys. If nil, the node simulates a version that
+	// ignores them.
 	HandleReleaseKeys func(m *fleetv1.ReleaseKeys) bool
 
 	conn *Conn
@@ -50,11 +51,11 @@ type Node struct {
 	bundle   *bundle.Bundle
 	log      []string
 	issued   map[string]string // values by key
-	// incomingIssued is what issued becomes with the last part.
+	// incomingIssued replaces issued when the last part arrives.
 	incomingIssued map[string]string
 	version        *fleetv1.IssuedVersion
 
-	status *fleetv1.Status // what the node has reported beside its bundle; belongs to the goroutine of run
+	status *fleetv1.Status // last reported status; owned by run's goroutine
 }
 
 // Connect opens a stream and serves it in a goroutine until the stream ends.
@@ -78,10 +79,10 @@ func (n *Node) Wait() error {
 	return n.conn.Wait()
 }
 
-// Send sends a message, in addition to the node's own.
+// Send injects a message into the node's stream.
 func (n *Node) Send(m *fleetv1.FromNode) bool { return n.conn.Send(m) }
 
-// Leave announces that the node stops, and closes the stream.
+// Leave announces a graceful shutdown and closes the stream.
 func (n *Node) Leave() error {
 	n.conn.Send(Leaving())
 	n.conn.CloseSend()
@@ -102,14 +103,14 @@ func (n *Node) Rollback() *fleetv1.Release {
 	return n.rollback
 }
 
-// Log returns a word for each message from control: "whole", "delta", "commit" or "abort".
+// Log returns one word per received message: "whole", "delta", "commit" or "abort".
 func (n *Node) Log() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return append([]string(nil), n.log...)
 }
 
-// Issued returns the values of the issued certificates and challenges that the node has, by key.
+// Issued returns the node's issued certificates and challenges, by key.
 func (n *Node) Issued() map[string]string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -143,7 +144,7 @@ func (n *Node) handleIssued(m *fleetv1.Issued) {
 	}
 }
 
-// report sends a Status with one more change.
+// report applies change to the status and sends it.
 func (n *Node) report(change func(*fleetv1.Status)) {
 	change(n.status)
 	n.conn.Send(Status(proto.CloneOf(n.status)))
