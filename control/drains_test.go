@@ -171,7 +171,7 @@ func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
 	}
 	_, err = drain(c, "n3", detached)
 	errorIs(t, err, nodes.ErrDrainRefused)
-	if !strings.Contains(err.Error(), "no other node serves") {
+	if !strings.Contains(err.Error(), "no other node is serving") {
 		t.Errorf("got %v", err)
 	}
 	// A waiting drain begins when another one ends.
@@ -207,7 +207,7 @@ func TestDrainOfANodeThatDoesNotSupportIt(t *testing.T) {
 	join(t, c, old)
 	old.Send(fleettest.Status(&fleetv1.Status{GossipAddress: "127.0.0.1:7946"}))
 	_, err := drain(c, "n1", func(m *operatorv1.DrainRequest) { m.Force = true })
-	if err == nil || !strings.Contains(err.Error(), "node n1 did not carry out the command: the request is empty") {
+	if err == nil || !strings.Contains(err.Error(), "node n1 did not execute the command: the request is empty") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -103,7 +103,7 @@ func TestJournalContinuesAfterARestore(t *testing.T) {
 	testenv.Eventually(t, "the restore is in the journal", func() bool { return len(journalOf(c, "revision")) == 4 })
 	mustApply(t, c, document(4))
 	want := []string{
-		fmt.Sprintf("revision-restored revision 1 it begins epoch %d: a backup was restored, one control was made the only one, or nodes served revisions that control had lost", result.GetEpoch()),
+		fmt.Sprintf("revision-restored revision 1 it begins epoch %d: a backup was restored, --force-single was used, or nodes served revisions that the control node had lost", result.GetEpoch()),
 		"revision-applied revision 2 by admin",
 	}
 	if got := journalOf(c, "revision"); !slices.Equal(got[3:], want) {

@@ -83,7 +83,7 @@ func TestRollbackToTheActiveRevisionChangesNothing(t *testing.T) {
 	mustApply(t, c, document(1))
 	mustApply(t, c, document(2))
 	result, _ := rollback(t, c, 2, nil)
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, 2, "revision 2 is active already")
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, 2, "revision 2 is already active")
 	checkRevision(t, c, 2)
 }
 
@@ -136,7 +136,7 @@ func TestOldRevisionsKeepOnlyTheirHistoryEntry(t *testing.T) {
 		t.Errorf("the oldest is %v", oldest)
 	}
 	result, _ := rollback(t, c, 1, nil)
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, store.MaxFullRevisions+1, "only its entry in the history is kept")
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, store.MaxFullRevisions+1, "only its history entry is kept")
 	if _, _, _, err := c.Revisions.Document(1); err == nil {
 		t.Error("a line has a document")
 	} else {

@@ -43,7 +43,7 @@ func TestNodeThatConfirmsAnotherReleaseMakesTheApplyIncomplete(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	join(t, c, &fleettest.Node{Name: "liar", ConfirmWrongRelease: true})
 	result, _ := apply(t, c, document(1), nil)
-	checkOutcome(t, result, incomplete, 1, "node liar refuses it: reports that it serves another bundle")
+	checkOutcome(t, result, incomplete, 1, "node liar refuses it: reports serving a bundle other than")
 }
 
 func TestClientDisconnectDuringPrepareChangesNothing(t *testing.T) {

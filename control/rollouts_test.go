@@ -82,7 +82,7 @@ func TestApplyOfAnInvalidDocument(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			result, s := apply(t, c, d, nil)
-			checkOutcome(t, result, refused, 1, "the document has errors")
+			checkOutcome(t, result, refused, 1, "the config has errors")
 			if len(s.of("problem")) == 0 || len(s.of("created")) > 0 || len(s.of("n1")) > 0 {
 				t.Errorf("the events are %v", s)
 			}
@@ -326,7 +326,7 @@ func TestSameRequestMakesOneRevision(t *testing.T) {
 	// Another revision has followed. The retry does not replace it.
 	mustApply(t, c, document(2))
 	result, _ = apply(t, c, document(1), once)
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "it was stored as revision 1, and revision 2 has followed since")
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "it was stored as revision 1, and revision 2 has since replaced it")
 	checkRevision(t, c, 2, n)
 	if _, err := c.Rollouts.Apply(t.Context(), "admin", document(3), &operatorv1.ApplyOptions{RequestId: []byte("short")}, s.emit); !errors.Is(err, store.ErrInvalid) {
 		t.Errorf("a request id of 5 bytes: %v", err)

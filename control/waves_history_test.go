@@ -37,7 +37,7 @@ func TestHistoryKeepsRolledBackRevisions(t *testing.T) {
 	for _, r := range rows {
 		got = append(got, fmt.Sprintf("%s %s: %s", r.GetRevision().GetMessage(), r.GetState(), r.GetReason()))
 	}
-	if want := []string{"second aborted: a user has ended the rollout", "first rolled_back: it fails"}; !slices.Equal(got, want) {
+	if want := []string{"second aborted: a user aborted the rollout", "first rolled_back: it fails"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if result, err = c.Rollouts.Rollback(t.Context(), "admin", 0, nil, new(story).emit); err != nil {

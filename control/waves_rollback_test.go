@@ -135,7 +135,7 @@ func TestOperatorEndsARolloutWithAFullDisk(t *testing.T) {
 			t.Parallel()
 			w := newWaveOnDisk(t)
 			w.fillAndFail(t)
-			const want = "no further wave can begin; the control node's disk rejects writes"
+			const want = "the next wave cannot start; the control node's disk rejects writes"
 			if got := w.Waves.Status().GetReason(); !strings.Contains(got, want) {
 				t.Errorf("reason: got %q, want %q in it", got, want)
 			}
@@ -153,7 +153,7 @@ func TestOperatorEndsARolloutWithAFullDisk(t *testing.T) {
 			}
 			awaitReturn(t, w.Control, w.nodes...)
 			w.full.Store(nil)
-			w.checkRecorded(t, "aborted", "a user has ended the rollout")
+			w.checkRecorded(t, "aborted", "a user aborted the rollout")
 			_, entries := w.Audit.Entries()
 			if last := entries[len(entries)-1]; last.Actor+" "+last.Method != "alice "+method {
 				t.Errorf("last audit entry: got %+v, want %s by alice", last, method)

@@ -266,7 +266,7 @@ func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
 	late := &fleettest.Node{Name: "late"}
 	join(t, c, late)
 	testenv.Eventually(t, "a new node gets the revision of most", func() bool { return late.Applied().GetRevision() == 1 })
-	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE); err != nil || status.GetReason() != "a user has promoted it" {
+	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE); err != nil || status.GetReason() != "promoted by a user" {
 		t.Fatalf("%v, %v", status, err)
 	}
 	for _, n := range append(others, first, late) {

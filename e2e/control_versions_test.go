@@ -116,7 +116,7 @@ func TestControlsOfThreeVersions(t *testing.T) {
 		if c.leads(controls...).program == later {
 			c.ctl("token", "revoke", token).expect(t, 2, "needs a newer version of pyserve on")
 		}
-		c.ctl("status").expect(t, 0, "wait for the upgrade of control")
+		c.ctl("status").expect(t, 0, "require upgrading control")
 	})
 	upgrade(programs.pyserve, func(token string, last bool) { // no newer command was written
 		if last {

@@ -72,7 +72,7 @@ func TestNodeStartsBeforeControl(t *testing.T) {
 	if !c.up(n) {
 		t.Fatalf("the node gave up:\n%s", n.stderr.String())
 	}
-	n.logs(t, "cannot enrol yet; retrying")
+	n.logs(t, "cannot enroll yet; retrying")
 	n.logs(t, "connection refused")
 	if code := probe(n.admin, "/readyz"); code != http.StatusServiceUnavailable {
 		t.Errorf("/readyz returns %d", code)
@@ -126,7 +126,7 @@ func TestRefusedEnrolments(t *testing.T) {
 	t.Run("a name in use", func(t *testing.T) {
 		pyserve(t, nil, "node", "--name", "n1", "--data-dir", filepath.Join(t.TempDir(), "n1"), "--control", c.control.listen,
 			"--token-file", c.joinToken(), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--gossip", "127.0.0.1:0").
-			expectOneLine(t, `"n1"`, "taken by a node that is connected")
+			expectOneLine(t, `"n1"`, "taken by a connected node")
 	})
 	t.Run("invalid names", func(t *testing.T) {
 		for _, name := range []string{"", "../n1", "a b", strings.Repeat("x", 200)} {

@@ -50,7 +50,7 @@ ssl:
 	if strings.Contains(r.stdout+r.stderr, "PRIVATE KEY") {
 		t.Error("apply prints a private key")
 	}
-	c.ctlReading(got, "apply", "-", "--dry-run").expect(t, 0, "unchanged: revision 1 is active already\n")
+	c.ctlReading(got, "apply", "-", "--dry-run").expect(t, 0, "unchanged: revision 1 is already active\n")
 	c.ctl("validate", file).expect(t, 1, "ssl.key_file", "cannot be read")
 
 	// A changed document is applied, with the certificate that control has stored.

@@ -128,7 +128,7 @@ func TestThreeOfFiveNodesProbeABackend(t *testing.T) {
 	c.backendShows(address, "unhealthy")
 	c.ctl("why", address).expect(t, 0, "backend", address, "state", "unhealthy: connection refused", "decided", "by the majority", "probers", "PROBER", "COUNTED")
 	c.ctl("why", "127.0.0.1:1").expect(t, 1, "no route with the backend 127.0.0.1:1")
-	c.ctl("why", "nonsense").expect(t, 1, "no node knows the request", "HOST:PORT")
+	c.ctl("why", "nonsense").expect(t, 1, "no node has a record of request", "HOST:PORT")
 }
 
 // threeProbe waits for a period in which three nodes send at least ten probes each and the others send none.

@@ -67,7 +67,7 @@ func TestHistoryAndRollback(t *testing.T) {
 	if r := c.ctl("get", "config").expect(t, 0); r.stdout != one {
 		t.Errorf("the document is\n%s", r.stdout)
 	}
-	c.ctl("rollback", "3").expect(t, 0, "unchanged: revision 3 is active already, served by 2 nodes")
+	c.ctl("rollback", "3").expect(t, 0, "unchanged: revision 3 is already active, served by 2 nodes")
 	c.ctl("rollback", "1").must(t, 0, "applied: revision 4") // the same content, but the history must show the rollback
 	c.ctl("rollback", "2", "--message", "on again").must(t, 0, "applied: revision 5")
 	serves("/two", "/one")

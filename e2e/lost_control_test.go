@@ -26,7 +26,7 @@ func TestNodeJoinsAControlThatLostItsData(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.restartControl()
-	n.logs(t, "this control belongs to another cluster, or has lost its data and created a new one; to join it, start the node with its join token")
+	n.logs(t, "this control node belongs to another cluster, or has lost its data and created a new one; to join it, start the node with its join token")
 	serves()
 
 	n.stop(t)
@@ -38,7 +38,7 @@ func TestNodeJoinsAControlThatLostItsData(t *testing.T) {
 	serves()
 	c.connected("n1")
 	s := c.statusShows("the old configuration", func(s status) bool {
-		return strings.Contains(s.row("n1").Note, "the last configuration of the cluster that it belonged to before")
+		return strings.Contains(s.row("n1").Note, "the last configuration of its previous cluster")
 	})
 	if s.row("n1").Gossip != "alive" {
 		c.statusShows("gossip", func(s status) bool { return s.row("n1").Gossip == "alive" })

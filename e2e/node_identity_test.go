@@ -58,7 +58,7 @@ func TestNodeWithADamagedIdentityForwards(t *testing.T) {
 	c.start(n1)
 	c.ready(n1)
 	get(t, client, "http://"+n1.listen+"/old/x").received(t)
-	for _, text := range []string{"cannot connect to control", path + " is damaged", "run pyservectl node revoke"} {
+	for _, text := range []string{"cannot connect to control", path + " is corrupt", "run pyservectl node revoke"} {
 		n1.logs(t, text)
 	}
 	c.statusShows("n1 disconnected", func(s status) bool { return s.row("n1").State == "disconnected" })
@@ -73,7 +73,7 @@ func TestNodeWithADamagedIdentityForwards(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.start(n1)
-	if code := n1.wait(t); code != 2 || !strings.Contains(n1.stderr.String(), path+" is damaged") {
+	if code := n1.wait(t); code != 2 || !strings.Contains(n1.stderr.String(), path+" is corrupt") {
 		t.Errorf("exit code %d: %s", code, n1.stderr.String())
 	}
 

@@ -99,10 +99,10 @@ func TestOperatorCommands(t *testing.T) {
 		if strings.Contains(r.stdout, "secret") {
 			t.Errorf("it shows the query:\n%s", r.stdout)
 		}
-		c.ctl("why", "another").expect(t, 1, "no node knows the request")
+		c.ctl("why", "another").expect(t, 1, "no node has a record of request")
 	})
 	t.Run("a backend and a route are taken out of service", func(t *testing.T) {
-		c.ctl("backend", "drain", b.address()).expect(t, 1, "/two has no other backend", "--force")
+		c.ctl("backend", "drain", b.address()).expect(t, 1, "/two has no other working backend", "--force")
 		c.ctl("backend", "drain", b.address(), "--force", "-m", "new disk").expect(t, 0, "drained, on 2 nodes")
 		c.ctl("get", "backends").expect(t, 0, "draining", "drained by admin: new disk")
 		for _, n := range c.nodes {

@@ -59,7 +59,7 @@ server:
 	if s.Revision != before.Revision || s.Digest != before.Digest {
 		t.Errorf("after the restart control reports %+v, want %+v", s, before)
 	}
-	if got := s.row("n3"); got.State != "disconnected" || got.Note != "not connected since this control started" || s.Converged {
+	if got := s.row("n3"); got.State != "disconnected" || got.Note != "not connected since this control node started" || s.Converged {
 		t.Errorf("the dead node: %+v, converged: %t", got, s.Converged)
 	}
 	c.apply(document+fmt.Sprintf("    - {path: /new, host: 127.0.0.1, port: %d}\n", b1.port)).must(t, 0, "applied: revision 2", "served by 2 nodes")

@@ -77,7 +77,7 @@ func TestPlanAndHistoryReportWhatChanges(t *testing.T) {
 
 	c.apply(merged, "--strategy", "waves", "--detach", "--message", "second backend").must(t, 0)
 	c.ctl("rollout", "abort").must(t, 0)
-	c.ctl("history").must(t, 0, "2 (aborted)", "second backend (a user has ended the rollout)", "1 (active)")
+	c.ctl("history").must(t, 0, "2 (aborted)", "second backend (a user aborted the rollout)", "1 (active)")
 	history := decode(t, c.ctl("history", "-o", "json").must(t, 0))
 	checkKeys(t, "a rolled-back revision", first(t, history["rolled_back"]), "revision", "author", "state", "reason")
 	if got := first(t, history["revisions"]).(map[string]any)["revision"]; got != 1.0 {

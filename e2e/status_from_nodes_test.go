@@ -28,7 +28,7 @@ func TestNodesServeStatusWithoutControl(t *testing.T) {
 			if err := json.Unmarshal([]byte(r.stdout), &got); err != nil {
 				return fmt.Sprintf("%v: %s", err, r.stderr)
 			}
-			if r.code != 0 || !got.Converged || len(got.Nodes) != 3 || !strings.Contains(got.row(n.name).Note, "no control") {
+			if r.code != 0 || !got.Converged || len(got.Nodes) != 3 || !strings.Contains(got.row(n.name).Note, "not connected to a control node") {
 				return fmt.Sprintf("%+v", got)
 			}
 			return ""

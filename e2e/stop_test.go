@@ -134,7 +134,7 @@ func TestNodeStopsWhileItWaitsForControl(t *testing.T) {
 	c.control.stop(t)
 	n := c.addNode("n1")
 	c.start(n)
-	n.logs(t, "cannot enrol yet")
+	n.logs(t, "cannot enroll yet")
 	n.stop(t)
 	if strings.Contains(n.stderr.String(), "pyserve:") {
 		t.Errorf("unexpected error:\n%s", n.stderr.String())

@@ -154,7 +154,7 @@ func TestAuditTrailHasCalls(t *testing.T) {
 		t.Errorf("the entry is about %q", what)
 	}
 	applied("server: nonsense", &operatorv1.ApplyOptions{})
-	if e := s.last(t, "admin"); e.GetOutcome() != "refused: the document has errors" {
+	if e := s.last(t, "admin"); e.GetOutcome() != "refused: the config has errors" {
 		t.Errorf("the entry is %v", e)
 	}
 }
@@ -187,7 +187,7 @@ func TestAuditTrailHasDeniedCallsWithoutBeingFilledByThem(t *testing.T) {
 	if n := len(all) - before; n != 10 {
 		t.Errorf("unknown callers left %d entries", n)
 	}
-	if e := all[before]; e.GetMethod() != "CreateToken" || e.GetActor() != "" || !strings.HasPrefix(e.GetAddress(), "127.0.0.1:") || !strings.Contains(e.GetOutcome(), "a certificate of this cluster is needed") {
+	if e := all[before]; e.GetMethod() != "CreateToken" || e.GetActor() != "" || !strings.HasPrefix(e.GetAddress(), "127.0.0.1:") || !strings.Contains(e.GetOutcome(), "a client certificate from this cluster is required") {
 		t.Errorf("a call without a certificate is %v", e)
 	}
 	if e := all[before+1]; e.GetMethod() != "Enroll" || !strings.Contains(e.GetWhat(), `node "x"`) || !strings.Contains(e.GetOutcome(), "token") {

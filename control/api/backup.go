@@ -85,7 +85,7 @@ func receiveBackup(stream grpc.BidiStreamingServer[operatorv1.RestoreRequest, op
 			return 0, nil, fmt.Errorf("the backup must come first: %w", errMalformed)
 		}
 		if size += int64(len(part.GetData())); size > control.MaxBackupBytes {
-			return 0, nil, fmt.Errorf("a backup has at most %d MiB: %w", control.MaxBackupBytes>>20, errTooLarge)
+			return 0, nil, fmt.Errorf("backup exceeds %d MiB: %w", control.MaxBackupBytes>>20, errTooLarge)
 		}
 		if _, err := file.Write(part.GetData()); err != nil {
 			return 0, nil, fmt.Errorf("write the backup to disk: %w", err)

@@ -85,7 +85,7 @@ type starting struct {
 func (s *starting) ProveToken(ctx context.Context, m *fleetv1.ProveTokenRequest) (*fleetv1.ProveTokenResponse, error) {
 	state := s.state()
 	if m.GetTokenId() != s.token.ID || state == bootstrap.Unknown { // a node's token, for example
-		return nil, status.Error(codes.Unavailable, "this control is starting and does not serve a cluster yet")
+		return nil, status.Error(codes.Unavailable, "this control node is starting and does not serve a cluster yet")
 	}
 	proof, err := prove(ctx, m, s.token.Hash())
 	if err != nil {
@@ -103,7 +103,7 @@ func NewStartingServer(name, instance string, token preshared.Token, state func(
 	}
 	config := &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, GetCertificate: func(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		if h.ServerName != preshared.ServerName {
-			return nil, errors.New("this control does not serve a cluster yet")
+			return nil, errors.New("this control node does not serve a cluster yet")
 		}
 		return certificate, nil
 	}}
@@ -211,9 +211,9 @@ func JoinPreshared(ctx context.Context, address string, token preshared.Token, m
 	proved, err := token.Verify(proving, address, dialer.Dial)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("--join: the control at %s: %w", address, err)
+		return nil, fmt.Errorf("--join: the control node at %s: %w", address, err)
 	case len(proved.GetAuthority()) == 0:
-		return nil, fmt.Errorf("--join: the control at %s does not serve a cluster yet", address)
+		return nil, fmt.Errorf("--join: the control node at %s does not serve a cluster yet", address)
 	}
 	return Join(ctx, address, token.Pinned(proved.GetAuthority()), m)
 }

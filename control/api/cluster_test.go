@@ -182,10 +182,10 @@ func TestOnlyControlsMayForwardCalls(t *testing.T) {
 	}
 	anonymous := metadata.AppendToOutgoingContext(deadline(t), addressHeader, "10.0.0.1:1")
 	_, err = operatorv1.NewAccessClient(s.as(t, *own)).ListTokens(anonymous, &operatorv1.ListTokensRequest{})
-	checkCode(t, err, codes.Unauthenticated, "a certificate of this cluster is needed")
+	checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required")
 	garbled := metadata.AppendToOutgoingContext(deadline(t), callerHeader, "x", addressHeader, "10.0.0.1:1")
 	_, err = operatorv1.NewAccessClient(s.as(t, *own)).ListTokens(garbled, &operatorv1.ListTokensRequest{})
-	checkCode(t, err, codes.Unauthenticated, "cannot be read")
+	checkCode(t, err, codes.Unauthenticated, "malformed caller metadata")
 }
 
 func TestLogRequiresTheCertificateOfAControl(t *testing.T) {

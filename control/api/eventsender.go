@@ -23,7 +23,7 @@ const (
 )
 
 // errSlowCaller aborts a call whose caller has stopped reading.
-var errSlowCaller = errors.New("the caller does not read the response; pyservectl status and history show the outcome of the call")
+var errSlowCaller = errors.New("client stopped reading the response; see pyservectl status and history for the outcome")
 
 // eventSender queues events so that a slow caller cannot block its apply, and with it every other apply.
 type eventSender struct {
@@ -138,10 +138,10 @@ func (s *eventSender) finish() error {
 			return context.Cause(s.ctx)
 		case <-read.C:
 			s.fail(errSlowCaller)
-			return fmt.Errorf("%w: it read nothing for %s", errSlowCaller, readTimeout)
+			return fmt.Errorf("%w: nothing read for %s", errSlowCaller, readTimeout)
 		case <-all.C:
 			s.fail(errSlowCaller)
-			return fmt.Errorf("%w: it did not read everything within %s", errSlowCaller, finishTimeout)
+			return fmt.Errorf("%w: response not fully read within %s", errSlowCaller, finishTimeout)
 		}
 	}
 }

@@ -38,16 +38,16 @@ func TestExpiredNodeMayOnlyRenew(t *testing.T) {
 	s := newSiteAt(t, clock.now)
 	conn, key, request := s.enrolled(t, "n1")
 	clock.advance(25 * time.Hour)
-	checkCode(t, connect(t, conn), codes.Unauthenticated, "has to be renewed first")
+	checkCode(t, connect(t, conn), codes.Unauthenticated, "renew it first")
 	_, err := operatorv1.NewOperatorClient(conn).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
-	checkCode(t, err, codes.Unauthenticated, "has to be renewed first")
+	checkCode(t, err, codes.Unauthenticated, "renew it first")
 
 	clock.advance(28 * 24 * time.Hour)
 	m, err := fleetv1.NewFleetClient(conn).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: request})
 	if err != nil {
 		t.Fatal(err)
 	}
-	checkCode(t, connect(t, conn), codes.Unauthenticated, "has to be renewed first") // the connection still has the old certificate
+	checkCode(t, connect(t, conn), codes.Unauthenticated, "renew it first") // the connection still has the old certificate
 	fresh := s.as(t, tls.Certificate{Certificate: [][]byte{m.GetIdentity().GetCertificate()}, PrivateKey: key})
 	if err := connect(t, fresh); err != nil {
 		t.Errorf("with its new certificate: %v", err)

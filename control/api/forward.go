@@ -40,7 +40,7 @@ const (
 )
 
 // errNoLeader is returned for mutating calls while there is no leader.
-var errNoLeader = errors.New("there is no leader, because too few controls can be reached: nothing can be changed until a majority is back (pyservectl get controls)")
+var errNoLeader = errors.New("there is no leader because too few control nodes are reachable: nothing can be changed until a majority is back (pyservectl get controls)")
 
 // isForwarded reports whether another control node forwarded the call.
 func isForwarded(ctx context.Context) bool {
@@ -61,7 +61,7 @@ func originalCaller(ctx context.Context, self identity.Peer) (from identity.Peer
 		err = json.Unmarshal(raw, &from)
 	}
 	if err != nil || len(values) != 1 || from.Role == identity.RoleControl {
-		return identity.Peer{}, errors.New("the caller of a forwarded call cannot be read")
+		return identity.Peer{}, errors.New("malformed caller metadata in forwarded call")
 	}
 	return from, nil
 }
@@ -106,7 +106,7 @@ func (i interceptor) forwardTo(ctx context.Context, method string, request any) 
 	}
 	if isForwarded(ctx) {
 		if by == leaderOnly {
-			reason := "the control that led a moment ago no longer does"
+			reason := "the leader has just stepped down"
 			if err := i.control.Leadership.DiskError(); err != nil {
 				reason += ": " + err.Error()
 			}
@@ -292,7 +292,7 @@ func messageTypes(method string) (input, output protoreflect.MessageType, err er
 	name := protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", "."))
 	found, err := protoregistry.GlobalFiles.FindDescriptorByName(name)
 	if err != nil {
-		return nil, nil, fmt.Errorf("look for %s: %w", method, err)
+		return nil, nil, fmt.Errorf("look up %s: %w", method, err)
 	}
 	described, ok := found.(protoreflect.MethodDescriptor)
 	if !ok {

@@ -92,7 +92,7 @@ func TestHistoryAndRollbackOverTheWire(t *testing.T) {
 		t.Errorf("of a revision that is not there: %v, %v", events, err)
 	}
 	_, err = rollback(&operatorv1.RollbackRequest{Options: &operatorv1.ApplyOptions{Message: strings.Repeat("m", 2<<10)}})
-	checkCode(t, err, codes.ResourceExhausted, "--message is at most 1024 bytes")
+	checkCode(t, err, codes.ResourceExhausted, "--message exceeds 1024 bytes")
 }
 
 func TestConfigOfAnEarlierRevision(t *testing.T) {

@@ -41,7 +41,7 @@ func caller(ctx context.Context) identity.Peer {
 func (i interceptor) authorize(ctx context.Context, method string) (context.Context, error) {
 	need, known := permissions[method]
 	if !known {
-		return nil, status.Errorf(codes.Unimplemented, "this control does not know %s; is pyservectl newer than control?", method)
+		return nil, status.Errorf(codes.Unimplemented, "unknown method %s; is pyservectl newer than the control node?", method)
 	}
 	from, err := i.identify(ctx)
 	if err == nil {
@@ -58,7 +58,7 @@ func (i interceptor) authorize(ctx context.Context, method string) (context.Cont
 		return ctx, nil
 	}
 	if err != nil {
-		err = status.Errorf(codes.Unauthenticated, "a certificate of this cluster is needed: %v", err)
+		err = status.Errorf(codes.Unauthenticated, "a client certificate from this cluster is required: %v", err)
 		i.recordRefusal(ctx, identity.Peer{}, method, err)
 		return nil, err
 	}
@@ -92,10 +92,10 @@ func (i interceptor) checkExpiry(from identity.Peer, method string) error {
 	case from.Role != identity.RoleNode:
 		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s", from.Name, expired)
 	case now.Sub(from.Expires) > identity.RenewGrace:
-		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s, too long ago to be renewed; to enrol the node anew, run pyservectl node revoke %s, remove identity.json from its data directory and start it with a join token",
+		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s, too long ago to be renewed; to re-enroll the node, run pyservectl node revoke %s, remove identity.json from its data directory and start it with a join token",
 			from.Name, expired, from.Name)
 	case method != fleetv1.Fleet_Renew_FullMethodName:
-		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s; it has to be renewed first", from.Name, expired)
+		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s; renew it first", from.Name, expired)
 	}
 	return nil
 }
@@ -104,7 +104,7 @@ func permissionError(from identity.Peer, need identity.Role, method string) erro
 	if from.Role.IsUser() && need.IsUser() {
 		return status.Errorf(codes.PermissionDenied, "%s has the role %s, and %s needs the role %s", from.Name, from.Role, path.Base(method), need)
 	}
-	return status.Errorf(codes.PermissionDenied, "the certificate of %s does not allow to call %s", from.Name, method)
+	return status.Errorf(codes.PermissionDenied, "the certificate of %s does not permit calling %s", from.Name, method)
 }
 
 // identify returns the identity in the connection's client certificate.
@@ -206,7 +206,7 @@ func (i interceptor) stream(server any, stream grpc.ServerStream, info *grpc.Str
 func (i interceptor) recoverPanic(method string, err *error) {
 	if r := recover(); r != nil {
 		i.logger.Error("a call panicked", "method", method, "panic", r, "stack", string(debug.Stack()))
-		*err = status.Errorf(codes.Internal, "internal error in %s; see control's log", method)
+		*err = status.Errorf(codes.Internal, "internal error in %s; see the control node's log", method)
 	}
 }
 

@@ -138,7 +138,7 @@ func (p *Peers) dial(endpoint string) (*grpc.ClientConn, error) {
 		grpc.WithContextDialer(dialer.Dial), grpc.WithNoProxy(),
 	)
 	if err != nil {
-		return nil, fmt.Errorf("%q is not the address of a control: %w", endpoint, err)
+		return nil, fmt.Errorf("invalid control node address %q: %w", endpoint, err)
 	}
 	return conn, nil
 }
@@ -256,8 +256,8 @@ func Join(ctx context.Context, address, token string, m *fleetv1.JoinRequest) (*
 	}
 	select {
 	case err := <-wrong:
-		return nil, fmt.Errorf("--join: the control at %s is not in the cluster of the token: %w", address, err)
+		return nil, fmt.Errorf("--join: the control node at %s does not belong to the token's cluster: %w", address, err)
 	default:
-		return nil, fmt.Errorf("--join: the control at %s: %s", address, status.Convert(err).Message())
+		return nil, fmt.Errorf("--join: the control node at %s: %s", address, status.Convert(err).Message())
 	}
 }

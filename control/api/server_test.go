@@ -121,11 +121,11 @@ func TestPermissionsOfEachRole(t *testing.T) {
 						t.Errorf("the call was refused: %v", err)
 					}
 				case who.role == anonymous:
-					checkCode(t, err, codes.Unauthenticated, "a certificate of this cluster is needed")
+					checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required")
 				case who.role.IsUser() && need.IsUser():
 					checkCode(t, err, codes.PermissionDenied, fmt.Sprintf("has the role %s, and %s needs the role %s", who.role, path.Base(m.name), need))
 				default:
-					checkCode(t, err, codes.PermissionDenied, "does not allow to call "+m.name)
+					checkCode(t, err, codes.PermissionDenied, "does not permit calling "+m.name)
 				}
 			})
 		}
@@ -139,7 +139,7 @@ func TestCertificateOfAnotherClusterIsRefused(t *testing.T) {
 		config := s.admin(t)
 		config.Certificates = foreign.Certificates
 		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
-		checkCode(t, err, codes.Unauthenticated, "a certificate of this cluster is needed") // the client does not send a certificate that the server's authorities did not issue
+		checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required") // the client does not send a certificate that the server's authorities did not issue
 	})
 	t.Run("a foreign certificate, insisted on", func(t *testing.T) {
 		config := s.admin(t)
@@ -168,7 +168,7 @@ func TestUnknownMethodIsUnimplemented(t *testing.T) {
 	err := s.operator(t).Invoke(deadline(t), "/pyserve.operator.v1.Operator/Imagine", &emptypb.Empty{}, &emptypb.Empty{})
 	checkCode(t, err, codes.Unimplemented, "")
 	_, err = interceptor{}.authorize(t.Context(), "/pyserve.operator.v1.Operator/Imagine")
-	checkCode(t, err, codes.Unimplemented, "is pyservectl newer than control?")
+	checkCode(t, err, codes.Unimplemented, "is pyservectl newer than the control node?")
 }
 
 func TestCallerWithoutAConnectionIsUnauthenticated(t *testing.T) {

@@ -103,7 +103,7 @@ func outcome(result *operatorv1.ApplyResult) string {
 
 func checkOptions(o *operatorv1.ApplyOptions) error {
 	if len(o.GetMessage()) > maxMessage {
-		return fmt.Errorf("--message is at most %d bytes: %w", maxMessage, errTooLarge)
+		return fmt.Errorf("--message exceeds %d bytes: %w", maxMessage, errTooLarge)
 	}
 	return nil
 }

@@ -27,12 +27,12 @@ func receiveDocument(next func() (*operatorv1.FilePart, error)) (control.Documen
 		case err != nil:
 			return d, err
 		case part == nil:
-			return d, fmt.Errorf("a message without a part of the document: %w", errMalformed)
+			return d, fmt.Errorf("message contains no config data: %w", errMalformed)
 		}
 		name, data := part.GetName(), part.GetData()
 		size += len(data) + len(name)
 		if _, known := d.Files[name]; size > maxUpload || name != "" && !known && len(d.Files) == maxFiles {
-			return d, fmt.Errorf("a document with its files is at most %d MiB in %d files: %w", maxUpload>>20, maxFiles, errTooLarge)
+			return d, fmt.Errorf("a config and its files are limited to %d MiB and %d files: %w", maxUpload>>20, maxFiles, errTooLarge)
 		}
 		if name == "" {
 			d.Data = append(d.Data, data...)

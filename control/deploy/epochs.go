@@ -58,7 +58,7 @@ func (e *Epochs) Next() uint64 {
 func (e *Epochs) newestKnown() uint64 {
 	r, err := e.store.Rollout()
 	if err != nil {
-		e.options.Logger.Error("cannot read the epoch of the latest rollout in waves", "error", err)
+		e.options.Logger.Error("cannot read the epoch of the latest wave rollout", "error", err)
 	}
 	newest := max(e.NewestServed().GetEpoch(), r.GetRevision().GetRelease().GetEpoch())
 	if target := e.fleet.Target(); target != nil { // ahead of the store during an unrecorded rollback
@@ -169,9 +169,9 @@ func (e *Epochs) FixFutureEpoch(ctx context.Context) {
 	if !e.store.IsLeader() {
 		return
 	}
-	e.options.Logger.Warn("a node serves an epoch that lies in the future, because a clock is or was wrong; beginning a higher one",
+	e.options.Logger.Warn("a node serves a future epoch because a clock is or was wrong; starting a higher epoch",
 		"epoch", e.NewestServed().GetEpoch())
 	if err := e.supersedeServed(ctx); err != nil {
-		e.options.Logger.Error("cannot begin a higher epoch; trying again", "error", err)
+		e.options.Logger.Error("cannot start a higher epoch; retrying", "error", err)
 	}
 }

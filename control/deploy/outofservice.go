@@ -24,7 +24,7 @@ import (
 
 var (
 	// ErrNotInConfiguration is returned for a backend or route that is not in the active config.
-	ErrNotInConfiguration = errors.New("the active configuration does not have it")
+	ErrNotInConfiguration = errors.New("not in the active configuration")
 	// ErrInService is returned if a backend is not drained, or a route not in maintenance.
 	ErrInService = errors.New("nothing was changed")
 	// ErrLastBackend is returned if a drain would leave a route without a working backend.
@@ -76,7 +76,7 @@ func NewOutOfService(
 func (o *OutOfService) DrainBackend(ctx context.Context, m *operatorv1.DrainBackendRequest, author string) (*operatorv1.Delivery, error) {
 	m.Address = normalizeAddress(m.GetAddress())
 	if len(m.GetMessage()) > maxDrainMessage {
-		return nil, fmt.Errorf("%w: the message has more than %d bytes", store.ErrInvalid, maxDrainMessage)
+		return nil, fmt.Errorf("%w: the message exceeds %d bytes", store.ErrInvalid, maxDrainMessage)
 	}
 	if err := o.storeDrain(ctx, m, author); err != nil {
 		return nil, err
@@ -120,7 +120,7 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 	}
 	for _, row := range rows { // in display order
 		if route := row.GetRoute(); routes[route] && !works[route] && !force {
-			return fmt.Errorf("backend %s is not drained: %s has no other backend that works, so its requests would get 503: %w", address, route, ErrLastBackend)
+			return fmt.Errorf("backend %s is not drained: %s has no other working backend, so its requests would get 503: %w", address, route, ErrLastBackend)
 		}
 	}
 	return nil
@@ -151,7 +151,7 @@ func (o *OutOfService) UndrainBackend(ctx context.Context, address, author strin
 func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.BeginMaintenanceRequest, author string) (*operatorv1.BeginMaintenanceResponse, error) {
 	lasts := m.GetLasts().AsDuration()
 	if lasts <= 0 || lasts > maxMaintenance {
-		return nil, fmt.Errorf("%w: a maintenance lasts up to %s, not %s", store.ErrInvalid, maxMaintenance, lasts)
+		return nil, fmt.Errorf("%w: maintenance can last up to %s, not %s", store.ErrInvalid, maxMaintenance, lasts)
 	}
 	allow, err := networks(m.GetAllow())
 	if err != nil {
@@ -186,7 +186,7 @@ func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.Begin
 // networks parses addresses and networks, and returns them as networks.
 func networks(texts []string) (out []string, err error) {
 	if len(texts) > maxAllowed {
-		return nil, fmt.Errorf("%w: more than %d networks are allowed", store.ErrInvalid, maxAllowed)
+		return nil, fmt.Errorf("%w: the allow list exceeds %d networks", store.ErrInvalid, maxAllowed)
 	}
 	for _, text := range texts {
 		network, err := netip.ParsePrefix(text)

@@ -20,7 +20,7 @@ func TestLastWorkingBackendIsNotDrained(t *testing.T) {
 	}
 	isDrained := func(address string) bool { return address == "g:1" } // a moment ago, so that no node has reported it
 	for address, want := range map[string]string{
-		"a:1": "/a has no other backend that works", "b:1": "", "c:1": "/b has no other", "d:1": "", "e:1": "get backends",
+		"a:1": "/a has no other working backend", "b:1": "", "c:1": "/b has no other", "d:1": "", "e:1": "get backends",
 		"f:1": "/d has no other", "g:1": "",
 	} {
 		err := checkDrain(rows, isDrained, address, false)

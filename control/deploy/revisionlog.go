@@ -55,7 +55,7 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 	}
 	if before > 0 && epoch > before && !inWaves {
 		l.journal.Add(journal.RevisionRestored, journal.Revision(active.Number),
-			fmt.Sprintf("it begins epoch %d: a backup was restored, one control was made the only one, or nodes served revisions that control had lost", epoch))
+			fmt.Sprintf("it begins epoch %d: a backup was restored, --force-single was used, or nodes served revisions that the control node had lost", epoch))
 		return
 	}
 	kind := journal.RevisionApplied

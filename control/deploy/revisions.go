@@ -85,7 +85,7 @@ func (r *Revisions) get(number uint64) (*store.Snapshot, error) {
 	case errors.Is(err, store.ErrNotFound):
 		return nil, fmt.Errorf("there is no revision %d; %w", number, ErrNoRevision)
 	case errors.Is(err, store.ErrNotKept):
-		return nil, fmt.Errorf("revision %d is too old: only its entry in the history is kept; %w", number, ErrNoRevision)
+		return nil, fmt.Errorf("revision %d is too old: only its history entry is kept; %w", number, ErrNoRevision)
 	}
 	return found, err
 }
@@ -137,8 +137,8 @@ func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 // RestrictionNote returns a warning while such a revision is active, and "" otherwise.
 func (r *Revisions) RestrictionNote() string {
 	if one := r.unrestricted.Load(); one != nil && one == r.store.Active() {
-		return fmt.Sprintf("revision %d does not restrict access as its document asks, because an earlier version has applied it: pyservectl get config > FILE, "+
-			"change what pyservectl validate FILE reports, and apply it", one.Number)
+		return fmt.Sprintf("revision %d does not restrict access as its config specifies, because an earlier version applied it: pyservectl get config > FILE, "+
+			"fix what pyservectl validate FILE reports, and apply it", one.Number)
 	}
 	return ""
 }
@@ -293,7 +293,7 @@ func (r *Revisions) filesOf(d Document) config.Files {
 		if data, ok := held()[name]; ok {
 			return data, config.ErrStored
 		}
-		return nil, errors.New("it was not sent with the document, and control has no file of that name")
+		return nil, errors.New("it was not sent with the config, and the control node has no file of that name")
 	}
 }
 

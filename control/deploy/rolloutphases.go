@@ -40,7 +40,7 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 	emit, finish := r.progress.begin(&operatorv1.ApplyProgress{Revision: revision, Author: next.author, Message: next.message, DryRun: o.GetDryRun()}, emit)
 	defer func() {
 		if errors.Is(err, errInWaves) {
-			finish(r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, "it is rolled out in waves"), nil)
+			finish(r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, "it is being rolled out in waves"), nil)
 			return
 		}
 		finish(result, err)
@@ -178,10 +178,10 @@ func (r *Rollouts) commit(ctx context.Context, plan *rollout.Rollout, target *fl
 		emit(nodeProgress(name, rollout.Skipped, ""))
 	}
 	if err := r.observe(ctx, plan, target, changed, phaseTimeout(o), emit); err != nil {
-		return nil, fmt.Errorf("revision %d is stored and nodes follow: %w", target.Release.GetRevision(), err)
+		return nil, fmt.Errorf("revision %d is stored and nodes are updating: %w", target.Release.GetRevision(), err)
 	}
 	if err := r.awaitReconnect(ctx, plan, target, emit); err != nil {
-		return nil, fmt.Errorf("revision %d is stored and nodes follow: %w", target.Release.GetRevision(), err)
+		return nil, fmt.Errorf("revision %d is stored and nodes are updating: %w", target.Release.GetRevision(), err)
 	}
 	if !plan.Complete() {
 		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE, plan.Reason()), nil

@@ -86,11 +86,11 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
 	}
 	if resources == nil {
-		return r.refused("the document has errors"), nil
+		return r.refused("the config has errors"), nil
 	}
 	encoded, err := bundle.Encode(resources)
 	if err != nil {
-		return nil, fmt.Errorf("encode the document: %w", err)
+		return nil, fmt.Errorf("encode the config: %w", err)
 	}
 	ctx, release, err := r.lock.AcquireFor(ctx, o.GetDryRun())
 	if err != nil {
@@ -126,7 +126,7 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 		}
 		if len(resources.Secrets) > 0 {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
-				Warning: true, Message: fmt.Sprintf("control %s has an older version, and its explain shows texts from files to every viewer: upgrade it", old),
+				Warning: true, Message: fmt.Sprintf("control %s has an older version, and its explain output shows file contents to every viewer: upgrade it", old),
 			}}})
 		}
 	}
@@ -203,8 +203,8 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 		for _, p := range problems {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
 		}
-		return r.refused(fmt.Sprintf("revision %d restricts access in its document, and was applied without that: pyservectl get config --revision %d > FILE, "+
-			"change what pyservectl validate FILE reports, and apply it", old.Number, old.Number)), nil
+		return r.refused(fmt.Sprintf("revision %d restricts access in its config, but was applied without those restrictions: pyservectl get config --revision %d > FILE, "+
+			"fix what pyservectl validate FILE reports, and apply it", old.Number, old.Number)), nil
 	}
 	message := o.GetMessage()
 	if message == "" {
@@ -255,11 +255,11 @@ func (r *Rollouts) checkRequest(ctx context.Context, o *operatorv1.ApplyOptions,
 // resume completes a retried call whose first attempt stored a revision, by waiting for the nodes.
 func (r *Rollouts) resume(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	if active := r.revisions.activeNumber(); number != active {
-		reason := fmt.Sprintf("it was stored as revision %d, and revision %d has followed since", number, active)
+		reason := fmt.Sprintf("it was stored as revision %d, and revision %d has since replaced it", number, active)
 		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, reason), nil
 	}
 	if err := r.presence.AwaitNodes(ctx); err != nil {
-		return nil, fmt.Errorf("revision %d is stored and nodes follow: %w", number, err)
+		return nil, fmt.Errorf("revision %d is stored and nodes are updating: %w", number, err)
 	}
 	result, err := r.confirmActive(ctx, o, emit)
 	switch {
@@ -287,7 +287,7 @@ func (r *Rollouts) unmetExpectation(o *operatorv1.ApplyOptions) string {
 }
 
 func alreadyActive(revision uint64) string {
-	return fmt.Sprintf("revision %d is active already", revision)
+	return fmt.Sprintf("revision %d is already active", revision)
 }
 
 func (r *Rollouts) refused(reason string) *operatorv1.ApplyResult {

@@ -18,7 +18,7 @@ import (
 )
 
 // errInWaves signals that a wave rollout has started. The call then follows it without holding the lock.
-var errInWaves = errors.New("the revision is rolled out in waves")
+var errInWaves = errors.New("the revision is being rolled out in waves")
 
 // wavesFor returns the wave settings for next, or nil to update all nodes at once. Waves are used if either
 // config requests them, so that a file without server.rollout cannot skip them. The active settings take
@@ -126,7 +126,7 @@ func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, 
 func (r *Rollouts) awaitActive(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 	release, err := r.lock.Acquire(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("revision %d is active and nodes follow: %w", number, err)
+		return nil, fmt.Errorf("revision %d is active and nodes are updating: %w", number, err)
 	}
 	defer release()
 	return r.resume(ctx, number, o, emit)

@@ -34,7 +34,7 @@ func (c *controlSecrets) keep(ctx context.Context, secrets map[[sha256.Size]byte
 		key := secretPrefix + hex.EncodeToString(sum[:])
 		stored := c.store.Entry(key)
 		if err := c.put(ctx, key, &storev1.Secret{Content: content}, stored); err != nil {
-			return fmt.Errorf("store a secret of the document: %w", err)
+			return fmt.Errorf("store a config secret: %w", err)
 		}
 	}
 	return nil
@@ -117,7 +117,7 @@ func (c *controlSecrets) removeUnused(ctx context.Context) {
 			err = c.store.PutEntry(audit.WithoutNote(ctx), key, nil, stored)
 		}
 		if err != nil {
-			c.logger.Warn("cannot remove a secret that no revision uses; the next apply tries again", "error", err)
+			c.logger.Warn("cannot remove an unused secret; the next apply will retry", "error", err)
 		}
 	}
 }

@@ -56,7 +56,7 @@ func (n *Registry) RecordAbsences(ctx context.Context) {
 			next.DisconnectedSince = time.Time{}
 		case next.Ephemeral && n.gone(node, gossip[node.Name]):
 			if err := n.forget(ctx, known); err != nil {
-				n.options.Logger.Warn("cannot end the registration of an ephemeral node; trying again", "node", node.Name, "error", err)
+				n.options.Logger.Warn("cannot unregister an ephemeral node; retrying", "node", node.Name, "error", err)
 				return
 			}
 			continue
@@ -67,7 +67,7 @@ func (n *Registry) RecordAbsences(ctx context.Context) {
 			continue
 		}
 		if err := n.replaceRecord(ctx, known, next); err != nil {
-			n.options.Logger.Warn("cannot store since when a node is gone; trying again", "node", node.Name, "error", err)
+			n.options.Logger.Warn("cannot store a node's disconnect time; retrying", "node", node.Name, "error", err)
 			return
 		}
 	}
@@ -107,8 +107,8 @@ func (n *Registry) forget(ctx context.Context, known store.Node) error {
 		return err
 	}
 	n.fleet.Forget(known.Name)
-	n.journal.Add(journal.NodeForgotten, known.Name, "it was ephemeral, and is gone")
-	n.options.Logger.Info("an ephemeral node is gone; its registration has ended", "node", known.Name)
+	n.journal.Add(journal.NodeForgotten, known.Name, "the ephemeral node exited")
+	n.options.Logger.Info("unregistered an ephemeral node that exited", "node", known.Name)
 	return nil
 }
 

@@ -17,7 +17,7 @@ var ErrInvalidQuery = errors.New("not a request")
 var ErrNoServingNode = errors.New("no connected node serves a configuration")
 
 // ErrCommandFailed is returned when a node fails to execute a command.
-var ErrCommandFailed = errors.New("did not carry out the command")
+var ErrCommandFailed = errors.New("did not execute the command")
 
 // Commands sends commands to individual nodes. Its errors distinguish unregistered nodes from disconnected
 // ones.

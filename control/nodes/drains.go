@@ -67,7 +67,7 @@ func NewDrains(o Options, p *Presence) *Drains {
 func (d *Drains) Start(ctx context.Context, m *operatorv1.DrainRequest, emit func(*operatorv1.DrainEvent) error) error {
 	deadline := m.GetDeadline().AsDuration()
 	if deadline < 0 || deadline > maxDrainDeadline {
-		return fmt.Errorf("%w: the deadline %s of a drain is not between 0 and %s", store.ErrInvalid, deadline, maxDrainDeadline)
+		return fmt.Errorf("%w: drain deadline %s is not between 0 and %s", store.ErrInvalid, deadline, maxDrainDeadline)
 	}
 	if err := d.presence.awaitReports(ctx); err != nil {
 		return fmt.Errorf("node %s is not drained: %w", m.GetNode(), err)
@@ -76,7 +76,7 @@ func (d *Drains) Start(ctx context.Context, m *operatorv1.DrainRequest, emit fun
 	if err != nil {
 		return err
 	}
-	d.journal.Add(journal.NodeDraining, m.GetNode(), fmt.Sprintf("%d WebSockets and other tunnels are ended over %s", load.GetTunnels(), deadline))
+	d.journal.Add(journal.NodeDraining, m.GetNode(), fmt.Sprintf("%d WebSockets and other tunnels will be closed over %s", load.GetTunnels(), deadline))
 	if m.GetDetach() {
 		return emit(drainEvent(load, true))
 	}
@@ -170,7 +170,7 @@ func (d *Drains) blockedBy(name string) (draining []string, err error) {
 	case !found:
 		return nil, d.commands.withReason(name, fmt.Errorf("node %s %w", name, fleet.ErrNotConnected))
 	case serving == 0:
-		return nil, fmt.Errorf("node %s is not drained: no other node serves, so its clients would have no node: %w", name, ErrDrainRefused)
+		return nil, fmt.Errorf("node %s is not drained: no other node is serving to take over its clients: %w", name, ErrDrainRefused)
 	case len(draining) < max(1, connected/drainShare):
 		return nil, nil
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrFailureNotFound is returned when no node has a record of the request ID.
-var ErrFailureNotFound = errors.New("nodes keep the last 1,000 requests that failed, until they restart")
+var ErrFailureNotFound = errors.New("nodes keep the last 1,000 failed requests until they restart")
 
 // maxRequestID is an upper bound on the length of a request ID, in bytes.
 const maxRequestID = 200
@@ -64,7 +64,7 @@ func latestOf(all []*operatorv1.ListedFailure, node string, more []*fleetv1.Fail
 // has it.
 func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
 	if id == "" || len(id) > maxRequestID {
-		return nil, fmt.Errorf("%w: a request ID has 1 to %d characters", ErrInvalidQuery, maxRequestID)
+		return nil, fmt.Errorf("%w: a request ID must have 1 to %d characters", ErrInvalidQuery, maxRequestID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
@@ -102,7 +102,7 @@ func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.Ex
 	also := ""
 	if len(silent) > 0 {
 		slices.Sort(silent)
-		also = "; these could not be asked: " + strings.Join(silent, ", ")
+		also = "; no response from: " + strings.Join(silent, ", ")
 	}
-	return nil, fmt.Errorf("no node knows the request %q%s: %w", id, also, ErrFailureNotFound)
+	return nil, fmt.Errorf("no node has a record of request %q%s: %w", id, also, ErrFailureNotFound)
 }

@@ -18,17 +18,17 @@ import (
 
 var (
 	// ErrNameTaken is returned when a connected node has the name.
-	ErrNameTaken = errors.New("the name is taken by a node that is connected; give each node a --name of its own")
+	ErrNameTaken = errors.New("the name is taken by a connected node; give each node a unique --name")
 	// ErrNameReserved is returned when a disconnected node has the name and the token does not permit
 	// replacing it.
-	ErrNameReserved = errors.New("the name belongs to a node that is away")
+	ErrNameReserved = errors.New("the name belongs to a disconnected node")
 	// ErrSimilarName is returned when a registered node's name differs only in case. Node names are used as
 	// file and host names, which may be case-insensitive.
-	ErrSimilarName = errors.New("names that differ only in case are the same for some file systems and for DNS; give the node another --name, or revoke the other one first: pyservectl node revoke NAME")
+	ErrSimilarName = errors.New("names that differ only in case collide in DNS and on some file systems; give the node another --name, or revoke the other one first: pyservectl node revoke NAME")
 	// ErrRevoked is returned to a node that has a valid certificate but is no longer registered.
-	ErrRevoked = errors.New("the node's registration was revoked; to enrol it again, remove identity.json from its data directory and start it with a join token")
+	ErrRevoked = errors.New("the node's registration was revoked; to re-enroll it, remove identity.json from its data directory and start it with a join token")
 	// ErrNotRegistered is returned to a node whose name was enrolled again with another key.
-	ErrNotRegistered = errors.New("the node's name now belongs to another key: another machine was enrolled under it; remove this node's data directory and enrol it under a --name of its own")
+	ErrNotRegistered = errors.New("the node's name now belongs to another key: another machine was enrolled under it; remove this node's data directory and enroll it under a unique --name")
 	// ErrNodeNotFound is returned for an unregistered node name.
 	ErrNodeNotFound = errors.New("no node of that name is registered")
 )
@@ -89,7 +89,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	if known, ok := n.store.Node(name); ok && known.KeyHash != hash {
 		if err := n.presence.Await(ctx, n.presence.NodeWait(), func() bool { return n.presence.mayReconnect(name) }); err != nil {
-			return nil, fmt.Errorf("wait for the node that has the name: %w", err)
+			return nil, fmt.Errorf("wait for the name's current holder: %w", err)
 		}
 		if n.leadership.IsFollower() { // the new leader knows whether the node is connected
 			return nil, replication.ErrNotLeader
@@ -111,7 +111,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	free := replaced.Ephemeral || n.presence.neverConnected(replaced) || !n.presence.lists(name)
 	if held && !free && !replaces {
 		return nil, fmt.Errorf("%q: %w. If this machine replaces that node, or lost its data directory, run this and start the node again: pyservectl node revoke %s. "+
-			"A token of `pyservectl token create --replace` needs no revocation. Otherwise give this node another --name", name, ErrNameReserved, name)
+			"A token from `pyservectl token create --replace` needs no revocation. Otherwise give this node another --name", name, ErrNameReserved, name)
 	}
 	// Skip registered nodes, whose names may predate this check.
 	if _, known := n.store.Node(name); !known {
@@ -127,7 +127,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	n.journal.Add(journal.NodeEnrolled, name, "by the token "+identity.TokenID(token))
 	if held {
-		n.journal.Add(journal.NodeReplaced, name, "another machine has the name now; the one before has no access")
+		n.journal.Add(journal.NodeReplaced, name, "another machine took over the name; the previous one lost access")
 		n.options.Logger.Warn("another machine took over the name of a node", "node", name, "token", identity.TokenID(token))
 	}
 	n.options.Logger.Info("node enrolled", "node", name, "token", identity.TokenID(token))
@@ -181,7 +181,7 @@ func (n *Registry) CheckRegistered(peer identity.Peer) error {
 	switch {
 	case !ok && !n.store.IsLeader() && n.leadership.Leader() == "":
 		// Without a leader, the local store may be stale.
-		return fmt.Errorf("%q: there is no leader, and this one cannot tell whether the node is registered: %w", peer.Name, replication.ErrNotLeader)
+		return fmt.Errorf("%q: there is no leader, and this control node cannot tell whether the node is registered: %w", peer.Name, replication.ErrNotLeader)
 	case !ok:
 		return fmt.Errorf("%q: %w", peer.Name, ErrRevoked)
 	case node.KeyHash != peer.KeyHash:

@@ -44,7 +44,7 @@ func (c Commands) sample(ctx context.Context, name string, routes uint32) *opera
 	case err != nil:
 		return &operatorv1.NodeSample{Node: name, Failure: err.Error()}
 	case result.GetSample() == nil:
-		return &operatorv1.NodeSample{Node: name, Failure: "node " + name + " is of a version that does not report its counters"}
+		return &operatorv1.NodeSample{Node: name, Failure: "node " + name + " is too old to report its counters"}
 	}
 	return &operatorv1.NodeSample{Node: name, Sample: result.GetSample()}
 }

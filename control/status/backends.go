@@ -113,7 +113,7 @@ func (s *Backends) verdicts() map[fleet.BackendKey][]fleet.Verdict {
 		group.Go(func() {
 			var err error
 			if responses[i], err = peers.Verdicts(ctx, other.Endpoint); err != nil {
-				s.logger.Debug("cannot get the backend states from another control", "control", other.Name, "error", err)
+				s.logger.Debug("cannot get backend states from another control node", "control", other.Name, "error", err)
 			}
 		})
 	}

@@ -130,7 +130,7 @@ func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) 
 	size := 0
 	for _, line := range lines {
 		if strings.ContainsAny(line, "\r\n") {
-			return nil, fmt.Errorf("%w: method, URL and headers have no line breaks", nodes.ErrInvalidQuery)
+			return nil, fmt.Errorf("%w: method, URL and headers must not contain line breaks", nodes.ErrInvalidQuery)
 		}
 		size += len(line) + len("\r\n")
 	}

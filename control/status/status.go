@@ -82,7 +82,7 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 		row := nodeStatus(node, expected(candidate, node.Name, active), gossip[node.Name])
 		addMainListener(row, active)
 		if partial && row.State == "disconnected" {
-			row.Note = "not connected to this control; only the leader knows the nodes of other controls"
+			row.Note = "not connected to this control node; only the leader sees all nodes"
 		}
 		m.Nodes = append(m.Nodes, row)
 		serves := active != nil && (row.State == "ready" || row.State == "draining") && node.Serves(active.Release)
@@ -139,7 +139,7 @@ func (s *Status) versionNote() string {
 		return ""
 	}
 	slices.Sort(old)
-	return fmt.Sprintf("new functions wait for the upgrade of control %s (cluster version %d, then %d)", strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
+	return fmt.Sprintf("new features require upgrading control %s (cluster version %d, then %d)", strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
 }
 
 // addMainListener fills in the listener for older nodes, which report only its address.
@@ -208,7 +208,7 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 	case !n.Connected && n.Left:
 		return "left", ""
 	case !n.Connected && n.Since.IsZero():
-		return "disconnected", "not connected since this control started"
+		return "disconnected", "not connected since this control node started"
 	case !n.Connected:
 		return "disconnected", "its connection ended"
 	case n.Rejected || behind && len(n.Refusals) > 0:
@@ -230,7 +230,7 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: control has lost the revisions after %d; restore a newer backup, or apply a configuration",
 			n.Applied.GetRevision(), n.Applied.GetEpoch(), active.Number)
 	case behind:
-		return "ready", fmt.Sprintf("on its way to revision %d", active.Number)
+		return "ready", fmt.Sprintf("updating to revision %d", active.Number)
 	}
 	return "ready", ""
 }

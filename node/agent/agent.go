@@ -371,7 +371,7 @@ func plainError(err error) error {
 		}
 	}
 	if strings.Contains(text, "first record does not look like a TLS handshake") {
-		text = "the server there is not a control: use the address of control's --listen, port 7400 by default"
+		text = "the server is not a control node: use the control node's --listen address, port 7400 by default"
 	}
 	return errors.New(strings.TrimPrefix(strings.TrimPrefix(text, "transport: "), "Error while dialing: "))
 }

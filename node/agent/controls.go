@@ -86,7 +86,7 @@ func (c *controlRound) connect(ctx context.Context, failed func(address string, 
 		}
 	}
 	if conn == nil {
-		return nil, errors.New("no control responds")
+		return nil, errors.New("no control node is responding")
 	}
 	c.record(conn.Address, true)
 	return &established{Connection: conn}, nil

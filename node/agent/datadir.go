@@ -34,7 +34,7 @@ func OpenDataDir(path string) (*DataDir, error) {
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		lock.Close()
 		if errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, fmt.Errorf("--data-dir %s is in use by another process; give each node a --data-dir of its own", path)
+			return nil, fmt.Errorf("--data-dir %s is in use by another process; give each node a separate --data-dir", path)
 		}
 		return nil, fmt.Errorf("--data-dir %s cannot be locked: %w", path, err)
 	}

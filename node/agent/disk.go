@@ -181,7 +181,7 @@ func (a *Agent) notes() []string {
 	}
 	notes = append(notes, a.issuedNotes()...)
 	if a.foreign {
-		notes = append(notes, "serves the last configuration of the cluster that it belonged to before")
+		notes = append(notes, "serves the last configuration of its previous cluster")
 	}
 	if limit := a.options.Node.AtConnectionLimit(); limit > 0 {
 		notes = append(notes, fmt.Sprintf("at its limit of %d client connections: it closes idle ones for new ones; "+
@@ -191,7 +191,7 @@ func (a *Agent) notes() []string {
 		notes = append(notes, failure)
 	}
 	if a.sourcePeer != "" {
-		notes = append(notes, fmt.Sprintf("revision %d came from peer %s, because no control was reachable",
+		notes = append(notes, fmt.Sprintf("revision %d came from peer %s, because no control node was reachable",
 			a.options.Node.Applied().GetRevision(), a.sourcePeer))
 	}
 	if failed := m.trial.failed(); failed != nil && sameRelease(failed, a.options.Node.Applied()) {

@@ -269,7 +269,7 @@ func TestDamagedTrialMarkIsIgnored(t *testing.T) {
 	dir := r.crash(t)
 	damage(t, dir, "trial.mark")
 	r = boot(t, s, dir)
-	if r.revision() != 2 || !r.log.Has("ignored a damaged trial mark") {
+	if r.revision() != 2 || !r.log.Has("ignored a corrupt trial mark") {
 		t.Errorf("the node serves revision %d; the log says %s", r.revision(), r.log)
 	}
 }

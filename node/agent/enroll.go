@@ -71,7 +71,7 @@ func Enroll(ctx context.Context, o EnrollOptions) (*Identity, error) {
 			level = slog.LevelDebug // in a new cluster, nodes may wait for minutes
 		}
 		reasons[address] = err.Error()
-		o.Logger.Log(ctx, level, "cannot enrol yet; retrying", "control", address, "error", err)
+		o.Logger.Log(ctx, level, "cannot enroll yet; retrying", "control", address, "error", err)
 	}
 	for {
 		control, err := round.connect(ctx, failed, o.Controls)
@@ -131,7 +131,7 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unauthenticated, codes.AlreadyExists, codes.InvalidArgument, codes.PermissionDenied, codes.Unimplemented:
-		return nil, &RefusedError{Reason: fmt.Sprintf("control at %s refuses to enrol node %q: %s",
+		return nil, &RefusedError{Reason: fmt.Sprintf("control at %s refuses to enroll node %q: %s",
 			address, o.Name, status.Convert(err).Message())}
 	default:
 		if wrong := wrongControl.Load(); wrong != nil {
@@ -163,7 +163,7 @@ func (a *Agent) enrollAgain(ctx context.Context, control *established) error {
 	}
 	fresh.keep(old)
 	a.identity.Store(fresh)
-	a.options.Logger.Info("enrolled again: control had ended the registration of this ephemeral node", "control", control.Address)
+	a.options.Logger.Info("re-enrolled after the control node unregistered this ephemeral node", "control", control.Address)
 	return nil
 }
 
@@ -174,7 +174,7 @@ func checkToken(token string) error {
 		return err
 	}
 	if _, err := preshared.Parse(preshared.Join, token); err != nil {
-		return fmt.Errorf("this is not a join token, which is the whole line of control's join-token file "+
+		return fmt.Errorf("this is not a join token, which is the whole line of the control node's join-token file "+
 			"or a pre-shared token: %w", err)
 	}
 	return nil
@@ -206,14 +206,14 @@ func authorityHash(token string) (string, error) {
 	fields := strings.Split(strings.TrimSpace(token), ".")
 	if len(fields) != 4 {
 		return "", errors.New("this is not a join token, which has four fields joined by dots; " +
-			"use the whole line of control's join-token file")
+			"use the whole line of the control node's join-token file")
 	}
 	if fields[0] == "psc1" {
-		return "", errors.New("this is a control token; a node joins with the line of control's join-token file")
+		return "", errors.New("this is a control token; a node joins with the token in the control node's join-token file")
 	}
 	raw, err := hex.DecodeString(fields[3])
 	if err != nil || len(raw) != sha256.Size || fields[0] != "psj1" {
-		return "", errors.New("the join token is damaged; use the whole line of control's join-token file")
+		return "", errors.New("the join token is malformed; use the whole line of the control node's join-token file")
 	}
 	return hex.EncodeToString(raw), nil // normalized to lower case
 }

@@ -131,7 +131,7 @@ func TestRejectedEnrolmentIsNotRetried(t *testing.T) {
 		"another cluster's":    {other.token(t, control.JoinTokenFile), "n1", "did not create this join token"},
 		"a wrong secret":       {strings.Join([]string{fields[0], fields[1], strings.Repeat("A", 43), fields[3]}, "."), "n1", "the token does not belong to this cluster"},
 		"a token that is cut":  {strings.Join([]string{fields[0], fields[1], "AAAA", fields[3]}, "."), "n1", "malformed"},
-		"a name that is taken": {good, "taken", "the name is taken by a node that is connected"},
+		"a name that is taken": {good, "taken", "the name is taken by a connected node"},
 		"a name that is none":  {good, "n/1", "may contain"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -151,7 +151,7 @@ func TestRejectedEnrolmentIsNotRetried(t *testing.T) {
 // The address may be that of control's metrics, which is HTTP without TLS.
 func TestErrorOfAServerThatIsNoControl(t *testing.T) {
 	err := status.Error(codes.Unavailable, `connection error: desc = "transport: authentication handshake failed: tls: first record does not look like a TLS handshake"`)
-	if got := plainError(err).Error(); !strings.HasPrefix(got, "the server there is not a control: use the address of control's --listen") {
+	if got := plainError(err).Error(); !strings.HasPrefix(got, "the server is not a control node: use the control node's --listen address") {
 		t.Errorf("the error is %q", got)
 	}
 }
@@ -174,7 +174,7 @@ func TestEnrolmentWaitsForControl(t *testing.T) {
 		id, err := Enroll(t.Context(), o)
 		enrolled <- result{id, err}
 	}()
-	testenv.Eventually(t, "tried", func() bool { return log.Has("cannot enrol yet") })
+	testenv.Eventually(t, "tried", func() bool { return log.Has("cannot enroll yet") })
 	c = newRealControl(t, dir, address)
 	defer c.close(t)
 	select {
@@ -199,7 +199,7 @@ func TestEnrolmentEndsWithItsContext(t *testing.T) {
 		_, err := Enroll(ctx, o)
 		ended <- err
 	}()
-	testenv.Eventually(t, "tried", func() bool { return log.Has("cannot enrol yet") })
+	testenv.Eventually(t, "tried", func() bool { return log.Has("cannot enroll yet") })
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
 		t.Errorf("the error is %v", err)
@@ -221,7 +221,7 @@ func TestRepeatedFailureToEnrolIsLoggedOnce(t *testing.T) {
 	if _, err := Enroll(ctx, o); !errors.Is(err, context.Canceled) {
 		t.Errorf("the error is %v", err)
 	}
-	if got := strings.Count(log.String(), `level=WARN msg="cannot enrol yet`); got != 1 {
+	if got := strings.Count(log.String(), `level=WARN msg="cannot enroll yet`); got != 1 {
 		t.Errorf("%d warnings after %d attempts:\n%s", got, attempts, log)
 	}
 }

@@ -44,7 +44,7 @@ func (s *session) activate(id *Identity) {
 	a.identity.Store(id)
 	if a.options.OnIdentity != nil {
 		if err := a.options.OnIdentity(id); err != nil {
-			a.options.Logger.Error("cannot use the keys that control sent", "error", err)
+			a.options.Logger.Error("cannot use the keys from the control node", "error", err)
 			a.gossipKeysDigest, a.releaseKeysUnused = nil, true
 			return
 		}

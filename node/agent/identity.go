@@ -82,7 +82,7 @@ func LoadIdentity(dataDir string) (*Identity, error) {
 		return nil, fmt.Errorf("read the node's identity: %w", err)
 	}
 	if info.Size() > maxIdentityBytes {
-		return nil, damagedError(path, fmt.Errorf("it has %d bytes", info.Size()))
+		return nil, damagedError(path, fmt.Errorf("unexpected size of %d bytes", info.Size()))
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -102,7 +102,7 @@ func damagedError(path string, how error) error {
 	if errors.As(how, new(*datafile.VersionError)) {
 		return fmt.Errorf("%s cannot be read: %w", path, how)
 	}
-	return fmt.Errorf("%s is damaged (%w); to enroll the node again, run pyservectl node revoke with its name, "+
+	return fmt.Errorf("%s is corrupt (%w); to enroll the node again, run pyservectl node revoke with its name, "+
 		"remove the file and start the node with a join token", path, how)
 }
 

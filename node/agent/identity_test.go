@@ -203,9 +203,9 @@ func TestAuthorityHashOfAToken(t *testing.T) {
 		"empty":               {"", "four fields"},
 		"five fields":         {good + ".x", "four fields"},
 		"a control token":     {joinToken(t, s.authority, identity.TokenControl), "this is a control token"},
-		"another prefix":      {"psx1" + strings.TrimPrefix(good, "psj1"), "damaged"},
-		"a short hash":        {good[:len(good)-2], "damaged"},
-		"a hash that is none": {good[:len(good)-1] + "x", "damaged"},
+		"another prefix":      {"psx1" + strings.TrimPrefix(good, "psj1"), "malformed"},
+		"a short hash":        {good[:len(good)-2], "malformed"},
+		"a hash that is none": {good[:len(good)-1] + "x", "malformed"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pin, err := authorityHash(tt.token)

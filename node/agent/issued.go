@@ -123,7 +123,7 @@ func (a *Agent) useIssued(next map[string][]byte, version *fleetv1.IssuedVersion
 		return
 	}
 	if state.invalid = errors.Join(problems...); state.invalid != nil {
-		a.options.Logger.Error("cannot use everything that control has issued", "reason", state.invalid)
+		a.options.Logger.Error("cannot use some issued entries", "reason", state.invalid)
 	}
 }
 
@@ -244,7 +244,7 @@ func (a *Agent) issuedNotes() (notes []string) {
 			"and a restart without control would serve older ones: %v", err))
 	}
 	if err := a.issued.invalid; err != nil {
-		notes = append(notes, fmt.Sprintf("it cannot use everything that control has issued: %s",
+		notes = append(notes, fmt.Sprintf("it cannot use some issued entries: %s",
 			strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	return notes

@@ -46,14 +46,14 @@ func decodeIssuedFile(data []byte) (*fleetv1.Issued, error) {
 	line, _, _ := bytes.Cut(data, []byte("\n"))
 	version := 0
 	if _, err := fmt.Sscanf(string(line)+"\n", issuedFormat, &version); err != nil || version < 1 {
-		return nil, errors.New("it is not a file of issued certificates, or damaged")
+		return nil, errors.New("corrupt file, or not an issued certificates file")
 	}
 	if err := datafile.Check(version, issuedVersion); err != nil {
 		return nil, err
 	}
 	end := len(data) - sha256.Size
 	if end < len(line)+1 || sha256.Sum256(data[:end]) != [sha256.Size]byte(data[end:]) {
-		return nil, errors.New("it is damaged: its checksum does not match")
+		return nil, errors.New("corrupt file: checksum mismatch")
 	}
 	m := &fleetv1.Issued{}
 	return m, proto.Unmarshal(data[len(line)+1:end], m)

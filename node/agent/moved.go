@@ -15,7 +15,7 @@ import (
 )
 
 // errForeignControl is returned if a control node's certificate was issued by an untrusted CA.
-var errForeignControl = errors.New("this control belongs to another cluster, or has lost its data and created a new one; " +
+var errForeignControl = errors.New("this control node belongs to another cluster, or has lost its data and created a new one; " +
 	"to join it, start the node with its join token")
 
 // controlCredentials returns the node's TLS credentials. They record in to whether the peer's CA is
@@ -61,7 +61,7 @@ func (a *Agent) joinCluster(ctx context.Context, control *established, err error
 		a.foreign, a.disk.epoch = true, 0
 		a.issued.version = &fleetv1.IssuedVersion{} // the old cluster's entries stay in use until replaced
 	}
-	a.options.Logger.Info("joined the cluster of this control with the join token; serving the last configuration until it sends one",
+	a.options.Logger.Info("joined this control node's cluster with the join token; serving the last configuration until it sends one",
 		"control", control.Address)
 	return nil
 }

@@ -116,7 +116,7 @@ func (s *session) prepare(o *offer) error {
 // withDiskAdvice adds advice to a disk-full error.
 func withDiskAdvice(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return fmt.Errorf("%w; make room there and apply again", err)
+		return fmt.Errorf("%w; free some disk space and apply again", err)
 	}
 	return err
 }

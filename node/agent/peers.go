@@ -46,7 +46,7 @@ const (
 // current.
 var (
 	errOlder      = errors.New("the peer serves nothing newer")
-	errOtherEpoch = errors.New("the peer serves a release of another epoch, which only control may send")
+	errOtherEpoch = errors.New("the peer serves a release from another epoch, which only a control node may send")
 	errRejected   = errors.New("this node could not serve the peer's release a moment ago")
 )
 
@@ -268,7 +268,7 @@ func (f *peerFollower) serve(fetched *peer.Fetched) bool {
 	}
 	a.sourcePeer = fetched.From
 	a.peers.add("served")
-	a.options.Logger.Info("fetched the revision from a peer, because no control is reachable",
+	a.options.Logger.Info("fetched the revision from a peer, because no control node is reachable",
 		"revision", fetched.Release.GetRevision(), "peer", fetched.From, "resources", fetched.Bodies, "bytes", fetched.Bytes)
 	return true
 }

@@ -193,7 +193,7 @@ func TestStatusNotesARevisionFromAPeer(t *testing.T) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		notes := r.notes()
-		return len(notes) == 1 && notes[0] == "revision 7 came from peer n2, because no control was reachable"
+		return len(notes) == 1 && notes[0] == "revision 7 came from peer n2, because no control node was reachable"
 	})
 }
 

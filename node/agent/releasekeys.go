@@ -156,7 +156,7 @@ func (s *session) updateReleaseKeys(id *Identity, keys [][]byte) bool {
 		return false
 	}
 	id.setReleaseKeys(keys)
-	s.agent.options.Logger.Info("control has changed the keys that verify revisions", "keys", len(keys))
+	s.agent.options.Logger.Info("the release keys have changed", "keys", len(keys))
 	return true
 }
 

@@ -67,7 +67,7 @@ func TestErrorForALongExpiredCertificateHasTheRemedy(t *testing.T) {
 	clock.advance(32 * 24 * time.Hour)
 	r.run()
 	testenv.Eventually(t, "logged", func() bool {
-		return r.log.Has("too long ago to be renewed; to enrol the node anew, run pyservectl node revoke n1, remove identity.json")
+		return r.log.Has("too long ago to be renewed; to re-enroll the node, run pyservectl node revoke n1, remove identity.json")
 	})
 }
 
@@ -180,7 +180,7 @@ func TestClockAheadCausesOneRenewal(t *testing.T) {
 	if n := s.renewals.Load(); n != 1 {
 		t.Errorf("%d renewals within 3 s", n)
 	}
-	if !r.log.Has("this machine's clock differs from control's") {
+	if !r.log.Has("this machine's clock differs from the control node's") {
 		t.Error("the log does not have the cause")
 	}
 	s.clock.advance(renewalInterval)

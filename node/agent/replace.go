@@ -8,7 +8,7 @@ import (
 )
 
 // errReplaced terminates a session after Replace.
-var errReplaced = errors.New("another process continues as this node")
+var errReplaced = errors.New("another process has taken over this node")
 
 const (
 	// freezePoll is the interval at which Freeze checks whether a rollout has finished.

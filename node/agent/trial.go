@@ -37,7 +37,7 @@ func openTrial(directory *bundle.Directory, now func() time.Time, logger *slog.L
 	t := &trial{directory: directory, now: now, logger: logger}
 	mark, err := directory.Trial()
 	if err != nil {
-		logger.Error("ignored a damaged trial mark: earlier crashes do not count", "reason", err)
+		logger.Error("ignored a corrupt trial mark: earlier crashes do not count", "reason", err)
 		return t
 	}
 	t.mark = mark

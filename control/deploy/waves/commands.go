@@ -17,7 +17,7 @@ import (
 )
 
 // ErrNoRollout is returned by Change if no wave rollout is running.
-var ErrNoRollout = errors.New("no revision is being rolled out in waves: pyservectl rollout status shows how the latest rollout ended, pyservectl apply --strategy waves begins one")
+var ErrNoRollout = errors.New("no revision is being rolled out in waves: pyservectl rollout status shows how the latest rollout ended, pyservectl apply --strategy waves starts one")
 
 var StateNames = map[storev1.RolloutState]string{
 	storev1.RolloutState_ROLLOUT_STATE_RUNNING: "running", storev1.RolloutState_ROLLOUT_STATE_PAUSED: "paused",
@@ -61,7 +61,7 @@ func (w *Runner) waitingFor() string {
 	if !w.options.Leadership.DirectsNodes() {
 		reason = "no leader can be reached, so the nodes are neither compared nor rolled back"
 	} else if diskErr != nil {
-		reason = strings.TrimPrefix(reason+"; "+"no further wave can begin", "; ")
+		reason = strings.TrimPrefix(reason+"; "+"the next wave cannot start", "; ")
 	}
 	if diskErr != nil {
 		reason = strings.TrimPrefix(reason+"; "+diskErr.Error(), "; ")
@@ -134,7 +134,7 @@ func (w *Runner) change(ctx context.Context, action operatorv1.RolloutAction, re
 		w.waiting.Store("")
 		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_RUNNING })
 	case operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE:
-		return w.complete(ctx, r, "a user has promoted it")
+		return w.complete(ctx, r, "promoted by a user")
 	case operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT:
 		return w.abort(ctx, r, request)
 	}
@@ -175,9 +175,9 @@ func (w *Runner) Start(ctx context.Context, p store.Proposal, settings *resource
 		Staged: staged, RequestId: p.Request[:], Settings: settings, State: storev1.RolloutState_ROLLOUT_STATE_RUNNING, Skip: skip,
 	}
 	if err := w.store.PutRollout(ctx, r, w.Latest()); err != nil {
-		return fmt.Errorf("begin the rollout in waves (pyservectl rollout status shows whether it has begun): %w", err)
+		return fmt.Errorf("start the wave rollout (pyservectl rollout status shows whether it started): %w", err)
 	}
 	w.waiting.Store("measuring the baseline")
-	w.logger.Info("began a rollout in waves", "revision", p.Release.GetRevision(), "digest", p.Bundle.Digest().Short(), "author", p.Author)
+	w.logger.Info("started a wave rollout", "revision", p.Release.GetRevision(), "digest", p.Bundle.Digest().Short(), "author", p.Author)
 	return nil
 }

@@ -24,7 +24,7 @@ func (w *Runner) end(ctx context.Context, r *storev1.Rollout, state storev1.Roll
 	return w.endAs(ctx, r, next)
 }
 
-const abortReason = "a user has ended the rollout"
+const abortReason = "a user aborted the rollout"
 
 // abort ends the rollout for an operator. request is the call's idempotency key, if any.
 func (w *Runner) abort(ctx context.Context, r *storev1.Rollout, request []byte) error {
@@ -49,7 +49,7 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 		return err
 	}
 	w.options.Journal.Add(journal.RolloutEnded, journal.Revision(number), fmt.Sprintf("nodes return to revision %d: %s", active, reason))
-	w.logger.Warn("ended a rollout in waves; the nodes return to the active revision", "revision", number, "reason", reason)
+	w.logger.Warn("aborted a wave rollout; the nodes return to the active revision", "revision", number, "reason", reason)
 	if err != nil || !w.options.Leadership.DirectsNodes() { // recordEnd or the next leader does the rest
 		return nil
 	}

@@ -126,7 +126,7 @@ func (w *Runner) step(ctx context.Context) (lookNow bool) {
 	w.sampleNow = false
 	err := w.advance(ctx, r)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, store.ErrConflict) && w.store.IsLeader() {
-		w.logger.Warn("cannot continue the rollout in waves yet; trying again", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
+		w.logger.Warn("cannot continue the wave rollout yet; retrying", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
 	}
 	return w.sampleNow
 }
@@ -215,7 +215,7 @@ func (w *Runner) expand(ctx context.Context, r *storev1.Rollout, m Snapshot, d D
 	wave, total := w.progress(next)
 	text := fmt.Sprintf("wave %d of %d: %d of %d nodes get it", wave, total, len(chosen), len(all))
 	w.options.Journal.Add(journal.RolloutWave, journal.Revision(r.GetRevision().GetRelease().GetRevision()), text)
-	w.logger.Info("next wave of a rollout", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave, "nodes", d.Nodes)
+	w.logger.Info("starting the next wave", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave, "nodes", d.Nodes)
 	return nil
 }
 

@@ -54,7 +54,7 @@ func (t *Tracker) Latest() *storev1.Rollout {
 	}
 	r, err := t.store.Rollout()
 	if err != nil {
-		t.logger.Error("cannot read the state of the rollout in waves", "error", err)
+		t.logger.Error("cannot read the wave rollout state", "error", err)
 	}
 	return r
 }
@@ -98,7 +98,7 @@ func (t *Tracker) FollowStore() {
 	}
 	target, _, err := t.Content(r)
 	if err != nil {
-		t.logger.Error("cannot read the revision that is rolled out in waves", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
+		t.logger.Error("cannot read the wave rollout's revision", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
 		return
 	}
 	if r.GetWave() > 0 {
@@ -156,7 +156,7 @@ func (t *Tracker) BusyReason() string {
 	if !IsOpen(r) || t.superseded(r) {
 		return fmt.Sprintf("the rollout of revision %d is ending; try again in a moment", number)
 	}
-	return fmt.Sprintf("revision %d is being rolled out in waves: wait (pyservectl rollout status), or end that with pyservectl rollout abort or promote", number)
+	return fmt.Sprintf("revision %d is being rolled out in waves: wait (pyservectl rollout status), or end it with pyservectl rollout abort or promote", number)
 }
 
 // StartedBy reports whether the request with this ID started the latest rollout.

@@ -123,7 +123,7 @@ func (s *session) handleResult(m *fleetv1.NodeResult) {
 	delete(s.commands, m.GetId())
 	m.Backends = m.Backends[:min(len(m.Backends), maxResultBackends)]
 	if proto.Size(m) > maxResultBytes {
-		m = &fleetv1.NodeResult{Id: m.GetId(), Reason: "the node's result is too long to be shown"}
+		m = &fleetv1.NodeResult{Id: m.GetId(), Reason: "the node's result is too large to display"}
 	}
 	c.result <- m
 }

@@ -217,7 +217,7 @@ func TestNeedFullIsSentTheFullBundleOnce(t *testing.T) {
 		c.Send(fleettest.NeedFull(head.GetNonce(), "still"))
 		expectNoMessage(t, c)
 		state, note := f.Progress("a", two)
-		if state != rollout.Refused || note != "cannot read the whole bundle: still" {
+		if state != rollout.Refused || note != "cannot read the full bundle: still" {
 			t.Fatalf("state %d, note %q: a node must not be sent whole bundles in a circle", state, note)
 		}
 		// After the delay the bundle is sent in full again, until one is committed.

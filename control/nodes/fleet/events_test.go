@@ -49,7 +49,7 @@ func TestJournalRecordsConnectsAndDisconnects(t *testing.T) {
 		f.SetTarget(newTarget(t, 4, map[string]string{"a": "1"}))
 		checkEvents(t, newEvents())
 		n1.Leave()
-		checkEvents(t, newEvents(), "node-left n1 it stopped on purpose")
+		checkEvents(t, newEvents(), "node-left n1 it shut down gracefully")
 		n2.Close()
 		checkEvents(t, newEvents(), "node-disconnected n2 its connection ended: connection reset by peer")
 		connect(f, n1)

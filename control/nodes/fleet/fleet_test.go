@@ -109,7 +109,7 @@ func TestNodeThatLacksAnOptionIsNotOfferedTheBundle(t *testing.T) {
 		checkProgress(t, f, "older", one, rollout.Committed)
 
 		f.Propose(two)
-		const reason = "its version does not know `auth`: upgrade the node, or apply without it"
+		const reason = "its version does not support `auth`: upgrade the node, or apply without it"
 		if state, note := f.Progress("older", two); state != rollout.Refused || note != reason {
 			t.Errorf("right after the proposal, the state is %d, %q", state, note)
 		}
@@ -308,7 +308,7 @@ func TestWrongCommittedReleaseIsARefusal(t *testing.T) {
 		f.SetTarget(target)
 		connect(f, a)
 		state, note := f.Progress("a", target)
-		if state != rollout.Refused || !strings.Contains(note, "another bundle") {
+		if state != rollout.Refused || !strings.Contains(note, "a bundle other than") {
 			t.Errorf("state %d, note %q", state, note)
 		}
 		if n := f.Nodes()[0]; !n.Rejected || n.Serves(target.Release) {

@@ -19,9 +19,9 @@ var (
 	// ErrFollowerHello means that the stream did not begin with an Attendance message.
 	ErrFollowerHello = errors.New("the follower did not begin its stream with an Attendance message")
 	// ErrSuperseded means that the follower opened another stream.
-	ErrSuperseded = errors.New("the control opened a newer stream")
+	ErrSuperseded = errors.New("the control node opened a newer stream")
 	// ErrLeadershipLost means that this control node is no longer the leader.
-	ErrLeadershipLost = errors.New("this control is no longer the leader")
+	ErrLeadershipLost = errors.New("this control node is no longer the leader")
 )
 
 // FollowerStream is the leader's end of a follower's gRPC stream.
@@ -117,7 +117,7 @@ func (f *Fleet) addFollower(fl *follower) error {
 		old.disconnectNodes()
 	}
 	f.followers[fl.id] = fl
-	f.options.Journal.Add(journal.ControlConnected, fl.name, "it is a follower of this control")
+	f.options.Journal.Add(journal.ControlConnected, fl.name, "joined as a follower")
 	f.group.Go(func() { fl.end(fl.send()) })
 	f.group.Go(func() { fl.end(fl.receive()) })
 	fl.wakeUp()

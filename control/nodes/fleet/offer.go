@@ -186,7 +186,7 @@ func (s *session) refuseUnsupported(target *Target) (log func()) {
 	if len(missing) > 1 {
 		without = "them"
 	}
-	reason := fmt.Sprintf("its version does not know `%s`: upgrade the node, or apply without %s", strings.Join(missing, "`, `"), without)
+	reason := fmt.Sprintf("its version does not support `%s`: upgrade the node, or apply without %s", strings.Join(missing, "`, `"), without)
 	log = s.refuse(target, boundRefusals([]*fleetv1.Refusal{{Reason: reason}}))
 	s.refused.retry = s.fleet.options.Now().Add(untilReconnect)
 	s.fleet.notify()
@@ -219,7 +219,7 @@ func (s *session) refuse(target *Target, refusals []*fleetv1.Refusal) (log func(
 
 func (s *session) recordCommit(applied *fleetv1.Release) (log func()) {
 	if !sameRelease(applied, s.offer.target.Release) {
-		return s.recordRefusal([]*fleetv1.Refusal{{Reason: "reports that it serves another bundle than the committed one"}})
+		return s.recordRefusal([]*fleetv1.Refusal{{Reason: "reports serving a bundle other than the committed one"}})
 	}
 	s.applied, s.needsFull, s.refused, s.offer, s.journaledRefusal = applied, false, nil, nil, ""
 	return nil
@@ -229,7 +229,7 @@ func (s *session) recordCommit(applied *fleetv1.Release) (log func()) {
 // it records a refusal instead.
 func (s *session) handleNeedFull(reason string) (log func()) {
 	if s.offer.full {
-		return s.recordRefusal([]*fleetv1.Refusal{{Reason: "cannot read the whole bundle: " + reason}})
+		return s.recordRefusal([]*fleetv1.Refusal{{Reason: "cannot read the full bundle: " + reason}})
 	}
 	s.needsFull, s.offer = true, nil
 	s.journalEvent(journal.NodeNeedsFull, s.name, reason)

@@ -59,7 +59,7 @@ var (
 	// ErrReplaced means that the node opened another stream.
 	ErrReplaced = errors.New("the node opened a newer stream")
 	// ErrDuplicateIdentity means that two running processes share a node's identity.
-	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; was its data directory copied? Enrol each node by itself")
+	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; was its data directory copied? Enroll each node separately")
 	// ErrHello means that the stream did not begin with Hello.
 	ErrHello = errors.New("the stream did not begin with Hello")
 	// ErrStalled means that the node did not receive a message within SendTimeout.
@@ -197,7 +197,7 @@ func (f *Fleet) removeSession(s *session, reason error) (left bool) {
 	last.Connected, last.Left, last.Since = false, s.leaving, f.options.Now()
 	f.disconnected[s.name] = last
 	if s.leaving {
-		f.options.Journal.Add(journal.NodeLeft, s.name, "it stopped on purpose")
+		f.options.Journal.Add(journal.NodeLeft, s.name, "it shut down gracefully")
 	} else {
 		f.options.Journal.Add(journal.NodeDisconnected, s.name, "its connection ended: "+reason.Error())
 	}

@@ -138,7 +138,7 @@ func (s *Service) ownStatus(release *fleetv1.Release) *operatorv1.NodeStatus {
 		row.State, row.Note = "joining", "has nothing to serve yet"
 	}
 	if s.options.Connected() == "" {
-		row.Note = strings.TrimPrefix(row.Note+"; has no control", "; ")
+		row.Note = strings.TrimPrefix(row.Note+"; not connected to a control node", "; ")
 	}
 	return row
 }
@@ -161,7 +161,7 @@ func memberStatus(m Member, ours *fleetv1.Release) *operatorv1.NodeStatus {
 	case m.Gossip == "left":
 		row.State = "left"
 	case m.Gossip == "dead":
-		row.State, row.Note = "disconnected", "gossip has lost it; what it served last is shown"
+		row.State, row.Note = "disconnected", "unreachable by gossip; showing its last known state"
 	case m.Draining:
 		row.State = "draining"
 	case m.Revision == 0:
@@ -193,7 +193,7 @@ func (s *Service) resources() (*model.Resources, error) {
 	}
 	r, err := b.Decode()
 	if err != nil {
-		return nil, fmt.Errorf("read what is served: %w", err)
+		return nil, fmt.Errorf("read the active config: %w", err)
 	}
 	return r, nil
 }
@@ -278,7 +278,7 @@ func (s *Service) ExplainBackend(_ context.Context, request *operatorv1.ExplainB
 func (s *Service) ExplainFailure(_ context.Context, request *operatorv1.ExplainFailureRequest) (*operatorv1.ExplainFailureResponse, error) {
 	found := s.options.Node.FailedRequest(request.GetRequestId())
 	if found == nil {
-		return nil, status.Errorf(codes.NotFound, "node %s does not know the request %.200q; without a control, ask each node with --control",
+		return nil, status.Errorf(codes.NotFound, "node %s has no record of request %.200q; without a control node, query each node with --control",
 			s.options.Name, request.GetRequestId())
 	}
 	return &operatorv1.ExplainFailureResponse{Node: s.options.Name, Request: found}, nil
@@ -325,7 +325,7 @@ func (s *Service) ListSamples(ctx context.Context, request *operatorv1.ListSampl
 		}
 		if member.Gossip != "alive" {
 			mu.Lock()
-			m.Nodes = append(m.Nodes, &operatorv1.NodeSample{Node: member.Name, Failure: "gossip has lost it"})
+			m.Nodes = append(m.Nodes, &operatorv1.NodeSample{Node: member.Name, Failure: "unreachable by gossip"})
 			mu.Unlock()
 			continue
 		}

@@ -99,7 +99,7 @@ func TestStatusCombinesTheNodeAndGossip(t *testing.T) {
 	d := newTestService(t)
 	m, err := d.GetStatus(t.Context(), &operatorv1.GetStatusRequest{})
 	if err != nil || m.GetConverged() || len(m.GetNodes()) != 1 || m.GetNodes()[0].GetState() != "joining" ||
-		m.GetNodes()[0].GetNote() != "has nothing to serve yet; has no control" {
+		m.GetNodes()[0].GetNote() != "has nothing to serve yet; not connected to a control node" {
 		t.Fatalf("before anything is served: %v, %v", m, err)
 	}
 	digest := d.serve(t)
@@ -229,7 +229,7 @@ func TestListSamplesCoversLiveNodesAndNamesDeadOnes(t *testing.T) {
 	if err != nil || len(m.GetNodes()) != 4 {
 		t.Fatalf("got %v, %v", m, err)
 	}
-	if n3 := m.GetNodes()[3]; n3.GetNode() != "n3" || n3.GetFailure() != "gossip has lost it" {
+	if n3 := m.GetNodes()[3]; n3.GetNode() != "n3" || n3.GetFailure() != "unreachable by gossip" {
 		t.Errorf("n3: %v", n3)
 	}
 	if n0 := m.GetNodes()[0]; n0.GetNode() != "n0" || n0.GetFailure() != "no response from 10.0.0.9:7946: refused" {

@@ -372,7 +372,7 @@ func TestConnectionsAndCallsAreBounded(t *testing.T) {
 		s.transfers <- struct{}{}
 	}
 	_, failed, err := fetchWith(t, enrol(t, a, "n1"), nil, node)
-	if err == nil || !strings.Contains(failed["n2"].Error(), "too many transfers at once") || s.Rejected() != 1 {
+	if err == nil || !strings.Contains(failed["n2"].Error(), "too many concurrent transfers") || s.Rejected() != 1 {
 		t.Errorf("%v, failures: %v, counted %d", err, failed, s.Rejected())
 	}
 	for range maxTransfers {

@@ -109,7 +109,7 @@ func NewServer(o ServerOptions) *Server {
 	}
 	s.serving.Go(func() {
 		if err := s.grpc.Serve(s.queue); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
-			o.Logger.Error("the service for peers has failed; other nodes cannot fetch the configuration from this one", "error", err)
+			o.Logger.Error("the peer service failed; other nodes cannot fetch the configuration from this one", "error", err)
 		}
 	})
 	return s
@@ -130,7 +130,7 @@ func authorize(ctx context.Context, cluster, method string) error {
 	case !member && strings.HasPrefix(method, "/"+operatorv1.Operator_ServiceDesc.ServiceName+"/"):
 		return nil
 	}
-	return status.Errorf(codes.PermissionDenied, "a certificate of the role %s may not call %s here", role, method)
+	return status.Errorf(codes.PermissionDenied, "a certificate with role %s may not call %s here", role, method)
 }
 
 // callerOf returns the role and name in the caller's certificate.
@@ -179,7 +179,7 @@ func (s *Server) Stop(ctx context.Context) error {
 func (s *Server) Head(context.Context, *peerv1.HeadRequest) (*peerv1.HeadResponse, error) {
 	release, _ := s.options.Bundle()
 	if release == nil {
-		return nil, status.Error(codes.NotFound, "this node offers no bundle: it serves none, or it is connected to a control")
+		return nil, status.Error(codes.NotFound, "this node offers no bundle: it serves none, or it is connected to a control node")
 	}
 	return &peerv1.HeadResponse{Release: release}, nil
 }
@@ -195,7 +195,7 @@ func (s *Server) startTransfer(digest []byte) (b *bundle.Bundle, end func(), err
 		return b, func() { <-s.transfers }, nil
 	default:
 		s.rejected.Add(1)
-		return nil, nil, status.Error(codes.ResourceExhausted, "too many transfers at once")
+		return nil, nil, status.Error(codes.ResourceExhausted, "too many concurrent transfers")
 	}
 }
 

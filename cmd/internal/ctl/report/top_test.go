@@ -138,13 +138,13 @@ func TestTopTable(t *testing.T) {
 }
 
 func TestTopNodeWithoutSample(t *testing.T) {
-	looks := map[string]*operatorv1.NodeSample{"n1": {Failure: "gossip has lost it"}}
+	looks := map[string]*operatorv1.NodeSample{"n1": {Failure: "unreachable by gossip"}}
 	var out bytes.Buffer
 	if err := PrintTop("table", &out, TopOf(looks, looks, 10)); err != nil {
 		t.Fatal(err)
 	}
 	if _, row, _ := strings.Cut(out.String(), "\n"); strings.Contains(strings.TrimPrefix(row, "n1"), "0") ||
-		!strings.Contains(row, "gossip has lost it") {
+		!strings.Contains(row, "unreachable by gossip") {
 		t.Errorf("printed\n%s", &out)
 	}
 }

@@ -100,7 +100,7 @@ func (k knowsRequest) ExplainFailure(
 	_ context.Context, m *operatorv1.ExplainFailureRequest, _ ...grpc.CallOption,
 ) (*operatorv1.ExplainFailureResponse, error) {
 	if m.GetRequestId() != k.id {
-		return nil, status.Error(codes.NotFound, "no node knows the request")
+		return nil, status.Error(codes.NotFound, "no node has a record of request")
 	}
 	return &operatorv1.ExplainFailureResponse{Node: "n1", Request: &fleetv1.FailedRequest{RequestId: k.id, Status: 502}}, nil
 }

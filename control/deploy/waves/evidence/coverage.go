@@ -28,7 +28,7 @@ func (c *Comparison) coverage(limit float64, sufficient bool) string {
 	case requests == 0:
 		return "no requests on nodes with the new revision, so nothing was compared"
 	case compared == 0:
-		return served + "; no route has had enough of them to be compared"
+		return served + "; no route had enough traffic to compare"
 	case len(few) == 0 && !sufficient:
 		return served + "; too few of them in this wave"
 	case len(few) == 0:
@@ -39,5 +39,5 @@ func (c *Comparison) coverage(limit float64, sufficient bool) string {
 	if more := len(few) - namedRoutes; more > 0 {
 		names += fmt.Sprintf(" and %d more", more)
 	}
-	return fmt.Sprintf("%s; %d of %d routes with traffic were compared, and too few requests were for %s", served, compared, compared+len(few), names)
+	return fmt.Sprintf("%s; %d of %d routes with traffic were compared, with too few requests for %s", served, compared, compared+len(few), names)
 }

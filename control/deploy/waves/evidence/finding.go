@@ -76,7 +76,7 @@ func (c *Comparison) lostRoute() (worst Result, ok bool) {
 func (c *Comparison) lost(route string) Result {
 	all := c.routes[allRequests]
 	r := Result{Route: route, Metric: Lost, Updated: all.start.updated.share(ClientErrors), Others: all.start.others.share(ClientErrors)}
-	r.Reason = fmt.Sprintf("%s gets no requests on nodes with the new revision; instead, %s of all %d requests there got a status of 400 to 499, %s of %d on the others",
+	r.Reason = fmt.Sprintf("%s gets no requests on nodes with the new revision; instead, %s of all %d requests there got a 4xx status, %s of %d on the others",
 		nameOf(route), percent(r.Updated), r.Updated.Requests, percent(r.Others), r.Others.Requests)
 	return r
 }
@@ -94,9 +94,9 @@ func nameOf(route string) string {
 
 // sentence describes the figures of a result.
 func (s *suspicion) sentence(r *Result) string {
-	what := map[Metric]string{Errors: "failed", ClientErrors: "got a status of 400 to 499", Slow: "were slow"}[r.Metric]
+	what := map[Metric]string{Errors: "failed", ClientErrors: "got a 4xx status", Slow: "were slow"}[r.Metric]
 	if r.Metric == Errors && s.updated.noResponse > s.updated.bad[Errors]/2 {
-		what = "failed without a response of a backend"
+		what = "failed without a backend response"
 	}
 	return fmt.Sprintf("%s: %s of %d requests %s on nodes with the new revision, %s of %d on the others", nameOf(r.Route),
 		percent(r.Updated), r.Updated.Requests, what, percent(r.Others), r.Others.Requests)

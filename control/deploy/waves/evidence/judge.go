@@ -176,7 +176,7 @@ func (c *Comparison) oneClient(all *suspicion) bool {
 func (c *Comparison) sufficient(limit float64) Result {
 	all := c.routes[allRequests]
 	if all == nil {
-		return Result{Reason: "no node has reported twice yet"}
+		return Result{Reason: "no node has sent two samples yet"}
 	}
 	result := Result{Verdict: NotWorse, Updated: all.updated.share(Errors), Others: all.others.share(Errors)}
 	for name, r := range c.routes {
