@@ -24,7 +24,9 @@ var tokenKinds = map[operatorv1.TokenKind]identity.TokenKind{
 	operatorv1.TokenKind_TOKEN_KIND_CONTROL: identity.TokenControl,
 }
 
-func (a *accessServer) CreateToken(ctx context.Context, m *operatorv1.CreateTokenRequest) (*operatorv1.CreateTokenResponse, error) {
+func (a *accessServer) CreateToken(
+	ctx context.Context, m *operatorv1.CreateTokenRequest,
+) (*operatorv1.CreateTokenResponse, error) {
 	token, made, err := a.control.Tokens.Create(ctx, access.TokenRequest{
 		Kind: tokenKinds[m.GetKind()], TTL: m.GetTtl().AsDuration(), Uses: m.GetUses(), Pattern: m.GetNodePattern(),
 		Replace: m.GetReplace(), Author: caller(ctx).Name,
@@ -43,7 +45,9 @@ func (a *accessServer) ListTokens(context.Context, *operatorv1.ListTokensRequest
 	return m, nil
 }
 
-func (a *accessServer) RevokeToken(ctx context.Context, m *operatorv1.RevokeTokenRequest) (*operatorv1.RevokeTokenResponse, error) {
+func (a *accessServer) RevokeToken(
+	ctx context.Context, m *operatorv1.RevokeTokenRequest,
+) (*operatorv1.RevokeTokenResponse, error) {
 	revoked, file, err := a.control.Tokens.Revoke(ctx, m.GetId())
 	if err != nil {
 		return nil, err
@@ -75,12 +79,15 @@ func (a *accessServer) RevokeNode(ctx context.Context, m *operatorv1.RevokeNodeR
 	return &operatorv1.RevokeNodeResponse{Connected: connected}, nil
 }
 
-func (a *accessServer) CreateContext(ctx context.Context, m *operatorv1.CreateContextRequest) (*operatorv1.CreateContextResponse, error) {
+func (a *accessServer) CreateContext(
+	ctx context.Context, m *operatorv1.CreateContextRequest,
+) (*operatorv1.CreateContextResponse, error) {
 	role, err := identity.ParseUserRole(m.GetRole())
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
-	issued, err := a.control.Contexts.Create(ctx, caller(ctx).Name, m.GetName(), role, m.GetCertificateRequest(), m.GetTtl().AsDuration())
+	issued, err := a.control.Contexts.Create(ctx, caller(ctx).Name, m.GetName(), role, m.GetCertificateRequest(),
+		m.GetTtl().AsDuration())
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +103,9 @@ func (a *accessServer) ListContexts(context.Context, *operatorv1.ListContextsReq
 	}, nil
 }
 
-func (a *accessServer) RevokeContext(ctx context.Context, m *operatorv1.RevokeContextRequest) (*operatorv1.RevokeContextResponse, error) {
+func (a *accessServer) RevokeContext(
+	ctx context.Context, m *operatorv1.RevokeContextRequest,
+) (*operatorv1.RevokeContextResponse, error) {
 	revoked, known, err := a.control.Contexts.Revoke(ctx, m.GetName())
 	if err != nil {
 		return nil, err
@@ -108,7 +117,8 @@ func contextSummaries(all []access.ContextState) []*operatorv1.ContextSummary {
 	var out []*operatorv1.ContextSummary
 	for _, c := range all {
 		out = append(out, &operatorv1.ContextSummary{
-			Name: c.Name, Role: c.Role, Issued: timestamppb.New(c.Issued), Expires: timestamppb.New(c.Expires), Author: c.Author, Revoked: c.Revoked,
+			Name: c.Name, Role: c.Role, Issued: timestamppb.New(c.Issued), Expires: timestamppb.New(c.Expires),
+			Author: c.Author, Revoked: c.Revoked,
 			EndsWithRotation: c.Replaced && c.Rotating, Refused: c.Replaced && !c.Rotating,
 		})
 	}

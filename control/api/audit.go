@@ -60,7 +60,9 @@ func addressOf(ctx context.Context) string {
 	return ""
 }
 
-func (a *accessServer) ListAudit(_ *operatorv1.ListAuditRequest, stream grpc.ServerStreamingServer[operatorv1.ListAuditResponse]) error {
+func (a *accessServer) ListAudit(
+	_ *operatorv1.ListAuditRequest, stream grpc.ServerStreamingServer[operatorv1.ListAuditResponse],
+) error {
 	anchor, entries := a.control.Audit.Entries()
 	first := &operatorv1.ListAuditResponse{AnchorSequence: anchor.Sequence, AnchorHash: anchor.Hash[:]}
 	if err := stream.Send(first); err != nil {

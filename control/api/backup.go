@@ -74,7 +74,9 @@ func (a *accessServer) Restore(stream grpc.BidiStreamingServer[operatorv1.Restor
 	return stream.Send(&operatorv1.RestoreResponse{Message: &operatorv1.RestoreResponse_Result{Result: result}})
 }
 
-func receiveBackup(stream grpc.BidiStreamingServer[operatorv1.RestoreRequest, operatorv1.RestoreResponse], file *os.File) (size int64, sealKey []byte, err error) {
+func receiveBackup(
+	stream grpc.BidiStreamingServer[operatorv1.RestoreRequest, operatorv1.RestoreResponse], file *os.File,
+) (size int64, sealKey []byte, err error) {
 	for {
 		m, err := stream.Recv()
 		if err != nil {

@@ -101,15 +101,19 @@ func NewStartingServer(name, instance string, token preshared.Token, state func(
 	if err != nil {
 		return nil, err
 	}
-	config := &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, GetCertificate: func(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		if h.ServerName != preshared.ServerName {
-			return nil, errors.New("this control node does not serve a cluster yet")
-		}
-		return certificate, nil
-	}}
+	config := &tls.Config{
+		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true,
+		GetCertificate: func(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			if h.ServerName != preshared.ServerName {
+				return nil, errors.New("this control node does not serve a cluster yet")
+			}
+			return certificate, nil
+		},
+	}
 	s := grpc.NewServer(
 		grpc.Creds(newConnections(config, func(tls.ConnectionState) bool { return true })),
-		grpc.ConnectionTimeout(10*time.Second), grpc.MaxConcurrentStreams(4), grpc.MaxRecvMsgSize(4<<10), grpc.MaxHeaderListSize(8<<10),
+		grpc.ConnectionTimeout(10*time.Second), grpc.MaxConcurrentStreams(4), grpc.MaxRecvMsgSize(4<<10),
+		grpc.MaxHeaderListSize(8<<10),
 	)
 	fleetv1.RegisterEnrollmentServer(s, &starting{token: token, name: name, instance: instance, state: state})
 	return s, nil
@@ -122,7 +126,9 @@ func newTemporaryCertificate() (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{preshared.ServerName}, NotAfter: time.Now().AddDate(1, 0, 0)}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), DNSNames: []string{preshared.ServerName}, NotAfter: time.Now().AddDate(1, 0, 0),
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		return nil, err
@@ -191,7 +197,8 @@ func stateOf(ctx context.Context, token preshared.Token, address string) bootstr
 	m, err := token.Verify(ctx, address, dialer.Dial)
 	if err == nil {
 		return bootstrap.Peer{
-			Address: address, Name: m.GetName(), Instance: string(m.GetInstance()), State: states[m.GetState()], CAHash: m.GetAuthority(),
+			Address: address, Name: m.GetName(), Instance: string(m.GetInstance()), State: states[m.GetState()],
+			CAHash: m.GetAuthority(),
 		}
 	}
 	var network *net.OpError
@@ -205,7 +212,9 @@ func stateOf(ctx context.Context, token preshared.Token, address string) bootstr
 }
 
 // JoinPreshared is like [Join] but uses a pre-shared token.
-func JoinPreshared(ctx context.Context, address string, token preshared.Token, m *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
+func JoinPreshared(
+	ctx context.Context, address string, token preshared.Token, m *fleetv1.JoinRequest,
+) (*fleetv1.JoinResponse, error) {
 	proving, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	proved, err := token.Verify(proving, address, dialer.Dial)

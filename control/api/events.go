@@ -11,7 +11,9 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func (o *operator) WatchEvents(request *operatorv1.WatchEventsRequest, stream grpc.ServerStreamingServer[operatorv1.WatchEventsResponse]) error {
+func (o *operator) WatchEvents(
+	request *operatorv1.WatchEventsRequest, stream grpc.ServerStreamingServer[operatorv1.WatchEventsResponse],
+) error {
 	j := o.control.Journal
 	events, last := j.Recent(int(request.GetLimit()))
 	if err := sendEvents(stream, events, 0); err != nil || !request.GetFollow() {

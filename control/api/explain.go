@@ -10,14 +10,20 @@ func (o *operator) Explain(ctx context.Context, request *operatorv1.ExplainReque
 	return o.control.Queries.Explain(ctx, request)
 }
 
-func (o *operator) ExplainBackend(ctx context.Context, request *operatorv1.ExplainBackendRequest) (*operatorv1.ExplainBackendResponse, error) {
+func (o *operator) ExplainBackend(
+	ctx context.Context, request *operatorv1.ExplainBackendRequest,
+) (*operatorv1.ExplainBackendResponse, error) {
 	return o.control.Queries.ExplainBackend(ctx, request)
 }
 
-func (o *operator) ExplainFailure(ctx context.Context, request *operatorv1.ExplainFailureRequest) (*operatorv1.ExplainFailureResponse, error) {
+func (o *operator) ExplainFailure(
+	ctx context.Context, request *operatorv1.ExplainFailureRequest,
+) (*operatorv1.ExplainFailureResponse, error) {
 	return o.control.Commands.ExplainFailure(ctx, request.GetRequestId())
 }
 
-func (o *operator) ListFailures(ctx context.Context, request *operatorv1.ListFailuresRequest) (*operatorv1.ListFailuresResponse, error) {
+func (o *operator) ListFailures(
+	ctx context.Context, request *operatorv1.ListFailuresRequest,
+) (*operatorv1.ListFailuresResponse, error) {
 	return o.control.Commands.ListFailures(ctx, request.GetLimit()), nil
 }

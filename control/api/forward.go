@@ -40,7 +40,8 @@ const (
 )
 
 // errNoLeader is returned for mutating calls while there is no leader.
-var errNoLeader = errors.New("there is no leader because too few control nodes are reachable: nothing can be changed until a majority is back (pyservectl get controls)")
+var errNoLeader = errors.New("there is no leader because too few control nodes are reachable: " +
+	"nothing can be changed until a majority is back (pyservectl get controls)")
 
 // isForwarded reports whether another control node forwarded the call.
 func isForwarded(ctx context.Context) bool {
@@ -93,7 +94,9 @@ func outgoing(ctx context.Context) (context.Context, error) {
 
 // forwardTo returns a connection to the control node that must serve the call, or nil to serve it locally. If
 // conn is non-nil, the caller must call release when the call is done.
-func (i interceptor) forwardTo(ctx context.Context, method string, request any) (conn *grpc.ClientConn, release func(), err error) {
+func (i interceptor) forwardTo(
+	ctx context.Context, method string, request any,
+) (conn *grpc.ClientConn, release func(), err error) {
 	by := servedBy[method]
 	if i.peers == nil || by == local || i.control.Leadership.IsLeader() {
 		return nil, nil, nil
@@ -204,7 +207,9 @@ func (i interceptor) forwardUnary(ctx context.Context, conn *grpc.ClientConn, me
 
 // forwardStream proxies a stream to another control node. responded reports whether any message reached the
 // caller.
-func (i interceptor) forwardStream(stream grpc.ServerStream, conn *grpc.ClientConn, method string, info *grpc.StreamServerInfo) (responded bool, err error) {
+func (i interceptor) forwardStream(
+	stream grpc.ServerStream, conn *grpc.ClientConn, method string, info *grpc.StreamServerInfo,
+) (responded bool, err error) {
 	input, output, err := messageTypes(method)
 	if err != nil {
 		return false, err

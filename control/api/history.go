@@ -9,7 +9,9 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func (o *operator) ListRevisions(request *operatorv1.ListRevisionsRequest, stream grpc.ServerStreamingServer[operatorv1.ListRevisionsResponse]) error {
+func (o *operator) ListRevisions(
+	request *operatorv1.ListRevisionsRequest, stream grpc.ServerStreamingServer[operatorv1.ListRevisionsResponse],
+) error {
 	limit := int(request.GetLimit())
 	revisions := o.control.Revisions.List(limit)
 	var oldest uint64
@@ -42,7 +44,9 @@ func (o *operator) Rollback(request *operatorv1.RollbackRequest, stream grpc.Ser
 	})
 }
 
-func (o *operator) DiffRevisions(_ context.Context, request *operatorv1.DiffRevisionsRequest) (*operatorv1.DiffRevisionsResponse, error) {
+func (o *operator) DiffRevisions(
+	_ context.Context, request *operatorv1.DiffRevisionsRequest,
+) (*operatorv1.DiffRevisionsResponse, error) {
 	changes, err := o.control.Revisions.Compare(request.GetFrom(), request.GetTo())
 	return &operatorv1.DiffRevisionsResponse{Changes: changes}, err
 }

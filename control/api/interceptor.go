@@ -92,7 +92,10 @@ func (i interceptor) checkExpiry(from identity.Peer, method string) error {
 	case from.Role != identity.RoleNode:
 		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s", from.Name, expired)
 	case now.Sub(from.Expires) > identity.RenewGrace:
-		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s, too long ago to be renewed; to re-enroll the node, run pyservectl node revoke %s, remove identity.json from its data directory and start it with a join token",
+		return status.Errorf(codes.Unauthenticated,
+			"the certificate of %s expired on %s, too long ago to be renewed; "+
+				"to re-enroll the node, run pyservectl node revoke %s, "+
+				"remove identity.json from its data directory and start it with a join token",
 			from.Name, expired, from.Name)
 	case method != fleetv1.Fleet_Renew_FullMethodName:
 		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s; renew it first", from.Name, expired)
@@ -102,7 +105,8 @@ func (i interceptor) checkExpiry(from identity.Peer, method string) error {
 
 func permissionError(from identity.Peer, need identity.Role, method string) error {
 	if from.Role.IsUser() && need.IsUser() {
-		return status.Errorf(codes.PermissionDenied, "%s has the role %s, and %s needs the role %s", from.Name, from.Role, path.Base(method), need)
+		return status.Errorf(codes.PermissionDenied, "%s has the role %s, and %s needs the role %s", from.Name,
+			from.Role, path.Base(method), need)
 	}
 	return status.Errorf(codes.PermissionDenied, "the certificate of %s does not permit calling %s", from.Name, method)
 }
@@ -131,7 +135,9 @@ func (i interceptor) keepsConnection(state tls.ConnectionState) bool {
 	return err == nil
 }
 
-func (i interceptor) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (response any, err error) {
+func (i interceptor) unary(
+	ctx context.Context, request any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler,
+) (response any, err error) {
 	defer i.recoverPanic(info.FullMethod, &err)
 	ctx, err = i.authorize(ctx, info.FullMethod)
 	if err != nil {
@@ -162,7 +168,9 @@ func (i interceptor) unary(ctx context.Context, request any, info *grpc.UnarySer
 	return response, statusError(err)
 }
 
-func (i interceptor) stream(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
+func (i interceptor) stream(
+	server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler,
+) (err error) {
 	defer i.recoverPanic(info.FullMethod, &err)
 	ctx, err := i.authorize(stream.Context(), info.FullMethod)
 	if err != nil {

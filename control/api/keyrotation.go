@@ -9,7 +9,9 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func (a *accessServer) RotateAuthority(ctx context.Context, _ *operatorv1.RotateAuthorityRequest) (*operatorv1.RotateAuthorityResponse, error) {
+func (a *accessServer) RotateAuthority(
+	ctx context.Context, _ *operatorv1.RotateAuthorityRequest,
+) (*operatorv1.RotateAuthorityResponse, error) {
 	status, err := a.control.CARotation.Rotate(ctx)
 	if err != nil {
 		return nil, err
@@ -17,7 +19,9 @@ func (a *accessServer) RotateAuthority(ctx context.Context, _ *operatorv1.Rotate
 	return &operatorv1.RotateAuthorityResponse{Authority: caSummary(status)}, nil
 }
 
-func (a *accessServer) FinishRotation(ctx context.Context, _ *operatorv1.FinishRotationRequest) (*operatorv1.FinishRotationResponse, error) {
+func (a *accessServer) FinishRotation(
+	ctx context.Context, _ *operatorv1.FinishRotationRequest,
+) (*operatorv1.FinishRotationResponse, error) {
 	status, err := a.control.CARotation.Finish(ctx, caller(ctx))
 	if err != nil {
 		return nil, err
@@ -35,7 +39,9 @@ func caSummary(s access.CAStatus) *operatorv1.AuthoritySummary {
 	}
 }
 
-func (a *accessServer) RotateGossipKey(ctx context.Context, _ *operatorv1.RotateGossipKeyRequest) (*operatorv1.RotateGossipKeyResponse, error) {
+func (a *accessServer) RotateGossipKey(
+	ctx context.Context, _ *operatorv1.RotateGossipKeyRequest,
+) (*operatorv1.RotateGossipKeyResponse, error) {
 	status, running, err := a.control.GossipKeys.Rotate(ctx)
 	if err != nil {
 		return nil, err
@@ -43,7 +49,9 @@ func (a *accessServer) RotateGossipKey(ctx context.Context, _ *operatorv1.Rotate
 	return &operatorv1.RotateGossipKeyResponse{Key: gossipKeySummary(status), Running: running}, nil
 }
 
-func (a *accessServer) CancelGossipKey(ctx context.Context, _ *operatorv1.CancelGossipKeyRequest) (*operatorv1.CancelGossipKeyResponse, error) {
+func (a *accessServer) CancelGossipKey(
+	ctx context.Context, _ *operatorv1.CancelGossipKeyRequest,
+) (*operatorv1.CancelGossipKeyResponse, error) {
 	status, err := a.control.GossipKeys.Cancel(ctx)
 	if err != nil {
 		return nil, err
@@ -62,7 +70,9 @@ func gossipKeySummary(s access.KeyStatus) *operatorv1.GossipKeySummary {
 	}
 }
 
-func (a *accessServer) RotateReleaseKey(ctx context.Context, _ *operatorv1.RotateReleaseKeyRequest) (*operatorv1.RotateReleaseKeyResponse, error) {
+func (a *accessServer) RotateReleaseKey(
+	ctx context.Context, _ *operatorv1.RotateReleaseKeyRequest,
+) (*operatorv1.RotateReleaseKeyResponse, error) {
 	status, running, err := a.control.ReleaseKeys.Rotate(ctx)
 	if err != nil {
 		return nil, err
@@ -70,7 +80,9 @@ func (a *accessServer) RotateReleaseKey(ctx context.Context, _ *operatorv1.Rotat
 	return &operatorv1.RotateReleaseKeyResponse{Key: releaseKeySummary(status), Running: running}, nil
 }
 
-func (a *accessServer) CancelReleaseKey(ctx context.Context, _ *operatorv1.CancelReleaseKeyRequest) (*operatorv1.CancelReleaseKeyResponse, error) {
+func (a *accessServer) CancelReleaseKey(
+	ctx context.Context, _ *operatorv1.CancelReleaseKeyRequest,
+) (*operatorv1.CancelReleaseKeyResponse, error) {
 	status, err := a.control.ReleaseKeys.Cancel(ctx)
 	if err != nil {
 		return nil, err
@@ -78,7 +90,9 @@ func (a *accessServer) CancelReleaseKey(ctx context.Context, _ *operatorv1.Cance
 	return &operatorv1.CancelReleaseKeyResponse{Key: releaseKeySummary(status)}, nil
 }
 
-func (a *accessServer) GetReleaseKey(context.Context, *operatorv1.GetReleaseKeyRequest) (*operatorv1.GetReleaseKeyResponse, error) {
+func (a *accessServer) GetReleaseKey(
+	context.Context, *operatorv1.GetReleaseKeyRequest,
+) (*operatorv1.GetReleaseKeyResponse, error) {
 	return &operatorv1.GetReleaseKeyResponse{Key: releaseKeySummary(a.control.ReleaseKeys.Status())}, nil
 }
 
@@ -89,7 +103,9 @@ func releaseKeySummary(s access.KeyStatus) *operatorv1.ReleaseKeySummary {
 	}
 }
 
-func (a *accessServer) RotateSealKey(ctx context.Context, _ *operatorv1.RotateSealKeyRequest) (*operatorv1.RotateSealKeyResponse, error) {
+func (a *accessServer) RotateSealKey(
+	ctx context.Context, _ *operatorv1.RotateSealKeyRequest,
+) (*operatorv1.RotateSealKeyResponse, error) {
 	status, running, err := a.control.SealKeys.Rotate(ctx)
 	if err != nil {
 		return nil, err
@@ -97,7 +113,9 @@ func (a *accessServer) RotateSealKey(ctx context.Context, _ *operatorv1.RotateSe
 	return &operatorv1.RotateSealKeyResponse{Key: sealKeySummary(status), Running: running}, nil
 }
 
-func (a *accessServer) CancelSealKey(ctx context.Context, _ *operatorv1.CancelSealKeyRequest) (*operatorv1.CancelSealKeyResponse, error) {
+func (a *accessServer) CancelSealKey(
+	ctx context.Context, _ *operatorv1.CancelSealKeyRequest,
+) (*operatorv1.CancelSealKeyResponse, error) {
 	status, err := a.control.SealKeys.Cancel(ctx)
 	if err != nil {
 		return nil, err

@@ -8,7 +8,9 @@ import (
 )
 
 // DrainBackend takes a backend out of rotation on every node.
-func (o *operator) DrainBackend(ctx context.Context, request *operatorv1.DrainBackendRequest) (*operatorv1.DrainBackendResponse, error) {
+func (o *operator) DrainBackend(
+	ctx context.Context, request *operatorv1.DrainBackendRequest,
+) (*operatorv1.DrainBackendResponse, error) {
 	audit.Describe(ctx, "backend %.300q", request.GetAddress())
 	delivery, err := o.control.OutOfService.DrainBackend(ctx, request, caller(ctx).Name)
 	if err != nil {
@@ -18,7 +20,9 @@ func (o *operator) DrainBackend(ctx context.Context, request *operatorv1.DrainBa
 }
 
 // UndrainBackend returns a backend to rotation.
-func (o *operator) UndrainBackend(ctx context.Context, request *operatorv1.UndrainBackendRequest) (*operatorv1.UndrainBackendResponse, error) {
+func (o *operator) UndrainBackend(
+	ctx context.Context, request *operatorv1.UndrainBackendRequest,
+) (*operatorv1.UndrainBackendResponse, error) {
 	audit.Describe(ctx, "backend %.300q", request.GetAddress())
 	delivery, err := o.control.OutOfService.UndrainBackend(ctx, request.GetAddress(), caller(ctx).Name)
 	if err != nil {
@@ -28,13 +32,17 @@ func (o *operator) UndrainBackend(ctx context.Context, request *operatorv1.Undra
 }
 
 // BeginMaintenance temporarily puts a route into maintenance on every node.
-func (o *operator) BeginMaintenance(ctx context.Context, request *operatorv1.BeginMaintenanceRequest) (*operatorv1.BeginMaintenanceResponse, error) {
+func (o *operator) BeginMaintenance(
+	ctx context.Context, request *operatorv1.BeginMaintenanceRequest,
+) (*operatorv1.BeginMaintenanceResponse, error) {
 	audit.Describe(ctx, "route %.300q for %s", request.GetRoute(), request.GetLasts().AsDuration())
 	return o.control.OutOfService.BeginMaintenance(ctx, request, caller(ctx).Name)
 }
 
 // EndMaintenance takes a route out of maintenance.
-func (o *operator) EndMaintenance(ctx context.Context, request *operatorv1.EndMaintenanceRequest) (*operatorv1.EndMaintenanceResponse, error) {
+func (o *operator) EndMaintenance(
+	ctx context.Context, request *operatorv1.EndMaintenanceRequest,
+) (*operatorv1.EndMaintenanceResponse, error) {
 	audit.Describe(ctx, "route %.300q", request.GetRoute())
 	delivery, err := o.control.OutOfService.EndMaintenance(ctx, request.GetRoute(), caller(ctx).Name)
 	if err != nil {
@@ -44,6 +52,8 @@ func (o *operator) EndMaintenance(ctx context.Context, request *operatorv1.EndMa
 }
 
 // ListMaintenance returns the routes in maintenance.
-func (o *operator) ListMaintenance(context.Context, *operatorv1.ListMaintenanceRequest) (*operatorv1.ListMaintenanceResponse, error) {
+func (o *operator) ListMaintenance(
+	context.Context, *operatorv1.ListMaintenanceRequest,
+) (*operatorv1.ListMaintenanceResponse, error) {
 	return &operatorv1.ListMaintenanceResponse{Routes: o.control.OutOfService.InMaintenance()}, nil
 }

@@ -49,7 +49,9 @@ func (r *replica) Announce(ctx context.Context, m *replicav1.AnnounceRequest) (*
 	return &replicav1.AnnounceResponse{}, nil
 }
 
-func (r *replica) ListVerdicts(_ *replicav1.ListVerdictsRequest, stream grpc.ServerStreamingServer[replicav1.ListVerdictsResponse]) error {
+func (r *replica) ListVerdicts(
+	_ *replicav1.ListVerdictsRequest, stream grpc.ServerStreamingServer[replicav1.ListVerdictsResponse],
+) error {
 	return sendRows(r.control.Backends.OwnVerdicts(), func(part []*replicav1.NodeVerdict) error {
 		return stream.Send(&replicav1.ListVerdictsResponse{Verdicts: part})
 	})
@@ -61,7 +63,9 @@ func (e *enrollment) Join(ctx context.Context, m *fleetv1.JoinRequest) (*fleetv1
 }
 
 // RemoveControl removes a control node from the cluster.
-func (o *operator) RemoveControl(ctx context.Context, m *operatorv1.RemoveControlRequest) (*operatorv1.RemoveControlResponse, error) {
+func (o *operator) RemoveControl(
+	ctx context.Context, m *operatorv1.RemoveControlRequest,
+) (*operatorv1.RemoveControlResponse, error) {
 	tokens, err := o.control.Membership.Remove(ctx, m.GetName())
 	if err != nil {
 		return nil, fmt.Errorf("remove a control: %w", err)

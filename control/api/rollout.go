@@ -17,7 +17,9 @@ func mayAbort(method string, request any) bool {
 		change.GetAction() == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
 }
 
-func (o *operator) ChangeRollout(ctx context.Context, m *operatorv1.ChangeRolloutRequest) (*operatorv1.ChangeRolloutResponse, error) {
+func (o *operator) ChangeRollout(
+	ctx context.Context, m *operatorv1.ChangeRolloutRequest,
+) (*operatorv1.ChangeRolloutResponse, error) {
 	status, err := o.control.Waves.Change(ctx, m.GetAction())
 	if err != nil {
 		return nil, err

@@ -7,6 +7,8 @@ import (
 )
 
 // ListSamples returns the node counters.
-func (o *operator) ListSamples(ctx context.Context, request *operatorv1.ListSamplesRequest) (*operatorv1.ListSamplesResponse, error) {
+func (o *operator) ListSamples(
+	ctx context.Context, request *operatorv1.ListSamplesRequest,
+) (*operatorv1.ListSamplesResponse, error) {
 	return o.control.Commands.Samples(ctx, request), nil
 }

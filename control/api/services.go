@@ -79,7 +79,10 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 
 // streamRollout runs an apply or rollback and streams its events and result. A slow reader does not block
 // run.
-func streamRollout(stream grpc.ServerStreamingServer[operatorv1.ApplyEvent], o *operatorv1.ApplyOptions, run func(emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error)) error {
+func streamRollout(
+	stream grpc.ServerStreamingServer[operatorv1.ApplyEvent], o *operatorv1.ApplyOptions,
+	run func(emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error),
+) error {
 	if o.GetDryRun() {
 		audit.Skip(stream.Context())
 	}
@@ -138,7 +141,9 @@ func (o *operator) GetStatus(_ context.Context, m *operatorv1.GetStatusRequest) 
 // watchInterval is how often WatchStatus polls for gossip changes, which are not signaled.
 const watchInterval = time.Second
 
-func (o *operator) WatchStatus(_ *operatorv1.GetStatusRequest, stream grpc.ServerStreamingServer[operatorv1.GetStatusResponse]) error {
+func (o *operator) WatchStatus(
+	_ *operatorv1.GetStatusRequest, stream grpc.ServerStreamingServer[operatorv1.GetStatusResponse],
+) error {
 	changed, stop := o.control.Status.Watch()
 	defer stop()
 	ticker := time.NewTicker(watchInterval)
@@ -185,7 +190,9 @@ func sendRows[M proto.Message](rows []M, send func([]M) error) error {
 	return send(rows[first:])
 }
 
-func (o *operator) GetConfig(request *operatorv1.GetConfigRequest, stream grpc.ServerStreamingServer[operatorv1.GetConfigResponse]) error {
+func (o *operator) GetConfig(
+	request *operatorv1.GetConfigRequest, stream grpc.ServerStreamingServer[operatorv1.GetConfigResponse],
+) error {
 	document, revision, digest, err := o.control.Revisions.Document(request.GetRevision())
 	if err != nil {
 		return err
@@ -204,7 +211,9 @@ func (o *operator) GetConfig(request *operatorv1.GetConfigRequest, stream grpc.S
 	return nil
 }
 
-func (o *operator) ListRoutes(_ *operatorv1.ListRoutesRequest, stream grpc.ServerStreamingServer[operatorv1.ListRoutesResponse]) error {
+func (o *operator) ListRoutes(
+	_ *operatorv1.ListRoutesRequest, stream grpc.ServerStreamingServer[operatorv1.ListRoutesResponse],
+) error {
 	routes, err := o.control.Revisions.Routes()
 	if err != nil {
 		return err
@@ -214,7 +223,9 @@ func (o *operator) ListRoutes(_ *operatorv1.ListRoutesRequest, stream grpc.Serve
 	})
 }
 
-func (o *operator) ListBackends(_ *operatorv1.ListBackendsRequest, stream grpc.ServerStreamingServer[operatorv1.ListBackendsResponse]) error {
+func (o *operator) ListBackends(
+	_ *operatorv1.ListBackendsRequest, stream grpc.ServerStreamingServer[operatorv1.ListBackendsResponse],
+) error {
 	backends, err := o.control.Backends.List()
 	if err != nil {
 		return err
@@ -224,7 +235,9 @@ func (o *operator) ListBackends(_ *operatorv1.ListBackendsRequest, stream grpc.S
 	})
 }
 
-func (o *operator) ListCertificates(_ *operatorv1.ListCertificatesRequest, stream grpc.ServerStreamingServer[operatorv1.ListCertificatesResponse]) error {
+func (o *operator) ListCertificates(
+	_ *operatorv1.ListCertificatesRequest, stream grpc.ServerStreamingServer[operatorv1.ListCertificatesResponse],
+) error {
 	return sendRows(o.control.Certificates.List(), func(part []*operatorv1.CertificateSummary) error {
 		return stream.Send(&operatorv1.ListCertificatesResponse{Certificates: part})
 	})

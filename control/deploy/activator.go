@@ -93,12 +93,15 @@ func (a *Activator) Activate(ctx context.Context, m *storev1.Rollout, target *fl
 	if err != nil {
 		return err
 	}
-	resources, err := a.revisions.Resources(&store.Snapshot{Revision: store.Revision{Number: target.Release.GetRevision()}, Bundle: target.Bundle, Document: document})
+	resources, err := a.revisions.Resources(&store.Snapshot{
+		Revision: store.Revision{Number: target.Release.GetRevision()}, Bundle: target.Bundle, Document: document,
+	})
 	if err != nil {
 		return err
 	}
 	next := nextRevision{
-		resources: resources, bundle: target.Bundle, document: document, author: m.GetRevision().GetAuthor(), message: m.GetRevision().GetMessage(), request: request,
+		resources: resources, bundle: target.Bundle, document: document, author: m.GetRevision().GetAuthor(),
+		message: m.GetRevision().GetMessage(), request: request,
 	}
 	if conflict, err := a.commitToStore(ctx, target, next); conflict || err != nil {
 		return errors.Join(err, ctx.Err())

@@ -23,7 +23,9 @@ type applyProgress struct {
 
 // begin starts recording a new apply. The returned emit also records node progress, and finish records the
 // result.
-func (p *applyProgress) begin(apply *operatorv1.ApplyProgress, emit func(*operatorv1.ApplyEvent)) (_ func(*operatorv1.ApplyEvent), finish func(*operatorv1.ApplyResult, error)) {
+func (p *applyProgress) begin(
+	apply *operatorv1.ApplyProgress, emit func(*operatorv1.ApplyEvent),
+) (_ func(*operatorv1.ApplyEvent), finish func(*operatorv1.ApplyResult, error)) {
 	apply.Began = timestamppb.New(p.now())
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -53,8 +55,9 @@ func (p *applyProgress) get() *operatorv1.ApplyProgress {
 		return nil
 	}
 	m := &operatorv1.ApplyProgress{
-		Revision: p.current.GetRevision(), Author: p.current.GetAuthor(), Message: p.current.GetMessage(), DryRun: p.current.GetDryRun(),
-		Began: p.current.GetBegan(), Ended: p.current.GetEnded(), Result: p.current.GetResult(), Error: p.current.GetError(),
+		Revision: p.current.GetRevision(), Author: p.current.GetAuthor(), Message: p.current.GetMessage(),
+		DryRun: p.current.GetDryRun(),
+		Began:  p.current.GetBegan(), Ended: p.current.GetEnded(), Result: p.current.GetResult(), Error: p.current.GetError(),
 	}
 	for _, node := range p.nodes {
 		m.Nodes = append(m.Nodes, node)

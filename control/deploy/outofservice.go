@@ -68,12 +68,16 @@ type OutOfService struct {
 func NewOutOfService(
 	o Options, r *Revisions, w *waves.Tracker, backends func() ([]*operatorv1.BackendSummary, error),
 ) *OutOfService {
-	return &OutOfService{store: o.Store, fleet: o.Fleet, backends: backends, revisions: r, waves: w, journal: o.Journal, now: o.Now}
+	return &OutOfService{
+		store: o.Store, fleet: o.Fleet, backends: backends, revisions: r, waves: w, journal: o.Journal, now: o.Now,
+	}
 }
 
 // DrainBackend takes a backend out of rotation. It may return [ErrNotInConfiguration], or [ErrLastBackend]
 // unless forced.
-func (o *OutOfService) DrainBackend(ctx context.Context, m *operatorv1.DrainBackendRequest, author string) (*operatorv1.Delivery, error) {
+func (o *OutOfService) DrainBackend(
+	ctx context.Context, m *operatorv1.DrainBackendRequest, author string,
+) (*operatorv1.Delivery, error) {
 	m.Address = normalizeAddress(m.GetAddress())
 	if len(m.GetMessage()) > maxDrainMessage {
 		return nil, fmt.Errorf("%w: the message exceeds %d bytes", store.ErrInvalid, maxDrainMessage)
@@ -111,16 +115,19 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 		}
 		if row.GetAddress() == address {
 			routes[row.GetRoute()] = true
-		} else if row.GetWeight() > 0 && (row.GetState() == "healthy" || row.GetState() == "unknown") && !isDrained(row.GetAddress()) {
+		} else if row.GetWeight() > 0 && (row.GetState() == "healthy" || row.GetState() == "unknown") &&
+			!isDrained(row.GetAddress()) {
 			works[row.GetRoute()] = true
 		}
 	}
 	if len(routes) == 0 {
-		return fmt.Errorf("backend %.300q: %w; to list the backends, run: pyservectl get backends", address, ErrNotInConfiguration)
+		return fmt.Errorf("backend %.300q: %w; to list the backends, run: pyservectl get backends", address,
+			ErrNotInConfiguration)
 	}
 	for _, row := range rows { // in display order
 		if route := row.GetRoute(); routes[route] && !works[route] && !force {
-			return fmt.Errorf("backend %s is not drained: %s has no other working backend, so its requests would get 503: %w", address, route, ErrLastBackend)
+			return fmt.Errorf("backend %s is not drained: %s has no other working backend, "+
+				"so its requests would get 503: %w", address, route, ErrLastBackend)
 		}
 	}
 	return nil
@@ -148,7 +155,9 @@ func (o *OutOfService) UndrainBackend(ctx context.Context, address, author strin
 }
 
 // BeginMaintenance closes a route and returns the end time. It may return [ErrNotInConfiguration].
-func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.BeginMaintenanceRequest, author string) (*operatorv1.BeginMaintenanceResponse, error) {
+func (o *OutOfService) BeginMaintenance(
+	ctx context.Context, m *operatorv1.BeginMaintenanceRequest, author string,
+) (*operatorv1.BeginMaintenanceResponse, error) {
 	lasts := m.GetLasts().AsDuration()
 	if lasts <= 0 || lasts > maxMaintenance {
 		return nil, fmt.Errorf("%w: maintenance can last up to %s, not %s", store.ErrInvalid, maxMaintenance, lasts)
@@ -162,7 +171,8 @@ func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.Begin
 		return nil, err
 	}
 	if r.Routes[m.GetRoute()] == nil {
-		return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", m.GetRoute(), ErrNotInConfiguration)
+		return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", m.GetRoute(),
+			ErrNotInConfiguration)
 	}
 	o.RemoveExpired(ctx)
 	if err := o.removeCopies(ctx, m.GetRoute()); err != nil { // the copies carry the previous end time
@@ -179,7 +189,8 @@ func (o *OutOfService) BeginMaintenance(ctx context.Context, m *operatorv1.Begin
 	if err := o.closeInRollout(ctx); err != nil {
 		return nil, err
 	}
-	o.journal.Add(journal.MaintenanceBegun, m.GetRoute(), fmt.Sprintf("by %s, until %s", author, until.AsTime().Format(time.RFC3339)))
+	o.journal.Add(journal.MaintenanceBegun, m.GetRoute(),
+		fmt.Sprintf("by %s, until %s", author, until.AsTime().Format(time.RFC3339)))
 	return &operatorv1.BeginMaintenanceResponse{Delivery: delivery, Until: until}, nil
 }
 

@@ -22,7 +22,9 @@ const (
 )
 
 // replay asks the nodes to compare a prepared target with their active bundle, and sums the results.
-func (r *Rollouts) replay(ctx context.Context, target *fleet.Target, names []string, timeout time.Duration) *operatorv1.ReplayResult {
+func (r *Rollouts) replay(
+	ctx context.Context, target *fleet.Target, names []string, timeout time.Duration,
+) *operatorv1.ReplayResult {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	sum, nodes := replaySum{}, make([]*operatorv1.NodeReplay, len(names))
@@ -105,8 +107,10 @@ func (s *replaySum) result() *fleetv1.Replay {
 		s.total.Moved = append(s.total.Moved, one)
 	}
 	slices.SortFunc(s.total.Moved, func(a, b *fleetv1.MovedRequests) int {
-		return cmp.Or(cmp.Compare(b.GetWeight(), a.GetWeight()), cmp.Compare(a.GetPath(), b.GetPath()), cmp.Compare(a.GetMethod(), b.GetMethod()),
-			cmp.Compare(a.GetHost(), b.GetHost()), cmp.Compare(a.GetFrom(), b.GetFrom()), cmp.Compare(a.GetTo(), b.GetTo()), cmp.Compare(a.GetEffect(), b.GetEffect()))
+		return cmp.Or(cmp.Compare(b.GetWeight(), a.GetWeight()), cmp.Compare(a.GetPath(), b.GetPath()),
+			cmp.Compare(a.GetMethod(), b.GetMethod()), cmp.Compare(a.GetHost(), b.GetHost()),
+			cmp.Compare(a.GetFrom(), b.GetFrom()), cmp.Compare(a.GetTo(), b.GetTo()),
+			cmp.Compare(a.GetEffect(), b.GetEffect()))
 	})
 	for _, one := range s.total.Moved[min(len(s.total.Moved), maxReplayed):] {
 		s.addRest(one)

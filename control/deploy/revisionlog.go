@@ -46,7 +46,8 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 	}
 	l.epoch, l.newest = epoch, active.Number
 	if before > 0 && epoch > before && again && l.signsAgain() {
-		l.journal.Add(journal.KeyRotated, journal.Revision(active.Number), fmt.Sprintf("it is signed with the new release key, in epoch %d", epoch))
+		l.journal.Add(journal.KeyRotated, journal.Revision(active.Number),
+			fmt.Sprintf("it is signed with the new release key, in epoch %d", epoch))
 		return
 	}
 	inWaves := before > 0 && epoch > before && l.inWaves(before, epoch)
@@ -55,7 +56,8 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 	}
 	if before > 0 && epoch > before && !inWaves {
 		l.journal.Add(journal.RevisionRestored, journal.Revision(active.Number),
-			fmt.Sprintf("it begins epoch %d: a backup was restored, --force-single was used, or nodes served revisions that the control node had lost", epoch))
+			fmt.Sprintf("it begins epoch %d: a backup was restored, --force-single was used, "+
+				"or nodes served revisions that the control node had lost", epoch))
 		return
 	}
 	kind := journal.RevisionApplied

@@ -137,7 +137,8 @@ func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 // RestrictionNote returns a warning while such a revision is active, and "" otherwise.
 func (r *Revisions) RestrictionNote() string {
 	if one := r.unrestricted.Load(); one != nil && one == r.store.Active() {
-		return fmt.Sprintf("revision %d does not restrict access as its config specifies, because an earlier version applied it: pyservectl get config > FILE, "+
+		return fmt.Sprintf("revision %d does not restrict access as its config specifies, "+
+			"because an earlier version applied it: pyservectl get config > FILE, "+
 			"fix what pyservectl validate FILE reports, and apply it", one.Number)
 	}
 	return ""
@@ -145,7 +146,8 @@ func (r *Revisions) RestrictionNote() string {
 
 // cacheActive caches the target's source resources if it is still the active revision.
 func (r *Revisions) cacheActive(resources *model.Resources, t *fleet.Target) {
-	if active := r.store.Active(); active != nil && active.Number == t.Release.GetRevision() && active.Bundle.Digest() == t.Bundle.Digest() {
+	if active := r.store.Active(); active != nil && active.Number == t.Release.GetRevision() &&
+		active.Bundle.Digest() == t.Bundle.Digest() {
 		r.decoded.Store(&decodedRevision{active, resources})
 	}
 }

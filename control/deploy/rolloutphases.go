@@ -20,7 +20,9 @@ import (
 )
 
 // rollOut makes next the active revision: prepare, store, commit. The caller holds the rollout lock.
-func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (result *operatorv1.ApplyResult, err error) {
+func (r *Rollouts) rollOut(
+	ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (result *operatorv1.ApplyResult, err error) {
 	next.message = visible.Text(next.message) // older control nodes and clients display it unescaped
 	changes, err := r.emitChanges(next, emit)
 	if err != nil {
@@ -37,7 +39,9 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 	if revision, err = r.store.SkipRolledBack(revision); err != nil {
 		return nil, err
 	}
-	emit, finish := r.progress.begin(&operatorv1.ApplyProgress{Revision: revision, Author: next.author, Message: next.message, DryRun: o.GetDryRun()}, emit)
+	emit, finish := r.progress.begin(&operatorv1.ApplyProgress{
+		Revision: revision, Author: next.author, Message: next.message, DryRun: o.GetDryRun(),
+	}, emit)
 	defer func() {
 		if errors.Is(err, errInWaves) {
 			finish(r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, "it is being rolled out in waves"), nil)
@@ -52,7 +56,10 @@ func (r *Rollouts) rollOut(ctx context.Context, next nextRevision, o *operatorv1
 		epoch = r.epochs.Next()
 	}
 	digest := next.bundle.Digest()
-	target := &fleet.Target{Release: bundle.Sign(r.ca.ReleaseKey(), epoch, revision, digest), Bundle: next.bundle, Rollback: next.rollback}
+	target := &fleet.Target{
+		Release: bundle.Sign(r.ca.ReleaseKey(), epoch, revision, digest), Bundle: next.bundle,
+		Rollback: next.rollback,
+	}
 
 	audit.Describe(ctx, "revision %d, digest %s", revision, digest)
 	plan, err := r.prepare(ctx, target, o, emit)
@@ -113,7 +120,10 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 }
 
 // endDryRun replays recent requests if requested, and withdraws the dry run's target.
-func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *model.Resources, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) endDryRun(
+	ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *model.Resources, o *operatorv1.ApplyOptions,
+	emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	if o.GetReplay() {
 		result := r.replay(ctx, target, plan.In(rollout.Prepared), phaseTimeout(o))
 		if current, err := r.revisions.Resources(r.store.Active()); err == nil { // emitChanges has reported the error
@@ -131,7 +141,9 @@ func (r *Rollouts) endDryRun(ctx context.Context, plan *rollout.Rollout, target 
 // prepare offers the target to every connected node and waits until all have prepared it, one has refused it,
 // or the timeout expires. A control node with a full disk redirects its nodes; if that removed all nodes from
 // the apply, prepare offers the target once more.
-func (r *Rollouts) prepare(ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*rollout.Rollout, error) {
+func (r *Rollouts) prepare(
+	ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*rollout.Rollout, error) {
 	if !r.leadership.Replicated() {
 		return r.prepareOnce(ctx, target, o, emit)
 	}
@@ -151,7 +163,9 @@ func (r *Rollouts) prepare(ctx context.Context, target *fleet.Target, o *operato
 	return r.prepareOnce(ctx, target, o, emit)
 }
 
-func (r *Rollouts) prepareOnce(ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*rollout.Rollout, error) {
+func (r *Rollouts) prepareOnce(
+	ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*rollout.Rollout, error) {
 	if err := r.presence.AwaitNodes(ctx); err != nil {
 		return nil, fmt.Errorf("nothing was changed: %w", err)
 	}
@@ -171,7 +185,10 @@ func (r *Rollouts) prepareOnce(ctx context.Context, target *fleet.Target, o *ope
 }
 
 // commit waits until every node of the plan serves the target.
-func (r *Rollouts) commit(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) commit(
+	ctx context.Context, plan *rollout.Rollout, target *fleet.Target, o *operatorv1.ApplyOptions,
+	emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	changed, stop := r.fleet.Watch()
 	defer stop()
 	for _, name := range plan.BeginCommit() {
@@ -194,7 +211,9 @@ func (r *Rollouts) commit(ctx context.Context, plan *rollout.Rollout, target *fl
 
 // awaitReconnect waits for the first node to commit if all nodes have disconnected, as when their control
 // node fails.
-func (r *Rollouts) awaitReconnect(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, emit func(*operatorv1.ApplyEvent)) error {
+func (r *Rollouts) awaitReconnect(
+	ctx context.Context, plan *rollout.Rollout, target *fleet.Target, emit func(*operatorv1.ApplyEvent),
+) error {
 	if len(plan.In(rollout.Disconnected)) == 0 {
 		return nil
 	}
@@ -207,7 +226,9 @@ func (r *Rollouts) awaitReconnect(ctx context.Context, plan *rollout.Rollout, ta
 }
 
 // confirmActive waits, without a new revision, until the connected nodes serve the active one.
-func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) confirmActive(
+	ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	if o.GetDetach() || o.GetDryRun() { // the caller does not wait for nodes
 		result := r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, "")
 		result.Reason = alreadyActive(result.GetRevision())
@@ -241,7 +262,10 @@ func (r *Rollouts) confirmActive(ctx context.Context, o *operatorv1.ApplyOptions
 const batchPerNode = 2 * time.Microsecond
 
 // observe updates the plan with the nodes' states until the phase ends.
-func (r *Rollouts) observe(ctx context.Context, plan *rollout.Rollout, target *fleet.Target, changed <-chan struct{}, timeout time.Duration, emit func(*operatorv1.ApplyEvent)) error {
+func (r *Rollouts) observe(
+	ctx context.Context, plan *rollout.Rollout, target *fleet.Target, changed <-chan struct{}, timeout time.Duration,
+	emit func(*operatorv1.ApplyEvent),
+) error {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	names := plan.Names()
@@ -276,7 +300,10 @@ func (r *Rollouts) observe(ctx context.Context, plan *rollout.Rollout, target *f
 }
 
 // updatePlan records the state of the named nodes in the plan and emits what changed. It reuses the memory of seen.
-func (r *Rollouts) updatePlan(plan *rollout.Rollout, names []string, target *fleet.Target, seen []fleet.NodeProgress, emit func(*operatorv1.ApplyEvent)) []fleet.NodeProgress {
+func (r *Rollouts) updatePlan(
+	plan *rollout.Rollout, names []string, target *fleet.Target, seen []fleet.NodeProgress,
+	emit func(*operatorv1.ApplyEvent),
+) []fleet.NodeProgress {
 	seen = r.fleet.AppendProgress(names, target, seen[:0])
 	for _, n := range seen {
 		if plan.Observe(n.Name, n.State, n.Note) {

@@ -67,7 +67,10 @@ type nextRevision struct {
 }
 
 // Apply rolls a config out to every connected node, all at once or in waves.
-func (r *Rollouts) Apply(ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) Apply(
+	ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions,
+	emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	result, err := r.apply(ctx, author, document, o, emit)
 	if errors.Is(err, errInWaves) {
 		return r.followWaves(ctx, o, emit)
@@ -76,7 +79,10 @@ func (r *Rollouts) Apply(ctx context.Context, author string, document Document, 
 }
 
 // apply implements Apply. It returns errInWaves after starting a wave rollout.
-func (r *Rollouts) apply(ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) apply(
+	ctx context.Context, author string, document Document, o *operatorv1.ApplyOptions,
+	emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	var tolerate []config.Tolerance
 	if o.GetAllowEmpty() {
 		tolerate = append(tolerate, config.AllowEmpty)
@@ -106,7 +112,8 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 	}
 	if active := r.store.Active(); active != nil {
 		// A corrected config replaces one with a status warning, even if the routes are the same.
-		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) && r.revisions.RestrictionNote() == "" {
+		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) &&
+			r.revisions.RestrictionNote() == "" {
 			if !o.GetDryRun() {
 				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
 					return nil, err
@@ -121,12 +128,14 @@ func (r *Rollouts) apply(ctx context.Context, author string, document Document, 
 	}
 	if old := strings.Join(r.releasedControls(), ", "); old != "" {
 		if options := encoded.MissingOptions(nil); options != nil && !r.revisions.activeHasNewerOptions() {
-			return r.refused(fmt.Sprintf("control %s has an older version. As the leader, it could not replace a revision with `%s`: upgrade it, or apply without that",
+			return r.refused(fmt.Sprintf("control %s has an older version. "+
+				"As the leader, it could not replace a revision with `%s`: upgrade it, or apply without that",
 				old, strings.Join(options, "`, `"))), nil
 		}
 		if len(resources.Secrets) > 0 {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
-				Warning: true, Message: fmt.Sprintf("control %s has an older version, and its explain output shows file contents to every viewer: upgrade it", old),
+				Warning: true, Message: fmt.Sprintf("control %s has an older version, "+
+					"and its explain output shows file contents to every viewer: upgrade it", old),
 			}}})
 		}
 	}
@@ -147,7 +156,9 @@ func (r *Rollouts) releasedControls() (names []string) {
 // Rollback creates a new revision with the content of an earlier one. Number 0 selects the revision before
 // the active one. Naming the active revision is a no-op, but an earlier revision with identical content still
 // creates a new one, so that the history shows the rollback.
-func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) Rollback(
+	ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	endsWaves := func() bool {
 		return r.waves.Running() != nil && !o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
 	}
@@ -188,7 +199,8 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 	old, err := r.revisions.get(number)
 	if errors.Is(err, ErrNoRevision) {
 		if r.waves.WasRolledBack(number) {
-			return r.refused(fmt.Sprintf("revision %d was rolled back before it became active, and its config is not stored", number)), nil
+			return r.refused(fmt.Sprintf("revision %d was rolled back before it became active, "+
+				"and its config is not stored", number)), nil
 		}
 		return r.refused(err.Error()), nil
 	}
@@ -203,7 +215,8 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 		for _, p := range problems {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
 		}
-		return r.refused(fmt.Sprintf("revision %d restricts access in its config, but was applied without those restrictions: pyservectl get config --revision %d > FILE, "+
+		return r.refused(fmt.Sprintf("revision %d restricts access in its config, "+
+			"but was applied without those restrictions: pyservectl get config --revision %d > FILE, "+
 			"fix what pyservectl validate FILE reports, and apply it", old.Number, old.Number)), nil
 	}
 	message := o.GetMessage()
@@ -214,7 +227,9 @@ func (r *Rollouts) Rollback(ctx context.Context, author string, number uint64, o
 }
 
 // abortWaves aborts the running wave rollout and waits until all nodes serve the active revision.
-func (r *Rollouts) abortWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) abortWaves(
+	ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	if _, err := r.waves.ChangeWithID(ctx, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
 		return nil, err
 	}
@@ -230,7 +245,9 @@ func (r *Rollouts) abortWaves(ctx context.Context, o *operatorv1.ApplyOptions, e
 
 // checkRequest returns a result if the call must not create a revision, either because an earlier attempt
 // with the same request ID did, or because a precondition in the options fails.
-func (r *Rollouts) checkRequest(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (store.RequestID, *operatorv1.ApplyResult, error) {
+func (r *Rollouts) checkRequest(
+	ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (store.RequestID, *operatorv1.ApplyResult, error) {
 	request, err := store.ParseRequestID(o.GetRequestId())
 	if err != nil {
 		return request, nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
@@ -253,7 +270,9 @@ func (r *Rollouts) checkRequest(ctx context.Context, o *operatorv1.ApplyOptions,
 }
 
 // resume completes a retried call whose first attempt stored a revision, by waiting for the nodes.
-func (r *Rollouts) resume(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) resume(
+	ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	if active := r.revisions.activeNumber(); number != active {
 		reason := fmt.Sprintf("it was stored as revision %d, and revision %d has since replaced it", number, active)
 		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, reason), nil

@@ -85,7 +85,9 @@ func (r *Rollouts) startWaves(
 const followInterval = time.Second
 
 // followWaves emits the latest rollout's progress until it finishes, and returns its result.
-func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) followWaves(
+	ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	began := r.waves.Latest()
 	signature := began.GetRevision().GetRelease().GetSignature()
 	ticker := time.NewTicker(followInterval)
@@ -106,7 +108,8 @@ func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, 
 			return r.awaitActive(ctx, began.GetRevision().GetRelease().GetRevision(), o, emit)
 		case !waves.IsOpen(now):
 			return r.refused(now.GetReason()), nil
-		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED: // an older client would time out
+		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED:
+			// An older client would time out.
 			return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
 		case !r.leadership.DirectsNodes():
 			return nil, r.leadership.NotLeaderError()
@@ -117,13 +120,16 @@ func (r *Rollouts) followWaves(ctx context.Context, o *operatorv1.ApplyOptions, 
 		case <-r.fleet.Closed():
 			return nil, fleet.ErrClosed
 		case <-ctx.Done():
-			return nil, fmt.Errorf("revision %d is still being rolled out in waves: %w", began.GetRevision().GetRelease().GetRevision(), context.Cause(ctx))
+			return nil, fmt.Errorf("revision %d is still being rolled out in waves: %w",
+				began.GetRevision().GetRelease().GetRevision(), context.Cause(ctx))
 		}
 	}
 }
 
 // awaitActive waits until the connected nodes serve a revision activated by a wave rollout.
-func (r *Rollouts) awaitActive(ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
+func (r *Rollouts) awaitActive(
+	ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	release, err := r.lock.Acquire(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("revision %d is active and nodes are updating: %w", number, err)

@@ -199,9 +199,12 @@ func (o *OutOfService) warnOfRemovedRoutes(next *model.Resources, emit func(*ope
 	closed, err := o.closedRoutes(next)
 	for _, c := range closed {
 		if len(c.successors) == 0 {
-			message := fmt.Sprintf("route %q is in maintenance and this config removes it: its requests go to other routes or get 404",
+			message := fmt.Sprintf("route %q is in maintenance and this config removes it: "+
+				"its requests go to other routes or get 404",
 				c.maintenance.GetRoute())
-			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{Warning: true, Message: message}}})
+			emit(&operatorv1.ApplyEvent{
+				Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{Warning: true, Message: message}},
+			})
 		}
 	}
 	return err

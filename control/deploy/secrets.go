@@ -85,7 +85,8 @@ func (c *controlSecrets) all() map[[sha256.Size]byte]*storev1.Secret {
 func refersTo(b *bundle.Bundle, sum [sha256.Size]byte) bool {
 	for r := range b.All() {
 		switch r.Kind {
-		case model.KindRoute, model.KindPool, model.KindListener, model.KindCertificate, model.KindFile, model.KindText, model.KindOption:
+		case model.KindRoute, model.KindPool, model.KindListener, model.KindCertificate,
+			model.KindFile, model.KindText, model.KindOption:
 		default:
 			if bytes.Contains(r.Body, sum[:]) {
 				return true

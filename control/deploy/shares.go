@@ -72,7 +72,9 @@ func compareShares(before, after map[string]float64) *operatorv1.ShareChange {
 	c := &operatorv1.ShareChange{}
 	add := func(address string) {
 		if math.Abs(after[address]-before[address]) > shareTolerance {
-			c.Backends = append(c.Backends, &operatorv1.BackendShare{Address: address, Before: before[address], After: after[address]})
+			c.Backends = append(c.Backends, &operatorv1.BackendShare{
+				Address: address, Before: before[address], After: after[address],
+			})
 		}
 	}
 	for address := range before {

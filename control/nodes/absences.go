@@ -60,7 +60,8 @@ func (n *Registry) RecordAbsences(ctx context.Context) {
 				return
 			}
 			continue
-		case known.DisconnectedSince.IsZero() && n.options.Now().Sub(n.presence.DisconnectedSince(node)) > min(storedAbsence, n.options.ForgetAfter/4):
+		case known.DisconnectedSince.IsZero() &&
+			n.options.Now().Sub(n.presence.DisconnectedSince(node)) > min(storedAbsence, n.options.ForgetAfter/4):
 			next.DisconnectedSince = n.presence.DisconnectedSince(node)
 		}
 		if next == known {

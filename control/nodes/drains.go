@@ -76,7 +76,8 @@ func (d *Drains) Start(ctx context.Context, m *operatorv1.DrainRequest, emit fun
 	if err != nil {
 		return err
 	}
-	d.journal.Add(journal.NodeDraining, m.GetNode(), fmt.Sprintf("%d WebSockets and other tunnels will be closed over %s", load.GetTunnels(), deadline))
+	d.journal.Add(journal.NodeDraining, m.GetNode(),
+		fmt.Sprintf("%d WebSockets and other tunnels will be closed over %s", load.GetTunnels(), deadline))
 	if m.GetDetach() {
 		return emit(drainEvent(load, true))
 	}
@@ -84,7 +85,9 @@ func (d *Drains) Start(ctx context.Context, m *operatorv1.DrainRequest, emit fun
 }
 
 // begin waits until the node may drain, and sends it the command.
-func (d *Drains) begin(ctx context.Context, m *operatorv1.DrainRequest, emit func(*operatorv1.DrainEvent) error) (*fleetv1.Load, error) {
+func (d *Drains) begin(
+	ctx context.Context, m *operatorv1.DrainRequest, emit func(*operatorv1.DrainEvent) error,
+) (*fleetv1.Load, error) {
 	waiting, cancel := context.WithTimeout(ctx, m.GetPatience().AsDuration())
 	defer cancel()
 	changed, stop := d.fleet.Watch()
@@ -110,7 +113,8 @@ func (d *Drains) begin(ctx context.Context, m *operatorv1.DrainRequest, emit fun
 			if ctx.Err() != nil {
 				return nil, context.Cause(ctx)
 			}
-			return nil, fmt.Errorf("node %s is not drained: %s, and no more nodes may drain at the same time: %w", m.GetNode(), alreadyDraining(draining), ErrDrainRefused)
+			return nil, fmt.Errorf("node %s is not drained: %s, and no more nodes may drain at the same time: %w",
+				m.GetNode(), alreadyDraining(draining), ErrDrainRefused)
 		}
 	}
 }
@@ -170,7 +174,8 @@ func (d *Drains) blockedBy(name string) (draining []string, err error) {
 	case !found:
 		return nil, d.commands.withReason(name, fmt.Errorf("node %s %w", name, fleet.ErrNotConnected))
 	case serving == 0:
-		return nil, fmt.Errorf("node %s is not drained: no other node is serving to take over its clients: %w", name, ErrDrainRefused)
+		return nil, fmt.Errorf("node %s is not drained: no other node is serving to take over its clients: %w", name,
+			ErrDrainRefused)
 	case len(draining) < max(1, connected/drainShare):
 		return nil, nil
 	}
@@ -178,7 +183,10 @@ func (d *Drains) blockedBy(name string) (draining []string, err error) {
 }
 
 // watch emits the node's load until it is zero or the deadline has passed.
-func (d *Drains) watch(ctx context.Context, name string, load *fleetv1.Load, deadline time.Duration, emit func(*operatorv1.DrainEvent) error) error {
+func (d *Drains) watch(
+	ctx context.Context, name string, load *fleetv1.Load, deadline time.Duration,
+	emit func(*operatorv1.DrainEvent) error,
+) error {
 	end := time.NewTimer(deadline + cmp.Or(d.CloseTimeout, drainCloseTime))
 	defer end.Stop()
 	ticker := time.NewTicker(drainPollInterval)
@@ -200,7 +208,8 @@ func (d *Drains) watch(ctx context.Context, name string, load *fleetv1.Load, dea
 		}
 		now, err := d.command(ctx, name, &fleetv1.Drain{What: fleetv1.Drain_WHAT_ASK})
 		if err != nil {
-			return fmt.Errorf("%s had %d requests and %d WebSockets left in its last report: %w", name, load.GetRequests(), load.GetTunnels(), err)
+			return fmt.Errorf("%s had %d requests and %d WebSockets left in its last report: %w", name,
+				load.GetRequests(), load.GetTunnels(), err)
 		}
 		load = now
 		if last {

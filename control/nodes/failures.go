@@ -50,7 +50,9 @@ func (c Commands) ListFailures(ctx context.Context, limit uint32) *operatorv1.Li
 }
 
 // latestOf merges a node's failures into all and keeps the newest limit entries.
-func latestOf(all []*operatorv1.ListedFailure, node string, more []*fleetv1.FailedRequest, limit uint32) []*operatorv1.ListedFailure {
+func latestOf(
+	all []*operatorv1.ListedFailure, node string, more []*fleetv1.FailedRequest, limit uint32,
+) []*operatorv1.ListedFailure {
 	for _, r := range more {
 		all = append(all, &operatorv1.ListedFailure{Node: node, Request: r})
 	}

@@ -24,11 +24,14 @@ var (
 	ErrNameReserved = errors.New("the name belongs to a disconnected node")
 	// ErrSimilarName is returned when a registered node's name differs only in case. Node names are used as
 	// file and host names, which may be case-insensitive.
-	ErrSimilarName = errors.New("names that differ only in case collide in DNS and on some file systems; give the node another --name, or revoke the other one first: pyservectl node revoke NAME")
+	ErrSimilarName = errors.New("names that differ only in case collide in DNS and on some file systems; " +
+		"give the node another --name, or revoke the other one first: pyservectl node revoke NAME")
 	// ErrRevoked is returned to a node that has a valid certificate but is no longer registered.
-	ErrRevoked = errors.New("the node's registration was revoked; to re-enroll it, remove identity.json from its data directory and start it with a join token")
+	ErrRevoked = errors.New("the node's registration was revoked; " +
+		"to re-enroll it, remove identity.json from its data directory and start it with a join token")
 	// ErrNotRegistered is returned to a node whose name was enrolled again with another key.
-	ErrNotRegistered = errors.New("the node's name now belongs to another key: another machine was enrolled under it; remove this node's data directory and enroll it under a unique --name")
+	ErrNotRegistered = errors.New("the node's name now belongs to another key: another machine was enrolled under it; " +
+		"remove this node's data directory and enroll it under a unique --name")
 	// ErrNodeNotFound is returned for an unregistered node name.
 	ErrNodeNotFound = errors.New("no node of that name is registered")
 )
@@ -110,8 +113,10 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	// saved its identity has lost its key.
 	free := replaced.Ephemeral || n.presence.neverConnected(replaced) || !n.presence.lists(name)
 	if held && !free && !replaces {
-		return nil, fmt.Errorf("%q: %w. If this machine replaces that node, or lost its data directory, run this and start the node again: pyservectl node revoke %s. "+
-			"A token from `pyservectl token create --replace` needs no revocation. Otherwise give this node another --name", name, ErrNameReserved, name)
+		return nil, fmt.Errorf("%q: %w. If this machine replaces that node, or lost its data directory, "+
+			"run this and start the node again: pyservectl node revoke %s. "+
+			"A token from `pyservectl token create --replace` needs no revocation. "+
+			"Otherwise give this node another --name", name, ErrNameReserved, name)
 	}
 	// Skip registered nodes, whose names may predate this check.
 	if _, known := n.store.Node(name); !known {
@@ -120,7 +125,8 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 		}
 	}
 	if held {
-		audit.Describe(ctx, "token %s; the name passes from the key %x to %x", identity.TokenID(token), replaced.KeyHash[:6], hash[:6])
+		audit.Describe(ctx, "token %s; the name passes from the key %x to %x", identity.TokenID(token),
+			replaced.KeyHash[:6], hash[:6])
 	}
 	if err := n.tokens.RedeemForNode(ctx, token, store.Node{Name: name, KeyHash: hash, Enrolled: n.options.Now()}); err != nil {
 		return nil, err
@@ -181,7 +187,8 @@ func (n *Registry) CheckRegistered(peer identity.Peer) error {
 	switch {
 	case !ok && !n.store.IsLeader() && n.leadership.Leader() == "":
 		// Without a leader, the local store may be stale.
-		return fmt.Errorf("%q: there is no leader, and this control node cannot tell whether the node is registered: %w", peer.Name, replication.ErrNotLeader)
+		return fmt.Errorf("%q: there is no leader, and this control node cannot tell whether the node is registered: %w",
+			peer.Name, replication.ErrNotLeader)
 	case !ok:
 		return fmt.Errorf("%q: %w", peer.Name, ErrRevoked)
 	case node.KeyHash != peer.KeyHash:

@@ -59,7 +59,9 @@ func (c Commands) RecentSamples(ctx context.Context, names []string) map[string]
 	for i, name := range names {
 		group.Go(func() {
 			// On error, omit the node. The rollout detects absent nodes separately.
-			results[i], _ = c.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: routes, Recent: true}})
+			results[i], _ = c.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{
+				Take: &fleetv1.TakeSample{Routes: routes, Recent: true},
+			})
 		})
 	}
 	group.Wait()

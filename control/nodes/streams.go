@@ -12,7 +12,8 @@ import (
 
 // ErrCannotFollow ends the node streams of a follower that cannot write to disk. Its nodes would otherwise
 // prepare a revision and never be told to commit it.
-var ErrCannotFollow = errors.New("this control node cannot write to its disk, so it cannot follow the leader; connect to another one")
+var ErrCannotFollow = errors.New("this control node cannot write to its disk, so it cannot follow the leader; " +
+	"connect to another one")
 
 // Serve serves the stream of a registered node until the stream ends or the node is revoked.
 func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
@@ -68,7 +69,8 @@ func (s *nodeStream) Send(m *fleetv1.ToNode) error {
 func (n *Registry) voucher(peer identity.Peer) []byte {
 	raw, err := n.ca.IssueVoucher(peer.Role, peer.Name, peer.Key, peer.Expires)
 	if err != nil {
-		n.options.Logger.Error("cannot issue a gossip voucher for a node; other members will ignore it", "node", peer.Name, "error", err)
+		n.options.Logger.Error("cannot issue a gossip voucher for a node; other members will ignore it",
+			"node", peer.Name, "error", err)
 	}
 	return raw
 }
@@ -101,7 +103,8 @@ func (n *Registry) setLeft(ctx context.Context, peer identity.Peer, left bool) b
 	}
 	node.Left = left
 	if err := n.store.PutNode(ctx, node); err != nil {
-		n.options.Logger.Warn("cannot store whether a node left; status may be wrong about it after a restart", "node", peer.Name, "left", left, "error", err)
+		n.options.Logger.Warn("cannot store whether a node left; status may be wrong about it after a restart",
+			"node", peer.Name, "left", left, "error", err)
 		return false
 	}
 	return true

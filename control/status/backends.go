@@ -77,7 +77,8 @@ func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*oper
 		}
 		reason := "not in the configuration; drained by " + m.GetAuthor()
 		rows = append(rows, &operatorv1.BackendSummary{
-			Address: m.GetAddress(), State: "draining", Reason: strings.TrimSuffix(reason+": "+m.GetMessage(), ": "), Since: m.GetSince(),
+			Address: m.GetAddress(), State: "draining", Reason: strings.TrimSuffix(reason+": "+m.GetMessage(), ": "),
+			Since: m.GetSince(),
 		})
 	}
 	return rows

@@ -52,14 +52,18 @@ func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*o
 	}
 	response := explainResponse(name, result)
 	if r := q.waves.Running(); r.GetWave() > 0 {
-		response.Reason = joinNotes(response.Reason, fmt.Sprintf("revision %d is being rolled out in waves, so other nodes may respond differently", r.GetRevision().GetRelease().GetRevision()))
+		response.Reason = joinNotes(response.Reason,
+			fmt.Sprintf("revision %d is being rolled out in waves, so other nodes may respond differently",
+				r.GetRevision().GetRelease().GetRevision()))
 	}
 	q.revisions.HideSecrets(response)
 	return response, nil
 }
 
 // ExplainBackend returns the evidence behind a node's verdict on a backend. Only the node keeps it.
-func (q *Queries) ExplainBackend(ctx context.Context, m *operatorv1.ExplainBackendRequest) (*operatorv1.ExplainBackendResponse, error) {
+func (q *Queries) ExplainBackend(
+	ctx context.Context, m *operatorv1.ExplainBackendRequest,
+) (*operatorv1.ExplainBackendResponse, error) {
 	_, _, err := net.SplitHostPort(m.GetAddress())
 	if err != nil && !strings.HasPrefix(m.GetAddress(), "unix:/") || len(m.GetAddress()) > maxBackendAddress {
 		return nil, fmt.Errorf("%w: write a backend as host:port or unix:/path, as get backends shows it", nodes.ErrInvalidQuery)
@@ -71,7 +75,9 @@ func (q *Queries) ExplainBackend(ctx context.Context, m *operatorv1.ExplainBacke
 	if result.GetVerdicts() == nil {
 		return nil, fmt.Errorf("node %s %w: its version does not support it", name, nodes.ErrCommandFailed)
 	}
-	return &operatorv1.ExplainBackendResponse{Node: name, Revision: result.GetRevision(), Backends: result.GetVerdicts().GetEvidence()}, nil
+	return &operatorv1.ExplainBackendResponse{
+		Node: name, Revision: result.GetRevision(), Backends: result.GetVerdicts().GetEvidence(),
+	}, nil
 }
 
 // send sends a command to the named node, or to any serving node if name is empty. It returns the node's name.
@@ -184,11 +190,14 @@ func portOf(url string) uint32 {
 // explainResponse converts a node's result, using the same backend state names as status.
 func explainResponse(name string, result *fleetv1.NodeResult) *operatorv1.ExplainResponse {
 	m := &operatorv1.ExplainResponse{
-		Route: result.GetRoute(), Reason: result.GetReason(), Status: result.GetStatus(), Node: name, Revision: result.GetRevision(),
+		Route: result.GetRoute(), Reason: result.GetReason(), Status: result.GetStatus(), Node: name,
+		Revision: result.GetRevision(),
 		Policies: result.GetPolicies(), Part: result.GetPart(), Listener: result.GetListener(),
 	}
 	if f := result.GetForward(); f != nil {
-		m.Forward = &operatorv1.ExplainedForward{Method: f.GetMethod(), Path: f.GetPath(), Host: f.GetHost(), Headers: f.GetHeaders()}
+		m.Forward = &operatorv1.ExplainedForward{
+			Method: f.GetMethod(), Path: f.GetPath(), Host: f.GetHost(), Headers: f.GetHeaders(),
+		}
 	}
 	for _, b := range result.GetBackends() {
 		m.Backends = append(m.Backends, &operatorv1.ExplainedBackend{

@@ -22,15 +22,22 @@ type collector struct {
 // Collector returns a collector for this control node's metrics.
 func (s *Status) Collector() prometheus.Collector {
 	return &collector{
-		status:    s,
-		leads:     prometheus.NewDesc("pyserve_control_leads", "1 if this control node is the leader, otherwise 0.", nil, nil),
-		writable:  prometheus.NewDesc("pyserve_control_disk_writable", "1 if this control node can write to its disk, otherwise 0.", nil, nil),
-		controls:  prometheus.NewDesc("pyserve_control_controls", "Number of control nodes in the cluster, including this one.", nil, nil),
-		revision:  prometheus.NewDesc("pyserve_control_revision", "The active revision, or 0 before the first apply.", nil, nil),
-		converged: prometheus.NewDesc("pyserve_control_converged", "1 if every node serves the active revision, otherwise 0. Only the leader reports it.", nil, nil),
-		nodes:     prometheus.NewDesc("pyserve_control_nodes", "Nodes by state. Only the leader reports it.", []string{"state"}, nil),
-		rollout:   prometheus.NewDesc("pyserve_control_rollout", "1 for the state of the latest wave rollout, 0 for the other states. Only the leader reports it.", []string{"state"}, nil),
-		wave:      prometheus.NewDesc("pyserve_control_rollout_wave", "The current wave of the running rollout, or 0 if there is none. Only the leader reports it.", nil, nil),
+		status: s,
+		leads:  prometheus.NewDesc("pyserve_control_leads", "1 if this control node is the leader, otherwise 0.", nil, nil),
+		writable: prometheus.NewDesc("pyserve_control_disk_writable",
+			"1 if this control node can write to its disk, otherwise 0.", nil, nil),
+		controls: prometheus.NewDesc("pyserve_control_controls",
+			"Number of control nodes in the cluster, including this one.", nil, nil),
+		revision: prometheus.NewDesc("pyserve_control_revision", "The active revision, or 0 before the first apply.", nil, nil),
+		converged: prometheus.NewDesc("pyserve_control_converged",
+			"1 if every node serves the active revision, otherwise 0. Only the leader reports it.", nil, nil),
+		nodes: prometheus.NewDesc("pyserve_control_nodes", "Nodes by state. Only the leader reports it.",
+			[]string{"state"}, nil),
+		rollout: prometheus.NewDesc("pyserve_control_rollout",
+			"1 for the state of the latest wave rollout, 0 for the other states. Only the leader reports it.",
+			[]string{"state"}, nil),
+		wave: prometheus.NewDesc("pyserve_control_rollout_wave",
+			"The current wave of the running rollout, or 0 if there is none. Only the leader reports it.", nil, nil),
 	}
 }
 

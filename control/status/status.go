@@ -139,7 +139,8 @@ func (s *Status) versionNote() string {
 		return ""
 	}
 	slices.Sort(old)
-	return fmt.Sprintf("new features require upgrading control %s (cluster version %d, then %d)", strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
+	return fmt.Sprintf("new features require upgrading control %s (cluster version %d, then %d)",
+		strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
 }
 
 // addMainListener fills in the listener for older nodes, which report only its address.
@@ -164,8 +165,9 @@ func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1
 		note = joinNotes(note, n.DuplicateNote)
 	}
 	row := &operatorv1.NodeStatus{
-		Name: n.Name, State: state, Revision: n.Applied.GetRevision(), Listen: n.Status.GetListen(), Listeners: n.Status.GetListeners(),
-		Gossip: gossip, Note: note, Version: n.Version,
+		Name: n.Name, State: state, Revision: n.Applied.GetRevision(), Listen: n.Status.GetListen(),
+		Listeners: n.Status.GetListeners(),
+		Gossip:    gossip, Note: note, Version: n.Version,
 	}
 	if !n.Since.IsZero() {
 		row.Since = timestamppb.New(n.Since)
@@ -177,7 +179,8 @@ func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1
 	case gossip == "":
 		row.Gossip, row.Note = withoutGossip(n, note)
 	case gossip == "dead" && n.Connected:
-		row.Note = joinNotes(note, fmt.Sprintf("gossip at %s does not respond: open that port for TCP and UDP, and behind NAT set --advertise-gossip",
+		row.Note = joinNotes(note, fmt.Sprintf("gossip at %s does not respond: "+
+			"open that port for TCP and UDP, and behind NAT set --advertise-gossip",
 			n.Status.GetGossipAddress()))
 	}
 	return row
@@ -222,12 +225,14 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 	case n.Applied == nil:
 		return "joining", "receiving its first configuration"
 	case active == nil && n.Applied.GetRevision() > 0:
-		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: control has lost its revisions; restore a backup, or apply a configuration",
+		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: control has lost its revisions; "+
+			"restore a backup, or apply a configuration",
 			n.Applied.GetRevision(), n.Applied.GetEpoch())
 	case n.Refused != 0:
 		return "ready", fmt.Sprintf("refused revision %d, which no node serves: %s", n.Refused, n.Reason())
 	case behind && n.Ahead(active.Release):
-		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: control has lost the revisions after %d; restore a newer backup, or apply a configuration",
+		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: "+
+			"control has lost the revisions after %d; restore a newer backup, or apply a configuration",
 			n.Applied.GetRevision(), n.Applied.GetEpoch(), active.Number)
 	case behind:
 		return "ready", fmt.Sprintf("updating to revision %d", active.Number)

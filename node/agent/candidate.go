@@ -34,7 +34,8 @@ func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback boo
 			"control has lost its newer data; pyservectl restore starts a higher epoch", release.GetEpoch(), a.disk.epoch))
 	case isOlder(release, served):
 		return nil, refusal("", fmt.Errorf("the node serves revision %d of the same epoch, "+
-			"which this control node does not have: it has lost data; restore a backup to start a new epoch", served.GetRevision()))
+			"which this control node does not have: it has lost data; "+
+			"restore a backup to start a new epoch", served.GetRevision()))
 	}
 	if failed := a.disk.trial.failed(); failed != nil && sameRelease(failed, release) {
 		return nil, refusal("", crashError{release.GetRevision()})

@@ -74,7 +74,9 @@ type established struct {
 }
 
 // connect dials the round's addresses and returns the first connection. It calls failed for each error.
-func (c *controlRound) connect(ctx context.Context, failed func(address string, err error), known ...[]string) (*established, error) {
+func (c *controlRound) connect(
+	ctx context.Context, failed func(address string, err error), known ...[]string,
+) (*established, error) {
 	addresses := c.next(known...)
 	conn, errs := dialer.First(ctx, addresses)
 	for i, err := range errs {

@@ -176,7 +176,8 @@ func (a *Agent) notes() []string {
 			"so it serves the previous one until control sends another: %v", m.skipped))
 	}
 	if u := m.unsaved; u != nil {
-		notes = append(notes, fmt.Sprintf("revision %d is not saved on its disk, and a restart without control would serve %s: %v",
+		notes = append(notes, fmt.Sprintf("revision %d is not saved on its disk, "+
+			"and a restart without control would serve %s: %v",
 			u.release.GetRevision(), m.describeStored(u.release), u.reason))
 	}
 	notes = append(notes, a.issuedNotes()...)

@@ -161,7 +161,9 @@ func (a *Agent) useChallenges() error {
 func (a *Agent) useDrained() error {
 	all := map[string]upstream.Drain{}
 	err := decodeIssued(a.issued.entries, drainedPrefix, func(m *fleetv1.DrainedBackend) {
-		all[m.GetAddress()] = upstream.Drain{Reason: takenBy("drained", m.GetAuthor(), m.GetMessage()), Since: m.GetSince().AsTime()}
+		all[m.GetAddress()] = upstream.Drain{
+			Reason: takenBy("drained", m.GetAuthor(), m.GetMessage()), Since: m.GetSince().AsTime(),
+		}
 	})
 	a.options.Node.SetDrained(all)
 	return err
@@ -233,7 +235,8 @@ func (a *Agent) saveIssued(now bool) {
 	state.saveFailed = writeIssued(a.options.DataDir, state.entries, state.version)
 	state.unsaved = state.saveFailed != nil
 	if state.saveFailed != nil && before == nil {
-		a.options.Logger.Error("cannot save the issued certificates; serving them from memory and retrying", "error", state.saveFailed)
+		a.options.Logger.Error("cannot save the issued certificates; serving them from memory and retrying",
+			"error", state.saveFailed)
 	}
 }
 

@@ -61,7 +61,8 @@ func (a *Agent) joinCluster(ctx context.Context, control *established, err error
 		a.foreign, a.disk.epoch = true, 0
 		a.issued.version = &fleetv1.IssuedVersion{} // the old cluster's entries stay in use until replaced
 	}
-	a.options.Logger.Info("joined this control node's cluster with the join token; serving the last configuration until it sends one",
+	a.options.Logger.Info("joined this control node's cluster with the join token; "+
+		"serving the last configuration until it sends one",
 		"control", control.Address)
 	return nil
 }

@@ -69,7 +69,8 @@ func (p *peerCounts) add(result string) {
 // "unanswered", "unsigned", "older", "other_epoch" and "damaged" count failures of individual peers. It is
 // safe for concurrent use.
 func (a *Agent) PeerFetches() map[string]uint64 {
-	out := map[string]uint64{"served": 0, "refused": 0, "unanswered": 0, "unsigned": 0, "older": 0, "other_epoch": 0, "damaged": 0}
+	out := map[string]uint64{"served": 0, "refused": 0, "unanswered": 0, "unsigned": 0, "older": 0, "other_epoch": 0,
+		"damaged": 0}
 	a.peers.mu.Lock()
 	defer a.peers.mu.Unlock()
 	maps.Copy(out, a.peers.counts)
@@ -237,7 +238,8 @@ func (f *peerFollower) failed(node peer.Node, err error) {
 	}
 	a.peers.add(result)
 	if result == "unanswered" {
-		a.options.Logger.Debug("cannot fetch the configuration from a peer", "peer", node.Name, "address", node.Address, "reason", err)
+		a.options.Logger.Debug("cannot fetch the configuration from a peer", "peer", node.Name, "address", node.Address,
+			"reason", err)
 		return
 	}
 	d := f.distrusted[node.Name].extend(a.options.Now())

@@ -39,8 +39,10 @@ func (a *Agent) renew(ctx context.Context, conn *grpc.ClientConn, id *Identity) 
 	fresh.keep(id)
 	from, until := fresh.Lifetime()
 	a.renewed = a.options.Now()
-	if ahead := a.renewed.Sub(from.Add(skew.Tolerance)); ahead.Abs() > skew.Tolerance { // certificates are backdated by skew.Tolerance
-		a.options.Logger.Warn("this machine's clock differs from the control node's: synchronize them", "ahead", ahead.Round(time.Second))
+	// Certificates are backdated by skew.Tolerance.
+	if ahead := a.renewed.Sub(from.Add(skew.Tolerance)); ahead.Abs() > skew.Tolerance {
+		a.options.Logger.Warn("this machine's clock differs from the control node's: synchronize them",
+			"ahead", ahead.Round(time.Second))
 	}
 	a.options.Logger.Info("renewed the node's certificate", "until", until)
 	return fresh, nil

@@ -243,7 +243,8 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 	case *fleetv1.ToNode_Issued:
 		return s.addIssued(m.Issued)
 	case *fleetv1.ToNode_Abort:
-		if nonce := m.Abort.GetNonce(); s.offer != nil && s.offer.head.GetNonce() == nonce || s.prepared != nil && s.prepared.nonce == nonce {
+		if nonce := m.Abort.GetNonce(); s.offer != nil && s.offer.head.GetNonce() == nonce ||
+			s.prepared != nil && s.prepared.nonce == nonce {
 			s.discard()
 		}
 		return nil
@@ -319,7 +320,8 @@ func (s *session) updateControls(endpoints []string) {
 func (s *session) saveIdentity(id *Identity) {
 	err := id.save(s.agent.options.DataDir)
 	if err != nil && !s.agent.identityUnsaved {
-		s.agent.options.Logger.Error("cannot save the node's identity and the addresses of the cluster; retrying, since the next start needs them",
+		s.agent.options.Logger.Error("cannot save the node's identity and the addresses of the cluster; "+
+			"retrying, since the next start needs them",
 			"error", err)
 	}
 	s.agent.identityUnsaved = err != nil

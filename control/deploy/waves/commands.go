@@ -17,7 +17,8 @@ import (
 )
 
 // ErrNoRollout is returned by Change if no wave rollout is running.
-var ErrNoRollout = errors.New("no revision is being rolled out in waves: pyservectl rollout status shows how the latest rollout ended, pyservectl apply --strategy waves starts one")
+var ErrNoRollout = errors.New("no revision is being rolled out in waves: " +
+	"pyservectl rollout status shows how the latest rollout ended, pyservectl apply --strategy waves starts one")
 
 var StateNames = map[storev1.RolloutState]string{
 	storev1.RolloutState_ROLLOUT_STATE_RUNNING: "running", storev1.RolloutState_ROLLOUT_STATE_PAUSED: "paused",
@@ -34,7 +35,8 @@ func (w *Runner) Status() *operatorv1.RolloutStatus {
 	release := r.GetRevision().GetRelease()
 	wave, total := w.progress(r)
 	m := &operatorv1.RolloutStatus{
-		Revision: release.GetRevision(), State: StateNames[r.GetState()], Wave: uint32(wave), Waves: uint32(total), Reason: r.GetReason(),
+		Revision: release.GetRevision(), State: StateNames[r.GetState()], Wave: uint32(wave), Waves: uint32(total),
+		Reason: r.GetReason(),
 	}
 	nodes := w.options.Presence.Nodes()
 	if IsOpen(r) {
@@ -92,7 +94,9 @@ func (w *Runner) Change(ctx context.Context, action operatorv1.RolloutAction) (*
 }
 
 // ChangeWithID is Change for a call with a request ID.
-func (w *Runner) ChangeWithID(ctx context.Context, action operatorv1.RolloutAction, request []byte) (*operatorv1.RolloutStatus, error) {
+func (w *Runner) ChangeWithID(
+	ctx context.Context, action operatorv1.RolloutAction, request []byte,
+) (*operatorv1.RolloutStatus, error) {
 	// Confirming leadership needs a write, which fails on a full disk. An abort can skip it, since its own
 	// write fails if the rollout has changed.
 	abort := action == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
@@ -172,12 +176,14 @@ func (w *Runner) Start(ctx context.Context, p store.Proposal, settings *resource
 		Revision: &storev1.Revision{
 			Release: p.Release, Parent: parent, Author: p.Author, Message: p.Message, Created: timestamppb.New(w.options.Now()),
 		},
-		Staged: staged, RequestId: p.Request[:], Settings: settings, State: storev1.RolloutState_ROLLOUT_STATE_RUNNING, Skip: skip,
+		Staged: staged, RequestId: p.Request[:], Settings: settings, State: storev1.RolloutState_ROLLOUT_STATE_RUNNING,
+		Skip: skip,
 	}
 	if err := w.store.PutRollout(ctx, r, w.Latest()); err != nil {
 		return fmt.Errorf("start the wave rollout (pyservectl rollout status shows whether it started): %w", err)
 	}
 	w.waiting.Store("measuring the baseline")
-	w.logger.Info("started a wave rollout", "revision", p.Release.GetRevision(), "digest", p.Bundle.Digest().Short(), "author", p.Author)
+	w.logger.Info("started a wave rollout", "revision", p.Release.GetRevision(), "digest", p.Bundle.Digest().Short(),
+		"author", p.Author)
 	return nil
 }

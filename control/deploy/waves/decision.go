@@ -151,7 +151,10 @@ func (w Policy) Next(m Snapshot) Decision {
 		case n.Health == Reconnecting, n.New && n.Health == Updating && m.Elapsed < followTime:
 			return Decision{Reason: "waiting for node " + n.Name}
 		case n.New && n.Health == Updating:
-			return Decision{Action: RollBack, Reason: fmt.Sprintf("node %s did not serve the revision within %s", n.Name, followTime)}
+			return Decision{
+				Action: RollBack,
+				Reason: fmt.Sprintf("node %s did not serve the revision within %s", n.Name, followTime),
+			}
 		}
 	}
 	switch {
@@ -168,7 +171,10 @@ func (w Policy) Next(m Snapshot) Decision {
 		}
 		return Decision{Reason: fmt.Sprintf("waiting up to %s for more traffic, then %s%s", w.MaxWait, next, m.details())}
 	case m.Verdict == Inconclusive && w.StopOnLowTraffic:
-		return Decision{Action: RollBack, Reason: fmt.Sprintf("there was too little traffic within %s to compare the nodes%s", w.MaxWait, m.details())}
+		return Decision{
+			Action: RollBack,
+			Reason: fmt.Sprintf("there was too little traffic within %s to compare the nodes%s", w.MaxWait, m.details()),
+		}
 	}
 	d := w.expand(m)
 	d.Reason = m.Finding

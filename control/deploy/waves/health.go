@@ -81,7 +81,8 @@ func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (He
 	case !n.Connected && isNew && alone:
 		return Reconnecting, ""
 	case !n.Connected && isNew && replication.GossipStates(w.options.Members)[n.Name] == "alive":
-		return Failed, "disconnected from control after it received the revision, and did not return, though gossip sees it: the network between them may be cut"
+		return Failed, "disconnected from control after it received the revision, and did not return, " +
+			"though gossip sees it: the network between them may be cut"
 	case !n.Connected && isNew:
 		return Failed, "disconnected after it received the revision, and did not return: it may have crashed"
 	case !n.Connected:

@@ -48,7 +48,8 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	if err != nil && !w.rollBackUnrecorded(ctx, next, err) {
 		return err
 	}
-	w.options.Journal.Add(journal.RolloutEnded, journal.Revision(number), fmt.Sprintf("nodes return to revision %d: %s", active, reason))
+	w.options.Journal.Add(journal.RolloutEnded, journal.Revision(number),
+		fmt.Sprintf("nodes return to revision %d: %s", active, reason))
 	w.logger.Warn("aborted a wave rollout; the nodes return to the active revision", "revision", number, "reason", reason)
 	if err != nil || !w.options.Leadership.DirectsNodes() { // recordEnd or the next leader does the rest
 		return nil

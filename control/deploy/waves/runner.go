@@ -126,7 +126,8 @@ func (w *Runner) step(ctx context.Context) (lookNow bool) {
 	w.sampleNow = false
 	err := w.advance(ctx, r)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, store.ErrConflict) && w.store.IsLeader() {
-		w.logger.Warn("cannot continue the wave rollout yet; retrying", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
+		w.logger.Warn("cannot continue the wave rollout yet; retrying",
+			"revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
 	}
 	return w.sampleNow
 }
@@ -141,7 +142,8 @@ func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
 	case active.Number == release.GetRevision() && active.Release.GetEpoch() == release.GetEpoch():
 		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_DONE })
 	case w.superseded(r):
-		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ABORTED, "a backup was restored, or another epoch has begun for a different reason")
+		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ABORTED,
+			"a backup was restored, or another epoch has begun for a different reason")
 	case w.endedBeforeRestart(r):
 		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK, lostReason)
 	}
@@ -172,7 +174,10 @@ func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
 // node was updated.
 func (w *Runner) snapshot(r *storev1.Rollout) Snapshot {
 	now := w.options.Now()
-	m := Snapshot{Wave: int(r.GetWave()), Members: w.members(r), Paused: r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED}
+	m := Snapshot{
+		Wave: int(r.GetWave()), Members: w.members(r),
+		Paused: r.GetState() == storev1.RolloutState_ROLLOUT_STATE_PAUSED,
+	}
 	began := r.GetWaveBegan().AsTime()
 	if since := w.options.Presence.ObservingSince(); since.After(began) {
 		began = since // the comparison has restarted
@@ -215,7 +220,8 @@ func (w *Runner) expand(ctx context.Context, r *storev1.Rollout, m Snapshot, d D
 	wave, total := w.progress(next)
 	text := fmt.Sprintf("wave %d of %d: %d of %d nodes get it", wave, total, len(chosen), len(all))
 	w.options.Journal.Add(journal.RolloutWave, journal.Revision(r.GetRevision().GetRelease().GetRevision()), text)
-	w.logger.Info("starting the next wave", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave, "nodes", d.Nodes)
+	w.logger.Info("starting the next wave", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave,
+		"nodes", d.Nodes)
 	return nil
 }
 

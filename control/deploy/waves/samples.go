@@ -69,7 +69,8 @@ func servingNodes(nodes []fleet.Node, release *fleetv1.Release) map[string]bool 
 
 func evidenceOf(node string, updated bool, m *fleetv1.Sample) evidence.Sample {
 	s := evidence.Sample{
-		Node: node, Updated: updated, Uptime: m.GetAt().AsDuration(), All: countsOf(m.GetAll()), Routes: make(map[string]evidence.Counts, len(m.GetRoutes())),
+		Node: node, Updated: updated, Uptime: m.GetAt().AsDuration(), All: countsOf(m.GetAll()),
+		Routes:  make(map[string]evidence.Counts, len(m.GetRoutes())),
 		Partial: int(m.GetRouteCount()) > len(m.GetRoutes()),
 	}
 	for _, route := range m.GetRoutes() {
@@ -80,7 +81,8 @@ func evidenceOf(node string, updated bool, m *fleetv1.Sample) evidence.Sample {
 
 func countsOf(m *fleetv1.Counts) evidence.Counts {
 	c := evidence.Counts{
-		Requests: m.GetRequests(), Errors: m.GetErrors(), NoResponse: m.GetWithoutResponse(), ClientErrors: m.GetRefused(), Durations: m.GetBuckets(),
+		Requests: m.GetRequests(), Errors: m.GetErrors(), NoResponse: m.GetWithoutResponse(),
+		ClientErrors: m.GetRefused(), Durations: m.GetBuckets(),
 	}
 	if m != nil && m.Failures != nil { // older nodes also count requests canceled by clients
 		c.Errors = m.GetFailures()

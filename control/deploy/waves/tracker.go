@@ -98,7 +98,8 @@ func (t *Tracker) FollowStore() {
 	}
 	target, _, err := t.Content(r)
 	if err != nil {
-		t.logger.Error("cannot read the wave rollout's revision", "revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
+		t.logger.Error("cannot read the wave rollout's revision", "revision", r.GetRevision().GetRelease().GetRevision(),
+			"error", err)
 		return
 	}
 	if r.GetWave() > 0 {
@@ -132,7 +133,8 @@ func (t *Tracker) settled(r *storev1.Rollout) bool {
 		return false
 	}
 	epoch, _ := t.store.Next()
-	return !IsOpen(r) && (r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE || epoch > r.GetRevision().GetRelease().GetEpoch())
+	return !IsOpen(r) && (r.GetState() == storev1.RolloutState_ROLLOUT_STATE_DONE ||
+		epoch > r.GetRevision().GetRelease().GetEpoch())
 }
 
 // Active returns the active revision with the release that nodes should serve, or nil.
@@ -156,7 +158,8 @@ func (t *Tracker) BusyReason() string {
 	if !IsOpen(r) || t.superseded(r) {
 		return fmt.Sprintf("the rollout of revision %d is ending; try again in a moment", number)
 	}
-	return fmt.Sprintf("revision %d is being rolled out in waves: wait (pyservectl rollout status), or end it with pyservectl rollout abort or promote", number)
+	return fmt.Sprintf("revision %d is being rolled out in waves: "+
+		"wait (pyservectl rollout status), or end it with pyservectl rollout abort or promote", number)
 }
 
 // StartedBy reports whether the request with this ID started the latest rollout.
@@ -177,7 +180,9 @@ func (t *Tracker) RolledBack(oldest uint64) ([]*operatorv1.RolledBackRevision, e
 			Revision: release.GetRevision(), Digest: hex.EncodeToString(release.GetDigest()), Parent: revision.GetParent(),
 			Author: revision.GetAuthor(), Message: revision.GetMessage(), Created: revision.GetCreated(),
 		}
-		rows = append(rows, &operatorv1.RolledBackRevision{Revision: summary, State: StateNames[r.GetState()], Reason: r.GetReason()})
+		rows = append(rows, &operatorv1.RolledBackRevision{
+			Revision: summary, State: StateNames[r.GetState()], Reason: r.GetReason(),
+		})
 	}
 	return rows, err
 }

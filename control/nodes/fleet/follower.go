@@ -37,7 +37,10 @@ type LeaderStream interface {
 func (f *Fleet) FollowLeader(ctx context.Context, serverID string, applied func() uint64, stream LeaderStream) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // cancels pending commands
-	c := &leaderClient{ctx: ctx, results: make(chan *replicav1.Answered), fleet: f, id: serverID, applied: applied, stream: stream, reported: map[string]*replicav1.NodeReport{}}
+	c := &leaderClient{
+		ctx: ctx, results: make(chan *replicav1.Answered), fleet: f, id: serverID, applied: applied, stream: stream,
+		reported: map[string]*replicav1.NodeReport{},
+	}
 	received, failed, stop := make(chan *replicav1.FromLeader), make(chan error, 1), make(chan struct{})
 	defer close(stop)
 	if !f.start(func() { c.receive(received, failed, stop) }) {
@@ -250,7 +253,8 @@ func (c *leaderClient) proposeIncoming() {
 		}
 	}
 	if err != nil {
-		c.fleet.options.Logger.Error("cannot rebuild the bundle that the leader proposed", "revision", in.head.GetRelease().GetRevision(), "error", err)
+		c.fleet.options.Logger.Error("cannot rebuild the bundle that the leader proposed",
+			"revision", in.head.GetRelease().GetRevision(), "error", err)
 		return // the nodes time out, which aborts the apply
 	}
 	t := &Target{Release: in.head.GetRelease(), Bundle: b, Rollback: in.head.GetRollback()}
@@ -336,7 +340,8 @@ func (s *session) proposalState(t *Target) replicav1.ProposalState {
 func reportOf(n Node) *replicav1.NodeReport {
 	return &replicav1.NodeReport{
 		Name: n.Name, Connected: n.Connected, Left: n.Left, Since: timestamppb.New(n.Since), Version: n.Version,
-		Applied: n.Applied, Refused: n.Refused, Rejected: n.Rejected, Refusals: n.Refusals, Status: n.Status, Ephemeral: n.Ephemeral, Host: n.Host,
+		Applied: n.Applied, Refused: n.Refused, Rejected: n.Rejected, Refusals: n.Refusals, Status: n.Status,
+		Ephemeral: n.Ephemeral, Host: n.Host,
 		// For 0.1.0 leaders.
 		Listen: n.Status.GetListen(), Gossip: n.Status.GetGossipAddress(), Draining: n.Status.GetDraining(),
 		Authority: n.Status.GetAuthority(), Notes: n.Status.GetNotes(), GossipKeys: n.Status.GetGossipKeys(),
@@ -357,7 +362,9 @@ func receiveStatus(r *replicav1.NodeReport) {
 
 func nodeOf(r *replicav1.NodeReport) Node {
 	return Node{
-		Name: r.GetName(), Connected: r.GetConnected(), Left: r.GetLeft(), Since: r.GetSince().AsTime(), Version: r.GetVersion(), BootID: r.GetBootId(),
-		Applied: r.GetApplied(), Refused: r.GetRefused(), Rejected: r.GetRejected(), Refusals: r.GetRefusals(), Status: r.GetStatus(), Ephemeral: r.Ephemeral, Host: clip(r.GetHost()),
+		Name: r.GetName(), Connected: r.GetConnected(), Left: r.GetLeft(), Since: r.GetSince().AsTime(),
+		Version: r.GetVersion(), BootID: r.GetBootId(),
+		Applied: r.GetApplied(), Refused: r.GetRefused(), Rejected: r.GetRejected(), Refusals: r.GetRefusals(),
+		Status: r.GetStatus(), Ephemeral: r.Ephemeral, Host: clip(r.GetHost()),
 	}
 }

@@ -65,7 +65,9 @@ const (
 func (f *Fleet) SetIssued(next Issued) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	now := &issuedEntries{Issued: next, number: next.lastChange(), removalsAfter: next.Removed, updates: map[uint64]*sharedIssued{}}
+	now := &issuedEntries{
+		Issued: next, number: next.lastChange(), removalsAfter: next.Removed, updates: map[uint64]*sharedIssued{},
+	}
 	if old := f.issued; old != nil {
 		if old.number == now.number && old.Epoch == now.Epoch {
 			return // nothing changed for nodes

@@ -155,7 +155,10 @@ func (f *Fleet) Followers() []Follower {
 	out := make([]Follower, 0, len(f.followers))
 	for _, id := range slices.Sorted(maps.Keys(f.followers)) {
 		fl := f.followers[id]
-		out = append(out, Follower{ID: id, Applied: fl.applied, Complete: fl.complete, GossipKeys: fl.gossipDigest, SealKeys: fl.sealDigest, ReleaseKeys: fl.releaseDigest, CommandVersion: fl.commandVersion})
+		out = append(out, Follower{
+			ID: id, Applied: fl.applied, Complete: fl.complete, GossipKeys: fl.gossipDigest, SealKeys: fl.sealDigest,
+			ReleaseKeys: fl.releaseDigest, CommandVersion: fl.commandVersion,
+		})
 	}
 	return out
 }
@@ -244,7 +247,9 @@ func (fl *follower) next() func() error {
 		fl.sentProposal, fl.nonce = nil, 0
 		if old != f.target { // a committed proposal needs no abort: the log contains it
 			return func() error {
-				return fl.transmit(&replicav1.FromLeader{Message: &replicav1.FromLeader_Abort{Abort: &fleetv1.Abort{Nonce: nonce}}})
+				return fl.transmit(&replicav1.FromLeader{
+					Message: &replicav1.FromLeader_Abort{Abort: &fleetv1.Abort{Nonce: nonce}},
+				})
 			}
 		}
 	}

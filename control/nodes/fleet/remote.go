@@ -51,7 +51,8 @@ func (fl *follower) applyReport(r *replicav1.NodeReport) {
 	if old != nil {
 		next.streamSeq = old.streamSeq
 	}
-	connected := r.GetConnected() && (old == nil || !old.report.GetConnected() || old.report.GetBootId() != r.GetBootId() || !old.report.GetSince().AsTime().Equal(r.GetSince().AsTime()))
+	connected := r.GetConnected() && (old == nil || !old.report.GetConnected() ||
+		old.report.GetBootId() != r.GetBootId() || !old.report.GetSince().AsTime().Equal(r.GetSince().AsTime()))
 	if connected {
 		f.streamSeq++
 		next.streamSeq = f.streamSeq
@@ -71,14 +72,16 @@ func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, conn
 	name := r.GetName()
 	switch {
 	case connected:
-		f.options.Journal.Add(journal.NodeConnected, name, fmt.Sprintf("to control %s, version %s, serving revision %d", fl.name, r.GetVersion(), r.GetApplied().GetRevision()))
+		f.options.Journal.Add(journal.NodeConnected, name,
+			fmt.Sprintf("to control %s, version %s, serving revision %d", fl.name, r.GetVersion(), r.GetApplied().GetRevision()))
 	case old == nil || !old.report.GetConnected():
 	case !r.GetConnected() && r.GetLeft():
 		f.options.Journal.Add(journal.NodeLeft, name, "it shut down gracefully")
 	case !r.GetConnected():
 		f.options.Journal.Add(journal.NodeDisconnected, name, "its stream to control "+fl.name+" ended")
 	case r.GetRefused() != 0 && r.GetRefused() != old.report.GetRefused():
-		f.options.Journal.Add(journal.NodeRefused, name, fmt.Sprintf("revision %d: %s", r.GetRefused(), describeRefusals(r.GetRefusals())))
+		f.options.Journal.Add(journal.NodeRefused, name,
+			fmt.Sprintf("revision %d: %s", r.GetRefused(), describeRefusals(r.GetRefusals())))
 	}
 }
 

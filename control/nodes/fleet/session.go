@@ -59,7 +59,8 @@ var (
 	// ErrReplaced means that the node opened another stream.
 	ErrReplaced = errors.New("the node opened a newer stream")
 	// ErrDuplicateIdentity means that two running processes share a node's identity.
-	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; was its data directory copied? Enroll each node separately")
+	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; " +
+		"was its data directory copied? Enroll each node separately")
 	// ErrHello means that the stream did not begin with Hello.
 	ErrHello = errors.New("the stream did not begin with Hello")
 	// ErrStalled means that the node did not receive a message within SendTimeout.
@@ -301,7 +302,8 @@ func (s *session) next() func() error {
 		return nil
 	}
 	if s.offer == nil {
-		if sameRelease(s.applied, want.Release) || want != f.proposed && Newer(s.applied, want.Release) || s.refused.blocks(want, f.options.Now()) {
+		if sameRelease(s.applied, want.Release) || want != f.proposed && Newer(s.applied, want.Release) ||
+			s.refused.blocks(want, f.options.Now()) {
 			return nil
 		}
 		if log := s.refuseUnsupported(want); log != nil {
@@ -318,7 +320,11 @@ func (s *session) next() func() error {
 
 // redirect returns a function that sends a Redirect and ends the session. The caller holds mu.
 func (s *session) redirect() func() error {
-	m := &fleetv1.ToNode{Message: &fleetv1.ToNode_Redirect{Redirect: &fleetv1.Redirect{Spread: durationpb.New(s.fleet.redirectSpread)}}}
+	m := &fleetv1.ToNode{
+		Message: &fleetv1.ToNode_Redirect{
+			Redirect: &fleetv1.Redirect{Spread: durationpb.New(s.fleet.redirectSpread)},
+		},
+	}
 	return func() error {
 		if err := s.transmit(m); err != nil {
 			return err

@@ -39,7 +39,8 @@ func (s *session) updateStatus(m *fleetv1.Status) (changed bool) {
 		s.setBackend(b)
 	}
 	s.node.Status = boundStatus(m)
-	return !proto.Equal(before, s.node.Status) || !proto.Equal(applied, s.applied) || refusals != describeRefusals(s.node.Refusals)
+	return !proto.Equal(before, s.node.Status) || !proto.Equal(applied, s.applied) ||
+		refusals != describeRefusals(s.node.Refusals)
 }
 
 // boundStatus strips the fields of m that are stored separately or too large to be valid.
@@ -53,7 +54,8 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	m.Listeners = boundListeners(m.GetListeners())
 	m.Issued = boundIssued(m.GetIssued())
 	m.PublicAddresses = boundTexts(m.GetPublicAddresses(), maxAddresses)
-	m.Notes, m.GossipKeys, m.ReleaseKeys = boundTexts(m.GetNotes(), maxNotes), keysDigest(m.GetGossipKeys()), keysDigest(m.GetReleaseKeys())
+	m.Notes = boundTexts(m.GetNotes(), maxNotes)
+	m.GossipKeys, m.ReleaseKeys = keysDigest(m.GetGossipKeys()), keysDigest(m.GetReleaseKeys())
 	if len(m.GetAuthority()) > sha256.Size {
 		m.Authority = nil
 	}

@@ -110,7 +110,9 @@ func (c *Conn) Wait() error {
 
 // Hello returns a node's first message.
 func Hello(name string, applied *fleetv1.Release) *fleetv1.FromNode {
-	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{Name: name, BootId: "boot", Version: "test", Applied: applied, Options: model.NewerOptions()}}}
+	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Hello{Hello: &fleetv1.Hello{
+		Name: name, BootId: "boot", Version: "test", Applied: applied, Options: model.NewerOptions(),
+	}}}
 }
 
 // Prepared responds to an offer. Without refusals, the node accepts it.

@@ -298,7 +298,9 @@ func (n *Node) commit(in *incoming) {
 	}
 	release := in.head.GetRelease()
 	if n.ConfirmWrongRelease {
-		n.conn.Send(Committed(in.head.GetNonce(), &fleetv1.Release{Revision: release.GetRevision() + 1, Digest: release.GetDigest()}))
+		n.conn.Send(Committed(in.head.GetNonce(), &fleetv1.Release{
+			Revision: release.GetRevision() + 1, Digest: release.GetDigest(),
+		}))
 		return
 	}
 	n.mu.Lock()

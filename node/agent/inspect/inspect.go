@@ -83,7 +83,9 @@ func (s *Service) GetStatus(context.Context, *operatorv1.GetStatusRequest) (*ope
 const watchInterval = time.Second
 
 // WatchStatus sends the status immediately and after each change.
-func (s *Service) WatchStatus(_ *operatorv1.GetStatusRequest, stream grpc.ServerStreamingServer[operatorv1.GetStatusResponse]) error {
+func (s *Service) WatchStatus(
+	_ *operatorv1.GetStatusRequest, stream grpc.ServerStreamingServer[operatorv1.GetStatusResponse],
+) error {
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
 	var sent *operatorv1.GetStatusResponse
@@ -115,7 +117,8 @@ func (s *Service) status() *operatorv1.GetStatusResponse {
 		}
 		row := memberStatus(member, release)
 		m.Nodes = append(m.Nodes, row)
-		if row.State != "left" && (row.State == "disconnected" || row.Digest == "" || row.Digest != m.Digest || row.Revision != m.Revision) {
+		if row.State != "left" && (row.State == "disconnected" || row.Digest == "" || row.Digest != m.Digest ||
+			row.Revision != m.Revision) {
 			m.Converged = false
 		}
 	}
@@ -243,7 +246,9 @@ func (s *Service) ListCertificates(_ *operatorv1.ListCertificatesRequest,
 }
 
 // ListMaintenance returns the routes in maintenance on this node.
-func (s *Service) ListMaintenance(context.Context, *operatorv1.ListMaintenanceRequest) (*operatorv1.ListMaintenanceResponse, error) {
+func (s *Service) ListMaintenance(
+	context.Context, *operatorv1.ListMaintenanceRequest,
+) (*operatorv1.ListMaintenanceResponse, error) {
 	m := &operatorv1.ListMaintenanceResponse{}
 	for route, closed := range s.options.Node.InMaintenance() {
 		row := &fleetv1.Maintenance{Route: route, Until: timestamppb.New(closed.Until)}
@@ -264,7 +269,9 @@ func stateName(s fleetv1.BackendState) string {
 
 // ExplainBackend explains this node's view of a backend. If another node is requested, the error gives its
 // address.
-func (s *Service) ExplainBackend(_ context.Context, request *operatorv1.ExplainBackendRequest) (*operatorv1.ExplainBackendResponse, error) {
+func (s *Service) ExplainBackend(
+	_ context.Context, request *operatorv1.ExplainBackendRequest,
+) (*operatorv1.ExplainBackendResponse, error) {
 	if wanted := request.GetNode(); wanted != "" && wanted != s.options.Name {
 		return nil, s.otherNodeError(wanted)
 	}
@@ -275,10 +282,13 @@ func (s *Service) ExplainBackend(_ context.Context, request *operatorv1.ExplainB
 }
 
 // ExplainFailure describes a request that failed on this node.
-func (s *Service) ExplainFailure(_ context.Context, request *operatorv1.ExplainFailureRequest) (*operatorv1.ExplainFailureResponse, error) {
+func (s *Service) ExplainFailure(
+	_ context.Context, request *operatorv1.ExplainFailureRequest,
+) (*operatorv1.ExplainFailureResponse, error) {
 	found := s.options.Node.FailedRequest(request.GetRequestId())
 	if found == nil {
-		return nil, status.Errorf(codes.NotFound, "node %s has no record of request %.200q; without a control node, query each node with --control",
+		return nil, status.Errorf(codes.NotFound,
+			"node %s has no record of request %.200q; without a control node, query each node with --control",
 			s.options.Name, request.GetRequestId())
 	}
 	return &operatorv1.ExplainFailureResponse{Node: s.options.Name, Request: found}, nil
@@ -288,7 +298,8 @@ func (s *Service) ExplainFailure(_ context.Context, request *operatorv1.ExplainF
 func (s *Service) otherNodeError(name string) error {
 	for _, member := range s.options.Members() {
 		if member.Node && member.Name == name {
-			return status.Errorf(codes.FailedPrecondition, "this is node %s, which explains only its own decisions: ask %s with --control %s",
+			return status.Errorf(codes.FailedPrecondition,
+				"this is node %s, which explains only its own decisions: ask %s with --control %s",
 				s.options.Name, name, member.Address)
 		}
 	}
@@ -309,9 +320,13 @@ const sampleTimeout = 3 * time.Second
 
 // ListSamples returns the counters of this node and, unless the request is local, of all others. Dead nodes
 // are listed with an error rather than omitted.
-func (s *Service) ListSamples(ctx context.Context, request *operatorv1.ListSamplesRequest) (*operatorv1.ListSamplesResponse, error) {
+func (s *Service) ListSamples(
+	ctx context.Context, request *operatorv1.ListSamplesRequest,
+) (*operatorv1.ListSamplesResponse, error) {
 	m := &operatorv1.ListSamplesResponse{}
-	m.Nodes = append(m.Nodes, &operatorv1.NodeSample{Node: s.options.Name, Sample: s.options.Node.Sample(int(request.GetRoutes()))})
+	m.Nodes = append(m.Nodes, &operatorv1.NodeSample{
+		Node: s.options.Name, Sample: s.options.Node.Sample(int(request.GetRoutes())),
+	})
 	if request.GetLocal() {
 		return m, nil
 	}

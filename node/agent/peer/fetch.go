@@ -250,10 +250,13 @@ func (f *fetch) readManifest(ctx context.Context, s *source) (*bundle.Manifest, 
 			if err != nil {
 				return nil, err
 			}
-			if size += len(e.GetName()) + len(e.GetKind()) + len(sum); size > maxManifestBytes || len(entries) >= bundle.MaxResources {
+			if size += len(e.GetName()) + len(e.GetKind()) + len(sum); size > maxManifestBytes ||
+				len(entries) >= bundle.MaxResources {
 				return nil, errors.New("the manifest is too large")
 			}
-			entries = append(entries, bundle.Entry{Key: bundle.Key{Kind: model.Kind(e.GetKind()), Name: e.GetName()}, Sum: bundle.Sum(sum)})
+			entries = append(entries, bundle.Entry{
+				Key: bundle.Key{Kind: model.Kind(e.GetKind()), Name: e.GetName()}, Sum: bundle.Sum(sum),
+			})
 		}
 	}
 }

@@ -48,7 +48,8 @@ func serverTLS(identity func() Identity, now func() time.Time) *tls.Config {
 				ClientCAs:              id.Authorities,
 				SessionTicketsDisabled: true,
 				VerifyConnection: func(state tls.ConnectionState) error {
-					if err := skew.Verify(state.PeerCertificates, id.Authorities, "", x509.ExtKeyUsageClientAuth, now); err != nil {
+					if err := skew.Verify(state.PeerCertificates, id.Authorities, "", x509.ExtKeyUsageClientAuth,
+						now); err != nil {
 						return err
 					}
 					_, _, err := identityOf(state, id.ClusterID)

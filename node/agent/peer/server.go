@@ -83,13 +83,15 @@ func NewServer(o ServerOptions) *Server {
 		grpc: grpc.NewServer(
 			grpc.Creds(credentials.NewTLS(serverTLS(o.Identity, o.Now))),
 			grpc.ConnectionTimeout(handshakeTimeout),
-			grpc.UnaryInterceptor(func(ctx context.Context, m any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+			grpc.UnaryInterceptor(func(ctx context.Context, m any, info *grpc.UnaryServerInfo,
+				handle grpc.UnaryHandler) (any, error) {
 				if err := authorize(ctx, o.Identity().ClusterID, info.FullMethod); err != nil {
 					return nil, err
 				}
 				return handle(ctx, m)
 			}),
-			grpc.StreamInterceptor(func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+			grpc.StreamInterceptor(func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo,
+				handle grpc.StreamHandler) error {
 				if err := authorize(stream.Context(), o.Identity().ClusterID, info.FullMethod); err != nil {
 					return err
 				}
@@ -125,7 +127,8 @@ func authorize(ctx context.Context, cluster, method string) error {
 	member := role == roleNode || role == roleControl
 	switch {
 	case role != roleNode && method == peerv1.Peer_Lend_FullMethodName:
-	case member && (strings.HasPrefix(method, "/"+peerv1.Peer_ServiceDesc.ServiceName+"/") || method == operatorv1.Operator_ListSamples_FullMethodName):
+	case member && (strings.HasPrefix(method, "/"+peerv1.Peer_ServiceDesc.ServiceName+"/") ||
+		method == operatorv1.Operator_ListSamples_FullMethodName):
 		return nil
 	case !member && strings.HasPrefix(method, "/"+operatorv1.Operator_ServiceDesc.ServiceName+"/"):
 		return nil
@@ -179,7 +182,8 @@ func (s *Server) Stop(ctx context.Context) error {
 func (s *Server) Head(context.Context, *peerv1.HeadRequest) (*peerv1.HeadResponse, error) {
 	release, _ := s.options.Bundle()
 	if release == nil {
-		return nil, status.Error(codes.NotFound, "this node offers no bundle: it serves none, or it is connected to a control node")
+		return nil, status.Error(codes.NotFound,
+			"this node offers no bundle: it serves none, or it is connected to a control node")
 	}
 	return &peerv1.HeadResponse{Release: release}, nil
 }

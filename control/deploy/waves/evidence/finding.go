@@ -75,8 +75,12 @@ func (c *Comparison) lostRoute() (worst Result, ok bool) {
 // lost describes a route that no longer matches on the updated nodes.
 func (c *Comparison) lost(route string) Result {
 	all := c.routes[allRequests]
-	r := Result{Route: route, Metric: Lost, Updated: all.start.updated.share(ClientErrors), Others: all.start.others.share(ClientErrors)}
-	r.Reason = fmt.Sprintf("%s gets no requests on nodes with the new revision; instead, %s of all %d requests there got a 4xx status, %s of %d on the others",
+	r := Result{
+		Route: route, Metric: Lost, Updated: all.start.updated.share(ClientErrors),
+		Others: all.start.others.share(ClientErrors),
+	}
+	r.Reason = fmt.Sprintf("%s gets no requests on nodes with the new revision; "+
+		"instead, %s of all %d requests there got a 4xx status, %s of %d on the others",
 		nameOf(route), percent(r.Updated), r.Updated.Requests, percent(r.Others), r.Others.Requests)
 	return r
 }

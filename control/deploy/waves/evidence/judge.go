@@ -194,7 +194,8 @@ func (c *Comparison) sufficient(limit float64) Result {
 
 // compared reports whether a broken route would have been noticed.
 func (r *route) compared(limit float64) bool {
-	return r.observations >= longest && (r.power >= math.Log(limit) || r.observations >= 3*longest) // an unreliable route never reaches the limit
+	// An unreliable route never reaches the limit.
+	return r.observations >= longest && (r.power >= math.Log(limit) || r.observations >= 3*longest)
 }
 
 // abandoned reports whether a busy route gets no requests on the updated nodes, because the new revision

@@ -20,7 +20,10 @@ type node struct {
 }
 
 func newNode(s *Sample) *node {
-	return &node{updated: s.Updated, uptime: s.Uptime, counts: map[string]Counts{}, firstUptime: s.Uptime, firstGood: s.All.good()}
+	return &node{
+		updated: s.Updated, uptime: s.Uptime, counts: map[string]Counts{}, firstUptime: s.Uptime,
+		firstGood: s.All.good(),
+	}
 }
 
 // comparable reports whether s and the previous sample come from the same process and revision.

@@ -48,9 +48,10 @@ func (c Counts) since(was Counts) Counts {
 		return c
 	}
 	d := Counts{
-		Requests: c.Requests - was.Requests, Errors: difference(c.Errors, was.Errors), ClientErrors: difference(c.ClientErrors, was.ClientErrors),
-		NoResponse: difference(c.NoResponse, was.NoResponse),
-		Durations:  make([]uint64, len(c.Durations)),
+		Requests: c.Requests - was.Requests, Errors: difference(c.Errors, was.Errors),
+		ClientErrors: difference(c.ClientErrors, was.ClientErrors),
+		NoResponse:   difference(c.NoResponse, was.NoResponse),
+		Durations:    make([]uint64, len(c.Durations)),
 	}
 	for i, n := range c.Durations {
 		if i < len(was.Durations) {
