@@ -20,7 +20,7 @@ func TestReturnedDocumentAppliesWithoutItsFiles(t *testing.T) {
 		t.Errorf("before the first apply %v are held", held)
 	}
 	result, s := apply(t, c, Document{Data: d.Data}, nil)
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 0, "the document has errors")
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 0, "the config has errors")
 	if got := s.of("problem"); !slices.Equal(got, []string{"4 server.reverse_proxy[0].tls.ca_file", "7 ssl.cert_file", "8 ssl.key_file"}) {
 		t.Errorf("the problems are %v", got)
 	}
@@ -56,8 +56,8 @@ func TestReturnedDocumentAppliesWithoutItsFiles(t *testing.T) {
 	result, _ = apply(t, c, Document{Data: back, Files: map[string][]byte{"./cert.pem": renewed.ChainPEM, "./key.pem": renewed.KeyPEM}}, nil)
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "")
 	result, _ = apply(t, c, Document{Data: back, Files: map[string][]byte{"./cert.pem": pair.ChainPEM}}, nil)
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 2, "the document has errors")
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 2, "the config has errors")
 	result, _ = apply(t, c, Document{Data: []byte(strings.Replace(secured, "./key.pem", "./elsewhere.pem", 1))}, nil)
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 2, "the document has errors")
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 2, "the config has errors")
 	checkRevision(t, c, 2)
 }

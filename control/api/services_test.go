@@ -96,7 +96,7 @@ func TestApplyRefusesMalformedCalls(t *testing.T) {
 		"no options":           {document(part("", sample))[1:], codes.InvalidArgument, "the first message of Apply must be its options"},
 		"a message of 2 KiB":   {[]*operatorv1.ApplyRequest{options(&operatorv1.ApplyOptions{Message: strings.Repeat("m", 2<<10)})}, codes.ResourceExhausted, "--message exceeds 1024 bytes"},
 		"options twice":        {append(document(part("", sample)), options(&operatorv1.ApplyOptions{})), codes.InvalidArgument, "contains no config data"},
-		"an upload of 33 MiB":  {large, codes.ResourceExhausted, "at most 32 MiB"},
+		"an upload of 33 MiB":  {large, codes.ResourceExhausted, "limited to 32 MiB"},
 		"one message of 5 MiB": {document(part("", strings.Repeat("x", 5<<20))), codes.ResourceExhausted, "larger than max"},
 		"nothing at all":       {nil, codes.Unknown, "EOF"},
 	} {

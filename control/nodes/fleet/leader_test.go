@@ -207,7 +207,7 @@ func TestNodesOfALostFollowerAreAway(t *testing.T) {
 		settle()
 		l.end()
 		synctest.Wait()
-		if state, note := leader.Progress("there", one); state != rollout.Disconnected || !strings.Contains(note, "the control c2, which disconnected") {
+		if state, note := leader.Progress("there", one); state != rollout.Disconnected || !strings.Contains(note, "control node c2, which disconnected") {
 			t.Errorf("it is %d: %s", state, note)
 		}
 		if nodes := leader.Nodes(); len(nodes) != 1 || nodes[0].Connected || nodes[0].LostControl != "c2" {
