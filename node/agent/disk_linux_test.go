@@ -55,7 +55,7 @@ func TestFullDiskIsARefusalUntilThereIsSpace(t *testing.T) {
 	r.passTrial(t, s)
 	filler := fill(t, r.dir)
 	for nonce := range uint64(3) {
-		checkRefused(t, w.offer(t, nonce+2, s.sign(1, 2, b), a, b), nonce+2, "--data-dir", "no space left on device; make room there")
+		checkRefused(t, w.offer(t, nonce+2, s.sign(1, 2, b), a, b), nonce+2, "--data-dir", "no space left on device; free some disk space")
 		if r.revision() != 1 {
 			t.Errorf("the node serves revision %d", r.revision())
 		}

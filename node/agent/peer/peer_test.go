@@ -422,7 +422,7 @@ func TestRequestForTooManyResourcesIsRejected(t *testing.T) {
 	}
 	for want, sums := range map[string][][]byte{
 		"at most 4096":           make([][]byte, maxResources+1),
-		"has 32 bytes":           {[]byte("short")},
+		"must be 32 bytes":       {[]byte("short")},
 		"not have this resource": {bytes.Repeat([]byte{1}, 32)},
 	} {
 		if err := ask(sums...); err == nil || !strings.Contains(err.Error(), want) {
