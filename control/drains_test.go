@@ -25,14 +25,14 @@ type drainableNode struct {
 	fleettest.Node
 	mu       sync.Mutex
 	draining bool
-	tunnels  uint64 // one fewer after each command for the load
+	tunnels  uint64 // decremented by each load command
 }
 
 func joinDrainable(t *testing.T, c *Control, names ...string) map[string]*drainableNode {
 	t.Helper()
 	all := map[string]*drainableNode{}
 	for _, name := range names {
-		n := &drainableNode{Node: fleettest.Node{Name: name, IgnoreIssued: true}} // all of its reports are those of the test
+		n := &drainableNode{Node: fleettest.Node{Name: name, IgnoreIssued: true}} // it sends only the test's reports
 		n.HandleCommand = n.answer
 		all[name] = n
 		join(t, c, &n.Node)
@@ -119,7 +119,7 @@ func TestDrainReportsTheLoadLeftAtTheDeadline(t *testing.T) {
 
 func TestDrainAfterAStartWaitsForTheReportsOfAllNodes(t *testing.T) {
 	options, began := optionsFor(t.TempDir()), time.Now()
-	options.Now = func() time.Time { return began } // the start is never long ago, however busy the machine is
+	options.Now = func() time.Time { return began } // freeze the clock at startup, in case the machine is slow
 	c := start(t, options)
 	drainable := joinDrainable(t, c, "n1", "n2", "n3")
 	mustApply(t, c, document(1))
@@ -174,7 +174,7 @@ func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
 	if !strings.Contains(err.Error(), "no other node is serving") {
 		t.Errorf("got %v", err)
 	}
-	// A waiting drain begins when another one ends.
+	// A queued drain starts when another finishes.
 	done, waiting := make(chan error, 1), make(chan struct{}, 1)
 	if err := c.Drains.End(t.Context(), "n2"); err != nil {
 		t.Fatal(err)
@@ -228,7 +228,7 @@ func TestDrainContinuesAfterItsCallerDisconnects(t *testing.T) {
 func TestDrainOfANodeThatDisconnectsReportsItsLastLoad(t *testing.T) {
 	t.Parallel()
 	options := optionsFor(t.TempDir())
-	var later atomic.Bool // the time for nodes to reconnect after a start is over
+	var later atomic.Bool // the reconnect grace period has passed
 	options.Now = func() time.Time {
 		if later.Load() {
 			return time.Now().Add(nodes.ReconnectTime)

@@ -13,7 +13,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// journalOf returns the events whose kind begins with a word, a line for each.
+// journalOf returns the events whose kind starts with word, one per line.
 func journalOf(c *Control, word string) (lines []string) {
 	events, _ := c.Journal.Recent(0)
 	for _, e := range events {
@@ -36,7 +36,7 @@ func TestJournalHasRevisionsAndRollbacks(t *testing.T) {
 	apply(t, c, document(1), &operatorv1.ApplyOptions{Message: "the first"})
 	mustApply(t, c, document(2))
 	rollback(t, c, 1, nil)
-	apply(t, c, document(1), nil) // unchanged: nothing happened
+	apply(t, c, document(1), nil) // unchanged, so no event
 	apply(t, c, document(3), &operatorv1.ApplyOptions{DryRun: true})
 	mustApply(t, c, document(3))
 	want := []string{

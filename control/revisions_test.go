@@ -62,7 +62,7 @@ func documentOf(t *testing.T, c *Control, revision uint64) []byte {
 	return document
 }
 
-// The history shows every rollback, even if the content is that of the active revision.
+// The history shows every rollback, even one to the active revision's content.
 func TestRollbackToTheSameContentMakesARevision(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n1 := &fleettest.Node{Name: "n1"}
@@ -179,7 +179,7 @@ func TestDiffWithAnEarlierRevision(t *testing.T) {
 	errorIs(t, err, deploy.ErrNoRevision)
 }
 
-// Such a message made `history -o yaml` fail for everybody.
+// Such a message used to break `history -o yaml` for everyone.
 func TestMessageOfARevisionHasNoControlCharacters(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	apply(t, c, document(1), &operatorv1.ApplyOptions{Message: "shop\n\u009b31m v2\u202e"})

@@ -89,7 +89,7 @@ func TestClientDisconnectDuringCommitReportsTheStoredRevision(t *testing.T) {
 	}
 }
 
-// The caller can also cancel an apply that waits for another.
+// The caller can also cancel a queued apply.
 func TestClientDisconnectWhileWaitingForAnotherApply(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	slow := &fleettest.Node{Name: "slow", IgnoreOffers: true}
@@ -108,8 +108,8 @@ func TestClientDisconnectWhileWaitingForAnotherApply(t *testing.T) {
 	checkRevision(t, c, 0) // its only node disconnected before it had prepared the revision
 }
 
-// Nodes whose streams control ends itself do not count as disconnected. Otherwise a stopping control would take the
-// silence of all nodes for their consent.
+// Nodes whose streams the control node closes itself do not count as disconnected. Otherwise, during
+// shutdown, it would commit a revision that no node had accepted.
 func TestApplyDuringStopChangesNothing(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1", IgnoreOffers: true}

@@ -28,7 +28,7 @@ const (
 	detached       = operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED
 )
 
-// shortTimeout is the timeout of a phase that a test waits for.
+// shortTimeout returns options for a test that waits for a phase to time out.
 func shortTimeout() *operatorv1.ApplyOptions {
 	return &operatorv1.ApplyOptions{Timeout: durationpb.New(500 * time.Millisecond)}
 }
@@ -50,7 +50,7 @@ func TestApplyReachesEveryNode(t *testing.T) {
 		t.Errorf("created %v", got)
 	}
 	for _, n := range nodes {
-		// A node may prepare and commit between two looks. Committed is always reported.
+		// A node may prepare and commit between two polls, but Committed is always reported.
 		if got := s.of(n.Name); got[0] != "offered" || got[len(got)-1] != "committed" {
 			t.Errorf("the events of %s are %v", n.Name, got)
 		}
@@ -136,7 +136,7 @@ func TestApplyExpectsARevision(t *testing.T) {
 	if len(s) > 0 {
 		t.Errorf("the events are %v", s)
 	}
-	result, _ = apply(t, c, document(1), &operatorv1.ApplyOptions{ExpectRevision: 7}) // also if the document is the active one
+	result, _ = apply(t, c, document(1), &operatorv1.ApplyOptions{ExpectRevision: 7}) // even if the config is already active
 	checkOutcome(t, result, refused, 1, "")
 	result, _ = apply(t, c, document(2), &operatorv1.ApplyOptions{ExpectRevision: 1})
 	checkOutcome(t, result, appliedOutcome, 2, "")
@@ -178,7 +178,7 @@ func TestRefusalByOneNodeChangesNothing(t *testing.T) {
 	}
 	checkRevision(t, c, 1, good, bad)
 	awaitNothingPrepared(t, good)
-	// All nodes serve the active revision, and status shows the refusal.
+	// All nodes serve the active revision, and status shows the rejection.
 	status := c.Status.Nodes()
 	if !status.GetConverged() || !strings.HasPrefix(status.GetNodes()[0].GetNote(), "refused revision 2, which no node serves") {
 		t.Errorf("the status is %v", status)
@@ -249,7 +249,7 @@ func TestProblemsAreValidUTF8(t *testing.T) {
 	}
 }
 
-// Version 0.1.0 stored documents whose restrictions nodes did not support, with a warning.
+// Version 0.1.0 stored configs with unsupported restrictions and only warned about them.
 func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	join(t, c, &fleettest.Node{Name: "n1"})
@@ -279,7 +279,7 @@ func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 	}
 }
 
-// TestRevisionOfANewerControlCanBeReplaced is the case of a control that has been downgraded.
+// TestRevisionOfANewerControlCanBeReplaced covers a downgraded control node.
 func TestRevisionOfANewerControlCanBeReplaced(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1", Options: []string{"from-the-future"}}
@@ -323,7 +323,7 @@ func TestSameRequestMakesOneRevision(t *testing.T) {
 	if got := s.of("n1"); !slices.Equal(got, []string{"committed"}) {
 		t.Errorf("the events of the retry are %v", got)
 	}
-	// Another revision has followed. The retry does not replace it.
+	// The retry does not replace a later revision.
 	mustApply(t, c, document(2))
 	result, _ = apply(t, c, document(1), once)
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "it was stored as revision 1, and revision 2 has since replaced it")

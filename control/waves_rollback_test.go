@@ -67,7 +67,7 @@ func (w *waveOnDisk) start(t *testing.T) {
 
 func (w *waveOnDisk) fill() { w.full.Store(new(func() bool { return true })) }
 
-// fillAndFail fills the disk, and lets a failed write end the control node's leadership.
+// fillAndFail fills the disk so that a failed write makes the control node step down.
 func (w *waveOnDisk) fillAndFail(t *testing.T) {
 	t.Helper()
 	w.fill()
@@ -81,7 +81,8 @@ func (w *waveOnDisk) breakWave() {
 	w.verdict.Store(&evidence.Result{Verdict: evidence.Worse, Reason: "route /p2 fails"})
 }
 
-// checkRecorded waits until the store has the end of the rollout, and checks that the next apply works.
+// checkRecorded waits until the store has recorded the end of the rollout, and checks that the next apply
+// works.
 func (w *waveOnDisk) checkRecorded(t *testing.T, state, reason string) {
 	t.Helper()
 	testenv.Eventually(t, "the end is recorded", func() bool { return w.Waves.BusyReason() == "" })
@@ -167,7 +168,7 @@ func TestUnrecordedRollbackSurvivesARestart(t *testing.T) {
 	w := newWaveOnDisk(t)
 	w.fillAndFail(t)
 	with, others := withNew(w.nodes, 2)
-	with[0].Close() // the node of the wave misses the rollback
+	with[0].Close() // the wave's node misses the rollback
 	w.breakWave()
 	testenv.Eventually(t, "the other nodes follow", func() bool {
 		return w.Waves.HasUnrecordedEnd() && others[0].Applied().GetEpoch() == w.Waves.Active().Release.GetEpoch()
@@ -192,7 +193,7 @@ func TestUnrecordedRollbackSurvivesARestart(t *testing.T) {
 	w.checkRecorded(t, "rolled_back", "the control node rolled back the nodes, and restarted before it could record why")
 }
 
-// Nodes before 0.3.0 refuse a rollback that they cannot save.
+// Nodes before 0.3.0 reject a rollback that they cannot save.
 func TestRolloutStatusNamesANodeThatRefusesTheRollback(t *testing.T) {
 	t.Parallel()
 	w := newWaveOnDisk(t)
@@ -203,7 +204,8 @@ func TestRolloutStatusNamesANodeThatRefusesTheRollback(t *testing.T) {
 	testenv.Eventually(t, "the reason is: "+want, func() bool { return w.Waves.Status().GetReason() == want })
 }
 
-// pyservectl repeats a rollback if the leader changes during the call, as it does when the leader's disk fills up.
+// pyservectl retries a rollback if the leader changes during the call, as happens when the leader's disk
+// fills up.
 func TestRepeatedRollbackEndsOnlyTheRollout(t *testing.T) {
 	t.Parallel()
 	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))

@@ -24,9 +24,9 @@ import (
 
 var inWaves = &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_WAVES}
 
-// judged returns options with which all comparisons have the given verdict. While the verdict is NotWorse, all nodes are
-// connected and those of the wave serve its revision, each comparison skips ten seconds. Otherwise time is real, so no
-// limit of a rollout expires.
+// judged returns options that force all comparisons to the given verdict. While the verdict is NotWorse, all
+// nodes are connected and the wave's nodes serve its revision, each comparison advances the clock by ten
+// seconds. Otherwise time is real, so no rollout limit expires.
 func judged(o Options, verdict *atomic.Pointer[evidence.Result]) Options {
 	o.prepareWaves = func(c *Control, w *waves.Options) {
 		var skipped atomic.Int64
@@ -61,7 +61,7 @@ func verdictOf(v evidence.Verdict, reason string) *atomic.Pointer[evidence.Resul
 	return out
 }
 
-// fourNodes starts a control with four nodes that serve revision 1.
+// fourNodes starts a control node with four nodes that serve revision 1.
 func fourNodes(t *testing.T, dir string, verdict *atomic.Pointer[evidence.Result]) (*Control, []*fleettest.Node) {
 	t.Helper()
 	c := start(t, judged(optionsFor(dir), verdict))
@@ -82,7 +82,7 @@ func withNew(nodes []*fleettest.Node, revision uint64) (with, others []*fleettes
 	return with, others
 }
 
-// begin starts a rollout of revision 2 and waits until the node of the first wave serves it.
+// begin starts a rollout of revision 2 and waits until the first wave's node serves it.
 func begin(t *testing.T, c *Control, nodes []*fleettest.Node) (first *fleettest.Node, others []*fleettest.Node) {
 	t.Helper()
 	o := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}
@@ -93,7 +93,7 @@ func begin(t *testing.T, c *Control, nodes []*fleettest.Node) (first *fleettest.
 	return with[0], others
 }
 
-// awaitReturn waits until all nodes serve revision 1 in a later epoch than the rollout had.
+// awaitReturn waits until all nodes serve revision 1 in an epoch later than the rollout's.
 func awaitReturn(t *testing.T, c *Control, nodes ...*fleettest.Node) {
 	t.Helper()
 	epoch := c.Waves.Latest().GetRevision().GetRelease().GetEpoch()
@@ -333,7 +333,8 @@ func TestStatusDoesNotWaitForAWrite(t *testing.T) {
 	}
 }
 
-// After a rollout in waves, an older control would not find the revision that is being rolled out, and apply another one.
+// After a rollout in waves, an older control node would miss the revision being rolled out and apply a
+// different one.
 func TestOnlyRolloutsInWavesExcludeOlderControls(t *testing.T) {
 	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.NotWorse, ""))
 	older := uint32(7) // the last version without waves

@@ -40,7 +40,7 @@ func TestMethodsThatViewersCannotCallAreAudited(t *testing.T) {
 	}
 }
 
-// entries returns the verified audit trail, over the wire.
+// entries fetches the audit trail over gRPC and verifies it.
 func (s *site) entries(t *testing.T) []*operatorv1.AuditEntry {
 	t.Helper()
 	stream, err := operatorv1.NewAccessClient(s.operator(t)).ListAudit(deadline(t), &operatorv1.ListAuditRequest{})
@@ -64,7 +64,7 @@ func (s *site) entries(t *testing.T) []*operatorv1.AuditEntry {
 	return all
 }
 
-// last returns the newest entry of an actor.
+// last returns an actor's most recent entry.
 func (s *site) last(t *testing.T, actor string) *operatorv1.AuditEntry {
 	t.Helper()
 	var found *operatorv1.AuditEntry
@@ -142,7 +142,7 @@ func TestAuditTrailHasCalls(t *testing.T) {
 	if n := len(s.entries(t)); n != before {
 		t.Errorf("a dry run is in the trail: %d entries", n-before)
 	}
-	// The second apply makes no revision; n1 is registered and not connected.
+	// The second apply creates no revision; n1 is registered but not connected.
 	for _, want := range []string{"done", "unchanged"} {
 		applied(document, &operatorv1.ApplyOptions{})
 		if e := s.last(t, "admin"); e.GetMethod() != "Apply" || e.GetOutcome() != want {

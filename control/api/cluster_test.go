@@ -58,7 +58,7 @@ func TestFollowerForwardsCallsToTheLeader(t *testing.T) {
 	if err != nil || status.GetRevision() != 1 {
 		t.Errorf("got %v, %v", status, err)
 	}
-	// The leader sees the original caller, not the control that forwarded the call.
+	// The leader sees the original caller, not the control node that forwarded the call.
 	_, entries := c1.control.Audit.Entries()
 	last := entries[len(entries)-1]
 	if last.Actor != "admin" || last.Method != "Apply" || last.Address == "" {
@@ -68,7 +68,7 @@ func TestFollowerForwardsCallsToTheLeader(t *testing.T) {
 	checkCode(t, err, codes.PermissionDenied, "has the role viewer")
 }
 
-// A control accepts 64 streams on one connection.
+// A control node accepts 64 streams per connection.
 func TestManyWatchersOfAFollowerDoNotBlockOtherCalls(t *testing.T) {
 	t.Parallel()
 	_, c2, _ := newCluster(t)
@@ -86,7 +86,7 @@ func TestManyWatchersOfAFollowerDoNotBlockOtherCalls(t *testing.T) {
 	}
 }
 
-// A control that no longer leads sees only its own nodes.
+// A former leader sees only its own nodes.
 func TestWatcherIsEndedWhenAnotherControlLeads(t *testing.T) {
 	t.Parallel()
 	c1, c2, c3 := newCluster(t)
@@ -194,7 +194,7 @@ func TestLogRequiresTheCertificateOfAControl(t *testing.T) {
 	for name, config := range map[string]*tls.Config{"an admin": c1.admin(t), "no certificate": {InsecureSkipVerify: true, MinVersion: tls.VersionTLS13}} {
 		conn, err := tls.Dial("tcp", c1.raft.Addr().String(), config)
 		if err == nil {
-			_, err = conn.Read(make([]byte, 1)) // in TLS 1.3, the client learns only now that it is refused
+			_, err = conn.Read(make([]byte, 1)) // in TLS 1.3, the client sees the rejection only on its first read
 			conn.Close()
 		}
 		if err == nil || !strings.Contains(err.Error(), "tls: ") {
@@ -315,16 +315,16 @@ func TestWithoutALeaderAnUnknownNodeIsNotRefusedAsRevoked(t *testing.T) {
 	testenv.Eventually(t, "c3 no longer lists n1", func() bool { return len(c3.control.Status.Nodes().GetNodes()) == 0 })
 	c1.stop()
 	c2.stop()
-	// It may lead for a moment, until it notices that the others are gone.
+	// It may remain the leader briefly, until it notices that the others are gone.
 	testenv.Eventually(t, "c3 has no leader", func() bool {
 		_, err = fleetv1.NewFleetClient(conn).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: request})
 		return status.Code(err) != codes.PermissionDenied
 	})
-	// As a node whose enrolment this control has not applied yet.
+	// Like a node whose enrollment this control node has not applied yet.
 	checkCode(t, err, codes.Unavailable, "cannot tell whether the node is registered")
 }
 
-// Right after the election, the new leader has no connection with the other follower yet.
+// Right after the election, the new leader is not yet connected to the other follower.
 func TestRunningControlIsNotReplacedRightAfterAnElection(t *testing.T) {
 	// The leader waits for the other control nodes until 1.5 s after its election. Setting the clock back then extends
 	// that wait, so the result does not depend on how fast they reconnect.

@@ -62,7 +62,7 @@ func TestExpiredNodeIsRenewedOnlyWithTheRegisteredKey(t *testing.T) {
 	clock.advance(48 * time.Hour)
 	_, err := fleetv1.NewFleetClient(old).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: another})
 	checkCode(t, err, codes.PermissionDenied, "renewed for its own key")
-	s.node(t, "n1") // another machine enrols under the name
+	s.node(t, "n1") // another machine enrolls under the same name
 	_, err = fleetv1.NewFleetClient(old).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: request})
 	checkCode(t, err, codes.PermissionDenied, "now belongs to another key")
 	if _, err := s.control.Nodes.Revoke(t.Context(), "n1"); err != nil {
@@ -92,7 +92,7 @@ func TestExpiredOperatorIsRefused(t *testing.T) {
 	checkCode(t, err, codes.Unauthenticated, "the certificate of admin expired on")
 }
 
-// The certificate of control is valid for a day. The server must present a new one without a restart.
+// The control node's certificate is valid for a day. The server must present a new one without a restart.
 func TestServerCertificateIsRenewedWithoutARestart(t *testing.T) {
 	clock := &clock{}
 	s := newSiteAt(t, clock.now)

@@ -250,7 +250,7 @@ func TestWatchStatusSendsChangesAndEndsWithControl(t *testing.T) {
 	if m, err := stream.Recv(); err != nil || m.GetRevision() != 1 {
 		t.Fatalf("got %v, %v", m, err)
 	}
-	// A graceful stop does not wait for calls that only watch.
+	// A graceful stop does not wait for watch calls.
 	s.control.EndStreams()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

@@ -18,7 +18,7 @@ func TestLastWorkingBackendIsNotDrained(t *testing.T) {
 		{Route: "/d", Address: "f:1", Weight: 1, State: "healthy"},
 		{Route: "/d", Address: "g:1", Weight: 1, State: "healthy"},
 	}
-	isDrained := func(address string) bool { return address == "g:1" } // a moment ago, so that no node has reported it
+	isDrained := func(address string) bool { return address == "g:1" } // just drained, so no node has reported it yet
 	for address, want := range map[string]string{
 		"a:1": "/a has no other working backend", "b:1": "", "c:1": "/b has no other", "d:1": "", "e:1": "get backends",
 		"f:1": "/d has no other", "g:1": "",

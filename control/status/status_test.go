@@ -73,7 +73,7 @@ func TestGossipAndNotesOfANode(t *testing.T) {
 		{fleet.Node{Since: time.Now()}, "dead", "dead", "its connection ended"},
 		{fleet.Node{Since: time.Now()}, "suspect", "suspect", "its connection ended"},
 		{fleet.Node{Left: true}, "", "left", ""},
-		// The notes of a node are shown only while it is connected, since they may be outdated afterwards.
+		// A node's notes are shown only while it is connected, since they may be stale afterwards.
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{Notes: []string{"a", "b"}}}, "alive", "alive", "a; b"},
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{Notes: []string{"a"}}}, "", "suspect", "a"},
 		{fleet.Node{Connected: true, Rejected: true, Refusals: []*fleetv1.Refusal{{Reason: "no"}}, Status: &fleetv1.Status{Notes: []string{"a"}}}, "alive", "alive", "no; a"},

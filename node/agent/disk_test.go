@@ -17,7 +17,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// crash returns a copy of the disk and stops the agent. What the agent writes while it stops is not in the copy.
+// crash copies the data directory and then stops the agent, so the copy omits anything written during
+// shutdown.
 func (r *testAgent) crash(t *testing.T) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -53,7 +54,7 @@ func onTrial(t *testing.T, s *fakeControl) (r *testAgent, w *fakeStream) {
 	return r, w
 }
 
-// boot starts a node with another one's data directory.
+// boot starts a node on an existing data directory.
 func boot(t *testing.T, s *fakeControl, dir string) *testAgent {
 	t.Helper()
 	return newTestAgent(t, s, testOptions{dir: dir, now: s.clock.now})
@@ -89,7 +90,7 @@ func TestTwoCrashesOnTrialBootThePreviousBundle(t *testing.T) {
 	const reason = "crashed 2 times within 30s of serving revision 2"
 	w.status(t, "the reason", func(m *fleetv1.Status) bool { return strings.Contains(refusalText(m), reason) })
 
-	// The node rejects the release however often it is offered, also after more crashes.
+	// The node rejects the release every time it is offered, even after more crashes.
 	a, b, c := bundleOf(t, "/1"), bundleOf(t, "/2"), bundleOf(t, "/3")
 	for nonce := range uint64(3) {
 		checkRefused(t, w.offer(t, nonce+1, s.sign(1, 2, b), a, b), nonce+1, "", reason)
@@ -101,7 +102,7 @@ func TestTwoCrashesOnTrialBootThePreviousBundle(t *testing.T) {
 		t.Errorf("the node serves revision %d", r.revision())
 	}
 
-	// Another release is accepted.
+	// A different release is accepted.
 	w.serve(t, 2, s.sign(1, 3, c), a, c)
 	w.status(t, "no refusal", func(m *fleetv1.Status) bool { return len(m.GetRefusals()) == 0 })
 	r = boot(t, s, r.crash(t))
@@ -180,7 +181,8 @@ func TestRestartRetriesARejectedRelease(t *testing.T) {
 	}
 }
 
-// The process may crash between the activation and the save, again and again: control offers the release at each start.
+// The process may crash repeatedly between activating and saving, because the release is offered again on
+// each start.
 func TestCrashesBeforeTheBundleIsCurrentOnDiskCount(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
@@ -295,7 +297,7 @@ func TestDamagedBundleIsReportedUntilItIsReplaced(t *testing.T) {
 	}
 	w.serve(t, 1, s.sign(1, 2, b), a, b)
 	w.status(t, "no note", func(m *fleetv1.Status) bool { return len(m.GetNotes()) == 0 })
-	// The damaged bundle has not replaced the good one.
+	// The corrupt bundle has not replaced the good one.
 	damage(t, dir, "current.bundle")
 	if r = boot(t, s, r.crash(t)); r.revision() != 1 {
 		t.Errorf("damaged again, the node serves revision %d", r.revision())

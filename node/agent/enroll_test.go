@@ -24,7 +24,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// realControl is a complete control without gossip.
+// realControl is a complete control node without gossip.
 type realControl struct {
 	*control.Control
 	dir, address string
@@ -117,7 +117,7 @@ func TestRejectedEnrolmentIsNotRetried(t *testing.T) {
 	defer other.close(t)
 	good := c.token(t, control.JoinTokenFile)
 	fields := strings.Split(good, ".")
-	s := newFakeControl(t) // for its identities alone
+	s := newFakeControl(t) // used only to issue identities
 	first := enrolOptions(t, good, "taken", c.address)
 	id, err := Enroll(t.Context(), first)
 	if err != nil {
@@ -148,7 +148,7 @@ func TestRejectedEnrolmentIsNotRetried(t *testing.T) {
 	}
 }
 
-// The address may be that of control's metrics, which is HTTP without TLS.
+// The address may be the control node's metrics endpoint, which speaks plaintext HTTP.
 func TestErrorOfAServerThatIsNoControl(t *testing.T) {
 	err := status.Error(codes.Unavailable, `connection error: desc = "transport: authentication handshake failed: tls: first record does not look like a TLS handshake"`)
 	if got := plainError(err).Error(); !strings.HasPrefix(got, "the server is not a control node: use the control node's --listen address") {
@@ -158,7 +158,7 @@ func TestErrorOfAServerThatIsNoControl(t *testing.T) {
 
 func TestEnrolmentWaitsForControl(t *testing.T) {
 	dir, address := t.TempDir(), fmt.Sprint("127.0.0.1:", porttest.Free(t))
-	// The token must exist before control can be reached.
+	// The token must exist before the control node is reachable.
 	c := newRealControl(t, dir, address)
 	token := c.token(t, control.JoinTokenFile)
 	c.close(t)
@@ -250,7 +250,7 @@ const route = "server:\n  host: 127.0.0.1\n  reverse_proxy:\n    - {path: %, hos
 
 func routeTo(path string) string { return strings.Replace(route, "%", path, 1) }
 
-// The whole life: enrol, connect, apply, restart of control, apply again, restart of the node.
+// The full lifecycle: enroll, connect, apply, restart the control node, apply again, restart the node.
 func TestNodeAndControlTogether(t *testing.T) {
 	dir := t.TempDir()
 	c := newRealControl(t, dir, "127.0.0.1:0")

@@ -30,7 +30,7 @@ func TestIdentityFileIsPrivate(t *testing.T) {
 	if err := id.save(dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := id.save(dir); err != nil { // over the one that is there
+	if err := id.save(dir); err != nil { // overwrites the existing file
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, identityFile)
@@ -97,7 +97,7 @@ func TestDamagedIdentitySaysWhatToDo(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err := LoadIdentity(dir)
-			if name == "another's key" { // PEM takes what stands before a block
+			if name == "another's key" { // PEM ignores text before a block
 				return
 			}
 			if err == nil || errors.Is(err, ErrNotEnrolled) || !strings.Contains(err.Error(), path) {
@@ -129,7 +129,7 @@ func TestInvalidIssuedIdentityIsRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	issued, err := s.authority.IssueNode("n1", request) // for another key
+	issued, err := s.authority.IssueNode("n1", request) // for a different key
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +236,7 @@ func FuzzAuthorityHash(f *testing.F) {
 	})
 }
 
-// authority creates a certificate authority and a certificate for a name.
+// authority creates a CA and a certificate for name.
 func authority(t *testing.T, name string, ca bool) (root, leaf *x509.Certificate) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

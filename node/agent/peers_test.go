@@ -17,7 +17,7 @@ import (
 // fakePeer is a node that serves a bundle to peers.
 type fakePeer struct {
 	Peer
-	requests atomic.Int32 // connections that came
+	requests atomic.Int32 // accepted connections
 }
 
 // newPeer starts a fakePeer.
@@ -79,7 +79,7 @@ func peersOf(neighbours ...*fakePeer) func() []Peer {
 	}
 }
 
-// newDisconnectedAgent returns an agent without a control, which serves the bundle in dir.
+// newDisconnectedAgent returns an agent that has no control node and serves the bundle in dir.
 func newDisconnectedAgent(t *testing.T, s *fakeControl, dir string, peers func() []Peer) *testAgent {
 	t.Helper()
 	return newTestAgent(t, s, testOptions{dir: dir, controls: []string{nowhere(t)}, now: s.clock.now, peers: peers})
@@ -156,7 +156,7 @@ func TestNoPeerIsContactedWhileControlIsConnected(t *testing.T) {
 	}
 }
 
-// A revoked node has a valid certificate for a while, and only control knows of the revocation.
+// A revoked node's certificate stays valid for a while, and only the control node knows of the revocation.
 func TestConnectedNodeOffersNothingToPeers(t *testing.T) {
 	s := newFakeControl(t)
 	a := bundleOf(t, "/1")
@@ -202,18 +202,18 @@ func TestInvalidReleasesOfPeersAreRejectedAndCounted(t *testing.T) {
 	s, stranger := newFakeControl(t), newFakeControl(t)
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
 	claimed := func(n *fakePeer, epoch, revision uint64) *fakePeer {
-		n.Epoch, n.Revision = epoch, revision // whatever its head says
+		n.Epoch, n.Revision = epoch, revision // regardless of its release head
 		return n
 	}
 	for result, n := range map[string]*fakePeer{
 		"unsigned":    s.newPeer(t, "n2", stranger.sign(1, 9, b), b),
 		"older":       claimed(s.newPeer(t, "n2", s.sign(1, 4, b), b), 1, 9),
 		"other_epoch": claimed(s.newPeer(t, "n2", s.sign(2, 9, b), b), 1, 9),
-		"damaged":     s.newPeer(t, "n2", s.sign(1, 9, b), a), // a manifest of another digest
+		"damaged":     s.newPeer(t, "n2", s.sign(1, 9, b), a), // a manifest with the wrong digest
 		"unanswered":  claimed(&fakePeer{Peer: Peer{Name: "n2", Address: nowhere(t)}}, 1, 9),
 	} {
 		t.Run(result, func(t *testing.T) {
-			if result == "damaged" { // the server gives nothing that it does not serve, so it has to believe that it does
+			if result == "damaged" { // the server sends only the bundle it serves, so pretend that it serves this one
 				n.Revision = 9
 			}
 			r := newDisconnectedAgent(t, s, dataDirWith(t, s.sign(1, 5, a), a), peersOf(n)).run()
@@ -226,7 +226,7 @@ func TestInvalidReleasesOfPeersAreRejectedAndCounted(t *testing.T) {
 	}
 }
 
-// The claims of a member in gossip are not verified.
+// A member's gossip claims are not verified.
 func TestPeerWithFalseClaimsIsContactedLessAndLess(t *testing.T) {
 	s := newFakeControl(t)
 	a := bundleOf(t, "/1")
@@ -245,7 +245,7 @@ func TestPeerWithFalseClaimsIsContactedLessAndLess(t *testing.T) {
 	if attempts < 24 || attempts > 30 {
 		t.Errorf("it got %d requests in a day, want about one an hour", attempts)
 	}
-	s.clock.advance(3 * time.Hour) // it claims nothing that is newer
+	s.clock.advance(3 * time.Hour) // it claims nothing newer
 	f.failed(peer.Node{Name: "n2"}, errOlder)
 	s.clock.advance(distrustTime)
 	if len(f.newerPeers(s.clock.now())) != 1 {

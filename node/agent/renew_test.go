@@ -15,7 +15,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// enrolledAt returns a control and an enrolled node with the same clock.
+// enrolledAt returns a control node and an enrolled node that share a clock.
 func enrolledAt(t *testing.T) (*realControl, *clock, *testAgent) {
 	t.Helper()
 	clock := &clock{}
@@ -113,7 +113,7 @@ func TestRejectedCertificateIsRenewedFirst(t *testing.T) {
 	r.stop()
 }
 
-// admin returns an administrator with a certificate from the issuing authority.
+// admin returns an administrator with a certificate from the issuing CA.
 func (c *realControl) admin(t *testing.T) identity.Peer {
 	t.Helper()
 	raw, err := hex.DecodeString(c.CARotation.Status().Hash)
@@ -141,7 +141,7 @@ func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
 	if n := strings.Count(r.identity.Load().CAPEM, "BEGIN"); n != 2 {
 		t.Errorf("the node believes %d authorities", n)
 	}
-	// The tokens from before and after the change are both valid, and new nodes follow the end of the rotation as well.
+	// Tokens from before and after the change are both valid, and new nodes also complete the rotation.
 	for name, token := range map[string]string{"n2": before, "n3": c.token(t, control.JoinTokenFile)} {
 		if _, err := Enroll(t.Context(), enrolOptions(t, token, name, c.address)); err != nil {
 			t.Errorf("%s: %v", name, err)
@@ -168,13 +168,13 @@ func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
 	}
 }
 
-// A node whose clock is far ahead regards every new certificate as old.
+// To a node whose clock is far ahead, every new certificate looks old.
 func TestClockAheadCausesOneRenewal(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{now: func() time.Time { return s.clock.now().Add(16 * time.Hour) }}).run()
 	w := s.welcome(t)
-	for range 4 { // one status a second
+	for range 4 { // one status per second
 		w.status(t, "anything", func(*fleetv1.Status) bool { return true })
 	}
 	if n := s.renewals.Load(); n != 1 {
@@ -198,7 +198,7 @@ func TestNodeConnectsAfterTheClockWasSetBack(t *testing.T) {
 	testenv.Eventually(t, "connected", func() bool { return c.shows("n1", "joining") })
 }
 
-// Control ends the registration of an ephemeral node soon after its machine is switched off.
+// The control node unregisters an ephemeral node soon after its machine is switched off.
 func TestEphemeralNodeReturnsWithAnExpiredCertificate(t *testing.T) {
 	for name, off := range map[string]time.Duration{"after a weekend": 3 * 24 * time.Hour, "too late to renew": 32 * 24 * time.Hour} {
 		t.Run(name, func(t *testing.T) {
@@ -214,7 +214,7 @@ func TestEphemeralNodeReturnsWithAnExpiredCertificate(t *testing.T) {
 	}
 }
 
-// Control may end the registration because of the restart, and notice too late that the node is back.
+// The control node may unregister the node during the restart and notice too late that it is back.
 func TestRegistrationOfAnEphemeralNodeEndsWhileItReturns(t *testing.T) {
 	c, clock, r := enrolledAt(t)
 	r.options.Ephemeral, r.options.Token = true, c.token(t, control.JoinTokenFile)
@@ -232,7 +232,7 @@ func TestRegistrationOfAnEphemeralNodeEndsWhileItReturns(t *testing.T) {
 	revoke()
 	testenv.Eventually(t, "connected again", connections(2))
 
-	clock.advance(time.Minute) // now it can only be an operator
+	clock.advance(time.Minute) // from now on, only an operator could have removed it
 	revoke()
 	testenv.Eventually(t, "logged", func() bool { return r.log.Has("the node's registration was revoked") })
 	time.Sleep(100 * time.Millisecond)

@@ -74,8 +74,8 @@ func receiveParts(t *testing.T, c *fleettest.Conn) (*fleetv1.Offer, []*fleetv1.O
 	}
 }
 
-// BenchmarkOneRouteOf10kTo1000Nodes proposes a bundle to nodes that accept everything, and commits it. It does not
-// include the cost of network streams.
+// BenchmarkOneRouteOf10kTo1000Nodes proposes a bundle to nodes that accept everything, and commits it. It
+// excludes network costs.
 func BenchmarkOneRouteOf10kTo1000Nodes(b *testing.B) {
 	const nodes, routes = 1000, 10_000
 	f := newFleet(Options{})
@@ -111,7 +111,7 @@ func BenchmarkOneRouteOf10kTo1000Nodes(b *testing.B) {
 	}
 	changed, stop := f.Watch()
 	defer stop()
-	// The benchmark avoids looking at all nodes: it does so once, after the last response.
+	// Scan all nodes only once, after the last response.
 	await := func(t *Target, want rollout.State) {
 		for left := names; len(left) > 0; {
 			if state, _ := f.Progress(left[0], t); state == want {

@@ -68,7 +68,7 @@ func TestJournalRecordsARefusalOnce(t *testing.T) {
 		newEvents()
 		f.SetTarget(newTarget(t, 1, map[string]string{"a": "1"}))
 		checkEvents(t, newEvents(), "node-refused n1 revision 1: server.port: in use")
-		advance(time.Minute) // the bundle is offered again and refused for the same reason
+		advance(time.Minute) // the bundle is offered again and rejected for the same reason
 		checkEvents(t, newEvents())
 		n.SetRefuse(nil)
 		advance(time.Minute)
@@ -102,7 +102,7 @@ func TestJournalRecordsHealthChangesOfBackends(t *testing.T) {
 		checkEvents(t, report(false, backend("/a", "x:1", down, "refused"), backend("/b", "x:1", down, "refused"), backend("/b", "y:1", down, "")),
 			"backend-down x:1 node n1: refused; routes /a, /b", "backend-down y:1 node n1; route /b")
 		checkEvents(t, report(false, backend("/a", "x:1", down, "timeout")))
-		// When a backend is removed, the node sends all again, including those that are still unhealthy.
+		// When a backend is removed, the node resends all backends, including those that are still unhealthy.
 		checkEvents(t, report(true, backend("/a", "x:1", down, "timeout")))
 		checkEvents(t, report(false, backend("/a", "x:1", unknown, "")))
 		checkEvents(t, report(false, backend("/a", "x:1", down, "timeout")), "backend-down x:1 node n1: timeout; route /a")
@@ -131,7 +131,7 @@ func TestJournalSummarizesManyHealthChanges(t *testing.T) {
 	})
 }
 
-// A node that reports too much must not displace the events of others.
+// A noisy node must not evict other nodes' events.
 func TestNodeCannotFillTheJournal(t *testing.T) {
 	withJournal(t, func(t *testing.T, f *Fleet, newEvents func() []string) {
 		c := open(t, f, "n1", nil)

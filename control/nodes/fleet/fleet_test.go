@@ -49,7 +49,7 @@ func TestWithdrawnProposalIsAborted(t *testing.T) {
 		target := newTarget(t, 1, map[string]string{"/": "x"})
 		f.Propose(target)
 		synctest.Wait()
-		f.Withdraw(newTarget(t, 9, nil)) // another target: no effect
+		f.Withdraw(newTarget(t, 9, nil)) // a different target, so no effect
 		checkProgress(t, f, "a", target, rollout.Prepared)
 		f.Withdraw(target)
 		synctest.Wait()
@@ -88,7 +88,7 @@ func TestRefusedProposalIsNotOfferedAgain(t *testing.T) {
 	})
 }
 
-// withOption adds a needed option to the resources of a target.
+// withOption adds a required option to a target's resources.
 func withOption(t *testing.T, target *Target, option string) *Target {
 	t.Helper()
 	resources := append(slices.Collect(target.Bundle.All()), bundle.Resource{Key: bundle.Key{Kind: model.KindOption, Name: option}})
@@ -179,7 +179,7 @@ func TestSkippedNodeGetsTheTargetLater(t *testing.T) {
 		target := newTarget(t, 1, map[string]string{"/": "x"})
 		f.Propose(target)
 		synctest.Wait()
-		f.SetTarget(target) // the apply goes on without the node
+		f.SetTarget(target) // the apply continues without the node
 		checkProgress(t, f, "a", target, rollout.Refused)
 		willing.Store(true)
 		advance(30 * time.Second)
@@ -214,7 +214,7 @@ func TestNewestTargetReplacesAnOutstandingOffer(t *testing.T) {
 		f.SetTarget(one)
 		c := open(t, f, "a", nil)
 		first, _ := receiveOffer(t, c)
-		f.SetTarget(two) // while the node still prepares the first
+		f.SetTarget(two) // while the node is still preparing the first
 		f.SetTarget(three)
 		if m := c.Receive(); m.GetAbort().GetNonce() != first.GetNonce() {
 			t.Fatalf("got %v, want the abort of the first", m)
@@ -223,7 +223,7 @@ func TestNewestTargetReplacesAnOutstandingOffer(t *testing.T) {
 		if head.GetRelease().GetRevision() != 3 || head.GetNonce() <= first.GetNonce() {
 			t.Fatalf("offered %v, want revision 3: there is no queue", head)
 		}
-		// Later messages about the first offer are outdated.
+		// Later messages about the first offer are stale.
 		c.Send(fleettest.Prepared(first.GetNonce()))
 		c.Send(fleettest.NeedFull(first.GetNonce(), "stale"))
 		c.Send(fleettest.Committed(first.GetNonce(), one.Release))
@@ -338,7 +338,7 @@ func TestManyNodesConcurrently(t *testing.T) {
 		}()
 		two := newTarget(t, 2, map[string]string{"/": "2"})
 		f.Propose(two)
-		for i, n := range nodes[:10] { // half of the nodes lose their stream meanwhile
+		for i, n := range nodes[:10] { // half of the nodes lose their streams
 			if i%2 == 0 {
 				n.Close()
 			}

@@ -57,7 +57,7 @@ func newTestService(t *testing.T) *testService {
 	return d
 }
 
-// serve lets the node serve one route to a working backend.
+// serve configures the node with one route to a working backend.
 func (d *testService) serve(t *testing.T) (digest []byte) {
 	t.Helper()
 	s := httptest.NewServer(http.NotFoundHandler())
@@ -113,7 +113,7 @@ func TestStatusCombinesTheNodeAndGossip(t *testing.T) {
 	}
 	d.members = []Member{
 		same, change("n0", func(m *Member) { m.Draining = true }), change("n3", func(m *Member) { m.Gossip = "left" }),
-		change("c1", func(m *Member) { m.Node = false }), change("n1", func(m *Member) { m.Revision = 3 }), // itself, as others tell
+		change("c1", func(m *Member) { m.Node = false }), change("n1", func(m *Member) { m.Revision = 3 }), // the node itself, as reported by others
 	}
 	m, err = d.GetStatus(t.Context(), &operatorv1.GetStatusRequest{})
 	if err != nil || !m.GetConverged() || m.GetRevision() != 7 || m.GetDigest() != hex.EncodeToString(digest) {

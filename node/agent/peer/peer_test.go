@@ -29,7 +29,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience limits every wait for a network event.
+// patience is the timeout for every network event.
 const patience = 30 * time.Second
 
 func newAuthority(t *testing.T, now func() time.Time) *identity.CA {
@@ -73,7 +73,7 @@ func enrol(t *testing.T, a *identity.CA, name string) Identity {
 	}
 }
 
-// servedBundle is what a node serves.
+// servedBundle holds the bundle that a node serves.
 type servedBundle struct {
 	mu      sync.Mutex // guards the fields below
 	release *fleetv1.Release
@@ -92,7 +92,7 @@ func (h *servedBundle) get() (*fleetv1.Release, *bundle.Bundle) {
 	return h.release, h.bundle
 }
 
-// accepting passes the connections to a port to take until the end of the test, and returns the address.
+// accepting listens until the test ends, passes each connection to take, and returns the address.
 func accepting(t *testing.T, take func(net.Conn)) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -117,7 +117,7 @@ func accepting(t *testing.T, take func(net.Conn)) string {
 	return l.Addr().String()
 }
 
-// serving returns a node that serves the bundle of h.
+// serving returns a node that serves h's bundle.
 func serving(t *testing.T, id Identity, name string, h *servedBundle, now func() time.Time) (Node, *Server) {
 	t.Helper()
 	s := NewServer(ServerOptions{Identity: func() Identity { return id }, Bundle: h.get, Logger: slog.New(slog.DiscardHandler), Now: now})
@@ -147,7 +147,7 @@ func sign(a *identity.CA, epoch, revision uint64, b *bundle.Bundle) *fleetv1.Rel
 	return bundle.Sign(a.ReleaseKey(), epoch, revision, b.Digest())
 }
 
-// failures are the errors that Fetch reported, by node.
+// failures holds the errors reported by Fetch, by node.
 type failures map[string]error
 
 func fetchWith(t *testing.T, id Identity, base *bundle.Bundle, nodes ...Node) (*Fetched, failures, error) {
@@ -221,7 +221,7 @@ func TestNewestReleaseIsFetchedThoughSomePeersAreUnreachable(t *testing.T) {
 	}
 }
 
-// fakePeer is a peer that sends what the test wants.
+// fakePeer is a peer with scripted responses.
 type fakePeer struct {
 	peerv1.UnimplementedPeerServer
 	release  *fleetv1.Release

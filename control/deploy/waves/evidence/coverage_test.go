@@ -8,8 +8,8 @@ import (
 
 func TestTheReasonSaysWhatWasCompared(t *testing.T) {
 	for _, test := range []struct {
-		rate  float64 // requests per second and node
-		quiet int     // routes with a hundredth of their requests
+		rate  float64 // requests per second per node
+		quiet int     // number of routes with 1% of the usual traffic
 		want  string
 	}{
 		{rate: 100, want: `^\d+ requests on nodes with the new revision; every route with traffic was compared$`},
