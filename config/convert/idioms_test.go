@@ -13,6 +13,12 @@ func TestIdioms(t *testing.T) {
 			text + "\nlocation / { proxy_pass http://a; } }"
 	}
 	haproxy := func(text string) string { return "listen a\n mode http\n bind :80\n server a a:80\n" + text + "\n" }
+	compose := func(flag, label string) string {
+		const router = "'traefik.http.routers.%s.rule=Host(`%[1]s.test`)'"
+		return fmt.Sprintf("services:\n t: {command: '%s'}\n a: {labels: [traefik.enable=true, %s]}\n b: {labels: [%s, %s]}\n",
+			flag, fmt.Sprintf(router, "a"), label, fmt.Sprintf(router, "b"))
+	}
+	const onlyA = "rewrite_redirects: false}\n    - {path: /, respond: {status: 404}}"
 	for _, c := range []struct{ text, want, listed string }{
 		{nginx(`if ($host !~* ^(a\.test|b\.test)$ ) { return 444; }`), "hosts: [a.test, b.test], listeners: [main, port-81], host: a", ""},
 		{nginx(`if ($host ~ ^a\.test$) { return 410; }`), "hosts: [a.test]", ""},
@@ -32,6 +38,12 @@ func TestIdioms(t *testing.T) {
 		{haproxy("server b b:80 check port 9100"), "host: b", "port is not converted"},
 		{"global\n ssl-default-bind-options ssl-min-ver TLSv1.3\n" + haproxy("bind :443 ssl crt a.pem"), `min_version: "1.3"`, ""},
 		{haproxy("bind :443 ssl crt a.pem force-tlsv13"), `min_version: "1.3"`, ""},
+		{"server { listen 80; location / { proxy_pass http://a; } } server { listen 192.0.2.1:80; deny all; }",
+			"status: 403", "192.0.2.1"},
+		{compose("", "x=y"), onlyA, "b has no traefik.enable"},
+		{compose("--providers.docker.exposedByDefault=False", "x=y"), onlyA, "container names"},
+		{compose("--providers.docker", "x=y"), "host: b", "container names"},
+		{compose("--providers.docker.constraints=Label(`x`,`y`)", "traefik.enable=true"), "host: b", "constraints"},
 	} {
 		result, _ := mustConvert(t, "a", c.text, noFiles)
 		if !strings.Contains(string(result.Document), c.want) {

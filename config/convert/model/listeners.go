@@ -43,7 +43,7 @@ func (c *Config) On(at Source, sockets ...Socket) *Cond {
 	for _, s := range sockets {
 		every := Socket{Port: s.Port}
 		switch {
-		case !c.isShadowed(s):
+		case !c.IsShadowed(s):
 			if !slices.Contains(own, s) {
 				own = append(own, s)
 			}
@@ -58,8 +58,8 @@ func (c *Config) On(at Source, sockets ...Socket) *Cond {
 	return Or(shared...)
 }
 
-// isShadowed reports whether another socket has the same port on all addresses.
-func (c *Config) isShadowed(s Socket) bool {
+// IsShadowed reports whether another socket has the same port on all addresses.
+func (c *Config) IsShadowed(s Socket) bool {
 	_, ok := c.sockets[Socket{Port: s.Port}]
 	return ok && s.Host != ""
 }
@@ -80,7 +80,7 @@ func (c *Config) openSockets() []Socket {
 	}
 	return slices.DeleteFunc(slices.SortedFunc(maps.Keys(c.sockets), func(a, b Socket) int {
 		return cmp.Or(rank(a)-rank(b), a.Port-b.Port, strings.Compare(a.Host, b.Host))
-	}), c.isShadowed)
+	}), c.IsShadowed)
 }
 
 // addListeners adds the listeners to the server section and returns their names.

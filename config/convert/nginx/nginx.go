@@ -184,7 +184,16 @@ func (s *server) hosts() (hosts, patterns []string) {
 func (c *converter) selectServer() []model.Rule {
 	var exact, unknown, fallback []model.Rule
 	wildcards := map[int][]model.Rule{} // by length
+	// nginx prefers a socket with an address to one for all addresses, so its access rules must come first.
+	var bound, others []*server
 	for _, s := range c.servers {
+		if slices.ContainsFunc(s.sockets, func(at model.Socket) bool { return !c.IsShadowed(at) }) {
+			others = append(others, s)
+		} else {
+			bound = append(bound, s)
+		}
+	}
+	for _, s := range append(bound, others...) {
 		rule := func(sockets []model.Socket, when *model.Cond) model.Rule {
 			return model.Rule{At: s.Source, When: model.And(c.On(s.Source, sockets...), when), Block: s.rules}
 		}

@@ -20,6 +20,15 @@ func (r *reader) compose(services *node) (*node, error) {
 	for _, service := range services.all() {
 		readStatic(root, service)
 	}
+	exposes, someEnabled := true, false
+	for _, name := range []string{"docker", "swarm"} {
+		provider := root.get("providers", name)
+		exposes = exposes && (provider.get("exposedByDefault") == nil || provider.isTrue("exposedByDefault"))
+		if constraints := provider.get("constraints"); constraints != nil {
+			r.listf(constraints, "constraints are not evaluated: delete the routes of the containers that they exclude")
+		}
+	}
+	var implicit []*node // containers without traefik.enable, with their routers
 	for _, service := range services.all() {
 		if service.get("extends") != nil {
 			return nil, fmt.Errorf("%s:%d: the service %s inherits labels: convert the output of \"docker compose config\"",
@@ -37,9 +46,21 @@ func (r *reader) compose(services *node) (*node, error) {
 			}
 			labels.ensure(label.line, path[1:]...).text = strings.ReplaceAll(label.text, "$$", "$")
 		}
-		isFalse := func(provider string) bool { return root.value("providers", provider, "exposedByDefault") == "false" }
-		if labels.isTrue("enable") || labels.get("enable") == nil && !isFalse("docker") && !isFalse("swarm") {
+		if labels.isTrue("enable") || labels.get("enable") == nil && exposes {
 			r.container(root, service, labels)
+		}
+		if someEnabled = someEnabled || labels.isTrue("enable"); labels.get("enable") == nil {
+			routers := labels.get("http", "routers").all()
+			implicit = append(implicit, &node{name: service.name, line: service.line, children: routers})
+		}
+	}
+	// The label suggests exposedByDefault=false in a static configuration that is not in this file.
+	if someEnabled && root.get("providers", "docker") == nil && root.get("providers", "swarm") == nil {
+		for _, service := range implicit {
+			for _, router := range service.children {
+				r.exposed[router.name] = r.UnknownURL(r.at(service),
+					"%s has no traefik.enable label, unlike other containers: set it to true or false", service.name)
+			}
 		}
 	}
 	return root, nil

@@ -30,6 +30,8 @@ type reader struct {
 	// guards is set if any router can refuse a request.
 	guards             bool
 	usesContainerNames bool
+	// exposed has an unknown condition for each router whose container Traefik may ignore.
+	exposed map[string]*model.Cond
 	// budget is the number of middlewares that may still be translated. Chains and stripPrefix multiply them.
 	budget int
 }
@@ -46,6 +48,7 @@ func Read(file model.File, _ model.Included) (*model.Config, error) {
 		return nil, fmt.Errorf("%s: %w", file.Name, err)
 	}
 	r := &reader{Config: &model.Config{Decodes: true}, file: file.Name, budget: 10_000 + len(file.Text)}
+	r.exposed = map[string]*model.Cond{}
 	var err error
 	if nodes := r.budget; len(document.Content) > 0 {
 		if r.root, err = decode(document.Content[0], "", 1, &nodes, 0); err != nil {
@@ -142,7 +145,7 @@ func (r *reader) routerGuards(router *node) bool {
 }
 
 func (r *reader) routerCondition(router, rule *node) *model.Cond {
-	when := r.parseRule(rule)
+	when := model.And(r.parseRule(rule), r.exposed[router.name])
 	if other := router.otherThan("rule rulesyntax service middlewares entrypoints tls priority observability"); other != nil {
 		return model.And(when, r.Unknown(r.at(other), "the router option %s is not converted", other.name))
 	}
