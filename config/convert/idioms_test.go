@@ -20,7 +20,8 @@ func TestIdioms(t *testing.T) {
 	}
 	const onlyA = "rewrite_redirects: false}\n    - {path: /, respond: {status: 404}}"
 	for _, c := range []struct{ text, want, listed string }{
-		{nginx(`if ($host !~* ^(a\.test|b\.test)$ ) { return 444; }`), "hosts: [a.test, b.test], listeners: [main, port-81], host: a", ""},
+		{nginx(`if ($host !~* ^(a\.test|b\.test)$ ) { return 444; }`),
+			"hosts: [a.test, b.test], listeners: [main, port-81], host: a", ""},
 		{nginx(`if ($host ~ ^a\.test$) { return 410; }`), "hosts: [a.test]", ""},
 		{nginx(`if ($host ~ ^(a.test)$) { return 410; }`), "status: 403", "$host"},
 		{nginx(`if ($host ~ ^a\.test|b\.test$) { return 410; }`), "status: 403", "$host"},
