@@ -274,7 +274,7 @@ func (r authDecoder) webURL(v value) (string, bool) {
 func (r authDecoder) identityFields(v value) (names []string) {
 	r.List(r.Words(v), "a list such as [X-User]", func(item value) {
 		if name, ok := r.identityField(item); ok && !slices.Contains(names, name) {
-			r.refuseSameField(item, name, names)
+			r.rejectSameField(item, name, names)
 			names = append(names, name)
 		}
 	})
@@ -282,8 +282,8 @@ func (r authDecoder) identityFields(v value) (names []string) {
 	return names
 }
 
-// refuseSameField rejects a name that collides with another name in CGI and WSGI. Nodes would send only one of the two.
-func (r authDecoder) refuseSameField(v value, name string, others []string) {
+// rejectSameField rejects a name that collides with another name in CGI and WSGI. Nodes would send only one of the two.
+func (r authDecoder) rejectSameField(v value, name string, others []string) {
 	i := slices.IndexFunc(others, func(other string) bool { return foldHeaderName(other) == foldHeaderName(name) })
 	if i >= 0 {
 		r.Refusef(v, "%s and %s are the same header for CGI and WSGI applications: write one of them", others[i], name)

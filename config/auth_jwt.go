@@ -161,7 +161,7 @@ func (r authDecoder) claimHeaders(v value) (out []*resourcev1.ClaimHeader) {
 		at.Node = &yaml.Node{Kind: yaml.ScalarNode, Tag: syntax.StringTag, Value: name, Line: child.Node.Line,
 			Column: child.Node.Column}
 		if header, ok := r.identityField(at); ok {
-			r.refuseSameField(at, header, headers)
+			r.rejectSameField(at, header, headers)
 			headers = append(headers, header)
 			out = append(out, &resourcev1.ClaimHeader{Header: header, Claim: claim})
 		}

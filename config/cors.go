@@ -139,7 +139,7 @@ func (r corsDecoder) origin(v value) (string, bool) {
 	case !hasScheme:
 		r.Errorf(v, "%s has no scheme: write https://%s, or http:// if the page is not encrypted", quote(written), text)
 	case strings.Contains(domain, "*"):
-		r.Errorf(v, "%s has a * in the middle: write one such as https://*.example.com, for every name below example.com",
+		r.Errorf(v, "%s has a * in the middle: write one such as https://*.example.com, which matches any subdomain",
 			quote(written))
 	case !ok || !isScheme(scheme):
 		r.Errorf(v, "%s is not an origin: "+

@@ -75,7 +75,7 @@ func (r responseDecoder) redirectStatus(v value) (uint32, bool) {
 	}
 	status, ok := r.Uint32(v, 0, 999)
 	if ok && !slices.Contains(redirectStatuses, status) {
-		r.Errorf(v, "%d is not the status of a redirect: write 301, 302, 303, 307 or 308", status)
+		r.Errorf(v, "%d is not a redirect status: write 301, 302, 303, 307 or 308", status)
 		return 0, false
 	}
 	return status, ok

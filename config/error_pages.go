@@ -49,7 +49,7 @@ func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 			continue
 		}
 		if !statusKey.MatchString(name.Value) {
-			r.Errorf(syntax.PlaceOf(name, child.Step), "%s is not the status of an error: "+
+			r.Errorf(syntax.PlaceOf(name, child.Step), "%s is not an error status: "+
 				"write one from 400 to 599, 4xx or 5xx", quote(name.Value))
 			continue
 		}

@@ -194,9 +194,9 @@ func TestProblemsOfLocations(t *testing.T) {
 		`"/a": {proxy_pass: "http://b", timeout: 5s}`:                    `"/a".timeout: "5s" is not a number of seconds from 0.001 to 3.16224e+07: write one such as 30`,
 		`"/a": {proxypass: "http://b"}`:                                  `"/a".proxypass: unknown key: did you mean proxy_pass?`,
 		`"/a": {return: 200 ok, timeout: 5}`:                             `"/a".timeout: warning: is not used: return needs no backend`,
-		`"/a": {return: 404, content_type: text/html}`:                   `"/a".content_type: warning: is not used: only return with a text has a content type`,
-		`"/a": {proxy_pass: "http://b", content_type: text/html}`:        `"/a".content_type: warning: is not used: only return with a text has a content type`,
-		`"/a": {return: 301 /b, content_type: text/html}`:                `"/a".content_type: warning: is not used: only return with a text has a content type`,
+		`"/a": {return: 404, content_type: text/html}`:                   `"/a".content_type: warning: is not used: a content type applies only to return with a body`,
+		`"/a": {proxy_pass: "http://b", content_type: text/html}`:        `"/a".content_type: warning: is not used: a content type applies only to return with a body`,
+		`"/a": {return: 301 /b, content_type: text/html}`:                `"/a".content_type: warning: is not used: a content type applies only to return with a body`,
 		`'~^/[a]++': ` + back:                                            `"~^/[a]++": "^/[a]++" has a possessive or atomic group, which RE2 does not support: write it without the last + or the ?>`,
 	} {
 		wantProblems(t, routing(location), nil, "5: extensions[0].config.regex_locations."+want)

@@ -114,7 +114,7 @@ func (r *fileReader) contentUpTo(name option[string], limit int) ([]byte, bool) 
 	}
 	data, _ = yamltext.DecodeUTF16(data) // Windows saves some PEM files in UTF-16
 	if errors.Is(err, ErrStored) {
-		r.Warnf(name.At, "%s was not found: control uses its stored copy", quote(name.Value))
+		r.Warnf(name.At, "%s was not found: the control node uses its stored copy", quote(name.Value))
 		return data, true
 	}
 	if err != nil {

@@ -142,9 +142,9 @@ func (s *checkSettings) rejectKeys(r healthCheckDecoder, kind string) {
 func (r healthCheckDecoder) grpcService(at place, path string) {
 	name := path[1:]
 	if service, _, method := strings.Cut(name, "/"); method && service != "" {
-		r.Errorf(at, `%s has more than the name of a service: write "/%s"`, quote(path), service)
+		r.Errorf(at, `%s has more than a service name: write "/%s"`, quote(path), service)
 	} else if strings.ContainsAny(name, "/?%") {
-		r.Errorf(at, `%s is not the name of a gRPC service: write "/" and the name, such as "/shop.Cart"`, quote(path))
+		r.Errorf(at, `%s is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`, quote(path))
 	}
 }
 
@@ -241,7 +241,7 @@ func parseStatusRange(text string) (*resourcev1.StatusRange, error) {
 	case first < 100 || last > 599:
 		return nil, fmt.Errorf("%s is not a status from 100 to 599", quote(text))
 	case first > last:
-		return nil, fmt.Errorf("%s ends before it begins", quote(text))
+		return nil, fmt.Errorf("%s is a reversed range", quote(text))
 	}
 	return &resourcev1.StatusRange{First: uint32(first), Last: uint32(last)}, nil
 }

@@ -69,7 +69,7 @@ func (l *location) warnUnused(r *reader, e *entry) {
 		r.Warnf(l.Body.At, "is not used: only return without a redirect has a body")
 	}
 	if l.ContentType.IsSet() && e.respond.Value.GetBody() == "" {
-		r.Warnf(l.ContentType.At, "is not used: only return with a text has a content type")
+		r.Warnf(l.ContentType.At, "is not used: a content type applies only to return with a body")
 	}
 }
 

@@ -99,7 +99,7 @@ func (r listenerDecoder) decode(v value) ([]listenerSettings, bool) {
 func (r listenerDecoder) newListenerName(v value) (string, bool) {
 	name, ok := r.listenerName(v)
 	if ok && (name == model.ListenerName || name == model.PlainListenerName) {
-		r.Errorf(v, "%s is the name of the listener of %s: write another name", quote(v.Node.Value),
+		r.Errorf(v, "%s is reserved for the listener on %s: write another name", quote(v.Node.Value),
 			map[string]string{model.ListenerName: "server.port", model.PlainListenerName: "server.http_port"}[name])
 		return "", false
 	}

@@ -94,7 +94,7 @@ func TestInvalidListeners(t *testing.T) {
 		{"  listeners: [{name: x, port: 1}, {name: x, port: 2}]\n" + route, `2: server.listeners[1].name: another listener has the name "x": write another name`},
 		{"  listeners: [{port: 1}]\n" + route, "2: server.listeners[0]: the listener has no name: write one, such as name: internal"},
 		{"  listeners: [{name: x}]\n" + route, "2: server.listeners[0]: the listener has no port: write one, such as port: 8081"},
-		{"  listeners: [{name: main, port: 1}]\n" + route, `2: server.listeners[0].name: "main" is the name of the listener of server.port: write another name`},
+		{"  listeners: [{name: main, port: 1}]\n" + route, `2: server.listeners[0].name: "main" is reserved for the listener on server.port: write another name`},
 		{"  listeners: [{name: 'a=b', port: 1}]\n" + route, `2: server.listeners[0].name: "a=b" is not a name: write up to 64 letters, digits, dots, underscores and hyphens`},
 		{"  listeners: [{name: x, port: 1, ssl: true}]\n" + route, "2: server.listeners[0].ssl: TLS needs a certificate: write cert_file and key_file in the ssl section"},
 		{"  listeners: [{name: x, port: 1, proxy_protocol: true}]\n" + route, "2: server.listeners[0].proxy_protocol: needs trusted_proxies: write the addresses of the proxies that send the header"},

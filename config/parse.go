@@ -36,7 +36,7 @@ func Text(document []byte) []byte { return syntax.ToUTF8(document) }
 // [syntax.MaxProblems], followed by a count of the rest. The resources are nil if any problem is an error.
 //
 // It calls files at most once per name. If files is nil, every file read fails. Parse does not retain
-// document.
+// its input.
 func Parse(document []byte, files Files, tolerate ...Tolerance) (*model.Resources, Problems) {
 	return parse(document, files, time.Now(), tolerate...)
 }

@@ -152,7 +152,7 @@ func TestStatusesInClassesAndRanges(t *testing.T) {
 		}
 	}
 	const at = "3: server.reverse_proxy[0].retries.on[0]: "
-	wantProblems(t, routeEntry("retries: {on: [2xx]}"), nil, at+`"2xx" is not the status of an error: write statuses from 400 to 599`)
+	wantProblems(t, routeEntry("retries: {on: [2xx]}"), nil, at+`"2xx" is not an error status: write statuses from 400 to 599`)
 	wantProblems(t, routeEntry("retries: {on: [never]}"), nil, at+`"never" is not valid here: write connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable`)
 	check := checkOf(t, routeEntry("health_check: {type: http, expected_status: 2xx}"))
 	if s := check.ExpectedStatuses; len(s) != 1 || s[0].First != 200 || s[0].Last != 299 {

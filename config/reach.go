@@ -303,14 +303,14 @@ func (f *reach) advice(g, by *routeGroup) string {
 		if below {
 			move = ""
 		}
-		return fmt.Sprintf("the route on %s has the prefix /, and prefixes are matched before regexes: write match: "+
-			"regex and path: '^/' there%s", line, move)
+		return fmt.Sprintf("the route on %s has the prefix /, and prefixes are matched before regexes: "+
+			"write match: regex and path: '^/' there%s", line, move)
 	}
 	literal := regexPrefixOf(g.first.path.Value).literal
 	longer := literal[:strings.LastIndexByte(literal, '/')]
 	if len(longer) > len(path) {
-		return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: write match: "+
-			"prefix, path: %s and strip_path: false", line, path, longer)
+		return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: "+
+			"write match: prefix, path: %s and strip_path: false", line, path, longer)
 	}
 	return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: "+
 		"write a route here for each longer prefix that is meant, such as %s/v1", line, path, path)

@@ -126,8 +126,8 @@ func TestProblemsOfErrorPages(t *testing.T) {
 		"a.html": []byte("a"), "a.png": []byte("a"), "empty.html": []byte(" \n"), "latin.html": []byte("\xe4"), "large.html": make([]byte, maxResponseBodyBytes+1),
 	}
 	for option, want := range map[string]string{
-		"{}": "there is no page", "{backend: true}": "there is no page", "error.html": "write a mapping", "{200: a.html}": `"200" is not the status of an error`,
-		"{6xx: a.html}": "is not the status", "{502: none.html}": "cannot be read", "{502: a.png}": "ends in .html, .txt or .json", "{502: empty.html}": "is empty",
+		"{}": "there is no page", "{backend: true}": "there is no page", "error.html": "write a mapping", "{200: a.html}": `"200" is not an error status`,
+		"{6xx: a.html}": "is not an error status", "{502: none.html}": "cannot be read", "{502: a.png}": "ends in .html, .txt or .json", "{502: empty.html}": "is empty",
 		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "a page may have at most 65536", "{502: a.html, backend: 5}": "write true or false",
 	} {
 		if _, problems := parse([]byte(routeWith("error_pages: "+option)), memory(files), today); !problems.HasErrors() || !strings.Contains(joined(problems), want) {

@@ -125,7 +125,7 @@ func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 	case err == nil && statuses.First >= minRetryStatus:
 		return statuses.First, statuses.Last, true
 	case err == nil:
-		r.Errorf(v, "%s is not the status of an error: write statuses from %d to %d",
+		r.Errorf(v, "%s is not an error status: write statuses from %d to %d",
 			quote(v.Node.Value), minRetryStatus, maxRetryStatus)
 	case guess != "":
 		r.Errorf(v, "%s is not valid here: did you mean %s?", quote(v.Node.Value), guess)

@@ -161,7 +161,7 @@ func TestResponseProblems(t *testing.T) {
 		"redirect: {}":                               at + `redirect: to is missing: write the redirect target, such as to: "https://example.com{path}"`,
 		"redirect: {to: '/a b'}":                     at + `redirect.to: "/a b" has a character that is not valid in a URL: write it percent-encoded`,
 		`redirect: {to: '/\a'}`:                      at + `redirect.to: "/\\a" has a character that is not valid in a URL: write it percent-encoded`,
-		"redirect: {to: /a, status: 304}":            at + "redirect.status: 304 is not the status of a redirect: write 301, 302, 303, 307 or 308",
+		"redirect: {to: /a, status: 304}":            at + "redirect.status: 304 is not a redirect status: write 301, 302, 303, 307 or 308",
 		"{redirect: {to: /a}, respond: {}}":          at + "respond: cannot be combined with redirect: delete one of them",
 		"{redirect: {to: /a}, host: b}":              at + "host: cannot be combined with redirect, which needs no backend: delete one of them",
 		"{respond: {}, backends: [{}]}":              at + "backends: cannot be combined with respond, which needs no backend: delete one of them",

@@ -72,7 +72,7 @@ func (r rolloutDecoder) waves(v value) ([]string, bool) {
 			return
 		}
 		if _, _, ok := model.ParseWave(text); !ok {
-			r.Errorf(item, "%s is not the size of a wave: write %s", quote(text), form)
+			r.Errorf(item, "%s is not a wave size: write %s", quote(text), form)
 			return
 		}
 		sizes = append(sizes, text)

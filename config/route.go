@@ -310,8 +310,8 @@ func (r *reader) advise(e *entry, expression string) string {
 
 func (r *reader) checkRegex(e *entry) {
 	if e.stripPath.Value {
-		r.Errorf(e.stripPath.At, "a regular expression cannot be stripped from a path: write strip_path: "+
-			"false, or delete the key")
+		r.Errorf(e.stripPath.At, "a regular expression cannot be stripped from a path: "+
+			"write strip_path: false, or delete the key")
 	}
 	if !e.path.IsSet() {
 		r.Errorf(e.match.At, `match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`)

@@ -58,7 +58,7 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	case strings.ContainsAny(text, "\r\n"):
 		r.Errorf(v, "%s has several lines: a header's value is one line", quote(file))
 	case !visible.Is(text):
-		r.Errorf(v, "%s has a control character or an invisible one: write only the value into it", quote(file))
+		r.Errorf(v, "%s has a control or invisible character: write only the value into it", quote(file))
 	default:
 		return text, true
 	}
@@ -117,7 +117,7 @@ func (r *fileReader) textOf(file option[string]) ([]byte, bool) {
 	stored, errStored := r.files.get(fileMarker + file.Value)
 	switch {
 	case stored != nil && errors.Is(errStored, ErrStored):
-		r.Warnf(file.At, "%s was not found: control uses its stored copy", quote(file.Value))
+		r.Warnf(file.At, "%s was not found: the control node uses its stored copy", quote(file.Value))
 		return stored, true
 	case errors.Is(err, ErrStored):
 		r.Errorf(file.At, "%s was not found, and the control node has stored it as a key or certificate, not as text",

@@ -55,8 +55,8 @@ func TestUnusableTextFromAFile(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                        at + `: "f" is empty: write the value into it`,
 		"hunter2\nsecond":         at + `: "f" has several lines: a header's value is one line`,
-		"hunter2\x1b[31m":         at + `: "f" has a control character or an invisible one: write only the value into it`,
-		"hunter\u200b2":           at + `: "f" has a control character or an invisible one: write only the value into it`,
+		"hunter2\x1b[31m":         at + `: "f" has a control or invisible character: write only the value into it`,
+		"hunter\u200b2":           at + `: "f" has a control or invisible character: write only the value into it`,
 		"hunter2\xff":             at + `.file: "f" is not UTF-8: save it as UTF-8`,
 		strings.Repeat("x", 4097): at + `: "f" has 4097 bytes: a header's value has at most 4096`,
 	} {

@@ -68,8 +68,8 @@ func TestInvalidDocumentHasNoStoredFiles(t *testing.T) {
 func TestStoredFileIsUsedWithAWarning(t *testing.T) {
 	files := sslFiles(t)
 	warnings := []string{
-		`4: ssl.cert_file: warning: "./ssl/cert.pem" was not found: control uses its stored copy`,
-		`5: ssl.key_file: warning: "./ssl/key.pem" was not found: control uses its stored copy`,
+		`4: ssl.cert_file: warning: "./ssl/cert.pem" was not found: the control node uses its stored copy`,
+		`5: ssl.key_file: warning: "./ssl/key.pem" was not found: the control node uses its stored copy`,
 	}
 	r, problems := parse([]byte(sslDocument), func(name string) ([]byte, error) { return files[name], ErrStored }, today)
 	if joined(problems) != strings.Join(warnings, "\n") || !strings.Contains(string(r.Certificates[model.CertificateName].KeyPem), "PRIVATE KEY") {

@@ -40,7 +40,7 @@ func TestReturnedDocumentAppliesWithoutItsFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, 1, "")
-	if result.GetDigest() != first.GetDigest() || !slices.Contains(warnings, `ssl.key_file: "./key.pem" was not found: control uses its stored copy`) {
+	if result.GetDigest() != first.GetDigest() || !slices.Contains(warnings, `ssl.key_file: "./key.pem" was not found: the control node uses its stored copy`) {
 		t.Errorf("the digest is %s, the warnings are %v", result.GetDigest(), warnings)
 	}
 	diff, err := c.Revisions.Diff(Document{Data: back}, 0)

@@ -46,7 +46,7 @@ func TestTextFromAFileIsSentAndNotShown(t *testing.T) {
 		t.Fatal(err)
 	}
 	shown = append(shown,
-		c.ctl("apply", file).expect(t, 0, "unchanged: revision 2", `"token" was not found: control uses its stored copy`),
+		c.ctl("apply", file).expect(t, 0, "unchanged: revision 2", `"token" was not found: the control node uses its stored copy`),
 		c.ctl("explain", "GET", "/", "--node", "new", "-o", "wide").expect(t, 0, "Authorization: (secret)"),
 		c.ctl("explain", "GET", "/", "--node", "old", "-o", "json").expect(t, 0, "Authorization: (secret)"),
 		c.ctl("rollback").expect(t, 0, "Authorization: (secret) changed"),
