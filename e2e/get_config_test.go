@@ -10,7 +10,8 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// TestOutputOfGetConfigCanBeApplied applies it from a folder without the certificate and key files that it names.
+// TestOutputOfGetConfigCanBeApplied applies the output from a directory that lacks the referenced certificate
+// and key files.
 func TestOutputOfGetConfigCanBeApplied(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
@@ -44,7 +45,7 @@ ssl:
 	if err := os.WriteFile(file, []byte(got), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// Without the files the document still equals the active one. A warning names the stored copies that control uses.
+	// Even without the files, the config equals the active one. A warning names the stored copies in use.
 	c.ctl("diff", file).expect(t, 0, "no difference from revision 1")
 	r := c.ctl("apply", file).expect(t, 0, "unchanged: revision 1", file+":12: ssl.key_file: warning: \"./key.pem\" was not found: the control node uses its stored copy")
 	if strings.Contains(r.stdout+r.stderr, "PRIVATE KEY") {
@@ -53,7 +54,7 @@ ssl:
 	c.ctlReading(got, "apply", "-", "--dry-run").expect(t, 0, "unchanged: revision 1 is already active\n")
 	c.ctl("validate", file).expect(t, 1, "ssl.key_file", "cannot be read")
 
-	// A changed document is applied, with the certificate that control has stored.
+	// A modified config is applied with the stored certificate.
 	changed := strings.Replace(got, "/secured", "/else", 1)
 	if err := os.WriteFile(file, []byte(changed), 0o600); err != nil {
 		t.Fatal(err)
@@ -61,7 +62,7 @@ ssl:
 	c.ctl("apply", file).must(t, 0, "+ route /else created", "- route /secured removed", "applied: revision 2")
 	get(t, newClient(t, &tls.Config{RootCAs: authority.Pool()}, true), "https://"+c.nodes[0].listen+"/x").received(t)
 
-	// A file that control has not stored, and another error: both are reported.
+	// A file with no stored copy and an unrelated error are both reported.
 	wrong := strings.Replace(strings.Replace(changed, "./key.pem", "./other.pem", 1), "host: 127.0.0.1\n", "hots: 127.0.0.1\n", 1)
 	if err := os.WriteFile(file, []byte(wrong), 0o600); err != nil {
 		t.Fatal(err)
