@@ -33,7 +33,7 @@ import (
 // method is a method of a registered service.
 type method struct {
 	name   string
-	stream *grpc.StreamDesc // nil: unary
+	stream *grpc.StreamDesc // nil for unary methods
 }
 
 // methods returns the methods of all services that NewServer registers.
@@ -139,7 +139,7 @@ func TestCertificateOfAnotherClusterIsRefused(t *testing.T) {
 		config := s.admin(t)
 		config.Certificates = foreign.Certificates
 		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
-		checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required") // the client does not send a certificate that the server's authorities did not issue
+		checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required") // the client sends a certificate only if one of the server's CAs issued it
 	})
 	t.Run("a foreign certificate, insisted on", func(t *testing.T) {
 		config := s.admin(t)
