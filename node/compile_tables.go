@@ -25,7 +25,7 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 	}
 	c.namesListeners = len(named) > 0
 	c.g.tables = make(map[routeSet]*route.Table[*proxy.Route], 1)
-	asked := make(map[routeSet]*recentrequests.SampledFields, 1)
+	sampled := make(map[routeSet]*recentrequests.SampledFields, 1)
 	for _, s := range c.g.services {
 		if named[s.name] {
 			s.routes.listener = s.name
@@ -36,12 +36,12 @@ func (c *compiler) buildTables(rules []rule, kept []bool) {
 			c.g.tables[s.routes] = table
 			if table != nil { // nil after a refusal
 				headers, parameters := table.ConditionNames()
-				asked[s.routes] = &recentrequests.SampledFields{Headers: headers, Parameters: parameters}
+				sampled[s.routes] = &recentrequests.SampledFields{Headers: headers, Parameters: parameters}
 			}
 		}
-		s.asked = asked[s.routes]
+		s.sampled = sampled[s.routes]
 		if !c.listeners[0].GetNoRequestSample() {
-			s.table.Asked = s.asked
+			s.table.Sampled = s.sampled
 		}
 		s.table.Routes, s.table.Restrictions = table, restrictions
 	}

@@ -50,7 +50,7 @@ func (n *Node) Replay(release *fleetv1.Release) (*fleetv1.Replay, error) {
 }
 
 // samples reports whether request sampling is enabled.
-func (g *Generation) samples() bool { return g.main().table.Asked != nil }
+func (g *Generation) samples() bool { return g.main().table.Sampled != nil }
 
 // tidySample removes old keys from the sample, or all keys if sampling is disabled.
 func (n *Node) tidySample(now time.Time) {
@@ -120,7 +120,7 @@ func (r *replay) add(weight uint64, encoded []byte) {
 
 // destination returns where s routes a request.
 func (s *service) destination(k *recentrequests.Key) proxy.Destination {
-	k.Compare(s.asked.Parameters)
+	k.Compare(s.sampled.Parameters)
 	return s.table.Destination(k)
 }
 

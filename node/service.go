@@ -31,7 +31,7 @@ type service struct {
 	number     uint32 // configured port
 	table      *proxy.Table
 	routes     routeSet
-	asked      *recentrequests.SampledFields // headers and parameters used by route conditions
+	sampled    *recentrequests.SampledFields // headers and parameters used by route conditions
 	tls        *certificates.Selector        // nil for plain HTTP
 	// proxyProtocol lists the networks that must send a PROXY protocol header.
 	proxyProtocol []netip.Prefix

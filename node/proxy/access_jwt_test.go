@@ -25,7 +25,7 @@ func TestInsufficientScopeHasChallenge(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := Connect(t, Start(t, site))
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer " + token + "\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer " + token + "\r\n\r\n")
 	res, _, err := w.ReadResponse("GET")
 	if err != nil {
 		t.Fatal(err)

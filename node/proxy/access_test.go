@@ -33,7 +33,7 @@ func annOnly(s Site) Site {
 
 func TestClientsAreFilteredByAddress(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.Ip = &resourcev1.AddressFilter{Allow: []string{"192.0.2.0/24"}, AllowFile: "more", DenyFile: "bad"}
 	s.Files = map[string]string{"more": "2001:db8::/32", "bad": "192.0.2.66\n198.51.100.0/24"}
 	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, s)
@@ -50,21 +50,21 @@ func TestClientsAreFilteredByAddress(t *testing.T) {
 			t.Errorf("%s: explained as %+v", address, e)
 		}
 	}
-	if e := p.Proxy.Explain(p, []byte(Ask("/")), false); e.EndedBy != "" || len(e.Open) != 1 {
+	if e := p.Proxy.Explain(p, []byte(RawGet("/")), false); e.EndedBy != "" || len(e.Open) != 1 {
 		t.Errorf("a client without an address is explained as %+v", e)
 	}
 }
 
 func TestPasswordIsRequired(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, annOnly(Whole(b.Port())))
+	p := Start(t, annOnly(RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	res, _, err := w.ReadResponse("GET")
 	if err != nil || res.StatusCode != 401 || res.Header.Get("WWW-Authenticate") != `Basic realm="", charset="UTF-8"` {
 		t.Errorf("without a password: %v %v", res, err)
 	}
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\n" + annsLogin + "\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\n" + annsLogin + "\r\n\r\n")
 	if res, _, err = w.ReadResponse("GET"); err != nil || res.StatusCode != 200 || res.Header.Get("WWW-Authenticate") != "" {
 		t.Errorf("with the password: %v %v", res, err)
 	}
@@ -124,11 +124,11 @@ func serviceFor(t *testing.T) *resourcev1.Auth {
 }
 
 func TestResponseOfTheServiceReachesTheClient(t *testing.T) {
-	s := Whole(1)
+	s := RootSite(1)
 	s.Route.Auth = serviceFor(t)
 	w := Connect(t, Start(t, s))
 	for _, method := range []string{"GET", "HEAD", "GET"} { // the connection stays open
-		w.Say(method + " / HTTP/1.1\r\nHost: x\r\n\r\n")
+		w.Send(method + " / HTTP/1.1\r\nHost: x\r\n\r\n")
 		res, body, err := w.ReadResponse(method)
 		if err != nil || res.StatusCode != 302 || res.Header.Get("Location") != "/login" || !slices.Equal(res.Header["Set-Cookie"], []string{"csrf=1", "old="}) || (body == "log in") != (method == "GET") {
 			t.Errorf("%s: %v %q %v", method, res, body, err)
@@ -138,7 +138,7 @@ func TestResponseOfTheServiceReachesTheClient(t *testing.T) {
 
 func TestFieldsOfTheServiceCannotBeForged(t *testing.T) {
 	b := NewWitness(t)
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.Auth = serviceFor(t)
 	p := Start(t, s)
 	const forged = "x-forwarded-user: root\r\nX-Groups: admin\r\nX_Groups: admin\r\n"
@@ -146,7 +146,7 @@ func TestFieldsOfTheServiceCannotBeForged(t *testing.T) {
 	if cookies := Fields(got, "Set-Cookie"); !slices.Equal(cookies, []string{"in=2"}) {
 		t.Errorf("the client got %s", got)
 	}
-	r := <-b.Whole
+	r := <-b.Complete
 	if users := r.Header["X-Forwarded-User"]; !slices.Equal(users, []string{"ann"}) || r.Header["X-Groups"] != nil || r.Header["X_groups"] != nil || len(r.Trailer) != 0 {
 		t.Errorf("the backend got %v and %v", r.Header, r.Trailer)
 	}
@@ -169,7 +169,7 @@ func TestCookieOfTheServiceIsInEveryResponse(t *testing.T) {
 func TestFailureOfTheServiceIsRecorded(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) }))
 	t.Cleanup(s.Close)
-	site := allowing("https://a", Whole(1))
+	site := allowing("https://a", RootSite(1))
 	site.Route.Auth = &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: s.URL}}}
 	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, site)
 	got := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nOrigin: https://a\r\nX-Request-ID: a1\r\nConnection: close\r\n\r\n")
@@ -205,7 +205,7 @@ func TestLoopThroughTheServiceEnds(t *testing.T) {
 		w.WriteHeader(response.StatusCode)
 	}))
 	t.Cleanup(s.Close)
-	site := Whole(1)
+	site := RootSite(1)
 	site.Route.Auth = &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: s.URL, RequestHeaders: []string{"Cookie"}}}}
 	p := Start(t, site)
 	proxy.Store(p)

@@ -14,7 +14,7 @@ func TestPoliciesApplyInTheirOrder(t *testing.T) {
 	s := rewritten(`^/a\.(?P<rest>.*)$`, "/b/{rest}", 1)
 	s.Route.RateLimit = twoRequests(resourcev1.RateKey_RATE_KEY_ROUTE, "")
 	p := Start(t, s)
-	e := p.Proxy.Explain(p, []byte(Ask("/a../x")), false)
+	e := p.Proxy.Explain(p, []byte(RawGet("/a../x")), false)
 	if !slices.Equal(e.Admission, []string{"rate_limit", "rewrite"}) || e.EndedBy != "rewrite" || e.Status != 400 {
 		t.Errorf("explained as %+v", e)
 	}
@@ -23,7 +23,7 @@ func TestPoliciesApplyInTheirOrder(t *testing.T) {
 			t.Errorf("got %q, want %s", Lines(got)[0], status)
 		}
 	}
-	if e := p.Proxy.Explain(p, []byte(Ask("/a.x")), false); e.EndedBy != "" || e.Target != "/b/x" {
+	if e := p.Proxy.Explain(p, []byte(RawGet("/a.x")), false); e.EndedBy != "" || e.Target != "/b/x" {
 		t.Errorf("a valid request is explained as %+v", e)
 	}
 }

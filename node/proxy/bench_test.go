@@ -98,11 +98,11 @@ func newAsker(t testing.TB, l load) *asker { return newAskerOf(t, l, Site{Route:
 func newAskerOf(t testing.TB, l load, s Site) *asker {
 	t.Helper()
 	b := nodetest.NewRawBackend(t, func(c net.Conn) { respondAll(c, l.body, []byte(l.response)) })
-	one := Whole(b.Port())
+	one := RootSite(b.Port())
 	s.Backends, s.Route.Path, s.Route.Match, s.Route.StripPath = one.Backends, one.Route.Path, one.Route.Match, true
 	p := StartWith(t, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, s)
 	w := Connect(t, p)
-	w.Say(l.request)
+	w.Send(l.request)
 	head := w.Head("HTTP/1.1 200 ")
 	_, body, _ := strings.Cut(l.response, "\r\n\r\n")
 	if got := w.ReadString(len(body)); got != body {

@@ -62,7 +62,7 @@ func reflect(t testing.TB) *nodetest.RawBackend {
 }
 
 func TestBodiesAreForwardedUnchanged(t *testing.T) {
-	p := Start(t, Whole(reflect(t).Port()))
+	p := Start(t, RootSite(reflect(t).Port()))
 	random := rand.New(rand.NewPCG(1, 2))
 	content := make([]byte, slices.Max(sizes))
 	for i := range content {
@@ -111,9 +111,9 @@ func TestChunkExtensionsAreRemoved(t *testing.T) {
 		io.WriteString(w, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"+body)
 		w.Request()
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
 	const want = "3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n"
 	w.Head("HTTP/1.1 200 ")
 	if response := w.ReadString(len(want)); response != want {
@@ -136,9 +136,9 @@ func TestForbiddenTrailersAreDropped(t *testing.T) {
 		io.WriteString(w, "HTTP/1.1 200 OK\r\nConnection: x-named\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"+dropped+"X-Kept: 2\r\n\r\n")
 		w.Request()
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nConnection: x-named\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n" + dropped + "X-Kept: 1\r\n\r\n")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nConnection: x-named\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n" + dropped + "X-Kept: 1\r\n\r\n")
 	w.Head("HTTP/1.1 200 ")
 	w.ReadString(len("3\r\nabc\r\n0\r\n"))
 	trailers, err := nodetest.ReadHead(w.In)
@@ -161,9 +161,9 @@ func TestInvalidTrailersAreRejected(t *testing.T) {
 				t.Errorf("%q: the backend received a complete request with the body %q", trailer, body)
 			}
 		})
-		p := Start(t, Whole(b.Port()))
+		p := Start(t, RootSite(b.Port()))
 		w := Connect(t, p)
-		w.Say("POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n" + trailer + "\r\n\r\n" + Ask("/next"))
+		w.Send("POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n" + trailer + "\r\n\r\n" + RawGet("/next"))
 		if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 400 || !res.Close {
 			t.Errorf("%q: response %v, want 400 and Connection: close; error %v", trailer, res, err)
 		}
@@ -172,9 +172,9 @@ func TestInvalidTrailersAreRejected(t *testing.T) {
 			continue // accepted in a response
 		}
 		// The same trailer in a response.
-		p = Start(t, Whole(Answering(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"+trailer+"\r\n\r\n").Port()))
+		p = Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"+trailer+"\r\n\r\n").Port()))
 		w = Connect(t, p)
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		if res, body, err := w.ReadResponse("GET"); err == nil && res.StatusCode != 502 {
 			t.Errorf("%q: the response body %q looks complete", trailer, body)
 		}
@@ -199,10 +199,10 @@ func TestHTTP10KeepAlive(t *testing.T) {
 		"empty chunks, keep-alive": {"Connection: keep-alive\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "", true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, Whole(Answering(t, c.response).Port()))
+			p := Start(t, RootSite(Answering(t, c.response).Port()))
 			w := Connect(t, p)
 			request := "GET / HTTP/1.0\r\n" + c.request + "\r\n"
-			w.Say(request)
+			w.Send(request)
 			head := w.Head("HTTP/1.1 20")
 			if Fields(head, "Transfer-Encoding") != nil {
 				t.Errorf("the response to HTTP/1.0 has Transfer-Encoding: %q", head)
@@ -221,7 +221,7 @@ func TestHTTP10KeepAlive(t *testing.T) {
 				w.Ended()
 				return
 			}
-			w.Say(request)
+			w.Send(request)
 			w.Head("HTTP/1.1 20")
 		})
 	}
@@ -229,10 +229,10 @@ func TestHTTP10KeepAlive(t *testing.T) {
 
 func TestBodyUntilCloseIsForwardedInChunks(t *testing.T) {
 	for _, body := range []string{"", "a", strings.Repeat("b", 100<<10)} {
-		p := Start(t, Whole(Answering(t, "HTTP/1.1 200 OK\r\n\r\n"+body).Port()))
+		p := Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\n\r\n"+body).Port()))
 		w := Connect(t, p)
 		for range 2 {
-			w.Say(Ask("/"))
+			w.Send(RawGet("/"))
 			if res := w.Want("GET", 200, body); !slices.Equal(res.TransferEncoding, []string{"chunked"}) || res.Close {
 				t.Errorf("body of %d bytes: Transfer-Encoding %q, Connection: close %t", len(body), res.TransferEncoding, res.Close)
 			}
@@ -254,9 +254,9 @@ func TestSlowClientReceivesTheWholeResponse(t *testing.T) {
 			}
 		}
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	last, still := int64(-1), 0
 	testenv.Eventually(t, "the backend cannot send more", func() bool {
 		now := sent.Load()
@@ -289,10 +289,10 @@ func TestEarlyResponseIsForwardedAfterABackendReset(t *testing.T) {
 		nodetest.ReadHead(w.In)
 		io.WriteString(w, "HTTP/1.1 413 Too Large\r\nContent-Length: 4\r\n\r\nbig\n")
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	for range 20 {
 		w := Connect(t, p)
-		w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 100000000\r\n\r\n")
+		w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 100000000\r\n\r\n")
 		sent := make(chan struct{})
 		go func() {
 			defer close(sent)

@@ -74,7 +74,7 @@ func waitForOccupancy(t testing.TB, p *Proxy, want upstream.Occupancy) {
 
 func TestRequestOverTheLimitGets503AtOnce(t *testing.T) {
 	g := newGate(t)
-	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1}, Whole(g.port)))
+	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1}, RootSite(g.port)))
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 	<-g.reached
 	res, body := Get(t, client(t, nil), p.URL("/2"))
@@ -106,7 +106,7 @@ func TestPendingRequestIsSentWhenAnotherEnds(t *testing.T) {
 	for name, over := range overEach {
 		t.Run(name, func(t *testing.T) {
 			g := newGate(t)
-			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1, MaxPending: 1}, Whole(g.port)))
+			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1, MaxPending: 1}, RootSite(g.port)))
 			c := over(t)
 			first := begin(t, t.Context(), c, p.URL("/1"))
 			<-g.reached
@@ -129,7 +129,7 @@ func TestPendingRequestIsSentWhenAnotherEnds(t *testing.T) {
 
 func TestPendingRequestTimesOut(t *testing.T) {
 	g := newGate(t)
-	s := bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2, PendingTimeout: durationpb.New(time.Millisecond)}, Whole(g.port))
+	s := bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2, PendingTimeout: durationpb.New(time.Millisecond)}, RootSite(g.port))
 	p := Start(t, s)
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 	<-g.reached
@@ -144,7 +144,7 @@ func TestPendingRequestTimesOut(t *testing.T) {
 
 func TestRequestTimeoutIncludesPendingTime(t *testing.T) {
 	g := newGate(t)
-	s := bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, Whole(g.port))
+	s := bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, RootSite(g.port))
 	s.Route.Timeouts = &resourcev1.Timeouts{Request: Seconds(Timeout)}
 	p := Start(t, s)
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
@@ -163,7 +163,7 @@ func TestPendingRequestEndsWhenItsClientDisconnects(t *testing.T) {
 	for name, over := range overEach {
 		t.Run(name, func(t *testing.T) {
 			g := newGate(t)
-			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, Whole(g.port)))
+			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, RootSite(g.port)))
 			first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 			<-g.reached
 			ctx, cancel := context.WithCancel(t.Context())
@@ -186,7 +186,7 @@ func TestPendingRequestEndsWhenItsClientDisconnects(t *testing.T) {
 }
 
 func TestTunnelHoldsItsPermitUntilItEnds(t *testing.T) {
-	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, Whole(PortOf(Backend(t, Echo)))))
+	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, RootSite(PortOf(Backend(t, Echo)))))
 	c, _ := Dial(t, websocket.DefaultDialer, "ws://"+p.Address+"/", nil)
 	waitForOccupancy(t, p, upstream.Occupancy{Requests: 1})
 	if res, _ := Get(t, client(t, nil), p.URL("/")); res.StatusCode != http.StatusServiceUnavailable {
@@ -205,7 +205,7 @@ func TestTunnelHoldsItsPermitUntilItEnds(t *testing.T) {
 func TestRetryTakesAPermitOfItsBackend(t *testing.T) {
 	bad, _ := answers(t, 503)
 	g := newGate(t)
-	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1, MaxRequests: 2, MaxPending: 5}, again(upTo(1), Whole(bad, g.port))))
+	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1, MaxRequests: 2, MaxPending: 5}, again(upTo(1), RootSite(bad, g.port))))
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 	<-g.reached
 	if r, b := p.Occupancy(), p.Backends[0]; r.Requests != 1 || b.InFlight() != 0 {
@@ -225,7 +225,7 @@ func TestRetryTakesAPermitOfItsBackend(t *testing.T) {
 func TestStickyClientKeepsItsCookieWhileItsBackendIsFull(t *testing.T) {
 	g := newGate(t)
 	other, _ := answers(t, 200)
-	s := bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, Whole(g.port, other))
+	s := bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, RootSite(g.port, other))
 	s.Route.Sticky = &resourcev1.Sticky{Cookie: "at"}
 	p := Start(t, s)
 	cookie := make(chan string, 1)

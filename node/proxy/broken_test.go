@@ -37,9 +37,9 @@ func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 		name, request string
 		tls           bool
 	}{
-		{"HTTP/1.1", Ask("/"), false},
-		{"HTTP/1.1 over TLS", Ask("/"), true},
-		{"HTTP/1.1, pipelined request", Ask("/") + Ask("/"), false},
+		{"HTTP/1.1", RawGet("/"), false},
+		{"HTTP/1.1 over TLS", RawGet("/"), true},
+		{"HTTP/1.1, pipelined request", RawGet("/") + RawGet("/"), false},
 		{"HTTP/1.0", "GET / HTTP/1.0\r\n\r\n", false},
 		{"HTTP/1.0 over TLS", "GET / HTTP/1.0\r\n\r\n", true},
 		{"HTTP/1.0, data after the request", "GET / HTTP/1.0\r\n\r\nmore", false},
@@ -61,12 +61,12 @@ func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 				if c.tls {
 					s.TLS = front
 				}
-				p := StartWith(t, s, Whole(b.Port()))
+				p := StartWith(t, s, RootSite(b.Port()))
 				w := Connect(t, p)
 				if c.tls {
 					w = ConnectTLS(t, p, config)
 				}
-				w.Say(c.request)
+				w.Send(c.request)
 				res, err := http.ReadResponse(w.In, nil)
 				close(received)
 				if err != nil {
@@ -93,14 +93,14 @@ func TestInvalidResponsesBecome502(t *testing.T) {
 				w.Request()
 				io.WriteString(w, response)
 			})
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
-			w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
+			w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
 			if res, body, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 502 || res.Close || res.Header.Get("Set-Cookie") != "" {
 				t.Errorf("response %v with the body %q, want 502 without Connection: close; error %v", res, body, err)
 			}
 			Wait(t, "the backend's connection ends", ended)
-			w.Say("GET /none HTTP/1.0\r\n\r\n") // the client's connection stays open
+			w.Send("GET /none HTTP/1.0\r\n\r\n") // the client's connection stays open
 			w.Head("HTTP/1.1 502 ")
 		})
 	}
@@ -183,9 +183,9 @@ func TestInvalidRequestsNeverReachTheBackend(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := nodetest.NewRecorder(t, EmptyAnswer)
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
-			w.Say(c.request + Ask("/smuggled"))
+			w.Send(c.request + RawGet("/smuggled"))
 			res, body, err := w.ReadResponse("GET")
 			if err != nil || res.StatusCode != c.status || !res.Close || !strings.Contains(body, res.Header.Get("X-Request-ID")) {
 				t.Errorf("response %v with the body %q, want %d and Connection: close; error %v", res, body, c.status, err)
@@ -200,9 +200,9 @@ func TestInvalidRequestsNeverReachTheBackend(t *testing.T) {
 
 func TestEncodedLineBreaksStayEncoded(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say("GET /%0d%0aX-Evil:%201?%0d%0aX-Evil:%201 HTTP/1.1\r\nHost: x\r\n\r\n")
+	w.Send("GET /%0d%0aX-Evil:%201?%0d%0aX-Evil:%201 HTTP/1.1\r\nHost: x\r\n\r\n")
 	w.Head("HTTP/1.1 200 ")
 	if head := b.Head(t); Lines(head)[0] != "GET /%0D%0AX-Evil:%201?%0d%0aX-Evil:%201 HTTP/1.1" || Fields(head, "X-Evil") != nil {
 		t.Errorf("the backend received %q, want the line breaks encoded", head)
@@ -236,13 +236,13 @@ func TestBrokenUploadNeverLooksCompleteToTheBackend(t *testing.T) {
 					t.Errorf("the broken upload %q looks complete", body)
 				}
 			})
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
-			w.Say("POST / HTTP/1.1\r\nHost: x\r\n" + c.head + "\r\n\r\n" + c.first)
+			w.Send("POST / HTTP/1.1\r\nHost: x\r\n" + c.head + "\r\n\r\n" + c.first)
 			if c.first != "" {
 				<-arrived
 			}
-			w.Say(c.rest)
+			w.Send(c.rest)
 			w.Conn.(*net.TCPConn).CloseWrite()
 			if res, body, err := w.ReadResponse("POST"); err == nil && (res.StatusCode != 400 || !res.Close) {
 				t.Errorf("response %v with the body %q, want 400 and Connection: close", res, body)
@@ -255,7 +255,7 @@ func TestBrokenUploadNeverLooksCompleteToTheBackend(t *testing.T) {
 }
 
 func TestErrorForInvalidHeadHasTheAcceptedType(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	for name, c := range map[string]struct {
 		head, kind string
 		status     int
@@ -281,7 +281,7 @@ func TestHeadSizeLimit(t *testing.T) {
 		filling := size - len(begin) - len(field) - len("\r\n\r\n")
 		return begin + field + strings.Repeat("x", filling) + "\r\n\r\n"
 	}
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	for _, c := range []struct{ size, status int }{{http1.MaxHead, 200}, {http1.MaxHead + 1, 431}} {
 		for _, atRandom := range []bool{false, true} {
 			w := Connect(t, p)
@@ -305,10 +305,10 @@ func TestHeadSizeLimit(t *testing.T) {
 	}
 	for _, c := range []struct{ size, status int }{{http1.MaxHead, 200}, {http1.MaxHead + 1, 502}} {
 		head := filled("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n", c.size)
-		p := Start(t, Whole(Answering(t, head+"abc").Port()))
+		p := Start(t, RootSite(Answering(t, head+"abc").Port()))
 		w := Connect(t, p)
 		for range 2 {
-			w.Say(Ask("/"))
+			w.Send(RawGet("/"))
 			if res, body, err := w.ReadResponse("GET"); err != nil || res.StatusCode != c.status || c.status == 200 && body != "abc" {
 				t.Errorf("response head of %d bytes: response %v with the body %q, want %d; error %v", c.size, res, body, c.status, err)
 			}
@@ -326,10 +326,10 @@ func TestRetriedUploadIsSentWhole(t *testing.T) {
 		}
 		first = false
 		return deaf{c}
-	})}, Whole(b.Port()))
+	})}, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
+	w.Send("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
 	testenv.Eventually(t, "the second attempt begins", func() bool { return p.Backends[0].Counters().Opened == 2 })
-	w.Say("def")
+	w.Send("def")
 	w.Want("PUT", 200, "PUT / abcdef")
 }

@@ -45,7 +45,7 @@ func brownOut(t *testing.T, r *resourcev1.Retries, requests int, oneIn ...int) (
 	for _, n := range oneIn {
 		ports = append(ports, flakyBackend(t, n, &received))
 	}
-	s := Whole(ports...)
+	s := RootSite(ports...)
 	if r != nil {
 		s = again(r, s)
 	}
@@ -55,7 +55,7 @@ func brownOut(t *testing.T, r *resourcev1.Retries, requests int, oneIn ...int) (
 	}
 	w := Connect(t, p)
 	for range requests {
-		w.Say("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+		w.Send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 		res, err := http.ReadResponse(w.In, nil)
 		if err != nil {
 			t.Fatal(err)

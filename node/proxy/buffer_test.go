@@ -11,7 +11,7 @@ import (
 
 // buffered returns a site whose route buffers bodies.
 func buffered(most uint64, port uint32) proxytest.Site {
-	s := proxytest.Whole(port)
+	s := proxytest.RootSite(port)
 	s.Route.Buffering = &resourcev1.Buffering{MaxBytes: most}
 	return s
 }
@@ -34,14 +34,14 @@ func TestABufferedBodyIsCompleteBeforeTheBackendIsUsed(t *testing.T) {
 		{"Transfer-Encoding: chunked", proxytest.Chunk("abc"), proxytest.Chunk("def") + "0\r\n\r\n"},
 		{"Expect: 100-continue\r\nContent-Length: 6", "", "abcdef"},
 	} {
-		c.Say("POST / HTTP/1.1\r\nHost: x\r\n" + request.head + "\r\n\r\n" + request.first)
+		c.Send("POST / HTTP/1.1\r\nHost: x\r\n" + request.head + "\r\n\r\n" + request.first)
 		if strings.HasPrefix(request.head, "Expect") {
 			c.Head("HTTP/1.1 100 ")
 		}
 		if n := connections(); i == 0 && n != 0 {
 			t.Errorf("%s: the backend has a connection before the body is complete", request.head)
 		}
-		c.Say(request.rest)
+		c.Send(request.rest)
 		c.Want("POST", 200, "6 abcdef []")
 	}
 }
@@ -79,7 +79,7 @@ func TestLongBufferedBodies(t *testing.T) {
 func TestALongBufferedBodyIsRetried(t *testing.T) {
 	broken, _ := proxytest.Scripted(t, func(w *proxytest.Wire) { w.Request() })
 	site := buffered(proxytest.LargeSize, broken.Port())
-	site.Backends = append(site.Backends, proxytest.Whole(proxytest.Mirror(t).Port()).Backends...)
+	site.Backends = append(site.Backends, proxytest.RootSite(proxytest.Mirror(t).Port()).Backends...)
 	p := proxytest.Start(t, site)
 	body := strings.Repeat("x", 200_000)
 	for range 2 { // each backend is the first once

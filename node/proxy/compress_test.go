@@ -76,8 +76,8 @@ func TestCompressedBodiesOfAllFramings(t *testing.T) {
 				}
 			}
 			b, connections := Scripted(t, serve)
-			p := Start(t, compressing(Whole(b.Port())))
-			_, http2, url := StartHTTP2(t, compressing(Whole(b.Port())))
+			p := Start(t, compressing(RootSite(b.Port())))
+			_, http2, url := StartHTTP2(t, compressing(RootSite(b.Port())))
 			for _, coding := range []string{"zstd", "br", "gzip"} {
 				name := size + " " + framing + " " + coding
 				check := func(res *http.Response, got string) {
@@ -91,7 +91,7 @@ func TestCompressedBodiesOfAllFramings(t *testing.T) {
 				}
 				w := Connect(t, p)
 				for range 2 { // the connection can be used again
-					w.Say("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: " + coding + "\r\n\r\n")
+					w.Send("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: " + coding + "\r\n\r\n")
 					res, got, err := w.ReadResponse("GET")
 					if err != nil {
 						t.Fatalf("%s: %v", name, err)
@@ -99,7 +99,7 @@ func TestCompressedBodiesOfAllFramings(t *testing.T) {
 					check(res, got)
 				}
 				old := Connect(t, p)
-				old.Say("GET / HTTP/1.0\r\nHost: x\r\nAccept-Encoding: " + coding + "\r\n\r\n")
+				old.Send("GET / HTTP/1.0\r\nHost: x\r\nAccept-Encoding: " + coding + "\r\n\r\n")
 				res, got, err := old.ReadResponse("GET")
 				if err != nil {
 					t.Fatalf("%s: %v", name, err)
@@ -124,9 +124,9 @@ func TestStreamsAreCompressedAndSentAtOnce(t *testing.T) {
 		}
 		io.WriteString(w, "0\r\nX-T: end\r\n\r\n")
 	})
-	p := Start(t, compressing(Whole(b.Port())))
+	p := Start(t, compressing(RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
 	res, err := http.ReadResponse(w.In, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -179,12 +179,12 @@ func TestResponsesThatAreNotCompressed(t *testing.T) {
 				}
 			}
 		})
-		w := Connect(t, Start(t, compressing(Whole(b.Port()))))
+		w := Connect(t, Start(t, compressing(RootSite(b.Port()))))
 		accept := "Accept-Encoding: gzip\r\n"
 		if name == "no coding" || name == "varies" {
 			accept = ""
 		}
-		w.Say(c.method + " / HTTP/1.1\r\nHost: x\r\n" + accept + c.fields + "\r\n")
+		w.Send(c.method + " / HTTP/1.1\r\nHost: x\r\n" + accept + c.fields + "\r\n")
 		res, got, err := w.ReadResponse(c.method)
 		if err != nil || c.method != "HEAD" && got != body || res.ContentLength != int64(len(body)) {
 			t.Errorf("%s: %v, %d bytes, %v", name, res, len(got), err)
@@ -209,8 +209,8 @@ func TestConditionalRequestsForCompressedBodies(t *testing.T) {
 			fmt.Fprintf(w, "%sETag: \"v1\"\r\nContent-Length: %d\r\n\r\n%s", typeJSON, len(body), body)
 		}
 	})
-	w := Connect(t, Start(t, compressing(Whole(b.Port()))))
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
+	w := Connect(t, Start(t, compressing(RootSite(b.Port()))))
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
 	res, _, err := w.ReadResponse("GET")
 	if err != nil {
 		t.Fatal(err)
@@ -219,7 +219,7 @@ func TestConditionalRequestsForCompressedBodies(t *testing.T) {
 	if !strings.HasPrefix(tag, `W/"v1`) {
 		t.Errorf("the entity tag is %s, as if the body were the backend's", tag)
 	}
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\nIf-None-Match: " + tag + "\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\nIf-None-Match: " + tag + "\r\n\r\n")
 	if got := w.Want("GET", 304, "").Header; got.Get("ETag") != tag || got.Get("Vary") != "Accept-Encoding" {
 		t.Errorf("%v, want the entity tag %s", got, tag)
 	}
@@ -230,8 +230,8 @@ func TestABrokenBodyDoesNotLookComplete(t *testing.T) {
 		w.Request()
 		io.WriteString(w, typeJSON+"Content-Length: 1000000\r\n\r\n"+lines(5000))
 	})
-	w := Connect(t, Start(t, compressing(Whole(b.Port()))))
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
+	w := Connect(t, Start(t, compressing(RootSite(b.Port()))))
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
 	if _, got, err := w.ReadResponse("GET"); err == nil {
 		t.Errorf("%d bytes and no error", len(got))
 	}
@@ -244,8 +244,8 @@ func TestLargeCompressedBodiesAreStreamed(t *testing.T) {
 		w.Header().Set("Content-Type", "text/plain")
 		io.Copy(w, &Zeros{Left: size})
 	})
-	w := Connect(t, Start(t, compressing(Whole(PortOf(server)))))
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
+	w := Connect(t, Start(t, compressing(RootSite(PortOf(server)))))
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
 	res, body, err := w.ReadResponse("GET")
 	if err != nil {
 		t.Fatal(err)
@@ -261,7 +261,7 @@ func TestLargeCompressedBodiesAreStreamed(t *testing.T) {
 
 func TestHEADDescribesTheCompressedResponse(t *testing.T) {
 	b := nodetest.NewRecorder(t, typeJSON+"ETag: \"v1\"\r\nAccept-Ranges: bytes\r\nContent-Length: 5000\r\n\r\n")
-	got := rawRequest(t, Start(t, compressing(Whole(b.Port()))), "HEAD /", "Accept-Encoding: gzip")
+	got := rawRequest(t, Start(t, compressing(RootSite(b.Port()))), "HEAD /", "Accept-Encoding: gzip")
 	wantHeader(t, got, "Content-Encoding", "gzip")
 	wantHeader(t, got, "ETag", `W/"v1~z"`)
 	wantHeader(t, got, "Vary", "Accept-Encoding")

@@ -29,14 +29,14 @@ func TestBodyIsSentAfterTheBackendsContinue(t *testing.T) {
 			io.WriteString(w, Sized(string(body)))
 		}
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
 	for _, body := range []string{"abc", "def"} {
-		w.Say(expecting)
+		w.Send(expecting)
 		if head := w.Head("HTTP/1.1 100 Go On\r\n"); !slices.Equal(Fields(head, "X-Own"), []string{"1"}) {
 			t.Errorf("interim response %q, want the backend's X-Own field", head)
 		}
-		w.Say(body)
+		w.Send(body)
 		if res := w.Want("POST", 200, body); res.Close {
 			t.Error("the response has Connection: close")
 		}
@@ -49,9 +49,9 @@ func TestBodySentWithoutWaitingForContinue(t *testing.T) {
 		io.WriteString(w, "HTTP/1.1 100 Continue\r\n\r\n"+Sized("done"))
 		w.Request()
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(expecting + "abc")
+	w.Send(expecting + "abc")
 	w.Head("HTTP/1.1 100 ")
 	w.Want("POST", 200, "done")
 }
@@ -67,9 +67,9 @@ func TestRejectedExpectationIsForwarded(t *testing.T) {
 			all, _ := io.ReadAll(w.In)
 			rest <- string(all)
 		})
-		p := Start(t, Whole(b.Port()))
+		p := Start(t, RootSite(b.Port()))
 		w := Connect(t, p)
-		w.Say(expecting)
+		w.Send(expecting)
 		head := w.Head(Lines(response)[0] + "\r\n")
 		if !slices.Equal(Fields(head, "Connection"), []string{"close"}) {
 			t.Errorf("%q has no Connection: close: a late body would be parsed as the next request", head)
@@ -86,7 +86,7 @@ func TestRejectedExpectationIsForwarded(t *testing.T) {
 
 func TestUnknownExpectationIs417(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	response := p.RoundTrip(t, "POST / HTTP/1.1\r\nHost: x\r\nExpect: miracles\r\nContent-Length: 3\r\n\r\n")
 	if !strings.HasPrefix(response, "HTTP/1.1 417 ") || b.Requests() != 0 {
 		t.Errorf("response %q, and the backend received %d requests", response, b.Requests())
@@ -95,7 +95,7 @@ func TestUnknownExpectationIs417(t *testing.T) {
 
 func TestExpectationWithoutABodyIsRemoved(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nExpect: 100-continue\r\n\r\n")
 	if head := b.Head(t); Fields(head, "Expect") != nil {
 		t.Errorf("the backend received Expect without a body: %q", head)
@@ -108,9 +108,9 @@ func TestInterimResponsesAreLimited(t *testing.T) {
 	hints := "HTTP/1.1 103 Early Hints\r\nLink: <" + strings.Repeat("x", 1000) + ">\r\n\r\n"
 	for _, c := range []struct{ count, status int }{{proxy.MaxInterims, 200}, {proxy.MaxInterims + 1, 502}} {
 		b := Answering(t, strings.Repeat(hints, c.count)+Sized("final"))
-		p := Start(t, Whole(b.Port()))
+		p := Start(t, RootSite(b.Port()))
 		w := Connect(t, p)
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		for range proxy.MaxInterims {
 			w.Head("HTTP/1.1 103 ")
 		}
@@ -122,7 +122,7 @@ func TestInterimResponsesAreLimited(t *testing.T) {
 
 func TestHTTP10ClientGetsNoInterimResponse(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\n"+Sized("final"))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	response := p.RoundTrip(t, "POST / HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\nabc")
 	if !strings.HasPrefix(response, "HTTP/1.1 200 ") || !strings.HasSuffix(response, "\r\n\r\nfinal") {
 		t.Errorf("response %q, want only the final one", response)

@@ -13,7 +13,7 @@ func TestCookieForAnotherRouteKeepsItsPath(t *testing.T) {
 		"Set-Cookie: a=1; Path=/api\r\nSet-Cookie: b=1; Path=/login\r\nSet-Cookie: c=1; Path=/closed\r\n\r\n"))
 	closed := To("/closed")
 	closed.Route.Respond = &resourcev1.Respond{Status: 404}
-	p := Start(t, To("/auth", b.Port()), To("/api", b.Port()), Whole(b.Port()), closed)
+	p := Start(t, To("/auth", b.Port()), To("/api", b.Port()), RootSite(b.Port()), closed)
 	head := p.RoundTrip(t, "GET /auth/login HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	want := []string{"a=1; Path=/api", "b=1; Path=/auth/login", "c=1; Path=/auth/closed"}
 	if got := Fields(head, "Set-Cookie"); !slices.Equal(got, want) {

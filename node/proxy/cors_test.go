@@ -20,10 +20,10 @@ func allowing(origin string, s Site) Site {
 
 func TestThePreflightIsForTheRouteOfTheAnnouncedMethod(t *testing.T) {
 	own, b := nodetest.NewRecorder(t, EmptyAnswer), nodetest.NewRecorder(t, EmptyAnswer)
-	reads, writes := allowing("https://a", Whole(own.Port())), allowing("https://b", Whole(b.Port()))
+	reads, writes := allowing("https://a", RootSite(own.Port())), allowing("https://b", RootSite(b.Port()))
 	reads.Route.Methods, writes.Route.Methods = []string{"GET"}, []string{"PUT"}
 	writes.Route.RateLimit = &resourcev1.RateLimit{Requests: 1, Burst: 1, Per: Seconds(time.Hour), Key: resourcev1.RateKey_RATE_KEY_ROUTE}
-	p := Start(t, reads, writes, Whole(own.Port()))
+	p := Start(t, reads, writes, RootSite(own.Port()))
 	preflight := func(method, origin string) string {
 		return p.RoundTrip(t, "OPTIONS /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+origin+"\r\nAccess-Control-Request-Method: "+method+"\r\n\r\n")
 	}
@@ -48,7 +48,7 @@ func TestThePreflightIsForTheRouteOfTheAnnouncedMethod(t *testing.T) {
 
 func TestTheBackendsCORSFieldsAreReplaced(t *testing.T) {
 	b := nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\naccess-control-expose-headers: x\r\nVary: Accept\r\nContent-Length: 0\r\n\r\n")
-	p := Start(t, allowing("https://a", Whole(b.Port())))
+	p := Start(t, allowing("https://a", RootSite(b.Port())))
 	for origin, want := range map[string][]string{"https://a": {"https://a"}, "https://b": nil, "": nil} {
 		head := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+origin+"\r\n\r\n")
 		if got := Fields(head, "Access-Control-Allow-Origin"); !slices.Equal(got, want) || strings.Contains(head, "expose") {
@@ -61,7 +61,7 @@ func TestTheBackendsCORSFieldsAreReplaced(t *testing.T) {
 }
 
 func TestPagesCanReadTheProxysOwnErrors(t *testing.T) {
-	p := Start(t, allowing("https://a", Whole(ClosedPort(t))))
+	p := Start(t, allowing("https://a", RootSite(ClosedPort(t))))
 	head := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: https://a\r\n\r\n")
 	if !strings.HasPrefix(head, "HTTP/1.1 502 ") || !slices.Equal(Fields(head, "Access-Control-Allow-Credentials"), []string{"true"}) {
 		t.Errorf("%q", head)
@@ -69,7 +69,7 @@ func TestPagesCanReadTheProxysOwnErrors(t *testing.T) {
 }
 
 func TestPreflightIsAnsweredInMaintenance(t *testing.T) {
-	p := Start(t, allowing("https://a", Whole(ClosedPort(t))))
+	p := Start(t, allowing("https://a", RootSite(ClosedPort(t))))
 	p.Proxy.SetMaintenance(map[string]proxy.Maintenance{"/": {Until: time.Now().Add(time.Hour)}})
 	wantStatus(t, rawRequest(t, p, "OPTIONS /", "Origin: https://a", "Access-Control-Request-Method: PUT"), 204)
 	got := rawRequest(t, p, "PUT /", "Origin: https://a")
@@ -103,11 +103,11 @@ func TestPreflightFindsARouteWithHeaderConditions(t *testing.T) {
 		"cookie":            {[]Site{when(a, "cookie", "canary=1")}, "", 204},
 		"safelisted":        {[]Site{when(a, "accept", "application/json")}, "", 204},
 		"second candidate":  {[]Site{when(b, "x-version", "1"), when(a, "x-version", "2")}, "x-version", 204},
-		"before a fallback": {[]Site{when(a, "x-version", "2"), allowing(b, Whole(1))}, "x-version", 204},
-		"fallback allows":   {[]Site{narrow, allowing(a, Whole(1))}, "", 204},
+		"before a fallback": {[]Site{when(a, "x-version", "2"), allowing(b, RootSite(1))}, "x-version", 204},
+		"fallback allows":   {[]Site{narrow, allowing(a, RootSite(1))}, "", 204},
 		"other origin":      {[]Site{when(b, "x-version", "2")}, "x-version", 403},
 		"not announced":     {[]Site{when(a, "x-version", "2")}, "x-other", 404},
-		"must be absent":    {[]Site{when(a, "x-version", false), allowing(b, Whole(1))}, "x-version", 403},
+		"must be absent":    {[]Site{when(a, "x-version", false), allowing(b, RootSite(1))}, "x-version", 403},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := rawRequest(t, Start(t, c.sites...), "OPTIONS /api", "Origin: "+a,

@@ -170,11 +170,11 @@ func TestDeclinedRequestFailsOver(t *testing.T) {
 	for name, decline := range map[string]func(backendStream){"REFUSED_STREAM": refuseStream, "GOAWAY": goAway} {
 		declining := nodetest.NewRawBackend(t, func(c net.Conn) { serveStreams(c, 0, decline) })
 		working := nodetest.NewRawBackend(t, func(c net.Conn) { serveStreams(c, 0, noContent) })
-		site := Whole(declining.Port(), working.Port())
+		site := RootSite(declining.Port(), working.Port())
 		site.Backends[0].HTTP2, site.Backends[1].HTTP2 = resourcev1.Http2_HTTP2_TRUE, resourcev1.Http2_HTTP2_TRUE
 		w := Connect(t, Start(t, site))
 		for range 2 {
-			w.Say(shortPost)
+			w.Send(shortPost)
 			if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 204 {
 				t.Errorf("%s: got %v, %v; want 204", name, res, err)
 			}
@@ -193,9 +193,9 @@ func TestConnectErrorsThatFailOver(t *testing.T) {
 			}
 			return new(net.Dialer).DialContext(ctx, network, address)
 		}
-		w := Connect(t, StartWith(t, Settings{Dial: dial}, Whole(1, NewWitness(t).Port())))
+		w := Connect(t, StartWith(t, Settings{Dial: dial}, RootSite(1, NewWitness(t).Port())))
 		for range 2 {
-			w.Say(shortPost)
+			w.Send(shortPost)
 			if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 200 {
 				t.Errorf("%s: got %v, %v; want 200", name, res, err)
 			}

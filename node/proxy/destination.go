@@ -37,7 +37,7 @@ type Destination struct {
 	redirected, ambiguous, unsure bool
 }
 
-// Destination routes a sampled request. k.Compare must have been called with the parameters in t.Asked.
+// Destination routes a sampled request. k.Compare must have been called with the parameters in t.Sampled.
 func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
 	method := k.Announced
 	if len(method) == 0 {

@@ -59,7 +59,7 @@ const tooLarge = "HTTP/1.1 413 Content Too Large\r\nContent-Length: 3\r\n\r\nbig
 
 // A backend that rejects a body may respond and close before it has read the request.
 func TestResponseIsForwardedAfterAFailedWrite(t *testing.T) {
-	p := StartWith(t, Settings{Dial: gives(newUnwritable(tooLarge))}, Whole(1))
+	p := StartWith(t, Settings{Dial: gives(newUnwritable(tooLarge))}, RootSite(1))
 	if res, body := send(t, p, "POST", "body"); res.StatusCode != http.StatusRequestEntityTooLarge || body != "big" {
 		t.Errorf("%s with the body %q, want the backend's 413", res.Status, body)
 	}
@@ -67,7 +67,7 @@ func TestResponseIsForwardedAfterAFailedWrite(t *testing.T) {
 }
 
 func TestFailedWriteWithoutAResponseIsABackendFailure(t *testing.T) {
-	p := StartWith(t, Settings{Dial: gives(newUnwritable(""))}, Whole(1))
+	p := StartWith(t, Settings{Dial: gives(newUnwritable(""))}, RootSite(1))
 	if res, _ := send(t, p, "POST", "body"); res.StatusCode != http.StatusBadGateway {
 		t.Errorf("%s, want 502", res.Status)
 	}
@@ -80,7 +80,7 @@ func TestFailedWriteWithoutAResponseIsABackendFailure(t *testing.T) {
 func TestNoResponseIsReadAfterAnInterruptedWrite(t *testing.T) {
 	c := newUnwritable(Sized("late"))
 	c.block = make(chan struct{})
-	p := StartWith(t, Settings{Dial: gives(c)}, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(1)))
+	p := StartWith(t, Settings{Dial: gives(c)}, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(1)))
 	p.Expire(t, deadline.PhaseResponse)
 	if res, body := send(t, p, "POST", "body"); res.StatusCode != http.StatusGatewayTimeout {
 		t.Errorf("%s with the body %q, want 504", res.Status, body)
@@ -98,16 +98,16 @@ func TestResponseHeaderTimeoutAppliesAfterAFailedWrite(t *testing.T) {
 		io.Copy(io.Discard, w.In)
 		<-t.Context().Done()
 	})
-	limited := Within(&resourcev1.Timeouts{ResponseHeader: Seconds(Timeout), Idle: Seconds(time.Minute)}, Whole(b.Port()))
+	limited := Within(&resourcev1.Timeouts{ResponseHeader: Seconds(Timeout), Idle: Seconds(time.Minute)}, RootSite(b.Port()))
 	p := Start(t, To("/unlimited", b.Port()), limited)
 	w := Connect(t, p)
-	w.Say(Ask("/unlimited"))
+	w.Send(RawGet("/unlimited"))
 	w.Want("GET", 200, "good")
 	testenv.Eventually(t, "the backend connection is idle", func() bool { return p.Backends[0].Counters().Idle == 1 })
 	c := p.Backends[0].Take(0)
 	c.CloseWrite()
 	c.Keep(0)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
 	p.Expire(t, deadline.PhaseResponse)
 	if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != http.StatusGatewayTimeout {
 		t.Errorf("response %v, want 504; error %v", res, err)
@@ -132,7 +132,7 @@ func (c *overdue) Write(p []byte) (int, error) {
 // The expired timeout has set a deadline in the past on the backend connection, which therefore cannot be reused.
 func TestTimeoutAfterTheLastByteClosesOnlyTheBackendConnection(t *testing.T) {
 	b, conns := Scripted(t, Serve("HTTP/1.1 204 No Content\r\n\r\n"))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	ours, theirs := net.Pipe()
 	served := make(chan struct{})
 	go func() {
@@ -141,7 +141,7 @@ func TestTimeoutAfterTheLastByteClosesOnlyTheBackendConnection(t *testing.T) {
 	}()
 	w := NewWire(t, ours)
 	for range 3 {
-		w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n") // a POST is not retried
+		w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n") // a POST is not retried
 		w.Want("POST", 204, "")
 	}
 	if n := conns(); n != 2 {

@@ -25,7 +25,7 @@ func withPages(t testing.TB, backend bool, s Site) Site {
 }
 
 func TestOwnPageForTheProxysErrors(t *testing.T) {
-	p := Start(t, withPages(t, false, Whole(ClosedPort(t))))
+	p := Start(t, withPages(t, false, RootSite(ClosedPort(t))))
 	for fields, want := range map[string]string{
 		"":                             "text/html",
 		"Accept: */*\r\n":              "text/html",
@@ -34,7 +34,7 @@ func TestOwnPageForTheProxysErrors(t *testing.T) {
 		"Accept: text/plain\r\n":       "text/plain",
 	} {
 		w := Connect(t, p)
-		w.Say("GET / HTTP/1.1\r\nHost: x\r\n" + fields + "\r\n")
+		w.Send("GET / HTTP/1.1\r\nHost: x\r\n" + fields + "\r\n")
 		res, body, err := w.ReadResponse("GET")
 		if err != nil {
 			t.Fatal(err)
@@ -46,11 +46,11 @@ func TestOwnPageForTheProxysErrors(t *testing.T) {
 		}
 	}
 	w := Connect(t, p)
-	w.Say("HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
+	w.Send("HEAD / HTTP/1.1\r\nHost: x\r\n\r\n")
 	if res, body, err := w.ReadResponse("HEAD"); err != nil || body != "" || res.ContentLength < int64(len("<p>own 502 </p>")) {
 		t.Errorf("%v %q %v", res, body, err)
 	}
-	w.Say("POST /a/b HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n")
+	w.Send("POST /a/b HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n")
 	if res, _, err := w.ReadResponse("POST"); err != nil || res.Header.Get("Grpc-Status") != "14" {
 		t.Errorf("a gRPC call got %v %v", res, err)
 	}
@@ -69,14 +69,14 @@ func TestOwnPageForAFixedErrorWithoutABody(t *testing.T) {
 	} {
 		p := Start(t, withPages(t, false, answersItself("/", &resourcev1.Route{Respond: c.respond})))
 		w := Connect(t, p)
-		w.Say("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+		w.Send("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 		res, body, err := w.ReadResponse("GET")
 		isPage := strings.HasPrefix(c.want, "<p>")
 		if err != nil || !strings.HasPrefix(body, c.want) || (body == "") != (c.want == "") || (res.Header.Get("Content-Type") == "text/html; charset=utf-8") != isPage {
 			t.Errorf("%v: %v %q %v", c.respond, res, body, err)
 		}
-		if e := p.Proxy.Explain(p, []byte(Ask("/")), false); strings.Contains(e.Sentence, "error page") != isPage {
-			t.Errorf("%v is explained as %q", c.respond, e.Sentence)
+		if e := p.Proxy.Explain(p, []byte(RawGet("/")), false); strings.Contains(e.Message, "error page") != isPage {
+			t.Errorf("%v is explained as %q", c.respond, e.Message)
 		}
 	}
 }
@@ -97,10 +97,10 @@ func TestOwnPageForTheBackendsErrors(t *testing.T) {
 					io.WriteString(w, "\r\n"+body)
 				}
 			})
-			p := Start(t, withPages(t, true, Whole(b.Port())))
+			p := Start(t, withPages(t, true, RootSite(b.Port())))
 			w := Connect(t, p)
 			for range 2 {
-				w.Say(Ask("/"))
+				w.Send(RawGet("/"))
 				res, got, err := w.ReadResponse("GET")
 				if err != nil {
 					t.Fatal(err)
@@ -126,10 +126,10 @@ func TestSecurityFieldsDoNotReplaceTheBackends(t *testing.T) {
 		"Content-Security-Policy: frame-ancestors https://a\r\n": {"X-Frame-Options": ""},
 	} {
 		b, _ := Scripted(t, Serve("HTTP/1.1 200 OK\r\n"+fields+"Content-Length: 0\r\n\r\n"))
-		s := Whole(b.Port())
+		s := RootSite(b.Port())
 		s.Route.SecurityHeaders = true
 		w := Connect(t, Start(t, s))
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		header := w.Want("GET", 200, "").Header
 		for name, value := range want {
 			if got := strings.Join(header.Values(name), "|"); got != value {

@@ -104,7 +104,7 @@ func (x *Exchange) serveRecovered() (f *Failure) {
 // serve handles the request from the route lookup to the end of the response.
 func (x *Exchange) serve() *Failure {
 	f := x.findRoute()
-	if x.sample != nil && x.lookedUp && x.table.Asked != nil {
+	if x.sample != nil && x.lookedUp && x.table.Sampled != nil {
 		x.record.sampleRequest()
 	}
 	if f != nil || x.result.headSent {

@@ -17,10 +17,10 @@ import (
 
 // Explanation describes how the proxy would handle a request.
 type Explanation struct {
-	// Status, Sentence and Err describe the proxy's response. Status is 0 if the request is forwarded.
-	Status   int
-	Sentence string
-	Err      error
+	// Status, Message and Err describe the proxy's response. Status is 0 if the request is forwarded.
+	Status  int
+	Message string
+	Err     error
 	// Host and Path are the values that routes match. They are empty if the request is rejected earlier.
 	Host, Path string
 	// Steps traces the route lookup. If no route matches, Near is the route that the lower-case path would match, or
@@ -88,7 +88,7 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	e.decided(x)
 	if _, location, ok := strings.Cut(client.fields, "Location: "); ok {
 		location, _, _ = strings.Cut(location, "\r\n")
-		e.Sentence = "The listener redirects to " + location
+		e.Message = "The listener redirects to " + location
 	}
 	if f == nil && x.route != nil {
 		f = e.filtered(x)
@@ -146,14 +146,14 @@ func parseExplained(r *http1.Request, head []byte) *Failure {
 // refused records f, which may be nil.
 func (e *Explanation) refused(f *Failure) {
 	if f != nil {
-		e.Status, e.Sentence, e.Err = f.Status, f.Message, f.Err
+		e.Status, e.Message, e.Err = f.Status, f.Message, f.Err
 	}
 }
 
 // decided records the route and how it was found.
 func (e *Explanation) decided(x *Exchange) {
 	if x.result.headSent {
-		e.Status, e.Sentence = x.result.status, "The proxy itself responds."
+		e.Status, e.Message = x.result.status, "The proxy itself responds."
 	}
 	e.Path, e.Route = string(x.ctx.Target.Path), x.route
 	if x.ctx.Target.Path == nil {
@@ -183,13 +183,13 @@ func (e *Explanation) served(x *Exchange) *Failure {
 		}
 		location, redirects := r.Header.Get("location")
 		size := max(int64(len(r.Body)), r.Length)
-		e.Status, e.Sentence = r.Status, fmt.Sprintf("The route itself responds, with a body of %d bytes.", size)
+		e.Status, e.Message = r.Status, fmt.Sprintf("The route itself responds, with a body of %d bytes.", size)
 		if redirects {
-			e.Sentence = "The route redirects to " + string(location)
+			e.Message = "The route redirects to " + string(location)
 		}
 		f := x.respond(r)
 		if size == 0 && len(r.Body) > 0 {
-			e.Sentence = "The route itself responds, with its error page."
+			e.Message = "The route itself responds, with its error page."
 		}
 		e.Own = f == nil
 		return f
@@ -242,7 +242,7 @@ func (e *Explanation) filtered(x *Exchange) (refusal *Failure) {
 			continue
 		}
 		if r := f.filter.FilterRequest(&x.ctx); r != nil {
-			e.EndedBy, e.Status, e.Sentence = f.key, r.Status, "The proxy itself responds."
+			e.EndedBy, e.Status, e.Message = f.key, r.Status, "The proxy itself responds."
 			refusal = x.respond(r)
 		}
 	}

@@ -74,8 +74,8 @@ func TestExplainReturnsTheProxysOwnResponses(t *testing.T) {
 		"GET /api HTTP/1.1\r\nHost: a\r\nVia: 1.1 pyserve" + strings.Repeat(", 1.1 pyserve", 16) + "\r\n\r\n": {508, "Proxy loop detected"},
 	} {
 		e := p.Proxy.Explain(p, []byte(request), false)
-		if e.Status != want.status || !strings.Contains(e.Sentence, want.sentence) {
-			t.Errorf("%.60q: %d %s, want %d %s", request, e.Status, e.Sentence, want.status, want.sentence)
+		if e.Status != want.status || !strings.Contains(e.Message, want.sentence) {
+			t.Errorf("%.60q: %d %s, want %d %s", request, e.Status, e.Message, want.status, want.sentence)
 		}
 	}
 	if e := p.Proxy.Explain(p, []byte("GET /dead/x HTTP/1.1\r\nHost: a\r\n\r\n"), false); e.Route == nil || e.Target != "/x" {

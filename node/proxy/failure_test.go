@@ -45,7 +45,7 @@ func send(t testing.TB, p *Proxy, method, body string) (*http.Response, string) 
 
 func TestRefusedConnectionIsRetriedForEveryMethod(t *testing.T) {
 	good := Backend(t, func(w http.ResponseWriter, r *http.Request) { io.Copy(w, r.Body) })
-	p := Start(t, Whole(ClosedPort(t), PortOf(good)))
+	p := Start(t, RootSite(ClosedPort(t), PortOf(good)))
 	for range 6 { // the closed port is selected until it is ejected
 		for _, c := range []struct{ method, body string }{{"GET", ""}, {"POST", "once"}, {"PATCH", "only"}} {
 			if res, body := send(t, p, c.method, c.body); res.StatusCode != 200 || body != c.body {
@@ -59,7 +59,7 @@ func TestRefusedConnectionIsRetriedForEveryMethod(t *testing.T) {
 }
 
 func TestRequestHasAtMostTwoAttempts(t *testing.T) {
-	p := Start(t, Whole(ClosedPort(t), ClosedPort(t), ClosedPort(t)))
+	p := Start(t, RootSite(ClosedPort(t), ClosedPort(t), ClosedPort(t)))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != http.StatusBadGateway {
 		t.Errorf("%s, want 502", res.Status)
 	}
@@ -80,7 +80,7 @@ func TestConnectionClosedBeforeTheResponse(t *testing.T) {
 		t.Run(c.method+c.body, func(t *testing.T) {
 			bad, conns := counting(t, func(c net.Conn) { nodetest.ReadHead(bufio.NewReader(c)) })
 			good := Backend(t, func(w http.ResponseWriter, r *http.Request) {})
-			p := Start(t, Whole(bad.Port(), PortOf(good)))
+			p := Start(t, RootSite(bad.Port(), PortOf(good)))
 			res, _ := send(t, p, c.method, c.body)
 			if res.StatusCode != c.status {
 				t.Errorf("%s, want %d", res.Status, c.status)
@@ -101,7 +101,7 @@ func TestOnlyBackendIsRetriedOnANewConnection(t *testing.T) {
 		}
 		nodetest.ReadHead(bufio.NewReader(c))
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != 200 {
 		t.Errorf("%s, want 200", res.Status)
 	}
@@ -111,7 +111,7 @@ func TestNoRetryAfterTheFirstResponseByte(t *testing.T) {
 	for _, response := range []string{"H", "HTTP/1.1 2", "nonsense\r\n\r\n", "HTTP/1.1 103 Early Hints\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n"} {
 		bad, conns := counting(t, Once(response))
 		good, other := counting(t, Once(EmptyAnswer))
-		p := Start(t, Whole(bad.Port(), good.Port()))
+		p := Start(t, RootSite(bad.Port(), good.Port()))
 		if res, _ := send(t, p, "GET", ""); res.StatusCode != http.StatusBadGateway {
 			t.Errorf("%q: %s, want 502", response, res.Status)
 		}
@@ -132,7 +132,7 @@ func TestStoppingABackendUnderLoadCausesNoErrors(t *testing.T) {
 			io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
 		}
 	})
-	p := Start(t, Whole(dying.Port(), PortOf(good)))
+	p := Start(t, RootSite(dying.Port(), PortOf(good)))
 	const clients, each = 8, 50
 	failed := make(chan string, clients*each)
 	halfway := make(chan struct{}, clients)
@@ -177,7 +177,7 @@ func TestSlowBackendIs504WithoutARetry(t *testing.T) {
 	})
 	t.Cleanup(func() { close(release) })
 	other, others := counting(t, Once(EmptyAnswer))
-	p := Start(t, answersWithin(Timeout, Whole(slow.Port(), other.Port())))
+	p := Start(t, answersWithin(Timeout, RootSite(slow.Port(), other.Port())))
 	p.Expire(t, deadline.PhaseResponse)
 	if res, body := send(t, p, "GET", ""); res.StatusCode != http.StatusGatewayTimeout {
 		t.Errorf("%s with the body %q, want 504", res.Status, body)
@@ -188,7 +188,7 @@ func TestSlowBackendIs504WithoutARetry(t *testing.T) {
 }
 
 func TestRouteWithoutABackendIs503(t *testing.T) {
-	p := Start(t, Whole())
+	p := Start(t, RootSite())
 	res, body := send(t, p, "GET", "")
 	if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get("Retry-After") != "1" {
 		t.Errorf("%s, Retry-After %q, want 503 and 1", res.Status, res.Header.Get("Retry-After"))
@@ -200,7 +200,7 @@ func TestRouteWithoutABackendIs503(t *testing.T) {
 
 func TestInvalidRequestBodyIsAClientFailure(t *testing.T) {
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body) })
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	c := nodetest.Dial(t, p.Address)
 	io.WriteString(c, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nabcde\r\nzz\r\n")
 	if head, err := nodetest.ReadHead(bufio.NewReader(c)); err != nil || !strings.HasPrefix(head, "HTTP/1.1 400 ") {
@@ -215,7 +215,7 @@ func TestErrorResponsesDoNotRevealTheBackend(t *testing.T) {
 	ports := []uint32{ClosedPort(t), Answering(t, "").Port(), Answering(t, "junk\r\n\r\n").Port(), Answering(t, "HTTP/1.1 999999 x\r\n\r\n").Port()}
 	for _, port := range ports {
 		for _, accept := range []string{"*/*", "application/json", "text/html"} {
-			p := Start(t, Whole(port))
+			p := Start(t, RootSite(port))
 			res, body := Get(t, client(t, nil), p.URL("/"), "Accept", accept)
 			if res.StatusCode != http.StatusBadGateway {
 				t.Errorf("%s, want 502", res.Status)
@@ -283,7 +283,7 @@ func (c *trapped) Read(p []byte) (int, error) {
 func TestPanicAfterTheHeadFailsOnlyItsRequest(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	ours, theirs := net.Pipe()
 	served := make(chan struct{})
 	go func() {
@@ -291,7 +291,7 @@ func TestPanicAfterTheHeadFailsOnlyItsRequest(t *testing.T) {
 		p.Server.Serve(&trapped{Conn: theirs}, nil, netip.Addr{}, nil)
 	}()
 	w := NewWire(t, ours)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n")
 	if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != http.StatusInternalServerError || !res.Close {
 		t.Errorf("response %v, want 500 and Connection: close; error %v", res, err)
 	}
@@ -334,9 +334,9 @@ func TestFailuresAreCountedAgainstABackend(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, _ := Scripted(t, c.backend)
-			p := Start(t, Within(c.timeouts, Whole(b.Port())))
+			p := Start(t, Within(c.timeouts, RootSite(b.Port())))
 			w := Connect(t, p)
-			w.Say(c.request)
+			w.Send(c.request)
 			if c.timeouts != nil {
 				p.Expire(t, deadline.PhaseResponse)
 			}
@@ -347,7 +347,7 @@ func TestFailuresAreCountedAgainstABackend(t *testing.T) {
 			}
 		})
 	}
-	p := Start(t, Whole(ClosedPort(t)))
+	p := Start(t, RootSite(ClosedPort(t)))
 	p.RoundTrip(t, post)
 	if n := p.Backends[0].Counters(); n.Requests != 0 || n.Failures != 0 || n.ConnectFailures != 1 {
 		t.Errorf("refused connection: %+v, want one connect failure and nothing else", n)
@@ -368,9 +368,9 @@ func (p *pinned) Pin() (*proxy.Table, func()) {
 // A panic while the result is counted must not leak the table, the backend connection or the count of requests in flight.
 func TestPanicAfterARequestReleasesItsResources(t *testing.T) {
 	for name, c := range map[string]struct{ request, response string }{
-		"after a response":          {Ask("/"), Sized("good")},
-		"after an invalid response": {Ask("/"), "nonsense\r\n\r\n"},
-		"in a broken response":      {Ask("/"), "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\ngood\r\nx"},
+		"after a response":          {RawGet("/"), Sized("good")},
+		"after an invalid response": {RawGet("/"), "nonsense\r\n\r\n"},
+		"in a broken response":      {RawGet("/"), "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\ngood\r\nx"},
 		"during an upload": {
 			"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc",
 			"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\ngood\r\nx",
@@ -382,7 +382,7 @@ func TestPanicAfterARequestReleasesItsResources(t *testing.T) {
 				io.WriteString(w, c.response)
 				io.Copy(io.Discard, w.In)
 			})
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			source := &pinned{table: p.Table}
 			p.Source = source
 			route, ok, _ := p.Table.Routes.Lookup([]byte("x"), []byte("/"), nil)
@@ -417,7 +417,7 @@ func TestPanicAfterARequestReleasesItsResources(t *testing.T) {
 func TestConnectTimeoutIs504(t *testing.T) {
 	p := StartWith(t, Settings{Dial: func(context.Context, string, string) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Err: context.DeadlineExceeded}
-	}}, Whole(1))
+	}}, RootSite(1))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != http.StatusGatewayTimeout {
 		t.Errorf("%s, want 504", res.Status)
 	}

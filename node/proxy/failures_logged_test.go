@@ -17,8 +17,8 @@ func TestManyFailuresAreLoggedInFewLines(t *testing.T) {
 		site Site
 		want []string
 	}{
-		"no backend":    {Whole(), []string{"status=503", `sentence="No backend is healthy`}},
-		"refused":       {Whole(ClosedPort(t)), []string{"status=502", "backend=127.0.0.1:", "error=", "refused"}},
+		"no backend":    {RootSite(), []string{"status=503", `sentence="No backend is healthy`}},
+		"refused":       {RootSite(ClosedPort(t)), []string{"status=502", "backend=127.0.0.1:", "error=", "refused"}},
 		"no such route": {To("/other", 1), nil}, // client failures are not logged at Info or above
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -30,7 +30,7 @@ func TestManyFailuresAreLoggedInFewLines(t *testing.T) {
 					w := Connect(t, p)
 					defer w.Close()
 					for range 10 {
-						w.Say(Ask("/"))
+						w.Send(RawGet("/"))
 						if _, _, err := w.ReadResponse("GET"); err != nil {
 							t.Error(err)
 						}

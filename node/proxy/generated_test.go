@@ -54,7 +54,7 @@ func TestEveryResponseHasTheRouteHeaders(t *testing.T) {
 		"preflight":  {func(*Site) {}, "OPTIONS /", 204},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := allowing("https://a", Whole(backend))
+			s := allowing("https://a", RootSite(backend))
 			s.Route.SecurityHeaders, s.Route.RateLimit = true, twoRequests(resourcev1.RateKey_RATE_KEY_ROUTE, "")
 			c.edit(&s)
 			p := StartWith(t, behindProxy, s)
@@ -80,7 +80,7 @@ func TestServerErrorsCarryTheRequestID(t *testing.T) {
 		"404 No\r\n":                        nil,
 	} {
 		b := nodetest.NewRecorder(t, "HTTP/1.1 "+response+"Content-Length: 0\r\n\r\n")
-		p := StartWith(t, behindProxy, Whole(b.Port()))
+		p := StartWith(t, behindProxy, RootSite(b.Port()))
 		wantHeader(t, rawRequest(t, p, "GET /", "X-Request-ID: a1"), "X-Request-ID", want...)
 	}
 }
@@ -95,7 +95,7 @@ func TestAuthCookiesMakeAResponsePrivate(t *testing.T) {
 		"Cache-Control: no-store\r\nCDN-Cache-Control: max-age=9\r\n": "no-store, private",
 		"Cache-Control: private, max-age=5\r\n":                       "max-age=5, private",
 	} {
-		s := Whole(nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\n"+headers+"Content-Length: 0\r\n\r\n").Port())
+		s := RootSite(nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\n"+headers+"Content-Length: 0\r\n\r\n").Port())
 		s.Route.Auth = service
 		got := rawRequest(t, Start(t, s), "GET /", "Cookie: in=1")
 		wantHeader(t, got, "Set-Cookie", "in=2")
@@ -103,7 +103,7 @@ func TestAuthCookiesMakeAResponsePrivate(t *testing.T) {
 		wantHeader(t, got, "CDN-Cache-Control")
 	}
 
-	s := Whole(nodetest.NewRecorder(t, EmptyAnswer).Port())
+	s := RootSite(nodetest.NewRecorder(t, EmptyAnswer).Port())
 	s.Route.Auth = service
 	s.Route.ResponseHeaders = &resourcev1.FieldEdits{Set: []*resourcev1.Field{{Name: "Cache-Control", Value: "public"}}}
 	wantHeader(t, rawRequest(t, Start(t, s), "GET /", "Cookie: in=1"), "Cache-Control", "private")
@@ -111,7 +111,7 @@ func TestAuthCookiesMakeAResponsePrivate(t *testing.T) {
 
 func TestForwardedSchemeIsNormalized(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := StartWith(t, behindProxy, Whole(b.Port()))
+	p := StartWith(t, behindProxy, RootSite(b.Port()))
 	p.Table.HTTPS = &proxy.HTTPSRedirect{Port: 443, Covers: func([]byte) bool { return true }}
 	for _, header := range []string{
 		"X-Forwarded-Proto: wss", "X-Forwarded-Proto: WSS, ws", "X-Forwarded-Proto: HTTPS", "Forwarded: for=192.0.2.1;proto=wss",
@@ -135,7 +135,7 @@ func TestReceivedBytesExcludeTheProxyChunks(t *testing.T) {
 		more.Close()
 		io.Copy(io.Discard, r.Body)
 	})
-	p, c, url := StartHTTP2(t, Whole(PortOf(b)))
+	p, c, url := StartHTTP2(t, RootSite(PortOf(b)))
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url, body)
 	if err != nil {
 		t.Fatal(err)

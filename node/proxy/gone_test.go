@@ -19,16 +19,16 @@ func TestClientDisconnectClosesTheBackendConnection(t *testing.T) {
 		sent     string
 		response string // what the backend sends before the client disconnects
 	}{
-		"before the response":                  {false, Ask("/"), ""},
-		"with pipelined requests":              {false, Ask("/1") + Ask("/2") + Ask("/3"), ""},
-		"with an incomplete pipelined request": {false, Ask("/1") + "GET", ""},
+		"before the response":                  {false, RawGet("/"), ""},
+		"with pipelined requests":              {false, RawGet("/1") + RawGet("/2") + RawGet("/3"), ""},
+		"with an incomplete pipelined request": {false, RawGet("/1") + "GET", ""},
 		"in a POST":                            {false, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc", ""},
-		"in the response":                      {false, Ask("/"), "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc"},
-		"in a response without a length":       {false, Ask("/"), "HTTP/1.1 200 OK\r\n\r\nabc"},
-		"between a 103 and the response":       {false, Ask("/"), "HTTP/1.1 103 Early Hints\r\n\r\n"},
-		"over TLS":                             {true, Ask("/"), ""},
-		"over TLS, with pipelined requests":    {true, Ask("/1") + Ask("/2"), ""},
-		"over TLS, in the response":            {true, Ask("/"), "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc"},
+		"in the response":                      {false, RawGet("/"), "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc"},
+		"in a response without a length":       {false, RawGet("/"), "HTTP/1.1 200 OK\r\n\r\nabc"},
+		"between a 103 and the response":       {false, RawGet("/"), "HTTP/1.1 103 Early Hints\r\n\r\n"},
+		"over TLS":                             {true, RawGet("/"), ""},
+		"over TLS, with pipelined requests":    {true, RawGet("/1") + RawGet("/2"), ""},
+		"over TLS, in the response":            {true, RawGet("/"), "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc"},
 		"in an upload":                         {false, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc", ""},
 		"in a chunked upload":                  {false, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nabc", ""},
 		"over TLS, in an upload":               {true, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc", ""},
@@ -47,12 +47,12 @@ func TestClientDisconnectClosesTheBackendConnection(t *testing.T) {
 			if c.tls {
 				s.TLS = front
 			}
-			p := StartWith(t, s, Whole(b.Port()))
+			p := StartWith(t, s, RootSite(b.Port()))
 			w := Connect(t, p)
 			if c.tls {
 				w = ConnectTLS(t, p, config)
 			}
-			w.Say(c.sent)
+			w.Send(c.sent)
 			Wait(t, "the backend receives the request", arrived)
 			w.Close()
 			Wait(t, "the backend's connection ends", ended)
@@ -78,9 +78,9 @@ func TestClientResetClosesTheBackendConnection(t *testing.T) {
 		close(arrived)
 		Silence(ended)(w)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	Wait(t, "the backend receives the request", arrived)
 	w.Conn.(*net.TCPConn).SetLinger(0)
 	w.Close()
@@ -98,15 +98,15 @@ func TestLongPollIsNotTakenForADisconnect(t *testing.T) {
 			io.WriteString(w, Sized("event"))
 		}
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	begun := p.Server.Now()
 	testenv.Eventually(t, "the connection has been checked many times", func() bool {
 		return p.Server.Now()-begun > int64(30*deadline.Interval)
 	})
 	close(release)
 	w.Want("GET", 200, "event")
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "event")
 }

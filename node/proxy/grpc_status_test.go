@@ -32,7 +32,7 @@ func TestRepeatedCallHasTheTimeThatIsLeft(t *testing.T) {
 	s.Config.Protocols.SetUnencryptedHTTP2(true)
 	s.Start()
 	t.Cleanup(s.Close)
-	p := Start(t, again(&resourcev1.Retries{Attempts: 1, BudgetPercent: 1000, Statuses: []uint32{14}}, Whole(PortOf(s))))
+	p := Start(t, again(&resourcev1.Retries{Attempts: 1, BudgetPercent: 1000, Statuses: []uint32{14}}, RootSite(PortOf(s))))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("POST", "/a.B/C", "content-type", "application/grpc", "grpc-timeout", "1000S")...)
 	if o := c.Await(1); o.Status != "200" || o.Header["grpc-status"][0] != "0" {
@@ -65,7 +65,7 @@ func TestGRPCStatusIsCounted(t *testing.T) {
 	s.Config.Protocols.SetUnencryptedHTTP2(true)
 	s.Start()
 	t.Cleanup(s.Close)
-	p := Start(t, Whole(PortOf(s)))
+	p := Start(t, RootSite(PortOf(s)))
 	c := ConnectFrames(t, p)
 	for i, path := range []string{"/trailers", "/header", "/header", "/unknown", "/none"} {
 		stream := uint32(2*i + 1)

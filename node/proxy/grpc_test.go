@@ -35,7 +35,7 @@ func callHead(kind, more string) string {
 
 // startCalls starts a proxy whose route has a scripted gRPC backend.
 func startCalls(t *testing.T, maxBody uint64, handle func(backendStream)) *Proxy {
-	site := Whole(nodetest.NewRawBackend(t, func(c net.Conn) { serveStreams(c, 0, handle) }).Port())
+	site := RootSite(nodetest.NewRawBackend(t, func(c net.Conn) { serveStreams(c, 0, handle) }).Port())
 	site.Route.GrpcWeb, site.Route.MaxBodyBytes = true, maxBody
 	return Start(t, site)
 }
@@ -92,7 +92,7 @@ func TestCallIsSilentBeforeHeader(t *testing.T) {
 					case <-t.Context().Done():
 					}
 				})))
-				w.Say(c.request)
+				w.Send(c.request)
 				if _, _, err := w.ReadResponse("POST"); err != nil {
 					t.Fatal(err)
 				}
@@ -139,7 +139,7 @@ func TestFailedWebStreamEndsWithStatus(t *testing.T) {
 					{"application/grpc-web", "grpc-status: " + c.web + "\r\n", 0x80},
 					{"application/connect+proto", `{"error":{"code":"` + c.connect + `"`, 2},
 				} {
-					w.Say(callHead(p.kind, timeouts)) // the connection stays usable
+					w.Send(callHead(p.kind, timeouts)) // the connection stays usable
 					_, body, err := w.ReadResponse("POST")
 					if err != nil {
 						t.Fatalf("%s: %v after %q", p.kind, err, body)

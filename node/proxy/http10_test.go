@@ -44,10 +44,10 @@ func TestHTTP10BackendGetsContentLength(t *testing.T) {
 	large, longest := strings.Repeat("x", 300_000), strings.Repeat("y", proxy.MaxMeasured)
 	for name, known := range map[string]bool{"known version": true, "unknown version": false} {
 		begin := func(t *testing.T) *Proxy {
-			p := StartWith(t, Settings{Unknown: true}, Whole(oldServer(t).Port()))
+			p := StartWith(t, Settings{Unknown: true}, RootSite(oldServer(t).Port()))
 			if known {
 				w := Connect(t, p)
-				w.Say(Ask("/"))
+				w.Send(RawGet("/"))
 				w.Want("GET", 200, "got ")
 			}
 			return p
@@ -61,18 +61,18 @@ func TestHTTP10BackendGetsContentLength(t *testing.T) {
 		} {
 			t.Run(name+", "+c.name, func(t *testing.T) {
 				w := Connect(t, begin(t))
-				w.Say(c.head)
-				w.Say(c.body)
-				w.Say(Ask("/next"))
+				w.Send(c.head)
+				w.Send(c.body)
+				w.Send(RawGet("/next"))
 				w.Want("POST", 200, "got "+c.want)
 				w.Want("GET", 200, "got ")
 			})
 		}
 		t.Run(name+", after 100 Continue", func(t *testing.T) {
 			w := Connect(t, begin(t))
-			w.Say(post + "Expect: 100-continue\r\n\r\n")
+			w.Send(post + "Expect: 100-continue\r\n\r\n")
 			w.Head("HTTP/1.1 100 ")
-			w.Say("3\r\nabc\r\n0\r\n\r\n")
+			w.Send("3\r\nabc\r\n0\r\n\r\n")
 			w.Want("POST", 200, "got abc")
 		})
 		t.Run(name+", over HTTP/2", func(t *testing.T) {
@@ -108,18 +108,18 @@ func TestSlowBodyIsSentInChunks(t *testing.T) {
 		begun <- head + w.ReadString(len("3\r\nabc\r\n"))
 		io.WriteString(w, Sized(w.ReadString(len("0\r\nX-T: a\r\n\r\n"))))
 	})
-	w := Connect(t, StartWith(t, Settings{Unknown: true}, Whole(b.Port())))
-	w.Say(chunks + "3\r\nabc\r\n")
+	w := Connect(t, StartWith(t, Settings{Unknown: true}, RootSite(b.Port())))
+	w.Send(chunks + "3\r\nabc\r\n")
 	if got := <-begun; !strings.HasSuffix(got, "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n") {
 		t.Errorf("%q", got)
 	}
-	w.Say("0\r\nX-T: a\r\n\r\n")
+	w.Send("0\r\nX-T: a\r\n\r\n")
 	w.Want("POST", 200, "0\r\nX-T: a\r\n\r\n")
 }
 
 func TestTrailersReachBackendOfUnknownVersion(t *testing.T) {
-	w := Connect(t, StartWith(t, Settings{Unknown: true}, Whole(Mirror(t).Port())))
-	w.Say(chunks + "3\r\nabc\r\n0\r\nX-T: a\r\n\r\n")
+	w := Connect(t, StartWith(t, Settings{Unknown: true}, RootSite(Mirror(t).Port())))
+	w.Send(chunks + "3\r\nabc\r\n0\r\nX-T: a\r\n\r\n")
 	w.Want("POST", 200, "POST / abc a")
 }
 
@@ -129,22 +129,22 @@ func TestHTTP10ResponseOfHTTP11BackendIsForwarded(t *testing.T) {
 		_, body, _ := w.Request()
 		io.WriteString(w, "HTTP/1.0 200 OK\r\n\r\n"+body)
 	})
-	w := Connect(t, Start(t, Whole(b.Port())))
-	w.Say(chunks + "3\r\nabc\r\n0\r\n\r\n")
+	w := Connect(t, Start(t, RootSite(b.Port())))
+	w.Send(chunks + "3\r\nabc\r\n0\r\n\r\n")
 	w.Want("POST", 200, "abc")
 }
 
 // An HTTP/1.0 backend ignores chunks, so its 200 response is for a request without a body.
 func TestHTTP10ResponseToChunksIsRejected(t *testing.T) {
-	p := StartWith(t, Settings{Unknown: true}, Whole(oldServer(t).Port()))
+	p := StartWith(t, Settings{Unknown: true}, RootSite(oldServer(t).Port()))
 	w := Connect(t, p)
-	w.Say(chunks + "3\r\nabc\r\n")
+	w.Send(chunks + "3\r\nabc\r\n")
 	if res, body, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 411 || !res.Close {
 		t.Errorf("%v %q %v", res, body, err)
 	}
 	w = Connect(t, p)
-	w.Say(chunks + "3\r\nabc\r\n")
-	w.Say("0\r\n\r\n")
+	w.Send(chunks + "3\r\nabc\r\n")
+	w.Send("0\r\n\r\n")
 	w.Want("POST", 200, "got abc")
 }
 
@@ -160,10 +160,10 @@ func TestLimitsApplyToBufferedBody(t *testing.T) {
 		{"invalid chunk", "3\r\nabcde", func(s Site) Site { return s }, 400},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := StartWith(t, Settings{Unknown: true}, c.site(Whole(oldServer(t).Port())))
+			p := StartWith(t, Settings{Unknown: true}, c.site(RootSite(oldServer(t).Port())))
 			p.Backends[0].RecordVersion(0)
 			w := Connect(t, p)
-			w.Say(chunks + c.body)
+			w.Send(chunks + c.body)
 			if strings.HasSuffix(c.name, "timeout") {
 				p.Expire(t, deadline.PhaseUpload)
 			}
@@ -193,7 +193,7 @@ func TestRetryReframesBodyForBackendVersion(t *testing.T) {
 					}
 				})
 				if old {
-					p := StartWith(t, Settings{Unknown: true}, again(upTo(1), Whole(failing.Port(), oldServer(t).Port())))
+					p := StartWith(t, Settings{Unknown: true}, again(upTo(1), RootSite(failing.Port(), oldServer(t).Port())))
 					p.Backends[1].RecordVersion(0)
 					return p, begun, "got " + c.want
 				}
@@ -201,17 +201,17 @@ func TestRetryReframesBodyForBackendVersion(t *testing.T) {
 				if c.name == "with trailers" {
 					want += " a"
 				}
-				return StartWith(t, Settings{Unknown: true}, again(upTo(1), Whole(failing.Port(), Mirror(t).Port()))), begun, want
+				return StartWith(t, Settings{Unknown: true}, again(upTo(1), RootSite(failing.Port(), Mirror(t).Port()))), begun, want
 			}
 			t.Run(c.name+", "+name, func(t *testing.T) {
 				p, begun, want := begin(t)
 				w := Connect(t, p)
-				w.Say("PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + c.first)
+				w.Send("PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + c.first)
 				<-begun
-				w.Say(c.rest)
+				w.Send(c.rest)
 				w.Want("PUT", 200, want)
 				p.Backends[0].SetVerdict(upstream.Verdict{State: upstream.Unhealthy})
-				w.Say(Ask("/next"))
+				w.Send(RawGet("/next"))
 				if old {
 					w.Want("GET", 200, "got ")
 				} else {

@@ -14,16 +14,16 @@ import (
 // newAskerOver2 is newAsker with a backend that speaks HTTP/2.
 func newAskerOver2(t testing.TB) *asker {
 	t.Helper()
-	site := Whole(nodetest.NewRawBackend(t, nodetest.RespondOverHTTP2).Port())
+	site := RootSite(nodetest.NewRawBackend(t, nodetest.RespondOverHTTP2).Port())
 	site.Backends[0].HTTP2 = resourcev1.Http2_HTTP2_TRUE
 	p := StartWith(t, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, site)
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	head := w.Head("HTTP/1.1 200 ")
 	if body := w.ReadString(2); body != "ok" {
 		t.Fatalf("got %q", body)
 	}
-	return &asker{conn: w.Conn, request: []byte(Ask("/")), response: make([]byte, len(head)+2)}
+	return &asker{conn: w.Conn, request: []byte(RawGet("/")), response: make([]byte, len(head)+2)}
 }
 
 func TestRequestOverHTTP2AllocatesNothing(t *testing.T) {

@@ -68,7 +68,7 @@ func serveStreams(conn net.Conn, connection int, handle func(backendStream)) {
 
 // http2Front returns a proxy for a bubble. Its route has a scripted HTTP/2 backend.
 func http2Front(t *testing.T, route *resourcev1.Route, handle func(backendStream)) *connserver.Server {
-	site := Whole(1)
+	site := RootSite(1)
 	route.Path, route.Match = site.Route.Path, site.Route.Match
 	site.Route, site.Backends[0].HTTP2 = route, resourcev1.Http2_HTTP2_TRUE
 	var (

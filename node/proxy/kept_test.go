@@ -20,11 +20,11 @@ func onceThenSilent(w *Wire) {
 
 func TestStaleConnectionIsReplaced(t *testing.T) {
 	b, conns := Scripted(t, onceThenSilent, Serve(Sized("second")))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "first")
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "second")
 	if n := conns(); n != 2 {
 		t.Errorf("%d connections, want 2", n)
@@ -44,11 +44,11 @@ func TestStaleConnectionResendsBufferedPUT(t *testing.T) {
 			io.WriteString(w, Sized(body))
 		}
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "first")
-	w.Say("PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n" + Ask("/"))
+	w.Send("PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n" + RawGet("/"))
 	w.Want("PUT", 200, "abcde")
 	w.Want("GET", 200, "")
 }
@@ -67,15 +67,15 @@ func TestForwardedBodyIsNotResent(t *testing.T) {
 				close(received)
 				io.ReadFull(w.In, make([]byte, 3))
 			}, Serve(Sized("second")))
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
 			if kept {
-				w.Say(Ask("/"))
+				w.Send(RawGet("/"))
 				w.Want("GET", 200, "first")
 			}
-			w.Say("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
+			w.Send("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
 			Wait(t, "the backend has the request head", received)
-			w.Say("abc")
+			w.Send("abc")
 			if res, _, err := w.ReadResponse("PUT"); err != nil || res.StatusCode != 502 {
 				t.Error(res, err)
 			}
@@ -88,11 +88,11 @@ func TestForwardedBodyIsNotResent(t *testing.T) {
 
 func TestStaleConnectionIsReplacedOnce(t *testing.T) {
 	b, conns := Scripted(t, onceThenSilent, func(w *Wire) { w.Request() })
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "first")
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 502 {
 		t.Error(res, err)
 	}
@@ -105,11 +105,11 @@ func TestStaleConnectionIsReplacedOnce(t *testing.T) {
 func TestStaleConnectionDoesNotResendPOST(t *testing.T) {
 	for _, method := range []string{"POST", "PATCH", "LOCK"} {
 		b, conns := Scripted(t, onceThenSilent, Serve(Sized("second")))
-		p := Start(t, Whole(b.Port()))
+		p := Start(t, RootSite(b.Port()))
 		w := Connect(t, p)
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		w.Want("GET", 200, "first")
-		w.Say(method + " / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
+		w.Send(method + " / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
 		if res, _, err := w.ReadResponse(method); err != nil || res.StatusCode != 502 {
 			t.Errorf("%s: %v %v", method, res, err)
 		}
@@ -121,7 +121,7 @@ func TestStaleConnectionDoesNotResendPOST(t *testing.T) {
 
 func TestClosedConnectionIsNotReused(t *testing.T) {
 	for _, request := range []string{
-		Ask("/"), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc", "PATCH / HTTP/1.1\r\nHost: x\r\n\r\n",
+		RawGet("/"), "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc", "PATCH / HTTP/1.1\r\nHost: x\r\n\r\n",
 	} {
 		closed := make(chan struct{})
 		b, conns := Scripted(t, func(w *Wire) {
@@ -130,12 +130,12 @@ func TestClosedConnectionIsNotReused(t *testing.T) {
 			w.Close()
 			close(closed)
 		}, Serve(Sized("second")))
-		p := Start(t, Whole(b.Port()))
+		p := Start(t, RootSite(b.Port()))
 		w := Connect(t, p)
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		w.Want("GET", 200, "first")
 		<-closed
-		w.Say(request)
+		w.Send(request)
 		w.Want("POST", 200, "second")
 		if n := conns(); n != 2 {
 			t.Errorf("%q: %d connections, want 2", request, n)
@@ -182,9 +182,9 @@ func TestResponseQueuePoisoning(t *testing.T) {
 						t.Error("the connection was reused")
 					}
 				}, Serve(Sized("next")))
-				p := Start(t, Whole(b.Port()))
+				p := Start(t, RootSite(b.Port()))
 				w := Connect(t, p)
-				w.Say(c.method + " / HTTP/1.1\r\nHost: x\r\n\r\n")
+				w.Send(c.method + " / HTTP/1.1\r\nHost: x\r\n\r\n")
 				want := ""
 				if strings.Contains(c.response, "good") {
 					want = "good"
@@ -202,7 +202,7 @@ func TestResponseQueuePoisoning(t *testing.T) {
 					<-sent
 				}
 				for range 2 {
-					w.Say(Ask("/"))
+					w.Send(RawGet("/"))
 					w.Want("GET", 200, "next")
 				}
 				if n := conns(); n != 2 {
@@ -228,10 +228,10 @@ func TestResponseWithCloseEndsBackendConnection(t *testing.T) {
 					}
 				}
 			})
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
 			for range 3 {
-				w.Say(Ask("/"))
+				w.Send(RawGet("/"))
 				if res := w.Want("GET", 200, "good"); res.Close {
 					t.Error("the client's connection is closed as well")
 				}
@@ -242,10 +242,10 @@ func TestResponseWithCloseEndsBackendConnection(t *testing.T) {
 		})
 	}
 	b, conns := Scripted(t, Serve("HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nContent-Length: 4\r\n\r\ngood"))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
 	for range 3 {
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		w.Want("GET", 200, "good")
 	}
 	if n := conns(); n != 1 {

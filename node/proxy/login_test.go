@@ -59,7 +59,7 @@ func TestLoginBelongsToOneClient(t *testing.T) {
 		for _, scheme := range []string{"NTLM", "negotiate"} {
 			t.Run(protocol+" "+scheme, func(t *testing.T) {
 				var open atomic.Int64
-				site := Whole(windowsServer(t, scheme, &open), windowsServer(t, scheme, &open), windowsServer(t, scheme, &open))
+				site := RootSite(windowsServer(t, scheme, &open), windowsServer(t, scheme, &open), windowsServer(t, scheme, &open))
 				var p *Proxy
 				url := ""
 				newClient := func() *http.Client { return client(t, nil) }
@@ -99,7 +99,7 @@ func TestLoginBelongsToOneClient(t *testing.T) {
 
 func TestLoginIsNotSharedByClientsOfTrustedProxy(t *testing.T) {
 	var open atomic.Int64
-	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, Whole(windowsServer(t, "NTLM", &open)))
+	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, RootSite(windowsServer(t, "NTLM", &open)))
 	w := Connect(t, p)
 	for _, c := range []struct {
 		client, credentials string
@@ -109,7 +109,7 @@ func TestLoginIsNotSharedByClientsOfTrustedProxy(t *testing.T) {
 		{"192.0.2.1", "Authorization: NTLM hello\r\n", 401, ""}, {"192.0.2.1", "Authorization: NTLM alice\r\n", 200, "alice"},
 		{"192.0.2.2", "", 401, "no"}, {"192.0.2.1", "", 200, "alice"}, {"192.0.2.2", "", 401, "no"},
 	} {
-		w.Say("GET / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: " + c.client + "\r\n" + c.credentials + "\r\n")
+		w.Send("GET / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: " + c.client + "\r\n" + c.credentials + "\r\n")
 		w.Want("GET", c.status, c.body)
 	}
 }
@@ -126,7 +126,7 @@ func TestHTTP2RequestWaitsForLoginConnection(t *testing.T) {
 		w.Request()
 		io.WriteString(w, Sized("second"))
 	})
-	_, c, url := StartHTTP2(t, Whole(b.Port()))
+	_, c, url := StartHTTP2(t, RootSite(b.Port()))
 	Get(t, c, url+"/")
 	done := make(chan string, 2)
 	send := func() {
@@ -154,7 +154,7 @@ func TestHTTP2LoginContinuesBeforeItsChallengeHasEnded(t *testing.T) {
 		io.WriteString(w, "o")
 		Serve(Sized("same connection"))(w)
 	}, Serve(Sized("other connection")))
-	p, c, url := StartHTTP2(t, Whole(b.Port()))
+	p, c, url := StartHTTP2(t, RootSite(b.Port()))
 	challenge, err := c.Get(url)
 	if err != nil {
 		t.Fatal(err)
@@ -186,7 +186,7 @@ func TestRequestWithBasicCredentialsNeedsNoLogin(t *testing.T) {
 		<-release
 		io.WriteString(w, Sized("first"))
 	}, Serve(Sized("second")))
-	_, c, url := StartHTTP2(t, Whole(b.Port()))
+	_, c, url := StartHTTP2(t, RootSite(b.Port()))
 	Get(t, c, url+"/")
 	done := make(chan string, 1)
 	go func() {
@@ -245,14 +245,14 @@ func TestBackendKeepAlive(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			response := "HTTP/1.1 200 OK\r\n" + c.announced + "Content-Length: 2\r\n\r\nok"
 			b, conns := Scripted(t, Serve(response), Serve(response), Serve(response))
-			s := Whole(b.Port())
+			s := RootSite(b.Port())
 			if c.keepAlive != 0 {
 				s = keeping(max(c.keepAlive, 0), s)
 			}
 			p := Start(t, s)
 			w := Connect(t, p)
 			for range 3 {
-				w.Say(Ask("/"))
+				w.Send(RawGet("/"))
 				w.Want("GET", 200, "ok")
 			}
 			if n := conns(); n != c.want {
@@ -292,11 +292,11 @@ func TestLoginStaysWithBackendAfterRetry(t *testing.T) {
 	both.Route.Retries = &resourcev1.Retries{Attempts: 1, Statuses: []uint32{503}, BudgetPercent: 100}
 	p := Start(t, both, first)
 	w := Connect(t, p)
-	w.Say(Ask("/login"))
+	w.Send(RawGet("/login"))
 	w.Want("GET", 401, "")
-	w.Say(Ask("/both"))
+	w.Send(RawGet("/both"))
 	w.Want("GET", 401, "")
-	w.Say(Ask("/x"))
+	w.Send(RawGet("/x"))
 	w.Want("GET", 200, "a")
 	w.Close()
 	testenv.Eventually(t, "the backend connections are closed after the client's", func() bool {
@@ -313,12 +313,12 @@ func TestLoginIsForOneServerName(t *testing.T) {
 		w.WriteHeader(401)
 		fmt.Fprint(w, r.TLS.ServerName)
 	})
-	s := Whole(PortOf(b.Server))
+	s := RootSite(PortOf(b.Server))
 	s.Route.PreserveHost, s.Route.Hosts = true, []string{"a.example", "b.example"}
 	s.Backends[0].TLS = &resourcev1.BackendTls{CaPem: authority.PEM}
 	w := Connect(t, Start(t, s))
 	for _, host := range []string{"a.example", "b.example", "a.example"} {
-		w.Say("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n")
+		w.Send("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n")
 		w.Want("GET", 401, host)
 	}
 }

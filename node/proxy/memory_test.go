@@ -51,7 +51,7 @@ func http2Site(t *testing.T, handle http.HandlerFunc) Site {
 	backend.Config.Protocols.SetUnencryptedHTTP2(true)
 	backend.Start()
 	t.Cleanup(backend.Close)
-	site := Whole(PortOf(backend))
+	site := RootSite(PortOf(backend))
 	site.Backends[0].HTTP2 = resourcev1.Http2_HTTP2_TRUE
 	return site
 }
@@ -62,13 +62,13 @@ func putOf(size int) string {
 
 func TestResponsesAreUncompressedWithoutMemory(t *testing.T) {
 	text := strings.Repeat("text ", 1000)
-	p := Start(t, compressing(Whole(PortOf(Backend(t, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, text) })))))
+	p := Start(t, compressing(RootSite(PortOf(Backend(t, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, text) })))))
 	for _, c := range []struct {
 		percent int
 		want    string
 	}{{65, ""}, {55, "gzip"}} {
 		release, w := occupy(t, p, "other", c.percent), Connect(t, p)
-		w.Say("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
+		w.Send("GET / HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n")
 		res, _, err := w.ReadResponse("GET")
 		if err != nil {
 			t.Fatal(err)
@@ -83,7 +83,7 @@ func TestResponsesAreUncompressedWithoutMemory(t *testing.T) {
 func TestBufferedBodyWaitsForMemory(t *testing.T) {
 	p := Start(t, buffered(1<<20, Mirror(t).Port()))
 	release, w := occupy(t, p, "other", 90), Connect(t, p)
-	w.Say(putOf(50_000))
+	w.Send(putOf(50_000))
 	awaitDenials(t, p, budget.Bodies, 1)
 	release()
 	w.Want("PUT", 200, "PUT / "+strings.Repeat("x", 50_000))
@@ -93,7 +93,7 @@ func TestBufferedBodyIsRejectedAfterWaiting(t *testing.T) {
 	p := Start(t, buffered(1<<20, Mirror(t).Port()))
 	occupy(t, p, "other", 90)
 	w := Connect(t, p)
-	w.Say(putOf(50_000))
+	w.Send(putOf(50_000))
 	awaitDenials(t, p, budget.Bodies, 1)
 	p.Advance(10 * time.Second)
 	w.Head("HTTP/1.1 503 ")
@@ -107,10 +107,10 @@ func TestBodyIsNotKeptForARetryWithoutMemory(t *testing.T) {
 			io.Copy(io.Discard, c)
 		}
 	})
-	p := Start(t, again(upTo(2), Whole(backend.Port())))
+	p := Start(t, again(upTo(2), RootSite(backend.Port())))
 	occupy(t, p, "other", 75)
 	w := Connect(t, p)
-	w.Say(putOf(50_000)[:1000])
+	w.Send(putOf(50_000)[:1000])
 	w.Want("PUT", 503, "busy")
 }
 
@@ -119,24 +119,24 @@ func TestOnlyTheOverloadedRouteIsRejected(t *testing.T) {
 	p := Start(t, To("/busy", port), To("/quiet", Mirror(t).Port()))
 	occupy(t, p, "/busy", 110)
 	w := Connect(t, p)
-	w.Say(Ask("/busy"))
+	w.Send(RawGet("/busy"))
 	if got := Fields(w.Head("HTTP/1.1 503 "), "Connection"); len(got) != 1 {
 		t.Errorf("got the Connection headers %q, want close", got)
 	}
 	w = Connect(t, p)
-	w.Say(Ask("/quiet"))
+	w.Send(RawGet("/quiet"))
 	w.Head("HTTP/1.1 200 ")
 }
 
 // A short request on open connections must not use the budget, which would deny it here.
 func TestPlainRequestsMakeNoClaim(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	w := Connect(t, p)
-	w.Say(putOf(3))
+	w.Send(putOf(3))
 	w.Want("PUT", 200, "PUT / xxx")
 	AwaitReleased(t, p)
 	occupy(t, p, "/", 110)
-	w.Say(putOf(3))
+	w.Send(putOf(3))
 	w.Want("PUT", 200, "PUT / xxx")
 }
 
@@ -149,7 +149,7 @@ func TestStalledHTTP2TransfersClaimTheirWindows(t *testing.T) {
 	})
 	t.Run("download", func(t *testing.T) {
 		p := StartWith(t, Settings{Options: proxy.Options{Memory: budget.New(1<<30, 0)}}, site)
-		Connect(t, p).Say(Ask("/"))
+		Connect(t, p).Send(RawGet("/"))
 		awaitClaim(t, p, budget.Windows, 256<<10)
 	})
 	t.Run("upload", func(t *testing.T) {
@@ -174,19 +174,19 @@ func TestCrowdedHTTP2BackendIsLimited(t *testing.T) {
 	})
 	p := Start(t, site)
 	for range proxy.FreeStreams {
-		Connect(t, p).Say(Ask("/"))
+		Connect(t, p).Send(RawGet("/"))
 		Wait(t, "the backend gets the request", arrived)
 	}
 	occupy(t, p, "/", 110)
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Head("HTTP/1.1 503 ")
 }
 
 func TestBufferedBodyClaimsWhatItSends(t *testing.T) {
 	const declared, sent = 10 << 20, 100_000
 	p := Start(t, buffered(declared, Mirror(t).Port()))
-	Connect(t, p).Say(fmt.Sprintf("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", declared, strings.Repeat("x", sent)))
+	Connect(t, p).Send(fmt.Sprintf("PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", declared, strings.Repeat("x", sent)))
 	awaitClaim(t, p, budget.Bodies, sent)
 	if used, _ := p.Proxy.Memory().Usage(); used[budget.Bodies] > 2*sent {
 		t.Errorf("%d bytes are claimed for %d received, want at most twice that", used[budget.Bodies], sent)

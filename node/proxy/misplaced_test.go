@@ -24,7 +24,7 @@ func TestMisdirectedAndTraceRequests(t *testing.T) {
 		if c.trusted != "" {
 			s.Trusted = []string{c.trusted}
 		}
-		p := StartWith(t, s, Whole(b.Port()))
+		p := StartWith(t, s, RootSite(b.Port()))
 		if got := p.RoundTrip(t, c.request+"Connection: close\r\n\r\n"); !strings.HasPrefix(got, c.want) {
 			t.Errorf("%q: %.60q, want %q", c.request, got, c.want)
 		}
@@ -33,7 +33,7 @@ func TestMisdirectedAndTraceRequests(t *testing.T) {
 
 func TestUpgradeToTLSAndH2CIsNotForwarded(t *testing.T) {
 	b := nodetest.NewRecorder(t, Sized("ok"))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	for sent, want := range map[string]string{
 		"TLS/1.0": "", "tls/1.3, h2c": "", "TLS": "", "H2C": "",
 		"TLS/1.2, websocket": "websocket", "h2c, foo/2, tls/1.0": "foo/2", "tlsx/1": "tlsx/1",

@@ -63,7 +63,7 @@ func TestUploadMovesAfterAFailedConnect(t *testing.T) {
 	dials <- leave
 	dials <- nil
 	dials <- echo
-	site := again(upTo(2), Whole(1, 2, 3))
+	site := again(upTo(2), RootSite(1, 2, 3))
 	for i := range site.Backends {
 		site.Backends[i].HTTP2 = resourcev1.Http2_HTTP2_TRUE
 	}
@@ -77,12 +77,12 @@ func TestUploadMovesAfterAFailedConnect(t *testing.T) {
 		return near, nil
 	}}, site)
 	w := Connect(t, p)
-	w.Say(begunUpload)
+	w.Send(begunUpload)
 	r, err := http.ReadResponse(w.In, nil)
 	if err != nil || r.StatusCode != http.StatusOK {
 		t.Fatal(r, err)
 	}
-	w.Say("5\r\nworld\r\n0\r\n\r\n")
+	w.Send("5\r\nworld\r\n0\r\n\r\n")
 	if body, err := io.ReadAll(r.Body); err != nil || string(body) != "helloworld" {
 		t.Errorf("%q, %v", body, err)
 	}
@@ -93,7 +93,7 @@ func TestUploadThatEndsBeforeItMoves(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
 		dials := 0
-		site := Within(&resourcev1.Timeouts{ResponseHeader: Seconds(time.Second)}, Whole(1))
+		site := Within(&resourcev1.Timeouts{ResponseHeader: Seconds(time.Second)}, RootSite(1))
 		site.Backends[0].HTTP2 = resourcev1.Http2_HTTP2_TRUE
 		f := NewDialingFront(t, func() net.Conn {
 			handle := leave
@@ -113,7 +113,7 @@ func TestUploadThatEndsBeforeItMoves(t *testing.T) {
 		}()
 		ours.SetReadDeadline(time.Now().Add(time.Minute))
 		w := NewWire(t, ours)
-		w.Say(begunUpload)
+		w.Send(begunUpload)
 		w.Head("HTTP/1.1 504 ")
 		ours.Close()
 		<-served

@@ -31,7 +31,7 @@ func secureBackend(t *testing.T, over2 bool, handle http.HandlerFunc) (Site, *at
 	}
 	s.StartTLS()
 	t.Cleanup(s.Close)
-	site := Whole(PortOf(s))
+	site := RootSite(PortOf(s))
 	site.Backends[0].TLS = &resourcev1.BackendTls{InsecureSkipVerify: true}
 	return site, conns
 }
@@ -51,15 +51,15 @@ func TestBackendSelectsTheVersionOfHTTP(t *testing.T) {
 		p := Start(t, site)
 		w := Connect(t, p)
 		for range 5 {
-			w.Say(Ask("/"))
+			w.Send(RawGet("/"))
 			w.Want("GET", 200, want)
 		}
 		if n := conns.Load(); n != 1 {
 			t.Errorf("%s: %d connections, want 1", want, n)
 		}
-		w.Say("GET / HTTP/1.1\r\nHost: x\r\nAuthorization: NTLM abc\r\n\r\n")
+		w.Send("GET / HTTP/1.1\r\nHost: x\r\nAuthorization: NTLM abc\r\n\r\n")
 		w.Want("GET", 200, "HTTP/1.1")
-		w.Say("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+		w.Send("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 		w.Head("HTTP/1.1 101 ")
 	}
 }
@@ -99,7 +99,7 @@ func requireHTTP1(t *testing.T) (Site, *atomic.Int64) {
 			}
 		}
 	})
-	site := Whole(backend.Port())
+	site := RootSite(backend.Port())
 	site.Backends[0].TLS = &resourcev1.BackendTls{InsecureSkipVerify: true}
 	return site, refused
 }
@@ -109,7 +109,7 @@ func TestBackendRequiresHTTP1(t *testing.T) {
 	p := Start(t, site)
 	w := Connect(t, p)
 	for i := range int64(2) {
-		w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello")
+		w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello")
 		w.Want("POST", 200, "HTTP/1.1 hello")
 		if n := refused.Load(); n != i+1 {
 			t.Errorf("%d requests over HTTP/2, want %d", n, i+1)
@@ -125,7 +125,7 @@ func TestCallOfBrowserStaysOverHTTP2(t *testing.T) {
 	site, refused := requireHTTP1(t)
 	site.Route.GrpcWeb = true
 	w := Connect(t, Start(t, site))
-	w.Say("POST /a.B/C HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc-web\r\nGrpc-Timeout: 10S\r\nContent-Length: 5\r\n\r\n\x00\x00\x00\x00\x00")
+	w.Send("POST /a.B/C HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc-web\r\nGrpc-Timeout: 10S\r\nContent-Length: 5\r\n\r\n\x00\x00\x00\x00\x00")
 	r, body, err := w.ReadResponse("POST")
 	if err != nil || !strings.Contains(body, "grpc-status: 14") || refused.Load() > 3 { // one retry, and a replaced connection
 		t.Errorf("%v %q %v after %d requests, want UNAVAILABLE after 3", r, body, err, refused.Load())
@@ -142,7 +142,7 @@ func TestStreamsOfDifferentNamesAreApart(t *testing.T) {
 	w := Connect(t, p)
 	for range 2 {
 		for _, name := range []string{"a.example", "b.example"} {
-			w.Say(strings.Replace(Ask("/"), "Host: x", "Host: "+name, 1))
+			w.Send(strings.Replace(RawGet("/"), "Host: x", "Host: "+name, 1))
 			w.Want("GET", 200, "HTTP/2.0 "+name)
 		}
 	}

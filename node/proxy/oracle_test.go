@@ -73,7 +73,7 @@ func newOracle(t *testing.T, trusted bool) *oracle {
 	if trusted {
 		networks.Trusted = []string{"127.0.0.0/8"}
 	}
-	o.engine = StartWith(t, networks, To("/api", s.Port()), keep, Whole(s.Port()))
+	o.engine = StartWith(t, networks, To("/api", s.Port()), keep, RootSite(s.Port()))
 	return o
 }
 

@@ -17,7 +17,7 @@ func TestPathParametersDoNotChangeTheRoute(t *testing.T) {
 		s.Route.StripPath = false
 		return s
 	}
-	p := Start(t, Whole(other.Port()), whole("/app"), To("/cut/off", app.Port()), whole("/v;2"))
+	p := Start(t, RootSite(other.Port()), whole("/app"), To("/cut/off", app.Port()), whole("/v;2"))
 	for path, want := range map[string]string{
 		"/app;jsessionid=1":        "/app;jsessionid=1",
 		"/app;jsessionid=1/x?q=1":  "/app;jsessionid=1/x?q=1",
@@ -46,7 +46,7 @@ func TestPathParametersDoNotLeadPastARestriction(t *testing.T) {
 		root Site
 		want string
 	}{
-		{annOnly(Whole(b.Port())), "401"},
+		{annOnly(RootSite(b.Port())), "401"},
 		{answersItself("/", &resourcev1.Route{Respond: &resourcev1.Respond{Status: 403}}), "403"},
 		{answersItself("/", &resourcev1.Route{Respond: &resourcev1.Respond{Status: 404}}), "200"}, // as without a route
 	} {

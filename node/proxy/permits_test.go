@@ -52,7 +52,7 @@ func cookieFor(p *Proxy, b *upstream.Backend) string {
 func TestRetryWithoutPermitIsCountedForTheFirstPart(t *testing.T) {
 	bad, _ := answers(t, 503)
 	good, asked := answers(t, 200)
-	p := Start(t, again(upTo(1), Whole(bad, good)))
+	p := Start(t, again(upTo(1), RootSite(bad, good)))
 	one := &resourcev1.CircuitBreaker{MaxConnections: 1}
 	pools := []*upstream.Pool{boundedPool(t, p.Backends[0], 1, one), boundedPool(t, p.Backends[1], 1, one)}
 	r := p.OnlyRoute()
@@ -79,7 +79,7 @@ func TestRetryWithoutPermitIsCountedForTheFirstPart(t *testing.T) {
 // A backend of weight 0 still serves its sticky clients, and may be the only backend.
 func TestStickyClientOfFullOnlyBackendGets503(t *testing.T) {
 	port, _ := answers(t, 200)
-	s := Whole(port)
+	s := RootSite(port)
 	s.Route.Sticky = &resourcev1.Sticky{Cookie: "at"}
 	p := Start(t, s)
 	r := p.OnlyRoute()
@@ -99,7 +99,7 @@ func TestStickyClientOfFullOnlyBackendGets503(t *testing.T) {
 func TestCookieOfPreviousSecretSurvivesFullBackend(t *testing.T) {
 	port, _ := answers(t, 200)
 	other, asked := answers(t, 200)
-	s := bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, Whole(port, other))
+	s := bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, RootSite(port, other))
 	s.Route.Sticky = &resourcev1.Sticky{Cookie: "at"}
 	p := Start(t, s)
 	older, newer := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
@@ -124,7 +124,7 @@ func TestCookieOfPreviousSecretSurvivesFullBackend(t *testing.T) {
 func TestRejectedRequestsDoNotAddToRetryBudget(t *testing.T) {
 	port, _ := answers(t, 200)
 	retries := budgeted(100) // a retry for each request
-	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1}, again(retries, Whole(port))))
+	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1}, again(retries, RootSite(port))))
 	r := p.OnlyRoute()
 	r.SetRetries(retry.New(retries, time.Hour))
 	allowed := func() (n int) {
@@ -150,7 +150,7 @@ func TestRejectedRequestsDoNotAddToRetryBudget(t *testing.T) {
 }
 
 func TestRejectedTunnelReleasesPermit(t *testing.T) {
-	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, Whole(PortOf(Backend(t, Echo)))))
+	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, RootSite(PortOf(Backend(t, Echo)))))
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	p.Tunnels.Close(ended)
@@ -176,7 +176,7 @@ func TestHTTP2TunnelReleasesPermit(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, _ := Scripted(t, Upgrades(Echoes))
-			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, Whole(b.Port())))
+			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, RootSite(b.Port())))
 			c := ConnectFrames(t, p)
 			c.Open(1, false, WebSocketConnect("/")...)
 			c.Next(http2.FrameHeaders, 1)
@@ -187,7 +187,7 @@ func TestHTTP2TunnelReleasesPermit(t *testing.T) {
 	}
 	t.Run("tunnel rejected", func(t *testing.T) {
 		b, _ := Scripted(t, Upgrades(Echoes), Upgrades(Echoes))
-		p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, Whole(b.Port())))
+		p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1}, RootSite(b.Port())))
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		p.Tunnels.Close(ended)
@@ -205,7 +205,7 @@ func TestDrainServesPendingRequestsUntilItsDeadline(t *testing.T) {
 	for name, over := range overEach {
 		t.Run(name, func(t *testing.T) {
 			g := newGate(t)
-			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, Whole(g.port)))
+			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, RootSite(g.port)))
 			first := begin(t, t.Context(), over(t), p.URL("/1"))
 			<-g.reached
 			second := begin(t, t.Context(), over(t), p.URL("/2"))
@@ -240,7 +240,7 @@ func TestEndOfDrainCancelsPendingRequests(t *testing.T) {
 	for name, over := range overEach {
 		t.Run(name, func(t *testing.T) {
 			port, asked := answers(t, 200)
-			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, Whole(port)))
+			p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2}, RootSite(port)))
 			leave := occupied(t, p.OnlyPool(), p.Backends[0])
 			waits := begin(t, t.Context(), over(t), p.URL("/"))
 			waitForOccupancy(t, p, upstream.Occupancy{Requests: 1, Pending: 1})

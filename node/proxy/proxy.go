@@ -45,8 +45,8 @@ type Table struct {
 	Tracing *tracing.Policy
 	// ErrorPages, if not nil, apply to requests without a route.
 	ErrorPages *errorpage.Set
-	// Asked lists the headers and parameters whose values are sampled. If it is nil, requests are not sampled.
-	Asked *recentrequests.SampledFields
+	// Sampled lists the headers and parameters whose values are sampled. If it is nil, requests are not sampled.
+	Sampled *recentrequests.SampledFields
 	// Restrictions cover the routes of all listeners.
 	Restrictions Restrictions
 }

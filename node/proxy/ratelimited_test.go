@@ -27,7 +27,7 @@ func TestRequestsOverRateLimitGet429(t *testing.T) {
 
 func overTheRate(t *testing.T, scope resourcev1.RateScope) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.RateLimit = twoRequests(resourcev1.RateKey_RATE_KEY_CLIENT_IP, "")
 	s.Route.RateLimit.Scope = scope
 	p := Start(t, s)
@@ -69,7 +69,7 @@ func heads(all string) []string {
 
 func TestRateLimitCountsHeaderValuesSeparately(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.RateLimit = twoRequests(resourcev1.RateKey_RATE_KEY_HEADER, "x-key")
 	p := Start(t, s)
 	statuses := ""
@@ -83,7 +83,7 @@ func TestRateLimitCountsHeaderValuesSeparately(t *testing.T) {
 }
 
 func TestRedirectIsRateLimited(t *testing.T) {
-	s := Whole(1)
+	s := RootSite(1)
 	s.Route.RateLimit = twoRequests(resourcev1.RateKey_RATE_KEY_ROUTE, "")
 	s.Route.Redirect = &resourcev1.Redirect{To: "/there", Status: http.StatusFound}
 	p := Start(t, s)

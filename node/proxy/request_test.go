@@ -43,7 +43,7 @@ func TestForwardedPath(t *testing.T) {
 	regex := To("^/re[0-9]+$", b.Port())
 	regex.Route.Match, regex.Route.StripPath = resourcev1.PathMatch_PATH_MATCH_REGEX, false
 	p := Start(t, To("/api", b.Port()), keep, exact, regex)
-	rooted := Start(t, Whole(b.Port()))
+	rooted := Start(t, RootSite(b.Port()))
 	for _, c := range []struct{ sent, want string }{
 		{"/api", "/"},
 		{"/api/", "/"},
@@ -125,7 +125,7 @@ func TestRequestTargetsNotForwarded(t *testing.T) {
 
 func TestHopByHopHeadersAreNotForwarded(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close, X-Secret, x-forwarded-for, X-Request-ID\r\nX-Secret: 1\r\n"+
 		"Keep-Alive: timeout=5\r\nProxy-Connection: keep-alive\r\nProxy-Authorization: Basic eA==\r\nUpgrade: websocket\r\n"+
 		"TE: gzip\r\nTrailer: X-T\r\nHTTP2-Settings: eA\r\nX-End: to-end\r\n\r\n")
@@ -146,7 +146,7 @@ func TestHopByHopHeadersAreNotForwarded(t *testing.T) {
 
 func TestProxyAddsNoUnrequestedHeaders(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	for _, method := range []string{"GET", "HEAD", "DELETE", "OPTIONS", "PROPFIND"} {
 		p.RoundTrip(t, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		head := b.Head(t)
@@ -160,7 +160,7 @@ func TestProxyAddsNoUnrequestedHeaders(t *testing.T) {
 
 func TestTETrailersIsForwarded(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: TE, close\r\nTE: deflate;q=0.5, trailers\r\n\r\n")
 	head := b.Head(t)
 	if te, options := Fields(head, "TE"), Fields(head, "Connection"); !slices.Equal(te, []string{"trailers"}) || !slices.Equal(options, []string{"TE"}) {
@@ -184,7 +184,7 @@ func TestForwardedHost(t *testing.T) {
 
 func TestForwardedHeadersOfUntrustedClientAreReplaced(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := StartWith(t, Settings{Trusted: []string{"10.0.0.0/8"}}, Whole(b.Port()))
+	p := StartWith(t, Settings{Trusted: []string{"10.0.0.0/8"}}, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.2.3.4\r\nX-Forwarded-Proto: https\r\n"+
 		"X-Forwarded-Host: evil\r\nX_forwarded_FOR: 6.6.6.6\r\nX-Forwarded-Port: 1\r\nX-Forwarded-Prefix: /e\r\nX-Real-IP: 1.2.3.4\r\nX-Request-ID: mine\r\nVia: 1.0 fred\r\n\r\n")
 	head := b.Head(t)
@@ -206,7 +206,7 @@ func TestForwardedHeadersOfUntrustedClientAreReplaced(t *testing.T) {
 
 func TestForwardedHeadersOfTrustedProxyAreExtended(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}}, Whole(b.Port()))
+	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}}, RootSite(b.Port()))
 	for _, c := range []struct{ sent, chain, real string }{
 		{"", "127.0.0.1", "127.0.0.1"},
 		{"X-Forwarded-For: 1.2.3.4\r\n", "1.2.3.4, 127.0.0.1", "1.2.3.4"},
@@ -235,7 +235,7 @@ func TestForwardedHeadersOfTrustedProxyAreExtended(t *testing.T) {
 
 func TestInvalidRequestIDIsReplaced(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := StartWith(t, Settings{Trusted: []string{"127.0.0.1/32"}}, Whole(b.Port()))
+	p := StartWith(t, Settings{Trusted: []string{"127.0.0.1/32"}}, RootSite(b.Port()))
 	for _, sent := range []string{"", "a b", "<script>", "a\"b", strings.Repeat("a", 128+1), "é"} {
 		p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Request-ID: "+sent+"\r\n\r\n")
 		if got := Fields(b.Head(t), "X-Request-ID"); len(got) != 1 || len(got[0]) != 32 {
@@ -246,7 +246,7 @@ func TestInvalidRequestIDIsReplaced(t *testing.T) {
 
 func TestProxyLoopGets508(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	via := strings.TrimSuffix(strings.Repeat("1.1 pyserve, ", proxy.MaxLaps), ", ")
 	if answer := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nVia: "+via+"\r\n\r\n"); !strings.HasPrefix(answer, "HTTP/1.1 508 ") {
 		t.Error(answer)
@@ -255,7 +255,7 @@ func TestProxyLoopGets508(t *testing.T) {
 
 func TestMaxForwardsIsDecremented(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	for _, c := range []struct{ line, sent, want string }{
 		{"OPTIONS / HTTP/1.1", "3", "2"}, {"GET / HTTP/1.1", "3", "3"},
 	} {
@@ -271,7 +271,7 @@ func TestMaxForwardsIsDecremented(t *testing.T) {
 
 func TestRouteMatchesHost(t *testing.T) {
 	a, b := nodetest.NewRecorder(t, EmptyAnswer), nodetest.NewRecorder(t, EmptyAnswer)
-	named := Whole(a.Port())
+	named := RootSite(a.Port())
 	named.Route.Hosts = []string{"a.example"}
 	p := Start(t, named, To("/x", b.Port()))
 	for host, want := range map[string]*nodetest.Recorder{"A.Example.:8080": a, "b.example": b} {
@@ -297,7 +297,7 @@ func TestNoRouteTableIs503(t *testing.T) {
 func TestAnnouncedClientAddressIsUsed(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	ask := func(announced string, field string) string {
-		p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}, Client: netip.MustParseAddr(announced)}, Whole(b.Port()))
+		p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}, Client: netip.MustParseAddr(announced)}, RootSite(b.Port()))
 		p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 198.51.100.9\r\nX-Forwarded-Proto: https\r\nConnection: close\r\n\r\n")
 		return strings.Join(Fields(b.Head(t), field), "|")
 	}
@@ -320,7 +320,7 @@ func TestAnnouncedClientAddressIsUsed(t *testing.T) {
 
 func TestHTTP2AnnouncedClientAddressIsUsed(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := StartWith(t, Settings{Client: netip.MustParseAddr("203.0.113.7")}, Whole(b.Port()))
+	p := StartWith(t, Settings{Client: netip.MustParseAddr("203.0.113.7")}, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
 	if o := c.Await(1); o.Status != "200" {

@@ -27,7 +27,7 @@ func TestResponseIsForwardedUnchanged(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 203 Whatever\r\nDate: Mon, 01 Jan 2001 00:00:00 GMT\r\nServer: theirs\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n"+
 		"Content-Encoding: gzip\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=1\r\n"+
 		fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	answer := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	head, got, _ := strings.Cut(answer, "\r\n\r\n")
 	if got != body {
@@ -45,7 +45,7 @@ func TestResponseIsForwardedUnchanged(t *testing.T) {
 
 func TestProxyAddsNoContentType(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 200 OK\r\nContent-Length: 13\r\n\r\n<html></html>")
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	answer := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if strings.Contains(answer, "Content-Type") || strings.Contains(answer, "X-Request-Id") {
 		t.Error(answer)
@@ -61,7 +61,7 @@ func TestResponsesWithoutBody(t *testing.T) {
 		{"GET", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "Content-Length: 0"},
 	} {
 		b := Answering(t, c.answer)
-		p := Start(t, Whole(b.Port()))
+		p := Start(t, RootSite(b.Port()))
 		answer := p.RoundTrip(t, c.method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		head, body, ok := strings.Cut(answer, "\r\n\r\n")
 		if !ok || body != "" || !strings.Contains(head, c.want) {
@@ -75,7 +75,7 @@ func TestResponsesWithoutBody(t *testing.T) {
 
 func TestChunkedResponse(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n")
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	answer := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if !strings.Contains(answer, "Transfer-Encoding: chunked") || !strings.HasSuffix(answer, "3\r\nabc\r\n0\r\n\r\n") {
 		t.Errorf("%q", answer)
@@ -96,7 +96,7 @@ func TestTrailersAreForwardedInBothDirections(t *testing.T) {
 		w.Header().Set("X-Sum", "42")
 		w.Header().Set(http.TrailerPrefix+"X-Late", "43")
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	for _, announced := range []string{"Trailer: X-In, X-Forwarded-For\r\n", ""} {
 		answer := p.RoundTrip(t, "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n"+announced+
 			"\r\n3\r\nabc\r\n0\r\nX-In: 41\r\nX-Forwarded-For: 6.6.6.6\r\n\r\n")
@@ -118,7 +118,7 @@ func TestTrailersAreForwardedInBothDirections(t *testing.T) {
 func TestInterimResponsesAreForwarded(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\nConnection: X-Hop\r\nX-Hop: 1\r\n\r\n"+
 		"HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Final: 1\r\n\r\nok")
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	var codes []int
 	var links []string
 	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got1xxResponse: func(code int, h textproto.MIMEHeader) error {
@@ -158,7 +158,7 @@ func TestExpectContinueIsForwarded(t *testing.T) {
 		io.ReadFull(in, body)
 		fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n%s", body)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := nodetest.Dial(t, p.Address)
 	in := bufio.NewReader(c)
 	io.WriteString(c, "POST / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n")
@@ -182,7 +182,7 @@ func TestServerSentEventsAreNotBuffered(t *testing.T) {
 			rc.Flush()
 		}
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, p.URL("/"), nil)
 	res, err := client(t, nil).Do(req) // returns before the first event: the response head is not delayed
 	if err != nil {
@@ -211,7 +211,7 @@ func TestResponseBodyIsNotBuffered(t *testing.T) {
 		<-proceed
 		io.WriteString(c, "def")
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := nodetest.Dial(t, p.Address)
 	io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	in := bufio.NewReader(c)
@@ -244,7 +244,7 @@ func TestLargeBodiesUseConstantMemory(t *testing.T) {
 		}
 		io.CopyN(w, &Zeros{Left: size}, size)
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	runtime.GC()
 	measure()
 	before := peak
@@ -270,7 +270,7 @@ func TestEarlyResponseDoesNotWaitForUpload(t *testing.T) {
 		io.WriteString(c, "HTTP/1.1 413 Too Large\r\nContent-Length: 4\r\n\r\nbig\n")
 		io.Copy(io.Discard, c) // reads the rest of the body, so that closing does not reset the connection
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	for _, framing := range []string{"Content-Length: 100000000\r\n\r\nfirst", "Transfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n"} {
 		c := nodetest.Dial(t, p.Address)
 		io.WriteString(c, "POST / HTTP/1.1\r\nHost: x\r\n"+framing)
@@ -305,7 +305,7 @@ func TestUploadAndResponseAreConcurrent(t *testing.T) {
 			}
 		}
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	reader, writer := io.Pipe()
 	req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, p.URL("/"), reader)
 	res, err := client(t, nil).Do(req)
@@ -335,7 +335,7 @@ func TestTruncatedResponseDoesNotLookComplete(t *testing.T) {
 		"invalid chunk": "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nabcde\r\nzz\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, Whole(Answering(t, answer).Port()))
+			p := Start(t, RootSite(Answering(t, answer).Port()))
 			res, err := client(t, nil).Get(p.URL("/"))
 			if err != nil {
 				t.Fatal(err)
@@ -355,7 +355,7 @@ func TestClientDisconnectCancelsRequest(t *testing.T) {
 		<-r.Context().Done()
 		close(cancelled)
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	ctx, cancel := context.WithCancel(t.Context())
 	req, _ := http.NewRequestWithContext(ctx, http.MethodGet, p.URL("/"), nil)
 	var ended sync.WaitGroup
@@ -384,7 +384,7 @@ func TestClientDisconnectStopsStreaming(t *testing.T) {
 			}
 		}
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	res, err := client(t, nil).Get(p.URL("/"))
 	if err != nil {
 		t.Fatal(err)
@@ -438,7 +438,7 @@ func TestBackendConnectionIsReused(t *testing.T) {
 		defer mu.Unlock()
 		peers[r.RemoteAddr] = true
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	c := client(t, nil)
 	for range 20 {
 		Get(t, c, p.URL("/"))

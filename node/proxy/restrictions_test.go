@@ -12,7 +12,7 @@ import (
 // Backends decode %2F, merge slashes and drop parameters. The route must be that of the path that they read.
 func TestRestrictionsHoldForOtherSpellings(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()), annOnly(To("/admin", b.Port())), To("/free", b.Port()),
+	p := Start(t, RootSite(b.Port()), annOnly(To("/admin", b.Port())), To("/free", b.Port()),
 		answersItself("/xmlrpc.php", &resourcev1.Route{Respond: &resourcev1.Respond{Status: 403}}),
 		answersItself("/hello", &resourcev1.Route{Respond: &resourcev1.Respond{Status: 200}}))
 	for path, status := range map[string]string{
@@ -27,7 +27,7 @@ func TestRestrictionsHoldForOtherSpellings(t *testing.T) {
 			t.Errorf("%s: %s, want %s", path, Lines(got)[0], status)
 		}
 	}
-	if got := Start(t, Whole(b.Port()), To("/admin", b.Port())).RoundTrip(t, "GET //admin HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 200 ") {
+	if got := Start(t, RootSite(b.Port()), To("/admin", b.Port())).RoundTrip(t, "GET //admin HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 200 ") {
 		t.Errorf("without restrictions: %s", Lines(got)[0])
 	}
 }

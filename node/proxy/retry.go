@@ -160,7 +160,7 @@ func (u *upload) keepForRetry(wire []byte, toStream bool) {
 // apply.
 func (fw *forwarder) prepareRetry(f *Failure) bool {
 	if fw.Interrupted() == deadline.CauseTimeout { // the attempt's timeout no longer matters
-		fw.Forgive()
+		fw.ClearCause()
 		fw.Timer.Set(deadline.PhaseResponse, deadline.Never)
 	}
 	if fw.upload.to.leaving = fw.upload.canMove(f); fw.upload.to.leaving {

@@ -62,7 +62,7 @@ func wantRetries(t *testing.T, p *Proxy, retried, denied int) {
 func TestEachAttemptIsCountedForItsBackend(t *testing.T) {
 	bad, _ := answers(t, 503)
 	good, _ := answers(t, 200)
-	p := Start(t, again(upTo(2), Whole(ClosedPort(t), bad, good)))
+	p := Start(t, again(upTo(2), RootSite(ClosedPort(t), bad, good)))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != 200 {
 		t.Fatal(res.Status)
 	}
@@ -88,7 +88,7 @@ func TestRetryableStatusIsRetriedOnAnotherBackend(t *testing.T) {
 		t.Run(fmt.Sprint(c.method, c.status), func(t *testing.T) {
 			bad, asked := answers(t, c.status)
 			good, _ := answers(t, 200)
-			p := Start(t, again(upTo(1), Whole(bad, good)))
+			p := Start(t, again(upTo(1), RootSite(bad, good)))
 			res, body := send(t, p, c.method, c.body)
 			if res.StatusCode != c.want || c.method != "HEAD" && body != c.body {
 				t.Errorf("%s %q, want %d", res.Status, body, c.want)
@@ -107,7 +107,7 @@ func TestLastFailedResponseIsForwardedUnchanged(t *testing.T) {
 		port, n := answers(t, 503)
 		ports, asked = append(ports, port), append(asked, n)
 	}
-	p := Start(t, again(upTo(2), Whole(ports...)))
+	p := Start(t, again(upTo(2), RootSite(ports...)))
 	res, body := send(t, p, "PUT", "x")
 	if res.StatusCode != 503 || res.Header.Get("X-Status") != "503" || body != "x" {
 		t.Errorf("%s %v %q", res.Status, res.Header, body)
@@ -127,7 +127,7 @@ func TestRetryUsesSameBackendIfItIsTheOnlyOne(t *testing.T) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	})
-	p := Start(t, again(upTo(2), Whole(PortOf(b))))
+	p := Start(t, again(upTo(2), RootSite(PortOf(b))))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != 200 || n.Load() != 3 {
 		t.Errorf("%s; the backend received %d requests", res.Status, n.Load())
 	}
@@ -147,7 +147,7 @@ func TestDiscardedResponseKeepsBackendConnection(t *testing.T) {
 			io.WriteString(c, "HTTP/1.1 "+status+"\r\nContent-Length: 3\r\n\r\nabc")
 		}
 	})
-	p := Start(t, again(upTo(1), Whole(b.Port())))
+	p := Start(t, again(upTo(1), RootSite(b.Port())))
 	for range 3 {
 		if res, body := send(t, p, "GET", ""); res.StatusCode != 200 || body != "abc" {
 			t.Fatalf("%s %q", res.Status, body)
@@ -173,7 +173,7 @@ func TestDiscardedPartialResponseClosesBackendConnection(t *testing.T) {
 		}
 		io.WriteString(c, Sized("fine"))
 	})
-	p := Start(t, again(upTo(1), Whole(b.Port())))
+	p := Start(t, again(upTo(1), RootSite(b.Port())))
 	if res, body := send(t, p, "GET", ""); res.StatusCode != 200 || body != "fine" {
 		t.Errorf("%s %q", res.Status, body)
 	}
@@ -181,7 +181,7 @@ func TestDiscardedPartialResponseClosesBackendConnection(t *testing.T) {
 
 func TestConnectFailuresAreRetriedUpToAttempts(t *testing.T) {
 	good, _ := answers(t, 200)
-	p := Start(t, again(upTo(3), Whole(ClosedPort(t), ClosedPort(t), ClosedPort(t), good)))
+	p := Start(t, again(upTo(3), RootSite(ClosedPort(t), ClosedPort(t), ClosedPort(t), good)))
 	for _, method := range []string{"GET", "POST"} { // POST is safe to retry because no bytes were sent
 		if res, _ := send(t, p, method, ""); res.StatusCode != 200 {
 			t.Error(method, res.Status)
@@ -202,7 +202,7 @@ func TestConnectionClosedWithoutResponseIsRetried(t *testing.T) {
 	} {
 		bad, _ := counting(t, func(c net.Conn) { nodetest.ReadHead(bufio.NewReader(c)) })
 		good, _ := answers(t, 200)
-		p := Start(t, again(c.retries, Whole(bad.Port(), good)))
+		p := Start(t, again(c.retries, RootSite(bad.Port(), good)))
 		if res, _ := send(t, p, c.method, ""); res.StatusCode != c.want {
 			t.Errorf("%s %v: %s, want %d", c.method, c.retries, res.Status, c.want)
 		}
@@ -211,7 +211,7 @@ func TestConnectionClosedWithoutResponseIsRetried(t *testing.T) {
 
 func TestZeroAttemptsDisablesRetries(t *testing.T) {
 	good, _ := answers(t, 200)
-	p := Start(t, again(upTo(0), Whole(ClosedPort(t), good)))
+	p := Start(t, again(upTo(0), RootSite(ClosedPort(t), good)))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != http.StatusBadGateway {
 		t.Error(res.Status)
 	}
@@ -229,7 +229,7 @@ func TestZeroAttemptsDoesNotReplaceClosedIdleConnection(t *testing.T) {
 		nodetest.ReadHead(r)
 		close(second)
 	})
-	p := Start(t, again(upTo(0), Whole(b.Port())))
+	p := Start(t, again(upTo(0), RootSite(b.Port())))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != 200 {
 		t.Fatal(res.Status)
 	}
@@ -257,7 +257,7 @@ func TestPerTryTimeoutRetriesOnAnotherBackend(t *testing.T) {
 	good, _ := answers(t, 200)
 	r := upTo(1)
 	r.PerTryTimeout = durationpb.New(Timeout)
-	p := Start(t, again(r, Whole(hangs, good)))
+	p := Start(t, again(r, RootSite(hangs, good)))
 	p.Expire(t, deadline.PhaseResponse)
 	if res, body := send(t, p, "PUT", "body"); res.StatusCode != 200 || body != "body" {
 		t.Errorf("%s %q", res.Status, body)
@@ -271,7 +271,7 @@ func TestPerTryTimeoutOfAllAttemptsIs504(t *testing.T) {
 	hangs, _ := silent(t)
 	r := upTo(2)
 	r.PerTryTimeout = durationpb.New(50 * time.Millisecond)
-	p := Start(t, again(r, Whole(hangs)))
+	p := Start(t, again(r, RootSite(hangs)))
 	for range 2 { // the client's connection stays open
 		if res, _ := send(t, p, "GET", ""); res.StatusCode != http.StatusGatewayTimeout {
 			t.Error(res.Status)
@@ -283,7 +283,7 @@ func TestPerTryTimeoutOfAllAttemptsIs504(t *testing.T) {
 func TestPostIsNotRetriedAfterTimeout(t *testing.T) {
 	hangs, asked := silent(t)
 	good, _ := answers(t, 200)
-	p := Start(t, answersWithin(Timeout, again(upTo(2), Whole(hangs, good))))
+	p := Start(t, answersWithin(Timeout, again(upTo(2), RootSite(hangs, good))))
 	p.Expire(t, deadline.PhaseResponse)
 	if res, _ := send(t, p, "POST", "x"); res.StatusCode != http.StatusGatewayTimeout || asked.Load() != 1 {
 		t.Errorf("%s; the backend received %d requests", res.Status, asked.Load())
@@ -294,7 +294,7 @@ func TestRequestTimeoutCoversAllAttempts(t *testing.T) {
 	hangs, asked := silent(t)
 	r := upTo(10)
 	r.PerTryTimeout = durationpb.New(time.Minute)
-	s := again(r, Whole(hangs))
+	s := again(r, RootSite(hangs))
 	s.Route.Timeouts = &resourcev1.Timeouts{Request: durationpb.New(Timeout)}
 	p := Start(t, s)
 	p.Expire(t, deadline.PhaseResponse)
@@ -307,7 +307,7 @@ func TestRequestTimeoutCoversAllAttempts(t *testing.T) {
 func TestNoRetryAfterInterimResponse(t *testing.T) {
 	bad, _ := counting(t, Once("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"))
 	good, _ := answers(t, 200)
-	p := Start(t, again(upTo(2), Whole(bad.Port(), good)))
+	p := Start(t, again(upTo(2), RootSite(bad.Port(), good)))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != 503 {
 		t.Error(res.Status)
 	}
@@ -333,19 +333,19 @@ func TestBodyIsReplayedUpToSizeLimit(t *testing.T) {
 				w.WriteHeader(http.StatusServiceUnavailable)
 			})
 			good, _ := answers(t, 200)
-			p := Start(t, again(upTo(1), Whole(PortOf(bad), good)))
+			p := Start(t, again(upTo(1), RootSite(PortOf(bad), good)))
 			body := strings.Repeat("x", u.size)
 			w := Connect(t, p)
 			if u.chunked {
-				w.Say("PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
+				w.Send("PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
 			} else {
-				w.Say(fmt.Sprintf("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", u.size))
+				w.Send(fmt.Sprintf("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", u.size))
 			}
 			<-begun
 			if u.chunked {
-				w.Say(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", u.size, body))
+				w.Send(fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", u.size, body))
 			} else {
-				w.Say(body)
+				w.Send(body)
 			}
 			res, err := http.ReadResponse(w.In, nil)
 			if err != nil {
@@ -367,12 +367,12 @@ func TestBodySentAfterEarlyFailureIsReplayed(t *testing.T) {
 		close(answered)
 	})
 	good, _ := answers(t, 200)
-	p := Start(t, again(upTo(1), Whole(bad.Port(), good)))
+	p := Start(t, again(upTo(1), RootSite(bad.Port(), good)))
 	w := Connect(t, p)
-	w.Say("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\n")
+	w.Send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\n")
 	<-answered
 	p.Backends[0].SetVerdict(upstream.Verdict{State: upstream.Unhealthy})
-	w.Say("bodyGET / HTTP/1.1\r\nHost: a\r\n\r\n") // the client's connection stays open for the next request
+	w.Send("bodyGET / HTTP/1.1\r\nHost: a\r\n\r\n") // the client's connection stays open for the next request
 	for _, want := range []string{"body", ""} {
 		res, err := http.ReadResponse(w.In, nil)
 		if err != nil {
@@ -393,9 +393,9 @@ func TestIncompleteBodyIsNotReplayed(t *testing.T) {
 		io.Copy(io.Discard, c)
 	})
 	good, asked := answers(t, 200)
-	p := Start(t, again(upTo(1), Whole(bad.Port(), good)))
+	p := Start(t, again(upTo(1), RootSite(bad.Port(), good)))
 	w := Connect(t, p)
-	w.Say("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbo")
+	w.Send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbo")
 	<-answered
 	w.Conn.Close()
 	testenv.Eventually(t, "the end of the request", func() bool {
@@ -410,7 +410,7 @@ func TestHTTP2BodyIsReplayed(t *testing.T) {
 	for _, size := range []int{1, 1000, proxy.MaxKept, proxy.MaxKept + 1} {
 		bad, _ := answers(t, 503)
 		good, asked := answers(t, 200)
-		_, c, base := StartHTTP2(t, again(upTo(1), Whole(bad, good)))
+		_, c, base := StartHTTP2(t, again(upTo(1), RootSite(bad, good)))
 		body := strings.Repeat("x", size)
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPut, base+"/", strings.NewReader(body))
 		if err != nil {

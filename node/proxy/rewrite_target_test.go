@@ -94,7 +94,7 @@ func TestInvalidRewrittenTargetIsRefused(t *testing.T) {
 		{queried("", "q={path}{path}"), "/" + strings.Repeat("x", http1.MaxTarget/2), 414},
 	} {
 		w := Connect(t, Start(t, withTarget("/", c.rewrite, b.Port())))
-		w.Say("GET " + c.asked + " HTTP/1.1\r\nHost: [::1]\r\n\r\n")
+		w.Send("GET " + c.asked + " HTTP/1.1\r\nHost: [::1]\r\n\r\n")
 		if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != c.want {
 			t.Errorf("%v: %.40s: %v, %v", c.rewrite, c.asked, res, err)
 		}
@@ -125,7 +125,7 @@ func TestURLsOfRewrittenPaths(t *testing.T) {
 		{moved, "/api/users", "/login", "/admin", "/api/login", "/api/admin"},
 	} {
 		b, _ := Scripted(t, Serve("HTTP/1.1 302 Found\r\nContent-Length: 0\r\nLocation: "+c.location+"\r\nSet-Cookie: a=b; Path="+c.cookie+"\r\n\r\n"))
-		c.site.Backends = Whole(b.Port()).Backends
+		c.site.Backends = RootSite(b.Port()).Backends
 		head := Start(t, c.site).RoundTrip(t, "GET "+c.asked+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		if got := Fields(head, "Location"); !slices.Equal(got, []string{c.wantLocation}) {
 			t.Errorf("%s: Location %s is %q, want %s", c.asked, c.location, got, c.wantLocation)
@@ -159,9 +159,9 @@ func TestDestinationIsRewrittenLikeThePath(t *testing.T) {
 func TestPartsOfHeaderFieldsAreReplaced(t *testing.T) {
 	b, _ := Scripted(t, func(w *Wire) {
 		w.Head("GET")
-		w.Say("HTTP/1.1 200 OK\r\nContent-Length: 0\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2; Secure\r\nX-Old: x\r\n\r\n")
+		w.Send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2; Secure\r\nX-Old: x\r\n\r\n")
 	})
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.ResponseHeaders = &resourcev1.FieldEdits{Remove: []string{"x-old"}, Replace: []*resourcev1.FieldReplacement{
 		{Name: "Set-Cookie", Regex: "^([^;]*)$", To: "{1}; Secure"},
 		{Name: "X-Old", Regex: "x", To: "y"},
@@ -171,7 +171,7 @@ func TestPartsOfHeaderFieldsAreReplaced(t *testing.T) {
 		t.Errorf("%q in\n%s", got, head)
 	}
 	recorder := nodetest.NewRecorder(t, EmptyAnswer)
-	s = Whole(recorder.Port())
+	s = RootSite(recorder.Port())
 	s.Route.RequestHeaders = &resourcev1.FieldEdits{Replace: []*resourcev1.FieldReplacement{{Name: "destination", Regex: "^https://(?P<name>[^/]+)", To: "http://{name}:{client_ip}"}}}
 	for sent, want := range map[string]string{"https://a/b": "http://a:127.0.0.1/b", "/b": "/b"} {
 		Start(t, s).RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nDestination: "+sent+"\r\nConnection: close\r\n\r\n")
@@ -189,7 +189,7 @@ func TestVariablesInBodies(t *testing.T) {
 	} {
 		s := Site{Route: &resourcev1.Route{Path: "/", Match: resourcev1.PathMatch_PATH_MATCH_PREFIX, RespondVariables: true, Respond: &resourcev1.Respond{Status: 200, Body: c.body, ContentType: c.media}}}
 		w := Connect(t, Start(t, s))
-		w.Say("GET /a?\"<b>' HTTP/1.1\r\nHost: x\r\n\r\n")
+		w.Send("GET /a?\"<b>' HTTP/1.1\r\nHost: x\r\n\r\n")
 		w.Want("GET", 200, c.want)
 	}
 }

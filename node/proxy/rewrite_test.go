@@ -51,7 +51,7 @@ func TestRewrittenPathNotNormalizedGets400(t *testing.T) {
 	} {
 		p := Start(t, rewritten(c.expression, c.template, b.Port()))
 		w := Connect(t, p)
-		w.Say("GET " + c.asked + " HTTP/1.1\r\nHost: x\r\n\r\n")
+		w.Send("GET " + c.asked + " HTTP/1.1\r\nHost: x\r\n\r\n")
 		if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 400 {
 			t.Errorf("%s to %s: %s: %v, %v", c.expression, c.template, c.asked, res, err)
 		}
@@ -67,9 +67,9 @@ func TestRewrittenPathDoesNotAffectNextRequest(t *testing.T) {
 	plain := To("/plain", recorder.Port())
 	p := Start(t, rewritten("^/a", "/b", b.Port()), plain)
 	w := Connect(t, p)
-	w.Say(Ask("/a"))
+	w.Send(RawGet("/a"))
 	w.Want("GET", 200, "")
-	w.Say(Ask("/plain/x"))
+	w.Send(RawGet("/plain/x"))
 	w.Want("GET", 200, "")
 	if got, _, _ := strings.Cut(recorder.Head(t), " HTTP/1.1\r\n"); got != "GET /x" {
 		t.Errorf("got %s", got)
@@ -91,7 +91,7 @@ func TestPathRewriteDoesNotAllocate(t *testing.T) {
 func TestRewrittenPathTooLongGets414(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	w := Connect(t, StartWith(t, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, rewritten("^/", "/a{path}{path}", b.Port())))
-	w.Say(Ask("/" + strings.Repeat("x", http1.MaxTarget/2)))
+	w.Send(RawGet("/" + strings.Repeat("x", http1.MaxTarget/2)))
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 414 || b.Requests() != 0 {
 		t.Errorf("%v, %v; the backend received %d requests", res, err, b.Requests())
 	}

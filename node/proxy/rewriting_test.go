@@ -56,7 +56,7 @@ func TestEditedRequestHeadSentToBackend(t *testing.T) {
 
 func TestHeaderTemplateWithEmptyQuery(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.RequestHeaders = edits("=X-Query: {query} ", "=X-Both:  a {query}", "=X-Target: {path}?{query}")
 	p := Start(t, s)
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -73,7 +73,7 @@ func TestHeaderTemplateWithEmptyQuery(t *testing.T) {
 
 func TestInvalidForwardedHostIsIgnored(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.RequestHeaders = edits("=Host: {host}")
 	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, s)
 	for sent, want := range map[string]string{"shop.example.com:81": "shop.example.com", "[::1]:81": "[::1]", "a b": "x", "a@b": "x", "a/b": "x"} {
@@ -90,7 +90,7 @@ func TestLocationWithEditedHostIsRewritten(t *testing.T) {
 	s.Route.RequestHeaders = edits("=Host: in.example.com")
 	p := Start(t, s)
 	w := Connect(t, p)
-	w.Say("GET /api HTTP/1.1\r\nHost: shop.example.com\r\n\r\n")
+	w.Send("GET /api HTTP/1.1\r\nHost: shop.example.com\r\n\r\n")
 	if got := w.Want("GET", 302, "").Header.Get("Location"); got != "http://shop.example.com/api/x" {
 		t.Errorf("Location: %s", got)
 	}
@@ -98,25 +98,25 @@ func TestLocationWithEditedHostIsRewritten(t *testing.T) {
 
 func TestEditedRequestHeadTooLongIs431(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.RequestHeaders = edits("=A: " + strings.Repeat("{path}", 16))
 	p := Start(t, s)
 	w := Connect(t, p)
-	w.Say("GET /" + strings.Repeat("x", 20<<10) + " HTTP/1.1\r\nHost: x\r\n\r\n")
+	w.Send("GET /" + strings.Repeat("x", 20<<10) + " HTTP/1.1\r\nHost: x\r\n\r\n")
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 431 || b.Requests() != 0 {
 		t.Errorf("%v, %v; the backend received %d requests", res, err, b.Requests())
 	}
-	w.Say(Ask("/short"))
+	w.Send(RawGet("/short"))
 	w.Want("GET", 200, "")
 }
 
 func TestInterimResponsesAreNotEdited(t *testing.T) {
 	b, _ := Scripted(t, Serve("HTTP/1.1 103 Early Hints\r\nX-Own: 1\r\n\r\n"+EmptyAnswer))
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.ResponseHeaders = edits("=X-Own: 2")
 	p := Start(t, s)
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	if head := w.Head("HTTP/1.1 103 "); !slices.Equal(Fields(head, "X-Own"), []string{"1"}) {
 		t.Errorf("%q", head)
 	}
@@ -127,21 +127,21 @@ func TestInterimResponsesAreNotEdited(t *testing.T) {
 
 func TestHandshakesOfWebSocketsAreEdited(t *testing.T) {
 	b, _ := Scripted(t, Serve("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nServer: x\r\n\r\n"))
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.ResponseHeaders = edits("-server", "=X-Own: 2")
 	w := Connect(t, Start(t, s))
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 	if head := w.Head("HTTP/1.1 101 "); Fields(head, "Server") != nil || !slices.Equal(Fields(head, "X-Own"), []string{"2"}) {
 		t.Errorf("%q", head)
 	}
 }
 
 func TestErrorResponsesOfProxyAreNotEdited(t *testing.T) {
-	s := Whole(ClosedPort(t))
+	s := RootSite(ClosedPort(t))
 	s.Route.ResponseHeaders = edits("=Cache-Control: max-age=3600")
 	p := Start(t, s)
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 502 || res.Header.Get("Cache-Control") != "no-store" {
 		t.Errorf("%v, %v", res, err)
 	}
@@ -186,16 +186,16 @@ func TestRedirectKeepsConnectionOpen(t *testing.T) {
 	p := Start(t, answersItself("/", &resourcev1.Route{Redirect: &resourcev1.Redirect{To: "https://example.com{path}", Status: 308}}))
 	w := Connect(t, p)
 	for range 2 {
-		w.Say(Ask("/a?b"))
+		w.Send(RawGet("/a?b"))
 		if head := w.Head("HTTP/1.1 308 Permanent Redirect\r\n"); len(Fields(head, "Date")) != 1 || len(Lines(head)) != 4 ||
 			!slices.Equal(Fields(head, "Location"), []string{"https://example.com/a?b"}) || !slices.Equal(Fields(head, "Content-Length"), []string{"0"}) {
 			t.Errorf("%q", head)
 		}
 	}
-	w.Say("POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc" + Ask("/b"))
+	w.Send("POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc" + RawGet("/b"))
 	w.Head("HTTP/1.1 308 ")
 	w.Head("HTTP/1.1 308 ") // the proxy skipped the request body
-	w.Say("POST /a HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n")
+	w.Send("POST /a HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n")
 	if head := w.Head("HTTP/1.1 308 "); !slices.Equal(Fields(head, "Connection"), []string{"close"}) {
 		t.Errorf("%q", head)
 	}
@@ -237,7 +237,7 @@ func TestFixedResponse204HasNoContentLength(t *testing.T) {
 	for range 2 {
 		p := Start(t, answersItself("/", &resourcev1.Route{Respond: &resourcev1.Respond{Status: 204}}))
 		w := Connect(t, p)
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		if head := w.Head("HTTP/1.1 204 No Content\r\n"); len(Lines(head)) != 2 || len(Fields(head, "Date")) != 1 {
 			t.Errorf("%q", head)
 		}
@@ -257,7 +257,7 @@ const chunks = "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n
 
 // limited returns a site that accepts request bodies of up to most bytes.
 func limited(most uint64, ports ...uint32) Site {
-	s := Whole(ports...)
+	s := RootSite(ports...)
 	s.Route.MaxBodyBytes = most
 	return s
 }
@@ -266,9 +266,9 @@ func TestBodyWithinLimitIsForwarded(t *testing.T) {
 	b := Mirror(t)
 	p := Start(t, limited(10, b.Port()))
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n0123456789")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n0123456789")
 	w.Want("POST", 200, "POST / 0123456789")
-	w.Say(chunks + "5\r\n01234\r\n1;ext=1\r\n5\r\n4\r\n6789\r\n0\r\nX-Trailer: of more than ten bytes\r\n\r\n")
+	w.Send(chunks + "5\r\n01234\r\n1;ext=1\r\n5\r\n4\r\n6789\r\n0\r\nX-Trailer: of more than ten bytes\r\n\r\n")
 	w.Want("POST", 200, "POST / 0123456789")
 }
 
@@ -280,7 +280,7 @@ func TestContentLengthOverLimitIs413(t *testing.T) {
 		"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 11\r\nExpect: 100-continue\r\n\r\n",
 	} {
 		w := Connect(t, p)
-		w.Say(raw)
+		w.Send(raw)
 		if res, body, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 413 || !strings.HasPrefix(body, "The body of the request is too long. ") {
 			t.Errorf("%v %q, %v", res, body, err)
 		}
@@ -298,8 +298,8 @@ func TestChunkedBodyOverLimitIs413(t *testing.T) {
 	})
 	p := Start(t, limited(10, b.Port()))
 	w := Connect(t, p)
-	w.Say(chunks + "8\r\n01234567\r\n")
-	w.Say("3\r\n")
+	w.Send(chunks + "8\r\n01234567\r\n")
+	w.Send("3\r\n")
 	res, body, err := w.ReadResponse("POST")
 	if err != nil || res.StatusCode != 413 || !res.Close || !strings.HasPrefix(body, "The body of the request is too long. ") {
 		t.Errorf("%v %q, %v", res, body, err)
@@ -317,12 +317,12 @@ func TestBodyOverLimitAbortsStartedResponse(t *testing.T) {
 	})
 	p := Start(t, limited(10, b.Port()))
 	w := Connect(t, p)
-	w.Say(chunks + "1\r\n0\r\n")
+	w.Send(chunks + "1\r\n0\r\n")
 	w.Head("HTTP/1.1 200 ")
 	if got := w.ReadString(4); got != "0123" {
 		t.Errorf("%q", got)
 	}
-	w.Say("a\r\n")
+	w.Send("a\r\n")
 	if rest, err := io.ReadAll(w.In); len(rest) > 0 {
 		t.Errorf("%q, %v", rest, err)
 	}

@@ -19,12 +19,12 @@ func TestPathTooLongForRegexRoutesGets431(t *testing.T) {
 	}
 	p := Start(t, sites...)
 	w := Connect(t, p)
-	w.Say("GET /" + strings.Repeat("a", 30<<10) + " HTTP/1.1\r\nHost: x\r\n\r\n")
+	w.Send("GET /" + strings.Repeat("a", 30<<10) + " HTTP/1.1\r\nHost: x\r\n\r\n")
 	if r, body, err := w.ReadResponse(http.MethodGet); err != nil || r.StatusCode != http.StatusRequestHeaderFieldsTooLarge ||
 		!strings.HasPrefix(body, "The request is too long to be compared with the routes.") {
 		t.Errorf("%d, %q, %v", r.StatusCode, body, err)
 	}
-	w.Say(Ask("/a"))
+	w.Send(RawGet("/a"))
 	if r, body, err := w.ReadResponse(http.MethodGet); err != nil || r.StatusCode != http.StatusNotFound {
 		t.Errorf("%d, %q, %v", r.StatusCode, body, err)
 	}

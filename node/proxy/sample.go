@@ -24,9 +24,9 @@ func (rec *recorder) key() *recentrequests.Key {
 		Host: rec.ctx.Target.Host, Path: rec.ctx.Target.Path, Encrypted: rec.cameEncrypted(),
 	}
 	for i := range r.Len() {
-		k.AddField(rec.table.Asked, r.Name(i), r.Value(i))
+		k.AddField(rec.table.Sampled, r.Name(i), r.Value(i))
 	}
 	query, _ := r.Query()
-	k.AddQuery(rec.table.Asked, query)
+	k.AddQuery(rec.table.Sampled, query)
 	return k
 }

@@ -66,7 +66,7 @@ func TestServerNameFollowsHost(t *testing.T) {
 			[]string{"www.shop.example www.shop.example", "www.shop.example www.shop.example", "www.shop.example www.shop.example"}},
 	} {
 		b := newNamed(t, map[string]tls.Certificate{"www.shop.example": shop, "other.example": other}, own)
-		s := Whole(PortOf(b.Server))
+		s := RootSite(PortOf(b.Server))
 		s.Route.PreserveHost = true
 		s.Backends[0].Host, s.Backends[0].TLS = "localhost", &resourcev1.BackendTls{CaPem: authority.PEM}
 		c.change(s.Route, s.Backends[0].TLS)

@@ -44,7 +44,7 @@ func (s files) Serve(c *filter.Context) *filter.Response {
 
 func TestSourceStreamsOrFallsThrough(t *testing.T) {
 	source := files{lines(10_000), make(chan struct{}, 1)}
-	site := compressing(Whole(Answering(t, Sized("backend")).Port()))
+	site := compressing(RootSite(Answering(t, Sized("backend")).Port()))
 	site.Route.SecurityHeaders = true
 	one := Start(t, site)
 	two, client2, url2 := StartHTTP2(t, site)
@@ -72,7 +72,7 @@ func TestSourceStreamsOrFallsThrough(t *testing.T) {
 	}
 
 	w := Connect(t, one)
-	w.Say("HEAD /sized HTTP/1.1\r\nHost: x\r\n\r\n" + Ask("/broken"))
+	w.Send("HEAD /sized HTTP/1.1\r\nHost: x\r\n\r\n" + RawGet("/broken"))
 	if got := w.Want("HEAD", 200, "").ContentLength; got != int64(len(source.body)) {
 		t.Errorf("HEAD: Content-Length = %d, want %d", got, len(source.body))
 	}

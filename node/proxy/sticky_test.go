@@ -26,7 +26,7 @@ func stickyOf(t testing.TB, n int, s *resourcev1.Sticky) Site {
 	for i := range n {
 		ports = append(ports, PortOf(Backend(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, string(rune('a'+i))) })))
 	}
-	one := Whole(ports...)
+	one := RootSite(ports...)
 	one.Route.Sticky = s
 	return one
 }
@@ -79,7 +79,7 @@ func TestStickyCookieOverTLSIsSecure(t *testing.T) {
 	front, client := Secure(t)
 	p := StartWith(t, Settings{TLS: front}, stickyOf(t, 1, hourly))
 	w := ConnectTLS(t, p, client)
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 	if head := w.Head("HTTP/1.1 200 "); !strings.Contains(head, "SameSite=Lax; Secure\r\n") {
 		t.Error(head)
 	}
@@ -117,7 +117,7 @@ func TestStickyClientOfClosedBackendGetsNewCookie(t *testing.T) {
 		servers = append(servers, Backend(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, string(rune('a'+i))) }))
 		ports = append(ports, PortOf(servers[i]))
 	}
-	s := Whole(ports...)
+	s := RootSite(ports...)
 	s.Route.Sticky = hourly
 	p := Start(t, s)
 	name, set := visit(t, p, "")
@@ -195,10 +195,10 @@ func TestRoutesToSameBackendsShareStickyCookie(t *testing.T) {
 
 func TestInterimResponseSetsNoStickyCookie(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.Sticky = hourly
 	w := Connect(t, Start(t, s))
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 	if head := w.Head("HTTP/1.1 103 "); strings.Contains(head, "Set-Cookie") {
 		t.Error(head)
 	}
@@ -294,14 +294,14 @@ func TestSlowUploadDoesNotCountAsBackendLatency(t *testing.T) {
 			fmt.Fprint(w, string(rune('a'+i)))
 		})))
 	}
-	s := Whole(ports...)
+	s := RootSite(ports...)
 	s.Picks.Balancing = &resourcev1.LoadBalancing{Policy: resourcev1.BalancingPolicy_BALANCING_POLICY_P2C_EWMA}
 	s.Picks.Random = func() uint64 { return 0 }
 	p := Start(t, s)
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\nConnection: close\r\n\r\n")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\nConnection: close\r\n\r\n")
 	<-begun
-	w.Say("late")
+	w.Send("late")
 	_, uploadedTo, err := w.ReadResponse(http.MethodPost)
 	if err != nil {
 		t.Fatal(err)

@@ -21,9 +21,9 @@ import (
 func TestResponseTimeoutKeepsClientConnection(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended), Serve(Sized("fast")))
-	p := Start(t, answersWithin(Timeout, Whole(b.Port())))
+	p := Start(t, answersWithin(Timeout, RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say(Ask("/") + Ask("/"))
+	w.Send(RawGet("/") + RawGet("/"))
 	p.Expire(t, deadline.PhaseResponse)
 	if res, body, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 || res.Close || !strings.Contains(body, "did not respond in time") {
 		t.Fatal(res, body, err)
@@ -35,16 +35,16 @@ func TestResponseTimeoutKeepsClientConnection(t *testing.T) {
 func TestResponseTimeoutStartsAfterUpload(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended))
-	p := Start(t, answersWithin(Timeout, Whole(b.Port())))
+	p := Start(t, answersWithin(Timeout, RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n")
 	testenv.Eventually(t, "the backend has a connection", func() bool { return p.Backends[0].Counters().Open == 1 })
 	p.Advance(2 * Timeout)
 	p.Advance(0) // the sweep that saw the new time is over
 	if n := p.Backends[0].Counters().Open; n != 1 {
 		t.Fatalf("%d backend connections, want 1: the response timeout expired during the upload", n)
 	}
-	w.Say("ab")
+	w.Send("ab")
 	p.Expire(t, deadline.PhaseResponse)
 	if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 504 {
 		t.Error(res, err)
@@ -61,9 +61,9 @@ func TestStalledUploadIs408(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ended := make(chan struct{})
 			b, conns := Scripted(t, Silence(ended))
-			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 			w := Connect(t, p)
-			w.Say("PUT / HTTP/1.1\r\nHost: x\r\n" + body)
+			w.Send("PUT / HTTP/1.1\r\nHost: x\r\n" + body)
 			p.Expire(t, deadline.PhaseUpload)
 			if res, text, err := w.ReadResponse("PUT"); err != nil || res.StatusCode != 408 || !res.Close {
 				t.Error(res, text, err)
@@ -84,10 +84,10 @@ func TestBackendThatDoesNotReadUploadIs504(t *testing.T) {
 	release := make(chan struct{})
 	b, _ := Scripted(t, func(*Wire) { <-release })
 	t.Cleanup(func() { close(release) })
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 	w := Connect(t, p)
 	const size = 1 << 30 // more than the socket buffers hold
-	w.Say(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", size))
+	w.Send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", size))
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
@@ -116,16 +116,16 @@ func TestBackendThatDoesNotReadUploadKeepsClientConnection(t *testing.T) {
 		ours, theirs := net.Pipe()
 		backends.Go(func() { (<-pipes)(NewWire(t, theirs)) })
 		return ours, nil
-	}}, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(1)))
+	}}, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(1)))
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
 	Wait(t, "the backend receives the request", asked)
-	w.Say("abc")
+	w.Send("abc")
 	p.Expire(t, deadline.PhaseUpload)
 	if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 504 || res.Close {
 		t.Fatal(res, err)
 	}
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "next")
 }
 
@@ -141,9 +141,9 @@ func TestStalledResponseIsAborted(t *testing.T) {
 				io.WriteString(w, answer)
 				Silence(ended)(w)
 			})
-			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 			w := Connect(t, p)
-			w.Say(Ask("/"))
+			w.Send(RawGet("/"))
 			p.Expire(t, deadline.PhaseBody)
 			if res, body, err := w.ReadResponse("GET"); res == nil || err == nil {
 				t.Errorf("the truncated response looks complete: %q", body)
@@ -164,9 +164,9 @@ func TestClientThatDoesNotReadIsDisconnected(t *testing.T) {
 		fmt.Fprintf(w, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", int64(1)<<40)
 		io.CopyN(w, &Zeros{Left: 1 << 40}, 1<<40)
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Head("HTTP/1.1 200 ")
 	p.Expire(t, deadline.PhaseBody)
 	Wait(t, "the backend's connection ends", ended)
@@ -180,9 +180,9 @@ func TestRequestTimeout(t *testing.T) {
 	t.Run("before the response is 504", func(t *testing.T) {
 		ended := make(chan struct{})
 		b, _ := Scripted(t, Silence(ended), Serve(Sized("fast")))
-		p := Start(t, Within(limits, Whole(b.Port())))
+		p := Start(t, Within(limits, RootSite(b.Port())))
 		w := Connect(t, p)
-		w.Say(Ask("/") + Ask("/"))
+		w.Send(RawGet("/") + RawGet("/"))
 		p.Expire(t, deadline.PhaseResponse)
 		if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 {
 			t.Fatal(res, err)
@@ -200,9 +200,9 @@ func TestRequestTimeout(t *testing.T) {
 				}
 			}
 		})
-		p := Start(t, Within(limits, Whole(b.Port())))
+		p := Start(t, Within(limits, RootSite(b.Port())))
 		w := Connect(t, p)
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		w.In.Peek(1) // the response has begun
 		p.Advance(Timeout)
 		if res, body, err := w.ReadResponse("GET"); res == nil || err == nil {
@@ -212,9 +212,9 @@ func TestRequestTimeout(t *testing.T) {
 	t.Run("during the upload is 504", func(t *testing.T) {
 		ended := make(chan struct{})
 		b, _ := Scripted(t, Silence(ended))
-		p := Start(t, Within(limits, Whole(b.Port())))
+		p := Start(t, Within(limits, RootSite(b.Port())))
 		w := Connect(t, p)
-		w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc")
+		w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc")
 		p.Expire(t, deadline.PhaseUpload)
 		if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 504 || !res.Close {
 			t.Error(res, err)
@@ -231,9 +231,9 @@ func TestConnectTimeout(t *testing.T) {
 		limit = time.Until(deadline)
 		<-ctx.Done()
 		return nil, context.Cause(ctx)
-	}}, Within(&resourcev1.Timeouts{Connect: Seconds(connect)}, Whole(1)))
+	}}, Within(&resourcev1.Timeouts{Connect: Seconds(connect)}, RootSite(1)))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != http.StatusGatewayTimeout {
 		t.Error(res, err)
 	}
@@ -257,9 +257,9 @@ func TestConnectIsCanceledWithRequest(t *testing.T) {
 				<-ctx.Done()
 				close(ended)
 				return nil, context.Cause(ctx)
-			}}, Within(c.limits, Whole(1)))
+			}}, Within(c.limits, RootSite(1)))
 			w := Connect(t, p)
-			w.Say(Ask("/"))
+			w.Send(RawGet("/"))
 			Wait(t, "the connect begins", begun)
 			if c.gone {
 				w.Close()
@@ -277,14 +277,14 @@ func TestHeadTimeoutIs408(t *testing.T) {
 	for name, s := range map[string]Settings{"plain": {}, "TLS": {TLS: front}} {
 		t.Run(name, func(t *testing.T) {
 			s.Options.HeadTimeout = Timeout
-			p := StartWith(t, s, Whole(Mirror(t).Port()))
-			for _, before := range []string{"", Ask("/1")} {
+			p := StartWith(t, s, RootSite(Mirror(t).Port()))
+			for _, before := range []string{"", RawGet("/1")} {
 				for _, part := range []string{"G", "\r\n", "GET / HTTP/1.1\r\nHost: x\r\nX-Half"} {
 					w := Connect(t, p)
 					if s.TLS != nil {
 						w = ConnectTLS(t, p, client)
 					}
-					w.Say(before + part)
+					w.Send(before + part)
 					if before != "" {
 						w.Want("GET", 200, "GET /1")
 					}
@@ -302,14 +302,14 @@ func TestHeadTimeoutIs408(t *testing.T) {
 func TestResponseTimeoutDoesNotAffectNextHead(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended))
-	p := Start(t, answersWithin(Timeout, Whole(b.Port())))
+	p := Start(t, answersWithin(Timeout, RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	p.Expire(t, deadline.PhaseResponse)
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 {
 		t.Fatal(res, err)
 	}
-	w.Say("GET / HT")
+	w.Send("GET / HT")
 	w.Conn.(*net.TCPConn).CloseWrite()
 	w.Ended() // no 408: the client closed the connection before the head timeout
 }
@@ -319,8 +319,8 @@ func TestIdleConnectionIsClosedWithoutResponse(t *testing.T) {
 	for name, s := range map[string]Settings{"plain": {}, "TLS": {TLS: front}} {
 		t.Run(name, func(t *testing.T) {
 			s.Options.IdleTimeout = Timeout
-			p := StartWith(t, s, Whole(Mirror(t).Port()))
-			for _, before := range []string{"", Ask("/1")} {
+			p := StartWith(t, s, RootSite(Mirror(t).Port()))
+			for _, before := range []string{"", RawGet("/1")} {
 				w := Connect(t, p)
 				if s.TLS != nil {
 					w = ConnectTLS(t, p, client)
@@ -328,7 +328,7 @@ func TestIdleConnectionIsClosedWithoutResponse(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				w.Say(before)
+				w.Send(before)
 				if before != "" {
 					w.Want("GET", 200, "GET /1")
 				}
@@ -341,10 +341,10 @@ func TestIdleConnectionIsClosedWithoutResponse(t *testing.T) {
 
 func TestLongIdleConnectionStaysUsable(t *testing.T) {
 	// Wait until the connection counts as idle and is checked less often.
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	w := Connect(t, p)
 	for i := range 2 {
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		w.Want("GET", 200, "GET /")
 		if i == 0 {
 			begun := p.Server.Now()
@@ -361,9 +361,9 @@ func TestWebSocketIdleTimeout(t *testing.T) {
 		Silence(ended)(w)
 	})
 	limits := &resourcev1.Timeouts{Request: Seconds(time.Hour), WebsocketIdle: Seconds(time.Millisecond)}
-	p := Start(t, Within(limits, Whole(b.Port())))
+	p := Start(t, Within(limits, RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say(raw)
+	w.Send(raw)
 	w.Head("HTTP/1.1 101 ")
 	w.Ended()
 	Wait(t, "the backend's connection ends", ended)

@@ -69,7 +69,7 @@ func TestBackendCertificateIsVerified(t *testing.T) {
 	b.TLS = &tls.Config{Certificates: []tls.Certificate{authority.Issue(t, "127.0.0.1").TLS}}
 	b.StartTLS()
 	t.Cleanup(b.Close)
-	s := Site{Route: Whole().Route, Backends: []upstream.Spec{{Host: "127.0.0.1", Port: PortOf(b), TLS: &resourcev1.BackendTls{CaPem: other.PEM}}}}
+	s := Site{Route: RootSite().Route, Backends: []upstream.Spec{{Host: "127.0.0.1", Port: PortOf(b), TLS: &resourcev1.BackendTls{CaPem: other.PEM}}}}
 	p := Start(t, s)
 	_, res, err := new(websocket.Dialer).DialContext(t.Context(), "ws://"+p.Address+"/", nil)
 	if err == nil || res == nil || res.StatusCode != http.StatusBadGateway {
@@ -88,7 +88,7 @@ func TestRefusedUpgradeIsForwardedUnchanged(t *testing.T) {
 		w.WriteHeader(http.StatusUpgradeRequired)
 		io.WriteString(w, "not like this")
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	_, res, err := new(websocket.Dialer).DialContext(t.Context(), "ws://"+p.Address+"/", nil)
 	if !errors.Is(err, websocket.ErrBadHandshake) {
 		t.Fatal(err)
@@ -100,15 +100,15 @@ func TestRefusedUpgradeIsForwardedUnchanged(t *testing.T) {
 }
 
 func TestUpgradeRequiredResponseKeepsConnectionOptions(t *testing.T) {
-	p := Start(t, Whole(Answering(t, "HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\nUpgrade: x/1\r\nContent-Length: 0\r\n\r\n").Port()))
+	p := Start(t, RootSite(Answering(t, "HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\nUpgrade: x/1\r\nContent-Length: 0\r\n\r\n").Port()))
 	for request, want := range map[string]string{
-		Ask("/"): "Upgrade",
+		RawGet("/"): "Upgrade",
 		"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n": "close, Upgrade",
 		"GET / HTTP/1.0\r\n\r\n":                                 "close, Upgrade",
 		"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n":       "keep-alive, Upgrade",
 	} {
 		w := Connect(t, p)
-		w.Say(request)
+		w.Send(request)
 		head := w.Head("HTTP/1.1 426 ")
 		if got := Fields(head, "Connection"); !slices.Equal(got, []string{want}) || Fields(head, "Upgrade") == nil {
 			t.Errorf("%q: response %q, want Connection: %s", request, head, want)
@@ -131,7 +131,7 @@ func TestUpgradeTunnelSupportsHalfClose(t *testing.T) {
 		everything, err := io.ReadAll(in) // until the client closes its side
 		fmt.Fprintf(c, "%d bytes, %v: %s", len(everything), err, everything)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := nodetest.Dial(t, p.Address)
 	io.WriteString(c, raw+"early from client, ")
 	in := bufio.NewReader(c)
@@ -161,7 +161,7 @@ func TestUpgradeIsRetriedOnAnotherBackend(t *testing.T) {
 	silent := nodetest.NewRawBackend(t, func(c net.Conn) { nodetest.ReadHead(bufio.NewReader(c)) })
 	good := nodetest.NewRawBackend(t, Once(switched))
 	for name, port := range map[string]uint32{"refused connection": ClosedPort(t), "closed without a response": silent.Port()} {
-		p := Start(t, Whole(port, good.Port()))
+		p := Start(t, RootSite(port, good.Port()))
 		for range 2 {
 			if answer := p.RoundTrip(t, raw); !strings.HasPrefix(answer, "HTTP/1.1 101 ") {
 				t.Errorf("%s: %q", name, answer)
@@ -184,7 +184,7 @@ func TestFailedUpgrade(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := nodetest.NewRawBackend(t, c.serve)
-			p := Start(t, answersWithin(200*time.Millisecond, Whole(b.Port())))
+			p := Start(t, answersWithin(200*time.Millisecond, RootSite(b.Port())))
 			conn := nodetest.Dial(t, p.Address)
 			io.WriteString(conn, raw)
 			head, err := nodetest.ReadHead(bufio.NewReader(conn))
@@ -204,7 +204,7 @@ func TestUpgradeWithBody(t *testing.T) {
 		io.WriteString(c, switched+"got "+string(body)+"\n")
 		io.Copy(c, in)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := nodetest.Dial(t, p.Address)
 	io.WriteString(c, "POST /exec HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 4\r\n\r\nbodytunnel")
 	in := bufio.NewReader(c)
@@ -223,7 +223,7 @@ func TestUpgradeRefusedDuringBodyClosesConnection(t *testing.T) {
 		io.WriteString(c, "HTTP/1.1 403 No\r\nContent-Length: 2\r\n\r\nno")
 		io.Copy(io.Discard, c)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := nodetest.Dial(t, p.Address)
 	io.WriteString(c, "POST /exec HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 1000\r\n\r\nsome")
 	in := bufio.NewReader(c)
@@ -235,7 +235,7 @@ func TestUpgradeRefusedDuringBodyClosesConnection(t *testing.T) {
 
 func TestInvalidUpgradeIsForwardedWithoutUpgrade(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	for _, request := range []string{
 		"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nUpgrade: websocket\r\n\r\n",
 		"GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings, close\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n\r\n",
@@ -263,7 +263,7 @@ func TestClientDisconnectCancelsUpgrade(t *testing.T) {
 		io.Copy(io.Discard, c)
 		close(ended)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := nodetest.Dial(t, p.Address)
 	io.WriteString(c, raw)
 	<-asked
@@ -289,7 +289,7 @@ func TestHTTP2ClientWithHTTP1Backend(t *testing.T) {
 	}
 	// A truncated response must reset the stream, not end it.
 	cut := Answering(t, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
-	p = StartWith(t, Settings{TLS: front}, Whole(cut.Port()))
+	p = StartWith(t, Settings{TLS: front}, RootSite(cut.Port()))
 	res, err := c.Get("https://" + p.Address + "/")
 	if err != nil {
 		t.Fatal(err)

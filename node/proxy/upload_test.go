@@ -37,7 +37,7 @@ func TestUploadContinuesAfterEarlyResponse(t *testing.T) {
 				}
 			}
 		})
-		return Start(t, Whole(b.Port())), got
+		return Start(t, RootSite(b.Port())), got
 	}
 	large := Incompressible(5, LargeSize)
 	for name, c := range map[string]struct{ first, rest, want string }{
@@ -49,11 +49,11 @@ func TestUploadContinuesAfterEarlyResponse(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p, got := early(t)
 			w := Connect(t, p)
-			w.Say(c.first)
+			w.Send(c.first)
 			if res := w.Want("POST", 200, "early"); res.Close {
 				t.Error("the early response closes the client's connection")
 			}
-			w.Say(c.rest + Ask("/next"))
+			w.Send(c.rest + RawGet("/next"))
 			if body := <-got; body != c.want {
 				t.Errorf("the backend received %.60q, %d bytes", body, len(body))
 			}
@@ -68,14 +68,14 @@ func TestUploadContinuesAfterEarlyResponse(t *testing.T) {
 		for range 50 { // a slow machine may take longer than arrivalTimeout
 			w := Connect(t, p)
 			before := p.Backends[0].Counters().Requests
-			w.Say(head + "Content-Length: 6\r\n\r\n")
+			w.Send(head + "Content-Length: 6\r\n\r\n")
 			testenv.Eventually(t, "the backend has responded", func() bool { return p.Backends[0].Counters().Requests > before })
 			io.WriteString(w, "abc") // fails if the proxy has already closed the connection
 			if res := w.Want("POST", 200, "early"); res.Close {
 				<-got
 				continue
 			}
-			w.Say("def")
+			w.Send("def")
 			if body := <-got; body != "abcdef" {
 				t.Errorf("the backend received %q", body)
 			}
@@ -86,9 +86,9 @@ func TestUploadContinuesAfterEarlyResponse(t *testing.T) {
 	t.Run("with Connection: close", func(t *testing.T) {
 		p, got := early(t)
 		w := Connect(t, p)
-		w.Say(head + "Connection: close\r\nContent-Length: 6\r\n\r\nabc")
+		w.Send(head + "Connection: close\r\nContent-Length: 6\r\n\r\nabc")
 		w.Want("POST", 200, "early")
-		w.Say("def")
+		w.Send("def")
 		if body := <-got; body != "abcdef" {
 			t.Errorf("the backend received %q", body)
 		}
@@ -98,11 +98,11 @@ func TestUploadContinuesAfterEarlyResponse(t *testing.T) {
 		p, got := early(t)
 		w := Connect(t, p)
 		p.Server.DisableKeepAlives()
-		w.Say(head + "Content-Length: 6\r\n\r\nabc")
+		w.Send(head + "Content-Length: 6\r\n\r\nabc")
 		if res := w.Want("POST", 200, "early"); res.Close {
 			t.Error("the early response closes the client's connection")
 		}
-		w.Say("def")
+		w.Send("def")
 		if body := <-got; body != "abcdef" {
 			t.Errorf("the backend received %q", body)
 		}
@@ -131,7 +131,7 @@ func TestHTTP2ResponseEndsBeforeBodyWithoutLength(t *testing.T) {
 		io.WriteString(w, Sized("early"))
 		io.Copy(io.Discard, w.In)
 	})
-	c := ConnectFrames(t, Start(t, Whole(b.Port())))
+	c := ConnectFrames(t, Start(t, RootSite(b.Port())))
 	c.Open(1, false, Ordinary("POST", "/")...)
 	if o := c.Await(1); o.Status != "200" || o.Body != "early" || !o.Ended {
 		t.Errorf("%v", o)
@@ -143,13 +143,13 @@ func TestBackendCloseAfterEarlyResponseEndsUpload(t *testing.T) {
 		nodetest.ReadHead(w.In)
 		io.WriteString(w, Sized("early"))
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nabc")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nabc")
 	w.Want("POST", 200, "early")
 	w.Ended()                                 // otherwise the rest of the body would be parsed as a request
 	for _, rest := range []string{"a", "b"} { // after a reset, the second write would fail and some clients would lose the response
-		w.Say(rest)
+		w.Send(rest)
 	}
 }
 
@@ -168,11 +168,11 @@ func TestBlockedUploadIsCompletedAfterEarlyResponse(t *testing.T) {
 		got <- string(body)
 	})
 	full := &fullConn{text: "def", writing: make(chan struct{}), room: make(chan struct{}), interrupted: make(chan struct{})}
-	p := StartWith(t, Settings{Dial: dialing(func(c net.Conn) net.Conn { full.Conn = c; return full })}, Whole(b.Port()))
+	p := StartWith(t, Settings{Dial: dialing(func(c net.Conn) net.Conn { full.Conn = c; return full })}, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
 	<-begun
-	w.Say("def")
+	w.Send("def")
 	<-full.writing
 	close(respond)
 	w.Want("POST", 200, "early")
@@ -219,9 +219,9 @@ func TestStalledUploadAfterEarlyResponseIsAborted(t *testing.T) {
 		io.WriteString(w, Sized("early"))
 		io.Copy(io.Discard, w.In)
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
 	w.Want("POST", 200, "early")
 	p.Expire(t, deadline.PhaseUpload)
 	testenv.Eventually(t, "both connections are closed", func() bool {

@@ -16,7 +16,7 @@ import (
 
 func TestForwardedFromTrustedProxyIsUsed(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}}, Whole(b.Port()))
+	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}}, RootSite(b.Port()))
 	for sent, want := range map[string][4]string{ // X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host, X-Real-IP
 		"Forwarded: for=192.0.2.1;proto=https;host=a.example":                           {"192.0.2.1, 127.0.0.1", "https", "a.example", "192.0.2.1"},
 		"FORWARDED: Proto=https ; HOST=\"a.example:8443\" ; For=\"192.0.2.1:4711\"":     {"192.0.2.1, 127.0.0.1", "https", "a.example:8443", "192.0.2.1"},
@@ -56,7 +56,7 @@ func TestForwardedFromTrustedProxyIsUsed(t *testing.T) {
 
 func TestForwardedFromUntrustedClientIsRemoved(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := StartWith(t, Settings{Trusted: []string{"10.0.0.0/8"}}, Whole(b.Port()))
+	p := StartWith(t, Settings{Trusted: []string{"10.0.0.0/8"}}, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nforwarded: for=192.0.2.1;host=a\r\nForwarded: proto=https\r\nConnection: close\r\n\r\n")
 	if head := b.Head(t); strings.Contains(head, "192.0.2.1") || strings.Contains(head, "https") || Fields(head, "Forwarded") != nil {
 		t.Error(head)
@@ -127,7 +127,7 @@ func TestDestinationIsRewrittenForBackend(t *testing.T) {
 
 func TestDestinationWithForwardedPrefix(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, To("/dav", b.Port()), Whole(b.Port()))
+	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, To("/dav", b.Port()), RootSite(b.Port()))
 	for _, c := range []struct{ path, sent, want string }{
 		{"/dav/a", "/outer/dav/b", "/b"}, {"/dav/a", "/dav/b", "/b"}, {"/a", "/outer/b", "/b"}, {"/a", "/b", "/b"}, {"/dav/a", "/outer/b", "/outer/b"},
 	} {
@@ -164,7 +164,7 @@ func TestOnlyOneRateLimitSpeaks(t *testing.T) {
 	const own = "RateLimit: \"x\";r=0\r\nratelimit-policy: \"x\";q=1\r\nX-RateLimit-Remaining: 0\r\nX-Rate-Limit-Reset: 5\r\nRateLimit-Reset: 5\r\nX-Rates: 1\r\nContent-Length: 0\r\n\r\n"
 	for status, limited := range map[string]bool{"200 OK": true, "429 Too Many Requests": false} {
 		b, _ := Scripted(t, Serve("HTTP/1.1 "+status+"\r\n"+own))
-		s := Whole(b.Port())
+		s := RootSite(b.Port())
 		s.Route.RateLimit = &resourcev1.RateLimit{Requests: 9, Per: durationpb.New(1e9), Burst: 9, Key: resourcev1.RateKey_RATE_KEY_ROUTE}
 		head := Start(t, s).RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		want := []string{"\"x\";r=0"}
@@ -180,7 +180,7 @@ func TestOnlyOneRateLimitSpeaks(t *testing.T) {
 
 func TestViaCanBeLeftOut(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	s := Whole(b.Port())
+	s := RootSite(b.Port())
 	s.Route.RequestHeaders = edits("-via")
 	Start(t, s).RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nVia: 1.0 fred\r\nConnection: close\r\n\r\n")
 	if head := b.Head(t); Fields(head, "Via") != nil {
@@ -201,7 +201,7 @@ func TestAttributesOfStickyCookies(t *testing.T) {
 		{"__Host-b", 0, "; Path=/; HttpOnly; SameSite=Lax; Secure"},
 		{"__secure-b", 0, "; Path=/; HttpOnly; SameSite=Lax; Secure"},
 	} {
-		s := Whole(b.Port())
+		s := RootSite(b.Port())
 		s.Route.Sticky = &resourcev1.Sticky{Cookie: c.name, SameSite: c.site}
 		head := Start(t, s).RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		if got := Fields(head, "Set-Cookie"); len(got) != 1 || !strings.HasPrefix(got[0], c.name+"=") || !strings.HasSuffix(got[0], c.want) || strings.Count(got[0], ";") != strings.Count(c.want, ";") {
@@ -217,7 +217,7 @@ func TestCacheableResponsesSetNoStickyCookie(t *testing.T) {
 		"must-revalidate\r\ncache-control: max-age=60": false, "x-private, max-age=60": false,
 	} {
 		b, _ := Scripted(t, Serve("HTTP/1.1 200 OK\r\nContent-Length: 0\r\nCache-Control: "+control+"\r\n\r\n"))
-		s := Whole(b.Port())
+		s := RootSite(b.Port())
 		s.Route.Sticky = &resourcev1.Sticky{Cookie: "b"}
 		head := Start(t, s).RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		if got := Fields(head, "Set-Cookie"); (got != nil) != given {
@@ -247,7 +247,7 @@ func TestWebSocketRefusedForForeignHostIsExplained(t *testing.T) {
 		}
 	}
 	w := Connect(t, p)
-	w.Say("GET /chat HTTP/1.1\r\nHost: www.example\r\nOrigin: http://www.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
+	w.Send("GET /chat HTTP/1.1\r\nHost: www.example\r\nOrigin: http://www.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
 		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 	w.Want("GET", 403, "")
 	if lines := log.Lines("write preserve_host: true"); len(lines) != 1 {
@@ -262,7 +262,7 @@ func TestWebSocketClosedForForeignHostIsExplained(t *testing.T) {
 	p := StartWith(t, Settings{Options: proxy.Options{Logger: log.Logger()}}, To("/chat", b.Port()))
 	for _, c := range []struct{ origin, setting string }{{"other.example", ""}, {"www.example", "preserve_host"}} {
 		w := Connect(t, p)
-		w.Say("GET /chat HTTP/1.1\r\nHost: www.example\r\nOrigin: http://" + c.origin + "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
+		w.Send("GET /chat HTTP/1.1\r\nHost: www.example\r\nOrigin: http://" + c.origin + "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
 			"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 		if r, _, err := w.ReadResponse("GET"); err != nil || r.StatusCode != 502 {
 			t.Fatalf("%s: %v %v", c.origin, r, err)

@@ -21,7 +21,7 @@ func TestResponseHeadersApplyToTrailersOnlyWebCall(t *testing.T) {
 				"x-removed", "secret", "x-set", "secret", "x-other", "kept", "set-cookie", "a=secret; HttpOnly")
 		})))
 		for _, kind := range []string{"application/grpc-web", "application/connect+proto"} {
-			w.Say(callHead(kind, ""))
+			w.Send(callHead(kind, ""))
 			res, body, err := w.ReadResponse("POST")
 			if err != nil {
 				t.Fatal(err)
@@ -53,7 +53,7 @@ func TestWebCallIsNotRepeatedAfterResponseHeader(t *testing.T) {
 					s.beginCall(grpcMessage(0, "a"))
 					decline(s)
 				})))
-				w.Say(callHead("application/proto", ""))
+				w.Send(callHead("application/proto", ""))
 				if _, _, err := w.ReadResponse("POST"); err != nil {
 					t.Fatal(err)
 				}

@@ -49,18 +49,18 @@ func TestDisableKeepAlivesClosesConnectionsAfterAResponse(t *testing.T) {
 				return Connect(t, p)
 			}
 			kept := open()
-			kept.Say(Ask("/x"))
+			kept.Send(RawGet("/x"))
 			if res := kept.Want("GET", 200, "GET /"); res.Close {
 				t.Error("the first response has Connection: close")
 			}
 			p.Server.DisableKeepAlives()
-			kept.Say(Ask("/x/1") + Ask("/x/never"))
+			kept.Send(RawGet("/x/1") + RawGet("/x/never"))
 			if res := kept.Want("GET", 200, "GET /1"); !res.Close {
 				t.Error("the response has no Connection: close")
 			}
 			kept.Ended()
 			fresh := open() // the listener may still accept
-			fresh.Say(Ask("/none"))
+			fresh.Send(RawGet("/none"))
 			if res, _, err := fresh.ReadResponse("GET"); err != nil || !res.Close {
 				t.Errorf("new connection: response %v, want Connection: close; error %v", res, err)
 			}
@@ -71,14 +71,14 @@ func TestDisableKeepAlivesClosesConnectionsAfterAResponse(t *testing.T) {
 
 func TestStaleConnectionIsClosedAfterAResponse(t *testing.T) {
 	var stale atomic.Bool
-	p := StartWith(t, Settings{Stale: stale.Load}, Whole(Mirror(t).Port()))
+	p := StartWith(t, Settings{Stale: stale.Load}, RootSite(Mirror(t).Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	if res := w.Want("GET", 200, "GET /"); res.Close {
 		t.Error("the first response has Connection: close")
 	}
 	stale.Store(true)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	if res := w.Want("GET", 200, "GET /"); !res.Close {
 		t.Error("the response has no Connection: close")
 	}
@@ -86,7 +86,7 @@ func TestStaleConnectionIsClosedAfterAResponse(t *testing.T) {
 }
 
 func TestHTTP2ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
-	c := ConnectFrames(t, StartWith(t, Settings{Stale: func() bool { return true }}, Whole(Mirror(t).Port())))
+	c := ConnectFrames(t, StartWith(t, Settings{Stale: func() bool { return true }}, RootSite(Mirror(t).Port())))
 	for _, stream := range []uint32{1, 3} {
 		c.Open(stream, true, Ordinary("GET", "/")...)
 		if o := c.Await(stream); o.Status != "200" || o.Leaving {
@@ -97,17 +97,17 @@ func TestHTTP2ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
 
 func TestDrainServesLastRequestsOnIdleConnections(t *testing.T) {
 	t.Parallel()
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	var idle []*Wire
 	for range 3 {
 		w := Connect(t, p)
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		w.Want("GET", 200, "GET /")
 		idle = append(idle, w)
 	}
 	end := drained(p, time.Minute)
 	testenv.Eventually(t, "the drain begins", p.Server.IsLeaving)
-	idle[0].Say(Ask("/again"))
+	idle[0].Send(RawGet("/again"))
 	if res := idle[0].Want("GET", 200, "GET /again"); !res.Close {
 		t.Error("the response has no Connection: close")
 	}
@@ -133,15 +133,15 @@ func TestDrainWaitsForRequests(t *testing.T) {
 			return
 		}
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	waiting, sending := Connect(t, p), Connect(t, p)
-	waiting.Say(Ask("/"))
-	sending.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\na")
+	waiting.Send(RawGet("/"))
+	sending.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\na")
 	<-arrived
 	end := drained(p, time.Minute)
 	begun := time.Now()
 	testenv.Eventually(t, "the time for last requests is over", func() bool { return time.Since(begun) > connserver.LastRequests+2*deadline.Interval })
-	sending.Say("bc")
+	sending.Send("bc")
 	<-arrived
 	select {
 	case got := <-end:
@@ -172,13 +172,13 @@ func TestDrainClosesAllConnectionsAtItsDeadline(t *testing.T) {
 	}{
 		{"idle", "", "", ""},
 		{"incomplete head", "GET / HT", "", ""},
-		{"waiting for a response", Ask("/"), "", ""},
-		{"in a response", Ask("/"), "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc", "HTTP/1.1 200 "},
-		{"in a response without a length", Ask("/"), "HTTP/1.1 200 OK\r\n\r\nabc", "HTTP/1.1 200 "},
+		{"waiting for a response", RawGet("/"), "", ""},
+		{"in a response", RawGet("/"), "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc", "HTTP/1.1 200 "},
+		{"in a response without a length", RawGet("/"), "HTTP/1.1 200 OK\r\n\r\nabc", "HTTP/1.1 200 "},
 		{"in an upload", upload, "", ""},
 		{"in an upload with an early response", upload, "HTTP/1.1 200 OK\r\n\r\nabc", "HTTP/1.1 200 "},
 		{"after a 400", "nonsense\r\n\r\n", "", "HTTP/1.1 400 "},
-		{"pipelined requests", Ask("/") + Ask("/"), "", ""},
+		{"pipelined requests", RawGet("/") + RawGet("/"), "", ""},
 	} {
 		for _, overTLS := range []bool{false, true} {
 			name := c.name
@@ -197,15 +197,15 @@ func TestDrainClosesAllConnectionsAtItsDeadline(t *testing.T) {
 				if overTLS {
 					s.TLS = front
 				}
-				p := StartWith(t, s, Whole(b.Port()))
+				p := StartWith(t, s, RootSite(b.Port()))
 				w := Connect(t, p)
 				if overTLS {
 					w = ConnectTLS(t, p, config)
 				}
-				w.Say(c.sent)
+				w.Send(c.sent)
 				if c.head != "" {
 					w.Head(c.head)
-				} else if c.sent == Ask("/") || c.sent == upload {
+				} else if c.sent == RawGet("/") || c.sent == upload {
 					Wait(t, "the backend receives the request", arrived)
 				}
 				testenv.Eventually(t, "the connection is counted", func() bool { return p.Server.OpenConnections() == 1 })
@@ -225,12 +225,12 @@ func TestDrainClosesAllConnectionsAtItsDeadline(t *testing.T) {
 }
 
 func TestDrainWithoutConnectionsReturnsAtOnce(t *testing.T) {
-	p := Start(t, Whole())
+	p := Start(t, RootSite())
 	if got := <-drained(p, time.Minute); got.err != nil || got.took > connserver.LastRequests/2 {
 		t.Errorf("Drain returned %v after %v, want nil at once", got.err, got.took)
 	}
 	w := Connect(t, p) // the listener still accepts connections
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	if res, _, err := w.ReadResponse("GET"); err != nil || !res.Close {
 		t.Errorf("response %v, want Connection: close; error %v", res, err)
 	}
@@ -241,13 +241,13 @@ func TestDrainWithoutConnectionsReturnsAtOnce(t *testing.T) {
 }
 
 func TestConnectionsAreCounted(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	var open sync.WaitGroup
 	for range 5 {
 		open.Go(func() {
 			w := Connect(t, p)
 			defer w.Close()
-			w.Say(Ask("/"))
+			w.Send(RawGet("/"))
 			if _, body, err := w.ReadResponse("GET"); err != nil || body != "GET /" {
 				t.Errorf("response body %q, error %v", body, err)
 			}
@@ -261,7 +261,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 }
 
 func TestRejectReasonsHaveTheirOwnSeries(t *testing.T) {
-	p := Start(t, Whole(Answering(t, "HTTP/1.1 200 OK\r\nContent-Length : 0\r\n\r\n").Port()))
+	p := Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\nContent-Length : 0\r\n\r\n").Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\n folded\r\n\r\n")
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	for _, labels := range [][]string{{"side", "client", "reason", "obs-fold"}, {"side", "backend", "reason", "space before colon"}} {
@@ -294,7 +294,7 @@ func TestDrainDoesNotWaitForAConnectionThatPanicked(t *testing.T) {
 				serve(p.Server)
 			}()
 			if name == "HTTP/1" {
-				io.WriteString(ours, Ask("/"))
+				io.WriteString(ours, RawGet("/"))
 			}
 			if <-panicked == nil {
 				t.Fatal("serving the connection did not panic")

@@ -27,16 +27,16 @@ func TestCloseIdleClosesOldestFirst(t *testing.T) {
 		w.Request()
 		close(arrived)
 		<-release
-		w.Say(Sized("late"))
+		w.Send(Sized("late"))
 	})
 	p := Start(t, To("/", Mirror(t).Port()), To("/busy", busy.Port()))
 	working := Connect(t, p)
-	working.Say(Ask("/busy"))
+	working.Send(RawGet("/busy"))
 	<-arrived
 	var idle []*Wire
 	for range 3 {
 		w := Connect(t, p)
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		w.Want("GET", 200, "GET /")
 		idle = append(idle, w)
 		before := p.Server.Now()
@@ -45,7 +45,7 @@ func TestCloseIdleClosesOldestFirst(t *testing.T) {
 	}
 	closeOldest(t, p)
 	idle[0].Ended()
-	idle[1].Say(Ask("/"))
+	idle[1].Send(RawGet("/"))
 	idle[1].Want("GET", 200, "GET /")
 	testenv.Eventually(t, "both connections are idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 2 })
 	closed := 0
@@ -60,7 +60,7 @@ func TestCloseIdleClosesOldestFirst(t *testing.T) {
 }
 
 func TestCloseIdleClosesOldestHTTP2Connection(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	var all []*Framed
 	for i := range 2 {
 		c := ConnectFrames(t, p)
@@ -84,9 +84,9 @@ func TestCloseIdleClosesOldestHTTP2Connection(t *testing.T) {
 }
 
 func TestCloseIdleAfterTimeoutsAreShortened(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
 	testenv.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 1 })
 	p.Proxy.SetClientTimeouts(time.Second, 2*time.Second)
@@ -95,13 +95,13 @@ func TestCloseIdleAfterTimeoutsAreShortened(t *testing.T) {
 }
 
 func TestSetClientTimeoutsAppliesToNextIdlePeriod(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
 	p.AwaitPhase(t, deadline.PhaseIdle)
 	p.Proxy.SetClientTimeouts(time.Hour, 1) // the current idle period keeps its timeout
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
 	w.Ended()
 }

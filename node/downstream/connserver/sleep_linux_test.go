@@ -45,7 +45,7 @@ func inPhase(p *Proxy, want deadline.Phase) (n int) {
 func used(t *testing.T, p *Proxy) *Wire {
 	t.Helper()
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
 	return w
 }
@@ -61,11 +61,11 @@ func lulled(t *testing.T, p *Proxy, n int) {
 
 func TestSleepingConnectionIsServedAgain(t *testing.T) {
 	t.Parallel()
-	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	w := used(t, p)
 	for range 2 {
 		testenv.Eventually(t, "the connection is asleep", func() bool { return inPhase(p, deadline.PhaseAsleep) == 1 })
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		w.Want("GET", 200, "GET /")
 	}
 	if n := Metric(t, p, "pyserve_client_connections"); n != 1 {
@@ -77,7 +77,7 @@ func TestSleepingConnectionIsServedAgain(t *testing.T) {
 }
 
 func TestSleepDoesNotExtendIdleTimeout(t *testing.T) {
-	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	used(t, p)
 	var before, after int64
 	testenv.Eventually(t, "the connection is idle", func() bool {
@@ -94,7 +94,7 @@ func TestSleepDoesNotExtendIdleTimeout(t *testing.T) {
 
 func TestSleepingConnectionIsClosedAfterIdleTimeout(t *testing.T) {
 	t.Parallel()
-	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	w := used(t, p)
 	lulled(t, p, 1)
 	p.Server.Each(func(w *deadline.Watch) { w.Timer.Set(deadline.PhaseAsleep, 1) }) // a deadline in the past
@@ -108,7 +108,7 @@ func TestClientCloseIsDetectedDuringSleep(t *testing.T) {
 		"reset":  func(c *net.TCPConn) { c.SetLinger(0); c.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+			p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 			w := used(t, p)
 			lulled(t, p, 1)
 			end(w.Conn.(*net.TCPConn))
@@ -119,12 +119,12 @@ func TestClientCloseIsDetectedDuringSleep(t *testing.T) {
 
 func TestDrainServesLastRequestOfSleepingConnection(t *testing.T) {
 	t.Parallel()
-	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	comes, sleeps := used(t, p), used(t, p)
 	lulled(t, p, 2)
 	end := drained(p, time.Minute)
 	testenv.Eventually(t, "the drain begins", p.Server.IsLeaving)
-	comes.Say(Ask("/"))
+	comes.Send(RawGet("/"))
 	if res := comes.Want("GET", 200, "GET /"); !res.Close {
 		t.Error("the response does not contain Connection: close")
 	}
@@ -136,7 +136,7 @@ func TestDrainServesLastRequestOfSleepingConnection(t *testing.T) {
 }
 
 func TestEndOfDrainClosesSleepingConnections(t *testing.T) {
-	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	w := used(t, p)
 	lulled(t, p, 1)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -151,21 +151,21 @@ func TestTLSConnectionsDoNotSleep(t *testing.T) {
 	front, client := Secure(t)
 	s := sleepy
 	s.TLS = front
-	p := StartWith(t, s, Whole(Mirror(t).Port()))
+	p := StartWith(t, s, RootSite(Mirror(t).Port()))
 	w := ConnectTLS(t, p, client)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
 	testenv.Eventually(t, "the connection is idle", func() bool {
 		p.Server.SleepAll()
 		return inPhase(p, deadline.PhaseIdle) == 1
 	})
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
 }
 
 // A request that arrives while its connection is put to sleep must not be lost.
 func TestRequestDuringTransitionToSleep(t *testing.T) {
-	p := StartWith(t, sleepy, Whole(Mirror(t).Port()))
+	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	over := make(chan struct{})
 	var lulling, clients sync.WaitGroup
 	lulling.Go(func() {
@@ -184,7 +184,7 @@ func TestRequestDuringTransitionToSleep(t *testing.T) {
 		w := Connect(t, p)
 		clients.Go(func() {
 			for i := range 300 {
-				two := Ask("/") + Ask("/")
+				two := RawGet("/") + RawGet("/")
 				if cut := i % len(two); i%2 == 0 { // in two writes, or in one
 					io.WriteString(w, two[:cut])
 					two = two[cut:]

@@ -267,7 +267,7 @@ func held(t testing.TB) holdings {
 func TestRandomFailuresLeakNoResources(t *testing.T) {
 	const allowance = 8 << 20 // for the runtime and the test itself
 	front, config := Secure(t)
-	Start(t).RoundTrip(t, Ask("/")+"GET / HTTP/1.0\r\n\r\n") // opens the descriptors of the runtime's poller
+	Start(t).RoundTrip(t, RawGet("/")+"GET / HTTP/1.0\r\n\r\n") // opens the descriptors of the runtime's poller
 	for name, over := range map[string]*tls.Config{"plain": nil, "TLS": front} {
 		t.Run(name, func(t *testing.T) {
 			before := held(t)
@@ -294,7 +294,7 @@ func rageOnce(t *testing.T, front, client *tls.Config) {
 	one, two := nodetest.NewRawBackend(t, serve), nodetest.NewRawBackend(t, serve)
 	limits := &resourcev1.Timeouts{ResponseHeader: Seconds(stormLimit), Idle: Seconds(stormLimit)}
 	off := proxy.Options{Logger: slog.New(slog.DiscardHandler), HeadTimeout: stormLimit, IdleTimeout: stormLimit}
-	s.proxy = StartWith(t, Settings{TLS: front, Options: off}, Within(limits, Whole(one.Port(), two.Port())))
+	s.proxy = StartWith(t, Settings{TLS: front, Options: off}, Within(limits, RootSite(one.Port(), two.Port())))
 	s.rage()
 	// 550 responses are usual. Half of them exceed stormLimit on a busy machine with the race detector.
 	if s.complete.Load() < stormClients*stormRounds/10 || s.served.Load() < stormClients*stormRounds/10 {

@@ -159,7 +159,7 @@ func (c *conn) sleepRequested() bool {
 		return false
 	}
 	c.nc.SetReadDeadline(time.Time{})
-	c.Forgive()
+	c.ClearCause()
 	return true
 }
 

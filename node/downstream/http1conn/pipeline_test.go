@@ -13,7 +13,7 @@ import (
 )
 
 func TestPipelinedResponsesAreInRequestOrder(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	for _, c := range []struct {
 		name     string
 		count    int
@@ -45,15 +45,15 @@ func TestPipelinedResponsesAreInRequestOrder(t *testing.T) {
 }
 
 func TestPipelinedBodyIsNotParsedAsRequest(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	const smuggled = "GET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
 	for _, atRandom := range []bool{false, true} {
 		w := Connect(t, p)
-		go SendPieces(w, Ask("/1")+
+		go SendPieces(w, RawGet("/1")+
 			fmt.Sprintf("POST /2 HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(smuggled), smuggled)+
-			Ask("/3")+
+			RawGet("/3")+
 			fmt.Sprintf("POST /4 HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nTrailer: X-T\r\n\r\n%x\r\n%s\r\n0\r\nX-T: end\r\n\r\n", len(smuggled), smuggled)+
-			Ask("/5"), atRandom)
+			RawGet("/5"), atRandom)
 		w.Want("GET", 200, "GET /1")
 		w.Want("POST", 200, strings.TrimSpace("POST /2 "+smuggled))
 		w.Want("GET", 200, "GET /3")
@@ -67,7 +67,7 @@ func TestBodyTooLongForMirrorIsNotParsedAsRequest(t *testing.T) {
 	copied, _ := Scripted(t, Serve(Sized("copied")))
 	echo, site := Mirror(t).Port(), To("/copied", copied.Port())
 	site.MirrorPort = echo
-	p := Start(t, Whole(echo), site)
+	p := Start(t, RootSite(echo), site)
 	// The buffer grows to 72 KiB for the first request and receives the start of the second, whose head then
 	// ends in the same read as its whole body.
 	first := strings.Repeat("a", 64<<10)
@@ -75,7 +75,7 @@ func TestBodyTooLongForMirrorIsNotParsedAsRequest(t *testing.T) {
 	chunk := strings.Repeat("b", mirror.MaxBody-len("fff8\r\n\r\n"))
 	requests := fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nX-A: %s\r\nContent-Length: %d\r\n\r\n%s", first[:2000], len(first), first) +
 		fmt.Sprintf("POST /copied HTTP/1.1\r\nHost: x\r\nX-A: %s\r\nTransfer-Encoding: chunked\r\n\r\n%s%x;extension\r\n%s\r\n0\r\n\r\n", first[:6500], Chunk(chunk), len(smuggled), smuggled) +
-		Ask("/next")
+		RawGet("/next")
 	ours, theirs := net.Pipe() // reads are as long as the buffer
 	served := make(chan struct{})
 	go func() {
@@ -104,7 +104,7 @@ func TestInvalidPipelinedRequestClosesConnection(t *testing.T) {
 		{"CONNECT x:1 HTTP/1.1\r\nHost: x:1\r\n\r\n", 501},
 	} {
 		w := Connect(t, p)
-		w.Say(Ask("/x/1") + bad.request + Ask("/x/never"))
+		w.Send(RawGet("/x/1") + bad.request + RawGet("/x/never"))
 		w.Want("GET", 200, "GET /1")
 		res, body, err := w.ReadResponse("GET")
 		if err != nil || res.StatusCode != bad.status || !res.Close {
@@ -117,8 +117,8 @@ func TestInvalidPipelinedRequestClosesConnection(t *testing.T) {
 func TestNotFoundKeepsConnectionOpen(t *testing.T) {
 	p := Start(t, To("/x", Mirror(t).Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/none") + "POST /none HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc" +
-		"POST /none HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n" + Ask("/x/after"))
+	w.Send(RawGet("/none") + "POST /none HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc" +
+		"POST /none HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n" + RawGet("/x/after"))
 	for _, method := range []string{"GET", "POST", "POST"} {
 		if res, _, err := w.ReadResponse(method); err != nil || res.StatusCode != 404 || res.Close {
 			t.Fatal(res, err)

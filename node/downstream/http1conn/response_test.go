@@ -35,7 +35,7 @@ func TestPanicInABodyWithoutLengthResetsTheConnection(t *testing.T) {
 		<-read
 		io.WriteString(w, " of it")
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -52,7 +52,7 @@ func TestPanicInABodyWithoutLengthResetsTheConnection(t *testing.T) {
 		tcp := socket.New(accepted.(*net.TCPConn))
 		p.Server.Serve(&panicsInBody{Conn: tcp}, tcp, netip.Addr{}, nil)
 	}()
-	w.Say("GET / HTTP/1.0\r\nHost: x\r\n\r\n")
+	w.Send("GET / HTTP/1.0\r\nHost: x\r\n\r\n")
 	w.Head("HTTP/1.1 200")
 	if got := w.ReadString(len("half")); got != "half" {
 		t.Errorf("the body begins with %q", got)

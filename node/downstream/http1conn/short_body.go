@@ -38,7 +38,7 @@ func (c *conn) awaitShortBody() {
 	head := c.server.After(c.server.headTimeout())
 	if !c.Arm(&c.Timer, deadline.PhaseHead, head) && c.Interrupted() == deadline.CauseTimeout {
 		c.nc.SetReadDeadline(time.Time{})
-		c.Forgive()
+		c.ClearCause()
 		c.Timer.Set(deadline.PhaseHead, head)
 	}
 }

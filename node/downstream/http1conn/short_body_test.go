@@ -72,10 +72,10 @@ func TestShortBodyWithPauseOverTLS(t *testing.T) {
 		w.ReadString(3)
 		io.WriteString(w, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
 	})
-	p, config := StartSecure(t, Whole(b.Port()))
+	p, config := StartSecure(t, RootSite(b.Port()))
 	w := ConnectTLS(t, p, config)
-	w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 6\r\n\r\nabc")
 	Wait(t, "the backend has the first half", first)
-	w.Say("def")
+	w.Send("def")
 	w.Want("POST", 200, "")
 }

@@ -57,20 +57,20 @@ func TestResponseToSmuggledRequestReachesNoOtherClient(t *testing.T) {
 		"9110-7.8 Upgrade.0":   "POST /first HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" + sizedBody,
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, Whole(lengthBlind(t).Port()))
+			p := Start(t, RootSite(lengthBlind(t).Port()))
 			for range 5 {
 				attacker, victim := Connect(t, p), Connect(t, p)
-				attacker.Say(request)
+				attacker.Send(request)
 				attacker.Want("POST", 200, "response to /first")
 				for range 3 {
-					victim.Say(Ask("/victim"))
+					victim.Send(RawGet("/victim"))
 					victim.Want("GET", 200, "response to /victim")
 				}
 			}
 		})
 	}
 	t.Run("9113-8.1 CL.0 over HTTP/2", func(t *testing.T) {
-		p := Start(t, Whole(lengthBlind(t).Port()))
+		p := Start(t, RootSite(lengthBlind(t).Port()))
 		for range 5 {
 			attacker, victim := ConnectFrames(t, p), Connect(t, p)
 			attacker.Open(1, false, Ordinary("POST", "/first", "content-length", fmt.Sprint(len(smuggledRequest)))...)
@@ -79,7 +79,7 @@ func TestResponseToSmuggledRequestReachesNoOtherClient(t *testing.T) {
 				t.Errorf("the attacker received %v", o)
 			}
 			for range 3 {
-				victim.Say(Ask("/victim"))
+				victim.Send(RawGet("/victim"))
 				victim.Want("GET", 200, "response to /victim")
 			}
 		}
@@ -104,15 +104,15 @@ func TestNextRequestDoesNotCompleteUnfinishedBody(t *testing.T) {
 				}
 			}
 			b, _ := Scripted(t, early, Serve(Sized("next")))
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w, other := Connect(t, p), Connect(t, p)
-			w.Say(head)
+			w.Send(head)
 			if res := w.Want("POST", 200, "early"); !res.Close {
 				t.Error("the connection stays open although the body is incomplete")
 			}
 			w.Ended() // otherwise the declared bytes could still arrive in time
 			io.WriteString(w, smuggledRequest)
-			other.Say(Ask("/victim"))
+			other.Send(RawGet("/victim"))
 			other.Want("GET", 200, "next")
 		})
 	}
@@ -162,7 +162,7 @@ func TestAmbiguousChunkFramingIsRejected(t *testing.T) {
 			t.Run(name+", to a backend with "+version, func(t *testing.T) {
 				p := Start(t, witness.Site())
 				w := Connect(t, p)
-				w.Say("POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
+				w.Send("POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
 				if res, _, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 400 || !res.Close {
 					t.Errorf("%v %v", res, err)
 				}
@@ -179,9 +179,9 @@ func TestAmbiguousChunkFramingIsRejected(t *testing.T) {
 				io.WriteString(w, answer)
 				w.Request()
 			}, Serve(Sized("next")))
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w, other := Connect(t, p), Connect(t, p)
-			w.Say(Ask("/"))
+			w.Send(RawGet("/"))
 			switch res, got, err := w.ReadResponse("GET"); {
 			case padded[body]:
 				if err != nil || res.StatusCode != 200 || got != "xx" {
@@ -190,7 +190,7 @@ func TestAmbiguousChunkFramingIsRejected(t *testing.T) {
 			case err == nil && res.StatusCode != 502:
 				t.Errorf("the invalid response looks complete: %q", got)
 			}
-			other.Say(Ask("/"))
+			other.Send(RawGet("/"))
 			other.Want("GET", 200, "next")
 			if n := conns(); n != 2 {
 				t.Errorf("%d connections, want 2", n)
@@ -202,7 +202,7 @@ func TestAmbiguousChunkFramingIsRejected(t *testing.T) {
 // RFC 9110 section 7.6.1: Connection options remove the client's headers, but not those set by the proxy.
 func TestConnectionOptionsDoNotRemoveProxyFields(t *testing.T) {
 	w := NewWitness(t)
-	p := Start(t, Whole(w.Port()))
+	p := Start(t, RootSite(w.Port()))
 	for name, head := range map[string]string{
 		"forwarded fields":      "Connection: X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host, X-Real-IP, X-Request-ID, Via",
 		"framing":               "Connection: Content-Length, Transfer-Encoding, Host",
@@ -211,10 +211,10 @@ func TestConnectionOptionsDoNotRemoveProxyFields(t *testing.T) {
 	} {
 		for _, framing := range []string{"Content-Length: 3\r\n\r\nabc", "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"} {
 			c := Connect(t, p)
-			c.Say("POST / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 6.6.6.6\r\n" + head + "\r\n" + framing + smuggledRequest)
+			c.Send("POST / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 6.6.6.6\r\n" + head + "\r\n" + framing + smuggledRequest)
 			c.Want("POST", 200, "")
 			c.Want("GET", 200, "")
-			got, next := <-w.Whole, <-w.Whole
+			got, next := <-w.Complete, <-w.Complete
 			for field, want := range map[string]string{
 				"X-Forwarded-For": "127.0.0.1", "X-Forwarded-Proto": "http", "X-Forwarded-Host": "x", "X-Real-Ip": "127.0.0.1", "Via": "1.1 pyserve",
 			} {
@@ -232,7 +232,7 @@ func TestConnectionOptionsDoNotRemoveProxyFields(t *testing.T) {
 // Some backends treat "_" in header names as "-" (RFC 3875 section 4.1.18).
 func TestFramingFieldsWithUnderscoresAreNotForwarded(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent_Length: 5\r\nTransfer_Encoding: chunked\r\nTransfer-encoding_: chunked\r\n\r\n")
 	head := b.Head(t)
 	for _, name := range []string{"Content_Length", "Transfer_Encoding", "Content-Length", "Transfer-Encoding"} {
@@ -253,9 +253,9 @@ func TestContentLengthIsNormalized(t *testing.T) {
 			io.WriteString(w, "HTTP/1.1 200 OK\r\nContent-Length: "+sent+"\r\n\r\ndef")
 			w.Request()
 		})
-		p := Start(t, Whole(b.Port()))
+		p := Start(t, RootSite(b.Port()))
 		w := Connect(t, p)
-		w.Say("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: " + sent + "\r\n\r\nabc")
+		w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: " + sent + "\r\n\r\nabc")
 		head := w.Head("HTTP/1.1 200 ")
 		if got := w.ReadString(3); got != "def" {
 			t.Errorf("%q", got)
@@ -329,7 +329,7 @@ func TestRefusedUpgradeOpensNoTunnel(t *testing.T) {
 	p := Start(t, To("/ws", refusing.Port()))
 	for _, version := range []string{"13", "777"} {
 		w := Connect(t, p)
-		w.Say("GET /ws HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: " + version +
+		w.Send("GET /ws HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: " + version +
 			"\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n" + smuggledRequest)
 		w.Head("HTTP/1.1 426 ")
 		w.Head("HTTP/1.1 404 ")
@@ -352,7 +352,7 @@ func TestResponseSplittingIsPrevented(t *testing.T) {
 			io.WriteString(c, "HTTP/1.1 302 Found\r\nLocation: "+r.URL.RawQuery+"\r\nContent-Length: 0\r\n\r\n")
 		}
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
 	for sent, want := range map[string]string{
 		"/%0d%0aSet-Cookie:%20a=b":                       "/%0d%0aSet-Cookie:%20a=b",
@@ -360,7 +360,7 @@ func TestResponseSplittingIsPrevented(t *testing.T) {
 		"/%E5%98%8A%E5%98%8DSet-Cookie:%20a=b":           "/%E5%98%8A%E5%98%8DSet-Cookie:%20a=b",
 		"/\u560a\u560dSet-Cookie:a=b":                    "/\u560a\u560dSet-Cookie:a=b", // code points whose low bytes are LF and CR
 	} {
-		w.Say(Ask("/?" + sent))
+		w.Send(RawGet("/?" + sent))
 		head := w.Head("HTTP/1.1 302 ")
 		if got := Fields(head, "Location"); !slices.Equal(got, []string{want}) || Fields(head, "Set-Cookie") != nil {
 			t.Errorf("%q: %q", sent, head)

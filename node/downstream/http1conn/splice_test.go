@@ -75,17 +75,17 @@ func TestLargeResponsesAreSpliced(t *testing.T) {
 					}
 				}
 			})
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
 			request, want := c.request, c.body
 			if request == "" {
-				request = Ask("/")
+				request = RawGet("/")
 			}
 			if want == "" {
 				want = c.sent
 			}
 			for range 2 {
-				w.Say(request)
+				w.Send(request)
 				res, got, err := w.ReadResponse("GET")
 				if err != nil || sha256.Sum256([]byte(got)) != sha256.Sum256([]byte(want)) {
 					t.Fatalf("received %d bytes, want %d: %v", len(got), len(want), err)
@@ -132,14 +132,14 @@ func TestLargeUploadsAreSpliced(t *testing.T) {
 					io.WriteString(w, Sized(fmt.Sprintf("%x%s", sha256.Sum256([]byte(body)), r.Trailer.Get("X-T"))))
 				}
 			})
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
 			want := fmt.Sprintf("%x", sha256.Sum256([]byte(c.body)))
 			if strings.Contains(c.sent, "X-T") {
 				want += "a"
 			}
 			for range 3 {
-				w.Say("POST / HTTP/1.1\r\nHost: x\r\n" + c.sent)
+				w.Send("POST / HTTP/1.1\r\nHost: x\r\n" + c.sent)
 				if res := w.Want("POST", 200, want); res.Close {
 					t.Error("the client's connection was closed")
 				}
@@ -167,12 +167,12 @@ func TestOnlyPlainTCPIsSpliced(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			pipes := kept(t)
 			b, _ := Scripted(t, echoing)
-			p := StartWith(t, s, Whole(b.Port()))
+			p := StartWith(t, s, RootSite(b.Port()))
 			w := Connect(t, p)
 			if s.TLS != nil {
 				w = ConnectTLS(t, p, config)
 			}
-			w.Say(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", LargeSize, large))
+			w.Send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", LargeSize, large))
 			w.Want("POST", 200, large)
 			if n := pipes(); n != 0 {
 				t.Errorf("%d pipes are open, want none", n)
@@ -199,9 +199,9 @@ func TestTruncatedSplicedResponseDoesNotLookComplete(t *testing.T) {
 		request, head string
 		end           func(*Wire)
 	}{
-		"with Content-Length, close": {Ask("/"), fmt.Sprintf("Content-Length: %d\r\n\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
-		"with Content-Length, reset": {Ask("/"), fmt.Sprintf("Content-Length: %d\r\n\r\n", 2*LargeSize), (*Wire).Reset},
-		"chunk, close":               {Ask("/"), fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
+		"with Content-Length, close": {RawGet("/"), fmt.Sprintf("Content-Length: %d\r\n\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
+		"with Content-Length, reset": {RawGet("/"), fmt.Sprintf("Content-Length: %d\r\n\r\n", 2*LargeSize), (*Wire).Reset},
+		"chunk, close":               {RawGet("/"), fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
 		"chunk, HTTP/1.0":            {ask10, fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
 		"until close, reset":         {ask10, "\r\n", (*Wire).Reset},
 	} {
@@ -214,9 +214,9 @@ func TestTruncatedSplicedResponseDoesNotLookComplete(t *testing.T) {
 				<-read // a reset discards unread data
 				c.end(w)
 			})
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
-			w.Say(c.request)
+			w.Send(c.request)
 			w.Head("HTTP/1.1 200 ")
 			got := w.ReadString(LargeSize)
 			close(read)
@@ -239,9 +239,9 @@ func TestClientResetDuringSplicedResponse(t *testing.T) {
 		fmt.Fprintf(w, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", int64(1)<<40)
 		io.CopyN(w, &Zeros{Left: 1 << 40}, 1<<40)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Head("HTTP/1.1 200 ")
 	w.ReadString(LargeSize)
 	if pipes() == 0 {
@@ -262,9 +262,9 @@ func TestInterruptedPipeWithDataIsClosed(t *testing.T) {
 		fmt.Fprintf(w, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n", int64(1)<<40)
 		io.CopyN(w, &Zeros{Left: 1 << 40}, 1<<40)
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Head("HTTP/1.1 200 ")
 	if w.ReadString(200 << 10); pipes() == 0 {
 		t.Error("no pipe is open")
@@ -296,9 +296,9 @@ func TestIncompleteSplicedUpload(t *testing.T) {
 				close(took)
 				io.Copy(io.Discard, w.In)
 			})
-			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 			w := Connect(t, p)
-			w.Say(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", 2*LargeSize, large))
+			w.Send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", 2*LargeSize, large))
 			Wait(t, "the backend has received half of the body", took)
 			if c.end(w); c.status != 0 {
 				p.Expire(t, deadline.PhaseUpload)
@@ -323,9 +323,9 @@ func TestEarlyResponseDuringSplicedUpload(t *testing.T) {
 		io.WriteString(w, Sized("enough"))
 		io.Copy(io.Discard, w.In)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Say(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", int64(1)<<40))
+	w.Send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", int64(1)<<40))
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
@@ -368,15 +368,15 @@ func TestSlowSplicedTransferDoesNotTimeOut(t *testing.T) {
 					io.WriteString(w, body)
 				}
 			})
-			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(idle), ResponseHeader: Seconds(10 * time.Second)}, Whole(b.Port())))
+			p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(idle), ResponseHeader: Seconds(10 * time.Second)}, RootSite(b.Port())))
 			w := Connect(t, p)
-			w.Say(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", LargeSize))
+			w.Send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", LargeSize))
 			if slow.up {
 				if err := paced(w, large, pieces, interval); err != nil {
 					t.Error(err)
 				}
 			} else {
-				w.Say(large)
+				w.Send(large)
 			}
 			w.Want("POST", 200, large)
 			testenv.Eventually(t, "a pipe was used", func() bool { return pipes() > 0 })
@@ -392,9 +392,9 @@ func TestSlowClientReceivesWholeSplicedResponse(t *testing.T) {
 		w.Request()
 		io.WriteString(w, Sized(body))
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(idle)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(idle)}, RootSite(b.Port())))
 	w := Connect(t, p)
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	w.Head("HTTP/1.1 200 ")
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
@@ -425,7 +425,7 @@ func echoing(w *Wire) {
 func TestConcurrentSplicesDoNotMix(t *testing.T) {
 	pipes := kept(t)
 	b, _ := Scripted(t, echoing)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	before := descriptors(t)
 	var clients sync.WaitGroup
 	for i := range 12 {
@@ -472,7 +472,7 @@ func BenchmarkLargeResponse(b *testing.B) {
 
 func benchmarkAnswer(b *testing.B, size int, s Settings) {
 	answer := []byte(Sized(string(make([]byte, size))))
-	question := []byte(Ask("/"))
+	question := []byte(RawGet("/"))
 	back, _ := Scripted(b, func(w *Wire) {
 		asked := make([]byte, 4<<10)
 		for {
@@ -485,7 +485,7 @@ func benchmarkAnswer(b *testing.B, size int, s Settings) {
 		}
 	})
 	s.Options.Logger = slog.New(slog.DiscardHandler)
-	w := Connect(b, StartWith(b, s, Whole(back.Port())))
+	w := Connect(b, StartWith(b, s, RootSite(back.Port())))
 	w.Write(question)
 	length := int64(len(w.Head("HTTP/1.1 200 ")) + size)
 	w.ReadString(size)

@@ -29,7 +29,7 @@ func TestClientThatDoesNotReadInterimResponseIsDisconnected(t *testing.T) {
 			defer close(served)
 			f.Serve(theirs, nil, netip.Addr{}, nil)
 		}()
-		io.WriteString(ours, Ask("/"))
+		io.WriteString(ours, RawGet("/"))
 		begun := time.Now()
 		select {
 		case <-served:
@@ -52,7 +52,7 @@ func TestRequestTimeoutDoesNotInterruptItsErrorResponse(t *testing.T) {
 		serving.Go(func() { f.Serve(theirs, nil, netip.Addr{}, nil) })
 		defer serving.Wait()
 		defer ours.Close()
-		io.WriteString(ours, Ask("/"))
+		io.WriteString(ours, RawGet("/"))
 		time.Sleep(3 * time.Second) // virtual time: many sweeps pass while the write of the 504 blocks
 		NewWire(t, ours).Head("HTTP/1.1 504 ")
 	})

@@ -22,30 +22,30 @@ import (
 // Only a later, fully buffered request may be served inside the poller callback. Any other must leave it, or
 // its reads would block forever.
 func TestRequestsAfterTheFirst(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	for name, c := range map[string]struct {
 		pieces []string
 		want   []string
 	}{
-		"without a body":        {[]string{Ask("/a")}, []string{"GET /a"}},
+		"without a body":        {[]string{RawGet("/a")}, []string{"GET /a"}},
 		"head in pieces":        {[]string{"GET /a HT", "TP/1.1\r\nHost: x\r\n\r\n"}, []string{"GET /a"}},
 		"with its body":         {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"}, []string{"POST /a abc"}},
 		"body in pieces":        {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\na", "bc"}, []string{"POST /a abc"}},
 		"chunks in pieces":      {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n", "abc\r\n0\r\n\r\n"}, []string{"POST /a abc"}},
-		"two at once":           {[]string{Ask("/a") + Ask("/b")}, []string{"GET /a", "GET /b"}},
-		"one and a half":        {[]string{Ask("/a") + "GET /b HT", "TP/1.1\r\nHost: x\r\n\r\n"}, []string{"GET /a", "GET /b"}},
-		"with leading new line": {[]string{"\r\n" + Ask("/a")}, []string{"GET /a"}},
+		"two at once":           {[]string{RawGet("/a") + RawGet("/b")}, []string{"GET /a", "GET /b"}},
+		"one and a half":        {[]string{RawGet("/a") + "GET /b HT", "TP/1.1\r\nHost: x\r\n\r\n"}, []string{"GET /a", "GET /b"}},
+		"with leading new line": {[]string{"\r\n" + RawGet("/a")}, []string{"GET /a"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := Connect(t, p)
 			for range 2 { // the second time after a request that has ended the wait
-				w.Say(Ask("/first"))
+				w.Send(RawGet("/first"))
 				w.Want("GET", 200, "GET /first")
 				for i, piece := range c.pieces {
 					if i > 0 {
 						Served(t, p) // the proxy has most likely read the piece before
 					}
-					w.Say(piece)
+					w.Send(piece)
 				}
 				for _, body := range c.want {
 					w.Want("GET", 200, body)
@@ -63,12 +63,12 @@ func TestUpgradeAfterTheFirstRequest(t *testing.T) {
 		io.WriteString(w, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 		io.Copy(w, w.In)
 	})
-	w := Connect(t, Start(t, Whole(b.Port())))
-	w.Say(Ask("/"))
+	w := Connect(t, Start(t, RootSite(b.Port())))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "")
-	w.Say("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 	w.Head("HTTP/1.1 101")
-	w.Say("hello")
+	w.Send("hello")
 	if got := w.ReadString(5); got != "hello" {
 		t.Errorf("the tunnel returned %q", got)
 	}
@@ -84,10 +84,10 @@ func TestTruncatedResponseAfterTheFirstRequestEndsWithReset(t *testing.T) {
 		io.WriteString(w, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
 		<-received
 	})
-	w := Connect(t, Start(t, Whole(b.Port())))
-	w.Say(Ask("/"))
+	w := Connect(t, Start(t, RootSite(b.Port())))
+	w.Send(RawGet("/"))
 	w.Want("GET", 200, "")
-	w.Say("GET / HTTP/1.0\r\n\r\n")
+	w.Send("GET / HTTP/1.0\r\n\r\n")
 	if _, err := nodetest.ReadHead(w.In); err != nil {
 		t.Error(err)
 	}
@@ -100,13 +100,13 @@ func TestTruncatedResponseAfterTheFirstRequestEndsWithReset(t *testing.T) {
 // EOF often arrives together with the last request. If that request were served inside the callback, the EOF
 // would go unnoticed for a second.
 func TestClientThatSendsNothingMoreIsNoticed(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	begun := time.Now()
 	for range 100 {
 		w := Connect(t, p)
-		w.Say(Ask("/first"))
+		w.Send(RawGet("/first"))
 		w.Want("GET", 200, "GET /first")
-		w.Say(Ask("/last"))
+		w.Send(RawGet("/last"))
 		w.Conn.(*net.TCPConn).CloseWrite()
 		w.Want("GET", 200, "GET /last")
 		w.Ended()
@@ -120,20 +120,20 @@ func TestClientThatSendsNothingMoreIsNoticed(t *testing.T) {
 func TestFailuresAfterTheFirstRequest(t *testing.T) {
 	silent := nodetest.NewRawBackend(t, func(c net.Conn) { io.Copy(io.Discard, c) })
 	switching := Answering(t, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
-	p := Start(t, Whole(Mirror(t).Port()), To("/refused", ClosedPort(t)), To("/switching", switching.Port()),
+	p := Start(t, RootSite(Mirror(t).Port()), To("/refused", ClosedPort(t)), To("/switching", switching.Port()),
 		Within(&resourcev1.Timeouts{Request: Seconds(Timeout)}, To("/silent", silent.Port())))
 	w := Connect(t, p)
-	w.Say(Ask("/first"))
+	w.Send(RawGet("/first"))
 	w.Want("GET", 200, "GET /first")
 	for path, status := range map[string]int{"/refused": 502, "/switching": 502, "/silent": 504, "/silent/again": 504} {
-		w.Say(Ask(path))
+		w.Send(RawGet(path))
 		if status == 504 {
 			p.Expire(t, deadline.PhaseResponse)
 		}
 		if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != status || res.Close {
 			t.Fatalf("%s: %v %v, want %d on a connection that stays open", path, res, err, status)
 		}
-		w.Say(Ask("/next"))
+		w.Send(RawGet("/next"))
 		w.Want("GET", 200, "GET /next")
 	}
 }
@@ -155,11 +155,11 @@ func TestInterruptedRequestAfterTheFirst(t *testing.T) {
 				close(arrived)
 				Silence(ended)(w)
 			})
-			p := Start(t, Whole(Mirror(t).Port()), To("/silent", b.Port()))
+			p := Start(t, RootSite(Mirror(t).Port()), To("/silent", b.Port()))
 			w := Connect(t, p)
-			w.Say(Ask("/first"))
+			w.Send(RawGet("/first"))
 			w.Want("GET", 200, "GET /first")
-			w.Say(Ask("/silent"))
+			w.Send(RawGet("/silent"))
 			Wait(t, "the backend receives the request", arrived)
 			interrupt(p, w)
 			Wait(t, "the backend's connection ends", ended)
@@ -183,7 +183,7 @@ func (s *panicsLater) Pin() (*proxy.Table, func()) {
 
 // A panic has to leave the wait before the connection is closed.
 func TestPanicAfterTheFirstRequest(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	p.Source = &panicsLater{table: p.Table}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -202,9 +202,9 @@ func TestPanicAfterTheFirstRequest(t *testing.T) {
 		for wake := p.Server.Serve(tcp, tcp, netip.Addr{}, nil); wake != nil && wake(); {
 		}
 	}()
-	w.Say(Ask("/first"))
+	w.Send(RawGet("/first"))
 	w.Want("GET", 200, "GET /first")
-	w.Say(Ask("/second"))
+	w.Send(RawGet("/second"))
 	w.Ended()
 	if <-panicked == nil {
 		t.Error("serving the connection did not panic")

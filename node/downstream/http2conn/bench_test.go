@@ -32,7 +32,7 @@ func BenchmarkHTTP2SmallGet(b *testing.B) {
 			}
 		}
 	})
-	p := StartWith(b, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, Whole(backend.Port()))
+	p := StartWith(b, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, RootSite(backend.Port()))
 	c := ConnectFrames(b, p)
 	c.Conn.SetDeadline(time.Time{})
 	c.ReadMetaHeaders = nil

@@ -27,7 +27,7 @@ func TestHTTP2TrailersBothWays(t *testing.T) {
 		w.Header().Set("X-Announced", "1")
 		w.Header().Set(http.TrailerPrefix+"X-Sudden", "2")
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, Ordinary("POST", "/", "trailer", "x-sum", "te", "trailers")...)
 	c.Sent(c.WriteData(1, false, []byte("body")))
@@ -46,7 +46,7 @@ func TestHTTP2TrailersBothWays(t *testing.T) {
 func TestHTTP2HeadFieldsAreNotTrailers(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 200 OK\r\nTrailer: X-Both, X-Real-IP, X-Head\r\nX-Both: 1\r\nX-Real-IP: 1\r\nX-Head: 1\r\nTransfer-Encoding: chunked\r\n\r\n"+
 		"3\r\nabc\r\n0\r\nX-Both: 2\r\nX-Real-IP: 2\r\n\r\n")
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
 	o := c.Await(1)
@@ -59,7 +59,7 @@ func TestHTTP2HeadFieldsAreNotTrailers(t *testing.T) {
 // A response without a body may have trailers. gRPC uses this.
 func TestHTTP2TrailersWithoutABody(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nGrpc-Status: 5\r\nX-T: a\r\nX-T: b\r\n\r\n")
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
 	if o := c.Await(1); o.Status != "200" || !o.Ended || !slices.Equal(o.Trailer["x-t"], []string{"a", "b"}) || o.Trailer["grpc-status"][0] != "5" {
@@ -80,7 +80,7 @@ func TestHTTP2ExpectContinueIsForwarded(t *testing.T) {
 		io.ReadFull(w.In, body)
 		io.WriteString(w, Sized("got "+string(body)))
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, Ordinary("POST", "/", "expect", "100-continue", "content-length", "4")...)
 	if got := Fields(<-heads, "Expect"); !slices.Equal(got, []string{"100-continue"}) {
@@ -98,7 +98,7 @@ func TestHTTP2ExpectContinueIsForwarded(t *testing.T) {
 
 func TestHTTP2RejectedExpectation(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 417 Expectation Failed\r\nContent-Length: 2\r\n\r\nno")
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, Ordinary("POST", "/", "expect", "100-continue", "content-length", "4")...)
 	if o := c.Await(1); o.Status != "417" || o.Body != "no" || o.Interim != nil {
@@ -111,7 +111,7 @@ func TestHTTP2EarlyResponseDoesNotWaitForUpload(t *testing.T) {
 		nodetest.ReadHead(w.In)
 		io.WriteString(w, "HTTP/1.1 413 Too Large\r\nContent-Length: 3\r\nConnection: close\r\n\r\nbig")
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, Ordinary("POST", "/")...)
 	c.Sent(c.WriteData(1, false, bytes.Repeat([]byte("x"), 1000)))
@@ -134,7 +134,7 @@ func TestHTTP2FullDuplex(t *testing.T) {
 		io.WriteString(w, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
 		io.Copy(w, w.In) // returns the chunks unchanged, including the last one
 	})
-	_, client, url := StartHTTP2(t, Whole(b.Port()))
+	_, client, url := StartHTTP2(t, RootSite(b.Port()))
 	body, feed := io.Pipe()
 	req, _ := http.NewRequestWithContext(t.Context(), "POST", url, body)
 	res, err := client.Do(req)
@@ -165,7 +165,7 @@ func TestHTTP2LargeBodies(t *testing.T) {
 		}
 		io.Copy(w, r.Body)
 	})
-	_, client, url := StartHTTP2(t, Whole(PortOf(b)))
+	_, client, url := StartHTTP2(t, RootSite(PortOf(b)))
 	for _, length := range []int64{size, -1} {
 		sum := sha256.New()
 		req, _ := http.NewRequestWithContext(t.Context(), "PUT", url, io.TeeReader(&pattern{left: size}, sum))
@@ -213,7 +213,7 @@ func TestHTTP2ResponsesWithoutBody(t *testing.T) {
 		{"GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 77\r\nETag: x\r\n\r\n", "304", "77"},
 		{"GET", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "200", "0"},
 	} {
-		p := Start(t, Whole(Answering(t, c.response).Port()))
+		p := Start(t, RootSite(Answering(t, c.response).Port()))
 		f := ConnectFrames(t, p)
 		f.Open(1, true, Ordinary(c.method, "/")...)
 		o := f.Await(1)
@@ -225,7 +225,7 @@ func TestHTTP2ResponsesWithoutBody(t *testing.T) {
 
 // A body without a length ends with the backend's connection.
 func TestHTTP2BodyUntilConnectionCloses(t *testing.T) {
-	p := Start(t, Whole(Answering(t, "HTTP/1.1 200 OK\r\n\r\nall of it").Port()))
+	p := Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\n\r\nall of it").Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
 	if o := c.Await(1); !o.Ended || o.Body != "all of it" {
@@ -235,7 +235,7 @@ func TestHTTP2BodyUntilConnectionCloses(t *testing.T) {
 
 func TestHTTP2EmptyRequestBody(t *testing.T) {
 	heads := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(heads.Port()))
+	p := Start(t, RootSite(heads.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("POST", "/", "content-length", "0")...)
 	c.Await(1)
@@ -261,7 +261,7 @@ func TestHTTP2EmptyRequestBody(t *testing.T) {
 // Many backends do not accept chunks. The proxy therefore sends a short body with a Content-Length.
 func TestHTTP2ShortBodyGetsContentLength(t *testing.T) {
 	heads := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(heads.Port()))
+	p := Start(t, RootSite(heads.Port()))
 	body := bytes.Repeat([]byte("x"), 10000)
 	for name, c := range map[string]struct {
 		pieces  [][]byte

@@ -28,7 +28,7 @@ func TestHTTP2DrainWaitsForRequestsOfClosedConnection(t *testing.T) {
 			reached <- struct{}{}
 			Silence(make(chan struct{}))(w)
 		})
-		p := Start(t, Whole(b.Port()))
+		p := Start(t, RootSite(b.Port()))
 		c := ConnectFrames(t, p)
 		for i := range uint32(count) {
 			c.Open(2*i+1, true, Ordinary("GET", "/")...)
@@ -55,7 +55,7 @@ func TestHTTP2DrainSendsGoAwayAndFinishesStreams(t *testing.T) {
 		<-proceed
 		io.WriteString(w, "def")
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
 	<-reached
@@ -101,7 +101,7 @@ func TestHTTP2DrainClosesConnectionsWhenCanceled(t *testing.T) {
 	})
 	front, config := Secure(t)
 	front.NextProtos, config.NextProtos = []string{"h2"}, []string{"h2"}
-	p := StartWith(t, Settings{TLS: front}, Whole(b.Port()))
+	p := StartWith(t, Settings{TLS: front}, RootSite(b.Port()))
 	c := NewFramed(t, tls.Client(nodetest.Dial(t, p.Address), config))
 	c.Open(1, true, Ordinary("GET", "/")...)
 	Wait(t, "the request is at the backend", arrived)
@@ -118,7 +118,7 @@ func TestHTTP2DrainClosesConnectionsWhenCanceled(t *testing.T) {
 
 func TestHTTP2StaleConnectionIsClosedGracefully(t *testing.T) {
 	b := nodetest.NewRecorder(t, Sized("ok"))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

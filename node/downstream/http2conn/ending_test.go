@@ -21,7 +21,7 @@ func startEarly(t *testing.T) *Framed {
 		nodetest.ReadHead(w.In)
 		io.WriteString(w, "HTTP/1.1 413 Too Large\r\nContent-Length: 3\r\nConnection: close\r\n\r\nbig")
 	})
-	return ConnectFrames(t, Start(t, Whole(b.Port())))
+	return ConnectFrames(t, Start(t, RootSite(b.Port())))
 }
 
 // A client may send trailers before it receives the early response. They must not affect other streams (RFC 9113 section 5.1,
@@ -92,7 +92,7 @@ func TestHTTP2UploadEndsEarlyAfterErrorResponse(t *testing.T) {
 		close(ended)
 		io.WriteString(w, "HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
 	})
-	c := ConnectFrames(t, Start(t, Whole(b.Port())))
+	c := ConnectFrames(t, Start(t, RootSite(b.Port())))
 	c.Open(1, false, Ordinary("POST", "/", "content-length", "30000")...)
 	c.Sent(c.WriteData(1, false, make([]byte, 10000)))
 	c.Next(http2.FrameHeaders, 1)

@@ -30,7 +30,7 @@ func TestHTTP2HeadTooLong(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := nodetest.NewRecorder(t, EmptyAnswer)
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			conn := ConnectFrames(t, p)
 			conn.OpenLong(1, Ordinary("GET", "/long", c.fields...)...)
 			o := conn.Await(1)
@@ -62,7 +62,7 @@ func TestHTTP2HeadTooLong(t *testing.T) {
 // A header's size is the length of its name and value plus 32 bytes (RFC 9113 section 6.5.2).
 func TestHTTP2HeadTooLongByOneByte(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	pairs := Ordinary("GET", "/", "x-a", "")
 	size := 0
@@ -88,7 +88,7 @@ func TestHTTP2EndlessFieldsCloseConnection(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := nodetest.NewRecorder(t, EmptyAnswer)
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			c := ConnectFrames(t, p)
 			go c.OpenLong(1, Ordinary("GET", "/", pairs...)...)
 			if o := c.Await(1); o.Status != "" || o.GoAway == nil {
@@ -105,7 +105,7 @@ func TestHTTP2EndlessFieldsCloseConnection(t *testing.T) {
 // Headers of rejected requests also update the HPACK table.
 func TestHTTP2RejectedRequestsUpdateHPACKTable(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	long := append(many(MaxHeaderBytes/1000, "x-long", strings.Repeat("l", 1000)), "x-late", "in the table")
 	c.OpenLong(1, Ordinary("GET", "/", long...)...)
@@ -136,7 +136,7 @@ func TestHTTP2FrameBetweenHeaderFrames(t *testing.T) {
 		"a frame that is too long": func(f *http2.Framer) { f.WriteContinuation(1, true, bytes.Repeat([]byte{0}, MaxFrame+1)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := ConnectFrames(t, Start(t, Whole(Mirror(t).Port())))
+			c := ConnectFrames(t, Start(t, RootSite(Mirror(t).Port())))
 			c.Sent(c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: c.Fields(Ordinary("GET", "/")...), EndStream: true}))
 			other(c.Framer)
 			want := http2.ErrCodeProtocol

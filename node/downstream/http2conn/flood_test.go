@@ -105,7 +105,7 @@ func floodWithResets(t *testing.T, reset func(f *http2.Framer, stream uint32)) {
 		}
 		<-r.Context().Done()
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	c := ConnectFrames(t, p)
 	go io.Copy(io.Discard, c.Conn)
 	stream := uint32(1)
@@ -134,7 +134,7 @@ func TestHTTP2ContinuationFlood(t *testing.T) {
 		"empty frames": func(*Framed) []byte { return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, Whole(Mirror(t).Port()))
+			p := Start(t, RootSite(Mirror(t).Port()))
 			c := ConnectFrames(t, p)
 			c.Sent(c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: c.Fields(Ordinary("GET", "/")...)}))
 			sent := flood(t, p, c, 8<<20, func(int) []byte {
@@ -151,7 +151,7 @@ func TestHTTP2ContinuationFlood(t *testing.T) {
 
 // A field value that never ends. Neither HPACK decoder may buffer all of it.
 func TestHTTP2EndlessFieldValue(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	c := ConnectFrames(t, p)
 	// A literal field with a declared value length of 2 GiB.
 	begin := append(c.Fields(Ordinary("GET", "/")...), 0, 1, 'a', 0x7f, 0x80, 0x80, 0x80, 0x80, 0x08)
@@ -169,7 +169,7 @@ func TestHTTP2EndlessFieldValue(t *testing.T) {
 // One byte of HPACK may stand for 4,000 bytes of fields. The limit applies to the decoded size.
 func TestHTTP2HPACKBomb(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	heap := heapInUse()
 	for i := range 20 {
@@ -204,7 +204,7 @@ func many(n int, pair ...string) (out []string) {
 
 // A client may resize its HPACK table at any time, up to the size that the server has announced.
 func TestHTTP2HPACKTableResize(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	c := ConnectFrames(t, p)
 	for i := range 50 {
 		c.Encode.SetMaxDynamicTableSize(uint32(i % 2 * 4096))
@@ -233,7 +233,7 @@ func TestHTTP2FloodOfFramesWithResponse(t *testing.T) {
 		"frames for closed streams": func(f *http2.Framer) { f.WriteWindowUpdate(1, 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, Whole(Mirror(t).Port()))
+			p := Start(t, RootSite(Mirror(t).Port()))
 			c := ConnectFrames(t, p)
 			c.Open(1, true, Ordinary("GET", "/")...)
 			many := frames(func(f *http2.Framer) {
@@ -252,7 +252,7 @@ func TestHTTP2FloodOfFramesWithResponse(t *testing.T) {
 
 // CVE-2019-9518: DATA frames without data.
 func TestHTTP2FloodOfEmptyData(t *testing.T) {
-	p := Start(t, Whole(Mirror(t).Port()))
+	p := Start(t, RootSite(Mirror(t).Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, Ordinary("POST", "/")...)
 	empty := frames(func(f *http2.Framer) {
@@ -275,7 +275,7 @@ func TestHTTP2FloodOfFramesWithoutResponse(t *testing.T) {
 		"PING ACK":      func(f *http2.Framer) { f.WritePing(true, [8]byte{1}) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, Whole(Mirror(t).Port()))
+			p := Start(t, RootSite(Mirror(t).Port()))
 			c := ConnectFrames(t, p)
 			many := frames(func(f *http2.Framer) {
 				for range 1000 {
@@ -295,7 +295,7 @@ func TestHTTP2FloodOfFramesWithoutResponse(t *testing.T) {
 func TestHTTP2TooManyStreams(t *testing.T) {
 	release := make(chan struct{})
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { <-release })
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	c := ConnectFrames(t, p)
 	if n := c.Server[http2.SettingMaxConcurrentStreams]; n != MaxStreams {
 		t.Fatalf("%d streams announced", n)
@@ -328,7 +328,7 @@ func TestHTTP2ClientSocketFull(t *testing.T) {
 			}
 		}
 	})
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 	c := NewFramed(t, nodetest.Dial(t, p.Address), http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1<<31 - 1})
 	c.Sent(c.WriteWindowUpdate(0, 1<<30))
 	c.Open(1, true, Ordinary("GET", "/")...)

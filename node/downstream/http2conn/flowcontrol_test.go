@@ -25,7 +25,7 @@ func TestHTTP2StalledUploadsDoNotBlockOthers(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		return new(net.Dialer).DialContext(ctx, network, address)
-	}}, Whole(b.Port()))
+	}}, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	if w := c.Server[http2.SettingInitialWindowSize]; w != FirstWindow {
 		t.Fatalf("the initial window of a stream is %d bytes", w)
@@ -50,7 +50,7 @@ func TestHTTP2ExceededWindowResetsStream(t *testing.T) {
 	p := StartWith(t, Settings{Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
-	}}, Whole(1))
+	}}, RootSite(1))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, Ordinary("POST", "/")...)
 	for range FirstWindow/MaxFrame + 1 {

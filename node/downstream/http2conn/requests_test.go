@@ -22,7 +22,7 @@ import (
 func TestHTTP2HeadersBothWays(t *testing.T) {
 	b := nodetest.NewRecorder(t, "HTTP/1.1 200 Fine\r\nContent-Length: 2\r\nX-A: 1\r\nX-A: 2\r\nSet-Cookie: a=b\r\nSet-Cookie: c=d\r\n"+
 		"Connection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: 1\r\nUpgrade: h2c\r\n\r\nok")
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/p?q=1&r=%20", "accept", "a", "accept", "b", "cookie", "x=1", "cookie", "y=2", "te", "trailers",
 		"x-empty", "", "expect", "100-continue")...)
@@ -58,7 +58,7 @@ func TestHTTP2ForwardedProto(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	front, config := Secure(t)
 	front.NextProtos, config.NextProtos = []string{"h2"}, []string{"h2"}
-	p := StartWith(t, Settings{TLS: front}, Whole(b.Port()))
+	p := StartWith(t, Settings{TLS: front}, RootSite(b.Port()))
 	c := NewFramed(t, tls.Client(nodetest.Dial(t, p.Address), config))
 	for i, scheme := range []string{"http", "https"} {
 		stream := uint32(2*i + 1)
@@ -80,7 +80,7 @@ func TestHTTP2EarlyHintsAreForwarded(t *testing.T) {
 		<-proceed
 		io.WriteString(w, Sized("late"))
 	})
-	_, client, url := StartHTTP2(t, Whole(b.Port()))
+	_, client, url := StartHTTP2(t, RootSite(b.Port()))
 	var link string
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(code int, h textproto.MIMEHeader) error {
 		link = fmt.Sprint(code, h.Get("Link"))
@@ -112,7 +112,7 @@ func TestHTTP2ConcurrentStreams(t *testing.T) {
 		body, _ := io.ReadAll(r.Body)
 		fmt.Fprintf(w, "%s %s", r.URL.Path, body)
 	})
-	_, client, url := StartHTTP2(t, Whole(PortOf(b)))
+	_, client, url := StartHTTP2(t, RootSite(PortOf(b)))
 	const clients, each = 16, 40
 	failures := make(chan string, clients*each)
 	done := make(chan struct{}, clients)
@@ -147,9 +147,9 @@ func TestHTTP2ConcurrentStreams(t *testing.T) {
 func TestHTTP2PrefaceAfterRequestIsRejected(t *testing.T) {
 	p := Start(t)
 	w := Connect(t, p)
-	w.Say("OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n")
+	w.Send("OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n")
 	w.Want("OPTIONS", 200, "")
-	w.Say(http2.ClientPreface)
+	w.Send(http2.ClientPreface)
 	if head := w.Head("HTTP/1.1 "); strings.HasPrefix(head, "HTTP/1.1 2") {
 		t.Error(head)
 	}
@@ -159,7 +159,7 @@ func TestHTTP2PrefaceAfterRequestIsRejected(t *testing.T) {
 // first line has three words and the last one does not resemble an HTTP version.
 func TestUnknownProtocol(t *testing.T) {
 	front, config := Secure(t)
-	plain, secured := Start(t, Whole(Mirror(t).Port())), StartWith(t, Settings{TLS: front})
+	plain, secured := Start(t, RootSite(Mirror(t).Port())), StartWith(t, Settings{TLS: front})
 	for _, c := range []struct {
 		name, begin string
 		p           *Proxy
@@ -169,7 +169,7 @@ func TestUnknownProtocol(t *testing.T) {
 		{"invalid preface and more data", "INVALID CONNECTION PREFACE\r\n\r\n" + strings.Repeat("x", 100_000), plain, ""},
 		{"request of another protocol", "GET / GOPHER\r\n\r\n", plain, ""},
 		{"invalid preface over TLS", "INVALID CONNECTION PREFACE\r\n\r\n", secured, "HTTP/1.1 400 "},
-		{"invalid preface after a request", Ask("/1") + "INVALID CONNECTION PREFACE\r\n\r\n", plain, "HTTP/1.1 200 "},
+		{"invalid preface after a request", RawGet("/1") + "INVALID CONNECTION PREFACE\r\n\r\n", plain, "HTTP/1.1 200 "},
 		{"invalid preface after an empty line", "\r\nINVALID CONNECTION PREFACE\r\n\r\n", plain, "HTTP/1.1 400 "},
 		{"invalid preface of four words", "AN INVALID CONNECTION PREFACE\r\n\r\n", plain, "HTTP/1.1 400 "},
 		{"request without a version", "GET /\r\n\r\n", plain, "HTTP/1.1 400 "},
@@ -212,7 +212,7 @@ func rejected(t testing.TB, p *Proxy, reason http1.Reason) float64 {
 // If a setting is repeated, the last value applies (RFC 9113 section 6.5.3).
 func TestHTTP2RepeatedSettings(t *testing.T) {
 	b := Answering(t, Sized("0123456789"))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := NewFramed(t, nodetest.Dial(t, p.Address), http2.Setting{ID: http2.SettingInitialWindowSize, Val: 100},
 		http2.Setting{ID: http2.SettingEnablePush, Val: 0}, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 3})
 	c.Open(1, true, Ordinary("GET", "/")...)
@@ -223,7 +223,7 @@ func TestHTTP2RepeatedSettings(t *testing.T) {
 
 func TestHTTP2PaddedFieldsInSeveralFrames(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	block := c.Fields(Ordinary("GET", "/padded", "x-long", strings.Repeat("l", 30000), "x-last", "1")...)
 	c.Sent(c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block[:16000], EndStream: true, PadLength: 100,
@@ -242,7 +242,7 @@ func TestHTTP2PaddedFieldsInSeveralFrames(t *testing.T) {
 
 // Its head cannot be read to the end, and the failure is recorded all the same.
 func TestRequestWithAnInvalidHeadGetsAResponse(t *testing.T) {
-	c := ConnectFrames(t, Start(t, Whole(1)))
+	c := ConnectFrames(t, Start(t, RootSite(1)))
 	c.Open(1, true, Ordinary("GET", "/", "expect", "nothing")...)
 	if o := c.Await(1); o.Status != "417" {
 		t.Errorf("got %s, want 417", o)

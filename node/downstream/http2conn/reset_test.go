@@ -25,7 +25,7 @@ func TestHTTP2ResetClosesBackendConnection(t *testing.T) {
 				close(reached)
 				Silence(ended)(w)
 			}, Serve(Sized("again")))
-			p := Start(t, Whole(b.Port()))
+			p := Start(t, RootSite(b.Port()))
 			c := ConnectFrames(t, p)
 			c.Open(1, true, Ordinary("GET", "/")...)
 			<-reached
@@ -56,7 +56,7 @@ func TestHTTP2ResetUploadIsIncomplete(t *testing.T) {
 		_, err := io.ReadAll(r.Body)
 		failed <- err
 	})
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, Ordinary("POST", "/")...)
 	c.Sent(c.WriteData(1, false, []byte("half")))
@@ -74,7 +74,7 @@ func TestHTTP2TruncatedResponseIsReset(t *testing.T) {
 		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\nzz\r\n",
 		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-T: cut",
 	} {
-		p := Start(t, Whole(Answering(t, response).Port()))
+		p := Start(t, RootSite(Answering(t, response).Port()))
 		c := ConnectFrames(t, p)
 		c.Open(1, true, Ordinary("GET", "/")...)
 		if o := c.Await(1); o.Ended || o.Reset == nil {
@@ -110,7 +110,7 @@ func TestHTTP2RouteTimeouts(t *testing.T) {
 				io.WriteString(w, c.begin)
 				Silence(ended)(w)
 			}, Serve(Sized("next")))
-			p := Start(t, Within(c.timeouts, Whole(b.Port())))
+			p := Start(t, Within(c.timeouts, RootSite(b.Port())))
 			f := ConnectFrames(t, p)
 			f.Open(1, !c.upload, Ordinary("POST", "/")...)
 			switch {
@@ -149,7 +149,7 @@ func TestHTTP2ClientThatDoesNotReadIsReset(t *testing.T) {
 			}
 		}
 	}, Serve(Sized("next")))
-	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, Whole(b.Port())))
+	p := Start(t, Within(&resourcev1.Timeouts{Idle: Seconds(Timeout)}, RootSite(b.Port())))
 	c := NewFramed(t, nodetest.Dial(t, p.Address), http2.Setting{ID: http2.SettingInitialWindowSize, Val: 10})
 	c.Open(1, true, Ordinary("GET", "/")...)
 	p.Expire(t, deadline.PhaseBody)

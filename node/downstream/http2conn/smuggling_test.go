@@ -164,7 +164,7 @@ func smuggle(t *testing.T, w *Witness, p *Proxy) {
 // These requests resemble attacks, but are valid. Each must reach the backend as exactly one request.
 func TestHTTP2SuspiciousButValidRequests(t *testing.T) {
 	w := NewWitness(t)
-	p := Start(t, Whole(w.Port()))
+	p := Start(t, RootSite(w.Port()))
 	for _, c := range []struct {
 		attack
 		seen func(*http.Request) string
@@ -223,7 +223,7 @@ func TestHTTP2SuspiciousButValidRequests(t *testing.T) {
 func TestHTTP2InvalidBackendResponses(t *testing.T) {
 	for name, response := range InvalidResponses {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, Whole(Answering(t, response).Port()))
+			p := Start(t, RootSite(Answering(t, response).Port()))
 			c := ConnectFrames(t, p)
 			c.Open(1, true, Ordinary("GET", "/")...)
 			o := c.Await(1)
@@ -239,7 +239,7 @@ func TestHTTP2InvalidBackendResponses(t *testing.T) {
 func TestHTTP2MalformedRequestResetsOnlyItsStream(t *testing.T) {
 	release := make(chan struct{})
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { <-release })
-	p := Start(t, Whole(PortOf(b)))
+	p := Start(t, RootSite(PortOf(b)))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
 	for i, bad := range [][]string{{"connection", "close"}, {"X-A", "1"}, {"x-a", "\r\n"}, {"te", "gzip"}} {

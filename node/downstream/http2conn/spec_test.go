@@ -37,7 +37,7 @@ func TestSpecification(t *testing.T) {
 		{"prior knowledge", nil, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := StartWith(t, Settings{TLS: c.tls}, Whole(PortOf(b)))
+			p := StartWith(t, Settings{TLS: c.tls}, RootSite(PortOf(b)))
 			host, port, err := net.SplitHostPort(p.Address)
 			if err != nil {
 				t.Fatal(err)

@@ -100,7 +100,7 @@ func TestHTTP2WebSocketBackendHandshake(t *testing.T) {
 			"Sec-WebSocket-Protocol: chat\r\nX-Own: 1\r\n\r\nearly", AcceptOf(Fields(head, "Sec-WebSocket-Key")[0]))
 		Echoes(w)
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, WebSocketConnect("/room?x=1", "sec-websocket-protocol", "chat", "sec-websocket-key", "theirs", "origin", "https://y", "te", "trailers")...)
 	head := <-heads
@@ -145,7 +145,7 @@ func TestHTTP2WebSocketRejectedByBackend(t *testing.T) {
 		{"101 to another protocol", "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: chat\r\n\r\n", "502", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := Start(t, Whole(Answering(t, c.response).Port()))
+			p := Start(t, RootSite(Answering(t, c.response).Port()))
 			f := ConnectFrames(t, p)
 			f.Open(1, false, WebSocketConnect("/")...)
 			o := f.Await(1)
@@ -163,7 +163,7 @@ func TestHTTP2WebSocketRejectedByBackend(t *testing.T) {
 
 func TestHTTP2OtherConnectRequestsAreRejected(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, ":method", "CONNECT", ":authority", "example.com:443")
 	if o := c.Await(1); o.Status != "501" {
@@ -212,7 +212,7 @@ func TestHTTP2WebSocketEnds(t *testing.T) {
 			if c.name == "both sides are idle" || c.name == "the client does not read" {
 				idle = 10 * time.Millisecond // nothing has to happen before it expires
 			}
-			p := Start(t, Within(&resourcev1.Timeouts{WebsocketIdle: Seconds(idle)}, Whole(b.Port())))
+			p := Start(t, Within(&resourcev1.Timeouts{WebsocketIdle: Seconds(idle)}, RootSite(b.Port())))
 			f := ConnectFrames(t, p)
 			f.Open(1, false, WebSocketConnect("/")...)
 			f.Next(http2.FrameHeaders, 1)
@@ -244,7 +244,7 @@ func TestHTTP2WebSocketCloseHandshake(t *testing.T) {
 		closed <- binary.BigEndian.Uint16(head[6:])
 		w.Write([]byte{0x88, 2, 1001 >> 8, 1001 & 0xff})
 	}))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, WebSocketConnect("/")...)
 	c.Next(http2.FrameHeaders, 1)
@@ -281,7 +281,7 @@ func TestHTTP2WebSocketsAndRequestsOnOneConnection(t *testing.T) {
 			Echoes(w)
 		}
 	})
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	for i := range uint32(10) {
 		c.Open(4*i+1, false, WebSocketConnect("/")...)
@@ -303,7 +303,7 @@ func TestHTTP2WebSocketsAndRequestsOnOneConnection(t *testing.T) {
 // Drain waits for the WebSockets of a connection before it closes the connection.
 func TestHTTP2DrainWaitsForWebSockets(t *testing.T) {
 	b, _ := Scripted(t, Upgrades(Echoes))
-	p := Start(t, Whole(b.Port()))
+	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, WebSocketConnect("/")...)
 	c.Next(http2.FrameHeaders, 1)

@@ -30,7 +30,7 @@ func BenchmarkHTTP3SmallGet(b *testing.B) {
 			}
 		}
 	})
-	c := startWith(b, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, Whole(backend.Port())).connect(b)
+	c := startWith(b, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, RootSite(backend.Port())).connect(b)
 	request := ordinary("GET", "/index.html", "accept", "*/*", "accept-encoding", "gzip", "user-agent", "bench/1")
 	b.ReportAllocs()
 	for b.Loop() {

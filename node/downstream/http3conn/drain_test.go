@@ -23,7 +23,7 @@ func TestHTTP3Drain(t *testing.T) {
 		}
 		fmt.Fprint(w, "served")
 	})
-	f := start(t, Whole(PortOf(b)))
+	f := start(t, RootSite(PortOf(b)))
 	c := f.connect(t)
 	slow := make(chan outcome, 1)
 	go func() { slow <- c.send(ordinary("GET", "/slow")) }()
@@ -74,7 +74,7 @@ func TestHTTP3Drain(t *testing.T) {
 
 func TestHTTP3ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "served") })
-	f := startWith(t, Settings{Stale: func() bool { return true }}, Whole(PortOf(b)))
+	f := startWith(t, Settings{Stale: func() bool { return true }}, RootSite(PortOf(b)))
 	if o := f.connect(t).send(ordinary("GET", "/")); o.body != "served" {
 		t.Fatal(o)
 	}
@@ -86,7 +86,7 @@ func TestHTTP3ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
 func TestHTTP3CancelledRequest(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, Silence(ended))
-	c := start(t, Whole(b.Port())).connect(t)
+	c := start(t, RootSite(b.Port())).connect(t)
 	s, err := c.OpenStreamSync(t.Context())
 	if err != nil {
 		t.Fatal(err)

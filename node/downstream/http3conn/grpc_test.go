@@ -22,7 +22,7 @@ func TestHTTP3InterruptedCalls(t *testing.T) {
 	b.Config.Protocols.SetUnencryptedHTTP2(true)
 	b.Start()
 	t.Cleanup(b.Close)
-	c, url := start(t, Whole(PortOf(b))).browse(t)
+	c, url := start(t, RootSite(PortOf(b))).browse(t)
 	body, upload := io.Pipe()
 	request, err := http.NewRequest("POST", url+"/service/method", body)
 	if err != nil {

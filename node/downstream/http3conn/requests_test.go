@@ -23,7 +23,7 @@ func TestHTTP3Requests(t *testing.T) {
 		n, _ := io.Copy(w, r.Body)
 		w.Header().Set("X-Size", fmt.Sprint(n, r.Trailer.Get("X-Sum")))
 	})
-	f := start(t, Whole(PortOf(b)))
+	f := start(t, RootSite(PortOf(b)))
 	c, url := f.browse(t)
 	long := strings.Repeat("0123456789abcdef", 1<<16)
 	for _, body := range []string{"", "short", long} {
@@ -61,7 +61,7 @@ func TestHTTP3InterimResponses(t *testing.T) {
 		w.WriteHeader(http.StatusEarlyHints)
 		io.Copy(w, r.Body) // sends 100
 	})
-	c, url := start(t, Whole(PortOf(b))).browse(t)
+	c, url := start(t, RootSite(PortOf(b))).browse(t)
 	r, _ := http.NewRequest("POST", url, strings.NewReader("body"))
 	r.Header.Set("Expect", "100-continue")
 	var got []string
@@ -96,11 +96,11 @@ func TestHTTP3EarlyResponse(t *testing.T) {
 		if err != nil {
 			return
 		}
-		w.Say("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nearly")
+		w.Send("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nearly")
 		n, _ := io.Copy(io.Discard, r.Body)
 		received <- n
 	})
-	c := start(t, Whole(b.Port())).connect(t)
+	c := start(t, RootSite(b.Port())).connect(t)
 	s, err := c.OpenStreamSync(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -143,7 +143,7 @@ func TestHTTP3Panic(t *testing.T) {
 // A truncated response must not look complete.
 func TestHTTP3BrokenResponse(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
-	if o := start(t, Whole(b.Port())).connect(t).send(ordinary("GET", "/")); o.err != "stream 0x102" {
+	if o := start(t, RootSite(b.Port())).connect(t).send(ordinary("GET", "/")); o.err != "stream 0x102" {
 		t.Error(o)
 	}
 }

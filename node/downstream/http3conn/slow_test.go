@@ -133,7 +133,7 @@ func TestHTTP3SlowBackend(t *testing.T) {
 		c := simulate(t, 0, nil, time.Second, time.Minute, func(w *Wire) {
 			if _, _, ok := w.Request(); ok {
 				time.Sleep(15 * time.Second) // in the bubble's time
-				w.Say(Sized("slow"))
+				w.Send(Sized("slow"))
 			}
 		})
 		if o := c.send(ordinary("GET", "/")); o.body != "slow" {
@@ -147,7 +147,7 @@ func TestHTTP3LostPackets(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := simulate(t, 10, &quic.Config{HandshakeIdleTimeout: time.Minute}, time.Minute, time.Minute, func(w *Wire) {
 			if _, body, ok := w.Request(); ok {
-				w.Say(Sized(body))
+				w.Send(Sized(body))
 			}
 		})
 		body := strings.Repeat("0123456789", 10_000)

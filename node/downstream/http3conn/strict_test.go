@@ -32,7 +32,7 @@ func TestHTTP3InvalidRequests(t *testing.T) {
 			io.WriteString(c, EmptyAnswer)
 		}
 	})
-	c := start(t, Whole(b.Port())).connect(t)
+	c := start(t, RootSite(b.Port())).connect(t)
 	post := func(more ...string) []byte { return ordinary("POST", "/", more...) }
 	for name, r := range map[string]struct {
 		frames [][]byte
@@ -67,7 +67,7 @@ func TestHTTP3InvalidRequests(t *testing.T) {
 
 // Protocol violations close the connection with an error code (RFC 9114 section 8.1, RFC 9204 section 6).
 func TestHTTP3ConnectionErrors(t *testing.T) {
-	f := start(t, Whole(Mirror(t).Port()))
+	f := start(t, RootSite(Mirror(t).Port()))
 	request := func(frames ...[]byte) func(*raw) {
 		return func(c *raw) { c.send(frames...) }
 	}
@@ -118,7 +118,7 @@ func TestHTTP3ConnectionErrors(t *testing.T) {
 
 // An aborted request's headers must not leak into the next request, which reuses the buffers.
 func TestHTTP3PartialFieldsAreForgotten(t *testing.T) {
-	f := start(t, Whole(Mirror(t).Port()))
+	f := start(t, RootSite(Mirror(t).Port()))
 	get := ordinary("GET", "/", "x-a", "1")
 	for range 5 {
 		f.connect(t).send(get[:len(get)-4])

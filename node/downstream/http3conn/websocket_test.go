@@ -37,7 +37,7 @@ func openWebSocket(t testing.TB, c *raw) *quic.Stream {
 
 func TestHTTP3WebSocket(t *testing.T) {
 	b, _ := Scripted(t, Upgrades(Echoes))
-	s := openWebSocket(t, start(t, Whole(b.Port())).connect(t))
+	s := openWebSocket(t, start(t, RootSite(b.Port())).connect(t))
 	in := bufio.NewReader(s)
 	if kind, section := nextFrame(t, in); kind != 1 || !strings.HasPrefix(section, "\x00\x00\xd9") { // :status 200
 		t.Fatalf("frame %d %q", kind, section)
@@ -60,7 +60,7 @@ func TestHTTP3WebSocket(t *testing.T) {
 // A backend that does not upgrade must not appear to open a WebSocket.
 func TestHTTP3WebSocketIsDeclined(t *testing.T) {
 	b := Answering(t, Sized("hello"))
-	s := openWebSocket(t, start(t, Whole(b.Port())).connect(t))
+	s := openWebSocket(t, start(t, RootSite(b.Port())).connect(t))
 	if o := await(s); o.fields[":status"] != "502" {
 		t.Error(o)
 	}

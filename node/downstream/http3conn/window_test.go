@@ -32,7 +32,7 @@ func uploadUntilStalled(t *testing.T, memory *budget.Budget) (took time.Duration
 				}
 			}()
 			return ours
-		}, Whole(1))
+		}, RootSite(1))
 		s, err := simulateFront(t, f, 0, &quic.Config{}, time.Minute).OpenStreamSync(t.Context())
 		if err != nil {
 			t.Fatal(err)

@@ -55,9 +55,9 @@ type Field struct {
 type Refusal struct {
 	// Status is 401, 403 or, if the policy could not decide, 502, 503 or 504.
 	Status int
-	// Sentence is for the client, and Err for the log. Err may be nil.
-	Sentence string
-	Err      error
+	// Message is for the client, and Err for the log. Err may be nil.
+	Message string
+	Err     error
 	// Challenge is the WWW-Authenticate value of a 401 or 403, or empty.
 	Challenge string
 	// Response, if non-nil, replaces the proxy's error response.
@@ -158,7 +158,7 @@ func (s *Set) New(settings *resourcev1.Auth, file func(name string) ([]byte, err
 
 // unauthorized returns the refusal for missing or invalid credentials.
 func unauthorized(sentence, challenge string, err error) *Refusal {
-	return &Refusal{Status: http.StatusUnauthorized, Sentence: sentence, Challenge: challenge, Err: err}
+	return &Refusal{Status: http.StatusUnauthorized, Message: sentence, Challenge: challenge, Err: err}
 }
 
 // authorization returns the credentials of the Authorization header if it uses scheme. Duplicate headers are rejected,

@@ -55,7 +55,7 @@ func (b *basic) authenticate(r *Request) (Identity, *Refusal) {
 	}
 	if !b.hashes.acquire(r.Client.RealIP) {
 		const message = "Too many logins at the same time."
-		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Sentence: message, Err: errHashesBusy}
+		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Message: message, Err: errHashesBusy}
 	}
 	defer b.hashes.release()
 	if user, ok := b.valid.get(hash); ok { // a concurrent request may have verified these credentials

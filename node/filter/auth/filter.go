@@ -46,7 +46,7 @@ func (refusal *Refusal) respond(c *filter.Context) *filter.Response {
 		r.Message, r.Err = "The authentication service has failed.", refusal.Err // recorded only for a 5xx
 		return r
 	}
-	r := c.Reject(refusal.Status, refusal.Sentence, refusal.Err)
+	r := c.Reject(refusal.Status, refusal.Message, refusal.Err)
 	if r.Status < http.StatusBadRequest {
 		r.Status = http.StatusUnauthorized
 	}

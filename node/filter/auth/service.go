@@ -85,7 +85,7 @@ func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 		return Identity{}, serviceFailure(fmt.Errorf("unexpected status %d", response.StatusCode))
 	}
 	return Identity{}, &Refusal{
-		Status: response.StatusCode, Sentence: loginRequired, Response: &Response{responseLines(response.Header), body},
+		Status: response.StatusCode, Message: loginRequired, Response: &Response{responseLines(response.Header), body},
 		Err: fmt.Errorf("the authentication service responded with %d", response.StatusCode),
 	}
 }
@@ -101,7 +101,7 @@ func serviceFailure(err error) *Refusal {
 		errors.As(err, &netErr) && netErr.Timeout():
 		status, message = http.StatusGatewayTimeout, "The authentication service did not respond in time."
 	}
-	return &Refusal{Status: status, Sentence: message, Err: fmt.Errorf("send a request to the authentication service: %w", err)}
+	return &Refusal{Status: status, Message: message, Err: fmt.Errorf("send a request to the authentication service: %w", err)}
 }
 
 var (

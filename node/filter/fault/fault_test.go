@@ -15,7 +15,7 @@ import (
 )
 
 func site(f *resourcev1.Fault) Site {
-	s := Within(&resourcev1.Timeouts{Request: Seconds(time.Second)}, Whole(1))
+	s := Within(&resourcev1.Timeouts{Request: Seconds(time.Second)}, RootSite(1))
 	s.Route.Fault = f
 	return s
 }
@@ -38,7 +38,7 @@ func connect(t *testing.T, f *resourcev1.Fault) (*connserver.Server, *Wire) {
 
 func status(t *testing.T, w *Wire) int {
 	t.Helper()
-	w.Say(Ask("/"))
+	w.Send(RawGet("/"))
 	response, _, err := w.ReadResponse("GET")
 	if err != nil {
 		t.Fatal(err)
@@ -82,7 +82,7 @@ func TestPercent(t *testing.T) {
 func TestDrainEndsTheDelay(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		front, w := connect(t, &resourcev1.Fault{Delay: Seconds(time.Hour), Percent: 100})
-		w.Say(Ask("/"))
+		w.Send(RawGet("/"))
 		start := time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -95,12 +95,12 @@ func TestDrainEndsTheDelay(t *testing.T) {
 
 func TestExplain(t *testing.T) {
 	p := Start(t, site(&resourcev1.Fault{Delay: Seconds(time.Hour), Abort: 503, Percent: 100}))
-	if e := p.Proxy.Explain(p, []byte(Ask("/")), false); e.EndedBy != "fault" || e.Status != 503 {
+	if e := p.Proxy.Explain(p, []byte(RawGet("/")), false); e.EndedBy != "fault" || e.Status != 503 {
 		t.Errorf("got %+v, want 503 by fault", e)
 	}
 	p = Start(t, site(&resourcev1.Fault{Abort: 503, Percent: 10}))
 	want := []string{"fault was not applied, because it affects a random 10% of requests"}
-	if e := p.Proxy.Explain(p, []byte(Ask("/")), false); !slices.Equal(e.Open, want) {
+	if e := p.Proxy.Explain(p, []byte(RawGet("/")), false); !slices.Equal(e.Open, want) {
 		t.Errorf("got %q, want %q", e.Open, want)
 	}
 }

@@ -42,16 +42,16 @@ const EmptyAnswer = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 // Witness is a backend that records the complete requests it receives. It parses them with net/http,
 // independently of the proxy.
 type Witness struct {
-	port  uint32
-	http2 resourcev1.Http2
-	Whole chan *http.Request
+	port     uint32
+	http2    resourcev1.Http2
+	Complete chan *http.Request
 }
 
 func (w *Witness) Port() uint32 { return w.port }
 
 // Site returns a site for "/" that forwards to w over its HTTP version.
 func (w *Witness) Site() Site {
-	s := Whole(w.port)
+	s := RootSite(w.port)
 	s.Backends[0].HTTP2 = w.http2
 	return s
 }
@@ -63,10 +63,10 @@ func Witnesses(t testing.TB) map[string]*Witness {
 
 func newHTTP2Witness(t testing.TB) *Witness {
 	t.Helper()
-	w := &Witness{http2: resourcev1.Http2_HTTP2_TRUE, Whole: make(chan *http.Request, 1000)}
+	w := &Witness{http2: resourcev1.Http2_HTTP2_TRUE, Complete: make(chan *http.Request, 1000)}
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if _, err := io.ReadAll(r.Body); err == nil {
-			w.Whole <- r
+			w.Complete <- r
 		}
 	}))
 	s.Config.Protocols = new(http.Protocols)
@@ -96,14 +96,14 @@ func NewWitness(t testing.TB) *Witness {
 			}
 		}
 	})
-	return &Witness{port: b.Port(), Whole: whole}
+	return &Witness{port: b.Port(), Complete: whole}
 }
 
 // Reached sends a harmless request and returns the complete requests that the backend received before it.
 func (w *Witness) Reached(t testing.TB, p *Proxy) (requests []*http.Request) {
 	t.Helper()
 	Served(t, p)
-	for r := range w.Whole {
+	for r := range w.Complete {
 		if r.URL.Path == "/served" {
 			break
 		}
@@ -139,7 +139,7 @@ func NewPipedFront(t *testing.T, backend Step, limits *resourcev1.Timeouts) *con
 		ours, theirs := net.Pipe()
 		go backend(NewWire(t, theirs))
 		return ours
-	}, Within(limits, Whole(1)))
+	}, Within(limits, RootSite(1)))
 }
 
 // NewDialingFront returns a Server with one route. dial opens the connections to its backends.

@@ -79,8 +79,8 @@ func To(path string, ports ...uint32) Site {
 	return s
 }
 
-// Whole returns a site for "/".
-func Whole(ports ...uint32) Site { return To("/", ports...) }
+// RootSite returns a site for "/".
+func RootSite(ports ...uint32) Site { return To("/", ports...) }
 
 // Proxy is a Server that listens on a TCP port.
 type Proxy struct {

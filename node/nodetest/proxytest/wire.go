@@ -58,8 +58,8 @@ func Secure(t testing.TB) (front, client *tls.Config) {
 	return front, &tls.Config{RootCAs: authority.Pool(), ServerName: "127.0.0.1"}
 }
 
-// Say sends text.
-func (w *Wire) Say(text string) {
+// Send sends text.
+func (w *Wire) Send(text string) {
 	w.t.Helper()
 	if _, err := io.WriteString(w, text); err != nil {
 		w.t.Fatalf("send %.60q: %v", text, err)
@@ -116,8 +116,8 @@ func (w *Wire) Ended() {
 	}
 }
 
-// Ask returns a GET request for path.
-func Ask(path string) string { return "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n" }
+// RawGet returns a GET request for path.
+func RawGet(path string) string { return "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n" }
 
 // Sized returns a 200 response with a Content-Length and the given body.
 func Sized(body string) string {

@@ -179,8 +179,8 @@ func (w *Watch) Begin() {
 // Requests returns the number of calls to Begin.
 func (w *Watch) Requests() uint32 { return w.requests.Load() }
 
-// Forgive clears the cause of an interruption but leaves the timers unchanged.
-func (w *Watch) Forgive() { w.cause.Store(uint32(CauseNone)) }
+// ClearCause clears the cause of an interruption but leaves the timers unchanged.
+func (w *Watch) ClearCause() { w.cause.Store(uint32(CauseNone)) }
 
 // Cause is like Interrupted but does not wait for an interruption in progress.
 func (w *Watch) Cause() Cause { return Cause(w.cause.Load()) }
@@ -189,7 +189,7 @@ func (w *Watch) Cause() Cause { return Cause(w.cause.Load()) }
 func (w *Watch) Reset() {
 	w.Timer.Clear()
 	w.UploadTimer.Clear()
-	w.Forgive()
+	w.ClearCause()
 }
 
 // Unpark notifies the sweeper that the connection is no longer idle.
