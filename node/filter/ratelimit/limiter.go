@@ -8,7 +8,7 @@
 // Shared enforces one limit on all nodes together. Every key has a quota owner among the nodes (Owners). The owner
 // divides the rate among the nodes that use the key (Allocator), and each node spends the quota it was granted
 // (Quotas). Call NewShared, then Allow as above. Once in a SyncInterval, send what Shared.Requests returns to the
-// owners and pass their grants back. DESIGN.md has the reasons.
+// owners and pass their grants back. See node/filter/DESIGN.md.
 package ratelimit
 
 import (
