@@ -201,8 +201,12 @@ func (r *reader) routerTLS(router *node, e *entryPoint) []model.Rule {
 	case options == nil && name != "default":
 		return []model.Rule{r.closef(tls.get("options"),
 			"the TLS options %s are not in this file, and may require client certificates", name)}
-	case options.value("minVersion") == "VersionTLS13":
+	}
+	if options.value("minVersion") == "VersionTLS13" {
 		r.listf(options.get("minVersion"), "minVersion is not converted: set ssl.min_version")
+	}
+	if options.isTrue("sniStrict") {
+		r.listf(options.get("sniStrict"), "sniStrict is not converted: nodes also accept handshakes for other names")
 	}
 	return nil
 }

@@ -85,6 +85,8 @@ func TestFindings(t *testing.T) {
 		twice("{rateLimit: {average: 1}}"):               "only one rate_limit",
 		twice(`{addPrefix: {prefix: '/{{ env "A" }}'}}`): "templates",
 		"services:\n" + container("a") + container("b"):  "another container sets rule",
+
+		withRouter(rule+"tls: {}") + "tls: {options: {default: {sniStrict: true, minVersion: VersionTLS13}}}": "sniStrict",
 	} {
 		if got := fmt.Sprint(convertValid(t, text).Findings); !strings.Contains(got, want) {
 			t.Errorf("%s: got %s, want %s", text, got, want)
