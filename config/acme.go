@@ -54,7 +54,7 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 				s.challenge.Take(v, r.AsChoice(model.ChallengeHTTP, model.ChallengeTLS, model.ChallengeDNS))
 			}},
 		{Name: "dns", Form: "section", Doc: "how to change DNS records for `dns-01`",
-			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.dns.Take(v, dnsDecoder{r.fileReader}.acmeDNS) }},
+			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.dns.Take(v, dnsDecoder(r).acmeDNS) }},
 	},
 }
 
@@ -271,7 +271,7 @@ func (r acmeDecoder) acmeProvider(at located, s *acmeSettings, out *resourcev1.A
 	case isDNS && !s.dns.IsSet():
 		r.Errorf(at, "dns-01 requires a DNS provider: add a dns section with rfc2136 or hook: true")
 	case isDNS:
-		out.Dns, out.Resolver = dnsDecoder{r.fileReader}.dnsProvider(s.dns.At, s.dns.Value.provider), s.dns.Value.resolver.Value
+		out.Dns, out.Resolver = dnsDecoder(r).dnsProvider(s.dns.At, s.dns.Value.provider), s.dns.Value.resolver.Value
 	case s.dns.IsSet():
 		r.Warnf(s.dns.At, "has no effect without challenge: dns-01")
 	}

@@ -91,6 +91,6 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 		return nil // already reported by CheckRegex
 	}
 	r.WarnOfInvisible(value{Node: v.Node, Step: s.to.At.Step}, one.To)
-	rewriteDecoder{r.fileReader}.ownTemplate(e.entry, s.to.At, &one.To, own, nil)
+	rewriteDecoder(r).ownTemplate(e.entry, s.to.At, &one.To, own, nil)
 	return one
 }

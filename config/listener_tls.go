@@ -60,7 +60,7 @@ var sslSection = section[sslDecoder, sslSettings]{
 			Doc: "certificates that the control node obtains and renews; see [TLS and certificates](tls.md)",
 			Read: func(r sslDecoder, v value, s *sslSettings) {
 				s.hasACME = true
-				s.acme.Take(v, acmeDecoder{r.fileReader}.decode)
+				s.acme.Take(v, acmeDecoder(r).decode)
 			}},
 	},
 }

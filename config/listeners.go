@@ -129,7 +129,7 @@ func (r matchDecoder) routeListeners(v value) ([]string, bool) {
 	before := r.ErrorCount()
 	var names []string
 	r.List(r.Words(v), "a list such as [internal]", func(item value) {
-		name, ok := listenerDecoder{r.Reader}.listenerName(item)
+		name, ok := listenerDecoder(r).listenerName(item)
 		switch {
 		case !ok:
 		case slices.Contains(names, name):

@@ -140,7 +140,7 @@ func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 // timeLimitInto reads a timeout. Zero means no limit and leaves into unset.
 func (r retriesDecoder) timeLimitInto(v value, into **durationpb.Duration) {
 	var d time.Duration
-	if (timeoutsDecoder{r.Reader}).timeLimit(v, &d); d > 0 {
+	if timeoutsDecoder(r).timeLimit(v, &d); d > 0 {
 		*into = durationpb.New(d)
 	}
 }

@@ -250,12 +250,6 @@ func (s *sides) differ() string {
 
 func (s *parsedTrial) all(f func(*message)) { s.backend.each(f); s.client.each(f) }
 
-func (s *parsedTrial) theirs(f func(*message)) {
-	for _, m := range slices.Concat(s.backend.theirs, s.client.theirs) {
-		f(m)
-	}
-}
-
 // finals calls f with each request, the backend's final response and the client's final responses from both proxies.
 func (s *parsedTrial) finals(f func(request, response, ours, theirs *message)) {
 	final := func(all []*message) []*message {
