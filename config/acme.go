@@ -58,7 +58,7 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 	},
 }
 
-// fallbackCA is ssl.acme.fallback as written, with the content of ca_file.
+// fallbackCA is ssl.acme.fallback as written, plus the content of ca_file.
 type fallbackCA struct {
 	directory, caFile option[string]
 	eab               option[*resourcev1.ExternalAccount]
@@ -265,7 +265,7 @@ func (r acmeDecoder) decode(v value) (*resourcev1.Acme, bool) {
 	return out, r.ErrorCount() == before
 }
 
-// acmeProvider reads the dns section, which belongs to dns-01.
+// acmeProvider reads the dns section, which applies only to dns-01.
 func (r acmeDecoder) acmeProvider(at located, s *acmeSettings, out *resourcev1.Acme) {
 	switch isDNS := out.Challenge == model.ChallengeDNS; {
 	case isDNS && !s.dns.IsSet():
@@ -277,7 +277,7 @@ func (r acmeDecoder) acmeProvider(at located, s *acmeSettings, out *resourcev1.A
 	}
 }
 
-// checkACME reports names that the CA cannot validate, and a section that covers no name.
+// checkACME reports names that the CA cannot validate, and an acme section that applies to no names.
 func (r acmeDecoder) checkACME(s *sslSettings, out *model.Resources) {
 	if out.ACME == nil || r.ErrorCount() > 0 {
 		return

@@ -136,7 +136,7 @@ var apiKeySection = section[authDecoder, apiKeySettings]{
 	},
 }
 
-// nameOrNone reads a name that can be empty.
+// nameOrNone reads a possibly empty name.
 func (r authDecoder) nameOrNone(v value, example string) (string, bool) {
 	if v.Node.Value == "" && v.Node.Tag == syntax.StringTag {
 		return "", true
@@ -209,7 +209,7 @@ var (
 	// connection or body.
 	unsentServiceHeaders = strings.Fields(`connection content-length expect host http2-settings keep-alive proxy-authenticate
 		proxy-authentication-info proxy-connection te trailer transfer-encoding upgrade`)
-	// proxyServiceHeaders always reach an authentication service, with the proxy's value.
+	// proxyServiceHeaders are set by the proxy in every request to an authentication service.
 	proxyServiceHeaders = strings.Fields(`x-forwarded-for x-forwarded-host x-forwarded-method x-forwarded-proto x-forwarded-uri
 		x-original-method x-original-uri x-original-url x-real-ip x-request-id`)
 )
@@ -231,7 +231,8 @@ func (r authDecoder) checkServiceHeader(v value, name string) {
 	}
 }
 
-// warnUntrustedHeaders warns about names in forward.request_headers that require trusted proxies, if there are none.
+// warnUntrustedHeaders warns if forward.request_headers lists headers that require trusted proxies but none
+// are configured.
 func (r *reader) warnUntrustedHeaders(trustedProxies int) {
 	if trustedProxies > 0 {
 		return

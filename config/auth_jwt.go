@@ -60,7 +60,7 @@ func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
 		JwksUrl: s.jwksURL.Value, JwksFile: r.nodeFile(s.jwksFile, "token keys", r.tokenKeys),
 	}
 	if len(s.issuers) == 1 {
-		out.Issuer = s.issuers[0] // older nodes know only this field
+		out.Issuer = s.issuers[0] // older nodes support only this field
 	} else {
 		out.Issuers = s.issuers
 	}

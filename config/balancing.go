@@ -17,7 +17,7 @@ import (
 // balancingPolicies lists the valid policy names.
 var balancingPolicies = enumWords(resourcev1.BalancingPolicy(0).Descriptor())
 
-// hashPolicies select a backend by hashing the request. They accept the hash key and ignore slow_start. A
+// hashPolicies select a backend by hashing the request. They accept a hash section and ignore slow_start. A
 // test keeps the list in sync with node/upstream/balance.
 var hashPolicies = []resourcev1.BalancingPolicy{
 	resourcev1.BalancingPolicy_BALANCING_POLICY_RING_HASH,

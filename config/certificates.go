@@ -48,7 +48,7 @@ func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
 }
 
 // addCertificates loads the certificates and returns those whose content is known. It reads no files unless a
-// listener uses TLS, since they may not exist. usedByOther reports whether an additional listener does.
+// listener uses TLS, since they may not exist. usedByOther reports whether an additional listener uses TLS.
 //
 // The default certificate is always named [model.CertificateName]. The others are named after their files, so
 // that the control node can find its stored copy by the name in the config.
@@ -153,7 +153,7 @@ func (r sslDecoder) warnSharedNames(pairs []filePair) {
 // served another host's certificate and reject it. With ssl.acme, the control node obtains the missing
 // certificates.
 func (r sslDecoder) warnHostsWithoutCertificate(at located, certificates []filePair, out *model.Resources) {
-	isKnown := len(certificates) > 0 && len(certificates) == len(out.Certificates) // else some exist only in the store
+	isKnown := len(certificates) > 0 && len(certificates) == len(out.Certificates) // otherwise some exist only in the store
 	if !isKnown || !model.HasTLS(out.Listener) || out.ACME != nil || r.ErrorCount() > 0 {
 		return
 	}

@@ -103,7 +103,7 @@ func (r corsDecoder) checkCredentials(s *corsSettings) {
 	}
 }
 
-// orWildcard wraps a reader so that it also accepts "*".
+// orWildcard wraps a parser so that it also accepts "*".
 func (r corsDecoder) orWildcard(one func(value) (string, bool)) func(value) (string, bool) {
 	return func(v value) (string, bool) {
 		if syntax.IsWildcard(v, syntax.Wildcard) {

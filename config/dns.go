@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// maxDNSNames limits the names, because each needs its own update.
+	// maxDNSNames limits the number of names, because each requires a separate update.
 	maxDNSNames = 100
 	// Bounds and default of ttl. Zero would disable caching in resolvers.
 	minDNSTTL, maxDNSTTL = time.Second, 24 * time.Hour

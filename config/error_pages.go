@@ -122,7 +122,7 @@ func (r *fileReader) shareText(text string) string {
 	return name
 }
 
-// pagesWithoutRoute returns the error pages of server.defaults, if any, which apply to unmatched requests.
+// pagesWithoutRoute returns the error pages for unmatched requests, which come from server.defaults.
 func (e *entry) pagesWithoutRoute() []*resourcev1.ErrorPage {
 	if e == nil {
 		return nil

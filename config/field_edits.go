@@ -23,7 +23,7 @@ const (
 	maxHeaderNameBytes = 128
 )
 
-// fieldRules maps the lower-case names of headers that a config cannot change to the reason.
+// fieldRules maps the lower-case name of each protected header to the reason that it cannot be changed.
 type fieldRules map[string]string
 
 const (
@@ -49,8 +49,7 @@ var (
 		"via": "is set by the proxy, which uses it to detect loops",
 	}
 	responseFields = fieldRules{"date": "is required in every response", "sec-websocket-protocol": reasonHandshake}
-	// replacedFields are set by the proxy and must not be repeated. A config can set them but not add to
-	// them.
+	// replacedFields are set by the proxy and must not be repeated. They are allowed in set but not in add.
 	replacedFields = []string{"host", "x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-real-ip", "x-request-id"}
 )
 

@@ -40,11 +40,11 @@ func (r *fileReader) source(file option[string]) ([]byte, bool) {
 type fileReader struct {
 	*syntax.Reader
 	files *fileCache
-	now   time.Time // for certificate warnings
+	now   time.Time // current time, for certificate warnings
 	// secrets and controlSecrets are copied to the corresponding fields of the resources.
 	secrets        model.Secrets
 	controlSecrets map[[sha256.Size]byte][]byte
-	// texts are shared by routes, and keyed by resource name.
+	// texts holds the strings shared by routes, keyed by resource name.
 	texts map[string]*resourcev1.Text
 }
 
@@ -56,12 +56,12 @@ const maxFileBytes = 1 << 20
 type Files func(name string) ([]byte, error)
 
 // ErrStored means that a file is missing locally, but the control node stored it during an earlier apply. If
-// [Files] returns it without content, the resources contain the file name as a placeholder and are only good
-// for validating the rest of the config.
+// [Files] returns it without content, the resources contain the file name as a placeholder and can be used
+// only to validate the rest of the config.
 var ErrStored = errors.New("only the control node has the file")
 
-// fileCache ensures that each file is read and parsed once, and its problems reported once, however many
-// routes reference it.
+// fileCache ensures that each file is read and parsed once, and its problems reported once, regardless of how
+// many routes reference it.
 type fileCache struct {
 	read      Files
 	content   map[string]fileContent

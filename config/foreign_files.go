@@ -71,7 +71,7 @@ func otherProgram(top value) string {
 
 const writeRoutes = "write its routes below server.reverse_proxy"
 
-// foreignFile returns the error message for another program's file, described by is.
+// foreignFile returns the error message for another program's file. The argument describes the file type.
 func foreignFile(is string) string { return "this is not a PyServe configuration but " + is }
 
 // otherText returns a problem if the text looks like another program's config and is not a YAML mapping.

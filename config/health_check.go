@@ -148,8 +148,8 @@ func (r healthCheckDecoder) grpcService(at place, path string) {
 	}
 }
 
-// escapes validates the percent-encoding of a path. Only the WebSocket client requires this; type http sends
-// the path unchanged.
+// escapes validates the percent-encoding of a path. Only WebSocket probes require this; HTTP probes send the
+// path unchanged.
 func (r healthCheckDecoder) escapes(at place, path string) {
 	if _, err := url.ParseRequestURI(path); err != nil {
 		r.Errorf(at, "%s has a %% without two hexadecimal digits after it: write %%25", quote(path))

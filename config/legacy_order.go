@@ -16,7 +16,7 @@ import (
 // locationSet holds the locations of all routing extensions.
 type locationSet struct {
 	all []*legacy.Location
-	// matchers are checked against redirect paths. They are collected only if there are redirects.
+	// matchers are checked against redirect paths. They are collected only if the config has redirects.
 	matchers  []pathMatcher
 	redirects bool
 }
@@ -203,7 +203,8 @@ func literalStart(expression string) string {
 // maxMoved limits the number of routes converted to regexes, because regexes are matched sequentially.
 const maxMoved = 100
 
-// canMove reports whether a route can be converted to a regex. It must use only the Python server's keys.
+// canMove reports whether a route can be converted to a regex route, which requires that it use only the
+// Python server's keys.
 func (s *routeSet) canMove(p routePath) bool {
 	return !p.exact && s.defaults == nil && p.group.first.hasOnlyLegacyKeys() && !p.group.first.split.IsSet() &&
 		reflect.ValueOf(*p.group.policies).IsZero()

@@ -16,7 +16,7 @@ import (
 const maxComparedRegexes = 100
 
 // redirect adds routes for the Python server's redirects. That server tries locations and reverse_proxy
-// first, so a redirect whose path they match is never used.
+// first, so a redirect is never used if either matches its path.
 func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 	if len(all) == 0 {
 		return

@@ -12,7 +12,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// covering returns the unconditional route with the longest prefix of path, or nil.
+// covering returns the unconditional prefix route that is the longest match for path, or nil.
 func (s *routeSet) covering(path string) *routeGroup {
 	for _, rule := range matchingRules(path)[1:] { // the first is the exact path
 		if g := s.claimant(claim{rule: rule}); g != nil {
@@ -22,7 +22,8 @@ func (s *routeSet) covering(path string) *routeGroup {
 	return nil
 }
 
-// tooMany reports whether checking this many paths against all routes would take too long. Regexes cost more.
+// tooMany reports whether checking the given number of paths against all routes would take too long. Regex
+// routes are weighted more heavily.
 func (s *routeSet) tooMany(paths int) bool {
 	return paths*(len(s.groups)+100*int(s.regexes)) > maxReachSteps
 }
@@ -171,7 +172,7 @@ func (s *securitySettings) rateFor(g *routeGroup) option[*resourcev1.RateLimit] 
 	return s.Rate
 }
 
-// isBelow reports whether path is prefix or below it.
+// isBelow reports whether path equals prefix or lies under it.
 func isBelow(path, prefix string) bool {
 	return path == prefix || strings.HasPrefix(path, strings.TrimSuffix(prefix, "/")+"/")
 }

@@ -24,7 +24,7 @@ type sslSettings struct {
 	hasACME           bool // true even if the section is invalid
 }
 
-// maxHSTS is twice the minimum for browser preload lists.
+// maxHSTS is twice the minimum max-age that browser preload lists require.
 const maxHSTS = 2 * 365 * 24 * time.Hour
 
 type sslDecoder struct{ *fileReader }

@@ -228,7 +228,7 @@ func overlap(a, b string) bool {
 	case every(a, first) || every(b, second):
 		return true
 	case errFirst != nil || errSecond != nil:
-		return false // a host name
+		return false // at least one is a host name
 	}
 	return first.Is4() && second.Is4() && (first.IsUnspecified() || second.IsUnspecified())
 }

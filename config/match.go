@@ -15,7 +15,7 @@ import (
 const (
 	// maxMethods and maxFieldMatches are small enough for a linear scan per request.
 	maxMethods, maxFieldMatches = 32, 32
-	// maxMatchNameBytes and maxMatchValueBytes are in bytes.
+	// maxMatchNameBytes and maxMatchValueBytes limit the length of a condition's name and value.
 	maxMatchNameBytes, maxMatchValueBytes = 128, 1 << 10
 	// maxConditionalRoutes limits the conditional routes per host and path, which are matched sequentially.
 	maxConditionalRoutes = 1000

@@ -23,7 +23,7 @@ type (
 // Tolerance makes [Parse] report certain errors as warnings.
 type Tolerance = syntax.Tolerance
 
-// The tolerances that callers of [Parse] may pass.
+// Tolerances that callers may pass to [Parse].
 const (
 	AllowEmpty     = syntax.AllowEmpty
 	AcceptedBefore = syntax.AcceptedBefore
@@ -58,7 +58,8 @@ func parse(document []byte, files Files, now time.Time, tolerate ...Tolerance) (
 	return parseInPieces(syntax.PieceBytes, document, files, now, tolerate...)
 }
 
-// parseInPieces is like parse with a custom piece size. Zero parses the config in one piece.
+// parseInPieces is like parse, but with a custom piece size. If size is zero, the config is parsed in one
+// piece.
 func parseInPieces(size int, document []byte, files Files, now time.Time, tolerate ...Tolerance) (*model.Resources, Problems) {
 	if files == nil {
 		files = func(string) ([]byte, error) { return nil, errors.New("files are not available") }
@@ -72,7 +73,7 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	if root == nil {
 		var problems Problems
 		if root, problems = syntax.ParseText(document); problems != nil {
-			if separators != nil { // the likely cause
+			if separators != nil { // the separators are the likely cause
 				return nil, separators
 			}
 			if other := otherText(document); other != nil {

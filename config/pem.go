@@ -237,9 +237,10 @@ func isIssuer(parent, child *x509.Certificate) bool {
 }
 
 var (
-	// signedTimestamps is present in every certificate from a public CA (RFC 6962 section 3.3).
+	// signedTimestamps is the SCT list extension, present in every certificate from a public CA (RFC 6962
+	// section 3.3).
 	signedTimestamps = asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 11129, 2, 4, 2}
-	// tlsFeature requires a stapled OCSP response (RFC 7633).
+	// tlsFeature is the must-staple extension, which requires a stapled OCSP response (RFC 7633).
 	tlsFeature = asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 24}
 )
 

@@ -26,7 +26,7 @@ func (r matchDecoder) priority(v value) (int32, bool) {
 	return int32(n), true
 }
 
-// priorityIndex maps a path and site to the unconditional route with the highest priority there.
+// priorityIndex maps a path and site to its highest-priority unconditional route.
 type priorityIndex map[claim]*routeGroup
 
 func (s *routeSet) indexPriorities() priorityIndex {
@@ -50,7 +50,7 @@ func (s *routeSet) indexPriorities() priorityIndex {
 
 func (g *routeGroup) priority() int32 { return g.first.priority.Value }
 
-// hiding returns a route with a higher priority that matches every request of g, or nil if none is known.
+// hiding returns a higher-priority route that matches every request that g matches, or nil if none is known.
 func (index priorityIndex) hiding(g *routeGroup) (by *routeGroup) {
 	if index == nil {
 		return nil

@@ -20,7 +20,7 @@ type reach struct {
 	*routeSet
 	// conditional holds the conditional routes for each path and host, in order of precedence.
 	conditional map[claim][]*routeGroup
-	// wide marks the places where one condition may subsume another.
+	// wide marks the places where one route's conditions may subsume another's.
 	wide map[claim]bool
 	// expressions maps a literal prefix and host to the regex routes that match every path with that prefix.
 	expressions map[claim][]*routeGroup
@@ -34,12 +34,13 @@ type reach struct {
 	priorities priorityIndex
 }
 
-// place returns the route's path, priority, listener and host. Routes in one place differ only in conditions.
+// place returns the route's path, priority, listener and host. Routes with the same place differ only in
+// their conditions.
 func (g *routeGroup) place(at site) claim {
 	return g.placeFor(g.first.pathMatch(), g.first.path.Or("/"), at)
 }
 
-// placeFor returns the place of another path with the route's priority.
+// placeFor is like place, but for the given path.
 func (g *routeGroup) placeFor(match resourcev1.PathMatch, path string, at site) claim {
 	return claim{model.RuleText(nil, match, path, model.Conditions{Priority: g.priority()}.String()), at}
 }
@@ -90,7 +91,7 @@ func (s *routeSet) reach() *reach {
 	return f
 }
 
-// checkUnreached reports unreachable routes, including routes that other problems suggest as a fix.
+// checkUnreached reports unreachable routes, including routes suggested as fixes for other problems.
 func (s *routeSet) checkUnreached() {
 	f := s.reach()
 	for _, g := range s.groups {
@@ -132,8 +133,8 @@ func (f *reach) check(g *routeGroup) {
 		f.r.Warnf(at, "that regex would get no requests: %s", f.advice(g, by))
 		return
 	}
-	// A shadowed route with auth or ip leaves the backend unprotected. 0.2.0 accepted this if a prefix
-	// shadows it.
+	// A shadowed route with auth or ip leaves the backend unprotected. If a prefix route shadows it, this is
+	// only a warning, because 0.2.0 accepted that.
 	behindPrefix := by.first.match.Or("prefix") == "prefix" && by.place(site{}) != g.place(site{})
 	report := f.r.Warnf
 	if !behindPrefix && by.priority() == g.priority() && (g.auth.Value != nil || g.ip.Value != nil) {
@@ -192,7 +193,7 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 	return nil
 }
 
-// winnerAt returns a route at an exact or prefix place whose conditions subsume g's.
+// winnerAt returns an exact or prefix route at the given place whose conditions subsume g's, or nil.
 func (f *reach) winnerAt(g *routeGroup, at claim) *routeGroup {
 	f.steps += len(at.rule)
 	if f.steps > maxReachSteps {

@@ -21,8 +21,9 @@ func newReader(files Files, now time.Time, tolerate ...Tolerance) *reader {
 	return r
 }
 
-// reader holds the state of one Parse. It reads the top level and the routes, and leaves the other sections to their
-// decoders. Each decoder embeds the narrowest reader that it needs: syntax.Reader, fileReader or reader.
+// reader holds the state of one Parse call. It reads the top level and the routes, and leaves the other
+// sections to their decoders. Each decoder embeds the narrowest reader that it needs: syntax.Reader,
+// fileReader or reader.
 type reader struct {
 	*fileReader
 	legacy *legacy.Decoder
@@ -30,7 +31,7 @@ type reader struct {
 	scheme string
 	// defaultGuards are the restrictions that routes inherit from server.defaults.
 	defaultGuards guards
-	// advised holds the regex routes that problems have suggested as fixes.
+	// advised holds the regex routes suggested as fixes in problem messages.
 	advised []*entry
 	// trustedHeaders are the entries of forward.request_headers that only trusted proxies can supply.
 	trustedHeaders []place

@@ -17,7 +17,7 @@ func MissingRestrictions(document []byte, served *model.Resources) Problems {
 	if len(problems) == 0 {
 		return nil // the common case: no such settings, so nothing to compare
 	}
-	missing := all // in case the config cannot be parsed
+	missing := all // fallback if the config cannot be parsed
 	parseNames(document, func(names *model.Resources) bool {
 		missing = missingPolicies(served, names)
 		return len(missing) == 0

@@ -146,7 +146,7 @@ func (r rewriteDecoder) decode(v value, e *entry) (*resourcev1.Rewrite, bool) {
 }
 
 // checkReplacement verifies that a template yields a normalized path. own is the regex whose match the
-// template replaces. If own is nil, the template starts the path.
+// template replaces. If own is nil, the template is the start of the path.
 func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 	var sample strings.Builder
 	for _, part := range t {
@@ -186,8 +186,7 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 	return checkSample(t, own)
 }
 
-// checkSample applies the replacement to sample paths. If a result lacks the leading slash, so would real
-// paths.
+// checkSample applies the replacement to sample paths and rejects it if a result lacks the leading slash.
 func checkSample(t model.Template, own *resyntax.Regexp) error {
 	expression, err := regexp.Compile(own.String())
 	if err != nil {

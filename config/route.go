@@ -23,8 +23,8 @@ type entry struct {
 	at   place
 	path option[string]
 	*entryConditions
-	// single is the backend defined by the host, port and ssl keys. It backs the backends slice if no list is
-	// given.
+	// single is the backend defined by the host, port and ssl keys. It is the backing array of backends if no
+	// list is given.
 	single   [1]backend
 	backends option[[]backend]
 	*policies

@@ -65,7 +65,7 @@ func (g *routeGroup) ownPolicies() {
 // routeOption declares an option of a route. The parser, server.defaults, the schema and the reference all use this
 // declaration. Diff and explain find the option through its field in the resource; see [model.Option].
 type routeOption struct {
-	// name is the option's key, and the name of its field in resourcev1.Route or resourcev1.Pool.
+	// name is the option's key and its field name in resourcev1.Route or resourcev1.Pool.
 	name string
 	// form, initial and about correspond to Form, Default and Doc in key.
 	form, initial, about string

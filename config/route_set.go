@@ -185,10 +185,10 @@ func (e *entry) sites() []site {
 	return all
 }
 
-// everyone is the wildcard list of listeners or hosts.
+// everyone is the list that matches any listener or host.
 var everyone = []string{""}
 
-// everySite is the wildcard list of sites.
+// everySite is the list that matches any site.
 var everySite = []site{{}}
 
 // claim rejects an entry if a route with a different host list already has the same rule for one of its

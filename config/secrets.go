@@ -146,7 +146,8 @@ func isFileMarker(text string) bool { return strings.HasPrefix(text, fileMarker)
 // mayHaveSecrets matches configs that may read values from files. Keys such as cert_file do not match.
 var mayHaveSecrets = regexp.MustCompile(`\bfile\b`)
 
-// SecretsOf returns the secrets in made, the resources generated from document and decoded from a bundle.
+// SecretsOf returns the secrets in made, which must have been generated from document and decoded from a
+// bundle.
 func SecretsOf(document []byte, made *model.Resources) model.Secrets {
 	if made == nil || !mayHaveSecrets.Match(document) {
 		return nil

@@ -73,7 +73,7 @@ func (s *routeSet) sharedCookies() {
 		}
 		return sets[g]
 	}
-	warned := false // about the cookie in server.defaults
+	warned := false // whether the cookie in server.defaults was reported
 	for _, g := range s.groups {
 		if g.sticky.Value == nil || g.directResponse().IsSet() {
 			continue
@@ -96,7 +96,7 @@ func (s *routeSet) sharedCookies() {
 	}
 }
 
-// anyHost keys the first route that uses a cookie on any host. It is not a valid host name.
+// anyHost is the key for the first route that uses a cookie on any host. It is not a valid host name.
 const anyHost = "/"
 
 // sharesCookie returns an earlier route with the same cookie and an overlapping host, or nil. It also records

@@ -15,7 +15,7 @@ func StoredFiles(document []byte, made *model.Resources) map[string][]byte {
 	if made == nil {
 		return nil
 	}
-	stored, routes := storedFiles{}, model.RoutesByKey(made.Routes) // by key: names may differ across versions
+	stored, routes := storedFiles{}, model.RoutesByKey(made.Routes) // index by key, because names may differ across versions
 	parseNames(document, func(names *model.Resources) bool { return stored.addAll(names, made, routes) })
 	if len(stored) == 0 {
 		return nil

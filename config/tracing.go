@@ -151,7 +151,7 @@ func (r tracingDecoder) percentage(v value) (float64, bool) {
 	return n, true
 }
 
-// tracingHeaders reads the headers, and sorts them because order is irrelevant.
+// tracingHeaders reads the headers and sorts them, since their order is insignificant.
 func (r tracingDecoder) tracingHeaders(v value) ([]*resourcev1.Field, bool) {
 	before := r.ErrorCount()
 	if syntax.IsNull(v.Node) {

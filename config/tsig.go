@@ -11,9 +11,9 @@ import (
 
 // TSIGKey is a key for signing DNS updates (RFC 8945).
 type TSIGKey struct {
-	// Name and Algorithm are empty if the file has only the secret.
+	// Name and Algorithm are empty if the file contains only the secret.
 	Name, Algorithm string
-	// Secret is in base64.
+	// Secret is base64-encoded.
 	Secret string
 }
 
@@ -23,7 +23,8 @@ var tsigAlgorithms = []string{"hmac-sha256", "hmac-sha512", "hmac-sha384", "hmac
 const defaultTSIGAlgorithm = "hmac-sha256"
 
 var (
-	// secretOrComment matches comments, and in group 1 the text in which // is not one: base64 may contain it.
+	// secretOrComment matches a comment or, in group 1, a quoted string or secret. The latter may contain //,
+	// which is valid base64.
 	secretOrComment = regexp.MustCompile(`(?i)("[^"\n]*"|'[^'\n]*'|\bsecret[\s:]+[a-z0-9+/]{20,}=*)|(?s:/\*.*?\*/)|(?:#|//|;;).*`)
 	// bindKey matches the output of BIND's tsig-keygen.
 	bindKey = regexp.MustCompile(`(?is)^key\s+"?([^\s"{]+)"?\s*\{(.*)\}\s*;?$`)

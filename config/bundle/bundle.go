@@ -49,7 +49,7 @@ func (d Digest) String() string {
 	return hex.EncodeToString(d[:])
 }
 
-// Short returns the first twelve digits, for display.
+// Short returns the first twelve hex digits, for display.
 func (d Digest) Short() string {
 	s := d.String()
 	return s[:min(len(s), 12)]
@@ -92,7 +92,7 @@ type Bundle struct {
 	digest    Digest
 }
 
-// New creates a bundle from resources in any order. It fails on duplicate keys and exceeded limits.
+// New creates a bundle from resources in any order. It fails if a key is duplicated or a limit is exceeded.
 func New(resources []Resource) (*Bundle, error) {
 	own := make([]Resource, 0, len(resources))
 	var pace Pace
@@ -259,7 +259,7 @@ func (b *Bundle) Decode() (*model.Resources, error) {
 		var m proto.Message
 		switch stored.Kind {
 		case model.KindOption:
-			continue // Encode derives them
+			continue // derived by Encode
 		case model.KindFile:
 			if r.Files == nil {
 				r.Files = make(map[string][]byte)

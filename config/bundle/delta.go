@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// ErrWrongBase means that a delta has a different base. The sender must send the full bundle.
+// ErrWrongBase means that a delta does not apply to the given base. The sender must send the full bundle.
 var ErrWrongBase = errors.New("delta base mismatch")
 
 // Delta transforms a base bundle into a target. If Base is zero, it contains the full target.
@@ -52,8 +52,8 @@ func (b *Bundle) compareAt(i int, other *Bundle, j int) int {
 	return b.resources[i].Key.compare(other.resources[j].Key)
 }
 
-// Apply returns the target. It fails if the delta is malformed, or with [ErrWrongBase]. The caller must
-// verify the result's digest.
+// Apply returns the target bundle. It fails if the delta is malformed, and returns [ErrWrongBase] if base
+// does not match. The caller must verify the result's digest.
 func (d Delta) Apply(base *Bundle) (*Bundle, error) {
 	if d.Base == (Digest{}) {
 		if len(d.Removed) > 0 {

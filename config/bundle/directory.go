@@ -11,7 +11,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// The files of a Directory.
+// File names in a Directory.
 const (
 	currentFile  = "current.bundle"
 	previousFile = "previous.bundle"
@@ -21,8 +21,8 @@ const (
 )
 
 // Directory stores a node's last known good bundle, its predecessor and the trial mark. Even after a power
-// failure, the current bundle is either the old or the new one. At most one bundle method and one trial
-// method may run at a time.
+// failure, the current bundle is either the old or the new one. Bundle methods must not run concurrently with
+// each other, nor trial methods with each other.
 type Directory struct {
 	path string
 	fs   fsOps
@@ -170,7 +170,7 @@ func (d *Directory) keepCurrent() error {
 	return err
 }
 
-// copyCurrent is keepCurrent without hard links.
+// copyCurrent is the fallback of keepCurrent for file systems without hard links.
 func (d *Directory) copyCurrent() error {
 	data, err := d.read(currentFile, 2*MaxBytes)
 	if errors.Is(err, errMissing) {
@@ -201,8 +201,8 @@ var ErrEmpty = errors.New("no bundle on disk")
 // errMissing replaces the OS error for a missing file, which repeats the path.
 var errMissing = errors.New("the file is missing")
 
-// Load returns the current bundle if accept approves it. Otherwise it returns the previous bundle, with the
-// reason in skipped. It returns [ErrEmpty] if neither exists, and both errors if neither is usable.
+// Load returns the current bundle if accept approves it. Otherwise it returns the previous bundle, and
+// skipped explains why. It returns [ErrEmpty] if neither exists, and both errors if neither is usable.
 func (d *Directory) Load(accept func(*fleetv1.Release, *Bundle) error) (release *fleetv1.Release, b *Bundle, skipped error, err error) {
 	release, b, current := d.loadAccepted(currentFile, accept)
 	if current == nil {

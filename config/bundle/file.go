@@ -50,7 +50,7 @@ func (b *Bundle) fileBytes() int {
 	return size
 }
 
-// fieldBytes returns the size of a field including its length prefix.
+// fieldBytes returns the size of a field, including its length prefix.
 func fieldBytes(length int) int { return length + (bits.Len(uint(length)|1)+6)/7 }
 
 // seal appends the SHA-256 of data.
@@ -72,7 +72,7 @@ func checksum(data []byte) (sum Sum) {
 	return sum
 }
 
-// unseal verifies magic and checksum and returns a reader for the data between them.
+// unseal verifies the magic string and the checksum, and returns a reader for the data between them.
 func unseal(magic string, data []byte) (*reader, error) {
 	body, ok := bytes.CutPrefix(data, []byte(magic))
 	if !ok {

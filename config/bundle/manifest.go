@@ -37,7 +37,7 @@ type Manifest struct {
 var ErrManifest = errors.New("the manifest does not match the signed digest")
 
 // NewManifest creates a manifest from sorted entries and retains the slice. It fails if a limit is exceeded,
-// or with [ErrManifest].
+// and returns [ErrManifest] if the entries do not match digest.
 func NewManifest(digest Digest, entries []Entry) (*Manifest, error) {
 	if len(entries) > MaxResources {
 		return nil, fmt.Errorf("bundle exceeds %d resources: got %d", MaxResources, len(entries))
@@ -101,7 +101,7 @@ func (m *Manifest) Assemble(base *Bundle, bodies map[Sum][]byte) (*Bundle, error
 	return b, nil
 }
 
-// Bodies returns the bundle's bodies with these hashes.
+// Bodies returns the resource bodies with the given hashes.
 func (b *Bundle) Bodies(sums []Sum) map[Sum][]byte {
 	wanted := make(map[Sum]bool, len(sums))
 	for _, sum := range sums {

@@ -26,7 +26,7 @@ func (p *Pace) Step() {
 	}
 }
 
-// LongStep is like Step, for a unit that may take as long as a burst.
+// LongStep is like Step, but for a unit of work that may take as long as maxBurst.
 func (p *Pace) LongStep() {
 	switch now := time.Now(); {
 	case p.since.IsZero():

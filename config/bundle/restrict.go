@@ -29,7 +29,7 @@ func Restrict(logger *slog.Logger, dir string, names ...string) error {
 		}
 		path := filepath.Join(dir, entry.Name())
 		failures = append(failures, restrict(logger, path))
-		inner, _ := os.ReadDir(path) // fails for a file
+		inner, _ := os.ReadDir(path) // fails if path is not a directory
 		for _, entry := range inner {
 			failures = append(failures, restrict(logger, filepath.Join(path, entry.Name())))
 		}
@@ -70,7 +70,7 @@ func restrict(logger *slog.Logger, path string) error {
 		return nil
 	}
 	if err := os.Chmod(path, want); err != nil {
-		return err // contains the path
+		return err // err includes the path
 	}
 	logger.Warn("restricted the mode of a secret file that others could read", "file", path, "mode", mode.String())
 	return nil

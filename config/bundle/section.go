@@ -36,7 +36,7 @@ func (s Section) Len() int { return len(s.resources) }
 // At returns the resource at index i.
 func (s Section) At(i int) Resource { return s.resources[i] }
 
-// Find returns the index of a name.
+// Find returns the index of the named resource.
 func (s Section) Find(name string) (at int, ok bool) {
 	return slices.BinarySearchFunc(s.resources, name, func(r Resource, name string) int { return strings.Compare(r.Name, name) })
 }

@@ -49,7 +49,7 @@ func unmarshalTrial(data []byte) (*Trial, error) {
 	return t, r.end()
 }
 
-// Trial returns the mark, or nil if there is none.
+// Trial returns the trial mark, or nil if there is none.
 func (d *Directory) Trial() (*Trial, error) {
 	data, err := d.read(trialFile, 2*maxReleaseBytes)
 	if errors.Is(err, errMissing) {
@@ -65,7 +65,7 @@ func (d *Directory) Trial() (*Trial, error) {
 	return t, nil
 }
 
-// SaveTrial replaces the mark. After an error the file has either the old or the new one.
+// SaveTrial replaces the trial mark. After an error, the file contains either the old or the new mark.
 func (d *Directory) SaveTrial(t Trial) error {
 	data, err := t.marshal()
 	if err != nil {
@@ -82,7 +82,7 @@ func (d *Directory) SaveTrial(t Trial) error {
 	return nil
 }
 
-// ClearTrial removes the mark, if there is one.
+// ClearTrial removes the trial mark, if any.
 func (d *Directory) ClearTrial() error {
 	err := d.fs.remove(filepath.Join(d.path, trialFile))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -75,7 +75,7 @@ var (
 	placeholder  = regexp.MustCompile(`^(\$\{.*\}|\$[A-Z_][A-Z0-9_]*|\{\{.*\}\}|<.*>)$`)
 )
 
-// keyMistake explains why key is probably not meant literally, or returns "".
+// keyMistake returns the reason that key is probably not meant literally, or "".
 func keyMistake(key string) string {
 	switch {
 	case strings.ContainsAny(key[:1], "\"'`"):

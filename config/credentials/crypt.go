@@ -138,7 +138,7 @@ func stretch(round int, last, key, salt []byte) [][]byte {
 	return append(parts, key)
 }
 
-// repeated returns the first n bytes of an endless repetition of b.
+// repeated returns b repeated and truncated to n bytes.
 func repeated(b []byte, n int) []byte {
 	out := make([]byte, 0, n+len(b))
 	for len(out) < n {

@@ -14,7 +14,7 @@ import (
 // Cost limits per password. Higher costs would take more than about a second of CPU time, or too much memory.
 const (
 	maxBcryptCost   = 14
-	maxRounds       = 1_000_000 // of SHA-2 crypt
+	maxRounds       = 1_000_000 // SHA-2 crypt rounds
 	maxArgonMemory  = 256 << 10 // KiB
 	maxArgonPasses  = 10
 	maxArgonThreads = 16
@@ -50,7 +50,7 @@ func parseHash(hash string) (matches func(password string) bool, weak bool, err 
 		err = errWeakHash
 	case "":
 		if err = errPlain; strings.HasPrefix(hash, "{") {
-			err = errWeakHash // {SHA} and the like
+			err = errWeakHash // {SHA} and similar schemes
 		}
 	default:
 		err = errUnknownHash

@@ -18,7 +18,7 @@ import (
 
 // TokenKey verifies JWT signatures. Exactly one of Public and Secret is set.
 type TokenKey struct {
-	// ID is the kid, or empty.
+	// ID is the key's kid parameter. It may be empty.
 	ID string
 	// Algorithms lists the key's algorithms, such as "RS256" (RFC 7518 section 3.1).
 	Algorithms []string
@@ -51,15 +51,16 @@ const (
 var errNoKeySet = errors.New(`is not a key set: write JSON such as ` +
 	`{"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`)
 
-// curves maps crv to its curve and algorithm.
+// curves maps a crv parameter to its curve and algorithm.
 var curves = map[string]struct {
 	elliptic.Curve
 	algorithm string
 }{"P-256": {elliptic.P256(), "ES256"}, "P-384": {elliptic.P384(), "ES384"}, "P-521": {elliptic.P521(), "ES512"}}
 
-// ParseTokenKeys parses a JSON Web Key Set, or one of the variants that splitKeySet accepts. It skips encryption keys and
-// unknown key types (RFC 7517 section 5). In a published set it also skips invalid keys, and HMAC secrets, with which
-// anyone could sign. text is the normalized set without private keys. Errors read as predicates of the file name.
+// ParseTokenKeys parses a JSON Web Key Set, or one of the variants that splitKeySet accepts. It skips
+// encryption keys and unknown key types (RFC 7517 section 5). If published is set, it also skips invalid keys
+// and HMAC secrets, which would let anyone sign tokens. text is the normalized set without private keys.
+// Error messages are worded to follow the file name.
 func ParseTokenKeys(file []byte, published bool) (keys []TokenKey, text []byte, err error) {
 	entries, ok := splitKeySet(bytes.TrimPrefix(file, []byte("\uFEFF")))
 	if !ok {
@@ -97,7 +98,7 @@ func (k *jwk) isForSignatures() bool {
 		(len(k.Operations) == 0 || slices.Contains(k.Operations, "verify") || slices.Contains(k.Operations, "sign"))
 }
 
-// parse returns a key without algorithms if its type or alg is unsupported.
+// parse converts k to a TokenKey. The result has no algorithms if the key type or alg is unsupported.
 func (k *jwk) parse() (TokenKey, error) {
 	key := TokenKey{ID: k.ID}
 	switch curve := curves[k.Curve]; {

@@ -101,8 +101,8 @@ func decodeJWK(entry []byte) (jwk, error) {
 	return k, nil
 }
 
-// resize re-encodes a coordinate with the full size (RFC 7518 section 6.2.1.2). Big integer libraries drop leading
-// zeros or add a sign byte.
+// resize re-encodes a coordinate at its full length (RFC 7518 section 6.2.1.2). Big integer libraries drop
+// leading zeros or add a sign byte.
 func resize(coordinate string, size int) string {
 	data, err := decode(coordinate)
 	n := new(big.Int).SetBytes(data)
@@ -112,8 +112,8 @@ func resize(coordinate string, size int) string {
 	return base64.RawURLEncoding.EncodeToString(n.FillBytes(make([]byte, size)))
 }
 
-// setFromDER sets the key parameters from a base64 certificate or PKIX public key. The certificate is only a container:
-// the source of the key set is what is trusted.
+// setFromDER sets the key parameters from a base64 certificate or PKIX public key. The certificate is not
+// verified, because trust derives from the source of the key set.
 func (k *jwk) setFromDER(text string) error {
 	errInvalid := errors.New("has an invalid certificate")
 	der, err := decode(toBase64URL.Replace(text))

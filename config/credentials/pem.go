@@ -15,7 +15,8 @@ type PEMBlock struct {
 	DER  []byte
 	// Encrypted reports whether the block needs a passphrase.
 	Encrypted bool
-	// Problem completes a sentence such as "certificate 2 in a.pem is corrupt". If it is set, DER is empty.
+	// Problem describes the block's defect, such as "is corrupt", and is worded to follow the block's name.
+	// If it is set, DER is empty.
 	Problem string
 }
 
@@ -34,9 +35,9 @@ func (b PEMBlock) PEM() *pem.Block { return &pem.Block{Type: b.Kind, Bytes: b.DE
 
 const pemBegin, pemEnd, pemDashes = "-----BEGIN ", "-----END ", "-----"
 
-// ParsePEM parses a PEM file, or a single DER certificate or key. encoding/pem silently skips a block after a
-// byte order mark, without a final newline, or truncated; ParsePEM accepts the first two and reports the
-// third.
+// ParsePEM parses a PEM file, or a single DER certificate or key. encoding/pem silently skips blocks that
+// follow a byte order mark, lack a final newline or are truncated. ParsePEM accepts the first two and reports
+// the third.
 func ParsePEM(data []byte) []PEMBlock {
 	text, found := cleanPEM(data), false
 	var blocks []PEMBlock

@@ -37,7 +37,7 @@ func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 	for number, line := range lines(file) {
 		name, hash, ok := strings.Cut(line, ":")
 		name = strings.TrimSpace(name)      // clients do not send the spaces around a name
-		hash, _, _ = strings.Cut(hash, ":") // nginx allows a comment there
+		hash, _, _ = strings.Cut(hash, ":") // nginx allows a trailing comment field
 		first := known[name]
 		known[name] = number
 		switch {
@@ -80,8 +80,9 @@ func (u *Users) Text() []byte {
 	return out
 }
 
-// Check reports whether password is valid for the user. It can take up to a second. For an unknown name it verifies
-// against a fixed other user's hash, so that timing does not reveal which names exist.
+// Check reports whether password is valid for the user. It can take up to a second. For an unknown name it
+// verifies the password against another user's hash, chosen deterministically, so that timing does not reveal
+// which names exist.
 func (u *Users) Check(name, password string) bool {
 	if len(u.entries) == 0 || len(password) > maxPassword {
 		return false

@@ -16,7 +16,7 @@ import (
 
 // VersionError means that a file has a newer, unsupported format.
 type VersionError struct {
-	// Version is the file's version, and Known the highest supported version.
+	// Version is the file's version, and Known is the highest supported version.
 	Version, Known int
 }
 

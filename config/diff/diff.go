@@ -105,7 +105,7 @@ func detail[V comparable](first bool, name string, a, b V) []string {
 	return nil
 }
 
-// detailUnless is like detail, but omits a new object's default value.
+// detailUnless is like detail, but returns nil if the object is new and has the default value.
 func detailUnless[V comparable](initial V, first bool, name string, a, b V) []string {
 	if first && b == initial {
 		return nil
@@ -132,7 +132,7 @@ func setDetails(name string, a, b []string) []string {
 	return details
 }
 
-// fileDetail reports that a file was added, removed or changed.
+// fileDetail describes an added, removed or changed file.
 func fileDetail(label string, a, b []byte) []string {
 	if bytes.Equal(a, b) {
 		return nil

@@ -52,7 +52,7 @@ func certificateDetails(a, b *resourcev1.Certificate) []string {
 	return nil
 }
 
-// expiry returns "expires 2027-01-02" for the first certificate of a chain.
+// expiry describes the expiry of a chain's first certificate, as in "expires 2027-01-02".
 func expiry(chain []byte) string {
 	if block, _ := pem.Decode(chain); block != nil {
 		if certificate, err := x509.ParseCertificate(block.Bytes); err == nil {
@@ -80,7 +80,7 @@ func listenerTLSDetails(first bool, a, b *resourcev1.Listener) []string {
 	return details
 }
 
-// tracingDetails describes what changed, omitting header values.
+// tracingDetails describes the changed tracing settings, omitting header values.
 func tracingDetails(a, b *resourcev1.Tracing) []string {
 	switch {
 	case b == nil && a == nil:

@@ -136,7 +136,7 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 	if !slices.EqualFunc(a.ExpectedStatuses, b.ExpectedStatuses, sameRange) {
 		compare("expected_status", statusText(a.ExpectedStatuses), statusText(b.ExpectedStatuses))
 	}
-	if a.ExpectedBody != b.ExpectedBody { // not compare, because Quote truncates
+	if a.ExpectedBody != b.ExpectedBody { // bypass compare, because Quote truncates
 		details = append(details, "health_check: expected_body "+bodyText(a)+" → "+bodyText(b))
 	}
 	return details
@@ -151,7 +151,7 @@ func bodyText(c *resourcev1.HealthCheck) string {
 
 func sameRange(a, b *resourcev1.StatusRange) bool { return a.First == b.First && a.Last == b.Last }
 
-// describeCheck returns "http /healthz every 5s".
+// describeCheck summarizes a health check, as in "http /healthz every 5s".
 func describeCheck(c *resourcev1.HealthCheck) string {
 	if c.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
 		return "none"

@@ -23,7 +23,7 @@ func respondDetails(a, b *resourcev1.Route) []string {
 	return details
 }
 
-// diffRoutes pairs routes by what they match, not by name.
+// diffRoutes compares routes, pairing them by their match rules rather than by name.
 func diffRoutes(old, new *model.Resources) []Change {
 	before, oldNames := model.IndexRoutes(old.Routes)
 	after, newNames := model.IndexRoutes(new.Routes)

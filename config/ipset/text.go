@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// maxProblems limits Parse's errors. A file in the wrong format would otherwise yield one per line.
+// maxProblems limits the number of errors from Parse. A file in the wrong format would otherwise yield one
+// per line.
 const maxProblems = 10
 
 // Parse parses one address, network or range (192.0.2.1-192.0.2.9) per line. "#" and ";" start comments. The
@@ -63,7 +64,7 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 	if network != network.Masked() { // the user may have meant a single address
 		return first, last, fmt.Errorf("is not the first address of the network: write %s, or the address alone", network.Masked())
 	}
-	const mappedBits = 96 // of ::ffff:0:0/96
+	const mappedBits = 96 // prefix length of ::ffff:0:0/96
 	if a := network.Addr(); a.Is4In6() && network.Bits() >= mappedBits {
 		network = netip.PrefixFrom(a.Unmap(), network.Bits()-mappedBits)
 	}
@@ -88,7 +89,7 @@ func lastOf(network netip.Prefix) netip.Addr {
 	return last
 }
 
-// Text returns the set's canonical form for Parse.
+// Text returns the set in a canonical form that Parse accepts.
 func (s *Set) Text() []byte {
 	if s.Len() == 0 {
 		return []byte("# no addresses\n") // the control node does not store empty files

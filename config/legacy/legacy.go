@@ -45,7 +45,7 @@ type Decoder struct {
 	Shared Shared
 }
 
-// Shared holds what these sections share with the rest of the config: files, and the options they map to.
+// Shared provides the file access and option parsers that these sections share with the rest of the config.
 type Shared struct {
 	IP              func(syntax.Value) (*resourcev1.AddressFilter, bool)
 	CORS            func(syntax.Value) (*resourcev1.Cors, bool)

@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// These tolerances are for a config applied by a version that ignored the corresponding settings.
+// These tolerances apply to configs that were applied by a version that ignored the corresponding settings.
 const (
 	WithoutAddresses syntax.Tolerance = 1<<7 + 1 + iota
 	WithoutPasswords
@@ -58,7 +58,8 @@ func AccessAdvice(name string) string {
 	return noSuchRule
 }
 
-// RejectRestrictions reports access restrictions in an otherwise unused section, and whether it found any.
+// RejectRestrictions reports access restrictions in an otherwise unused section. It returns true if it found
+// any.
 func (r *Decoder) RejectRestrictions(v syntax.Value) (found bool) {
 	if v.Node.Kind != yaml.MappingNode || !r.IsActive(v) {
 		return false

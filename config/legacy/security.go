@@ -166,7 +166,7 @@ func (r *Decoder) securityHeaders(v syntax.Value, into *Security) {
 	}
 }
 
-// inSeconds appends the unit "s" to the number at key.
+// inSeconds appends the unit "s" to the value of key if it is an integer.
 func inSeconds(v syntax.Value, key string) syntax.Value {
 	for i := 0; i+1 < len(v.Node.Content); i += 2 {
 		if number := v.Node.Content[i+1]; v.Node.Content[i].Value == key && number.Tag == syntax.IntegerTag {

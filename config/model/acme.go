@@ -25,7 +25,7 @@ const (
 // privateSuffixes are reserved or private-use suffixes, which no public CA can validate.
 var privateSuffixes = []string{
 	"localhost", "local", "internal", "home.arpa", "test", "example", "invalid", "onion",
-	// RFC 6761, 6762, 7686, 8375, and ICANN for internal
+	// The above are reserved by RFCs 6761, 6762, 7686 and 8375 and by ICANN; the rest are conventional.
 	"lan", "home", "corp", "mail", "intranet", "private", "localdomain",
 }
 
@@ -42,15 +42,16 @@ func MayBePrivateCA(a *resourcev1.Acme) bool {
 	return a.GetDirectory() != LetsEncrypt && a.GetDirectory() != LetsEncryptStaging
 }
 
-// ACMENames returns the sorted names that need an ACME certificate: the hosts of TLS routes and ssl.acme.hosts. It
-// omits IP addresses, names covered by a certificate file or a wildcard, names that the CA cannot certify, and wildcards
-// unless the challenge is dns-01.
+// ACMENames returns the sorted names that need an ACME certificate: the hosts of TLS routes and
+// ssl.acme.hosts. It omits IP addresses, names covered by a certificate file or a wildcard, names that the CA
+// cannot certify, and wildcards unless the challenge is dns-01.
 func (r *Resources) ACMENames() []string {
 	names, _ := r.ClassifyACMENames()
 	return names
 }
 
-// ClassifyACMENames returns ACMENames, and the wildcards omitted for lack of dns-01.
+// ClassifyACMENames is like ACMENames, but also returns the wildcards that were omitted because the challenge
+// is not dns-01.
 func (r *Resources) ClassifyACMENames() (names, unchecked []string) {
 	if r.ACME == nil {
 		return nil, nil

@@ -33,8 +33,8 @@ func CertificateNames(leaf *x509.Certificate) []string {
 	return lower
 }
 
-// CompareCertificates ranks certificates for the same name: ECDSA before RSA, which costs ten times the CPU,
-// then by latest expiry. Nodes serve the first that the client supports.
+// CompareCertificates ranks certificates for the same name: ECDSA before RSA, which takes ten times as much
+// CPU time, then by latest expiry. Nodes serve the first certificate that the client supports.
 func CompareCertificates(a, b *x509.Certificate) int {
 	return cmp.Or(cmp.Compare(KeyRank(a), KeyRank(b)), b.NotAfter.Compare(a.NotAfter), bytes.Compare(a.Raw, b.Raw))
 }
@@ -49,7 +49,7 @@ func KeyRank(c *x509.Certificate) int {
 	return 1
 }
 
-// Certificate sources, as displayed.
+// Display names of certificate sources.
 const (
 	CertificateFromFile = "file"
 	CertificateFromACME = "acme"

@@ -14,7 +14,7 @@ import (
 type Conditions struct {
 	Methods        []string
 	Headers, Query []*resourcev1.FieldMatch
-	// Priority does not restrict requests and is not counted, but it is part of a route's identity.
+	// Priority does not restrict requests and is ignored by Count, but it is part of a route's identity.
 	Priority int32
 }
 

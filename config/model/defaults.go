@@ -8,8 +8,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// DefaultPanicPercent makes a pool fail open if fewer than 1% of its backends are healthy. Pools do not store
-// it.
+// DefaultPanicPercent makes a pool fail open if fewer than 1% of its backends are healthy. The default is not
+// stored in the pool resource.
 const DefaultPanicPercent = 1
 
 // PanicPercentOf returns the percentage of healthy backends below which a pool fails open. l may be nil.

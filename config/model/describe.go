@@ -72,7 +72,7 @@ func valueText(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 		return FormatMessage(v.Message())
 	case protoreflect.StringKind:
 		if strings.HasSuffix(string(f.Name()), "_file") {
-			return "SHA-256 " + v.String()[:min(8, len(v.String()))] // enough to see a change
+			return "SHA-256 " + v.String()[:min(8, len(v.String()))] // long enough to show a change
 		}
 		return strconv.Quote(v.String())
 	case protoreflect.EnumKind:
@@ -81,7 +81,8 @@ func valueText(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	return v.String()
 }
 
-// FormatEnum returns "round_robin" for BALANCING_POLICY_ROUND_ROBIN of BalancingPolicy.
+// FormatEnum returns the config name of an enum value, such as "round_robin" for
+// BALANCING_POLICY_ROUND_ROBIN.
 func FormatEnum(e protoreflect.EnumDescriptor, n protoreflect.EnumNumber) string {
 	zero := string(e.Values().Get(0).Name())
 	value := e.Values().ByNumber(n)

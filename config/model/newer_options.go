@@ -76,7 +76,7 @@ type knownMessage struct {
 type knownField struct {
 	name    protoreflect.Name
 	option  string           // empty if 0.1.0 has the field
-	values  map[int32]string // option of each enum value; nil for other types
+	values  map[int32]string // option name by enum value; nil for other types
 	message *knownMessage    // nil for other types
 }
 
@@ -182,7 +182,8 @@ func AddNewerOptions(used map[string]bool, kind Kind, body []byte) {
 	}
 }
 
-// ErrNewerVersion completes an error message about data from a newer version.
+// ErrNewerVersion means that data comes from a newer version. Its text completes the message of the wrapping
+// error.
 var ErrNewerVersion = errors.New("which this version does not know: upgrade it")
 
 // CheckKnown returns [ErrNewerVersion] if an encoded resource has an unknown field or enum value at any

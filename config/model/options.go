@@ -20,8 +20,8 @@ type Option struct {
 	// NeedsBackend is set if explain omits the option for routes that redirect or respond.
 	NeedsBackend bool
 
-	fieldName protoreflect.Name // if it differs from Name
-	index     int               // of the field in the Go struct
+	fieldName protoreflect.Name // field name, if it differs from Name
+	index     int               // field index in the Go struct
 	isLimit   bool              // explain lists the option first
 	implicit  bool              // explain shows the option's effect instead of its value
 }

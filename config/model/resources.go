@@ -36,7 +36,7 @@ const (
 const (
 	// ListenerName is the main listener's resource name.
 	ListenerName = "default"
-	// MainListener is its user-facing name.
+	// MainListener is the main listener's user-facing name.
 	MainListener = "main"
 	// PlainListenerName names the listener on server.http_port.
 	PlainListenerName = "http"
@@ -70,7 +70,8 @@ type Resources struct {
 	Rollout *resourcev1.Rollout         // nil for the default
 	// Secrets holds the values read from files. Bundles do not mark them; see config.SecretsOf.
 	Secrets Secrets
-	// ControlSecrets holds the control-only files by SHA-256. Bundles contain only the hashes.
+	// ControlSecrets holds the files that only control nodes use, keyed by SHA-256. Bundles contain only the
+	// hashes.
 	ControlSecrets map[[sha256.Size]byte][]byte
 }
 
@@ -103,7 +104,7 @@ func BackendAddress(b *resourcev1.Backend) string {
 	return net.JoinHostPort(b.GetHost(), strconv.FormatUint(uint64(b.GetPort()), 10))
 }
 
-// ControlSecret returns the control-only file with this SHA-256, or nil.
+// ControlSecret returns the entry of ControlSecrets with the given SHA-256, or nil.
 func (r *Resources) ControlSecret(sum []byte) []byte {
 	if len(sum) != sha256.Size {
 		return nil
@@ -160,8 +161,8 @@ func (r *Resources) BackendOf(route *resourcev1.Route, address string) (weight, 
 	return weight, part
 }
 
-// AnyPool returns one of the route's pools, preferring a pool with TLS. All such pools share their TLS
-// settings.
+// AnyPool returns one of the route's pools, preferring a pool with TLS. All TLS pools of a route have the
+// same TLS settings.
 func (r *Resources) AnyPool(route *resourcev1.Route) (found *resourcev1.Pool) {
 	for _, pool := range r.PoolsOf(route) {
 		if found == nil || found.GetTls() == nil {

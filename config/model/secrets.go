@@ -9,8 +9,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Secrets is the set of values that a config reads with {file: NAME}. Resources do not mark them, so that
-// nodes of every version can serve them; only the config identifies them.
+// Secrets is the set of values that a config reads with {file: NAME}. Only the config identifies them:
+// resources do not mark them, so that nodes of every version can serve them.
 type Secrets map[string]bool
 
 // Redacted replaces a secret in output.

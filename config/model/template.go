@@ -21,7 +21,7 @@ const (
 	VariablePath
 	// VariableHost is the host in the client's request, without the port.
 	VariableHost
-	// VariableQuery is the query without "?", byte for byte.
+	// VariableQuery is the raw query, without the "?".
 	VariableQuery
 	// VariableClientIP is the client's address.
 	VariableClientIP
@@ -189,7 +189,7 @@ func GroupsOf(names []string) []string {
 	return groups
 }
 
-// GroupIndex returns the index of a group from [GroupsOf]. An out-of-range number is a name, as in
+// GroupIndex returns the index of a group from [GroupsOf]. An out-of-range number is treated as a name, as in
 // (?P<404>.*).
 func GroupIndex(e *regexp.Regexp, group string) int {
 	if i, err := strconv.Atoi(group); err == nil && i <= e.NumSubexp() && strconv.Itoa(i) == group {

@@ -15,7 +15,7 @@ type Timeouts struct {
 	Connect time.Duration
 	// ResponseHeader runs from the end of the request to the response headers.
 	ResponseHeader time.Duration
-	// Idle limits a stall in the request or response body.
+	// Idle is the inactivity timeout of the request and response bodies.
 	Idle time.Duration
 	// Request runs from the request headers to the end of the response.
 	Request time.Duration
@@ -81,7 +81,8 @@ func TimeoutsOf(route *resourcev1.Route) Timeouts {
 	return t
 }
 
-// Resource returns the non-default timeouts or nil, so that explicit defaults do not change the digest.
+// Resource returns the non-default timeouts, or nil if there are none, so that explicit defaults do not
+// change the digest.
 func (t Timeouts) Resource() *resourcev1.Timeouts {
 	if t == DefaultTimeouts {
 		return nil
@@ -114,8 +115,8 @@ type ClientTimeouts struct {
 	KeepAlive time.Duration
 	// Drain is the grace period for requests and upgraded connections after ShutdownDelay. Zero aborts them.
 	Drain time.Duration
-	// ShutdownDelay is the period after SIGTERM in which a node still accepts clients but /readyz returns
-	// 503.
+	// ShutdownDelay is the period after SIGTERM during which a node still accepts connections but /readyz
+	// returns 503.
 	ShutdownDelay time.Duration
 }
 

@@ -57,7 +57,7 @@ func Unreadable(name string, err error) string {
 		"(the value is not shown, because it may be a secret)", err)
 }
 
-// IsFileKey reports whether a value's key takes a file path.
+// IsFileKey reports whether a value's key expects a file path.
 func IsFileKey(l Located) bool {
 	s := l.Where().Step
 	return s != nil && (s.Key == "file" || s.Key == "source" || strings.HasSuffix(s.Key, "_file") ||

@@ -75,8 +75,8 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 	}
 }
 
-// isOnlyPlaceholder reports whether text is just the placeholder or a path containing it. A password may
-// contain a lookalike.
+// isOnlyPlaceholder reports whether text is just the placeholder or a path containing it. Other text may be a
+// password that happens to contain placeholder syntax.
 func isOnlyPlaceholder(text, placeholder string) bool {
 	return text == placeholder || pathShape.MatchString(strings.Replace(text, placeholder, ".", 1)) && strings.Contains(text, "/")
 }
@@ -99,8 +99,7 @@ func scalarOrBraced(node *yaml.Node) (string, bool) {
 	return node.Value, node.Kind == yaml.ScalarNode
 }
 
-// controlsIn explains the control characters in a double-quoted string such as "C:
-// ew" or "^/api\b".
+// controlsIn explains the control characters in a double-quoted string such as "C:\temp" or "^/api\b".
 func controlsIn(text string) string {
 	var escapes []string
 	for _, c := range text {

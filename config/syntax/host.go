@@ -235,7 +235,8 @@ func (r *Reader) HostPattern(v Value) (string, bool) {
 	return "*." + name, true
 }
 
-// isNameCharacter reports whether c is valid in a host name. It lets most hosts skip hostAdvice.
+// isNameCharacter reports whether c is valid in a host name. HostPattern uses it to skip hostAdvice for most
+// hosts.
 func isNameCharacter(c rune) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '.' || c == '-'
 }
@@ -267,7 +268,7 @@ func NotInHost(c rune) bool {
 	return c > 0x7F || !model.IsUnreserved(byte(c)) && !strings.ContainsRune(":[]", c)
 }
 
-// maxNetworks limits a network list, because every request is compared with it.
+// maxNetworks limits the length of a network list, because every request is checked against it.
 const maxNetworks = 10_000
 
 // Networks reads a list of networks and returns it sorted and deduplicated.

@@ -60,7 +60,7 @@ func (o *Option[V]) Take(v Value, parse func(Value) (V, bool)) {
 	}
 }
 
-// OptionAt returns an option that is set.
+// OptionAt returns an option with the given value and position.
 func OptionAt[V any](v V, at Place) Option[V] { return Option[V]{v, at} }
 
 // TakeUnlessOff is like Take, but sets the option to off if v is false, off or no.
@@ -86,8 +86,8 @@ func (r *Reader) IsOff(v Value) bool {
 	return false
 }
 
-// Parser reads a value. It returns false after reporting a problem. The As methods bind the arguments of the reader
-// of the same name, for [Option.Take].
+// Parser reads a value. It returns false after reporting a problem. Each As method returns a Parser for
+// [Option.Take] that calls the corresponding Reader method with the given arguments.
 type Parser[V any] = func(Value) (V, bool)
 
 func (r *Reader) AsText(form string) Parser[string] {

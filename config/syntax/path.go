@@ -20,7 +20,8 @@ const (
 	// longestExpression limits the length of a regex, in bytes.
 	longestExpression = 1 << 10
 	// largestExpression and largestExpressions limit the compiled instructions per regex and per config. A
-	// short regex such as (x{99}){99} compiles to many, and every node keeps them in memory.
+	// short regex such as (x{99}){99} compiles to thousands of instructions, which every node keeps in
+	// memory.
 	largestExpression, largestExpressions = 10_000, 1_000_000
 )
 

@@ -12,7 +12,7 @@ import (
 // PieceBytes is the size of the pieces in which a long route list is parsed, to bound memory.
 const PieceBytes = 64 << 10
 
-// routeDepth is a route's depth in the tree, below the root, server and reverse_proxy.
+// routeDepth is a route's depth in the tree, under the root, server and reverse_proxy.
 const routeDepth = 4
 
 // ParseWithoutRoutes parses a config but defers its routes to [Reader.EachDeferredRoute]. It returns nil if
@@ -70,7 +70,7 @@ func parseAhead(pieces *yamltext.Pieces) <-chan piece {
 	return result
 }
 
-// checkPiece reports whether [CheckTree] would accept the routes with a wide margin to maxNodes.
+// checkPiece reports whether [CheckTree] would accept the routes and the node count is well below maxNodes.
 func (r *Reader) checkPiece(nodes []*yaml.Node) bool {
 	c := treeCheck{r: &Reader{}, anchored: make(map[*yaml.Node]extent), apart: true}
 	for _, node := range nodes {

@@ -49,7 +49,7 @@ func (p Problems) HasErrors() bool {
 	return slices.ContainsFunc(p, func(p Problem) bool { return !p.Warning })
 }
 
-// report collects up to MaxProblems errors and as many warnings, so that its memory is bounded.
+// report collects up to MaxProblems errors and MaxProblems warnings, which bounds its memory use.
 type report struct {
 	errors, warnings         []Problem
 	errorsMore, warningsMore int

@@ -21,7 +21,7 @@ const (
 	AcceptedBefore
 )
 
-// NamesOnly is for callers that need only file names. It makes unsupported access restrictions warnings.
+// NamesOnly is for callers that need only file names. It turns unsupported access restrictions into warnings.
 const NamesOnly Tolerance = 1 << 7
 
 // Restrictf reports an unsupported access restriction. It is an error even in an active config, because a
@@ -49,19 +49,19 @@ func (r *Reader) Restricting(read func()) {
 // Reader reads the values of one config and collects its problems. The zero value is ready to use.
 type Reader struct {
 	report
-	// Tolerate lists the errors that are only warnings.
+	// Tolerate lists the classes of errors to report as warnings.
 	Tolerate []Tolerance
 	// Advise returns the message for an unknown key that resembles no known key, or "". It may be nil.
 	Advise func(key string) string
 	// Guarded must be set while a route with auth or ip is read; see [Reader.Unmatchedf].
 	Guarded bool
 
-	sources     []sourceFile     // included files so far
+	sources     []sourceFile     // files included so far
 	aliased     bool             // nodes may be read more than once
 	pieces      *yamltext.Pieces // routes that are not in the tree; nil if there are none
 	needsWhole  bool             // a piece depends on the rest of the config
 	nodes       int              // YAML nodes checked, with aliases expanded
-	expressions int              // instructions of all regexes
+	expressions int              // total instructions of all regexes
 	schema      *schemaRecorder  // set during [Reader.Schema]
 	literals    map[spot]bool    // values written as {literal: TEXT}
 
@@ -85,7 +85,8 @@ func (r *Reader) Release(v Value) {
 func (r *Reader) Tolerates(t Tolerance) bool { return slices.Contains(r.Tolerate, t) }
 
 // Refusef reports an error that [AcceptedBefore] turns into a warning. Use it for settings that would drop
-// routes or leave a backend open. Other suspected mistakes that a release accepted must be warnings.
+// routes or leave a backend unprotected. Other suspected mistakes must be warnings if any release accepted
+// them.
 func (r *Reader) Refusef(l Located, format string, args ...any) {
 	r.Problemf(r.Tolerates(AcceptedBefore), l, format, args...)
 }

@@ -33,8 +33,8 @@ func durationShape(least time.Duration) Shape {
 
 // schemaRecorder collects the shapes that value readers accept.
 type schemaRecorder struct {
-	accepted map[*yaml.Node]*acceptedShapes // by node of the current probe
-	sections map[any]Shape                  // by section
+	accepted map[*yaml.Node]*acceptedShapes // keyed by node of the current probe
+	sections map[any]Shape                  // keyed by section
 }
 
 // acceptedShapes holds the shapes accepted for one value.

@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// Section declares the keys of a mapping, whose values a D reads into a T.
+// Section declares the keys of a mapping. A decoder of type D reads their values into a T.
 type Section[D Decoder, T any] struct {
 	// Form describes the expected mapping in error messages.
 	Form string
@@ -30,7 +30,8 @@ type Key[D Decoder, T any] struct {
 	Form, Default, Doc string
 	// Note is the message for an unsupported key.
 	Note string
-	// Read decodes the value into a T. Supported keys require it. For an unused key it replaces Note.
+	// Read decodes the value into a T. It is required for supported keys. For an unused key, it is called
+	// instead of reporting Note.
 	Read func(d D, v Value, into *T)
 }
 
@@ -46,8 +47,8 @@ const (
 	Misplaced
 )
 
-// Read decodes a mapping into a T. Null counts as an empty mapping, since that remains when all keys are
-// commented out. For any other value it reports a problem and returns false.
+// Read decodes a mapping into a T. Null counts as an empty mapping, because commenting out all keys yields
+// null. For any other value it reports a problem and returns false.
 func (s *Section[D, T]) Read(d D, v Value, into *T) bool {
 	r := d.base()
 	if r.RecordsShape(v, func() Shape { return s.Shape(d) }) {
@@ -63,7 +64,7 @@ func (s *Section[D, T]) Read(d D, v Value, into *T) bool {
 	for name, node := range Pairs(v.Node) {
 		i, written := s.index(v, name.Value), name.Value
 		if i >= 0 {
-			written = s.Keys[i].Name // "on" for true
+			written = s.Keys[i].Name // restore "on" if it was written as true
 		}
 		child := v.Child(written, node)
 		if i < 0 {

@@ -2,8 +2,8 @@ package syntax
 
 import "fmt"
 
-// suspicion is the likely cause of a value's problems, such as an unexpanded placeholder. It is a warning if
-// the value is valid, and otherwise replaces the error.
+// suspicion is the likely cause of a value's problems, such as an unexpanded placeholder. It is reported as a
+// warning if the value is valid, and otherwise replaces the value's error.
 type suspicion struct {
 	at      Place
 	message string

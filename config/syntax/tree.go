@@ -27,7 +27,7 @@ type treeCheck struct {
 	r *Reader
 	// anchored holds the extents of completed anchors. An alias of any other node is recursive.
 	anchored map[*yaml.Node]extent
-	// path leads to the current node.
+	// path is the key path of the current node.
 	path []step
 	// apart is set if aliases may refer to already checked nodes outside the tree.
 	apart bool
@@ -139,7 +139,7 @@ func (c *treeCheck) tag(node *yaml.Node) {
 
 // keys rejects duplicate keys, non-string keys and invalid merges.
 func (c *treeCheck) keys(mapping *yaml.Node) {
-	const few = 16 // up to here, pairwise comparison beats a map
+	const few = 16 // up to this many keys, pairwise comparison is faster than a map
 	var seen map[string]*yaml.Node
 	if len(mapping.Content) > 2*few {
 		seen = make(map[string]*yaml.Node, len(mapping.Content)/2)

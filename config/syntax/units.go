@@ -85,7 +85,7 @@ func meantNumber(text string) (uint64, bool) {
 	return uint64(max(0, min(f, exact))), isFloat
 }
 
-// byteUnits lists the prefixes of the powers of 1024.
+// byteUnits lists the unit prefixes in increasing order.
 const byteUnits = "kmgt"
 
 var (

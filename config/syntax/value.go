@@ -79,7 +79,7 @@ func (v Value) Entries() iter.Seq2[*yaml.Node, Value] {
 	}
 }
 
-// Items returns the values of the list v.
+// Items yields the values of the list v.
 func (v Value) Items() iter.Seq2[int, Value] {
 	return func(yield func(int, Value) bool) {
 		for i, node := range v.Node.Content {

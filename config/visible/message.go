@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-// Count returns "1 route" or "2 routes".
+// Count formats a number and a noun, as in "1 route" or "2 routes".
 func Count(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
@@ -37,8 +37,8 @@ func Duration(d time.Duration) string {
 	return s
 }
 
-// Nearest returns the candidate most similar to word, or "" if each differs in more than a third of the
-// letters or in more than three.
+// Nearest returns the candidate most similar to word. It returns "" if every candidate differs in more than
+// three letters or more than a third of them.
 func Nearest(word string, candidates []string) string {
 	const longest = 64 // no key is longer, and distance is quadratic
 	if len(word) > longest {
@@ -87,7 +87,7 @@ func distance(a, b string) int {
 	return last[len(b)]
 }
 
-// OneOf returns "prefix, exact or regex".
+// OneOf formats alternatives, as in "prefix, exact or regex".
 func OneOf(words []string) string {
 	if len(words) < 2 {
 		return strings.Join(words, "")

@@ -16,7 +16,7 @@ func Text(text string) string { return escape(text, escapeText) }
 
 // Short is like Text, but truncates to limit bytes and adds an ellipsis.
 func Short(text string, limit int) string {
-	return cut(Text(cut(text, limit)), limit) // escapes are longer
+	return cut(Text(cut(text, limit)), limit) // cut again, because escaping lengthens the text
 }
 
 func cut(text string, limit int) string {
@@ -29,7 +29,7 @@ func cut(text string, limit int) string {
 // JSON escapes deceptive characters in a JSON document without changing its meaning.
 func JSON(text string) string { return escape(text, escapeJSON) }
 
-// YAML is like JSON, for a YAML document in which they occur only within double quotes.
+// YAML is like JSON, but for a YAML document. Deceptive characters must occur only within double quotes.
 func YAML(text string) string { return escape(text, escapeYAML) }
 
 // Is reports whether text needs no escaping.

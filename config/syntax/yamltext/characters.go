@@ -9,8 +9,8 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// oddCharacters are invisible or resemble ASCII, and come from word processors, chats and web pages.
-// OddCharacter recognizes additional spaces by their Unicode class.
+// oddCharacters lists invisible characters and ASCII lookalikes, typically pasted from word processors, chat
+// tools and web pages. OddCharacter recognizes additional spaces by their Unicode class.
 var oddCharacters = map[rune]struct{ name, plain string }{
 	0x00A0: {"no-break space", " "}, 0x202F: {"narrow no-break space", " "}, 0x3000: {"full-width space", " "},
 	0x2028: {"line separator", " "}, 0x2029: {"paragraph separator", " "},

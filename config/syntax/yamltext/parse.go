@@ -1,6 +1,6 @@
-// Package yamltext parses YAML text and diagnoses damage from editors, chats and template engines: UTF-16,
-// smart quotes, invisible characters, placeholders and merge conflicts. It is independent of the config's
-// keys.
+// Package yamltext parses YAML text and diagnoses corruption introduced by editors, chat tools and template
+// engines: UTF-16, smart quotes, invisible characters, placeholders and merge conflicts. It is independent of
+// the config's keys.
 package yamltext
 
 import (
@@ -25,7 +25,7 @@ type Problem struct {
 }
 
 // Parse returns either a YAML tree or problems. A syntax error yields one problem, because the text after it
-// is unreliable. Each stray character or placeholder yields a problem of its own.
+// is unreliable. Each stray character or placeholder yields a separate problem.
 func Parse(document []byte) (*yaml.Node, []Problem) {
 	text, p := Readable(document)
 	if p != nil {

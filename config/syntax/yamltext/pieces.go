@@ -17,13 +17,14 @@ type Pieces struct {
 	// List is the list's node in Root.
 	List *yaml.Node
 
-	// head is the text before the second item if it defines anchors. It is parsed again with each piece.
+	// head is the text before the second item, or nil if that text defines no anchors. It is parsed again
+	// with each piece.
 	head         []byte
 	outer, inner string
 
 	rest   []byte // remaining items
 	before int    // number of lines before rest
-	column int    // of each item, from 1
+	column int    // 1-based column of the items
 	size   int
 }
 
@@ -109,13 +110,13 @@ func (p *Pieces) parse(text []byte) []*yaml.Node {
 	return items
 }
 
-// listText locates a block list in a text.
+// listText is the location of a block list in the text.
 type listText struct {
 	first, second, end int // offsets of the first two items and of the end
-	column             int // of each item, from 1
+	column             int // 1-based column of the items
 }
 
-// findList locates a list's items by indentation. They may still be inside a quoted string.
+// findList locates a list's items by indentation. It may report false matches inside a quoted string.
 func findList(text []byte, key string) (l listText, found bool) {
 	at := regexp.MustCompile(`(?m)^ +` + regexp.QuoteMeta(key) + `:[ \t]*(#.*)?\r?\n`).FindIndex(text)
 	if at == nil {
@@ -202,7 +203,7 @@ func valueOf(node *yaml.Node, key string) *yaml.Node {
 
 func lines(text []byte) int { return bytes.Count(text, []byte("\n")) }
 
-// shift adds by to all line numbers greater than after.
+// shift adds the offset by to every line number greater than after.
 func shift(node *yaml.Node, after, by int) {
 	if node.Line > after {
 		node.Line += by

@@ -12,7 +12,7 @@ import (
 )
 
 // repairer replaces stray characters and placeholders in invalid YAML, to test whether they caused the error.
-// It understands just enough YAML to skip comments, quoted strings and block scalars.
+// It parses just enough YAML to skip comments, quoted strings and block scalars.
 type repairer struct {
 	text []byte
 	at   int
@@ -31,7 +31,7 @@ type repairer struct {
 	ended   int // offset after the last token that is not a comment
 }
 
-// maxCounted limits the problems for which a column is computed.
+// maxCounted limits the number of problems for which a column is computed.
 const maxCounted = 100
 
 func repair(text []byte) *repairer {
@@ -217,7 +217,7 @@ func (r *repairer) odd() {
 			advice = "write a plain one"
 		}
 		if c == 0x3000 && r.start {
-			plain = "  " // a full-width space is as wide as two
+			plain = "  " // a full-width space occupies two columns
 		}
 		r.replace(size, plain, "unexpected "+name+where+": "+advice)
 		r.start = r.start || colon

@@ -14,9 +14,11 @@ import (
 // syntaxError maps a yaml.v3 error to a user-facing message.
 type syntaxError struct {
 	contains string
-	// fromParser errors are off by one line: yaml.v3 counts from 0 and corrects only scanner errors.
+	// fromParser is set if the reported line is off by one: yaml.v3 counts from 0 and corrects only scanner
+	// errors.
 	fromParser bool
-	// atBlockStart errors point to the start of the enclosing block, which may be far above the cause.
+	// atBlockStart is set if the error points to the start of the enclosing block, which may be far above the
+	// cause.
 	atBlockStart bool
 	message      string
 }
@@ -108,7 +110,8 @@ func firstFailingLine(document []byte, reason string) int {
 // valueInQuotes matches a quoted value that does not end on its line.
 var valueInQuotes = regexp.MustCompile(`(?:[:\-,][ \t]+|[\[{])("[^"\n]*|'[^'\n]*)\r?$`)
 
-// unclosedQuote returns the line of a quote that is closed only on the faulty line, or 0.
+// unclosedQuote returns the line on which a quoted string starts if it is not closed until the offending
+// line, or 0.
 func unclosedQuote(document []byte, faulty int) int {
 	open, quote, number := 0, byte(0), 0
 	for line := range bytes.Lines(document) {
@@ -130,7 +133,7 @@ func unclosedQuote(document []byte, faulty int) int {
 	return 0
 }
 
-// prefixLength returns the length in bytes of the first lines of a document.
+// prefixLength returns the length in bytes of the given number of leading lines.
 func prefixLength(document []byte, lines int) int {
 	at := 0
 	for ; lines > 0 && at < len(document); lines-- {
