@@ -15,8 +15,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// beginAudit attaches an audit note to the context of a mutating call. finish records the outcome, unless one
-// of the call's store writes already did.
+// beginAudit attaches an audit note to the context of a mutating call. finish records the outcome, unless the
+// call has already recorded it with a store write.
 func (i interceptor) beginAudit(ctx context.Context, from identity.Peer, method string) (_ context.Context, finish func(error)) {
 	if !audited[method] {
 		return ctx, func(error) {}
@@ -40,7 +40,7 @@ func (i interceptor) beginNote(ctx context.Context, from identity.Peer, method s
 	return ctx, func(err error) {
 		reason := ""
 		if err != nil {
-			reason = status.Convert(err).Message() // without the gRPC prefix
+			reason = status.Convert(err).Message() // omits the gRPC prefix
 		}
 		if !note.Identified() { // neither a certificate nor a token
 			key = access.UnknownCaller

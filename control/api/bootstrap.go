@@ -84,7 +84,7 @@ type starting struct {
 
 func (s *starting) ProveToken(ctx context.Context, m *fleetv1.ProveTokenRequest) (*fleetv1.ProveTokenResponse, error) {
 	state := s.state()
-	if m.GetTokenId() != s.token.ID || state == bootstrap.Unknown { // a node's token, for example
+	if m.GetTokenId() != s.token.ID || state == bootstrap.Unknown { // e.g. a node's join token
 		return nil, status.Error(codes.Unavailable, "this control node is starting and does not serve a cluster yet")
 	}
 	proof, err := prove(ctx, m, s.token.Hash())
@@ -136,7 +136,8 @@ func newTemporaryCertificate() (*tls.Certificate, error) {
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
 }
 
-// roundTimeout limits each state query. A control node that misses it is considered unreachable.
+// roundTimeout is the timeout for state queries. A control node that does not respond in time is considered
+// unreachable.
 const roundTimeout = 3 * time.Second
 
 // Controls queries the state of every control node in --join. A name may resolve to several control nodes, as

@@ -67,7 +67,7 @@ var statusCodes = []struct {
 	{store.ErrForeignBackup, codes.InvalidArgument},
 	{store.ErrBackupKey, codes.InvalidArgument},
 	{replication.ErrRemoved, codes.FailedPrecondition},      // Peers.Announce relies on this code
-	{replication.ErrDuplicateIdentity, codes.AlreadyExists}, // and on this one
+	{replication.ErrDuplicateIdentity, codes.AlreadyExists}, // Peers.Announce relies on this code
 	{replication.ErrControlNotFound, codes.NotFound},
 	{acme.ErrNotManaged, codes.NotFound},
 	{store.ErrTooOld, codes.FailedPrecondition},

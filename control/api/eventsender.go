@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// maxQueuedBytes limits the events queued for a slow caller. Beyond it, all events but the result are
-	// dropped. Changing every route of a maximum-size config uses half of it.
+	// maxQueuedBytes limits the size of the queue for a slow caller. When the queue is full, all events
+	// except the result are dropped. Changing every route of a maximum-size config fills half the queue.
 	maxQueuedBytes = 64 << 20
 	// Once the work is done, the caller must read each remaining event within readTimeout, and all of them
 	// within finishTimeout.
@@ -25,7 +25,7 @@ const (
 // errSlowCaller aborts a call whose caller has stopped reading.
 var errSlowCaller = errors.New("client stopped reading the response; see pyservectl status and history for the outcome")
 
-// eventSender queues events so that a slow caller cannot block its apply, and with it every other apply.
+// eventSender queues events so that a slow caller cannot block its own apply, which would block all others.
 type eventSender struct {
 	ctx  context.Context
 	send func(*operatorv1.ApplyEvent) error
@@ -35,13 +35,13 @@ type eventSender struct {
 
 	mu     sync.Mutex // guards the fields below
 	queue  []*operatorv1.ApplyEvent
-	bytes  int // size of queue
+	bytes  int // total size of the queued events
 	ended  bool
 	failed error
 }
 
-// newEventSender starts a sender. The caller must call finish. The goroutine may run until the call's
-// context, ctx, is done, because nothing else interrupts a blocked send.
+// newEventSender starts a sender. The caller must call finish. The sender's goroutine may run until ctx, the
+// RPC's context, is done, because nothing else interrupts a blocked send.
 func newEventSender(ctx context.Context, send func(*operatorv1.ApplyEvent) error) *eventSender {
 	s := &eventSender{ctx: ctx, send: send, wake: make(chan struct{}, 1), sent: make(chan struct{}, 1), done: make(chan struct{})}
 	go s.run()

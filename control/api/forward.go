@@ -29,10 +29,11 @@ const (
 )
 
 const (
-	// electionTimeout is how long a leaderOnly call waits for a leader. It exceeds the duration of an
-	// election.
+	// electionTimeout is the maximum time a leaderOnly call waits for a leader. It is long enough for an
+	// election to complete.
 	electionTimeout = 5 * time.Second
-	// leaderIfAnyTimeout is how long a leaderIfAny call waits for a leader before it is served locally.
+	// leaderIfAnyTimeout is the maximum time a leaderIfAny call waits for a leader before it is served
+	// locally.
 	leaderIfAnyTimeout = time.Second
 	// leaderPollInterval is the polling interval for leader and connection changes that the store does not
 	// signal.

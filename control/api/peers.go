@@ -28,15 +28,15 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// maxPeerMessage limits messages between control nodes. It must fit a forwarded response or a maximum-size
-// resource.
+// maxPeerMessage is the maximum size of a message between control nodes. It must accommodate a forwarded
+// response or a maximum-size resource.
 const maxPeerMessage = 256 << 20
 
 // maxForwarded keeps a command forwarded to the leader within gRPC's 4 MiB limit. Only small records are
 // forwarded; the leader stores revisions itself.
 const maxForwarded = 3 << 20
 
-// Peers manages lazily opened connections to the other control nodes: one each for internal calls, plus a
+// Peers manages lazily opened connections to the other control nodes: one per peer for internal calls, plus a
 // pool for forwarded calls. It implements [control.Peers].
 type Peers struct {
 	tls func() (*tls.Config, error)
@@ -225,7 +225,8 @@ func (p *Peers) Verdicts(ctx context.Context, endpoint string) ([]*replicav1.Nod
 	}
 }
 
-// joinTimeout limits a join. It allows time for a standalone control node to start replication.
+// joinTimeout is the timeout for a join request. It allows time for a standalone control node to start
+// replication.
 const joinTimeout = 30 * time.Second
 
 // Join sets m's token and sends the join request to the control node at address. It verifies that control

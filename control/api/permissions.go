@@ -10,9 +10,9 @@ import (
 // anonymous is the role of a caller without a certificate.
 const anonymous identity.Role = 0
 
-// permissions maps each method to its required role. Each user role includes the previous ones: a viewer
-// reads state, an editor applies configs, an operator drains nodes, and an admin manages access. Machine
-// roles include no other role. Unlisted methods are rejected; a test checks that the list is complete.
+// permissions maps each method to its required role. User roles are cumulative: a viewer reads state, an
+// editor also applies configs, an operator also drains nodes, and an admin also manages access. Machine roles
+// include no other role. Unlisted methods are rejected; a test checks that the list is complete.
 var permissions = map[string]identity.Role{
 	fleetv1.Enrollment_Enroll_FullMethodName:     anonymous,
 	fleetv1.Enrollment_Join_FullMethodName:       anonymous, // authenticated by token

@@ -26,8 +26,8 @@ func (r *replica) Attend(stream grpc.BidiStreamingServer[replicav1.FromFollower,
 	return r.control.Replicas.ServeFollower(caller(stream.Context()).Name, stream)
 }
 
-// Write reports a command rejected by the log in its response. An error means that the command was not
-// attempted or its outcome is unknown.
+// Write appends a forwarded command to the log. A rejection is reported in the response; an error means that
+// the command was not attempted or its outcome is unknown.
 func (r *replica) Write(ctx context.Context, m *replicav1.WriteRequest) (*replicav1.WriteResponse, error) {
 	err := r.control.Replicas.Write(ctx, m.GetCommand())
 	switch {

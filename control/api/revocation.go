@@ -18,8 +18,8 @@ var revokes = map[string]bool{
 	operatorv1.Access_RevokeToken_FullMethodName:   true,
 }
 
-// forwardRevocation forwards a call to the leader, and retries if the leader changes before it responds. here
-// reports whether the call must be served locally.
+// forwardRevocation forwards a call to the leader, and retries if the leader changes before responding. The
+// here result reports whether the call must be served locally.
 func (i interceptor) forwardRevocation(ctx context.Context, method string, request any) (response any, here bool, err error) {
 	existed := i.revocable(request)
 	for repeated := false; ; repeated = true {

@@ -1,5 +1,5 @@
 // Package api implements the control node's gRPC services. It authenticates and authorizes callers, forwards
-// calls to the leader and maps errors to status codes. The operations themselves are in package control.
+// calls to the leader and maps errors to status codes. Package control implements the operations.
 //
 // Call [NewServer], then Serve on a listener, then [Stop].
 package api

@@ -77,8 +77,8 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 	})
 }
 
-// streamRollout runs an apply or rollback and streams its events and result. A slow reader does not block
-// run.
+// streamRollout runs an apply or rollback and streams its events and result. A slow reader does not block the
+// rollout.
 func streamRollout(
 	stream grpc.ServerStreamingServer[operatorv1.ApplyEvent], o *operatorv1.ApplyOptions,
 	run func(emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error),
@@ -138,7 +138,7 @@ func (o *operator) GetStatus(_ context.Context, m *operatorv1.GetStatusRequest) 
 	return o.control.Status.Nodes(), nil
 }
 
-// watchInterval is how often WatchStatus polls for gossip changes, which are not signaled.
+// watchInterval is the interval at which WatchStatus polls for gossip changes, which are not signaled.
 const watchInterval = time.Second
 
 func (o *operator) WatchStatus(
@@ -175,7 +175,7 @@ const partBytes = 1 << 20
 func sendRows[M proto.Message](rows []M, send func([]M) error) error {
 	first, size := 0, 0
 	for i, row := range rows {
-		n := proto.Size(row) + 8 // plus tag and length
+		n := proto.Size(row) + 8 // allow for the tag and length prefix
 		if i > first && size+n > partBytes {
 			if err := send(rows[first:i]); err != nil {
 				return err

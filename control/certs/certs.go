@@ -29,9 +29,9 @@ type Options struct {
 	Presence  *nodes.Presence
 	Revisions *deploy.Revisions
 	Journal   *journal.Journal
-	// Members returns the nodes in gossip; nil if gossip does not run.
+	// Members returns the gossip members. It is nil if gossip is disabled.
 	Members func() []replication.Member
-	// DNSHook runs the --dns-hook program; nil if there is none.
+	// DNSHook runs the --dns-hook program. It is nil if unset.
 	DNSHook dnsrecords.Provider
 	// Version is sent to CAs in the User-Agent header.
 	Version string

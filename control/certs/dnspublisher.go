@@ -19,13 +19,14 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// DNSPublisher sets the address records of server.dns to the serving nodes' addresses while this control node leads.
+// DNSPublisher points the server.dns address records at the serving nodes while this control node is the
+// leader.
 //
-// It stores each new address set next to the current one before it changes the records. The next leader can thus
-// recognize the result of an interrupted update, and never replaces foreign records.
+// It stores each new address set alongside the current one before updating the records. The next leader can
+// thus recognize the result of an interrupted update, and never replaces foreign records.
 type DNSPublisher struct {
 	o       Options
-	records map[recordKey]*recordState // only Update uses it
+	records map[recordKey]*recordState // accessed only by Update
 
 	mu       sync.Mutex      // guards the fields below
 	problem  string          // empty if all records are up to date
@@ -53,11 +54,12 @@ type recordState struct {
 }
 
 const (
-	// recordCheckInterval is how often unchanged records are verified.
+	// recordCheckInterval is the interval at which unchanged records are verified.
 	recordCheckInterval = 10 * time.Minute
 	// Bounds of the exponential backoff after a failed update.
 	minRecordRetry, maxRecordRetry = 5 * time.Second, 5 * time.Minute
-	// recordPoll is how often the addresses are compared. A large fleet changes too often to react to each change.
+	// recordPoll is the polling interval for node addresses. A large fleet changes too often to react to each
+	// change.
 	recordPoll = time.Second
 	// storeTimeout bounds a write to the store.
 	storeTimeout = 5 * time.Second
@@ -77,7 +79,8 @@ func (p *DNSPublisher) Run(ctx context.Context) {
 	}
 }
 
-// Problem returns why records are out of date, or "". Only the leader knows.
+// Problem returns the reason the records are out of date, or "" if they are current or this control node is
+// not the leader.
 func (p *DNSPublisher) Problem() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -114,7 +117,7 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 		return
 	}
 	if p.o.Presence.NodeWait() > 0 {
-		return // after a start or an election, nodes reconnect first
+		return // wait for nodes to reconnect after startup or an election
 	}
 	provider, err := p.o.dnsProvider(&resourcev1.DnsProvider{Hook: settings.GetHook(), Rfc2136: settings.GetRfc2136()})
 	if err != nil {
@@ -151,7 +154,7 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 	p.setProblem(strings.Join(problems, "; "))
 }
 
-// settings returns server.dns of the active revision, or nil.
+// settings returns the active revision's server.dns settings, or nil.
 func (p *DNSPublisher) settings() *resourcev1.DnsRecords {
 	active := p.o.Store.Active()
 	if active == nil || active.Bundle.Section(model.KindDNS).Len() == 0 {
@@ -245,10 +248,11 @@ func joinAddresses(addresses []netip.Addr) string {
 	return strings.Join(texts, ", ")
 }
 
-// maxPublishedSets bounds the sets that an entry keeps while updates fail. The first and the latest sets are kept.
+// maxPublishedSets limits the address sets that accumulate in an entry while updates fail. The first and the
+// most recent sets are kept.
 const maxPublishedSets = 8
 
-// storeSets stores the sets that the records may have, and returns the entry's new value.
+// storeSets stores the address sets that may currently be published, and returns the entry's new value.
 func (p *DNSPublisher) storeSets(ctx context.Context, key recordKey, stored []byte, sets [][]netip.Addr) ([]byte, error) {
 	if extra := len(sets) - maxPublishedSets; extra > 0 {
 		sets = slices.Delete(sets, 1, 1+extra)

@@ -12,7 +12,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// expiryCheckInterval is how often the leader looks for expiring certificates.
+// expiryCheckInterval is the interval at which the leader checks for expiring certificates.
 const expiryCheckInterval = time.Hour
 
 // expiring returns the certificates that are overdue for renewal, earliest expiry first.
@@ -37,14 +37,15 @@ func byExpiry(a, b *operatorv1.CertificateSummary) int {
 	return cmp.Or(a.GetExpires().AsTime().Compare(b.GetExpires().AsTime()), cmp.Compare(a.GetSerial(), b.GetSerial()))
 }
 
-// Run records an event on the leader when a certificate becomes overdue and when it expires, until ctx is done.
+// Run monitors certificates until ctx is done. On the leader, it records an event when a certificate becomes
+// overdue for renewal and when it expires.
 func (c *Inventory) Run(ctx context.Context) {
 	tick := time.NewTicker(expiryCheckInterval)
 	defer tick.Stop()
 	var checked inventoryVersion
 	for {
 		changed := c.o.Store.Changed()
-		if now := c.version(); now != checked { // the store also changes when nodes come and go
+		if now := c.version(); now != checked { // skip unrelated store changes, such as nodes joining or leaving
 			c.reportExpiring()
 			checked = now
 		}

@@ -30,14 +30,14 @@ type Inventory struct {
 	// leaves caches the certificates of the bundles in use. Parsing thousands for each status would be too slow.
 	leaves map[bundle.Digest][]*x509.Certificate
 
-	reported map[string]string // the last reported state, by issuer and serial; only Run uses it
+	reported map[string]string // last reported state, by issuer and serial; accessed only by Run
 }
 
-// NewInventory returns an inventory of certificate files and of issuer's certificates.
+// NewInventory returns an inventory of file-based certificates and those managed by issuer.
 func NewInventory(o Options, issuer *Issuer) *Inventory { return &Inventory{o: o, issuer: issuer} }
 
-// List returns the certificates of the active revision, of other revisions that nodes still serve, and from ACME,
-// sorted by name. Only the leader knows all nodes.
+// List returns the ACME certificates and the certificates of every revision that is active or still served,
+// sorted by name. Only the leader sees all nodes.
 func (c *Inventory) List() []*operatorv1.CertificateSummary {
 	nodes := c.o.Presence.Nodes()
 	rows := append(c.fromFiles(nodes), c.fromACME(nodes)...)
@@ -47,7 +47,7 @@ func (c *Inventory) List() []*operatorv1.CertificateSummary {
 	return rows
 }
 
-// fromFiles returns the certificates from files. A node serves all certificates of its applied revision.
+// fromFiles returns the file-based certificates. A node serves all certificates in its applied revision.
 func (c *Inventory) fromFiles(nodes []fleet.Node) []*operatorv1.CertificateSummary {
 	servedBy, revisions, active := make(map[bundle.Digest][]string), make(map[bundle.Digest]uint64), bundle.Digest{}
 	if a := c.o.Store.Active(); a != nil {

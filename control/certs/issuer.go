@@ -21,7 +21,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// leaderPoll is how often Run checks for leadership, which does not always come with a store change.
+// leaderPoll is the polling interval for leadership changes, which the store does not always signal.
 const leaderPoll = time.Second
 
 // Issuer obtains and renews the ACME certificates of the active revision while this control node is the leader.
@@ -31,7 +31,7 @@ type Issuer struct {
 	current atomic.Pointer[revisionSettings]
 }
 
-// revisionSettings caches a revision's settings, because finding the names scans all routes.
+// revisionSettings caches a revision's settings, because collecting the names requires a scan of all routes.
 type revisionSettings struct {
 	revision *store.Snapshot
 	settings acme.Settings
@@ -49,7 +49,8 @@ func NewIssuer(o Options, delivery *nodes.Delivery, publisher *DNSPublisher) *Is
 	return i
 }
 
-// Renew starts a new order for a name without waiting for it. It fails with [acme.ErrNotManaged].
+// Renew starts a new order for a name without waiting for it. It returns [acme.ErrNotManaged] for an
+// unmanaged name.
 func (i *Issuer) Renew(ctx context.Context, name string) error {
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	err := i.engine.Renew(ctx, name)
@@ -69,7 +70,7 @@ func (i *Issuer) Run(ctx context.Context) {
 	ticker := time.NewTicker(leaderPoll)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
-		// After an election, wait for the nodes to reconnect: they respond to the challenges.
+		// After an election, wait for the nodes to reconnect, since they serve the challenge responses.
 		if i.o.Store.IsLeader() && i.o.Presence.NodeWait() <= 0 {
 			i.lead(ctx, ticker.C)
 		}
@@ -98,7 +99,8 @@ func (i *Issuer) lead(ctx context.Context, tick <-chan time.Time) {
 	<-ended
 }
 
-// settings returns the active revision's settings, or false if they are unknown and no certificate may be removed.
+// settings returns the active revision's settings. It returns false if they are unknown, in which case no
+// certificate may be removed.
 func (i *Issuer) settings() (acme.Settings, bool) {
 	active := i.o.Store.Active()
 	if active == nil {
@@ -125,7 +127,8 @@ func settingsOf(r *model.Resources, provider func(*resourcev1.DnsProvider) (dnsr
 	newCA := func(directory string, roots []byte, eab *resourcev1.ExternalAccount) acme.CA {
 		ca := acme.CA{Directory: directory, Roots: string(roots), KeyID: eab.GetKeyId()}
 		if sum := eab.GetHmacSha256(); len(sum) == sha256.Size {
-			// The file was validated at apply. If it is missing now, the CA rejects the account and says why.
+			// The file was validated during apply. If it is now missing, the CA rejects the account with a
+			// descriptive error.
 			ca.MACKey, _ = config.ParseMACKey(r.ControlSecrets[[sha256.Size]byte(sum)])
 		}
 		return ca

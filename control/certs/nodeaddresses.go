@@ -9,22 +9,23 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 )
 
-// maxPublicAddresses bounds how many addresses of one node are published.
+// maxPublicAddresses is the maximum number of addresses published per node.
 const maxPublicAddresses = 16
 
-// lossConfirmation delays removing the records when most nodes disappear at once. The leader itself may be cut off,
-// and the few remaining nodes would get all clients.
+// lossConfirmation is the delay before records are removed when most nodes disappear at once. The leader
+// itself may be partitioned, and the few remaining nodes would receive all traffic.
 const lossConfirmation = 15 * time.Second
 
-// servingAddresses returns the public addresses of the serving nodes, sorted. gossip maps a node to its gossip state,
-// and silent reports whether a connected node has stopped sending.
+// servingAddresses returns the sorted public addresses of the serving nodes. gossip maps node names to gossip
+// states, and silent reports whether a connected node has stopped sending.
 //
-// A disconnected node counts as serving while gossip sees it. If its address is unknown, complete is false.
+// A disconnected node counts as serving while gossip considers it alive or suspect. If its address is
+// unknown, complete is false.
 func servingAddresses(
 	nodes []fleet.Node, gossip map[string]string, silent func(name string) bool, now time.Time,
 ) (addresses []netip.Addr, complete bool) {
 	complete = true
-	var lost []netip.Addr // of the nodes that have just disappeared
+	var lost []netip.Addr // addresses of nodes that just disappeared
 	serving, lostNodes := 0, 0
 	for _, n := range nodes {
 		switch inGossip := gossip[n.Name] == "alive" || gossip[n.Name] == "suspect"; {
@@ -48,8 +49,8 @@ func servingAddresses(
 	return slices.Compact(addresses), complete
 }
 
-// publicAddresses returns a node's --public-address, else its listen address, else the source address of its stream.
-// Loopback addresses are published only if they are explicit.
+// publicAddresses returns a node's --public-address values, falling back to its listen address and then to
+// its stream's source address. Loopback addresses are published only if set explicitly.
 func publicAddresses(n fleet.Node) (out []netip.Addr) {
 	for _, text := range n.Status.GetPublicAddresses() {
 		a, err := netip.ParseAddr(text)

@@ -14,8 +14,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Activator stores a prepared revision as the active one and has the nodes commit it. It is the last step of
-// both rollout strategies.
+// Activator stores a prepared revision as the active revision and instructs the nodes to commit it. This is
+// the last step of both rollout strategies.
 type Activator struct {
 	store        *store.Store
 	fleet        *fleet.Fleet
@@ -40,8 +40,8 @@ func NewActivator(o Options, name string, r *Revisions, e *Epochs, out *OutOfSer
 // does not leave the outcome unknown.
 func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, next nextRevision) (conflict bool, err error) {
 	ctx = context.WithoutCancel(ctx)
-	// A crash between the two writes leaves the active revision in the new epoch: nodes return to it until the next
-	// apply.
+	// A crash between the two writes leaves the active revision in the new epoch, so nodes revert to it until
+	// the next apply.
 	epoch, revision := target.Release.GetEpoch(), target.Release.GetRevision()
 	if current, _ := a.store.Next(); epoch != current {
 		if err := a.epochs.Begin(ctx, epoch); err != nil {
@@ -71,7 +71,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 	return false, nil
 }
 
-// activated has the nodes commit a stored revision.
+// activated instructs the nodes to commit a stored revision.
 func (a *Activator) activated(ctx context.Context, target *fleet.Target, resources *model.Resources) {
 	a.fleet.SetTarget(target)
 	a.revisions.cacheActive(resources, target)
@@ -79,7 +79,7 @@ func (a *Activator) activated(ctx context.Context, target *fleet.Target, resourc
 	a.log.activated(a.store.Active())
 }
 
-// FollowStore points the fleet at the active revision.
+// FollowStore sets the fleet's target to the active revision.
 func (a *Activator) FollowStore() {
 	if active := a.store.Active(); active != nil {
 		a.fleet.SetTarget(&fleet.Target{Release: active.Release, Bundle: active.Bundle})

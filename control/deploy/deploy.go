@@ -1,5 +1,6 @@
-// Package deploy turns a config into the revision that nodes serve. It owns apply, rollback, the revision
-// history and epochs, and the overrides that outlast revisions: backend drains and route maintenance.
+// Package deploy turns a config into the revision that nodes serve. It implements apply, rollback, the
+// revision history and epochs, and the overrides that persist across revisions: backend drains and route
+// maintenance.
 //
 // [Rollouts] drives the two-phase state machine in control/deploy/rollout. It then either activates the
 // revision immediately or hands it to control/deploy/waves. Both paths end in [Activator].

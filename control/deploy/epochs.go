@@ -48,7 +48,7 @@ func (e *Epochs) NewestServed() *fleetv1.Release {
 	return newest
 }
 
-// Next returns an epoch that is higher than every known one.
+// Next returns an epoch higher than all known epochs.
 func (e *Epochs) Next() uint64 {
 	current, _ := e.store.Next()
 	return store.EpochAfter(max(current, e.newestKnown()), e.options.Now())
@@ -67,7 +67,7 @@ func (e *Epochs) newestKnown() uint64 {
 	return newest
 }
 
-// Sign signs the release of a revision in an epoch.
+// Sign returns a signed release for revision in the given epoch.
 func (e *Epochs) Sign(epoch uint64, revision *store.Snapshot) *fleetv1.Release {
 	return bundle.Sign(e.ca.ReleaseKey(), epoch, revision.Number, revision.Bundle.Digest())
 }
@@ -91,9 +91,9 @@ func (e *Epochs) Restore(ctx context.Context, r *store.Restoration) (epoch uint6
 	return epoch, nil
 }
 
-// BeginAtStart starts an epoch if this control node may lack the latest revisions, because it was forced to
-// be the only member or its store is new. A new store can belong to an old cluster whose identity files were
-// kept.
+// BeginAtStart starts an epoch if this control node may lack the latest revisions, because it was started
+// with --force-single or its store is new. A new store can belong to an existing cluster whose identity files
+// were kept.
 func (e *Epochs) BeginAtStart(ctx context.Context, forceSingle bool) error {
 	if forceSingle {
 		for _, lost := range e.store.Replica.OtherServers() {
@@ -110,8 +110,8 @@ func (e *Epochs) BeginAtStart(ctx context.Context, forceSingle bool) error {
 	return e.Begin(ctx, e.Next())
 }
 
-// nextRelease returns the epoch and number of the next revision. If a node serves a lost revision, it returns
-// a new epoch, so that the next revision supersedes that too.
+// nextRelease returns the next revision's epoch and number. If a node serves a lost revision, it returns a
+// new epoch so that the next revision supersedes the lost revision too.
 func (e *Epochs) nextRelease() (epoch, revision uint64) {
 	epoch, revision = e.store.Next()
 	if served := e.NewestServed(); fleet.Newer(served, &fleetv1.Release{Epoch: epoch, Revision: revision - 1}) {
@@ -120,8 +120,8 @@ func (e *Epochs) nextRelease() (epoch, revision uint64) {
 	return epoch, revision
 }
 
-// supersedeServed starts an epoch with the active revision if a node serves a lost revision. The caller holds
-// the rollout lock.
+// supersedeServed starts an epoch with the active revision if a node serves a lost revision. The caller must
+// hold the rollout lock.
 func (e *Epochs) supersedeServed(ctx context.Context) error {
 	active := e.store.Active()
 	if active == nil || !fleet.Newer(e.NewestServed(), active.Release) {
@@ -133,15 +133,15 @@ func (e *Epochs) supersedeServed(ctx context.Context) error {
 	return nil
 }
 
-// servedTooNew reports whether a node serves an epoch from the future, which means that a clock was wrong. An
-// epoch that started between this process's epoch and now belongs to another control node, and an operator
-// must choose between them.
+// servedTooNew reports whether a node serves an epoch that supersedes this process's epoch only because a
+// clock was wrong. It returns false for an epoch that started between this process's epoch and now: that
+// epoch belongs to another control node, and an operator must choose between the two.
 func (e *Epochs) servedTooNew() bool {
 	active := e.store.Active()
 	if active == nil || e.begun.Load() != active.Release.GetEpoch() {
 		return false
 	}
-	if r, err := e.store.Rollout(); err != nil || waves.IsOpen(r) { // its revision has a later epoch
+	if r, err := e.store.Rollout(); err != nil || waves.IsOpen(r) { // an open rollout's revision has a later epoch
 		return false
 	}
 	served := e.NewestServed()
@@ -155,8 +155,8 @@ func (e *Epochs) servedTooNew() bool {
 	return !later || served.GetEpoch() >= store.EpochAt(e.options.Now())
 }
 
-// FixFutureEpoch supersedes an epoch for which servedTooNew reports true. It is a no-op during an apply,
-// which does the same.
+// FixFutureEpoch supersedes an epoch that resulted from a wrong clock; see servedTooNew. It is a no-op during
+// an apply, which supersedes the epoch itself.
 func (e *Epochs) FixFutureEpoch(ctx context.Context) {
 	if !e.servedTooNew() {
 		return

@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// newOptionsVersion is the first cluster version whose control nodes know the options added since 0.2.0.
+// newOptionsVersion is the first cluster version that supports the options added since 0.2.0.
 const newOptionsVersion = 9
 
 // releasedOptions lists the options that 0.2.0 knows and 0.1.0 does not, one per line.
@@ -19,8 +19,9 @@ const newOptionsVersion = 9
 //go:embed options-0.2.0.txt
 var releasedOptions string
 
-// newOptionRefusal returns why next must wait for an upgrade of the control nodes, or "". An older leader cannot
-// decode such a bundle, so it could neither replace it nor renew its certificates.
+// newOptionRefusal returns a rejection reason if next requires a control node upgrade, or "" otherwise. An
+// older leader cannot decode such a bundle, so it could neither replace the bundle nor renew its
+// certificates.
 func (r *Rollouts) newOptionRefusal(next *bundle.Bundle) string {
 	used := usedNewOptions(next)
 	if used == nil || r.store.Replica.ClusterVersion() >= newOptionsVersion {

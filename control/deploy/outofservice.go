@@ -25,7 +25,7 @@ import (
 var (
 	// ErrNotInConfiguration is returned for a backend or route that is not in the active config.
 	ErrNotInConfiguration = errors.New("not in the active configuration")
-	// ErrInService is returned if a backend is not drained, or a route not in maintenance.
+	// ErrInService is returned if a backend is not drained or a route is not in maintenance.
 	ErrInService = errors.New("nothing was changed")
 	// ErrLastBackend is returned if a drain would leave a route without a working backend.
 	ErrLastBackend = errors.New("use --force to drain it anyway")
@@ -39,15 +39,16 @@ const (
 )
 
 const (
-	// deliveryTimeout limits a command's wait for the nodes, which usually takes a few milliseconds.
+	// deliveryTimeout is the maximum time a command waits for the nodes, which usually respond within
+	// milliseconds.
 	deliveryTimeout = 10 * time.Second
-	// deliveryPoll is the polling interval for the nodes' confirmations.
+	// deliveryPoll is the polling interval for node acknowledgments.
 	deliveryPoll = 20 * time.Millisecond
-	// maxDrainMessage bounds an operator's message, in bytes.
+	// maxDrainMessage is the maximum length in bytes of an operator's drain message.
 	maxDrainMessage = 1 << 10
-	// maxMaintenance limits the duration of a maintenance. Anything longer belongs in the config.
+	// maxMaintenance is the maximum duration of a maintenance window. Anything longer belongs in the config.
 	maxMaintenance = 30 * 24 * time.Hour
-	// maxAllowed limits the number of networks allowed during a maintenance.
+	// maxAllowed is the maximum number of networks in a maintenance allow list.
 	maxAllowed = 100
 )
 
@@ -133,7 +134,8 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 	return nil
 }
 
-// normalizeAddress lower-cases a backend's host name, as in resources. Socket paths are unchanged.
+// normalizeAddress lowercases a backend's host name to match its form in resources. Socket paths are
+// unchanged.
 func normalizeAddress(address string) string {
 	if strings.HasPrefix(address, "unix:") {
 		return address
@@ -154,7 +156,8 @@ func (o *OutOfService) UndrainBackend(ctx context.Context, address, author strin
 	return delivery, err
 }
 
-// BeginMaintenance closes a route and returns the end time. It may return [ErrNotInConfiguration].
+// BeginMaintenance puts a route into maintenance and returns the end time. It may return
+// [ErrNotInConfiguration].
 func (o *OutOfService) BeginMaintenance(
 	ctx context.Context, m *operatorv1.BeginMaintenanceRequest, author string,
 ) (*operatorv1.BeginMaintenanceResponse, error) {
@@ -194,7 +197,7 @@ func (o *OutOfService) BeginMaintenance(
 	return &operatorv1.BeginMaintenanceResponse{Delivery: delivery, Until: until}, nil
 }
 
-// networks parses addresses and networks, and returns them as networks.
+// networks parses IP addresses and CIDR prefixes and returns them in canonical CIDR form.
 func networks(texts []string) (out []string, err error) {
 	if len(texts) > maxAllowed {
 		return nil, fmt.Errorf("%w: the allow list exceeds %d networks", store.ErrInvalid, maxAllowed)
@@ -208,7 +211,7 @@ func networks(texts []string) (out []string, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("%w: %.100q is neither an IP address nor a network such as 10.0.0.0/8", store.ErrInvalid, text)
 		}
-		if network.Addr().Is4In6() && network.Bits() >= 96 { // clients are compared as IPv4
+		if network.Addr().Is4In6() && network.Bits() >= 96 { // IPv4-mapped client addresses are matched as IPv4
 			network = netip.PrefixFrom(network.Addr().Unmap(), network.Bits()-96)
 		}
 		out = append(out, network.Masked().String())
@@ -216,7 +219,7 @@ func networks(texts []string) (out []string, err error) {
 	return out, nil
 }
 
-// EndMaintenance reopens a route. It may return [ErrInService].
+// EndMaintenance takes a route out of maintenance. It may return [ErrInService].
 func (o *OutOfService) EndMaintenance(ctx context.Context, route, author string) (*operatorv1.Delivery, error) {
 	if o.store.Entry(MaintenancePrefix+route) == nil {
 		return nil, fmt.Errorf("route %.300q is not in maintenance: %w", route, ErrInService)

@@ -17,11 +17,12 @@ import (
 const (
 	// replaysAtOnce limits concurrent replays, since each response may hold maxReplayed entries.
 	replaysAtOnce = 16
-	// maxReplayed limits the returned groups of moved requests. The rest are summed.
+	// maxReplayed is the maximum number of rerouted request groups in a result. The rest are aggregated.
 	maxReplayed = 1000
 )
 
-// replay asks the nodes to compare a prepared target with their active bundle, and sums the results.
+// replay has the nodes replay sampled requests against a prepared target and their active bundle, and sums
+// the results.
 func (r *Rollouts) replay(
 	ctx context.Context, target *fleet.Target, names []string, timeout time.Duration,
 ) *operatorv1.ReplayResult {

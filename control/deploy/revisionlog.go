@@ -14,13 +14,13 @@ type revisionLog struct {
 	journal *journal.Journal
 	// signsAgain reports whether a new epoch merely re-signs the revision after a release key rotation.
 	signsAgain func() bool
-	// inWaves reports whether the epoch following before belongs to a wave rollout, which logs its own
-	// events.
+	// inWaves reports whether the change from epoch before to epoch was caused by a wave rollout, which logs
+	// its own events.
 	inWaves func(before, epoch uint64) bool
 
 	mu       sync.Mutex // guards the fields below
 	epoch    uint64     // epoch of the newest logged revision
-	newest   uint64     // its number
+	newest   uint64     // number of the newest logged revision
 	rollback uint64     // revision to log as a rollback if it becomes active
 }
 
@@ -34,8 +34,8 @@ func (l *revisionLog) start(controlName string, active *store.Snapshot) {
 	l.journal.Add(journal.ControlStarted, controlName, text)
 }
 
-// activated logs that a revision became active. It is called by both the apply and the loop that follows the
-// store. A new epoch may start with any revision number.
+// activated logs that a revision became active. Both the apply and the store watcher call it, so it ignores
+// duplicates. A new epoch may start with any revision number.
 func (l *revisionLog) activated(active *store.Snapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -71,14 +71,14 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 	l.journal.Add(kind, journal.Revision(active.Number), text)
 }
 
-// expectRollback marks a revision as a rollback, which the store does not record.
+// expectRollback marks a revision as a rollback, since the store does not record that.
 func (l *revisionLog) expectRollback(revision uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.rollback = revision
 }
 
-// finished logs a rollout that was refused, or that did not reach every node in time.
+// finished logs a rollout that was rejected or did not reach every node in time.
 func (l *revisionLog) finished(revision uint64, author string, r *operatorv1.ApplyResult) {
 	kinds := map[operatorv1.ApplyOutcome]journal.Kind{
 		operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED:    journal.RevisionRefused,

@@ -26,9 +26,9 @@ var ErrNoRevision = errors.New("pyservectl history lists all revisions")
 type Revisions struct {
 	store   *store.Store
 	secrets *controlSecrets
-	decoded atomic.Pointer[decodedRevision] // the active one
-	// unrestricted is the revision that was active at startup, if it lacks access restrictions that its
-	// config requests.
+	decoded atomic.Pointer[decodedRevision] // cached active revision
+	// unrestricted is the revision that was active at startup if it lacks access restrictions specified in
+	// its config, and nil otherwise.
 	unrestricted atomic.Pointer[store.Snapshot]
 }
 
@@ -37,7 +37,7 @@ func NewRevisions(o Options) *Revisions {
 	return &Revisions{store: o.Store, secrets: &controlSecrets{store: o.Store, logger: o.Logger}}
 }
 
-// Secret returns the control-only secret with this SHA-256, or nil.
+// Secret returns the control-plane secret with the given SHA-256 hash, or nil.
 func (r *Revisions) Secret(sum []byte) []byte { return r.secrets.get(sum) }
 
 // decodedRevision is a revision with its decoded resources.
@@ -46,7 +46,7 @@ type decodedRevision struct {
 	resources *model.Resources
 }
 
-// List returns up to limit revisions, newest first. A zero limit means all.
+// List returns up to limit revisions, newest first. Zero means no limit.
 func (r *Revisions) List(limit int) []*operatorv1.RevisionSummary {
 	revisions := r.store.Revisions()
 	if limit > 0 {
@@ -63,8 +63,8 @@ func (r *Revisions) List(limit int) []*operatorv1.RevisionSummary {
 	return out
 }
 
-// Document returns a revision's config file. Number 0 selects the active revision; revision is 0 if there is
-// none.
+// Document returns a revision's config file. If number is 0, it selects the active revision; the returned
+// revision is 0 if none is active.
 func (r *Revisions) Document(number uint64) (document []byte, revision uint64, digest string, err error) {
 	found := r.store.Active()
 	if number != 0 {
@@ -119,8 +119,8 @@ func (r *Revisions) Resources(revision *store.Snapshot) (*model.Resources, error
 	return decoded, nil
 }
 
-// CheckRestrictions logs if the active revision lacks access restrictions that its config requests. Only
-// 0.1.0 stored such revisions, so checking at startup is enough.
+// CheckRestrictions logs a warning if the active revision lacks access restrictions specified in its config.
+// Only 0.1.0 stored such revisions, so checking at startup is sufficient.
 func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 	active := r.store.Active()
 	if active == nil {
@@ -134,7 +134,8 @@ func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 	logger.Warn(r.RestrictionNote())
 }
 
-// RestrictionNote returns a warning while such a revision is active, and "" otherwise.
+// RestrictionNote returns a warning while the revision flagged by CheckRestrictions is active, and ""
+// otherwise.
 func (r *Revisions) RestrictionNote() string {
 	if one := r.unrestricted.Load(); one != nil && one == r.store.Active() {
 		return fmt.Sprintf("revision %d does not restrict access as its config specifies, "+
@@ -161,7 +162,7 @@ func (r *Revisions) Routes() ([]*operatorv1.RouteSummary, error) {
 	return resources.RouteSummaries(), nil
 }
 
-// Diff compares a config with a revision. Zero selects the active one.
+// Diff compares a config with a revision. Revision 0 selects the active revision.
 func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffResponse, error) {
 	old := r.store.Active()
 	if revision != 0 {
@@ -186,7 +187,7 @@ func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffRe
 	return response, err
 }
 
-// Compare returns the changes between two revisions. Zero is the empty state before the first.
+// Compare returns the changes between two revisions. If from is 0, it compares against an empty config.
 func (r *Revisions) Compare(from, to uint64) ([]*operatorv1.Change, error) {
 	var old *store.Snapshot
 	if from != 0 {
@@ -219,7 +220,7 @@ func (r *Revisions) activeHasNewerOptions() bool {
 }
 
 // addsSecrets reports whether next, which has the same digest as the active revision, reads values from files
-// that the active config has inline.
+// that are inline in the active config.
 func (r *Revisions) addsSecrets(next *model.Resources) bool {
 	if len(next.Secrets) == 0 {
 		return false
@@ -228,7 +229,7 @@ func (r *Revisions) addsSecrets(next *model.Resources) bool {
 	return err == nil && !active.Secrets.Cover(next.Secrets)
 }
 
-// HideSecrets redacts a node's explanation. Nodes do not know which values are secret.
+// HideSecrets redacts secrets from a node's explain response. Nodes do not know which values are secret.
 func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 	secrets, err := r.secretsOf(m.GetRevision())
 	if err != nil { // the revision is lost or pruned, so any value may be secret
@@ -304,12 +305,12 @@ func (r *Revisions) activeFiles() map[string][]byte {
 	active := r.store.Active()
 	resources, err := r.Resources(active)
 	if active == nil || err != nil {
-		return nil // every other use of the active revision reports the error
+		return nil // other users of the active revision report the error
 	}
 	return config.StoredFiles(active.Document, resources)
 }
 
-// StoredFiles returns the names for which a file is stored. It never returns contents.
+// StoredFiles returns the subset of names that refer to stored files. It never returns file contents.
 func (r *Revisions) StoredFiles(names []string) []string {
 	var known []string
 	held := r.activeFiles()

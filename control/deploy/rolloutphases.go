@@ -19,7 +19,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// rollOut makes next the active revision: prepare, store, commit. The caller holds the rollout lock.
+// rollOut prepares, stores and commits next as the active revision. The caller must hold the rollout lock.
 func (r *Rollouts) rollOut(
 	ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (result *operatorv1.ApplyResult, err error) {
@@ -103,7 +103,7 @@ func (r *Rollouts) rollOut(
 	return result, err
 }
 
-// emitChanges emits an event for each difference from the active revision, and returns their number.
+// emitChanges emits an event for each difference from the active revision and returns the count.
 func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEvent)) (count int, err error) {
 	changes, err := r.revisions.changes(r.store.Active(), next.resources)
 	if errors.Is(err, model.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
@@ -119,7 +119,7 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 	return len(changes), nil
 }
 
-// endDryRun replays recent requests if requested, and withdraws the dry run's target.
+// endDryRun replays recent requests if the options ask for it, and withdraws the dry run's target.
 func (r *Rollouts) endDryRun(
 	ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *model.Resources, o *operatorv1.ApplyOptions,
 	emit func(*operatorv1.ApplyEvent),
@@ -138,9 +138,9 @@ func (r *Rollouts) endDryRun(
 	return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, ""), nil
 }
 
-// prepare offers the target to every connected node and waits until all have prepared it, one has refused it,
-// or the timeout expires. A control node with a full disk redirects its nodes; if that removed all nodes from
-// the apply, prepare offers the target once more.
+// prepare offers the target to every connected node and waits until all have prepared it, one has rejected
+// it, or the timeout expires. A control node with a full disk redirects its nodes; if all nodes disconnected
+// for that reason, prepare retries once.
 func (r *Rollouts) prepare(
 	ctx context.Context, target *fleet.Target, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*rollout.Rollout, error) {
@@ -184,7 +184,7 @@ func (r *Rollouts) prepareOnce(
 	return plan, nil
 }
 
-// commit waits until every node of the plan serves the target.
+// commit waits until every node in the plan serves the target.
 func (r *Rollouts) commit(
 	ctx context.Context, plan *rollout.Rollout, target *fleet.Target, o *operatorv1.ApplyOptions,
 	emit func(*operatorv1.ApplyEvent),
@@ -225,7 +225,7 @@ func (r *Rollouts) awaitReconnect(
 	})
 }
 
-// confirmActive waits, without a new revision, until the connected nodes serve the active one.
+// confirmActive waits until the connected nodes serve the active revision. It does not create a revision.
 func (r *Rollouts) confirmActive(
 	ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
@@ -257,8 +257,8 @@ func (r *Rollouts) confirmActive(
 	return result, err
 }
 
-// batchPerNode is the delay, per node in the plan, for which progress reports are batched. Rescanning 1,000
-// nodes after every report would saturate a core.
+// batchPerNode, multiplied by the number of nodes, is the batching delay for progress reports. Rescanning
+// 1,000 nodes after every report would saturate a core.
 const batchPerNode = 2 * time.Microsecond
 
 // observe updates the plan with the nodes' states until the phase ends.
@@ -299,7 +299,8 @@ func (r *Rollouts) observe(
 	}
 }
 
-// updatePlan records the state of the named nodes in the plan and emits what changed. It reuses the memory of seen.
+// updatePlan records the named nodes' states in the plan and emits an event for each change. It reuses seen's
+// backing array.
 func (r *Rollouts) updatePlan(
 	plan *rollout.Rollout, names []string, target *fleet.Target, seen []fleet.NodeProgress,
 	emit func(*operatorv1.ApplyEvent),
@@ -340,8 +341,8 @@ func nodeProgress(name string, state rollout.State, note string) *operatorv1.App
 	}}
 }
 
-// problemMessage converts a problem to its message. It may quote invalid UTF-8 from the config, which
-// protobuf does not allow.
+// problemMessage converts a problem to its protobuf form. It replaces invalid UTF-8 quoted from the config,
+// which protobuf does not allow.
 func problemMessage(p config.Problem) *operatorv1.Problem {
 	return &operatorv1.Problem{
 		Line: uint32(max(p.Line, 0)), Path: strings.ToValidUTF8(p.Path, "\uFFFD"),

@@ -23,9 +23,9 @@ import (
 // Rollouts applies configs to the cluster, one at a time and in two phases: every connected node prepares the
 // new revision, then it is stored and the nodes commit it.
 //
-// Its methods call emit with progress events on the caller's goroutine. A rejected change is a result, not an
-// error, and changes nothing. An error means that the call could not complete; it states whether the revision
-// was stored.
+// Its methods call emit with progress events on the caller's goroutine. A rejected change is reported as a
+// result, not an error, and has no effect. An error means that the call could not complete; its message
+// states whether the revision was stored.
 type Rollouts struct {
 	store      *store.Store
 	fleet      *fleet.Fleet
@@ -63,7 +63,7 @@ type nextRevision struct {
 	document        []byte
 	author, message string
 	rollback        bool
-	request         store.RequestID // zero if the call is not retried
+	request         store.RequestID // zero if the call has no request ID
 }
 
 // Apply rolls a config out to every connected node, all at once or in waves.
@@ -111,7 +111,7 @@ func (r *Rollouts) apply(
 		return r.refused(reason), nil
 	}
 	if active := r.store.Active(); active != nil {
-		// A corrected config replaces one with a status warning, even if the routes are the same.
+		// Always replace a revision that lacks its access restrictions, even if the digest is unchanged.
 		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) &&
 			r.revisions.RestrictionNote() == "" {
 			if !o.GetDryRun() {
@@ -142,8 +142,8 @@ func (r *Rollouts) apply(
 	return r.rollOut(ctx, nextRevision{resources, encoded, document.Data, author, o.GetMessage(), false, request}, o, emit)
 }
 
-// releasedControls returns the names of the connected 0.1.0 control nodes, which know neither newer options
-// nor secrets.
+// releasedControls returns the names of the connected 0.1.0 control nodes, which support neither newer
+// options nor secrets.
 func (r *Rollouts) releasedControls() (names []string) {
 	for _, f := range r.fleet.Followers() {
 		if server, ok := r.store.Replica.Server(f.ID); ok && f.CommandVersion == 0 {
@@ -153,9 +153,9 @@ func (r *Rollouts) releasedControls() (names []string) {
 	return names
 }
 
-// Rollback creates a new revision with the content of an earlier one. Number 0 selects the revision before
-// the active one. Naming the active revision is a no-op, but an earlier revision with identical content still
-// creates a new one, so that the history shows the rollback.
+// Rollback creates a new revision with the content of an earlier revision. If number is 0, it selects the
+// active revision's parent. Rolling back to the active revision is a no-op, but rolling back to an earlier
+// revision with identical content still creates a revision, so that the history shows the rollback.
 func (r *Rollouts) Rollback(
 	ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
@@ -234,7 +234,7 @@ func (r *Rollouts) abortWaves(
 		return nil, err
 	}
 	if !r.leadership.DirectsNodes() {
-		return nil, replication.ErrNotLeader // the client retries at the next leader
+		return nil, replication.ErrNotLeader // the client retries against the next leader
 	}
 	result, err := r.confirmActive(ctx, o, emit)
 	if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
@@ -244,7 +244,7 @@ func (r *Rollouts) abortWaves(
 }
 
 // checkRequest returns a result if the call must not create a revision, either because an earlier attempt
-// with the same request ID did, or because a precondition in the options fails.
+// with the same request ID already did, or because a precondition in the options fails.
 func (r *Rollouts) checkRequest(
 	ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (store.RequestID, *operatorv1.ApplyResult, error) {
@@ -322,7 +322,7 @@ func (r *Rollouts) result(outcome operatorv1.ApplyOutcome, reason string) *opera
 	return result
 }
 
-// defaultPhaseTimeout limits each phase if the request sets no timeout.
+// defaultPhaseTimeout is the per-phase timeout if the request does not set one.
 const defaultPhaseTimeout = 60 * time.Second
 
 func phaseTimeout(o *operatorv1.ApplyOptions) time.Duration {

@@ -17,12 +17,13 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// errInWaves signals that a wave rollout has started. The call then follows it without holding the lock.
+// errInWaves signals that a wave rollout has started. The caller then watches its progress without holding
+// the lock.
 var errInWaves = errors.New("the revision is being rolled out in waves")
 
 // wavesFor returns the wave settings for next, or nil to update all nodes at once. Waves are used if either
-// config requests them, so that a file without server.rollout cannot skip them. The active settings take
-// precedence.
+// the active or the new config requests them, so that omitting server.rollout cannot bypass them. The active
+// settings take precedence.
 func (r *Rollouts) wavesFor(ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions) (*resourcev1.Rollout, error) {
 	active := r.store.Active()
 	if active == nil || next.rollback || o.GetDryRun() || o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_ALL {
@@ -60,7 +61,7 @@ func (r *Rollouts) wavesFor(ctx context.Context, next nextRevision, o *operatorv
 	return settings, nil
 }
 
-// startWaves hands a revision that all nodes have prepared to the wave runner. The caller holds the rollout lock.
+// startWaves hands a fully prepared revision to the wave runner. The caller must hold the rollout lock.
 func (r *Rollouts) startWaves(
 	ctx context.Context, target *fleet.Target, next nextRevision, settings *resourcev1.Rollout, skip []string,
 ) error {

@@ -17,9 +17,9 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Nodes look up a maintenance by route name. When a revision renames a closed route, the entry is copied to
-// the new name before any node commits the revision, so that the route is never open. Copies share the Since
-// of their original.
+// Nodes look up maintenance entries by route name. When a revision renames a closed route (one in
+// maintenance), the entry is copied to the new name before any node commits the revision, so that the route
+// never reopens. A copy has the same Since as its original.
 
 // closedRoute is an active route in maintenance, with its names in the next revision.
 type closedRoute struct {
@@ -76,7 +76,7 @@ func routeNamesByKey(r *model.Resources) map[string]string {
 }
 
 // overlaps reports whether route b can be a's successor, which requires the same path and a common host. A
-// catch-all route never succeeds a single site's route, because that would close every site.
+// catch-all route is never the successor of a single site's route, because that would close every site.
 func overlaps(a, b *resourcev1.Route) bool {
 	if a.GetPath() != b.GetPath() {
 		return false
@@ -85,8 +85,8 @@ func overlaps(a, b *resourcev1.Route) bool {
 	return len(a.GetHosts()) == 0 || len(b.GetHosts()) == 0 && b.GetPath() != "/" || slices.ContainsFunc(a.GetHosts(), shared)
 }
 
-// closeSuccessors closes the routes of next that replace closed ones, and waits for the nodes. It returns the names to
-// pass to ReleaseNames once next is active.
+// closeSuccessors closes the routes in next that replace closed routes, and waits for the nodes to
+// acknowledge. It returns the names to pass to ReleaseNames once next is active.
 func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resources) (obsolete []string, err error) {
 	closed, err := o.closedRoutes(next)
 	if err != nil {
@@ -125,7 +125,8 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resource
 	return slices.DeleteFunc(obsolete, func(name string) bool { return needed[name] }), nil
 }
 
-// checkWaves refuses to roll out next in waves if the name of a closed route would denote another route on some nodes.
+// checkWaves rejects a wave rollout of next if a closed route's name would refer to a different route on some
+// nodes.
 func (o *OutOfService) checkWaves(next *model.Resources) error {
 	closed, err := o.closedRoutes(next)
 	for _, c := range closed {
@@ -140,7 +141,7 @@ func (o *OutOfService) checkWaves(next *model.Resources) error {
 	return err
 }
 
-// closeInRollout applies closeSuccessors to the revision that is being rolled out in waves, if there is one.
+// closeInRollout applies closeSuccessors to the running wave rollout's revision, if any.
 func (o *OutOfService) closeInRollout(ctx context.Context) error {
 	r := o.waves.Running()
 	if r == nil {
@@ -154,7 +155,7 @@ func (o *OutOfService) closeInRollout(ctx context.Context) error {
 	return err
 }
 
-// CloseSuccessorsIn is closeSuccessors for a bundle, which may be nil.
+// CloseSuccessorsIn is like closeSuccessors but takes a bundle, which may be nil.
 func (o *OutOfService) CloseSuccessorsIn(ctx context.Context, b *bundle.Bundle) (obsolete []string, err error) {
 	if b == nil || len(o.InMaintenance()) == 0 {
 		return nil, nil
@@ -166,8 +167,9 @@ func (o *OutOfService) CloseSuccessorsIn(ctx context.Context, b *bundle.Bundle) 
 	return o.closeSuccessors(ctx, next)
 }
 
-// ReleaseNames opens the routes that have taken over the former name of a closed route. Other former names keep their
-// entries for nodes that still serve the previous revision; they are not listed, and end with the maintenance.
+// ReleaseNames reopens the routes that reuse a closed route's former name. Other former names keep their
+// entries for nodes that still serve the previous revision; those entries are not listed and are removed when
+// the maintenance ends.
 func (o *OutOfService) ReleaseNames(ctx context.Context, names []string) error {
 	for _, name := range names {
 		if !hasRoute(o.store.Active(), name) {

@@ -18,7 +18,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// secretPrefix is the store key prefix of secrets. The hex SHA-256 follows it.
+// secretPrefix is the store key prefix for secrets. It is followed by the hex-encoded SHA-256 hash.
 const secretPrefix = "secret/"
 
 // controlSecrets stores referenced files that only control nodes need, such as the DNS update key. Bundles
@@ -40,7 +40,8 @@ func (c *controlSecrets) keep(ctx context.Context, secrets map[[sha256.Size]byte
 	return nil
 }
 
-// put updates an entry if its value differs. It writes no audit entry; that belongs to the apply's revision.
+// put updates an entry if its value differs. It writes no audit entry, because the apply records one with its
+// revision.
 func (c *controlSecrets) put(ctx context.Context, key string, m *storev1.Secret, stored []byte) error {
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil || bytes.Equal(value, stored) {
@@ -49,7 +50,7 @@ func (c *controlSecrets) put(ctx context.Context, key string, m *storev1.Secret,
 	return c.store.PutEntry(audit.WithoutNote(ctx), key, value, stored)
 }
 
-// get returns the secret with this SHA-256, or nil.
+// get returns the secret with the given SHA-256 hash, or nil.
 func (c *controlSecrets) get(sum []byte) []byte {
 	m := &storev1.Secret{}
 	if err := proto.Unmarshal(c.store.Entry(secretPrefix+hex.EncodeToString(sum)), m); err != nil {
@@ -81,7 +82,8 @@ func (c *controlSecrets) all() map[[sha256.Size]byte]*storev1.Secret {
 	return out
 }
 
-// refersTo reports whether a bundle contains a secret's SHA-256. Node resources never do.
+// refersTo reports whether a bundle contains a secret's SHA-256 hash. It skips node resources, which never
+// contain one.
 func refersTo(b *bundle.Bundle, sum [sha256.Size]byte) bool {
 	for r := range b.All() {
 		switch r.Kind {
@@ -96,9 +98,9 @@ func refersTo(b *bundle.Bundle, sum [sha256.Size]byte) bool {
 	return false
 }
 
-// removeUnused removes secrets that no stored bundle references, so rollbacks keep working. To avoid scanning
-// up to 512 MiB of history, it tags a secret that the active revision does not need with that revision's
-// number, and removes it once the history starts after that.
+// removeUnused removes secrets that no stored bundle references; the rest are kept for rollbacks. To avoid
+// scanning up to 512 MiB of history, it tags each secret that the active revision does not use with the
+// active revision's number, and removes the secret once that revision's bundle has been pruned.
 func (c *controlSecrets) removeUnused(ctx context.Context) {
 	active := c.store.Active()
 	if active == nil {

@@ -13,13 +13,13 @@ import (
 const (
 	maxShareChanges  = 1000
 	maxBackendShares = 100 // per route
-	// shareTolerance absorbs floating-point error, as when all weights are multiplied by one factor.
+	// shareTolerance absorbs floating-point error, as when all weights are scaled by the same factor.
 	shareTolerance = 1e-9
 )
 
-// shareChanges returns the routes in both configs whose traffic next would divide differently among backends,
-// largest change first, and the number of omitted routes. Shares depend only on weights; health and drains
-// are ignored.
+// shareChanges returns the routes whose traffic split across backends differs between current and next,
+// largest change first, and the number of changes omitted from the list. Shares depend only on weights;
+// health and drains are ignored.
 func shareChanges(current, next *model.Resources) (changes []*operatorv1.ShareChange, unlisted uint32) {
 	previousNames := routeNamesByKey(current)
 	for name, route := range next.Routes {
@@ -64,7 +64,8 @@ func backendShares(r *model.Resources, route *resourcev1.Route) map[string]float
 	return shares
 }
 
-// compareShares returns nil if the shares are equal, or if one side has no backends.
+// compareShares returns the difference between two traffic splits, or nil if they are equal or either has no
+// backends.
 func compareShares(before, after map[string]float64) *operatorv1.ShareChange {
 	if len(before) == 0 || len(after) == 0 {
 		return nil
@@ -94,7 +95,7 @@ func compareShares(before, after map[string]float64) *operatorv1.ShareChange {
 	slices.SortFunc(c.Backends, func(a, b *operatorv1.BackendShare) int {
 		return cmp.Or(cmp.Compare(size(b), size(a)), cmp.Compare(a.GetAddress(), b.GetAddress()))
 	})
-	var gained, lost float64 // they differ if all weights on one side are zero
+	var gained, lost float64 // unequal if all weights on one side are zero
 	for _, b := range c.Backends {
 		gained += max(b.GetAfter()-b.GetBefore(), 0)
 		lost += max(b.GetBefore()-b.GetAfter(), 0)

@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	// absenceInterval is how often the leader checks for absent nodes.
+	// absenceInterval is the interval at which the leader checks for absent nodes.
 	absenceInterval = time.Second
-	// storedAbsence is how long a node must be disconnected before its disconnect time is persisted.
-	// Persisting it keeps each new leader from restarting the Options.ForgetAfter period. Shorter absences
-	// are skipped because a network failure drops all streams at once.
+	// storedAbsence is the minimum absence after which a node's disconnect time is persisted. Persisting it
+	// keeps each new leader from restarting the Options.ForgetAfter period. Shorter absences are skipped
+	// because a network failure drops all streams at once.
 	storedAbsence = time.Minute
 	// ephemeralAbsence is the grace period before an ephemeral node that disconnected without leaving is
 	// unregistered. Gossip takes up to 11 s to detect a dead node.
@@ -87,7 +87,7 @@ func (n *Registry) gone(node fleet.Node, gossip string) bool {
 func (n *Registry) replaceRecord(ctx context.Context, known, next store.Node) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, departuresTimeout) // start after locking: many nodes may be enrolling
+	ctx, cancel := context.WithTimeout(ctx, departuresTimeout) // after locking: many nodes may be enrolling
 	defer cancel()
 	if now, ok := n.store.Node(known.Name); !ok || now != known {
 		return nil

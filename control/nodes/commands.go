@@ -13,7 +13,7 @@ import (
 // ErrInvalidQuery is returned for a query that does not describe a valid request.
 var ErrInvalidQuery = errors.New("not a request")
 
-// ErrNoServingNode is returned when no connected node serves a configuration.
+// ErrNoServingNode is returned when no connected node is serving a config.
 var ErrNoServingNode = errors.New("no connected node serves a configuration")
 
 // ErrCommandFailed is returned when a node fails to execute a command.

@@ -27,7 +27,7 @@ const (
 	drainShare = 4
 	// drainReportDelay is the time allowed for a node's Status to reflect a new drain.
 	drainReportDelay = 5 * time.Second
-	// drainPollInterval is how often a draining node's load is polled.
+	// drainPollInterval is the polling interval for a draining node's load.
 	drainPollInterval = time.Second
 	// drainCloseTime is the time allowed after the deadline for a node to close its last tunnels and report
 	// back.
@@ -46,7 +46,7 @@ type Drains struct {
 	journal  *journal.Journal
 	now      func() time.Time
 
-	// CloseTimeout is how long Start waits for the last report after the deadline. Zero means 10 s.
+	// CloseTimeout is the time Start waits for the final report after the deadline. Zero means 10 s.
 	CloseTimeout time.Duration
 
 	mu    sync.Mutex           // makes checking the limit and starting a drain atomic
@@ -58,12 +58,12 @@ func NewDrains(o Options, p *Presence) *Drains {
 	return &Drains{fleet: o.Fleet, presence: p, commands: NewCommands(o), journal: o.Journal, now: o.Now}
 }
 
-// Start drains a node. Unless the request forces it, at most a quarter of the connected nodes drain at once,
-// counting nodes that are shutting down, and the last serving node is never drained. Start waits for a free
-// slot until the request's patience timeout expires.
+// Start drains a node. Unless the drain is forced, at most a quarter of the connected nodes drain at once,
+// counting nodes that are shutting down, and the last serving node is never drained. Start waits up to
+// m.Patience for a free slot.
 //
 // Progress events are passed to emit on the caller's goroutine. If emit fails, Start returns but the drain
-// continues. Start returns [ErrDrainRefused] or the errors of [fleet.Fleet.SendCommand].
+// continues. Start may return [ErrDrainRefused] or any error from [fleet.Fleet.SendCommand].
 func (d *Drains) Start(ctx context.Context, m *operatorv1.DrainRequest, emit func(*operatorv1.DrainEvent) error) error {
 	deadline := m.GetDeadline().AsDuration()
 	if deadline < 0 || deadline > maxDrainDeadline {
@@ -146,7 +146,7 @@ func (d *Drains) tryBegin(ctx context.Context, m *operatorv1.DrainRequest) (load
 }
 
 // blockedBy returns the draining nodes if the drain limit is reached, or nil if the node may drain. It
-// returns an error if the node is disconnected or no other node is serving. The caller holds mu.
+// returns an error if the node is disconnected or no other node is serving. The caller must hold mu.
 func (d *Drains) blockedBy(name string) (draining []string, err error) {
 	connected, serving, found := 0, 0, false
 	for _, n := range d.fleet.Nodes() {

@@ -22,7 +22,7 @@ type Options struct {
 	Members func() []replication.Member
 	// Started is the start time of this control node.
 	Started time.Time
-	// ForgetAfter is how long a disconnected node stays in the status.
+	// ForgetAfter is the time after which a disconnected node is omitted from status.
 	ForgetAfter time.Duration
 	Logger      *slog.Logger
 	Now         func() time.Time

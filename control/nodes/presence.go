@@ -85,7 +85,7 @@ func (p *Presence) neverConnected(n store.Node) bool {
 	return !seen && !n.Enrolled.Before(p.ObservingSince())
 }
 
-// lists reports whether status lists the node.
+// lists reports whether the node appears in status output.
 func (p *Presence) lists(name string) bool {
 	return slices.ContainsFunc(p.Nodes(), func(n fleet.Node) bool { return n.Name == name })
 }
@@ -117,7 +117,7 @@ func (p *Presence) ControlConnected(id string) bool {
 }
 
 const (
-	// ReconnectTime is how long a starting control node waits for registered nodes before proceeding without
+	// ReconnectTime is the time a starting control node waits for registered nodes before proceeding without
 	// them. Nodes retry within 5 s.
 	ReconnectTime = 6 * time.Second
 	// electionReconnectTime is the corresponding wait after an election. It is shorter because followers and

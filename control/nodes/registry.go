@@ -17,10 +17,10 @@ import (
 )
 
 var (
-	// ErrNameTaken is returned when a connected node has the name.
+	// ErrNameTaken is returned when the name is in use by a connected node.
 	ErrNameTaken = errors.New("the name is taken by a connected node; give each node a unique --name")
-	// ErrNameReserved is returned when a disconnected node has the name and the token does not permit
-	// replacing it.
+	// ErrNameReserved is returned when the name belongs to a disconnected node and the token does not permit
+	// replacing that node.
 	ErrNameReserved = errors.New("the name belongs to a disconnected node")
 	// ErrSimilarName is returned when a registered node's name differs only in case. Node names are used as
 	// file and host names, which may be case-insensitive.
@@ -58,7 +58,7 @@ type Registry struct {
 	mu sync.Mutex // serializes read-modify-write updates of node records
 }
 
-// NewRegistry returns a Registry. The caller runs RunAbsences and RunDepartures.
+// NewRegistry returns a Registry. The caller must run RunAbsences and RunDepartures.
 func NewRegistry(o Options, ca *identity.CA, p *Presence, t Tokens) *Registry {
 	return &Registry{
 		options: o, store: o.Store, fleet: o.Fleet, ca: ca, leadership: o.Leadership, presence: p, tokens: t,
@@ -155,7 +155,7 @@ func (n *Registry) Renew(peer identity.Peer, request []byte) (*fleetv1.Identity,
 	return issued, nil
 }
 
-// Registered reports whether a node of that name is registered.
+// Registered reports whether the named node is registered.
 func (n *Registry) Registered(name string) bool {
 	_, known := n.store.Node(name)
 	return known

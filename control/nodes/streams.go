@@ -29,7 +29,8 @@ func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
 	if n.leadership.Stalled() {
 		return ErrCannotFollow
 	}
-	// The departure is stored after the stream may have ended. The store applies its own deadline.
+	// The departure is stored after the stream ends, so ignore cancellation. The store applies its own
+	// deadline.
 	writing := context.WithoutCancel(stream.Context())
 	n.setLeft(writing, peer, false)
 	left, err := n.fleet.Serve(peer.Name, &nodeStream{stream, ctx, func() []byte { return n.voucher(peer) }})
@@ -127,10 +128,11 @@ func (n *Registry) RunDepartures(ctx context.Context) {
 	}
 }
 
-// departuresTimeout bounds the writes of one pass over all nodes.
+// departuresTimeout is the timeout for all writes in one pass over the nodes.
 const departuresTimeout = 2 * time.Second
 
-// recordCurrentDepartures stops at the first failed write. The next node change triggers another pass.
+// recordCurrentDepartures persists changes to the nodes' Left flags. It stops at the first failed write; the
+// next node change triggers another pass.
 func (n *Registry) recordCurrentDepartures(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, departuresTimeout)
 	defer cancel()

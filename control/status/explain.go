@@ -26,7 +26,7 @@ const (
 	maxBackendAddress = 300
 )
 
-// Queries asks nodes how their live generation would handle a request or how it assesses a backend.
+// Queries asks nodes to explain request routing and backend health using their live generation.
 type Queries struct {
 	fleet     *fleet.Fleet
 	revisions *deploy.Revisions
@@ -60,7 +60,8 @@ func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*o
 	return response, nil
 }
 
-// ExplainBackend returns the evidence behind a node's verdict on a backend. Only the node keeps it.
+// ExplainBackend returns the evidence behind a node's verdict on a backend. It queries the node, since the
+// control node does not store the evidence.
 func (q *Queries) ExplainBackend(
 	ctx context.Context, m *operatorv1.ExplainBackendRequest,
 ) (*operatorv1.ExplainBackendResponse, error) {

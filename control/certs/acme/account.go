@@ -12,8 +12,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// minAccountAge is how old a deactivated account must be to be replaced. A CA that deactivates a new account has a
-// reason that an operator must resolve.
+// minAccountAge is the minimum age at which a deactivated account is replaced automatically. If a CA
+// deactivates a newer account, an operator must resolve the cause.
 const minAccountAge = 24 * time.Hour
 
 // account returns the cluster's account at a CA, creating it if needed. The key is stored first, because a CA returns
@@ -50,7 +50,7 @@ func (e *Engine) account(ctx context.Context, ca *caClient, email string) (rfc85
 			return rfc8555.Account{}, fmt.Errorf("create account: %w", err)
 		}
 	case m.GetEmail() != email:
-		// A rejected address must not block certificates.
+		// A rejected email address must not block issuance.
 		if _, err := ca.api.UpdateAccount(ctx, account); err != nil {
 			e.options.Logger.Warn("cannot update the ACME account's email address", "ca", ca.Directory, "error", err)
 		}
@@ -75,8 +75,8 @@ func (c *caClient) register(ctx context.Context, account rfc8555.Account) (rfc85
 	return created, err
 }
 
-// checkAccount handles the error of a new order. If the cause is an unknown or deactivated account, it resets the
-// stored account and has the job run again. Otherwise it returns an error for the operator.
+// checkAccount handles a failure to create an order. If the account is unknown or deactivated, it resets the
+// stored account and reschedules the job. Otherwise it returns an error for the operator.
 func (j *job) checkAccount(ctx context.Context, account rfc8555.Account, cause error) error {
 	if t := problemType(cause); t != rfc8555.ProblemTypeAccountDoesNotExist && t != rfc8555.ProblemTypeUnauthorized {
 		return cause

@@ -29,11 +29,11 @@ const (
 
 // Settings are the ACME settings of the active config. The zero value requests no certificates.
 type Settings struct {
-	// Names lists the names that need a certificate. Each gets its own.
+	// Names lists the names that need a certificate. Each name gets a separate certificate.
 	Names []string
-	// Email is the accounts' optional contact address.
+	// Email is the optional contact address for ACME accounts.
 	Email string
-	// CAs holds the primary CA and, optionally, the fallback CA. Required if there are names.
+	// CAs holds the primary CA and, optionally, the fallback CA. It is required unless Names is empty.
 	CAs []CA
 	// Challenge is the challenge type for all names.
 	Challenge string
@@ -42,14 +42,15 @@ type Settings struct {
 
 // DNSSettings configure dns-01.
 type DNSSettings struct {
-	// Provider changes the TXT records. If it is nil, Problem says why.
+	// Provider updates the TXT records. If it is nil, Problem holds the reason.
 	Provider dnsrecords.Provider
 	Problem  string
-	// ProviderID changes whenever the provider's settings do.
+	// ProviderID changes whenever the provider's settings change.
 	ProviderID string
 	// Primary (host:port) and Zone are set if the provider sends RFC 2136 updates.
 	Primary, Zone string
-	// Resolver (host:port) handles all lookups if set. The default is Primary, then the system's resolvers.
+	// Resolver (host:port), if set, handles all lookups. Otherwise Primary is tried first, then the system
+	// resolvers.
 	Resolver string
 }
 
@@ -81,20 +82,22 @@ type CA struct {
 type Store interface {
 	// Get returns an entry's value, or nil. The caller must not modify it.
 	Get(key string) []byte
-	// All returns the entries whose key begins with prefix.
+	// All returns the entries whose key starts with prefix.
 	All(prefix string) iter.Seq2[string, []byte]
-	// Put sets an entry if its current value is previous, and returns [ErrConflict] otherwise. Nil means no entry.
+	// Put sets an entry if its current value equals previous, and returns [ErrConflict] otherwise. A nil
+	// value denotes an absent entry.
 	Put(ctx context.Context, key string, value, previous []byte) error
 }
 
 // ErrConflict is returned when an entry has changed since it was read.
 var ErrConflict = errors.New("the entry was changed concurrently")
 
-// Delivery reports which nodes have an entry.
+// Delivery reports which nodes have received an entry.
 type Delivery struct {
-	// Using is the number of nodes that have confirmed it.
+	// Using is the number of nodes that have acknowledged the entry.
 	Using int
-	// Waiting lists the nodes that have not confirmed it yet, and Unsupported the nodes that are too old to use it.
+	// Waiting lists the nodes that have not acknowledged the entry yet. Unsupported lists the nodes whose
+	// version is too old to use it.
 	Waiting, Unsupported []string
 }
 

@@ -8,11 +8,12 @@ import (
 )
 
 const (
-	// A name's backoff after a refusal. Let's Encrypt allows five failed validations per name and hour, and pauses a
-	// name that keeps failing more than once a day.
+	// Bounds of the per-name backoff after a rejection. Let's Encrypt allows five failed validations per name
+	// per hour, and pauses a name that keeps failing more than once a day.
 	minRetry = 2 * time.Minute
 	maxRetry = 24 * time.Hour
-	// All names' pause after an outage, and the limit of a single name's backoff during an outage.
+	// During an outage, minPause and maxPause bound the CA-wide pause, and maxOutageRetry caps the per-name
+	// backoff.
 	minPause       = 10 * time.Second
 	maxPause       = 15 * time.Minute
 	maxOutageRetry = time.Hour
@@ -20,13 +21,14 @@ const (
 	maxRetryAfter = 7 * 24 * time.Hour
 )
 
-// retryDelay returns a name's backoff after consecutive failures, with up to 25% of jitter.
+// retryDelay returns a name's backoff after consecutive failures, with up to 25% jitter.
 func retryDelay(name string, failures uint32) time.Duration {
 	wait := exponential(minRetry, maxRetry, failures)
 	return min(wait+time.Duration(jitter(name)*float64(wait/4)), maxRetry)
 }
 
-// exponential doubles first for each failure after the first, up to limit.
+// exponential returns an exponential backoff that starts at first and doubles with each additional failure,
+// up to limit.
 func exponential(first, limit time.Duration, failures uint32) time.Duration {
 	wait := first
 	for ; failures > 1 && wait < limit; failures-- {
@@ -54,7 +56,7 @@ func storedDeadline(t *timestamppb.Timestamp, now time.Time) time.Time {
 // bucket is a token bucket that starts full.
 type bucket struct {
 	burst    float64
-	interval time.Duration // per token
+	interval time.Duration // refill time per token
 	used     float64
 	updated  time.Time
 }

@@ -10,7 +10,8 @@ import (
 	rfc8555 "github.com/mholt/acmez/v3/acme"
 )
 
-// The rate of new orders. Let's Encrypt accepts 300 per account in three hours; the rest is left for other clients.
+// Rate limit for new orders. Let's Encrypt allows 300 per account every three hours; these values leave
+// headroom for other clients.
 const (
 	orderBurst    = 250
 	orderInterval = 45 * time.Second
@@ -18,7 +19,7 @@ const (
 
 const waitingForRateLimit = "waiting for the CA's rate limit on new orders"
 
-// caClient is a CA's client and the state that all names share.
+// caClient is the client for one CA. It holds the state shared by all names.
 type caClient struct {
 	CA
 	api *rfc8555.Client
@@ -26,10 +27,10 @@ type caClient struct {
 	accountMu sync.Mutex // serializes creating and replacing the account
 
 	mu           sync.Mutex // guards the fields below
-	outages      uint32     // consecutive
-	problem      string     // the last outage's reason
-	pausedUntil  time.Time  // no requests until then
-	limitedUntil time.Time  // no new orders until then
+	outages      uint32     // number of consecutive outages
+	problem      string     // reason for the last outage
+	pausedUntil  time.Time  // end of the pause on all requests
+	limitedUntil time.Time  // end of the pause on new orders
 	orders       bucket
 }
 
@@ -43,13 +44,13 @@ func (e *Engine) newClient(ca CA) *caClient {
 	}
 }
 
-// accountKey returns the store key of the account.
+// accountKey returns the account's store key.
 func (c *caClient) accountKey() string {
 	h := sha256.Sum256([]byte(c.Directory + "\n" + c.KeyID))
 	return accountPrefix + hex.EncodeToString(h[:16])
 }
 
-// host returns the CA's name for messages.
+// host returns the CA's display name.
 func (c *caClient) host() string {
 	if u, err := url.Parse(c.Directory); err == nil && u.Host != "" {
 		return u.Host
@@ -57,8 +58,8 @@ func (c *caClient) host() string {
 	return c.Directory
 }
 
-// readyAt returns when the CA accepts requests again, and the reason if that is after now. newOrder says whether the
-// caller is subject to the rate limit on new orders.
+// readyAt returns the earliest time at which the CA may be contacted and, if that is after now, the reason
+// for the wait. If newOrder is true, the rate limit on new orders also applies.
 func (c *caClient) readyAt(now time.Time, newOrder bool) (at time.Time, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -72,7 +73,7 @@ func (c *caClient) readyAt(now time.Time, newOrder bool) (at time.Time, reason s
 	return at, reason
 }
 
-// isUnavailable reports whether even names that have not failed themselves should try the fallback CA.
+// isUnavailable reports whether all names should try the fallback CA, even those without failures.
 func (c *caClient) isUnavailable(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -92,14 +93,14 @@ func (c *caClient) reportOutage(now time.Time, problem string, retryAfter time.D
 	return c.outages == 1
 }
 
-// resume ends an outage.
+// resume clears the outage state.
 func (c *caClient) resume() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.outages, c.problem, c.pausedUntil = 0, "", time.Time{}
 }
 
-// takeOrder permits a new order and returns 0, or returns how long to wait.
+// takeOrder reserves a new order against the rate limit. It returns 0 on success, or else the time to wait.
 func (c *caClient) takeOrder(now time.Time) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -13,11 +13,12 @@ import (
 )
 
 const (
-	// deliveryTimeout bounds the wait for all nodes to confirm a challenge. Validation then starts anyway: a hung node
-	// must not let all certificates expire, and most validations reach other nodes.
+	// deliveryTimeout bounds the wait for all nodes to acknowledge a challenge. Validation then starts
+	// anyway: one hung node must not cause all certificates to expire, and most validation requests reach
+	// other nodes.
 	deliveryTimeout = time.Minute
 	deliveryPoll    = 100 * time.Millisecond
-	// validationTimeout bounds the wait for the CA's verdict on a challenge.
+	// validationTimeout bounds the wait for the CA to validate a challenge.
 	validationTimeout = 5 * time.Minute
 	// validationRetry is the minimum delay after a failed poll of an authorization.
 	validationRetry = 2 * time.Second
@@ -40,7 +41,8 @@ func (j *job) authorize(ctx context.Context, account rfc8555.Account, order rfc8
 	return nil
 }
 
-// solve presents a challenge and waits for its validation. The challenge stays in place until the CA has decided.
+// solve presents a challenge and waits for its validation. The challenge remains published while the
+// authorization is pending.
 func (j *job) solve(ctx context.Context, account rfc8555.Account, authz rfc8555.Authorization) error {
 	kind := j.settings.Challenge
 	i := slices.IndexFunc(authz.Challenges, func(c rfc8555.Challenge) bool { return c.Type == kind })
@@ -77,8 +79,8 @@ func (j *job) solve(ctx context.Context, account rfc8555.Account, authz rfc8555.
 	return errors.Join(err, j.withdrawChallenge(ctx))
 }
 
-// awaitValidation polls an authorization until it is no longer pending. A failed poll says nothing about the challenge,
-// so it is retried: Let's Encrypt responds to any request with 503 under load.
+// awaitValidation polls an authorization until it is no longer pending. A failed poll does not imply a failed
+// challenge, so it is retried: under load, Let's Encrypt may respond to any request with 503.
 func (j *job) awaitValidation(
 	ctx context.Context, account rfc8555.Account, authz rfc8555.Authorization,
 ) (rfc8555.Authorization, error) {
@@ -99,7 +101,7 @@ func (j *job) awaitValidation(
 	}
 }
 
-// presentChallenge publishes a challenge response. It returns the nodes that have not confirmed it.
+// presentChallenge publishes a challenge response. It returns the nodes that have not acknowledged it.
 func (j *job) presentChallenge(ctx context.Context, c rfc8555.Challenge) (late []string, err error) {
 	if c.Type == DNS01 {
 		return nil, j.presentRecord(ctx, c)

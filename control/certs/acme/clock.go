@@ -6,10 +6,11 @@ import (
 	"time"
 )
 
-// maxSkew is how far the local clock may be off before the CA's time is used instead.
+// maxSkew is the maximum tolerated clock skew. Beyond it, the CA's time is used.
 const maxSkew = time.Minute
 
-// clock follows the CA's time, so that a six-day certificate is renewed in time even if the local clock is a day behind.
+// clock follows the CA's time, so that a six-day certificate is renewed in time even if the local clock is a
+// day behind.
 type clock struct {
 	local  func() time.Time
 	logger *slog.Logger

@@ -31,21 +31,23 @@ type Engine struct {
 	mu      sync.Mutex // guards the fields below and the values of names
 	clients map[CA]*caClient
 	names   map[string]*nameState
-	// storeProblem is why the last write failed, if it did. No job starts before storeRetryAt.
+	// storeProblem is the last store write error, or empty after a successful write. No job starts before
+	// storeRetryAt.
 	storeProblem string
 	storeRetryAt time.Time
 }
 
-// nameState is the leader's in-memory state of a name. Anything that must survive an election is in the store.
+// nameState is the leader's in-memory state for a name. Anything that must survive an election is in the
+// store.
 type nameState struct {
 	certificate []byte // the stored entry that origin and renewal were derived from
 	origin      origin
 	renewal     renewal
 
 	cancel    context.CancelFunc // non-nil while a job runs
-	digest    []byte             // of the last job's settings
+	digest    []byte             // settings digest of the last job
 	notBefore time.Time          // earliest start of the next job
-	waitsFor  string             // the reason for notBefore, if worth showing
+	waitsFor  string             // user-visible reason for notBefore; may be empty
 }
 
 // New returns an idle engine.
@@ -64,8 +66,8 @@ func New(o Options) *Engine {
 	return e
 }
 
-// Run works until ctx is canceled, which must happen when this control node loses leadership. It may be called again
-// after it returns.
+// Run obtains and renews certificates until ctx is canceled. The caller must cancel ctx when this control
+// node loses leadership. Run may be called again after it returns.
 func (e *Engine) Run(ctx context.Context) {
 	var jobs sync.WaitGroup
 	defer e.reset()
@@ -93,8 +95,8 @@ func (e *Engine) wakeUp() {
 // ErrNotManaged is returned by [Engine.Renew] for a name that is not in the settings.
 var ErrNotManaged = errors.New("ssl.acme does not manage a certificate with this name")
 
-// Renew makes a name due for a new order and resets its backoff. It does not wait for the order, and leaves an order
-// in progress alone.
+// Renew schedules an immediate order for a name and resets its backoff. It does not wait for the order or
+// interrupt one that is in progress.
 func (e *Engine) Renew(ctx context.Context, name string) error {
 	settings, _ := e.options.Settings()
 	if !slices.Contains(settings.Names, name) {
@@ -117,7 +119,7 @@ func (e *Engine) Renew(ctx context.Context, name string) error {
 	if running && order.GetKey() != nil && !order.GetNextAttempt().AsTime().After(e.clock.now()) {
 		return nil
 	}
-	// The pending order is abandoned: it may be the reason for the operator's request.
+	// Abandon any pending order, since it may be why the operator requested the renewal.
 	return stored.write(ctx, &storev1.AcmeOrder{
 		Forced: true, SettingsDigest: settings.digest(), RecordName: order.GetRecordName(), RecordValue: order.GetRecordValue(),
 	})
@@ -198,7 +200,7 @@ func setOf(names []string) map[string]bool {
 }
 
 // knownNames returns the needed names and the names with stored entries, and drops the state of all others.
-// The caller holds mu.
+// The caller must hold mu.
 func (e *Engine) knownNames(needed map[string]bool) map[string]bool {
 	known := maps.Clone(needed)
 	for _, prefix := range []string{CertificatePrefix, orderPrefix, ChallengePrefix} {
@@ -210,7 +212,7 @@ func (e *Engine) knownNames(needed map[string]bool) map[string]bool {
 	return known
 }
 
-// retireAt returns when a name that no longer needs a certificate is due for a job.
+// retireAt returns the time of the next job for a name that no longer needs a certificate.
 func (e *Engine) retireAt(name string) time.Time {
 	order := &storev1.AcmeOrder{}
 	if _, err := e.entry(orderPrefix + name).read(order); err != nil || order.GetUnneededSince() == nil {
@@ -219,7 +221,7 @@ func (e *Engine) retireAt(name string) time.Time {
 	return order.GetUnneededSince().AsTime().Add(keepUnneeded)
 }
 
-// renewAt returns when a name that needs a certificate is due for a job. The caller holds mu.
+// renewAt returns the time of the next job for a name that needs a certificate. The caller must hold mu.
 func (e *Engine) renewAt(name string, n *nameState, cas []CA, digest []byte, now time.Time) time.Time {
 	order := &storev1.AcmeOrder{}
 	if found, err := e.entry(orderPrefix + name).read(order); found || err != nil {
@@ -272,7 +274,7 @@ func (e *Engine) reset() {
 	clear(e.clients)
 }
 
-// reportStore records why a write failed, or "" after a success. It logs each problem once.
+// reportStore records a store write error, or clears it if problem is empty. It logs each error once.
 func (e *Engine) reportStore(problem string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -18,7 +18,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// Key prefixes of store entries. The host name follows; for accounts, a hash that identifies the CA.
+// Store key prefixes. Each is followed by a host name, except accountPrefix, which is followed by a hash that
+// identifies the CA.
 const (
 	CertificatePrefix = "certificate/"
 	ChallengePrefix   = "challenge/"
@@ -26,7 +27,8 @@ const (
 	orderPrefix       = "acme/order/"
 )
 
-// entry is a store entry with its last known value. Writes compare that value, so a deposed leader changes nothing.
+// entry is a store entry with its last known value. Writes compare and swap against that value, so a deposed
+// leader cannot overwrite newer state.
 type entry struct {
 	store  Store
 	key    string
@@ -121,7 +123,7 @@ func parseCertificate(stored []byte) *certificate {
 // origin records which CA issued a certificate, and under which settings.
 type origin struct {
 	issuer             string // a directory URL
-	directory, profile string // the primary CA's settings at the time
+	directory, profile string // the primary CA's settings at issuance
 }
 
 // isLegacy reports whether the certificate was stored by 0.2.0, which recorded only the issuer.

@@ -9,14 +9,14 @@ import (
 	rfc8555 "github.com/mholt/acmez/v3/acme"
 )
 
-// nameError is a failure that affects only one name. Its text is written for the operator.
+// nameError is a failure that affects only one name. Its message is intended for the operator.
 type nameError string
 
 func (e nameError) Error() string { return string(e) }
 
 func nameErrorf(format string, args ...any) error { return nameError(fmt.Sprintf(format, args...)) }
 
-// postponed ends a job without counting a failure, and runs it again after wait.
+// postponed is an error that reschedules a job to run after wait, without counting a failure.
 type postponed struct {
 	wait   time.Duration
 	reason string
@@ -28,7 +28,7 @@ func (p *postponed) Error() string { return "postponed: " + p.reason }
 type challengeError struct {
 	kind    string
 	problem rfc8555.Problem
-	late    []string // nodes that had not confirmed the challenge
+	late    []string // nodes that had not acknowledged the challenge
 }
 
 func (e *challengeError) Error() string { return e.problem.Error() }
@@ -53,8 +53,8 @@ func isRateLimit(err error) bool {
 	return problemType(err) == rfc8555.ProblemTypeRateLimited && !isOutage(err)
 }
 
-// isAccountRateLimit reports whether err is Let's Encrypt's limit on an account's new orders. RFC 8555 gives a rate
-// limit no scope, so only the text distinguishes it from the limits per domain and per name.
+// isAccountRateLimit reports whether err is Let's Encrypt's per-account limit on new orders. RFC 8555 rate
+// limit errors carry no scope, so only the message distinguishes it from the per-domain and per-name limits.
 func isAccountRateLimit(err error) bool {
 	problem, _ := errors.AsType[rfc8555.Problem](err)
 	return isRateLimit(err) && strings.Contains(strings.ToLower(problem.Detail), "too many new orders")

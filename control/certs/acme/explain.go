@@ -18,13 +18,14 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// Limits of a CA's text in a reason, in bytes. Let's Encrypt's unpause link alone can exceed maxDetail.
+// Maximum lengths in bytes of the text and links quoted from a CA's error. Let's Encrypt's unpause link alone
+// can exceed maxDetail.
 const (
 	maxDetail = 300
 	maxLinks  = 6000
 )
 
-// detailOf returns the CA's own description of a problem.
+// detailOf returns the CA's description of a problem.
 func detailOf(p rfc8555.Problem) string {
 	kind := strings.TrimPrefix(p.Type, rfc8555.ProblemTypeNamespace)
 	text := cmp.Or(p.Detail, p.Title, kind, fmt.Sprintf("status %d", p.Status))
@@ -34,7 +35,7 @@ func detailOf(p rfc8555.Problem) string {
 	return shorten(text)
 }
 
-// shorten makes text printable and truncates it to maxDetail, except for its HTTPS links, which stay whole.
+// shorten makes text printable and truncates it to maxDetail bytes, preserving HTTPS links.
 func shorten(text string) string {
 	var words []string
 	left, linksLeft := maxDetail, maxLinks
@@ -51,7 +52,8 @@ func shorten(text string) string {
 	return strings.Join(words, " ")
 }
 
-// joinClauses joins two parts of a reason. It keeps the semicolon apart from a trailing link, which stays clickable.
+// joinClauses joins two parts of a reason with a semicolon. It adds a space after a trailing link to keep the
+// link clickable.
 func joinClauses(a, b string) string {
 	switch {
 	case a == "":
@@ -62,7 +64,7 @@ func joinClauses(a, b string) string {
 	return a + "; " + b
 }
 
-// explain describes a name's failure and how to fix it. key is the config section of the CA.
+// explain describes a name's failure and how to fix it. key is the CA's config section.
 func explain(err error, key string, nodes []netip.Addr) string {
 	if e, ok := errors.AsType[nameError](err); ok {
 		return shorten(string(e))
@@ -93,7 +95,8 @@ func explain(err error, key string, nodes []netip.Addr) string {
 }
 
 var (
-	// addressInDetail matches candidates for an IP address. Let's Encrypt's details begin with the one it contacted.
+	// addressInDetail matches possible IP addresses. Let's Encrypt's error details start with the address it
+	// contacted.
 	addressInDetail = regexp.MustCompile(`[0-9A-Fa-f]*[.:][0-9A-Fa-f.:]*[0-9A-Fa-f]`)
 	statusInDetail  = regexp.MustCompile(`(?:: |returned )([1-5][0-9][0-9])\b`)
 )
@@ -151,7 +154,7 @@ func firstAddress(text string) netip.Addr {
 	return netip.Addr{}
 }
 
-// explainOutage describes why a CA is unusable and how to fix it. key is the config section of the CA.
+// explainOutage describes why a CA is unusable and how to fix it. key is the CA's config section.
 func explainOutage(host, key string, err error) string {
 	if problem, ok := errors.AsType[rfc8555.Problem](err); ok {
 		return fmt.Sprintf("the CA %s is unavailable: %s", host, detailOf(problem))

@@ -12,7 +12,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// fallbackAfter is the number of consecutive failures of the primary CA after which the fallback CA is tried.
+// fallbackAfter is the number of consecutive primary CA failures that triggers the fallback CA.
 const fallbackAfter = 3
 
 // selectCA returns the CA for the next attempt, when it can be used, and the reason for the wait, if any.

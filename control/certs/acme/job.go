@@ -12,11 +12,12 @@ import (
 )
 
 const (
-	// attemptTimeout bounds a job. Most of it is for DNS propagation.
+	// attemptTimeout is the timeout for a job. It is long to allow for DNS propagation.
 	attemptTimeout = 20 * time.Minute
 	// storeRetry is the delay after a failed write, for example to a full disk.
 	storeRetry = 30 * time.Second
-	// keepUnneeded is how long a certificate outlives its last route, so that a rollback needs no new order.
+	// keepUnneeded is the retention period for a certificate that no route uses, so that a rollback needs no
+	// new order.
 	keepUnneeded = 7 * 24 * time.Hour
 )
 
@@ -28,7 +29,7 @@ type job struct {
 	response *lastResponse
 
 	certEntry, orderEntry *entry
-	cert                  *certificate // nil if there is none
+	cert                  *certificate // nil if the name has no certificate
 	progress              *storev1.AcmeOrder
 	ca                    *caClient // nil until selected
 }
@@ -90,7 +91,8 @@ func (j *job) renew(ctx context.Context) error {
 	return j.obtain(ctx)
 }
 
-// discardStaleProgress drops an order, with its backoff, that was made under other settings or marked as unneeded.
+// discardStaleProgress discards the stored order and its backoff if the order was created under different
+// settings or marked as unneeded.
 func (j *job) discardStaleProgress(ctx context.Context) error {
 	m, digest := j.progress, j.settings.digest()
 	switch {
@@ -123,7 +125,8 @@ func (j *job) upgradeLegacyEntry(ctx context.Context) error {
 
 func (j *job) saveProgress(ctx context.Context) error { return j.orderEntry.write(ctx, j.progress) }
 
-// retire abandons the order of a name that no longer needs a certificate, and removes the certificate after keepUnneeded.
+// retire abandons the order for a name that no longer needs a certificate, and removes the certificate after
+// keepUnneeded.
 func (j *job) retire(ctx context.Context) error {
 	if err := j.withdrawChallenge(ctx); err != nil {
 		return err

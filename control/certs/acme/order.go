@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// newOrderGrace is how long a canceled job still waits for the response to a new order.
+	// newOrderGrace is the grace period for a canceled job to receive the response to a new order.
 	newOrderGrace = 10 * time.Second
-	// orderPoll is the interval between polls of an order's status.
+	// orderPoll is the polling interval for order status.
 	orderPoll = time.Second
 	// maxChain limits the number of certificates in a chain.
 	maxChain = 10
@@ -61,7 +61,7 @@ func (j *job) openOrder(ctx context.Context, account rfc8555.Account) (rfc8555.O
 		if isTransient(err) || err == nil && order.Status != rfc8555.StatusInvalid {
 			return order, err
 		}
-		// The order has expired, or failed unobserved.
+		// The order expired or failed since it was last polled.
 	}
 	request := rfc8555.Order{Identifiers: []rfc8555.Identifier{{Type: "dns", Value: j.name}}, Profile: j.ca.Profile}
 	if j.cert != nil && j.cert.issuer == j.ca.Directory {
@@ -72,7 +72,7 @@ func (j *job) openOrder(ctx context.Context, account rfc8555.Account) (rfc8555.O
 			return request, &postponed{wait, waitingForRateLimit}
 		}
 	}
-	if err := j.withdrawChallenge(ctx); err != nil { // of an abandoned order
+	if err := j.withdrawChallenge(ctx); err != nil { // left over from an abandoned order
 		return request, err
 	}
 	// Storing the key first detects a full disk before the CA counts an order.
@@ -111,8 +111,8 @@ func withGrace(ctx context.Context, grace time.Duration) (context.Context, conte
 	}
 }
 
-// newOrder submits an order. If the CA rejects it, it retries without "replaces": the old certificate may belong to
-// another account, or be marked as replaced already.
+// newOrder submits an order. If the CA rejects the order, newOrder retries without "replaces", because the
+// old certificate may belong to another account or already be marked as replaced.
 func (j *job) newOrder(ctx context.Context, account rfc8555.Account, request rfc8555.Order) (rfc8555.Order, error) {
 	order, err := j.ca.api.NewOrder(ctx, account, request)
 	if err != nil && !isTransient(err) && request.Replaces != "" {
@@ -214,7 +214,7 @@ func (j *job) storeCertificate(ctx context.Context, issued rfc8555.Certificate, 
 		j.abandonOrder()
 		return err
 	}
-	// The challenge is still there if the CA validated it between two attempts.
+	// The challenge is still published if the CA validated it between attempts.
 	if err := j.withdrawChallenge(ctx); err != nil {
 		return err
 	}

@@ -14,13 +14,13 @@ const (
 	// propagationTimeout bounds the wait for a TXT record. Some providers publish changes only every few minutes.
 	propagationTimeout = 10 * time.Minute
 	propagationPoll    = 2 * time.Second
-	// Fixed waits that replace the check if no name server, or only some, can be queried.
+	// Fixed delays that replace the propagation check if all or some of the name servers cannot be queried.
 	uncheckedDelay     = 2 * time.Minute
 	partlyCheckedDelay = 30 * time.Second
 )
 
-// awaitPropagation waits until all name servers of the zone have a TXT record. It queries them directly, because the
-// CA may pick any of them and a resolver would cache a negative response.
+// awaitPropagation waits until all of the zone's name servers serve the TXT record. It queries them directly,
+// because the CA may pick any of them and a resolver would cache a negative response.
 func (j *job) awaitPropagation(ctx context.Context, r resolver, name, value string) error {
 	start := j.clock.now()
 	for {

@@ -22,11 +22,12 @@ const (
 type renewal struct {
 	serial   string
 	at       time.Time
-	checkAt  time.Time // of the next ARI request
+	checkAt  time.Time // time of the next ARI request
 	failures uint32    // consecutive failed ARI requests
 }
 
-// defaultRenewal schedules a renewal without ARI: after two thirds of the lifetime, less up to 5% of jitter.
+// defaultRenewal schedules a renewal without ARI: at two thirds of the certificate's lifetime, minus up to 5%
+// jitter.
 func defaultRenewal(leaf *x509.Certificate, now time.Time, spread time.Duration) renewal {
 	serial, lifetime := leaf.SerialNumber.String(), leaf.NotAfter.Sub(leaf.NotBefore)
 	return renewal{
@@ -58,7 +59,7 @@ func urgentAt(leaf *x509.Certificate) time.Time {
 // IsUrgent reports whether a certificate's renewal is so overdue that the fallback CA may be used.
 func IsUrgent(leaf *x509.Certificate, now time.Time) bool { return now.After(urgentAt(leaf)) }
 
-// isDue reports whether the certificate must be renewed now. It refreshes the ARI window if that is due.
+// isDue reports whether the certificate must be renewed now. It refreshes the ARI window first if needed.
 func (j *job) isDue(ctx context.Context) bool {
 	now, leaf := j.clock.now(), j.cert.leaf
 	r := defaultRenewal(leaf, now, 0)

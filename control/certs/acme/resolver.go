@@ -60,8 +60,8 @@ func (r resolver) servers() []string {
 	return r.network.systemResolvers()
 }
 
-// lookup returns the records of one name and type. The primary server is rarely recursive, so its negative responses
-// count only for its own zone.
+// lookup returns the records with the given name and type. The primary server is rarely recursive, so its
+// negative responses are trusted only for its own zone.
 func (r resolver) lookup(ctx context.Context, name string, kind uint16) (records []dns.RR, err error) {
 	var failures []error
 	for _, server := range r.servers() {
@@ -76,7 +76,7 @@ func (r resolver) lookup(ctx context.Context, name string, kind uint16) (records
 			continue
 		}
 		for _, record := range response.Answer {
-			// Only addresses may come from the end of a CNAME chain.
+			// Follow CNAME chains only for address records.
 			h, isAddress := record.Header(), kind == dns.TypeA || kind == dns.TypeAAAA
 			if h.Rrtype == kind && (isAddress || strings.EqualFold(h.Name, dns.Fqdn(name))) {
 				records = append(records, record)
@@ -103,7 +103,8 @@ func (r resolver) query(ctx context.Context, server, name string, kind uint16, r
 	return response, nil
 }
 
-// inZone reports whether the provider can change a name. A hook has no known zone and can change any.
+// inZone reports whether the provider can update a name. A hook has no known zone, so it is assumed to handle
+// all names.
 func (r resolver) inZone(name string) bool {
 	return r.Zone == "" || dns.IsSubDomain(dns.Fqdn(r.Zone), dns.Fqdn(name))
 }
@@ -119,8 +120,8 @@ func (r resolver) alias(ctx context.Context, name string) string {
 	return ""
 }
 
-// recordName returns where a challenge's TXT record belongs. It follows CNAME records, which delegate
-// _acme-challenge to a separate zone.
+// recordName returns the name at which to publish a challenge's TXT record. It follows CNAME records, which
+// delegate _acme-challenge to a separate zone.
 func (r resolver) recordName(ctx context.Context, challengeName string) (string, error) {
 	name, first := challengeName, ""
 	for i := range maxAliases {

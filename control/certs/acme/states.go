@@ -8,14 +8,14 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// State is a name's progress towards its certificate.
+// State is the issuance status of a name's certificate.
 type State struct {
 	Name string
-	// Issued reports whether there is a certificate.
+	// Issued reports whether a certificate has been issued.
 	Issued bool
 	// Failed reports whether the last attempt failed.
 	Failed bool
-	// Reason explains the failure and how to fix it, or says what the name is waiting for.
+	// Reason describes the failure and how to fix it, or the cause of a delay.
 	Reason string
 	// Next is the time of the next retry, or zero if none is scheduled.
 	Next time.Time
@@ -29,8 +29,8 @@ func (s State) Describe() string {
 	return joinClauses(s.Reason, "next attempt at "+s.Next.UTC().Format(time.RFC3339))
 }
 
-// States returns the state of every name that needs or has a certificate, sorted by name. Followers know only what is
-// stored; the leader also knows what a name is waiting for.
+// States returns the state of every name that needs or has a certificate, sorted by name. Followers report
+// only the stored state; the leader also reports the cause of any delay.
 func (e *Engine) States() []State {
 	settings, _ := e.options.Settings()
 	needed, waits := setOf(settings.Names), map[string]string{}

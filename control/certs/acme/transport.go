@@ -18,13 +18,15 @@ const (
 	requestTimeout = 30 * time.Second
 )
 
-// transport bounds a CA's responses and records what the ACME library does not expose: the status, Retry-After and Date.
+// transport limits the size of a CA's responses and records details that the ACME library does not expose:
+// the status code and the Retry-After and Date headers.
 type transport struct {
 	next  http.RoundTripper
 	clock *clock
 }
 
-// newHTTPClient returns the client for a CA. It honors HTTPS_PROXY, often a control node's only way to the internet.
+// newHTTPClient returns the client for a CA. It honors HTTPS_PROXY, since control nodes often have no direct
+// internet access.
 func newHTTPClient(ca CA, c *clock, wrap func(http.RoundTripper) http.RoundTripper) *http.Client {
 	base := http.DefaultTransport.(*http.Transport).Clone()
 	base.TLSClientConfig = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: ca.rootPool()}
@@ -96,7 +98,8 @@ func (t *transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
-// parseRetryAfter parses seconds or an HTTP date. It returns 0 for a missing or malformed header.
+// parseRetryAfter parses a Retry-After value, either seconds or an HTTP date. It returns 0 for a missing or
+// malformed header.
 func parseRetryAfter(text string, now time.Time) time.Duration {
 	if seconds, err := strconv.Atoi(text); err == nil && seconds >= 0 {
 		return time.Duration(min(seconds, int(maxRetryAfter/time.Second))) * time.Second
@@ -107,7 +110,7 @@ func parseRetryAfter(text string, now time.Time) time.Duration {
 	return 0
 }
 
-// boundedBody fails after left bytes.
+// boundedBody is a response body that returns an error once its size limit is reached.
 type boundedBody struct {
 	io.ReadCloser
 	left int

@@ -1,5 +1,5 @@
-// Package dnsrecords changes DNS records, by RFC 2136 dynamic updates or through the operator's hook program.
-// It keeps no state and starts no goroutine that outlives a call.
+// Package dnsrecords updates DNS records through RFC 2136 dynamic updates or the operator's hook program. It
+// keeps no state and starts no goroutine that outlives a call.
 package dnsrecords
 
 import (
@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// Provider changes records. Names have no trailing dot. Errors are written for the operator.
+// Provider updates DNS records. Names have no trailing dot. Error messages are intended for the operator.
 type Provider interface {
 	// Present adds a TXT record. The name's other TXT records are kept.
 	Present(ctx context.Context, name, value string) error
 	// Cleanup removes a TXT record added by Present. A missing record is not an error.
 	Cleanup(ctx context.Context, name, value string) error
-	// Replace sets a name's addresses of one family, or removes them if next is empty. It changes nothing and returns a
-	// [TakenError] if the current addresses match neither next nor an earlier set.
+	// Replace sets a name's addresses for one family, or removes them if next is empty. It changes nothing
+	// and returns a [TakenError] if the current addresses match neither next nor an earlier set.
 	Replace(ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr) error
 }
 

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// inOwnGroup makes the end of the context also end the children of the command.
+// inOwnGroup runs c in a new process group, so that canceling its context also kills its children.
 func inOwnGroup(c *exec.Cmd) {
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }

@@ -30,13 +30,13 @@ type Hook struct {
 	running chan struct{} // capacity 1
 }
 
-// hookTimeout bounds a run. Some providers confirm a change only after a minute.
+// hookTimeout is the timeout for one hook run. Some providers take a minute to confirm a change.
 const hookTimeout = 3 * time.Minute
 
-// maxHookOutput is how many trailing bytes of output an error includes.
+// maxHookOutput is the number of trailing output bytes included in an error.
 const maxHookOutput = 500
 
-// NewHook checks that program can be run.
+// NewHook returns a Hook that runs program, or an error if program is not executable.
 func NewHook(program string) (*Hook, error) {
 	path, err := exec.LookPath(program)
 	if err != nil {
@@ -83,7 +83,7 @@ func (h *Hook) run(ctx context.Context, arguments ...string) error {
 	command := exec.CommandContext(ctx, h.program, arguments...)
 	command.Stdout, command.Stderr = output, output
 	command.Env = hookEnvironment(os.Environ())
-	command.WaitDelay = time.Second // a child of the program may keep the output open
+	command.WaitDelay = time.Second // a child process may keep the output pipe open
 	inOwnGroup(command)
 	err := command.Run()
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {

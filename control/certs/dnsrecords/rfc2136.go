@@ -43,11 +43,11 @@ func (u *Update) Cleanup(ctx context.Context, name, value string) error {
 	return u.update(ctx, m, name)
 }
 
-// replaceAttempts limits how often Replace starts over after a concurrent change.
+// replaceAttempts is the maximum number of attempts Replace makes when the records change concurrently.
 const replaceAttempts = 3
 
-// Replace implements [Provider]. The update lists the current records as a prerequisite, so the server rejects it if
-// they have changed meanwhile.
+// Replace implements [Provider]. The update lists the current records as a prerequisite, so the server
+// rejects it if they have changed in the meantime.
 func (u *Update) Replace(ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr) error {
 	for range replaceAttempts {
 		current, err := u.addresses(ctx, name, family)
@@ -64,8 +64,8 @@ func (u *Update) Replace(ctx context.Context, name string, family Family, next S
 				return err
 			}
 		}
-		// The response may have been synthesized from a wildcard. Prerequisites ignore wildcards (RFC 2136 section 1.1.3),
-		// so this update succeeds exactly if the name has no records of its own.
+		// The response may have been synthesized from a wildcard. Prerequisites ignore wildcards (RFC 2136
+		// section 1.1.3), so this update succeeds if and only if the name itself has no records.
 		if err := u.swap(ctx, name, family, nil, next); !errors.Is(err, errPrerequisite) {
 			return err
 		}
@@ -76,7 +76,7 @@ func (u *Update) Replace(ctx context.Context, name string, family Family, next S
 	return fmt.Errorf("%s: %w", name, errPrerequisite)
 }
 
-// swap sets a name's addresses, provided that it has exactly the current ones and no CNAME record.
+// swap sets a name's addresses to next, provided that they equal current and the name has no CNAME record.
 func (u *Update) swap(ctx context.Context, name string, family Family, current []netip.Addr, next Set) error {
 	m := u.message()
 	m.RRsetNotUsed([]dns.RR{&dns.CNAME{Hdr: header(name, dns.TypeCNAME, 0)}}) // the server would silently ignore the update
@@ -153,8 +153,8 @@ func (u *Update) update(ctx context.Context, m *dns.Msg, name string) error {
 	return u.refused(response, name)
 }
 
-// exchange uses TCP: a large signed update does not fit in a datagram, and a lost datagram would leave the
-// outcome unknown.
+// exchange sends m and returns the response. It uses TCP because a large signed update does not fit in a
+// datagram, and a lost datagram would leave the outcome unknown.
 func (u *Update) exchange(ctx context.Context, m *dns.Msg) (*dns.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, updateTimeout)
 	defer cancel()

@@ -1,9 +1,10 @@
-// Package rollout decides how a new bundle reaches the nodes. First every connected node prepares it. It is committed
-// only if all of them succeed; a single refusal stops the rollout before any node has changed.
+// Package rollout decides how a new bundle reaches the nodes. First, every connected node prepares the
+// bundle. It is committed only if all of them succeed; a single rejection aborts the rollout before any node
+// has changed.
 //
-// The package is a pure state machine without connections, clock or goroutines. The caller reports what it learns about
-// each node ([Rollout.Observe]) and the timeout of a phase ([Rollout.Expire]), and executes [Rollout.Next]. A Rollout
-// is not safe for concurrent use.
+// The package is a pure state machine with no connections, clock or goroutines. The caller reports node
+// states ([Rollout.Observe]) and phase timeouts ([Rollout.Expire]), and executes the step returned by
+// [Rollout.Next]. A Rollout is not safe for concurrent use.
 package rollout
 
 import (
@@ -26,13 +27,13 @@ const (
 	Committed
 	// Refused means that the node cannot serve the bundle.
 	Refused
-	// Disconnected nodes receive the newest bundle when they return.
+	// Disconnected means that the node has no stream. It receives the newest bundle when it reconnects.
 	Disconnected
-	// TimedOut means that the node did not respond within the phase.
+	// TimedOut means that the node did not respond before the phase timeout.
 	TimedOut
-	// Skipped means that the node refused or timed out, and the caller allowed that.
+	// Skipped means that the node rejected the bundle or timed out, but the caller marked it as skippable.
 	Skipped
-	// Stopping nodes are shutting down and accept no more bundles.
+	// Stopping means that the node is shutting down and accepts no more bundles.
 	Stopping
 )
 
@@ -40,19 +41,19 @@ const (
 type Step uint8
 
 const (
-	// Wait for more observations.
+	// Wait means that more observations are needed.
 	Wait Step = iota
-	// Commit means that every connected node has prepared the bundle. Store the revision, have the nodes
-	// commit it, and call [Rollout.BeginCommit].
+	// Commit means that every connected node has prepared the bundle. The caller should store the revision,
+	// instruct the nodes to commit it, and call [Rollout.BeginCommit].
 	Commit
-	// Abort means that a node refused or timed out, or all nodes disconnected. No node has changed; withdraw
-	// the bundle.
+	// Abort means that a node rejected the bundle or timed out, or that all nodes disconnected. No node has
+	// changed; the caller should withdraw the bundle.
 	Abort
 	// Finished means that every node has committed or left the rollout.
 	Finished
 )
 
-// Rollout is the rollout of one bundle to the nodes that were connected at its start.
+// Rollout tracks the delivery of one bundle to the nodes that were connected when it started.
 type Rollout struct {
 	nodes      map[string]*node
 	committing bool
@@ -61,10 +62,10 @@ type Rollout struct {
 type node struct {
 	state   State
 	note    string
-	maySkip bool // it may refuse or time out
+	maySkip bool // a rejection or timeout does not abort the rollout
 }
 
-// New starts a rollout to the named nodes. Nodes in skip do not delay it. Without nodes, Next immediately
+// New starts a rollout to the named nodes. Nodes in skip do not delay it. If names is empty, Next immediately
 // returns Commit.
 func New(names, skip []string) *Rollout {
 	r := &Rollout{nodes: make(map[string]*node, len(names))}
@@ -74,8 +75,8 @@ func New(names, skip []string) *Rollout {
 	return r
 }
 
-// Observe records a node's state and reports whether it is new. It ignores nodes outside the rollout and states that a
-// node has already passed.
+// Observe records a node's state and reports whether it changed. It ignores nodes outside the rollout and
+// stale states.
 func (r *Rollout) Observe(name string, state State, note string) bool {
 	n, ok := r.nodes[name]
 	if ok && n.maySkip && (state == Refused || state == TimedOut) {
@@ -88,8 +89,8 @@ func (r *Rollout) Observe(name string, state State, note string) bool {
 	return true
 }
 
-// canFollow reports whether a state transition is valid. A disconnected node may return and commit. A refusal
-// or timeout in the first phase is final.
+// canFollow reports whether a state transition is valid. A disconnected node may reconnect and commit. A
+// rejection or timeout in the first phase is final.
 func (r *Rollout) canFollow(from, to State) bool {
 	switch from {
 	case Offered:
@@ -126,8 +127,8 @@ func (r *Rollout) Next() Step {
 	return Commit
 }
 
-// AllDisconnected reports whether nodes disconnected and none prepared the bundle, which suggests that it
-// crashed them.
+// AllDisconnected reports whether some nodes disconnected and none prepared the bundle, which suggests that
+// the bundle crashed them.
 func (r *Rollout) AllDisconnected() bool {
 	return len(r.In(Disconnected)) > 0 && len(r.In(Prepared)) == 0
 }
@@ -186,10 +187,10 @@ func (r *Rollout) State(name string) (State, string) {
 	return n.state, n.note
 }
 
-// Names returns the nodes of the rollout, sorted.
+// Names returns the sorted names of all nodes in the rollout.
 func (r *Rollout) Names() []string { return slices.Sorted(maps.Keys(r.nodes)) }
 
-// In returns the names of the nodes in a state, sorted.
+// In returns the sorted names of the nodes in the given state.
 func (r *Rollout) In(state State) []string {
 	var names []string
 	for _, name := range r.Names() {
@@ -200,7 +201,7 @@ func (r *Rollout) In(state State) []string {
 	return names
 }
 
-// Complete reports whether every connected node serves the bundle. Nodes that may be skipped do not count.
+// Complete reports whether every connected node serves the bundle, ignoring skippable nodes.
 func (r *Rollout) Complete() bool {
 	for _, n := range r.nodes {
 		switch n.state {

@@ -23,8 +23,9 @@ func GetsNewRevision(r *storev1.Rollout, node string) bool {
 	return listed != r.GetNewByDefault()
 }
 
-// withWave returns the rollout with a new wave started. all lists the registered nodes, and chosen those that
-// get the new revision. The smaller group is stored, so that a joining node gets the majority's revision.
+// withWave returns a copy of r with a new wave started. all lists the registered nodes, and chosen lists the
+// nodes that receive the new revision. Only the smaller group is stored, so that a joining node receives the
+// majority's revision.
 func withWave(r *storev1.Rollout, wave int, all, chosen []string) *storev1.Rollout {
 	next := proto.CloneOf(r)
 	next.Wave, next.NewByDefault = uint32(wave), 2*len(chosen) > len(all)
@@ -38,7 +39,7 @@ func withWave(r *storev1.Rollout, wave int, all, chosen []string) *storev1.Rollo
 	return next
 }
 
-// policyOf converts settings that were validated with the config.
+// policyOf converts validated rollout settings to a Policy.
 func policyOf(m *resourcev1.Rollout) Policy {
 	w := Policy{MaxWait: m.GetMaxWait().AsDuration(), StopOnLowTraffic: m.GetOnLittleTraffic() == model.OnLittleTrafficStop}
 	for _, text := range m.GetWaves() {

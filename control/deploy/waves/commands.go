@@ -56,7 +56,7 @@ func (w *Runner) Status() *operatorv1.RolloutStatus {
 	return m
 }
 
-// waitingFor returns what the running rollout is waiting for.
+// waitingFor describes why the running rollout is not advancing.
 func (w *Runner) waitingFor() string {
 	reason, _ := w.waiting.Load().(string)
 	diskErr := w.store.Replica.DiskError()
@@ -71,7 +71,7 @@ func (w *Runner) waitingFor() string {
 	return reason
 }
 
-// progress returns the number of the current wave, 0 before the first, and the number of waves.
+// progress returns the current wave number, which is 0 before the first wave, and the total number of waves.
 func (w *Runner) progress(r *storev1.Rollout) (wave, total int) {
 	nodes := int(r.GetNodes())
 	if nodes == 0 { // before the first wave, or stored by 0.2.0
@@ -93,12 +93,12 @@ func (w *Runner) Change(ctx context.Context, action operatorv1.RolloutAction) (*
 	return w.ChangeWithID(ctx, action, nil)
 }
 
-// ChangeWithID is Change for a call with a request ID.
+// ChangeWithID is like Change but takes a request ID.
 func (w *Runner) ChangeWithID(
 	ctx context.Context, action operatorv1.RolloutAction, request []byte,
 ) (*operatorv1.RolloutStatus, error) {
-	// Confirming leadership needs a write, which fails on a full disk. An abort can skip it, since its own
-	// write fails if the rollout has changed.
+	// Confirming leadership requires a write, which fails on a full disk. An abort can skip the check, since
+	// its write fails anyway if the rollout has changed.
 	abort := action == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
 	if !abort || !w.options.Leadership.DirectsNodes() {
 		if err := w.options.Leadership.Confirm(ctx); err != nil {
@@ -160,7 +160,7 @@ func (w *Runner) Note() string {
 		s.GetRevision(), s.GetNew(), s.GetNew()+s.GetOld(), stage)
 }
 
-// Start stores a fully prepared revision as a wave rollout. The caller holds the rollout lock.
+// Start stores a fully prepared revision as a wave rollout. The caller must hold the rollout lock.
 func (w *Runner) Start(ctx context.Context, p store.Proposal, settings *resourcev1.Rollout, skip []string) error {
 	w.changing.Lock()
 	defer w.changing.Unlock()

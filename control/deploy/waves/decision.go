@@ -23,14 +23,14 @@ func (s Size) Of(nodes int) int {
 // Policy holds the settings of a wave rollout. After the last size, all remaining nodes follow.
 type Policy struct {
 	Sizes []Size
-	// MaxWait bounds a wave with too little traffic to compare the nodes.
+	// MaxWait is the maximum duration of a wave that has too little traffic for a comparison.
 	MaxWait time.Duration
 	// StopOnLowTraffic rolls back after MaxWait instead of continuing with the next wave.
 	StopOnLowTraffic bool
 }
 
 // Progress converts a 1-based position in Sizes to a wave number, and returns the total number of waves for
-// this many nodes. Sizes that add no node are skipped. In the last wave, all nodes commit the revision.
+// the given node count. Sizes that add no nodes are skipped. In the last wave, all nodes commit the revision.
 func (w Policy) Progress(position, nodes int) (wave, total int) {
 	reached := 0
 	for i, s := range w.Sizes {
@@ -53,13 +53,13 @@ func (w Policy) Progress(position, nodes int) (wave, total int) {
 type Health uint8
 
 const (
-	// Updating nodes are connected but do not yet serve their revision.
+	// Updating nodes are connected but do not yet serve their assigned revision.
 	Updating Health = iota
-	// Serving nodes serve their revision.
+	// Serving nodes serve their assigned revision.
 	Serving
-	// Reconnecting nodes disconnected recently and may return.
+	// Reconnecting nodes disconnected recently and may reconnect.
 	Reconnecting
-	// Failed nodes refused their revision, crashed, or did not return.
+	// Failed nodes rejected their revision, crashed, or did not reconnect.
 	Failed
 	// Excluded nodes are stopped, draining, or allowed to fail. The rollout does not wait for them.
 	Excluded
@@ -94,7 +94,8 @@ type Snapshot struct {
 	// Elapsed is the time since the wave began.
 	Elapsed time.Duration
 	Paused  bool
-	// Verdict covers the current wave. Finding gives the regression with figures, or what was compared.
+	// Verdict applies to the current wave. Finding describes the regression or, if there is none, the
+	// comparison's coverage.
 	Verdict Verdict
 	Finding string
 }
@@ -119,17 +120,18 @@ type Decision struct {
 	// Wave and Nodes are set for Expand: the next wave's position in Sizes, and the nodes that it adds.
 	Wave  int
 	Nodes []string
-	// Reason says what Wait is waiting for, what was compared before Expand or Complete, or why the rollout
-	// is rolled back.
+	// Reason explains the action: the pending condition for Wait, the comparison's coverage for Expand and
+	// Complete, or the cause for RollBack.
 	Reason string
 }
 
 const (
-	// shortestWave gives a crash time to show before more nodes receive the revision.
+	// shortestWave is the minimum wave duration. It lets a crash surface before more nodes receive the
+	// revision.
 	shortestWave = 3 * time.Second
 	// usualWave is the duration of a comparison under heavy traffic.
 	usualWave = 30 * time.Second
-	// followTime is the time a node may take to activate its wave's revision.
+	// followTime is the timeout for a node to activate its wave's revision.
 	followTime = time.Minute
 )
 
@@ -160,7 +162,7 @@ func (w Policy) Next(m Snapshot) Decision {
 	switch {
 	case m.Available() == 0:
 		return Decision{Reason: "no node is connected"}
-	case m.count(true) == 0: // the first wave, or this wave's nodes were stopped and others replace them
+	case m.count(true) == 0: // first wave, or this wave's nodes were stopped and need replacing
 		return w.expand(m)
 	case m.Elapsed < shortestWave, m.Verdict == Inconclusive && m.Elapsed < min(usualWave, w.MaxWait):
 		return Decision{Reason: "comparing the nodes" + m.details()}
@@ -212,7 +214,7 @@ func (w Policy) expand(m Snapshot) Decision {
 // Available returns the node count on which wave sizes are based.
 func (m Snapshot) Available() int { return m.count(true) + m.count(false) }
 
-// count returns the number of nodes on the new or the old revision.
+// count returns the number of nodes serving the new revision if new is true, or the old revision otherwise.
 func (m Snapshot) count(new bool) (n int) {
 	for _, node := range m.Members {
 		if node.New == new && node.Health == Serving {

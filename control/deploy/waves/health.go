@@ -9,8 +9,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// reconnectGracePeriod is how long an updated node may be disconnected before it counts as crashed. Nodes
-// reconnect within 5 s.
+// reconnectGracePeriod is the time after which a disconnected node on the new revision is considered crashed.
+// Nodes reconnect within 5 s.
 const reconnectGracePeriod = 10 * time.Second
 
 // processes tracks each node's process, to detect a crash followed by a restart.
@@ -18,9 +18,9 @@ type processes map[string]process
 
 type process struct {
 	bootID string
-	// stopped is set if the process announced its shutdown, so a successor does not indicate a crash.
+	// stopped is set if the process announced its shutdown, so a restart does not indicate a crash.
 	stopped bool
-	// crashed is set if the previous process exited unannounced.
+	// crashed is set if the previous process exited unexpectedly.
 	crashed bool
 }
 
@@ -47,7 +47,7 @@ func (p processes) observe(nodes []fleet.Node) {
 func (w *Runner) members(r *storev1.Rollout) []Member {
 	nodes := map[string]fleet.Node{}
 	var names []string
-	connected, others := 0, 0 // among the nodes on the old revision
+	connected, others := 0, 0 // counts of nodes on the old revision
 	for _, n := range w.options.Presence.RegisteredNodes() {
 		nodes[n.Name] = n
 		names = append(names, n.Name)
@@ -58,7 +58,7 @@ func (w *Runner) members(r *storev1.Rollout) []Member {
 			}
 		}
 	}
-	// If most other nodes are gone too, the cause is this control node or its network.
+	// If most other nodes are disconnected too, the cause is this control node or its network.
 	alone := 2*connected < others
 	out := make([]Member, 0, len(names))
 	for _, name := range rolloutOrder(r, names) {
@@ -97,7 +97,7 @@ func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (He
 		return Excluded, ""
 	case isNew && n.Serves(release), !isNew && active != nil && n.Serves(active.Release):
 		if !isNew && slices.Contains(r.GetSkip(), n.Name) {
-			return Excluded, "" // it gets the revision last, and may refuse it
+			return Excluded, "" // a skipped node is updated last and may reject the revision
 		}
 		return Serving, ""
 	}

@@ -16,8 +16,9 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// end records the end of the rollout and returns the nodes to the active revision. A sole control node does
-// so even if it cannot write. Without a caller, the audit entry names this control node.
+// end records the end of the rollout and reverts the nodes to the active revision. A standalone control node
+// reverts them even if the write fails. If ctx has no audit note, the audit entry is attributed to this
+// control node.
 func (w *Runner) end(ctx context.Context, r *storev1.Rollout, state storev1.RolloutState, reason string) error {
 	next := proto.CloneOf(r)
 	next.State, next.Reason = state, reason
@@ -26,14 +27,14 @@ func (w *Runner) end(ctx context.Context, r *storev1.Rollout, state storev1.Roll
 
 const abortReason = "a user aborted the rollout"
 
-// abort ends the rollout for an operator. request is the call's idempotency key, if any.
+// abort ends the rollout at an operator's request. request is the call's idempotency key, if any.
 func (w *Runner) abort(ctx context.Context, r *storev1.Rollout, request []byte) error {
 	next := proto.CloneOf(r)
 	next.State, next.Reason, next.AbortedBy = storev1.RolloutState_ROLLOUT_STATE_ABORTED, abortReason, request
 	return w.endAs(ctx, r, next)
 }
 
-// endAs is end with the final state of r in next.
+// endAs is like end but takes the rollout's final state in next.
 func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	number, active, reason := r.GetRevision().GetRelease().GetRevision(), w.store.Active().Number, next.GetReason()
 	if audit.FromContext(ctx) == nil {
@@ -57,8 +58,8 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	return w.rollBackNodes(ctx, next)
 }
 
-// rollBackNodes re-signs the active revision in an epoch after the rollout's, so that every node follows it,
-// including disconnected ones.
+// rollBackNodes re-signs the active revision in a later epoch than the rollout's, so that every node reverts
+// to it, including currently disconnected nodes.
 func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 	if !w.settled(r) {
 		epoch := w.options.Epochs.Next()
@@ -73,7 +74,7 @@ func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 		w.FollowStore()
 		w.options.Activator.FollowStore()
 	}
-	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil { // the start of the next rollout tries again
+	if err := w.store.ArchiveRollout(audit.WithoutNote(ctx)); err != nil { // retried when the next rollout starts
 		w.logger.Warn("backups do not include the rolled-back revision yet",
 			"revision", r.GetRevision().GetRelease().GetRevision(), "error", err)
 	}
@@ -87,14 +88,14 @@ type unrecordedEnd struct {
 	ctx     context.Context  // carries the audit entry
 }
 
-// AbortsWithoutLeader reports whether a rollout is running that this control node can abort although it is
-// not the leader.
+// AbortsWithoutLeader reports whether this control node can abort a running rollout despite not being the
+// leader.
 func (w *Runner) AbortsWithoutLeader() bool {
 	return !w.store.IsLeader() && w.options.Leadership.IsStandalone() && w.Running() != nil
 }
 
-// rollBackUnrecorded returns the nodes to the active revision after a write has failed with cause. It reports
-// false if that is unsafe: another control node could complete the rollout meanwhile.
+// rollBackUnrecorded reverts the nodes to the active revision after a write has failed with cause. It returns
+// false if that is unsafe because another control node could complete the rollout in the meantime.
 func (w *Runner) rollBackUnrecorded(ctx context.Context, ended *storev1.Rollout, cause error) bool {
 	if !w.options.Leadership.IsStandalone() || ctx.Err() != nil || errors.Is(cause, store.ErrConflict) {
 		return false
@@ -128,7 +129,7 @@ func (w *Runner) recordEnd() error {
 	return w.rollBackNodes(u.ctx, u.rollout)
 }
 
-// unrecordedNote returns a note for the status if the end of the rollout is not stored yet.
+// unrecordedNote returns a status note if the end of the rollout has not been stored yet.
 func (w *Runner) unrecordedNote() []string {
 	if err := w.store.Replica.DiskError(); err != nil && w.unrecorded.Load() != nil {
 		return []string{"this is not recorded yet: " + err.Error()}
@@ -136,18 +137,18 @@ func (w *Runner) unrecordedNote() []string {
 	return nil
 }
 
-// lostReason is the reason given for a rollout for which endedBeforeRestart reports true.
+// lostReason is the reason recorded when endedBeforeRestart reports true.
 const lostReason = "the control node rolled back the nodes, and restarted before it could record why"
 
-// endedBeforeRestart reports whether an earlier process has rolled back a rollout that the store lists as running. The
-// proof is a node that serves the active revision, signed for an epoch after the rollout's.
+// endedBeforeRestart reports whether an earlier process rolled back a rollout that the store still lists as
+// running. This is the case if a node serves the active revision in a later epoch than the rollout's.
 func (w *Runner) endedBeforeRestart(r *storev1.Rollout) bool {
 	served, active := w.options.Epochs.NewestServed(), w.store.Active().Release
 	return served.GetEpoch() > r.GetRevision().GetRelease().GetEpoch() &&
 		served.GetRevision() == active.GetRevision() && string(served.GetDigest()) == string(active.GetDigest())
 }
 
-// maxStuckNodes limits the nodes that stuckNodes lists.
+// maxStuckNodes is the maximum number of nodes that stuckNodes lists.
 const maxStuckNodes = 3
 
 // stuckNodes describes the nodes that still serve a rolled-back release and are not about to replace it.

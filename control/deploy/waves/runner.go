@@ -26,20 +26,20 @@ type Runner struct {
 	options Options
 
 	changing sync.Mutex // held while a step is decided and stored; guards the fields below
-	// processes, compare, compared and served belong to the rollout identified by of.
+	// of identifies the rollout to which processes, compare, compared and served belong.
 	of        []byte
 	processes processes
 	compare   func([]evidence.Sample) evidence.Result
 	compared  comparison
-	served    time.Time // when the whole wave was first on the revision, or zero
+	served    time.Time // time when the whole wave first served the revision, or zero
 	sampleNow bool      // the wave has just started serving the revision
 
-	// waiting is a string that describes what the rollout is waiting for. It is atomic so that status need
-	// not take changing, which may be held during a write.
+	// waiting holds a string describing why the rollout is not advancing. It is atomic so that Status need
+	// not lock changing, which may be held during a write.
 	waiting atomic.Value
 }
 
-// NewRunner returns a Runner for the rollouts of t. The caller runs Run.
+// NewRunner returns a Runner for the rollouts tracked by t. The caller must call Run.
 func NewRunner(t *Tracker, o Options) *Runner {
 	o.Interval = cmp.Or(o.Interval, sampleInterval)
 	if o.NewComparison == nil {
@@ -96,7 +96,7 @@ func (w *Runner) sampleAndCompare(ctx context.Context, r *storev1.Rollout) compa
 	return comparison{w.of, began, w.compare(samples)}
 }
 
-// record stores a comparison's result, unless another rollout has started meanwhile.
+// record stores a comparison's result, unless another rollout has started in the meantime.
 func (w *Runner) record(found comparison) {
 	w.changing.Lock()
 	defer w.changing.Unlock()
@@ -105,16 +105,16 @@ func (w *Runner) record(found comparison) {
 	}
 }
 
-// begin resets the state of an earlier rollout. The caller holds changing.
+// begin resets the per-rollout state if r is a new rollout. The caller must hold w.changing.
 func (w *Runner) begin(r *storev1.Rollout) {
 	if id := r.GetRevision().GetRelease().GetSignature(); string(id) != string(w.of) {
 		w.of, w.processes, w.compare, w.compared, w.served = id, processes{}, w.options.NewComparison(), comparison{}, time.Time{}
 	}
 }
 
-// step decides on and executes the next action; the next call retries a failure. It reports whether to sample
-// the nodes immediately, because requests between a node's update and its next sample are lost to the
-// comparison.
+// step selects and executes the next action; a failed action is retried on the next call. It reports whether
+// to sample the nodes immediately, because the comparison excludes requests between a node's update and its
+// next sample.
 func (w *Runner) step(ctx context.Context) (lookNow bool) {
 	w.changing.Lock()
 	defer w.changing.Unlock()
@@ -196,7 +196,7 @@ func (w *Runner) snapshot(r *storev1.Rollout) Snapshot {
 	case result.Verdict == evidence.NotWorse && !w.served.IsZero() && w.compared.began.After(w.served):
 		m.Verdict = NotWorse
 	case result.Verdict == evidence.NotWorse:
-		m.Finding = "" // it describes the previous wave
+		m.Finding = "" // the finding describes the previous wave
 	}
 	return m
 }
@@ -225,7 +225,7 @@ func (w *Runner) expand(ctx context.Context, r *storev1.Rollout, m Snapshot, d D
 	return nil
 }
 
-// complete activates the revision, which all nodes then commit. The reason is kept for the status.
+// complete activates the revision, which all nodes then commit. It records reason for status output.
 func (w *Runner) complete(ctx context.Context, r *storev1.Rollout, reason string) error {
 	target, document, err := w.Content(r)
 	if err != nil {

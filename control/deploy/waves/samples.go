@@ -15,20 +15,20 @@ import (
 const (
 	// sampleInterval is the interval between samples.
 	sampleInterval = time.Second
-	// maxComparedNodes limits the size of each compared group. More nodes would add little certainty, while
-	// loading the leader and leaving fewer routes per sample.
+	// maxComparedNodes limits the size of each compared group. More nodes would add little confidence,
+	// increase the load on the leader and leave room for fewer routes per sample.
 	maxComparedNodes = 32
 )
 
 // comparison is the result of one comparison of the nodes.
 type comparison struct {
-	of     []byte // as in Runner
+	of     []byte // rollout identifier; see Runner.of
 	began  time.Time
 	result evidence.Result
 }
 
-// takeSamples returns the counters of the connected nodes, by revision. It omits nodes that changed their
-// revision meanwhile.
+// takeSamples returns the counters of the connected nodes, each labeled as updated or not. It omits nodes
+// that switched revisions during sampling.
 func (w *Runner) takeSamples(ctx context.Context, r *storev1.Rollout) []evidence.Sample {
 	release := r.GetRevision().GetRelease()
 	before := servingNodes(w.fleet.Nodes(), release)
@@ -56,7 +56,7 @@ func comparedNodes(serving map[string]bool) (names []string) {
 	return names
 }
 
-// servingNodes returns for each connected node whether it serves the release.
+// servingNodes maps each connected node's name to whether it serves the release.
 func servingNodes(nodes []fleet.Node, release *fleetv1.Release) map[string]bool {
 	out := map[string]bool{}
 	for _, n := range nodes {

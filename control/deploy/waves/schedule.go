@@ -3,16 +3,16 @@ package waves
 import "time"
 
 // sampleSchedule decides when to sample the nodes: once per interval, and immediately after a wave starts
-// serving the revision, because requests between an update and the next sample are lost. Only one sample runs
-// at a time.
+// serving the revision, because the comparison excludes requests between an update and the next sample. Only
+// one sample is taken at a time.
 type sampleSchedule struct {
 	interval time.Duration
 	next     time.Time
 	running  bool
 }
 
-// expedite makes the next sample due. A running sample predates the update, so the next one follows it
-// without delay.
+// expedite schedules the next sample immediately. A sample in progress predates the update, so the next
+// starts as soon as it finishes.
 func (s *sampleSchedule) expedite() { s.next = time.Time{} }
 
 // due returns the channel that signals the next sample, or nil while one is running.

@@ -29,8 +29,8 @@ type Tracker struct {
 	// unrecorded is nil unless a rollback is missing from the store. It is written while Runner.changing is
 	// held.
 	unrecorded atomic.Pointer[unrecordedEnd]
-	// rollbackEpoch is the epoch of the last attempt to roll back the nodes. An attempt that seemed to fail
-	// may have been stored, so it is not always the first epoch after the rollout's.
+	// rollbackEpoch is the epoch of the last rollback attempt. An attempt that appeared to fail may have been
+	// stored, so this is not always the epoch immediately after the rollout's.
 	rollbackEpoch atomic.Uint64
 }
 
@@ -39,7 +39,7 @@ func NewTracker(s *store.Store, f *fleet.Fleet, ca *identity.CA, logger *slog.Lo
 	return &Tracker{store: s, fleet: f, ca: ca, logger: logger}
 }
 
-// stagedTarget caches the rollout content that is the fleet's candidate.
+// stagedTarget caches the staged revision that the fleet offers as its candidate.
 type stagedTarget struct {
 	mu       sync.Mutex // guards the fields below
 	id       []byte
@@ -47,7 +47,7 @@ type stagedTarget struct {
 	document []byte
 }
 
-// Latest returns the latest rollout, or nil. An unreadable rollout is reported and ignored.
+// Latest returns the latest rollout, or nil. An unreadable rollout is logged and ignored.
 func (t *Tracker) Latest() *storev1.Rollout {
 	if u := t.unrecorded.Load(); u != nil {
 		return u.rollout
@@ -74,8 +74,8 @@ func (t *Tracker) superseded(r *storev1.Rollout) bool {
 	return epoch > release.GetEpoch() || epoch == release.GetEpoch() && t.store.Active().Number == release.GetRevision()
 }
 
-// HasEpoch reports whether an epoch belongs to the latest rollout: either it activates the revision, or it is
-// the next epoch and rolls the nodes back. before is the preceding epoch.
+// HasEpoch reports whether an epoch was started by the latest rollout, either to activate its revision or to
+// roll the nodes back. before is the preceding epoch.
 func (t *Tracker) HasEpoch(before, epoch uint64) bool {
 	if epoch == t.rollbackEpoch.Load() {
 		return true
@@ -88,7 +88,7 @@ func (t *Tracker) HasEpoch(before, epoch uint64) bool {
 	return epoch == own || store.IsRolledBack(r) && before <= own && own < epoch
 }
 
-// FollowStore has the fleet offer the stored rollout to its nodes. Every control node calls it after each
+// FollowStore updates the fleet's candidate from the stored rollout. Every control node calls it after each
 // store change.
 func (t *Tracker) FollowStore() {
 	r := t.Running()
@@ -148,7 +148,7 @@ func (t *Tracker) Active() *store.Snapshot {
 	return &signed
 }
 
-// BusyReason returns why no other revision can be applied now, or "".
+// BusyReason returns the reason another revision cannot be applied now, or "" if it can.
 func (t *Tracker) BusyReason() string {
 	r := t.Latest()
 	if r == nil || t.settled(r) {
@@ -162,7 +162,7 @@ func (t *Tracker) BusyReason() string {
 		"wait (pyservectl rollout status), or end it with pyservectl rollout abort or promote", number)
 }
 
-// StartedBy reports whether the request with this ID started the latest rollout.
+// StartedBy reports whether the request with the given ID started the latest rollout.
 func (t *Tracker) StartedBy(id store.RequestID) bool {
 	return id != store.RequestID{} && string(t.Latest().GetRequestId()) == string(id[:])
 }
@@ -187,7 +187,8 @@ func (t *Tracker) RolledBack(oldest uint64) ([]*operatorv1.RolledBackRevision, e
 	return rows, err
 }
 
-// WasRolledBack reports whether the history is known to have a rolled-back revision with this number.
+// WasRolledBack reports whether the given revision was rolled back. It returns false if the history cannot be
+// read.
 func (t *Tracker) WasRolledBack(number uint64) bool {
 	rows, err := t.RolledBack(number)
 	return err == nil && len(rows) > 0 && rows[len(rows)-1].GetRevision().GetRevision() == number

@@ -33,7 +33,7 @@ type Epochs interface {
 type Activator interface {
 	// Activate activates a rollout's revision.
 	Activate(ctx context.Context, r *storev1.Rollout, target *fleet.Target, document []byte) error
-	// FollowStore points the fleet at the active revision.
+	// FollowStore sets the fleet's target to the active revision.
 	FollowStore()
 }
 

@@ -35,5 +35,5 @@ func (f *Fleet) DropCandidate() {
 	f.wakeAll()
 }
 
-// isCandidate reports whether t is the current candidate. The caller holds mu.
+// isCandidate reports whether t is the current candidate. The caller must hold mu.
 func (f *Fleet) isCandidate(t *Target) bool { return f.candidate != nil && f.candidate.Target == t }

@@ -99,7 +99,7 @@ func (s *session) dropCommand(c *command) {
 	delete(s.commands, c.m.GetId())
 }
 
-// nextCommand returns the function that sends the next command to a node, or nil. Offers have priority.
+// nextCommand returns a function that sends the node's next command, or nil. Offers take priority.
 func (s *session) nextCommand() func() error {
 	s.fleet.mu.Lock()
 	defer s.fleet.mu.Unlock()
@@ -114,7 +114,7 @@ func (s *session) nextCommand() func() error {
 	return nil
 }
 
-// handleResult delivers a result if its caller is still waiting. The caller holds mu.
+// handleResult delivers a result if its caller is still waiting. The caller must hold mu.
 func (s *session) handleResult(m *fleetv1.NodeResult) {
 	c := s.commands[m.GetId()]
 	if c == nil || !c.sent {

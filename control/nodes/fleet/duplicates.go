@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// copyMemory is how long a duplicate identity is reported after its last connection attempt. The
-	// duplicate retries within seconds, but possibly against another control node.
+	// copyMemory is the period for which a duplicate identity is reported after its last connection attempt.
+	// The duplicate retries within seconds, but possibly against another control node.
 	copyMemory = 30 * time.Second
 	// maxCopies limits the duplicate identities tracked locally and per follower.
 	maxCopies = 1000
@@ -21,7 +21,7 @@ const (
 
 // copiedIdentity records a second process using a node's identity.
 type copiedIdentity struct {
-	address string // of the second process
+	address string // address of the second process
 	last    time.Time
 }
 
@@ -50,7 +50,7 @@ func (f *Fleet) recordCopy(ctx context.Context, name string) {
 	f.addCopy(f.copies, name, remoteHost(ctx))
 }
 
-// addCopy adds a duplicate to c and journals it if it is new. The caller holds mu.
+// addCopy adds a duplicate to c and journals it if it is new. The caller must hold mu.
 func (f *Fleet) addCopy(c copies, name, address string) {
 	if !c.add(name, address, f.options.Now()) {
 		return

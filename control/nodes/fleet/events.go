@@ -18,7 +18,7 @@ func connectMessage(s *session) string {
 }
 
 // journalRefusal journals a refusal unless it repeats the previous one, since the bundle is re-offered every
-// few seconds. The caller holds mu.
+// few seconds. The caller must hold mu.
 func (s *session) journalRefusal(target *Target, refusals []*fleetv1.Refusal) {
 	text := fmt.Sprintf("revision %d: %s", target.Release.GetRevision(), describeRefusals(refusals))
 	if s.journaledRefusal == text {
@@ -41,8 +41,8 @@ type eventBudget struct {
 	dropped int
 }
 
-// journalEvent records an event that a node reported, or only counts it if the node has used up its budget. The caller
-// holds mu.
+// journalEvent records an event reported by a node. If the node has exhausted its budget, the event is
+// counted as dropped. The caller must hold mu.
 func (s *session) journalEvent(kind journal.Kind, subject, message string) {
 	f := s.fleet
 	budget, now := &s.eventBudget, f.options.Now()
@@ -89,7 +89,7 @@ func (s *session) transitions(m *fleetv1.Status) transitions {
 	return t
 }
 
-// add compares a backend's new status with the previous one, which may be nil.
+// add compares a backend's new status with its previous status, which may be nil.
 func (t *transitions) add(before, now *fleetv1.BackendStatus) {
 	const unhealthy, healthy = fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, fleetv1.BackendState_BACKEND_STATE_HEALTHY
 	one := transition{now.GetAddress(), clip(now.GetReason()), now.GetState() == unhealthy}
@@ -102,7 +102,7 @@ func (t *transitions) add(before, now *fleetv1.BackendStatus) {
 	t.routes[one] = append(t.routes[one], now.GetRoute())
 }
 
-// journalTransitions records the transitions. The caller holds mu.
+// journalTransitions records the transitions. The caller must hold mu.
 func (s *session) journalTransitions(t transitions) {
 	more := map[journal.Kind]int{}
 	for i, one := range t.order {

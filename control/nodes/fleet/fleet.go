@@ -37,7 +37,7 @@ type Options struct {
 	Logger *slog.Logger
 	// Journal records connects, disconnects, refusals and backend health changes. It may be nil.
 	Journal *journal.Journal
-	// Now is the clock; nil means time.Now.
+	// Now returns the current time. If nil, time.Now is used.
 	Now func() time.Time
 	// Welcome returns the response to a Hello. Required.
 	Welcome func() *fleetv1.Welcome
@@ -81,11 +81,11 @@ type Fleet struct {
 	sharedDeltas   []*sharedDelta      // deltas in use or cached
 	nonce          uint64
 	lastCommandID  uint64
-	proposalNonce  uint64               // nonce of proposed for followers
-	streamSeq      uint64               // numbers local and remote node streams
+	proposalNonce  uint64               // nonce sent to followers with the proposal
+	streamSeq      uint64               // last sequence number assigned to a local or remote node stream
 	controls       []string             // control node endpoints
 	redirecting    bool                 // nodes are being redirected
-	redirectSpread time.Duration        // period over which they reconnect
+	redirectSpread time.Duration        // period over which redirected nodes reconnect
 	followers      map[string]*follower // by ID; empty except on the leader
 	watchers       map[chan struct{}]struct{}
 	// caHash is the hash of the issuing CA. It is nil until SetCAHash.
@@ -245,7 +245,7 @@ func (f *Fleet) Propose(t *Target) []string {
 	f.proposalNonce = f.nonce
 	for name, s := range f.sessions {
 		f.offeredTo[name] = s
-		if log := s.refuseUnsupported(t); log != nil { // check now, so that the apply lists all such nodes
+		if log := s.refuseUnsupported(t); log != nil { // check now, so that the apply lists every incompatible node
 			logs = append(logs, log)
 		}
 	}
@@ -300,7 +300,7 @@ func (f *Fleet) SetControls(endpoints []string) {
 }
 
 // Watch returns a channel that is signaled on any change visible through [Fleet.Nodes] or
-// [Fleet.AppendProgress], except backend health. Signals are coalesced. Call stop when done.
+// [Fleet.AppendProgress], except backend health. Signals are coalesced. The caller must call stop when done.
 func (f *Fleet) Watch() (changed <-chan struct{}, stop func()) {
 	ch := make(chan struct{}, 1)
 	f.mu.Lock()
@@ -313,7 +313,7 @@ func (f *Fleet) Watch() (changed <-chan struct{}, stop func()) {
 	}
 }
 
-// addDeltaBase keeps b as a base for deltas. The caller holds mu.
+// addDeltaBase keeps b as a base for deltas. The caller must hold mu.
 func (f *Fleet) addDeltaBase(b *bundle.Bundle) {
 	f.deltaBases = slices.DeleteFunc(f.deltaBases, func(h *bundle.Bundle) bool { return h.Digest() == b.Digest() })
 	f.deltaBases = append(f.deltaBases, b)
@@ -322,7 +322,7 @@ func (f *Fleet) addDeltaBase(b *bundle.Bundle) {
 	}
 }
 
-// deltaBase returns the release's bundle if it is available as a delta base, or nil. The caller holds mu.
+// deltaBase returns the release's bundle if it is available as a delta base, or nil. The caller must hold mu.
 func (f *Fleet) deltaBase(release *fleetv1.Release) *bundle.Bundle {
 	for _, b := range f.deltaBases {
 		if digest := b.Digest(); bytes.Equal(digest[:], release.GetDigest()) {
@@ -332,7 +332,7 @@ func (f *Fleet) deltaBase(release *fleetv1.Release) *bundle.Bundle {
 	return nil
 }
 
-// wakeAll makes every sender check for work. The caller holds mu.
+// wakeAll makes every sender check for work. The caller must hold mu.
 func (f *Fleet) wakeAll() {
 	for _, s := range f.sessions {
 		s.wakeUp()
@@ -343,7 +343,7 @@ func (f *Fleet) wakeAll() {
 	f.notify()
 }
 
-// notify signals the watchers. The caller holds mu.
+// notify signals the watchers. The caller must hold mu.
 func (f *Fleet) notify() {
 	for ch := range f.watchers {
 		select {
@@ -353,7 +353,7 @@ func (f *Fleet) notify() {
 	}
 }
 
-// wanted returns the target that the node should prepare or serve. The caller holds mu.
+// wanted returns the target that the node should prepare or serve. The caller must hold mu.
 func (s *session) wanted() *Target {
 	f := s.fleet
 	if f.proposed != nil && f.offeredTo[s.name] == s {

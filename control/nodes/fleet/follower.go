@@ -19,7 +19,8 @@ import (
 const (
 	// heartbeatInterval is the interval between Attendance messages.
 	heartbeatInterval = time.Second
-	// commandTimeout limits a node command relayed for the leader, whose timeout is shorter.
+	// commandTimeout is the timeout for a node command relayed from the leader. The leader's timeout is
+	// shorter.
 	commandTimeout = 30 * time.Second
 	// reportInterval is the minimum interval between node reports.
 	reportInterval = 5 * time.Millisecond
@@ -59,9 +60,9 @@ type leaderClient struct {
 	applied  func() uint64
 	stream   LeaderStream
 	reported map[string]*replicav1.NodeReport // last report for each node
-	incoming *incomingProposal                // incomplete, or waiting for its base
-	proposed *Target                          // offered to the local nodes
-	nonce    uint64                           // of proposed
+	incoming *incomingProposal                // proposal that is incomplete or waiting for its base
+	proposed *Target                          // proposal offered to the local nodes
+	nonce    uint64                           // the leader's nonce for proposed
 }
 
 // incomingProposal is a proposal that is incomplete, or whose base has not arrived yet.
@@ -111,14 +112,14 @@ func (c *leaderClient) run(ctx context.Context, received <-chan *replicav1.FromL
 				c.proposeIncoming()
 			}
 		case <-watched:
-			c.proposeIncoming() // its base may have arrived
+			c.proposeIncoming() // the proposal's base may have arrived
 			err = c.sendReports()
 			watched, pause = nil, time.After(reportInterval)
 		case <-pause:
 			watched, pause = changed, nil
 		case <-ticker.C:
 			if err = c.sendHeartbeat(true); err == nil {
-				err = c.sendReports() // a node that stops responding signals no change
+				err = c.sendReports() // a node that goes silent triggers no change signal
 			}
 		case m := <-c.results:
 			err = c.stream.Send(&replicav1.FromFollower{Message: &replicav1.FromFollower_Answered{Answered: m}})
@@ -286,7 +287,7 @@ func (f *Fleet) endNode(m *replicav1.EndNode) {
 	f.endLocal(m.GetName(), m.GetBootId(), m.GetTwice())
 }
 
-// endLocal closes a local session. The caller holds mu.
+// endLocal closes a local session. The caller must hold mu.
 func (f *Fleet) endLocal(name, bootID string, twice bool) {
 	s := f.sessions[name]
 	switch {
@@ -324,7 +325,7 @@ func (f *Fleet) reports(proposed *Target, nonce uint64) []*replicav1.NodeReport 
 	return out
 }
 
-// proposalState returns a node's state for a proposal. The caller holds mu.
+// proposalState returns a node's state for a proposal. The caller must hold mu.
 func (s *session) proposalState(t *Target) replicav1.ProposalState {
 	switch {
 	case s.fleet.offeredTo[s.name] != s:

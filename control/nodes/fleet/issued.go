@@ -41,7 +41,7 @@ func (i *Issued) lastChange() uint64 {
 // guards.
 type issuedEntries struct {
 	Issued
-	number uint64 // of the last change
+	number uint64 // sequence number of the last change
 	// removals holds the recent removals, oldest first. It includes every removal after change removalsAfter.
 	removals      []removedEntry
 	removalsAfter uint64
@@ -127,7 +127,7 @@ type issuedState struct {
 	sent bool
 }
 
-// lacksIssued reports whether a node is missing changes, and the last change that it has. A node that
+// lacksIssued reports whether a node is missing changes, and returns the last change it received. A node that
 // received newer changes from another control node is up to date.
 func (i *issuedEntries) lacksIssued(has issuedState) (since uint64, lacks bool) {
 	switch {
@@ -141,7 +141,7 @@ func (i *issuedEntries) lacksIssued(has issuedState) (since uint64, lacks bool) 
 	return 0, true
 }
 
-// issuedUpdate returns a function that sends the node its missing entries, or nil. The caller holds mu.
+// issuedUpdate returns a function that sends the node its missing entries, or nil. The caller must hold mu.
 func (s *session) issuedUpdate() func() error {
 	current := s.fleet.issued
 	if current == nil || s.issued == nil {
@@ -244,8 +244,8 @@ func (i *issuedEntries) encode(since uint64) []*fleetv1.ToNode {
 type IssuedProgress struct {
 	// Using is the number of nodes that use the snapshot, or a newer one.
 	Using int
-	// Waiting lists the nodes that have not confirmed the snapshot, and Unsupported those too old to use it.
-	// Both are sorted.
+	// Waiting lists the nodes that have not acknowledged the snapshot. Unsupported lists the nodes whose
+	// version is too old to use it. Both are sorted.
 	Waiting, Unsupported []string
 }
 

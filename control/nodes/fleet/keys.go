@@ -22,7 +22,7 @@ func (f *Fleet) SetCAHash(hash []byte) {
 	f.wakeAll()
 }
 
-// caUpdate returns a function that sends the CA hash, or nil if the node is up to date. The caller holds mu.
+// caUpdate returns a function that sends the CA hash, or nil if the node is up to date. The caller must hold mu.
 func (s *session) caUpdate() func() error {
 	f := s.fleet
 	if bytes.Equal(s.sentCAHash, f.caHash) {
@@ -57,7 +57,7 @@ func (f *Fleet) GossipKeys() [][]byte {
 }
 
 // gossipKeysUpdate returns a function that sends the gossip keys, or nil if the node is up to date. The
-// caller holds mu.
+// caller must hold mu.
 func (s *session) gossipKeysUpdate() func() error {
 	f := s.fleet
 	if len(f.gossipKeys) == 0 || sameKeys(s.sentKeys, f.gossipKeys) {
@@ -131,7 +131,7 @@ func (f *Fleet) ReleaseKeysDigest() []byte {
 }
 
 // releaseKeysUpdate returns a function that sends the release keys, or nil if the node is up to date. The
-// caller holds mu.
+// caller must hold mu.
 func (s *session) releaseKeysUpdate() func() error {
 	f := s.fleet
 	if len(f.releaseKeys) == 0 || sameKeys(s.sentReleaseKeys, f.releaseKeys) {
@@ -142,12 +142,12 @@ func (s *session) releaseKeysUpdate() func() error {
 	return func() error { return s.transmit(m) }
 }
 
-// renewalTime is the time allowed for a node to renew its certificate and learn the release key. It refuses
-// every bundle until then.
+// renewalTime is the time allowed for a node to renew its certificate and learn the release key. Until then,
+// the node rejects every bundle.
 const renewalTime = 3 * time.Second
 
 // missedReleaseKey reports whether an older node was offline during a release key rotation. Such a node
-// learns the new key only by renewing its certificate. The caller holds mu.
+// learns the new key only by renewing its certificate. The caller must hold mu.
 func (s *session) missedReleaseKey() bool {
 	if s.learnsReleaseKeys || s.applied == nil || len(s.fleet.releaseKeys) == 0 {
 		return false

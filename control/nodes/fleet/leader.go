@@ -34,9 +34,9 @@ type FollowerStream interface {
 // Follower is the state of a connected follower.
 type Follower struct {
 	ID string
-	// Applied is the index of its last applied log entry.
+	// Applied is the index of the follower's last applied log entry.
 	Applied uint64
-	// Complete is set when it has reported all its nodes.
+	// Complete is set once the follower has reported all its nodes.
 	Complete bool
 	// GossipKeys is the digest of the gossip keys that it sends to its nodes, or nil if not yet reported.
 	GossipKeys []byte
@@ -68,7 +68,7 @@ type follower struct {
 	copies         copies
 	lastReceived   time.Time
 	sentProposal   *Target // nil if none was sent
-	nonce          uint64  // of sentProposal
+	nonce          uint64  // nonce sent with sentProposal
 	queuedEnds     []*replicav1.EndNode
 	queuedCommands []*replicav1.Asked
 	// pendingCommands maps command IDs to their result channels.
@@ -148,7 +148,7 @@ func (f *Fleet) DisconnectFollowers() {
 	f.notify()
 }
 
-// Followers returns the connected followers, ordered by id.
+// Followers returns the connected followers, sorted by ID.
 func (f *Fleet) Followers() []Follower {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -228,7 +228,7 @@ func (fl *follower) send() error {
 	}
 }
 
-// next returns the function that sends the next message to a follower, or nil. The caller must not hold mu.
+// next returns a function that sends the follower's next message, or nil. The caller must not hold mu.
 func (fl *follower) next() func() error {
 	f := fl.fleet
 	f.mu.Lock()
@@ -265,8 +265,8 @@ func (fl *follower) next() func() error {
 	return func() error { return fl.propose(t, nonce, base) }
 }
 
-// nextCommand returns the function that sends the next node command to a follower, or nil. Proposals have
-// priority. The caller holds mu.
+// nextCommand returns a function that sends the next node command to the follower, or nil. Proposals take
+// priority. The caller must hold mu.
 func (fl *follower) nextCommand() func() error {
 	if len(fl.queuedCommands) == 0 {
 		return nil

@@ -36,8 +36,8 @@ type Node struct {
 	Host string
 	// DuplicateNote describes a second process using the node's identity, if any. The Fleet does not set it.
 	DuplicateNote string
-	// Refused is the last revision that the node refused, or zero if there is none or it has committed one
-	// since.
+	// Refused is the last revision that the node rejected, or zero if it has rejected none since its last
+	// commit.
 	Refused uint64
 	// Rejected is set if the refused revision is the current target, not a withdrawn proposal.
 	Rejected bool
@@ -54,7 +54,7 @@ func (n Node) Serves(r *fleetv1.Release) bool { return sameRelease(n.Applied, r)
 // Ahead reports whether the node serves a newer release than r. Such a node is not rolled back.
 func (n Node) Ahead(r *fleetv1.Release) bool { return n.Applied != nil && Newer(n.Applied, r) }
 
-// view returns the state of a session's node. The caller holds mu.
+// view returns the state of a session's node. The caller must hold mu.
 func (s *session) view() Node {
 	n := s.node
 	n.Applied = s.applied
@@ -102,7 +102,7 @@ func (f *Fleet) Silent(name string) bool {
 const (
 	// silencePoll is the polling interval of AwaitSilence.
 	silencePoll = 100 * time.Millisecond
-	// deliveryTime is how long a dead node's last message may remain in transit.
+	// deliveryTime is the maximum time a dead node's last message may remain in transit.
 	deliveryTime = 500 * time.Millisecond
 )
 
@@ -132,7 +132,7 @@ func (f *Fleet) AwaitSilence(ctx context.Context, name string) {
 }
 
 // lastMessage returns the state of a node's newest stream. last is zero if the stream is remote. The caller
-// holds mu.
+// must hold mu.
 func (f *Fleet) lastMessage(name string) (connected, silent bool, last time.Time) {
 	s := f.sessions[name]
 	var localSeq uint64

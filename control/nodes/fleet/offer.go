@@ -100,7 +100,7 @@ func (f *Fleet) releaseDelta(p *sharedDelta) {
 }
 
 // dropUnusedDeltas discards deltas that no sender is using. Deltas to a current target stay cached for later
-// nodes, except full bundles, which are too large. The caller holds mu.
+// nodes, except full bundles, which are too large. The caller must hold mu.
 func (f *Fleet) dropUnusedDeltas() {
 	f.sharedDeltas = slices.DeleteFunc(f.sharedDeltas, func(p *sharedDelta) bool {
 		return p.users == 0 && (p.base == nil || p.target != f.target && p.target != f.proposed && !f.isCandidate(p.target))
@@ -149,7 +149,7 @@ type offer struct {
 	commit   bool // Commit was sent
 }
 
-// refusal is the last bundle that a node refused. It is not offered again before retry.
+// refusal records the last bundle that a node rejected. The bundle is not offered again until the retry time.
 type refusal struct {
 	target   *Target
 	refusals []*fleetv1.Refusal
@@ -161,7 +161,7 @@ func (r *refusal) blocks(t *Target, now time.Time) bool {
 	return r != nil && r.target == t && now.Before(r.retry)
 }
 
-// startOffer starts an offer. The caller holds mu.
+// startOffer starts an offer. The caller must hold mu.
 func (s *session) startOffer(want *Target) func() error {
 	f := s.fleet
 	f.nonce++
@@ -176,7 +176,7 @@ func (s *session) startOffer(want *Target) func() error {
 }
 
 // refuseUnsupported records a refusal if the target uses options that the node does not support, and returns
-// nil otherwise. The caller holds mu.
+// nil otherwise. The caller must hold mu.
 func (s *session) refuseUnsupported(target *Target) (log func()) {
 	missing := target.Bundle.MissingOptions(s.options)
 	if missing == nil {

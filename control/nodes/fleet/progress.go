@@ -26,7 +26,7 @@ func (f *Fleet) AppendProgress(names []string, t *Target, seen []NodeProgress) [
 	return seen
 }
 
-// progress returns a node's progress toward t. The caller holds mu.
+// progress returns a node's progress toward t. The caller must hold mu.
 func (f *Fleet) progress(name string, t *Target) (rollout.State, string) {
 	s, here := f.sessions[name]
 	var localSeq uint64

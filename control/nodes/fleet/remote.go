@@ -19,7 +19,7 @@ type remoteNode struct {
 	streamSeq uint64 // orders a node's streams by when they were first seen here
 }
 
-// disconnectNodes marks the follower's nodes as disconnected after its stream ends. The caller holds mu.
+// disconnectNodes marks the follower's nodes as disconnected after its stream ends. The caller must hold mu.
 func (fl *follower) disconnectNodes() {
 	f := fl.fleet
 	for name, r := range fl.nodes {
@@ -35,7 +35,7 @@ func (fl *follower) disconnectNodes() {
 }
 
 // applyReport stores a follower's node report. If several control nodes report the same node, the newest
-// stream wins. The caller holds mu.
+// stream wins. The caller must hold mu.
 func (fl *follower) applyReport(r *replicav1.NodeReport) {
 	f := fl.fleet
 	if f.followers[fl.id] != fl || fl.nodes[r.GetName()] == nil && len(fl.nodes) >= maxReportedNodes {
@@ -66,7 +66,7 @@ func (fl *follower) applyReport(r *replicav1.NodeReport) {
 	}
 }
 
-// journalReport journals a remote node's state change. The caller holds mu.
+// journalReport journals a remote node's state change. The caller must hold mu.
 func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, connected bool) {
 	f := fl.fleet
 	name := r.GetName()
@@ -87,7 +87,7 @@ func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, conn
 
 // resolveDuplicate closes one stream if a follower's node is also connected elsewhere. It closes the older
 // stream if both belong to the same process or the older one is silent. Otherwise it closes the newer stream
-// as a duplicate identity. The caller holds mu.
+// as a duplicate identity. The caller must hold mu.
 func (fl *follower) resolveDuplicate(r *replicav1.NodeReport) {
 	name, boot := r.GetName(), r.GetBootId()
 	if s := fl.fleet.sessions[name]; s != nil {
@@ -110,7 +110,7 @@ func (fl *follower) resolveDuplicate(r *replicav1.NodeReport) {
 	}
 }
 
-// resolveLocalDuplicate is like resolveDuplicate for a new local stream. The caller holds mu.
+// resolveLocalDuplicate is like resolveDuplicate for a new local stream. The caller must hold mu.
 func (s *session) resolveLocalDuplicate() {
 	for _, fl := range s.fleet.followers {
 		had := fl.nodes[s.name]
@@ -126,13 +126,13 @@ func (s *session) resolveLocalDuplicate() {
 }
 
 // silent reports whether a follower's node has stopped sending. All nodes of a silent follower count as
-// silent: they may have run on the follower's machine, which has restarted. The caller holds mu.
+// silent: they may have run on the follower's machine, which has restarted. The caller must hold mu.
 func (fl *follower) silent(n *remoteNode) bool {
 	return n.report.GetSilent() || fl.fleet.options.Now().Sub(fl.lastReceived) >= silenceTimeout
 }
 
 // newestRemote returns a node's newest live remote stream, if it is newer than localSeq. localSeq is the
-// local stream's sequence number, or zero if there is none. The caller holds mu.
+// local stream's sequence number, or zero if there is none. The caller must hold mu.
 func (f *Fleet) newestRemote(name string, localSeq uint64) (*follower, *remoteNode) {
 	var at *follower
 	var found *remoteNode
@@ -144,7 +144,7 @@ func (f *Fleet) newestRemote(name string, localSeq uint64) (*follower, *remoteNo
 	return at, found
 }
 
-// remoteProgress returns the state of a follower's node for t. The caller holds mu.
+// remoteProgress returns the state of a follower's node for t. The caller must hold mu.
 func (f *Fleet) remoteProgress(r *replicav1.NodeReport, t *Target) (rollout.State, string) {
 	if sameRelease(r.GetApplied(), t.Release) {
 		return rollout.Committed, ""
@@ -173,7 +173,7 @@ func (f *Fleet) remoteProgress(r *replicav1.NodeReport, t *Target) (rollout.Stat
 }
 
 // allNodes returns all local and remote nodes by name. It prefers connected states to disconnected ones, then
-// newer states to older ones. The caller holds mu.
+// newer states to older ones. The caller must hold mu.
 func (f *Fleet) allNodes() map[string]Node {
 	out := maps.Clone(f.disconnected)
 	streamSeq := map[string]uint64{}

@@ -33,21 +33,21 @@ type session struct {
 	leaving      bool
 	bootID       string
 	streamSeq    uint64   // orders a node's streams
-	sentControls []string // as last sent
+	sentControls []string // control node endpoints last sent
 	lastReceived time.Time
 	backends     map[BackendKey]*fleetv1.BackendStatus
-	sentCAHash   []byte   // as last sent
-	sentKeys     [][]byte // gossip keys, as last sent
-	// issued is the node's version once it receives all sent messages. It is nil if the node does not support
-	// issued certificates.
+	sentCAHash   []byte   // CA hash last sent
+	sentKeys     [][]byte // gossip keys last sent
+	// issued is the version the node will have once it receives all messages sent so far. It is nil if the
+	// node does not support issued certificates.
 	issued *issuedState
 
-	sentReleaseKeys   [][]byte // as last sent
+	sentReleaseKeys   [][]byte // release keys last sent
 	learnsReleaseKeys bool     // the node supports release key updates
 	retryDelay        time.Duration
 	// backendBytes is the encoded size of backends.
 	backendBytes     int
-	commands         map[uint64]*command // by id
+	commands         map[uint64]*command // pending commands by ID
 	journaledRefusal string              // last refusal in the journal
 	eventBudget      eventBudget
 }
@@ -133,7 +133,7 @@ func (f *Fleet) receiveHello(stream Stream) (*fleetv1.Hello, error) {
 }
 
 // addSession registers a session and starts its goroutines. They exit when the stream's context is done,
-// which happens only after Serve returns, so Close waits for them instead.
+// which happens only after Serve returns, so Close rather than Serve waits for them.
 func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*session, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -206,8 +206,8 @@ func (f *Fleet) removeSession(s *session, reason error) (left bool) {
 	return s.leaving
 }
 
-// silent reports whether a node has stopped sending: its machine may be down although the connection is still open. The
-// caller holds mu.
+// silent reports whether a node has stopped sending, in which case its machine may be down even though the
+// connection is still open. The caller must hold mu.
 func (s *session) silent() bool { return s.fleet.options.Now().Sub(s.lastReceived) >= silenceTimeout }
 
 func (s *session) wakeUp() {
@@ -318,7 +318,7 @@ func (s *session) next() func() error {
 	return nil
 }
 
-// redirect returns a function that sends a Redirect and ends the session. The caller holds mu.
+// redirect returns a function that sends a Redirect and ends the session. The caller must hold mu.
 func (s *session) redirect() func() error {
 	m := &fleetv1.ToNode{
 		Message: &fleetv1.ToNode_Redirect{
@@ -373,7 +373,7 @@ func (s *session) receive() error {
 }
 
 // handle processes one message, ignoring results with a stale nonce. It returns whether to notify watchers,
-// and an optional function to call for logging. The caller holds mu.
+// and an optional function to call for logging. The caller must hold mu.
 func (s *session) handle(m *fleetv1.FromNode) (changed bool, log func()) {
 	switch m := m.GetMessage().(type) {
 	case *fleetv1.FromNode_Prepared:
@@ -407,5 +407,6 @@ func (s *session) handle(m *fleetv1.FromNode) (changed bool, log func()) {
 	return false, nil
 }
 
-// untilReconnect outlasts any stream. A node's supported options change only with its binary.
+// untilReconnect is a retry delay longer than any stream's lifetime. A node's supported options change only
+// with its binary.
 const untilReconnect = 100 * 365 * 24 * time.Hour

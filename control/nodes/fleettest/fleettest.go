@@ -115,27 +115,27 @@ func Hello(name string, applied *fleetv1.Release) *fleetv1.FromNode {
 	}}}
 }
 
-// Prepared responds to an offer. Without refusals, the node accepts it.
+// Prepared returns a response to an offer. If refusals is empty, it accepts the offer.
 func Prepared(nonce uint64, refusals ...*fleetv1.Refusal) *fleetv1.FromNode {
 	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Prepared{Prepared: &fleetv1.Prepared{Nonce: nonce, Refusals: refusals}}}
 }
 
-// Committed confirms a commit.
+// Committed returns a commit acknowledgment.
 func Committed(nonce uint64, applied *fleetv1.Release) *fleetv1.FromNode {
 	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Committed{Committed: &fleetv1.Committed{Nonce: nonce, Applied: applied}}}
 }
 
-// NeedFull reports that a delta did not match.
+// NeedFull returns a message reporting that a delta could not be applied.
 func NeedFull(nonce uint64, reason string) *fleetv1.FromNode {
 	return &fleetv1.FromNode{Message: &fleetv1.FromNode_NeedFull{NeedFull: &fleetv1.NeedFull{Nonce: nonce, Reason: reason}}}
 }
 
-// Status is the report that a node sends every second.
+// Status returns the report that a node sends every second.
 func Status(m *fleetv1.Status) *fleetv1.FromNode {
 	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}}
 }
 
-// Leaving announces a graceful shutdown.
+// Leaving returns a graceful shutdown announcement.
 func Leaving() *fleetv1.FromNode {
 	return &fleetv1.FromNode{Message: &fleetv1.FromNode_Leaving{Leaving: &fleetv1.Leaving{}}}
 }

@@ -30,7 +30,8 @@ type Node struct {
 	IgnoreOffers, IgnoreCommits bool
 	// ConfirmWrongRelease makes the node confirm a release other than the committed one.
 	ConfirmWrongRelease bool
-	// HandleCommand returns the result of a command, without its id. If nil, the node does not respond to commands.
+	// HandleCommand returns the result of a command; the Node fills in its ID. If nil, the node does not
+	// respond to commands.
 	HandleCommand func(*fleetv1.NodeCommand) *fleetv1.NodeResult
 	// HandleKeys, if non-nil, receives the gossip keys. If it returns true, the node reports that it uses
 	// them.
@@ -156,7 +157,7 @@ func (n *Node) record(word string) {
 	n.log = append(n.log, word)
 }
 
-// incoming is an offer that is being received, or awaits its commit.
+// incoming is an offer that is being received or awaiting commit.
 type incoming struct {
 	head   *fleetv1.Offer
 	delta  bundle.Delta

@@ -15,11 +15,11 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// Secret is the secret of the keys "edge", which may change the zone, and "guest", which may not.
+// Secret is the TSIG secret shared by the keys "edge", which may update the zone, and "guest", which may not.
 const Secret = "c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LTEyMzQ="
 
-// Start serves the zone example.org with these records until the test ends, and returns the server's address. The port
-// comes from porttest.Free. Without BIND, the test is skipped.
+// Start serves the zone example.org with the given records until the test ends, and returns the server's
+// address. port should come from porttest.Free. The test is skipped if BIND is not installed.
 func Start(t testing.TB, port int, records string) (server string) {
 	t.Helper()
 	program := testenv.Tool(t, "named")
@@ -66,7 +66,7 @@ zone "example.org" { type primary; file "zone"; update-policy { grant edge zones
 	}
 }
 
-// Lookup returns the data of a name's records of one type, in the order of the response.
+// Lookup returns the data of the records with the given name and type, in response order.
 func Lookup(server, name string, kind uint16) (records []string, err error) {
 	m := new(dns.Msg)
 	m.SetQuestion(dns.Fqdn(name), kind)

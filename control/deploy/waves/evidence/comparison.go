@@ -9,16 +9,16 @@ type Comparison struct {
 	found   *Result // the first verdict of Worse, which is final
 }
 
-// allRequests is the pseudo-route that covers all requests, including rerouted and unrouted ones.
+// allRequests is the pseudo-route that covers all requests, including rerouted and unrouted requests.
 const allRequests = ""
 
-// New returns a comparison without samples.
+// New returns an empty Comparison.
 func New() *Comparison {
 	return &Comparison{nodes: map[string]*node{}, routes: map[string]*route{}}
 }
 
 // Observe adds the nodes' counts since the previous sample and returns the cumulative verdict. samples may
-// omit nodes. A node's first sample, and its first after an update, only set its baseline.
+// omit nodes. A node's first sample and its first sample after an update only establish its baseline.
 func (c *Comparison) Observe(samples []Sample) Result {
 	if c.found != nil {
 		return *c.found

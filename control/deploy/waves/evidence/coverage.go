@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// namedRoutes limits the routes listed in a message.
+// namedRoutes is the maximum number of routes listed in a message.
 const namedRoutes = 3
 
 // coverage describes which routes had enough requests on updated nodes to be compared. sufficient reports

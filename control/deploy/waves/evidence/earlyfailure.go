@@ -6,7 +6,7 @@ type earlyCounts struct {
 	looks int
 	// failing is the number of samples in which updated nodes had bad requests.
 	failing [measures]int
-	// updated, others, usual and expected are as in route.
+	// These tallies have the same meaning as the corresponding fields of route.
 	updated, others, usual, expected tally
 }
 
@@ -14,8 +14,8 @@ const (
 	// missingRequests is the minimum shortfall of good requests for an outright failure. A small cluster has
 	// few clients, and they pause.
 	missingRequests = 8
-	// outrightLooks is the number of samples that must show failures, so that no verdict rests on the moment
-	// a node switches revisions.
+	// outrightLooks is the minimum number of samples that must show failures, so that a blip while a node
+	// switches revisions cannot decide the verdict.
 	outrightLooks = 2
 	// leftovers is the share of expected requests that may still succeed because they started on the old
 	// revision.
@@ -37,18 +37,19 @@ func (s *earlyCounts) add(l *observation, others *history) {
 	}
 }
 
-// additional returns the updated nodes' bad requests in excess of what the baseline predicts.
+// additional returns the number of bad requests on updated nodes in excess of the number predicted from the
+// other nodes.
 func (s *earlyCounts) additional(m Metric) float64 { return s.updated.bad[m] - s.expected.bad[m] }
 
-// lasts reports whether the updated nodes had bad requests most of the time, as a broken revision would
-// cause. A scanner comes and goes, and can briefly be a quiet route's only client.
+// lasts reports whether the updated nodes had bad requests in at least half of the samples, as they would
+// with a broken revision. A scanner is transient, but can briefly be a quiet route's only client.
 func (s *earlyCounts) lasts(m Metric) bool {
 	return s.failing[m] >= outrightLooks && 2*s.failing[m] >= s.looks
 }
 
-// failsOutright reports whether almost no request has succeeded since the update, although they did before
-// and still do on the other nodes. Bad requests must have replaced good ones: a misbehaving client removes no
-// good requests, and a pause in traffic adds no bad ones.
+// failsOutright reports whether nearly all requests have failed since the update, although they succeeded
+// before and still succeed on the other nodes. Bad requests must have replaced good ones: a misbehaving
+// client removes no good requests, and a pause in traffic adds no bad ones.
 func (s *earlyCounts) failsOutright(m Metric) bool {
 	expected := s.expected.served()
 	return s.lasts(m) && expected >= missingRequests && s.updated.served() <= leftovers*expected &&

@@ -45,7 +45,8 @@ type Verdict uint8
 const (
 	// Inconclusive means that the updated nodes have served too few requests.
 	Inconclusive Verdict = iota
-	// NotWorse means that enough requests were served since the last update for a broken route to be noticed.
+	// NotWorse means that no regression was found, and enough requests were served since the last update to
+	// detect a broken route.
 	NotWorse
 	// Worse means that the new revision breaks or slows down a route.
 	Worse
@@ -72,7 +73,7 @@ const (
 	// Slow requests took longer than most of the route's requests did before the rollout.
 	Slow
 
-	measures = iota // number of metrics that are shares of a route's requests
+	measures = iota // number of metrics that are measured as a share of a route's requests
 
 	// Lost requests no longer reach their route and get a 4xx status elsewhere.
 	Lost Metric = iota - 1
@@ -81,11 +82,11 @@ const (
 // Result is a verdict with its reason.
 type Result struct {
 	Verdict Verdict
-	// Reason describes the regression, or which routes were compared.
+	// Reason describes the regression or, if there is none, the comparison's coverage.
 	Reason string
-	// Route is the deciding route, or "" for all requests together.
+	// Route is the route that determined the verdict, or "" for the aggregate of all requests.
 	Route string
-	// Metric, Updated and Others are the figures behind Worse, for both groups over the same period.
+	// Metric, Updated and Others hold the figures behind a Worse verdict. Both shares cover the same period.
 	Metric          Metric
 	Updated, Others Share
 }

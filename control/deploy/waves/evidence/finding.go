@@ -5,7 +5,8 @@ import "fmt"
 // unrouted is the route name under which nodes count unmatched requests.
 const unrouted = "none"
 
-// finding describes a suspicion. If only all requests together are suspect, it names the route that contributes most.
+// finding converts a suspicion to a Result. If only the aggregate is suspect, it names the route that
+// contributes most.
 func (c *Comparison) finding(s *suspicion) Result {
 	if s.name == allRequests {
 		s = c.contributor(s)
@@ -20,7 +21,8 @@ func (c *Comparison) finding(s *suspicion) Result {
 	return r
 }
 
-// contributor returns the route with the most excess bad requests, or all if there is none.
+// contributor returns the route with the most excess bad requests. If no route has any, it returns its
+// argument.
 func (c *Comparison) contributor(all *suspicion) *suspicion {
 	found, most := all, 0.0
 	for name, r := range c.routes {
@@ -96,7 +98,7 @@ func nameOf(route string) string {
 	return "route " + route
 }
 
-// sentence describes the figures of a result.
+// sentence formats a result's figures as a message.
 func (s *suspicion) sentence(r *Result) string {
 	what := map[Metric]string{Errors: "failed", ClientErrors: "got a 4xx status", Slow: "were slow"}[r.Metric]
 	if r.Metric == Errors && s.updated.noResponse > s.updated.bad[Errors]/2 {

@@ -7,11 +7,11 @@ import (
 const (
 	// falseAlarm is the probability that a harmless revision is judged worse, across all routes and samples.
 	falseAlarm = 0.001
-	// relevantShare is the minimum share of traffic for a route to be waited for. Quieter routes count as
-	// soon as there is evidence.
+	// relevantShare is the minimum share of traffic for which a wave waits for a route's evidence. Quieter
+	// routes can still trigger a rollback.
 	relevantShare = 0.005
-	// A relevant route needs longest observations in total to pass, because a slow backend shows later than a
-	// failing one, and settled observations after each wave starts.
+	// To pass, a relevant route needs at least longest observations in total, because a slowdown takes longer
+	// to detect than a failure, and at least settled observations in the current wave.
 	longest = 12
 	settled = 5
 	// missingGood is the share of expected good requests that must be missing for 4xx responses to count
@@ -46,7 +46,7 @@ func (c *Comparison) judge() Result {
 	}
 	if proven != nil {
 		if proven.name == allRequests {
-			proven = likely // which may be a single route
+			proven = likely // may name a single route
 		}
 		result := c.finding(proven)
 		result.Verdict = Worse
@@ -63,15 +63,15 @@ func (c *Comparison) judge() Result {
 	return c.sufficient(limit)
 }
 
-// suspicion is a route that seems to be worse.
+// suspicion is a suspected regression in one metric of a route.
 type suspicion struct {
 	*route
 	name    string
 	measure Metric
 }
 
-// suspect returns the route with the most excess bad requests among those that have reached this capital, or
-// nil. The aggregate is suspect only if no single route is.
+// suspect returns the route with the most excess bad requests among routes whose test has reached the given
+// capital, or nil. The aggregate is suspect only if no single route is.
 func (c *Comparison) suspect(capital float64) *suspicion {
 	var found *suspicion
 	most := 0.0
@@ -90,9 +90,9 @@ func (c *Comparison) suspect(capital float64) *suspicion {
 }
 
 // required returns the capital that a route needs for a verdict. The threshold is higher for symptoms of a
-// temporary single-node disturbance: some errors from one client, or most routes slowed by a busy machine. In
-// a small cluster such a disturbance often hits an updated node, so it is also higher there for symptoms that
-// have not lasted since the update.
+// transient single-node disturbance, such as errors from one client or a busy machine slowing most routes. In
+// a small cluster, such a disturbance is likely to hit an updated node, so the threshold is also higher for
+// symptoms that have not persisted since the update.
 func (c *Comparison) required(capital float64, r *route, m Metric) float64 {
 	updated := 0
 	for _, n := range c.nodes {
@@ -161,8 +161,8 @@ func (r *route) replaced(m Metric, share float64) bool {
 	return missing > share*expected && (missing > explained*(r.updated.bad[m]-r.usual.bad[m]) || missing > 0.9*expected)
 }
 
-// oneClient reports whether most excess bad requests belong to a route that still has its good ones. They are
-// then attributed to a single client, and the route is ignored.
+// oneClient reports whether most excess bad requests belong to a route that has lost no good requests. If so,
+// they are attributed to a single client and ignored.
 func (c *Comparison) oneClient(all *suspicion) bool {
 	found := c.contributor(all)
 	if found.name == allRequests || found.name == unrouted || found.usual.requests == 0 {
@@ -172,7 +172,7 @@ func (c *Comparison) oneClient(all *suspicion) bool {
 	return 2*more(found.route) > more(all.route) && !found.harmed(all.measure)
 }
 
-// sufficient returns NotWorse if every relevant route has enough evidence.
+// sufficient returns NotWorse if every relevant route has enough evidence, and Inconclusive otherwise.
 func (c *Comparison) sufficient(limit float64) Result {
 	all := c.routes[allRequests]
 	if all == nil {
@@ -192,9 +192,9 @@ func (c *Comparison) sufficient(limit float64) Result {
 	return result
 }
 
-// compared reports whether a broken route would have been noticed.
+// compared reports whether there is enough evidence to have detected a failure of the route.
 func (r *route) compared(limit float64) bool {
-	// An unreliable route never reaches the limit.
+	// A route with a high baseline error rate never reaches the limit.
 	return r.observations >= longest && (r.power >= math.Log(limit) || r.observations >= 3*longest)
 }
 

@@ -7,10 +7,11 @@ import (
 
 // node is a comparison's state for one node.
 type node struct {
-	updated, partial bool // as in its latest sample
+	updated, partial bool // copied from the latest sample
 	uptime           time.Duration
 	counts           map[string]Counts // latest counts, including routes missing from the latest sample
-	// past holds the counts before the node was updated. It is nil if the comparison started later.
+	// past holds the counts from before the node was updated. It is nil if the node was already updated when
+	// first sampled.
 	past map[string]Counts
 
 	firstUptime time.Duration
@@ -29,7 +30,7 @@ func newNode(s *Sample) *node {
 // comparable reports whether s and the previous sample come from the same process and revision.
 func (n *node) comparable(s *Sample) bool { return n.updated == s.Updated && s.Uptime > n.uptime }
 
-// follow makes s the latest sample.
+// follow records s as the latest sample.
 func (n *node) follow(s *Sample) {
 	if s.Updated && !n.updated {
 		n.past = maps.Clone(n.counts)
@@ -58,7 +59,7 @@ type history struct {
 // little history counts as average.
 const pastWeight = 50
 
-// usual returns the number of bad requests that the node's own baseline predicts.
+// usual returns the bad request counts predicted by the node's baseline.
 func (n *node) usual(name string, requests float64, others *history, slow int) tally {
 	t := tally{requests: requests}
 	all, own := others.tally(slow), n.past[name].tally(slow)

@@ -7,8 +7,8 @@ const (
 	margin = 1.5
 	// unknownShare is the accepted share of errors when there is no baseline.
 	unknownShare = 0.25
-	// fewRequests on the other nodes are too few to estimate their share of bad requests. Up to maxLooks
-	// samples are then merged into one observation.
+	// If the other nodes served fewer than fewRequests requests, their share of bad requests cannot be
+	// estimated, so up to maxLooks samples are merged into one observation.
 	fewRequests = 20
 	maxLooks    = 10
 	// minHistory is the number of requests needed to choose a slow threshold.
@@ -20,19 +20,20 @@ const (
 // tolerated is the share of a node's requests that may be bad regardless of its baseline and the other nodes.
 var tolerated = [measures]float64{Errors: 0.01, ClientErrors: 0.05, Slow: 0.05}
 
-// slack inflates the expected share before the test bets against it. Slow requests need little, since every
-// route has some and their share is well known. Errors are rare and bursty.
+// slack is the factor applied to the expected share before the test bets against it. It is lower for slow
+// requests, whose share is well estimated because every route has some, than for errors, which are rare and
+// bursty.
 var slack = [measures]float64{Errors: margin, ClientErrors: margin, Slow: 1.2}
 
 // route holds the evidence for one route.
 type route struct {
-	slow int // the first bucket of slow requests
+	slow int // index of the first slow latency bucket
 	// pending is the observation being accumulated.
 	pending observation
 	bets    [measures]sequentialTest
 
-	// Sums of all observations since the first update. usual and expected predict the updated nodes'
-	// requests, from their own baseline and from the other nodes' current results.
+	// Sums of all observations since the first update. usual and expected are predictions for the updated
+	// nodes, based on their baseline and on the other nodes' current results, respectively.
 	updated, others, usual, expected tally
 
 	start    earlyCounts
@@ -40,8 +41,8 @@ type route struct {
 
 	// power is the log gain that the test would have made if half of the updated nodes' requests had failed.
 	power float64
-	// observations counts those with requests on updated nodes; recent counts those since the last node
-	// update.
+	// observations is the number of observations with requests on updated nodes. recent counts only those in
+	// the current wave.
 	observations, recent int
 }
 
@@ -121,9 +122,9 @@ func (r *route) observe(p *observation, others *history, known bool) {
 	}
 }
 
-// trend returns the ratio of the other nodes' share of slow requests after and before the first update,
-// capped at 1. Without it, a busy hour in the past would mask a slowdown in a quiet one. It is 1 for errors,
-// which are too rare to show a trend.
+// trend returns the ratio of the other nodes' current share of slow requests to their baseline share, capped
+// at 1. Without it, a past busy hour would mask a slowdown during a quiet period. It is 1 for errors, which
+// are too rare to show a trend.
 func (r *route) trend(m Metric, average *tally) float64 {
 	before := average.rate(m)
 	if m != Slow || before == 0 {
@@ -133,7 +134,7 @@ func (r *route) trend(m Metric, average *tally) float64 {
 }
 
 // acceptable returns the largest share of bad requests that is not evidence against the new revision. average
-// is the other nodes' baseline, and trend its change.
+// is the other nodes' baseline, and trend is the factor by which it has changed.
 func (p *observation) acceptable(m Metric, average *tally, trend float64) float64 {
 	usual := p.usual.rate(m)
 	if average.requests == 0 || p.others.requests == 0 {
@@ -142,8 +143,8 @@ func (p *observation) acceptable(m Metric, average *tally, trend float64) float6
 		}
 		return min(max(unknownShare, margin*usual), 1)
 	}
-	// Bad requests that the other nodes see at the same time have another cause. Add one, since a small
-	// sample may miss them.
+	// Bad requests that also occur on the other nodes are not caused by the revision. Add one to the count,
+	// since a small sample may miss them.
 	now := (p.others.bad[m] + 1) / (p.others.requests + 1)
 	now *= min(max((usual+tolerated[m])/(average.rate(m)+tolerated[m]), 1), maxHandicap)
 	return min(slack[m]*max(tolerated[m], usual*trend, now), 1)

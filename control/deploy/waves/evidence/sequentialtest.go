@@ -2,11 +2,11 @@ package evidence
 
 import "math"
 
-// sequentialTest is an anytime-valid test of whether a share exceeds its expected value. It bets on each next
-// observation: under the null hypothesis no strategy gains on average, so the capital ever reaches n times
-// the deposits with probability at most 1/n (Ville's inequality). This makes no assumption about the
-// distribution, and requests within an observation may be correlated. See Shafer, "Testing by betting", and
-// Waudby-Smith and Ramdas, "Estimating means of bounded random variables by betting".
+// sequentialTest is an anytime-valid test of whether a share exceeds its expected value. It bets on each
+// observation: under the null hypothesis no strategy gains on average, so the probability that the capital
+// ever reaches n times the deposits is at most 1/n (Ville's inequality). The test makes no assumption about
+// the distribution, and requests within an observation may be correlated. See Shafer, "Testing by betting",
+// and Waudby-Smith and Ramdas, "Estimating means of bounded random variables by betting".
 type sequentialTest struct {
 	capital [len(stakes)]float64
 	reserve float64 // not yet deposited
@@ -17,7 +17,7 @@ type sequentialTest struct {
 var stakes = [...]float64{0.1, 0.4, 0.9}
 
 const (
-	// maxGain bounds what one observation can gain, so that no verdict depends on a few seconds.
+	// maxGain caps the gain from one observation, so that a few seconds cannot decide a verdict.
 	maxGain = 16
 	// maxCapital prevents an overflow.
 	maxCapital = 1e100
@@ -53,7 +53,7 @@ func (w *sequentialTest) total() float64 {
 	return sum
 }
 
-// potential returns the log gain of the largest stake for such an observation.
+// potential returns the log gain that the largest stake would make on an observation with the given share.
 func potential(share, expected float64) float64 {
 	return math.Log(max(gain(stakes[len(stakes)-1], share, expected), 1))
 }

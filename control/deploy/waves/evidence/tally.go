@@ -15,7 +15,7 @@ func (t *tally) add(more tally) {
 	}
 }
 
-// addScaled adds more, scaled by a factor.
+// addScaled adds more to t, multiplied by the given factor.
 func (t *tally) addScaled(more *tally, by float64) {
 	t.requests += by * more.requests
 	t.noResponse += by * more.noResponse
@@ -24,7 +24,7 @@ func (t *tally) addScaled(more *tally, by float64) {
 	}
 }
 
-// rate returns the share of bad requests, and 0 without requests.
+// rate returns the share of bad requests, or 0 if there are no requests.
 func (t *tally) rate(m Metric) float64 {
 	if t.requests == 0 {
 		return 0
@@ -34,15 +34,15 @@ func (t *tally) rate(m Metric) float64 {
 
 func (t *tally) good(m Metric) float64 { return max(t.requests-t.bad[m], 0) }
 
-// served returns the number of requests without a client or server error, however slow.
+// served returns the number of requests without a client or server error, regardless of latency.
 func (t *tally) served() float64 { return max(t.requests-t.bad[Errors]-t.bad[ClientErrors], 0) }
 
 func (t *tally) share(m Metric) Share {
 	return Share{Bad: uint64(min(t.bad[m], t.requests) + 0.5), Requests: uint64(t.requests + 0.5)}
 }
 
-// since returns the increase over an earlier value. Counters reset when a route is removed and added again;
-// all of c is then new.
+// since returns the increase since an earlier value. Counters reset when a route is removed and re-added, in
+// which case it returns c.
 func (c Counts) since(was Counts) Counts {
 	if c.Requests < was.Requests {
 		return c
@@ -62,8 +62,8 @@ func (c Counts) since(was Counts) Counts {
 	return d
 }
 
-// good returns the number of requests without a client or server error. Only these show the traffic
-// distribution, since a single client can cause thousands of errors on one node.
+// good returns the number of requests without a client or server error. Only good requests reflect the
+// traffic distribution, since a single client can cause thousands of errors on one node.
 func (c Counts) good() uint64 { return difference(c.Requests, c.ClientErrors+c.Errors) }
 
 // difference returns now - was, or zero if the counter has decreased.
@@ -87,7 +87,7 @@ func (c *Counts) add(more Counts) {
 	}
 }
 
-// tally converts c, counting the buckets from slow upwards as Slow.
+// tally converts c to a tally, counting latency buckets at index slow and above as Slow.
 func (c Counts) tally(slow int) tally {
 	t := tally{requests: float64(c.Requests), noResponse: float64(c.NoResponse)}
 	t.bad[Errors], t.bad[ClientErrors] = float64(c.Errors), float64(c.ClientErrors)
@@ -99,9 +99,9 @@ func (c Counts) tally(slow int) tally {
 
 const rareShare = 0.1
 
-// slowBucket returns the first slow bucket: the threshold at which a threefold slowdown, which shifts
-// requests by about one bucket, would change the slow share most. Shares below rareShare earn no credit,
-// since a node may get too few requests to show them.
+// slowBucket returns the index of the first slow bucket: the threshold at which a threefold slowdown, which
+// shifts requests by about one bucket, would change the slow share most. Shares below rareShare are rounded
+// up to it, since a node may receive too few requests to measure them.
 func (c Counts) slowBucket() int {
 	var all uint64
 	for _, n := range c.Durations {
