@@ -250,7 +250,7 @@ func Join(ctx context.Context, address, token string, m *fleetv1.JoinRequest) (*
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(credentials.NewTLS(config)),
 		grpc.WithContextDialer(dialer.Dial), grpc.WithNoProxy())
 	if err != nil {
-		return nil, fmt.Errorf("--join: %q is not an address: %w", address, err)
+		return nil, fmt.Errorf("--join: invalid address %q: %w", address, err)
 	}
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)

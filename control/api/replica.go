@@ -68,7 +68,7 @@ func (o *operator) RemoveControl(
 ) (*operatorv1.RemoveControlResponse, error) {
 	tokens, err := o.control.Membership.Remove(ctx, m.GetName())
 	if err != nil {
-		return nil, fmt.Errorf("remove a control: %w", err)
+		return nil, fmt.Errorf("remove control node: %w", err)
 	}
 	return &operatorv1.RemoveControlResponse{Tokens: tokens}, nil
 }

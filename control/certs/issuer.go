@@ -113,7 +113,7 @@ func (i *Issuer) settings() (acme.Settings, bool) {
 	if active.Bundle.Section(model.KindACME).Len() > 0 {
 		resources, err := i.o.Revisions.Resources(active)
 		if err != nil {
-			i.o.Logger.Error("cannot read the ACME settings of the active revision; certificates are not renewed", "error", err)
+			i.o.Logger.Error("cannot read the active revision's ACME settings; certificates will not be renewed", "error", err)
 			return acme.Settings{}, false
 		}
 		s = settingsOf(resources, i.o.dnsProvider)

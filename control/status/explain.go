@@ -67,7 +67,7 @@ func (q *Queries) ExplainBackend(
 ) (*operatorv1.ExplainBackendResponse, error) {
 	_, _, err := net.SplitHostPort(m.GetAddress())
 	if err != nil && !strings.HasPrefix(m.GetAddress(), "unix:/") || len(m.GetAddress()) > maxBackendAddress {
-		return nil, fmt.Errorf("%w: write a backend as host:port or unix:/path, as get backends shows it", nodes.ErrInvalidQuery)
+		return nil, fmt.Errorf("%w: a backend must be host:port or unix:/path, as shown by get backends", nodes.ErrInvalidQuery)
 	}
 	name, result, err := q.send(ctx, m.GetNode(), &fleetv1.NodeCommand{Backend: m.GetAddress()})
 	if err != nil {
@@ -142,7 +142,7 @@ func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) 
 		size += len(line) + len("\r\n")
 	}
 	if size > maxRequestHead {
-		return nil, fmt.Errorf("%w: it is longer than the %d bytes that nodes accept", nodes.ErrInvalidQuery, maxRequestHead)
+		return nil, fmt.Errorf("%w: headers are longer than the %d bytes that nodes accept", nodes.ErrInvalidQuery, maxRequestHead)
 	}
 	head := []byte(strings.Join(lines, "\r\n") + "\r\n\r\n")
 	return &fleetv1.NodeCommand{Head: head, Tls: scheme == "https", Port: portOf(m.GetUrl())}, nil

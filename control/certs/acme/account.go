@@ -95,7 +95,7 @@ func (j *job) checkAccount(ctx context.Context, account rfc8555.Account, cause e
 	case err == nil && (current.Status == rfc8555.StatusValid || current.Status == ""):
 		return cause
 	case problemType(err) == rfc8555.ProblemTypeAccountDoesNotExist:
-		j.options.Logger.Warn("the CA no longer knows the ACME account; registering it again", "ca", j.ca.Directory)
+		j.options.Logger.Warn("the CA no longer recognizes the ACME account; registering it again", "ca", j.ca.Directory)
 		m.Url = ""
 		err = stored.write(ctx, m)
 	case err != nil && problemType(err) != rfc8555.ProblemTypeUnauthorized:

@@ -250,7 +250,7 @@ func (c *leaderClient) proposeIncoming() {
 	b, err := in.delta.Apply(base)
 	if err == nil {
 		if want, parseErr := bundle.ParseDigest(in.head.GetRelease().GetDigest()); parseErr != nil || b.Digest() != want {
-			err = errors.New("its digest does not match")
+			err = errors.New("digest mismatch")
 		}
 	}
 	if err != nil {
