@@ -64,7 +64,7 @@ var issuer = ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 
 var farFuture = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// addVoucher adds a key and a voucher to the options, unless they have them.
+// addVoucher adds a key and a voucher to the options if they are unset.
 func addVoucher(t *testing.T, o *Options) {
 	t.Helper()
 	if o.Issuers == nil {

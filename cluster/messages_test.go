@@ -110,7 +110,8 @@ func TestMessagesOfSameLengthAllArrive(t *testing.T) {
 	})
 }
 
-// n3 joins after n2's message has spread. It gets the message from n1, with its age, and verifies n2's signature.
+// n3 joins after n2's message has spread. It receives the message and its age from n1, and verifies n2's
+// signature.
 func TestLaterMemberGetsMessagesByExchange(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		passing, box := newReceiver(), newReceiver()

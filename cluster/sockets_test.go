@@ -179,7 +179,7 @@ func TestNewValidatesOptions(t *testing.T) {
 	}
 }
 
-// TestOthersDoNotNoticeAReplacement starts a member again with its address, as a new process does.
+// TestOthersDoNotNoticeAReplacement restarts a member at the same address, as a replacement process does.
 func TestOthersDoNotNoticeAReplacement(t *testing.T) {
 	a := startWithSockets(t, socketOptions(t, "a"))
 	options := socketOptions(t, "b")

@@ -192,7 +192,7 @@ func TestIssuerOfVouchersIsReplaced(t *testing.T) {
 		for _, m := range []*Cluster{a, b} {
 			set(m, false, next)
 		}
-		for range 60 { // n2 must not be lost for a moment
+		for range 60 { // n2 must stay listed throughout
 			time.Sleep(time.Second)
 			if !strings.Contains(view(a), "n2 alive") {
 				t.Fatalf("n1 sees %s", view(a))
@@ -229,7 +229,7 @@ func TestMemberWithExpiredVoucherIsRemoved(t *testing.T) {
 	})
 }
 
-// signedMessage returns a message in the name of o, signed with the key of signer.
+// signedMessage returns a message that claims origin o and is signed by signer.
 func signedMessage(t *testing.T, o Origin, sequence uint64, signer *Cluster) []byte {
 	t.Helper()
 	unsigned := state.Message{Origin: o, Sequence: sequence, Topic: TopicHealth, Payload: []byte("forged")}.EncodeUnsigned()
@@ -294,7 +294,7 @@ func TestReplayedMessageIsIgnoredAndKeepsItsAge(t *testing.T) {
 	})
 }
 
-// A member with a voucher cannot forge messages of another member in a full exchange. The attempt costs one
+// A member with a voucher cannot forge another member's messages in a full exchange. The attempt costs one
 // verification.
 func TestForgedMessagesInExchangeAreCounted(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {

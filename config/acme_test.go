@@ -138,7 +138,7 @@ ssl: {enabled: true, acme: {challenge: tls-alpn-01}}
 	}
 }
 
-// pyservectl uploads the files that a first parse, without any files, asks for.
+// pyservectl uploads the files requested by an initial parse without files.
 func TestACMEAsksForAllFilesAtOnce(t *testing.T) {
 	var asked []string
 	document := "server:\n  reverse_proxy: [{path: /, hosts: [a.example.com]}]\nssl:\n  enabled: true\n  acme:\n    ca_file: ca.pem\n    challenge: dns-01\n" +

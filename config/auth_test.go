@@ -18,7 +18,7 @@ const (
 	ed25519Set = `{"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "1", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}`
 )
 
-// accessFiles are those that the documents of these tests and the reference name.
+// accessFiles returns the files used by the configs in these tests and in the reference.
 func accessFiles() map[string][]byte {
 	return map[string][]byte{
 		"./htpasswd": []byte(usersFile), "./keys": []byte(keysFile), "./jwks.json": []byte(ed25519Set),
@@ -143,7 +143,7 @@ func TestAccessByDefault(t *testing.T) {
 	}
 }
 
-// An operator can apply a document without its files, and never gets them.
+// An operator can apply a config without its files, and never receives their contents.
 func TestStoredAccessFiles(t *testing.T) {
 	made := mustParse(t, accessDocument, accessFiles())
 	stored := StoredFiles([]byte(accessDocument), made)

@@ -23,15 +23,16 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// corpusDir has configs, the files that they name, and what each release made of them. See its README.md.
+// corpusDir holds configs, the files they reference, and each release's results. See its README.md.
 const corpusDir = "testdata/corpus"
 
-// refused is the recorded result of a config that a release did not accept. Other results are bundle digests.
+// refused is the recorded result for a config that a release rejected. Other results are bundle digests.
 const refused = "refused"
 
 type corpusCase struct {
 	Name, Config string
-	// exception is why the case departs from the releases: "access", "start" or "changed". Empty for most cases.
+	// exception is the reason the case differs from the releases: "access", "start" or "changed". It is
+	// usually empty.
 	exception string
 }
 
@@ -102,7 +103,7 @@ func TestConfigsOfReleasesKeepTheirMeaning(t *testing.T) {
 	}
 	for _, one := range c.Cases {
 		t.Run(one.Name, func(t *testing.T) {
-			var version, want string // of the latest release that accepted the config
+			var version, want string // from the latest release that accepted the config
 			for _, r := range releases {
 				switch result := records[r.Version][one.Name]; result {
 				case "":
@@ -123,7 +124,7 @@ func TestConfigsOfReleasesKeepTheirMeaning(t *testing.T) {
 	}
 }
 
-// check compares the current result for a config with the digest that a release made of it.
+// check compares the current result for a config with the digest recorded for a release.
 func (c corpus) check(t *testing.T, one corpusCase, version, want string) {
 	resources, problems := config.Parse([]byte(one.Config), c.file)
 	switch one.exception {
@@ -156,8 +157,8 @@ func (c corpus) check(t *testing.T, one corpusCase, version, want string) {
 	}
 }
 
-// asInFirstRelease undoes the changes of 0.2.0 that affect any config: the default of server.host, and hashes
-// instead of the values of conditions in route names.
+// asInFirstRelease undoes the 0.2.0 changes that affect any config: the server.host default, and hashed
+// condition values in route names.
 func asInFirstRelease(r *model.Resources) {
 	r.Listener.Host = cmp.Or(r.Listener.Host, "0.0.0.0")
 	for name, route := range maps.Clone(r.Routes) {

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/config/diff"
 )
 
-// Each pair of documents means the same: one writes defaults, the other writes every option in its route.
+// The configs in each pair are equivalent: one uses defaults, the other sets every option in its route.
 func TestDefaultsMeanWhatRoutesWouldWrite(t *testing.T) {
 	for name, c := range map[string]struct{ defaults, routes, written string }{
 		"an option":              {"preserve_host: true", "{path: /a}", "{path: /a, preserve_host: true}"},

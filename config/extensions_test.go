@@ -12,13 +12,13 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// routing returns a document with the locations of one extension, which begin at line 5.
+// routing returns a config with one extension whose locations start at line 5.
 func routing(locations string) string {
 	return "extensions:\n  - type: routing\n    config:\n      regex_locations:\n        " +
 		strings.ReplaceAll(strings.TrimSpace(locations), "\n", "\n        ") + "\n"
 }
 
-// onlyRoute returns the name, route and backends of a document with one route.
+// onlyRoute returns the name, route and backends of a config with one route.
 func onlyRoute(t *testing.T, document string) (string, *resourcev1.Route, []string) {
 	t.Helper()
 	r := mustParse(t, document, nil)
@@ -33,7 +33,7 @@ func onlyRoute(t *testing.T, document string) (string, *resourcev1.Route, []stri
 	return "", nil, nil
 }
 
-// byOrder returns the names of the routes in the order in which nodes try them.
+// byOrder returns the route names in matching order.
 func byOrder(r *model.Resources) []string {
 	all := names(r.Routes)
 	slices.SortStableFunc(all, func(a, b string) int { return cmp.Compare(r.Routes[a].Order, r.Routes[b].Order) })
@@ -247,7 +247,7 @@ func TestLocationsBesideRoutes(t *testing.T) {
 	}
 }
 
-// PyServe tries locations before server.reverse_proxy, but nodes match prefixes before expressions.
+// PyServe tries locations before server.reverse_proxy, but nodes match prefixes before regexes.
 func TestRoutesFollowLocations(t *testing.T) {
 	const routes = "server: {reverse_proxy: [{path: /}, {path: /api/v1, host: a}, {path: /web}]}\n"
 	for _, c := range []struct {

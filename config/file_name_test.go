@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// fileKeys returns the paths of all keys in the schema that take the name of a file.
+// fileKeys returns the paths of all schema keys that take a file name.
 func fileKeys(t *testing.T) (paths []string) {
 	var schema map[string]any
 	if err := json.Unmarshal(Schema(), &schema); err != nil {

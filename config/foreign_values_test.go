@@ -52,7 +52,7 @@ func TestEscapesOfJSON(t *testing.T) {
 	}
 }
 
-// yaml.v3 ends a line, and thus a comment, at characters where editors do not.
+// yaml.v3 treats some characters as line breaks that editors do not, which ends a comment early.
 func TestLineSeparatorsOfUnicode(t *testing.T) {
 	document := "server:\n  port: 80 # plain\u2028  host: a\n  reverse_proxy: [{}]\n"
 	wantProblems(t, document, nil, "2: warning: invisible line separator (U+2028) in this line: delete it")
@@ -99,7 +99,7 @@ func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
 	mustParse(t, routeEntry(`path: /odata/$metadata`), nil)
 }
 
-// Quotation marks can belong to a text, such as that of a page. Most come from a word processor.
+// Smart quotes may be intentional, as in a page body, but most come from a word processor.
 func TestTextInSmartQuotes(t *testing.T) {
 	const warning = `: keeps its smart quotes: write plain ones (") if they are not part of the text`
 	for written, at := range map[string]string{

@@ -21,7 +21,7 @@ import (
 // today is the current time in all tests.
 var today = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 
-// memory returns files from a map.
+// memory returns a Files backed by a map.
 func memory(files map[string][]byte) Files {
 	return func(name string) ([]byte, error) {
 		data, ok := files[name]
@@ -32,7 +32,7 @@ func memory(files map[string][]byte) Files {
 	}
 }
 
-// mustParse returns the resources of a valid document.
+// mustParse returns the resources of a valid config.
 func mustParse(t *testing.T, document string, files map[string][]byte) *model.Resources {
 	t.Helper()
 	resources, problems := parse([]byte(document), memory(files), today)
@@ -42,7 +42,7 @@ func mustParse(t *testing.T, document string, files map[string][]byte) *model.Re
 	return resources
 }
 
-// wantProblems compares all problems of a document, one per line. A document with errors must have no resources.
+// wantProblems compares all problems of a config, one per line. A config with errors must have no resources.
 func wantProblems(t *testing.T, document string, files map[string][]byte, want ...string) {
 	t.Helper()
 	resources, problems := parse([]byte(document), memory(files), today)
@@ -86,7 +86,7 @@ func newAuthority(t *testing.T) *authority {
 	return a
 }
 
-// sign completes and signs a template. The first certificate of an authority is self-signed.
+// sign completes and signs a template. A CA's first certificate is self-signed.
 func (a *authority) sign(template *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey) {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -119,7 +119,7 @@ func (a *authority) pair(notAfter time.Time) (chain, key []byte) {
 	return a.complete(&x509.Certificate{NotAfter: notAfter, DNSNames: []string{"localhost"}})
 }
 
-// pairFor is pair for other names.
+// pairFor is like pair but for the given names.
 func (a *authority) pairFor(names ...string) (chain, key []byte) {
 	a.t.Helper()
 	return a.complete(&x509.Certificate{NotAfter: today.AddDate(1, 0, 0), DNSNames: names})
@@ -140,7 +140,7 @@ func inPEM(certificate *x509.Certificate) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})
 }
 
-// sslFiles returns the files that the tests' documents name.
+// sslFiles returns the files referenced by the test configs.
 func sslFiles(t *testing.T) map[string][]byte {
 	t.Helper()
 	a := newAuthority(t)
@@ -157,7 +157,7 @@ func names[V any](m map[string]V) []string {
 	return out
 }
 
-// routeEntry returns a document with one route, whose lines begin at line 3.
+// routeEntry returns a config with one route, which starts at line 3.
 func routeEntry(lines string) string {
 	return "server:\n  reverse_proxy:\n    - " + strings.ReplaceAll(strings.TrimSpace(lines), "\n", "\n      ") + "\n"
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// simpleRoutes returns a document with n routes of one backend each.
+// simpleRoutes returns a config with n routes of one backend each.
 func simpleRoutes(n int) []byte {
 	var document strings.Builder
 	document.WriteString("server:\n  reverse_proxy:\n")
@@ -19,7 +19,7 @@ func simpleRoutes(n int) []byte {
 	return []byte(document.String())
 }
 
-// wantOneProblem is for documents that are too large to print.
+// wantOneProblem is for configs that are too large to print.
 func wantOneProblem(t *testing.T, document []byte, files map[string][]byte, ending string) {
 	t.Helper()
 	_, problems := parse(document, memory(files), today)

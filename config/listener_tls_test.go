@@ -24,7 +24,8 @@ func TestTLSSettings(t *testing.T) {
 	}
 }
 
-// A backend that trusts the header must not get it from clients because client certificates are off for a while.
+// A backend that trusts the header must not receive it from clients while client certificates are temporarily
+// disabled.
 func TestSubjectHeaderIsReservedWithoutClientCertificates(t *testing.T) {
 	files := sslFiles(t)
 	off := strings.Replace(sslDocument, "enabled: true", "enabled: false", 1)

@@ -48,7 +48,7 @@ ssl: {enabled: true, cert_file: a.pem, key_file: a.key}
 	}
 }
 
-// A certificate can be for a further listener only.
+// A certificate may be used only by an additional listener.
 func TestOnlyAFurtherListenerHasTLS(t *testing.T) {
 	files := make(map[string][]byte)
 	files["a.pem"], files["a.key"] = newAuthority(t).pair(today.AddDate(1, 0, 0))

@@ -69,7 +69,7 @@ func TestResponseOnlyHeaders(t *testing.T) {
 		`5: extensions[0].config.regex_locations."/a".headers[0]: warning: is sent to the backend: write cache_control to set it in the response`)
 }
 
-// Most nginx configurations contain these fields, which nodes set by themselves.
+// Most nginx configs set these headers, which nodes add automatically.
 func TestUsualHeadersOfNginx(t *testing.T) {
 	lines := []string{
 		"Host: $http_host", "X-Real-IP: $remote_addr", "X-Forwarded-For: $proxy_add_x_forwarded_for", "X-Forwarded-Proto: $scheme",

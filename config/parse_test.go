@@ -215,7 +215,7 @@ func TestBooleansOfYAML11(t *testing.T) {
 	}
 }
 
-// Such a document would take down the whole site.
+// Such a config would take down the whole site.
 func TestDocumentWithoutRoutes(t *testing.T) {
 	const traefik = "http:\n  routers:\n    api: {rule: \"PathPrefix(`/api`)\", service: api}\n"
 	const none = "the config has no route, so every request would get 404: "

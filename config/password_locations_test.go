@@ -20,7 +20,7 @@ const (
 	ann      = "{/docs.html: " + annsAuth + "}"
 )
 
-// protected returns the routes that ask for a password, sorted.
+// protected returns the password-protected routes, sorted.
 func protected(r *model.Resources) string {
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {

@@ -18,7 +18,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// TestPiecesMeanTheSame parses the documents of the repository as a whole and with each route as a piece of its own.
+// TestPiecesMeanTheSame parses the repository's configs both whole and with each route as a separate piece.
 func TestPiecesMeanTheSame(t *testing.T) {
 	inPieces := 0
 	for _, document := range repositoryDocuments(t) {
@@ -46,8 +46,8 @@ func TestPiecesMeanTheSame(t *testing.T) {
 	}
 }
 
-// repositoryDocuments returns the texts in files and tests that may be documents. Lists in brackets come once more with a line for
-// each item.
+// repositoryDocuments returns the strings in files and tests that may be configs. Configs with flow-style
+// lists are also returned in block style.
 func repositoryDocuments(t *testing.T) (all []string) {
 	add := func(text string) {
 		if !strings.Contains(text, "reverse_proxy") {
@@ -103,7 +103,7 @@ func repositoryDocuments(t *testing.T) (all []string) {
 	return all
 }
 
-// inLines writes mappings and lists without brackets.
+// inLines converts mappings and lists to block style.
 func inLines(node *yaml.Node) {
 	node.Style &^= yaml.FlowStyle
 	for _, child := range node.Content {

@@ -28,7 +28,7 @@ const (
 
 var update = flag.Bool("update", false, "write the tables of "+reference+" anew from the sections")
 
-// table writes what a section declares as the reference shows it.
+// table formats a section's keys as they appear in the reference.
 func table[D syntax.Decoder, T any](t *testing.T, s section[D, T]) string {
 	checkBounds(t, s)
 	var b strings.Builder
@@ -48,7 +48,7 @@ func table[D syntax.Decoder, T any](t *testing.T, s section[D, T]) string {
 
 var bounds = regexp.MustCompile(`^(?:number|time)[a-z ]*, (\d+)([a-z]*) to (\d+)([a-z]*)(?:, or 0s)?$`)
 
-// checkBounds reads the bounds that the reference states for a key, and the values next to them.
+// checkBounds parses a key's documented bounds and the adjacent values.
 func checkBounds[D syntax.Decoder, T any](t *testing.T, s section[D, T]) {
 	t.Helper()
 	for _, k := range s.Keys {
@@ -77,7 +77,8 @@ func checkBounds[D syntax.Decoder, T any](t *testing.T, s section[D, T]) {
 	}
 }
 
-// keysThat lists the keys of a section with some use, but those that are read to see what they restrict.
+// keysThat lists a section's keys with the given use, except those that are parsed to detect access
+// restrictions.
 func keysThat[D syntax.Decoder, T any](s section[D, T], use syntax.Use) string {
 	var words []string
 	for _, k := range s.Keys {
@@ -88,7 +89,7 @@ func keysThat[D syntax.Decoder, T any](s section[D, T], use syntax.Use) string {
 	return strings.Join(words, ", ") + "\n"
 }
 
-// TestReferenceIsWhatTheSectionsDeclare compares the generated parts of the reference, which stand between comments.
+// TestReferenceIsWhatTheSectionsDeclare checks the generated parts of the reference, which are delimited by comments.
 func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 	parts := map[string]string{
 		"document":        table(t, documentSection),

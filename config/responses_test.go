@@ -151,7 +151,7 @@ func TestDefaultErrorPagesAreForRequestsWithoutARoute(t *testing.T) {
 	if stored := StoredFiles([]byte(document), made); !IsStored(stored, "a.html") {
 		t.Errorf("the stored files are %q", stored)
 	}
-	// Nothing else changes the listener: its digest would differ from that of the same document before.
+	// Nothing else may change the listener, or an unchanged config would get a new digest.
 	for _, document := range []string{
 		"server: {reverse_proxy: [{path: /a, host: b, error_pages: {404: a.html}}]}",
 		"server: {defaults: {error_pages: off}, reverse_proxy: [{path: /a, host: b}]}",

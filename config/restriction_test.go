@@ -65,7 +65,7 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 			t.Errorf("%s is accepted where it runs already", written)
 		}
 	}
-	for written, want := range map[string]string{ // every version refuses them as unknown keys
+	for written, want := range map[string]string{ // every version rejects them as unknown keys
 		"ip_filtering: {whitelist: [192.0.2.1]}":            "ip_filtering: " + noAddressRules,
 		"extensions: [{type: routing, config: {acl: [a]}}]": "extensions[0].config.acl: " + noSuchRule,
 	} {
@@ -73,7 +73,7 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 	}
 	for _, written := range []string{
 		"http: {allow_directory_listing: true, author: a, ips: [], auth: {enabled: false, password: a}}",
-		"extensions: [{type: monitoring, config: {metrics: {auth: {password: a}}}}]", // protects a page that nodes do not have
+		"extensions: [{type: monitoring, config: {metrics: {auth: {password: a}}}}]", // protects a page that nodes do not serve
 		"extensions: [{type: caching, config: {rules: {'~^/api/': 300}}}]",
 	} {
 		if _, problems := parse([]byte(route+written), nil, today); problems.HasErrors() {
@@ -101,7 +101,7 @@ func TestSettingsWithoutAccessRestrictions(t *testing.T) {
 	}
 }
 
-// An operator needs the stored certificates to apply the document without the rejected settings.
+// An operator needs the stored certificates to apply the config without the rejected settings.
 func TestStoredFilesOfADocumentWithRestrictions(t *testing.T) {
 	files := storedSample(t)
 	made := mustParse(t, storedDocument, files)
@@ -111,7 +111,7 @@ func TestStoredFilesOfADocumentWithRestrictions(t *testing.T) {
 	}
 }
 
-// Version 0.1.0 applied such documents without the restriction. Applied again, they have it.
+// Version 0.1.0 applied such configs without the restriction. Reapplying them enforces it.
 func TestRestrictionsOfDocumentsThatVersion1Applied(t *testing.T) {
 	for _, document := range []string{
 		extension("security", "{ip_filtering: {whitelist: [10.0.0.0/8]}}"),
@@ -134,13 +134,13 @@ func TestRestrictionsOfDocumentsThatVersion1Applied(t *testing.T) {
 	}
 }
 
-// A policy of one route says nothing about the others.
+// One route's policy does not cover the other routes.
 func TestMissingRestrictionsAreThoseOfEachRoute(t *testing.T) {
 	const limited = "extensions: [{type: security, config: {rate_limiting: {requests_per_minute: 5}}}]"
 	const filtered = "extensions: [{type: security, config: {ip_filtering: {whitelist: [10.0.0.0/8]}}}]"
 	for _, c := range []struct {
 		routes, settings string
-		missing          bool // from the routes as 0.1.0 made them, without the settings
+		missing          bool // from the routes as 0.1.0 built them, without the settings
 	}{
 		{"[{path: /a, rate_limit: {requests: 1}}, {path: /b}]", limited, true},
 		{"[{path: /a, rate_limit: {requests: 1}}, {path: /b, rate_limit: off}]", limited, false},
@@ -157,7 +157,7 @@ func TestMissingRestrictionsAreThoseOfEachRoute(t *testing.T) {
 	}
 }
 
-// Messages of package legacy.
+// Messages from package legacy.
 const (
 	noFiles        = "nodes do not serve files: write proxy_pass with the address of a web server"
 	noAddressRules = "the cluster does not use this setting: write ip: {allow: […], deny: […]} below server.defaults, or in its routes, and delete this"

@@ -26,7 +26,7 @@ func TestRetries(t *testing.T) {
 		"{on: }":           defaultRetries(),
 		"{attempts: 0}":    {ConnectFailure: true, Statuses: []uint32{502, 503, 504}, BudgetPercent: 20},
 		"{on: [503, 429]}": {Attempts: 2, Statuses: []uint32{429, 503}, BudgetPercent: 20},
-		"{true: [503]}":    {Attempts: 2, Statuses: []uint32{503}, BudgetPercent: 20}, // as YAML 1.1 programs write on
+		"{true: [503]}":    {Attempts: 2, Statuses: []uint32{503}, BudgetPercent: 20}, // YAML 1.1 tools write the key on as true
 		`{"true": [503]}`:  {Attempts: 2, Statuses: []uint32{503}, BudgetPercent: 20},
 		"{on: [connect_failure], per_try_timeout: 0s, budget_percent: 0}": {Attempts: 2, ConnectFailure: true},
 		"{attempts: 10, on: [503, connect_failure], per_try_timeout: 5s, budget_percent: 1000}": {

@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// only returns the single route of a document.
+// only returns the single route of a config.
 func only(t *testing.T, document string) *resourcev1.Route {
 	t.Helper()
 	for _, route := range mustParse(t, document, nil).Routes {
@@ -231,7 +231,7 @@ func TestDiffOfRoutesWithResponses(t *testing.T) {
 	}
 }
 
-// FuzzTemplate checks that a parsed template formats to the same text.
+// FuzzTemplate checks that a parsed template formats back to its input.
 func FuzzTemplate(f *testing.F) {
 	for _, seed := range []string{"", "{path}", "{{", "a}b", "{{{host}}}", "{x}{y}", "{\x00}"} {
 		f.Add(seed)

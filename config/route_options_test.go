@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// optionExamples has a value for each option of a route that differs from the default.
+// optionExamples holds a non-default value for each route option.
 var optionExamples = map[string]string{
 	"strip_path":        "false",
 	"preserve_host":     "true",

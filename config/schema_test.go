@@ -55,7 +55,7 @@ var compileSchema = sync.OnceValues(func() (*jsonschema.Schema, error) {
 	return c.Compile("config.schema.json")
 })
 
-// plain parses a document as an editor does.
+// plain parses a config as an editor does.
 func plain(t *testing.T, document string) any {
 	t.Helper()
 	var out any
@@ -65,7 +65,7 @@ func plain(t *testing.T, document string) any {
 	return withTextKeys(out)
 }
 
-// withTextKeys converts the keys of mappings such as {404: a.html} to text, as JSON has them.
+// withTextKeys converts the keys of mappings such as {404: a.html} to strings, as JSON requires.
 func withTextKeys(v any) any {
 	switch v := v.(type) {
 	case []any:
@@ -86,7 +86,7 @@ func withTextKeys(v any) any {
 	return v
 }
 
-// examples returns the YAML blocks of pages.
+// examples returns the YAML blocks in the given pages.
 func examples(t *testing.T, pages ...string) []string {
 	t.Helper()
 	var out []string
@@ -136,7 +136,7 @@ func TestSchemaAcceptsValidDocuments(t *testing.T) {
 	}
 }
 
-// structural returns the first error that is not about a missing file. The documents here have no files.
+// structural returns the first error that is not about a missing file. The configs here have no files.
 func structural(problems Problems) string {
 	for _, p := range problems {
 		if !p.Warning && !strings.Contains(p.Message, "cannot be read") {
@@ -182,7 +182,7 @@ func TestSchemaRejectsStructuralErrors(t *testing.T) {
 	}
 }
 
-// TestEverySupportedKeyHasAnExample looks for each key of the schema in the examples of the reference.
+// TestEverySupportedKeyHasAnExample checks that each schema key appears in an example in the reference.
 func TestEverySupportedKeyHasAnExample(t *testing.T) {
 	var schema map[string]any
 	if err := yaml.Unmarshal(Schema(), &schema); err != nil {
@@ -202,7 +202,7 @@ func TestEverySupportedKeyHasAnExample(t *testing.T) {
 	}
 }
 
-// alternatives returns a shape and the shapes of its anyOf.
+// alternatives returns a schema and its anyOf alternatives.
 func alternatives(of any) []map[string]any {
 	one, ok := of.(map[string]any)
 	if !ok {
@@ -217,13 +217,13 @@ func alternatives(of any) []map[string]any {
 	return all
 }
 
-// properties calls found with the path of every key in a shape, except for unused keys.
+// properties calls found with the path of every key in a schema, except unused keys.
 func properties(of any, path string, found func(path string)) {
 	for _, s := range alternatives(of) {
 		keys, _ := s["properties"].(map[string]any)
 		for name, inner := range keys {
 			_, unused := inner.(map[string]any)["deprecationMessage"]
-			_, elsewhere := inner.(map[string]any)["$ref"] // an option of routes has its example there
+			_, elsewhere := inner.(map[string]any)["$ref"] // route options have their examples under routes
 			if !unused && !elsewhere {
 				found(path + "." + name)
 				properties(inner, path+"."+name, found)
@@ -234,7 +234,7 @@ func properties(of any, path string, found func(path string)) {
 	}
 }
 
-// used calls found with the path of every key of the shape that a value has.
+// used calls found with the path of every schema key that is set in v.
 func used(of, v any, path string, found func(path string)) {
 	for _, s := range alternatives(of) {
 		switch v := v.(type) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// secretFiles are files that people name by mistake. The hidden parts are in «».
+// secretFiles are files that users might reference by mistake. The secret parts are enclosed in «».
 var secretFiles = map[string]string{
 	"token":              "«pst1.3f2a9c01b7de.Zm9vYmFy»\n",
 	"key in base64":      "«q83vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWeJA=»\n",

@@ -76,7 +76,7 @@ func TestLiteralCredentialCausesAWarning(t *testing.T) {
 	wantProblems(t, routeEntry("request_headers: {set: {X-Api-Key: '{query}', Accept: a}}"), nil)
 }
 
-// A secret must be hidden in the resources that are decoded from a bundle, too.
+// Secrets must also be hidden in resources decoded from a bundle.
 func TestDiffHidesSecrets(t *testing.T) {
 	old, next := mustParse(t, secretDocument, secretFilesOf("Bearer old")), mustParse(t, secretDocument, secretFilesOf("Bearer new"))
 	literal := mustParse(t, strings.Replace(secretDocument, "{file: token}", "Bearer open", 1), secretFilesOf(""))
@@ -133,7 +133,7 @@ func TestStoredFilesHaveTheSecrets(t *testing.T) {
 	}
 }
 
-// Anyone who may apply a document could read the key of the site otherwise.
+// Otherwise anyone allowed to apply a config could read the site's private key.
 func TestStoredKeyIsNoText(t *testing.T) {
 	const document = "server:\n  reverse_proxy: [{path: /, respond: {body: {file: ./ssl/key.pem}}}]\n"
 	files := sslFiles(t)

@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// The texts of health_check and tls are written by hand, since several keys depend on each other. So a key that the diff does not know
-// must fail a test.
+// The health_check and tls diffs are hand-written because several keys depend on each other, so a test must
+// catch any key they miss.
 func TestDiffNamesEachKeyOfHealthCheckAndTLS(t *testing.T) {
 	files := sslFiles(t)
 	base := func(extra string) *model.Resources {

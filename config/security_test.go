@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// limits describes the rate limit of each route: requests in a minute and burst.
+// limits describes each route's rate limit: requests per minute and burst.
 func limits(r *model.Resources) map[string]string {
 	out := make(map[string]string)
 	for name, route := range r.Routes {
@@ -55,7 +55,7 @@ func TestRateLimitingOfPyServe(t *testing.T) {
 		"2: extensions[0].config.rate_limiting.request_per_minute: unknown key: did you mean requests_per_minute?")
 }
 
-// A rule for a part of a route's paths does not change what the backend gets.
+// A rule for a subset of a route's paths does not change the forwarded path.
 func TestPartOfARouteForwardsTheSamePath(t *testing.T) {
 	const rule = "{rate_limiting: {rules: {/app/api: {burst: 5}}}}"
 	for routes, want := range map[string]string{

@@ -32,7 +32,7 @@ func storedSample(t *testing.T) map[string][]byte {
 	return files
 }
 
-// An operator can apply the document that control returns without having its keys.
+// An operator can apply the config returned by the control node without having its private keys.
 func TestStoredFilesMakeTheSameResources(t *testing.T) {
 	files := storedSample(t)
 	made := mustParse(t, storedDocument, files)
@@ -87,7 +87,7 @@ func TestStoredFileIsUsedWithAWarning(t *testing.T) {
 	}
 }
 
-// Without the content of its files, the rest of a document is still checked.
+// The rest of a config is validated even if its files are unavailable.
 func TestDocumentWithoutFileContentIsChecked(t *testing.T) {
 	elsewhere := func(string) ([]byte, error) { return nil, ErrStored }
 	if r, problems := parse([]byte(storedDocument), elsewhere, today); r == nil || problems.HasErrors() {

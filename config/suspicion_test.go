@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// wantWarning checks that a config is valid, and that its problems contain a text. "" means no problems.
+// wantWarning checks that a config is valid and that its problems contain want. An empty want means no
+// problems.
 func wantWarning(t *testing.T, document, want string) {
 	t.Helper()
 	resources, problems := parse([]byte(document), memory(nil), today)
@@ -36,7 +37,7 @@ func TestSuspectedMistakesAreWarnings(t *testing.T) {
 	}
 }
 
-// If such a route misses its requests, another route serves them without the restriction.
+// If such a route fails to match its requests, another route serves them without the restriction.
 func TestSuspectedMistakesInRestrictedRoutesAreErrors(t *testing.T) {
 	const ip = "ip: {allow: [10.0.0.1]}"
 	for _, routes := range []string{

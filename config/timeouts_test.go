@@ -47,7 +47,7 @@ func TestDefaultTimeoutsAreThoseOfTheContract(t *testing.T) {
 	}
 }
 
-// A digest is over the bytes of resources, so that it is not enough that both mean the same.
+// The digest covers the encoded resources, so semantic equivalence is not enough.
 func TestTimeoutsWrittenAsTheirDefaultsAreThoseLeftOut(t *testing.T) {
 	left := mustParse(t, routeEntry("{}"), nil).Routes["/"]
 	for _, written := range []string{

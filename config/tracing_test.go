@@ -56,7 +56,7 @@ func TestTracingProblems(t *testing.T) {
 	}
 }
 
-// The key of a collector is neither shown in a diff, nor needed to apply the active document again.
+// A collector's key is neither shown in a diff nor needed to reapply the active config.
 func TestKeyOfTheCollectorIsSecret(t *testing.T) {
 	document := tracingDocument(`{endpoint: "https://c", ca_file: ca.pem, headers: {Authorization: {file: key}}}`)
 	files := map[string][]byte{"key": []byte("s3cret {1}"), "ca.pem": storedSample(t)["ca.pem"]}

@@ -106,9 +106,9 @@ func BenchmarkEachBackendOf100000(b *testing.B) {
 	}
 }
 
-// BenchmarkRequestsDuringApply reports the latency of 1000 requests a second over one connection, while the
-// node applies bundles of 100,000 routes without a pause, and while it applies nothing. The client shares the
-// processors with the node, so other load on the machine changes the result.
+// BenchmarkRequestsDuringApply reports the latency of 1000 requests per second over one connection, both
+// while the node continuously applies 100,000-route bundles and while it applies nothing. The client shares
+// the CPUs with the node, so other load affects the result.
 func BenchmarkRequestsDuringApply(b *testing.B) {
 	live := textBackend(b, "x")
 	from := manyRoutes{30_000, 30_001, live}

@@ -48,7 +48,7 @@ func TestBackendAddedByAnApplyHasASlowStart(t *testing.T) {
 	if a.requests.Load() < 18 {
 		t.Errorf("%d requests for the first backend, %d for the added one", a.requests.Load(), b.requests.Load())
 	}
-	apply(t, n, 3, slowStartRoute(b)) // a backend without others gets all requests
+	apply(t, n, 3, slowStartRoute(b)) // a sole backend gets all requests
 	before := b.requests.Load()
 	for range 5 {
 		get(t, n)
@@ -58,7 +58,8 @@ func TestBackendAddedByAnApplyHasASlowStart(t *testing.T) {
 	}
 }
 
-// Config cannot import node/upstream/balance, so this compares what both declare for each policy.
+// Package config cannot import node/upstream/balance, so this test compares their declarations of each
+// policy.
 func TestConfigKnowsEveryBalancingPolicy(t *testing.T) {
 	for number, name := range resourcev1.BalancingPolicy_name {
 		if number == 0 {

@@ -80,7 +80,7 @@ func TestPoolIsReleasedWithItsLastGeneration(t *testing.T) {
 // somePorts generates ports of backends that get no requests.
 var somePorts = rapid.SliceOfN(rapid.Uint32Range(1, 4), 0, 3)
 
-// someBuild generates routes from few hosts and paths, so that two builds have many in common.
+// someBuild generates routes from a few hosts and paths, so that two builds overlap.
 func someBuild(t *rapid.T) *nodetest.Build {
 	b := nodetest.NewBuild()
 	for range rapid.IntRange(0, 12).Draw(t, "routes") {

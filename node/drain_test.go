@@ -105,7 +105,7 @@ func TestUndrainKeepsTheRemainingTunnels(t *testing.T) {
 	}
 }
 
-// If the other nodes have no capacity, the drain closes no tunnel before its last tenth.
+// If the other nodes have no capacity, the drain closes tunnels only in the last tenth of its timeout.
 func TestDrainWaitsForTheCapacityOfOtherNodes(t *testing.T) {
 	t.Parallel()
 	checked := make(chan struct{}, 1)
@@ -228,7 +228,7 @@ func stopServesNewConnections(t *testing.T, n *Node, beforeStop func(*Node)) {
 		}
 	}
 	cancel()
-	<-stopped // with an error if the node has not noticed the end of the last connection yet
+	<-stopped // with an error if the node has not yet noticed that the last connection closed
 }
 
 func TestStopWithoutClientsSkipsTheShutdownDelay(t *testing.T) {

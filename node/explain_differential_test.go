@@ -39,7 +39,7 @@ server:
     - {path: /moved, redirect: {to: "https://{host}/new"}}
 `
 
-// reached is the status of the backend, which the proxy never generates.
+// reached is the backend's status code, which the proxy never generates.
 const reached = 299
 
 func startExplainedNode(t *testing.T) *Node {

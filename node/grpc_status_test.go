@@ -148,7 +148,7 @@ func TestGRPCInterrupted(t *testing.T) {
 	}
 }
 
-// silentCalls reports when a call begins and ends.
+// silentCalls reports when a call starts and ends.
 type silentCalls struct {
 	grpc_testing.UnimplementedTestServiceServer
 	begun, ended chan<- struct{}

@@ -28,7 +28,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// calls is a gRPC service that returns what it receives.
+// calls is a gRPC echo service.
 type calls struct {
 	grpc_testing.UnimplementedTestServiceServer
 	received, connections atomic.Int64
@@ -76,7 +76,7 @@ func (l countingListener) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-// grpcBackend serves calls on a port, or on a free one if it is 0. stop ends the server gracefully.
+// grpcBackend serves calls on port, or on a free port if it is 0. stop stops the server gracefully.
 func grpcBackend(t *testing.T, c *calls, port uint32, options ...grpc.ServerOption) (at uint32, stop func()) {
 	t.Helper()
 	listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))

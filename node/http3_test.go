@@ -162,8 +162,8 @@ func TestWithdrawnHTTP3(t *testing.T) {
 	}
 }
 
-// A listener with HTTP/3 is moved to an address that contains the old one, removed, and added again, while a
-// request keeps its first socket open.
+// An HTTP/3 listener is moved to an overlapping address, removed and re-added while a request keeps its first
+// socket open.
 func TestHTTP3ListenerMoves(t *testing.T) {
 	n, authority := newNode(t, Options{}), certtest.New(t)
 	begun, finish := make(chan struct{}), make(chan struct{})

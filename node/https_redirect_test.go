@@ -63,7 +63,7 @@ func TestPlainListenerRedirectsToHTTPS(t *testing.T) {
 			t.Errorf("port %d: listener %s: %s", tt.port, result.GetListener(), result.GetReason())
 		}
 	}
-	// Only trusted proxies can claim that the client uses https. Without https_port, the port is that of the node.
+	// Only trusted proxies can claim that the client uses HTTPS. Without https_port, the node's port is used.
 	b.Listener.TrustedProxies, b.FurtherListeners[model.PlainListenerName].HttpsPort = nil, 0
 	apply(t, n, 2, b)
 	_, own, _ := strings.Cut(n.ListenAddress(), ":")

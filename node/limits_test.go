@@ -15,7 +15,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// rateLimitBuild returns a route that allows burst requests, and then one an hour.
+// rateLimitBuild returns a route that allows burst requests, then one per hour.
 func rateLimitBuild(burst uint32, ports ...uint32) *nodetest.Build {
 	b := nodetest.NewBuild().Route("/", ports...)
 	b.Routes["/"].RateLimit = &resourcev1.RateLimit{Requests: 1, Per: durationpb.New(time.Hour), Burst: burst, Key: resourcev1.RateKey_RATE_KEY_CLIENT_IP}
@@ -82,7 +82,7 @@ func TestCircuitBreakerCountsRequestsFromBeforeAnApply(t *testing.T) {
 	}
 }
 
-// A waiting request must not wait for a running one to end if the new limit allows both.
+// A queued request must not wait for an active request to finish if the new limit allows both.
 func TestApplyWithAHigherLimitAdmitsWaitingRequests(t *testing.T) {
 	n := newNode(t, Options{})
 	received, respond := make(chan bool), make(chan bool)

@@ -80,7 +80,7 @@ func TestTLSIsEnabledAndDisabledOnTheSamePort(t *testing.T) {
 	wantBody(t, "http://"+address+"/", "x /")
 }
 
-// Some clients accept an expired certificate. Without it, the node could serve none.
+// Some clients accept an expired certificate. Without it, the node could serve no clients at all.
 func TestExpiredCertificateIsServed(t *testing.T) {
 	pair := certtest.New(t).IssueUntil(t, time.Now().Add(-time.Hour), "127.0.0.1")
 	n := newNode(t, Options{})

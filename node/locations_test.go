@@ -14,8 +14,8 @@ import (
 	"github.com/pyserve/pyserve/config/bundle"
 )
 
-// pyServe finds a location in the simplest way that gives PyServe's result: exact paths, regular expressions, the two kinds of prefixes,
-// and the default, each in the order of the file.
+// pyServe is a reference implementation of PyServe's location matching: exact paths, regexes, the two kinds
+// of prefixes, then the default, each in file order.
 func pyServe(patterns []string, path string) (pattern string, ok bool) {
 	rank := func(p string) int {
 		return slices.IndexFunc([]bool{p[0] == '=', p[0] == '~', p[0] == '^', p[0] == '/', true}, func(is bool) bool { return is })

@@ -18,7 +18,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// valuesOf returns the values of a metric by the values of its labels, in the order of the labels' names.
+// valuesOf returns a metric's values keyed by label values, which are ordered by label name.
 func valuesOf(t *testing.T, registry *prometheus.Registry, name string) map[string]float64 {
 	t.Helper()
 	families, err := registry.Gather()
@@ -137,7 +137,7 @@ func TestValuesOfProxyProtocolMetric(t *testing.T) {
 	}
 	c := nodetest.Dial(t, n.ListenAddress())
 	io.WriteString(c, request)
-	if response, _ := io.ReadAll(c); len(response) > 0 { // the error is a reset, or none
+	if response, _ := io.ReadAll(c); len(response) > 0 { // the error is nil or a reset
 		t.Errorf("without a header: %q", response)
 	}
 	eventuallyReports(t, registry, "pyserve_proxy_protocol_connections_total", map[string]float64{"read": 2, "refused": 1})

@@ -14,7 +14,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// A node that uses every feature has a series of each metric. The registry checks names, help texts and labels.
+// A node that uses every feature reports every metric. The registry validates names, help strings and labels.
 func TestEveryMetricIsReported(t *testing.T) {
 	log, err := accesslog.New(accesslog.Options{Writer: io.Discard})
 	if err != nil {

@@ -37,7 +37,7 @@ func recording(t *testing.T) (uint32, chan received) {
 	return uint32(l.Addr().(*net.TCPAddr).Port), got
 }
 
-// mirrored returns resources with a route to port whose requests are copied to another one.
+// mirrored returns a route to port whose requests are mirrored to copies.
 func mirrored(port, copies uint32) *nodetest.Build {
 	b := nodetest.NewBuild().Route("/a", port)
 	for _, r := range b.Routes {

@@ -20,7 +20,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// statusBackend responds with the status that is stored in it.
+// statusBackend responds with a configurable status.
 type statusBackend struct {
 	port     uint32
 	status   atomic.Int32

@@ -19,7 +19,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// clusterLimited returns a route that all nodes together limit to burst requests, and the next one after an hour.
+// clusterRateLimitBuild returns a route with a cluster-wide limit of burst requests, then one per hour.
 func clusterRateLimitBuild(burst uint32, ports ...uint32) *nodetest.Build {
 	b := rateLimitBuild(burst, ports...)
 	b.Routes["/"].RateLimit.Key, b.Routes["/"].RateLimit.Scope = resourcev1.RateKey_RATE_KEY_ROUTE, resourcev1.RateScope_RATE_SCOPE_CLUSTER
@@ -170,7 +170,7 @@ func TestApplyKeepsUsageOfUnchangedLimits(t *testing.T) {
 	apply(t, n, 1, clusterRateLimitBuild(3, a.port))
 	get(t, n)
 	get(t, n)
-	apply(t, n, 2, clusterRateLimitBuild(3, a.port, b.port)) // another pool, so another route
+	apply(t, n, 2, clusterRateLimitBuild(3, a.port, b.port)) // a changed pool, so the route is rebuilt
 	if first, second := get(t, n), get(t, n); first != http.StatusOK || second != http.StatusTooManyRequests {
 		t.Errorf("after an apply: %d, %d", first, second)
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// One node serves all examples of docs/config.md, one after the other.
+// One node serves all examples in docs/config.md in turn.
 func TestExamplesOfTheReferenceAreServed(t *testing.T) {
 	data, err := os.ReadFile("../docs/config.md")
 	if err != nil {
@@ -70,8 +70,8 @@ func TestExamplesOfTheReferenceAreServed(t *testing.T) {
 	}
 }
 
-// toLoopback gives each backend its own loopback address without a server. Otherwise the node would look up the names of the examples
-// and probe other machines.
+// toLoopback gives each backend a distinct, unused loopback address. Otherwise the node would resolve the
+// examples' host names and probe other machines.
 func toLoopback(r *model.Resources) {
 	n := 0
 	for _, name := range slices.Sorted(maps.Keys(r.Pools)) {

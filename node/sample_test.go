@@ -73,8 +73,8 @@ func TestSampleCountsFailures(t *testing.T) {
 	}
 }
 
-// checkBackends compares the attempts, 4xx responses and errors of all backends, and expects a limited sample
-// to have the busiest.
+// checkBackends compares the attempts, 4xx responses and errors of all backends, and checks that a limited
+// sample contains the busiest.
 func checkBackends(t *testing.T, sample *fleetv1.Sample, want map[string][3]uint64) {
 	t.Helper()
 	if sample.GetBackendCount() != uint32(len(want)) || len(sample.GetBackends()) != len(want) {

@@ -12,7 +12,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// splitBuild returns a route "/" with a split of two parts, which get three quarters and one quarter of the requests.
+// splitBuild returns a route "/" with a 75/25 traffic split.
 func splitBuild(ports ...uint32) *nodetest.Build {
 	b := nodetest.NewBuild().Route("/").Route("/ [part 1]", ports[0]).Route("/ [part 2]", ports[1])
 	delete(b.Pools, "/")

@@ -26,7 +26,7 @@ func traced(b *nodetest.Build, c *nodetest.Collector) *nodetest.Build {
 	return b
 }
 
-// parentOf returns the traceparent that makes a span the parent.
+// parentOf returns the traceparent header for a child of s.
 func parentOf(s *tracev1.Span) string {
 	return "00-" + hex.EncodeToString(s.TraceId) + "-" + hex.EncodeToString(s.SpanId) + "-01"
 }

@@ -21,7 +21,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// echoBackend starts a backend that echoes WebSocket messages. For each connection, it sends the final read error to ends.
+// echoBackend starts a backend that echoes WebSocket messages. For each connection, it sends the final read
+// error to ends.
 func echoBackend(t *testing.T) (port uint32, ends chan error) {
 	t.Helper()
 	ends = make(chan error, 64)
@@ -191,8 +192,9 @@ func TestTunnelContinuesAfterUnrelatedChanges(t *testing.T) {
 	testenv.Eventually(t, "the generation is released while the tunnel is open", func() bool { return first.refs.Load() == 0 })
 }
 
-// Clients send messages as fast as the backend returns them. Each must get its data in order, and then a Close 1001. At most four messages
-// are in transit, so that a slow machine can empty the socket buffers within the time that the proxy allows for the last frame.
+// Clients send messages as fast as the backend echoes them. Each must receive its data in order, followed by
+// a Close 1001. At most four messages are in flight, so that a slow machine can drain the socket buffers
+// within the proxy's frame timeout.
 func TestClosingABusyTunnelDoesNotCorruptItsData(t *testing.T) {
 	n := newNode(t, Options{TunnelRemovalTime: 300 * time.Millisecond})
 	port, _ := echoBackend(t)

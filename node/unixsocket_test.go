@@ -17,7 +17,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// serveSocket serves HTTP on a Unix socket, and responds with the Host of the request.
+// serveSocket serves HTTP on a Unix socket and responds with the request's Host.
 func serveSocket(t *testing.T, path string) *http.Server {
 	t.Helper()
 	l, err := net.Listen("unix", path)

@@ -20,7 +20,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// webCall sends a request of a browser and returns the response with its body.
+// webCall sends a browser request and returns the response and its body.
 func webCall(t *testing.T, n *Node, method, path, kind string, body io.Reader, fields ...string) (*http.Response, string) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), method, "http://"+n.ListenAddress()+"/grpc.testing.TestService/"+path, body)
@@ -53,7 +53,7 @@ func framed(t *testing.T, m proto.Message) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(encoded))), encoded...)
 }
 
-// newWebNode returns a node that translates the calls of browsers for the gRPC server at port.
+// newWebNode returns a node that translates browser calls for the gRPC server at port.
 func newWebNode(t *testing.T, o Options, port uint32, cors *resourcev1.Cors) *Node {
 	t.Helper()
 	o.Listen = "127.0.0.1:0"
@@ -119,7 +119,7 @@ func TestCallsOfBrowsers(t *testing.T) {
 	})
 }
 
-// The backend and the node may notice the end of a call's time in any order.
+// Either the backend or the node may notice the call's deadline first.
 func TestCallsOfBrowsersTimeOut(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0)
@@ -133,7 +133,7 @@ func TestCallsOfBrowsersTimeOut(t *testing.T) {
 	}
 }
 
-// Pages of other origins need cors, for preflights, calls and the node's errors.
+// Cross-origin pages need CORS headers on preflights, calls and the node's errors.
 func TestCallsOfOtherOrigins(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0)
@@ -158,7 +158,7 @@ func decoded(t *testing.T, text string) string {
 	return string(data)
 }
 
-// Errors of the node have the form that the client reads.
+// The node's errors use the client's protocol.
 func TestFailedCallsOfBrowsers(t *testing.T) {
 	gone := proxytest.ClosedPort(t)
 	n := newWebNode(t, Options{}, gone, nil)

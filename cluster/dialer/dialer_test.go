@@ -17,7 +17,7 @@ var errRefused = errors.New("refused")
 // silent never responds.
 const silent = time.Hour
 
-// attempts returns an attempt for each delay, which fails if the delay is negative.
+// attempts returns a dial function with one attempt per delay. An attempt fails if its delay is negative.
 func attempts(started *atomic.Int32, delays ...time.Duration) func(context.Context, int) (net.Conn, error) {
 	return func(ctx context.Context, i int) (net.Conn, error) {
 		started.Add(1)

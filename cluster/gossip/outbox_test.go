@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// takePackets returns the messages of the next packets, each of which has room for one message of three bytes.
+// takePackets returns the messages in the next packets. Each packet fits one three-byte message.
 func takePackets(o *outbox, packets int) (sent []string) {
 	for range packets {
 		for _, m := range o.take(1, 4) {

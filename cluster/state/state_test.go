@@ -24,7 +24,7 @@ func signedMetadata(facts Facts) Metadata {
 	}
 }
 
-// withFields returns metadata of layout 2.
+// withFields returns metadata in layout 2.
 func withFields(facts Facts) Metadata {
 	m := signedMetadata(facts)
 	m.ReadsFields, m.Fields = true, true
@@ -320,7 +320,7 @@ func TestRosterForgetsLongestGone(t *testing.T) {
 	}
 }
 
-// All present members are listed, the number of gone ones is limited, and the list is sorted.
+// All current members are listed, the number of departed members is bounded, and the list is sorted.
 func TestRosterInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(0, 3).Draw(t, "limit")

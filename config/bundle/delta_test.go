@@ -11,7 +11,7 @@ import (
 
 func route(name, body string) Resource { return Resource{Key{model.KindRoute, name}, []byte(body)} }
 
-// Apply must handle deltas that only a defect or an attacker would send.
+// Apply must handle deltas that only a bug or an attacker would produce.
 func TestInvalidDeltaIsRefused(t *testing.T) {
 	base, err := New([]Resource{route("/b", "b"), route("/d", "d")})
 	if err != nil {
@@ -86,7 +86,7 @@ func BenchmarkNew10kRoutes(b *testing.B) {
 }
 
 func BenchmarkBetweenOneOf10kRoutes(b *testing.B) {
-	// The names are equal but not identical strings, as in bundles from two documents.
+	// The names are equal but not identical strings, as in bundles from two configs.
 	base, target := large(b, 10_000, ""), large(b, 10_000, "changed")
 	for b.Loop() {
 		if d := Between(base, target); len(d.Upserted) != 2 {

@@ -17,9 +17,9 @@ type past struct {
 	name    string
 	prepare func(t *testing.T, d *Directory, path string)
 	old     uint64 // the revision that loads before the write, or 0
-	before  uint64 // the revision that loads if old is refused, or 0
+	before  uint64 // the revision that loads if old is rejected, or 0
 	proven  bool
-	// linkless: the file system has no hard links.
+	// linkless simulates a file system without hard links.
 	linkless bool
 }
 
@@ -75,7 +75,7 @@ func flip(t *testing.T, path string) {
 	}
 }
 
-// write stores a bundle like a node does. It calls marked when the trial has begun.
+// write stores a bundle as a node does. It calls marked once the trial has started.
 func (p past) write(t *testing.T, d *Directory, marked func()) (err error) {
 	defer func() {
 		if r := recover(); r != nil && r != (any)(stopped{}) {
@@ -124,7 +124,7 @@ func (p past) steps(t *testing.T) []string {
 	return f.steps
 }
 
-// loaded returns the revision that a start loads, or 0. Refused revisions are skipped.
+// loaded returns the revision loaded at startup, or 0. It skips the revisions in refused.
 func loaded(d *Directory, refused ...uint64) (revision uint64, err error) {
 	release, b, _, err := d.Load(func(release *fleetv1.Release, _ *Bundle) error {
 		if slices.Contains(refused, release.GetRevision()) {
@@ -172,7 +172,7 @@ func (p past) check(t *testing.T, path, after string, marked, committed bool) {
 	}
 }
 
-// TestEveryStepOfAWriteMayFail makes each call that modifies the disk fail, or be the last one of the process.
+// TestEveryStepOfAWriteMayFail injects a failure or a crash at each call that modifies the disk.
 func TestEveryStepOfAWriteMayFail(t *testing.T) {
 	for _, p := range pasts() {
 		t.Run(p.name, func(t *testing.T) {
@@ -201,7 +201,7 @@ func TestDirectoryRecoversFromATemporaryFailure(t *testing.T) {
 			for _, how := range []way{fails, failsLate} {
 				d, path := p.open(t, &faultyDisk{at: at, how: how})
 				p.write(t, d, func() {})
-				// After the failure it is not known which bundle is current, so none counts as proven.
+				// After the failure the current bundle is unknown, so none counts as proven.
 				again := p
 				again.proven = false
 				after := fmt.Sprintf("%s: step %d %s, then again", p.name, at, how)

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// way is how a step of a write fails.
+// way is the failure mode of a write step.
 type way string
 
 const (
@@ -20,7 +20,7 @@ const (
 	stopsHalfway way = "writes half and the process ends"
 )
 
-// stopped is the panic value that simulates the end of the process. Later steps do not reach the disk.
+// stopped is the panic value that simulates a crash. Later steps do not reach the disk.
 type stopped struct{}
 
 // quickDisk is the real file system without syncs. A model checks durability instead.
@@ -39,7 +39,7 @@ type quickFile struct{ file }
 
 func (quickFile) Sync() error { return nil }
 
-// faultyDisk is quickDisk with one step that fails.
+// faultyDisk is quickDisk with one failing step.
 type faultyDisk struct {
 	steps []string // the steps so far
 	at    int      // index of the failing step
@@ -47,11 +47,11 @@ type faultyDisk struct {
 	dead  bool
 	done  func()     // called after every step; may be nil
 	model *diskModel // records every effect; may be nil
-	// linkless file systems have no hard links.
+	// linkless simulates a file system without hard links.
 	linkless bool
 }
 
-// do runs one step. half writes the first half of the data, for steps that can end halfway, or is nil.
+// do runs one step. half, if non-nil, performs a partial write.
 func (f *faultyDisk) do(what string, half, effect func() error) error {
 	if f.dead {
 		return errors.New("the process has ended")

@@ -25,7 +25,7 @@ func encoded(t *testing.T, document string) *Bundle {
 	return b
 }
 
-// with returns b with another resource.
+// with returns b with r added.
 func with(t *testing.T, b *Bundle, r Resource) *Bundle {
 	t.Helper()
 	extended, err := New(append(slices.Collect(b.All()), r))
@@ -40,7 +40,7 @@ func TestDocumentsOfVersion1KeepTheirDigest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const released = "94c64fe0db8c01d4746aa3d6c7f5e47d0828d489b20c214ae3972a65fca54dff" // by the programs of 0.1.0
+	const released = "94c64fe0db8c01d4746aa3d6c7f5e47d0828d489b20c214ae3972a65fca54dff" // computed by 0.1.0
 	if digest := encoded(t, string(document)).Digest().String(); digest != released {
 		t.Errorf("the digest is %s, and 0.1.0 has %s", digest, released)
 	}

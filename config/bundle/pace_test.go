@@ -19,7 +19,7 @@ func TestPaceSleepsBetweenBursts(t *testing.T) {
 		}
 		began = time.Now()
 		for range 3 * stepsPerCheck {
-			time.Sleep(maxBurst) // stands for work
+			time.Sleep(maxBurst) // simulates work
 			short.Step()
 		}
 		if pauses := time.Since(began) - 3*stepsPerCheck*maxBurst; pauses != 3*pauseTime {

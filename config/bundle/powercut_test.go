@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// diskModel predicts the content of a directory after a power failure. Names are durable once the directory was synced,
-// contents once the file was. Everything else may be lost or damaged.
+// diskModel predicts the contents of a directory after a power failure. Names are durable once the directory
+// is synced, and data once the file is synced. Everything else may be lost or corrupted.
 type diskModel struct {
 	names   map[string]*inode // durable
 	pending []func(map[string]*inode)
@@ -71,8 +71,8 @@ func (m *diskModel) fsync(name string) {
 
 func (m *diskModel) sync() { m.names, m.pending = m.seen(), nil }
 
-// cuts returns every possible content of the directory after a power failure now: with any subset of the unsynced
-// changes, and with unsynced contents missing, cut in half, or zeroed.
+// cuts returns every state that a power failure could leave the directory in: any subset of the unsynced
+// changes, with unsynced data missing, truncated or zeroed.
 func (m *diskModel) cuts() []map[string][]byte {
 	var out []map[string][]byte
 	known := map[string]bool{}
@@ -103,8 +103,8 @@ func (m *diskModel) cuts() []map[string][]byte {
 	return out
 }
 
-// TestPowerCutLeavesTheOldOrTheNewBundle simulates a power failure after every step, for every combination of unsynced
-// changes that are kept, lost or damaged.
+// TestPowerCutLeavesTheOldOrTheNewBundle simulates a power failure after every step, for every combination of
+// kept, lost and corrupted unsynced changes.
 func TestPowerCutLeavesTheOldOrTheNewBundle(t *testing.T) {
 	testenv.SkipIfRace(t, "it makes this simulation too slow")
 	for _, p := range pasts() {

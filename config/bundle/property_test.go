@@ -16,7 +16,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// drawResources draws resources in any order, with few different names, so that two draws often share some.
+// drawResources draws resources in random order from a small set of names, so that two draws often overlap.
 func drawResources(t *rapid.T, label string) []Resource {
 	key := rapid.Custom(func(t *rapid.T) Key {
 		return Key{
@@ -187,7 +187,7 @@ func TestOrderOfResourcesDoesNotChangeTheDigest(t *testing.T) {
 	})
 }
 
-// The bundles may have the same text in different fields: a kind, a name or a body.
+// The bundles may contain the same string in different fields: kind, name or body.
 func TestBundlesWithTheSameDigestAreEqual(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := drawBundle(t, "one"), drawBundle(t, "other")

@@ -16,10 +16,10 @@ import (
 
 var update = flag.Bool("update", false, "write the expected results")
 
-// noFiles has no included files.
+// noFiles resolves every include to no files.
 func noFiles(string) ([]File, error) { return nil, nil }
 
-// mustConvert converts a configuration whose format is recognized, and checks that the document is valid.
+// mustConvert converts a config in an auto-detected format and checks that the result is valid.
 func mustConvert(t *testing.T, name, text string, included Included) (*Result, *configmodel.Resources) {
 	t.Helper()
 	format, err := Detect(text)
@@ -37,7 +37,8 @@ func mustConvert(t *testing.T, name, text string, included Included) (*Result, *
 	return result, resources
 }
 
-// TestConvert compares the results for the files of testdata. Run it with -update after a change, and read the difference.
+// TestConvert compares the output with the golden files in testdata. After a change, run it with -update and
+// review the diff.
 func TestConvert(t *testing.T) {
 	names, err := filepath.Glob("testdata/*")
 	if err != nil {
@@ -125,7 +126,7 @@ func TestAccessRulesAreNeverLost(t *testing.T) {
 	}
 }
 
-// TestNginxRoutes compares routes in their written form. e2e/convert tests their behaviour.
+// TestNginxRoutes checks the text of the generated routes. e2e/convert tests their behaviour.
 func TestNginxRoutes(t *testing.T) {
 	const (
 		pass    = "proxy_pass http://10.0.0.1:80;"
@@ -157,7 +158,7 @@ func TestNginxRoutes(t *testing.T) {
 	} {
 		for _, whole := range []string{"server {\n listen 80 default_server;\n" + c.text + "\n}", c.text} {
 			if !strings.HasPrefix(whole, "server") && !strings.HasPrefix(whole, "location") {
-				continue // only a location can stand without its server
+				continue // only a location is valid outside a server block
 			}
 			result, _ := mustConvert(t, "a", "client_max_body_size 0;\n"+whole, noFiles)
 			if !strings.Contains(string(result.Document), "- "+c.want+"\n") {
@@ -342,7 +343,7 @@ func TestInclude(t *testing.T) {
 	}
 }
 
-// FuzzConvert checks that no text stops a reader, and that comments cannot become settings.
+// FuzzConvert checks that no input makes a converter panic, and that comments cannot become settings.
 func FuzzConvert(f *testing.F) {
 	f.Add("server { listen 80; location ~ ^/(a)$ { proxy_pass http://b/$1; } }")
 	f.Add("server { listen 80; set $a b; if ($http_x !~* a) { return 403; } location ^~ /a/ { allow ::1; deny all; " +

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// TestEncodedPaths has paths that a config needs percent-encoded.
+// TestEncodedPaths covers paths that must be percent-encoded in a config.
 func TestEncodedPaths(t *testing.T) {
 	nginx := func(location string) string {
 		return "server { listen 80; location " + location + " { proxy_pass http://10.0.0.1; } }"

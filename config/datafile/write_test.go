@@ -59,7 +59,7 @@ func TestFailedReplaceKeepsTheOldFile(t *testing.T) {
 	}
 }
 
-// A file system may be unable to sync a directory. That must not make the node refuse every revision.
+// Some file systems cannot sync a directory. That must not make the node reject every revision.
 func TestUnsupportedSyncIsNoError(t *testing.T) {
 	for _, err := range []error{syscall.EINVAL, syscall.ENOTSUP, syscall.ENOSYS} {
 		if got := ignoreUnsupported(&os.PathError{Op: "sync", Path: "d", Err: err}); got != nil {

@@ -37,7 +37,7 @@ func TestContains(t *testing.T) {
 	}
 }
 
-// Lists come from many tools, and every form of one list must be the same set.
+// Lists come from many tools. Every format of a list must yield the same set.
 func TestFormsOfAList(t *testing.T) {
 	const clean = "192.0.2.0/24\n198.51.100.7\n2001:db8::/32\n"
 	for how, text := range map[string]string{
@@ -91,7 +91,7 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("%q is read back as %q", set.Text(), again.Text())
 		}
 		if a, err := netip.ParseAddr(address); err == nil {
-			listed := false // compared with a search in each network
+			listed := false // reference result from a linear search
 			for line := range strings.Lines(string(set.Text())) {
 				if set.Len() == 0 {
 					break // a comment
@@ -110,7 +110,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// manyNetworks returns a list of networks that do not touch.
+// manyNetworks returns a list of non-adjacent networks.
 func manyNetworks(n int) []byte {
 	var out []byte
 	for i := range n {

@@ -22,7 +22,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// annsLogin is for a user ann with the password secret, whom annOnly lets in.
+// annsLogin holds the credentials ann:secret, which annOnly accepts.
 const annsLogin = "Authorization: Basic YW5uOnNlY3JldA=="
 
 func annOnly(s Site) Site {
@@ -106,7 +106,7 @@ func TestGRPCCallIsRefusedWithItsOwnStatus(t *testing.T) {
 	}
 }
 
-// serviceFor starts an authentication service that knows the client with the cookie in=1.
+// serviceFor starts an auth service that accepts clients with the cookie in=1.
 func serviceFor(t *testing.T) *resourcev1.Auth {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Cookie") != "in=1" {
@@ -181,7 +181,7 @@ func TestFailureOfTheServiceIsRecorded(t *testing.T) {
 	}
 }
 
-// The route of the service can send its requests to the service again.
+// The route to the auth service may itself use that service, which forms a loop.
 func TestLoopThroughTheServiceEnds(t *testing.T) {
 	var proxy atomic.Pointer[Proxy]
 	var calls atomic.Int32
@@ -244,7 +244,7 @@ func TestAccessLogHasTheNameAndNotTheKey(t *testing.T) {
 	}
 }
 
-// The rate limit of a route does not count explanations.
+// Explain calls do not count against a route's rate limit.
 func TestExplainChecksFewPasswords(t *testing.T) {
 	p := Start(t, annOnly(To("/", 1)))
 	explain := func(fields string) proxy.Explanation {

@@ -9,7 +9,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// The request's path cannot be rewritten. Until the rate limit refuses the client, it gets a 400 for that.
+// The request's path cannot be rewritten, so the client gets a 400 until the rate limit rejects it.
 func TestPoliciesApplyInTheirOrder(t *testing.T) {
 	s := rewritten(`^/a\.(?P<rest>.*)$`, "/b/{rest}", 1)
 	s.Route.RateLimit = twoRequests(resourcev1.RateKey_RATE_KEY_ROUTE, "")

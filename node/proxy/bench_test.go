@@ -16,7 +16,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// browserHead holds the header fields that a browser sends in addition to Host.
+// browserHead holds the headers that a browser sends in addition to Host.
 const browserHead = "Connection: keep-alive\r\n" +
 	"sec-ch-ua: \"Chromium\";v=\"130\", \"Google Chrome\";v=\"130\", \"Not?A_Brand\";v=\"99\"\r\n" +
 	"sec-ch-ua-mobile: ?0\r\nsec-ch-ua-platform: \"Linux\"\r\nUpgrade-Insecure-Requests: 1\r\n" +
@@ -55,8 +55,8 @@ var loads = []load{
 
 var headEnd = []byte("\r\n\r\n")
 
-// respondAll sends the same response to every request. All requests must have a body of the given size. It allocates nothing after
-// its buffer.
+// respondAll sends the same response to every request. All requests must have a body of the given size. It
+// allocates nothing after its buffer.
 func respondAll(c net.Conn, body int, response []byte) {
 	buf := make([]byte, 64<<10)
 	for {

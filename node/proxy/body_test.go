@@ -27,7 +27,7 @@ var sizes = []int{
 	64<<10 - 1, 64 << 10, 64<<10 + 1, 1 << 20,
 }
 
-// reflect starts a backend that returns the body of each request. The request's X-Answer field selects the framing.
+// reflect starts a backend that echoes each request body. The X-Answer request header selects the framing.
 func reflect(t testing.TB) *nodetest.RawBackend {
 	t.Helper()
 	seed := new(atomic.Uint64)
@@ -181,8 +181,8 @@ func TestInvalidTrailersAreRejected(t *testing.T) {
 	}
 }
 
-// TestHTTP10KeepAlive covers RFC 9112 section 9.3. HTTP/1.0 has no chunked encoding, so a connection is reused only if the
-// length of the response is known in advance.
+// TestHTTP10KeepAlive covers RFC 9112 section 9.3. HTTP/1.0 has no chunked encoding, so a connection is
+// reused only if the length of the response is known in advance.
 func TestHTTP10KeepAlive(t *testing.T) {
 	for name, c := range map[string]struct {
 		request, response, want string

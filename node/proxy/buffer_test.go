@@ -75,7 +75,7 @@ func TestLongBufferedBodies(t *testing.T) {
 	proxytest.AwaitReleased(t, p)
 }
 
-// A retry needs no part of the body from the client.
+// A retry does not need to read the body from the client again.
 func TestALongBufferedBodyIsRetried(t *testing.T) {
 	broken, _ := proxytest.Scripted(t, func(w *proxytest.Wire) { w.Request() })
 	site := buffered(proxytest.LargeSize, broken.Port())

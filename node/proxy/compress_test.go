@@ -17,7 +17,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// compressing returns s with compression.
+// compressing returns s with compression enabled.
 func compressing(s Site) Site {
 	s.Route.Compression = &resourcev1.Compression{MinBytes: 100, Algorithms: []resourcev1.Coding{
 		resourcev1.Coding_CODING_ZSTD, resourcev1.Coding_CODING_BR, resourcev1.Coding_CODING_GZIP,
@@ -107,7 +107,7 @@ func TestCompressedBodiesOfAllFramings(t *testing.T) {
 				check(res, got)
 				check(Get(t, http2, url, "Accept-Encoding", coding))
 			}
-			if framing != "close" && connections() > 12 { // of 24 requests: one may come before the connection is back in its pool
+			if framing != "close" && connections() > 12 { // out of 24 requests: a request may arrive before the connection is back in the pool
 				t.Errorf("%s %s: %d connections to the backend", size, framing, connections())
 			}
 		}
@@ -202,7 +202,7 @@ func TestConditionalRequestsForCompressedBodies(t *testing.T) {
 			if !ok {
 				return
 			}
-			if r.Header.Get("If-None-Match") == `"v1"` { // as text, like simple backends
+			if r.Header.Get("If-None-Match") == `"v1"` { // string comparison, as in simple backends
 				io.WriteString(w, "HTTP/1.1 304 Not Modified\r\nETag: \"v1\"\r\n\r\n")
 				continue
 			}
@@ -237,7 +237,7 @@ func TestABrokenBodyDoesNotLookComplete(t *testing.T) {
 	}
 }
 
-// Bodies of several megabytes pass through buffers that stay as small as those of other responses.
+// Multi-megabyte bodies use buffers no larger than other responses do.
 func TestLargeCompressedBodiesAreStreamed(t *testing.T) {
 	const size = 64 << 20
 	server := Backend(t, func(w http.ResponseWriter, _ *http.Request) {

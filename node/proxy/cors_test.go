@@ -27,7 +27,7 @@ func TestThePreflightIsForTheRouteOfTheAnnouncedMethod(t *testing.T) {
 	preflight := func(method, origin string) string {
 		return p.RoundTrip(t, "OPTIONS /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+origin+"\r\nAccess-Control-Request-Method: "+method+"\r\n\r\n")
 	}
-	for range 3 { // the rate limit is for the requests themselves
+	for range 3 { // preflights do not count against the rate limit
 		if head := preflight("PUT", "https://b"); !strings.HasPrefix(head, "HTTP/1.1 204 ") || !slices.Equal(Fields(head, "Access-Control-Allow-Origin"), []string{"https://b"}) {
 			t.Errorf("the preflight for PUT got %q", head)
 		}

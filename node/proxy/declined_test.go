@@ -39,7 +39,7 @@ func postStatus(t *testing.T, front *connserver.Server) int {
 	return res.StatusCode
 }
 
-// postConcurrently sends n requests at once, and wants 204 for each.
+// postConcurrently sends n concurrent requests and expects 204 for each.
 func postConcurrently(t *testing.T, front *connserver.Server, n int) {
 	var clients sync.WaitGroup
 	for range n {
@@ -105,7 +105,7 @@ func TestRestartDoesNotLimitLaterConnections(t *testing.T) {
 }
 
 func TestDeclinedRequests(t *testing.T) {
-	start := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC) // of a bubble
+	start := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC) // the start time of a bubble
 	until := func(d time.Duration, decline func(backendStream)) func(backendStream) {
 		return func(s backendStream) {
 			if time.Since(start) < d {
@@ -119,7 +119,7 @@ func TestDeclinedRequests(t *testing.T) {
 		retries   *resourcev1.Retries
 		handle    func(backendStream)
 		status    int
-		took      time.Duration // at least, and less than 2 s more
+		took      time.Duration // minimum; up to 2 s more is allowed
 		mostSends int32
 	}{
 		"REFUSED_STREAM for a while": {nil, until(5*time.Second, refuseStream), 204, 5 * time.Second, 25},

@@ -56,7 +56,7 @@ func TestOwnPageForTheProxysErrors(t *testing.T) {
 	}
 }
 
-// A last route with respond gives requests that no other route matches a page.
+// A final route with respond provides a page for unmatched requests.
 func TestOwnPageForAFixedErrorWithoutABody(t *testing.T) {
 	for _, c := range []struct {
 		respond *resourcev1.Respond

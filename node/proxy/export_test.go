@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// What the tests in package proxy_test need.
+// Exported for package proxy_test.
 const (
 	BackendBufferSize = backendBufferSize
 	FreeStreams       = freeStreams

@@ -14,7 +14,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// TestRepeatedCallHasTheTimeThatIsLeft has a backend that takes a moment to refuse the first attempt of a call.
+// The backend refuses the first attempt of a call after a delay.
 func TestRepeatedCallHasTheTimeThatIsLeft(t *testing.T) {
 	const took = 5 * time.Millisecond
 	seen := make(chan string, 2)
@@ -46,14 +46,14 @@ func TestRepeatedCallHasTheTimeThatIsLeft(t *testing.T) {
 	}
 }
 
-// TestGRPCStatusIsCounted has a backend that sends its status in the trailers, or in the header.
+// The backend sends its status in the trailers or in the headers.
 func TestGRPCStatusIsCounted(t *testing.T) {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/grpc")
 		switch r.URL.Path {
 		case "/trailers":
 			io.WriteString(w, "a message")
-			http.NewResponseController(w).Flush() // or it would have a length
+			http.NewResponseController(w).Flush() // otherwise the response would have a Content-Length
 			w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
 		case "/header":
 			w.Header().Set("Grpc-Status", "14")

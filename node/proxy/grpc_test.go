@@ -28,7 +28,7 @@ func (s backendStream) beginCall(data string) {
 	s.data(data)
 }
 
-// callHead returns an HTTP/1.1 call without a message. more are header lines.
+// callHead returns an HTTP/1.1 call without a message. more holds additional header lines.
 func callHead(kind, more string) string {
 	return "POST /a.B/C HTTP/1.1\r\nHost: x\r\nContent-Type: " + kind + "\r\nContent-Length: 0\r\n" + more + "\r\n"
 }

@@ -17,7 +17,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// oldServer is an HTTP/1.0 backend. It reads a body only if the request has a Content-Length, and responds with that body.
+// oldServer is an HTTP/1.0 backend. It reads a body only if the request has a Content-Length, and responds
+// with that body.
 func oldServer(t *testing.T) *nodetest.RawBackend {
 	b, _ := Scripted(t, func(w *Wire) {
 		head, err := nodetest.ReadHead(w.In)
@@ -123,7 +124,7 @@ func TestTrailersReachBackendOfUnknownVersion(t *testing.T) {
 	w.Want("POST", 200, "POST / abc a")
 }
 
-// Some HTTP/1.1 servers send HTTP/1.0 responses now and then.
+// Some HTTP/1.1 servers occasionally send HTTP/1.0 responses.
 func TestHTTP10ResponseOfHTTP11BackendIsForwarded(t *testing.T) {
 	b, _ := Scripted(t, func(w *Wire) {
 		_, body, _ := w.Request()

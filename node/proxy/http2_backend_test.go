@@ -21,7 +21,7 @@ type backendStream struct {
 	*http2.Framer
 	conn       net.Conn
 	id         uint32
-	connection int // from 1
+	connection int // 1-based
 }
 
 func (s backendStream) headers(end bool, pairs ...string) {

@@ -22,8 +22,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// windowsServer authenticates connections as IIS does: after a challenge, the client sends the user's name, which applies to all
-// later requests on the connection.
+// windowsServer authenticates connections as IIS does: after a challenge, the client sends the user's name,
+// which applies to all later requests on the connection.
 func windowsServer(t testing.TB, scheme string, open *atomic.Int64) uint32 {
 	return nodetest.NewRawBackend(t, func(c net.Conn) {
 		open.Add(1)
@@ -220,7 +220,7 @@ func TestBindsConnection(t *testing.T) {
 	}
 }
 
-// keeping sets how long s keeps idle connections to its backends.
+// keeping sets the idle timeout for s's backend connections.
 func keeping(d time.Duration, s Site) Site {
 	s.Route.Timeouts = &resourcev1.Timeouts{KeepAlive: durationpb.New(d)}
 	return s
@@ -229,7 +229,7 @@ func keeping(d time.Duration, s Site) Site {
 func TestBackendKeepAlive(t *testing.T) {
 	for _, c := range []struct {
 		name, announced string
-		keepAlive       time.Duration // 0: not set in the route
+		keepAlive       time.Duration // 0 if unset in the route
 		want            int           // connections for three requests in a row
 	}{
 		{"no limits", "", 0, 1},

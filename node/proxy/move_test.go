@@ -19,7 +19,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// serveFrames serves a connection over HTTP/2. handle gets the frames of the request.
+// serveFrames serves a connection over HTTP/2, passing the request's frames to handle.
 func serveFrames(c net.Conn, handle func(*http2.Framer, http2.Frame)) {
 	defer c.Close()
 	if _, err := io.ReadFull(c, make([]byte, len(http2.ClientPreface))); err != nil {
@@ -36,14 +36,14 @@ func serveFrames(c net.Conn, handle func(*http2.Framer, http2.Frame)) {
 	}
 }
 
-// leave refuses a request whose body has begun, as a server does that is about to end.
+// leave refuses a request whose body has started, like a server that is shutting down.
 func leave(f *http2.Framer, frame http2.Frame) {
 	if frame.Header().Type == http2.FrameData {
 		f.WriteGoAway(0, http2.ErrCodeNo, nil)
 	}
 }
 
-// echo responds at once, and sends back the body.
+// echo responds immediately and echoes the body.
 func echo(f *http2.Framer, frame http2.Frame) {
 	switch frame := frame.(type) {
 	case *http2.HeadersFrame:
@@ -55,7 +55,7 @@ func echo(f *http2.Framer, frame http2.Frame) {
 
 const begunUpload = "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"
 
-// TestUploadMovesAfterAFailedConnect has backends that restart during an upload: the first refuses the request, and the second the connection.
+// The backends restart during an upload: the first refuses the request, and the second the connection.
 func TestUploadMovesAfterAFailedConnect(t *testing.T) {
 	var serving sync.WaitGroup
 	t.Cleanup(serving.Wait)
@@ -88,7 +88,8 @@ func TestUploadMovesAfterAFailedConnect(t *testing.T) {
 	}
 }
 
-// TestUploadThatEndsBeforeItMoves has a client that ends its body while the node opens the connection for the second attempt. That backend never responds.
+// The client finishes its body while the node is connecting for the second attempt. That backend never
+// responds.
 func TestUploadThatEndsBeforeItMoves(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()

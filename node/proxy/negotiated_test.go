@@ -120,7 +120,7 @@ func TestBackendRequiresHTTP1(t *testing.T) {
 	}
 }
 
-// TestCallOfBrowserStaysOverHTTP2 has a backend that refuses a call for good, since there are no calls over HTTP/1.1.
+// The backend's refusal is final, since gRPC cannot fall back to HTTP/1.1.
 func TestCallOfBrowserStaysOverHTTP2(t *testing.T) {
 	site, refused := requireHTTP1(t)
 	site.Route.GrpcWeb = true
@@ -132,7 +132,7 @@ func TestCallOfBrowserStaysOverHTTP2(t *testing.T) {
 	}
 }
 
-// TestStreamsOfDifferentNamesAreApart sends requests for two TLS server names.
+// The requests use two different TLS server names.
 func TestStreamsOfDifferentNamesAreApart(t *testing.T) {
 	site, conns := secureBackend(t, true, func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Proto, " ", r.TLS.ServerName)

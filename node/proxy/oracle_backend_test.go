@@ -14,7 +14,8 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// oracleBackend is the backend of both proxies. It sends the responses of the act that a request names, and records the request.
+// oracleBackend is the backend of both proxies. It sends the responses of the act that a request names, and
+// records the request.
 type oracleBackend struct {
 	*nodetest.RawBackend
 	acts sync.Map // name → *act
@@ -27,7 +28,7 @@ type act struct {
 	got       []string
 }
 
-// actName is the request field that selects the response: the name of an act and the index of the request.
+// actName is the request header that selects the response. It holds the act's name and the request's index.
 const actName = "X-Act"
 
 func newOracleBackend(t testing.TB) *oracleBackend {

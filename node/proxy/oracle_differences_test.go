@@ -9,9 +9,10 @@ import (
 	"testing"
 )
 
-// The oracle is a reference proxy built on httputil.ReverseProxy, see referenceProxy. The same requests and responses pass through
-// both proxies. The backend and the client must receive the same bytes from both, except for the differences listed here. Only
-// these differences are normalized before the comparison. "Ours" is PyServe, "theirs" is the reference proxy.
+// The oracle is a reference proxy built on httputil.ReverseProxy, see referenceProxy. The same requests and
+// responses pass through both proxies. The backend and the client must receive the same bytes from both,
+// except for the differences listed here. Only these differences are normalized before the comparison. "Ours"
+// is PyServe, "theirs" is the reference proxy.
 
 // A difference is an intended difference between the output of the two proxies.
 type difference struct {
@@ -180,7 +181,7 @@ var differences = []difference{
 			"backend's own",
 		request: "POST /api HTTP/1.1\r\nHost: x\r\nX-Silent: 1\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\nabc", response: datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
-			sent, number := continues(s.responses), 0 // of the request
+			sent, number := continues(s.responses), 0 // request index
 			theirs := continues(s.client.theirs)
 			s.client.theirs = slices.DeleteFunc(s.client.theirs, func(m *message) bool {
 				if m.status() >= 200 {
@@ -265,7 +266,7 @@ var differences = []difference{
 		name: "1xx to HTTP/1.0", why: "RFC 9110 section 15.2: a server MUST NOT send it; theirs does",
 		request: "GET /api HTTP/1.0\r\n\r\n", response: "HTTP/1.1 103 Early Hints\r\nX-A: 1\r\n\r\n" + datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
-			number := 0 // of the request
+			number := 0 // request index
 			s.client.theirs = slices.DeleteFunc(s.client.theirs, func(m *message) bool {
 				if m.status() >= 200 {
 					number++
@@ -336,7 +337,7 @@ var differences = []difference{
 				if response.values("Content-Length") == nil && strings.Join(response.body, "") == "" {
 					for _, m := range []*message{ours, theirs} {
 						m.drop("Transfer-Encoding")
-						m.drop("Content-Length") // of ours, over HTTP/2
+						m.drop("Content-Length") // ours, over HTTP/2
 					}
 				}
 			})
@@ -384,8 +385,8 @@ var differences = []difference{
 	},
 }
 
-// TestEachDifferenceExists checks that each example shows its difference and no other. Remove a difference that no longer exists
-// from the list.
+// TestEachDifferenceExists checks that each example shows its difference and no other. Remove a difference
+// that no longer exists from the list.
 func TestEachDifferenceExists(t *testing.T) {
 	o := newOracle(t, false)
 	for i, d := range differences {

@@ -70,7 +70,7 @@ func (g *generator) exchange(last bool) (request, response string) {
 	return request, g.response(method, old, kept, continued)
 }
 
-// name returns a field name as given, in lower case or in upper case.
+// name returns a header name as given, in lower case or in upper case.
 func (g *generator) name(name string) string {
 	switch g.IntN(4) {
 	case 0:
@@ -99,7 +99,7 @@ func (g *generator) body() string {
 	return string(b)
 }
 
-// chunks returns the body in chunks, sometimes with trailers. announced is the Trailer field, or empty.
+// chunks returns the body in chunks, sometimes with trailers. announced is the Trailer header, or empty.
 func (g *generator) chunks(body string) (chunks, announced string) {
 	var out strings.Builder
 	for len(body) > 0 {
@@ -124,7 +124,7 @@ func (g *generator) chunks(body string) (chunks, announced string) {
 	return out.String(), announced
 }
 
-// value returns a valid field value.
+// value returns a valid header value.
 func (g *generator) value() string {
 	return g.pick("a", "1", "a b", "a\tb", "", "\"quoted, text\"", "é", "\xff\x80", "a,b, c", "a;b=c", "=?:@/", strings.Repeat("long ", 20)+"x")
 }
@@ -162,7 +162,7 @@ func (g *generator) target() (target, host string) {
 	return path, host
 }
 
-// requestFields returns the request's fields except Host and those for framing.
+// requestFields returns the request headers, except Host and the framing headers.
 func (g *generator) requestFields(old, kept bool) []string {
 	head := g.someFields()
 	add := func(name, value string) {
@@ -214,7 +214,7 @@ func (g *generator) requestFields(old, kept bool) []string {
 	return head
 }
 
-// someFields returns end-to-end fields for requests and responses.
+// someFields returns end-to-end headers for requests and responses.
 func (g *generator) someFields() (head []string) {
 	for range g.IntN(6) {
 		name := g.pick("X-A", "X-A", "X-B", "x_under", "Cookie", "Set-Cookie", "Accept", "Content-Language", "Authorization", "ETag", "Range", "X-Hop", "!#$%&'*+-.^`|~")
@@ -223,7 +223,7 @@ func (g *generator) someFields() (head []string) {
 	return head
 }
 
-// options returns field names for Connection.
+// options returns header names for Connection.
 func (g *generator) options() (options []string) {
 	for range g.IntN(3) {
 		options = append(options, g.pick("X-Hop", "x-hop", "X-A", "X-Forwarded-For", "X-Request-ID", "X-None", "Via", "Cookie", "Content-Length", "Host", "Keep-Alive"))

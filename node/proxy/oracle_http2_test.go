@@ -94,7 +94,8 @@ func newPlainHTTP2(t *testing.T) *http.Transport {
 	return transport
 }
 
-// overHTTP2Text removes the fields that HTTP/2 does not allow from a request. It returns false if the request is not usable.
+// overHTTP2Text removes the headers that HTTP/2 forbids from a request. It returns false if the request is
+// unusable.
 func overHTTP2Text(raw string) (string, bool) {
 	m, err := parseMessages(raw)
 	if err != nil || m[0].values("Expect") != nil { // interim responses have their own tests

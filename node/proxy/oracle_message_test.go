@@ -12,10 +12,10 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// line is a header or trailer field.
+// line is a header or trailer.
 type line struct{ name, value string }
 
-// named returns the values of all fields with the name of l.
+// named returns the values of all lines with l's name.
 func (l line) named(all []line) (values []string) {
 	for _, other := range all {
 		if strings.EqualFold(other.name, l.name) {
@@ -25,7 +25,7 @@ func (l line) named(all []line) (values []string) {
 	return values
 }
 
-// bounds is how a message delimits its body.
+// bounds is a message's body framing.
 type bounds uint8
 
 const (
@@ -45,8 +45,8 @@ type message struct {
 	trailers []line
 }
 
-// readMessage reads a response to a request with the given method, or a request if method is empty. It accepts only valid
-// messages, because proxies must not send others.
+// readMessage reads a response to a request with the given method, or a request if method is empty. It
+// accepts only valid messages, because proxies must not send others.
 func readMessage(in *bufio.Reader, method string) (*message, error) {
 	m, err := readFirst(in, method)
 	if err == nil {
@@ -151,7 +151,8 @@ func (m *message) readChunks(in *bufio.Reader) error {
 	return err
 }
 
-// parseMessages parses consecutive messages: responses to requests with the given methods, or requests if there are no methods.
+// parseMessages parses consecutive messages: responses to requests with the given methods, or requests if
+// there are no methods.
 func parseMessages(text string, methods ...string) (all []*message, err error) {
 	in := bufio.NewReader(strings.NewReader(text))
 	for {

@@ -17,8 +17,9 @@ import (
 	"time"
 )
 
-// referenceProxy implements the node's documented behavior with httputil.ReverseProxy, Rewrite and ModifyResponse. It shares no
-// code with this package, http1 or route, so that a mistake in one implementation shows as a difference.
+// referenceProxy implements the node's documented behavior with httputil.ReverseProxy, Rewrite and
+// ModifyResponse. It shares no code with this package, http1 or route, so that a mistake in one
+// implementation shows as a difference.
 type referenceProxy struct {
 	address string
 	backend string // host:port
@@ -188,7 +189,7 @@ func (w *referenceProxy) rewrite(r *referenceRoute, pr *httputil.ProxyRequest) {
 	pr.Out = out.WithContext(context.WithValue(out.Context(), publicKey{}, public))
 }
 
-// endToEnd removes the fields that the node does not forward.
+// endToEnd removes the headers that the node does not forward.
 func (w *referenceProxy) endToEnd(in, out *http.Request) {
 	named := connectionOptions(in.Header)
 	out.Header.Del("Forwarded")
@@ -223,21 +224,23 @@ func (w *referenceProxy) endToEnd(in, out *http.Request) {
 	}
 }
 
-// believesForwarded reports whether the Forwarded field is used. It supports only the generator's form: "for=" and an address.
+// believesForwarded reports whether the Forwarded header is used. It supports only the generator's form:
+// "for=" and an address.
 func (w *referenceProxy) believesForwarded(in *http.Request) bool {
 	h := in.Header
 	return w.trusted && h["Forwarded"] != nil && !connectionOptions(h)["Forwarded"] &&
 		h["X-Forwarded-For"] == nil && h["X-Forwarded-Proto"] == nil && h["X-Forwarded-Host"] == nil
 }
 
-// isManaged reports whether the proxy sets or checks the field itself. Fields with "_" variants of such a name are removed.
+// isManaged reports whether the proxy sets or checks the header itself. Variants of such a name with "_" are
+// removed.
 func isManaged(name string) bool {
 	return strings.HasPrefix(name, "X-Forwarded-") || slices.Contains([]string{
 		"X-Real-Ip", "X-Request-Id", "Content-Length", "Transfer-Encoding", "User-Agent",
 	}, name)
 }
 
-// connectionOptions returns the options of all Connection fields.
+// connectionOptions returns the options of all Connection headers.
 func connectionOptions(h http.Header) map[string]bool {
 	named := make(map[string]bool)
 	for _, value := range h["Connection"] {
@@ -253,7 +256,7 @@ type publicName struct{ scheme, authority, host, stripped, prefix string }
 
 type publicKey struct{}
 
-// origin sets the fields that describe the client and the original request.
+// origin sets the headers that describe the client and the original request.
 func (w *referenceProxy) origin(in, out *http.Request) publicName {
 	peer, _, _ := net.SplitHostPort(in.RemoteAddr)
 	said := func(name string) []string {
@@ -297,7 +300,8 @@ func (w *referenceProxy) origin(in, out *http.Request) publicName {
 // generatedID is the placeholder for a request ID that the proxy generates.
 const generatedID = "0123456789abcdef0123456789abcdef"
 
-// nearestUntrusted returns the nearest address that is not a loopback address. Both proxies trust only loopback addresses.
+// nearestUntrusted returns the nearest address that is not a loopback address. Both proxies trust only
+// loopback addresses.
 func nearestUntrusted(chain []string, peer string) string {
 	nearest := netip.MustParseAddr(peer)
 	entries := strings.Split(strings.Join(chain, ","), ",")

@@ -39,7 +39,7 @@ func TestPathParametersDoNotChangeTheRoute(t *testing.T) {
 	}
 }
 
-// A backend that does not know parameters may serve /open;x with the page for unknown paths, which / protects.
+// A backend unaware of path parameters may serve /open;x from its catch-all page, which / protects.
 func TestPathParametersDoNotLeadPastARestriction(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	for _, c := range []struct {
@@ -57,7 +57,7 @@ func TestPathParametersDoNotLeadPastARestriction(t *testing.T) {
 	}
 }
 
-// Expressions, exact paths and variables must not depend on the parameters either.
+// Regexes, exact paths and variables must not depend on the parameters either.
 func TestPathParametersDoNotChangeWhatARouteDoes(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	user, exact := To("^/u/(?P<user>[a-z]+)$", b.Port()), To("/exact", b.Port())
@@ -83,7 +83,7 @@ func TestPathParametersDoNotChangeWhatARouteDoes(t *testing.T) {
 	}
 }
 
-// docs/config.md advises this for such URLs without the restrictions of the other paths.
+// docs/config.md recommends this route to exempt such URLs from the other paths' restrictions.
 func TestRouteForPathsWithParameters(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	expression := func(path string) Site {

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// exchangeOf returns an exchange whose request has the given header fields.
+// exchangeOf returns an exchange whose request has the given headers.
 func exchangeOf(t testing.TB, fields string) *Exchange {
 	t.Helper()
 	x := new(Proxy).NewExchange()

@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// twoRequests allows a burst of two requests, then one request an hour.
+// twoRequests allows a burst of two requests, then one request per hour.
 func twoRequests(key resourcev1.RateKey, header string) *resourcev1.RateLimit {
 	return &resourcev1.RateLimit{Requests: 1, Per: durationpb.New(time.Hour), Burst: 2, Key: key, Header: header}
 }

@@ -9,7 +9,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Backends decode %2F, merge slashes and drop parameters. The route must be that of the path that they read.
+// Backends decode %2F, merge slashes and drop parameters. Routing must use the path as they interpret it.
 func TestRestrictionsHoldForOtherSpellings(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := Start(t, RootSite(b.Port()), annOnly(To("/admin", b.Port())), To("/free", b.Port()),

@@ -36,7 +36,8 @@ func upTo(attempts uint32) *resourcev1.Retries {
 	return &resourcev1.Retries{Attempts: attempts, BudgetPercent: 1000}
 }
 
-// answers starts a backend that responds with status and the request's body. It returns the port and the number of requests.
+// answers starts a backend that responds with status and the request's body. It returns the port and the
+// number of requests.
 func answers(t testing.TB, status int) (uint32, *atomic.Int64) {
 	t.Helper()
 	n := new(atomic.Int64)
@@ -196,7 +197,7 @@ func TestConnectionClosedWithoutResponseIsRetried(t *testing.T) {
 		want    int
 	}{
 		{"GET", &resourcev1.Retries{Attempts: 1, ConnectFailure: true, Statuses: []uint32{}}, 200},
-		{"GET", &resourcev1.Retries{Attempts: 1, Statuses: []uint32{502}}, 200}, // the proxy's own status for this failure
+		{"GET", &resourcev1.Retries{Attempts: 1, Statuses: []uint32{502}}, 200}, // the proxy's status for this failure
 		{"GET", &resourcev1.Retries{Attempts: 1, Statuses: []uint32{503}}, 502},
 		{"POST", &resourcev1.Retries{Attempts: 1, ConnectFailure: true, Statuses: []uint32{502}}, 502},
 	} {

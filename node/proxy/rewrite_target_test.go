@@ -104,7 +104,7 @@ func TestInvalidRewrittenTargetIsRefused(t *testing.T) {
 	}
 }
 
-// URLs of the backend become public if the route forwards the public URL to them.
+// A backend URL is rewritten if the route maps a public URL to it.
 func TestURLsOfRewrittenPaths(t *testing.T) {
 	tenants := replaced("^/t/([^/]+)/(.*)", "/{2}")
 	numbers := replaced("^/v([0-9]+)/", "/version/{1}/")

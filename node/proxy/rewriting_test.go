@@ -19,7 +19,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// edits parses field edits: "+Name: value" adds, "=Name: value" sets, "-name" removes.
+// edits parses header edits: "+Name: value" adds, "=Name: value" sets, "-name" removes.
 func edits(texts ...string) *resourcev1.FieldEdits {
 	m := &resourcev1.FieldEdits{}
 	for _, text := range texts {

@@ -33,7 +33,8 @@ func stickyOf(t testing.TB, n int, s *resourcev1.Sticky) Site {
 
 var hourly = &resourcev1.Sticky{Cookie: "lane", Ttl: durationpb.New(time.Hour)}
 
-// visit sends a request with the given cookie. It returns the backend's name and the Set-Cookie fields of the response.
+// visit sends a request with the given cookie. It returns the backend's name and the response's Set-Cookie
+// headers.
 func visit(t testing.TB, p *Proxy, cookie string) (name, set string) {
 	t.Helper()
 	var header []string
@@ -44,7 +45,7 @@ func visit(t testing.TB, p *Proxy, cookie string) (name, set string) {
 	return body, strings.Join(r.Header.Values("Set-Cookie"), "\n")
 }
 
-// pair returns the "name=value" part of a Set-Cookie field, which the client sends back.
+// pair returns the "name=value" part of a Set-Cookie header, which the client sends back.
 func pair(set string) string {
 	cookie, _, _ := strings.Cut(set, ";")
 	return cookie
@@ -221,7 +222,7 @@ func TestHashSelectsSameBackendForSameKey(t *testing.T) {
 	for name, c := range map[string]struct {
 		on   resourcev1.HashOn
 		name string
-		// ask returns a request of client i. also is put into a part of the request that is not hashed.
+		// ask returns a request from client i, with also in an unhashed part of the request.
 		ask func(i int, also string) (path string, header []string)
 	}{
 		"client_ip": {resourcev1.HashOn_HASH_ON_CLIENT_IP, "", func(i int, also string) (string, []string) {

@@ -203,7 +203,7 @@ func TestRequestTimeout(t *testing.T) {
 		p := Start(t, Within(limits, RootSite(b.Port())))
 		w := Connect(t, p)
 		w.Send(RawGet("/"))
-		w.In.Peek(1) // the response has begun
+		w.In.Peek(1) // the response has started
 		p.Advance(Timeout)
 		if res, body, err := w.ReadResponse("GET"); res == nil || err == nil {
 			t.Errorf("the truncated response looks complete: %d bytes", len(body))

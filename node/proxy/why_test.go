@@ -39,7 +39,7 @@ func TestFailedRequestsAreExplained(t *testing.T) {
 		response, _ := Get(t, http.DefaultClient, p.URL(c.path))
 		id := response.Header.Get("X-Request-ID")
 		var f *failurelog.Request
-		testenv.Eventually(t, c.path+" is known", func() bool { // the response of a backend is recorded after its end
+		testenv.Eventually(t, c.path+" is known", func() bool { // a backend's response is recorded after it completes
 			f = p.Proxy.Failed(id)
 			return f != nil
 		})

@@ -65,7 +65,7 @@ func TestImportedSnippet(t *testing.T) {
 	}
 }
 
-// FuzzRead checks that every accepted Caddyfile gives a valid config.
+// FuzzRead checks that every accepted Caddyfile yields a valid config.
 func FuzzRead(f *testing.F) {
 	f.Add("a.example.com, :8080 {\n@x {\nnot path /a* *.php\nremote_ip private_ranges\n}\nrespond @x \"no\" 403\n" +
 		"reverse_proxy b:80\n}")

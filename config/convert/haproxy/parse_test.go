@@ -33,7 +33,7 @@ func TestSplit(t *testing.T) {
 	}
 }
 
-// FuzzParse checks that any word survives quoting, and that no text makes the parser panic.
+// FuzzParse checks that any word survives quoting, and that no input makes the parser panic.
 func FuzzParse(f *testing.F) {
 	f.Add("frontend a\n.if b\n acl c path \"$d\" 'e' \\x4\n.endif # f")
 	f.Fuzz(func(t *testing.T, text string) {

@@ -82,7 +82,7 @@ func (g *generator) cond(depth int) (*Cond, func(request) bool) {
 	return g.config.Unknown(Source{File: "a", Line: 1}, "unknown"), func(r request) bool { return r.unknown }
 }
 
-// rules returns rules and their evaluation, which yields "" if none ends it.
+// rules returns random rules and a function that evaluates them. It yields "" if no terminal rule matches.
 func (g *generator) rules(depth int) ([]Rule, func(r request, tag *string) string) {
 	var rules []Rule
 	var steps []func(request, *string) string
@@ -168,8 +168,8 @@ func serve(t *testing.T, resources *configmodel.Resources) func(request) string 
 	}
 }
 
-// TestRandomRules compares the routes with a direct evaluation. They must agree unless a line is listed, and never
-// forward a refused request.
+// TestRandomRules compares the routes with a direct evaluation. They must agree unless a line is reported,
+// and must never forward a denied request.
 func TestRandomRules(t *testing.T) {
 	const configs = 100
 	exact := 0

@@ -26,7 +26,7 @@ func TestWords(t *testing.T) {
 	}
 }
 
-// FuzzParse checks that any word survives quoting, and that no text makes the parser panic.
+// FuzzParse checks that any word survives quoting, and that no input makes the parser panic.
 func FuzzParse(f *testing.F) {
 	f.Add(`server { location ~ "\.(a|b){2}$" { return 200 'a\n'; } } # c`)
 	f.Add("a ${b\\")

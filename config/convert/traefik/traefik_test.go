@@ -100,7 +100,7 @@ func TestAliasLoop(t *testing.T) {
 	}
 }
 
-// FuzzRead checks that every accepted file gives a valid config.
+// FuzzRead checks that every accepted file yields a valid config.
 func FuzzRead(f *testing.F) {
 	f.Add(withRouter("rule: 'Host(`a.test`) && (PathPrefix(`/b`) || !ClientIP(`::1`))', "+
 		"middlewares: [m, n], tls: {certResolver: x}") +

@@ -28,7 +28,7 @@ ssl:
   enabled: true
 `
 
-// TestPiecesAreTheWhole compares the trees of a document that was parsed as a whole and with each item as a piece.
+// TestPiecesAreTheWhole compares the trees from parsing a document whole and with each item as a piece.
 func TestPiecesAreTheWhole(t *testing.T) {
 	comparePieces(t, routes)
 	anchors := strings.NewReplacer("server:", "x-all: &all {host: a,\n  port: 1}\nserver:", "{path: /a}", "{<<: *all, path: &a /a}", "path: /b", "path: *a\n      <<: *all", "true", "&late true\nlate: *late")

@@ -13,9 +13,9 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// BenchmarkHandshake runs full handshakes and resumed ones with one certificate and with 2,000, each time for
-// another name. cpu-µs/op is the CPU time of the process, including the client. heap-KB/certificate is what a
-// certificate takes after its first handshake.
+// BenchmarkHandshake runs full and resumed handshakes with 1 and 2,000 certificates, using a different name
+// each time. cpu-µs/op is the process's CPU time, including the client. heap-KB/certificate is a
+// certificate's memory use after its first handshake.
 func BenchmarkHandshake(b *testing.B) {
 	authority := certtest.New(b)
 	for _, n := range []int{1, 2000} {
@@ -88,7 +88,7 @@ func heap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// BenchmarkParse reads certificates as a node does when a bundle has new ones.
+// BenchmarkParse parses certificates as a node does for a new bundle.
 func BenchmarkParse(b *testing.B) {
 	authority := certtest.New(b)
 	for kind, pair := range map[string]certtest.Pair{"ECDSA": authority.Issue(b, "a.example"), "RSA": authority.IssueRSA(b, "a.example")} {

@@ -19,7 +19,7 @@ func parse(t testing.TB, p certtest.Pair) *Certificate {
 	return c
 }
 
-// connect runs a handshake and reads a byte, since tickets of TLS 1.3 follow the handshake.
+// connect runs a handshake and reads a byte, since TLS 1.3 tickets arrive after the handshake.
 func connect(t testing.TB, s *Selector, client *tls.Config) (tls.ConnectionState, error) {
 	t.Helper()
 	a, b := net.Pipe()
@@ -29,7 +29,7 @@ func connect(t testing.TB, s *Selector, client *tls.Config) (tls.ConnectionState
 		defer close(done)
 		defer b.Close()
 		server := tls.Server(b, s.Config())
-		server.Write([]byte{1}) // fails with the handshake
+		server.Write([]byte{1}) // fails if the handshake does
 	}()
 	client = client.Clone()
 	client.InsecureSkipVerify = true // the tests compare certificates

@@ -5,7 +5,7 @@ import "github.com/pyserve/pyserve/node/proxy/deadline"
 // OpenConnections returns the number of connections.
 func (f *Server) OpenConnections() int { return f.connections() }
 
-// IsLeaving reports whether responses close their connection.
+// IsLeaving reports whether keep-alives are disabled.
 func (f *Server) IsLeaving() bool { return f.leaving.Load() }
 
 // WatchedConnections returns the number of connections that the sweeper checks.

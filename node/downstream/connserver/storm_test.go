@@ -31,12 +31,12 @@ const (
 	stormLimit   = 100 * time.Millisecond
 )
 
-// storm runs clients and backends that close their connections at random. A message that is received as complete must be
-// exactly the message that was sent for its ID.
+// storm runs clients and backends that close their connections at random. A message that is received as
+// complete must be exactly the message that was sent for its ID.
 type storm struct {
 	testing.TB
 	proxy    *Proxy
-	tls      *tls.Config // of the clients; nil: plaintext
+	tls      *tls.Config // client config; nil for plaintext
 	complete atomic.Int64
 	served   atomic.Int64
 }
@@ -243,7 +243,7 @@ func (s *storm) rage() {
 	clients.Wait()
 }
 
-// holdings are the resources that the process uses.
+// holdings records the process's resource usage.
 type holdings struct {
 	goroutines, descriptors int
 	heap                    uint64
@@ -296,7 +296,7 @@ func rageOnce(t *testing.T, front, client *tls.Config) {
 	off := proxy.Options{Logger: slog.New(slog.DiscardHandler), HeadTimeout: stormLimit, IdleTimeout: stormLimit}
 	s.proxy = StartWith(t, Settings{TLS: front, Options: off}, Within(limits, RootSite(one.Port(), two.Port())))
 	s.rage()
-	// 550 responses are usual. Half of them exceed stormLimit on a busy machine with the race detector.
+	// 550 responses are typical. Half of them exceed stormLimit on a busy machine with the race detector.
 	if s.complete.Load() < stormClients*stormRounds/10 || s.served.Load() < stormClients*stormRounds/10 {
 		t.Errorf("only %d complete responses and %d requests served", s.complete.Load(), s.served.Load())
 	}

@@ -23,7 +23,7 @@ func TestShortBodyIsSentAtOnce(t *testing.T) {
 				first := make(chan int, 1)
 				f := NewPipedFront(t, func(w *Wire) {
 					buf := make([]byte, 2*len(body))
-					n, _ := w.Read(buf) // a pipe returns what one write has sent
+					n, _ := w.Read(buf) // a pipe read returns the data of one write
 					first <- n
 					for !strings.HasSuffix(string(buf[:n]), body) {
 						m, err := w.Read(buf[n:])
@@ -62,7 +62,7 @@ func TestShortBodyIsSentAtOnce(t *testing.T) {
 	}
 }
 
-// The pause interrupts a read within a TLS record, or between two, which must not end the connection.
+// The pause interrupts a read within or between TLS records, which must not close the connection.
 func TestShortBodyWithPauseOverTLS(t *testing.T) {
 	first := make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {

@@ -277,7 +277,7 @@ func TestMatchedPathIsForwarded(t *testing.T) {
 	p := Start(t, open, closed)
 	for _, c := range []struct {
 		name, sent string
-		to         *nodetest.Recorder // nil: rejected with 400
+		to         *nodetest.Recorder // nil if rejected with 400
 		want       string
 	}{
 		{"3986-5.2.4 dots", "/a/../admin", secret, "/admin"},

@@ -24,7 +24,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// kept closes all idle splice pipes. The returned function counts open pipes: more than 0 means that splice was used since.
+// kept closes all idle splice pipes. The returned function counts open pipes; a nonzero count means that
+// splice has been used since.
 func kept(t testing.TB) (pipes func() int) {
 	t.Helper()
 	if runtime.GOOS != "linux" {
@@ -181,7 +182,7 @@ func TestOnlyPlainTCPIsSpliced(t *testing.T) {
 	}
 }
 
-// wrapped hides that a connection is TCP.
+// wrapped hides a connection's TCP type.
 type wrapped struct{ net.Conn }
 
 func dialWrapped(ctx context.Context, network, address string) (net.Conn, error) {
@@ -281,7 +282,7 @@ func TestIncompleteSplicedUpload(t *testing.T) {
 	large := Incompressible(5, LargeSize)
 	for name, c := range map[string]struct {
 		end    func(*Wire)
-		status int // 0: no response
+		status int // 0 if there is no response
 	}{
 		"closed":  {func(w *Wire) { w.Close() }, 0},
 		"reset":   {(*Wire).Reset, 0},

@@ -116,7 +116,7 @@ func TestClientThatSendsNothingMoreIsNoticed(t *testing.T) {
 	}
 }
 
-// The connection continues after each of these failures, and so does the wait.
+// The connection and the wait survive each of these failures.
 func TestFailuresAfterTheFirstRequest(t *testing.T) {
 	silent := nodetest.NewRawBackend(t, func(c net.Conn) { io.Copy(io.Discard, c) })
 	switching := Answering(t, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
@@ -144,7 +144,7 @@ func TestInterruptedRequestAfterTheFirst(t *testing.T) {
 		"a drain ends": func(p *Proxy, w *Wire) {
 			ctx, cancel := context.WithCancel(context.Background())
 			cancel()
-			p.Server.Drain(ctx) // the error is that of ctx
+			p.Server.Drain(ctx) // returns ctx's error
 			w.Ended()
 		},
 	} {
@@ -181,7 +181,7 @@ func (s *panicsLater) Pin() (*proxy.Table, func()) {
 	return s.table, func() {}
 }
 
-// A panic has to leave the wait before the connection is closed.
+// A panic must exit the wait before the connection is closed.
 func TestPanicAfterTheFirstRequest(t *testing.T) {
 	p := Start(t, RootSite(Mirror(t).Port()))
 	p.Source = &panicsLater{table: p.Table}

@@ -266,7 +266,7 @@ func TestHTTP2ShortBodyGetsContentLength(t *testing.T) {
 	for name, c := range map[string]struct {
 		pieces  [][]byte
 		trailer string
-		length  string // empty: in chunks
+		length  string // empty if chunked
 	}{
 		"in one frame":             {[][]byte{body}, "", "10000"},
 		"in several frames":        {[][]byte{body, body, []byte("x")}, "", "20001"},

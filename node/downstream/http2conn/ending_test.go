@@ -24,13 +24,13 @@ func startEarly(t *testing.T) *Framed {
 	return ConnectFrames(t, Start(t, RootSite(b.Port())))
 }
 
-// A client may send trailers before it receives the early response. They must not affect other streams (RFC 9113 section 5.1,
-// closed).
+// A client may send trailers before it receives the early response. They must not affect other streams (RFC
+// 9113 section 5.1, closed).
 func TestHTTP2TrailersAfterEarlyResponse(t *testing.T) {
 	c := startEarly(t)
 	c.Open(1, false, Ordinary("POST", "/", "trailer", "x-t")...)
 	c.Sent(c.WriteData(1, false, bytes.Repeat([]byte("x"), 1000)))
-	c.Next(http2.FrameHeaders, 1) // of the response
+	c.Next(http2.FrameHeaders, 1) // the response headers
 	if f := c.Next(http2.FrameData, 1).(*http2.DataFrame); string(f.Data()) != "big" {
 		t.Errorf("response body %q, want \"big\"", f.Data())
 	}
@@ -103,7 +103,7 @@ func TestHTTP2UploadEndsEarlyAfterErrorResponse(t *testing.T) {
 	}
 }
 
-// A client on a fast connection has sent some megabytes before it reads the response.
+// A client on a fast connection sends several megabytes before it reads the response.
 func TestHTTP2EndOfEarlyResponseWaitsForDataOnTheWay(t *testing.T) {
 	const size = 4 << 20
 	c := startEarly(t)

@@ -14,7 +14,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// The client gets the proxy's own error response, and the connection stays usable.
+// The client receives the proxy's error response, and the connection stays usable.
 func TestHTTP2HeadTooLong(t *testing.T) {
 	accept := []string{"accept", "application/json"}
 	for name, c := range map[string]struct {

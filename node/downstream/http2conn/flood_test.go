@@ -21,8 +21,9 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// flood writes the pieces of more, without reading, until the connection fails or limit bytes are sent. It returns the number of
-// bytes sent. Meanwhile it checks that other connections are served, and that the goroutines and the heap stay within limits.
+// flood writes the data returned by more, without reading, until the connection fails or limit bytes are
+// sent. It returns the number of bytes sent. Meanwhile it checks that other connections are served, and that
+// goroutine count and heap size stay bounded.
 func flood(t *testing.T, p *Proxy, c *Framed, limit int, more func(i int) []byte) (sent int) {
 	t.Helper()
 	goroutines, heap := runtime.NumGoroutine(), heapInUse()
@@ -37,7 +38,8 @@ func flood(t *testing.T, p *Proxy, c *Framed, limit int, more func(i int) []byte
 			if n := Metric(t, p, "pyserve_requests_in_flight"); n > MaxStreams+1 {
 				t.Fatalf("%v concurrent requests", n)
 			}
-			// A request has three goroutines, two of them in the test's backend. Requests that are ending may have as many again.
+			// A request uses three goroutines, two of them in the test's backend. Terminating requests may
+			// double that.
 			if n := runtime.NumGoroutine(); n > goroutines+6*MaxStreams+50 {
 				t.Fatalf("%d goroutines, %d before", n, goroutines)
 			}
@@ -57,7 +59,7 @@ func heapInUse() uint64 {
 	return m.HeapInuse
 }
 
-// cutOff checks that the connection ends. If the proxy sends GOAWAY before, it must have the code want.
+// cutOff checks that the connection is closed. Any preceding GOAWAY must carry the code want.
 func cutOff(t *testing.T, c *Framed, want ...http2.ErrCode) {
 	t.Helper()
 	for {
@@ -118,7 +120,7 @@ func floodWithResets(t *testing.T, reset func(f *http2.Framer, stream uint32)) {
 			}
 		})
 	})
-	if most.Load() > 4*MaxStreams { // MaxStreams, and those whose end the backend has not noticed yet
+	if most.Load() > 4*MaxStreams { // MaxStreams, plus resets that the backend has not noticed yet
 		t.Errorf("%d concurrent requests at the backend", most.Load())
 	}
 	c.Conn.Close()
@@ -129,7 +131,7 @@ func floodWithResets(t *testing.T, reset func(f *http2.Framer, stream uint32)) {
 func TestHTTP2ContinuationFlood(t *testing.T) {
 	for name, piece := range map[string]func(*Framed) []byte{
 		"fields": func(c *Framed) []byte { return c.Fields("x-a", strings.Repeat("a", 1000)) },
-		// CVE-2019-9516: fields that are almost empty still use memory.
+		// CVE-2019-9516: nearly empty headers still use memory.
 		"short fields": func(*Framed) []byte { return bytes.Repeat([]byte{0, 1, 'a', 0}, 1000) },
 		"empty frames": func(*Framed) []byte { return nil },
 	} {
@@ -149,11 +151,11 @@ func TestHTTP2ContinuationFlood(t *testing.T) {
 	}
 }
 
-// A field value that never ends. Neither HPACK decoder may buffer all of it.
+// An endless header value. Neither HPACK decoder may buffer all of it.
 func TestHTTP2EndlessFieldValue(t *testing.T) {
 	p := Start(t, RootSite(Mirror(t).Port()))
 	c := ConnectFrames(t, p)
-	// A literal field with a declared value length of 2 GiB.
+	// A literal header with a declared value length of 2 GiB.
 	begin := append(c.Fields(Ordinary("GET", "/")...), 0, 1, 'a', 0x7f, 0x80, 0x80, 0x80, 0x80, 0x08)
 	c.Sent(c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: begin}))
 	piece := bytes.Repeat([]byte{'a'}, 16000)
@@ -166,7 +168,7 @@ func TestHTTP2EndlessFieldValue(t *testing.T) {
 	cutOff(t, c)
 }
 
-// One byte of HPACK may stand for 4,000 bytes of fields. The limit applies to the decoded size.
+// One HPACK byte can expand to 4,000 bytes of headers. The limit applies to the decoded size.
 func TestHTTP2HPACKBomb(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := Start(t, RootSite(b.Port()))
@@ -267,7 +269,7 @@ func TestHTTP2FloodOfEmptyData(t *testing.T) {
 	cutOff(t, c)
 }
 
-// CVE-2019-9513: frames that require no response cost processing time, but must not use more and more memory.
+// CVE-2019-9513: frames that require no response cost CPU time, but must not cause unbounded memory growth.
 func TestHTTP2FloodOfFramesWithoutResponse(t *testing.T) {
 	for name, one := range map[string]func(*http2.Framer){
 		"PRIORITY":      func(f *http2.Framer) { f.WritePriority(3, http2.PriorityParam{StreamDep: 5, Weight: 1}) },
@@ -314,7 +316,8 @@ func TestHTTP2TooManyStreams(t *testing.T) {
 	}
 }
 
-// The client does not read its socket, so the proxy cannot send RST_STREAM. It must close the backend's connection all the same.
+// The client does not read its socket, so the proxy cannot send RST_STREAM. It must still close the backend
+// connection.
 func TestHTTP2ClientSocketFull(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {

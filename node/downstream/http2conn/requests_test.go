@@ -143,7 +143,8 @@ func TestHTTP2ConcurrentStreams(t *testing.T) {
 	}
 }
 
-// An HTTP/2 preface is valid only at the start of a connection. After an HTTP/1 request, it could be smuggled in a request body.
+// An HTTP/2 preface is valid only at the start of a connection. After an HTTP/1 request, it could be smuggled
+// in a request body.
 func TestHTTP2PrefaceAfterRequestIsRejected(t *testing.T) {
 	p := Start(t)
 	w := Connect(t, p)
@@ -155,15 +156,15 @@ func TestHTTP2PrefaceAfterRequestIsRejected(t *testing.T) {
 	}
 }
 
-// An invalid HTTP/2 preface is a connection error (RFC 9113 section 3.4). A plaintext connection is closed without a response if its
-// first line has three words and the last one does not resemble an HTTP version.
+// An invalid HTTP/2 preface is a connection error (RFC 9113 section 3.4). A plaintext connection is closed
+// without a response if its first line has three words and the last one does not resemble an HTTP version.
 func TestUnknownProtocol(t *testing.T) {
 	front, config := Secure(t)
 	plain, secured := Start(t, RootSite(Mirror(t).Port())), StartWith(t, Settings{TLS: front})
 	for _, c := range []struct {
 		name, begin string
 		p           *Proxy
-		want        string // empty: no response
+		want        string // empty if there is no response
 	}{
 		{"invalid preface", "INVALID CONNECTION PREFACE\r\n\r\n", plain, ""},
 		{"invalid preface and more data", "INVALID CONNECTION PREFACE\r\n\r\n" + strings.Repeat("x", 100_000), plain, ""},
@@ -240,7 +241,7 @@ func TestHTTP2PaddedFieldsInSeveralFrames(t *testing.T) {
 	}
 }
 
-// Its head cannot be read to the end, and the failure is recorded all the same.
+// The failure is recorded even though the request head cannot be fully parsed.
 func TestRequestWithAnInvalidHeadGetsAResponse(t *testing.T) {
 	c := ConnectFrames(t, Start(t, RootSite(1)))
 	c.Open(1, true, Ordinary("GET", "/", "expect", "nothing")...)

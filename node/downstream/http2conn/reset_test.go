@@ -134,8 +134,8 @@ func TestHTTP2RouteTimeouts(t *testing.T) {
 	}
 }
 
-// CVE-2019-9517: a client that does not enlarge its window occupies a stream, a backend connection and a buffer. The route's idle
-// timeout limits for how long.
+// CVE-2019-9517: a client that never opens its window holds a stream, a backend connection and a buffer until
+// the route's idle timeout expires.
 func TestHTTP2ClientThatDoesNotReadIsReset(t *testing.T) {
 	ended := make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {

@@ -24,7 +24,7 @@ import (
 func connectPiped(t *testing.T, f *connserver.Server, settings ...http2.Setting) *Framed {
 	t.Helper()
 	ours, theirs := net.Pipe()
-	ours.SetDeadline(time.Now().Add(time.Hour)) // in the bubble's time
+	ours.SetDeadline(time.Now().Add(time.Hour)) // virtual time
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -65,7 +65,8 @@ func TestHTTP2StreamWithClosedWindowIsReset(t *testing.T) {
 				if took := time.Since(begun); took < c.want || took > 2*c.want {
 					t.Errorf("reset after %v, want %v", took, c.want)
 				}
-				// At most MaxStreams requests are served at a time. This one is served only after the goroutines of the others have ended.
+				// At most MaxStreams requests are served at a time. This one is served only after the
+				// goroutines of the others have ended.
 				client.Open(2*MaxStreams+1, true, Ordinary("HEAD", "/../")...)
 				if o := client.Await(2*MaxStreams + 1); o.Status != "400" || !o.Ended {
 					t.Error(o)
@@ -75,7 +76,8 @@ func TestHTTP2StreamWithClosedWindowIsReset(t *testing.T) {
 	}
 }
 
-// A short response waits for the end of its request. A client that ends neither its request nor opens its window must not keep the stream.
+// A short response waits for the end of its request. A client that neither finishes its request nor opens its
+// window must not hold the stream.
 func TestHTTP2EarlyResponseWithClosedWindowIsReset(t *testing.T) {
 	for _, status := range []string{"200 OK", "413 Too Large"} {
 		t.Run(status, func(t *testing.T) {
@@ -106,7 +108,7 @@ func TestHTTP2SlowClientIsNotReset(t *testing.T) {
 		begun := time.Now()
 		var got bytes.Buffer
 		for ended := false; !ended; {
-			time.Sleep(time.Second) // in the bubble's time
+			time.Sleep(time.Second) // virtual time
 			client.Sent(client.WriteWindowUpdate(0, step))
 			client.Sent(client.WriteWindowUpdate(1, step))
 			f := client.Next(http2.FrameData, 1).(*http2.DataFrame)
@@ -122,13 +124,13 @@ func TestHTTP2SlowClientIsNotReset(t *testing.T) {
 	})
 }
 
-// A PING waits behind the data that a slow client has not read yet. A missing acknowledgement therefore does not mean that the
-// client is gone.
+// A PING waits behind the data that a slow client has not read yet. A missing acknowledgement therefore does
+// not mean that the client is gone.
 func TestHTTP2SilentClientIsNotDisconnected(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		client := connectPiped(t, NewPipedFront(t, func(w *Wire) {
 			w.Request()
-			time.Sleep(3 * time.Minute) // in the bubble's time
+			time.Sleep(3 * time.Minute) // virtual time
 			io.WriteString(w, Sized("late"))
 		}, &resourcev1.Timeouts{ResponseHeader: Seconds(time.Hour)}))
 		client.Open(1, true, Ordinary("GET", "/")...)

@@ -235,7 +235,7 @@ func TestHTTP2InvalidBackendResponses(t *testing.T) {
 }
 
 // A malformed request is a stream error. It does not affect other streams, provided that no more frames
-// follow on its own.
+// follow on its stream.
 func TestHTTP2MalformedRequestResetsOnlyItsStream(t *testing.T) {
 	release := make(chan struct{})
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { <-release })

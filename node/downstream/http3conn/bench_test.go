@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/node/proxy"
 )
 
-// BenchmarkHTTP3SmallGet is the counterpart of BenchmarkHTTP2SmallGet in package http2conn: sequential requests over one connection, whose
-// client and backend do as little as possible. The client's QUIC counts, too.
+// BenchmarkHTTP3SmallGet is the counterpart of http2conn's BenchmarkHTTP2SmallGet: sequential requests over
+// one connection, with a minimal client and backend. The result includes the client's QUIC stack.
 func BenchmarkHTTP3SmallGet(b *testing.B) {
 	response := []byte(Sized("hello"))
 	backend := nodetest.NewRawBackend(b, func(c net.Conn) {

@@ -36,7 +36,7 @@ func TestHTTP3Drain(t *testing.T) {
 		t.Fatal(err)
 	}
 	in := bufio.NewReader(server)
-	quicvarint.Read(in) // the type of the stream
+	quicvarint.Read(in) // the stream type
 	var leave []uint64
 	for len(leave) < 2 {
 		kind, err := quicvarint.Read(in)

@@ -100,7 +100,7 @@ func frame(kind uint64, payload string) []byte {
 	return append(quicvarint.Append(quicvarint.Append(nil, kind), uint64(len(payload))), payload...)
 }
 
-// headers returns a HEADERS frame with pairs of name and value.
+// headers returns a HEADERS frame with the given name-value pairs.
 func headers(pairs ...string) []byte {
 	var section bytes.Buffer
 	e := qpack.NewEncoder(&section)
@@ -120,21 +120,21 @@ type outcome struct {
 	fields   map[string]string
 	body     string
 	trailers map[string]string
-	err      string // of the stream or the connection
+	err      string // stream or connection error
 }
 
 func (o outcome) String() string {
 	return fmt.Sprintf("%s %q %s", strings.Join(o.statuses, " "), o.body, o.err)
 }
 
-// send opens a stream, sends the frames and its end, and returns the outcome.
+// send opens a stream, sends the frames, closes the stream and returns the outcome.
 func (c *raw) send(frames ...[]byte) outcome {
 	c.t.Helper()
 	s, err := c.OpenStreamSync(c.t.Context())
 	if err != nil {
 		return outcome{err: codeIn(err)}
 	}
-	s.Write(bytes.Join(frames, nil)) // fails if the proxy has ended the stream
+	s.Write(bytes.Join(frames, nil)) // fails if the proxy has closed the stream
 	s.Close()
 	return await(s)
 }
@@ -174,7 +174,7 @@ func await(s *quic.Stream) (o outcome) {
 	}
 }
 
-// codeIn returns the code in an error of quic-go.
+// codeIn returns the code of a quic-go error.
 func codeIn(err error) string {
 	var stream *quic.StreamError
 	var connection *quic.ApplicationError

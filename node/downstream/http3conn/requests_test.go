@@ -74,7 +74,7 @@ func TestHTTP3InterimResponses(t *testing.T) {
 	}
 }
 
-// The proxy's own responses, and those without a body.
+// Proxy-generated responses, and responses without a body.
 func TestHTTP3ResponsesWithoutBackend(t *testing.T) {
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(http.StatusNoContent) })
 	c := start(t, To("/a", PortOf(b)), To("/closed", ClosedPort(t))).connect(t)
@@ -128,7 +128,7 @@ func (panicking) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// A panic ends only its request.
+// A panic aborts only its request.
 func TestHTTP3Panic(t *testing.T) {
 	s := Settings{Options: proxy.Options{Logger: slog.New(panicking{slog.DiscardHandler})}}
 	c := startWith(t, s, To("/closed", ClosedPort(t)), To("/open", Mirror(t).Port())).connect(t)

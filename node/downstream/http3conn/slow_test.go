@@ -32,8 +32,8 @@ func (n *network) SendPacket(p simnet.Packet) error {
 	return n.PerfectRouter.SendPacket(p)
 }
 
-// simulate connects to a proxy, whose backend runs step, over a network with a round trip of 100 ms.
-// keepAlive is for connections, and idle for bodies. It is for tests in a synctest bubble.
+// simulate connects to a proxy, whose backend runs step, over a network with a 100 ms RTT. keepAlive applies
+// to connections and idle to bodies. It must be called in a synctest bubble.
 func simulate(t *testing.T, lost int64, config *quic.Config, keepAlive, idle time.Duration, step Step) *raw {
 	t.Helper()
 	return simulateFront(t, NewPipedFront(t, step, &resourcev1.Timeouts{Idle: Seconds(idle)}), lost, config, keepAlive)
@@ -73,8 +73,8 @@ func simulateFront(t *testing.T, f *connserver.Server, lost int64, config *quic.
 	return &raw{c, t}
 }
 
-// A client that reads steadily is served to the end, although it reports its progress less often than the
-// idle timeout allows.
+// A client that reads steadily receives the whole response, even if its flow control updates are further
+// apart than the idle timeout.
 func TestHTTP3SlowReader(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		const size, rate, buffer, idle = 4 << 20, 10 << 10, 3 << 20, time.Minute
@@ -94,7 +94,7 @@ func TestHTTP3SlowReader(t *testing.T) {
 			if err != nil {
 				t.Fatalf("after %d bytes: %v", read, err)
 			}
-			time.Sleep(time.Second) // in the bubble's time
+			time.Sleep(time.Second) // virtual time
 		}
 	})
 }
@@ -118,7 +118,7 @@ func TestHTTP3ClientThatStopsReading(t *testing.T) {
 		s.Close()
 		select {
 		case <-released:
-		case <-time.After(time.Hour): // in the bubble's time
+		case <-time.After(time.Hour): // virtual time
 			t.Error("the request still has its backend")
 		}
 		if err := c.Context().Err(); err != nil {
@@ -132,7 +132,7 @@ func TestHTTP3SlowBackend(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := simulate(t, 0, nil, time.Second, time.Minute, func(w *Wire) {
 			if _, _, ok := w.Request(); ok {
-				time.Sleep(15 * time.Second) // in the bubble's time
+				time.Sleep(15 * time.Second) // virtual time
 				w.Send(Sized("slow"))
 			}
 		})
@@ -142,7 +142,7 @@ func TestHTTP3SlowBackend(t *testing.T) {
 	})
 }
 
-// Bodies arrive complete although a tenth of all packets is lost.
+// Bodies arrive intact despite 10% packet loss.
 func TestHTTP3LostPackets(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := simulate(t, 10, &quic.Config{HandshakeIdleTimeout: time.Minute}, time.Minute, time.Minute, func(w *Wire) {

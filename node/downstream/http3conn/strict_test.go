@@ -14,7 +14,7 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// Invalid requests end their stream, or get a 4xx response. The backend must not receive them, and other
+// Invalid requests get a stream error or a 4xx response. The backend must not receive them, and other
 // requests continue.
 func TestHTTP3InvalidRequests(t *testing.T) {
 	// The head of a request may be forwarded before its invalid end arrives, so only complete requests count.
@@ -52,7 +52,7 @@ func TestHTTP3InvalidRequests(t *testing.T) {
 		"an unknown protocol":         {[][]byte{headers(":method", "CONNECT", ":protocol", "connect-udp", ":scheme", "https", ":authority", "x", ":path", "/")}, "501"},
 	} {
 		o := c.send(r.frames...)
-		late := strings.HasSuffix(name, "in trailers") && o.fields[":status"] == "400" // they came after the head was forwarded
+		late := strings.HasSuffix(name, "in trailers") && o.fields[":status"] == "400" // the trailers arrived after the head was forwarded
 		if got := strings.Join(o.statuses, " ") + o.err; got != r.want && !late {
 			t.Errorf("%s: %v, want %s", name, o, r.want)
 		}

@@ -24,7 +24,7 @@ func nextFrame(t testing.TB, in *bufio.Reader) (kind uint64, payload string) {
 	return kind, string(b)
 }
 
-// openWebSocket opens a stream with the handshake of RFC 9220.
+// openWebSocket opens a stream with the RFC 9220 handshake.
 func openWebSocket(t testing.TB, c *raw) *quic.Stream {
 	t.Helper()
 	s, err := c.OpenStreamSync(t.Context())

@@ -16,8 +16,8 @@ import (
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 )
 
-// uploadUntilStalled uploads from 100 ms away to a backend that stalls after 3 MiB. It returns how long that took, and how
-// many bytes then wait in the proxy.
+// uploadUntilStalled uploads over a 100 ms link to a backend that stalls after 3 MiB. It returns the elapsed
+// time and the number of bytes buffered in the proxy.
 func uploadUntilStalled(t *testing.T, memory *budget.Budget) (took time.Duration, waiting int) {
 	testenv.Bubble(t, func(t *testing.T) {
 		const read, size = 3 << 20, 8 << 20

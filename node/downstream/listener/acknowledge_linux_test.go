@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// The kernel delays an ACK by at least 40 ms, if it does. Other delays on a busy machine affect only some of the connections.
+// A delayed ACK takes at least 40 ms. Other delays on a busy machine affect only some of the connections.
 func TestRequestAfterHandshakeNeedsNoDelayedACK(t *testing.T) {
 	authority := certtest.New(t)
 	l := startTestListener(t, Options{TLS: staticTLS(serverConfig(t, authority))})

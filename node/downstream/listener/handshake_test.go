@@ -159,7 +159,7 @@ func TestHandshakeTimeout(t *testing.T) {
 	l := startTestListener(t, Options{TLS: staticTLS(serverConfig(t, certtest.New(t))), HandshakeTimeout: 10 * time.Millisecond})
 	c := nodetest.Dial(t, l.Address())
 	io.WriteString(c, "\x16\x03\x01")
-	// On a busy machine the timeout may be over before the client writes, which then resets the connection.
+	// On a busy machine the timeout may expire before the client writes, which then resets the connection.
 	if _, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error(err)
 	}
@@ -172,7 +172,7 @@ func TestHandshakeDeadlineIsReset(t *testing.T) {
 	deadline := 2 * time.Second // enough for a handshake on a busy machine
 	l := startTestListener(t, Options{TLS: staticTLS(serverConfig(t, authority)), HandshakeTimeout: deadline, ConnServer: &testServer{
 		http1: func(conn net.Conn, _ *socket.Conn, _ func() bool) bool {
-			timer := time.NewTimer(deadline) // ends after the deadline of the handshake
+			timer := time.NewTimer(deadline) // fires after the handshake deadline
 			defer timer.Stop()
 			<-timer.C
 			io.Copy(conn, io.LimitReader(conn, 4))

@@ -19,14 +19,15 @@ import (
 
 // testServer is a minimal ConnServer. Unlike the real one, it does not close idle connections after a second.
 type testServer struct {
-	// http1 serves an HTTP/1 connection and reports whether it was handed over. Nil: respond.
+	// http1 serves an HTTP/1 connection and reports whether it was handed over. If nil, the default responder
+	// is used.
 	http1 func(conn net.Conn, tcp *socket.Conn, mustClose func() bool) (handedOver bool)
-	// http2 serves an HTTP/2 connection. Nil: the connection is closed.
+	// http2 serves an HTTP/2 connection. If nil, the connection is closed.
 	http2 func(conn *tls.Conn)
 
 	idle bool // all connections count as idle
 
-	// clients receives the client address of each connection, unless it is nil.
+	// clients, if non-nil, receives each connection's client address.
 	clients chan netip.Addr
 
 	mu         sync.Mutex // guards the fields below
@@ -87,7 +88,7 @@ func (server *testServer) ServeHTTP2(conn *tls.Conn, _ netip.Addr, _ func() bool
 	conn.Close()
 }
 
-// respond sends the protocol of each request until the connection has to close.
+// response responds to each request with its protocol until the connection must close.
 func (server *testServer) response(conn net.Conn, mustClose func() bool) {
 	in := bufio.NewReader(conn)
 	for {

@@ -59,7 +59,7 @@ func bindTestHTTP3(t *testing.T, name string, at *net.TCPAddr, server *tls.Confi
 	return h
 }
 
-// servedBy returns the name of the server of a connection.
+// servedBy returns the name of a connection's server.
 func servedBy(t *testing.T, c *quic.Conn) string {
 	t.Helper()
 	stream, err := c.OpenStream()
@@ -116,7 +116,7 @@ func TestHTTP3ConnectionsStayWithTheirProcess(t *testing.T) {
 	}
 	close(hold)
 	before.ReadFrom(packets)
-	servedBy(t, first) // a read of the socket that was in progress has ended
+	servedBy(t, first) // any in-progress socket read has returned
 	third := dial()
 	for i, want := range map[*quic.Conn]string{first: "before", second: "before", third: "after"} {
 		if name := servedBy(t, i); name != want {
@@ -140,11 +140,11 @@ func TestHTTP3ConnectionsStayWithTheirProcess(t *testing.T) {
 	}
 }
 
-// A process that is replaced twice still serves its connections: the second process passes their packets on.
+// A process that is replaced twice still serves its connections: the second process relays their packets.
 func TestHTTP3ConnectionsOutliveTwoReplacements(t *testing.T) {
 	server, client := quicPair(t)
 	var processes []*HTTP3
-	conns := map[*quic.Conn]string{} // and their server at first: the old process may still have read the first packet
+	conns := map[*quic.Conn]string{} // values are the initial server: the old process may still have read the first packet
 	defer func() {
 		for c := range conns {
 			c.CloseWithError(0, "")
@@ -310,14 +310,14 @@ func TestHTTP3AddressesAreProven(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		servedBy(t, c) // the server has sent a token before
+		servedBy(t, c) // the server has already sent a token
 		c.CloseWithError(0, "")
 		if got := unproven[i].Load(); got != want {
 			t.Errorf("node %d: %d unproven handshakes, want %d", i, got, want)
 		}
 	}
 	connect(0, 1)
-	connect(1, 0) // with the token of the other node
+	connect(1, 0) // with the other node's token
 	nodes[0].Load().socket.unproven.Store(maxUnproven + 1)
 	tokens = quic.NewLRUTokenStore(1, 4)
 	connect(0, maxUnproven+1) // after a Retry

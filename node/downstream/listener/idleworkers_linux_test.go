@@ -37,7 +37,7 @@ func TestWorkerIsReused(t *testing.T) {
 	}
 }
 
-// TestHTTP2LeavesTheWorker: otherwise an idle connection would keep the large stack of the worker.
+// Otherwise an idle connection would retain the worker's large stack.
 func TestHTTP2LeavesTheWorker(t *testing.T) {
 	began, end := make(chan struct{}), make(chan struct{})
 	authority := certtest.New(t)
@@ -97,7 +97,8 @@ func TestIdleWorkerLimit(t *testing.T) {
 	}
 }
 
-// idleWorker returns when a worker waits for a connection in w. The channel delivers whether it got one.
+// idleWorker returns once a worker is waiting for a connection in w. The channel reports whether it received
+// one.
 func idleWorker(t *testing.T, w *idleWorkers) <-chan bool {
 	t.Helper()
 	s := w.sit()
@@ -179,7 +180,7 @@ func TestWorkerWaitsForDataForAWhile(t *testing.T) {
 	}
 }
 
-// The timers may have fired just before the workers end, and then wait for them.
+// The timers may fire just before the workers stop, and then wait for them.
 func TestTimersAfterTheEndOfWorkers(t *testing.T) {
 	conn, client := connPair(t)
 	client.Write([]byte("x"))

@@ -113,7 +113,7 @@ func TestNetwork(t *testing.T) {
 	}
 }
 
-// TestLastClientIncludesTheEndOfAConnection: a load balancer can use one connection for hours.
+// A load balancer can use one connection for hours.
 func TestLastClientIncludesTheEndOfAConnection(t *testing.T) {
 	l := startTestListener(t, Options{})
 	if !l.LastClient().IsZero() {

@@ -84,8 +84,8 @@ func TestIdleScansAreLimited(t *testing.T) {
 	}
 }
 
-// The idle connections of one listener make room for the clients of another.
-// Refused clients have not proven their addresses. However many there are, they cost few connections and little time.
+// One listener's idle connections are closed to make room for another's clients. Refused clients have
+// unvalidated addresses, so any number of them must cost few connections and little time.
 func TestRefusedClientsCauseFewIdleScans(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		server, limit := &testServer{idle: true}, NewLimit(1, nil)
@@ -100,7 +100,7 @@ func TestRefusedClientsCauseFewIdleScans(t *testing.T) {
 			if n := server.idleScanCount(); n != want {
 				t.Errorf("%d scans, want %d", n, want)
 			}
-			time.Sleep(capacityCheckInterval) // in the bubble's time
+			time.Sleep(capacityCheckInterval) // virtual time
 		}
 	})
 }

@@ -45,8 +45,8 @@ func (i *idleServer) GoAway()                                                {}
 func (i *idleServer) DisableKeepAlives()                                     {}
 func (i *idleServer) Drain(context.Context) error                            { return nil }
 
-// rawClient opens connections without package net, so that the client's memory is negligible. Closing one sends a RST, which
-// avoids running out of ports.
+// rawClient opens connections without package net, so that the client's memory is negligible. Closing one
+// sends a RST, which avoids running out of ports.
 type rawClient struct{ to *syscall.SockaddrInet4 }
 
 func newRawClient(l *Listener) rawClient {
@@ -67,7 +67,7 @@ func (b rawClient) dial(t testing.TB) (fd int) {
 	return fd
 }
 
-// memoryInUse returns the size of heap and stacks after a garbage collection. The second one empties the pools.
+// memoryInUse returns the heap and stack size after two garbage collections. The second empties the pools.
 func memoryInUse() uint64 {
 	runtime.GC()
 	runtime.GC()
@@ -76,7 +76,8 @@ func memoryInUse() uint64 {
 	return m.HeapAlloc + m.StackInuse
 }
 
-// idleCost returns the memory of one idle connection. dial opens a client connection and returns a function that closes it.
+// idleCost returns the memory of one idle connection. dial opens a client connection and returns a function
+// that closes it.
 func idleCost(t testing.TB, n int, o Options, dial func(*Listener) (end func())) uint64 {
 	server := &idleServer{}
 	o.ConnServer = server
@@ -144,7 +145,7 @@ func BenchmarkConnection(b *testing.B) {
 	}
 }
 
-// An accepted socket needs four allocations, and its registration with the poller of an idle worker seven.
+// An accepted socket takes four allocations, and registering it with an idle worker's poller takes seven.
 func TestAllocationsPerConnection(t *testing.T) {
 	testenv.SkipIfRace(t, "it allocates")
 	const most = 4 + 7

@@ -15,7 +15,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// parkingServer is a ConnServer that parks the connection after each byte, and closes it after finalByte or the end.
+// parkingServer is a ConnServer that parks the connection after each byte, and closes it after finalByte or
+// EOF.
 type parkingServer struct {
 	idleServer
 	received chan byte
@@ -192,8 +193,8 @@ func TestPanicInResume(t *testing.T) {
 	}
 }
 
-// BenchmarkPark echoes a byte on a connection that is parked before each byte, and on one that is not. cpu-ns/op is the CPU time
-// of the process, including the client.
+// BenchmarkPark echoes a byte on a connection that is parked before each byte, and on one that is not.
+// cpu-ns/op is the CPU time of the process, including the client.
 func BenchmarkPark(b *testing.B) {
 	for name, parks := range map[string]bool{"parked": true, "running": false} {
 		b.Run(name, func(b *testing.B) {
@@ -214,7 +215,7 @@ func BenchmarkPark(b *testing.B) {
 	}
 }
 
-// echoServer is a ConnServer that returns the received data.
+// echoServer is a ConnServer that echoes its input.
 type echoServer struct {
 	idleServer
 	parks bool

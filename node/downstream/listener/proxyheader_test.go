@@ -151,7 +151,7 @@ func TestProxyHeaderDeadlineIsReset(t *testing.T) {
 	deadline := 2 * time.Second
 	l := startTestListener(t, Options{TrustedProxies: trustProxies("127.0.0.0/8"), HandshakeTimeout: deadline, ConnServer: &testServer{
 		http1: func(conn net.Conn, _ *socket.Conn, _ func() bool) bool {
-			timer := time.NewTimer(deadline) // ends after the deadline of the header
+			timer := time.NewTimer(deadline) // fires after the header deadline
 			defer timer.Stop()
 			<-timer.C
 			io.Copy(conn, io.LimitReader(conn, 4))

@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// convert returns the head for a request with these pairs of name and value, and the error of converting or parsing it.
+// convert returns the request head for the given name-value pairs, and any conversion or parse error.
 func convert(body int64, pairs ...string) (string, error) {
 	var b Builder
 	for i := 0; i < len(pairs); i += 2 {

@@ -54,7 +54,7 @@ func filesOf(files map[string]string) func(string) ([]byte, error) {
 	}
 }
 
-// wantRefusal checks that a request is refused with a status and a challenge.
+// wantRefusal checks that a request is rejected with the given status and challenge.
 func wantRefusal(t *testing.T, what string, p *Policy, r *Request, status int, challenge string) *Refusal {
 	t.Helper()
 	identity, refusal := p.Authenticate(r)

@@ -10,7 +10,7 @@ import (
 
 var attacker, visitor = netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")
 
-// flood takes all turns, and lets requests of the attacker wait until no more can. It returns their results.
+// flood acquires all slots and fills the queue with the attacker's requests. It returns their results.
 func flood(t *testing.T, l *hashLimit) chan bool {
 	t.Helper()
 	for l.free > 0 {
@@ -48,7 +48,7 @@ func TestPasswordChecksAreLimited(t *testing.T) {
 	})
 }
 
-// Without a rate limit, a flood of wrong passwords must not refuse the logins of others.
+// Even without a rate limit, a flood of wrong passwords must not lock out other users.
 func TestClientsTakeTurnsWithPasswordChecks(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		l := newHashLimit()

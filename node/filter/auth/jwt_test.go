@@ -25,7 +25,7 @@ import (
 
 func encode(b []byte) string { return base64.RawURLEncoding.EncodeToString(b) }
 
-// issuerKeys are keys of one issuer, created once because RSA keys are slow to create.
+// issuerKeys are one issuer's keys, generated once because RSA key generation is slow.
 var issuerKeys = sync.OnceValue(func() (k struct {
 	rsa  *rsa.PrivateKey
 	ec   *ecdsa.PrivateKey
@@ -55,7 +55,7 @@ var issuerKeys = sync.OnceValue(func() (k struct {
 	return k
 })
 
-// claims are valid for an hour.
+// claims returns claims that are valid for an hour.
 func claims(changes ...any) map[string]any {
 	all := map[string]any{"iss": "https://id.example.com/", "aud": "shop", "sub": "ann", "exp": time.Now().Add(time.Hour).Unix()}
 	for i := 0; i < len(changes); i += 2 {
@@ -66,7 +66,7 @@ func claims(changes ...any) map[string]any {
 	return all
 }
 
-// signed returns an Authorization line with a token. header is its JSON.
+// signed returns an Authorization header with a token. header is the token's JSON header.
 func signed(t testing.TB, header string, claims any, sign func([]byte) []byte) string {
 	t.Helper()
 	body, err := json.Marshal(claims)
@@ -131,7 +131,7 @@ func TestSignedTokens(t *testing.T) {
 	byEd := func(signed []byte) []byte { return ed25519.Sign(issuerKeys().ed, signed) }
 	for header, sign := range map[string]func([]byte) []byte{
 		rs256:                         byRSA,
-		`{"alg":"RS256"}`:             byRSA, // every key that fits is tried
+		`{"alg":"RS256"}`:             byRSA, // every compatible key is tried
 		`{"alg":"PS256","kid":"rsa"}`: byPSS, `{"alg":"ES256","kid":"ec"}`: byEC, `{"alg":"EdDSA","kid":"ed"}`: byEd,
 		`{"alg":"HS256","kid":"hmac"}`: byHMAC(issuerKeys().hmac),
 		`{"alg":"Ed25519","kid":"ed"}`: byEd,
@@ -143,7 +143,7 @@ func TestSignedTokens(t *testing.T) {
 	}
 }
 
-// Each of these has let attackers in somewhere.
+// Each of these is a known attack on JWT implementations.
 func TestForgedTokens(t *testing.T) {
 	p := jwtPolicy(t, nil)
 	public, err := x509.MarshalPKIXPublicKey(issuerKeys().rsa.Public())

@@ -18,7 +18,7 @@ import (
 
 // issuer serves a key set. It is used by one goroutine at a time.
 type issuer struct {
-	set     string // empty: the issuer does not respond
+	set     string // if empty, the issuer does not respond
 	fetches int
 	// metadata is served at discoveryURL.
 	metadata string
@@ -120,7 +120,7 @@ func TestInvalidDiscoveryMetadata(t *testing.T) {
 	}
 }
 
-// use sends a token that is signed now.
+// use sends a freshly signed token.
 func use(t *testing.T, p *Policy) *Refusal {
 	t.Helper()
 	_, refusal := p.Authenticate(request(t, signed(t, rs256, claims(), byRSA)))
@@ -191,7 +191,7 @@ func TestIssuerThatNeverRespondedIsTriedAgainSoon(t *testing.T) {
 	})
 }
 
-// Anyone can invent key ids.
+// Anyone can make up key IDs.
 func TestUnknownKeyIDsCauseFewFetches(t *testing.T) {
 	withIssuer(t, func(t *testing.T, p *Policy, i *issuer) {
 		i.set = strings.ReplaceAll(i.set, `"kid": "rsa"`, `"kid": "old"`)
@@ -230,7 +230,7 @@ func TestTokenOfARemovedKeyIsRefused(t *testing.T) {
 		wantUser(t, "before", p, r, "ann")
 		i.set = strings.ReplaceAll(i.set, `"kid": "rsa"`, `"kid": "new"`)
 		time.Sleep(refreshAfter)
-		p.Authenticate(r) // begins the refresh
+		p.Authenticate(r) // starts the refresh
 		synctest.Wait()
 		wantRefusal(t, "after", p, r, http.StatusUnauthorized, invalidToken)
 	})

@@ -23,7 +23,7 @@ func serviceSettings(url string, headers ...string) *resourcev1.Auth {
 	return &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: url, ResponseHeaders: headers}}}
 }
 
-// serve starts a service that responds with the given function. The channel has the requests.
+// serve starts an auth service with the given handler. The channel receives its requests.
 func serve(t *testing.T, respond http.HandlerFunc) (url string, requests chan *http.Request) {
 	requests = make(chan *http.Request, 10)
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -55,7 +55,7 @@ func TestServiceGetsTheRequest(t *testing.T) {
 	}
 }
 
-// A rule of the service for /admin must not be passed with another spelling of the path.
+// An alternative spelling of the path must not bypass the service's rule for /admin.
 func TestServiceGetsTheNormalizedPath(t *testing.T) {
 	url, requests := serve(t, func(http.ResponseWriter, *http.Request) {})
 	r := requestFor(t, "/public/../admin?x")
@@ -160,7 +160,7 @@ func TestRefusalOfTheService(t *testing.T) {
 	}
 }
 
-// Without a valid response, a request is never let in.
+// Without a valid response, a request is never allowed.
 func TestFailedService(t *testing.T) {
 	raw := func(response string) string {
 		l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -19,7 +19,7 @@ var decoders = map[Coding]func(io.Reader) (io.Reader, error){
 	zstdCoding: func(r io.Reader) (io.Reader, error) { return zstd.NewReader(r, zstd.WithDecoderConcurrency(1)) },
 }
 
-// text returns n bytes that are compressed to about a quarter.
+// text returns n bytes that compress to about a quarter of their size.
 func text(n int) string {
 	random, words := rand.New(rand.NewPCG(1, 2)), strings.Fields("alpha beta gamma delta epsilon zeta eta theta iota kappa lambda mu")
 	var out strings.Builder
@@ -67,7 +67,7 @@ func TestClientsCanDecodeWhatWasFlushed(t *testing.T) {
 	}
 }
 
-// maxMemory is what docs/responses.md states for a response that is being compressed, without the buffers of the connection.
+// maxMemory is the per-response compression memory stated in docs/responses.md, excluding connection buffers.
 const maxMemory = 1 << 20
 
 func TestMemoryOfAnEncoder(t *testing.T) {
@@ -77,7 +77,7 @@ func TestMemoryOfAnEncoder(t *testing.T) {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		e := new(Encoders).Start(coding, io.Discard)
-		for i := 0; i < len(body); i += 32 << 10 { // as it comes from a backend
+		for i := 0; i < len(body); i += 32 << 10 { // in pieces, as from a backend
 			io.WriteString(e, body[i:i+32<<10])
 		}
 		runtime.GC()

@@ -21,7 +21,7 @@ func TestEntityTagsComeBackAsTheBackendsOwn(t *testing.T) {
 	}
 }
 
-// FuzzOriginals: a list without tags of ours stays as it is.
+// FuzzOriginals checks that a list without proxy-generated ETags is unchanged.
 func FuzzOriginals(f *testing.F) {
 	f.Add(`W/"a", "b,c" ,*`)
 	f.Fuzz(func(t *testing.T, list string) {

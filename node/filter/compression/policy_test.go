@@ -64,7 +64,7 @@ func TestSelectedCoding(t *testing.T) {
 	}
 }
 
-// FuzzSelect compares the coding with what each element of the field says for itself.
+// FuzzSelect checks that some element of Accept-Encoding allows the selected coding.
 func FuzzSelect(f *testing.F) {
 	f.Add("gzip;q=0.5, br;q=1.0, *;q=0")
 	f.Fuzz(func(t *testing.T, accept string) {

@@ -50,7 +50,7 @@ func TestAllowedOrigins(t *testing.T) {
 	}
 }
 
-// An origin is below a domain exactly if its host is, whatever else a client writes into the field.
+// An origin matches a domain only by its host, whatever else the client puts in the header.
 func TestASiteHasOnlyItsOwnNames(t *testing.T) {
 	p := policy(nil, "https://*.example.com")
 	rapid.Check(t, func(t *rapid.T) {

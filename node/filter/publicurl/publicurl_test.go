@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// public is a Mapping of texts.
+// public builds a Mapping from strings.
 func public(address, host, backendScheme, scheme, public, prefix string) *Mapping {
 	return &Mapping{
 		BackendAddress: []byte(address), BackendHost: []byte(host), BackendScheme: backendScheme,
@@ -47,7 +47,7 @@ func TestPublicURL(t *testing.T) {
 		{plain, "http://api.internal#f", "https://example.com/api#f"},
 		{plain, "//api.internal/x", "//example.com/api/x"},
 		{plain, "http://api.internal:8080/x", "http://api.internal:8080/x"},
-		{plain, "https://api.internal/x", "https://api.internal/x"}, // another server, and on purpose
+		{plain, "https://api.internal/x", "https://api.internal/x"}, // deliberately a different server
 		{plain, "http://user@api.internal/x", "http://user@api.internal/x"},
 		{plain, "http://api.internal.evil/x", "http://api.internal.evil/x"},
 		{plain, "http://other/http://api.internal/x", "http://other/http://api.internal/x"},
@@ -58,10 +58,10 @@ func TestPublicURL(t *testing.T) {
 		{secure, "https://[::1]:8443/x", "http://example.com:8080/x"},
 		{secure, "/x", "/x"},
 		{secure, "http://[::1]:8443/x", "http://[::1]:8443/x"},
-		{kept, "http://example.com/x", "https://example.com/x"}, // it does not know of the TLS in front
+		{kept, "http://example.com/x", "https://example.com/x"}, // the backend is unaware of TLS termination
 		{kept, "https://example.com/x", "https://example.com/x"},
 		{kept, "http://10.0.0.1:8000/x", "https://example.com/x"},
-		{trusting, "https://127.0.0.1:8000/x", "https://example.com/x"}, // the scheme of X-Forwarded-Proto with its own Host
+		{trusting, "https://127.0.0.1:8000/x", "https://example.com/x"}, // the X-Forwarded-Proto scheme with the backend's host
 		{trusting, "https://127.0.0.1:/x", "https://127.0.0.1:/x"}, {trusting, "https://127.0.0.1:8443/x", "https://127.0.0.1:8443/x"},
 		{below, "https://example.com/x", "https://example.com/api/x"}, {below, "https://Example.com:443/api/x", "https://example.com/api/x"},
 		{below, "https://example.com:8443/x", "https://example.com:8443/x"}, {below, "https://10.0.0.1/x", "https://10.0.0.1/x"},
@@ -108,7 +108,7 @@ func TestCookiesKeepTheirPlaceBelowAPrefix(t *testing.T) {
 		"a=b; Path=":                            "a=b; Path=",
 		"a=b; Path=x":                           "a=b; Path=x",
 		"a=b; Path=/x; Path=/y":                 "a=b; Path=/api/x; Path=/api/y",
-		"Path=/x; Domain=a":                     "Path=/x; Domain=a", // the cookie's own name
+		"Path=/x; Domain=a":                     "Path=/x; Domain=a", // Path is the cookie's name here
 		"a=b=c; Expires=Mon, 01 Jan; Path=/%7E": "a=b=c; Expires=Mon, 01 Jan; Path=/api/%7E",
 	} {
 		if got := string(p.AppendPublicCookie(nil, []byte(cookie))); got != want {

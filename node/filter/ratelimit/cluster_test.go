@@ -10,14 +10,15 @@ import (
 )
 
 const (
-	// latency is the time of a call in one direction; callTimeout is when the caller gives up.
+	// latency is the one-way latency of a call; callTimeout is the caller's timeout.
 	latency     = time.Millisecond
 	callTimeout = 3 * SyncInterval
-	// gossipDelay is when the first node learns of a death by gossip. The last one learns of it after twice that time.
+	// gossipDelay is the time until the first node learns of a death by gossip. The last node takes twice as
+	// long.
 	gossipDelay = 5 * time.Second
 )
 
-// cluster simulates nodes in steps of a millisecond of virtual time. They exchange quota as package node does.
+// cluster simulates nodes in 1 ms steps of virtual time. They exchange quota as in package node.
 type cluster struct {
 	rate   Rate
 	nodes  []*simNode
@@ -37,7 +38,7 @@ type simNode struct {
 	syncs       int
 	calling     map[string]bool
 	dead        bool
-	cannotReach string // the node that it has no connection to
+	cannotReach string // name of an unreachable node
 	silent      bool   // when dead, calls to it time out instead of being refused
 	greedy      bool   // always requests the maximum
 	phase       time.Duration
@@ -104,7 +105,8 @@ func (c *cluster) after(d time.Duration, do func()) {
 	c.events = append(c.events, event{c.now + d, do})
 }
 
-// run sends offered requests a second at random moments, split among the nodes by weights. Live nodes share the traffic of dead ones.
+// run sends offered requests per second at random times, split among the nodes by weight. Live nodes share
+// the traffic of dead nodes.
 func (c *cluster) run(lasts time.Duration, offered float64, weights ...float64) {
 	for end := c.now + lasts; c.now < end; c.now += time.Millisecond {
 		c.runEvents()
@@ -224,7 +226,8 @@ func (m *simNode) allocate(a *QuotaRequest, owner *simNode, now time.Duration) {
 	}
 }
 
-// deviation returns by how many percent the allowed requests in a period differ from the limit, or from the offered load if that is lower.
+// deviation returns the percentage by which the allowed requests in a period differ from the limit, or from
+// the offered load if that is lower.
 func (c *cluster) deviation(from, to time.Duration) float64 {
 	passed, wanted := 0, 0
 	for ms := from / time.Millisecond; ms < to/time.Millisecond; ms++ {
@@ -241,7 +244,8 @@ var traffics = []struct {
 	{"even", []float64{.25, .25, .25, .25}}, {"90/10", []float64{.9, .1, 0, 0}}, {"one node", []float64{1, 0, 0, 0}},
 }
 
-// deviations are in percent: in steady operation, and in the first and the next second after an event at the key's owner.
+// deviations holds percentages for the steady state, and for the first two seconds after an event at the
+// key's owner.
 type deviations struct{ steady, killed, killedNext, silent, silentNext, joined float64 }
 
 func simulate(rate Rate, offered float64, weights []float64) (s deviations) {
@@ -328,7 +332,7 @@ func TestGreedyNodeGetsOnlyItsFairShare(t *testing.T) {
 	}
 }
 
-// A node with much traffic gets only the quota that the other nodes do not need.
+// A busy node gets only the quota that the other nodes do not need.
 func TestSmallDemandIsMetBesideALargeOne(t *testing.T) {
 	c := newCluster(4, Rate{Requests: 1000, Per: time.Second, Burst: 100})
 	c.run(12*time.Second, 3000, .97, .01, .01, .01)
@@ -338,7 +342,7 @@ func TestSmallDemandIsMetBesideALargeOne(t *testing.T) {
 	}
 }
 
-// Quota that is reserved for one node is not lost to a slow client that moves to another.
+// A slow client that moves to another node does not lose the quota reserved for the first.
 func TestSlowClientGetsItsWholeRateAcrossNodes(t *testing.T) {
 	c := newCluster(3, Rate{Requests: 60, Per: time.Hour, Burst: 60})
 	ask := func(node int) bool {
@@ -369,7 +373,7 @@ func TestSlowClientGetsItsWholeRateAcrossNodes(t *testing.T) {
 	}
 }
 
-// A burst is allowed up to what is left of it, on nodes that already know the key and on those that do not.
+// The remaining burst is allowed on any node, whether or not it has seen the key.
 func TestBurstIsAllowedOnAnyNode(t *testing.T) {
 	c := newCluster(3, Rate{Requests: 60, Per: time.Hour, Burst: 60})
 	burst := func(node, n int) (passed int) {

@@ -14,7 +14,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// slowRate allows a burst of two requests, then one request an hour.
+// slowRate allows a burst of two requests, then one request per hour.
 func slowRate(key resourcev1.RateKey, header string) *resourcev1.RateLimit {
 	return &resourcev1.RateLimit{Requests: 1, Per: durationpb.New(time.Hour), Burst: 2, Key: key, Header: header}
 }

@@ -25,7 +25,7 @@ func (c *client) send(i, n int, pause time.Duration) {
 	c.run(pause, 0)
 }
 
-// lightTraffic has clients that use at most 40 % of the rate and of the burst. Each function sends one round.
+// lightTraffic lists clients that use at most 40% of the rate and burst. Each function sends one round.
 var lightTraffic = map[string]func(c *client, burst int, fill time.Duration){
 	"nodes in turn": func(c *client, burst int, fill time.Duration) {
 		for i := range 12 {
@@ -81,7 +81,7 @@ func TestClientWellBelowTheLimitIsNeverRejected(t *testing.T) {
 	}
 }
 
-// Nodes of 0.2.0 allow nothing beyond a current grant, so the owner must have quota left for each of them.
+// 0.2.0 nodes allow nothing beyond their current grant, so the owner must keep quota for each of them.
 func TestOwnerKeepsQuotaForFurtherNodes(t *testing.T) {
 	c := &client{cluster: newCluster(3, Rate{100_000, time.Second, 100_000})}
 	for _, m := range c.nodes {

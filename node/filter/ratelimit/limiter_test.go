@@ -66,7 +66,8 @@ func TestResult(t *testing.T) {
 	}
 }
 
-// In any period, at most the burst and the period's part of the rate are allowed. A request is allowed exactly when RetryAfter has passed.
+// In any period, at most burst + rate × period requests are allowed. A request is allowed exactly when
+// RetryAfter has elapsed.
 func TestExactlyTheRateIsAllowed(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rate := Rate{

@@ -196,7 +196,8 @@ func TestUnreachableMemberOwnsNothing(t *testing.T) {
 	}
 }
 
-// Whatever nodes request, in any order: as long as each stays within its grants, all together stay within the rate.
+// For any sequence of quota requests, the total stays within the rate as long as each node stays within its
+// grants.
 func FuzzAllocator(f *testing.F) {
 	f.Add([]byte{1, 255, 0, 1, 2, 255, 3, 4, 9, 0, 200, 0})
 	f.Fuzz(func(t *testing.T, moves []byte) {

@@ -9,8 +9,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// FuzzEdits: whatever a client sends, edited heads have the lines of the unedited one without those that go, and those that
-// come: nothing of a request makes a line of its own.
+// FuzzEdits checks that an edited head differs from the original only by the removed and added headers. No
+// client input can inject a header line.
 func FuzzEdits(f *testing.F) {
 	f.Add("/a%0D%0AX-Evil:%201", "q=\xff&{x}", "example.com", "X-Tenant: a\r\nx-gone: b\r\nOther: c\r\n")
 	f.Add("//", "", "[::1]:80", "")

@@ -11,7 +11,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// FuzzTarget checks that no request can end the query or the line with what a route adds, and that the backend reads the parameters as they are written.
+// FuzzTarget checks that values added by a route cannot terminate the query or the request line, and that the
+// backend decodes the parameters as configured.
 func FuzzTarget(f *testing.F) {
 	f.Add("/s/a%26b%0D%0A", "q=1&%71=2&x=%", "a.example")
 	f.Add("/s/", "&&", "[::1]:80")

@@ -47,7 +47,7 @@ func TestIdleConnectionSleepsAfterASecond(t *testing.T) {
 // Each connection that is awake needs a stack.
 func TestLimitOfIdleConnectionsThatStayAwake(t *testing.T) {
 	s, shard := watched(maxAwake + 8)
-	for range 2 { // the first sees their requests
+	for range 2 { // the first sweep sees their requests
 		s.sweep()
 	}
 	if awake, sleep := len(shard.lists[idle]), len(shard.lists[asleep]); awake != maxAwake || sleep != 8 {
@@ -76,7 +76,7 @@ func TestConnectionWithAFrequentClientStaysAwake(t *testing.T) {
 	for range sleepLooks * idleSweeps {
 		s.sweep()
 	}
-	_, crowd := watched(maxAwake) // all of the others sleep by now
+	_, crowd := watched(maxAwake) // all the others are asleep by now
 	for _, w := range crowd.lists[hot] {
 		shard.add(w, idle)
 	}

@@ -55,8 +55,8 @@ func TestBudgetCountsOnlyRecentRequests(t *testing.T) {
 	}
 }
 
-// A retry is allowed exactly if the retries of the current and the previous half stay within the budget. The requests of the same
-// two halves determine that budget.
+// A retry is allowed if and only if the retries in the current and previous half-window stay within the
+// budget, which is derived from the requests in the same period.
 func TestBudgetIsExact(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		start := time.Now()

@@ -74,7 +74,7 @@ func TestRejectedRoutesAreUnreachable(t *testing.T) {
 			}
 		}
 	})
-	if refused == 0 && !testing.Short() { // rapid tries few configs with -short
+	if refused == 0 && !testing.Short() { // rapid tries fewer configs with -short
 		t.Error("no route was refused")
 	}
 }

@@ -14,7 +14,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// fakeRequest is a Request made of its parts.
+// fakeRequest implements Request with fixed values.
 type fakeRequest struct {
 	method string
 	fields [][2]string

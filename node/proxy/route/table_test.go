@@ -150,8 +150,8 @@ func TestDuplicatePathIsRejectedOnlyForTheSameHostAndMatch(t *testing.T) {
 	}
 }
 
-// manyRules returns prefixes of one to four segments: a third without a host, a third for exact hosts and a third for wildcards. Some
-// services and hosts have many more rules than others.
+// manyRules returns prefixes of one to four segments: a third without a host, a third for exact hosts and a
+// third for wildcards. Some services and hosts have many more rules than others.
 func manyRules(n int) []Rule[string] {
 	services, hosts := max(n/50, 1), max(n/100, 1)
 	rules := make([]Rule[string], 0, n)
@@ -180,8 +180,8 @@ type request struct {
 	headers    Request
 }
 
-// requestsTo returns requests below randomly selected rules. They are adjacent in memory, so that a benchmark measures the table and not
-// cache misses of the requests.
+// requestsTo returns requests below randomly selected rules. They are adjacent in memory, so that a benchmark
+// measures the table and not cache misses of the requests.
 func requestsTo(rules []Rule[string], n int) []request {
 	random := rand.New(rand.NewPCG(1, 2))
 	all := make([]byte, 0, n*128)
@@ -218,7 +218,7 @@ func TestEveryRuleIsFoundAmongMany(t *testing.T) {
 	}
 }
 
-// The time limit only excludes quadratic behavior: a lookup of 64 KiB takes some microseconds.
+// The time limit only rules out quadratic behavior: a 64 KiB lookup takes a few microseconds.
 func TestHostileInputIsCheap(t *testing.T) {
 	deep := strings.Repeat("/a", 2000)
 	table := compile(t, append(manyRules(1000), rule(prefix, "/"), rule(prefix, deep), rule(prefix, "/", "*."+strings.Repeat("h.", 100)+"x"))...)
@@ -230,7 +230,7 @@ func TestHostileInputIsCheap(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			host, raw := []byte(c.host), []byte(c.path)
-			quickest := time.Hour // of many, because a busy machine interrupts some
+			quickest := time.Hour // best of many runs, because a busy machine interrupts some
 			for range 20 {
 				begin := time.Now()
 				path, err := NormalizePath(nil, raw)

@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-// behavior is how a peer reacts to a Close frame, and what it does after its last frame.
+// behavior determines a peer's reaction to a Close frame and its action after its last frame.
 type behavior int
 
 const (
@@ -25,7 +25,7 @@ const (
 	halfClosing                   // closes its write side and continues to read
 )
 
-// behaviors has one element per unit of probability. Behaviors that run into timeouts are rare.
+// behaviors is weighted by repetition. Behaviors that cause timeouts are rare.
 var behaviors = [...]behavior{responds, responds, responds, responds, responds, disconnecting, disconnecting, resetting, halfClosing, stuckInFrame, readingLate}
 
 // peer is one side of a WebSocket.
@@ -84,8 +84,8 @@ func (g *peer) readAll(spoken <-chan struct{}) {
 	g.received = all.Bytes()
 }
 
-// receivedCorrectly checks that g has received a prefix of what other has sent, optionally followed by a Close frame of the proxy
-// between two frames.
+// receivedCorrectly checks that g received a prefix of other's data, optionally followed by the proxy's Close
+// frame at a frame boundary.
 func (g *peer) receivedCorrectly(other *peer, masked bool) bool {
 	sentByOther := append(bytes.Clone(other.toSend), frame(0x88, masked, 2)...)
 	if bytes.HasPrefix(sentByOther, g.received) {
@@ -182,8 +182,8 @@ func runWebSocket(t *testing.T, s *Set, seed uint64, removed *atomic.Bool) {
 	}
 }
 
-// Many random WebSockets end in random ways. No data may be corrupted, and the proxy may insert a Close frame only between
-// frames, with nothing after it.
+// Many random WebSockets end in random ways. No data may be corrupted, and the proxy may insert a Close frame
+// only between frames, with nothing after it.
 func TestCloseStorm(t *testing.T) {
 	forEachImplementation(t, func(t *testing.T, newSet func(Options) *Set) {
 		t.Parallel()

@@ -113,7 +113,7 @@ func TestCloseWithSlowPeer(t *testing.T) {
 	p := onlyTunnel(t, s)
 	testenv.Eventually(t, "the tunnel reaches the state", func() bool { return withLock(p, func() bool { return p.halves[toBackend].pending != nil }) })
 	s.Retain(keepNone)
-	// A busy machine needs longer than frameTimeout for the message, so the close is dated into the future.
+	// A busy machine needs longer than frameTimeout for the message, so the close time is set in the future.
 	testenv.Eventually(t, "the tunnel reaches the state", func() bool { return withLock(p, func() bool { return p.closing }) })
 	withLock(p, func() bool { p.closeStartedAt += time.Hour; return true })
 	expect(t, j.client, "client", serverClose)

@@ -26,7 +26,8 @@ func clientCloseForwarded(l liveTunnel) bool {
 	return p.halves[toBackend].closeForwarded
 }
 
-// clientEndedWithoutClose reports whether the direction to the backend ended without a Close frame of the proxy.
+// clientEndedWithoutClose reports whether the client-to-backend direction ended without a Close frame from
+// the proxy.
 func clientEndedWithoutClose(l liveTunnel) bool {
 	if l, ok := l.(*goroutineTunnel); ok {
 		return l.toBackend.endedWithoutClose.Load()

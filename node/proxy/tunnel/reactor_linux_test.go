@@ -191,7 +191,8 @@ func TestIdleTimeoutInRealTime(t *testing.T) {
 	}
 }
 
-// newManualReactor returns a Set whose only reactor has no goroutine and a buffer of 16 bytes. The test calls its methods.
+// newManualReactor returns a Set whose only reactor has no goroutine and a buffer of 16 bytes. The test calls
+// its methods.
 func newManualReactor(t *testing.T) (*Set, *reactor) {
 	t.Helper()
 	r, err := openReactor()
@@ -281,7 +282,7 @@ func TestRoundIsBounded(t *testing.T) {
 	}
 }
 
-// The connections continue with goroutines, so the kernel must not report their events to the reactor.
+// The connections fall back to goroutines, so the kernel must not report their events to the reactor.
 func TestFailedRegisterRemovesSocket(t *testing.T) {
 	_, r := newManualReactor(t)
 	client, near := tcpPair(t)

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// moveAll lets the next Set continue all tunnels of a Set, as another process would.
+// moveAll hands all tunnels over from one Set to another, as during a process replacement.
 func moveAll(t *testing.T, from, to *Set, ended func(Summary)) (moved int) {
 	t.Helper()
 	for s := range from.Suspend() {

@@ -49,7 +49,7 @@ func startTunnelAs(t testing.TB, s *Set, tunnel Tunnel, client, backend net.Conn
 	return j
 }
 
-// tcpPair returns both ends of a connection over the loopback.
+// tcpPair returns both ends of a loopback connection.
 func tcpPair(t testing.TB) (dialled, accepted net.Conn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
