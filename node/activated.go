@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// activatedSocket returns a duplicate of the activated socket for address, or nil. The original stays open,
-// because a later config may return to the address.
+// activatedSocket returns a duplicate of the activated socket for address, or nil. The original stays open
+// because a later config may use the address again.
 func (n *Node) activatedSocket(address string) (*net.TCPListener, error) {
 	socket := n.activatedFor(address)
 	if socket == nil {

@@ -32,7 +32,7 @@ type compiler struct {
 	*Node
 	previous *Generation // the live generation, or nil
 	g        *Generation
-	// listeners holds the resources of g.services, in the same order.
+	// listeners holds the listener resources, parallel to g.services.
 	listeners []*resourcev1.Listener
 	// namesListeners is set if any route is restricted to specific listeners.
 	namesListeners bool
@@ -42,7 +42,8 @@ type compiler struct {
 	texts          map[string]errorpage.Text // lazily parsed text resources
 }
 
-// compile builds a generation. On failure it releases everything and returns Refusals. The caller holds mu.
+// compile builds a generation. On failure it releases everything and returns a Refusals error. The caller
+// holds mu.
 func (n *Node) compile(release *fleetv1.Release, b *bundle.Bundle) (*Generation, error) {
 	g := &Generation{node: n, release: release, bundle: b}
 	g.unpinFunc = g.unpin
@@ -57,7 +58,8 @@ func (n *Node) compile(release *fleetv1.Release, b *bundle.Bundle) (*Generation,
 	return g, nil
 }
 
-// build converts a panic into a refusal, so that a bug cannot affect the live generation.
+// build compiles the bundle. It converts a panic into a refusal, so that a bug cannot affect the live
+// generation.
 func (c *compiler) build() {
 	defer func() {
 		if p := recover(); p != nil {

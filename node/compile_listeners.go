@@ -21,7 +21,7 @@ import (
 // bindTimeout limits the DNS lookup of the listen host.
 const bindTimeout = 5 * time.Second
 
-// readListeners reads the main listener first, and then the others.
+// readListeners decodes the listener resources, starting with the main listener.
 func (c *compiler) readListeners() {
 	section := c.g.section(model.KindListener)
 	if at, ok := section.Find(model.ListenerName); ok {
@@ -143,7 +143,7 @@ func (c *compiler) addressOf(name string, l *resourcev1.Listener) string {
 	return net.JoinHostPort(l.GetHost(), strconv.FormatUint(uint64(l.GetPort()), 10))
 }
 
-// flagAddress returns a listener's address from Options, or "".
+// flagAddress returns the address that Options specifies for a listener, or "".
 func (n *Node) flagAddress(name string) string {
 	address := n.listenAt[name]
 	switch {

@@ -27,7 +27,7 @@ type pool struct {
 	options  upstream.PoolOptions
 }
 
-// release must be called once by each generation that uses the pool.
+// release drops one reference. Each generation that uses the pool must call it exactly once.
 func (p *pool) release() {
 	if p.uses.Add(-1) > 0 {
 		return
@@ -64,7 +64,7 @@ type scratch struct {
 // removedPools is the set of live pools that the next generation does not use.
 type removedPools map[*upstream.Pool]struct{}
 
-// buildPools reuses the pools of the live generation whose resources are unchanged, and builds the others.
+// buildPools builds the pools, reusing live pools whose resources are unchanged.
 func (c *compiler) buildPools() removedPools {
 	section := c.g.section(model.KindPool)
 	removed := make(removedPools)
@@ -77,7 +77,7 @@ func (c *compiler) buildPools() removedPools {
 			continue
 		}
 		shared := c.previous.pools[at]
-		shared.uses.Add(1) // mu keeps the live generation's use from being released
+		shared.uses.Add(1) // safe because mu prevents the live generation from releasing its reference
 		c.g.addOutlierPool(section.At(i).Name, shared)
 		c.g.pools, kept[at] = append(c.g.pools, shared), true
 	}
@@ -90,11 +90,11 @@ func (c *compiler) buildPools() removedPools {
 	return removed
 }
 
-// addPool builds a pool. Invalid backends are reported and left out.
+// addPool builds a pool. Invalid backends are reported and skipped.
 func (c *compiler) addPool(resource bundle.Resource) {
 	p := &pool{}
 	p.uses.Store(1)
-	c.g.pools = append(c.g.pools, p) // first, so that its backends are released even after a panic
+	c.g.pools = append(c.g.pools, p) // append first, so that the backends are released even after a panic
 	members, err := c.members(p, resource)
 	if err != nil {
 		c.refusals.addf("", "%v", err)

@@ -108,7 +108,7 @@ func (c *compiler) compileTable(of routeSet, changed []rule) *route.Table[*proxy
 	return table
 }
 
-// rulesOf returns all of a table's rules, changed or not.
+// rulesOf returns all of a table's rules, including unchanged ones.
 func (c *compiler) rulesOf(table routeSet, changed []rule) []rule {
 	section := c.g.section(model.KindRoute)
 	rules := make([]rule, 0, section.Len())

@@ -14,10 +14,10 @@ import (
 var ErrStopping = errors.New("the node is stopping")
 
 const (
-	// quietPeriod replaces the shutdown delay for a node that has already been draining that long. Its ports
-	// may close once no connection has opened or closed for this period.
+	// quietPeriod replaces the shutdown delay once a node has been draining for longer than that delay. The
+	// ports may close when no connection has opened or closed for quietPeriod.
 	quietPeriod = time.Second
-	// pollInterval is the interval between checks of that condition.
+	// pollInterval is the interval at which a stopping node checks for remaining clients.
 	pollInterval = 50 * time.Millisecond
 )
 
@@ -104,7 +104,7 @@ func (n *Node) AtConnectionLimit() (limit int) {
 	return 0
 }
 
-// goAway must be called with mu held, after Draining has become true.
+// goAway sends GOAWAY on all listeners. It must be called with mu held, after Draining has become true.
 func (n *Node) goAway() {
 	if live := n.live.Load(); live != nil {
 		for _, s := range live.services {
@@ -146,7 +146,7 @@ func (n *Node) Stop(ctx context.Context) error {
 	return n.finishStop(ctx, live, n.startPortDrain(ctx, live))
 }
 
-// portDrain is the drain of all listeners, including removed ones.
+// portDrain tracks the draining of all listeners, including removed ones.
 type portDrain struct {
 	done chan struct{} // closed when all connections are closed
 	err  error         // set before done is closed
@@ -186,7 +186,8 @@ func (n *Node) finishStop(ctx context.Context, live *Generation, ports *portDrai
 	return ports.err
 }
 
-// beginStop returns false if Stop was already called. Afterwards, no generation can be prepared or applied.
+// beginStop marks the node as stopping, after which no generation can be prepared or applied. It returns
+// false if Stop was already called.
 func (n *Node) beginStop() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -17,7 +17,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxEvidence limits the backends per result and the routes per backend.
+// maxEvidence is the maximum number of backends per result, and of routes per backend.
 const maxEvidence = 100
 
 // Evidence explains the health state of the live backends at a host:port. Backends with the same address but

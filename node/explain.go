@@ -17,13 +17,13 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxExplainedBackends limits the size of a result.
+// maxExplainedBackends is the maximum number of backends listed in an Explain result.
 const maxExplainedBackends = 1000
 
 // Explain reports how the live generation would handle a request, and why. It runs the real request path, but
 // contacts no backend and does not affect load balancing.
 func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
-	client, listener := &port{}, "" // serves nothing
+	client, listener := &port{}, "" // placeholder without routes
 	if live := n.live.Load(); live != nil {
 		s := live.serviceFor(q.GetPort(), q.GetTls())
 		if s.tls != nil && !q.GetTls() && s.hasPort(q.GetPort()) {
@@ -113,7 +113,7 @@ func (n *Node) policiesOf(name string, part int) []string {
 	return lines
 }
 
-// text makes s valid UTF-8, as protobuf strings require.
+// text converts s to valid UTF-8, as protobuf strings require.
 func text(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 
 // reasonFor describes in one or two sentences what happens to a request, and why.
@@ -296,7 +296,7 @@ func mismatchReason(e proxy.Explanation) string {
 func hosts(steps []step, separator string) string {
 	names := make([]string, 0, len(steps))
 	for _, s := range steps {
-		if name := hostOf(s); !slices.Contains(names, name) { // a host has a step for each priority
+		if name := hostOf(s); !slices.Contains(names, name) { // a host has one step per priority
 			names = append(names, name)
 		}
 	}

@@ -8,7 +8,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// maxLatestFailures limits a list of failed requests. Each holds a few strings of at most 500 bytes.
+// maxLatestFailures is the maximum length of a list of failed requests. Each entry holds a few strings of at
+// most 500 bytes.
 const maxLatestFailures = 100
 
 // FailedRequest returns the record of a request that failed on this node, or nil if it is unknown or expired.

@@ -97,7 +97,7 @@ func samePort(address, name, otherAddress, otherName string) bool {
 	return address == otherAddress && (name == otherName || !strings.HasSuffix(address, ":0"))
 }
 
-// usesPort reports whether one of the generation's listeners is on the port.
+// usesPort reports whether any of the generation's listeners uses p.
 func (g *Generation) usesPort(p *port) bool {
 	return slices.ContainsFunc(g.services, func(s *service) bool { return s.port == p })
 }
@@ -189,7 +189,7 @@ func (g *Generation) pool(name string) *pool {
 
 // forgetRoutes deletes the metrics of g's routes that are not in the live generation.
 func (n *Node) forgetRoutes(g *Generation) {
-	n.mu.Lock() // an apply may be re-adding one
+	n.mu.Lock() // a concurrent apply may be re-adding a route
 	defer n.mu.Unlock()
 	for name := range g.section(model.KindRoute).Without(n.live.Load().section(model.KindRoute)) {
 		n.meter.Forget(name)
@@ -230,7 +230,7 @@ func (g *Generation) keepsTunnel(owner any) bool {
 		return true // not opened by this package's proxy
 	}
 	if t.Backend == nil {
-		return false // adopted, with a backend unknown to this process
+		return false // adopted tunnel whose backend is unknown to this process
 	}
 	r := g.routeFor(t)
 	if r == nil {

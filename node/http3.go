@@ -67,8 +67,8 @@ func (s *service) withdrawHTTP3(before *service) {
 	}
 }
 
-// openHTTP3 returns the open, possibly draining, HTTP/3 listeners on the same address and on the same port of
-// another address. Either may be nil.
+// openHTTP3 looks up the open HTTP/3 listeners, including draining ones. same is bound to at, and other to
+// the same port on a different address. Either may be nil.
 func (n *Node) openHTTP3(at *net.TCPAddr) (same, other *listener.HTTP3) {
 	n.http3 = slices.DeleteFunc(n.http3, (*listener.HTTP3).IsClosed)
 	for _, h := range n.http3 {
@@ -133,7 +133,7 @@ func (n *Node) startHTTP3(g *Generation) {
 			}
 			failure = &http3Failure{text, s.http3.Address()}
 			s.http3.StopAccepting()
-			s.http3.Close() // the error adds nothing to Start's
+			s.http3.Close() // Start's error is already reported
 			s.http3 = nil
 			s.withdrawHTTP3(n.live.Load().onPort(s.port))
 			continue
@@ -193,7 +193,7 @@ func (n *Node) endHTTP3(old *service, g *Generation) {
 	}
 	old.http3.StopAccepting()
 	unpin := func() {}
-	if now == nil { // as in drainOldPort
+	if now == nil { // pin the generation, as drainOldPort does
 		old.generation.pin()
 		unpin = old.generation.unpin
 	}

@@ -29,8 +29,8 @@ const (
 	counter = prometheus.CounterValue
 )
 
-// metrics declares all of this package's metrics; adding one takes only an entry here. Per-request metrics
-// are in package meter.
+// metrics declares all of this package's metrics. To add a metric, add an entry here. Per-request metrics are
+// in package meter.
 var metrics = []metric{
 	{"revision", gauge, nil, "Revision of the live configuration, or 0 if there is none.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.Applied().GetRevision())) }},

@@ -33,7 +33,7 @@ type snapshot struct {
 type limitUsage struct {
 	route string
 	ratelimit.Usage
-	shared bool // cluster-wide; otherwise passed and used are zero
+	shared bool // whether the limit is cluster-wide; if not, passed and used are zero
 	passed ratelimit.Passed
 	used   uint64
 }
@@ -116,8 +116,8 @@ func backendUp(s *snapshot, add addSeries) {
 	}
 }
 
-// failsOpen reports whether any of the route's pools is failing open, and whether any can, which requires two
-// backends.
+// failsOpen reports whether any of the route's pools is failing open, and whether any could. Failing open
+// requires at least two backends.
 func failsOpen(r *proxy.Route) (open, possible bool) {
 	for _, p := range r.EachPool {
 		open = open || p.FailsOpen()
@@ -157,7 +157,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// registerMetrics is a no-op without a registerer.
+// registerMetrics registers the node's metrics. It is a no-op without a registerer.
 func (n *Node) registerMetrics() error {
 	if n.registerer == nil {
 		return nil

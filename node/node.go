@@ -111,7 +111,7 @@ type Node struct {
 	http3Failure atomic.Pointer[http3Failure]
 
 	inherited      []ListenSocket   // not yet claimed; guarded by mu
-	inheritedHTTP3 []InheritedHTTP3 // likewise
+	inheritedHTTP3 []InheritedHTTP3 // not yet claimed; guarded by mu
 	activated      []*net.TCPListener
 	replaced       atomic.Bool // see Replace
 
@@ -125,7 +125,7 @@ type Node struct {
 	stopping      atomic.Bool                // set by Stop
 	draining      atomic.Bool                // set by Drain, cleared by Undrain
 	drainingSince time.Time                  // guarded by mu; constant once stopping
-	changed       chan struct{}              // capacity 1
+	changed       chan struct{}              // returned by Changed; capacity 1
 
 	generations  sync.WaitGroup // generations whose backends are not released yet
 	oldListeners sync.WaitGroup // replaced listeners that are still draining
@@ -271,7 +271,7 @@ func (n *Node) SetChallenges(open []challenge.Challenge) error {
 // SetDrained replaces the set of backends that an operator has drained, keyed by address.
 func (n *Node) SetDrained(backends map[string]upstream.Drain) { n.registry.SetDrained(backends) }
 
-// discardPrepared must be called with mu held, and only if a generation is prepared.
+// discardPrepared discards the prepared generation, which must exist. The caller holds mu.
 func (n *Node) discardPrepared() {
 	g := n.prepared
 	n.prepared = nil
@@ -304,7 +304,7 @@ func (n *Node) serve(g *Generation) {
 	n.warnOfUnusedAddresses(g, old)
 	n.warnOfUnusedSockets(g, old)
 	n.registry.StartServing()
-	n.closeInherited() // any that remain are no longer configured
+	n.closeInherited() // unclaimed sockets are no longer configured
 	for _, s := range g.services {
 		s.port.serving.Store(s)
 		if s.bound {

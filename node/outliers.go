@@ -63,7 +63,7 @@ func newOutliers(p *health.Prober, logger *slog.Logger, changed func()) *outlier
 	}
 }
 
-// serve moves the detectors to the pools of a new live generation. Unchanged pools keep theirs.
+// serve attaches the detectors to the pools of a new live generation. Unchanged pools keep their detectors.
 func (o *outliers) serve(g *Generation) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -129,7 +129,7 @@ func policyOf(p *resourcev1.OutlierDetection) outlier.Policy {
 	}
 }
 
-// ejected is called on the goroutine of the request that caused the ejection.
+// ejected logs and publishes an ejection. It runs on the goroutine of the request that caused it.
 func (o *outliers) ejected(name string, g *detectedPool, b *upstream.Backend) {
 	e, ejected := g.pool.Ejection(b)
 	if !ejected {
@@ -154,7 +154,7 @@ func (o *outliers) signal() {
 	}
 }
 
-// remoteChanged records that other nodes may have ejected a. The caller holds the prober's lock.
+// remoteChanged records that other nodes may have ejected a backend. The caller holds the prober's lock.
 func (o *outliers) remoteChanged(a poolBackend) {
 	o.remoteMu.Lock()
 	o.remote[a] = struct{}{}

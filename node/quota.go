@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// maxRequests limits the keys per call. The rest are deferred to the next sync.
+	// maxRequests is the maximum number of keys per call. Excess keys are deferred to the next sync.
 	maxRequests = 4096
-	// quotaTimeout limits a call to an owner. Client requests never wait for it.
+	// quotaTimeout is the timeout for a call to an owner. Client requests never wait for the call.
 	quotaTimeout = 3 * ratelimit.SyncInterval
 	// probeInterval is the number of syncs between probes of unreachable owners.
 	probeInterval = 10
@@ -166,7 +166,7 @@ func (q *quotaSync) send(ctx context.Context, owner string, b *quotaBatch) {
 		ctx, cancel := context.WithTimeout(ctx, quotaTimeout)
 		defer cancel()
 		m, err := q.request(ctx, owner, b.message())
-		q.owners.SetReachable(owner, err == nil) // before the next sync selects owners
+		q.owners.SetReachable(owner, err == nil) // must happen before the next sync selects owners
 		b.finish(m, ratelimit.Clock(time.Now()))
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -194,7 +194,7 @@ func (b *quotaBatch) add(s *ratelimit.Shared, a ratelimit.QuotaRequest) {
 	b.requests[last] = append(b.requests[last], a)
 }
 
-// each calls do for all requests, with the index of the limit and of the request within it.
+// each calls do for each request, passing the limit's index and the request's index within that limit.
 func (b *quotaBatch) each(do func(s *ratelimit.Shared, a ratelimit.QuotaRequest, i, j int)) {
 	for i, s := range b.limits {
 		for j, a := range b.requests[i] {

@@ -33,7 +33,7 @@ func (r Refusals) Error() string {
 	return strings.Join(all, "; ")
 }
 
-// maxRefusals limits the list, since 100,000 routes may share one mistake.
+// maxRefusals caps the number of refusals, since the same mistake may affect 100,000 routes.
 const maxRefusals = 50
 
 func (r *Refusals) addf(field, format string, args ...any) {

@@ -20,10 +20,11 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxMoved limits the groups of moved requests in a report. The rest are summed.
+// maxMoved is the maximum number of groups of moved requests in a report. The remaining groups are merged
+// into one total.
 const maxMoved = 1000
 
-// errNotPrepared means that another apply has superseded the generation to compare with.
+// errNotPrepared is returned if another apply has superseded the generation to be compared.
 var errNotPrepared = errors.New("the node has not prepared that revision")
 
 // Replay compares how the live and prepared releases route the sampled requests. The only possible error is
@@ -124,8 +125,8 @@ func (s *service) destination(k *recentrequests.Key) proxy.Destination {
 	return s.table.Destination(k)
 }
 
-// successor returns the listener that takes over the port of an older generation's listener, or nil. The same
-// port number on another address counts, since nodes do not know which address their clients use.
+// successor returns the listener that takes over an older listener's port, or nil. A listener with the same
+// port number on another address also qualifies, since the node cannot tell which address its clients use.
 func (g *Generation) successor(of *service) *service {
 	if s := g.onPort(of.port); s != nil {
 		return s
@@ -158,7 +159,7 @@ func (r *replay) move(weight uint64, old, new proxy.Destination, effect fleetv1.
 	r.paths = append(r.paths, pathshape.Path{Path: k.Path, Known: known})
 }
 
-// knownPart returns the length of the path prefix that is literal in the route's rule.
+// knownPart returns the length of the path prefix that appears literally in the route's rule.
 func knownPart(route *proxy.Route, path []byte) int {
 	rule, match := route.Rule()
 	if match == resourcev1.PathMatch_PATH_MATCH_REGEX || !bytes.HasPrefix(path, []byte(rule)) {
@@ -167,7 +168,7 @@ func knownPart(route *proxy.Route, path []byte) int {
 	return len(rule)
 }
 
-// methods lists the methods shown in reports. Clients can send arbitrary others.
+// methods lists the methods shown by name in reports. Clients can send arbitrary methods.
 const methods = " GET HEAD POST PUT PATCH DELETE OPTIONS TRACE "
 
 func shownMethod(method []byte) string {

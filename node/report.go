@@ -32,7 +32,7 @@ func (n *Node) ListenAddress() string {
 	return ""
 }
 
-// Listeners returns the live listeners with their bound addresses, the main one first.
+// Listeners returns the live listeners with their bound addresses, main listener first.
 func (n *Node) Listeners() []*fleetv1.ListenerStatus {
 	live := n.live.Load()
 	if live == nil {
@@ -65,7 +65,7 @@ func (n *Node) signal() {
 	}
 }
 
-// verdictChanged does not log, because package health already has.
+// verdictChanged signals a health change. Package health has already logged it.
 func (n *Node) verdictChanged(*upstream.Backend) { n.signal() }
 
 // BackendStatus is the state of a backend in a route.
@@ -107,7 +107,7 @@ func (n *Node) EachBackend() iter.Seq[BackendStatus] {
 	}
 }
 
-// Backends returns the statuses of EachBackend as messages.
+// Backends returns all backend statuses as protobuf messages; see EachBackend.
 func (n *Node) Backends() []*fleetv1.BackendStatus {
 	var all []*fleetv1.BackendStatus
 	for s := range n.EachBackend() {
@@ -116,8 +116,8 @@ func (n *Node) Backends() []*fleetv1.BackendStatus {
 	return all
 }
 
-// eachStatus yields one route's statuses and returns false if yield did. A backend listed twice in a pool is
-// yielded once.
+// eachStatus yields one route's statuses and reports whether iteration should continue. A backend listed
+// twice in a pool is yielded once.
 func eachStatus(r *proxy.Route, yield func(BackendStatus) bool) bool {
 	var split []BackendStatus
 	for part, p := range r.EachPool {
@@ -158,7 +158,7 @@ func statusOf(r *proxy.Route, p *upstream.Pool, m upstream.Member) BackendStatus
 	return s
 }
 
-// merged returns each backend once, with its largest weight, sorted by address.
+// merged deduplicates members, keeping each backend's largest weight, and sorts them by address.
 func merged(members []upstream.Member) []upstream.Member {
 	members = slices.SortedFunc(slices.Values(members), func(a, b upstream.Member) int {
 		return cmp.Or(strings.Compare(a.Backend.Address(), b.Backend.Address()),

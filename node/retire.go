@@ -12,9 +12,9 @@ import (
 const maxCloseInterval = 100 * time.Millisecond
 
 // Retire is like Stop, for a node that another process has replaced. It closes the ports immediately and
-// gives requests server.timeouts.drain to finish. Tunnels that could not be handed over stay open for up to
-// keep, and are then closed evenly within server.timeouts.drain. If ctx is done earlier, they are closed as
-// in Stop.
+// gives requests server.timeouts.drain to finish. Tunnels that could not be handed over stay open for at most
+// the keep duration, and are then closed evenly over server.timeouts.drain at most. If ctx is done earlier,
+// they are closed as in Stop.
 //
 // Retire returns an error if requests were interrupted.
 func (n *Node) Retire(ctx context.Context, keep time.Duration) error {

@@ -15,7 +15,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// maxSampledRoutes limits the size of a sample.
+// maxSampledRoutes is the maximum number of routes in a sample.
 const maxSampledRoutes = 1000
 
 // Sample returns the node's cumulative counters, in total and for the given number of busiest routes.
@@ -38,8 +38,8 @@ func (n *Node) sample(routes int, by meter.Selection) *fleetv1.Sample {
 	return m
 }
 
-// busiestBackends returns the backends with the most attempts, and the number of backends with any. Backends
-// that share an address are combined.
+// busiestBackends returns the backends with the most attempts, and the number of backends with at least one
+// attempt. Backends that share an address are combined.
 func (g *Generation) busiestBackends(most int) (busiest []*fleetv1.BackendCounts, used *uint32) {
 	seen, sums := make(map[*upstream.Backend]bool), make(map[string]*meter.Counts)
 	for b := range g.backends() {

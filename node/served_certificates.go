@@ -33,7 +33,8 @@ func (n *Node) Certificates() iter.Seq2[*x509.Certificate, string] {
 // maxExpiries limits the expiry series to the certificates that expire first.
 const maxExpiries = 100
 
-// certificateExpiries adds the earliest expiry for each certificate's first name.
+// certificateExpiries adds the expiry series, labeled with each certificate's first name. If certificates
+// share a label, the earliest expiry wins.
 func certificateExpiries(s *snapshot, add addSeries) {
 	type series struct{ name, source string }
 	ends := make(map[series]int64)

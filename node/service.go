@@ -18,7 +18,7 @@ import (
 type port struct {
 	*listener.Listener
 	server  *connserver.Server
-	address string // as configured
+	address string // configured host:port
 	// serving is the active service, or nil. One atomic store switches routes, certificates and all other
 	// settings.
 	serving atomic.Pointer[service]
@@ -66,7 +66,8 @@ func (p *port) Pin() (table *proxy.Table, unpin func()) {
 	}
 }
 
-// tls is called per connection, so that an apply switches routes and certificates together.
+// tls returns the current TLS config, or nil. It is called per connection, so that an apply switches routes
+// and certificates together.
 func (p *port) tls() *tls.Config {
 	if s := p.serving.Load(); s != nil && s.tls != nil {
 		return s.tls.Config()
@@ -82,7 +83,8 @@ func (p *port) http3TLS() *tls.Config {
 	return nil
 }
 
-// proxyProtocolNetworks is called for each connection, like tls.
+// proxyProtocolNetworks returns the networks that must send a PROXY protocol header. It is called per
+// connection.
 func (p *port) proxyProtocolNetworks() []netip.Prefix {
 	if s := p.serving.Load(); s != nil {
 		return s.proxyProtocol
@@ -93,10 +95,10 @@ func (p *port) proxyProtocolNetworks() []netip.Prefix {
 // routeSet identifies the routes that a listener serves. Listeners with the same set share a routing table.
 type routeSet struct {
 	listener string // the listener's name if any route references it
-	others   bool   // includes routes that name no listener
+	others   bool   // whether routes that name no listener are included
 }
 
-// has reports whether the set contains a route that names these listeners.
+// has reports whether a route restricted to the given listeners belongs to the set.
 func (s routeSet) has(listeners []string) bool {
 	if len(listeners) == 0 {
 		return s.others

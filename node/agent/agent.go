@@ -285,7 +285,8 @@ func (a *Agent) logConnectionError(address string, err error) {
 	}
 }
 
-// maxMessageBytes limits a received message. Resources are never split, and a single pool can fill a bundle.
+// maxMessageBytes is the maximum size of a received message. Resources are never split, and a single pool can
+// fill a bundle.
 const maxMessageBytes = bundle.MaxBytes + 1<<20
 
 // streamWindow is the fixed flow control window. It covers several bundle parts, so that a distant control
@@ -327,7 +328,7 @@ func (a *Agent) runSession(ctx context.Context, to *established) error {
 	c := newSession(a, to, conn, stream, cancel)
 	defer c.close()
 	err = c.run(ctx)
-	// The control node's verdict on expiry wins, since its clock may be ahead of ours.
+	// Defer to the control node on expiry, since its clock may be ahead of ours.
 	a.certificateRejected = status.Code(err) == codes.Unauthenticated
 	a.unregistered = status.Code(err) == codes.PermissionDenied
 	a.revoked = a.revoked || a.unregistered && !c.welcomed.IsZero() && a.options.Now().Sub(c.welcomed) > forgetDelay
@@ -397,7 +398,7 @@ func refusal(field string, err error) []*fleetv1.Refusal {
 	return []*fleetv1.Refusal{{Field: field, Reason: sanitize(err.Error())}}
 }
 
-// maxTextBytes limits a string sent to the control node.
+// maxTextBytes is the maximum length of a string sent to the control node.
 const maxTextBytes = 1 << 10
 
 // sanitize makes text safe for a protobuf string field. The text may quote untrusted input, and invalid UTF-8

@@ -14,13 +14,13 @@ type candidate struct {
 	bundle     *bundle.Bundle
 	generation *node.Generation
 	staged     *bundle.Staged // nil if a rollback could not be staged
-	stageErr   error          // why staged is nil
+	stageErr   error          // staging error if staged is nil
 	rollback   bool           // the active config is being rolled back
 	tries      uint64         // number of activations, including this one
 }
 
 // isOlder reports whether offered precedes served within the same epoch. A rollback creates a new revision,
-// so an older one means that the control node has lost data.
+// so an older revision means that the control node has lost data.
 func isOlder(offered, served *fleetv1.Release) bool {
 	return served != nil && offered.GetEpoch() == served.GetEpoch() && offered.GetRevision() < served.GetRevision()
 }

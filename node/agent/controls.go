@@ -18,7 +18,7 @@ const maxControls = 32
 // controlRound tries each known control node once per round. The order is random, so that the clients of a
 // failed control node spread over the others. The zero value is ready to use.
 type controlRound struct {
-	tried map[string]bool // in this round
+	tried map[string]bool // addresses tried in this round
 	last  string
 	// silent holds the addresses that failed their last attempt. They are tried last, since each may time
 	// out.

@@ -17,8 +17,8 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// releaseKeyFile holds a copy of the public key that verifies bundles. An attacker who could replace it could
-// also replace the identity.
+// releaseKeyFile holds a copy of the public key that verifies bundles. An attacker able to replace this file
+// could also replace the identity.
 const releaseKeyFile = "release-key.pem"
 
 // earlierKeyFile holds the release key of the node's previous cluster; see joinCluster.
@@ -91,7 +91,7 @@ func saveReleaseKey(dataDir, file string, key ed25519.PublicKey) error {
 	return nil
 }
 
-// degradedLogInterval is how often a degraded node logs its state.
+// degradedLogInterval is the interval at which a degraded node logs its state.
 const degradedLogInterval = 10 * time.Minute
 
 // RunDegraded replaces Run for a node with a [DegradedIdentity]. The node serves the bundle loaded by Boot

@@ -18,7 +18,7 @@ type diskState struct {
 	stored  *fleetv1.Release // the release that a restart would serve, or nil
 	current bool             // stored is the current bundle, not the previous one
 	epoch   uint64           // the highest epoch seen; lower ones are rejected
-	skipped error            // why a bundle on disk is unusable, or nil
+	skipped error            // error for an unusable bundle on disk, or nil
 	unsaved *unsaved         // nil if the active release is on disk
 }
 
@@ -79,7 +79,7 @@ func (a *Agent) Boot() {
 	a.boot()
 }
 
-// boot is Boot for a caller that holds mu.
+// boot is like Boot, but the caller holds mu.
 func (a *Agent) boot() {
 	release, b, err := a.load()
 	again := a.bootPending
@@ -153,7 +153,7 @@ func (a *Agent) retrySave() {
 	}
 }
 
-// describeStored describes what a restart would serve instead of the active release.
+// describeStored describes the bundle that a restart would serve instead of the active release.
 func (m *diskState) describeStored(served *fleetv1.Release) string {
 	switch {
 	case m.stored == nil:

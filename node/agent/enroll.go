@@ -64,7 +64,7 @@ func Enroll(ctx context.Context, o EnrollOptions) (*Identity, error) {
 	}
 	var pause backoff
 	var round controlRound
-	reasons := map[string]string{} // by address
+	reasons := map[string]string{} // last error by address
 	failed := func(address string, err error) {
 		level := slog.LevelWarn
 		if reasons[address] == err.Error() {

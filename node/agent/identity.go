@@ -44,15 +44,15 @@ type Identity struct {
 	Name      string `json:"name"`
 	ClusterID string `json:"cluster_id"`
 	KeyPEM    string `json:"key"`
-	// CertificatePEM holds the node's certificate. During a CA rotation, a cross certificate follows for
-	// clients that trust only the old CA.
+	// CertificatePEM holds the node's certificate. During a CA rotation, it is followed by a cross
+	// certificate for clients that trust only the old CA.
 	CertificatePEM string `json:"certificate"`
 	// CAPEM holds the trusted CAs, starting with the certificate's issuer.
 	CAPEM string `json:"ca"`
 	// ReleaseKey is the first of [Identity.ReleaseKeys].
 	ReleaseKey []byte `json:"release_key"`
-	// Voucher is the control node's signed statement, used in gossip, that Name belongs to the certificate's
-	// key. It is empty until issued.
+	// Voucher is the control node's signed statement that binds Name to the certificate's key. It is used in
+	// gossip, and is empty until issued.
 	Voucher     []byte   `json:"voucher,omitempty"`
 	GossipKeys  [][]byte `json:"gossip_keys,omitempty"`
 	GossipSeeds []string `json:"gossip_seeds,omitempty"`
@@ -179,7 +179,7 @@ func (id *Identity) Lifetime() (from, until time.Time) {
 	return id.pair.Leaf.NotBefore, id.pair.Leaf.NotAfter
 }
 
-// renewAt returns when to renew the certificate: at half its lifetime, plus up to a tenth. The offset is
+// renewAt returns the certificate's renewal time: half its lifetime plus up to 10% jitter. The jitter is
 // derived from the certificate, so that nodes enrolled together do not all renew at once.
 func (id *Identity) renewAt() time.Time {
 	from, until := id.Lifetime()

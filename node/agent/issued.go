@@ -39,9 +39,9 @@ const (
 type issuedState struct {
 	entries map[string][]byte // encoded entries by key; copied on write
 	version *fleetv1.IssuedVersion
-	invalid error // why some entries are unusable, or nil
-	// unsaved is set while the file is stale, and saveFailed gives the reason. saved is the time of the last
-	// attempt.
+	invalid error // error for unusable entries, or nil
+	// unsaved is set while the file is stale, and saveFailed is the write error. saved is the time of the
+	// last write attempt.
 	unsaved    bool
 	saveFailed error
 	saved      time.Time
@@ -127,7 +127,7 @@ func (a *Agent) useIssued(next map[string][]byte, version *fleetv1.IssuedVersion
 	}
 }
 
-// changed reports whether the entries with a prefix differ.
+// changed reports whether any entry with the given prefix differs between before and next.
 func changed(before, next map[string][]byte, prefix string) bool {
 	for key, value := range next {
 		if strings.HasPrefix(key, prefix) && !bytes.Equal(before[key], value) {

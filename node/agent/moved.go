@@ -18,7 +18,7 @@ import (
 var errForeignControl = errors.New("this control node belongs to another cluster, or has lost its data and created a new one; " +
 	"to join it, start the node with its join token")
 
-// controlCredentials returns the node's TLS credentials. They record in to whether the peer's CA is
+// controlCredentials returns the node's TLS credentials. Each handshake sets to.foreign if the peer's CA is
 // untrusted.
 func (a *Agent) controlCredentials(to *established) credentials.TransportCredentials {
 	config := a.identity.Load().tlsConfig(a.options.Now)
@@ -31,8 +31,9 @@ func (a *Agent) controlCredentials(to *established) credentials.TransportCredent
 	return credentials.NewTLS(config)
 }
 
-// joinCluster enrolls the node with a control node that has an untrusted CA, if the join token belongs to its
-// cluster. The node keeps its name and key and continues to serve. err is the original connection error.
+// joinCluster enrolls the node with a control node whose CA is untrusted, provided that the join token
+// belongs to that control node's cluster. The node keeps its name and key and continues to serve. err is the
+// original connection error.
 func (a *Agent) joinCluster(ctx context.Context, control *established, err error) error {
 	old := a.identity.Load()
 	request, requestErr := old.request()

@@ -100,7 +100,8 @@ func (s *session) prepare(o *offer) error {
 	}
 	ready, refusals := s.agent.prepare(release, b, o.head.GetRollback())
 	if refusals != nil && s.agent.options.Node.Stopping() {
-		// The only cause is shutdown, so report that first. Older control nodes infer it from the refusal.
+		// The refusal is caused only by the shutdown, so report the shutdown first. Older control nodes infer
+		// it from the refusal.
 		if err := s.sendStatus(false); err != nil {
 			return err
 		}

@@ -24,8 +24,8 @@ type Peer struct {
 }
 
 const (
-	// awayTime is how long the control nodes must be unreachable before the node fetches from peers. Most
-	// restarts take less. A node without a bundle waits only emptyAwayTime.
+	// awayTime is the time the control nodes must be unreachable before the node fetches from peers. It
+	// exceeds most restarts. A node without a bundle waits only emptyAwayTime.
 	awayTime      = 5 * time.Second
 	emptyAwayTime = time.Second
 	// followInterval is the peer polling interval. followJitter spreads out nodes that see a new revision at
@@ -34,8 +34,8 @@ const (
 	followJitter   = 300 * time.Millisecond
 	// maxPeersContacted limits the peers contacted per attempt.
 	maxPeersContacted = 3
-	// distrustTime is how long a peer is ignored after sending invalid data. It doubles with each repetition
-	// up to maxDistrustTime, regardless of the peer's gossip claims.
+	// distrustTime is the initial penalty for a peer that sent invalid data. It doubles with each offense up
+	// to maxDistrustTime, regardless of the peer's gossip claims.
 	distrustTime    = time.Minute
 	maxDistrustTime = time.Hour
 	// rejectedTime is the delay before refetching a release that the node could not serve.
@@ -91,19 +91,19 @@ type peerFollower struct {
 	nextPoll time.Time // earliest time of the next attempt
 	// distrusted holds the peers that sent invalid data, by name.
 	distrusted map[string]distrust
-	keys       [][]byte         // the release keys that distrusted depends on
+	keys       [][]byte         // release keys in use when distrusted was populated
 	rejected   *fleetv1.Release // the last release that could not be served
-	retryAt    time.Time        // when rejected may be fetched again
+	retryAt    time.Time        // earliest time to refetch the rejected release
 }
 
-// distrust records how long to ignore a peer.
+// distrust is the period during which a peer is ignored.
 type distrust struct {
 	until time.Time
 	lasts time.Duration
 }
 
-// extend returns the distrust after another invalid response. It resets to distrustTime after an hour without
-// one.
+// extend returns the penalty for another invalid response. The penalty resets to distrustTime after an hour
+// without invalid responses.
 func (d distrust) extend(now time.Time) distrust {
 	lasts := distrustTime
 	if now.Before(d.until.Add(maxDistrustTime)) {
@@ -165,7 +165,7 @@ func (f *peerFollower) poll(ctx context.Context) {
 	f.nextPoll = a.options.Now().Add(f.pause.next())
 }
 
-// newerPeers returns a random selection of the peers that claim a release that this node would accept.
+// newerPeers returns a random subset of the peers that advertise an acceptable release.
 func (f *peerFollower) newerPeers(now time.Time) (nodes []peer.Node) {
 	for _, p := range f.agent.options.Peers() {
 		claimed := &fleetv1.Release{Epoch: p.Epoch, Revision: p.Revision}
@@ -185,7 +185,7 @@ func (a *Agent) checkRelease(release *fleetv1.Release) error {
 	return a.locked(func() error { return a.checkReleaseLocked(release) })
 }
 
-// checkReleaseLocked is checkRelease for a caller that holds mu.
+// checkReleaseLocked is like checkRelease, but the caller holds mu.
 func (a *Agent) checkReleaseLocked(release *fleetv1.Release) error {
 	served := a.applied()
 	switch {
@@ -208,7 +208,7 @@ func (f *peerFollower) fetch(ctx context.Context, nodes []peer.Node) bool {
 		Identity: a.PeerIdentity(), Nodes: nodes, Base: base, Accept: f.accept, Failed: f.failed, Now: a.options.Now,
 	})
 	if err != nil {
-		return false // failed has logged each peer's error
+		return false // f.failed has already logged each peer's error
 	}
 	return f.serve(fetched)
 }

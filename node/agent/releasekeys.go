@@ -16,8 +16,9 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// releaseKeysFile holds the cluster's public release keys after the first rotation. They are not in the
-// identity file, because 0.1.0 rejects unknown keys there; it uses only the identity's release key.
+// releaseKeysFile holds the cluster's public release keys after the first rotation. They are stored
+// separately because version 0.1.0 rejects unknown JSON keys in the identity file. That version uses only the
+// identity's release key.
 const releaseKeysFile = "release-keys.json"
 
 const (
@@ -32,10 +33,11 @@ const (
 type releaseKeys struct {
 	// Cluster is the cluster ID. The keys are ignored after the node joins another cluster.
 	Cluster string `json:"cluster_id"`
-	// Trusted are the most recently received keys, starting with the current signing key.
+	// Trusted holds the most recently received keys, starting with the current signing key.
 	Trusted [][]byte `json:"trusted"`
-	// Former are retired keys. They verify only the bundles on this disk, so that the node can restart
-	// without a control node. An attacker who could write those bundles could also replace the trusted keys.
+	// Former holds retired keys. They are used only to verify bundles on the local disk, so that the node can
+	// restart without a control node. An attacker who could write those bundles could also replace the
+	// trusted keys.
 	Former [][]byte `json:"former,omitempty"`
 
 	unknown datafile.Unknown

@@ -12,7 +12,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// renewTimeout limits one renewal.
+// renewTimeout is the timeout for a certificate renewal.
 const renewTimeout = 10 * time.Second
 
 // renew requests a new certificate for the identity's key.

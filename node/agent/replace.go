@@ -13,7 +13,7 @@ var errReplaced = errors.New("another process has taken over this node")
 const (
 	// freezePoll is the interval at which Freeze checks whether a rollout has finished.
 	freezePoll = 20 * time.Millisecond
-	// replaceTimeout is how long the stream stays open after Replace. The successor's stream supersedes it
+	// replaceTimeout is the time the stream stays open after Replace. The successor's stream supersedes it
 	// within this time, so the node never appears disconnected.
 	replaceTimeout = 10 * time.Second
 )
@@ -98,7 +98,7 @@ func (t *trial) restart() {
 	}
 }
 
-// release hands the mark on disk over to another process.
+// release forgets the trial mark, leaving the copy on disk to the successor process.
 func (t *trial) release() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

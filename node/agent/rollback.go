@@ -29,7 +29,8 @@ func (a *Agent) hasContent(release *fleetv1.Release) bool {
 	return stored != nil
 }
 
-// findStored returns the newest usable matching release on disk, or nil, and whether it is the previous one.
+// findStored returns the newest usable release on disk that satisfies match, or nil. previous reports whether
+// it is the previous bundle rather than the current one.
 func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.Release, previous bool) {
 	stored, _, skipped, err := a.disk.directory.Load(func(release *fleetv1.Release, b *bundle.Bundle) error {
 		if !match(release) {
@@ -46,9 +47,9 @@ func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.R
 	return stored, skipped != nil
 }
 
-// saveRollback updates the disk for an active candidate that could not be staged. Without writing a file, it
-// ensures that a restart serves the same content, or at least not the replaced release. It never removes the
-// only bundle on disk.
+// saveRollback updates the disk for an active candidate that could not be staged. It ensures, without writing
+// a file, that a restart serves the same content, or at least does not serve the replaced release. It never
+// removes the only bundle on disk.
 func (a *Agent) saveRollback(c *candidate, replaced *fleetv1.Release) {
 	m := &a.disk
 	stored, previous := a.findStored(func(r *fleetv1.Release) bool { return sameContent(r, c.release) })

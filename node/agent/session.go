@@ -49,7 +49,7 @@ const (
 	statusInterval = time.Second
 	// changePause is the minimum delay between full backend scans.
 	changePause = 100 * time.Millisecond
-	// leaveTimeout limits the wait for Leaving to be delivered.
+	// leaveTimeout is the timeout for delivering the Leaving message.
 	leaveTimeout = 2 * time.Second
 	// renewalPause is the delay after a failed certificate renewal.
 	renewalPause = 10 * time.Minute
@@ -118,7 +118,7 @@ func (s *session) close() {
 	})
 }
 
-// run is the only sender on the stream.
+// run is the session's event loop and the only sender on the stream.
 func (s *session) run(ctx context.Context) error {
 	s.group.Go(s.receive)
 	s.group.Go(func() { s.limitShutdown(ctx) })
@@ -235,7 +235,7 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 		return s.execute(m.Question)
 	case *fleetv1.ToNode_Authority:
 		s.authority = m.Authority.GetSha256()
-		return nil // renewed on the next tick
+		return nil // the certificate is renewed on the next tick
 	case *fleetv1.ToNode_GossipKeys:
 		return s.changeKeys(m.GossipKeys.GetKeys())
 	case *fleetv1.ToNode_ReleaseKeys:
@@ -254,7 +254,7 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 	case *fleetv1.ToNode_Redirect:
 		return &redirected{m.Redirect.GetSpread()}
 	default:
-		return nil // newer control nodes send only unknown messages that are safe to ignore
+		return nil // unknown messages from newer control nodes are safe to ignore
 	}
 }
 
@@ -333,8 +333,8 @@ func (s *session) retrySaveIdentity() {
 	}
 }
 
-// refreshCertificate renews the certificate mid-stream. A stream can outlive its certificate, and an expired
-// one cannot open the next stream.
+// refreshCertificate renews the certificate mid-stream. A stream can outlive its certificate, but opening the
+// next stream requires a valid certificate.
 func (s *session) refreshCertificate(ctx context.Context) {
 	id := *s.agent.identity.Load()
 	if !s.renewIfDue(ctx, &id) {

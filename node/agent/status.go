@@ -63,7 +63,8 @@ func failOpenNote(backends iter.Seq[node.BackendStatus]) []string {
 	return []string{sanitize("unhealthy backends are in use, since too few are healthy: " + strings.Join(routes, ", "))}
 }
 
-// maxStatusBytes limits the backend data in one Status, well below the control node's 4 MiB message limit.
+// maxStatusBytes is the maximum size of the backend data in one Status. It is well under the control node's 4
+// MiB message limit.
 const maxStatusBytes = 1 << 20
 
 // sendBackends sends m with the backends that changed since the last report, split over several messages if

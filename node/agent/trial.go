@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// trialTime is how long a release must be served to count as good.
+	// trialTime is the time a release must be served before it is considered good.
 	trialTime = 30 * time.Second
 	// maxCrashes is the number of crashes within trialTime after which a release is rejected.
 	maxCrashes = 2
 )
 
 // trial tracks the release on trial and keeps a mark for it on disk. A trial starts when a release is
-// activated or loaded from disk, and lasts trialTime. An unrequested exit during that time counts as a crash
-// of the release.
+// activated or loaded from disk, and lasts trialTime. An unexpected exit during the trial counts as a crash
+// caused by the release.
 type trial struct {
 	directory *bundle.Directory
 	now       func() time.Time
@@ -68,7 +68,7 @@ func (t *trial) covers(release *fleetv1.Release) bool {
 	return t.isMarked(release)
 }
 
-// isMarked is covers for a caller that holds mu.
+// isMarked is like covers, but the caller holds mu.
 func (t *trial) isMarked(release *fleetv1.Release) bool {
 	return t.mark != nil && sameRelease(t.mark.Release, release)
 }

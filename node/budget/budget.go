@@ -1,5 +1,5 @@
-// Package budget accounts for the memory used by a node's traffic and decides who may use more. It allocates
-// nothing: callers claim memory before allocating it, and degrade if a claim is denied.
+// Package budget accounts for the memory used by a node's traffic and grants or denies further claims. It
+// allocates nothing: callers claim memory before allocating it, and degrade if a claim is denied.
 //
 // Every claim takes a shared lock, so short requests on open connections make no claims. docs/capacity.md
 // describes the policy.
@@ -33,12 +33,13 @@ var ceilings = [NumUses]int64{Windows: 50, Encoders: 60, Copies: 70, Bodies: 85,
 const (
 	// DefaultCap is the default limit of each use except Requests, in bytes.
 	DefaultCap = 256 << 20
-	// reservePercent of the budget is set aside for requests of routes that hold at most a quarter of the
-	// reserve. It remains available when forced claims have pushed other routes beyond their shares.
+	// reservePercent is the percentage of the budget reserved for requests on routes that hold at most a
+	// quarter of the reserve. The reserve remains available when forced claims have pushed other routes
+	// beyond their shares.
 	reservePercent = 4
-	// A route may hold routeFactor times the remaining free memory, and one client of a route clientFactor
-	// times. Without competition they get 7/8 and 3/4 of a use. Unlike a fixed share, this always leaves
-	// memory for a newcomer.
+	// A route may hold routeFactor times the remaining free memory, and each of its clients clientFactor
+	// times. Without contention, this amounts to 7/8 and 3/4 of a use's limit. Unlike a fixed share, it
+	// always leaves memory for a newcomer.
 	routeFactor, clientFactor = 7, 3
 )
 
@@ -65,7 +66,8 @@ func (a Amounts) Total() (sum int64) {
 	return sum
 }
 
-// client includes the route, because users behind NAT or an untrusted load balancer share one address.
+// client identifies a client per route, because users behind NAT or an untrusted load balancer share one
+// address.
 type client struct {
 	route   string
 	address netip.Addr
@@ -120,9 +122,10 @@ func (b *Budget) allows(c client, use Use, n int64) bool {
 		return fair(free, route.Total(), own.Total())
 	case Bodies:
 		if b.used[use] == own[use] && own[use]+n <= min(int64(b.MaxBody()), b.useCap) && total <= b.limit {
-			return true // the only buffering client; a body that is large for this budget would otherwise wait forever
+			return true // sole buffering client; a body that is large relative to the budget would otherwise wait forever
 		}
-		// Releases up to 0.2.0 let one client buffer the whole cap, so other clients' share is added on top.
+		// Releases up to 0.2.0 let one client buffer up to the full cap, so the other clients' share is added
+		// on top.
 		left := b.useCap - b.used[use] - n
 		return fair(free, route[use], own[use]) && (left >= 0 || fair(left+b.useCap/4, route[use], own[use]))
 	}

@@ -20,7 +20,7 @@ import (
 // Collector is an OpenTelemetry collector. It accepts OTLP over HTTP and over gRPC at the same address.
 type Collector struct {
 	URL string
-	// Exports receives each message, and Headers its request headers.
+	// Exports receives each export message, and Headers receives the corresponding request headers.
 	Exports chan *collectorv1.ExportTraceServiceRequest
 	Headers chan http.Header
 
@@ -46,7 +46,7 @@ func NewCollector(t testing.TB) *Collector {
 	return c
 }
 
-// Refuse makes the collector respond with an HTTP status, or accept spans again if it is 0.
+// Refuse makes the collector respond with the given HTTP status. Zero restores normal operation.
 func (c *Collector) Refuse(status int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

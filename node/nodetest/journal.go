@@ -44,7 +44,7 @@ func (j *Journal) Lines(words string) []string {
 	return found
 }
 
-// Withheld returns the number of suppressed failure logs, summed from the withheld attributes.
+// Withheld returns the number of suppressed failure log records, summed from the "withheld" attributes.
 func (j *Journal) Withheld(t testing.TB) (sum int) {
 	t.Helper()
 	for _, line := range j.Lines("withheld=") {

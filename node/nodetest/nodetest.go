@@ -18,7 +18,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// ioTimeout limits every wait on a real socket.
+// ioTimeout is the timeout for all operations on real sockets.
 const ioTimeout = time.Minute
 
 // RawBackend is a TCP server that calls a test's function for each connection, in its own goroutine.

@@ -184,7 +184,7 @@ func Descriptor(c syscall.Conn) (fd int, err error) {
 	return fd, err
 }
 
-// NewPair returns a pair of connected sockets: one for this process, and a file for the other.
+// NewPair returns a pair of connected sockets: a net.Conn for this process and a file for the other process.
 func NewPair() (ours net.Conn, theirs *os.File, err error) {
 	near, theirs, err := socketPair()
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 // process holds both ends, so only Raise causes EOF; a crash does not.
 type StopSignal struct{ read, write *net.UnixConn }
 
-// NewStopSignal returns the signal for a process that has not inherited one.
+// NewStopSignal creates a StopSignal for a process that did not inherit one.
 func NewStopSignal() (*StopSignal, error) {
 	read, write, err := socketPair()
 	if err != nil {

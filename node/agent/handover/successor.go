@@ -26,7 +26,8 @@ const (
 	// config.
 	helloTimeout = 10 * time.Second
 	maxLine      = 64 << 10
-	// sendBuffer is small, because sockets queued in it are not being served.
+	// sendBuffer is the socket's send buffer size. It is small because queued connections are not being
+	// served.
 	sendBuffer = 16 << 10
 )
 
@@ -44,7 +45,7 @@ type Successor struct {
 	Program  string
 	command  *exec.Cmd
 	stderr   io.Writer              // receives the copied output
-	output   *os.File               // pipe from its standard error, until ReleaseOutput
+	output   *os.File               // pipe from the process's standard error, until ReleaseOutput
 	lastLine atomic.Pointer[string] // last line of output
 	ended    chan struct{}          // closed once the process has exited and its output is drained
 }
@@ -55,8 +56,8 @@ type Parent int
 const (
 	// ThisProcess starts a child, whose exit status is available.
 	ThisProcess Parent = iota
-	// ParentOfThis starts a sibling, for use under systemd. If the main process is not its child, systemd
-	// kills it without a drain and may miss a crash.
+	// ParentOfThis starts a sibling, for use under systemd. If the main process is not a child of systemd,
+	// systemd kills it without a drain and may miss a crash.
 	ParentOfThis
 )
 
@@ -193,7 +194,7 @@ func (s *Successor) Stop(cause error) error {
 	if line := s.lastLine.Load(); line != nil {
 		last = *line
 	}
-	if s.command.ProcessState == nil { // only its parent can get the status
+	if s.command.ProcessState == nil { // only the parent can get the exit status
 		return fmt.Errorf("the new process ended: %s", last)
 	}
 	return fmt.Errorf("the new process ended with %s: %s", s.command.ProcessState, last)
@@ -213,6 +214,6 @@ func (s *Successor) awaitEnd() {
 func (s *Successor) kill() {
 	s.command.Process.Kill()                              // fails only if it has exited
 	s.output.SetReadDeadline(time.Now().Add(time.Second)) // its children may keep the pipe open
-	s.unix.CloseRead()                                    // likewise the connection; both calls together unblock awaitEndOfPeer
+	s.unix.CloseRead()                                    // children may also hold the connection; both calls together unblock awaitEndOfPeer
 	s.unix.CloseWrite()
 }

@@ -16,7 +16,7 @@ func socketPair() (ours, theirs *os.File, err error) {
 	return os.NewFile(uintptr(pair[0]), "successor"), os.NewFile(uintptr(pair[1]), "predecessor"), nil
 }
 
-// ReleaseOutput switches standard error from the pipe to the old process to the real standard error.
+// ReleaseOutput restores the real standard error, replacing the pipe to the old process.
 func ReleaseOutput() error {
 	if err := syscall.Dup3(standardError, 2, 0); err != nil {
 		return os.NewSyscallError("dup3", err)

@@ -1,5 +1,5 @@
 // Package inspect implements a node's read-only operator service, for use when no control node is reachable.
-// It reports the node's state and what gossip knows about the other members.
+// It reports the node's state and the gossip state of the other members.
 //
 // It implements the same gRPC service as a control node, so pyservectl works with both. Package peer accepts
 // the connections and authorizes callers. All methods are safe for concurrent use.
@@ -40,7 +40,7 @@ type Member struct {
 	// Epoch, Revision and DigestPrefix identify the member's active release, if any.
 	Epoch, Revision uint64
 	DigestPrefix    []byte
-	// Since is when this node saw Gossip last change.
+	// Since is the time at which this node observed the last change of Gossip.
 	Since time.Time
 	// Version is the member's PyServe version, or "" if unknown.
 	Version string
@@ -58,7 +58,8 @@ type Options struct {
 	Gossip func() string
 	// Members returns the other members. Required.
 	Members func() []Member
-	// Controls returns the known control node addresses. Connected returns the connected one, or "".
+	// Controls returns the known control node addresses. Connected returns the address of the connected
+	// control node, or "".
 	Controls  func() []string
 	Connected func() string
 	// Sample fetches another node's counters. Required.
@@ -79,7 +80,7 @@ func (s *Service) GetStatus(context.Context, *operatorv1.GetStatusRequest) (*ope
 	return s.status(), nil
 }
 
-// watchInterval is how often WatchStatus checks for changes.
+// watchInterval is the polling interval of WatchStatus.
 const watchInterval = time.Second
 
 // WatchStatus sends the status immediately and after each change.
@@ -201,10 +202,10 @@ func (s *Service) resources() (*model.Resources, error) {
 	return r, nil
 }
 
-// rowsPerMessage keeps messages well below pyservectl's size limit.
+// rowsPerMessage keeps messages well under pyservectl's size limit.
 const rowsPerMessage = 500
 
-// ListBackends returns the health of the backends as this node sees it.
+// ListBackends returns this node's view of backend health.
 func (s *Service) ListBackends(_ *operatorv1.ListBackendsRequest,
 	stream grpc.ServerStreamingServer[operatorv1.ListBackendsResponse]) error {
 	r, err := s.resources()
@@ -267,8 +268,8 @@ func stateName(s fleetv1.BackendState) string {
 	return strings.ToLower(strings.TrimPrefix(s.String(), "BACKEND_STATE_"))
 }
 
-// ExplainBackend explains this node's view of a backend. If another node is requested, the error gives its
-// address.
+// ExplainBackend explains this node's view of a backend. If the request names another node, the error
+// includes that node's address.
 func (s *Service) ExplainBackend(
 	_ context.Context, request *operatorv1.ExplainBackendRequest,
 ) (*operatorv1.ExplainBackendResponse, error) {
@@ -315,7 +316,7 @@ func (s *Service) ListControls(context.Context, *operatorv1.ListControlsRequest)
 	return m, nil
 }
 
-// sampleTimeout limits the wait for other nodes.
+// sampleTimeout is the timeout for querying other nodes.
 const sampleTimeout = 3 * time.Second
 
 // ListSamples returns the counters of this node and, unless the request is local, of all others. Dead nodes

@@ -23,12 +23,14 @@ import (
 )
 
 const (
-	// headTimeout limits the wait for a peer's first response, and fetchTimeout the whole transfer.
+	// headTimeout is the timeout for a peer's first response, and fetchTimeout is the timeout for the whole
+	// transfer.
 	headTimeout  = 3 * time.Second
 	fetchTimeout = 2 * time.Minute
-	// maxResponseBytes limits a message from a peer. A manifest part may end with a long name.
+	// maxResponseBytes is the maximum size of a peer's message. It allows for a manifest part that ends with
+	// a long name.
 	maxResponseBytes = 1 << 20
-	// maxManifestBytes limits how much of a manifest is read before its digest is verified.
+	// maxManifestBytes is the maximum manifest size read before the digest is verified.
 	maxManifestBytes = 64 << 20
 )
 
@@ -71,9 +73,9 @@ type Fetched struct {
 // passed to Failed.
 var ErrNothing = errors.New("no peer has a newer configuration")
 
-// Fetch returns the newest acceptable bundle among the nodes. It queries each node's release, then fetches
-// the manifest and the resources missing from Base from the first node with the newest one, moving on to the
-// next on failure. It verifies the signature and all digests.
+// Fetch returns the newest acceptable bundle offered by the nodes. It queries each node's release and selects
+// the newest. It then fetches the manifest and the resources missing from Base from a node that serves that
+// release, failing over to the next on error. It verifies the signature and all digests.
 func Fetch(ctx context.Context, o FetchOptions) (*Fetched, error) {
 	sources := findSources(ctx, o)
 	defer func() {

@@ -33,7 +33,8 @@ type Identity struct {
 	ReleaseKeys [][]byte
 }
 
-// serverTLS accepts any valid certificate of the cluster. authorize decides what its holder may call.
+// serverTLS returns a TLS config that accepts any valid cluster certificate. Per-method checks are left to
+// authorize.
 func serverTLS(identity func() Identity, now func() time.Time) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -60,7 +61,8 @@ func serverTLS(identity func() Identity, now func() time.Time) *tls.Config {
 	}
 }
 
-// clientTLS accepts only the named node, not another member at its address.
+// clientTLS returns a TLS config that accepts only the named node, rejecting any other member at that
+// address.
 func clientTLS(id Identity, node string, now func() time.Time) *tls.Config {
 	return skew.Client(&tls.Config{
 		MinVersion:   tls.VersionTLS13,

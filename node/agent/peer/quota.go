@@ -30,7 +30,7 @@ func (s *Server) Lend(ctx context.Context, m *peerv1.LendRequest) (*peerv1.LendR
 }
 
 // redialAfter is the number of consecutive failures after which the client reconnects. The old connection may
-// lead to a vanished machine or use an expired certificate.
+// point to a dead machine or use an expired certificate.
 const redialAfter = 10
 
 // QuotaClient requests quota from other nodes, over one connection each. It is safe for concurrent use.

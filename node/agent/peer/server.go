@@ -118,7 +118,7 @@ func NewServer(o ServerOptions) *Server {
 }
 
 // authorize checks the caller's role. Bundles contain private keys, so only nodes and control nodes may fetch
-// them. Operators may read what a control node would show them.
+// them. Operators have the same read access as on a control node.
 func authorize(ctx context.Context, cluster, method string) error {
 	role, _, err := callerOf(ctx, cluster)
 	if err != nil {
@@ -158,7 +158,7 @@ func (s *Server) Serve(conn net.Conn) { s.queue.add(conn) }
 // Rejected returns the number of connections and transfers rejected by the limits.
 func (s *Server) Rejected() uint64 { return s.rejected.Load() + s.queue.rejected.Load() }
 
-// Stop closes all connections. Transfers may finish within stopTimeout.
+// Stop closes all connections, giving transfers up to stopTimeout to finish.
 func (s *Server) Stop(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()

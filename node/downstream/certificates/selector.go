@@ -118,7 +118,7 @@ func (s *Selector) find(hello *tls.ClientHelloInfo, now time.Time) *Certificate 
 	return best.certificate
 }
 
-// choice is the best certificate so far.
+// choice tracks the best certificate found so far.
 type choice struct {
 	hello       *tls.ClientHelloInfo
 	now         time.Time
@@ -127,7 +127,7 @@ type choice struct {
 }
 
 // from selects the first supported, valid candidate and returns true. Otherwise it keeps the closest match so
-// far, so that the client can report what is wrong with it.
+// far, so that the client can report a specific certificate error.
 func (b *choice) from(candidates iter.Seq[*Certificate]) bool {
 	for c := range candidates {
 		isSupported := b.hello.SupportsCertificate(&c.pair) == nil

@@ -34,8 +34,8 @@ type Store struct {
 type issued struct {
 	index *Index
 	pairs []issuedPair
-	// fallback is the certificate whose name sorts first, so that all nodes choose alike. It is nil if there
-	// are none.
+	// fallback is the certificate whose name sorts first, so that all nodes make the same choice. It is nil
+	// if there are no certificates.
 	fallback *Certificate
 }
 

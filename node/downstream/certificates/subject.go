@@ -67,7 +67,7 @@ type rdnSET []rawAttribute
 func Subject(c *x509.Certificate) string {
 	var names []rdnSET
 	if _, err := asn1.Unmarshal(c.RawSubject, &names); err != nil {
-		return "" // x509 has parsed it already
+		return "" // unreachable: x509 has already parsed the subject
 	}
 	var out strings.Builder
 	for _, set := range slices.Backward(names) {

@@ -31,7 +31,7 @@ const (
 // handshake.
 const Protocol = "acme-tls/1"
 
-// path precedes the token of an http-01 challenge.
+// path is the URL path prefix of http-01 challenges.
 const path = "/.well-known/acme-challenge/"
 
 // Challenge is a pending ACME challenge.

@@ -63,8 +63,8 @@ func (f *Server) Serve(nc net.Conn, tcp *socket.Conn, client netip.Addr, stale f
 }
 
 // ServeHTTP2 serves HTTP/2 on conn, blocking until it is closed. If stale is non-nil, it is called, possibly
-// concurrently, before each response. When it returns true, the connection closes after its active streams,
-// subject to unwantedLifetime. client is as for Serve.
+// concurrently, before each response. When it returns true, the connection closes once its active streams
+// finish, subject to unwantedLifetime. See Serve for client.
 func (f *Server) ServeHTTP2(conn *tls.Conn, client netip.Addr, stale func() bool) {
 	f.enter()
 	defer f.exit()
@@ -88,7 +88,7 @@ func (f *Server) enter() {
 		f.sweeping = done
 		f.SyncClock() // the clock was stopped
 		f.swept.Go(func() { f.Run(done) })
-		f.swept.Go(func() { f.proxy.SummarizeFailures(done) }) // separate because logging may block
+		f.swept.Go(func() { f.proxy.SummarizeFailures(done) }) // separate goroutine, because logging may block
 	}
 }
 
@@ -135,7 +135,7 @@ func (f *Server) GoAway() {
 }
 
 // lastRequests is a drain's grace period for idle connections. Closing them immediately would lose requests
-// in transit, which clients may retry only if idempotent (RFC 9112 section 9.3.1).
+// in transit, which clients may retry only if they are idempotent (RFC 9112 section 9.3.1).
 const lastRequests = time.Second
 
 // Drain waits for in-flight requests, closes idle connections after a second, and closes the rest when ctx is
@@ -152,7 +152,7 @@ func (f *Server) Drain(ctx context.Context) error {
 		case <-f.last:
 		case <-timer.C:
 			f.EndIdle()
-			f.GoAway() // for connections that missed the first GoAway
+			f.GoAway() // catch connections that missed the first GoAway
 		case <-over:
 			over, cut = nil, true
 			f.CutAll()

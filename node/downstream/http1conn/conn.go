@@ -23,7 +23,7 @@ type conn struct {
 	deadline.Watch
 	server   *Server
 	nc       net.Conn
-	tcp      *socket.Conn // same as nc; nil with TLS
+	tcp      *socket.Conn // nc as a TCP connection; nil with TLS
 	socket   *socket.Conn // the underlying TCP connection, or nil
 	stale    func() bool
 	number   uint32
@@ -32,10 +32,10 @@ type conn struct {
 
 	common proxy.Connection
 	x      *proxy.Exchange // nil while the connection is idle
-	in     *input          // x's buffers
+	in     *input          // buffers of the current exchange
 	logins proxy.Logins
 
-	wait       *socket.Conn       // tcp, if it can wait for data without a buffer
+	wait       *socket.Conn       // same as tcp if it can wait for data without a buffer; otherwise nil
 	ready      func(uintptr) bool // c.takeReady, bound once to avoid an allocation per wait
 	got        int
 	failed     error
@@ -46,8 +46,8 @@ type conn struct {
 	broken  bool // close with a TCP reset
 	unread  bool // unread client data remains
 	// delivers is set if the rest of the request body is forwarded after the response. It is false if no body
-	// had arrived by then: the client may be a proxy that is unaware of the body and sends another client's
-	// request next.
+	// data had arrived when the response started: the client may be a proxy that is unaware of the body and
+	// will send another client's request next.
 	delivers bool
 }
 
@@ -88,7 +88,7 @@ func (c *conn) continueHTTP2() {
 // when data arrives.
 func (c *conn) serve() (sleeps bool) {
 	defer func() {
-		if !sleeps { // even after a panic, or a drain would hang
+		if !sleeps { // must run even after a panic, or a drain would hang
 			c.end()
 			c.server.Proxy.Meter.AddConnections(c.number, -1)
 			c.server.Ended()
@@ -221,7 +221,7 @@ func (c *conn) handleRequest(n int) bool {
 	c.in.headEnd, c.in.next, c.in.end, c.in.dechunk = n, n, n, false
 	c.awaitShortBody()
 	c.Begin()
-	c.closing = true // until a response says otherwise
+	c.closing = true // cleared by a response that keeps the connection alive
 	f := c.x.Handle()
 	if c.tunneled || c.closing || f != nil && f.Status == 0 {
 		c.unread = c.in.next < c.in.filled || !c.bodyConsumed()
@@ -289,7 +289,7 @@ func (c *conn) reject(err error) {
 // respondRejected responds to a request that could not be parsed.
 func (c *conn) respondRejected(status int, sentence string, err error) {
 	c.unread = true
-	c.Timer.Clear() // the header timeout may have expired; the response has its own
+	c.Timer.Clear() // the header timeout may have expired; the response has a separate timeout
 	if c.Arm(&c.Timer, deadline.PhaseBody, c.server.After(writeTimeout)) {
 		c.x.Reject(status, sentence, err, c.in.buf[:c.in.filled])
 	}
@@ -308,7 +308,7 @@ func (c *conn) finish() {
 
 const (
 	lingerTimeout = 5 * time.Second
-	// writeTimeout applies to the proxy's own responses and to each 1xx response.
+	// writeTimeout is the timeout for writing a proxy-generated response or a 1xx response.
 	writeTimeout = 10 * time.Second
 )
 
@@ -350,13 +350,13 @@ func (c *conn) Unbuffered() (*socket.Conn, *http1.Body) {
 	return c.tcp, &c.in.body
 }
 
-// EndsWithin leaves the body in the buffer.
+// EndsWithin reports whether a short body ends within d. It leaves the body in the buffer.
 func (c *conn) EndsWithin(d time.Duration, most int) bool {
 	c.Rewind(false)
 	if c.nc.SetReadDeadline(time.Now().Add(d)) != nil {
 		return false
 	}
-	defer c.nc.SetReadDeadline(time.Time{}) // as in SendInterim
+	defer c.nc.SetReadDeadline(time.Time{}) // see SendInterim
 	for {
 		wire, done, err := c.Buffered()
 		switch {
@@ -416,8 +416,9 @@ func (c *conn) mustClose() bool {
 	return !x.Request.KeepAlive || c.server.Leaving.Load() || c.stale != nil && c.stale() || !c.bodyConsumed()
 }
 
-// SendInterim sets its own deadline, because the current phase's timeout does not interrupt client writes. If
-// this overwrites a deadline just set by the sweeper, the next phase notices the expiry.
+// SendInterim sends a 1xx response. It sets a write deadline itself, because the current phase's timeout does
+// not interrupt client writes. If this overwrites a deadline just set by the sweeper, the next phase notices
+// the expiry.
 func (c *conn) SendInterim(status int, reason, header []byte) error {
 	out, err := http1.AppendStatusLine(c.in.out[:0], status, reason)
 	if err != nil {

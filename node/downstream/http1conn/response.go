@@ -52,7 +52,7 @@ func (c *conn) SendResponse(a *proxy.Response) *proxy.Failure {
 		return f
 	}
 	whole := false
-	defer func() { // even after a panic, so a partial body never looks complete
+	defer func() { // runs even after a panic, so that a partial body never looks complete
 		c.broken = endless && !whole && x.Responded()
 	}()
 	f := c.sendFirst(a, how)

@@ -16,7 +16,7 @@ import (
 // Options configures a Server. All fields are required.
 type Options struct {
 	Proxy *proxy.Proxy
-	// Source provides the table for each request.
+	// Source provides the routing table for each request.
 	Source proxy.Source
 	// Sweeper enforces the connections' timeouts.
 	*deadline.Sweeper

@@ -88,7 +88,7 @@ func (c *conn) Cut() { c.socket.below().Close() }
 // deadline.StallTimeout, and uses the carrier's counters to track the streams' progress.
 type socket struct {
 	net.Conn
-	in io.Reader // the client's bytes
+	in io.Reader // source of client data
 	deadline.Watch
 	sweeper *deadline.Sweeper
 	carrier deadline.Carrier
@@ -121,7 +121,7 @@ func (s *socket) below() net.Conn {
 // the client's next WINDOW_UPDATE would trigger a TCP reset and discard the rest.
 func (s *socket) awaitDelivery() {
 	var ignored [512]byte
-	most := 1 << 20 // bytes; ample for the remaining window updates
+	most := 1 << 20 // read limit in bytes; ample for the remaining window updates
 	nc, moved := s.below(), time.Now()
 	for seen := deadline.ReadTraffic(s.Counters, true); seen.Queued > 0 && time.Since(moved) < deadline.StallTimeout; {
 		if nc.SetReadDeadline(time.Now().Add(deadline.Interval)) != nil {

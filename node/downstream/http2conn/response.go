@@ -13,19 +13,20 @@ import (
 )
 
 // Some clients (curl 7.88) lose a response if its stream closes while they are still sending, and some stop
-// reading window updates once they have the whole response. So an early response ends only after the request
-// does, and a short one is held back entirely until then.
+// reading window updates once they have the whole response. The end of an early response is therefore delayed
+// until the request ends, and a short response is held back entirely.
 
 const (
 	// maxHeld is the maximum size of a held response, in bytes.
 	maxHeld = 4 << 10
-	// endTimeout limits how long the end of a response is delayed, and maxRest the request bytes discarded
-	// meanwhile. maxRest exceeds the 4 MiB window that a client may fill before it reads the response.
+	// endTimeout is the maximum delay of the end of a response, and maxRest is the maximum number of request
+	// bytes discarded meanwhile. maxRest exceeds the 4 MiB window that a client may fill before it reads the
+	// response.
 	endTimeout = time.Second
 	maxRest    = 16 << 20
 )
 
-// encode encodes header lines into s.section. Status 0 is for trailers.
+// encode encodes header lines into s.section. Status 0 means trailers.
 func (s *stream) encode(status int, lines []byte) {
 	if s.section = s.section[:0]; status > 0 {
 		s.section = http2.AppendStatus(s.section, status)
@@ -79,7 +80,7 @@ func (s *stream) SendResponse(r *proxy.Response) *proxy.Failure {
 	})
 }
 
-// armSend starts the timeout for the client to accept the next bytes.
+// armSend starts the timeout for the next write to the client.
 func (s *stream) armSend() *proxy.Failure {
 	if s.x.BodyTimeout() > 0 {
 		return s.x.ArmBody()
@@ -130,8 +131,8 @@ func (s *stream) sendHeld() error {
 	return s.sendNow(s.held, false, nil)
 }
 
-// ContinueUpload allows only a short wait per read, because some clients stop sending until the response
-// ends. It declines for clients that may stream until then, as in gRPC.
+// ContinueUpload returns a short per-read timeout, because some clients stop sending until the response ends.
+// ok is false for clients that may keep streaming until then, such as gRPC clients.
 func (s *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 	r := &s.x.Request
 	if s.length < 0 && (r.Has(http1.Trailer) || r.Has(http1.TE)) || r.ExpectContinue && s.read == 0 {

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// shortBodyWait limits the wait for the end of a short body before the request is forwarded.
+	// shortBodyWait is the maximum time to wait for the end of a short body before forwarding the request.
 	shortBodyWait = time.Millisecond
 )
 
@@ -40,7 +40,7 @@ type request struct {
 	nudged   int64 // value of reads at the last FlushHeld
 	unframed bool  // return the body without chunk framing
 	first    int   // size of the piece returned by Buffered, or -1
-	again    bool  // Buffered must return that piece again
+	again    bool  // the next Buffered call must return the first piece again
 
 	tunneled bool // a tunnel owns the client's stream
 
@@ -90,7 +90,7 @@ func (s *stream) end() {
 	}
 }
 
-// handle serves the request and returns any failure. Its status is 0 if no response was sent.
+// handle serves the request and returns any failure. The failure's status is 0 if no response was sent.
 func (s *stream) handle() *proxy.Failure {
 	b := &s.builder
 	b.Reset()
@@ -111,8 +111,8 @@ func (s *stream) handle() *proxy.Failure {
 	return f
 }
 
-// measure sets s.length, and returns the body's length if it has fully arrived, as short bodies usually have.
-// Many backends reject chunked requests.
+// measure sets s.length. It returns the body length if the whole body has arrived, as is usual for short
+// bodies. This avoids chunked requests, which many backends reject.
 func (s *stream) measure(bodiless bool) int64 {
 	if bodiless {
 		s.length = 0

@@ -20,10 +20,10 @@ const (
 	// maxEarly limits the body bytes read before the request is handled. A short body can then be sent with
 	// the head and a Content-Length, since some backends reject chunked requests.
 	maxEarly = 16 << 10
-	// earlyTime limits the wait for the end of a short body.
+	// earlyTime is the maximum time to wait for the end of a short body.
 	earlyTime = time.Millisecond
 	// endTime replaces earlyTime for methods that usually have no body, since only the end of the stream
-	// confirms that.
+	// confirms that the body is absent.
 	endTime = 100 * time.Millisecond
 )
 
@@ -179,11 +179,11 @@ func (t *stream) readBeginning() error {
 	return t.readEarly(wait, maxEarly)
 }
 
-// readEarly reads up to most bytes of the body, for up to d.
+// readEarly reads the start of the body, stopping at the given size or timeout.
 func (t *stream) readEarly(d time.Duration, most int) error {
 	in := t.in
 	t.quic.SetReadDeadline(time.Now().Add(d))
-	defer t.quic.SetReadDeadline(time.Time{}) // if this overwrites the sweeper's, the next phase notices the expiry
+	defer t.quic.SetReadDeadline(time.Time{}) // if this clears a deadline set by the sweeper, the next phase notices the expiry
 	for !t.ended && len(in.early) < most {
 		begin := len(in.early)
 		in.early = slices.Grow(in.early, 1<<10)
@@ -268,6 +268,6 @@ func (t *stream) ReadMore() (wire []byte, done bool, err error) {
 // canceled after the response.
 func (t *stream) awaitEnd() {
 	t.quic.SetReadDeadline(time.Now().Add(earlyTime))
-	defer t.quic.SetReadDeadline(time.Time{}) // as in readEarly
+	defer t.quic.SetReadDeadline(time.Time{}) // see readEarly
 	t.readData(nil)
 }

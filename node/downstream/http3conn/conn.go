@@ -13,8 +13,8 @@ import (
 const (
 	// lastRequests is the grace period after the first GOAWAY, for requests already in transit.
 	lastRequests = time.Second
-	// deliveryTime is how long a connection lingers after its last response, because quic-go does not report
-	// delivery.
+	// deliveryTime is the linger time after a connection's last response. It is needed because quic-go does
+	// not report delivery.
 	deliveryTime = 3 * time.Second
 	// goAwayTime is the time allowed for the final GOAWAY to arrive before the connection is closed.
 	goAwayTime = 250 * time.Millisecond
@@ -37,9 +37,9 @@ type conn struct {
 	control  *quic.SendStream // nil until opened
 	opened   [streamDecoder + 1]bool
 	flood    flood
-	requests int           // in progress
+	requests int           // requests in progress
 	idleAt   time.Time     // start of the idle period
-	next     quic.StreamID // first stream ID above those served
+	next     quic.StreamID // lowest stream ID above all served streams
 	leaving  bool          // GOAWAY was sent
 	refusing bool          // new streams are rejected
 	end      *time.Timer   // timer for the next shutdown step, or nil
@@ -116,7 +116,7 @@ func (c *conn) leave() {
 	}
 }
 
-// after schedules step, replacing any pending one. The caller holds mu.
+// after schedules step, replacing any pending step. The caller holds mu.
 func (c *conn) after(d time.Duration, step func()) {
 	if c.end != nil {
 		c.end.Stop()

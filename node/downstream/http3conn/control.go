@@ -24,8 +24,8 @@ const (
 	settingEnableConnectProtocol = 0x08
 )
 
-// maxControlFrame limits known frames on the control stream, in bytes. Unknown frames of any size are
-// skipped.
+// maxControlFrame is the maximum size in bytes of a known frame on the control stream. Unknown frames of any
+// size are skipped.
 const maxControlFrame = 1 << 10
 
 // openControl opens the server's control stream and sends SETTINGS. The dynamic table capacity keeps its

@@ -23,7 +23,7 @@ func isReserved(kind uint64) bool {
 	return kind == 0x02 || kind == 0x06 || kind == 0x08 || kind == 0x09
 }
 
-// maxFrameHeader is the largest frame header, in bytes.
+// maxFrameHeader is the maximum frame header size in bytes.
 const maxFrameHeader = 16
 
 // appendFrameHeader appends a frame's type and length.
@@ -41,8 +41,8 @@ type frames struct {
 	left uint64 // unread bytes of the current frame
 }
 
-// next advances to the next frame. The current one must be fully read. It returns io.EOF at the end of the
-// stream.
+// next advances to the next frame. The current frame must have been fully read. next returns io.EOF at the
+// end of the stream.
 func (f *frames) next() error {
 	for want := 2; ; {
 		head, readErr := f.in.Peek(want)

@@ -37,7 +37,7 @@ func (s *Server) releaseReader(r *reader) {
 type input struct {
 	x        multiplex.Exchange
 	early    []byte // start of the body, read before the request was handled
-	given    bool   // early was passed to the exchange
+	given    bool   // whether early was passed to the exchange
 	unframed bool   // return the body without chunk framing
 	last     []byte // early, framed as a chunk
 	wire     []byte // outgoing frames

@@ -60,8 +60,8 @@ func appendText(dst, text []byte) []byte {
 	return append(appendInteger(dst, 0, 7, uint64(len(text))), text...)
 }
 
-// appendInteger appends n as a prefixed integer, using the low bits of a first byte whose other bits are high
-// (RFC 7541 section 5.1).
+// appendInteger appends n as a prefixed integer (RFC 7541 section 5.1). bits is the prefix size, and high
+// holds the remaining bits of the first byte.
 func appendInteger(dst []byte, high byte, bits int, n uint64) []byte {
 	most := uint64(1)<<bits - 1
 	if n < most {

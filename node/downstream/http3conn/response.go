@@ -11,7 +11,8 @@ import (
 )
 
 // slowRate is the minimum assumed rate, in bytes per second, at which a client reads buffered data. QUIC
-// clients report progress only every half buffer, 3 MiB for Chrome, and look stalled in between.
+// clients report progress only after consuming half their buffer (3 MiB for Chrome) and appear stalled in
+// between.
 const slowRate = 16 << 10
 
 // maxBuffered is the assumed maximum size of a client's buffers, in bytes.
@@ -44,7 +45,7 @@ func (t *stream) SendInterim(status int, _, header []byte) error {
 	if err := t.quic.SetWriteDeadline(time.Now().Add(multiplex.WriteTimeout)); err != nil {
 		return err
 	}
-	defer t.quic.SetWriteDeadline(time.Time{}) // as in readEarly
+	defer t.quic.SetWriteDeadline(time.Time{}) // see readEarly
 	_, err := t.quic.Write(t.in.wire)
 	return err
 }

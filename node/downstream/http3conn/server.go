@@ -46,8 +46,8 @@ func NewServer(p *proxy.Proxy, source proxy.Source, s *deadline.Sweeper, leaving
 	}
 }
 
-// leastIdle is the minimum QUIC idle timeout. Clients awaiting a response send packets only occasionally,
-// Chrome every 15 seconds.
+// leastIdle is the minimum QUIC idle timeout. Clients awaiting a response send packets only occasionally
+// (every 15 seconds for Chrome).
 const leastIdle = 30 * time.Second
 
 // Config returns the QUIC config for new connections, with an idle timeout of at least leastIdle.

@@ -37,7 +37,7 @@ type tunnelConn struct {
 	writing sync.Mutex
 }
 
-// maxKeptFrame is the largest buffer that an idle tunnel keeps, in bytes.
+// maxKeptFrame is the maximum size in bytes of the write buffer retained by an idle tunnel.
 const maxKeptFrame = 1 << 10
 
 func (c *tunnelConn) ended(error) { c.conn.leave() }

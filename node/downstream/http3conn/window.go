@@ -21,7 +21,7 @@ func (t *stream) limitWindow(n int) {
 	if t.x.GrowWindow(int(min(most, firstWindow)), int(min(most, firstWindow+2*t.received))) {
 		return
 	}
-	const perRoundTrip = firstWindow / 5 // bytes
+	const perRoundTrip = firstWindow / 5 // throttled rate in bytes per round trip
 	pause := time.NewTimer(min(t.conn.quic.ConnectionStats().SmoothedRTT*time.Duration(n)/perRoundTrip, maxPause))
 	defer pause.Stop()
 	select {

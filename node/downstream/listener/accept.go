@@ -15,8 +15,9 @@ const (
 	logInterval = 10 * time.Second
 )
 
-// accept is the only accepting goroutine. On two cores, a second one did not raise the connection rate. It
-// would also need its own SO_REUSEPORT socket, which lets the same user's other processes hijack the port.
+// accept is the accept loop. It runs on a single goroutine: on two cores, a second goroutine did not raise
+// the connection rate, and it would need a separate SO_REUSEPORT socket, which lets the same user's other
+// processes hijack the port.
 func (l *Listener) accept() {
 	if l.hold != nil {
 		select {
@@ -48,8 +49,8 @@ func (l *Listener) accept() {
 	}
 }
 
-// backOff waits after a failed accept. Running out of descriptors or memory is no reason to stop, but an
-// immediate retry would fail again. backOff returns false once the listener is draining.
+// backOff waits after a failed accept. Running out of descriptors or memory is not fatal, but an immediate
+// retry would fail again. backOff returns false once the listener is draining.
 func (l *Listener) backOff(err error, pause time.Duration, failed *logLimiter) bool {
 	if errors.Is(err, net.ErrClosed) {
 		return false // closed by Drain

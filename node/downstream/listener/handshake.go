@@ -122,15 +122,15 @@ func respondPlainHTTP(tcp *socket.Conn) {
 	}
 }
 
-// pendingHandshakes tracks connections in a TLS handshake or PROXY protocol header, which the ConnServer does
-// not know about yet, so that Drain can close them.
+// pendingHandshakes tracks connections that are still in the TLS handshake or reading the PROXY protocol
+// header. The ConnServer has not seen them yet, so Drain closes them through this set.
 type pendingHandshakes struct {
 	mu     sync.Mutex // guards the fields below
 	conns  map[*socket.Conn]struct{}
 	closed bool
 }
 
-// add returns false after closeAll.
+// add registers c. It returns false after closeAll.
 func (h *pendingHandshakes) add(c *socket.Conn) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

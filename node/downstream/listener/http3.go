@@ -19,18 +19,18 @@ import (
 // HTTP3Server is a ConnServer that also serves HTTP/3.
 type HTTP3Server interface {
 	ConnServer
-	// ServeHTTP3 serves a connection, blocking until it is closed. mustClose is as for ConnServer.Serve.
+	// ServeHTTP3 serves a connection, blocking until it is closed. See ConnServer.Serve for mustClose.
 	ServeHTTP3(conn *quic.Conn, client netip.Addr, mustClose func() bool)
 }
 
-// HTTP3Options configures an HTTP3. The fields from Server to ServerID are required.
+// HTTP3Options configures an HTTP3 listener. The fields from Server to ServerID are required.
 type HTTP3Options struct {
 	Server HTTP3Server
 	// TLS is like Options.TLS, with "h3" in NextProtos. If it returns nil, the connection is rejected.
 	TLS func() *tls.Config
 	// Config returns the QUIC settings for a new connection.
 	Config func() *quic.Config
-	// CloseAfterResponse is as in Options.
+	// CloseAfterResponse is like Options.CloseAfterResponse.
 	CloseAfterResponse func() bool
 	// Keys returns the cluster-wide keys. It is called by Start.
 	Keys func() QUICKeys
@@ -147,7 +147,7 @@ func (h *HTTP3) Drain(ctx context.Context) error {
 		select {
 		case <-ended:
 			open = false
-		case <-ticker.C: // for connections that reached the server late
+		case <-ticker.C: // catch connections that reached the server late
 			err = errors.Join(err, h.Server.Drain(ctx))
 		}
 	}
@@ -179,7 +179,8 @@ func (h *HTTP3) LastClient() time.Time {
 	return time.Time{}
 }
 
-// accept serves a connection whose handshake used auth. The caller has called conns.Add.
+// accept serves a connection that was established with the given client authentication settings. The caller
+// has called conns.Add.
 func (h *HTTP3) accept(conn *quic.Conn, auth clientAuth) {
 	h.last.Store(time.Now().UnixNano())
 	h.openConns.Add(1)

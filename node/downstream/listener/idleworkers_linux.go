@@ -13,8 +13,8 @@ import (
 const (
 	// maxIdleWorkers limits the goroutines waiting for a connection. Excess workers exit.
 	maxIdleWorkers = 64
-	// maxSilence limits a worker's wait for a connection's first bytes; the actual wait is up to twice as
-	// long. The worker then serves the connection anyway, which starts its timeouts.
+	// maxSilence is the time a worker waits for a connection's first bytes; the actual wait is up to twice as
+	// long. The worker then serves the connection anyway, which starts the connection's timeouts.
 	maxSilence = 100 * time.Millisecond
 )
 
@@ -27,14 +27,14 @@ type idleWorkers struct {
 	mu      sync.Mutex
 	waiting []*seat     // waiting for a connection
 	left    []*seat     // assigned a connection or told to exit, but not yet running
-	free    []*seat     // without a worker
-	unused  int         // length of the prefix of waiting that is unused since the last endUnused
+	free    []*seat     // seats without a worker
+	unused  int         // number of leading entries in waiting that have been idle since the last endUnused
 	timer   *time.Timer // runs endUnused; nil if there are no seats
 	silence *time.Timer // runs endSilence; nil if left was empty
 	closed  bool
 }
 
-// seat is where a worker waits, first for a connection and then for its data.
+// seat is a slot in which a worker waits, first for a connection and then for its data.
 type seat struct {
 	poll  *socket.Poller // polls conn
 	taken func(uintptr) bool
@@ -42,9 +42,9 @@ type seat struct {
 	// Guarded by idleWorkers.mu.
 	conn  acceptedConn // conn.tcp is nil if the worker must exit
 	fd    int          // conn's descriptor in poll, or -1
-	left  bool         // in idleWorkers.left
+	left  bool         // whether the seat is in idleWorkers.left
 	woken bool         // wake was called
-	old   bool         // was already in left at the last endSilence
+	old   bool         // whether the seat was already in left at the last endSilence
 }
 
 // wake interrupts the worker's wait.
@@ -63,7 +63,7 @@ func (w *idleWorkers) wait() (next acceptedConn, ok bool) {
 	return w.leave(s)
 }
 
-// sit seats an idle worker. It returns nil if the worker must exit.
+// sit assigns a seat to an idle worker. It returns nil if the worker must exit.
 func (w *idleWorkers) sit() *seat {
 	w.mu.Lock()
 	defer w.mu.Unlock()

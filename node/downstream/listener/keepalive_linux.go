@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Go's defaults, in seconds.
+// Go's default keepalive settings. Times are in seconds.
 const keepAliveIdle, keepAliveInterval, keepAliveProbes = 15, 15, 9
 
-// keepAliveInherited is true because accepted connections inherit the keepalive settings of the listening socket. Setting them
-// there saves four system calls per connection.
+// keepAliveInherited is true because accepted connections inherit the keepalive settings of the listening
+// socket. Setting them there saves four system calls per connection.
 const keepAliveInherited = true
 
 func setKeepAlive(l *net.TCPListener) error {

@@ -27,8 +27,8 @@ import (
 
 const defaultHandshakeTimeout = 10 * time.Second
 
-// ConnServer serves HTTP on connections. Each Listener needs its own, because DisableKeepAlives and Drain
-// affect all of a ConnServer's connections.
+// ConnServer serves HTTP on connections. Each Listener needs a dedicated ConnServer, because
+// DisableKeepAlives and Drain affect all of its connections.
 type ConnServer interface {
 	// Serve serves HTTP/1 on conn until it is closed or upgraded, and is responsible for closing it. tcp is
 	// the underlying connection, or conn itself without TLS. client is the address from a trusted proxy's
@@ -71,12 +71,13 @@ type Options struct {
 	// CloseAfterResponse, if non-nil, is called concurrently before each response. If it returns true, the
 	// connection closes afterwards, so that a load balancer can send the client elsewhere.
 	CloseAfterResponse func() bool
-	// TrustedProxies, if non-nil, must send a PROXY protocol header first, even before TLS. Other clients are
-	// served without one.
+	// TrustedProxies, if non-nil, identifies the peers that must send a PROXY protocol header before any
+	// other data, including TLS. Other clients are served without a header.
 	TrustedProxies *TrustedProxies
 	// Logger is optional.
 	Logger *slog.Logger
-	// HandshakeTimeout limits the TLS handshake and, separately, the PROXY protocol header. Zero means 10 s.
+	// HandshakeTimeout is the timeout for the TLS handshake and, separately, for the PROXY protocol header.
+	// Zero means 10 s.
 	HandshakeTimeout time.Duration
 	// Limit is shared with the process's other listeners. If nil, a private limit is used.
 	Limit *Limit
@@ -136,13 +137,13 @@ type Listener struct {
 
 	accepts           sync.WaitGroup
 	conns             sync.WaitGroup // open connections, excluding upgraded ones
-	openConns         atomic.Int64   // count of conns
+	openConns         atomic.Int64   // number of connections in conns
 	pendingHandshakes pendingHandshakes
 	proxies           *TrustedProxies // may be nil
 	hold              <-chan struct{}
 
 	limit        *Limit
-	limitLog     logLimiter // owned by the accepting goroutine, like nextIdleScan
+	limitLog     logLimiter // owned by the accept goroutine, as is nextIdleScan
 	nextIdleScan time.Time  // earliest time of the next scan for idle connections
 
 	headerLog sharedLogLimiter
@@ -151,7 +152,7 @@ type Listener struct {
 	workers     sync.WaitGroup // busy and idle workers
 	idleWorkers idleWorkers
 
-	lastClient atomic.Int64 // Unix nanoseconds, or 0
+	lastClient atomic.Int64 // time of the last connection open or close in Unix nanoseconds, or 0
 
 	drainOnce sync.Once
 	draining  chan struct{} // closed when Drain starts
@@ -215,8 +216,8 @@ func bind(ctx context.Context, address string, other *net.TCPListener) (*net.TCP
 	return nil, err
 }
 
-// listen opens a socket. Accepted connections have TCP_NODELAY and Go's default keepalive: after 15 s, every
-// 15 s, nine times.
+// listen opens a socket. Accepted connections use TCP_NODELAY and Go's default keepalive settings: nine
+// probes at 15 s intervals after 15 s of idle time.
 func listen(ctx context.Context, lc net.ListenConfig, address string) (*net.TCPListener, error) {
 	if keepAliveInherited {
 		lc.KeepAlive = -1
@@ -279,7 +280,7 @@ func (l *Listener) LastClient() time.Time {
 // Options.CloseAfterResponse return true. GoAway does not wait, and new connections are still accepted.
 func (l *Listener) GoAway() { l.server.GoAway() }
 
-// Start accepts connections in the background, from when Options.Hold is closed until Drain.
+// Start accepts connections in the background until Drain. It first waits for Options.Hold to be closed.
 func (l *Listener) Start() {
 	l.limit.add(l.server)
 	l.accepts.Go(l.accept)

@@ -12,10 +12,10 @@ const (
 	// capacityCheckInterval is the polling interval for a connection waiting at the limit. There is no signal
 	// when an upgraded connection closes or a connection becomes idle.
 	capacityCheckInterval = 50 * time.Millisecond
-	// maxQueuedSilence limits how long a silent client may delay others at the limit. The first request
+	// maxQueuedSilence is the maximum time a silent client may delay others at the limit. The first request
 	// normally arrives right after the TCP handshake.
 	maxQueuedSilence = 100 * time.Millisecond
-	// atLimitDuration is how long Reached returns true after a connection had to wait.
+	// atLimitDuration is the period during which Reached returns true after a connection had to wait.
 	atLimitDuration = 10 * time.Second
 )
 
@@ -127,8 +127,8 @@ func (l *Limit) admit() bool {
 // served anyway. Meanwhile, the longest-idle connections are closed and every response closes its connection,
 // so that clients take turns. Later connections wait in the kernel's accept queue.
 //
-// It reports false for a silent client that delays others. That client would be the next idle connection to
-// close, and waiting out hundreds of them would add up.
+// It returns false for a silent client that delays others. Such a client would be the next idle connection to
+// be closed anyway, and waiting for hundreds of them would stall the queue.
 func (l *Listener) waitForCapacity(tcp *socket.Conn) bool {
 	if l.limit.Free() > 0 {
 		return true

@@ -52,7 +52,7 @@ func (c *packetConn) ReadBatch(packets []ipv4.Message, flags int) (n int, err er
 		case <-source.undone:
 		case <-c.closing:
 		}
-		err = os.ErrDeadlineExceeded // which quic-go ignores
+		err = os.ErrDeadlineExceeded // quic-go ignores timeouts
 	}
 	if err != nil {
 		for i := range packets { // quic-go inspects them despite the error
@@ -153,8 +153,8 @@ func (r *relay) close() {
 // control messages and the packet.
 const relayHeader = 2 + 1 + 16 + 2
 
-// pass queues a packet for the old process. It returns false if that process has exited, in which case this
-// one answers with a stateless reset.
+// pass queues a packet for the old process. It returns false if the old process has exited, in which case
+// this process responds with a stateless reset.
 func (r *relay) pass(p *ipv4.Message) bool {
 	select {
 	case <-r.ended:

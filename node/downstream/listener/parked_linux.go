@@ -18,9 +18,9 @@ type parkedConns struct {
 	poll   *socket.Poller // nil until the first connection is parked
 	closed bool           // after stop, no connection can be parked
 	done   chan struct{}  // closed when the goroutine exits
-	byFD   []acceptedConn // by file descriptor, which stays valid because parked connections are not closed
+	byFD   []acceptedConn // indexed by file descriptor, which is stable because parked connections are not closed
 
-	// Used by the goroutine only.
+	// Owned by the polling goroutine.
 	events [64]unix.EpollEvent
 	ready  []acceptedConn
 }

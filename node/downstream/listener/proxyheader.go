@@ -33,9 +33,9 @@ type HeaderCounter struct {
 // header.
 func (c *HeaderCounter) Counts() (read, refused uint64) { return c.read.Load(), c.refused.Load() }
 
-// clientAddr returns the client address from the PROXY protocol header, or an invalid address if the
-// connection's own applies. ok is false if a trusted proxy sent no valid header; it could be forwarding any
-// client, so it must not be served.
+// clientAddr returns the client address from the PROXY protocol header, or an invalid address if the remote
+// address should be used. ok is false if a trusted proxy sent no valid header; the real client is then
+// unknown, so the connection must not be served.
 func (l *Listener) clientAddr(tcp *socket.Conn) (client netip.Addr, ok bool) {
 	if l.proxies == nil {
 		return netip.Addr{}, true
@@ -53,7 +53,7 @@ func (l *Listener) clientAddr(tcp *socket.Conn) (client netip.Addr, ok bool) {
 		l.proxies.Headers.read.Add(1)
 		return header.Source.Addr(), true
 	}
-	defer tcp.Close() // after counting, so that tests can rely on the count
+	defer tcp.Close() // close after counting, so that tests can rely on the count
 	switch {
 	case errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
 		return netip.Addr{}, false // the proxy's connect-only health check

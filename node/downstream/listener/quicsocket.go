@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	// maxUnproven limits concurrent handshakes from unvalidated addresses. Above it, clients must answer a
-	// Retry (RFC 9000 section 8.1.2), which costs a round trip but defeats address spoofing.
+	// maxUnproven limits concurrent handshakes from unvalidated addresses. Beyond this limit, clients must
+	// answer a Retry (RFC 9000 section 8.1.2), which costs a round trip but defeats address spoofing.
 	maxUnproven = 200
 	// wantedBuffer is the UDP socket buffer size that quic-go requests, in bytes.
 	wantedBuffer = 7 << 20
-	// handshakePoll and maxHandshakeWait are used by awaitHandshakes. The latter is quic-go's handshake
-	// timeout.
+	// handshakePoll and maxHandshakeWait are the polling interval and timeout of awaitHandshakes. The timeout
+	// matches quic-go's handshake timeout.
 	handshakePoll, maxHandshakeWait = 250 * time.Millisecond, 10 * time.Second
 )
 
@@ -45,8 +45,8 @@ type quicSocket struct {
 	handshakes atomic.Int64 // all handshakes in progress
 	accepting  sync.WaitGroup
 
-	// life guards the fields below. It is held while closing the socket, which waits for quic-go's callbacks,
-	// so they must not lock it.
+	// life guards the fields below. Closing the socket holds it while waiting for quic-go's callbacks, so the
+	// callbacks must not acquire it.
 	life     sync.Mutex
 	users    int            // HTTP3 values not yet closed or drained
 	listener *quic.Listener // nil until started
@@ -59,7 +59,7 @@ type quicSocket struct {
 // handshake is a connection's state before it is accepted. It is stored in the connection's context.
 type handshake struct {
 	auth    clientAuth // set during the handshake
-	counted bool       // counted in unproven
+	counted bool       // whether the handshake is counted in unproven
 	ended   sync.Once
 }
 
@@ -91,7 +91,8 @@ func bindQUIC(ctx context.Context, at *net.TCPAddr, o *HTTP3Options) (*quicSocke
 	return s, nil
 }
 
-// warnOfSmallBuffers must be called after quic-go has tried to enlarge the buffers.
+// warnOfSmallBuffers logs a warning if the receive buffer is too small. It must be called after quic-go has
+// tried to enlarge the buffers.
 func (s *quicSocket) warnOfSmallBuffers(logger *slog.Logger) {
 	if size := receiveBuffer(s.packets.UDPConn); size > 0 && size < wantedBuffer {
 		logger.Warn("UDP socket buffers are too small, so HTTP/3 may drop packets under load: "+
@@ -154,7 +155,7 @@ func (s *quicSocket) serve(h *HTTP3) error {
 		return err
 	}
 	s.listener = listener
-	if s.packets.before == nil { // the old process has logged it
+	if s.packets.before == nil { // otherwise the old process has already logged the warning
 		s.warnOfSmallBuffers(h.Logger)
 	}
 	s.accepting.Go(func() { s.accept(listener) })
@@ -208,9 +209,9 @@ func (s *quicSocket) end(of *handshake) {
 	})
 }
 
-// awaitHandshakes waits for handshakes that started here before another process took over the socket, since
-// they cannot move. It requires two consecutive checks to find none, because packets already read may still
-// start one.
+// awaitHandshakes waits for handshakes that started before another process took over the socket, since they
+// cannot be handed over. It returns after two consecutive checks find none, because packets already read may
+// still start a handshake.
 func (s *quicSocket) awaitHandshakes(ctx context.Context) {
 	if s.packets.source.Load() == nil {
 		return

@@ -37,7 +37,7 @@ func bindReusePortUDP(ctx context.Context, network, address string, old *net.UDP
 	if err := reusePort(old, true); err != nil {
 		return nil, err
 	}
-	defer reusePort(old, false) // as above
+	defer reusePort(old, false) // errors are harmless; see bindReusePort
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error { return setReusePort(c, true) }}
 	conn, err := lc.ListenPacket(ctx, network, address)
 	if err != nil {

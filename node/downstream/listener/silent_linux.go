@@ -15,7 +15,7 @@ func (l *Listener) delaysOthers(tcp *socket.Conn) bool {
 	_ = tcp.ReadFunc(func(fd uintptr) (done bool) { // fails only if the connection is closed
 		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
 		if err == nil && info.Bytes_received == 0 {
-			silence = time.Duration(info.Last_data_recv) * time.Millisecond // since the handshake, if there was no data
+			silence = time.Duration(info.Last_data_recv) * time.Millisecond // measured from the handshake if no data has arrived
 		}
 		return true
 	})

@@ -11,7 +11,7 @@ import (
 type acceptedConn struct {
 	tcp    *socket.Conn
 	config *tls.Config        // nil for plain HTTP
-	resume func() (idle bool) // from ConnServer.Serve; nil if never parked
+	resume func() (idle bool) // returned by ConnServer.Serve; nil if never parked
 	http2  bool               // resume will serve HTTP/2 and has not been called yet
 }
 
@@ -26,7 +26,7 @@ func (l *Listener) dispatch(a acceptedConn) {
 	}
 }
 
-// runWorker serves a, then more connections until the worker must exit.
+// runWorker serves a and subsequent connections until the worker must exit.
 func (l *Listener) runWorker(a acceptedConn) {
 	for serving := true; serving; a, serving = l.idleWorkers.wait() {
 		l.serve(a)

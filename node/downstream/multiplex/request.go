@@ -12,17 +12,19 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// WriteTimeout limits the sending of 1xx responses, generated responses and the head of a tunnel.
+// WriteTimeout is the timeout for writing 1xx responses, proxy-generated responses and tunnel response
+// headers.
 const WriteTimeout = 10 * time.Second
 
-// Exchange is a stream's exchange, with the buffers that convert between HTTP/1 and the stream. It is pooled.
+// Exchange is a stream's proxy exchange plus the buffers for converting to and from HTTP/1. Exchanges are
+// pooled.
 type Exchange struct {
 	*proxy.Exchange
 
-	buf       []byte // the request head in HTTP/1 format, followed by the last piece of the body
+	buf       []byte // request head in HTTP/1 format, followed by the most recent piece of the body
 	headEnd   int
-	last      []byte // the end of a chunked body
-	lines     []byte // the response's header or trailer
+	last      []byte // final chunk and trailers of a chunked body
+	lines     []byte // response header or trailer lines
 	handshake requesthead.Handshake
 }
 
@@ -38,9 +40,9 @@ func (x *Exchange) Detach() bool {
 	return x.Exchange.Detach() && max(cap(x.buf), cap(x.last), cap(x.lines)) <= proxy.MaxPooledSize
 }
 
-// Parse converts the request's headers to HTTP/1 and parses them, so that one parser decides for all protocols what a
-// backend could misread (RFC 9113 and RFC 9114, section 10.3). length is the size of the body, or requesthead.Unknown.
-// The head of a rejected request is parsed too, for the error response.
+// Parse converts the request headers to HTTP/1 and parses them, so that a single parser rejects ambiguous
+// requests for all protocols (RFC 9113 and RFC 9114, section 10.3). length is the body size, or
+// requesthead.Unknown. A rejected request is still parsed, for use in the error response.
 func (x *Exchange) Parse(head *requesthead.Builder, length int64) error {
 	out, rejected := head.Finish(x.buf[:0], length)
 	switch {
@@ -54,7 +56,7 @@ func (x *Exchange) Parse(head *requesthead.Builder, length int64) error {
 	x.Request.Reset()
 	n, err := x.Request.Parse(out)
 	if err == nil && n != len(out) {
-		err = http1.BadRequestLine // a head within the head, which package requesthead prevents
+		err = http1.BadRequestLine // embedded second head; package requesthead prevents this
 	}
 	if err != nil {
 		x.Request.Reset() // a partly parsed head is unusable
@@ -62,8 +64,8 @@ func (x *Exchange) Parse(head *requesthead.Builder, length int64) error {
 	return cmp.Or(rejected, err)
 }
 
-// Serve handles the request, or rejects it if parseErr is not nil. ok is false if the error calls for resetting the
-// stream instead of a response.
+// Serve handles the request, or rejects it if parseErr is non-nil. ok is false if the stream must be reset
+// without a response.
 func (x *Exchange) Serve(parseErr error) (_ *proxy.Failure, ok bool) {
 	if parseErr == nil {
 		return x.Handle(), true
@@ -78,7 +80,7 @@ func (x *Exchange) Serve(parseErr error) (_ *proxy.Failure, ok bool) {
 	return nil, false
 }
 
-// Room returns the buffer for a piece of the request body, which leaves space for chunk framing.
+// Room returns the buffer for reading the request body, excluding the space reserved for chunk framing.
 func (x *Exchange) Room() []byte {
 	if len(x.buf)-x.headEnd < proxy.ClientBufferSize/2 {
 		larger := make([]byte, x.headEnd+proxy.ClientBufferSize)
@@ -88,7 +90,8 @@ func (x *Exchange) Room() []byte {
 	return x.buf[x.headEnd+http1.MaxChunkHeader : len(x.buf)-len("\r\n")]
 }
 
-// Chunk frames the first n bytes of Room as a chunk. If trailers is not nil, the body ends with them.
+// Chunk frames the first n bytes of Room as a chunk. If trailers is non-nil, it also appends the final chunk
+// and the trailers.
 func (x *Exchange) Chunk(n int, trailers *requesthead.Trailers) (wire []byte, err error) {
 	start := x.headEnd + http1.MaxChunkHeader
 	begin, end := http1.PutChunkHeader(x.buf[:start], int64(n)), start+n

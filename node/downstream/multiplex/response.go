@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Fields yields the name and value of each header line, except those that only HTTP/1 has: Upgrade, which comes with a
-// 426, and the end of a WebSocket handshake.
+// Fields yields the name and value of each header line. It skips the HTTP/1-only headers Upgrade, which
+// accompanies a 426, and Sec-WebSocket-Accept.
 func Fields(lines []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(name, value []byte) bool) {
 		for rest := lines; len(rest) > 0; {
@@ -27,8 +27,8 @@ func Fields(lines []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// IsWebSocket reports whether the request is a CONNECT for a WebSocket (RFC 8441, RFC 9220). The backend gets an
-// HTTP/1.1 upgrade instead, and its 101 becomes a 200.
+// IsWebSocket reports whether the request is a WebSocket extended CONNECT (RFC 8441, RFC 9220). The backend
+// receives an HTTP/1.1 upgrade instead, and its 101 is translated to a 200.
 func (x *Exchange) IsWebSocket() bool { return x.handshake.Begun() }
 
 // Dated returns header with a Date line appended (RFC 9110 section 6.6.1).
@@ -45,7 +45,7 @@ func (x *Exchange) Header(r *proxy.Response, clock *deadline.Sweeper) []byte {
 	return x.Dated(r.Header, clock)
 }
 
-// Trailer returns the lines of the trailers that may be forwarded.
+// Trailer returns the forwardable trailers as header lines.
 func (x *Exchange) Trailer(t *http1.Fields) []byte {
 	x.lines = x.lines[:0]
 	for i, field := range t.List() {
@@ -56,17 +56,18 @@ func (x *Exchange) Trailer(t *http1.Fields) []byte {
 	return x.lines
 }
 
-// LateStatus returns the trailer lines that end a gRPC call which failed after its response began, because clients
-// report a reset as an internal error. It is empty for other requests.
+// LateStatus returns the status trailers for a gRPC call that failed mid-response, since clients would report
+// a stream reset as an internal error. The result is empty for non-gRPC requests.
 func (x *Exchange) LateStatus() []byte {
 	x.lines = x.AppendLateStatus(x.lines[:0])
 	return x.lines
 }
 
-// SendBody passes each piece of the body to send without delay, so that event streams and long polls need no special
-// case. The first call has to send the head too. Only the first and the last piece may be empty.
+// SendBody passes each piece of the body to send immediately, so that event streams and long polls need no
+// special handling. The first call to send must also write the headers. Only the first and last pieces may be
+// empty.
 func (x *Exchange) SendBody(r *proxy.Response, send func(data []byte, last bool) *proxy.Failure) *proxy.Failure {
-	if x.IsWebSocket() && r.Status/100 == 2 { // for the client, that would open the WebSocket
+	if x.IsWebSocket() && r.Status/100 == 2 { // the client would treat a 2xx as a successful handshake
 		return notSwitched()
 	}
 	in := r.Body.Buffer()
@@ -104,7 +105,7 @@ func notSwitched() *proxy.Failure {
 	}
 }
 
-// AcceptWebSocket verifies the backend's 101, and calls sendHead to send the client a 200 in its place.
+// AcceptWebSocket verifies the backend's 101 and calls sendHead to send the client a 200 instead.
 func (x *Exchange) AcceptWebSocket(r *proxy.Response, clock *deadline.Sweeper, sendHead func() error) *proxy.Failure {
 	if !x.handshake.Accepted(r.Upstream) {
 		return notSwitched()

@@ -1,5 +1,5 @@
-// Package multiplex holds what the HTTP/2 and HTTP/3 front ends share: the set of a listener's connections, and the
-// steps of a request that do not depend on the frame format.
+// Package multiplex contains the code shared by the HTTP/2 and HTTP/3 front ends: connection tracking and
+// framing-independent request handling.
 package multiplex
 
 import (
@@ -14,14 +14,14 @@ import (
 
 // Conn is a client connection.
 type Conn interface {
-	// GoAway asks the client to use another connection. Requests in progress are served.
+	// GoAway asks the client to use another connection. In-flight requests complete.
 	GoAway()
-	// Cut closes the connection.
+	// Cut closes the connection immediately.
 	Cut()
-	// IdleSince returns when the last request ended, by the sweeper's clock. ok is false if a request is in progress or
-	// the client was asked to leave.
+	// IdleSince returns the end time of the last request on the sweeper's clock. ok is false if a request is
+	// in flight or GOAWAY was sent.
 	IdleSince() (since int64, ok bool)
-	// CloseIdle starts to close the connection if it is still idle, and reports whether it was.
+	// CloseIdle starts closing the connection if it is still idle, and reports whether it did.
 	CloseIdle() bool
 }
 
@@ -30,11 +30,11 @@ type Server struct {
 	*deadline.Sweeper
 	Proxy  *proxy.Proxy
 	Source proxy.Source
-	// Leaving makes each response end its connection.
+	// Leaving, while set, makes each response close its connection.
 	Leaving *atomic.Bool
-	// Numbers spreads connections and streams over the shards of the sweeper and the metrics.
+	// Numbers is a counter that distributes connections and streams across sweeper and metrics shards.
 	Numbers atomic.Uint32
-	// OnChange, if not nil, is called under a lock whenever the number of connections changes.
+	// OnChange, if non-nil, is called with mu held whenever the number of connections changes.
 	OnChange func(connections int)
 
 	mu    sync.Mutex // guards conns
@@ -68,7 +68,7 @@ func (s *Server) all() []Conn {
 	return slices.Collect(maps.Keys(s.conns))
 }
 
-// Leave asks all clients to use other connections.
+// Leave sends GOAWAY on all connections.
 func (s *Server) Leave() {
 	for _, c := range s.all() {
 		c.GoAway()
@@ -82,13 +82,13 @@ func (s *Server) Cut() {
 	}
 }
 
-// IdleConn is a connection without requests.
+// IdleConn is a connection with no in-flight requests.
 type IdleConn struct {
-	Since int64 // by the sweeper's clock
+	Since int64 // start of the idle period on the sweeper's clock
 	Close func() bool
 }
 
-// IdleConns returns the connections that have been idle since latest or earlier.
+// IdleConns returns the connections that became idle no later than latest.
 func (s *Server) IdleConns(latest int64) (idle []IdleConn) {
 	for _, c := range s.all() {
 		if since, ok := c.IdleSince(); ok && since <= latest {

@@ -8,7 +8,7 @@ import (
 )
 
 // ErrMalformed means that the request's stream must be reset (RFC 9113 section 8.1.1, RFC 9114 section
-// 4.1.2). All other errors are an [http1.Reason] and get an error response.
+// 4.1.2). All other errors are of type [http1.Reason] and result in an error response.
 var ErrMalformed = errors.New("malformed request")
 
 const (
@@ -19,7 +19,8 @@ const (
 	// ownLines is the number of lines reserved for generated headers: Host, Cookie, Trailer and
 	// Transfer-Encoding.
 	ownLines = 4
-	// keptAccept limits how much of Accept is kept for the error response to an oversized header section.
+	// keptAccept is the number of Accept header bytes retained for the error response to an oversized header
+	// section.
 	keptAccept = 1 << 10
 )
 
@@ -146,7 +147,7 @@ func addField[T http1.Text](b *Builder, name, value T) {
 		b.malformed = true // connection-specific (RFC 9113 section 8.2.2)
 		return
 	case "te":
-		b.malformed = string(value) != "trailers" // likewise
+		b.malformed = string(value) != "trailers" // any other value is forbidden (RFC 9113 section 8.2.2)
 	case "host":
 		if b.hosts++; !b.full {
 			b.host = append(b.host[:0], value...)
@@ -198,7 +199,7 @@ func appendElement[T http1.Text](list []byte, value T, separator string) []byte 
 }
 
 // invalid handles a value that HTTP/1.1 rejects. Control characters make the request malformed, while
-// surrounding whitespace gets an error response.
+// surrounding whitespace results in an error response.
 func invalid[T http1.Text](b *Builder, value T) {
 	if hasControls(value) {
 		b.malformed = true

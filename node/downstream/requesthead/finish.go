@@ -66,7 +66,8 @@ func (b *Builder) Finish(dst []byte, body int64) ([]byte, error) {
 	return dst, nil
 }
 
-// isWellFormed checks RFC 9113 section 8.3.1 and RFC 9114 section 4.3.1. Host replaces a missing authority.
+// isWellFormed reports whether the pseudo-headers satisfy RFC 9113 section 8.3.1 and RFC 9114 section 4.3.1.
+// Host is used if :authority is missing.
 func (b *Builder) isWellFormed() bool {
 	p := &b.pseudo
 	if len(p[authority]) == 0 {
@@ -84,7 +85,8 @@ func (b *Builder) isWellFormed() bool {
 		(bytes.HasPrefix(p[path], []byte("/")) || string(p[path]) == "*")
 }
 
-// isSameHost ignores case and the default port (RFC 9110 section 4.2.3).
+// isSameHost reports whether a and b name the same host, ignoring case and the default port (RFC 9110 section
+// 4.2.3).
 func isSameHost(a, b, scheme []byte) bool {
 	return bytes.EqualFold(withoutDefaultPort(a, scheme), withoutDefaultPort(b, scheme))
 }
@@ -157,8 +159,9 @@ func (b *Builder) appendFraming(dst []byte, body int64) []byte {
 	return dst
 }
 
-// HasContent reports whether requests with this method usually have a body. If empty, they are sent with
-// Content-Length: 0 (RFC 9110 section 8.6), since some servers otherwise respond 411.
+// HasContent reports whether requests with this method usually have a body. If the body is empty, such
+// requests are sent with Content-Length: 0 (RFC 9110 section 8.6), since some servers otherwise respond with
+// 411.
 func HasContent(method []byte) bool {
 	return string(method) == "POST" || string(method) == "PUT" || string(method) == "PATCH"
 }

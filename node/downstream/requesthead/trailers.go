@@ -13,7 +13,7 @@ type Trailers struct {
 	malformed bool
 }
 
-// AddTrailer adds a trailer. Only those that HTTP/1.1 allows are accepted.
+// AddTrailer adds a trailer. It accepts only trailers that are valid in HTTP/1.1.
 func AddTrailer[T http1.Text](t *Trailers, name, value T) {
 	t.count++
 	out, err := http1.AppendField(t.section, name, value)

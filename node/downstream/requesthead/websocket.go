@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// ErrProtocol means that a CONNECT is for a protocol other than WebSocket.
+// ErrProtocol is returned for an extended CONNECT with a protocol other than WebSocket.
 var ErrProtocol = errors.New("unsupported CONNECT protocol")
 
 // Handshake translates an extended CONNECT WebSocket handshake (RFC 8441, RFC 9220) into an HTTP/1.1 upgrade

@@ -81,8 +81,8 @@ func Listen(t testing.TB) net.Listener {
 
 // IsFree reports whether a port is free for TCP and UDP.
 func IsFree(port int) bool {
-	// A child that is forked during the probe would keep the sockets open until its exec. On other systems, package net
-	// takes this lock itself, and it is not reentrant.
+	// A child forked during the probe would keep the sockets open until it calls exec. On other systems,
+	// package net acquires this non-reentrant lock itself.
 	if runtime.GOOS == "linux" {
 		syscall.ForkLock.RLock()
 		defer syscall.ForkLock.RUnlock()

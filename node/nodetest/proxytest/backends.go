@@ -112,7 +112,7 @@ func (w *Witness) Reached(t testing.TB, p *Proxy) (requests []*http.Request) {
 	return requests
 }
 
-// Silence returns a step that never responds. It closes ended when the connection ends.
+// Silence returns a step that never responds. It closes the channel when the connection closes.
 func Silence(ended chan<- struct{}) Step {
 	return func(w *Wire) {
 		io.Copy(io.Discard, w.In)

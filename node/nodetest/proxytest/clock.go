@@ -11,12 +11,12 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 )
 
-// Timeout is the value for a timeout under test. It is shorter than every default, and too long to expire on a busy
-// machine: the test expires it with [Proxy.Expire] or [Proxy.Advance].
+// Timeout is the duration to use for a timeout under test. It is shorter than every default, but too long to
+// expire by accident on a busy machine. Tests trigger it with [Proxy.Expire] or [Proxy.Advance].
 const Timeout = 20 * time.Second
 
-// Advance moves the proxy's clock forward by d, and by the precision of its deadlines. It returns when the proxy has
-// seen the new time. The proxy must have had a connection.
+// Advance moves the proxy's clock forward by d plus the deadline granularity. It returns once the proxy has
+// observed the new time. The proxy must have accepted at least one connection.
 func (p *Proxy) Advance(d time.Duration) {
 	target := p.Server.Now() + int64(d+2*deadline.Interval)
 	p.Server.SkipTo(target)
@@ -39,9 +39,9 @@ func (p *Proxy) AwaitPhase(t testing.TB, phase deadline.Phase) {
 	})
 }
 
-// Expire arranges for one [Timeout] to expire. It waits in the background until a request or connection is in the given
-// phase with such a timeout running, and then moves the clock to the deadline. A request that waits for a response must
-// also have its backend connection. The test must not be parallel.
+// Expire arranges for one [Timeout] to expire. It waits in the background until a request or connection is in
+// the given phase with such a timeout running, and then advances the clock to the deadline. In the response
+// phase, it also waits for the backend connection. The test must not be parallel.
 func (p *Proxy) Expire(t testing.TB, phase deadline.Phase) {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
@@ -50,7 +50,8 @@ func (p *Proxy) Expire(t testing.TB, phase deadline.Phase) {
 		var request uint32
 		tick := time.NewTicker(time.Millisecond)
 		defer tick.Stop()
-		// Moving the clock once is not enough: the deadline of a body is extended while the kernel still moves bytes.
+		// Advancing the clock once is not enough: the body deadline is extended while the kernel is still
+		// transferring data.
 		for waiting := true; waiting; {
 			select {
 			case <-tick.C:
@@ -78,8 +79,8 @@ func (p *Proxy) Expire(t testing.TB, phase deadline.Phase) {
 	})
 }
 
-// processIdle reports whether all other goroutines are blocked. Otherwise a timeout could blame a side that is only
-// waiting for a processor.
+// processIdle reports whether all other goroutines are blocked. Otherwise a timeout could be attributed to a
+// side that is merely waiting to be scheduled.
 func processIdle() bool {
 	samples := []metrics.Sample{
 		{Name: "/sched/goroutines/running:goroutines"},
@@ -90,7 +91,8 @@ func processIdle() bool {
 	return samples[0].Value.Uint64()+samples[1].Value.Uint64()+samples[2].Value.Uint64() <= 1
 }
 
-// timeoutIn returns the next deadline of w. ok reports whether w is in the phase, and the deadline is at most Timeout away.
+// timeoutIn returns w's next deadline. ok reports whether w is in the given phase and the deadline is at most
+// Timeout away.
 func (p *Proxy) timeoutIn(w *deadline.Watch, phase deadline.Phase) (due int64, ok bool) {
 	due = deadline.Never
 	if phase >= deadline.PhaseResponse {

@@ -92,14 +92,14 @@ func Ordinary(method, path string, more ...string) []string {
 	return append([]string{":method", method, ":scheme", "http", ":authority", "x", ":path", path}, more...)
 }
 
-// Outcome is what the client received on a stream.
+// Outcome records the response and errors received on a stream.
 type Outcome struct {
 	Status  string
 	Header  map[string][]string
 	Body    string
 	Trailer map[string][]string
 	Interim []string
-	Ended   bool           // by END_STREAM
+	Ended   bool           // END_STREAM was received
 	Reset   *http2.ErrCode // stream reset code
 	GoAway  *http2.ErrCode
 	Leaving bool // GOAWAY with NO_ERROR was received
@@ -118,8 +118,8 @@ func (o Outcome) String() string {
 	return o.Status
 }
 
-// Refused reports whether the client got a 4xx response, or no response and an HTTP/2 error or the end of the
-// connection.
+// Refused reports whether the request was rejected, either with a 4xx response or, before any response, with
+// an HTTP/2 error or a closed connection.
 func (o Outcome) Refused() bool {
 	return strings.HasPrefix(o.Status, "4") || o.Status == "" && (o.Reset != nil || o.GoAway != nil || o.Closed)
 }
@@ -211,7 +211,7 @@ func (c *Framed) OpenLong(stream uint32, pairs ...string) {
 	}
 }
 
-// Resets reads until n streams are reset. Meanwhile it acknowledges PING frames.
+// Resets reads frames until n streams are reset, acknowledging any PING frames.
 func (c *Framed) Resets(n int) {
 	c.t.Helper()
 	for n > 0 {

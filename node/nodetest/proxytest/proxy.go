@@ -70,7 +70,7 @@ func (s *Site) access(t testing.TB) proxy.Access {
 	return access
 }
 
-// To returns a site that strips path and forwards to these ports of 127.0.0.1.
+// To returns a site that strips path and forwards to the given loopback ports.
 func To(path string, ports ...uint32) Site {
 	s := Site{Route: &resourcev1.Route{Path: path, Match: resourcev1.PathMatch_PATH_MATCH_PREFIX, StripPath: true}}
 	for _, port := range ports {
@@ -86,7 +86,7 @@ func RootSite(ports ...uint32) Site { return To("/", ports...) }
 type Proxy struct {
 	Address  string
 	Table    *proxy.Table
-	Source   proxy.Source // replaces table; may be nil
+	Source   proxy.Source // overrides Table if non-nil
 	Tunnels  *tunnel.Set
 	registry *prometheus.Registry
 	Proxy    *proxy.Proxy
@@ -113,7 +113,7 @@ type Settings struct {
 	Trusted []string
 	TLS     *tls.Config
 	Dial    func(ctx context.Context, network, address string) (net.Conn, error)
-	Client  netip.Addr // the client's address, as a proxy in front reports it
+	Client  netip.Addr // client address as reported by a front proxy
 	Stale   func() bool
 	Asleep  func(*socket.Conn) // called before each wake; may be nil
 	Options proxy.Options      // StartWith sets Tunnels and Meter
@@ -286,7 +286,7 @@ func ClosedPort(t testing.TB) uint32 {
 	return uint32(porttest.Closed(t).Port)
 }
 
-// Get sends a GET request with pairs of header name and value, and returns the response and its whole body.
+// Get sends a GET request with the given header name-value pairs, and returns the response and its body.
 func Get(t testing.TB, c *http.Client, url string, header ...string) (*http.Response, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)

@@ -47,7 +47,7 @@ func Dial(t testing.TB, d *websocket.Dialer, url string, header http.Header) (*w
 	return c, res
 }
 
-// Talk sends text and binary messages, a ping and a close frame, and checks that the server returns each of them.
+// Talk sends text and binary messages, a ping and a close frame, and checks that the server echoes each one.
 func Talk(t testing.TB, c *websocket.Conn) {
 	t.Helper()
 	for _, m := range []struct {
@@ -96,7 +96,7 @@ func AcceptOf(key string) string {
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
-// Upgrades returns a step that accepts a WebSocket handshake and then runs then.
+// Upgrades returns a step that accepts a WebSocket handshake and continues with the given step.
 func Upgrades(then Step) Step {
 	return func(w *Wire) {
 		r, _, ok := w.Request()

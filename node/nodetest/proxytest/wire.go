@@ -50,7 +50,7 @@ func ConnectTLS(t testing.TB, p *Proxy, config *tls.Config) *Wire {
 	return NewWire(t, tls.Client(nodetest.Dial(t, p.Address), config))
 }
 
-// Secure returns the TLS settings of the proxy and of a client that trusts it.
+// Secure returns TLS configs for the proxy and for a client that trusts it.
 func Secure(t testing.TB) (front, client *tls.Config) {
 	t.Helper()
 	authority := certtest.New(t)
@@ -58,7 +58,7 @@ func Secure(t testing.TB) (front, client *tls.Config) {
 	return front, &tls.Config{RootCAs: authority.Pool(), ServerName: "127.0.0.1"}
 }
 
-// Send sends text.
+// Send writes text, failing the test on error.
 func (w *Wire) Send(text string) {
 	w.t.Helper()
 	if _, err := io.WriteString(w, text); err != nil {
@@ -66,7 +66,7 @@ func (w *Wire) Send(text string) {
 	}
 }
 
-// Head reads the next message head, which must start with begin.
+// Head reads the next message head and checks that it has the given prefix.
 func (w *Wire) Head(begin string) string {
 	w.t.Helper()
 	head, err := nodetest.ReadHead(w.In)
@@ -86,7 +86,7 @@ func (w *Wire) ReadString(n int) string {
 	return string(b)
 }
 
-// ReadResponse reads a whole response to a request with the given method. It uses the parser of net/http.
+// ReadResponse uses net/http to read a complete response to a request with the given method.
 func (w *Wire) ReadResponse(method string) (*http.Response, string, error) {
 	res, err := http.ReadResponse(w.In, &http.Request{Method: method})
 	if err != nil {
@@ -178,7 +178,7 @@ func (w *Wire) Request() (*http.Request, string, bool) {
 	return r, string(body), err == nil
 }
 
-// Serve returns a step that sends answer for each request until the connection ends.
+// Serve returns a step that responds to each request with answer until the connection closes.
 func Serve(answer string) Step {
 	return func(w *Wire) {
 		for {
@@ -224,7 +224,7 @@ func (w *Wire) Reset() {
 	w.Close()
 }
 
-// Echoed sends body and reads the response concurrently. The response must have the same body.
+// Echoed sends body while reading the response, and checks that the response echoes it.
 func (w *Wire) Echoed(body string) error {
 	sent := make(chan error, 1)
 	go func() {
