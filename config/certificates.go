@@ -93,7 +93,7 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 			pairs = append(pairs, filePair{file, pair.leaf})
 			if i > 0 && len(model.CertificateNames(pair.leaf)) == 0 {
 				r.Warnf(file.At, "the certificate in %s has no host name, so it is never served: "+
-					"write it as ssl.cert_file, the default", quote(file.Value))
+					"write it as ssl.cert_file to make it the default", quote(file.Value))
 			}
 		}
 	}

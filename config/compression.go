@@ -117,7 +117,7 @@ func (r compressionDecoder) compressedType(v value) (string, bool) {
 	major, minor, _ := strings.Cut(text, "/")
 	if strings.ContainsAny(text, "; ") || strings.Contains(major, "*") || strings.Contains(minor, "*") && minor != "*" {
 		r.Errorf(v, "%s is not a media type: "+
-			"write one such as application/json, without parameters, or text/* for all types of text", quote(text))
+			"write one such as application/json, without parameters, or text/* for all text types", quote(text))
 		return "", false
 	}
 	return text, true

@@ -138,11 +138,11 @@ func unmatchable(expression string) string {
 	case missing == "{" && place != nil:
 		return fmt.Sprintf("%s is literal text in a regex: write (?P<%s>[^/]+)", quote(place[0]), place[1])
 	case missing == "?":
-		return `a path ends before the "?": write what follows it as conditions below query`
+		return `a path ends before the "?": write the parameters as conditions under query`
 	case missing == "#":
-		return `clients do not send "#" and what follows it: leave it out`
+		return `clients do not send "#" or the fragment after it: delete both`
 	case missing[0] == '%':
-		return fmt.Sprintf("percent-encodings are in upper case: write %s for %s", strings.ToUpper(missing), missing)
+		return fmt.Sprintf("percent-encodings must be uppercase: write %s instead of %s", strings.ToUpper(missing), missing)
 	}
 	encoded, _ := syntax.NormalizeEncoding(missing)
 	return fmt.Sprintf("%s is percent-encoded in a path: write %s", quote(missing), encoded)

@@ -181,7 +181,7 @@ func (r headerDecoder) checkSide(at place, name string, request bool) {
 func (r headerDecoder) removed(v value, e *fieldEdits) []string {
 	var out []string
 	r.List(v, "a list of names such as [Server]", func(item value) {
-		name, ok := r.Text(item, "a header's name such as Server")
+		name, ok := r.Text(item, "a header name such as Server")
 		via := e.request && strings.EqualFold(name, "via") // Via disables compression on some servers
 		if !ok || !via && !r.fieldName(item, name, e, false) {
 			return

@@ -253,14 +253,14 @@ func (l *location) setField(r *reader, into *fieldEdits, at value, name, text st
 		into.Add = append(into.Add, &resourcev1.Field{Name: name, Value: text})
 		slices.SortStableFunc(into.Add, byFieldName)
 		if len(into.Add) == maxEdits+1 {
-			r.Errorf(at, "a location adds at most %d headers: delete this one", maxEdits)
+			r.Errorf(at, "a location can add at most %d headers: delete this one", maxEdits)
 		}
 		return
 	}
 	into.Set = slices.DeleteFunc(into.Set, func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name) })
 	into.Set = append(into.Set, &resourcev1.Field{Name: name, Value: text})
 	if len(into.Set) == maxEdits+1 {
-		r.Errorf(at, "a location sets at most %d headers: delete this one", maxEdits)
+		r.Errorf(at, "a location can set at most %d headers: delete this one", maxEdits)
 	}
 	slices.SortFunc(into.Set, byFieldName)
 }

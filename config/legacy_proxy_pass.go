@@ -81,7 +81,7 @@ func (l *location) backendAt(r *reader, scheme, authority string) (b backend, ok
 	}
 	u, err := url.Parse(scheme + "://" + authority)
 	if err != nil || u.Host == "" {
-		r.Errorf(at, "%s has no valid host and port: write a URL such as \"http://localhost:3000\"",
+		r.Errorf(at, "%s has an invalid host or port: write a URL such as \"http://localhost:3000\"",
 			quote(scheme+"://"+authority))
 		return b, false
 	}
@@ -177,7 +177,7 @@ func checkForwardPath(t model.Template) error {
 	}
 	text := sample.String()
 	if !strings.HasPrefix(text, "/") {
-		return errors.New(`does not begin with "/", so a request could select more than the path: write "/" first`)
+		return errors.New(`does not begin with "/", so a request could control more than the path: write "/" first`)
 	}
 	if normal, err := syntax.NormalizePath(text); err != nil || normal != text {
 		return errors.New("is not a normalized path: write it without . and .. segments, and with percent-encodings")

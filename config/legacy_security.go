@@ -90,7 +90,7 @@ func (s *routeSet) narrow(parent *routeGroup, path, match string, at place) *rou
 // That server protects only files; here a backend serves the files, so the route enforces the password.
 func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 	if s.tooMany(len(locations)) {
-		s.r.Restrictf(locations[0].At, "there are too many locations and routes to compare them: write auth in the routes")
+		s.r.Restrictf(locations[0].At, "too many locations and routes to compare: write auth in the routes")
 		return
 	}
 	for _, l := range locations {
@@ -211,7 +211,7 @@ func (s *securitySettings) addHeaders(g *routeGroup) {
 // narrow adds a route for each rule that covers only part of an existing route.
 func (s *securitySettings) narrow(routes *routeSet) {
 	if routes.tooMany(len(s.Rules)) {
-		routes.r.Restrictf(s.Rules[0].At, "there are too many rules and routes to compare them: write rate_limit in the routes")
+		routes.r.Restrictf(s.Rules[0].At, "too many rules and routes to compare: write rate_limit in the routes")
 		return
 	}
 	for _, rule := range s.Rules {
@@ -232,7 +232,7 @@ func (s *securitySettings) narrow(routes *routeSet) {
 func (s *securitySettings) warnPartial(routes *routeSet, rule legacy.RateRule) {
 	for _, g := range routes.groups {
 		if g.order > 0 && isBelow(rule.Path, regexPrefixOf(g.first.path.Value).literal) && !g.first.isUnserved {
-			routes.r.Warnf(rule.At, "the location on %s also has other paths, so its own limit applies: "+
+			routes.r.Warnf(rule.At, "the location on %s also matches other paths, so its own limit applies: "+
 				"write a location for %s", routes.r.LineOf(g.first.at), rule.Path)
 			return
 		}

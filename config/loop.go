@@ -29,7 +29,7 @@ func (s *routeSet) warnLoops(listeners map[string]*resourcev1.Listener) {
 			advice := "redirects to this route again: write another path or host, or delete the route"
 			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.Or("prefix") == "prefix" &&
 				strings.Trim(to.To, "/") != strings.Trim(g.first.path.Or("/"), "/") || to.To == g.first.path.Value+"/" {
-				advice = "is a path of this route too, so it redirects again: write match: exact"
+				advice = "also matches this route, so it redirects again: write match: exact"
 			}
 			s.r.Warnf(g.redirect.At, "%s %s", quote(to.To), advice)
 			break

@@ -268,6 +268,6 @@ func (r *fileReader) warnChain(file option[string], chain []*x509.Certificate) {
 	}
 	if has(tlsFeature) {
 		r.Warnf(file.At, "the certificate in %s requires a stapled OCSP response (must-staple), "+
-			"which nodes do not send: some clients will reject it; request one without that", quote(file.Value))
+			"which nodes do not send: some clients will reject it; request one without that extension", quote(file.Value))
 	}
 }

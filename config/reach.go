@@ -314,7 +314,7 @@ func (f *reach) advice(g, by *routeGroup) string {
 			"write match: prefix, path: %s and strip_path: false", line, path, longer)
 	}
 	return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: "+
-		"write a route here for each longer prefix that is meant, such as %s/v1", line, path, path)
+		"write a route here for each intended longer prefix, such as %s/v1", line, path, path)
 }
 
 // shared returns the methods common to both routes.

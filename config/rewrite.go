@@ -60,7 +60,7 @@ var queryEditsSection = section[rewriteDecoder, queryEdits]{
 		{Name: "remove", Form: "list of names", Doc: "removes the named parameters",
 			Read: func(r rewriteDecoder, v value, q *queryEdits) {
 				r.List(r.Words(v), "a list of names such as [debug]", func(item value) {
-					if name, ok := r.Text(item, "a parameter's name such as debug"); ok {
+					if name, ok := r.Text(item, "a parameter name such as debug"); ok {
 						q.Remove = append(q.Remove, name)
 					}
 				})

@@ -56,7 +56,7 @@ func (r matchDecoder) routeName(v value) (string, bool) {
 	case strings.HasSuffix(name, "]"):
 		r.Errorf(v, `%s ends with "]", like generated names: write another name`, quote(name))
 	case name == "none":
-		r.Errorf(v, `"none" is the name for requests without a route: write another name`)
+		r.Errorf(v, `"none" is reserved for unmatched requests: write another name`)
 	default:
 		return name, true
 	}

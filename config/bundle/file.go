@@ -82,7 +82,7 @@ func unseal(magic string, data []byte) (*reader, error) {
 		return nil, errors.New("unknown file type or corrupt header")
 	}
 	if len(body) < sha256.Size {
-		return nil, errors.New("the file is truncated")
+		return nil, errors.New("truncated file")
 	}
 	end := len(data) - sha256.Size
 	if checksum(data[:end]) != Sum(data[end:]) {
@@ -145,7 +145,7 @@ func (r *reader) uvarint(limit uint64) uint64 {
 	case r.err != nil:
 		return 0
 	case n <= 0 || v > limit:
-		r.err = errors.New("the file is malformed: a length is out of bounds")
+		r.err = errors.New("malformed file: length out of bounds")
 		return 0
 	}
 	r.rest = r.rest[n:]
@@ -155,7 +155,7 @@ func (r *reader) uvarint(limit uint64) uint64 {
 func (r *reader) bytes(limit uint64) []byte {
 	n := r.uvarint(limit)
 	if r.err == nil && n > uint64(len(r.rest)) {
-		r.err = errors.New("the file is malformed: a field is truncated")
+		r.err = errors.New("malformed file: truncated field")
 	}
 	if r.err != nil {
 		return nil
@@ -168,7 +168,7 @@ func (r *reader) bytes(limit uint64) []byte {
 // end returns the first error, or an error if there is trailing data.
 func (r *reader) end() error {
 	if r.err == nil && len(r.rest) > 0 {
-		return fmt.Errorf("the file has %d trailing bytes", len(r.rest))
+		return fmt.Errorf("malformed file: %d trailing bytes", len(r.rest))
 	}
 	return r.err
 }

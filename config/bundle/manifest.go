@@ -34,7 +34,7 @@ type Manifest struct {
 }
 
 // ErrManifest means that a list of entries does not match the expected digest.
-var ErrManifest = errors.New("the manifest does not match the signed digest")
+var ErrManifest = errors.New("manifest does not match the signed digest")
 
 // NewManifest creates a manifest from sorted entries and retains the slice. It fails if a limit is exceeded,
 // and returns [ErrManifest] if the entries do not match digest.

@@ -50,7 +50,7 @@ func Decode(data []byte, into any, known int) (Unknown, error) {
 	if raw, ok := all["version"]; ok {
 		var version int
 		if err := json.Unmarshal(raw, &version); err != nil {
-			return nil, errors.New("the version is not a number")
+			return nil, errors.New("version is not a number")
 		}
 		if err := Check(version, known); err != nil {
 			return nil, err

@@ -109,7 +109,7 @@ var pythonOnly = []struct {
 		"has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others"},
 	{regexp.MustCompile(`\\[1-9]`), true, "has a backreference, which RE2 does not support: write out the alternatives"},
 	{regexp.MustCompile(`\(\?P=`), false, "has a backreference, which RE2 does not support: write out the alternatives"},
-	{regexp.MustCompile(`\(\?\(`), false, "has a condition, which RE2 does not support: write a location for each case"},
+	{regexp.MustCompile(`\(\?\(`), false, "has a conditional group, which RE2 does not support: write a location for each case"},
 	{regexp.MustCompile(`\(\?>|[*+?}]\+`), false,
 		"has a possessive or atomic group, which RE2 does not support: write it without the last + or the ?>"},
 	{regexp.MustCompile(`\(\?#`), false, "has a comment: delete it"},

@@ -10,7 +10,7 @@ var LiteralSection = Section[*Reader, Option[string]]{
 	Form: "a text, or {literal: TEXT}",
 	Keys: []Key[*Reader, Option[string]]{
 		{Name: "literal", Form: "text", Doc: "sent exactly as written, without variables",
-			Read: func(r *Reader, v Value, text *Option[string]) { text.Take(v, r.AsText("a text in quotes")) }},
+			Read: func(r *Reader, v Value, text *Option[string]) { text.Take(v, r.AsText("a quoted string")) }},
 	},
 }
 

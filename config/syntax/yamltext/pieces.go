@@ -32,7 +32,7 @@ type Pieces struct {
 const maxHead = 16 << 10
 
 // ErrWhole means that the caller must fall back to [Parse].
-var ErrWhole = errors.New("the document has to be parsed as a whole")
+var ErrWhole = errors.New("document must be parsed as a whole")
 
 // ParseInPieces is like [Parse] for a document with a long block list at outer.inner. [Pieces.Next] returns
 // the items after the first in pieces of about size bytes. The result is nil if the list is short, or if tags
