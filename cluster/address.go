@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// lookupTimeout bounds a DNS lookup.
+// lookupTimeout is the DNS lookup timeout.
 const lookupTimeout = 3 * time.Second
 
 // validateHostPort returns an error if address cannot be dialed.

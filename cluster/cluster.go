@@ -1,9 +1,9 @@
-// Package cluster implements cluster membership. It finds the other members, publishes what this process
-// serves, and lists all members with their states.
+// Package cluster implements cluster membership. It finds the other members, publishes the release that this
+// process serves, and lists all members with their states.
 //
-// The package decides when and whom to join, and remembers peers across restarts; package gossip implements
-// the protocol. Members need the gossip key and a voucher from the control plane. Their reports are used only
-// for display and as hints.
+// The package decides which members to join and when, and remembers peers across restarts; package gossip
+// implements the protocol. Members need the gossip key and a voucher from the control plane. Their reports
+// are used only for display and as hints.
 //
 // Call [New] and [Cluster.Start], then any other methods, and finally [Cluster.Stop].
 package cluster
@@ -62,7 +62,7 @@ type Cluster struct {
 	// seeds are set by SetSeeds, in addition to Options.Seeds.
 	seeds []string
 	keys  [][]byte
-	// voucher is the current voucher, and sequence numbers the latest metadata.
+	// voucher is the current voucher, and sequence is the latest metadata's sequence number.
 	voucher  []byte
 	sequence uint64
 	// sendsFields is set while all other members support metadata layout 2.
@@ -117,7 +117,7 @@ func (c *Cluster) Stop(ctx context.Context) error {
 	defer c.lifecycle.Unlock()
 	if c.stopped || c.cancel == nil {
 		c.stopped = true
-		c.loops.Wait() // after Abandon
+		c.loops.Wait() // loops may still be running after Abandon
 		return nil
 	}
 	c.stopped = true
@@ -126,7 +126,7 @@ func (c *Cluster) Stop(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	// memberlist does not distinguish leaving from dying, so say it in the final facts.
+	// memberlist does not distinguish a graceful leave from a failure, so set Leaving in the final facts.
 	facts := c.currentFacts()
 	facts.Leaving = true
 	err := errors.Join(c.leave(ctx, facts), c.gossip.Shutdown())
@@ -135,9 +135,9 @@ func (c *Cluster) Stop(ctx context.Context) error {
 	return err
 }
 
-// Abandon closes the sockets without notifying the other members, so that a new process can take over. They
-// do not notice if it starts on the same address within a second. Abandon therefore does not wait for running
-// calls; Stop does.
+// Abandon closes the sockets without notifying the other members, so that a new process can take over. The
+// handover goes unnoticed if the new process starts on the same address within a second. Abandon therefore
+// does not wait for running calls; Stop does.
 func (c *Cluster) Abandon() error {
 	c.lifecycle.Lock()
 	defer c.lifecycle.Unlock()

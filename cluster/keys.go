@@ -8,12 +8,12 @@ import (
 	"slices"
 )
 
-// SetKeys replaces Options.Keys without blocking. The first key encrypts; all decrypt. On error, nothing
-// changes.
+// SetKeys replaces Options.Keys without blocking. The first key is used for encryption; all are tried for
+// decryption. On error, nothing changes.
 //
-// To rotate the key, call it on all members in three steps: append the new key, move it to the front, and
-// remove the old key. [Member].KeyFingerprint shows the progress. A member that lacks a key in use is cut off
-// from the others.
+// To rotate the key, call SetKeys on all members in three steps: append the new key, move it to the front,
+// and remove the old key. [Member].KeyFingerprint shows the progress. A member that lacks a key in use is cut
+// off from the others.
 func (c *Cluster) SetKeys(keys [][]byte) error {
 	if err := validateKeys(keys); err != nil {
 		return fmt.Errorf("cluster: %w", err)

@@ -38,7 +38,7 @@ type Message struct {
 	Topic Topic
 	// Payload may be retained and modified.
 	Payload []byte
-	// Age is the minimum age of the message. It is usually zero, except in a full exchange.
+	// Age is a lower bound on the message's age. It is usually zero, except in a full exchange.
 	Age time.Duration
 	// Signed is the encoded message with its origin's signature, for Options.State.
 	Signed string
@@ -102,9 +102,9 @@ func (m *messageLog) forget(o Origin) {
 }
 
 // Publish broadcasts a message without blocking or confirming delivery. Members receive it through
-// Options.Receive, usually within a second. Those that miss it or join later get it only through
-// Options.State, for which signed is the encoded form. Publish fails with ErrNotStarted before gossip has
-// started, and if payload exceeds MaxPayload.
+// Options.Receive, usually within a second. Members that miss it or join later receive it only through
+// Options.State; signed is the encoded message to supply there. Publish returns ErrNotStarted before gossip
+// has started, and also fails if payload exceeds MaxPayload.
 //
 // Each member transmits each message about twelve times, within a budget of 120 KB/s, so keep messages few
 // and small.

@@ -22,7 +22,8 @@ type Options struct {
 	// or digit.
 	Name string
 	Role Role
-	// ClusterID identifies the cluster, in 1 to 64 bytes. Packets with a different ID are dropped.
+	// ClusterID identifies the cluster and must be 1 to 64 bytes long. Packets with a different ID are
+	// dropped.
 	ClusterID string
 	// Bind is the UDP and TCP listen address. Port 0 selects a port that is free for both. It is ignored if
 	// Transport is set.
@@ -30,7 +31,8 @@ type Options struct {
 	// Advertise is the host or host:port that peers connect to. Missing parts default to Bind. If the host is
 	// a name, gossip starts once it resolves.
 	Advertise string
-	// Keys are the 32-byte AES-256 gossip keys. The first encrypts; all decrypt.
+	// Keys are the 32-byte AES-256 gossip keys. The first is used for encryption; all are tried for
+	// decryption.
 	Keys [][]byte
 	// Key is the private key of this member's certificate, ECDSA P-256 or Ed25519. It signs messages and metadata.
 	Key crypto.Signer
@@ -39,8 +41,8 @@ type Options struct {
 	// Voucher is the control plane's proof that Key belongs to Name. Without one, peers reject this member
 	// until SetVoucher is called. An expired voucher is accepted here.
 	Voucher []byte
-	// RememberFile optionally stores peer addresses, so that the member can start without a control node. It
-	// is replaced atomically with mode 0600, and its directory must exist.
+	// RememberFile is an optional file for storing peer addresses, so that the member can start without a
+	// control node. It is replaced atomically with mode 0600, and its directory must exist.
 	RememberFile string
 	// Seeds are host:port addresses to join, in addition to those passed to SetSeeds.
 	Seeds []string
@@ -50,9 +52,9 @@ type Options struct {
 	// Receive is called once for each published message, from a single goroutine. If it is slow, the oldest
 	// queued messages are dropped. If nil, messages are only relayed.
 	Receive func(Message)
-	// State optionally returns the signed messages that peers should have, with their ages, most important
-	// first. Full exchanges carry up to MaxState bytes of them to repair losses. It is called concurrently
-	// and must return quickly.
+	// State, if non-nil, returns the signed messages that peers should have, with their ages, most important
+	// first. Full exchanges carry up to MaxState bytes of these messages to recover from packet loss. It is
+	// called concurrently and must return quickly.
 	State func() iter.Seq2[string, time.Duration]
 	// HandleTLS takes ownership of TLS connections to Bind's TCP port; Stop does not close them. It must not
 	// block. If nil, they are closed immediately.
@@ -75,9 +77,10 @@ const (
 	// goneRetention and maxGone limit the retention time and number of members that died or left.
 	goneRetention = time.Hour
 	maxGone       = 4096
-	// leaveTimeout bounds Stop's attempt to notify peers.
+	// leaveTimeout is the maximum time Stop spends notifying peers.
 	leaveTimeout = 4 * time.Second
-	// maxClusterID is in bytes. It is a quarter of memberlist's limit, because every packet contains the ID.
+	// maxClusterID is the maximum cluster ID length in bytes. It is a quarter of memberlist's limit, because
+	// every packet contains the ID.
 	maxClusterID = 64
 )
 

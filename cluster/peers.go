@@ -17,12 +17,13 @@ import (
 )
 
 const (
-	// maxPeers limits the remembered peers, and peerRetention is their retention time after they were last seen.
+	// maxPeers is the maximum number of remembered peers, and peerRetention is how long a peer is kept after
+	// it was last seen.
 	maxPeers      = 256
 	peerRetention = 7 * 24 * time.Hour
 	// peerSaveInterval is the minimum time between writes that only refresh a peer's last-seen time.
 	peerSaveInterval = time.Hour
-	// maxPeersFile limits the file size in bytes. 256 peers need a tenth of it.
+	// maxPeersFile is the maximum file size in bytes, about ten times the size needed for 256 peers.
 	maxPeersFile = 1 << 20
 )
 
@@ -35,10 +36,11 @@ type peer struct {
 	unknown datafile.Unknown // keys added by a later version
 }
 
-// peersVersion is the file format, a JSON array. Later formats are objects with a version.
+// peersVersion is the file format version. Version 1 is a JSON array; later formats are objects with a
+// version field.
 const peersVersion = 1
 
-// peerList contains the remembered peers by wire name.
+// peerList holds the remembered peers, keyed by wire name.
 type peerList struct {
 	peers map[string]peer
 	// changed is set if the list differs from the file.

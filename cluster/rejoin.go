@@ -33,7 +33,7 @@ func (c *Cluster) rejoinLoop(ctx context.Context, g *gossip.Gossip, rng *rand.Ra
 	c.awaitSeeds(ctx)
 	failures := joinFailures{logger: c.options.Logger, last: make(map[string]joinFailure)}
 	retry := firstRetry
-	var found []string // joined in the previous round
+	var found []string // addresses joined in the previous round
 	for ctx.Err() == nil {
 		wait := c.options.RejoinInterval
 		if len(found) > 0 {
@@ -76,7 +76,7 @@ func (c *Cluster) awaitSeeds(ctx context.Context) {
 	}
 }
 
-// clearRejoinNow discards a pending signal of rejoinNow, which would start the second exchange too early.
+// clearRejoinNow discards a pending rejoinNow signal, which would start the second exchange too early.
 func (c *Cluster) clearRejoinNow() {
 	select {
 	case <-c.rejoinNow:
@@ -187,7 +187,7 @@ const (
 	foreignCluster
 )
 
-// maxFailures limits the tracked addresses.
+// maxFailures is the maximum number of tracked addresses.
 const maxFailures = 1024
 
 func (f *joinFailures) record(address string, err error, alone bool) {

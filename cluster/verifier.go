@@ -34,8 +34,8 @@ func (d *rejection) Error() string { return d.err.Error() }
 
 func reject(reason, text string) error { return &rejection{reason, errors.New(text)} }
 
-// verifier checks other members' vouchers and signatures. The shared gossip key proves no identity. Only
-// members with a valid voucher are stored, so an attacker cannot exhaust memory.
+// verifier checks other members' vouchers and signatures, because the shared gossip key does not prove
+// identity. Only members with a valid voucher are stored, so an attacker cannot exhaust memory.
 type verifier struct {
 	cluster string
 
@@ -53,11 +53,11 @@ type verifiedMember struct {
 	// metadata and address are from the latest signed announcement.
 	metadata []byte
 	address  netip.AddrPort
-	sequence uint64 // of metadata
+	sequence uint64 // metadata sequence number
 }
 
-// outdates reports whether m's voucher supersedes other's, which a lagging member may still relay. Reverting
-// to it would drop the member when the previous issuer is removed.
+// outdates reports whether m's voucher supersedes other's. A lagging member may still relay the older
+// voucher, and reverting to it would drop the member when the previous issuer is removed.
 func (m *verifiedMember) outdates(other *verifiedMember) bool {
 	return m.sequence > other.sequence && m.voucher.Key == other.voucher.Key && !bytes.Equal(m.raw, other.raw) &&
 		!other.voucher.Expires.After(m.voucher.Expires)
@@ -67,7 +67,7 @@ func newVerifier(issuers [][]byte, cluster string) *verifier {
 	return &verifier{issuers: &issuers, cluster: cluster, members: make(map[Origin]*verifiedMember)}
 }
 
-// openVoucher is [voucher.Open] for several issuers.
+// openVoucher is like [voucher.Open], but tries several issuers.
 func openVoucher(issuers [][]byte, cluster string, o Origin, raw []byte) (v voucher.Voucher, err error) {
 	for _, issuer := range issuers {
 		if v, err = voucher.Open(issuer, cluster, state.WireName(o.Role, o.Name), raw); err == nil {
@@ -103,8 +103,8 @@ func (v *verifier) setIssuers(issuers [][]byte) {
 	}
 }
 
-// verifyMetadata verifies that metadata comes from the named member at address. New metadata takes about 100
-// µs; repeated metadata, as in full exchanges, is only compared.
+// verifyMetadata verifies that metadata comes from the named member at address. Verifying new metadata takes
+// about 100 µs; repeated metadata, as in full exchanges, needs only a comparison.
 func (v *verifier) verifyMetadata(o Origin, address netip.AddrPort, metadata []byte, now time.Time) error {
 	v.mu.Lock()
 	known, issuers := v.members[o], v.issuers

@@ -28,7 +28,7 @@ import (
 // MaxBackupBytes is the maximum size of a backup.
 const MaxBackupBytes = 2 << 30
 
-// maxListedNames limits each list of nodes or tokens in a restore plan.
+// maxListedNames is the maximum number of nodes or tokens in each list of a restore plan.
 const maxListedNames = 20
 
 // Backups writes and restores backups of the store.
@@ -64,8 +64,8 @@ func (b *Backups) Write(ctx context.Context, to io.Writer) error {
 // TempFile creates a file in the data directory to receive a backup. It is deleted on close.
 func (b *Backups) TempFile() (*os.File, error) { return store.UnlinkedFile(b.dataDir) }
 
-// Read reads a backup and previews its restore, without changing anything. sealKey is the content of the
-// backup's seal.key; if empty, the current key is used.
+// Read reads a backup and returns a restore plan, without changing anything. sealKey holds the contents of
+// the backup's seal.key; if it is empty, the current key is used.
 func (b *Backups) Read(
 	ctx context.Context, from io.ReadSeeker, size int64, sealKey []byte,
 ) (*store.Restoration, *operatorv1.RestorePlan, error) {
@@ -111,7 +111,7 @@ func abbreviateNames(names []string) []string {
 	return names
 }
 
-// warnings describes what restoring r cannot recover.
+// warnings returns warnings about the data that restoring r cannot recover.
 func (b *Backups) warnings(r *store.Restoration) (warnings []string) {
 	add := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
 	if r.Info.Format < store.BackupFormat {

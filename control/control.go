@@ -60,24 +60,26 @@ type Options struct {
 	Name string
 	// Endpoint is the host:port that nodes and operators dial. Required.
 	Endpoint string
-	// Members returns the nodes in gossip. It is nil if gossip is disabled.
+	// Members returns the nodes in the gossip member list. It is nil if gossip is disabled.
 	Members func() []Member
-	// Controls returns the other control nodes in gossip. It is nil if gossip is disabled.
+	// Controls returns the other control nodes in the gossip member list. It is nil if gossip is disabled.
 	Controls func() []Member
 	// Replication configures a cluster with several control nodes.
 	Replication Replication
-	// PresharedToken optionally returns the pre-shared token of the given kind for the first start. Without
-	// one, a token is generated. It is called at every start, although its file may be gone by then.
+	// PresharedToken, if non-nil, returns the pre-shared token of the given kind for the first start. If
+	// there is no such token, one is generated. It is called at every start, even though the token file may
+	// no longer exist.
 	PresharedToken func(identity.TokenKind) (*preshared.Token, error)
-	// GossipAddress optionally returns this control node's gossip address, or "".
+	// GossipAddress, if non-nil, returns this control node's gossip address, or "".
 	GossipAddress func() string
-	// GossipKeys, if non-nil, installs the gossip keys; the first encrypts. It is called before gossip starts
-	// and after each change. An error means that the keys are not in use, and the call is retried.
+	// GossipKeys, if non-nil, installs the gossip keys; the first is used for encryption. It is called before
+	// gossip starts and after each change. An error means that the keys were not installed, and the call is
+	// retried.
 	GossipKeys func(keys [][]byte) error
 	// DNSHook is an optional program that updates DNS records.
 	DNSHook *dnsrecords.Hook
 	// GossipIssuers, if non-nil, installs the voucher verification keys and this control node's voucher after
-	// each change. An error means that they are not in use, and the call is retried.
+	// each change. An error means that they were not installed, and the call is retried.
 	GossipIssuers func(issuers [][]byte, voucher []byte) error
 	// Version is the version shown to operators.
 	Version string
@@ -303,7 +305,8 @@ func (c *Control) EndStreams() {
 	c.fleet.Close()
 }
 
-// StreamsEnded returns a channel that is closed by EndStreams or Stop. Watch calls must return when it is.
+// StreamsEnded returns a channel that is closed by EndStreams or Stop. Watch calls must return once it is
+// closed.
 func (c *Control) StreamsEnded() <-chan struct{} { return c.fleet.Closed() }
 
 // Stop closes all streams and the store. Call it once, after a successful Start.
@@ -337,8 +340,8 @@ func (c *Control) CAHash() [32]byte { return c.ca.Hash() }
 // Name returns the control node's name.
 func (c *Control) Name() string { return c.options.Name }
 
-// replaceableAfter is the time a node must be disconnected before a process with a copy of its identity may
-// replace it. It exceeds a reboot, during which the copy would otherwise take over.
+// replaceableAfter is how long a node must be disconnected before a process with a copy of its identity may
+// replace it. It is longer than a reboot, so that the copy cannot take over while the node restarts.
 const replaceableAfter = 10 * time.Minute
 
 // replaceable reports whether a node has been disconnected for longer than replaceableAfter.

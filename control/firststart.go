@@ -25,12 +25,13 @@ const firstStartFile = "first-start"
 const (
 	// unsettledFile exists until the cluster has been used or can survive the loss of a control node.
 	unsettledFile = "unsettled"
-	// abandonedFile exists from abandoning a cluster until the next start has moved its files aside.
+	// abandonedFile is created when a cluster is abandoned, and removed once the next start has moved the
+	// cluster's files aside.
 	abandonedFile = "abandoned"
 )
 
 // ErrAbandoned means that this control node has left a cluster that lost its quorum before it was ever used.
-// The caller should start again to join or create another cluster.
+// The caller should restart to join or create another cluster.
 var ErrAbandoned = errors.New("this control node's cluster was lost before it was used")
 
 // HasCluster reports whether the data directory permanently belongs to a cluster.
@@ -71,7 +72,7 @@ func beginFirstStart(o Options) error {
 	return datafile.WriteFile(filepath.Join(o.DataDir, firstStartFile), nil)
 }
 
-// prepareBootstrap sets the state reported to peers and moves aside the remains of a former cluster.
+// prepareBootstrap sets the state reported to peers and moves aside any files left by a former cluster.
 func prepareBootstrap(o Options) error {
 	b := o.Replication.Bootstrap
 	if b == nil {

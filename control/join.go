@@ -107,7 +107,7 @@ func requestJoin(ctx context.Context, o Options, admitted func() error) (serverI
 }
 
 // joinRequestID returns the join's request ID. It is the same for every attempt, so that a failed attempt
-// does not use up the token.
+// does not consume the token.
 func joinRequestID(marker string) (store.RequestID, error) {
 	data, err := os.ReadFile(marker)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

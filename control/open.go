@@ -80,7 +80,7 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 	if err := c.admin.Init(); err != nil {
 		return err
 	}
-	// Without a leader, which may last a long time, the store may not know the tokens in the files yet.
+	// Without a leader, the store may not yet contain the tokens in the files, and the outage may be long.
 	if len(c.store.Replica.Voters()) > 1 && !c.awaitCaughtUp(ctx) {
 		c.Tokens.DeferFiles()
 		return nil
@@ -91,7 +91,7 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 	return removeMarker(c.options, firstStartFile)
 }
 
-// catchUpTimeout bounds Start's wait for the leader's latest writes.
+// catchUpTimeout is the maximum time Start waits for the leader's latest writes.
 const catchUpTimeout = 5 * time.Second
 
 // awaitCaughtUp waits until the store holds every committed write. It returns false if there is no leader.

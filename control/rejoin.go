@@ -71,8 +71,8 @@ func (c *Control) joinAgain(ctx context.Context) error {
 	return c.openStoreAs(ctx, fresh, serverID)
 }
 
-// hasOwnCluster reports whether this is a sole control node that created its cluster. IDs assigned by a join
-// contain a slash.
+// hasOwnCluster reports whether this control node created its cluster and is the only voter. IDs assigned by
+// a join contain a slash.
 func (c *Control) hasOwnCluster() bool {
 	voters := c.store.Replica.Voters()
 	return len(voters) == 1 && voters[0] == c.store.Replica.ID() && !strings.Contains(c.store.Replica.ID(), "/")

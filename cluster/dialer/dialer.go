@@ -21,10 +21,11 @@ import (
 const (
 	// AttemptDelay is the delay before the next address is tried in parallel. RFC 8305 recommends 250 ms.
 	AttemptDelay = 250 * time.Millisecond
-	// Timeout bounds the lookup and TCP handshake for one address. It allows the kernel three SYN attempts.
+	// Timeout is the time limit for one address's lookup and TCP handshake. It allows the kernel three SYN
+	// attempts.
 	Timeout = 4 * time.Second
-	// refusedGrace bounds the remaining attempts once a server has refused the connection. That server may
-	// just be restarting, so the caller should retry soon.
+	// refusedGrace is the time allowed for the remaining attempts once a server has refused the connection.
+	// That server may just be restarting, so the caller should retry soon.
 	refusedGrace = time.Second
 )
 

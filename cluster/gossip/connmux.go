@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// firstByteTimeout bounds the wait for a connection's first byte. At most maxPending connections may be
-	// waiting.
+	// firstByteTimeout is the timeout for reading a connection's first byte. At most maxPending connections
+	// may be waiting.
 	firstByteTimeout = 5 * time.Second
 	maxPending       = 128
 	// tlsHandshake is the first byte of every TLS connection. A memberlist connection starts with its label

@@ -2,7 +2,7 @@
 //
 // It configures memberlist and adds safeguards: nonblocking callbacks, size limits, mandatory encryption,
 // rate-limited logs and descriptive errors. Metadata and messages are opaque bytes. Package cluster
-// interprets them, decides when and whom to join, and remembers departed members.
+// interprets them, decides which members to join and when, and remembers departed members.
 //
 // Call [Start], then any other methods, then [Gossip.Leave] for a graceful stop, and finally
 // [Gossip.Shutdown]. All methods are safe for concurrent use.
@@ -24,8 +24,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// MaxMetadata limits sent and received metadata, in bytes. memberlist panics if the local metadata is larger,
-// but accepts any size from peers.
+// MaxMetadata is the maximum size in bytes of sent and received metadata. memberlist panics if the local
+// metadata is larger, but accepts any size from peers.
 const MaxMetadata = memberlist.MetaMaxSize
 
 // ErrForeignKey means that the member at an address uses a different gossip key.
@@ -41,7 +41,8 @@ type Options struct {
 	Name string
 	// Label identifies the cluster. Packets with a different label are dropped.
 	Label string
-	// Keys are one or more 32-byte AES-256 keys. The first encrypts; all decrypt.
+	// Keys are one or more 32-byte AES-256 keys. The first is used for encryption; all are tried for
+	// decryption.
 	Keys [][]byte
 	// Bind is the UDP and TCP listen address. Port 0 selects a port that is free for both. It is ignored if
 	// Transport is set.
@@ -52,7 +53,7 @@ type Options struct {
 	// Transport, if non-nil, replaces the UDP and TCP sockets.
 	Transport Transport
 	Timing    Timing
-	// Metadata optionally returns the initial metadata, given the advertised address.
+	// Metadata, if non-nil, returns the initial metadata, given the advertised address.
 	Metadata func(address netip.AddrPort) ([]byte, error)
 	// Accept, if non-nil, rejects a member by returning an error. It runs under memberlist's lock, so it must
 	// return quickly and must not call this package. It may retain the metadata.
@@ -64,8 +65,8 @@ type Options struct {
 	// HandleTLS takes ownership of TLS connections to the TCP port, and must return quickly. If nil, they are
 	// closed. It is ignored if Transport is set.
 	HandleTLS func(net.Conn)
-	// State optionally returns up to MaxState bytes to send in a full exchange. It is called concurrently and
-	// must return quickly.
+	// State, if non-nil, returns up to MaxState bytes to send in a full exchange. It is called concurrently
+	// and must return quickly.
 	State  func() []byte
 	Logger *slog.Logger
 }
@@ -83,7 +84,8 @@ type Peer struct {
 // Conflict describes two members with the same name.
 type Conflict struct {
 	Name string
-	// Holder is the address of the member that has the name, and Claimant the address of the ignored member.
+	// Holder is the address of the member that holds the name, and Claimant is the address of the ignored
+	// member.
 	Holder, Claimant string
 }
 
@@ -281,10 +283,10 @@ func (g *Gossip) Relay(message []byte) error {
 }
 
 const (
-	// announceTimeout is enough time to send new metadata in a cluster of any size. It is queued up to
-	// announceTries times, because memberlist's queue can lose a message queued alongside others of the same
-	// length, as when all members apply a revision (hashicorp/memberlist#322). The next full exchange repairs
-	// a second loss.
+	// announceTimeout is long enough to send new metadata in a cluster of any size. The metadata is queued up
+	// to announceTries times, because memberlist's queue can lose a message queued alongside others of the
+	// same length, as when all members apply a revision (hashicorp/memberlist#322). If it is lost again, the
+	// next full exchange delivers it.
 	announceTimeout = time.Second
 	announceTries   = 2
 )

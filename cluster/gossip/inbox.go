@@ -12,7 +12,7 @@ const (
 	maxStates = 4
 )
 
-// MaxState limits the state in a full exchange, in bytes, excluding the member list.
+// MaxState is the maximum size in bytes of the state in a full exchange, excluding the member list.
 const MaxState = 256<<10 + 512
 
 // Drops counts losses since startup.
@@ -23,7 +23,7 @@ type Drops struct {
 	Overflow uint64
 	// NoReceiver counts messages and states dropped because Receive or Merge is nil.
 	NoReceiver uint64
-	// Evicted counts outgoing messages dropped before all their transmissions.
+	// Evicted counts outgoing messages dropped before their last transmission.
 	Evicted uint64
 	// Connections counts connections closed because too many were idle, or because there is no TLS handler.
 	Connections uint64

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// joinName stands in for the name of a member being joined. RequireNodeNames requires one, but does not check
-// it.
+// joinName is a placeholder for the name of a member being joined. RequireNodeNames requires a name, but does
+// not check it.
 const joinName = "unknown"
 
 // Join exchanges member lists with the member at address, an IP:port. It blocks for up to two stream

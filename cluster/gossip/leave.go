@@ -8,14 +8,14 @@ import (
 )
 
 const (
-	// spreadRounds is the final metadata's head start on memberlist's leave message, in gossip intervals. The
-	// leave message carries no metadata, evicts it from peers' queues, and makes receivers reject later
-	// metadata. In clusters of 10 to 30, one member in 1,000 misses the metadata with three rounds, versus
-	// one in 50 with none.
+	// spreadRounds is the delay, in gossip intervals, between the final metadata and memberlist's leave
+	// message. The leave message carries no metadata, evicts the metadata from peers' queues, and makes
+	// receivers reject later metadata. In clusters of 10 to 30, one member in 1,000 misses the metadata with
+	// three rounds, versus one in 50 with none.
 	spreadRounds = 3
 	// leaveRounds is the time allowed for the leave message, in gossip intervals, before members are notified
-	// directly. It suffices unless memberlist's queue lost the message, there are ten or more members, or
-	// there is a single peer, to which it is sent four times.
+	// directly. It is enough unless memberlist's queue lost the message, there are ten or more members, or
+	// there is a single peer, which must be sent the message four times.
 	leaveRounds = 2
 	// maxDirectNotifications is the number of concurrent direct notifications.
 	maxDirectNotifications = 3

@@ -19,7 +19,8 @@ type logWriter struct {
 
 	// mu guards last.
 	mu sync.Mutex
-	// last holds, per kind of line, when one was last logged and the number suppressed since.
+	// last holds, for each kind of line, the time it was last logged and the number of lines suppressed
+	// since.
 	last map[string]*kindState
 }
 

@@ -31,7 +31,7 @@ type outbox struct {
 	// messages is sorted by rank: first rounds in progress, first rounds not yet started, then the rest,
 	// least sent first. Within a rank, the newest is first.
 	messages []*outgoing
-	// overflowed counts messages dropped before all their transmissions.
+	// overflowed counts messages dropped before their last transmission.
 	overflowed uint64
 }
 

@@ -18,15 +18,16 @@ type Timing struct {
 	// message takes five rounds to reach 128 members, and the interval does not affect the traffic.
 	GossipInterval time.Duration
 	// PushPullInterval is the interval between full exchanges with a random member; above 32 members it grows
-	// logarithmically. The default of 10 s is a third of memberlist's, because full exchanges repair lost
-	// messages. With 128 members, each transfers 20 KB.
+	// logarithmically. The default of 10 s is a third of memberlist's, because full exchanges recover lost
+	// messages. With 128 members, each exchange transfers 20 KB.
 	PushPullInterval time.Duration
-	// StreamTimeout bounds the dial and, separately, the I/O of a full exchange. The default is 5 s.
+	// StreamTimeout is the timeout for a full exchange, applied separately to the dial and the I/O. The
+	// default is 5 s.
 	StreamTimeout time.Duration
-	// DeadNodeReclaim is the time a member must be dead before another address can claim its name. The
+	// DeadNodeReclaim is how long a member must be dead before another address can claim its name. The
 	// default is 5 s.
 	DeadNodeReclaim time.Duration
-	// GossipToTheDead is the time a dead member keeps receiving gossip, so that it can refute its death. The
+	// GossipToTheDead is how long a dead member keeps receiving gossip, so that it can refute its death. The
 	// default is 30 s.
 	GossipToTheDead time.Duration
 }

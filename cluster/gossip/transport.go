@@ -127,7 +127,7 @@ func (t *socketTransport) DialAddressTimeout(a Address, timeout time.Duration) (
 	return &stream{Conn: conn, forget: forget}, nil
 }
 
-// DialTimeout is DialAddressTimeout for an address without a name.
+// DialTimeout is like DialAddressTimeout, but takes an address without a member name.
 func (t *socketTransport) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(Address{Addr: address}, timeout)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
-// MaxMetadata limits a member's metadata, in bytes. It matches memberlist's limit, leaving room for future
-// fields. Actual metadata should be much smaller, because every announcement contains it.
+// MaxMetadata is the maximum size in bytes of a member's metadata. It matches memberlist's limit, leaving
+// room for future fields. Actual metadata should be much smaller, because every announcement contains it.
 const MaxMetadata = 512
 
 // Facts are a member's report about itself. Other members use them for display and peer selection, never to
@@ -24,7 +24,7 @@ type Facts struct {
 	DigestPrefix [8]byte
 	// Draining is set while the member finishes open requests and should get no new clients.
 	Draining bool
-	// Leaving is set during a graceful shutdown, and distinguishes leaving from dying.
+	// Leaving is set during a graceful shutdown, to distinguish it from a failure.
 	Leaving bool
 	// Capacity is the number of additional client connections the member can accept.
 	Capacity Capacity
@@ -86,7 +86,7 @@ const (
 	fieldEndpoint = 2
 
 	maxVersion = 64
-	// maxEndpoint leaves room for the other fields.
+	// maxEndpoint is the maximum endpoint length in bytes, chosen to leave room for the other fields.
 	maxEndpoint = 200
 )
 

@@ -20,7 +20,7 @@ type Origin struct {
 	Name string
 }
 
-// Message is a small signed message that members relay until all have it.
+// Message is a small signed message that is relayed until every member has received it.
 type Message struct {
 	Origin Origin
 	// Sequence increases with each message from an origin, even across restarts. It is derived from the time

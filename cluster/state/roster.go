@@ -17,18 +17,18 @@ type Roster struct {
 	returns map[Origin]rejoin
 }
 
-// settleTime is the time a flapping member must stay alive before it is listed as alive.
+// settleTime is how long a flapping member must stay alive before it is listed as alive.
 const settleTime = 30 * time.Second
 
 // rejoin tracks a dead member's return at the same address.
 type rejoin struct {
-	at time.Time // zero if it died again
+	at time.Time // time of the return; zero if the member died again
 	// failed is set if the member died again within settleTime. A member behind NAT or a firewall can refute
 	// its death while remaining unreachable, and would otherwise flap between dead and alive.
 	failed bool
 }
 
-// refuteTime is enough time for a member to supersede facts replayed by an attacker.
+// refuteTime is the time allowed for a member to supersede facts replayed by an attacker.
 const refuteTime = 10 * time.Second
 
 // Change is a difference found by Merge. Before is zero for a new member, and Member.State is zero for a

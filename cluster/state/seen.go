@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// maxSeenPerOrigin is the number of messages remembered per origin. It exceeds the number that can be current
-// at once.
+// maxSeenPerOrigin is the number of messages remembered per origin. It exceeds the number of messages that
+// can be valid at the same time.
 const maxSeenPerOrigin = 2048
 
 // SeenMessages tracks each origin's messages, to detect duplicates and estimate ages. It is not safe for

@@ -69,8 +69,8 @@ type Member struct {
 	State   Liveness
 	// Facts are the last known facts, even after the member is gone.
 	Facts Facts
-	// KeyFingerprint is a prefix of the SHA-256 of the member's current gossip key, and shows the progress of
-	// a rotation. It is zero for older versions.
+	// KeyFingerprint is a hash prefix of the member's current gossip key, and shows the progress of a
+	// rotation. It is zero for older versions.
 	KeyFingerprint uint16
 	// ReadsFields is set if the member supports metadata layout 2; see Metadata.
 	ReadsFields bool

@@ -31,7 +31,7 @@ type Options struct {
 	Presence   *nodes.Presence
 	Journal    *journal.Journal
 
-	// PresharedToken optionally returns the pre-shared token of the given kind, or nil if there is none.
+	// PresharedToken, if non-nil, returns the pre-shared token of the given kind, or nil if there is none.
 	PresharedToken func(identity.TokenKind) (*preshared.Token, error)
 	// FirstStart reports whether the cluster is being created. Pre-shared tokens are registered only then.
 	FirstStart func() bool

@@ -18,10 +18,10 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// AdminFile is the admin context in the data directory, created at the first start.
+// AdminFile is the name of the admin context file in the data directory, created at the first start.
 const AdminFile = "admin.yaml"
 
-// AdminName is the name in the certificate of [AdminFile].
+// AdminName is the user name in [AdminFile]'s certificate.
 const AdminName = "admin"
 
 // minAdminLifetime is the remaining lifetime below which the admin context is replaced at startup.
@@ -34,7 +34,7 @@ type AdminContext struct {
 	ca         *identity.CA
 	leadership *replication.Leadership
 	contexts   *Contexts
-	unlisted   atomic.Bool // the store may not have a record of the context yet
+	unlisted   atomic.Bool // set if the store may not have a record of the context yet
 
 	mu sync.Mutex // held while the file is written
 }
@@ -107,8 +107,8 @@ func (a *AdminContext) SetEndpoints(endpoints []string) {
 	}
 }
 
-// Register records the context in the store, so that it can be listed and revoked. It is a no-op once that
-// has succeeded.
+// Register records the context in the store, so that it can be listed and revoked. It is a no-op once the
+// context is registered.
 func (a *AdminContext) Register(ctx context.Context) {
 	if !a.unlisted.Load() || !a.store.Replica.CaughtUp() {
 		return

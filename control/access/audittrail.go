@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// AuditTrail reads the audit trail and records calls that changed nothing. Changes store their entries as
-// part of the write.
+// AuditTrail reads the audit trail and records calls that changed nothing. Calls that change the store record
+// their entries as part of the write.
 type AuditTrail struct {
 	store   *store.Store
 	now     func() time.Time
@@ -27,7 +27,7 @@ func NewAuditTrail(o Options) *AuditTrail {
 // Entries returns the anchor and the entries, oldest first.
 func (a *AuditTrail) Entries() (audit.Anchor, []audit.Entry) { return a.store.Audit() }
 
-// recordTimeout bounds an entry write.
+// recordTimeout is the timeout for writing an entry.
 const recordTimeout = 5 * time.Second
 
 // UnknownCaller is the rate limit key for all unauthenticated callers.
@@ -74,10 +74,10 @@ func (a *AuditTrail) SummarizeRefusals(ctx context.Context) {
 }
 
 const (
-	// A caller's rejected calls are recorded in a burst of refusalBurst, then once per refusalInterval.
+	// Each caller's rejected calls are recorded up to a burst of refusalBurst, then once per refusalInterval.
 	refusalBurst    = 10
 	refusalInterval = 10 * time.Minute
-	// maxRefusalKeys limits the number of buckets. Additional callers share one.
+	// maxRefusalKeys is the maximum number of buckets. Additional callers share a single bucket.
 	maxRefusalKeys = 10_000
 )
 

@@ -47,8 +47,8 @@ func NewCARotation(o Options, t *Tokens, admin *AdminContext) *CARotation {
 	}
 }
 
-// OnRemoved sets the function called after a CA is removed. It must close connections authenticated by that
-// CA.
+// OnRemoved sets the function to call after a CA is removed. The function must close connections
+// authenticated by that CA.
 func (a *CARotation) OnRemoved(call func()) {
 	a.applying.Lock()
 	defer a.applying.Unlock()

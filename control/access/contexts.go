@@ -47,7 +47,7 @@ type IssuedContext struct {
 	Expires     time.Time
 }
 
-// Create issues a user certificate for a DER-encoded certificate request. author is the caller. A zero
+// Create issues a user certificate for a DER-encoded certificate request. author is the caller's name. A zero
 // lifetime means 90 days.
 func (c *Contexts) Create(
 	ctx context.Context, author, name string, role identity.Role, request []byte, lifetime time.Duration,
@@ -71,7 +71,7 @@ func (c *Contexts) Create(
 	if err != nil {
 		return nil, err
 	}
-	// Store the record and its audit entry first, so that no certificate is handed out unrecorded.
+	// Store the record and its audit entry first, so that every returned certificate is recorded.
 	audit.Describe(ctx, "context %s, role %s, until %s, serial %s",
 		name, role, leaf.NotAfter.UTC().Format(time.RFC3339), identity.Serial(leaf))
 	err = c.store.PutContext(ctx, store.Context{
@@ -178,7 +178,8 @@ func (c *Contexts) RevokedNames() []string {
 	return names
 }
 
-// RevokedUntil returns the issue time up to which a name's contexts are revoked, or the zero time.
+// RevokedUntil returns a name's revocation cutoff, or the zero time. Contexts issued at or before the cutoff
+// are revoked.
 func (c *Contexts) RevokedUntil(name string) time.Time {
 	r, _ := c.store.Revocation(name)
 	return r.Until

@@ -13,7 +13,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ErrGossipKey is returned when the gossip key cannot be rotated now.
+// ErrGossipKey is returned when the gossip key cannot currently be rotated.
 var ErrGossipKey = errors.New("the gossip key was not changed")
 
 // GossipKeys rotates the gossip encryption key, which all nodes and control nodes share.
@@ -38,8 +38,8 @@ func NewGossipKeys(o Options) *GossipKeys {
 	return g
 }
 
-// Apply installs the stored keys: first in gossip, then on disk, and only then in what it sends to nodes and
-// reports to the leader, so that it never reports keys that are not in use.
+// Apply installs the stored keys in gossip, then saves them to disk. Only then does it send them to nodes and
+// report them to the leader, so that it never reports keys that are not in use.
 func (g *GossipKeys) Apply() error {
 	g.applying.Lock()
 	defer g.applying.Unlock()

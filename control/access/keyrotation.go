@@ -26,7 +26,7 @@ type KeyStatus struct {
 	Stage         keyring.Stage
 	// Since is zero for the cluster's initial key.
 	Since time.Time
-	// PendingNodes and PendingControls have not applied the current step and block the next.
+	// PendingNodes and PendingControls have not applied the current step and are blocking the next one.
 	// DisconnectedNodes receive the keys when they reconnect. The node lists are empty for keys that nodes do
 	// not hold.
 	PendingNodes, PendingControls, DisconnectedNodes []string
@@ -44,7 +44,7 @@ type keyRotation struct {
 
 	file    string // key file named in events; if empty, each control node reports completion itself
 	name    string // key name in messages
-	method  string // method in the steps' audit entries
+	method  string // method name in each step's audit entry
 	failure error  // wrapped by Rotate and Cancel if the key cannot be changed now
 
 	// first returns the initial keys, which apply while stored returns nil. replace updates the stored keys.
@@ -56,8 +56,8 @@ type keyRotation struct {
 	public func(key []byte) []byte
 	// apply installs the stored keys locally. If nil, another goroutine installs them.
 	apply func() error
-	// These return the key digest reported by this control node, a follower and a node. ofNode is nil if
-	// nodes do not hold the key.
+	// ofControl, ofFollower and ofNode return the key digest reported by this control node, a follower and a
+	// node, respectively. ofNode is nil if nodes do not hold the key.
 	ofControl  func() []byte
 	ofFollower func(fleet.Follower) []byte
 	ofNode     func(*fleetv1.Status) []byte
@@ -81,7 +81,7 @@ func (r *keyRotation) logOnce(message string, err error) {
 	}
 }
 
-// reconnectGrace is the time a rotation waits for a disconnected node, which may still be using its old keys.
+// reconnectGrace is how long a rotation waits for a disconnected node, which may still be using its old keys.
 // Detecting a broken connection takes up to 15 s, and the node's next attempt up to 5 s more.
 const reconnectGrace = 30 * time.Second
 
@@ -189,7 +189,7 @@ func (r *keyRotation) unavailable() (names []string) {
 	return names
 }
 
-// reportTimeout is the time a newly started control node may need to report its keys.
+// reportTimeout is the time allowed for a newly started control node to report its keys.
 const reportTimeout = 3 * time.Second
 
 // awaitControls waits briefly for every control node to report its keys.
@@ -202,8 +202,8 @@ func (r *keyRotation) awaitControls(ctx context.Context) error {
 }
 
 // Rotate creates a new key and starts distributing it. If a rotation is already in progress, it changes
-// nothing and sets running. It returns the key's error, such as [ErrGossipKey], if a control node is
-// disconnected or too old to rotate keys.
+// nothing and returns running=true. It returns a key-specific error, such as [ErrGossipKey], if a control
+// node is disconnected or too old to rotate keys.
 func (r *keyRotation) Rotate(ctx context.Context) (status KeyStatus, running bool, err error) {
 	if err := r.awaitControls(ctx); err != nil {
 		return status, false, err
@@ -286,7 +286,7 @@ func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
 const (
 	// rotationInterval is the interval at which the leader checks for expired grace periods.
 	rotationInterval = time.Second
-	// rotationTimeout bounds the write of one step.
+	// rotationTimeout is the timeout for storing one step.
 	rotationTimeout = 5 * time.Second
 )
 

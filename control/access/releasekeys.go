@@ -18,7 +18,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ErrReleaseKey is returned when the release key cannot be rotated now.
+// ErrReleaseKey is returned when the release key cannot currently be rotated.
 var ErrReleaseKey = errors.New("the release key was not changed")
 
 // Epochs starts a new epoch, re-signing the active revision with the current release key.
@@ -40,8 +40,8 @@ type ReleaseKeys struct {
 	applying  sync.Mutex       // held while the local keys are updated from the store
 	gossipKey crypto.PublicKey // this control node's gossip signing key, or nil before it joins; guarded by applying
 
-	// allAppliedAt is when all members had applied the step that started at stepSince, or zero. Only Advance uses
-	// these.
+	// allAppliedAt is the time by which all members had applied the step that started at stepSince, or zero.
+	// Only Advance uses these fields.
 	allAppliedAt, stepSince time.Time
 }
 
@@ -78,8 +78,8 @@ func (k *ReleaseKeys) IssueVoucher(public crypto.PublicKey) (issuers [][]byte, v
 	return k.ca.PublicReleaseKeys(), voucher, err
 }
 
-// Apply installs the stored keys: first on disk, then in gossip, and only then in what it sends to nodes and
-// reports to the leader.
+// Apply saves the stored keys to disk, then installs them in gossip. Only then does it send them to nodes and
+// report them to the leader.
 func (k *ReleaseKeys) Apply() error {
 	k.applying.Lock()
 	defer k.applying.Unlock()
@@ -145,7 +145,7 @@ func (k *ReleaseKeys) Advance(ctx context.Context) {
 	if !k.advance(ctx, ring) {
 		return
 	}
-	_ = k.Apply() // before the next release is signed; ApplyOrLog logs and retries failures
+	_ = k.Apply() // apply before the next release is signed; ApplyOrLog logs and retries failures
 }
 
 // resign re-signs the active revision with the new key, if necessary. It starts a new epoch, so that nodes

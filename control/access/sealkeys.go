@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/control/replication"
 )
 
-// ErrSealKey is returned when the storage encryption key cannot be rotated now.
+// ErrSealKey is returned when the storage encryption key cannot currently be rotated.
 var ErrSealKey = errors.New("the storage encryption key was not changed")
 
 // SealKeys rotates the storage encryption key, which only control nodes hold. In the final stage,
@@ -27,7 +27,7 @@ type SealKeys struct {
 	rolloutLock *replication.Lock
 	logger      *slog.Logger
 
-	padded time.Time // used only by Run
+	padded time.Time // time the log was last padded; used only by Run
 }
 
 // NewSealKeys returns a SealKeys.
@@ -40,13 +40,13 @@ func NewSealKeys(o Options) *SealKeys {
 	return &SealKeys{keyRotation: common, ca: ca, rolloutLock: o.Lock, logger: common.options.Logger}
 }
 
-// Rotate is like keyRotation.Rotate, but blocks joins meanwhile and treats the previous rotation as running
-// until re-encryption is complete.
+// Rotate is like keyRotation.Rotate, but blocks joins during the call and treats the previous rotation as
+// running until re-encryption is complete.
 func (k *SealKeys) Rotate(ctx context.Context) (status KeyStatus, running bool, err error) {
 	if err := k.awaitControls(ctx); err != nil {
 		return status, false, err
 	}
-	release, err := k.rolloutLock.Acquire(ctx) // a joining control node has received the old keys
+	release, err := k.rolloutLock.Acquire(ctx) // wait for joins: a joining control node has the old keys
 	if err != nil {
 		return status, false, err
 	}

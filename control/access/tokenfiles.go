@@ -77,7 +77,7 @@ func (t *Tokens) quarantineIfCorrupt(path, id string, invalid error) {
 	}
 }
 
-// DeferFiles postpones EnsureFiles to EnsurePendingFiles, for when there is no leader yet.
+// DeferFiles postpones EnsureFiles until EnsurePendingFiles is called. Use it if there is no leader yet.
 func (t *Tokens) DeferFiles() { t.filesPending.Store(true) }
 
 // EnsurePendingFiles runs a deferred EnsureFiles once the cluster has a leader.

@@ -216,7 +216,7 @@ func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Nod
 	return t.store.UseToken(ctx, id, kind, n, request)
 }
 
-// Prove verifies a client's proof that it knows a token, and returns the control node's proof in turn.
+// Prove verifies a client's proof that it knows a token, and returns the control node's proof.
 func (t *Tokens) Prove(id string, prove func(hash [32]byte) ([]byte, error)) (proof []byte, kind identity.TokenKind, err error) {
 	stored, known := t.store.Token(id)
 	if !known || !t.Valid(stored) {

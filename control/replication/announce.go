@@ -58,12 +58,13 @@ const (
 	announceInterval = 2 * time.Second
 	// searchInterval replaces announceInterval while there is no leader.
 	searchInterval = 500 * time.Millisecond
-	// announceTimeout bounds one announcement, since some addresses may no longer exist.
+	// announceTimeout is the timeout for one announcement. Some addresses may no longer exist.
 	announceTimeout = time.Second
 )
 
 // Run keeps this control node's record up to date until ctx is done. After an address change, the leader
-// cannot reach this replica, which in turn cannot learn the leader; the record is then sent through any peer.
+// cannot reach this replica, so the replica cannot discover the leader; the record is then sent through any
+// peer.
 func (a *Announcer) Run(ctx context.Context) {
 	logged := false
 	for ctx.Err() == nil {
@@ -150,8 +151,8 @@ func (a *Announcer) announcement() *replicav1.AnnounceRequest {
 }
 
 // checkDuplicate returns [ErrDuplicateIdentity] if a process with this identity is running at the stored
-// address. It must run before peers adopt the new address. Usually the control node has moved and nothing
-// responds.
+// address. It must run before peers adopt the new address. Usually the control node has simply moved, and the
+// old address does not respond.
 func (a *Announcer) checkDuplicate(ctx context.Context) error {
 	stored, ok := a.store.Replica.Server(a.store.Replica.ID())
 	if !ok || stored.Endpoint == "" || stored.Endpoint == a.options.Endpoint {
@@ -168,8 +169,8 @@ func (a *Announcer) checkDuplicate(ctx context.Context) error {
 	return nil // any other responder has a different identity
 }
 
-// endpointsOf maps candidate peer endpoints to the name expected there. Candidates are the last known
-// addresses, those seen in gossip, and JoinEndpoints, which have no name.
+// endpointsOf maps each candidate peer endpoint to the expected control node name. Candidates are the last
+// known addresses, the addresses seen in gossip, and JoinEndpoints, which have no name.
 func (a *Announcer) endpointsOf(others []store.Server) map[string]string {
 	endpoints := map[string]string{}
 	for _, endpoint := range a.options.JoinEndpoints {
@@ -202,7 +203,7 @@ func memberEndpoint(member Member, last store.Server) string {
 	return net.JoinHostPort(host, port)
 }
 
-// checkInterval is the minimum time between probes of one address. Probing a vanished address takes
+// checkInterval is the minimum time between probes of one address. Probing an unreachable address takes
 // announceTimeout, which would delay the election after all control nodes have moved.
 const checkInterval = 30 * time.Second
 

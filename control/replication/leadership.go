@@ -20,7 +20,7 @@ type Leadership struct {
 	store    *store.Store
 	endpoint string // local API endpoint
 	now      func() time.Time
-	since    atomic.Pointer[time.Time] // start of leadership; nil on a follower or before RunLeader notices
+	since    atomic.Pointer[time.Time] // time leadership began; nil on a follower or until RunLeader records it
 }
 
 // NewLeadership returns a Leadership, which [Replicas.RunLeader] keeps up to date.
@@ -52,7 +52,8 @@ func (l *Leadership) IsStandalone() bool {
 	return !l.Replicated() && slices.Equal(l.store.Replica.Voters(), []string{l.store.Replica.ID()})
 }
 
-// DirectsNodes reports whether this control node decides what the nodes serve. It may be unable to write.
+// DirectsNodes reports whether this control node decides which config the nodes serve. It may still be unable
+// to write.
 func (l *Leadership) DirectsNodes() bool { return l.store.IsLeader() || l.IsStandalone() }
 
 // IsFollower reports whether this control node is a follower, and so knows only its own nodes' state.
@@ -88,8 +89,8 @@ func (l *Leadership) Confirm(ctx context.Context) error {
 	return nil
 }
 
-// NotLeaderError explains why this control node is not the leader. Without peers, the only possible cause is
-// the disk.
+// NotLeaderError returns the reason this control node is not the leader. Without peers, the only possible
+// cause is a disk error.
 func (l *Leadership) NotLeaderError() error {
 	if problem := l.store.Replica.DiskError(); problem != nil && !l.Replicated() {
 		return problem

@@ -7,7 +7,7 @@ import (
 	"sync"
 )
 
-// ErrInterrupted is the cause of a dry run's cancellation by an apply.
+// ErrInterrupted is the cancellation cause when an apply preempts a dry run.
 var ErrInterrupted = errors.New("an apply has started; try again when it has finished")
 
 // Lock serializes applies, restores and control node joins, so that the active revision is stable for the
@@ -44,8 +44,8 @@ func (l *Lock) wait(more int) {
 	}
 }
 
-// AcquireFor is Acquire for an apply or a dry run. A dry run's context is canceled with ErrInterrupted as
-// soon as another caller wants the lock.
+// AcquireFor is like Acquire, but also supports dry runs. A dry run's context is canceled with ErrInterrupted
+// as soon as another caller requests the lock.
 func (l *Lock) AcquireFor(ctx context.Context, dryRun bool) (during context.Context, release func(), err error) {
 	if !dryRun {
 		release, err = l.Acquire(ctx)

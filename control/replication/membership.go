@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	// ErrControlRunning is returned when a connected control node has the name.
+	// ErrControlRunning is returned when the name is in use by a connected control node.
 	ErrControlRunning = errors.New("a control node with that name is running")
 	// ErrControlNotFound is returned for an unknown control node name.
 	ErrControlNotFound = errors.New("there is no such control node")
@@ -114,8 +114,8 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 	return response, nil
 }
 
-// checkNameFree returns [ErrControlRunning] if a connected control node has the name; a disconnected one can
-// be replaced. After an election, it first allows time to reconnect.
+// checkNameFree returns [ErrControlRunning] if the name is in use by a connected control node; a disconnected
+// control node can be replaced. After an election, it first gives control nodes time to reconnect.
 func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 	taken := fmt.Errorf("%q: %w; give each control node a unique --name", name, ErrControlRunning)
 	if name == m.options.Name {
@@ -133,10 +133,10 @@ func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 	return nil
 }
 
-// Remove removes a stopped control node and revokes its certificate. It returns the IDs of the tokens in its
-// data directory. These and its admin context remain valid, because copies are in use elsewhere and the CA
-// key in that directory could issue new credentials anyway. Remove may return [ErrControlNotFound],
-// [ErrControlRunning] or [ErrNotLeader].
+// Remove removes a stopped control node and revokes its certificate. It returns the IDs of the tokens in that
+// node's data directory. Those tokens and the node's admin context remain valid, because copies are in use
+// elsewhere and the CA key in that directory could issue new credentials anyway. Remove may return
+// [ErrControlNotFound], [ErrControlRunning] or [ErrNotLeader].
 func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, err error) {
 	audit.Describe(ctx, "control %.80q", name)
 	if err := m.checkNameFree(ctx, name); err != nil {
@@ -171,13 +171,13 @@ func ControlRevocation(name string) string { return "control:" + name }
 
 func (m *Membership) revokeCertificate(ctx context.Context, name string) error {
 	now := m.options.Now()
-	// Its copy of the CA key can issue certificates until the CA expires.
+	// The removed control node's copy of the CA key can issue certificates until the CA expires.
 	r := store.Revocation{Name: ControlRevocation(name), Until: now, Ends: m.ca.Expires()}
 	return m.store.RevokeContext(ctx, r, now)
 }
 
-// Check rejects the certificate of a removed control node, unless one with the same name has joined since. It
-// returns [ErrRemoved] on the leader and [ErrNotLeader] on a follower.
+// Check rejects a removed control node's certificate, unless a control node with the same name has since
+// joined. It returns [ErrRemoved] on the leader and [ErrNotLeader] on a follower.
 func (m *Membership) Check(peer identity.Peer) error {
 	if peer.Role != identity.RoleControl {
 		return nil
@@ -221,12 +221,12 @@ func (m *Membership) UpdateAddresses(ctx context.Context, name string, r *replic
 }
 
 // checkPrevious returns [ErrDuplicateIdentity] if the announcing control node is also running at its previous
-// endpoint. Usually it has moved and nothing responds.
+// endpoint. Usually the control node has simply moved, and the old endpoint does not respond.
 func (m *Membership) checkPrevious(ctx context.Context, endpoint string, r *replicav1.AnnounceRequest) error {
 	if endpoint == "" || endpoint == r.GetEndpoint() || endpoint == m.options.Endpoint || r.GetInstance() == "" {
 		return nil
 	}
-	if _, led := m.store.Replica.Leader(); !led { // all may have moved, and the election needs the new addresses
+	if _, led := m.store.Replica.Leader(); !led { // all peers may have moved, and the election needs the new addresses
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout/2)

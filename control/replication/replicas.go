@@ -172,7 +172,7 @@ func (r *Replicas) follow(ctx context.Context, leader store.Server) error {
 	return err
 }
 
-// pause waits for d, or until ctx ends.
+// pause waits for d, or until ctx is done.
 func pause(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

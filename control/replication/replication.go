@@ -20,8 +20,8 @@ type Options struct {
 	Instance string
 	// Endpoint is the API address, and RaftAddress is the raft listener's address.
 	Endpoint, RaftAddress string
-	// GossipAddress returns this control node's gossip address, and Controls the other control nodes in
-	// gossip. Both may be nil.
+	// GossipAddress returns this control node's gossip address, and Controls returns the other control nodes
+	// in the gossip member list. Both may be nil.
 	GossipAddress func() string
 	Controls      func() []Member
 

@@ -16,8 +16,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// minArchivedBytes is the in-memory size at which a past revision is archived. 200 smaller revisions use at
-// most 3 MiB.
+// minArchivedBytes is the in-memory size at which a past revision is archived. Below this size, 200 revisions
+// use at most 3 MiB.
 const minArchivedBytes = 16 << 10
 
 // archive moves past revisions from the heap to unlinked files. The files duplicate the log and its snapshots
@@ -66,7 +66,7 @@ func (a *archive) write(v *version, seal *sealer) (*os.File, error) {
 	m := &storev1.CommitRevision{Document: v.packed, Removed: keysTo(v.reverse.Removed)}
 	for _, r := range v.reverse.Upserted {
 		m.Upserted = append(m.Upserted, &storev1.ResourceReference{Kind: string(r.Kind), Name: r.Name})
-		m.Bodies = append(m.Bodies, r.Body) // in the order of Upserted
+		m.Bodies = append(m.Bodies, r.Body) // same order as Upserted
 	}
 	raw, err := proto.Marshal(m)
 	if err != nil {
@@ -140,7 +140,7 @@ func (v *version) heapBytes() int {
 }
 
 // loadArchivedBodies adds to supplied any referenced bodies found only in past versions. Commands written by
-// 0.1.0 omit them.
+// 0.1.0 omit such bodies.
 func (s *state) loadArchivedBodies(references []*storev1.ResourceReference, supplied map[sum][]byte) error {
 	missing := map[sum]bool{}
 	for _, r := range references {

@@ -49,7 +49,7 @@ func attachAudit(ctx context.Context, c *storev1.Command, now time.Time) (markSt
 }
 
 // appendAudit appends the caller's audit entry from ctx to a state that is about to be installed. Call
-// markStored once it is.
+// markStored after installing the state.
 func (s *state) appendAudit(ctx context.Context, now time.Time) (markStored func()) {
 	note := audit.FromContext(ctx)
 	entry, any := note.Entry(now)

@@ -69,7 +69,7 @@ func (s *Store) Backup(cluster string, to io.Writer) (BackupInfo, error) {
 	c := s.machine.state.capture()
 	s.machine.mu.RUnlock()
 	c.seal = s.machine.seal
-	c.sealKeys = nil // Restore keeps the current keys, and an old key must not decrypt its successor
+	c.sealKeys = nil // Restore keeps the current keys, and an old key must not expose its successor
 	releaseKeys, err := parseReleaseKeys(c.kept.value(releaseKeysEntry))
 	if err != nil {
 		return BackupInfo{}, err
@@ -129,8 +129,8 @@ func infoOf(h *storev1.BackupHeader) BackupInfo {
 	}
 }
 
-// CheckBackup verifies a backup of known size and returns its description. It does not need the key. It
-// returns [ErrInvalidBackup] for a corrupt file, and also fails if the format is too new.
+// CheckBackup verifies a backup of known size and returns its metadata. It does not need the key. It returns
+// [ErrInvalidBackup] for a corrupt file, and also fails if the format is too new.
 func CheckBackup(from io.Reader, size int64) (BackupInfo, error) {
 	if size < int64(len(backupMagic)+sha256.Size) {
 		return BackupInfo{}, fmt.Errorf("%w: only %d bytes", ErrInvalidBackup, size)
@@ -182,12 +182,12 @@ type Restoration struct {
 	Info BackupInfo
 	// Merge previews the effect of a restore, as of the time the backup was read.
 	Merge
-	// CAs and GossipKeys come from the backup. They are nil if never rotated.
+	// CAs and GossipKeys are the backup's CAs and gossip keys. Each is nil if it was never rotated.
 	CAs        []CA
 	GossipKeys *keyring.Ring
 	// HasEntries reports whether the backed-up store ever held an [Entry].
 	HasEntries bool
-	// UseCAs makes [Store.Restore] replace the current CAs with CAs.
+	// UseCAs makes [Store.Restore] replace the current CAs with the backup's.
 	UseCAs bool
 
 	state *state
@@ -246,9 +246,9 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 	return out, nil
 }
 
-// Restore replaces the revisions with the backup's. It starts an epoch above the current epoch, the backup's,
-// and served, the highest that any node reports. sign re-signs the active release for that epoch, so that
-// nodes accept it regardless of what they serve.
+// Restore replaces the revisions with those in the backup. It starts a new epoch that is greater than the
+// current epoch, the backup's epoch, and served (the highest epoch reported by any node). sign re-signs the
+// active release for the new epoch, so that nodes accept it whichever revision they are serving.
 //
 // Nodes, tokens, contexts, revocations, entries and the audit trail are merged: Restore never drops an audit
 // entry, undoes a revocation or lowers a token's use count. The current keys, servers and request results are
@@ -303,7 +303,7 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	return nil
 }
 
-// restoreTimeout bounds the wait for a majority to receive the restored state.
+// restoreTimeout is the maximum time to wait for a majority to receive the restored state.
 const restoreTimeout = 2 * time.Minute
 
 // carryOver merges s into next, the state read from a backup.

@@ -74,8 +74,8 @@ func (s *Store) CAs() []CA {
 	return slices.Clone(s.machine.state.cas)
 }
 
-// SetCAs sets the CAs to next, newest first. It returns [ErrConflict] if they changed since [Store.CAs]
-// returned replaced.
+// SetCAs sets the CAs to next, newest first. It returns [ErrConflict] unless the stored CAs still equal
+// replaced, the result of an earlier call to [Store.CAs].
 func (s *Store) SetCAs(ctx context.Context, next, replaced []CA) error {
 	m := &storev1.SetAuthorities{}
 	for _, a := range next {

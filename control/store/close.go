@@ -30,7 +30,7 @@ func (r *Replica) close() error {
 		problems = append(problems, r.storage.Close())
 	}
 	if r.lock != nil {
-		problems = append(problems, r.lock.Close()) // last, because it lets another process open the directory
+		problems = append(problems, r.lock.Close()) // unlock last, because another process may then open the directory
 	}
 	if err := errors.Join(problems...); err != nil {
 		return fmt.Errorf("close the store: %w", err)

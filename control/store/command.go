@@ -15,7 +15,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// maxCommandBytes exceeds the combined size of the largest bundle and config file.
+// maxCommandBytes is the command size limit. It allows for the largest bundle plus the largest config file.
 const maxCommandBytes = 2 * bundle.MaxBytes
 
 // errTooNew means that a newer version wrote the data. Skipping the command would make this replica diverge.
@@ -96,7 +96,8 @@ func keysTo(keys []bundle.Key) []*fleetv1.ResourceKey {
 	return out
 }
 
-// compress shrinks a config file to about a tenth of its size, which matters because 200 are retained.
+// compress compresses a config file, typically to a tenth of its size. This matters because 200 config files
+// are retained.
 func compress(document []byte) ([]byte, error) {
 	if len(document) > MaxDocumentBytes {
 		return nil, fmt.Errorf("config file too large: %d bytes, limit %d", len(document), MaxDocumentBytes)

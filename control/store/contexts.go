@@ -14,11 +14,11 @@ import (
 
 // Context records a certificate issued to an operator.
 type Context struct {
-	// KeyHash is the SHA-256 of the public key (SPKI, DER).
+	// KeyHash is the SHA-256 hash of the public key (SPKI, DER).
 	KeyHash         [32]byte
 	Name, Role      string
 	Issued, Expires time.Time
-	// Author is the operator who requested it.
+	// Author is the operator who requested the certificate.
 	Author string
 }
 
@@ -75,7 +75,7 @@ func (s *state) putContext(m *storev1.PutContext) error {
 	return nil
 }
 
-// revokeContext stores a revocation. Of two for the same name, the later wins.
+// revokeContext stores a revocation. If the name is already revoked, the later revocation wins.
 func (s *state) revokeContext(m *storev1.RevokeContext) error {
 	r, err := revocationFrom(&storev1.Revocation{Name: m.GetName(), Until: m.GetUntil(), Ends: m.GetEnds()})
 	if err != nil {
@@ -103,7 +103,8 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// dropExpiredContexts drops expired contexts and revocations. For determinism, at comes from the command.
+// dropExpiredContexts drops expired contexts and revocations. The time is taken from the command, so that the
+// result is deterministic.
 func (s *state) dropExpiredContexts(at time.Time) {
 	maps.DeleteFunc(s.contexts, func(_ string, c Context) bool { return c.Expires.Before(at) })
 	maps.DeleteFunc(s.revocations, func(_ string, r Revocation) bool { return r.Ends.Before(at) })

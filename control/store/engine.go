@@ -24,7 +24,7 @@ const (
 	leaseTimeout     = 400 * time.Millisecond
 	// On an idle log, a follower learns of a commit within one to two commitTimeouts.
 	commitTimeout = 20 * time.Millisecond
-	// rpcTimeout is the idle timeout for raft RPCs. Snapshots are allowed this long per 256 KiB.
+	// rpcTimeout is the idle timeout for raft RPCs. For snapshots, it applies per 256 KiB.
 	rpcTimeout = 10 * time.Second
 	// maxPooledConns is the number of idle connections kept per peer.
 	maxPooledConns = 3
@@ -130,8 +130,9 @@ func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 
 const saveCommittedInterval = time.Second
 
-// saveCommittedLoop persists the commit index until the engine stops. raft does not, so a replica that starts
-// without a leader would see nothing after the last snapshot. A stale index is harmless.
+// saveCommittedLoop periodically persists the commit index until the engine stops. raft does not persist it,
+// so a replica that starts without a leader would otherwise see nothing after the last snapshot. A stale
+// index is harmless.
 func (r *Replica) saveCommittedLoop(e *engine) {
 	ticker := time.NewTicker(saveCommittedInterval)
 	defer ticker.Stop()

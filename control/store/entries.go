@@ -28,7 +28,7 @@ type Entry struct {
 type EntrySet struct {
 	// All is sorted by key. It is shared to keep reads cheap, and must not be modified.
 	All []Entry
-	// Changes counts changes to entries. It is monotonic within an epoch.
+	// Epoch is the current epoch. Changes counts changes to entries, and is monotonic within an epoch.
 	Epoch, Changes uint64
 	removals       map[string]Removals
 }
@@ -193,7 +193,7 @@ func (s *state) putEntry(c *storev1.PutEntry) error {
 	return nil
 }
 
-// entryDigest returns the SHA-256 of value, or nil if it is empty.
+// entryDigest returns the SHA-256 hash of value, or nil if value is empty.
 func entryDigest(value []byte) []byte {
 	if len(value) == 0 {
 		return nil

@@ -27,9 +27,9 @@ func EpochAt(t time.Time) uint64 {
 
 // EpochAfter returns the epoch for a new history that supersedes the known epoch.
 //
-// A counter would repeat after the loss of a disk. The current time exceeds the epoch on any disk or backup,
-// known compensates for a slow clock, and the random part separates control nodes that start a history in the
-// same second.
+// A plain counter would repeat after the loss of a disk, so the epoch is based on the current time, which
+// exceeds the epoch on any disk or backup. known compensates for a slow clock, and the random part
+// distinguishes control nodes that start a history in the same second.
 func EpochAfter(known uint64, now time.Time) uint64 {
 	return max(EpochAt(now), known+1) + rand.Uint64N(epochsPerSecond)
 }

@@ -64,8 +64,8 @@ func (s *Store) GossipKeys() *keyring.Ring {
 	return s.machine.state.gossip
 }
 
-// SetGossipKeys sets the gossip keys to next. It returns [ErrConflict] if they changed since
-// [Store.GossipKeys] returned replaced.
+// SetGossipKeys sets the gossip keys to next. It returns [ErrConflict] unless the stored keys still equal
+// replaced, the result of an earlier call to [Store.GossipKeys].
 func (s *Store) SetGossipKeys(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error {
 	m := &storev1.SetGossipKeys{Keys: ringToProto(&next)}
 	if replaced != nil {

@@ -23,8 +23,8 @@ var _ hclog.Logger = (*raftLogger)(nil)
 // routine lists messages demoted to Debug: those logged at every start or for every unreachable peer, and
 // disk errors, which raft repeats several times a second and storage reports once.
 var routine = []string{
-	"failed to commit logs",    // the leader
-	"failed to append to logs", // a follower
+	"failed to commit logs",    // logged by the leader
+	"failed to append to logs", // logged by a follower
 	"failed to persist vote",
 	"heartbeat timeout reached, starting election",
 	"Election timeout reached, restarting election",

@@ -82,8 +82,8 @@ func (s *state) revisions() []Revision {
 	return out
 }
 
-// find returns the numbered version, and the past versions whose deltas reconstruct it from the active
-// bundle, in order.
+// find returns the version with the given number, and the past versions whose deltas reconstruct it from the
+// active bundle, in order.
 func (s *state) find(number uint64) (*version, []*version, error) {
 	if number == 0 || number > s.activeNumber() {
 		return nil, nil, fmt.Errorf("revision %d: %w", number, ErrNotFound)

@@ -19,11 +19,11 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// boltTimeout bounds the wait for bolt's file lock, which no other process should hold.
+// boltTimeout is the timeout for acquiring bolt's file lock, which no other process should hold.
 const boltTimeout = time.Second
 
-// serverKey is the key of the server ID in the log. Unlike the address or host name, the ID must never
-// change.
+// serverKey is the key under which the log stores the server ID. Unlike the address or host name, the ID must
+// never change.
 var serverKey = []byte("PyServeServerID")
 
 // openLog opens the log and returns its server ID. A missing log is bootstrapped with name as the only voter,
@@ -170,7 +170,7 @@ func recoverCorruption(path string, err *error) func() {
 
 // logSummary is the membership information found in a log.
 type logSummary struct {
-	members []raft.Server // from the latest configuration, or nil
+	members []raft.Server // latest Raft configuration, or nil
 	servers []loggedServer
 }
 
@@ -187,7 +187,8 @@ func (f *logSummary) addCommand(seal *sealer, index uint64, data []byte) error {
 	return nil
 }
 
-// checkLog reads every entry after the snapshot, because raft panics on a missing or corrupt entry.
+// checkLog verifies that every entry after the snapshot is readable, because raft panics on a missing or
+// corrupt entry.
 func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uint64) (found logSummary, err error) {
 	defer recoverCorruption(path, &err)()
 	first, err := log.FirstIndex()

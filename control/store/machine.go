@@ -170,8 +170,8 @@ type loggedServer struct {
 // movedServer overrides a record until the record changes.
 type movedServer struct{ record, current Server }
 
-// updateServers must be called after the records, applied or moved change, before the change is signaled. The
-// caller holds mu.
+// updateServers recomputes m.servers. It must be called after any change to the records, m.applied or
+// m.moved, and before the change is signaled. The caller holds mu.
 func (m *machine) updateServers() {
 	known := maps.Clone(m.recordedServers())
 	for id, moved := range m.moved {

@@ -13,8 +13,8 @@ import (
 // Membership adds control nodes to the Raft configuration and removes them. It is safe for concurrent use.
 type Membership struct{ replica *Replica }
 
-// Admit adds a control node with an empty disk as a nonvoter, replacing any with the same name. Admitting the
-// second control node starts the network transport. It returns [ErrNotLeader] on a follower.
+// Admit adds a control node with an empty disk as a nonvoter, replacing any server with the same name.
+// Admitting the second control node starts the network transport. It returns [ErrNotLeader] on a follower.
 func (m Membership) Admit(ctx context.Context, server Server) error {
 	server.Joined = m.replica.now()
 	if err := server.check(); err != nil {
@@ -95,7 +95,7 @@ func (m Membership) changeMembership(ctx context.Context, begin func(*raft.Raft)
 	return nil
 }
 
-// PutServer stores a control node's record, replacing any with the same ID.
+// PutServer stores a control node's record, replacing any record with the same ID.
 func (m Membership) PutServer(ctx context.Context, server Server) error {
 	c := &storev1.Command{Action: &storev1.Command_PutServer{PutServer: &storev1.PutServer{Server: server.toProto()}}}
 	if err := m.replica.write(ctx, c); err != nil {
@@ -104,8 +104,9 @@ func (m Membership) PutServer(ctx context.Context, server Server) error {
 	return nil
 }
 
-// OverrideAddresses uses a control node's announced addresses until its record changes. This lets control
-// nodes that have all moved elect a leader, which then stores the addresses. Unknown servers are ignored.
+// OverrideAddresses uses a control node's announced addresses until its record changes. This lets the control
+// nodes elect a leader even if all their addresses have changed; the leader then stores the new addresses.
+// Unknown servers are ignored.
 func (m Membership) OverrideAddresses(server Server) error {
 	if err := server.check(); err != nil {
 		return err

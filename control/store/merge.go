@@ -12,8 +12,8 @@ import (
 
 // Merge summarizes how a restore changes access to the cluster.
 type Merge struct {
-	// HistoryLost reports that the backup has audit entries missing from the store. The store then does not
-	// descend from the backup, and changes made since the backup may be lost.
+	// HistoryLost reports whether the backup has audit entries that are missing from the store. If so, the
+	// store does not descend from the backup, and changes made since the backup may be lost.
 	HistoryLost bool
 	// Contexts, Revocations, Tokens and AuditEntries count the records that the backup adds.
 	Contexts, Revocations, Tokens, AuditEntries int
@@ -85,8 +85,8 @@ func (s *state) mergeTokens(backup map[string]Token, byLive, byBackup revoked) {
 
 // revoked holds the node and token revocations found in part of an audit trail.
 type revoked struct {
-	nodes  map[string]time.Time // latest revocation, by name
-	tokens map[string]bool      // by ID
+	nodes  map[string]time.Time // time of the latest revocation, by node name
+	tokens map[string]bool      // set of revoked token IDs
 }
 
 // revokedIn parses the audit entries that every release writes for a revocation: `node "NAME"` and "KIND

@@ -14,7 +14,7 @@ import (
 // Node is an enrolled node.
 type Node struct {
 	Name string
-	// KeyHash is the SHA-256 of its public key (SPKI, DER).
+	// KeyHash is the SHA-256 hash of the node's public key (SPKI, DER).
 	KeyHash  [32]byte
 	Enrolled time.Time
 	// Left is set if the node shut down cleanly.
@@ -62,7 +62,7 @@ func nodeFrom(m *storev1.Node) (Node, error) {
 	return n, checkName("node name", m.GetName())
 }
 
-// PutNode stores a node, replacing any with the same name.
+// PutNode stores a node, replacing any node with the same name.
 func (s *Store) PutNode(ctx context.Context, n Node) error {
 	c := &storev1.Command{Action: &storev1.Command_PutNode{PutNode: &storev1.PutNode{Node: n.toProto()}}}
 	if err := s.Replica.write(ctx, c); err != nil {

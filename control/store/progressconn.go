@@ -6,14 +6,15 @@ import (
 	"time"
 )
 
-// writeChunk is the largest single write. If it takes rpcTimeout, the link is considered broken.
+// writeChunk is the maximum size of a single write. If one write exceeds rpcTimeout, the link is considered
+// broken.
 const writeChunk = 64 << 10
 
 // progressConn extends its deadline while data is flowing. raft sets one deadline per RPC, so an entry too
 // large for a slow link would otherwise be resent forever and block all later entries.
 type progressConn struct {
 	net.Conn
-	deadline atomic.Pointer[time.Time] // as set by raft; monotonic, so unaffected by clock jumps
+	deadline atomic.Pointer[time.Time] // deadline set by raft; monotonic, so unaffected by clock jumps
 }
 
 // SetDeadline implements net.Conn.
@@ -22,7 +23,8 @@ func (c *progressConn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
-// extend never shortens the deadline, because raft allows extra time for the receiver to load a snapshot.
+// extend pushes the deadline back to rpcTimeout from now. It never shortens the deadline, because raft allows
+// extra time for the receiver to load a snapshot.
 func (c *progressConn) extend() error {
 	set := c.deadline.Load()
 	if set == nil || set.IsZero() {

@@ -15,8 +15,8 @@ import (
 
 // State limits. A write that exceeds them is rejected.
 const (
-	// MaxFullRevisions is the number of revisions retained with bundle and config file, including the active
-	// one.
+	// MaxFullRevisions is the number of revisions retained with their bundles and config files, including the
+	// active revision.
 	MaxFullRevisions = 200
 	// maxHistoryBytes limits the total size of past revisions. Beyond it, the oldest are reduced to summaries
 	// early.
@@ -28,13 +28,13 @@ const (
 	MaxDocumentBytes = 16 << 20
 	// MaxMessageBytes is the maximum size of a revision's message.
 	MaxMessageBytes = 4 << 10
-	maxNameBytes    = 256 // for authors, node names, token IDs and token kinds
+	maxNameBytes    = 256 // limit for authors, node names, token IDs and token kinds
 	maxRecords      = 1_000_000
 )
 
 // Revision is an entry in the history.
 type Revision struct {
-	// Number starts at 1.
+	// Number is the revision number, starting at 1.
 	Number uint64
 	// Digest is the bundle digest.
 	Digest bundle.Digest

@@ -11,7 +11,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// releaseKeysEntry holds the seeds of the release and voucher signing keys, encoded as a GossipKeys message.
+// releaseKeysEntry is the key of the entry that holds the release and voucher signing key seeds, encoded as a
+// GossipKeys message.
 const releaseKeysEntry = "key/release"
 
 // ReleaseKeys returns the release key seeds and their rotation stage, or nil until the first rotation. It
@@ -42,8 +43,8 @@ func parseReleaseKeys(value []byte) (*keyring.Ring, error) {
 	return &ring, nil
 }
 
-// SetReleaseKeys sets the release keys to next. It returns [ErrConflict] if they changed since
-// [Store.ReleaseKeys] returned replaced.
+// SetReleaseKeys sets the release keys to next. It returns [ErrConflict] unless the stored keys still equal
+// replaced, the result of an earlier call to [Store.ReleaseKeys].
 func (s *Store) SetReleaseKeys(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error {
 	current, stored, err := s.releaseKeys()
 	if err != nil {

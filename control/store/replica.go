@@ -22,7 +22,7 @@ type Replica struct {
 	onNoLeader func() (reached int, err error) // nil if Options.OnNoLeader is nil
 	machine    *machine
 	storage    *storage
-	log        *logStore // wrapped by storage
+	log        *logStore // underlying log of storage
 	snapshots  raft.SnapshotStore
 	lock       *Lock
 	id         string // raft server ID
@@ -31,7 +31,7 @@ type Replica struct {
 	membershipMu sync.Mutex // serializes Admit, which may replace engine, with Close; acquire before mu
 
 	mu      sync.Mutex     // guards closed, engine and resumed; writes.Add only while not closed
-	closed  bool           // no new writes
+	closed  bool           // whether new writes are rejected
 	engine  *engine        // nil before startup and after a failed restart
 	resumed chan struct{}  // non-nil while writes are paused; closed on resume
 	writes  sync.WaitGroup // writes in progress
@@ -213,8 +213,8 @@ func (r *Replica) warnNoLeader() {
 	r.logger.Warn("no majority of the control nodes is reachable; serving the stored config read-only")
 }
 
-// reportNoLeader calls OnNoLeader if there is no leader. noQuorum reports that too few peers were reachable
-// for an election.
+// reportNoLeader calls OnNoLeader if there is no leader. noQuorum is true if too few peers were reachable for
+// an election.
 func (r *Replica) reportNoLeader() (noQuorum bool, err error) {
 	if _, led := r.Leader(); led || r.onNoLeader == nil {
 		return false, nil

@@ -8,7 +8,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// maxResults is the number of results retained. It far exceeds the writes within any client's retry period.
+// maxResults is the number of results retained. It far exceeds the number of writes within any client's retry
+// period.
 const maxResults = 4096
 
 // RequestID identifies a write, which makes retries idempotent. The zero value means no ID.

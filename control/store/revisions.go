@@ -16,7 +16,7 @@ import (
 // Active returns the newest revision, or nil before the first commit. It never blocks.
 func (s *Store) Active() *Snapshot { return s.machine.active.Load() }
 
-// Next returns the epoch and number for the release of the next revision.
+// Next returns the epoch and revision number for the next release.
 func (s *Store) Next() (epoch, revision uint64) {
 	s.machine.mu.RLock()
 	defer s.machine.mu.RUnlock()

@@ -15,7 +15,7 @@ import (
 // it is included in backups.
 const rolledBackPrefix = "rolledback/"
 
-// maxRolledBack is the number of such rollouts retained.
+// maxRolledBack is the number of rolled-back rollouts retained.
 const maxRolledBack = 200
 
 // IsRolledBack reports whether a rollout has ended without activating its revision.
@@ -37,8 +37,8 @@ func (s *Store) unarchivedRollout() (*storev1.Rollout, error) {
 	return &storev1.Rollout{Revision: r.GetRevision(), State: r.GetState(), Reason: r.GetReason()}, nil
 }
 
-// ArchiveRollout keeps the latest rollout for [Store.RolledBack] if it was rolled back. Call it before the next rollout
-// replaces the latest one.
+// ArchiveRollout saves the latest rollout for [Store.RolledBack] if it was rolled back. Call it before
+// starting the next rollout.
 func (s *Store) ArchiveRollout(ctx context.Context) error {
 	r, err := s.unarchivedRollout()
 	if r == nil {

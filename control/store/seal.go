@@ -35,7 +35,7 @@ const (
 // sealer encrypts with its first key and decrypts with any of its keys. It is safe for concurrent use.
 type sealer struct {
 	keys     atomic.Pointer[[]*sealKey]
-	versions versions // command versions
+	versions versions // supported command versions
 }
 
 // newSealer returns a sealer for one or more concatenated keys of SealKeyBytes each.
@@ -76,7 +76,7 @@ func (k *sealer) isCurrent(data []byte) bool {
 	return len(data) >= sealedHead && bytes.Equal(data[1:sealedHead], k.current().id)
 }
 
-// errOtherKey is distinct from errCorrupt because restoring the data without its key is a likely mistake.
+// errOtherKey is distinct from errCorrupt because restoring data without its key is an easy mistake to make.
 var errOtherKey = errors.New("corrupt, or encrypted with another key than identity/seal.key; restore both from the same backup")
 
 // keyOf validates the header of encrypted data and returns its key.

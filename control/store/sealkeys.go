@@ -39,8 +39,9 @@ func (s *Store) SealKeys() *keyring.Ring {
 	return s.machine.state.seal
 }
 
-// SetSealKeys sets the cluster's keys to next. It returns [ErrConflict] if they changed since
-// [Store.SealKeys] returned replaced. The keys take effect only through [Replica.UseSealKeys].
+// SetSealKeys sets the cluster's keys to next. It returns [ErrConflict] unless the stored keys still equal
+// replaced, the result of an earlier call to [Store.SealKeys]. The keys take effect only through
+// [Replica.UseSealKeys].
 func (s *Store) SetSealKeys(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error {
 	m := &storev1.SetSealKeys{Keys: ringToProto(&next)}
 	if replaced != nil {
@@ -127,8 +128,8 @@ func (r *Replica) lastOldEntry() (uint64, error) {
 	return 0, nil
 }
 
-// PadLog appends as many empty entries as raft retains behind a snapshot, so that [Replica.Reseal] can remove
-// the earlier ones on every replica. It must be called on the leader.
+// PadLog appends as many empty entries as raft retains after taking a snapshot, so that [Replica.Reseal] can
+// remove the earlier entries on every replica. It must be called on the leader.
 func (r *Replica) PadLog(ctx context.Context) error {
 	err := r.await(ctx, func(node *raft.Raft) raft.Future {
 		for range snapshotEntries {

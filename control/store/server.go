@@ -13,7 +13,7 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// maxServers limits the number of control nodes. More than a few voters slow down every write.
+// maxServers is the maximum number of control nodes. Having more than a few voters slows down every write.
 const maxServers = 32
 
 // Server is the record of a control node.
@@ -22,16 +22,16 @@ type Server struct {
 	ID string
 	// Name is unique among the servers.
 	Name string
-	// RaftAddress is the host:port of its raft listener.
+	// RaftAddress is the host:port of the raft listener.
 	RaftAddress string
-	// Endpoint is the host:port of its gRPC API.
+	// Endpoint is the host:port of the gRPC API.
 	Endpoint string
-	// GossipAddress is its gossip host:port, if any.
+	// GossipAddress is the gossip host:port, if any.
 	GossipAddress string
-	// Version is its pyserve version.
+	// Version is the server's pyserve version.
 	Version string
 	Joined  time.Time
-	// CommandVersion is the highest command version that it supports.
+	// CommandVersion is the highest command version that the server supports.
 	CommandVersion uint32
 }
 

@@ -49,7 +49,8 @@ func (c *capture) version() uint32 {
 	return oldSnapshotVersion
 }
 
-// maxRecordBytes exceeds the largest record, a past revision that replaced an entire bundle.
+// maxRecordBytes is the record size limit. It allows for the largest possible record, a past revision that
+// replaced an entire bundle.
 const maxRecordBytes = 2 * bundle.MaxBytes
 
 // maxSnapshotBodies limits the total size of the bodies in the active and past revisions.

@@ -35,12 +35,12 @@ func readSnapshot(from io.Reader, archive *archive) (*state, error) {
 type snapshotReader struct {
 	archive   *archive
 	from      *bufio.Reader
-	sum       hash.Hash // over all records read so far
+	sum       hash.Hash // running hash of all records read so far
 	state     *state
-	begun     bool // the header was read
+	begun     bool // whether the header has been read
 	bodies    map[sum][]byte
 	bodyBytes int
-	resources []bundle.Resource // of the active bundle
+	resources []bundle.Resource // active bundle's resources
 	anchor    audit.Anchor
 	entries   []audit.Entry
 }

@@ -77,7 +77,7 @@ func (s *Store) Rollout() (*storev1.Rollout, error) {
 	return m, nil
 }
 
-// PutRollout replaces the latest rollout. It returns [ErrConflict] unless the stored rollout is still
+// PutRollout replaces the latest rollout. It returns [ErrConflict] unless the stored rollout still equals
 // previous (nil if there was none), and may return [ErrTooOld].
 func (s *Store) PutRollout(ctx context.Context, m, previous *storev1.Rollout) error {
 	encode := proto.MarshalOptions{Deterministic: true}

@@ -44,7 +44,7 @@ type state struct {
 	servers   map[string]Server // by ID
 	results   results
 	trail     audit.Trail
-	// Newest first; empty until the first CA rotation.
+	// cas holds the CAs, newest first. It is empty until the first CA rotation.
 	cas         []CA
 	contexts    map[string]Context // by key hash
 	revocations map[string]Revocation
@@ -56,7 +56,8 @@ type state struct {
 	// entryRemovals is keyed by entry kind. The map is copy-on-write.
 	entryRemovals map[string]Removals
 	upload        upload // parts of the next revision; cleared by any commit
-	// used is the highest command or snapshot version seen so far. A replica that does not support it halts.
+	// used is the highest command or snapshot version seen so far. A replica halts if it does not support
+	// this version.
 	used uint32
 }
 

@@ -40,10 +40,11 @@ type storage struct {
 	clock    func() time.Time          // time.Now, except in tests
 	before   func() error              // Options.BeforeWrite
 	opened   time.Time
-	started  [2]atomic.Int64 // per operation: start of the current write in nanoseconds since opened, or 0
+	started  [2]atomic.Int64 // start time of each operation class's current write, in ns since opened; 0 if idle
 	watching sync.WaitGroup
-	// recent holds the sizes of the latest entry writes, and stores counts them, because bolt rewrites a
-	// large entry with each of the next four. Only StoreLogs uses them, and raft calls it from one goroutine.
+	// recent holds the sizes of the latest entry writes, and stores is the number of writes so far. They are
+	// tracked because bolt rewrites a large entry during each of the next four writes. Only StoreLogs uses
+	// them, and raft calls it from one goroutine.
 	recent [5]int
 	stores int
 	// large caches the newest large entry. While it is last in the log, raft rereads it every 20 to 40 ms per
@@ -104,8 +105,8 @@ const (
 // age returns the time since opened. It is monotonic, so that a clock jump does not look like a hung write.
 func (s *storage) age() time.Duration { return s.clock().Sub(s.opened) }
 
-// timed runs a write of size bytes under the hang watchdog. The start time is shifted to give large writes
-// longer.
+// timed runs a write of size bytes under the hang watchdog. The start time is shifted to allow more time for
+// large writes.
 func (s *storage) timed(what, size int, write func() error) error {
 	if s.before != nil {
 		if err := s.before(); err != nil {
@@ -208,7 +209,7 @@ func (s *storage) recordSuccess() {
 // StoreLog implements raft.LogStore.
 func (s *storage) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
 
-// rewritten returns an upper bound on the entry bytes that bolt writes to store entries.
+// rewritten returns an upper bound on the number of entry bytes that bolt writes when storing entries.
 func (s *storage) rewritten(entries []*raft.Log) (size int) {
 	last := &s.recent[s.stores%len(s.recent)]
 	*last = 0
@@ -273,7 +274,7 @@ func (s *storage) pause() bool {
 }
 
 // recoverSingle makes this server the only voter. Uncommitted entries become committed, because no peer is
-// left to say otherwise.
+// left to overrule them.
 func (r *Replica) recoverSingle() error {
 	_, transport := raft.NewInmemTransport(raft.ServerAddress(r.id))
 	err := raft.RecoverCluster(r.raftConfig(false), newMachine(r.machine.seal, r.options.Dir),

@@ -10,24 +10,25 @@ import (
 )
 
 const (
-	// raft checks every snapshotInterval whether snapshotEntries entries have accumulated, takes a snapshot,
-	// and retains that many entries behind it. Entries since the last snapshot are replayed after a crash; a
-	// revision with 100,000 resources takes 90 ms.
+	// Every snapshotInterval, raft takes a snapshot if snapshotEntries entries have accumulated, and retains
+	// that many trailing entries. Entries since the last snapshot are replayed after a crash; a revision with
+	// 100,000 resources takes 90 ms.
 	snapshotEntries  = 64
 	snapshotInterval = 30 * time.Second
 	keptSnapshots    = 2
 
-	// openTimeout bounds Open's wait for leadership, which takes milliseconds unless the disk rejects writes.
+	// openTimeout is the maximum time Open waits for leadership. The election takes milliseconds unless the
+	// disk rejects writes.
 	openTimeout = 10 * time.Second
-	// catchUpTimeout extends openTimeout if there is a leader, because raft backs off to ten seconds for a
-	// follower that was down.
+	// catchUpTimeout extends openTimeout if there is a leader, because raft backs off for up to ten seconds
+	// before retrying a follower that was down.
 	catchUpTimeout = 12 * time.Second
-	// noLeaderInterval is the interval between Open's calls to OnNoLeader; it exceeds an election. Open stops
-	// waiting after maxMissedQuorums consecutive calls without a quorum, because the peers may be down for
-	// days.
+	// noLeaderInterval is the interval between Open's calls to OnNoLeader; it is longer than an election.
+	// Open stops waiting after maxMissedQuorums consecutive calls without a quorum, because the peers may be
+	// down for days.
 	noLeaderInterval = 1500 * time.Millisecond
 	maxMissedQuorums = 2
-	// closeTimeout bounds Close's wait for in-flight writes before it aborts them.
+	// closeTimeout is the maximum time Close waits for in-flight writes before aborting them.
 	closeTimeout = 5 * time.Second
 )
 
@@ -42,8 +43,9 @@ type Options struct {
 	// Required.
 	Name string
 	// Key returns the storage encryption key. During a rotation it returns several concatenated keys of
-	// [SealKeyBytes] each; the first encrypts and all decrypt. Open calls it once, with the directory locked.
-	// used reports whether the directory already contains a store, which needs its existing key. Required.
+	// [SealKeyBytes] each; the first is used for encryption and any can decrypt. Open calls it once, with the
+	// directory locked. used reports whether the directory already contains a store, which needs its existing
+	// key. Required.
 	Key func(used bool) ([]byte, error)
 	// Logger receives warnings, errors and raft's debug messages. If nil, they are discarded.
 	Logger *slog.Logger
@@ -68,7 +70,7 @@ type Options struct {
 	// permanently lost its quorum.
 	ForceSingle bool
 	// OnDiskHang, if non-nil, is called once when a disk write exceeds DiskHangTimeout. A leader with a hung
-	// disk would otherwise keep its leadership without making progress.
+	// disk would otherwise remain the leader without making progress.
 	OnDiskHang func(error)
 	// OnBroken, if non-nil, is called once when a log entry cannot be applied, for example because a newer
 	// version wrote it. The store then keeps its last state and rejects writes, so the process should exit.

@@ -16,16 +16,16 @@ import (
 type Token struct {
 	ID   string
 	Kind string
-	// Hash is the SHA-256 of its secret.
+	// Hash is the SHA-256 hash of the secret.
 	Hash    [32]byte
 	Created time.Time
 	// Expires is the expiry time. Zero means never.
 	Expires time.Time
-	// MaxUses limits Uses, the use count. Zero means no limit.
+	// MaxUses is the use limit, or zero for no limit. Uses is the use count.
 	MaxUses, Uses uint64
 	// Pattern, if set, restricts the token to matching names; see [path.Match].
 	Pattern string
-	// Author is the operator who created it.
+	// Author is the operator who created the token.
 	Author string
 }
 
@@ -39,11 +39,11 @@ var (
 	ErrTokenExhausted = errors.New("the token is used up")
 	// ErrTokenName means that the name does not match the token's pattern.
 	ErrTokenName = errors.New("the token is not for this name")
-	// ErrTokenKind means that the token is for another purpose.
+	// ErrTokenKind means that the token is of the wrong kind.
 	ErrTokenKind = errors.New("the token is of another kind")
 )
 
-// expiredTokenRetention is the time an expired token is kept, so that clients get ErrTokenExpired rather than
+// expiredTokenRetention is how long an expired token is kept, so that clients get ErrTokenExpired rather than
 // ErrTokenNotFound.
 const expiredTokenRetention = 7 * 24 * time.Hour
 
@@ -166,7 +166,7 @@ func (s *state) useToken(c *storev1.UseToken) error {
 // TokenForNodes is the kind of token that enrolls a node.
 const TokenForNodes = "join"
 
-// PutToken stores a token, replacing any with the same ID.
+// PutToken stores a token, replacing any token with the same ID.
 func (s *Store) PutToken(ctx context.Context, t Token) error {
 	c := &storev1.Command{Action: &storev1.Command_PutToken{PutToken: &storev1.PutToken{Token: t.toProto()}}}
 	if err := s.Replica.write(ctx, c); err != nil {
@@ -175,7 +175,7 @@ func (s *Store) PutToken(ctx context.Context, t Token) error {
 	return nil
 }
 
-// RemoveToken removes a token. It returns [ErrTokenNotFound] if there is none.
+// RemoveToken removes a token. It returns [ErrTokenNotFound] if the token does not exist.
 func (s *Store) RemoveToken(ctx context.Context, id string) error {
 	c := &storev1.Command{Action: &storev1.Command_RemoveToken{RemoveToken: &storev1.RemoveToken{Id: id}}}
 	if err := s.Replica.write(ctx, c); err != nil {

@@ -76,7 +76,7 @@ func (s *state) commitUpload(c *storev1.CommitUpload) error {
 	return s.commit(m)
 }
 
-// revision returns the uploaded revision if it is complete and its SHA-256 is want.
+// revision returns the uploaded revision if it is complete and its SHA-256 hash equals want.
 func (u upload) revision(want []byte) (*storev1.CommitRevision, error) {
 	encoded := bytes.Join(u.parts, nil)
 	if h := sha256.Sum256(encoded); !bytes.Equal(want, h[:]) {

@@ -24,7 +24,7 @@ const rolloutVersion = 8
 // field that older control nodes must not ignore.
 type versions struct {
 	highest uint32
-	actions map[protoreflect.Name]uint32 // by Command field name
+	actions map[protoreflect.Name]uint32 // required version, keyed by Command field name
 }
 
 func currentVersions() versions {
@@ -103,8 +103,8 @@ func (r *Replica) checkVersion(version uint32) error {
 		ErrTooOld, strings.Join(old, ", "))}
 }
 
-// ReportedVersion returns a control node's highest command version, given its report. Zero means it reported
-// none.
+// ReportedVersion returns a control node's highest command version, given the value it reported. A value of
+// zero means that it did not report a version.
 func ReportedVersion(reported uint32) uint32 {
 	if reported == 0 {
 		return releasedVersion

@@ -17,7 +17,7 @@ var (
 	ErrServerNotFound = errors.New("there is no such control node")
 )
 
-// membershipTimeout bounds each step of a membership change.
+// membershipTimeout is the timeout for each step of a membership change.
 const membershipTimeout = 10 * time.Second
 
 // Voters returns the voters' IDs, in no particular order.
@@ -140,7 +140,7 @@ func (r *Replica) TransferLeadership(ctx context.Context) error {
 }
 
 // transferTo starts a leadership transfer and waits for it. It retries because raft reports a failed transfer
-// slightly before it accepts another.
+// slightly before it is ready to start a new one.
 func (r *Replica) transferTo(ctx context.Context, begin func(*raft.Raft) raft.Future) error {
 	for {
 		err := r.await(ctx, begin)
@@ -163,7 +163,7 @@ func (r *Replica) enableNetwork(ctx context.Context) error {
 	if err != nil || e.network {
 		return err
 	}
-	l, err := r.listen() // first, because the address may be in use
+	l, err := r.listen() // listen first, because the address may be in use
 	if err != nil {
 		return err
 	}

@@ -12,19 +12,19 @@ import (
 )
 
 const (
-	// writeTimeout bounds a write. Large entries get an extra second per minWriteRate bytes, because a retry
-	// would only queue behind the first attempt.
+	// writeTimeout is the timeout for a write. Large entries get an extra second per minWriteRate bytes,
+	// because a retry would only queue behind the first attempt.
 	writeTimeout = 30 * time.Second
 	minWriteRate = 100_000
-	// leaderTimeout bounds a sole voter's wait for leadership, which it cannot gain while the disk is full.
-	// electionWait is the equivalent for a replicated store.
+	// leaderTimeout is the maximum time a sole voter waits for leadership, which it cannot gain while the
+	// disk is full. electionWait is the equivalent for a replicated store.
 	leaderTimeout    = 2 * time.Second
 	electionWait     = 5 * time.Second
 	leaderRetryDelay = 20 * time.Millisecond
 )
 
 // write appends a command to the log, forwarding it to the leader if necessary. It returns once the command
-// is durable and applied, or rejected. The request ID makes its retries safe.
+// is durable and applied, or rejected. The request ID makes retries idempotent.
 func (r *Replica) write(ctx context.Context, c *storev1.Command) (err error) {
 	markStored := attachAudit(ctx, c, r.now())
 	defer func() {
@@ -70,7 +70,7 @@ func (r *Replica) write(ctx context.Context, c *storev1.Command) (err error) {
 }
 
 // writeLocal is like write, but neither forwards nor retries in a replicated store. A revision must be
-// committed by the control node that had the nodes prepare it.
+// committed by the control node that ran its prepare phase.
 func (r *Replica) writeLocal(ctx context.Context, c *storev1.Command) error {
 	if !r.replicated() {
 		return r.write(ctx, c) // sole voter

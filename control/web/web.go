@@ -20,13 +20,13 @@ import (
 //go:embed page.html
 var pageSource string
 
-// maxRows limits each table. pyservectl lists all rows.
+// maxRows is the maximum number of rows per table. pyservectl lists all rows.
 const maxRows = 500
 
 // page is the template data.
 type page struct {
 	Status       *operatorv1.GetStatusResponse
-	Partial      bool // a follower knows only its own nodes
+	Partial      bool // set on a follower, which sees only its own nodes
 	Routes       []*operatorv1.RouteSummary
 	Backends     []*operatorv1.BackendSummary
 	MoreRoutes   int

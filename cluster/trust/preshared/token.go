@@ -26,7 +26,7 @@ import (
 	"strings"
 )
 
-// Kind specifies what a token admits.
+// Kind is the type of member that a token admits.
 type Kind string
 
 // Token kinds.
@@ -42,26 +42,26 @@ var prefixes = map[Kind]string{Join: "psj1", Control: "psc1"}
 type Token struct {
 	// ID identifies the token in lists and logs. It is not secret.
 	ID string
-	// Secret is the ordinary token's secret. Control nodes store only its SHA-256.
+	// Secret is the secret of the equivalent ordinary token. Control nodes store only its SHA-256 hash.
 	Secret [32]byte
 	// Issued is set if an existing cluster issued the token.
 	Issued bool
 
 	kind   Kind
-	source [32]byte // the SHA-256 of the user's secret
+	source [32]byte // SHA-256 hash of the user's secret
 }
 
 const (
 	minBytes = 32
-	// minDistinct rejects secrets such as 32 zeros. 32 random bytes have about 30 distinct values, and
-	// practically never fewer than 16.
+	// minDistinct is the minimum number of distinct byte values, which rules out secrets such as 32 zeros. 32
+	// random bytes have about 30 distinct values, and practically never fewer than 16.
 	minDistinct = 16
 )
 
 const advice = "create one with: openssl rand -hex 32"
 
-// Clean strips what editors and shells add to a token file: byte order marks, UTF-16 encoding, whitespace and
-// quotes.
+// Clean strips the artifacts that editors and shells add to a token file: byte order marks, UTF-16 encoding,
+// whitespace and quotes.
 func Clean(data []byte) string {
 	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) || bytes.HasPrefix(data, []byte{0xfe, 0xff}) {
 		data = bytes.ReplaceAll(data[2:], []byte{0}, nil) // UTF-16, as written by PowerShell; tokens are ASCII
@@ -132,22 +132,23 @@ func derive(secret []byte, purpose string, size int) []byte {
 // SameSource reports whether two tokens, of any kind, derive from the same secret.
 func (t Token) SameSource(other Token) bool { return t.source == other.source }
 
-// Pinned returns the ordinary token for a cluster, given the SHA-256 of its CA certificate.
+// Pinned returns the ordinary token for a cluster, given the SHA-256 hash of its CA certificate.
 func (t Token) Pinned(authority []byte) string {
 	return strings.Join([]string{
 		prefixes[t.kind], t.ID, base64.RawURLEncoding.EncodeToString(t.Secret[:]), hex.EncodeToString(authority),
 	}, ".")
 }
 
-// Hash returns the SHA-256 of the secret. It keys the proofs, because it is all that control nodes store. The
-// hash alone does not grant admission, which requires the secret.
+// Hash returns the SHA-256 hash of the secret. It is the MAC key for the proofs, because control nodes store
+// only the hash. The hash alone does not grant admission, which requires the secret.
 func (t Token) Hash() [32]byte { return sha256.Sum256(t.Secret[:]) }
 
 // ErrNotProved means that the peer does not know the token.
 var ErrNotProved = errors.New("the token does not belong to this cluster, or was revoked")
 
-// Prove verifies a client's proof and returns the server's, or [ErrNotProved]. hash is the SHA-256 of the
-// token's secret. The client goes first, so that strangers cannot collect material for offline guessing.
+// Prove verifies a client's proof and returns the server's proof, or [ErrNotProved]. hash is the SHA-256 hash
+// of the token's secret. The client goes first, so that unauthenticated clients cannot collect material for
+// offline guessing.
 func Prove(hash [32]byte, connection tls.ConnectionState, proof []byte) ([]byte, error) {
 	want, err := mac(hash, connection, clientSide)
 	if err != nil {

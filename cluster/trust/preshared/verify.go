@@ -20,7 +20,7 @@ import (
 // names, because enrolled nodes would mistake its certificate for another cluster's.
 const ServerName = "token.pyserve.internal"
 
-// RefusedError means that a control node responded but did not accept the token. Retrying it will not help.
+// RefusedError means that a control node responded but rejected the token. Retrying will not help.
 type RefusedError struct{ Reason string }
 
 func (e *RefusedError) Error() string { return e.Reason }

@@ -1,8 +1,8 @@
 // Package skew verifies certificates while tolerating clock skew. Callers check names and roles.
 //
 // A cluster's CA issues certificates only for immediate use. A certificate that is not yet valid therefore
-// indicates a wrong clock, for example before its first synchronization, and is accepted. An expired
-// certificate is accepted for [Tolerance].
+// indicates a wrong clock, such as one that has not been synchronized yet, and is accepted. An expired
+// certificate is accepted for up to [Tolerance] after its expiry.
 package skew
 
 import (

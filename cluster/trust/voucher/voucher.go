@@ -40,7 +40,7 @@ const (
 // invalid.
 type Key [KeySize]byte
 
-// markEd25519 cannot start a compressed point, whose first byte is 2 or 3.
+// markEd25519 is the first byte of an Ed25519 Key. A compressed point always starts with 2 or 3.
 const markEd25519 = 0xed
 
 // KeyOf encodes a public key. It fails unless the key is ECDSA P-256 or Ed25519.

@@ -95,7 +95,7 @@ type Trail struct {
 // evidence.
 func Restore(anchor Anchor, entries []Entry) Trail { return Trail{anchor, entries} }
 
-// Append adds an entry and sets its sequence and hashes.
+// Append adds an entry and sets its sequence number and hashes.
 func (t *Trail) Append(e Entry) {
 	head := t.Head()
 	e.Sequence, e.Previous = head.Sequence+1, head.Hash
@@ -121,7 +121,7 @@ func (t *Trail) Entries() (Anchor, []Entry) { return t.anchor, t.entries }
 
 // BrokenError describes where a chain is broken.
 type BrokenError struct {
-	// Sequence is the first entry that does not match.
+	// Sequence is the sequence number of the first mismatched entry.
 	Sequence uint64
 	Reason   string
 }
@@ -147,8 +147,8 @@ func Verify(anchor Anchor, entries []Entry) error {
 	return nil
 }
 
-// Summary returns the outcome for an entry that summarizes several rejected calls. outcome is the last
-// call's.
+// Summary returns the outcome for an entry that summarizes several rejected calls, given the outcome of the
+// last call.
 func Summary(calls int, outcome string) string {
 	return clip(fmt.Sprintf("%d refused calls, the last one: %s", calls, outcome))
 }

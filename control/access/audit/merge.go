@@ -34,7 +34,7 @@ func (t *Trail) With(entries []Entry) Trail {
 	return merged
 }
 
-// contentSum is sum without the entry's position in the chain.
+// contentSum is like sum, but ignores the entry's position in the chain.
 func (e Entry) contentSum() [sha256.Size]byte {
 	e.Sequence, e.Previous = 0, [sha256.Size]byte{}
 	return e.sum()

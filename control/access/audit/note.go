@@ -18,7 +18,7 @@ type Note struct {
 
 type noteKey struct{}
 
-// Begin returns a context with a note about the caller and the method.
+// Begin returns a context carrying a new Note for the given caller and method.
 func Begin(ctx context.Context, actor, role, address, method string) (context.Context, *Note) {
 	n := &Note{entry: Entry{Actor: clip(actor), Role: clip(role), Address: clip(address), Method: clip(method)}}
 	return context.WithValue(ctx, noteKey{}, n), n

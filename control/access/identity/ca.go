@@ -36,7 +36,7 @@ const (
 )
 
 // RenewGrace is the period after expiry during which a node can still renew its certificate, so that a
-// machine that was powered off rejoins unattended.
+// machine that was powered off can rejoin without intervention.
 const RenewGrace = 30 * 24 * time.Hour
 
 // MaxContextLifetime is the maximum lifetime of an operator's certificate.
@@ -67,7 +67,7 @@ type CA struct {
 	previous *issuer // the outgoing CA during a rotation, or nil
 	gossip   [][]byte
 	seal     [][]byte
-	release  []ed25519.PrivateKey // the first key signs
+	release  []ed25519.PrivateKey // release keys; the first is used for signing
 }
 
 // Open loads the CA from the directory, or creates one. A corrupt or missing file is an error that names the
@@ -156,8 +156,8 @@ func (a *CA) template(subject pkix.Name, lifetime time.Duration, limit time.Time
 // ClusterID returns the cluster ID, twelve hexadecimal digits.
 func (a *CA) ClusterID() string { return a.clusterID }
 
-// SealKeys returns the 32-byte storage encryption keys, which all control nodes share. The first encrypts;
-// others exist only during a rotation.
+// SealKeys returns the 32-byte storage encryption keys, which all control nodes share. The first is used for
+// encryption; others exist only during a rotation.
 func (a *CA) SealKeys() [][]byte {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
@@ -191,7 +191,7 @@ func cloneKeys(keys [][]byte) [][]byte {
 	return out
 }
 
-// GossipKeys returns the AES-256 gossip keys. The first encrypts.
+// GossipKeys returns the AES-256 gossip keys. The first is used for encryption.
 func (a *CA) GossipKeys() [][]byte {
 	a.mu.RLock()
 	defer a.mu.RUnlock()
@@ -217,7 +217,7 @@ func (a *CA) SetGossipKeys(keys [][]byte) error {
 	return nil
 }
 
-// KeyHash returns the SHA-256 of a certificate's public key (SPKI, DER), as in [Peer].
+// KeyHash returns the SHA-256 hash of a certificate's public key (SPKI, DER); see [Peer].
 func KeyHash(certificateDER []byte) ([32]byte, error) {
 	c, err := x509.ParseCertificate(certificateDER)
 	if err != nil {

@@ -53,19 +53,19 @@ func (a *CA) oldest() issuer {
 	return all[len(all)-1]
 }
 
-// Hash returns the SHA-256 of the issuing CA's DER certificate.
+// Hash returns the SHA-256 hash of the issuing CA's DER certificate.
 func (a *CA) Hash() [sha256.Size]byte {
 	return sha256.Sum256(a.newest().certificate.Raw)
 }
 
-// CertificateHash returns the SHA-256 of a DER certificate.
+// CertificateHash returns the SHA-256 hash of a DER certificate.
 func CertificateHash(der []byte) [sha256.Size]byte { return sha256.Sum256(der) }
 
 // Expires returns the issuing CA's expiry time.
 func (a *CA) Expires() time.Time { return a.newest().certificate.NotAfter }
 
-// Created returns the issuing CA's creation time. User certificates issued before it are from earlier CAs;
-// all others are from this CA.
+// Created returns the issuing CA's creation time. User certificates issued before that time are from earlier
+// CAs; all others are from this CA.
 func (a *CA) Created() time.Time { return IssuedAt(a.newest().certificate) }
 
 // Certificates returns the trusted CA certificates in DER, newest first.
@@ -136,8 +136,8 @@ func (a *CA) Issuers() ([]Issuer, error) {
 	return out, nil
 }
 
-// Install persists and installs the CAs, given newest first: one, or two during a rotation. On error, nothing
-// changes.
+// Install persists and activates the CAs. all holds one CA, or two during a rotation, newest first. On error,
+// nothing changes.
 func (a *CA) Install(all []Issuer) error {
 	next := make([]issuer, 0, len(all))
 	for _, raw := range all {
@@ -254,8 +254,8 @@ func crossSign(subject, by issuer) ([]byte, error) {
 	return x509.CreateCertificate(rand.Reader, template, by.certificate, subject.key.Public(), by.key)
 }
 
-// Repin replaces a token's CA hash with the issuing CA's and reports whether the token changed. The secret is
-// unchanged, so both forms are accepted.
+// Repin updates a token to pin the issuing CA and reports whether the token changed. The secret is unchanged,
+// so both forms are accepted.
 func (a *CA) Repin(token string) (string, bool) {
 	if _, _, _, err := parseToken(token); err != nil {
 		return token, false

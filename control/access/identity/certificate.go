@@ -27,7 +27,7 @@ import (
 // nodeServerName is the DNS name in every node's certificate, for connections between nodes.
 const nodeServerName = "node.pyserve.internal"
 
-// maxRequest is the maximum size of a certificate request in bytes. A typical request is about 250.
+// maxRequest is the maximum size of a certificate request in bytes. A typical request is about 250 bytes.
 const maxRequest = 16 << 10
 
 // CheckName validates a node, control node or user name: 1 to 63 characters from a-z A-Z 0-9 . _ -, starting
@@ -50,7 +50,7 @@ func CheckName(name string) error {
 type Peer struct {
 	Role Role   `json:"Role"`
 	Name string `json:"Name"`
-	// KeyHash is the SHA-256 of the public key (SPKI, DER). It is stable across renewals.
+	// KeyHash is the SHA-256 hash of the public key (SPKI, DER). It is stable across renewals.
 	KeyHash [32]byte `json:"KeyHash"`
 	// Key is the public key, or zero if vouchers do not support its type.
 	Key voucher.Key `json:"-"`
@@ -147,7 +147,7 @@ func (a *CA) identityURI(role Role, name string) *url.URL {
 	return &url.URL{Scheme: "pyserve", Host: a.clusterID, Path: "/" + role.String() + "/" + name}
 }
 
-// issue signs a certificate with the issue time at. dnsName may be empty.
+// issue signs a certificate, using at as the issue time. dnsName may be empty.
 func (a *CA) issue(
 	by issuer, at time.Time, public crypto.PublicKey, role Role, name, dnsName string,
 	lifetime time.Duration, usage ...x509.ExtKeyUsage,
@@ -170,8 +170,9 @@ func (a *CA) issue(
 	return der, nil
 }
 
-// IssueNode issues the named node's identity. Only the key of the PKCS #10 request is used; it must be ECDSA
-// P-256 or Ed25519 and must have signed the request. The caller checks that the name is available.
+// IssueNode issues the named node's identity. Only the public key in the PKCS #10 request is used; it must be
+// ECDSA P-256 or Ed25519 and must verify the request's signature. The caller checks that the name is
+// available.
 func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 	public, err := requestedKey(csrDER)
 	if err != nil {
@@ -203,7 +204,7 @@ func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 	return id, nil
 }
 
-// IssueUser issues a user certificate. As in [CA.IssueNode], only the key of the request is used. after is
+// IssueUser issues a user certificate. As in [CA.IssueNode], only the request's public key is used. after is
 // the name's revocation cutoff, or zero; the issue time is moved past it regardless of the clock.
 func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Duration, after time.Time) ([]byte, error) {
 	if !role.IsUser() {
@@ -258,7 +259,7 @@ func (a *CA) ServerTLS(controlName string) (*tls.Config, error) {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		Time:       a.now,
-		ClientCAs:  a.pool(), // a hint to clients; verifyClient decides
+		ClientCAs:  a.pool(), // only a hint to clients; verifyClient does the verification
 		ClientAuth: tls.RequestClientCert,
 		// Replaces crypto/tls verification, which rejects expired certificates.
 		VerifyConnection: a.verifyClient,
@@ -275,7 +276,7 @@ type serverCertificate struct {
 
 	mu      sync.Mutex // guards the fields below
 	current *tls.Certificate
-	by      []issuer // the CAs at the time of issue
+	by      []issuer // CAs at the time current was issued
 }
 
 func (s *serverCertificate) get() (*tls.Certificate, error) {

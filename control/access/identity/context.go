@@ -34,7 +34,7 @@ const contextVersion = 1
 
 const contextHeading = "# Access to a PyServe cluster: anyone with this file has the role of its certificate. Keep it secret.\n"
 
-// Context holds what an operator needs to connect to a cluster: endpoints, trusted CAs and a client
+// Context holds an operator's connection settings for a cluster: endpoints, trusted CAs and a client
 // certificate.
 type Context struct {
 	// Cluster is the cluster ID.
@@ -52,8 +52,8 @@ type Context struct {
 	Warnings []string `yaml:"-"`
 }
 
-// NewContext creates an admin context with a new key and a two-year certificate. See [CA.IssueUser] for
-// after.
+// NewContext creates an admin context with a new key and a two-year certificate. The after argument has the
+// same meaning as in [CA.IssueUser].
 func (a *CA) NewContext(name string, endpoints []string, after time.Time) (*Context, error) {
 	request, err := NewContextRequest()
 	if err != nil {
@@ -103,7 +103,7 @@ func (r *ContextRequest) Context(cluster string, endpoints []string, certificate
 	return c, c.check()
 }
 
-// Encode returns the content of the context file.
+// Encode returns the contents of the context file.
 func (c *Context) Encode() ([]byte, error) {
 	var out bytes.Buffer
 	out.WriteString(contextHeading)
@@ -125,7 +125,7 @@ func (c *Context) Save(path string) error {
 }
 
 // LoadContext reads the context file at path. path may be a pipe, which can be read only once, so callers
-// should keep the result. Errors name the file and a remedy.
+// should keep the result. Errors include the file name and suggest a fix.
 func LoadContext(path string) (*Context, error) {
 	data, warnings, err := readContext(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -153,8 +153,9 @@ func LoadContext(path string) (*Context, error) {
 	return c, nil
 }
 
-// SaveEndpoints replaces the endpoints in the context file at path. It preserves the other content, including
-// comments, and the owner, because root may be using the context of a control node that runs as another user.
+// SaveEndpoints replaces the endpoints in the context file at path. It preserves the rest of the file,
+// including comments. It also preserves the owner, because root may be using the context of a control node
+// that runs as another user.
 func SaveEndpoints(path string, endpoints []string) error {
 	before, err := os.Stat(path)
 	if err != nil {
@@ -352,7 +353,7 @@ func (c *Context) ExpiresAt() (time.Time, error) {
 	return pair.Leaf.NotAfter, nil
 }
 
-// Issued returns when the operator's certificate was issued, to the second, and the hash of its key as in [Peer].
+// Issued returns when the operator's certificate was issued, to the second, and its key hash (see [Peer]).
 func (c *Context) Issued() (at time.Time, keyHash [32]byte, err error) {
 	pair, err := c.keyPair()
 	if err != nil {

@@ -25,7 +25,8 @@ import (
 const (
 	caFile      = "ca.crt"
 	clusterFile = "cluster-id"
-	// versionFile holds the format version of the other files. 0.1.0 did not write it; its absence means 1.
+	// versionFile holds the format version of the other files. 0.1.0 did not write it, so a missing file
+	// means version 1.
 	versionFile = "version"
 
 	directoryVersion = 1
@@ -195,8 +196,8 @@ func (d keyDirectory) checkVersion() error {
 	return datafile.Check(version, directoryVersion)
 }
 
-// read returns a file's content. It tightens the mode if others can read the file, as may happen after
-// restoring a backup.
+// read returns a file's contents. It restricts the permissions if other users can read the file, as may
+// happen after restoring a backup.
 func (d keyDirectory) read(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -317,7 +318,7 @@ func encodePEM(blockType string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: blockType, Bytes: der})
 }
 
-// decodePEMs returns the blocks in data. There must be between 1 and limit.
+// decodePEMs returns the PEM blocks in data, which must contain between 1 and limit blocks.
 func decodePEMs(blockType string, data []byte, limit int) (blocks [][]byte, err error) {
 	rest := bytes.TrimSpace(data)
 	for n := 0; n == 0 || len(rest) > 0; n++ {

@@ -4,5 +4,5 @@ package identity
 
 import "os"
 
-// keepOwner is a no-op outside Unix.
+// keepOwner is a no-op on non-Unix systems.
 func keepOwner(string, os.FileInfo) error { return nil }

@@ -28,8 +28,8 @@ func (a *CA) PublicReleaseKeys() (keys [][]byte) {
 	return keys
 }
 
-// ReleaseSeeds returns the release key seeds in the same order, for [CA.SetReleaseKeys] on another control
-// node.
+// ReleaseSeeds returns the release key seeds in the same order as [CA.PublicReleaseKeys], for
+// [CA.SetReleaseKeys] on another control node.
 func (a *CA) ReleaseSeeds() (seeds [][]byte) {
 	for _, key := range a.releaseKeys() {
 		seeds = append(seeds, key.Seed())

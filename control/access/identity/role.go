@@ -13,7 +13,7 @@ const (
 	// RoleNode and RoleControl are for machines. Their permissions are not available to users.
 	RoleNode Role = iota + 1
 	RoleControl
-	// RoleViewer can read.
+	// RoleViewer has read-only access.
 	RoleViewer
 	// RoleEditor can also change the configuration.
 	RoleEditor

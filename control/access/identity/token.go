@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// TokenKind specifies what a token enrolls. The zero value is invalid.
+// TokenKind is the type of member that a token enrolls. The zero value is invalid.
 type TokenKind uint8
 
 // Token kinds.
@@ -51,7 +51,7 @@ func ParseTokenKind(s string) (TokenKind, error) {
 type TokenRecord struct {
 	ID   string
 	Kind TokenKind
-	// Hash is the SHA-256 of the 32-byte secret.
+	// Hash is the SHA-256 hash of the 32-byte secret.
 	Hash    [32]byte
 	Created time.Time
 }
@@ -68,18 +68,18 @@ const (
 	maxToken    = 256
 )
 
-// MaxTokenID separates IDs from secrets by length: no ID is longer, and every secret is.
+// MaxTokenID is the maximum length of a token ID. Every secret is longer, so length distinguishes the two.
 const MaxTokenID = 31
 
 // NewToken creates a token of the form "PREFIX.ID.SECRET.PIN". PREFIX is psj1 for nodes and psc1 for control
-// nodes. PIN is the hexadecimal SHA-256 of the CA certificate, which lets the bearer authenticate the
+// nodes. PIN is the CA certificate's SHA-256 hash in hexadecimal, which lets the bearer authenticate the
 // cluster.
 func (a *CA) NewToken(kind TokenKind) (string, TokenRecord, error) {
 	return a.newToken(kind, "")
 }
 
-// replacesSuffix marks the ID of a token that can replace nodes. A field in the stored record would be
-// dropped by 0.1.0.
+// replacesSuffix marks the ID of a token that can replace nodes. It is part of the ID because 0.1.0 would
+// drop a new field from the stored record.
 const replacesSuffix = "-replace"
 
 // NewReplaceToken creates a token that lets a node take over another node's name.

@@ -43,8 +43,8 @@ func NewGossipKey() (crypto.Signer, error) {
 	return private, nil
 }
 
-// GossipVoucher issues the voucher for a control node's gossip signing key. It lasts as long as the CA,
-// because anyone who can steal that key also has the key that issues vouchers.
+// GossipVoucher issues the voucher for a control node's gossip signing key. It is valid until the CA expires,
+// because anyone who can steal that key also has the voucher signing key.
 func (a *CA) GossipVoucher(controlName string, public crypto.PublicKey) ([]byte, error) {
 	key, err := voucher.KeyOf(public)
 	if err != nil {

@@ -1,8 +1,9 @@
-// Package keyring implements uninterrupted key rotation: a new key is distributed, then used, and then the
+// Package keyring implements zero-downtime key rotation: a new key is distributed, then used, and then the
 // old key is removed. Each step waits until every connected member has completed the previous step.
 //
-// The package is a pure state machine, without I/O, clock or key generation. Start a rotation with
-// [Ring.Begin], wait until [Ring.Pending] reports no members, and store the ring that [Ring.Next] returns.
+// The package is a pure state machine: it does no I/O, reads no clock and generates no keys. Start a rotation
+// with [Ring.Begin], wait until [Ring.Pending] reports no members, and store the ring that [Ring.Next]
+// returns.
 package keyring
 
 import (
@@ -30,7 +31,8 @@ const (
 	Settled Stage = iota
 	// Install means that the last key is new. Every member must accept it for decryption.
 	Install
-	// Use means that the new key is first. Every member must encrypt with it; the old keys still decrypt.
+	// Use means that the new key is first. Every member must encrypt with it; the old keys are still accepted
+	// for decryption.
 	Use
 )
 
@@ -47,7 +49,7 @@ func (s Stage) String() string {
 
 // Ring is the target state for all members: the ordered keys and their rotation stage. Rings are immutable.
 type Ring struct {
-	// Keys are secrets of KeyBytes each. The first encrypts; all decrypt.
+	// Keys are secrets of KeyBytes each. The first is used for encryption; any can decrypt.
 	Keys  [][]byte
 	Stage Stage
 	// Since is when the stage started. It is zero for the cluster's initial keys.
@@ -76,13 +78,14 @@ func (r Ring) Check() error {
 	return nil
 }
 
-// Digest returns the SHA-256 of the concatenated keys. A member that reports it has installed all keys in this order.
+// Digest returns the SHA-256 hash of the concatenated keys. A member that reports this digest has installed
+// all the keys in the same order.
 func (r Ring) Digest() []byte {
 	sum := sha256.Sum256(slices.Concat(r.Keys...))
 	return sum[:]
 }
 
-// KeyID returns a hexadecimal prefix of a key's SHA-256, which is safe to display.
+// KeyID returns a hexadecimal prefix of a key's SHA-256 hash, which is safe to display.
 func KeyID(key []byte) string {
 	sum := sha256.Sum256(key)
 	return hex.EncodeToString(sum[:6])

@@ -1,8 +1,8 @@
 // Package bootstrap lets control nodes started with the same command form exactly one cluster. A control node
-// without data either joins an existing cluster or is the only one allowed to create it. See ../DESIGN.md for
-// the rules and why they suffice.
+// without data either joins an existing cluster or determines that it alone may create one. See ../DESIGN.md
+// for the rules and why they suffice.
 //
-// The package does no I/O; the caller supplies functions for that.
+// The package does no I/O itself; the caller supplies the I/O functions.
 package bootstrap
 
 import (
@@ -23,13 +23,13 @@ type State int32
 
 // The states, in the order in which they occur.
 const (
-	Unknown State = iota // has not read its disk yet
-	Empty                // belongs to no cluster
-	Joining              // is joining, or its cluster lost its quorum before being used
-	Member               // belongs to a cluster
+	Unknown State = iota // disk not read yet
+	Empty                // not in any cluster
+	Joining              // joining, or in a cluster that lost its quorum before being used
+	Member               // in a cluster
 )
 
-// Peer is one address's response in a polling round.
+// Peer is the response from one address in a polling round.
 type Peer struct {
 	Address string
 	// Name is the control node's name. Instance is random per process, so it changes after a restart or disk
@@ -58,7 +58,7 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Bootstrap is one control node's search for its cluster. State and Waiting are safe for concurrent use.
+// Bootstrap finds or creates the cluster for one control node. State and Waiting are safe for concurrent use.
 type Bootstrap struct {
 	options Options
 	state   atomic.Int32
@@ -152,8 +152,8 @@ const (
 
 type decision struct {
 	action  action
-	reason  string // for wait
-	members []Peer // for joinCluster
+	reason  string // set if action is wait
+	members []Peer // set if action is joinCluster
 }
 
 // next returns the next action. Creating or abandoning a cluster takes two rounds: if every peer has the same

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// handshakeTimeout bounds a TLS handshake.
+	// handshakeTimeout is the TLS handshake timeout.
 	handshakeTimeout = 5 * time.Second
 	// maxHandshakes limits concurrent handshakes. At the limit, the busiest client's oldest handshake is
 	// aborted.
@@ -149,8 +149,8 @@ func (l *Listener) accept() {
 	}
 }
 
-// begin registers a handshake, evicting another at the limit. Real peers are unaffected, because their
-// handshakes take milliseconds.
+// begin registers a handshake, evicting another if the limit is reached. Legitimate peers are unaffected,
+// because their handshakes take milliseconds.
 func (l *Listener) begin(c net.Conn) *handshake {
 	h := &handshake{c, clientOf(c.RemoteAddr())}
 	l.mu.Lock()
