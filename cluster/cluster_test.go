@@ -182,7 +182,7 @@ func TestStopDuringAnnounce(t *testing.T) {
 	})
 }
 
-func TestMemberWithoutOthersStopsAtOnce(t *testing.T) {
+func TestLoneMemberStopsImmediately(t *testing.T) {
 	gossiptest.Run(t, func(t *testing.T) {
 		a := newTestNetwork(t).start(1)
 		begun := time.Now()
@@ -306,7 +306,7 @@ func TestLongPartitionHeals(t *testing.T) {
 	})
 }
 
-func TestMemberWithoutOthersTriesNewSeedsAtOnce(t *testing.T) {
+func TestLoneMemberTriesNewSeedsImmediately(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		a, b := w.start(1), w.start(2)
 		time.Sleep(time.Hour)

@@ -149,7 +149,7 @@ func FuzzDecodePeers(f *testing.F) {
 	})
 }
 
-func TestPeersFileKeepsKeysOfALaterVersion(t *testing.T) {
+func TestPeersFileKeepsUnknownKeys(t *testing.T) {
 	r, err := decodePeers([]byte(`[{"name":"node:a","address":"a:7946","seen":"2026-01-01T00:00:00Z","later":{"b":1}}]`), newYear)
 	if err != nil {
 		t.Fatal(err)
@@ -161,7 +161,7 @@ func TestPeersFileKeepsKeysOfALaterVersion(t *testing.T) {
 	}
 }
 
-func TestPeersFileOfALaterFormatIsNotReplaced(t *testing.T) {
+func TestNewerPeersFileIsNotReplaced(t *testing.T) {
 	gossiptest.Run(t, func(t *testing.T) {
 		w, file := newTestNetwork(t), filepath.Join(t.TempDir(), "peers.json")
 		later := `{"version": 2, "peers": {}}`

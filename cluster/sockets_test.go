@@ -179,8 +179,8 @@ func TestNewValidatesOptions(t *testing.T) {
 	}
 }
 
-// TestOthersDoNotNoticeAReplacement restarts a member at the same address, as a replacement process does.
-func TestOthersDoNotNoticeAReplacement(t *testing.T) {
+// TestPeersDoNotNoticeAReplacement restarts a member at the same address, as a replacement process does.
+func TestPeersDoNotNoticeAReplacement(t *testing.T) {
 	a := startWithSockets(t, socketOptions(t, "a"))
 	options := socketOptions(t, "b")
 	options.Seeds = []string{a.Address()}

@@ -158,7 +158,7 @@ func TestNewerVoucherReplacesOlder(t *testing.T) {
 }
 
 // n3 misses the issuer change, and is isolated until it has a voucher from the new issuer.
-func TestIssuerOfVouchersIsReplaced(t *testing.T) {
+func TestVoucherIssuerRotation(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		a, b, c := w.start(1), w.start(2, seeds(1)), w.start(3, seeds(1))
 		awaitView(t, 10*time.Second, a, "n1 alive, n2 alive, n3 alive")

@@ -130,7 +130,7 @@ server:
     - {path: /d, respond: {body: ok}}
 `
 
-func TestAccessByDefault(t *testing.T) {
+func TestDefaultAccessPolicy(t *testing.T) {
 	r := mustParse(t, accessDocument, accessFiles())
 	if a, d := r.Routes["/a"], r.Routes["/d"]; a.GetAuth().GetBasic() == nil || a.GetIp().GetDenyFile() == "" || !proto.Equal(a.GetAuth(), d.GetAuth()) || !proto.Equal(a.GetIp(), d.GetIp()) {
 		t.Errorf("%v and %v", a, d)

@@ -69,7 +69,7 @@ func TestIncompleteCertificateList(t *testing.T) {
 	}
 }
 
-func TestChainIsPutInOrder(t *testing.T) {
+func TestChainIsReordered(t *testing.T) {
 	root := newAuthority(t)
 	middle := &authority{t: t}
 	named := &x509.Certificate{IsCA: true, BasicConstraintsValid: true, NotAfter: today.AddDate(5, 0, 0), SubjectKeyId: []byte{1}}

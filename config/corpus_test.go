@@ -94,7 +94,7 @@ func readRecord(t *testing.T, version string) map[string]string {
 	return results
 }
 
-func TestConfigsOfReleasesKeepTheirMeaning(t *testing.T) {
+func TestReleasedConfigsKeepTheirMeaning(t *testing.T) {
 	c := readCorpus(t)
 	releases := testenv.Releases(t)
 	records := make(map[string]map[string]string)

@@ -10,7 +10,7 @@ import (
 )
 
 // The configs in each pair are equivalent: one uses defaults, the other sets every option in its route.
-func TestDefaultsMeanWhatRoutesWouldWrite(t *testing.T) {
+func TestDefaultsEqualExplicitOptions(t *testing.T) {
 	for name, c := range map[string]struct{ defaults, routes, written string }{
 		"an option":              {"preserve_host: true", "{path: /a}", "{path: /a, preserve_host: true}"},
 		"a route's own":          {"preserve_host: true", "{path: /a, preserve_host: false}", "{path: /a}"},
@@ -44,14 +44,14 @@ func TestDefaultsMeanWhatRoutesWouldWrite(t *testing.T) {
 	}
 }
 
-func TestDefaultsAreForLocationsToo(t *testing.T) {
+func TestDefaultsApplyToLocations(t *testing.T) {
 	r := mustParse(t, `{server: {defaults: {preserve_host: true}}, extensions: [{type: routing, config: {regex_locations: {/a: {proxy_pass: "http://b:1"}}}}]}`, nil)
 	if len(r.Routes) != 1 || !r.Routes["~ ^/a"].GetPreserveHost() {
 		t.Errorf("%v", r.Routes)
 	}
 }
 
-func TestProblemsOfDefaultsAreReportedOnce(t *testing.T) {
+func TestProblemsInDefaultsAreReportedOnce(t *testing.T) {
 	document := func(defaults string, routes ...string) string {
 		return "server:\n  defaults: {" + defaults + "}\n  reverse_proxy:\n    - " + strings.Join(routes, "\n    - ") + "\n"
 	}

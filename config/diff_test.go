@@ -103,7 +103,7 @@ func TestDiffOfClientTimeouts(t *testing.T) {
 	}
 }
 
-func TestDiffWithNothing(t *testing.T) {
+func TestDiffAgainstEmpty(t *testing.T) {
 	r := mustParse(t, "server: {reverse_proxy: [{path: /b}, {path: /a}]}", nil)
 	want := "created listener default\n  host/port: *:8000\ncreated route /a\n  backends: + localhost:80\ncreated route /b\n  backends: + localhost:80"
 	if got := changesText(diff.Resources(nil, r)); got != want {

@@ -104,7 +104,7 @@ func TestProxyPass(t *testing.T) {
 	}
 }
 
-func TestTimeoutOfALocation(t *testing.T) {
+func TestLocationTimeout(t *testing.T) {
 	_, route, _ := onlyRoute(t, routing(`"~^/a": {proxy_pass: "http://b", timeout: 1.5}`))
 	want := model.DefaultTimeouts
 	want.ResponseHeader, want.Idle = 1500e6, 1500e6
@@ -141,7 +141,7 @@ func TestReturn(t *testing.T) {
 	}
 }
 
-func TestHeadersOfALocation(t *testing.T) {
+func TestLocationHeaders(t *testing.T) {
 	const headers = `headers: ["A: 1", "B:  {id}{other} $remote_addr", "X-Forwarded-For: $remote_addr", "a: 2"], cache_control: no-cache}`
 	set := []*resourcev1.Field{{Name: "a", Value: "2"}, {Name: "B", Value: "{id}{{other} {client_ip}"}}
 	cached := &resourcev1.Field{Name: "Cache-Control", Value: "no-cache"}
@@ -159,7 +159,7 @@ func TestHeadersOfALocation(t *testing.T) {
 	}
 }
 
-func TestProblemsOfLocations(t *testing.T) {
+func TestLocationProblems(t *testing.T) {
 	const back = `{proxy_pass: "http://b"}`
 	for location, want := range map[string]string{
 		`"~^/(?!admin)": ` + back:                                        `"~^/(?!admin)": "^/(?!admin)" has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others`,
@@ -209,7 +209,7 @@ func TestLocationForFilesResponds404(t *testing.T) {
 }
 
 // These look like Python's syntax but are valid in RE2.
-func TestExpressionsOfPythonAndRE2(t *testing.T) {
+func TestPythonAndRE2Regexes(t *testing.T) {
 	for _, expression := range []string{`^/a\++`, `^/(\(\?=|a)`, `^/a(\\1)?`, `^/(?P<x>[a-z]+)/(?:b|c)`, `^/[0-9]{1,3}$`, `(?i)a`, `^/(\{,3\}|a)`, `^/[*+]+$`, `^/[(?=]x`, `^/[]+]+`} {
 		if _, problems := parse([]byte(routing(`'~`+expression+`': {return: 200 ok}`)), nil, today); len(problems) > 0 {
 			t.Errorf("%s: %s", expression, joined(problems))
@@ -278,7 +278,7 @@ func TestShadowedLocationIsReported(t *testing.T) {
 }
 
 // PyServe tries the routes after the locations.
-func TestExpressionsOfRoutesFollowLocations(t *testing.T) {
+func TestRegexRoutesFollowLocations(t *testing.T) {
 	r := mustParse(t, "server: {reverse_proxy: [{path: ^/a, match: regex}, {path: ^/b, match: regex}]}\n"+
 		routing(`"~^/c": {return: 200 c}`+"\n"+`"~^/d": {return: 200 d}`), nil)
 	if got, want := byOrder(r), []string{"~ ^/c", "~ ^/d", "~ ^/a", "~ ^/b"}; !slices.Equal(got, want) {

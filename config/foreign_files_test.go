@@ -28,7 +28,7 @@ func TestFilesOfOtherPrograms(t *testing.T) {
 		"1: this is an extension file, not a config: reference it from a config, such as extensions: [{type: routing, source: ./routing.yaml}]")
 }
 
-func TestInvalidDocumentIsNotTakenForAnotherProgram(t *testing.T) {
+func TestInvalidConfigIsNotMistakenForOtherFormat(t *testing.T) {
 	for _, document := range []string{
 		"server:\n  reverse_proxy\n    - {path: /a}\n", "server:\n  port: 80\nservices: {}\n", "server: {port: 80\n", "defaults: {}\n", "reverse_proxy\n",
 		"extensions:\n  - type: routing\n    config: |\n      location / {\n        return 200;\n      }\n",

@@ -14,7 +14,7 @@ const plainDocument = `server:
       port: 3000
 `
 
-func TestEncodingsAndLineEnds(t *testing.T) {
+func TestEncodingsAndLineEndings(t *testing.T) {
 	for name, document := range map[string]string{
 		"UTF-16 of Windows":         string(inUTF16(plainDocument, binary.LittleEndian)),
 		"UTF-16, the other order":   string(inUTF16(plainDocument, binary.BigEndian)),
@@ -45,7 +45,7 @@ func TestEncodingsAndLineEnds(t *testing.T) {
 	}
 }
 
-func TestEscapesOfJSON(t *testing.T) {
+func TestJSONEscapes(t *testing.T) {
 	r := mustParse(t, `{"server": {"reverse_proxy": [{"path": "/", "respond": {"body": "a\/b \ud83d\ude00 \\/"}}]}}`, nil)
 	if got := r.Routes["/"].Respond.Body; got != `a/b 😀 \/` {
 		t.Errorf("the body is %q", got)
@@ -53,7 +53,7 @@ func TestEscapesOfJSON(t *testing.T) {
 }
 
 // yaml.v3 treats some characters as line breaks that editors do not, which ends a comment early.
-func TestLineSeparatorsOfUnicode(t *testing.T) {
+func TestUnicodeLineSeparators(t *testing.T) {
 	document := "server:\n  port: 80 # plain\u2028  host: a\n  reverse_proxy: [{}]\n"
 	wantProblems(t, document, nil, "2: warning: invisible line separator (U+2028) in this line: delete it")
 }

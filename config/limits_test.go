@@ -69,7 +69,7 @@ func TestNamesLimit(t *testing.T) {
 	wantOneProblem(t, []byte(b.String()), nil, ": the paths and hosts up to here have more than 32 MiB: write fewer aliases")
 }
 
-func TestExpressionsLimit(t *testing.T) {
+func TestRegexLimit(t *testing.T) {
 	var b strings.Builder
 	b.WriteString("server:\n  reverse_proxy:\n")
 	for i := range 200 {
@@ -79,7 +79,7 @@ func TestExpressionsLimit(t *testing.T) {
 	wantOneProblem(t, []byte(b.String()), nil, want)
 }
 
-func TestSizeLimitOfResources(t *testing.T) {
+func TestResourceSizeLimit(t *testing.T) {
 	files := sslFiles(t)
 	for len(files["./ca.pem"]) < maxFileBytes/2 {
 		files["./ca.pem"] = append(files["./ca.pem"], files["./ca.pem"]...)

@@ -49,7 +49,7 @@ ssl: {enabled: true, cert_file: a.pem, key_file: a.key}
 }
 
 // A certificate may be used only by an additional listener.
-func TestOnlyAFurtherListenerHasTLS(t *testing.T) {
+func TestTLSOnAdditionalListenerOnly(t *testing.T) {
 	files := make(map[string][]byte)
 	files["a.pem"], files["a.key"] = newAuthority(t).pair(today.AddDate(1, 0, 0))
 	r := mustParse(t, `server: {listeners: [{name: x, port: 1, ssl: true}], reverse_proxy: [{}]}

@@ -35,7 +35,7 @@ func TestPatternsInNginxSyntax(t *testing.T) {
 	}
 }
 
-func TestVariablesOfNginxInProxyPass(t *testing.T) {
+func TestNginxVariablesInProxyPass(t *testing.T) {
 	for written, want := range map[string]string{
 		"http://b$request_uri":        "",
 		"http://b${request_uri}":      "",
@@ -70,7 +70,7 @@ func TestResponseOnlyHeaders(t *testing.T) {
 }
 
 // Most nginx configs set these headers, which nodes add automatically.
-func TestUsualHeadersOfNginx(t *testing.T) {
+func TestCommonNginxHeaders(t *testing.T) {
 	lines := []string{
 		"Host: $http_host", "X-Real-IP: $remote_addr", "X-Forwarded-For: $proxy_add_x_forwarded_for", "X-Forwarded-Proto: $scheme",
 		"Upgrade: $http_upgrade", "Connection: upgrade", "Connection: $connection_upgrade", "Connection: ",
@@ -93,7 +93,7 @@ func TestReturnHasNoVariables(t *testing.T) {
 	}
 }
 
-func TestBodyOfALocation(t *testing.T) {
+func TestLocationBody(t *testing.T) {
 	_, route, _ := onlyRoute(t, routing(`"/a": {return: "201 no", body: "yes ${x}", content_type: text/html}`))
 	if got := route.GetRespond(); got.GetStatus() != 201 || got.GetBody() != "yes ${x}" || got.GetContentType() != "text/html" {
 		t.Errorf("got %v", got)

@@ -63,7 +63,7 @@ func TestRedirectLoopsBetweenListeners(t *testing.T) {
 	}
 }
 
-func TestHeadersOfTheWrongDirection(t *testing.T) {
+func TestHeadersInWrongDirection(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for written, want := range map[string]string{
 		"request_headers: {set: {Set-Cookie: a=b}}":                      "request_headers.set.Set-Cookie: warning: Set-Cookie is a response header: write it below response_headers",

@@ -155,7 +155,7 @@ func TestConditionProblems(t *testing.T) {
 	}
 }
 
-func TestLimitsOfConditions(t *testing.T) {
+func TestConditionLimits(t *testing.T) {
 	var many strings.Builder
 	for i := range maxFieldMatches + 1 {
 		fmt.Fprintf(&many, "p%d: a, ", i)

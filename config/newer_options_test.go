@@ -49,7 +49,7 @@ func addSchemaKeys(keys map[string]bool, path string, schema any) {
 	}
 }
 
-func TestNewerOptionsOfDocuments(t *testing.T) {
+func TestNewerOptionsInConfigs(t *testing.T) {
 	const route = "path: /a, host: b, "
 	for document, want := range map[string][]string{
 		"server: {reverse_proxy: [{" + route + "methods: [GET], timeouts: {idle: 5s}, sticky: {ttl: 1h}}]}":                  nil,

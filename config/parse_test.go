@@ -46,7 +46,7 @@ func outline(r *model.Resources) string {
 	return strings.Join(lines, "\n")
 }
 
-func TestExamplesOfPyServesDocumentation(t *testing.T) {
+func TestPyServeDocExamples(t *testing.T) {
 	tests := map[string]struct {
 		want     string
 		problems []string
@@ -206,7 +206,7 @@ func TestWrongTypes(t *testing.T) {
 	}
 }
 
-func TestBooleansOfYAML11(t *testing.T) {
+func TestYAML11Booleans(t *testing.T) {
 	for written, want := range map[string]bool{"true": true, "yes": true, "On": true, "TRUE": true, "false": false, "no": false, "OFF": false} {
 		r := mustParse(t, routeEntry("preserve_host: "+written), nil)
 		if got := r.Routes["/"].PreserveHost; got != want {
@@ -216,7 +216,7 @@ func TestBooleansOfYAML11(t *testing.T) {
 }
 
 // Such a config would take down the whole site.
-func TestDocumentWithoutRoutes(t *testing.T) {
+func TestConfigWithoutRoutes(t *testing.T) {
 	const traefik = "http:\n  routers:\n    api: {rule: \"PathPrefix(`/api`)\", service: api}\n"
 	const none = "the config has no route, so every request would get 404: "
 	const empty, files = none + "write a route", none + "write a route to a web server, because nodes do not serve files"

@@ -31,7 +31,7 @@ func protected(r *model.Resources) string {
 	return strings.Join(names, ", ")
 }
 
-func TestPasswordOfALocation(t *testing.T) {
+func TestLocationPassword(t *testing.T) {
 	for routes, backend := range map[string]string{
 		"{path: /a}":             "",
 		"{path: /, host: files}": "files:80",

@@ -104,7 +104,7 @@ func TestPEMProblems(t *testing.T) {
 }
 
 // Earlier versions ignored the truncated certificate.
-func TestTruncatedChainInActiveDocument(t *testing.T) {
+func TestTruncatedChainInActiveConfig(t *testing.T) {
 	files := sslFiles(t)
 	leaf := files["./ssl/cert.pem"]
 	cut := slices.Concat(leaf, files["./ca.pem"][:100])

@@ -18,8 +18,8 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// TestPiecesMeanTheSame parses the repository's configs both whole and with each route as a separate piece.
-func TestPiecesMeanTheSame(t *testing.T) {
+// TestPiecewiseParseMatches parses the repository's configs both whole and with each route as a separate piece.
+func TestPiecewiseParseMatches(t *testing.T) {
 	inPieces := 0
 	for _, document := range repositoryDocuments(t) {
 		if new(syntax.Reader).ParseWithoutRoutes([]byte(document), 1) == nil {
@@ -111,7 +111,7 @@ func inLines(node *yaml.Node) {
 	}
 }
 
-func TestProblemOfAnAliasInAPieceNamesTheLineOfItsAnchor(t *testing.T) {
+func TestAliasProblemInPieceReportsAnchorLine(t *testing.T) {
 	const document = "x-all: &all {host: a, port: eighty}\nserver:\n  reverse_proxy:\n    - {path: /a}\n    - {<<: *all, path: /b}\n"
 	if new(syntax.Reader).ParseWithoutRoutes([]byte(document), 1) == nil {
 		t.Fatal("the document was parsed as a whole")
@@ -122,7 +122,7 @@ func TestProblemOfAnAliasInAPieceNamesTheLineOfItsAnchor(t *testing.T) {
 	}
 }
 
-func TestSyntaxErrorInAPieceComesBeforeAnAliasOfItself(t *testing.T) {
+func TestSyntaxErrorInPiecePrecedesRecursiveAlias(t *testing.T) {
 	const document = "server:\n  reverse_proxy:\n    - &a {<<: *a}\n    - {path: *b}\n"
 	_, want := parseInPieces(0, []byte(document), nil, today)
 	if _, got := parseInPieces(1, []byte(document), nil, today); len(got) != 1 || joined(got) != joined(want) {

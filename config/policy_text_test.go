@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-func TestPoliciesAreToldALineForEachKey(t *testing.T) {
+func TestPoliciesAreDescribedOnePerLine(t *testing.T) {
 	const timeouts = "timeouts: connect 5s, response_header 1m, idle 1m, request no limit, websocket_idle 1h, keep_alive 1m"
 	const once = "retries: once, if the request is safe to repeat and no response has started"
 	for entry, want := range map[string][]string{

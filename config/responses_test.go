@@ -34,7 +34,7 @@ func TestCORSWithoutOriginsIsOff(t *testing.T) {
 	}
 }
 
-func TestProblemsOfCORS(t *testing.T) {
+func TestCORSProblems(t *testing.T) {
 	for option, want := range map[string]string{
 		"{}":                                                               `origins is missing: write the allowed origins`,
 		"{origins: [a.example]}":                                           `"a.example" has no scheme: write https://a.example`,
@@ -121,7 +121,7 @@ func TestRoutesShareTheirErrorPages(t *testing.T) {
 	}
 }
 
-func TestProblemsOfErrorPages(t *testing.T) {
+func TestErrorPageProblems(t *testing.T) {
 	files := map[string][]byte{
 		"a.html": []byte("a"), "a.png": []byte("a"), "empty.html": []byte(" \n"), "latin.html": []byte("\xe4"), "large.html": make([]byte, maxResponseBodyBytes+1),
 	}
@@ -141,7 +141,7 @@ func TestErrorPageInTwoSpellings(t *testing.T) {
 		"1: server.reverse_proxy[0].error_pages.5XX: is listed twice with different case: keep one of them")
 }
 
-func TestDefaultErrorPagesAreForRequestsWithoutARoute(t *testing.T) {
+func TestDefaultErrorPagesApplyToUnmatchedRequests(t *testing.T) {
 	const document = "server: {defaults: {error_pages: {404: a.html, backend: true}}, reverse_proxy: [{path: /a, host: b, error_pages: off}]}"
 	made := mustParse(t, document, map[string][]byte{"a.html": []byte("page")})
 	pages := made.Listener.GetErrorPages()

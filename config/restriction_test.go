@@ -102,7 +102,7 @@ func TestSettingsWithoutAccessRestrictions(t *testing.T) {
 }
 
 // An operator needs the stored certificates to apply the config without the rejected settings.
-func TestStoredFilesOfADocumentWithRestrictions(t *testing.T) {
+func TestStoredFilesOfRestrictedConfig(t *testing.T) {
 	files := storedSample(t)
 	made := mustParse(t, storedDocument, files)
 	stored := StoredFiles([]byte(storedDocument+"extensions: [{type: security, config: {blocked_ips: [192.0.2.1]}}]\n"), made)
@@ -112,7 +112,7 @@ func TestStoredFilesOfADocumentWithRestrictions(t *testing.T) {
 }
 
 // Version 0.1.0 applied such configs without the restriction. Reapplying them enforces it.
-func TestRestrictionsOfDocumentsThatVersion1Applied(t *testing.T) {
+func TestRestrictionsInVersion1Configs(t *testing.T) {
 	for _, document := range []string{
 		extension("security", "{ip_filtering: {whitelist: [10.0.0.0/8]}}"),
 		extension("security", "{rate_limiting: {requests_per_minute: 5}}"),
@@ -135,7 +135,7 @@ func TestRestrictionsOfDocumentsThatVersion1Applied(t *testing.T) {
 }
 
 // One route's policy does not cover the other routes.
-func TestMissingRestrictionsAreThoseOfEachRoute(t *testing.T) {
+func TestMissingRestrictionsArePerRoute(t *testing.T) {
 	const limited = "extensions: [{type: security, config: {rate_limiting: {requests_per_minute: 5}}}]"
 	const filtered = "extensions: [{type: security, config: {ip_filtering: {whitelist: [10.0.0.0/8]}}}]"
 	for _, c := range []struct {

@@ -37,7 +37,7 @@ func TestRewrite(t *testing.T) {
 	}
 }
 
-func TestRewriteRefused(t *testing.T) {
+func TestInvalidRewrite(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].rewrite."
 	for written, want := range map[string]string{
 		`{regex: "^/v1/(.*"}`:                 at + `regex: "^/v1/(.*" is not a regular expression (RE2): missing closing ) in "^/v1/(.*"`,
@@ -59,7 +59,7 @@ func TestRewriteRefused(t *testing.T) {
 		"3: server.reverse_proxy[0].rewrite: warning: strip_path has already removed /v1: write strip_path: false, or a regex without it")
 }
 
-func TestReplacedFields(t *testing.T) {
+func TestReplacedHeaders(t *testing.T) {
 	got := only(t, routeEntry(`request_headers: {replace: {X-B: {regex: a, to: ""}, Destination: {regex: "^https://([^/]+)", to: "http://$1:{client_ip}"}}}`)).RequestHeaders
 	want := &resourcev1.FieldEdits{Replace: []*resourcev1.FieldReplacement{{Name: "Destination", Regex: "^https://([^/]+)", To: "http://{1}:{client_ip}"}, {Name: "X-B", Regex: "a"}}}
 	if !proto.Equal(got, want) {
@@ -113,7 +113,7 @@ func TestSecretsInAQuery(t *testing.T) {
 	}
 }
 
-func TestVariablesOfABodyAreCounted(t *testing.T) {
+func TestBodyVariablesAreCounted(t *testing.T) {
 	for between, separated := range map[string]bool{"": false, "-": true} {
 		body := func(n int) string {
 			return routeEntry("respond: {body: '" + strings.Repeat("{path}"+between, n) + "'}")

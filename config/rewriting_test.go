@@ -72,7 +72,7 @@ func TestInvalidTemplates(t *testing.T) {
 	}
 }
 
-func TestFieldEditsAreSorted(t *testing.T) {
+func TestHeaderEditsAreSorted(t *testing.T) {
 	a := only(t, routeEntry("request_headers: {set: {X-B: '1', x-a: ''}, add: {X-C: ['2', '3'], X-B: 4}, remove: [B, a]}"))
 	want := &resourcev1.FieldEdits{
 		Set:    []*resourcev1.Field{{Name: "x-a"}, {Name: "X-B", Value: "1"}},
@@ -89,7 +89,7 @@ func TestFieldEditsAreSorted(t *testing.T) {
 	}
 }
 
-func TestFieldEditsRefused(t *testing.T) {
+func TestInvalidHeaderEdits(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for entry, want := range map[string]string{
 		"request_headers: {sett: {}}":                  at + "request_headers.sett: unknown key: did you mean set?",
@@ -274,7 +274,7 @@ func headerValue(t *testing.T, document string) string {
 	return only(t, document).GetRequestHeaders().GetSet()[0].GetValue()
 }
 
-func TestVariablesOfNginx(t *testing.T) {
+func TestNginxVariables(t *testing.T) {
 	for text, want := range map[string]string{
 		"$remote_addr": "{client_ip}", "${remote_addr}": "{client_ip}", "$host": "{host}", "for=$remote_addr;host=$host": "for={client_ip};host={host}",
 		"$uri": "{path}", "$document_uri": "{path}", "$args": "{query}", "$query_string": "{query}", "$request_uri": "{path}?{query}",
@@ -293,7 +293,7 @@ func TestVariablesOfNginx(t *testing.T) {
 	}
 }
 
-func TestRedundantFieldsOfNginx(t *testing.T) {
+func TestRedundantNginxHeaders(t *testing.T) {
 	for _, line := range []string{
 		"X-Forwarded-For: $proxy_add_x_forwarded_for", "X-Forwarded-For: $remote_addr", "X-Real-IP: $remote_addr", "X-Real-IP: '${remote_addr}'",
 		"X-Forwarded-Proto: $scheme", "X-Forwarded-Host: $http_host", "X-Request-ID: $request_id",
@@ -304,7 +304,7 @@ func TestRedundantFieldsOfNginx(t *testing.T) {
 	}
 }
 
-func TestUnsupportedVariablesOfNginx(t *testing.T) {
+func TestUnsupportedNginxVariables(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].request_headers.set.X-A: "
 	for text, why := range map[string]string{
 		"$http_host":     "write {host} and the port, or preserve_host: true to forward the Host header",
@@ -341,7 +341,7 @@ func TestNumberedGroups(t *testing.T) {
 	}
 }
 
-func TestRedirectsWithVariablesOfNginx(t *testing.T) {
+func TestRedirectsWithNginxVariables(t *testing.T) {
 	for to, want := range map[string]string{
 		"https://$host$request_uri":        "https://{host}{path}",
 		"$scheme://$host:8443$uri":         "http://{host}:8443{path}",

@@ -134,7 +134,7 @@ func TestStoredFilesHaveTheSecrets(t *testing.T) {
 }
 
 // Otherwise anyone allowed to apply a config could read the site's private key.
-func TestStoredKeyIsNoText(t *testing.T) {
+func TestStoredKeyIsNotText(t *testing.T) {
 	const document = "server:\n  reverse_proxy: [{path: /, respond: {body: {file: ./ssl/key.pem}}}]\n"
 	files := sslFiles(t)
 	_, problems := Parse([]byte(document), func(name string) ([]byte, error) {

@@ -26,7 +26,7 @@ func secured(routes, config string) string {
 	return "server: {reverse_proxy: [" + routes + "]}\nextensions: [{type: security, config: " + config + "}]\n"
 }
 
-func TestRateLimitingOfPyServe(t *testing.T) {
+func TestPyServeRateLimiting(t *testing.T) {
 	const rules = "{rate_limiting: {requests_per_minute: 60, burst: 10, rules: {/api/: {requests_per_minute: 30, burst: 5}, /api/login: {requests_per_minute: 6}}}}"
 	for _, c := range []struct {
 		routes, config string
@@ -75,7 +75,7 @@ func TestPartOfARouteForwardsTheSamePath(t *testing.T) {
 	}
 }
 
-func TestSecurityHeadersOfPyServe(t *testing.T) {
+func TestPyServeSecurityHeaders(t *testing.T) {
 	r := mustParse(t, secured("{path: /a}, {path: /b, response_headers: {set: {x-frame-options: SAMEORIGIN}, remove: [Server]}}, {path: /c, response_headers: {remove: [X-Frame-Options]}}, {path: /d, response_headers: {replace: {x-frame-options: {regex: a, to: b}}}}",
 		"{security_headers: {enabled: true, headers: {X-Frame-Options: DENY, X-Content-Type-Options: nosniff}}}"), nil)
 	for route, want := range map[string]string{"/a": "X-Content-Type-Options: nosniff, X-Frame-Options: DENY", "/b": "X-Content-Type-Options: nosniff, x-frame-options: SAMEORIGIN", "/c": "X-Content-Type-Options: nosniff", "/d": "X-Content-Type-Options: nosniff"} {
@@ -95,7 +95,7 @@ func TestSecurityHeadersOfPyServe(t *testing.T) {
 		"2: extensions[0].config.security_headers.headers.Date: warning: Date is required in every response: delete it")
 }
 
-func TestAddressFilterOfPyServe(t *testing.T) {
+func TestPyServeAddressFilter(t *testing.T) {
 	r := mustParse(t, secured("{path: /a}, {path: /b, ip: off}", "{ip_filtering: {enabled: true, whitelist: [127.0.0.1, 192.168.1.0/24], blacklist: []}}"), nil)
 	if ip := r.Routes["/a"].Ip; !slices.Equal(ip.GetAllow(), []string{"127.0.0.1/32", "192.168.1.0/24"}) || ip.GetDeny() != nil || r.Routes["/b"].Ip != nil {
 		t.Errorf("%v, %v", ip, r.Routes["/b"].Ip)
@@ -107,7 +107,7 @@ func TestAddressFilterOfPyServe(t *testing.T) {
 	}
 }
 
-func TestCORSOfPyServe(t *testing.T) {
+func TestPyServeCORS(t *testing.T) {
 	r := mustParse(t, secured("{path: /a}, {path: /b, cors: off}", "{cors: {enabled: true, origins: [https://a.example], methods: [GET], headers: [Authorization], credentials: true, max_age: 3600}}"), nil)
 	if c := r.Routes["/a"].Cors; !slices.Equal(c.GetOrigins(), []string{"https://a.example"}) || !c.Credentials || c.MaxAge.AsDuration() != time.Hour || r.Routes["/b"].Cors != nil {
 		t.Errorf("%v, %v", c, r.Routes["/b"].Cors)

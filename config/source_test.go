@@ -26,7 +26,7 @@ func TestExtensionInASourceFile(t *testing.T) {
 	}
 }
 
-func TestProblemsOfASourceFile(t *testing.T) {
+func TestSourceFileProblems(t *testing.T) {
 	const at = "4: extensions[0].source: "
 	const location = "type: routing\nconfig:\n  regex_locations:\n    "
 	for text, want := range map[string]string{

@@ -33,7 +33,7 @@ func storedSample(t *testing.T) map[string][]byte {
 }
 
 // An operator can apply the config returned by the control node without having its private keys.
-func TestStoredFilesMakeTheSameResources(t *testing.T) {
+func TestStoredFilesYieldSameResources(t *testing.T) {
 	files := storedSample(t)
 	made := mustParse(t, storedDocument, files)
 	stored := StoredFiles([]byte(storedDocument), made)
@@ -51,7 +51,7 @@ func TestStoredFilesMakeTheSameResources(t *testing.T) {
 	}
 }
 
-func TestInvalidDocumentHasNoStoredFiles(t *testing.T) {
+func TestInvalidConfigHasNoStoredFiles(t *testing.T) {
 	for _, document := range []string{"", "server: [", "server: {prot: 1}", "server: {}", "ssl: {enabled: false, cert_file: a, key_file: b}\nserver: {}"} {
 		if stored := StoredFiles([]byte(document), &model.Resources{}); len(stored) > 0 {
 			t.Errorf("%q: %v", document, stored)
@@ -88,7 +88,7 @@ func TestStoredFileIsUsedWithAWarning(t *testing.T) {
 }
 
 // The rest of a config is validated even if its files are unavailable.
-func TestDocumentWithoutFileContentIsChecked(t *testing.T) {
+func TestConfigWithoutFileContentIsChecked(t *testing.T) {
 	elsewhere := func(string) ([]byte, error) { return nil, ErrStored }
 	if r, problems := parse([]byte(storedDocument), elsewhere, today); r == nil || problems.HasErrors() {
 		t.Errorf("problems:\n%s", joined(problems))

@@ -38,7 +38,7 @@ func TestTimeouts(t *testing.T) {
 	}
 }
 
-func TestDefaultTimeoutsAreThoseOfTheContract(t *testing.T) {
+func TestDefaultTimeoutsMatchTheContract(t *testing.T) {
 	want := model.Timeouts{Connect: 5 * time.Second, ResponseHeader: 60 * time.Second, Idle: 60 * time.Second, Request: 0, WebSocketIdle: time.Hour, KeepAlive: time.Minute}
 	for what, route := range map[string]*resourcev1.Route{"nil": nil, "no timeouts": {}, "empty timeouts": {Timeouts: &resourcev1.Timeouts{}}} {
 		if got := model.TimeoutsOf(route); got != want {
@@ -48,7 +48,7 @@ func TestDefaultTimeoutsAreThoseOfTheContract(t *testing.T) {
 }
 
 // The digest covers the encoded resources, so semantic equivalence is not enough.
-func TestTimeoutsWrittenAsTheirDefaultsAreThoseLeftOut(t *testing.T) {
+func TestExplicitDefaultTimeoutsEqualOmitted(t *testing.T) {
 	left := mustParse(t, routeEntry("{}"), nil).Routes["/"]
 	for _, written := range []string{
 		"", "{}", "{connect: 5s}", "{request: 0}",
@@ -86,7 +86,7 @@ func TestTimeoutProblems(t *testing.T) {
 		`6: server.reverse_proxy[0].timeouts.idle: "-1s" is out of range: write a duration from 0s to 8784h`)
 }
 
-func TestTimeoutsOfOneEntryAreThoseOfTheRoute(t *testing.T) {
+func TestEntryTimeoutsApplyToTheRoute(t *testing.T) {
 	const entries = "server:\n  reverse_proxy:\n    - {path: /a, host: a}\n    - {path: /a, host: b, timeouts: {idle: 2m}}\n" +
 		"    - {path: /a, host: c, timeouts: {idle: 120s, connect: 5s}}\n    - {path: /b}\n"
 	r := mustParse(t, entries, nil)

@@ -57,7 +57,7 @@ func TestTracingProblems(t *testing.T) {
 }
 
 // A collector's key is neither shown in a diff nor needed to reapply the active config.
-func TestKeyOfTheCollectorIsSecret(t *testing.T) {
+func TestCollectorKeyIsSecret(t *testing.T) {
 	document := tracingDocument(`{endpoint: "https://c", ca_file: ca.pem, headers: {Authorization: {file: key}}}`)
 	files := map[string][]byte{"key": []byte("s3cret {1}"), "ca.pem": storedSample(t)["ca.pem"]}
 	made := mustParse(t, document, files)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestEmptyDocuments(t *testing.T) {
+func TestEmptyConfigs(t *testing.T) {
 	for name, test := range map[string]struct{ document, want string }{
 		"empty":          {"", "1: the config is empty: write a server section"},
 		"blank":          {"\n\n  \n", "1: the config is empty: write a server section"},

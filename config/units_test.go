@@ -32,7 +32,7 @@ func TestDurations(t *testing.T) {
 	}
 }
 
-func TestNumbersOfBytes(t *testing.T) {
+func TestByteSizes(t *testing.T) {
 	for written, want := range map[string]uint64{
 		"500": 500, "'500'": 500, "10 MiB": 10 << 20, "10MiB": 10 << 20, "64Ki": 64 << 10, "1 GiB": 1 << 30, "7 bytes": 7, "7B": 7,
 	} {

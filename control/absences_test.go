@@ -24,7 +24,7 @@ func listed(c *Control) (shown, all string) {
 	return names(c.Status.Nodes().GetNodes()), names(c.Status.AllNodes().GetNodes())
 }
 
-func TestNodeThatIsGoneForLongNoLongerCounts(t *testing.T) {
+func TestLongAbsentNodeIsNotCounted(t *testing.T) {
 	clock := newClock()
 	o := optionsFor(t.TempDir())
 	o.Now, o.ForgetAfter = clock.Now, time.Hour
@@ -124,7 +124,7 @@ func TestEphemeralNodeIsForgottenWhenItIsGone(t *testing.T) {
 }
 
 // A killed container restarts immediately with an empty disk.
-func TestNameOfAnEphemeralNodeIsFreeWhenItIsGone(t *testing.T) {
+func TestDepartedEphemeralNodeFreesItsName(t *testing.T) {
 	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1", Ephemeral: true}

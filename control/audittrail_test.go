@@ -32,7 +32,7 @@ func TestAuditTrailHasFirstStart(t *testing.T) {
 	}
 }
 
-func TestAuditTrailHasEnrolmentsButNotCallersWithoutToken(t *testing.T) {
+func TestAuditTrailHasEnrollmentsButNotCallersWithoutToken(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	token, stored := createToken(t, c, access.TokenRequest{Pattern: "edge-*"})
 	try := func(token, name string) {

@@ -23,7 +23,7 @@ func reportAuthority(n *fleettest.Node, hash []byte) {
 	n.Send(fleettest.Status(&fleetv1.Status{Authority: hash}))
 }
 
-func TestRotationFinishesWhenNoCertificateNeedsTheOldAuthority(t *testing.T) {
+func TestRotationFinishesWhenNoCertificateNeedsTheOldCA(t *testing.T) {
 	dir := t.TempDir()
 	o := optionsFor(dir)
 	var ahead atomic.Int64 // clock offset
@@ -165,7 +165,7 @@ func TestRotationByAnotherControlIsApplied(t *testing.T) {
 	testenv.Eventually(t, "followed", func() bool { return c.ca.Hash() == want })
 }
 
-func TestNodesReceiveTheIssuingAuthority(t *testing.T) {
+func TestNodesReceiveTheIssuingCA(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	conn := fleettest.Open(serving(c, enrol(t, c, "n1")))
 	t.Cleanup(conn.Break)

@@ -46,7 +46,7 @@ func TestCertificatesOfNodesWithDifferentRevisions(t *testing.T) {
 	}
 }
 
-func TestEndingCertificatesAreReported(t *testing.T) {
+func TestExpiringCertificatesAreReported(t *testing.T) {
 	var later atomic.Int64
 	o := optionsFor(t.TempDir())
 	o.Now = func() time.Time { return time.Now().Add(time.Duration(later.Load())) }

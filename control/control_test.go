@@ -263,7 +263,7 @@ func TestWelcomeHasGossipSeeds(t *testing.T) {
 }
 
 // The operator may make the directory world-readable, but the files in it must stay private.
-func TestFilesInTheDataDirAreReadableByTheirOwnerOnly(t *testing.T) {
+func TestDataDirFilesAreOwnerOnly(t *testing.T) {
 	dir := t.TempDir()
 	c := start(t, optionsFor(dir))
 	mustApply(t, c, document(1))

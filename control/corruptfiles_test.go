@@ -30,7 +30,7 @@ func restartedAfter(t *testing.T, change func(dir string)) (c *Control, dir, war
 	return start(t, o), dir, log.String()
 }
 
-func TestDamagedFilesAreReplacedAndSetAside(t *testing.T) {
+func TestCorruptFilesAreReplacedAndSetAside(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		file   string
@@ -100,7 +100,7 @@ func otherSecret(token []byte) []byte {
 	return []byte(strings.Join(fields, "."))
 }
 
-func TestMissingFilesAndRevokedTokensAreNotDamage(t *testing.T) {
+func TestMissingFilesAndRevokedTokensAreNotCorrupt(t *testing.T) {
 	_, dir, warnings := restartedAfter(t, func(dir string) {
 		for _, file := range []string{AdminFile, ControlTokenFile} {
 			if err := os.Remove(filepath.Join(dir, file)); err != nil {

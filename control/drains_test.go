@@ -105,7 +105,7 @@ func TestDrainWaitsUntilTheNodeHasNoClients(t *testing.T) {
 	errorIs(t, err, store.ErrInvalid)
 }
 
-func TestDrainReportsTheLoadLeftAtTheDeadline(t *testing.T) {
+func TestDrainReportsRemainingLoadAtDeadline(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	drainable := joinDrainable(t, c, "n1", "n2")
 	mustApply(t, c, document(1))

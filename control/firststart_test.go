@@ -54,7 +54,7 @@ func during(t *testing.T, o Options, use func(*Control)) {
 	}
 }
 
-func TestChosenTokenIsRegisteredAtTheFirstStart(t *testing.T) {
+func TestPresharedTokenIsRegisteredAtTheFirstStart(t *testing.T) {
 	o, token := choose(t, optionsFor(t.TempDir()))
 	during(t, o, func(c *Control) {
 		if err := enrolWith(t, c, pinned(c, token), "n1"); err != nil {
@@ -69,7 +69,7 @@ func TestChosenTokenIsRegisteredAtTheFirstStart(t *testing.T) {
 	})
 }
 
-func TestChosenTokenThatChangedLaterIsIgnoredAndReported(t *testing.T) {
+func TestPresharedTokenThatChangedLaterIsIgnoredAndReported(t *testing.T) {
 	o, token := choose(t, optionsFor(t.TempDir()))
 	during(t, o, func(*Control) {})
 	var log strings.Builder
@@ -88,7 +88,7 @@ func TestChosenTokenThatChangedLaterIsIgnoredAndReported(t *testing.T) {
 	}
 }
 
-func TestRevokedChosenTokenIsNotRegisteredAgain(t *testing.T) {
+func TestRevokedPresharedTokenIsNotRegisteredAgain(t *testing.T) {
 	o, token := choose(t, optionsFor(t.TempDir()))
 	during(t, o, func(c *Control) {
 		if _, _, err := c.Tokens.Revoke(t.Context(), token.ID); err != nil {
@@ -108,7 +108,7 @@ func TestRevokedChosenTokenIsNotRegisteredAgain(t *testing.T) {
 	})
 }
 
-func TestWrongChosenTokenIsReportedBeforeAnythingExists(t *testing.T) {
+func TestWrongPresharedTokenIsReportedBeforeAnythingExists(t *testing.T) {
 	o := optionsFor(t.TempDir())
 	wrong := errors.New("the token is too short")
 	o.PresharedToken = func(identity.TokenKind) (*preshared.Token, error) { return nil, wrong }
@@ -125,7 +125,7 @@ func TestWrongChosenTokenIsReportedBeforeAnythingExists(t *testing.T) {
 }
 
 // An operator who lost the store copies identity/ and the token files into an empty data directory.
-func TestTokenFilesThatComeWithTheIdentityStayValid(t *testing.T) {
+func TestTokenFilesCopiedWithIdentityStayValid(t *testing.T) {
 	before, after := optionsFor(t.TempDir()), optionsFor(t.TempDir())
 	token := ""
 	during(t, before, func(c *Control) { token = joinToken(t, c) })

@@ -45,7 +45,7 @@ func TestNodesReceiveCertificatesAndChallengesOnly(t *testing.T) {
 	}
 }
 
-func TestNodesThatMayReconnectAreWaitedFor(t *testing.T) {
+func TestWaitsForNodesThatMayReconnect(t *testing.T) {
 	var later atomic.Int64
 	o := optionsFor(t.TempDir())
 	o.Now = func() time.Time { return time.Now().Add(time.Duration(later.Load())) }

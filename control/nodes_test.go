@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-func TestEnrolWithAnInvalidToken(t *testing.T) {
+func TestEnrollWithAnInvalidToken(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	other := start(t, optionsFor(t.TempDir()))
 	request := requestFor(t, newKey(t))
@@ -42,7 +42,7 @@ func TestEnrolWithAnInvalidToken(t *testing.T) {
 	}
 }
 
-func TestEnrolWithAnInvalidRequest(t *testing.T) {
+func TestEnrollWithAnInvalidRequest(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	request := requestFor(t, newKey(t))
 	for name, tt := range map[string]struct {
@@ -66,7 +66,7 @@ func TestEnrolWithAnInvalidRequest(t *testing.T) {
 	}
 }
 
-func TestEnrolWithTheNameOfAConnectedNode(t *testing.T) {
+func TestEnrollWithTheNameOfAConnectedNode(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
@@ -79,7 +79,7 @@ func TestEnrolWithTheNameOfAConnectedNode(t *testing.T) {
 	enrol(t, c, "n1")
 }
 
-func TestEnrolWithANameThatDiffersInCaseOnly(t *testing.T) {
+func TestEnrollWithANameThatDiffersInCaseOnly(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	enrol(t, c, "Edge-1")
 	token, stored := createToken(t, c, access.TokenRequest{Uses: 1})
@@ -127,7 +127,7 @@ func clockWithHook(do func()) (now func() time.Time, arm func()) {
 	}, func() { armed.Store(true) }
 }
 
-func TestEnrolAfterAStartWaitsForTheNodeWithTheName(t *testing.T) {
+func TestEnrollAfterAStartWaitsForTheNodeWithTheName(t *testing.T) {
 	dir := t.TempDir()
 	c, _ := New(optionsFor(dir))
 	if err := c.Start(t.Context()); err != nil {

@@ -15,7 +15,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func TestWhatIsOutOfServiceReachesTheNodes(t *testing.T) {
+func TestOutOfServiceStateReachesNodes(t *testing.T) {
 	var later atomic.Int64
 	o := optionsFor(t.TempDir())
 	o.Now = func() time.Time { return time.Now().Add(time.Duration(later.Load())) }

@@ -30,7 +30,7 @@ func replayed(t *testing.T, c *Control, d Document) (found *operatorv1.ReplayRes
 	return found
 }
 
-func TestPlanAddsUpWhatNodesReport(t *testing.T) {
+func TestPlanSumsNodeReports(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	responding := func(count uint64) func(*fleetv1.NodeCommand) *fleetv1.NodeResult {
 		return func(m *fleetv1.NodeCommand) *fleetv1.NodeResult {

@@ -23,7 +23,7 @@ func rollback(t *testing.T, c *Control, number uint64, o *operatorv1.ApplyOption
 	return result, s
 }
 
-func TestRollbackMakesANewRevisionWithOldContent(t *testing.T) {
+func TestRollbackCreatesRevisionWithOldContent(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n1 := &fleettest.Node{Name: "n1"}
 	join(t, c, n1)
@@ -63,7 +63,7 @@ func documentOf(t *testing.T, c *Control, revision uint64) []byte {
 }
 
 // The history shows every rollback, even one to the active revision's content.
-func TestRollbackToTheSameContentMakesARevision(t *testing.T) {
+func TestRollbackToSameContentCreatesRevision(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n1 := &fleettest.Node{Name: "n1"}
 	join(t, c, n1)
@@ -180,7 +180,7 @@ func TestDiffWithAnEarlierRevision(t *testing.T) {
 }
 
 // Such a message used to break `history -o yaml` for everyone.
-func TestMessageOfARevisionHasNoControlCharacters(t *testing.T) {
+func TestRevisionMessageHasNoControlCharacters(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	apply(t, c, document(1), &operatorv1.ApplyOptions{Message: "shop\n\u009b31m v2\u202e"})
 	if got := c.Revisions.List(0)[0].GetMessage(); got != "shop\n"+`\x9b31m v2\u202e` {

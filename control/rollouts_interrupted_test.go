@@ -14,7 +14,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func TestTimeoutOfThePreparePhaseNamesTheNodeAndChangesNothing(t *testing.T) {
+func TestPrepareTimeoutNamesTheNodeAndChangesNothing(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	good, slow := &fleettest.Node{Name: "good"}, &fleettest.Node{Name: "slow", IgnoreOffers: true}
 	join(t, c, good, slow)
@@ -27,7 +27,7 @@ func TestTimeoutOfThePreparePhaseNamesTheNodeAndChangesNothing(t *testing.T) {
 	awaitNothingPrepared(t, good, slow)
 }
 
-func TestTimeoutOfTheCommitPhaseNamesTheNodeAndKeepsTheRevision(t *testing.T) {
+func TestCommitTimeoutNamesTheNodeAndKeepsTheRevision(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	good, slow := &fleettest.Node{Name: "good"}, &fleettest.Node{Name: "slow", IgnoreCommits: true}
 	join(t, c, good, slow)
@@ -130,7 +130,7 @@ func TestApplyDuringStopChangesNothing(t *testing.T) {
 	}
 }
 
-func TestConcurrentAppliesRunOneAfterAnother(t *testing.T) {
+func TestConcurrentAppliesAreSerialized(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	nodes := []*fleettest.Node{{Name: "n1"}, {Name: "n2"}}
 	join(t, c, nodes...)

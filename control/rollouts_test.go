@@ -67,7 +67,7 @@ func TestApplyReachesEveryNode(t *testing.T) {
 	}
 }
 
-func TestApplyOfAnInvalidDocument(t *testing.T) {
+func TestApplyInvalidConfig(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
@@ -91,7 +91,7 @@ func TestApplyOfAnInvalidDocument(t *testing.T) {
 	}
 }
 
-func TestApplyOfTheActiveDocumentMakesNoRevision(t *testing.T) {
+func TestReapplyCreatesNoRevision(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
@@ -113,7 +113,7 @@ func TestApplyOfTheActiveDocumentMakesNoRevision(t *testing.T) {
 }
 
 // "Unchanged" must not hide a node that does not serve the revision.
-func TestApplyOfTheActiveDocumentReportsNodesThatDoNotServeIt(t *testing.T) {
+func TestReapplyReportsOutdatedNodes(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	mustApply(t, c, document(1))
 	n := &fleettest.Node{Name: "n1", Refuse: refusing("in use")}
@@ -212,7 +212,7 @@ func TestApplyWithoutANode(t *testing.T) {
 	testenv.Eventually(t, "converged", func() bool { return c.Status.Nodes().GetConverged() })
 }
 
-func TestDiffComparesByMeaningAndChangesNothing(t *testing.T) {
+func TestDiffIsSemanticAndChangesNothing(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	m, err := c.Revisions.Diff(document(1), 0)
 	if err != nil || m.GetRevision() != 0 || len(m.GetChanges()) != 2 {
@@ -310,7 +310,7 @@ func TestRevisionOfANewerControlCanBeReplaced(t *testing.T) {
 	checkRevision(t, c, 5, n)
 }
 
-func TestSameRequestMakesOneRevision(t *testing.T) {
+func TestSameRequestCreatesOneRevision(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)

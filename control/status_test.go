@@ -84,7 +84,7 @@ func TestWatchSignalsAnApply(t *testing.T) {
 	}
 }
 
-func TestRoutesAndBackendsAreThoseOfTheActiveBundle(t *testing.T) {
+func TestRoutesAndBackendsMatchActiveBundle(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	if routes, err := c.Revisions.Routes(); err != nil || len(routes) != 0 {
 		t.Errorf("before the first apply: %v, %v", routes, err)

@@ -12,7 +12,7 @@ import (
 
 const secured = "# kept\nserver:\n  reverse_proxy:\n    - {path: /, port: 443, ssl: true, tls: {ca_file: ca.pem}}\nssl:\n  enabled: true\n  cert_file: ./cert.pem\n  key_file: ./key.pem\n"
 
-func TestReturnedDocumentAppliesWithoutItsFiles(t *testing.T) {
+func TestReturnedConfigAppliesWithoutItsFiles(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	pair := certtest.New(t).Issue(t, "a.example.com")
 	d := deploy.Document{Data: []byte(secured), Files: map[string][]byte{"./cert.pem": pair.ChainPEM, "./key.pem": pair.KeyPEM, "ca.pem": pair.ChainPEM}}

@@ -72,7 +72,7 @@ func TestTokenIsValidForItsNumberOfUses(t *testing.T) {
 	}
 }
 
-func TestTokenForOneUseAdmitsOneOfManyConcurrentNodes(t *testing.T) {
+func TestSingleUseTokenAdmitsOneConcurrentNode(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	token, _ := createToken(t, c, access.TokenRequest{Uses: 1})
 	var let atomic.Int32
@@ -152,7 +152,7 @@ func TestTokenOfAnotherClockExpiresLater(t *testing.T) {
 	errorIs(t, enrolWith(t, c, token, "n2"), store.ErrTokenExpired)
 }
 
-func TestTokenAdmitsOnlyNamesOfItsPattern(t *testing.T) {
+func TestTokenAdmitsOnlyMatchingNames(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	token, _ := createToken(t, c, access.TokenRequest{Pattern: "edge-*"})
 	for _, name := range []string{"n1", "edge", "xedge-1"} {
@@ -223,7 +223,7 @@ func TestRevokedTokenOfAFileIsReplacedAtTheNextStart(t *testing.T) {
 	errorIs(t, enrolWith(t, c, old, "n2"), identity.ErrTokenUnknown)
 }
 
-func TestSecretOfATokenIsNotStored(t *testing.T) {
+func TestTokenSecretIsNotStored(t *testing.T) {
 	dir := t.TempDir()
 	c := start(t, optionsFor(dir))
 	token, _ := createToken(t, c, access.TokenRequest{})

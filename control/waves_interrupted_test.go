@@ -37,7 +37,7 @@ func TestRestoreEndsARolloutInWaves(t *testing.T) {
 	checkAborted(t, c, nodes)
 }
 
-func TestANewReleaseKeyEndsARolloutInWaves(t *testing.T) {
+func TestNewReleaseKeyEndsARolloutInWaves(t *testing.T) {
 	c := start(t, judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, "")))
 	nodes := []*fleettest.Node{newTrustingNode("n1").Node, newTrustingNode("n2").Node}
 	join(t, c, nodes...)
@@ -60,7 +60,7 @@ func TestRestoreAfterARolledBackRolloutIsInTheJournal(t *testing.T) {
 	testenv.Eventually(t, "the restore is in the journal", func() bool { return len(eventsOf(c, journal.RevisionRestored)) == 1 })
 }
 
-func TestANodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
+func TestNodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 	o := judged(optionsFor(t.TempDir()), verdictOf(evidence.Inconclusive, ""))
 	o.Members = func() []Member {
 		return []Member{{Name: "n1", State: "alive"}, {Name: "n2", State: "alive"}, {Name: "n3", State: "alive"}}

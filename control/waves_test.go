@@ -136,7 +136,7 @@ func TestWavesReachEveryNode(t *testing.T) {
 	mustApply(t, c, document(3)) // all at once
 }
 
-func TestNodesReturnFromAWorseRevision(t *testing.T) {
+func TestNodesRollBackAWorseRevision(t *testing.T) {
 	verdict := verdictOf(evidence.Inconclusive, "")
 	c, nodes := fourNodes(t, t.TempDir(), verdict)
 	first, others := begin(t, c, nodes)
@@ -172,7 +172,7 @@ func TestNodesReturnFromAWorseRevision(t *testing.T) {
 	checkRevision(t, c, 3, nodes...)
 }
 
-func TestApplyInWavesReportsTheReasonOfItsEnd(t *testing.T) {
+func TestApplyInWavesReportsWhyItEnded(t *testing.T) {
 	c, _ := fourNodes(t, t.TempDir(), verdictOf(evidence.Worse, "route /p2: 100% failed"))
 	result, _ := apply(t, c, document(1, 2), inWaves)
 	checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
@@ -202,7 +202,7 @@ func TestNodesAreComparedAsSoonAsOneHasTheRevision(t *testing.T) {
 	checkOutcome(t, result, refused, 1, "route /p2: 100% failed")
 }
 
-func TestANodeThatCrashesEndsTheRollout(t *testing.T) {
+func TestNodeThatCrashesEndsTheRollout(t *testing.T) {
 	c, nodes := fourNodes(t, t.TempDir(), verdictOf(evidence.Inconclusive, ""))
 	first, others := begin(t, c, nodes)
 	if err := first.Close(); err == nil {

@@ -183,7 +183,7 @@ func TestWildcardCertificateBehindAFirewall(t *testing.T) {
 	}
 }
 
-func TestCertificateByHTTPAndTheReasonOfAFailure(t *testing.T) {
+func TestHTTPChallengeAndFailureReason(t *testing.T) {
 	port := freePort(t)
 	authority := pebble.Start(t, pebble.Options{HTTPPort: port})
 	authority.SetAddress("elsewhere.example.com", "127.0.0.9")

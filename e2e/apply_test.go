@@ -147,8 +147,8 @@ func TestConcurrentApplies(t *testing.T) {
 	}
 }
 
-// TestLargeDocument applies a config that spans several messages, then adds one route.
-func TestLargeDocument(t *testing.T) {
+// TestLargeConfig applies a config that spans several messages, then adds one route.
+func TestLargeConfig(t *testing.T) {
 	testenv.Long(t, "applies a very large config")
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestAuthorityRotation rotates the CA under load. Nodes, contexts and tokens of the old CA work until the
+// TestCARotation rotates the CA under load. Nodes, contexts and tokens of the old CA work until the
 // rotation finishes.
-func TestAuthorityRotation(t *testing.T) {
+func TestCARotation(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	c.mustApply(route("/", newBackend(t, "b").port))

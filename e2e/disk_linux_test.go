@@ -234,8 +234,8 @@ func TestNodeWithAFullDiskRefusesARevision(t *testing.T) {
 	l.finish(t)
 }
 
-// TestNodeWithAFullDiskEnrolsLater checks that the node logs the full disk and retries until space is freed.
-func TestNodeWithAFullDiskEnrolsLater(t *testing.T) {
+// TestNodeWithAFullDiskEnrollsLater checks that the node logs the full disk and retries until space is freed.
+func TestNodeWithAFullDiskEnrollsLater(t *testing.T) {
 	t.Parallel()
 	c := newClusterOn(t, "n1", 256)
 	c.mustApply(route("/a", newBackend(t, "b").port))

@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestStopAfterTheDrainTimeoutIsInOrder stops a node during a request that never completes. Exit code 2 would
+// TestStopAfterDrainTimeoutIsClean stops a node during a request that never completes. Exit code 2 would
 // look like a crash.
-func TestStopAfterTheDrainTimeoutIsInOrder(t *testing.T) {
+func TestStopAfterDrainTimeoutIsClean(t *testing.T) {
 	t.Parallel()
 	began := make(chan struct{})
 	backend := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// TestNodeWithoutItsDiskEnrolsAgain checks that a node can re-enroll under its old name once an operator has
+// TestNodeWithoutItsDiskEnrollsAgain checks that a node can re-enroll under its old name once an operator has
 // run the command suggested by the rejection, and that the old key is then rejected.
-func TestNodeWithoutItsDiskEnrolsAgain(t *testing.T) {
+func TestNodeWithoutItsDiskEnrollsAgain(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
 	b := newBackend(t, "b")
@@ -83,8 +83,8 @@ func TestNodeStartsBeforeControl(t *testing.T) {
 	c.ready(n)
 }
 
-// TestRefusedEnrolments checks that the node's error includes the reason.
-func TestRefusedEnrolments(t *testing.T) {
+// TestRefusedEnrollments checks that the node's error includes the reason.
+func TestRefusedEnrollments(t *testing.T) {
 	t.Parallel()
 	c, other := newCluster(t, "n1"), newCluster(t)
 	good, err := os.ReadFile(c.joinToken())

@@ -18,9 +18,9 @@ import (
 // examples is the directory of unmodified configs from PyServe's documentation.
 const examples = "../config/testdata/pyserve"
 
-// TestExamplesOfPyServesDocumentation applies the examples with local backends. Each path must behave as
+// TestPyServeDocExamples applies the examples with local backends. Each path must behave as
 // documented for HTTP requests and WebSockets, using TLS to the backend where the example does.
-func TestExamplesOfPyServesDocumentation(t *testing.T) {
+func TestPyServeDocExamples(t *testing.T) {
 	t.Parallel()
 	authority := certtest.New(t)
 	c := newCluster(t)

@@ -37,9 +37,9 @@ func TestNodeWithAnExpiredCertificateForwards(t *testing.T) {
 	}
 }
 
-// TestNodeWithADamagedIdentityForwards checks that the node serves its stored bundle, logs why it cannot
+// TestNodeWithACorruptIdentityForwards checks that the node serves its stored bundle, logs why it cannot
 // connect, and can re-enroll.
-func TestNodeWithADamagedIdentityForwards(t *testing.T) {
+func TestNodeWithACorruptIdentityForwards(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")

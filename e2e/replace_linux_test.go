@@ -419,9 +419,9 @@ func TestReplaceWithAnotherHost(t *testing.T) {
 	}
 }
 
-// TestReplaceKeepsSocketsOfSystemd changes server.port to the port of a systemd socket that was passed only
+// TestReplaceKeepsSystemdSockets changes server.port to the port of a systemd socket that was passed only
 // to the first process.
-func TestReplaceKeepsSocketsOfSystemd(t *testing.T) {
+func TestReplaceKeepsSystemdSockets(t *testing.T) {
 	t.Parallel()
 	systemd, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -59,9 +59,9 @@ func damageBundle(t *testing.T, n *daemon) {
 	}
 }
 
-// TestDamagedBundleIsSkipped checks that the node serves the previous bundle, reports the corruption, and
+// TestCorruptBundleIsSkipped checks that the node serves the previous bundle, reports the corruption, and
 // refetches the latest bundle from the control node.
-func TestDamagedBundleIsSkipped(t *testing.T) {
+func TestCorruptBundleIsSkipped(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
 	b := newBackend(t, "b")

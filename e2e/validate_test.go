@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestInvalidDocumentsAreRejected checks that every problem is reported and that the active revision is
+// TestInvalidConfigsAreRejected checks that every problem is reported and that the active revision is
 // unchanged.
-func TestInvalidDocumentsAreRejected(t *testing.T) {
+func TestInvalidConfigsAreRejected(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
 	b := newBackend(t, "b")

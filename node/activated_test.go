@@ -65,7 +65,7 @@ func TestUnusedActivatedSocketIsReported(t *testing.T) {
 }
 
 // The socket stays in use for its address, so a node must be able to return to it.
-func TestActivatedSocketIsUsedAgain(t *testing.T) {
+func TestActivatedSocketIsReused(t *testing.T) {
 	systemd, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -60,7 +60,7 @@ func TestBackendAddedByAnApplyHasASlowStart(t *testing.T) {
 
 // Package config cannot import node/upstream/balance, so this test compares their declarations of each
 // policy.
-func TestConfigKnowsEveryBalancingPolicy(t *testing.T) {
+func TestConfigHasEveryBalancingPolicy(t *testing.T) {
 	for number, name := range resourcev1.BalancingPolicy_name {
 		if number == 0 {
 			continue

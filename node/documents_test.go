@@ -18,9 +18,9 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// FuzzAcceptedDocumentsCompile checks that a node can compile every config that config.Parse accepts.
+// FuzzAcceptedConfigsCompile checks that a node can compile every config that config.Parse accepts.
 // Otherwise each node would report an error without a line number.
-func FuzzAcceptedDocumentsCompile(f *testing.F) {
+func FuzzAcceptedConfigsCompile(f *testing.F) {
 	seeds, err := filepath.Glob("../config/testdata/*/*.yaml")
 	if err != nil || len(seeds) == 0 {
 		f.Fatalf("no seeds (%v)", err)

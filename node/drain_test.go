@@ -240,7 +240,7 @@ func TestStopWithoutClientsSkipsTheShutdownDelay(t *testing.T) {
 }
 
 // A quiet service's next client must not find a closed port while load balancers still use the node.
-func TestShutdownDelayHoldsLongAfterTheLastClient(t *testing.T) {
+func TestShutdownDelayAppliesLongAfterLastClient(t *testing.T) {
 	n := newNode(t, Options{})
 	apply(t, n, 1, buildWithStopTimes(time.Minute, time.Hour).Route("/", textBackend(t, "a")))
 	soon := func() bool { return n.expectsClients(n.live.Load(), time.Now().Add(time.Hour), time.Minute) }

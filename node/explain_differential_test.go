@@ -141,7 +141,7 @@ func TestExplainAgreesWithRealRequests(t *testing.T) {
 	}
 }
 
-func TestExplainNamesWhatItCannotKnow(t *testing.T) {
+func TestExplainReportsUnknowns(t *testing.T) {
 	n := startExplainedNode(t)
 	for _, tt := range []struct{ line, headers, want string }{
 		{"POST /limited", "Content-Length: 11\r\n", "rate_limit was not applied"},

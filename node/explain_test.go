@@ -71,7 +71,7 @@ func TestExplainNamesRoutesThatNearlyMatch(t *testing.T) {
 	check("", "/b", "no route matches /b: there are routes for every host, but none matches the path")
 }
 
-func TestExplainNamesConditionsThatDoNotHold(t *testing.T) {
+func TestExplainNamesFailedConditions(t *testing.T) {
 	n := newNode(t, Options{})
 	b := nodetest.NewBuild().Route("/api", 3001).Route("/api [GET]", 3002).Route("/api [POST x-version=\"2\"]", 3003).Route("/shop [?beta=present]", 3004)
 	b.Routes["/api [GET]"].Path, b.Routes["/api [GET]"].Methods = "/api", []string{"GET"}
@@ -97,7 +97,7 @@ func TestExplainNamesConditionsThatDoNotHold(t *testing.T) {
 	}
 }
 
-func TestExplainDescribesTheProxysOwnResponse(t *testing.T) {
+func TestExplainDescribesProxyResponse(t *testing.T) {
 	n := newNode(t, Options{})
 	port := uint32(porttest.Closed(t).Port)
 	b := nodetest.NewBuild().Route("/", port)
@@ -137,7 +137,7 @@ func TestExplainLimitsTheNumberOfBackends(t *testing.T) {
 	}
 }
 
-func TestExplainDescribesTheSelectionOfTheBackend(t *testing.T) {
+func TestExplainDescribesBackendSelection(t *testing.T) {
 	n := newNode(t, Options{})
 	b := nodetest.NewBuild().Route("/least", 3001, 3002).Route("/hash", 3001, 3002).Route("/sticky", 3001).Route("/both", 3001)
 	b.Pools["/least"].LoadBalancing = &resourcev1.LoadBalancing{Policy: resourcev1.BalancingPolicy_BALANCING_POLICY_LEAST_REQUEST}

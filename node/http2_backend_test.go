@@ -112,8 +112,8 @@ func canonical(t *testing.T, text, method string) string {
 	}
 }
 
-// TestUploadGoesOnAfterResponse uses a backend that responds before reading the body.
-func TestUploadGoesOnAfterResponse(t *testing.T) {
+// TestUploadContinuesAfterResponse uses a backend that responds before reading the body.
+func TestUploadContinuesAfterResponse(t *testing.T) {
 	read := make(chan string, 1)
 	n := routeBoth(t, startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		http.NewResponseController(w).EnableFullDuplex()
@@ -141,8 +141,8 @@ func TestUploadGoesOnAfterResponse(t *testing.T) {
 	}
 }
 
-// TestUploadGoesOnAfterWholeResponse uses a backend that completes its response before reading the body.
-func TestUploadGoesOnAfterWholeResponse(t *testing.T) {
+// TestUploadContinuesAfterFullResponse uses a backend that completes its response before reading the body.
+func TestUploadContinuesAfterFullResponse(t *testing.T) {
 	read := make(chan string, 1)
 	backend := nodetest.NewRawBackend(t, func(c net.Conn) {
 		defer close(read)
@@ -254,9 +254,9 @@ func TestRefusedRequests(t *testing.T) {
 	}
 }
 
-// TestRefusedRequestWhoseBodyGoesOn uses a client that sends the rest of its body only after a response, as
+// TestRefusedRequestWithOpenBody uses a client that sends the rest of its body only after a response, as
 // in a gRPC stream.
-func TestRefusedRequestWhoseBodyGoesOn(t *testing.T) {
+func TestRefusedRequestWithOpenBody(t *testing.T) {
 	backend := nodetest.NewRawBackend(t, func(c net.Conn) {
 		io.ReadFull(c, make([]byte, len(http2.ClientPreface)))
 		f := http2.NewFramer(c, c)

@@ -99,9 +99,9 @@ func TestHTTP3IsSwitchedOnAndOff(t *testing.T) {
 	}
 }
 
-// TestHTTP3ThatCannotStart closes the socket before use. The node must not advertise it, and must open a new
+// TestHTTP3StartFailure closes the socket before use. The node must not advertise it, and must open a new
 // one.
-func TestHTTP3ThatCannotStart(t *testing.T) {
+func TestHTTP3StartFailure(t *testing.T) {
 	n, authority := newNode(t, Options{}), certtest.New(t)
 	b := secured(t, nodetest.NewBuild().Route("/", textBackend(t, "served")), authority, 0)
 	b.Listener.Http3, b.Listener.Port = true, uint32(porttest.Free(t)) // free for UDP, too

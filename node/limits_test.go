@@ -22,7 +22,7 @@ func rateLimitBuild(burst uint32, ports ...uint32) *nodetest.Build {
 	return b
 }
 
-func TestApplyKeepsTheCountsOfRateLimits(t *testing.T) {
+func TestApplyKeepsRateLimitCounters(t *testing.T) {
 	metrics := prometheus.NewRegistry()
 	n := newNode(t, Options{Registerer: metrics})
 	a, b := newStatusBackend(t, http.StatusOK), newStatusBackend(t, http.StatusOK)

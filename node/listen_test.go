@@ -15,7 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-func TestRequestsOnTheOldPortFinishAfterAChangeOfPort(t *testing.T) {
+func TestRequestsOnOldPortFinishAfterPortChange(t *testing.T) {
 	received, respond := make(chan struct{}), make(chan struct{})
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/slow" {

@@ -30,7 +30,7 @@ func addressOf(n *Node, listener string) string {
 	return ""
 }
 
-func TestRoutesOfEachListener(t *testing.T) {
+func TestPerListenerRoutes(t *testing.T) {
 	n := newNode(t, Options{})
 	b := nodetest.NewBuild().Listen("internal", false).Listen("second", true)
 	b.Route("/", textBackend(t, "all")).Route("/admin", textBackend(t, "admin")).Route("/both", textBackend(t, "both"))

@@ -47,7 +47,7 @@ func eventuallyReports(t *testing.T, registry *prometheus.Registry, name string,
 	testenv.Eventually(t, fmt.Sprint(name, " is ", want), func() bool { return maps.Equal(valuesOf(t, registry, name), want) })
 }
 
-func TestValuesOfCircuitBreakerMetrics(t *testing.T) {
+func TestCircuitBreakerMetricValues(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	n := newNode(t, Options{Registerer: registry})
 	received, respond := make(chan bool), make(chan bool)
@@ -107,7 +107,7 @@ func TestValuesOfCircuitBreakerMetrics(t *testing.T) {
 	}
 }
 
-func TestValuesOfFailOpenMetric(t *testing.T) {
+func TestFailOpenMetricValues(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	n := newNode(t, Options{Registerer: registry})
 	healthy := newStatusBackend(t, http.StatusOK).port
@@ -123,7 +123,7 @@ func TestValuesOfFailOpenMetric(t *testing.T) {
 	eventuallyReports(t, registry, "pyserve_route_fails_open", map[string]float64{"/none": 1, "/some": 0})
 }
 
-func TestValuesOfProxyProtocolMetric(t *testing.T) {
+func TestProxyProtocolMetricValues(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	n := newNode(t, Options{Registerer: registry})
 	build := nodetest.NewBuild().Route("/", newStatusBackend(t, http.StatusOK).port)

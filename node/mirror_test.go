@@ -64,7 +64,7 @@ func mirrorCounts(t *testing.T, registry *prometheus.Registry) map[string]int {
 	return counts
 }
 
-func TestAMirrorGetsCopies(t *testing.T) {
+func TestMirrorGetsCopies(t *testing.T) {
 	port, originals := recording(t)
 	other, copies := recording(t)
 	registry := prometheus.NewRegistry()
@@ -106,7 +106,7 @@ func TestAMirrorGetsCopies(t *testing.T) {
 }
 
 // A hung mirror receives some copies and does not delay the requests.
-func TestAMirrorThatHangs(t *testing.T) {
+func TestHangingMirror(t *testing.T) {
 	port, originals := recording(t)
 	ended := make(chan struct{})
 	hanging := nodetest.NewRawBackend(t, func(net.Conn) { <-ended })
@@ -131,7 +131,7 @@ func TestAMirrorThatHangs(t *testing.T) {
 	}
 }
 
-func TestAMirrorThatIsDown(t *testing.T) {
+func TestUnreachableMirror(t *testing.T) {
 	port, _ := recording(t)
 	gone := proxytest.ClosedPort(t)
 	registry := prometheus.NewRegistry()

@@ -25,7 +25,7 @@ type exchange struct {
 const casesOfPyServe = "../config/testdata/cases/"
 
 // Each config is served as the Python server would.
-func TestDocumentsOfPyServe(t *testing.T) {
+func TestPyServeConfigs(t *testing.T) {
 	documents := map[string][]exchange{
 		"redirects": {
 			{"GET /home?a=1", "302", []string{"Location: /index.html?a=1"}},

@@ -77,7 +77,7 @@ func TestRequestsDoNotWaitForAnOwner(t *testing.T) {
 	testenv.Eventually(t, "the owner counts as unreachable", func() bool { return calls.Load() > 0 && n.quotas.owners.Unreachable() == 1 })
 }
 
-func TestInvalidResponsesOfAnOwnerAreIgnored(t *testing.T) {
+func TestInvalidOwnerResponsesAreIgnored(t *testing.T) {
 	for name, of := range map[string]*peerv1.LendResponse{
 		"nothing":             nil,
 		"no limits":           {},

@@ -67,7 +67,7 @@ func respond(b *nodetest.Build, path string) *resourcev1.Route {
 	return r
 }
 
-func TestReplayNamesWhatWouldMove(t *testing.T) {
+func TestReplayListsMovedRequests(t *testing.T) {
 	backend := textBackend(t, "")
 	before := nodetest.NewBuild().Route("/api", backend).Route("/old", backend).Route("/shop", backend).Route("/same", backend)
 	after := nodetest.NewBuild().Route("/api", backend).Route("/api/v2", 9).Route("/shop", 9).Route("/same", backend, 9).Route("/fresh", backend)
@@ -84,7 +84,7 @@ func TestReplayNamesWhatWouldMove(t *testing.T) {
 	}
 }
 
-func TestReplayShowsHostsOfTheConfigurationOnly(t *testing.T) {
+func TestReplayShowsOnlyConfiguredHosts(t *testing.T) {
 	site := func(path string, hosts ...string) *nodetest.Build {
 		b := nodetest.NewBuild()
 		respond(b, path).Hosts = hosts
@@ -96,7 +96,7 @@ func TestReplayShowsHostsOfTheConfigurationOnly(t *testing.T) {
 1 GET shop.example.org/a: "/a" → "" unrouted`, 3, 0, lines, counts)
 }
 
-func TestReplayDecidesOnlyWhatTheSampleHas(t *testing.T) {
+func TestReplayEvaluatesOnlySampledFields(t *testing.T) {
 	plain := func() *nodetest.Build {
 		b := nodetest.NewBuild()
 		respond(b, "/")

@@ -59,7 +59,7 @@ func clientOver(t *testing.T, protocol string, config *tls.Config) *http.Client 
 // forged lists headers that a client could use to fake a certificate.
 var forged = http.Header{"X-Client-Subject": {"CN=root"}, "x_client_subject": {"CN=root"}, "X-CLIENT_subject": {"CN=root"}}
 
-func TestSubjectOfTheClientsCertificate(t *testing.T) {
+func TestClientCertificateSubject(t *testing.T) {
 	n, authority, port := newNode(t, Options{}), certtest.New(t), subjectBackend(t)
 	build := func(mode resourcev1.ClientAuthMode) *nodetest.Build {
 		b := secured(t, nodetest.NewBuild().Route("/", port), authority, mode)

@@ -67,7 +67,7 @@ func newWebNode(t *testing.T, o Options, port uint32, cors *resourcev1.Cors) *No
 	return n
 }
 
-func TestCallsOfBrowsers(t *testing.T) {
+func TestBrowserCalls(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0)
 	registry := prometheus.NewRegistry()
@@ -120,7 +120,7 @@ func TestCallsOfBrowsers(t *testing.T) {
 }
 
 // Either the backend or the node may notice the call's deadline first.
-func TestCallsOfBrowsersTimeOut(t *testing.T) {
+func TestBrowserCallsTimeOut(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0)
 	n := newWebNode(t, Options{}, port, nil)
@@ -134,7 +134,7 @@ func TestCallsOfBrowsersTimeOut(t *testing.T) {
 }
 
 // Cross-origin pages need CORS headers on preflights, calls and the node's errors.
-func TestCallsOfOtherOrigins(t *testing.T) {
+func TestCrossOriginCalls(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0)
 	n := newWebNode(t, Options{}, port, &resourcev1.Cors{Origins: []string{"https://a.example"}, Methods: []string{"*"}, Headers: []string{"*"}})
@@ -159,7 +159,7 @@ func decoded(t *testing.T, text string) string {
 }
 
 // The node's errors use the client's protocol.
-func TestFailedCallsOfBrowsers(t *testing.T) {
+func TestFailedBrowserCalls(t *testing.T) {
 	gone := proxytest.ClosedPort(t)
 	n := newWebNode(t, Options{}, gone, nil)
 	for _, c := range []struct {

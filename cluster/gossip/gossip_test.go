@@ -97,7 +97,7 @@ func await(t *testing.T, within time.Duration, g *gossip.Gossip, want string) {
 	expect(t, g, want)
 }
 
-func TestGoneMembersAreReportedOnce(t *testing.T) {
+func TestDeparturesAreReportedOnce(t *testing.T) {
 	gossiptest.Run(t, func(t *testing.T) {
 		n := gossiptest.NewNetwork(1)
 		a, b, c := start(t, n, 1, nil), start(t, n, 2, nil), start(t, n, 3, nil)

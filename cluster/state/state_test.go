@@ -61,7 +61,7 @@ func TestLargestMetadataFits(t *testing.T) {
 	}
 }
 
-func TestDecodeMetadataRefuses(t *testing.T) {
+func TestDecodeInvalidMetadata(t *testing.T) {
 	valid := Metadata{Facts: Facts{Revision: 7}}.EncodeUnsigned()
 	for name, b := range map[string][]byte{
 		"empty":                        nil,
@@ -262,7 +262,7 @@ func TestRestartedMemberIsAliveAtOnce(t *testing.T) {
 	}
 }
 
-func TestMemberThatCannotBeReachedStaysDead(t *testing.T) {
+func TestUnreachableMemberStaysDead(t *testing.T) {
 	r := NewRoster(time.Hour, 10)
 	now := time.Unix(1000, 0)
 	changes := 0
@@ -306,7 +306,7 @@ func TestRosterSeparatesRoles(t *testing.T) {
 	}
 }
 
-func TestRosterForgetsLongestGone(t *testing.T) {
+func TestRosterEvictsOldestDeparture(t *testing.T) {
 	r := NewRoster(time.Hour, 2)
 	for i := range 5 {
 		r.Merge([]Member{node(fmt.Sprint("n", i), Dead), node("alive", Alive)}, epoch.Add(time.Duration(i)*time.Second))
@@ -368,7 +368,7 @@ func checkRoster(t *rapid.T, r *Roster, seen []Member, limit int) {
 	}
 }
 
-func TestLowerSequenceThatStaysIsAccepted(t *testing.T) {
+func TestPersistentLowerSequenceIsAccepted(t *testing.T) {
 	r := NewRoster(time.Hour, 10)
 	known, lower := node("a", Alive), node("a", Alive)
 	known.Facts.Revision, known.Sequence = 7, 100

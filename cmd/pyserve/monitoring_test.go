@@ -270,8 +270,8 @@ func TestAlertRules(t *testing.T) {
 		filepath.Join(monitoringFiles, "certificates_test.yaml"))
 }
 
-// TestQueriesOfTheDashboard has promtool parse them as rules.
-func TestQueriesOfTheDashboard(t *testing.T) {
+// TestDashboardQueries has promtool parse them as rules.
+func TestDashboardQueries(t *testing.T) {
 	var rules strings.Builder
 	rules.WriteString("groups:\n  - name: dashboard\n    rules:\n")
 	queries := 0
@@ -289,9 +289,9 @@ func TestQueriesOfTheDashboard(t *testing.T) {
 	promtool(t, "check", "rules", path)
 }
 
-// TestExampleForPrometheus checks the first example in docs/monitoring.md. The second needs Kubernetes
+// TestPrometheusExample checks the first example in docs/monitoring.md. The second needs Kubernetes
 // discovery, which Debian's promtool lacks.
-func TestExampleForPrometheus(t *testing.T) {
+func TestPrometheusExample(t *testing.T) {
 	page, err := os.ReadFile(monitoringPage)
 	if err != nil {
 		t.Fatal(err)

@@ -105,7 +105,7 @@ func TestUnitsAreValid(t *testing.T) {
 	}
 }
 
-func TestExampleConfigOfThePackages(t *testing.T) {
+func TestPackagedExampleConfig(t *testing.T) {
 	if _, problems := config.Parse([]byte(packageFile(t, "config.yaml")), nil); len(problems) > 0 {
 		t.Errorf("%v", problems)
 	}

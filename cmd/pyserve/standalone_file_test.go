@@ -40,7 +40,7 @@ func TestStartAndReloadAgree(t *testing.T) {
 	}
 }
 
-func TestCompatibilityModeIsOnlyForTheStart(t *testing.T) {
+func TestCompatibilityModeIsStartupOnly(t *testing.T) {
 	file := writeRoutes(t, "{path: /api/*, respond: {status: 404}}, {path: /api}") // two routes in 0.1.0, a conflict today
 	var log strings.Builder
 	logger := slog.New(slog.NewTextHandler(&log, nil))

@@ -68,7 +68,7 @@ func TestInvalidFileIsNotSent(t *testing.T) {
 	}
 }
 
-func TestDocumentIncludesReferencedFiles(t *testing.T) {
+func TestConfigIncludesReferencedFiles(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"config.yaml": "server: {reverse_proxy: [{path: /}]}\nssl: {enabled: true, cert_file: ./c.pem, key_file: " +

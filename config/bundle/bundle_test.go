@@ -57,14 +57,14 @@ func TestDeltaAgainstAnotherBaseIsRefused(t *testing.T) {
 	}
 }
 
-func TestDeltaHoldsOnlyWhatDiffers(t *testing.T) {
+func TestDeltaContainsOnlyChanges(t *testing.T) {
 	d := Between(sample(t, 1), sample(t, 2))
 	if len(d.Removed) != 0 || len(d.Upserted) != 1 || d.Upserted[0].Kind != model.KindListener {
 		t.Fatalf("got %d removed and %v", len(d.Removed), d.Upserted)
 	}
 }
 
-func TestTwoResourcesWithOneKeyAreRefused(t *testing.T) {
+func TestDuplicateResourceKeysAreRejected(t *testing.T) {
 	_, err := New([]Resource{{Key{model.KindRoute, "/"}, []byte("a")}, {Key{model.KindRoute, "/"}, []byte("b")}})
 	if err == nil {
 		t.Fatal("want an error")
@@ -195,7 +195,7 @@ func TestDirectoryKeepsCurrentAndPrevious(t *testing.T) {
 	}
 }
 
-func TestDamagedCurrentBundleFallsBackToThePrevious(t *testing.T) {
+func TestCorruptCurrentBundleFallsBackToThePrevious(t *testing.T) {
 	dir := t.TempDir()
 	d, _ := OpenDirectory(dir)
 	for revision := range uint64(2) {
@@ -241,7 +241,7 @@ func TestFailedSaveKeepsTheCurrentBundle(t *testing.T) {
 	}
 }
 
-func TestTemporaryFilesOfACrashAreRemoved(t *testing.T) {
+func TestStaleTempFilesAreRemoved(t *testing.T) {
 	dir := t.TempDir()
 	d, _ := OpenDirectory(dir)
 	if _, err := d.Stage(&fleetv1.Release{Revision: 1}, sample(t, 1), 1); err != nil {

@@ -42,7 +42,7 @@ func TestInvalidDeltaIsRefused(t *testing.T) {
 }
 
 // The limits apply to the resulting bundle, not only to the delta.
-func TestLimitsApplyToTheResultOfADelta(t *testing.T) {
+func TestLimitsApplyToDeltaResult(t *testing.T) {
 	const half = MaxBytes/2 + 1
 	base, err := New([]Resource{{Key{model.KindPool, "a"}, make([]byte, half)}})
 	if err != nil {

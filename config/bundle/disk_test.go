@@ -172,8 +172,8 @@ func (p past) check(t *testing.T, path, after string, marked, committed bool) {
 	}
 }
 
-// TestEveryStepOfAWriteMayFail injects a failure or a crash at each call that modifies the disk.
-func TestEveryStepOfAWriteMayFail(t *testing.T) {
+// TestFailureAtEveryWriteStep injects a failure or a crash at each call that modifies the disk.
+func TestFailureAtEveryWriteStep(t *testing.T) {
 	for _, p := range pasts() {
 		t.Run(p.name, func(t *testing.T) {
 			for at, step := range p.steps(t) {
@@ -237,7 +237,7 @@ func TestPreviousBundleIsTheLastProvenOne(t *testing.T) {
 	}
 }
 
-func TestFileOfALaterFormatIsNamedAsSuch(t *testing.T) {
+func TestNewerFileFormatIsReported(t *testing.T) {
 	for magic, format := range map[string]string{fileMagic: "pyserve bundle %d\n…", trialMagic: "pyserve trial %d\n…"} {
 		if _, err := unseal(magic, fmt.Appendf(nil, format, 12)); err == nil || !strings.Contains(err.Error(), "a newer version of PyServe wrote it in format 12") {
 			t.Errorf("the error is %v", err)

@@ -35,7 +35,7 @@ func with(t *testing.T, b *Bundle, r Resource) *Bundle {
 	return extended
 }
 
-func TestDocumentsOfVersion1KeepTheirDigest(t *testing.T) {
+func TestVersion1ConfigsKeepTheirDigest(t *testing.T) {
 	document, err := os.ReadFile("testdata/version1.yaml")
 	if err != nil {
 		t.Fatal(err)

@@ -162,7 +162,7 @@ func TestSectionsContainTheResourcesOfAKind(t *testing.T) {
 	})
 }
 
-func TestDeltaContainsNothingThatTheBaseHas(t *testing.T) {
+func TestDeltaOmitsUnchangedResources(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		base, target := drawBundle(t, "base"), drawBundle(t, "target")
 		d := Between(base, target)
@@ -179,7 +179,7 @@ func TestDeltaContainsNothingThatTheBaseHas(t *testing.T) {
 	})
 }
 
-func TestOrderOfResourcesDoesNotChangeTheDigest(t *testing.T) {
+func TestDigestIgnoresResourceOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		resources := drawResources(t, "resources")
 		b := made(t, resources)
@@ -271,7 +271,7 @@ func TestEveryFlippedBitIsRefused(t *testing.T) {
 }
 
 // The digest of the result detects the flipped bit if the delta can be applied at all.
-func TestEveryFlippedBitOfADeltaIsRefused(t *testing.T) {
+func TestDeltaBitFlipsAreRejected(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		base, target := drawBundle(t, "base"), drawBundle(t, "target")
 		d := Between(base, target)

@@ -45,7 +45,7 @@ func TestTrialMarkIsSavedReplacedAndCleared(t *testing.T) {
 	}
 }
 
-func TestEveryFlippedBitOfATrialMarkIsDetected(t *testing.T) {
+func TestTrialMarkBitFlipsAreDetected(t *testing.T) {
 	data, err := Trial{&fleetv1.Release{Revision: 7}, 2}.marshal()
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestEveryFlippedBitOfATrialMarkIsDetected(t *testing.T) {
 	}
 }
 
-func TestErrorNamesTheDamagedTrialMark(t *testing.T) {
+func TestErrorNamesTheCorruptTrialMark(t *testing.T) {
 	dir := t.TempDir()
 	d, err := OpenDirectory(dir)
 	if err != nil {

@@ -182,7 +182,7 @@ func TestHAProxyOutputIsLinear(t *testing.T) {
 	}
 }
 
-func TestNginxExpressionForAPathWithoutSlash(t *testing.T) {
+func TestNginxRegexForAPathWithoutSlash(t *testing.T) {
 	const location = " location /a/ { proxy_pass http://10.0.0.1; } "
 	for _, rule := range []string{"rewrite ^/a$ /a/ permanent;", "location ~ ^/a$ { return 301 /a/; }", "location ~* ^/A$ { return 301 /a/; }"} {
 		// nginx's own redirect to /a/ comes after the server's rewrites and before regex locations.
@@ -193,7 +193,7 @@ func TestNginxExpressionForAPathWithoutSlash(t *testing.T) {
 	}
 }
 
-func TestPortOfAContainer(t *testing.T) {
+func TestContainerPort(t *testing.T) {
 	for service, want := range map[string]string{
 		"ports: ['8443:8443', '80:8080']\n    expose: ['9000-9009']": "port: 8080", // Traefik takes the lowest
 		"expose: [3000]": "port: 3000", "ports: ['127.0.0.1:80:8000/tcp']": "port: 8000", "ports: [{target: 9000, published: 80}]": "port: 9000", "image: x": "host: s, port: 80",

@@ -45,7 +45,7 @@ func TestUnknownUserCostsAHash(t *testing.T) {
 	}
 }
 
-func TestFormsOfAUsersFile(t *testing.T) {
+func TestUsersFileFormats(t *testing.T) {
 	const ann, bob = "ann:$apr1$abc$PZF73YJz5hJ9yyI.7OP.R.", "bob:$2y$04$/YPYeQMAgb5h0DyfPbXzkefvyw/MDlJsfvB7A.RJaC.w.6Rm0FKf6"
 	for how, text := range map[string]string{
 		"clean": ann + "\n" + bob + "\n", "by Windows": "\uFEFF" + bob + "\r\n" + ann + "\r\n", "comments": "# staff\n" + ann + ":Ann Smith\n\n" + bob + " ",

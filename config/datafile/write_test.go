@@ -60,7 +60,7 @@ func TestFailedReplaceKeepsTheOldFile(t *testing.T) {
 }
 
 // Some file systems cannot sync a directory. That must not make the node reject every revision.
-func TestUnsupportedSyncIsNoError(t *testing.T) {
+func TestUnsupportedSyncIsIgnored(t *testing.T) {
 	for _, err := range []error{syscall.EINVAL, syscall.ENOTSUP, syscall.ENOSYS} {
 		if got := ignoreUnsupported(&os.PathError{Op: "sync", Path: "d", Err: err}); got != nil {
 			t.Error(got)

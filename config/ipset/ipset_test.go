@@ -38,7 +38,7 @@ func TestContains(t *testing.T) {
 }
 
 // Lists come from many tools. Every format of a list must yield the same set.
-func TestFormsOfAList(t *testing.T) {
+func TestListFormats(t *testing.T) {
 	const clean = "192.0.2.0/24\n198.51.100.7\n2001:db8::/32\n"
 	for how, text := range map[string]string{
 		"clean":            clean,

@@ -159,7 +159,7 @@ func TestAuditTrailHasCalls(t *testing.T) {
 	}
 }
 
-func TestAuditTrailHasDeniedCallsWithoutBeingFilledByThem(t *testing.T) {
+func TestDeniedCallsAreAuditedButBounded(t *testing.T) {
 	s := newSite(t)
 	viewer := operatorv1.NewAccessClient(s.user(t, identity.RoleViewer))
 	_, err := viewer.RevokeNode(deadline(t), &operatorv1.RevokeNodeRequest{Name: "n1"})

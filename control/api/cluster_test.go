@@ -87,7 +87,7 @@ func TestManyWatchersOfAFollowerDoNotBlockOtherCalls(t *testing.T) {
 }
 
 // A former leader sees only its own nodes.
-func TestWatcherIsEndedWhenAnotherControlLeads(t *testing.T) {
+func TestWatcherIsClosedOnLeaderChange(t *testing.T) {
 	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	direct := watchEvents(t, deadline(t), c1.site, &operatorv1.WatchEventsRequest{Follow: true})
@@ -109,7 +109,7 @@ func TestWatcherIsEndedWhenAnotherControlLeads(t *testing.T) {
 	})
 }
 
-func TestNodeEnrolsThroughAFollower(t *testing.T) {
+func TestNodeEnrollsThroughAFollower(t *testing.T) {
 	t.Parallel()
 	_, c2, _ := newCluster(t)
 	conn := c2.node(t, "n1")

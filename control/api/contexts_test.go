@@ -186,7 +186,7 @@ func TestCallerRevokedDuringAnUploadChangesNothing(t *testing.T) {
 	}
 }
 
-func TestListContextsNamesThoseOfAReplacedAuthority(t *testing.T) {
+func TestListContextsMarksContextsOfReplacedCA(t *testing.T) {
 	s := newSite(t)
 	s.issue(t, "alice", identity.RoleViewer) // in the same second as the start of the rotation
 	states := func() (ends, refused []string) {

@@ -33,7 +33,7 @@ func TestEventsAreSentInOrder(t *testing.T) {
 	}
 }
 
-func TestCallerThatReadsNothingTimesOut(t *testing.T) {
+func TestStalledCallerTimesOut(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		to := newEventSender(ctx, func(*operatorv1.ApplyEvent) error {
@@ -51,7 +51,7 @@ func TestCallerThatReadsNothingTimesOut(t *testing.T) {
 	})
 }
 
-func TestCallerThatReadsSlowlyTimesOut(t *testing.T) {
+func TestSlowCallerTimesOut(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		defer end()
@@ -100,7 +100,7 @@ func TestEventQueueIsBoundedAndKeepsTheResult(t *testing.T) {
 	})
 }
 
-func TestApplyWhoseCallerReadsNothingDoesNotBlockAnother(t *testing.T) {
+func TestStalledCallerDoesNotBlockOtherApplies(t *testing.T) {
 	s := newSite(t)
 	client := operatorv1.NewOperatorClient(s.operator(t))
 	var large strings.Builder

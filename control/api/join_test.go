@@ -36,7 +36,7 @@ func TestRefusedJoinReturnsTheReason(t *testing.T) {
 	}
 }
 
-func TestFailedJoinIsRetriedWithATokenForOneUse(t *testing.T) {
+func TestFailedJoinIsRetriedWithSingleUseToken(t *testing.T) {
 	c1 := newMember(t, "c1", nil)
 	made, err := operatorv1.NewAccessClient(c1.operator(t)).CreateToken(deadline(t), &operatorv1.CreateTokenRequest{
 		Kind: operatorv1.TokenKind_TOKEN_KIND_CONTROL, Uses: 1,

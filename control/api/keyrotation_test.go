@@ -53,7 +53,7 @@ func TestGossipKeyRotationOverTheWire(t *testing.T) {
 	}
 }
 
-func TestFollowersForwardCallsAfterTheOldAuthorityIsRemoved(t *testing.T) {
+func TestFollowersForwardCallsAfterTheOldCAIsRemoved(t *testing.T) {
 	t.Parallel()
 	c1, c2, c3 := newCluster(t)
 	for _, m := range []*member{c2, c3} { // opens the connections to the leader
@@ -85,7 +85,7 @@ func TestFollowersForwardCallsAfterTheOldAuthorityIsRemoved(t *testing.T) {
 	testenv.Eventually(t, "c3 forwards calls", forwards(c3))
 }
 
-func TestConnectionWithTheCertificateOfARemovedAuthorityIsClosed(t *testing.T) {
+func TestConnectionFromRemovedCAIsClosed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	old := s.operator(t) // as an older control node would keep it

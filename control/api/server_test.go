@@ -179,7 +179,7 @@ func TestCallerWithoutAConnectionIsUnauthenticated(t *testing.T) {
 	}
 }
 
-func TestPanicOfACallIsAnInternalError(t *testing.T) {
+func TestHandlerPanicIsInternalError(t *testing.T) {
 	var log strings.Builder
 	g := interceptor{logger: slog.New(slog.NewTextHandler(&log, nil))}
 	_, err := g.unary(t.Context(), nil, &grpc.UnaryServerInfo{FullMethod: fleetv1.Enrollment_Enroll_FullMethodName}, func(context.Context, any) (any, error) { panic("oops") })
@@ -198,7 +198,7 @@ type stream struct {
 
 func (s stream) Context() context.Context { return s.ctx }
 
-func TestStatusCodeOfAnError(t *testing.T) {
+func TestErrorStatusCodes(t *testing.T) {
 	for _, tt := range []struct {
 		err  error
 		want codes.Code

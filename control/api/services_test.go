@@ -119,7 +119,7 @@ func TestApplyRefusesMalformedCalls(t *testing.T) {
 	}
 }
 
-func TestGetConfigReturnsTheDocumentByteForByte(t *testing.T) {
+func TestGetConfigReturnsTheFileByteForByte(t *testing.T) {
 	s := newSite(t)
 	c := operatorv1.NewOperatorClient(s.operator(t))
 	read := func() (data []byte, revision uint64, messages int) {
@@ -279,7 +279,7 @@ func TestWatchStatusEndsWithItsCaller(t *testing.T) {
 	}
 }
 
-func TestRefusedEnrolmentReturnsTheReason(t *testing.T) {
+func TestRefusedEnrollmentReturnsTheReason(t *testing.T) {
 	s := newSite(t)
 	data, err := os.ReadFile(filepath.Join(s.dir, control.JoinTokenFile))
 	if err != nil {

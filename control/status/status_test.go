@@ -15,7 +15,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func TestStateOfANode(t *testing.T) {
+func TestNodeState(t *testing.T) {
 	b, err := bundle.New(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -57,7 +57,7 @@ func TestStateOfANode(t *testing.T) {
 	}
 }
 
-func TestGossipAndNotesOfANode(t *testing.T) {
+func TestNodeGossipAndNotes(t *testing.T) {
 	for _, tt := range []struct {
 		node   fleet.Node
 		gossip string
@@ -89,7 +89,7 @@ func verdict(node string, state fleetv1.BackendState, reason string, since *time
 	return fleet.Verdict{Node: node, Status: &fleetv1.BackendStatus{State: state, Reason: reason, Since: since}}
 }
 
-func TestBackendStateIsThatOfMostNodesOrTheWorseOne(t *testing.T) {
+func TestBackendStateIsMajorityOrWorse(t *testing.T) {
 	healthy, unhealthy := fleetv1.BackendState_BACKEND_STATE_HEALTHY, fleetv1.BackendState_BACKEND_STATE_UNHEALTHY
 	unknown, draining := fleetv1.BackendState_BACKEND_STATE_UNKNOWN, fleetv1.BackendState_BACKEND_STATE_DRAINING
 	at := timestamppb.New(time.Unix(1, 0))

@@ -92,7 +92,7 @@ func TestOldRevisionsAreArchived(t *testing.T) {
 	checkLarge(t, fresh, words...)
 }
 
-func TestDamagedArchiveIsReportedAndNeverReturned(t *testing.T) {
+func TestCorruptArchiveIsReportedAndNeverReturned(t *testing.T) {
 	dir := t.TempDir()
 	s := openIn(t, dir)
 	for _, word := range []string{"one", "two", "three"} {

@@ -124,7 +124,7 @@ func TestRestoreIntoANewStore(t *testing.T) {
 	}
 }
 
-func TestEveryFlippedBitAndCutOfABackupIsRefused(t *testing.T) {
+func TestCorruptOrTruncatedBackupIsRejected(t *testing.T) {
 	s := openIn(t, t.TempDir())
 	mustCommit(t, s, map[string]string{"a": "one"}, "one")
 	good := backup(t, s)

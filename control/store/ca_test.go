@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestAuthoritiesReplaceOnlyTheExpectedOnes(t *testing.T) {
+func TestCAsReplaceOnlyTheExpectedOnes(t *testing.T) {
 	s := sampleState(t)
 	before := written(t, s)
 	stale := sha256.Sum256([]byte("old"))
@@ -30,7 +30,7 @@ func TestAuthoritiesReplaceOnlyTheExpectedOnes(t *testing.T) {
 	}
 }
 
-func TestAuthoritiesAreStoredEncrypted(t *testing.T) {
+func TestCAsAreStoredEncrypted(t *testing.T) {
 	dir := t.TempDir()
 	s := openIn(t, dir)
 	if len(s.CAs()) != 0 {

@@ -115,7 +115,7 @@ func TestEmptyStateIsRestored(t *testing.T) {
 	}
 }
 
-func TestEveryFlippedBitOfASnapshotIsRefused(t *testing.T) {
+func TestSnapshotBitFlipsAreRejected(t *testing.T) {
 	data := written(t, sampleState(t))
 	if _, err := readSnapshot(bytes.NewReader(data), nil); err != nil {
 		t.Fatal(err)
@@ -178,7 +178,7 @@ func readRecords(t testing.TB, data []byte) (all []*storev1.SnapshotRecord) {
 	return all
 }
 
-func TestSnapshotOfANewerVersionIsReportedAsSuch(t *testing.T) {
+func TestNewerSnapshotVersionIsReported(t *testing.T) {
 	data := records(t, &storev1.SnapshotRecord{Record: &storev1.SnapshotRecord_Header{
 		Header: &storev1.SnapshotHeader{Version: snapshotVersion + 1, Epoch: 1},
 	}})

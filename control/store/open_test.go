@@ -169,7 +169,7 @@ func TestErrorNamesTheInvalidDirectory(t *testing.T) {
 	}
 }
 
-func TestSecretsAreReadableByTheOwnerAlone(t *testing.T) {
+func TestSecretsAreOwnerOnly(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "store")
 	s := openIn(t, dir)
 	mustCommit(t, s, map[string]string{"a": "one"}, "")
@@ -180,7 +180,7 @@ func TestSecretsAreReadableByTheOwnerAlone(t *testing.T) {
 	}
 }
 
-func TestUnfinishedFilesOfACrashAreRemoved(t *testing.T) {
+func TestPartialFilesAreRemovedAfterCrash(t *testing.T) {
 	dir := t.TempDir()
 	unfinished := filepath.Join(dir, snapshotsDir, "1-2-3.tmp")
 	if err := os.MkdirAll(unfinished, 0o700); err != nil {
@@ -229,7 +229,7 @@ func snapshotState(t *testing.T, dir string) string {
 	return found[0]
 }
 
-func TestDamagedFilesAreAnErrorAndNotAPanic(t *testing.T) {
+func TestCorruptFilesAreAnErrorAndNotAPanic(t *testing.T) {
 	t.Parallel()
 	overwrite := func(path string, offset int64, with []byte) error {
 		f, err := os.OpenFile(path, os.O_WRONLY, 0)

@@ -95,7 +95,7 @@ func TestModifiedSealedStreamIsRefused(t *testing.T) {
 	}
 }
 
-func TestWrongKeyIsReportedAsSuch(t *testing.T) {
+func TestWrongKeyIsReported(t *testing.T) {
 	other := otherSealer(t)
 	_, err := openStream(other, sealedStream(t, testSeal, []byte("x")))
 	if err == nil || !strings.Contains(err.Error(), "another key") {
@@ -110,7 +110,7 @@ func TestWrongKeyIsReportedAsSuch(t *testing.T) {
 	}
 }
 
-func TestNewerSealFormatIsReportedAsSuch(t *testing.T) {
+func TestNewerSealFormatIsReported(t *testing.T) {
 	command, stream := bytes.Clone(sealed(t, &storev1.Command{Version: 1})), sealedStream(t, testSeal, nil)
 	command[0], stream[0] = sealVersion+1, sealVersion+1
 	if _, err := testSeal.decodeCommand(command); !errors.Is(err, errTooNew) {

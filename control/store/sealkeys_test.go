@@ -167,7 +167,7 @@ func TestStoredSealKeysSurviveARestartAndAreNotInBackups(t *testing.T) {
 }
 
 // A replica that was offline receives a snapshot, which leaves a gap in its log.
-func TestControlThatWasAwayReplacesItsSealKey(t *testing.T) {
+func TestReturningControlReplacesItsSealKey(t *testing.T) {
 	t.Parallel()
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")

@@ -44,7 +44,7 @@ func TestStagedRevisionIsKeptUntilTheNextOne(t *testing.T) {
 	}
 }
 
-func TestRolloutIsReplacedOnlyByWhoeverReadIt(t *testing.T) {
+func TestPutRolloutIsCompareAndSwap(t *testing.T) {
 	s := openIn(t, t.TempDir())
 	first := &storev1.Rollout{Wave: 1, Revision: &storev1.Revision{Release: &fleetv1.Release{Revision: 2}}}
 	if err := s.PutRollout(t.Context(), first, nil); err != nil {
@@ -73,7 +73,7 @@ func TestRolloutIsReplacedOnlyByWhoeverReadIt(t *testing.T) {
 	}
 }
 
-func TestOlderControlsKeepTheClusterFromRolloutsInWaves(t *testing.T) {
+func TestOlderControlsPreventRolloutsInWaves(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		c := newTrio(t, "c1", "c2", "c3")
 		c.reportVersions("c1", "c2") // c3 has an older version

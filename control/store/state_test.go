@@ -258,7 +258,7 @@ func TestRefusedCommandChangesNothing(t *testing.T) {
 	mustApply(t, s, commitOf(t, s, next, "document"))
 }
 
-func TestDocumentThatDecompressesToTooMuchIsRefused(t *testing.T) {
+func TestConfigDecompressionIsBounded(t *testing.T) {
 	if _, err := compress(make([]byte, MaxDocumentBytes+1)); err == nil {
 		t.Error("it was packed")
 	}
@@ -274,7 +274,7 @@ func TestDocumentThatDecompressesToTooMuchIsRefused(t *testing.T) {
 	}
 }
 
-func TestDamagedCommandIsNeverDecoded(t *testing.T) {
+func TestCorruptCommandIsNeverDecoded(t *testing.T) {
 	data, err := testSeal.encodeCommand(&storev1.Command{Action: &storev1.Command_RemoveNode{RemoveNode: &storev1.RemoveNode{Name: "n1"}}})
 	if err != nil {
 		t.Fatal(err)

@@ -148,7 +148,7 @@ func (d *checkedDisk) Set([]byte, []byte) error {
 }
 
 // No synctest bubble, because times in a bubble have no monotonic reading.
-func TestJumpOfTheClockIsNotAHangingDisk(t *testing.T) {
+func TestClockJumpIsNotAHangingDisk(t *testing.T) {
 	if now := time.Now(); setAhead(now).Unix() != now.Unix()+3600 || setAhead(now).Sub(now) != 0 {
 		t.Fatal("time.Time has another layout: adapt setAhead")
 	}

@@ -24,7 +24,7 @@ func TestTokensAndTheirUsesAreRestored(t *testing.T) {
 }
 
 // The outcome depends on the time in the command, not on a clock.
-func TestUseOfATokenIsDecidedByTheCommandAlone(t *testing.T) {
+func TestTokenUseDependsOnlyOnTheCommand(t *testing.T) {
 	for name, tt := range map[string]struct {
 		id, kind, node string
 		at             time.Time

@@ -93,8 +93,8 @@ func TestProcessorName(t *testing.T) {
 	}
 }
 
-// TestOwnUsage reads the real files of /proc.
-func TestOwnUsage(t *testing.T) {
+// TestSelfUsage reads the real files of /proc.
+func TestSelfUsage(t *testing.T) {
 	if _, err := os.Stat(fmt.Sprintf("/proc/%d/smaps_rollup", os.Getpid())); err != nil {
 		testenv.Unavailable(t, "needs Linux: %v", err)
 	}

@@ -80,7 +80,7 @@ func TestNodeServesFromItsDiskWithoutControl(t *testing.T) {
 	}
 }
 
-func TestDamagedBundleFallsBackToThePreviousOne(t *testing.T) {
+func TestCorruptBundleFallsBackToThePreviousOne(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
 	store(t, dir, s, bundleOf(t, "/a"), bundleOf(t, "/b"))
 	damage(t, dir, "current.bundle")
@@ -291,7 +291,7 @@ func TestWelcomeIsSavedForAStartWithoutControl(t *testing.T) {
 	}
 }
 
-func TestCertificateIsRenewedWithinAStreamAfterHalfOfItsLife(t *testing.T) {
+func TestCertificateIsRenewedInStreamAtHalfLifetime(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{now: s.clock.now}).run()
@@ -331,7 +331,7 @@ func TestCertificateIsRenewedWithinAStreamAfterHalfOfItsLife(t *testing.T) {
 	}
 }
 
-func TestNodeAnnouncesThatItLeaves(t *testing.T) {
+func TestNodeAnnouncesDeparture(t *testing.T) {
 	_, r, w := newConnectedAgent(t)
 	stopped := make(chan struct{})
 	go func() {
@@ -351,7 +351,7 @@ func TestNodeAnnouncesThatItLeaves(t *testing.T) {
 	}
 }
 
-func TestNodeStopsThoughControlDoesNotRead(t *testing.T) {
+func TestNodeStopsWhenControlDoesNotRead(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)
 	s.unresponsive = true

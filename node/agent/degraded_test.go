@@ -32,7 +32,7 @@ func dataDirWithDamagedIdentity(t *testing.T, s *fakeControl) (dir string) {
 	return dir
 }
 
-func TestNodeWithADamagedIdentityServesItsBundle(t *testing.T) {
+func TestNodeWithACorruptIdentityServesItsBundle(t *testing.T) {
 	s := newFakeControl(t)
 	dir := dataDirWithDamagedIdentity(t, s)
 	_, why := LoadIdentity(dir)
@@ -68,7 +68,7 @@ func TestNodeWithADamagedIdentityServesItsBundle(t *testing.T) {
 	}
 }
 
-func TestDamagedIdentityIsLoggedRegularly(t *testing.T) {
+func TestCorruptIdentityIsLoggedRegularly(t *testing.T) {
 	directory, err := bundle.OpenDirectory(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

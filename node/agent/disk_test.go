@@ -132,7 +132,7 @@ func TestBundleThatPassedItsTrialSurvivesCrashes(t *testing.T) {
 	}
 }
 
-func TestOrderedStopIsNoCrash(t *testing.T) {
+func TestCleanStopIsNotACrash(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
@@ -150,7 +150,7 @@ func TestOrderedStopIsNoCrash(t *testing.T) {
 	}
 }
 
-func TestKillAfterAStopRequestIsNoCrash(t *testing.T) {
+func TestKillAfterStopRequestIsNotACrash(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
@@ -264,7 +264,7 @@ func TestFallbackKeepsTheEpoch(t *testing.T) {
 	}
 }
 
-func TestDamagedTrialMarkIsIgnored(t *testing.T) {
+func TestCorruptTrialMarkIsIgnored(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)
 	r, _ := onTrial(t, s)
@@ -276,7 +276,7 @@ func TestDamagedTrialMarkIsIgnored(t *testing.T) {
 	}
 }
 
-func TestDamagedBundleIsReportedUntilItIsReplaced(t *testing.T) {
+func TestCorruptBundleIsReportedUntilItIsReplaced(t *testing.T) {
 	t.Parallel()
 	s, dir := newFakeControl(t), t.TempDir()
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
@@ -321,7 +321,7 @@ func TestBundleOfANewerVersionIsSkipped(t *testing.T) {
 	}
 }
 
-func TestTwoDamagedBundlesAreReported(t *testing.T) {
+func TestTwoCorruptBundlesAreReported(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
 	store(t, dir, s, bundleOf(t, "/1"), bundleOf(t, "/2"))
 	damage(t, dir, "current.bundle")

@@ -97,7 +97,7 @@ func enrolOptions(t *testing.T, token, name string, controls ...string) EnrollOp
 	return EnrollOptions{Controls: controls, Token: token, Name: name, DataDir: t.TempDir(), Logger: (&nodetest.Journal{}).Logger()}
 }
 
-func TestNodeEnrolsOnceAndKeepsItsIdentity(t *testing.T) {
+func TestNodeEnrollsOnceAndKeepsItsIdentity(t *testing.T) {
 	c := newRealControl(t, t.TempDir(), "127.0.0.1:0")
 	defer c.close(t)
 	o := enrolOptions(t, c.token(t, control.JoinTokenFile)+"\n", "n1", c.address)
@@ -111,7 +111,7 @@ func TestNodeEnrolsOnceAndKeepsItsIdentity(t *testing.T) {
 	}
 }
 
-func TestRejectedEnrolmentIsNotRetried(t *testing.T) {
+func TestRejectedEnrollmentIsNotRetried(t *testing.T) {
 	c, other := newRealControl(t, t.TempDir(), "127.0.0.1:0"), newRealControl(t, t.TempDir(), "127.0.0.1:0")
 	defer c.close(t)
 	defer other.close(t)
@@ -149,14 +149,14 @@ func TestRejectedEnrolmentIsNotRetried(t *testing.T) {
 }
 
 // The address may be the control node's metrics endpoint, which speaks plaintext HTTP.
-func TestErrorOfAServerThatIsNoControl(t *testing.T) {
+func TestErrorForNonControlServer(t *testing.T) {
 	err := status.Error(codes.Unavailable, `connection error: desc = "transport: authentication handshake failed: tls: first record does not look like a TLS handshake"`)
 	if got := plainError(err).Error(); !strings.HasPrefix(got, "the server is not a control node: use the control node's --listen address") {
 		t.Errorf("the error is %q", got)
 	}
 }
 
-func TestEnrolmentWaitsForControl(t *testing.T) {
+func TestEnrollmentWaitsForControl(t *testing.T) {
 	dir, address := t.TempDir(), fmt.Sprint("127.0.0.1:", porttest.Free(t))
 	// The token must exist before the control node is reachable.
 	c := newRealControl(t, dir, address)
@@ -187,7 +187,7 @@ func TestEnrolmentWaitsForControl(t *testing.T) {
 	}
 }
 
-func TestEnrolmentEndsWithItsContext(t *testing.T) {
+func TestEnrollmentEndsWithItsContext(t *testing.T) {
 	s := newFakeControl(t)
 	log := &nodetest.Journal{}
 	o := enrolOptions(t, joinToken(t, s.authority, identity.TokenJoin), "n1", nowhere(t))
@@ -206,7 +206,7 @@ func TestEnrolmentEndsWithItsContext(t *testing.T) {
 	}
 }
 
-func TestRepeatedFailureToEnrolIsLoggedOnce(t *testing.T) {
+func TestRepeatedFailureToEnrollIsLoggedOnce(t *testing.T) {
 	s := newFakeControl(t)
 	log := &nodetest.Journal{}
 	o := enrolOptions(t, joinToken(t, s.authority, identity.TokenJoin), "n1", nowhere(t))

@@ -71,7 +71,7 @@ func TestUnreadableIdentity(t *testing.T) {
 	}
 }
 
-func TestDamagedIdentitySaysWhatToDo(t *testing.T) {
+func TestCorruptIdentityErrorHasHint(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
 	if err := s.identity(t).save(dir); err != nil {
 		t.Fatal(err)
@@ -193,7 +193,7 @@ func joinToken(t *testing.T, a *identity.CA, kind identity.TokenKind) string {
 	return token
 }
 
-func TestAuthorityHashOfAToken(t *testing.T) {
+func TestTokenCAHash(t *testing.T) {
 	s := newFakeControl(t)
 	good := joinToken(t, s.authority, identity.TokenJoin)
 	fields := strings.Split(good, ".")
@@ -221,7 +221,7 @@ func TestAuthorityHashOfAToken(t *testing.T) {
 	}
 }
 
-func FuzzAuthorityHash(f *testing.F) {
+func FuzzCAHash(f *testing.F) {
 	f.Add("psj1.a.b." + strings.Repeat("0", 64))
 	f.Add("psj1.a.b." + strings.Repeat("A", 64))
 	f.Add("psc1...")
@@ -265,7 +265,7 @@ func authority(t *testing.T, name string, ca bool) (root, leaf *x509.Certificate
 	return root, make(2, root, false, name)
 }
 
-func TestControlMustHaveThePinnedAuthority(t *testing.T) {
+func TestControlMustHaveThePinnedCA(t *testing.T) {
 	root, leaf := authority(t, controlServerName, true)
 	otherRoot, otherLeaf := authority(t, controlServerName, true)
 	_, wrongName := authority(t, "elsewhere.example.com", true)
@@ -320,7 +320,7 @@ func changeIdentity(t *testing.T, dir string, change func(map[string]any)) {
 	}
 }
 
-func TestRenewedIdentityKeepsKeysOfALaterVersion(t *testing.T) {
+func TestRenewedIdentityKeepsUnknownKeys(t *testing.T) {
 	_, clock, r := enrolledAt(t)
 	changeIdentity(t, r.dir, func(keys map[string]any) { keys["later"] = "x" })
 	id, err := LoadIdentity(r.dir)
@@ -336,7 +336,7 @@ func TestRenewedIdentityKeepsKeysOfALaterVersion(t *testing.T) {
 	})
 }
 
-func TestIdentityOfALaterFormatIsNamedAsSuch(t *testing.T) {
+func TestNewerIdentityFormatIsReported(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
 	if err := s.identity(t).save(dir); err != nil {
 		t.Fatal(err)

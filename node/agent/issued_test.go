@@ -171,7 +171,7 @@ func TestChallengeIsOpenWhenItIsConfirmed(t *testing.T) {
 	}
 }
 
-func TestDamagedFileOfIssuedCertificates(t *testing.T) {
+func TestCorruptIssuedCertificatesFile(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
 	entries := map[string][]byte{"challenge/one": challengeWith(t, "one").GetValue()}
 	if err := writeIssued(dir, entries, &fleetv1.IssuedVersion{Epoch: 1, Number: 7}); err != nil {

@@ -119,7 +119,7 @@ func TestNodeWithoutABundleFetchesItFromAPeer(t *testing.T) {
 	}
 }
 
-func TestNewerRevisionIsFetchedFromAPeerWhileControlIsAway(t *testing.T) {
+func TestNewerRevisionIsFetchedFromAPeerWhileControlIsDown(t *testing.T) {
 	s := newFakeControl(t)
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
 	n2 := s.newPeer(t, "n2", s.sign(1, 2, b), b)
@@ -227,7 +227,7 @@ func TestInvalidReleasesOfPeersAreRejectedAndCounted(t *testing.T) {
 }
 
 // A member's gossip claims are not verified.
-func TestPeerWithFalseClaimsIsContactedLessAndLess(t *testing.T) {
+func TestPeerWithFalseClaimsIsBackedOff(t *testing.T) {
 	s := newFakeControl(t)
 	a := bundleOf(t, "/1")
 	liar := Peer{Name: "n2", Epoch: 1, Revision: 9}

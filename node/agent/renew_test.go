@@ -81,7 +81,7 @@ func TestRevokedNodeCannotRenewAnExpiredCertificate(t *testing.T) {
 	testenv.Eventually(t, "logged", func() bool { return r.log.Has("the node's registration was revoked") })
 }
 
-func TestRenewalIsSpreadOverATenthOfTheLife(t *testing.T) {
+func TestRenewalIsSpreadOverATenthOfLifetime(t *testing.T) {
 	s := newFakeControl(t)
 	seen := map[time.Duration]bool{}
 	for range 20 {
@@ -123,7 +123,7 @@ func (c *realControl) admin(t *testing.T) identity.Peer {
 	return identity.Peer{Role: identity.RoleAdmin, Name: "admin", CAHash: [32]byte(raw)}
 }
 
-func TestNodesFollowARotationOfTheAuthority(t *testing.T) {
+func TestNodesFollowCARotation(t *testing.T) {
 	t.Parallel()
 	c, clock, r := enrolledAt(t)
 	before := c.token(t, control.JoinTokenFile)

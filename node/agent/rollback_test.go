@@ -136,7 +136,7 @@ func TestProcessCanBeReplacedAfterARollbackWithAFullDisk(t *testing.T) {
 	r.Thaw()
 }
 
-func TestRolledBackBundleIsNoFallback(t *testing.T) {
+func TestRolledBackBundleIsNotAFallback(t *testing.T) {
 	t.Parallel()
 	s := newFakeControl(t)
 	r, w := onTrial(t, s)

@@ -317,7 +317,7 @@ func TestLargeResourceArrives(t *testing.T) {
 	checkRefused(t, w.offer(t, 1, s.sign(1, 1, b), nil, b), 1, "", `of kind "novelty", which this version does not know`)
 }
 
-func TestTooLargeBundleIsRejected(t *testing.T) {
+func TestOversizeBundleIsRejected(t *testing.T) {
 	s := newFakeControl(t)
 	r := newTestAgent(t, s, testOptions{})
 	for name, o := range map[string]*offer{

@@ -84,7 +84,7 @@ func TestWebSocketNeedsPassword(t *testing.T) {
 	Talk(t, c)
 }
 
-func TestGRPCCallIsRefusedWithItsOwnStatus(t *testing.T) {
+func TestGRPCCallIsRejectedWithGRPCStatus(t *testing.T) {
 	login := httptest.NewServer(http.RedirectHandler("/login", http.StatusFound))
 	t.Cleanup(login.Close)
 	byService := To("/b", 1)
@@ -123,7 +123,7 @@ func serviceFor(t *testing.T) *resourcev1.Auth {
 	return &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: s.URL, ResponseHeaders: []string{"X-Forwarded-User", "X-Groups"}}}}
 }
 
-func TestResponseOfTheServiceReachesTheClient(t *testing.T) {
+func TestAuthServiceResponseReachesTheClient(t *testing.T) {
 	s := RootSite(1)
 	s.Route.Auth = serviceFor(t)
 	w := Connect(t, Start(t, s))
@@ -136,7 +136,7 @@ func TestResponseOfTheServiceReachesTheClient(t *testing.T) {
 	}
 }
 
-func TestFieldsOfTheServiceCannotBeForged(t *testing.T) {
+func TestAuthServiceHeadersCannotBeForged(t *testing.T) {
 	b := NewWitness(t)
 	s := RootSite(b.Port())
 	s.Route.Auth = serviceFor(t)
@@ -152,7 +152,7 @@ func TestFieldsOfTheServiceCannotBeForged(t *testing.T) {
 	}
 }
 
-func TestCookieOfTheServiceIsInEveryResponse(t *testing.T) {
+func TestAuthServiceCookieIsInEveryResponse(t *testing.T) {
 	redirect, down := To("/b"), To("/c", 1)
 	redirect.Route.Redirect = &resourcev1.Redirect{To: "/x", Status: 302}
 	redirect.Route.Auth = serviceFor(t)
@@ -166,7 +166,7 @@ func TestCookieOfTheServiceIsInEveryResponse(t *testing.T) {
 	}
 }
 
-func TestFailureOfTheServiceIsRecorded(t *testing.T) {
+func TestAuthServiceFailureIsRecorded(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) }))
 	t.Cleanup(s.Close)
 	site := allowing("https://a", RootSite(1))
@@ -182,7 +182,7 @@ func TestFailureOfTheServiceIsRecorded(t *testing.T) {
 }
 
 // The route to the auth service may itself use that service, which forms a loop.
-func TestLoopThroughTheServiceEnds(t *testing.T) {
+func TestAuthServiceLoopTerminates(t *testing.T) {
 	var proxy atomic.Pointer[Proxy]
 	var calls atomic.Int32
 	transport := &http.Transport{DisableKeepAlives: true}

@@ -10,7 +10,7 @@ import (
 )
 
 // The request's path cannot be rewritten, so the client gets a 400 until the rate limit rejects it.
-func TestPoliciesApplyInTheirOrder(t *testing.T) {
+func TestPoliciesApplyInOrder(t *testing.T) {
 	s := rewritten(`^/a\.(?P<rest>.*)$`, "/b/{rest}", 1)
 	s.Route.RateLimit = twoRequests(resourcev1.RateKey_RATE_KEY_ROUTE, "")
 	p := Start(t, s)

@@ -17,7 +17,7 @@ func buffered(most uint64, port uint32) proxytest.Site {
 }
 
 // A client that sends slowly must not occupy the backend.
-func TestABufferedBodyIsCompleteBeforeTheBackendIsUsed(t *testing.T) {
+func TestBufferedBodyIsCompleteBeforeTheBackendIsUsed(t *testing.T) {
 	backend, connections := proxytest.Scripted(t, func(w *proxytest.Wire) {
 		for {
 			r, body, ok := w.Request()
@@ -76,7 +76,7 @@ func TestLongBufferedBodies(t *testing.T) {
 }
 
 // A retry does not need to read the body from the client again.
-func TestALongBufferedBodyIsRetried(t *testing.T) {
+func TestLongBufferedBodyIsRetried(t *testing.T) {
 	broken, _ := proxytest.Scripted(t, func(w *proxytest.Wire) { w.Request() })
 	site := buffered(proxytest.LargeSize, broken.Port())
 	site.Backends = append(site.Backends, proxytest.RootSite(proxytest.Mirror(t).Port()).Backends...)

@@ -225,7 +225,7 @@ func TestConditionalRequestsForCompressedBodies(t *testing.T) {
 	}
 }
 
-func TestABrokenBodyDoesNotLookComplete(t *testing.T) {
+func TestBrokenBodyDoesNotLookComplete(t *testing.T) {
 	b, _ := Scripted(t, func(w *Wire) {
 		w.Request()
 		io.WriteString(w, typeJSON+"Content-Length: 1000000\r\n\r\n"+lines(5000))

@@ -18,7 +18,7 @@ func allowing(origin string, s Site) Site {
 	return s
 }
 
-func TestThePreflightIsForTheRouteOfTheAnnouncedMethod(t *testing.T) {
+func TestPreflightIsRoutedByRequestedMethod(t *testing.T) {
 	own, b := nodetest.NewRecorder(t, EmptyAnswer), nodetest.NewRecorder(t, EmptyAnswer)
 	reads, writes := allowing("https://a", RootSite(own.Port())), allowing("https://b", RootSite(b.Port()))
 	reads.Route.Methods, writes.Route.Methods = []string{"GET"}, []string{"PUT"}
@@ -46,7 +46,7 @@ func TestThePreflightIsForTheRouteOfTheAnnouncedMethod(t *testing.T) {
 	}
 }
 
-func TestTheBackendsCORSFieldsAreReplaced(t *testing.T) {
+func TestBackendCORSHeadersAreReplaced(t *testing.T) {
 	b := nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\naccess-control-expose-headers: x\r\nVary: Accept\r\nContent-Length: 0\r\n\r\n")
 	p := Start(t, allowing("https://a", RootSite(b.Port())))
 	for origin, want := range map[string][]string{"https://a": {"https://a"}, "https://b": nil, "": nil} {
@@ -60,7 +60,7 @@ func TestTheBackendsCORSFieldsAreReplaced(t *testing.T) {
 	}
 }
 
-func TestPagesCanReadTheProxysOwnErrors(t *testing.T) {
+func TestProxyErrorsHaveCORSHeaders(t *testing.T) {
 	p := Start(t, allowing("https://a", RootSite(ClosedPort(t))))
 	head := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: https://a\r\n\r\n")
 	if !strings.HasPrefix(head, "HTTP/1.1 502 ") || !slices.Equal(Fields(head, "Access-Control-Allow-Credentials"), []string{"true"}) {

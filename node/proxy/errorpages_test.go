@@ -24,7 +24,7 @@ func withPages(t testing.TB, backend bool, s Site) Site {
 	return s
 }
 
-func TestOwnPageForTheProxysErrors(t *testing.T) {
+func TestCustomPageForProxyErrors(t *testing.T) {
 	p := Start(t, withPages(t, false, RootSite(ClosedPort(t))))
 	for fields, want := range map[string]string{
 		"":                             "text/html",
@@ -57,7 +57,7 @@ func TestOwnPageForTheProxysErrors(t *testing.T) {
 }
 
 // A final route with respond provides a page for unmatched requests.
-func TestOwnPageForAFixedErrorWithoutABody(t *testing.T) {
+func TestCustomPageForFixedErrorWithoutBody(t *testing.T) {
 	for _, c := range []struct {
 		respond *resourcev1.Respond
 		want    string
@@ -81,7 +81,7 @@ func TestOwnPageForAFixedErrorWithoutABody(t *testing.T) {
 	}
 }
 
-func TestOwnPageForTheBackendsErrors(t *testing.T) {
+func TestCustomPageForBackendErrors(t *testing.T) {
 	for kind, replaced := range map[string]bool{"": true, "text/html; charset=utf-8": true, "application/problem+json": false} {
 		for _, size := range []int{5, LargeSize} {
 			body := strings.Repeat("x", size)
@@ -119,7 +119,7 @@ func TestOwnPageForTheBackendsErrors(t *testing.T) {
 	}
 }
 
-func TestSecurityFieldsDoNotReplaceTheBackends(t *testing.T) {
+func TestBackendSecurityHeadersAreKept(t *testing.T) {
 	for fields, want := range map[string]map[string]string{
 		"": {"X-Content-Type-Options": "nosniff", "X-Frame-Options": "SAMEORIGIN", "Referrer-Policy": "strict-origin-when-cross-origin"},
 		"x-frame-options: DENY\r\nReferrer-Policy: origin\r\n":   {"X-Content-Type-Options": "nosniff", "X-Frame-Options": "DENY", "Referrer-Policy": "origin"},

@@ -51,7 +51,7 @@ func TestExplainMatchesTheForwardedRequest(t *testing.T) {
 	}
 }
 
-func TestExplainReturnsTheProxysOwnResponses(t *testing.T) {
+func TestExplainReturnsProxyResponses(t *testing.T) {
 	dead := To("/dead", 1)
 	p := Start(t, dead, To("/api", 1))
 	p.Backends[0].SetVerdict(upstream.Verdict{State: upstream.Unhealthy, Reason: "connection refused"})

@@ -87,7 +87,7 @@ func TestClientResetClosesTheBackendConnection(t *testing.T) {
 	Wait(t, "the backend's connection ends", ended)
 }
 
-func TestLongPollIsNotTakenForADisconnect(t *testing.T) {
+func TestLongPollIsNotMistakenForDisconnect(t *testing.T) {
 	release := make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {
 		for {

@@ -15,7 +15,7 @@ import (
 )
 
 // The backend refuses the first attempt of a call after a delay.
-func TestRepeatedCallHasTheTimeThatIsLeft(t *testing.T) {
+func TestRetriedCallGetsRemainingTimeout(t *testing.T) {
 	const took = 5 * time.Millisecond
 	seen := make(chan string, 2)
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

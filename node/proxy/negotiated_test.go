@@ -36,7 +36,7 @@ func secureBackend(t *testing.T, over2 bool, handle http.HandlerFunc) (Site, *at
 	return site, conns
 }
 
-func TestBackendSelectsTheVersionOfHTTP(t *testing.T) {
+func TestBackendSelectsHTTPVersion(t *testing.T) {
 	handle := func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Upgrade") != "" {
 			w.Header().Set("Connection", "Upgrade")
@@ -121,7 +121,7 @@ func TestBackendRequiresHTTP1(t *testing.T) {
 }
 
 // The backend's refusal is final, since gRPC cannot fall back to HTTP/1.1.
-func TestCallOfBrowserStaysOverHTTP2(t *testing.T) {
+func TestBrowserCallStaysOnHTTP2(t *testing.T) {
 	site, refused := requireHTTP1(t)
 	site.Route.GrpcWeb = true
 	w := Connect(t, Start(t, site))
@@ -133,7 +133,7 @@ func TestCallOfBrowserStaysOverHTTP2(t *testing.T) {
 }
 
 // The requests use two different TLS server names.
-func TestStreamsOfDifferentNamesAreApart(t *testing.T) {
+func TestStreamsAreSeparatedByServerName(t *testing.T) {
 	site, conns := secureBackend(t, true, func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Proto, " ", r.TLS.ServerName)
 	})

@@ -40,7 +40,7 @@ func TestPathParametersDoNotChangeTheRoute(t *testing.T) {
 }
 
 // A backend unaware of path parameters may serve /open;x from its catch-all page, which / protects.
-func TestPathParametersDoNotLeadPastARestriction(t *testing.T) {
+func TestPathParametersDoNotBypassRestrictions(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	for _, c := range []struct {
 		root Site
@@ -58,7 +58,7 @@ func TestPathParametersDoNotLeadPastARestriction(t *testing.T) {
 }
 
 // Regexes, exact paths and variables must not depend on the parameters either.
-func TestPathParametersDoNotChangeWhatARouteDoes(t *testing.T) {
+func TestPathParametersDoNotChangeRouteBehavior(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	user, exact := To("^/u/(?P<user>[a-z]+)$", b.Port()), To("/exact", b.Port())
 	user.Route.Match, user.Route.StripPath = resourcev1.PathMatch_PATH_MATCH_REGEX, false

@@ -156,7 +156,7 @@ func TestDestinationIsRewrittenLikeThePath(t *testing.T) {
 	}
 }
 
-func TestPartsOfHeaderFieldsAreReplaced(t *testing.T) {
+func TestHeaderSubstringsAreReplaced(t *testing.T) {
 	b, _ := Scripted(t, func(w *Wire) {
 		w.Head("GET")
 		w.Send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2; Secure\r\nX-Old: x\r\n\r\n")

@@ -125,7 +125,7 @@ func TestInterimResponsesAreNotEdited(t *testing.T) {
 	}
 }
 
-func TestHandshakesOfWebSocketsAreEdited(t *testing.T) {
+func TestWebSocketHandshakesAreEdited(t *testing.T) {
 	b, _ := Scripted(t, Serve("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nServer: x\r\n\r\n"))
 	s := RootSite(b.Port())
 	s.Route.ResponseHeaders = edits("-server", "=X-Own: 2")
@@ -136,7 +136,7 @@ func TestHandshakesOfWebSocketsAreEdited(t *testing.T) {
 	}
 }
 
-func TestErrorResponsesOfProxyAreNotEdited(t *testing.T) {
+func TestProxyErrorResponsesAreNotEdited(t *testing.T) {
 	s := RootSite(ClosedPort(t))
 	s.Route.ResponseHeaders = edits("=Cache-Control: max-age=3600")
 	p := Start(t, s)

@@ -160,7 +160,7 @@ func TestResponseURLsAreRewritten(t *testing.T) {
 	}
 }
 
-func TestOnlyOneRateLimitSpeaks(t *testing.T) {
+func TestOneSetOfRateLimitHeaders(t *testing.T) {
 	const own = "RateLimit: \"x\";r=0\r\nratelimit-policy: \"x\";q=1\r\nX-RateLimit-Remaining: 0\r\nX-Rate-Limit-Reset: 5\r\nRateLimit-Reset: 5\r\nX-Rates: 1\r\nContent-Length: 0\r\n\r\n"
 	for status, limited := range map[string]bool{"200 OK": true, "429 Too Many Requests": false} {
 		b, _ := Scripted(t, Serve("HTTP/1.1 "+status+"\r\n"+own))
@@ -178,7 +178,7 @@ func TestOnlyOneRateLimitSpeaks(t *testing.T) {
 	}
 }
 
-func TestViaCanBeLeftOut(t *testing.T) {
+func TestViaCanBeOmitted(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	s := RootSite(b.Port())
 	s.Route.RequestHeaders = edits("-via")
@@ -188,7 +188,7 @@ func TestViaCanBeLeftOut(t *testing.T) {
 	}
 }
 
-func TestAttributesOfStickyCookies(t *testing.T) {
+func TestStickyCookieAttributes(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	for _, c := range []struct {
 		name string

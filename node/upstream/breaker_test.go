@@ -121,7 +121,7 @@ func TestBreakerLimitsTheRequestsOfAPool(t *testing.T) {
 	}
 }
 
-func TestARetryNeedsOnlyRoomAtItsBackend(t *testing.T) {
+func TestRetryNeedsOnlyBackendCapacity(t *testing.T) {
 	_, backends := poolOf(t, 1, 1)
 	p := poolWithBreaker(t, breakerWith(1, 1, 0), roundRobin, backends)
 	first := mustAcquire(t, p, 0)
@@ -154,7 +154,7 @@ func TestAcquireForUsesOnlyTheGivenBackend(t *testing.T) {
 	}
 }
 
-func TestAPoolWithoutBackendsIsNotFull(t *testing.T) {
+func TestPoolWithoutBackendsIsNotFull(t *testing.T) {
 	_, backends := poolOf(t, 1)
 	p := poolWithBreaker(t, breakerWith(1, 1, 1), roundRobin, backends)
 	backends[0].SetVerdict(Verdict{State: Unhealthy})
@@ -165,7 +165,7 @@ func TestAPoolWithoutBackendsIsNotFull(t *testing.T) {
 
 // The next generation's pool inherits the counts. From its first request on, its limits also apply to
 // requests queued on the old pool.
-func TestTheNextPoolKeepsTheCounts(t *testing.T) {
+func TestNextPoolKeepsTheCounts(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1)
 		old := poolWithBreaker(t, breakerWith(0, 1, 2), roundRobin, backends)
@@ -200,7 +200,7 @@ func TestTheNextPoolKeepsTheCounts(t *testing.T) {
 }
 
 // A verdict may change while the next generation is created.
-func TestAPoolIsCreatedWhileVerdictsChange(t *testing.T) {
+func TestPoolIsCreatedWhileVerdictsChange(t *testing.T) {
 	_, backends := poolOf(t, 1)
 	p := poolWithBreaker(t, breakerWith(0, 1, 1), roundRobin, backends)
 	stop := make(chan struct{})
@@ -225,7 +225,7 @@ func TestAPoolIsCreatedWhileVerdictsChange(t *testing.T) {
 	wantOccupancy(t, p, Occupancy{})
 }
 
-func TestAPoolDoesNotKeepItsPredecessor(t *testing.T) {
+func TestPoolDoesNotKeepItsPredecessor(t *testing.T) {
 	_, backends := poolOf(t, 1)
 	next := nextPool(t, poolWithBreaker(t, breakerWith(0, 1, 1), roundRobin, backends), breakerWith(0, 1, 1))
 	if next.options.Before != nil {
@@ -235,7 +235,7 @@ func TestAPoolDoesNotKeepItsPredecessor(t *testing.T) {
 
 // Caching a pool's saturation must not change the result: it admits as many requests as if it checked every
 // backend each time.
-func TestASaturatedPoolFindsFreeBackends(t *testing.T) {
+func TestSaturatedPoolFindsFreeBackends(t *testing.T) {
 	for _, policy := range allPolicies {
 		r := rand.New(rand.NewPCG(3, 4))
 		_, backends := poolOf(t, 1, 1, 1, 1, 1)

@@ -98,7 +98,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 	}
 }
 
-func TestAConnectThatHangsIsInFlight(t *testing.T) {
+func TestHangingConnectIsInFlight(t *testing.T) {
 	dialing, failed := make(chan struct{}), errors.New("refused")
 	r := newRegistry(t, Options{DialContext: func(context.Context, string, string) (net.Conn, error) {
 		dialing <- struct{}{}
@@ -249,7 +249,7 @@ func TestConnectionOpenedWhileTheAddressesChangeIsNotKept(t *testing.T) {
 }
 
 // Apache counts down the remaining requests. Node.js repeats the total.
-func TestAConnectionIsNotUsedForMoreRequestsThanAnnounced(t *testing.T) {
+func TestConnectionIsNotUsedForMoreRequestsThanAnnounced(t *testing.T) {
 	for _, c := range []struct {
 		announced []int
 		want      int // requests
@@ -303,7 +303,7 @@ func TestRefusedOpenIsADialErrorAndCounted(t *testing.T) {
 	}
 }
 
-func TestCancelledOpenIsNoFailure(t *testing.T) {
+func TestCancelledOpenIsNotAFailure(t *testing.T) {
 	inFakeTime(t, newFakeResolver("10.0.0.1"), func(t *testing.T, n *namedBackend) {
 		n.silent["10.0.0.1:80"] = true
 		ctx, cancel := context.WithCancel(t.Context())
@@ -317,7 +317,7 @@ func TestCancelledOpenIsNoFailure(t *testing.T) {
 	})
 }
 
-func TestDeadlineOfTheCallerReplacesTheConnectTimeout(t *testing.T) {
+func TestCallerDeadlineReplacesConnectTimeout(t *testing.T) {
 	for _, own := range []time.Duration{0, time.Second, 30 * time.Second} {
 		inFakeTime(t, newFakeResolver("10.0.0.1"), func(t *testing.T, n *namedBackend) {
 			n.silent["10.0.0.1:80"] = true

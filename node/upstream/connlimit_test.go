@@ -51,7 +51,7 @@ func TestIdleConnectionsMakeRoomForNewOnes(t *testing.T) {
 	})
 }
 
-func TestAProcessWithoutDescriptorsClosesIdleConnections(t *testing.T) {
+func TestProcessWithoutDescriptorsClosesIdleConnections(t *testing.T) {
 	full := false
 	r := NewRegistry(Options{DialContext: func(context.Context, string, string) (net.Conn, error) {
 		if full {
@@ -84,7 +84,7 @@ func TestAProcessWithoutDescriptorsClosesIdleConnections(t *testing.T) {
 	}
 }
 
-func TestABackendThatHangsLeavesConnectionsForOthers(t *testing.T) {
+func TestHangingBackendLeavesConnectionsForOthers(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		r := newRegistry(t, Options{MaxConns: 90, DialContext: pipeDialer(t)})
 		var backends []*Backend
@@ -112,7 +112,7 @@ func TestABackendThatHangsLeavesConnectionsForOthers(t *testing.T) {
 	})
 }
 
-func TestTheOnlyBackendGetsAllConnections(t *testing.T) {
+func TestOnlyBackendGetsAllConnections(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		r := newRegistry(t, Options{MaxConns: 90, DialContext: pipeDialer(t)})
 		b := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
@@ -125,7 +125,7 @@ func TestTheOnlyBackendGetsAllConnections(t *testing.T) {
 	})
 }
 
-func TestAWaitingRequestReplacesAnIdleConnectionOfItsBackend(t *testing.T) {
+func TestWaitingRequestReplacesAnIdleConnectionOfItsBackend(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		r := newRegistry(t, Options{MaxConns: 9, DialContext: pipeDialer(t)})
 		b := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})

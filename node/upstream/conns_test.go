@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-func TestConnectionKeptLastIsTakenFirst(t *testing.T) {
+func TestIdleConnectionsAreReusedLIFO(t *testing.T) {
 	_, b := newPipeBackend(t, Options{})
 	if b.Take(0) != nil {
 		t.Error("Take returned a connection although none is idle")
@@ -49,7 +49,7 @@ func TestOldestIdleConnectionMakesRoom(t *testing.T) {
 }
 
 // The connection becomes idle at various offsets between two ticks.
-func TestIdleConnectionIsClosedAtTheEndOfItsTime(t *testing.T) {
+func TestIdleConnectionIsClosedAtItsTimeout(t *testing.T) {
 	for _, c := range []struct{ timeout, early time.Duration }{
 		{0, time.Second}, // a minute
 		{time.Minute, time.Second},
@@ -79,7 +79,7 @@ func TestIdleConnectionIsClosedAtTheEndOfItsTime(t *testing.T) {
 	}
 }
 
-func TestAConnectionIsNotReusedAfterItsIdleTimeout(t *testing.T) {
+func TestConnectionIsNotReusedAfterItsIdleTimeout(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		r, b := newPipeBackend(t, Options{IdleTimeout: 4 * time.Second})
 		defer r.Close()
@@ -107,7 +107,7 @@ func TestAConnectionIsNotReusedAfterItsIdleTimeout(t *testing.T) {
 	})
 }
 
-func TestAConnectionTooOldForOneCallerStaysIdle(t *testing.T) {
+func TestConnectionTooOldForOneCallerStaysIdle(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		r, b := newPipeBackend(t, Options{})
 		defer r.Close()

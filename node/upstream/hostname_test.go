@@ -126,7 +126,7 @@ func TestChangedAddressesAreUsed(t *testing.T) {
 	})
 }
 
-func TestShuffledAddressesAreNoChange(t *testing.T) {
+func TestShuffledAddressesAreNotAChange(t *testing.T) {
 	inFakeTime(t, newFakeResolver("10.0.0.1", "2001:db8::1", "10.0.0.2"), func(t *testing.T, n *namedBackend) {
 		n.request(t)
 		n.dialled()
@@ -199,7 +199,7 @@ func TestFailedLookupsKeepTheAddressesOfADeletedName(t *testing.T) {
 	})
 }
 
-func TestFailedLookupIsRepeatedSoonAndThenLessOften(t *testing.T) {
+func TestFailedLookupIsRetriedWithBackoff(t *testing.T) {
 	inFakeTime(t, newFakeResolver(), func(t *testing.T, n *namedBackend) {
 		pass(2 * time.Minute)
 		var pauses []time.Duration
@@ -328,7 +328,7 @@ func TestTLSVerifiesTheNameNotTheAddress(t *testing.T) {
 	}
 }
 
-func TestResolveErrorsInWords(t *testing.T) {
+func TestResolveErrorMessages(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string

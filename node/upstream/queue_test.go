@@ -82,7 +82,7 @@ func TestWaitersLeaveTheQueue(t *testing.T) {
 }
 
 // The first waiter is canceled just as its permit is granted, so the next waiter gets it.
-func TestThePermitOfACancelledWaiterIsNotLost(t *testing.T) {
+func TestCancelledWaiterDoesNotLeakPermit(t *testing.T) {
 	for range 200 {
 		testenv.Bubble(t, func(t *testing.T) {
 			_, backends := poolOf(t, 1)
@@ -110,7 +110,7 @@ func TestThePermitOfACancelledWaiterIsNotLost(t *testing.T) {
 	}
 }
 
-func TestAReturningBackendServesWaiters(t *testing.T) {
+func TestReturningBackendServesWaiters(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
 		backends[1].SetVerdict(Verdict{State: Unhealthy})
@@ -177,7 +177,7 @@ func TestGenerationsShareOneQueue(t *testing.T) {
 }
 
 // A request that waits for a full pool does not block requests for another generation's pool.
-func TestAFullPoolDoesNotBlockOtherGenerations(t *testing.T) {
+func TestFullPoolDoesNotBlockOtherGenerations(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
 		old := poolWithBreaker(t, breakerWith(1, 0, 9), roundRobin, backends[:1])
@@ -220,7 +220,7 @@ func TestAcquireForDoesNotWaitBehindOthers(t *testing.T) {
 
 // If a waiter is cancelled as its permit is granted, the next waiter gets the permit. If it times out at that
 // moment, it keeps the permit.
-func TestAPermitThatArrivesAtTheTimeout(t *testing.T) {
+func TestPermitArrivesAtTimeout(t *testing.T) {
 	_, backends := poolOf(t, 1)
 	p := poolWithBreaker(t, breakerWith(0, 1, 1), roundRobin, backends)
 	given := func() *Waiter {

@@ -146,7 +146,7 @@ func TestOnlyClientsOfAFailedBackendMove(t *testing.T) {
 	}
 }
 
-func TestAClientHasTheSameBackendOnEveryNode(t *testing.T) {
+func TestClientHasTheSameBackendOnEveryNode(t *testing.T) {
 	for _, policy := range []resourcev1.BalancingPolicy{ringHash, maglev} {
 		one, _ := newPoolWith(t, policy, PoolOptions{}, 1, 2, 3)
 		other, backends := newPoolWith(t, policy, PoolOptions{}, 1, 2, 3)
@@ -275,7 +275,7 @@ func TestSlowStartOfAllBackendsSharesAllRequests(t *testing.T) {
 	}
 }
 
-func TestAnAddedBackendHasASlowStart(t *testing.T) {
+func TestAddedBackendHasASlowStart(t *testing.T) {
 	r := newRegistry(t, Options{})
 	first := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
 	r.StartServing()
@@ -384,7 +384,7 @@ func TestClientsStayWithBackendsThatHaveNoAlternative(t *testing.T) {
 	}
 }
 
-func TestTheTableOfASmallPoolIsBuiltByItsFirstRequest(t *testing.T) {
+func TestTableOfASmallPoolIsBuiltByItsFirstRequest(t *testing.T) {
 	for _, policy := range []resourcev1.BalancingPolicy{ringHash, maglev} {
 		_, backends := poolOf(t, 1, 1)
 		members := []Member{{backends[0], 1}, {backends[1], 1}}
@@ -417,7 +417,7 @@ func TestTheTableOfASmallPoolIsBuiltByItsFirstRequest(t *testing.T) {
 	}
 }
 
-func TestAFinishedSlowStartCostsNothing(t *testing.T) {
+func TestFinishedSlowStartCostsNothing(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		drawn := 0
 		_, backends := poolOf(t, 1, 1)

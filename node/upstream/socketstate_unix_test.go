@@ -176,7 +176,7 @@ func BenchmarkAlive(b *testing.B) {
 }
 
 // Closing the connection here does not affect the peer.
-func TestADetachedConnectionCountsUntilItsEnd(t *testing.T) {
+func TestDetachedConnectionCountsUntilItsEnd(t *testing.T) {
 	c, peer := connected(t, false)
 	raw, err := c.Plain().SyscallConn()
 	if err != nil {

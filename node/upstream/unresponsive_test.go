@@ -46,7 +46,7 @@ func inFakePool(t *testing.T, n int, policy resourcev1.BalancingPolicy, run func
 	})
 }
 
-func TestThreeRequestsInARowWithoutAResponseEject(t *testing.T) {
+func TestThreeConsecutiveUnansweredRequestsEject(t *testing.T) {
 	inFakePool(t, 3, roundRobin, func(t *testing.T, p *Pool, backends []*Backend) {
 		for range 3 {
 			failRequests(backends[0], 2)
@@ -69,7 +69,7 @@ func TestThreeRequestsInARowWithoutAResponseEject(t *testing.T) {
 	})
 }
 
-func TestAnEjectionDuringAResponseEndsWithTheNextOne(t *testing.T) {
+func TestEjectionDuringAResponseEndsWithTheNextOne(t *testing.T) {
 	inFakePool(t, 2, roundRobin, func(t *testing.T, p *Pool, backends []*Backend) {
 		failRequests(backends[0], 3)
 		backends[0].responses.missing.Store(0) // reset by a response that raced with the ejection

@@ -23,7 +23,7 @@ func randomSecret() []byte {
 	return secret
 }
 
-func TestParseReadsFilesAsPeopleSaveThem(t *testing.T) {
+func TestParseToleratesFileFormatting(t *testing.T) {
 	secret := randomSecret()
 	want, err := Parse(Join, hex.EncodeToString(secret))
 	if err != nil {
@@ -51,7 +51,7 @@ func TestParseReadsFilesAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
-func TestParseRefusesWhatCouldBeGuessed(t *testing.T) {
+func TestParseRejectsGuessableTokens(t *testing.T) {
 	for name, tt := range map[string]struct{ text, want string }{
 		"empty":             {"", "32 random bytes"},
 		"a word":            {"my-own-secret-token", "openssl rand -hex 32"},
@@ -67,7 +67,7 @@ func TestParseRefusesWhatCouldBeGuessed(t *testing.T) {
 	}
 }
 
-func TestTokenOfAClusterIsReadToo(t *testing.T) {
+func TestParseAcceptsClusterToken(t *testing.T) {
 	token, err := Parse(Control, hex.EncodeToString(randomSecret()))
 	if err != nil {
 		t.Fatal(err)

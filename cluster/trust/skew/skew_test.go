@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-func TestVerifyToleratesClocks(t *testing.T) {
+func TestVerifyToleratesClockSkew(t *testing.T) {
 	from := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	until := from.Add(24 * time.Hour)
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -93,7 +93,7 @@ func TestVoucherIsBoundToItsNameAndCluster(t *testing.T) {
 
 func second(_ Voucher, err error) error { return err }
 
-func TestEveryFlippedBitOfAVoucherIsRefused(t *testing.T) {
+func TestVoucherBitFlipsAreRejected(t *testing.T) {
 	issuer := newIssuer(t)
 	raw := issue(t, issuer, newECDSA(t, elliptic.P256()))
 	for i := range 8 * len(raw) {

@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-func TestVersionOfAModule(t *testing.T) {
+func TestModuleVersion(t *testing.T) {
 	for version, want := range map[string]string{
 		"v1.4.0":                                   "1.4.0",
 		"v1.4.0-rc.1":                              "1.4.0-rc.1",
@@ -30,7 +30,7 @@ func TestLinkedVersionWins(t *testing.T) {
 	}
 }
 
-func TestVersionOfASourceArchive(t *testing.T) {
+func TestSourceArchiveVersion(t *testing.T) {
 	for text, want := range map[string]string{
 		"v1.4.0 abcdef0\n":            "1.4.0",
 		"v1.4.0-5-gabcdef0 abcdef0\n": development() + "+abcdef0",

@@ -28,8 +28,8 @@ ssl:
   enabled: true
 `
 
-// TestPiecesAreTheWhole compares the trees from parsing a document whole and with each item as a piece.
-func TestPiecesAreTheWhole(t *testing.T) {
+// TestPiecesEqualTheWhole compares the trees from parsing a document whole and with each item as a piece.
+func TestPiecesEqualTheWhole(t *testing.T) {
 	comparePieces(t, routes)
 	anchors := strings.NewReplacer("server:", "x-all: &all {host: a,\n  port: 1}\nserver:", "{path: /a}", "{<<: *all, path: &a /a}", "path: /b", "path: *a\n      <<: *all", "true", "&late true\nlate: *late")
 	comparePieces(t, anchors.Replace(routes))
@@ -69,7 +69,7 @@ func compare(t *testing.T, want, got *yaml.Node) {
 	}
 }
 
-func TestNoPiecesWhereTheirMeaningDependsOnOthers(t *testing.T) {
+func TestNoSplitIfPiecesAreInterdependent(t *testing.T) {
 	for name, document := range map[string]string{
 		"many anchors before the list": strings.Replace(routes, "port: 80", "port: &p 80"+strings.Repeat(" ", maxHead), 1),
 		"an unknown alias after it":    strings.Replace(routes, "true", "*p", 1),

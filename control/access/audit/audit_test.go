@@ -101,7 +101,7 @@ func TestOldEntriesAreDroppedAndTheChainStaysValid(t *testing.T) {
 	}
 }
 
-func TestTooLongEntryIsInvalid(t *testing.T) {
+func TestOversizeEntryIsInvalid(t *testing.T) {
 	e := Entry{What: strings.Repeat("x", maxText+1)}
 	if e.Check() == nil {
 		t.Error("it was taken")
@@ -145,7 +145,7 @@ func TestNoteOfAFailedCall(t *testing.T) {
 	}
 }
 
-func TestWithoutANoteThereIsNoEntry(t *testing.T) {
+func TestNoEntryWithoutNote(t *testing.T) {
 	Describe(t.Context(), "x")
 	SetOutcome(t.Context(), "x")
 	FromContext(t.Context()).MarkStored()

@@ -48,7 +48,7 @@ func TestReopenLoadsTheSameIdentity(t *testing.T) {
 	}
 }
 
-func TestSecretsAreReadableByTheOwnerAlone(t *testing.T) {
+func TestSecretsAreOwnerOnly(t *testing.T) {
 	dir := t.TempDir()
 	open(t, dir)
 	files := 0
@@ -85,7 +85,7 @@ func TestFileModeIsRestricted(t *testing.T) {
 	}
 }
 
-func TestMissingOrDamagedFileIsReportedAndNotReplaced(t *testing.T) {
+func TestMissingOrCorruptFileIsReportedAndNotReplaced(t *testing.T) {
 	other := t.TempDir()
 	open(t, other)
 	files := []string{caFile, CAKeyFile, ReleaseFile, GossipFile, clusterFile, SealFile}
@@ -171,7 +171,7 @@ func TestOpenFailsWithoutAUsableDirectory(t *testing.T) {
 	}
 }
 
-func TestExpiredAuthorityIsRefused(t *testing.T) {
+func TestExpiredCAIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	open(t, dir)
 	_, err := Open(Options{Dir: dir, Now: (&clock{time.Now().Add(authorityLifetime + time.Hour)}).Now})

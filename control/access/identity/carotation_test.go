@@ -39,7 +39,7 @@ func believing(certificates ...*x509.Certificate) *tls.Config {
 }
 
 // Nodes enrolled before and after the rotation connect to a control node with a certificate from either CA.
-func TestBothAuthoritiesAreTrustedDuringARotation(t *testing.T) {
+func TestBothCAsAreTrustedDuringARotation(t *testing.T) {
 	a := open(t, t.TempDir())
 	server := serverTLS(t, a)
 	oldRoot, oldNode := a.newest().certificate, issueNode(t, a, "n1")
@@ -128,7 +128,7 @@ func TestTokensFromBeforeAndAfterARotationWork(t *testing.T) {
 	}
 }
 
-func TestAuthoritiesSurviveARestart(t *testing.T) {
+func TestCAsSurviveARestart(t *testing.T) {
 	dir := t.TempDir()
 	a := open(t, dir)
 	both := rotate(t, a)
@@ -168,7 +168,7 @@ func TestIdentityLoadsAfterACrashDuringARotation(t *testing.T) {
 	}
 }
 
-func TestInvalidAuthoritiesChangeNothing(t *testing.T) {
+func TestInvalidCAsChangeNothing(t *testing.T) {
 	a, other := open(t, t.TempDir()), open(t, t.TempDir())
 	own, _ := a.Issuers()
 	foreign, _ := other.Issuers()
@@ -191,7 +191,7 @@ func TestInvalidAuthoritiesChangeNothing(t *testing.T) {
 	}
 }
 
-func TestContextTrustsBothAuthoritiesDuringARotation(t *testing.T) {
+func TestContextTrustsBothCAsDuringARotation(t *testing.T) {
 	dir := t.TempDir()
 	a := open(t, dir)
 	before, err := a.NewContext("admin", []string{"127.0.0.1:1"}, time.Time{})
@@ -225,7 +225,7 @@ func TestContextTrustsBothAuthoritiesDuringARotation(t *testing.T) {
 	check("since, after the end", since, true)
 }
 
-func TestContextOfTheOldAuthorityCanVerifyANodeDuringARotation(t *testing.T) {
+func TestOldCAContextVerifiesNodeDuringRotation(t *testing.T) {
 	a := open(t, t.TempDir())
 	context, err := a.NewContext("al", []string{"127.0.0.1:7400"}, time.Time{})
 	if err != nil {

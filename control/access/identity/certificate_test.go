@@ -81,7 +81,7 @@ func TestNodeCertificateContainsTheIdentity(t *testing.T) {
 	}
 }
 
-func TestNoCertificateOutlivesTheAuthority(t *testing.T) {
+func TestNoCertificateOutlivesTheCA(t *testing.T) {
 	c := &clock{time.Now()}
 	a, err := Open(Options{Dir: t.TempDir(), Now: c.Now})
 	if err != nil {
@@ -345,7 +345,7 @@ func TestTLS12IsRefused(t *testing.T) {
 	}
 }
 
-func TestServerCertificateIsRenewedAtHalfItsLife(t *testing.T) {
+func TestServerCertificateIsRenewedAtHalfLifetime(t *testing.T) {
 	c := &clock{time.Now()}
 	a, err := Open(Options{Dir: t.TempDir(), Now: c.Now})
 	if err != nil {

@@ -57,7 +57,7 @@ func TestErrorForAMissingContextContainsTheRemedy(t *testing.T) {
 	}
 }
 
-func TestErrorForADamagedContextDoesNotContainTheKey(t *testing.T) {
+func TestErrorForACorruptContextDoesNotContainTheKey(t *testing.T) {
 	a := open(t, t.TempDir())
 	path, c := savedContext(t, a)
 	good, err := os.ReadFile(path)
@@ -190,7 +190,7 @@ func TestSaveEndpointsKeepsTheRestOfTheFile(t *testing.T) {
 	}
 }
 
-func TestErrorOfAWrongFileQuotesNothing(t *testing.T) {
+func TestWrongFileErrorQuotesNothing(t *testing.T) {
 	for _, content := range []string{"DB_PASSWORD=hunter2\n", "hunter2: x\n", "a: hunter2: b\n", "cluster: [hunter2]\n", "*hunter2\n"} {
 		path := filepath.Join(t.TempDir(), "context")
 		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
@@ -202,7 +202,7 @@ func TestErrorOfAWrongFileQuotesNothing(t *testing.T) {
 	}
 }
 
-func TestContextKeepsKeysOfALaterVersion(t *testing.T) {
+func TestContextKeepsUnknownKeys(t *testing.T) {
 	path, _ := savedContext(t, open(t, t.TempDir()))
 	good, err := os.ReadFile(path)
 	if err != nil {
@@ -228,7 +228,7 @@ func TestContextKeepsKeysOfALaterVersion(t *testing.T) {
 	}
 }
 
-func TestFilesOfALaterFormatAreNamedAsSuch(t *testing.T) {
+func TestNewerFileFormatsAreReported(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "admin.yaml")
 	later := []byte("version: 2\nendpoints: {main: x}\n")
 	if err := os.WriteFile(path, later, 0o600); err != nil {

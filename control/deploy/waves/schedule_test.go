@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-func TestALookFollowsTheOneDuringWhichAWaveBegan(t *testing.T) {
+func TestSampleIsRepeatedIfAWaveStartsDuringIt(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		s := sampleSchedule{interval: time.Second}
 		began := time.Now()

@@ -35,7 +35,7 @@ func commandResult(id uint64, reason string) *fleetv1.FromNode {
 	}}}
 }
 
-func TestResultsAreMatchedById(t *testing.T) {
+func TestResultsAreMatchedByID(t *testing.T) {
 	withFleet(t, Options{}, func(t *testing.T, f *Fleet) {
 		c := open(t, f, "n1", nil)
 		defer c.Break()

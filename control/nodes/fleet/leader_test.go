@@ -196,7 +196,7 @@ func TestFollowerRefusesOptionsThatItsNodeLacks(t *testing.T) {
 	})
 }
 
-func TestNodesOfALostFollowerAreAway(t *testing.T) {
+func TestNodesOfLostFollowerAreOffline(t *testing.T) {
 	withFollower(t, func(t *testing.T, leader, follower *Fleet, l *link) {
 		there := &fleettest.Node{Name: "there", IgnoreOffers: true}
 		connectTo(follower, there)

@@ -40,7 +40,7 @@ func TestStatusIsStored(t *testing.T) {
 	})
 }
 
-func TestNotesOfANodeAreLoggedOnce(t *testing.T) {
+func TestNodeNotesAreLoggedOnce(t *testing.T) {
 	var log bytes.Buffer
 	withFleet(t, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}, func(t *testing.T, f *Fleet) {
 		c := open(t, f, "n1", nil)
@@ -133,7 +133,7 @@ func TestWatchersAreSignalledOnlyOnChanges(t *testing.T) {
 }
 
 // Every Status field must be bounded, so that a node cannot exhaust the control node's memory.
-func TestEachFieldOfAStatusIsBounded(t *testing.T) {
+func TestStatusFieldsAreBounded(t *testing.T) {
 	fields := (&fleetv1.Status{}).ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		field, m := fields.Get(i), &fleetv1.Status{}
@@ -163,7 +163,7 @@ func TestEachFieldOfAStatusIsBounded(t *testing.T) {
 	}
 }
 
-func TestStateOfANodeIsBounded(t *testing.T) {
+func TestNodeStateIsBounded(t *testing.T) {
 	s := &session{backends: map[BackendKey]*fleetv1.BackendStatus{}}
 	long := strings.Repeat("é", 4<<10)
 	m := &fleetv1.Status{Listen: long, GossipAddress: long}

@@ -113,8 +113,8 @@ func TestScenarioForOneProxyExcludesOthers(t *testing.T) {
 	}
 }
 
-// TestDocuments checks PyServe's config for each scenario.
-func TestDocuments(t *testing.T) {
+// TestConfigs checks PyServe's config for each scenario.
+func TestConfigs(t *testing.T) {
 	for _, sc := range scenarios() {
 		if sc.tls || sc.routes > 10_000 {
 			continue // needs a certificate, or is slow

@@ -211,9 +211,9 @@ func TestForeignVariable(t *testing.T) {
 	}
 }
 
-// TestMessageSentInPart lets a message time out while the receiver is busy. The receiver must not mistake the
+// TestPartialMessage lets a message time out while the receiver is busy. The receiver must not mistake the
 // next message for its remainder.
-func TestMessageSentInPart(t *testing.T) {
+func TestPartialMessage(t *testing.T) {
 	ours, theirs, err := socketPair()
 	if err != nil {
 		t.Fatal(err)

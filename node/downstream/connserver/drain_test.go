@@ -85,7 +85,7 @@ func TestStaleConnectionIsClosedAfterAResponse(t *testing.T) {
 	w.Ended()
 }
 
-func TestHTTP2ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
+func TestHTTP2ConnectionOpenedDuringDrainIsKept(t *testing.T) {
 	c := ConnectFrames(t, StartWith(t, Settings{Stale: func() bool { return true }}, RootSite(Mirror(t).Port())))
 	for _, stream := range []uint32{1, 3} {
 		c.Open(stream, true, Ordinary("GET", "/")...)
@@ -260,7 +260,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 	}
 }
 
-func TestRejectReasonsHaveTheirOwnSeries(t *testing.T) {
+func TestRejectReasonsHaveSeparateSeries(t *testing.T) {
 	p := Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\nContent-Length : 0\r\n\r\n").Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\n folded\r\n\r\n")
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")

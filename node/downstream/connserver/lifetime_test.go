@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-func TestConnectionThatBeginsDuringADrainEndsAfterAWhile(t *testing.T) {
+func TestConnectionOpenedDuringDrainEventuallyCloses(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		f, draining := new(Server), false
 		f.Start()

@@ -200,7 +200,7 @@ func TestAmbiguousChunkFramingIsRejected(t *testing.T) {
 }
 
 // RFC 9110 section 7.6.1: Connection options remove the client's headers, but not those set by the proxy.
-func TestConnectionOptionsDoNotRemoveProxyFields(t *testing.T) {
+func TestConnectionOptionsDoNotRemoveProxyHeaders(t *testing.T) {
 	w := NewWitness(t)
 	p := Start(t, RootSite(w.Port()))
 	for name, head := range map[string]string{
@@ -230,7 +230,7 @@ func TestConnectionOptionsDoNotRemoveProxyFields(t *testing.T) {
 }
 
 // Some backends treat "_" in header names as "-" (RFC 3875 section 4.1.18).
-func TestFramingFieldsWithUnderscoresAreNotForwarded(t *testing.T) {
+func TestFramingHeadersWithUnderscoresAreNotForwarded(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := Start(t, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent_Length: 5\r\nTransfer_Encoding: chunked\r\nTransfer-encoding_: chunked\r\n\r\n")

@@ -99,7 +99,7 @@ func TestTruncatedResponseAfterTheFirstRequestEndsWithReset(t *testing.T) {
 
 // EOF often arrives together with the last request. If that request were served inside the callback, the EOF
 // would go unnoticed for a second.
-func TestClientThatSendsNothingMoreIsNoticed(t *testing.T) {
+func TestClientEOFAfterRequestIsDetected(t *testing.T) {
 	p := Start(t, RootSite(Mirror(t).Port()))
 	begun := time.Now()
 	for range 100 {

@@ -43,7 +43,7 @@ func TestHTTP2TrailersBothWays(t *testing.T) {
 }
 
 // Headers are not repeated as trailers, even if Trailer lists them.
-func TestHTTP2HeadFieldsAreNotTrailers(t *testing.T) {
+func TestHTTP2HeadersAreNotTrailers(t *testing.T) {
 	b := Answering(t, "HTTP/1.1 200 OK\r\nTrailer: X-Both, X-Real-IP, X-Head\r\nX-Both: 1\r\nX-Real-IP: 1\r\nX-Head: 1\r\nTransfer-Encoding: chunked\r\n\r\n"+
 		"3\r\nabc\r\n0\r\nX-Both: 2\r\nX-Real-IP: 2\r\n\r\n")
 	p := Start(t, RootSite(b.Port()))

@@ -104,7 +104,7 @@ func TestHTTP2UploadEndsEarlyAfterErrorResponse(t *testing.T) {
 }
 
 // A client on a fast connection sends several megabytes before it reads the response.
-func TestHTTP2EndOfEarlyResponseWaitsForDataOnTheWay(t *testing.T) {
+func TestHTTP2EndOfEarlyResponseWaitsForInFlightData(t *testing.T) {
 	const size = 4 << 20
 	c := startEarly(t)
 	c.Open(1, false, Ordinary("POST", "/", "content-length", strconv.Itoa(size))...)

@@ -81,7 +81,7 @@ func TestHTTP2HeadTooLongByOneByte(t *testing.T) {
 
 // After an oversized head, the proxy decodes further headers only to keep the HPACK table in sync, up to
 // MaxBlock bytes.
-func TestHTTP2EndlessFieldsCloseConnection(t *testing.T) {
+func TestHTTP2EndlessHeadersCloseConnection(t *testing.T) {
 	for name, pairs := range map[string][]string{
 		"one field":   {"x-a", strings.Repeat("#", MaxBlock+1)},                            // the Huffman code does not shorten '#'
 		"many fields": many(MaxBlock/HeaderTable, "x-a", strings.Repeat("#", HeaderTable)), // too long for the HPACK table

@@ -152,7 +152,7 @@ func TestHTTP2ContinuationFlood(t *testing.T) {
 }
 
 // An endless header value. Neither HPACK decoder may buffer all of it.
-func TestHTTP2EndlessFieldValue(t *testing.T) {
+func TestHTTP2EndlessHeaderValue(t *testing.T) {
 	p := Start(t, RootSite(Mirror(t).Port()))
 	c := ConnectFrames(t, p)
 	// A literal header with a declared value length of 2 GiB.

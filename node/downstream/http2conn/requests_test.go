@@ -94,7 +94,7 @@ func TestHTTP2EarlyHintsAreForwarded(t *testing.T) {
 	}
 }
 
-func TestHTTP2ErrorResponsesOfTheProxy(t *testing.T) {
+func TestHTTP2ProxyErrorResponses(t *testing.T) {
 	p, client, url := StartHTTP2(t, To("/here", ClosedPort(t)))
 	for path, status := range map[string]int{"/there": 404, "/here": 502, "/%2e%2e/x": 400} {
 		res, body := Get(t, client, url+path, "Accept", "application/json")
@@ -222,7 +222,7 @@ func TestHTTP2RepeatedSettings(t *testing.T) {
 	}
 }
 
-func TestHTTP2PaddedFieldsInSeveralFrames(t *testing.T) {
+func TestHTTP2PaddedHeadersInSeveralFrames(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)

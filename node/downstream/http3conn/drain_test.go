@@ -72,7 +72,7 @@ func TestHTTP3Drain(t *testing.T) {
 	}
 }
 
-func TestHTTP3ConnectionThatBeginsDuringADrainIsKept(t *testing.T) {
+func TestHTTP3ConnectionOpenedDuringDrainIsKept(t *testing.T) {
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "served") })
 	f := startWith(t, Settings{Stale: func() bool { return true }}, RootSite(PortOf(b)))
 	if o := f.connect(t).send(ordinary("GET", "/")); o.body != "served" {

@@ -9,7 +9,7 @@ import (
 )
 
 // Package qpack decodes what this package encodes.
-func TestEncodedFields(t *testing.T) {
+func TestEncodedHeaders(t *testing.T) {
 	for name := range staticNames {
 		checkField(t, name, "value")
 	}

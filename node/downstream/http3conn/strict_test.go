@@ -117,7 +117,7 @@ func TestHTTP3ConnectionErrors(t *testing.T) {
 }
 
 // An aborted request's headers must not leak into the next request, which reuses the buffers.
-func TestHTTP3PartialFieldsAreForgotten(t *testing.T) {
+func TestHTTP3PartialHeadersAreDiscarded(t *testing.T) {
 	f := start(t, RootSite(Mirror(t).Port()))
 	get := ordinary("GET", "/", "x-a", "1")
 	for range 5 {

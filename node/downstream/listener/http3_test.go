@@ -194,8 +194,8 @@ func TestHTTP3ContinuesAfterAFailedReplacement(t *testing.T) {
 	}
 }
 
-// TestHTTP3ThatCannotStart closes the socket before use, once per apply.
-func TestHTTP3ThatCannotStart(t *testing.T) {
+// TestHTTP3StartFailure closes the socket before use, once per apply.
+func TestHTTP3StartFailure(t *testing.T) {
 	limit := NewLimit(1, nil)
 	h, err := BindHTTP3(t.Context(), &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, HTTP3Options{
 		Server: &namedServer{}, Keys: func() QUICKeys { return QUICKeys{} }, Limit: limit,
@@ -290,7 +290,7 @@ func TestHTTP3RefusesConnectionsAtTheLimit(t *testing.T) {
 }
 
 // Addresses are validated when many handshakes are open. One node's token is valid on all nodes.
-func TestHTTP3AddressesAreProven(t *testing.T) {
+func TestHTTP3AddressValidation(t *testing.T) {
 	server, client := quicPair(t)
 	var nodes [2]atomic.Pointer[HTTP3]
 	var unproven [2]atomic.Int64 // during the last handshake

@@ -181,7 +181,7 @@ func TestWorkerWaitsForDataForAWhile(t *testing.T) {
 }
 
 // The timers may fire just before the workers stop, and then wait for them.
-func TestTimersAfterTheEndOfWorkers(t *testing.T) {
+func TestTimersAfterWorkersStop(t *testing.T) {
 	conn, client := connPair(t)
 	client.Write([]byte("x"))
 	w := idleWorkers{timeout: time.Hour}

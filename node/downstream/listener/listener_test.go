@@ -114,7 +114,7 @@ func TestNetwork(t *testing.T) {
 }
 
 // A load balancer can use one connection for hours.
-func TestLastClientIncludesTheEndOfAConnection(t *testing.T) {
+func TestLastClientIncludesConnectionClose(t *testing.T) {
 	l := startTestListener(t, Options{})
 	if !l.LastClient().IsZero() {
 		t.Error("there was a client before the first connection")

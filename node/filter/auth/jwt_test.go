@@ -187,7 +187,7 @@ func TestForgedTokens(t *testing.T) {
 	wantRefusal(t, "two tokens", p, request(t, valid, valid), http.StatusUnauthorized, `Bearer realm=""`)
 }
 
-func TestTimeIssuerAndAudienceOfTokens(t *testing.T) {
+func TestTokenTimeIssuerAndAudience(t *testing.T) {
 	p := jwtPolicy(t, nil)
 	in := func(d time.Duration) float64 { return float64(time.Now().Add(d).UnixMilli()) / 1000 }
 	for what, change := range map[string][]any{

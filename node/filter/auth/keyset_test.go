@@ -154,7 +154,7 @@ func TestKeysAreRefreshedInTheBackground(t *testing.T) {
 	})
 }
 
-func TestKeysAreKeptWhileTheIssuerIsAway(t *testing.T) {
+func TestKeysAreKeptWhileTheIssuerIsDown(t *testing.T) {
 	withIssuer(t, func(t *testing.T, p *Policy, i *issuer) {
 		use(t, p)
 		i.set = ""
@@ -175,7 +175,7 @@ func TestKeysAreKeptWhileTheIssuerIsAway(t *testing.T) {
 	})
 }
 
-func TestIssuerThatNeverRespondedIsTriedAgainSoon(t *testing.T) {
+func TestUnresponsiveIssuerIsRetriedSoon(t *testing.T) {
 	withIssuer(t, func(t *testing.T, p *Policy, i *issuer) {
 		i.set = ""
 		for range 5 {

@@ -196,7 +196,7 @@ func TestFailedService(t *testing.T) {
 	}
 }
 
-func TestSlowServiceIsNotAwaited(t *testing.T) {
+func TestSlowServiceTimesOut(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		slow := roundTrip(func(r *http.Request) (*http.Response, error) {
 			select {

@@ -29,7 +29,7 @@ func text(n int) string {
 	return out.String()[:n]
 }
 
-func TestClientsCanDecodeWhatWasFlushed(t *testing.T) {
+func TestFlushedDataIsDecodable(t *testing.T) {
 	for coding, decode := range decoders {
 		var encoders Encoders
 		abandoned := encoders.Start(coding, io.Discard)
@@ -70,7 +70,7 @@ func TestClientsCanDecodeWhatWasFlushed(t *testing.T) {
 // maxMemory is the per-response compression memory stated in docs/responses.md, excluding connection buffers.
 const maxMemory = 1 << 20
 
-func TestMemoryOfAnEncoder(t *testing.T) {
+func TestEncoderMemory(t *testing.T) {
 	body := text(4 << 20)
 	for coding := range decoders {
 		var before, after runtime.MemStats

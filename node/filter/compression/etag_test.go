@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestEntityTagsComeBackAsTheBackendsOwn(t *testing.T) {
+func TestBackendETagsAreRestored(t *testing.T) {
 	for _, tag := range []string{`"abc"`, `""`, `"a,b"`, `W/"abc"`, `W/"a W/b"`, "unquoted", `"`} {
 		marked := string(AppendTag(nil, []byte(tag)))
 		if strings.HasPrefix(tag, `"`) && len(tag) > 1 && !strings.HasPrefix(marked, `W/"`) {

@@ -10,7 +10,7 @@ import (
 )
 
 // The budget relies on Memory, and a new version of a library may change the size of its encoder.
-func TestMemoryIsTheSizeOfAnEncoder(t *testing.T) {
+func TestMemoryMatchesEncoderSize(t *testing.T) {
 	piece := make([]byte, 36<<10)
 	for i := range piece {
 		piece[i] = 'a' + byte(rand.N(16))

@@ -51,7 +51,7 @@ func TestAllowedOrigins(t *testing.T) {
 }
 
 // An origin matches a domain only by its host, whatever else the client puts in the header.
-func TestASiteHasOnlyItsOwnNames(t *testing.T) {
+func TestOriginMatchesOnlyByHost(t *testing.T) {
 	p := policy(nil, "https://*.example.com")
 	rapid.Check(t, func(t *rapid.T) {
 		name := rapid.StringMatching(`[a-z0-9./:@?#\\ -]{0,12}`).Draw(t, "name")
@@ -62,7 +62,7 @@ func TestASiteHasOnlyItsOwnNames(t *testing.T) {
 	})
 }
 
-func TestAPreflightNamesOriginAndMethod(t *testing.T) {
+func TestPreflightNamesOriginAndMethod(t *testing.T) {
 	for fields, want := range map[string]string{
 		"Origin: https://a\r\nAccess-Control-Request-Method: PUT\r\n": "PUT",
 		"Origin: https://a\r\n": "",
@@ -79,7 +79,7 @@ func TestAPreflightNamesOriginAndMethod(t *testing.T) {
 	}
 }
 
-func TestResponseToAPreflight(t *testing.T) {
+func TestPreflightResponse(t *testing.T) {
 	const asked = "Origin: https://a\r\nAccess-Control-Request-Method: PUT\r\nAccess-Control-Request-Headers: authorization,x-a\r\n"
 	const varies = "Vary: Origin, Access-Control-Request-Method, Access-Control-Request-Headers"
 	for name, c := range map[string]struct {
@@ -105,7 +105,7 @@ func TestResponseToAPreflight(t *testing.T) {
 	}
 }
 
-func TestFieldsOfAResponse(t *testing.T) {
+func TestResponseHeaders(t *testing.T) {
 	exposes := func(c *resourcev1.Cors) { c.Expose = []string{"x-a"} }
 	for name, c := range map[string]struct {
 		*Policy

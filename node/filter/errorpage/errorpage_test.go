@@ -18,7 +18,7 @@ func set(t *testing.T, kind, page string) *Set {
 	return s
 }
 
-func TestThePageOfAStatusComesBeforeThatOfItsClass(t *testing.T) {
+func TestStatusPageOverridesClassPage(t *testing.T) {
 	s := set(t, "text/plain", "own")
 	for status, want := range map[int]string{502: "own", 504: "any"} {
 		if got := string(s.For(status).Append(nil, status, "")); got != want {
@@ -30,7 +30,7 @@ func TestThePageOfAStatusComesBeforeThatOfItsClass(t *testing.T) {
 	}
 }
 
-func TestAMissingTextIsAnError(t *testing.T) {
+func TestMissingTextIsAnError(t *testing.T) {
 	pages := &resourcev1.ErrorPages{Pages: []*resourcev1.ErrorPage{{First: 502, Last: 502}}}
 	if _, err := New(pages, func(string) Text { return nil }); err == nil {
 		t.Error("there is none")

@@ -2,7 +2,7 @@ package publicurl
 
 import "testing"
 
-func TestCookiePathOfAnotherRouteStays(t *testing.T) {
+func TestCookiePathOfOtherRouteIsKept(t *testing.T) {
 	for _, c := range []struct{ outerPrefix, cookie, want string }{
 		{"", "a=b; Path=/api", "a=b; Path=/api"},
 		{"", "a=b; Path=/api/v1/; Secure", "a=b; Path=/api/v1/; Secure"},

@@ -95,7 +95,7 @@ func FuzzPublicURL(f *testing.F) {
 	})
 }
 
-func TestCookiesKeepTheirPlaceBelowAPrefix(t *testing.T) {
+func TestCookiePathsBelowAPrefix(t *testing.T) {
 	p := public("10.0.0.1:80", "a", "http", "http", "a", "/api")
 	for cookie, want := range map[string]string{
 		"a=b":                                   "a=b",

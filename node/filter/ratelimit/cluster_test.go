@@ -333,7 +333,7 @@ func TestGreedyNodeGetsOnlyItsFairShare(t *testing.T) {
 }
 
 // A busy node gets only the quota that the other nodes do not need.
-func TestSmallDemandIsMetBesideALargeOne(t *testing.T) {
+func TestBusyNodeDoesNotStarveOthers(t *testing.T) {
 	c := newCluster(4, Rate{Requests: 1000, Per: time.Second, Burst: 100})
 	c.run(12*time.Second, 3000, .97, .01, .01, .01)
 	passed := c.nodes[1].passed + c.nodes[2].passed + c.nodes[3].passed

@@ -82,7 +82,7 @@ func TestClientWellBelowTheLimitIsNeverRejected(t *testing.T) {
 }
 
 // 0.2.0 nodes allow nothing beyond their current grant, so the owner must keep quota for each of them.
-func TestOwnerKeepsQuotaForFurtherNodes(t *testing.T) {
+func TestOwnerReservesQuotaForOtherNodes(t *testing.T) {
 	c := &client{cluster: newCluster(3, Rate{100_000, time.Second, 100_000})}
 	for _, m := range c.nodes {
 		m.shared.headroom = 0

@@ -66,7 +66,7 @@ func sweptByHand(t *testing.T, near *net.TCPConn, set func(*Sweeper, *Watch)) (w
 	}
 }
 
-func TestAWriteThatWaitsHasTimeWhileTheClientReads(t *testing.T) {
+func TestBlockedWriteIsExtendedWhileClientReads(t *testing.T) {
 	const idle = time.Minute
 	near, far := socketPair(t)
 	fill(t, near)
@@ -101,7 +101,7 @@ func checkEnds(t *testing.T, l *Timer, idle time.Duration, pass func(time.Durati
 	}
 }
 
-func TestAReadThatWaitsHasTimeWhileARecordComes(t *testing.T) {
+func TestBlockedReadIsExtendedWhileRecordArrives(t *testing.T) {
 	const idle = time.Minute
 	near, far := socketPair(t)
 	w, pass := sweptByHand(t, near, func(s *Sweeper, w *Watch) { w.UploadTimer.Set(PhaseUpload, s.After(idle)) })
@@ -121,7 +121,7 @@ func TestAReadThatWaitsHasTimeWhileARecordComes(t *testing.T) {
 	checkEnds(t, &w.UploadTimer, idle, pass)
 }
 
-func TestOneDirectionKeepsTheOther(t *testing.T) {
+func TestOneDirectionExtendsTheOther(t *testing.T) {
 	const idle = time.Minute
 	near, _ := socketPair(t)
 	var clock *Sweeper
@@ -140,7 +140,7 @@ func TestOneDirectionKeepsTheOther(t *testing.T) {
 	checkEnds(t, &w.UploadTimer, idle, pass)
 }
 
-func TestDeadlineOfABodyDoesNotDependOnTheAgeOfTheSweeper(t *testing.T) {
+func TestBodyDeadlineIsIndependentOfSweeperAge(t *testing.T) {
 	near, _ := socketPair(t)
 	const limit = 100 * time.Millisecond
 	s := new(Sweeper)

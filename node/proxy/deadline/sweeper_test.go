@@ -45,7 +45,7 @@ func TestIdleConnectionSleepsAfterASecond(t *testing.T) {
 }
 
 // Each connection that is awake needs a stack.
-func TestLimitOfIdleConnectionsThatStayAwake(t *testing.T) {
+func TestAwakeIdleConnectionLimit(t *testing.T) {
 	s, shard := watched(maxAwake + 8)
 	for range 2 { // the first sweep sees their requests
 		s.sweep()
@@ -89,7 +89,7 @@ func TestConnectionWithAFrequentClientStaysAwake(t *testing.T) {
 	}
 }
 
-func TestRequestsThatWaitForLongAreReported(t *testing.T) {
+func TestLongWaitingRequestsAreReported(t *testing.T) {
 	r := upstream.NewRegistry(upstream.Options{})
 	t.Cleanup(r.Close)
 	var members []upstream.Member

@@ -123,7 +123,7 @@ func applyAdvice(t *testing.T, routes []string, p config.Problem) []string {
 }
 
 // Following the suggestions one by one yields a config that serves the intended request.
-func TestAdviceFixesTheDocument(t *testing.T) {
+func TestAdviceFixesTheConfig(t *testing.T) {
 	const all = "name: all, path: /"
 	for _, c := range []struct {
 		routes []string // the route named r is under test

@@ -159,7 +159,7 @@ func TestUnsupportedChangesReturnNotOK(t *testing.T) {
 }
 
 // Otherwise a table whose paths change with every apply would grow forever.
-func TestTableIsCompiledAgainAfterManyRemovals(t *testing.T) {
+func TestTableIsRecompiledAfterManyRemovals(t *testing.T) {
 	rules := []Rule[string]{rule(prefix, "/0"), rule(prefix, "/kept"), rule(prefix, "/too"), rule(prefix, "/also")}
 	table := compile(t, rules...)
 	changes := 0

@@ -44,7 +44,7 @@ func TestOnlySharedWordsRemain(t *testing.T) {
 	}
 }
 
-func TestWhatOccursOnceIsHidden(t *testing.T) {
+func TestUniqueSegmentsAreHidden(t *testing.T) {
 	got := shapesOf("/health", "/secret", "/health/live", "/health/ready")
 	if want := []string{"/health", "/*", "/health/*", "/health/*"}; !slices.Equal(got, want) {
 		t.Errorf("the shapes are %q, want %q", got, want)
@@ -66,7 +66,7 @@ func TestManyWordsInOnePlaceAreNames(t *testing.T) {
 	}
 }
 
-func TestWhatTheConfigurationHasRemains(t *testing.T) {
+func TestConfiguredSegmentsAreKept(t *testing.T) {
 	got := Of([]Path{{Path: []byte("/t/4711/x9x9"), Known: len("/t/4711")}})
 	if got[0] != "/t/4711/*" {
 		t.Errorf("the shape is %s", got[0])

@@ -26,7 +26,7 @@ func sums(s *Sample, now time.Time) (count, weight map[string]float64) {
 	return count, weight
 }
 
-func TestLittleTrafficIsKeptWhole(t *testing.T) {
+func TestLowTrafficIsKeptInFull(t *testing.T) {
 	s, m := New(), &Mark{}
 	for i := range 500 {
 		offer(s, m, uint32(i), s.start.Add(time.Duration(i)*time.Second), fmt.Sprint(i))
@@ -37,7 +37,7 @@ func TestLittleTrafficIsKeptWhole(t *testing.T) {
 	}
 }
 
-func TestWeightsAreTheSharesOfTraffic(t *testing.T) {
+func TestWeightsMatchTrafficShares(t *testing.T) {
 	s, busy, other, rare := New(), &Mark{}, &Mark{}, &Mark{}
 	const minutes, perMinute = 5, 20_000
 	for i := range minutes * perMinute {
@@ -123,7 +123,7 @@ func TestConcurrentUse(t *testing.T) {
 	}
 }
 
-func TestPassedOverRequestsAllocateNothing(t *testing.T) {
+func TestSkippedRequestsDoNotAllocate(t *testing.T) {
 	s, m := New(), &Mark{}
 	s.interval = math.MaxInt32
 	offer(s, m, 0, s.start, "first")

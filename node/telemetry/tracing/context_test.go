@@ -52,7 +52,7 @@ func TestOutgoingFlags(t *testing.T) {
 	}
 }
 
-func TestWhoDecidesWhatIsSampled(t *testing.T) {
+func TestSamplingDecision(t *testing.T) {
 	unsampled := parent[:len(parent)-1] + "0"
 	for _, c := range []struct {
 		name               string
@@ -77,7 +77,7 @@ func TestWhoDecidesWhatIsSampled(t *testing.T) {
 	}
 }
 
-func TestPartOfTheTracesIsSampled(t *testing.T) {
+func TestFractionOfTracesIsSampled(t *testing.T) {
 	p, sampled := NewPolicy(nil, 0.25, true), 0
 	for range 10_000 {
 		if p.Begin(begun, nil, false).Sampled() {

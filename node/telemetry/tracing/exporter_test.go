@@ -131,7 +131,7 @@ func TestFailureIsLoggedOnce(t *testing.T) {
 	}
 }
 
-func TestSpansWaitForACollectorThatIsAway(t *testing.T) {
+func TestSpansWaitForUnavailableCollector(t *testing.T) {
 	collector := nodetest.NewCollector(t)
 	collector.Refuse(http.StatusServiceUnavailable)
 	e := NewExporter("", slog.New(slog.DiscardHandler))
@@ -160,7 +160,7 @@ func TestSpansWaitForACollectorThatIsAway(t *testing.T) {
 }
 
 // Another apply corrects a wrong address while spans are queued for it.
-func TestCollectorIsReplacedWhileItIsAway(t *testing.T) {
+func TestUnavailableCollectorIsReplaced(t *testing.T) {
 	away, collector := nodetest.NewCollector(t), nodetest.NewCollector(t)
 	away.Refuse(http.StatusServiceUnavailable)
 	e := NewExporter("", slog.New(slog.DiscardHandler))
@@ -190,7 +190,7 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
-func TestCloseSendsWhatWaits(t *testing.T) {
+func TestCloseFlushesQueue(t *testing.T) {
 	collector := nodetest.NewCollector(t)
 	e := NewExporter("n1", slog.New(slog.DiscardHandler))
 	e.SetCollector(collectorAt(t, collector.URL, false))

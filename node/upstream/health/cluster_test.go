@@ -222,7 +222,7 @@ func TestIsolatedNodeUsesItsOwnProbes(t *testing.T) {
 
 // Two of the three probers do not vote, as if they had not received the revision. The next-ranked nodes stand
 // in, but not all nodes do.
-func TestNodesStandInForSilentProbers(t *testing.T) {
+func TestNodesTakeOverFromSilentProbers(t *testing.T) {
 	inFleet(t, 1, 30, nil, func(fl *fleet) {
 		ghosts := vote.NewMembers(fl.names()).First(keyOf(t), 2)
 		for name, n := range fl.nodes {

@@ -120,7 +120,7 @@ func tcpCheck() *resourcev1.HealthCheck {
 
 func middle(n time.Duration) time.Duration { return n / 2 }
 
-func TestProbesComeAtTheInterval(t *testing.T) {
+func TestProbesRunAtTheInterval(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		w, begin := newFakeNetwork(middle), time.Now()
 		defer w.close()
@@ -319,7 +319,7 @@ func TestTwoChecksOfOneAddressHaveSeparateVerdicts(t *testing.T) {
 	})
 }
 
-func TestTheLogDistinguishesChecksOfOneAddress(t *testing.T) {
+func TestLogDistinguishesChecksOfOneAddress(t *testing.T) {
 	for want, c := range map[string]*resourcev1.HealthCheck{
 		"tcp":           {Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP, Path: "/unused"},
 		"http /healthz": {Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/healthz"},
@@ -403,7 +403,7 @@ func (s slowResolver) LookupNetIP(ctx context.Context, _, host string) ([]netip.
 	}
 }
 
-func TestNameThatCannotBeResolvedIsTheReason(t *testing.T) {
+func TestUnresolvableNameIsTheReason(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		p := NewProber(Options{Random: middle})
 		r := upstream.NewRegistry(upstream.Options{Added: p.Watch, Removed: p.Unwatch, Resolver: slowResolver(4 * time.Second)})

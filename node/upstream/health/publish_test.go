@@ -171,7 +171,7 @@ func TestSyncMessagesAreSignedAndFresh(t *testing.T) {
 
 // If a hundred backends fail together, the first failure is published immediately and the others share a few
 // messages.
-func TestABurstOfVotesNeedsFewMessages(t *testing.T) {
+func TestBurstOfVotesNeedsFewMessages(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		var mu sync.Mutex
 		published := make(map[vote.Key]bool)

@@ -64,7 +64,7 @@ func letter(v upstream.Verdict) string {
 }
 
 // For any sequence of results, the last sufficiently long run of equal results determines the state.
-func TestStateIsThatOfTheLastLongEnoughRun(t *testing.T) {
+func TestStateFollowsLastRunReachingThreshold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		up, down := rapid.Uint32Range(1, 4).Draw(t, "up"), rapid.Uint32Range(1, 4).Draw(t, "down")
 		j := newThresholds(&resourcev1.HealthCheck{HealthyThreshold: up, UnhealthyThreshold: down}, upstream.Verdict{})

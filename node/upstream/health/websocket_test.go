@@ -52,7 +52,7 @@ func echoServer(closes chan<- error) http.Handler {
 	})
 }
 
-func TestWebSocketProbePingsAndClosesInOrder(t *testing.T) {
+func TestWebSocketProbePingsAndClosesCleanly(t *testing.T) {
 	closes := make(chan error, 1)
 	s := httptest.NewServer(echoServer(closes))
 	defer s.Close()

@@ -64,7 +64,7 @@ func TestFailuresInARowEject(t *testing.T) {
 	}
 }
 
-func TestAPercentageOfFailuresEjects(t *testing.T) {
+func TestFailurePercentageEjects(t *testing.T) {
 	p := usual
 	p.Consecutive, p.FailurePercent, p.MinimumRequests = 0, 50, 10
 	d, r := detector(p, 4)
@@ -84,7 +84,7 @@ func TestAPercentageOfFailuresEjects(t *testing.T) {
 	}
 }
 
-func TestTheFailurePercentageIsCountedPerInterval(t *testing.T) {
+func TestFailurePercentageIsCountedPerInterval(t *testing.T) {
 	p := usual
 	p.Consecutive, p.FailurePercent, p.MinimumRequests = 0, 50, 10
 	d, r := detector(p, 4)
@@ -221,7 +221,7 @@ func TestRecordsSurviveAnUpdate(t *testing.T) {
 	}
 }
 
-func TestAnUpdateEndsEjectionsAboveTheNewLimit(t *testing.T) {
+func TestUpdateEndsEjectionsAboveTheNewLimit(t *testing.T) {
 	d, r := detector(usual, 4)
 	failRequests(d, r[0], 3, 0)
 	failRequests(d, r[1], 3, 0)
@@ -264,14 +264,14 @@ func TestEjectionsAreCountedCorrectly(t *testing.T) {
 	})
 }
 
-func TestASuccessfulRequestAllocatesNothing(t *testing.T) {
+func TestSuccessfulRequestAllocatesNothing(t *testing.T) {
 	d, r := detector(usual, 4)
 	if n := testing.AllocsPerRun(100, func() { d.Observe(r[0], Success, nil) }); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 }
 
-func TestARemovedBackendDoesNotCountTowardsTheLimit(t *testing.T) {
+func TestRemovedBackendDoesNotCountTowardsTheLimit(t *testing.T) {
 	d, r := detector(usual, 3)
 	d.Update(usual, ids(2))
 	if failRequests(d, r[2], 3, 0) || d.ObserveRemote(r[2], Quorum, epoch.Add(time.Minute), epoch) {

@@ -96,7 +96,7 @@ func TestPartsGetTheirShares(t *testing.T) {
 
 // With fail-open, a part whose backends are all unhealthy could accept requests, but the other part can serve
 // them.
-func TestAnUnhealthyPartGetsNoRequests(t *testing.T) {
+func TestUnhealthyPartGetsNoRequests(t *testing.T) {
 	registry := upstream.NewRegistry(upstream.Options{})
 	t.Cleanup(registry.Close)
 	var backends []*upstream.Backend
@@ -134,7 +134,7 @@ func TestAnUnhealthyPartGetsNoRequests(t *testing.T) {
 	}
 }
 
-func TestASmallShareComesEvenly(t *testing.T) {
+func TestSmallShareIsSpreadEvenly(t *testing.T) {
 	r, of := splitPolicy(t, []uint32{95, 5})
 	last, longest := 0, 0
 	for i := range 10_000 {
@@ -147,7 +147,7 @@ func TestASmallShareComesEvenly(t *testing.T) {
 	}
 }
 
-func TestAHashedClientKeepsItsPart(t *testing.T) {
+func TestHashedClientKeepsItsPart(t *testing.T) {
 	byPath := &hash{on: resourcev1.HashOn_HASH_ON_PATH}
 	where := func(r *Policy, of map[*upstream.Backend]int) (parts []int) {
 		r.hash = byPath
@@ -177,7 +177,7 @@ func TestAHashedClientKeepsItsPart(t *testing.T) {
 	}
 }
 
-func TestARetryStaysInThePartWhileItCan(t *testing.T) {
+func TestRetryPrefersTheSamePart(t *testing.T) {
 	r, of := splitPolicy(t, []uint32{1, 1})
 	x := asking(r, "/")
 	var tried []*upstream.Backend
@@ -193,7 +193,7 @@ func TestARetryStaysInThePartWhileItCan(t *testing.T) {
 	}
 }
 
-func TestASplitInheritsItsCounts(t *testing.T) {
+func TestSplitInheritsItsCounts(t *testing.T) {
 	before, _ := splitPolicy(t, []uint32{1, 1})
 	after, _ := splitPolicy(t, []uint32{1, 1, 2})
 	plain := &Policy{}
@@ -230,7 +230,7 @@ func TestPickingAPartAllocatesNothing(t *testing.T) {
 	}
 }
 
-func TestAnExplanationTakesNoPartsTurn(t *testing.T) {
+func TestExplainDoesNotAdvanceTheSplit(t *testing.T) {
 	r, _ := splitPolicy(t, []uint32{1, 1})
 	x := asking(r, "/")
 	for range 3 {
@@ -246,7 +246,7 @@ func TestAnExplanationTakesNoPartsTurn(t *testing.T) {
 	}
 }
 
-func TestAStickyClientStaysWithItsPart(t *testing.T) {
+func TestStickyClientStaysWithItsPart(t *testing.T) {
 	r, of := splitPolicy(t, []uint32{0, 1})
 	pools := []*upstream.Pool{r.split.parts[0].pool, r.split.parts[1].pool}
 	r.sticky = newSticky(&resourcev1.Sticky{Cookie: "stay"}, pools[0])

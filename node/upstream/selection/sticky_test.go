@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestTheSameSecretsKeepTheTokens(t *testing.T) {
+func TestSameSecretsKeepTheTokens(t *testing.T) {
 	c, shared := NewCookies(), [][]byte{bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)}
 	var made []*keys
 	for range 2 { // as on every new control stream

@@ -90,7 +90,7 @@ func TestCountIsValidUntilItsFirstVoteExpires(t *testing.T) {
 }
 
 // A state needs a quorum of the counted votes, so a single vote never changes the verdict.
-func TestOneVoteIsNoQuorum(t *testing.T) {
+func TestOneVoteIsNotAQuorum(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key, members := keyOf("a"), NewMembers(nodes(8))
 		var votes []Vote

@@ -88,7 +88,7 @@ func TestEncodeRespectsItsLimit(t *testing.T) {
 	}
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeInvalid(t *testing.T) {
 	encoded := func(change func(*Vote)) []byte {
 		v := Vote{Key: keyOf("a"), Sequence: 1, State: Healthy, Repeat: time.Second, Since: epoch}
 		change(&v)

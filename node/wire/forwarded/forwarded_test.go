@@ -86,7 +86,7 @@ func FuzzParseAddress(f *testing.F) {
 	})
 }
 
-func TestIPv4AddressesAreReadAsNetipDoes(t *testing.T) {
+func TestIPv4ParsingMatchesNetip(t *testing.T) {
 	for a := range 1000 {
 		for _, form := range []string{"%.1.2.3", "1.%.2.3", "1.2.%.3", "1.2.3.%"} {
 			s := strings.Replace(form, "%", strconv.Itoa(a), 1)
@@ -117,7 +117,7 @@ func TestValidRequestID(t *testing.T) {
 	}
 }
 
-func TestRequestIDsAreNew(t *testing.T) {
+func TestRequestIDsAreUnique(t *testing.T) {
 	seen := make(map[string]bool)
 	for range 1000 {
 		id := string(appendRequestID([]byte("x")))[1:]

@@ -106,7 +106,7 @@ func TestChunkedBodies(t *testing.T) {
 }
 
 // Backends may send these bodies, but clients may not.
-func TestChunkedBodiesOfBackends(t *testing.T) {
+func TestChunkedBackendBodies(t *testing.T) {
 	backend := &Head{Framing: Chunked, Fields: Fields{tolerant: true}}
 	for body, want := range map[string]Reason{
 		"5   \r\nhello\r\n0\r\n\r\n":                   none,

@@ -251,7 +251,7 @@ func hops(f *Fields) string {
 	return strings.Join(names, " ")
 }
 
-func TestHopByHopFields(t *testing.T) {
+func TestHopByHopHeaders(t *testing.T) {
 	for _, c := range []struct{ head, want string }{
 		{get("Connection: keep-alive", "Keep-Alive: 5", "Proxy-Connection: x", "TE: trailers", "Upgrade: a", "HTTP2-Settings: b", "Trailer: c", "Via: d"),
 			"Connection Keep-Alive Proxy-Connection TE Upgrade HTTP2-Settings"},

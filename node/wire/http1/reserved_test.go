@@ -39,7 +39,7 @@ func TestReserve(t *testing.T) {
 }
 
 // Callers drop some headers by ID, because clients can forge them.
-func TestReservedFieldIsNoneOfTheClient(t *testing.T) {
+func TestReservedHeaderIsNotAClientHeader(t *testing.T) {
 	for _, name := range []string{"X-Forwarded-User", "X_Forwarded_User", "X-Forwarded-Port", "Forwarded"} {
 		var r Request
 		if _, err := r.Parse([]byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n")); err != nil {

@@ -19,9 +19,9 @@ func text(f *Fields) string {
 	return b.String()
 }
 
-// TestDecoderReadsTheEncoderOfTheLibrary compares with golang.org/x/net/http2/hpack, which uses Huffman codes
+// TestDecoderReadsLibraryOutput compares with golang.org/x/net/http2/hpack, which uses Huffman codes
 // and the dynamic table.
-func TestDecoderReadsTheEncoderOfTheLibrary(t *testing.T) {
+func TestDecoderReadsLibraryOutput(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var wire bytes.Buffer
 		encoder, d := hpack.NewEncoder(&wire), decoder{limit: 1 << 20}

@@ -69,8 +69,8 @@ func echo(s *Stream) {
 	}
 }
 
-// TestClientOfTheLibrary transfers bodies larger than all windows in both directions over one connection.
-func TestClientOfTheLibrary(t *testing.T) {
+// TestLibraryClient transfers bodies larger than all windows in both directions over one connection.
+func TestLibraryClient(t *testing.T) {
 	_, conn := serve(t, echo)
 	transport := &library.Transport{DisableCompression: true}
 	client, err := transport.NewClientConn(conn)

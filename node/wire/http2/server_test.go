@@ -111,9 +111,9 @@ const (
 	chunked = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
 )
 
-// TestHeadGoesBeforeBody covers a client that sends its body only after a response, as with Expect or a gRPC
+// TestHeadPrecedesBody covers a client that sends its body only after a response, as with Expect or a gRPC
 // call in which the server speaks first.
-func TestHeadGoesBeforeBody(t *testing.T) {
+func TestHeadPrecedesBody(t *testing.T) {
 	for name, begun := range map[string]string{"nothing": "", "a part of a chunk header": "1"} {
 		c, s := begin(t)
 		conn := open(t, c)
@@ -148,8 +148,8 @@ func TestTrailersAfterLength(t *testing.T) {
 	}
 }
 
-// TestLengthForClientThatTakesTrailers sends a request like Firefox's.
-func TestLengthForClientThatTakesTrailers(t *testing.T) {
+// TestLengthForClientAcceptingTrailers sends a request like Firefox's.
+func TestLengthForClientAcceptingTrailers(t *testing.T) {
 	c, s := begin(t)
 	conn := open(t, c)
 	defer conn.Close()
@@ -188,8 +188,8 @@ func (c *Conn) readText() (string, error) {
 	return string(buf[:n]), err
 }
 
-// TestWindowBelowZero ends a body after the server has shrunk the window below the amount in flight.
-func TestWindowBelowZero(t *testing.T) {
+// TestNegativeWindow ends a body after the server has shrunk the window below the amount in flight.
+func TestNegativeWindow(t *testing.T) {
 	c, s := begin(t)
 	conn := open(t, c)
 	defer conn.Close()

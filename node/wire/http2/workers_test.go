@@ -27,7 +27,7 @@ func (w *Workers) goroutine() string {
 	return <-name
 }
 
-func TestWorkersAreUsedAgain(t *testing.T) {
+func TestWorkersAreReused(t *testing.T) {
 	var w Workers
 	w.Keep(true)
 	first := w.goroutine()

@@ -341,9 +341,9 @@ func BenchmarkExchange(b *testing.B) {
 	}
 }
 
-// TestWaitGoesOn responds to a request from within the wait while the next request arrives. The wait must
+// TestWaitContinues responds to a request from within the wait while the next request arrives. The wait must
 // notice the new request.
-func TestWaitGoesOn(t *testing.T) {
+func TestWaitContinues(t *testing.T) {
 	unregistered, itsPeer := acceptedPair(t, listening(t, "tcp4", "127.0.0.1:0"), "")
 	plain, peer := pair(t)
 	for name, ends := range map[string]struct {

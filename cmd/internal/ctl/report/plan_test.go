@@ -119,7 +119,7 @@ func TestPlanListsTheLargestMovesFirst(t *testing.T) {
 }
 
 // A plan of thousands of changes fits on a screen.
-func TestPlanOfManyChangesIsShort(t *testing.T) {
+func TestLargePlanIsSummarized(t *testing.T) {
 	sum := &fleetv1.Replay{
 		Sampled: 10000, Weight: 10000, Moved: []*fleetv1.MovedRequests{
 			{Method: "GET", Path: "/gone/*", From: "/gone", Effect: 3, Count: 700, Weight: 700},

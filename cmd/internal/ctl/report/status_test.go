@@ -36,7 +36,7 @@ func sampleStatus() Status {
 	})
 }
 
-func TestStatusOfNodeUnknownToControl(t *testing.T) {
+func TestStatusOfUnregisteredNode(t *testing.T) {
 	status := StatusOf(&operatorv1.GetStatusResponse{Revision: 3, Nodes: []*operatorv1.NodeStatus{
 		{Name: "n1", State: "disconnected", Gossip: "dead", Note: "not connected since this control started"},
 		{Name: "n2", State: "left", Gossip: "left"},
@@ -58,7 +58,7 @@ func TestStatusOfNodeUnknownToControl(t *testing.T) {
 	}
 }
 
-func TestStatusShowsNotesOfControl(t *testing.T) {
+func TestStatusShowsControlNodeNotes(t *testing.T) {
 	status := StatusOf(&operatorv1.GetStatusResponse{
 		Revision: 3, Digest: strings.Repeat("ab", 32), Notes: []string{"control c1: its disk is full"},
 	})

@@ -7,7 +7,7 @@ import (
 	"testing/fstest"
 )
 
-func TestMemoryLimitOfContainer(t *testing.T) {
+func TestContainerMemoryLimit(t *testing.T) {
 	const mib = 1 << 20
 	for name, test := range map[string]struct {
 		files map[string]string

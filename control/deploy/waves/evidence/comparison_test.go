@@ -69,9 +69,9 @@ func TestSimulatedRollouts(t *testing.T) {
 	}
 }
 
-// TestADisturbanceInASmallClusterIsNotTheRevision simulates rollouts in which one client or one busy node
+// TestNoiseInSmallClusterIsNotARegression simulates rollouts in which one client or one busy node
 // resembles a broken route.
-func TestADisturbanceInASmallClusterIsNotTheRevision(t *testing.T) {
+func TestNoiseInSmallClusterIsNotARegression(t *testing.T) {
 	for nodes, seeds := range map[int][]uint64{2: {52, 127, 249, 354, 573}, 3: {423, 513, 682, 945}, 4: {28, 97, 395, 404}} {
 		for _, seed := range seeds {
 			if o := newWorld(seed, nodes, 10, 100, noisy).rollOut(120); o.Verdict == Worse {
@@ -81,9 +81,9 @@ func TestADisturbanceInASmallClusterIsNotTheRevision(t *testing.T) {
 	}
 }
 
-// TestAThirdOfARoutesRequestsFailsInASmallCluster simulates partial failures, which error rates alone cannot
+// TestOneThirdOfRequestsFailInASmallCluster simulates partial failures, which error rates alone cannot
 // distinguish from one client's errors.
-func TestAThirdOfARoutesRequestsFailsInASmallCluster(t *testing.T) {
+func TestOneThirdOfRequestsFailInASmallCluster(t *testing.T) {
 	const runs = 20
 	found := 0
 	for _, nodes := range []int{2, 3, 4} {
@@ -100,9 +100,9 @@ func TestAThirdOfARoutesRequestsFailsInASmallCluster(t *testing.T) {
 	}
 }
 
-// TestASlowerRouteIsFoundAfterABusyPast uses the traffic of `make rollouts`: 3 requests per second per node
+// TestSlowerRouteIsFoundAfterHeavyLoad uses the traffic of `make rollouts`: 3 requests per second per node
 // on the route.
-func TestASlowerRouteIsFoundAfterABusyPast(t *testing.T) {
+func TestSlowerRouteIsFoundAfterHeavyLoad(t *testing.T) {
 	const runs = 40
 	var seconds []int
 	for seed := range uint64(runs) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestTheReasonSaysWhatWasCompared(t *testing.T) {
+func TestReasonDescribesTheComparison(t *testing.T) {
 	for _, test := range []struct {
 		rate  float64 // requests per second per node
 		quiet int     // number of routes with 1% of the usual traffic

@@ -2,9 +2,9 @@ package evidence
 
 import "testing"
 
-// TestARouteThatFailsOutrightIsFoundWithinSeconds simulates noisy clusters of each size, with 8 to 25
+// TestRouteThatFailsOutrightIsFoundWithinSeconds simulates noisy clusters of each size, with 8 to 25
 // requests per second per node on the route.
-func TestARouteThatFailsOutrightIsFoundWithinSeconds(t *testing.T) {
+func TestRouteThatFailsOutrightIsFoundWithinSeconds(t *testing.T) {
 	for name, b := range map[string]breakage{"errors": {errors: 1}, "not found": {notFound: 1}} {
 		for _, nodes := range []int{2, 3, 4, 20} {
 			late := 0
@@ -23,7 +23,7 @@ func TestARouteThatFailsOutrightIsFoundWithinSeconds(t *testing.T) {
 	}
 }
 
-func TestAPauseOfGoodRequestsIsNoFailure(t *testing.T) {
+func TestPauseInGoodRequestsIsNotAFailure(t *testing.T) {
 	for name, test := range map[string]struct {
 		updated, others, usual tally
 		want                   bool
@@ -47,7 +47,7 @@ func TestAPauseOfGoodRequestsIsNoFailure(t *testing.T) {
 	}
 }
 
-func TestAScannerOfAQuietNodeIsNoFailure(t *testing.T) {
+func TestScannerOnQuietNodeIsNotAFailure(t *testing.T) {
 	var s earlyCounts
 	for second := range 10 {
 		l := observation{others: count(4, 0), volume: 1}
