@@ -129,7 +129,7 @@ func (n *Node) startHTTP3(g *Generation) {
 		if err := s.http3.Start(); err != nil {
 			text := fmt.Sprintf("no HTTP/3 at %s, retrying every %v: %v", s.http3.Address(), cleanInterval, err)
 			if before := n.http3Failure.Load(); before == nil || before.text != text {
-				n.logger.Error("cannot accept HTTP/3 connections; trying again", "listen", s.http3.Address(), "error", err)
+				n.logger.Error("cannot accept HTTP/3 connections; retrying", "listen", s.http3.Address(), "error", err)
 			}
 			failure = &http3Failure{text, s.http3.Address()}
 			s.http3.StopAccepting()

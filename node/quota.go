@@ -239,7 +239,7 @@ func (b *quotaBatch) grant(m *peerv1.LendResponse, i, j int) (g ratelimit.Grant,
 func nanoseconds(n uint64) time.Duration { return time.Duration(min(n, math.MaxInt64)) }
 
 // ErrQuotaRequest is returned for an invalid quota request.
-var ErrQuotaRequest = errors.New("invalid request for quota")
+var ErrQuotaRequest = errors.New("invalid quota request")
 
 // AllocateQuota handles another node's quota request. The only possible error is ErrQuotaRequest.
 func (n *Node) AllocateQuota(from string, m *peerv1.LendRequest) (*peerv1.LendResponse, error) {

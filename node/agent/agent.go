@@ -281,7 +281,7 @@ func (a *Agent) logConnectionError(address string, err error) {
 	}
 	if a.loggedErrors[address] != err.Error() {
 		a.loggedErrors[address] = err.Error()
-		a.options.Logger.Warn("no connection to control; still serving, and retrying", "control", address, "error", err)
+		a.options.Logger.Warn("no connection to control node; still serving and retrying", "control", address, "error", err)
 	}
 }
 
@@ -353,7 +353,7 @@ func (a *Agent) dial(to *established) (*grpc.ClientConn, error) {
 		grpc.WithNoProxy(),
 	)
 	if err != nil {
-		return nil, fmt.Errorf("--control: %q is not an address: %w", to.Address, err)
+		return nil, fmt.Errorf("--control: invalid address %q: %w", to.Address, err)
 	}
 	return conn, nil
 }

@@ -31,7 +31,7 @@ func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback boo
 	switch served := a.applied(); {
 	case release.GetEpoch() < a.disk.epoch:
 		return nil, refusal("", fmt.Errorf("the bundle has epoch %d, but the node has already served epoch %d: "+
-			"control has lost its newer data; pyservectl restore starts a higher epoch", release.GetEpoch(), a.disk.epoch))
+			"the control node has lost its newer data; pyservectl restore starts a higher epoch", release.GetEpoch(), a.disk.epoch))
 	case isOlder(release, served):
 		return nil, refusal("", fmt.Errorf("the node serves revision %d of the same epoch, "+
 			"which this control node does not have: it has lost data; "+

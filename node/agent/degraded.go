@@ -62,11 +62,11 @@ func loadReleaseKey(dataDir, file string) (ed25519.PublicKey, error) {
 func parseReleaseKey(data []byte) (ed25519.PublicKey, error) {
 	block, rest := pem.Decode(data)
 	if block == nil || block.Type != releaseKeyPEM || len(bytes.TrimSpace(rest)) > 0 {
-		return nil, errors.New("it does not contain exactly one public key")
+		return nil, errors.New("file must contain exactly one public key")
 	}
 	key, err := x509.ParsePKIXPublicKey(block.Bytes)
 	if err != nil {
-		return nil, errors.New("the public key is invalid")
+		return nil, errors.New("invalid public key")
 	}
 	release, ok := key.(ed25519.PublicKey)
 	if !ok {

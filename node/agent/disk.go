@@ -88,7 +88,7 @@ func (a *Agent) boot() {
 	case errors.Is(err, bundle.ErrEmpty):
 		return
 	case err != nil:
-		a.options.Logger.Error("no usable bundle on disk; waiting for control", "reason", err)
+		a.options.Logger.Error("no usable bundle on disk; waiting for a control node", "reason", err)
 		return
 	}
 	if a.disk.skipped != nil && !again {
@@ -173,11 +173,11 @@ func (a *Agent) notes() []string {
 		notes = append(notes, fmt.Sprintf("no usable bundle on its disk: %v", m.skipped))
 	case m.skipped != nil:
 		notes = append(notes, fmt.Sprintf("the newest bundle on its disk is not usable, "+
-			"so it serves the previous one until control sends another: %v", m.skipped))
+			"so it serves the previous one until a control node sends another: %v", m.skipped))
 	}
 	if u := m.unsaved; u != nil {
 		notes = append(notes, fmt.Sprintf("revision %d is not saved on its disk, "+
-			"and a restart without control would serve %s: %v",
+			"and a restart without a control node would serve %s: %v",
 			u.release.GetRevision(), m.describeStored(u.release), u.reason))
 	}
 	notes = append(notes, a.issuedNotes()...)
@@ -185,7 +185,7 @@ func (a *Agent) notes() []string {
 		notes = append(notes, "serves the last configuration of its previous cluster")
 	}
 	if limit := a.options.Node.AtConnectionLimit(); limit > 0 {
-		notes = append(notes, fmt.Sprintf("at its limit of %d client connections: it closes idle ones for new ones; "+
+		notes = append(notes, fmt.Sprintf("at its limit of %d client connections: closing idle connections to make room; "+
 			"raise the open file limit (ulimit -n)", limit))
 	}
 	if failure := a.options.Node.HTTP3Failure(); failure != "" {

@@ -122,7 +122,7 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 		},
 	})), grpc.WithContextDialer(control.Dial), grpc.WithNoProxy())
 	if err != nil {
-		return nil, &RefusedError{Reason: fmt.Sprintf("--control: %q is not an address: %v", address, err)}
+		return nil, &RefusedError{Reason: fmt.Sprintf("--control: invalid address %q: %v", address, err)}
 	}
 	defer conn.Close()
 	response, err := fleetv1.NewEnrollmentClient(conn).Enroll(ctx, &fleetv1.EnrollRequest{
@@ -131,12 +131,12 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unauthenticated, codes.AlreadyExists, codes.InvalidArgument, codes.PermissionDenied, codes.Unimplemented:
-		return nil, &RefusedError{Reason: fmt.Sprintf("control at %s refuses to enroll node %q: %s",
+		return nil, &RefusedError{Reason: fmt.Sprintf("the control node at %s refuses to enroll node %q: %s",
 			address, o.Name, status.Convert(err).Message())}
 	default:
 		if wrong := wrongControl.Load(); wrong != nil {
 			return nil, &RefusedError{
-				Reason: fmt.Sprintf("the control at %s did not create this join token: %v", address, *wrong), foreign: true,
+				Reason: fmt.Sprintf("the control node at %s did not create this join token: %v", address, *wrong), foreign: true,
 			}
 		}
 		return nil, plainError(err)
@@ -193,7 +193,7 @@ func pinnedToken(ctx context.Context, control *established, token string) (strin
 	proved, err := chosen.Verify(ctx, control.Address, control.Dial)
 	var refused *preshared.RefusedError
 	if errors.As(err, &refused) {
-		return "", &RefusedError{Reason: fmt.Sprintf("control at %s: %s", control.Address, refused.Reason)}
+		return "", &RefusedError{Reason: fmt.Sprintf("control node at %s: %s", control.Address, refused.Reason)}
 	}
 	if err != nil {
 		return "", err

@@ -28,7 +28,7 @@ func checkGossipKeys(keys [][]byte) error {
 // updateKeys stores valid gossip keys in id, and reports whether they changed.
 func (s *session) updateKeys(id *Identity, keys [][]byte) bool {
 	if err := checkGossipKeys(keys); err != nil {
-		s.agent.options.Logger.Error("control sent invalid gossip keys; keeping the current ones", "error", err)
+		s.agent.options.Logger.Error("the control node sent invalid gossip keys; keeping the current ones", "error", err)
 		return false
 	}
 	if slices.EqualFunc(id.GossipKeys, keys, slices.Equal) {

@@ -125,7 +125,7 @@ func (id *Identity) check() (err error) {
 		return errors.New("invalid CA certificate")
 	}
 	if len(id.ReleaseKey) != 32 || id.Name == "" || id.ClusterID == "" {
-		return errors.New("a field is missing")
+		return errors.New("missing required field")
 	}
 	return nil
 }

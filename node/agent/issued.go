@@ -51,7 +51,7 @@ type issuedState struct {
 func (a *Agent) loadIssued() {
 	m, err := readIssued(a.options.DataDir)
 	if err != nil {
-		a.options.Logger.Error("cannot use the issued certificates on disk; waiting for control", "reason", err)
+		a.options.Logger.Error("cannot use the issued certificates on disk; waiting for a control node", "reason", err)
 		a.issued.saveFailed = keepsFile(err)
 	}
 	if len(m.GetStored()) > 0 {
@@ -84,7 +84,7 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 		value, ok := a.issued.entries[key]
 		if !ok {
 			a.issued.version = &fleetv1.IssuedVersion{} // request a full update on the next stream
-			return fmt.Errorf("control expects an issued entry that the node does not have: %q", key)
+			return fmt.Errorf("the control node refers to an unknown issued entry: %q", key)
 		}
 		s.issued[key] = value
 	}
@@ -244,10 +244,10 @@ func (a *Agent) saveIssued(now bool) {
 func (a *Agent) issuedNotes() (notes []string) {
 	if err := a.issued.saveFailed; err != nil && a.issued.unsaved {
 		notes = append(notes, fmt.Sprintf("issued certificates are not saved on its disk, "+
-			"and a restart without control would serve older ones: %v", err))
+			"and a restart without a control node would serve older ones: %v", err))
 	}
 	if err := a.issued.invalid; err != nil {
-		notes = append(notes, fmt.Sprintf("it cannot use some issued entries: %s",
+		notes = append(notes, fmt.Sprintf("cannot use some issued entries: %s",
 			strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	return notes

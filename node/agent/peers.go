@@ -45,9 +45,9 @@ const (
 // Reasons to reject a peer's release. Signatures never expire, so they do not prove that a release is
 // current.
 var (
-	errOlder      = errors.New("the peer serves nothing newer")
+	errOlder      = errors.New("the peer has no newer release")
 	errOtherEpoch = errors.New("the peer serves a release from another epoch, which only a control node may send")
-	errRejected   = errors.New("this node could not serve the peer's release a moment ago")
+	errRejected   = errors.New("this node recently rejected the peer's release")
 )
 
 // peerCounts counts peer fetches by result.

@@ -151,7 +151,7 @@ func (id *Identity) releaseKeysDigest() []byte {
 // rotation learns the new key when it reconnects.
 func (s *session) updateReleaseKeys(id *Identity, keys [][]byte) bool {
 	if err := checkReleaseKeys(keys); err != nil {
-		s.agent.options.Logger.Error("control sent invalid release keys; keeping the current ones", "error", err)
+		s.agent.options.Logger.Error("the control node sent invalid release keys; keeping the current ones", "error", err)
 		return false
 	}
 	if slices.EqualFunc(id.ReleaseKeys(), keys, bytes.Equal) {

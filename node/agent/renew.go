@@ -70,7 +70,7 @@ func (a *Agent) renewExpired(ctx context.Context, conn *grpc.ClientConn) error {
 	a.certificateRejected = false
 	a.identity.Store(fresh)
 	if err := fresh.save(a.options.DataDir); err != nil {
-		a.options.Logger.Error("cannot save the renewed certificate; the next start has to renew it again", "error", err)
+		a.options.Logger.Error("cannot save the renewed certificate; it will be renewed again at the next start", "error", err)
 	}
 	return nil
 }

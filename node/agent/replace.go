@@ -37,7 +37,7 @@ func (a *Agent) Freeze(ctx context.Context) error {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("control is changing the configuration: %w", context.Cause(ctx))
+			return fmt.Errorf("the control node is changing the configuration: %w", context.Cause(ctx))
 		}
 	}
 	if u := a.disk.unsaved; u != nil && !sameContent(u.release, a.disk.stored) {

@@ -320,7 +320,7 @@ func (s *session) updateControls(endpoints []string) {
 func (s *session) saveIdentity(id *Identity) {
 	err := id.save(s.agent.options.DataDir)
 	if err != nil && !s.agent.identityUnsaved {
-		s.agent.options.Logger.Error("cannot save the node's identity and the addresses of the cluster; "+
+		s.agent.options.Logger.Error("cannot save the node's identity and the cluster addresses; "+
 			"retrying, since the next start needs them",
 			"error", err)
 	}

@@ -136,7 +136,7 @@ func (r *Recorder) Head(t testing.TB) string {
 	case head := <-r.heads:
 		return head
 	case <-time.After(ioTimeout):
-		t.Fatal("the backend was sent nothing")
+		t.Fatal("the backend received no request")
 		return ""
 	}
 }

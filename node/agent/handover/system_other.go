@@ -9,7 +9,7 @@ import (
 )
 
 func socketPair() (ours, theirs *os.File, err error) {
-	return nil, nil, errors.New("a hand-over needs Linux")
+	return nil, nil, errors.New("handover requires Linux")
 }
 
 // ReleaseOutput is never needed on this system.

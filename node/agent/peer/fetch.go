@@ -166,7 +166,7 @@ func dial(id Identity, node Node, now func() time.Time) (*grpc.ClientConn, error
 		grpc.WithNoProxy(),
 	)
 	if err != nil {
-		return nil, fmt.Errorf("%q is not an address: %w", node.Address, err)
+		return nil, fmt.Errorf("invalid address %q: %w", node.Address, err)
 	}
 	return conn, nil
 }
@@ -183,7 +183,7 @@ func Sample(ctx context.Context, id Identity, node Node, routes uint32) (*fleetv
 		return nil, plainError(err)
 	}
 	if len(m.GetNodes()) != 1 {
-		return nil, fmt.Errorf("it returned %d samples instead of one", len(m.GetNodes()))
+		return nil, fmt.Errorf("peer returned %d samples instead of one", len(m.GetNodes()))
 	}
 	return m.GetNodes()[0].GetSample(), nil
 }

@@ -100,7 +100,7 @@ func identityOf(state tls.ConnectionState, cluster string) (role, name string, e
 	role, name, whole := strings.Cut(rest, "/")
 	known := role == roleNode || role == roleControl || slices.Contains(operatorRoles, role)
 	if !ok || !whole || !known || name == "" || strings.Contains(name, "/") {
-		return "", "", fmt.Errorf("the certificate's identity %.200q is not valid here", uri)
+		return "", "", fmt.Errorf("certificate identity %.200q is not valid for this cluster", uri)
 	}
 	return role, name, nil
 }

@@ -140,11 +140,11 @@ func authorize(ctx context.Context, cluster, method string) error {
 func callerOf(ctx context.Context, cluster string) (role, name string, err error) {
 	from, ok := grpcpeer.FromContext(ctx)
 	if !ok {
-		return "", "", status.Error(codes.Unauthenticated, "the call has no connection")
+		return "", "", status.Error(codes.Unauthenticated, "missing peer information")
 	}
 	secured, ok := from.AuthInfo.(credentials.TLSInfo)
 	if !ok {
-		return "", "", status.Error(codes.Unauthenticated, "the call is not over TLS")
+		return "", "", status.Error(codes.Unauthenticated, "TLS is required")
 	}
 	if role, name, err = identityOf(secured.State, cluster); err != nil {
 		return "", "", status.Error(codes.Unauthenticated, err.Error())

@@ -63,7 +63,7 @@ func (t *stream) readHead() error {
 func (t *stream) beginUnknown() error {
 	switch k := t.r.frames.kind; {
 	case k == frameCancelPush, k == frameSettings, k == framePushPromise, k == frameGoAway, k == frameMaxPushID, isReserved(k):
-		return &connError{codeFrameUnexpected, "an invalid frame on a request stream"}
+		return &connError{codeFrameUnexpected, "invalid frame on request stream"}
 	}
 	return t.conn.countIdle()
 }
@@ -150,9 +150,9 @@ func (t *stream) nextFrame() error {
 	case f.kind != frameData && f.kind != frameHeaders:
 		return t.beginUnknown()
 	case t.trailed:
-		return &connError{codeFrameUnexpected, "a frame after the trailers"}
+		return &connError{codeFrameUnexpected, "frame after trailers"}
 	case f.kind == frameHeaders && f.left == 0:
-		return &connError{codeDecompressionFailed, "an empty header section"}
+		return &connError{codeDecompressionFailed, "empty header section"}
 	case f.kind == frameHeaders && f.left > http1.MaxTrailer:
 		return requesthead.ErrMalformed
 	case f.kind == frameHeaders:

@@ -128,7 +128,7 @@ func (c *conn) readControl(f *frames) error {
 		}
 		if first != (f.kind == frameSettings) {
 			if first {
-				return &connError{codeMissingSettings, "the control stream does not begin with SETTINGS"}
+				return &connError{codeMissingSettings, "control stream must begin with SETTINGS"}
 			}
 			return &connError{codeFrameUnexpected, "duplicate SETTINGS frame"}
 		}
@@ -147,7 +147,7 @@ func (c *conn) readControl(f *frames) error {
 			}
 		default:
 			if isReserved(f.kind) {
-				return &connError{codeFrameUnexpected, "frame type reserved from HTTP/2"}
+				return &connError{codeFrameUnexpected, "reserved HTTP/2 frame type"}
 			}
 			if err := f.skip(); err != nil {
 				return err

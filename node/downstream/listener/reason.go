@@ -63,7 +63,7 @@ func privilegeAdvice(address string) string {
 	if err != nil {
 		program = "pyserve"
 	}
-	return fmt.Sprintf(": ports below 1024 need a privilege; run setcap cap_net_bind_service=+ep %s, "+
+	return fmt.Sprintf(": ports below 1024 require privileges; run setcap cap_net_bind_service=+ep %s, "+
 		"or sysctl net.ipv4.ip_unprivileged_port_start=%s, or in a container map the port to a higher one",
 		program, port)
 }

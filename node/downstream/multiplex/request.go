@@ -75,7 +75,7 @@ func (x *Exchange) Serve(parseErr error) (_ *proxy.Failure, ok bool) {
 		return x.Reject(reason.Status(), "The request is invalid: "+reason.String()+".", parseErr, nil), true
 	}
 	if errors.Is(parseErr, requesthead.ErrProtocol) {
-		return x.Reject(http.StatusNotImplemented, "Only WebSocket is supported as a protocol of CONNECT.", parseErr, nil), true
+		return x.Reject(http.StatusNotImplemented, "Extended CONNECT is supported only for WebSocket.", parseErr, nil), true
 	}
 	return nil, false
 }

@@ -96,12 +96,12 @@ func (x *Exchange) SendBody(r *proxy.Response, send func(data []byte, last bool)
 	}
 }
 
-var errNotSwitched = errors.New("the backend did not change to WebSocket")
+var errNotSwitched = errors.New("backend did not upgrade to WebSocket")
 
 func notSwitched() *proxy.Failure {
 	return &proxy.Failure{
 		Class: proxy.ClassUpstreamBefore, Status: http.StatusBadGateway,
-		Message: "The backend does not speak WebSocket here.", Err: errNotSwitched,
+		Message: "The backend did not accept the WebSocket upgrade.", Err: errNotSwitched,
 	}
 }
 

@@ -33,7 +33,7 @@ func nextPort() (int, error) {
 	block, offset := reserved.taken/(blockSize-1)%maxBlocks, reserved.taken%(blockSize-1)
 	for try := 0; block == len(reserved.blocks); try++ {
 		if try == 1000 {
-			return 0, errors.New("no block of ports is free")
+			return 0, errors.New("no free port block")
 		}
 		first := firstPort + blockSize*rand.N((lastPort-firstPort)/blockSize)
 		if l, err := net.Listen("tcp", local(first)); err == nil {
@@ -50,7 +50,7 @@ func take() (int, error) {
 			return port, err
 		}
 	}
-	return 0, errors.New("no port is free")
+	return 0, errors.New("no free port")
 }
 
 // Free returns a port that is free for TCP and UDP and reserved for the caller.
