@@ -24,7 +24,7 @@ func validateHostPort(address string) error {
 		return fmt.Errorf("%q has no host", address)
 	}
 	if number, err := strconv.ParseUint(port, 10, 16); err != nil || number == 0 {
-		return fmt.Errorf("%q does not have a port of 1 to 65535", address)
+		return fmt.Errorf("%q must have a port between 1 and 65535", address)
 	}
 	return nil
 }
@@ -36,7 +36,7 @@ func validateBind(bind, advertise string) error {
 		return fmt.Errorf("option Bind: %q is not host:port", bind)
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return fmt.Errorf("option Bind: %q does not have a port of 0 to 65535", bind)
+		return fmt.Errorf("option Bind: %q must have a port between 0 and 65535", bind)
 	}
 	if advertise == "" {
 		if unspecified(host) {

@@ -40,7 +40,7 @@ func validateKeys(keys [][]byte) error {
 	}
 	for i, key := range keys {
 		if len(key) != 32 {
-			return fmt.Errorf("option Keys[%d]: has %d bytes, not 32", i, len(key))
+			return fmt.Errorf("option Keys[%d]: got %d bytes, want 32", i, len(key))
 		}
 	}
 	return nil

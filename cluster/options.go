@@ -89,10 +89,10 @@ func (o Options) validate() error {
 		return fmt.Errorf("option Name: %w", err)
 	}
 	if o.Role != RoleNode && o.Role != RoleControl {
-		return errors.New("option Role: neither RoleNode nor RoleControl")
+		return errors.New("option Role: must be RoleNode or RoleControl")
 	}
 	if o.ClusterID == "" || len(o.ClusterID) > maxClusterID {
-		return fmt.Errorf("option ClusterID: has %d bytes, not 1 to %d", len(o.ClusterID), maxClusterID)
+		return fmt.Errorf("option ClusterID: got %d bytes, want 1 to %d", len(o.ClusterID), maxClusterID)
 	}
 	if err := validateKeys(o.Keys); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (o Options) validate() error {
 		}
 	}
 	if o.RejoinInterval < 0 {
-		return fmt.Errorf("option RejoinInterval: %s is less than 0", o.RejoinInterval)
+		return fmt.Errorf("option RejoinInterval: %s is negative", o.RejoinInterval)
 	}
 	if o.Transport != nil {
 		return nil

@@ -180,7 +180,7 @@ func readPeers(path string, now time.Time) (*peerList, error) {
 		return nil, err
 	}
 	if len(data) > maxPeersFile {
-		return nil, fmt.Errorf("%s has more than %d bytes", path, maxPeersFile)
+		return nil, fmt.Errorf("%s is larger than %d bytes", path, maxPeersFile)
 	}
 	peers, err := decodePeers(data, now)
 	if err != nil {

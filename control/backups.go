@@ -115,7 +115,7 @@ func abbreviateNames(names []string) []string {
 func (b *Backups) warnings(r *store.Restoration) (warnings []string) {
 	add := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
 	if r.Info.Format < store.BackupFormat {
-		add("the backup has format %d (release 0.1.0 or 0.2.0). It lacks the release key's ID, so the restore cannot "+
+		add("the backup uses format %d (release 0.1.0 or 0.2.0). It lacks the release key's ID, so the restore cannot "+
 			"check that identity/%s is current", r.Info.Format, identity.ReleaseFile)
 		if !r.HasEntries {
 			add("the backup also lacks ACME certificates and accounts, backend drains and maintenance: " +

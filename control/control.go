@@ -184,7 +184,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 		return fmt.Errorf("--data-dir: %w", err)
 	}
 	if err := bundle.Restrict(o.Logger, o.DataDir, "identity", "store", AdminFile, JoinTokenFile, ControlTokenFile); err != nil {
-		return fmt.Errorf("others can read secret files in --data-dir: %w", err)
+		return fmt.Errorf("secret files in --data-dir are readable by other users: %w", err)
 	}
 	if err := c.openStore(ctx); err != nil {
 		return err

@@ -113,7 +113,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	}
 	addr, ok := netip.AddrFromSlice(n.Addr)
 	if !ok {
-		return fmt.Errorf("the address has %d bytes", len(n.Addr))
+		return fmt.Errorf("invalid address length: %d bytes", len(n.Addr))
 	}
 	if d.accept == nil {
 		return nil

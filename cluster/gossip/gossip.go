@@ -156,7 +156,7 @@ func (g *Gossip) initMetadata(config *memberlist.Config) (err error) {
 		return err
 	}
 	if len(metadata) > MaxMetadata {
-		return fmt.Errorf("metadata has %d bytes, more than %d", len(metadata), MaxMetadata)
+		return fmt.Errorf("metadata too large: %d bytes, limit %d", len(metadata), MaxMetadata)
 	}
 	g.delegate.metadata.Store(metadata)
 	return nil
@@ -300,7 +300,7 @@ func (g *Gossip) Announce(ctx context.Context, metadata []byte) error {
 
 func (g *Gossip) announce(ctx context.Context, metadata []byte, wait time.Duration, tries int) error {
 	if len(metadata) > MaxMetadata {
-		return fmt.Errorf("metadata has %d bytes, more than %d", len(metadata), MaxMetadata)
+		return fmt.Errorf("metadata too large: %d bytes, limit %d", len(metadata), MaxMetadata)
 	}
 	select {
 	case g.announcing <- struct{}{}:

@@ -88,7 +88,7 @@ func reachesAll(members int) bool { return firstRound(members) >= members-1 }
 // put queues a message. If the queue is full, it drops the most-sent message.
 func (o *outbox) put(m *outgoing) error {
 	if len(m.bytes) > MaxMessage {
-		return fmt.Errorf("message has %d bytes, more than %d", len(m.bytes), MaxMessage)
+		return fmt.Errorf("message too large: %d bytes, limit %d", len(m.bytes), MaxMessage)
 	}
 	m.bytes = slices.Clone(m.bytes)
 	o.mu.Lock()

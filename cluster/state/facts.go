@@ -188,7 +188,7 @@ func appendContext(magic, cluster string) []byte {
 // voucher and the signature alias b.
 func DecodeMetadata(b []byte) (m Metadata, unsigned []byte, err error) {
 	if len(b) > MaxMetadata {
-		return Metadata{}, nil, fmt.Errorf("metadata has %d bytes, more than %d", len(b), MaxMetadata)
+		return Metadata{}, nil, fmt.Errorf("metadata too large: %d bytes, limit %d", len(b), MaxMetadata)
 	}
 	if len(b) == 0 {
 		return Metadata{}, nil, errors.New("metadata is empty")
@@ -202,7 +202,7 @@ func DecodeMetadata(b []byte) (m Metadata, unsigned []byte, err error) {
 		least = fullSize
 	}
 	if len(b) < least {
-		return Metadata{}, nil, fmt.Errorf("metadata has %d bytes, fewer than %d", len(b), least)
+		return Metadata{}, nil, fmt.Errorf("metadata too short: %d bytes, want at least %d", len(b), least)
 	}
 	m.ReadsFields = m.Fields || b[1]&flagFields != 0
 	m.Facts = Facts{

@@ -89,7 +89,7 @@ func CheckName(name string) error {
 		return errors.New("the name is empty")
 	}
 	if len(name) > maxName {
-		return fmt.Errorf("the name has %d bytes, more than %d", len(name), maxName)
+		return fmt.Errorf("name too long: %d bytes, limit %d", len(name), maxName)
 	}
 	for i := range len(name) {
 		if !nameByte(name[i], i == 0) {
@@ -125,7 +125,7 @@ func ParseWireName(wire string) (Role, string, error) {
 			return role, name, nil
 		}
 	}
-	return 0, "", fmt.Errorf("%.20q is not a role", prefix)
+	return 0, "", fmt.Errorf("unknown role %.20q", prefix)
 }
 
 // compare orders members by name and then by role.

@@ -148,7 +148,7 @@ func describeCorruption(path string) string {
 	case errors.As(err, &pathError):
 		return pathError.Err.Error()
 	case !info.Mode().IsRegular():
-		return "it is not a regular file"
+		return "not a regular file"
 	case info.Size() == 0:
 		return "it is empty"
 	}

@@ -140,7 +140,7 @@ func (t *Tokens) presharedToken(ctx context.Context, kind identity.TokenKind, cu
 		case err != nil && first:
 			return "", err
 		case err != nil:
-			t.options.Logger.Info("cannot read the pre-shared token; it is needed for the first start only",
+			t.options.Logger.Info("cannot read the pre-shared token; it is only needed for the first start",
 				"kind", kind.String(), "error", err)
 		case shared != nil:
 			ca := t.ca.Hash()

@@ -80,7 +80,7 @@ func (a *Announcer) Run(ctx context.Context) {
 		if err := a.put(attempt); err != nil && ctx.Err() == nil {
 			a.options.Logger.Debug("cannot store this control node's addresses; sending them to its peers", "error", err)
 			if _, err := a.SendToOthers(ctx); err != nil && !logged {
-				a.options.Logger.Error("the other control nodes reject this control node", "error", err)
+				a.options.Logger.Error("this control node was rejected by its peers", "error", err)
 				logged = true
 			}
 		}
@@ -164,7 +164,7 @@ func (a *Announcer) checkDuplicate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
 	if err := a.options.Peers.Announce(ctx, stored.Endpoint, a.announcement()); errors.Is(err, ErrDuplicateIdentity) {
-		return fmt.Errorf("control %q at %s: %w", stored.Name, stored.Endpoint, err)
+		return fmt.Errorf("control node %q at %s: %w", stored.Name, stored.Endpoint, err)
 	}
 	return nil // any other responder has a different identity
 }

@@ -104,7 +104,7 @@ func (m *Membership) Join(ctx context.Context, r *fleetv1.JoinRequest) (*fleetv1
 		CommandVersion: r.GetCommandVersion(),
 	})
 	if err != nil {
-		return nil, fmt.Errorf("add control %q: %w", r.GetName(), err)
+		return nil, fmt.Errorf("add control node %q: %w", r.GetName(), err)
 	}
 	m.options.Logger.Info("control node is joining", "control", r.GetName(), "id", id, "token", identity.TokenID(r.GetToken()))
 	response := &fleetv1.JoinResponse{ServerId: id}
@@ -145,7 +145,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	if slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == name }) {
 		// Revoke first, so that a partial failure leaves no valid certificate.
 		if err := m.revokeCertificate(audit.WithoutNote(ctx), name); err != nil {
-			return nil, fmt.Errorf("revoke the certificate of control %q, which was not removed: %w", name, err)
+			return nil, fmt.Errorf("control node %q was not removed: revoke its certificate: %w", name, err)
 		}
 	}
 	for _, t := range m.store.Tokens() {

@@ -147,7 +147,7 @@ func (m *machine) Restore(from io.ReadCloser) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if errors.Is(err, errTooNew) && m.broken == nil {
-		return m.fail(fmt.Errorf("the snapshot of the leader cannot be read: %w", err))
+		return m.fail(fmt.Errorf("cannot read the leader's snapshot: %w", err))
 	}
 	if err != nil {
 		return err

@@ -28,7 +28,7 @@ func (m Membership) Admit(ctx context.Context, server Server) error {
 	for _, old := range m.replica.Servers() {
 		if old.Name == server.Name && old.ID != server.ID {
 			if err := m.remove(ctx, old.ID); err != nil {
-				return fmt.Errorf("replace control %q: %w", old.Name, err)
+				return fmt.Errorf("replace control node %q: %w", old.Name, err)
 			}
 		}
 	}
@@ -99,7 +99,7 @@ func (m Membership) changeMembership(ctx context.Context, begin func(*raft.Raft)
 func (m Membership) PutServer(ctx context.Context, server Server) error {
 	c := &storev1.Command{Action: &storev1.Command_PutServer{PutServer: &storev1.PutServer{Server: server.toProto()}}}
 	if err := m.replica.write(ctx, c); err != nil {
-		return fmt.Errorf("store the addresses of control %.80q: %w", server.Name, err)
+		return fmt.Errorf("store the addresses of control node %.80q: %w", server.Name, err)
 	}
 	return nil
 }
@@ -119,7 +119,7 @@ func (m Membership) OverrideAddresses(server Server) error {
 // toward the quorum without replicating. announced is the command version in its request, or zero.
 func (m Membership) CheckJoin(name string, announced uint32) error {
 	if ReportedVersion(announced) < m.replica.machine.usedVersion() {
-		return fmt.Errorf("%w: control %q runs an older version of pyserve than this cluster; "+
+		return fmt.Errorf("%w: control node %q runs an older version of pyserve than this cluster; "+
 			"upgrade it to match the other control nodes and restart it", ErrTooOld, name)
 	}
 	return nil

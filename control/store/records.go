@@ -109,7 +109,7 @@ func (r *Revision) check() error {
 	case len(r.Message) > MaxMessageBytes:
 		return fmt.Errorf("the message is longer than %d bytes", MaxMessageBytes)
 	case proto.Size(r.Release) > 1<<10:
-		return errors.New("the release is longer than 1 KiB")
+		return errors.New("the release is larger than 1 KiB")
 	}
 	return nil
 }

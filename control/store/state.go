@@ -21,7 +21,7 @@ var (
 	// ErrConflict means that the active revision is not the expected one.
 	ErrConflict = errors.New("another revision is active")
 	// ErrNotFound means that the revision never existed.
-	ErrNotFound = errors.New("there is no such revision")
+	ErrNotFound = errors.New("no such revision")
 	// ErrNotKept means that the revision is too old and only its summary remains.
 	ErrNotKept = errors.New("the revision is too old: only its summary is kept")
 )
@@ -219,7 +219,7 @@ func (s *state) raiseEpoch(c *storev1.RaiseEpoch) error {
 		}
 		r := c.GetRelease()
 		if r.GetEpoch() != c.GetEpoch() || r.GetRevision() != again.Number || !bytes.Equal(r.GetDigest(), again.Digest[:]) {
-			return fmt.Errorf("%w: revision %d, not what was signed for epoch %d", ErrConflict, again.Number, c.GetEpoch())
+			return fmt.Errorf("%w: revision %d does not match the release signed for epoch %d", ErrConflict, again.Number, c.GetEpoch())
 		}
 		s.active = &again
 	}
@@ -235,9 +235,9 @@ func (s *state) checkNext(m *storev1.Revision) (Revision, error) {
 	case revision.Parent != s.activeNumber():
 		return Revision{}, fmt.Errorf("%w: revision %d, not %d", ErrConflict, s.activeNumber(), revision.Parent)
 	case revision.Number < s.next():
-		return Revision{}, fmt.Errorf("the release is for revision %d, the next one is %d", revision.Number, s.next())
+		return Revision{}, fmt.Errorf("the release is for revision %d, but the next revision is %d", revision.Number, s.next())
 	case m.GetRelease().GetEpoch() != s.epoch:
-		return Revision{}, fmt.Errorf("the release is for epoch %d, the current epoch is %d", m.GetRelease().GetEpoch(), s.epoch)
+		return Revision{}, fmt.Errorf("the release is for epoch %d, but the current epoch is %d", m.GetRelease().GetEpoch(), s.epoch)
 	}
 	return revision, nil
 }

@@ -100,7 +100,7 @@ func (r *Replica) propose(ctx context.Context, c *storev1.Command) error {
 
 func noLeaderError(err error, maybeStored bool) error {
 	if maybeStored {
-		return fmt.Errorf("the leader is gone; the change may still be applied: %w", err)
+		return fmt.Errorf("lost contact with the leader; the change may still be applied: %w", err)
 	}
 	return fmt.Errorf("there is no leader, so nothing was changed: %w", err)
 }
@@ -166,7 +166,7 @@ func (r *Replica) ApplyCommand(ctx context.Context, command []byte) error {
 
 // ErrOutcomeUnknown means that a write may or may not have been applied. Retrying with the same request ID is
 // safe.
-var ErrOutcomeUnknown = errors.New("it is not known whether the change was applied")
+var ErrOutcomeUnknown = errors.New("the change may or may not have been applied")
 
 // retryable reports whether err indicates a leader change, before or after the command reached the log.
 func retryable(err error) bool {

@@ -80,7 +80,7 @@ func ParseAny(kind Kind, text string) (Token, error) {
 	}
 	fields := strings.Split(text, ".")
 	if len(fields) != 4 || fields[0] != prefixes[kind] {
-		return Token{}, fmt.Errorf("this is not a complete %s token", kind)
+		return Token{}, fmt.Errorf("not a complete %s token", kind)
 	}
 	secret, err := base64.RawURLEncoding.DecodeString(fields[2])
 	t := Token{ID: fields[1], Issued: true, kind: kind, source: sha256.Sum256(secret)}

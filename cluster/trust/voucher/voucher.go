@@ -48,7 +48,7 @@ func KeyOf(public crypto.PublicKey) (Key, error) {
 	switch key := public.(type) {
 	case *ecdsa.PublicKey:
 		if key.Curve != elliptic.P256() {
-			return Key{}, errors.New("the key is not on the curve P-256")
+			return Key{}, errors.New("the key is not on the P-256 curve")
 		}
 		point, err := key.Bytes()
 		if err != nil {
@@ -61,7 +61,7 @@ func KeyOf(public crypto.PublicKey) (Key, error) {
 			return Key(append([]byte{markEd25519}, key...)), nil
 		}
 	}
-	return Key{}, fmt.Errorf("the key is neither ECDSA P-256 nor Ed25519 but %T", public)
+	return Key{}, fmt.Errorf("the key must be ECDSA P-256 or Ed25519, got %T", public)
 }
 
 func (k Key) public() (crypto.PublicKey, error) {
@@ -70,7 +70,7 @@ func (k Key) public() (crypto.PublicKey, error) {
 	}
 	x, y := elliptic.UnmarshalCompressed(elliptic.P256(), k[:])
 	if x == nil {
-		return nil, errors.New("the voucher's key is not valid")
+		return nil, errors.New("invalid voucher key")
 	}
 	point := make([]byte, 65)
 	point[0] = 4 // uncompressed
@@ -179,7 +179,7 @@ func Sign(key crypto.Signer, message []byte) ([]byte, error) {
 	}
 	var parts struct{ R, S *big.Int }
 	if rest, err := asn1.Unmarshal(der, &parts); err != nil || len(rest) > 0 || parts.R.BitLen() > 256 || parts.S.BitLen() > 256 {
-		return nil, errors.New("sign with the member's key: it is not on the curve P-256")
+		return nil, errors.New("sign with the member's key: not a P-256 key")
 	}
 	out := make([]byte, SignatureSize)
 	parts.R.FillBytes(out[:32])

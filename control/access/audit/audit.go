@@ -136,9 +136,9 @@ func Verify(anchor Anchor, entries []Entry) error {
 	for _, e := range entries {
 		switch {
 		case e.Sequence != before.Sequence+1:
-			return &BrokenError{before.Sequence + 1, fmt.Sprintf("it is missing, entry %d follows entry %d", e.Sequence, before.Sequence)}
+			return &BrokenError{before.Sequence + 1, fmt.Sprintf("the entry is missing (entry %d follows entry %d)", e.Sequence, before.Sequence)}
 		case e.Previous != before.Hash:
-			return &BrokenError{e.Sequence, "its previous hash is not the hash of the entry before it"}
+			return &BrokenError{e.Sequence, "its previous hash does not match the preceding entry"}
 		case e.Hash != e.sum():
 			return &BrokenError{e.Sequence, "it was changed"}
 		}

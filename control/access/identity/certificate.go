@@ -79,7 +79,7 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 		return Peer{}, ErrAnonymous
 	}
 	if !state.HandshakeComplete {
-		return Peer{}, errors.New("the peer has not proved that it holds the key of its certificate")
+		return Peer{}, errors.New("the peer has not proved possession of its certificate's key")
 	}
 	leaf := state.PeerCertificates[0]
 	by, err := a.issuerOf(leaf)
@@ -235,11 +235,11 @@ func requestedKey(csrDER []byte) (crypto.PublicKey, error) {
 	switch key := request.PublicKey.(type) {
 	case *ecdsa.PublicKey:
 		if key.Curve != elliptic.P256() {
-			return nil, errors.New("the certificate request's key is not on the curve P-256")
+			return nil, errors.New("the certificate request's key is not on the P-256 curve")
 		}
 	case ed25519.PublicKey:
 	default:
-		return nil, fmt.Errorf("the certificate request's key is neither ECDSA P-256 nor Ed25519 but %s", request.PublicKeyAlgorithm)
+		return nil, fmt.Errorf("the certificate request's key must be ECDSA P-256 or Ed25519, got %s", request.PublicKeyAlgorithm)
 	}
 	if err := request.CheckSignature(); err != nil {
 		return nil, fmt.Errorf("the certificate request is not signed by its own key: %w", err)

@@ -213,7 +213,7 @@ func readContext(path string) (data []byte, warnings []string, err error) {
 		return nil, nil, fmt.Errorf("%s is not a regular file or a pipe", path)
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 && !pipe {
-		warnings = append(warnings, fmt.Sprintf("%s holds a private key and others may read it (mode %#o): chmod 600 it", path, mode))
+		warnings = append(warnings, fmt.Sprintf("%s contains a private key and is readable by other users (mode %#o): chmod 600 it", path, mode))
 	}
 	data, err = io.ReadAll(io.LimitReader(f, maxContext+1))
 	return data, warnings, err
@@ -223,7 +223,7 @@ func readContext(path string) (data []byte, warnings []string, err error) {
 // still caught.
 func parseContext(data []byte) (*Context, error) {
 	if len(data) > maxContext {
-		return nil, fmt.Errorf("it is longer than %d bytes", maxContext)
+		return nil, fmt.Errorf("file is larger than %d bytes", maxContext)
 	}
 	// Check the version first, because a later format may change the types of other keys.
 	var format struct{ Version int }
@@ -238,10 +238,10 @@ func parseContext(data []byte) (*Context, error) {
 		if errors.Is(err, io.EOF) {
 			return nil, errors.New("it is empty")
 		}
-		return nil, errors.New("it is not a context") // the parser's error may quote a secret
+		return nil, errors.New("not a context file") // the parser's error may quote a secret
 	}
 	if err := decoder.Decode(new(any)); !errors.Is(err, io.EOF) {
-		return nil, errors.New("it holds more than one document")
+		return nil, errors.New("file contains more than one document")
 	}
 	return c, c.check()
 }

@@ -216,7 +216,7 @@ func (d keyDirectory) read(path string) ([]byte, error) {
 	}
 	data, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
 	if err == nil && len(data) > maxKeyFile {
-		err = fmt.Errorf("it is longer than %d bytes", maxKeyFile)
+		err = fmt.Errorf("file is larger than %d bytes", maxKeyFile)
 	}
 	return data, err
 }

@@ -106,7 +106,7 @@ func (a *CA) verifyControl(state tls.ConnectionState) error {
 	case peer.Role != RoleControl:
 		return errNotControl
 	case peer.Expired(a.now()):
-		return fmt.Errorf("the certificate of control %q expired on %s", peer.Name, peer.Expires)
+		return fmt.Errorf("the certificate of control node %q expired on %s", peer.Name, peer.Expires)
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func JoinTLS(token string) (*tls.Config, error) {
 }
 
 // ErrOtherCluster means that a control node does not belong to the cluster that issued the token.
-var ErrOtherCluster = errors.New("the control node belongs to another cluster than the token")
+var ErrOtherCluster = errors.New("the control node belongs to another cluster, not the one that issued the token")
 
 func verifyPinned(state tls.ConnectionState, pin string) error {
 	at := slices.IndexFunc(state.PeerCertificates, func(c *x509.Certificate) bool {

@@ -44,7 +44,7 @@ func ParseTokenKind(s string) (TokenKind, error) {
 			return TokenKind(k), nil
 		}
 	}
-	return 0, fmt.Errorf("%.40q is not a token kind", s)
+	return 0, fmt.Errorf("unknown token kind %.40q", s)
 }
 
 // TokenRecord is the stored form of a token. It does not contain the secret.

@@ -66,7 +66,7 @@ func (r Ring) Check() error {
 			return fmt.Errorf("gossip key %d has %d bytes, not %d", i+1, len(key), KeyBytes)
 		}
 		if slices.ContainsFunc(r.Keys[:i], func(before []byte) bool { return bytes.Equal(before, key) }) {
-			return fmt.Errorf("gossip key %d occurs twice", i+1)
+			return fmt.Errorf("gossip key %d is a duplicate", i+1)
 		}
 	}
 	switch {
