@@ -18,8 +18,8 @@ func (b *Backend) Identity() (id [16]byte) {
 	return id
 }
 
-// Avoid sets whether pools prefer other backends. It is for failures seen only by this node and is
-// independent of the verdict: a pool with no alternative still uses the backend.
+// Avoid sets whether pools prefer other backends. It handles failures seen only by this node and is
+// independent of the verdict. A pool with no alternative still uses the backend.
 func (b *Backend) Avoid(avoid bool) {
 	b.mu.Lock()
 	changed := b.avoided.Swap(avoid) != avoid
@@ -45,8 +45,8 @@ func (b *Backend) memberPools() []*Pool {
 	return pools
 }
 
-// IsLocal reports whether a request error is not the backend's fault: the client disconnected, or this
-// machine ran out of a resource.
+// IsLocal reports whether a request error has a local cause, either client cancellation or resource
+// exhaustion, and so is not the backend's fault.
 func IsLocal(err error) bool {
 	if errors.Is(err, context.Canceled) {
 		return true

@@ -43,13 +43,13 @@ type Backend struct {
 	verdict    atomic.Pointer[Verdict]
 	drain      atomic.Pointer[Drain] // nil unless drained; written with Registry.mu held
 	avoided    atomic.Bool
-	lastServed atomic.Int64 // when Options.Served was last called, by the registry's clock
+	lastServed atomic.Int64 // last Options.Served call, on the registry's clock
 	responses  responses
 	latency    balance.Latency
-	began      atomic.Pointer[time.Time] // start of the slow start, if any
+	began      atomic.Pointer[time.Time] // when slow start began, or nil
 
-	// mu guards pools, and makes a change of verdict or avoided atomic with listing the pools to rebuild. No
-	// pool lock is acquired while it is held.
+	// mu guards pools. It also ensures that verdict and avoided change atomically with the snapshot of pools
+	// to rebuild. No pool lock is acquired while it is held.
 	mu    sync.Mutex
 	pools map[*Pool]struct{}
 }
@@ -90,7 +90,7 @@ func (b *Backend) Address() string { return b.address }
 // 4.2.3). It is "localhost" for a Unix socket.
 func (b *Backend) Authority() string { return b.authority }
 
-// Spec returns the Spec that the backend was acquired with, with its host in canonical form.
+// Spec returns the backend's Spec, with the host canonicalized.
 func (b *Backend) Spec() Spec { return b.spec }
 
 // Counters returns the backend's counters. The snapshot is not atomic.

@@ -18,7 +18,7 @@ type breaker struct {
 	*load
 
 	// Guarded by load.mu.
-	waiting   list.List // of *Waiter
+	waiting   list.List // holds *Waiter values
 	saturated saturated
 }
 
@@ -32,7 +32,7 @@ type load struct {
 	// mu guards the fields below. Nothing blocks while it is held.
 	mu           sync.Mutex
 	breakers     uint64
-	newest       uint64 // the number of the breaker whose limits apply
+	newest       uint64 // number of the breaker whose limits apply
 	limits       limits
 	requests     int
 	connections  map[string]int // keyed by address, to survive health check changes; no zero entries
@@ -51,7 +51,7 @@ type saturated struct {
 	releases uint64
 }
 
-// newBreaker returns a breaker that inherits the load of before, which may be nil.
+// newBreaker returns a breaker that inherits the load from the previous pool, which may be nil.
 func newBreaker(c *resourcev1.CircuitBreaker, before *Pool) *breaker {
 	if c.GetMaxConnections() == 0 && c.GetMaxRequests() == 0 {
 		return nil
@@ -72,8 +72,8 @@ func newBreaker(c *resourcev1.CircuitBreaker, before *Pool) *breaker {
 	return b
 }
 
-// lock locks the load for a request. A new pool's first request activates its limits, even for requests
-// queued on an older pool, so that raising the limits does not let them time out.
+// lock acquires mu on behalf of a request. A new pool's first request activates its limits, even for requests
+// queued on an older pool, so that those benefit from raised limits instead of timing out.
 func (b *breaker) lock() {
 	b.mu.Lock()
 	if b.number > b.newest {
@@ -97,9 +97,9 @@ type Permit struct {
 func (p Permit) Backend() *Backend { return p.backend }
 
 // Acquire selects a backend like Select and returns a permit for it, without blocking. beside is the
-// request's current permit, if any; within the same pool, the new permit then counts only toward the
-// per-backend limit. full reports that backends are eligible but at their limits. Each permit must be
-// released.
+// request's current permit, if any; if it is from the same pool, the new permit counts only toward the
+// per-backend limit. full reports whether backends are eligible but at their limits. The caller must release
+// the permit.
 func (p *Pool) Acquire(hash uint64, tried []*Backend, beside Permit) (permit Permit, full bool) {
 	b := p.breaker
 	b.lock()

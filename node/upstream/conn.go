@@ -34,11 +34,11 @@ type Conn struct {
 	idle, closed bool
 	held         bool // see Hold
 
-	// reused is written under that lock while the connection is idle, so its user may read it without the
-	// lock.
+	// reused is written under backend.conns.mu while the connection is idle, so the connection's user may
+	// read it without locking.
 	reused bool
 
-	name, accepted string // the Identity it was opened with
+	name, accepted string // TLS identity used for the dial
 
 	requestsLeft int // remaining requests allowed by the backend, or 0 if unknown
 
@@ -111,13 +111,13 @@ func (b *Backend) Adopt(tcp *net.TCPConn) *Conn {
 	return newConn(b, socket.New(tcp), epoch)
 }
 
-// Take returns the most recently used idle connection, or nil. That one is the most likely to be open, and
-// the others get a chance to time out. Take does not call Alive and does not allocate.
+// Take returns the most recently used idle connection, or nil. That connection is the most likely to be open,
+// and preferring it lets the others time out. Take does not call Alive or allocate.
 //
 // Connections idle for longer than maxIdle are left for other callers. Zero means Options.IdleTimeout.
 func (b *Backend) Take(maxIdle time.Duration) *Conn { return b.TakeAs(maxIdle, Identity{}) }
 
-// TakeAs is Take for connections from OpenAs with the same identity.
+// TakeAs is like Take but returns only connections opened with the same identity.
 func (b *Backend) TakeAs(maxIdle time.Duration, as Identity) *Conn {
 	return b.conns.take(int64(maxIdle), as)
 }
@@ -168,12 +168,12 @@ func (c *Conn) Raw() syscall.RawConn { return c.kernel.raw }
 // CanRoundTrip reports whether RoundTrip may be called: only for plain TCP on supported systems.
 func (c *Conn) CanRoundTrip() bool { return c.plain != nil && c.plain.CanRoundTrip() }
 
-// RoundTrip combines Alive, Write and Read, see [socket.Conn.RoundTrip].
+// RoundTrip combines Alive, Write and Read; see [socket.Conn.RoundTrip].
 func (c *Conn) RoundTrip(out, into []byte) (quiet bool, wrote, n int, err error) {
 	return c.plain.RoundTrip(out, into)
 }
 
-// CloseWrite half-closes a TCP or TLS connection. Connections that do not support it are closed.
+// CloseWrite half-closes a TCP or TLS connection, and fully closes any other.
 func (c *Conn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()

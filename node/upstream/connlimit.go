@@ -13,14 +13,15 @@ import (
 const (
 	// retryOpen is the polling interval while Open waits for a connection slot.
 	retryOpen = 10 * time.Millisecond
-	// maxShare limits a backend's connections to this multiple of the free slots. One busy backend gets 8/9
-	// of all connections, leaving a ninth for the others if it hangs. A sole backend gets all.
+	// maxShare limits a backend's connections to this multiple of the free slots. A busy backend can use 8/9
+	// of all connections, leaving the rest for the others if it hangs. The limit does not apply to a sole
+	// backend.
 	maxShare = 8
 )
 
-// dialWithin is dialAs subject to Options.MaxConns. At the limit, or on EMFILE, it closes idle connections of
-// any backend and waits up to the connect timeout for a slot. It then fails with EMFILE, which satisfies
-// [IsLocal]. The caller must call connClosed for each returned connection.
+// dialWithin is like dialAs but enforces Options.MaxConns. At the limit, or on EMFILE, it closes idle
+// connections across all backends and waits up to the connect timeout for a slot. It then fails with EMFILE,
+// which satisfies [IsLocal]. The caller must call connClosed for each returned connection.
 func (b *Backend) dialWithin(ctx context.Context, as Identity) (net.Conn, error) {
 	retry := func() bool { return b.reserveConn() || b.conns.closeOldest() && b.reserveConn() }
 	if !b.reserveConn() && !b.registry.await(ctx, b.awaiting, retry) {
@@ -92,14 +93,15 @@ func (r *Registry) await(ctx context.Context, awaiting chan struct{}, retry func
 	}
 }
 
-// makeRoom closes idle connections. After finding none it does nothing for retryOpen, because each scan locks
-// every backend.
+// makeRoom closes idle connections. If it finds none, it skips further scans for retryOpen, because each scan
+// locks every backend.
 func (r *Registry) makeRoom() {
 	now, next := r.sweeper.current(), r.nextScan.Load()
 	if now < next || !r.nextScan.CompareAndSwap(next, now+int64(retryOpen)) {
 		return
 	}
-	// At most once a second, or a hung backend would force a healthy service to reconnect for every request.
+	// Limit this to once a second, or a hung backend would force a healthy service to reconnect for every
+	// request.
 	if next := r.nextServiceScan.Load(); now >= next && r.nextServiceScan.CompareAndSwap(next, now+int64(time.Second)) {
 		r.options.CloseIdleServices()
 	}

@@ -53,7 +53,7 @@ func (s *conns) add() {
 	s.open++
 }
 
-// addShared counts an HTTP/2 connection. Its streams count as busy, not the connection itself.
+// addShared counts an HTTP/2 connection. Only its streams count as busy.
 func (s *conns) addShared() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -123,7 +123,8 @@ func (s *conns) resume(c *Conn) bool {
 	return true
 }
 
-// markDetached marks c as closed, but it stays counted until detachedClosed. It returns false if c was already closed.
+// markDetached marks c as closed but keeps counting it until detachedClosed. It returns false if c was
+// already closed.
 func (s *conns) markDetached(c *Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -142,8 +143,8 @@ func (s *conns) detachedClosed() {
 	s.busy.Add(-1)
 }
 
-// maxTries limits the idle connections that take examines. With TLS and preserve_host, all may be for other
-// server names.
+// maxTries limits the number of idle connections that take examines. With TLS and preserve_host, they may all
+// belong to other server names.
 const maxTries = 256
 
 // take returns the newest connection idle for at most maxIdle nanoseconds. Zero means the registry's timeout,
@@ -252,7 +253,7 @@ func (s *conns) closeOldest() bool {
 	return true
 }
 
-// renew closes the idle and held connections, and prevents reuse of those in use.
+// renew closes idle and held connections, and prevents active ones from being reused.
 func (s *conns) renew() {
 	s.mu.Lock()
 	s.epoch++
@@ -262,7 +263,7 @@ func (s *conns) renew() {
 	closeAll(old)
 }
 
-// end closes the idle and held connections and disables reuse for good.
+// end closes idle and held connections and permanently disables reuse.
 func (s *conns) end() {
 	s.mu.Lock()
 	s.ended = true

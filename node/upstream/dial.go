@@ -25,7 +25,7 @@ func dialAny(ctx context.Context, dial dialFunc, addresses []string, turn uint64
 	return r.run(ctx)
 }
 
-// race is the set of attempts to open one connection.
+// race tracks the concurrent attempts of one dial.
 type race struct {
 	dial      dialFunc
 	addresses []string
@@ -67,7 +67,7 @@ func (r *race) run(parent context.Context) (net.Conn, error) {
 	return nil, r.failure()
 }
 
-// start begins the next attempt.
+// start launches the next attempt.
 func (r *race) start(ctx context.Context) {
 	i := position(len(r.addresses), r.turn, r.started)
 	r.started++
@@ -86,8 +86,8 @@ func (r *race) drain() {
 	}
 }
 
-// failure returns the error of the first address, skipping errors that only mean its address family is
-// unroutable. The result must not depend on turn, or the health check reason would change with every probe.
+// failure returns the first address's error, skipping errors caused by an unroutable address family. The
+// result must not depend on turn, or the health check reason would change with every probe.
 func (r *race) failure() error {
 	var first error
 	for _, err := range r.errs {
@@ -104,8 +104,8 @@ func (r *race) failure() error {
 	return first
 }
 
-// position returns the index of the i-th of n addresses to try. The first rotates with each turn and the rest
-// with each cycle, so that a failed address's load spreads over all others.
+// position returns the index of the i-th of n addresses to try. The starting address advances with each turn,
+// and the order of the rest with each full cycle, so that a failed address's load spreads over all others.
 func position(n int, turn uint64, i int) int {
 	size := uint64(n)
 	first := turn % size

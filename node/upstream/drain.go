@@ -2,7 +2,7 @@ package upstream
 
 import "time"
 
-// Drain records why and since when a backend is out of rotation.
+// Drain records why and when a backend was taken out of rotation.
 type Drain struct {
 	Reason string
 	Since  time.Time
@@ -27,7 +27,7 @@ func (r *Registry) SetDrained(drained map[string]Drain) {
 	}
 }
 
-// setDrain is called with Registry.mu held.
+// setDrain updates b's drain record. The caller holds Registry.mu.
 func (b *Backend) setDrain(drained map[string]Drain) {
 	if d, ok := drained[b.address]; ok {
 		b.drain.Store(&d)

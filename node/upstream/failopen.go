@@ -28,7 +28,7 @@ func (b *Backend) reportServed() {
 // FailsOpen reports whether the pool ignores the verdicts because too few members are healthy.
 func (p *Pool) FailsOpen() bool {
 	t := p.eligible.Load()
-	return t != nil && t.failOpen // nil: NewPool is still running
+	return t != nil && t.failOpen // t is nil during NewPool
 }
 
 // usedByFailOpenPool reports whether a fail-open pool uses the backend. The caller holds mu.

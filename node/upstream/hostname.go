@@ -21,9 +21,9 @@ const (
 	resolveBackoff = time.Second
 	// lookupTimeout allows for one retransmission, which the resolver sends after five seconds.
 	lookupTimeout = 10 * time.Second
-	// keepGone is the grace period for the last addresses after NXDOMAIN or an empty answer. Records are
-	// sometimes deleted by mistake, but a released address may be reassigned. Failed lookups have no such
-	// limit.
+	// keepGone is the grace period for the last known addresses after NXDOMAIN or an empty answer. Records
+	// are sometimes deleted by mistake, but a released address may be reassigned. After other lookup
+	// failures, addresses are kept indefinitely.
 	keepGone = 10 * time.Minute
 	// maxLookups limits the concurrent lookups of a registry. Each needs two sockets, and a generation may
 	// add a thousand names.
@@ -82,7 +82,7 @@ type hostname struct {
 
 	current  atomic.Pointer[addressList] // nil until the first lookup finishes
 	resolved chan struct{}               // closed when current is set for the first time
-	turn     atomic.Uint64               // counts dials
+	turn     atomic.Uint64               // dial counter
 	retry    chan struct{}               // signals that a dial found no address; capacity 1
 
 	cancel context.CancelFunc
@@ -91,7 +91,7 @@ type hostname struct {
 	// Used only by the goroutine.
 	found     []netip.Addr // the addresses in current
 	failures  int          // consecutive lookups that failed completely or for one family
-	goneSince time.Time    // first NXDOMAIN, or zero if the name exists
+	goneSince time.Time    // time of the first NXDOMAIN, or zero if the name exists
 }
 
 // addressList is an immutable lookup result.
@@ -102,7 +102,7 @@ type addressList struct {
 
 // start starts the lookups.
 func (n *hostname) start() {
-	n.turn.Store(uint64(n.random(1 << 30))) // so that nodes start with different addresses
+	n.turn.Store(uint64(n.random(1 << 30))) // spread nodes over different starting addresses
 	n.resolved, n.done, n.retry = make(chan struct{}), make(chan struct{}), make(chan struct{}, 1)
 	ctx, cancel := context.WithCancel(context.Background())
 	n.cancel = cancel
@@ -253,7 +253,7 @@ func (n *hostname) pause() time.Duration {
 	if n.failures == 0 {
 		return resolveInterval - resolveInterval/10 + random(resolveInterval/5+1)
 	}
-	// The shift is limited to avoid an overflow.
+	// Cap the shift to avoid overflow.
 	most := min(resolveBackoff<<min(n.failures-1, 5), resolveInterval)
 	return most/2 + random(most/2+1)
 }
@@ -272,7 +272,7 @@ func (n *hostname) addresses(ctx context.Context) ([]string, error) {
 			return nil, &ResolveError{Host: n.host, Err: ctx.Err()}
 		}
 	}
-	if a.err != nil { // picks up a backend that has just started
+	if a.err != nil { // retry early in case the backend has just started
 		select {
 		case n.retry <- struct{}{}:
 		default:

@@ -62,7 +62,7 @@ func NewPool(members []Member, o PoolOptions) *Pool {
 		panic(err)
 	}
 	p := &Pool{members: slices.Clone(members), options: o, policy: policy, breaker: newBreaker(o.CircuitBreaker, o.Before)}
-	p.options.Before = nil // otherwise no pool would ever be freed
+	p.options.Before = nil // avoid retaining all earlier pools
 	if p.options.Random == nil {
 		p.options.Random = rand.Uint64
 	}
@@ -81,7 +81,7 @@ func NewPool(members []Member, o PoolOptions) *Pool {
 // takes 64 KiB, and many routes never get a request.
 const lazyTableSize = 100
 
-// useTable makes the pool select by a hash table.
+// useTable enables hash-based selection.
 func (p *Pool) useTable(table func([]balance.Member) *balance.Table) {
 	p.table = sync.OnceValue(func() *balance.Table { return table(p.tableMembers()) })
 	if len(p.members) > lazyTableSize {
@@ -132,11 +132,12 @@ func (p *Pool) Preview(hash uint64) (b *Backend, isEligible bool) {
 // HasEligible reports whether any member is eligible.
 func (p *Pool) HasEligible() bool { return len(p.eligible.Load().backends) > 0 }
 
-// HasHealthy reports whether any eligible member is healthy and reachable. Without one, the pool may fail open.
+// HasHealthy reports whether any eligible member is healthy and reachable. If none is, the pool may fail
+// open.
 func (p *Pool) HasHealthy() bool { return p.eligible.Load().healthy }
 
-// AcceptsReturning reports whether member b keeps its sticky clients. A member of weight 0 does, as do
-// avoided or ejected members that the pool uses for lack of alternatives.
+// AcceptsReturning reports whether member b accepts its sticky clients. This includes members of weight 0,
+// and avoided or ejected members that the pool uses for lack of alternatives.
 func (p *Pool) AcceptsReturning(b *Backend) bool {
 	t := p.eligible.Load()
 	unresponsive := t.unresponsiveEjection(b)
@@ -163,7 +164,7 @@ func (p *Pool) rebuild() {
 	p.prepare(next, weights)
 	p.eligible.Store(next)
 	if p.breaker != nil {
-		p.breaker.lockAndGrantWaiting() // another backend may have room
+		p.breaker.lockAndGrantWaiting() // another backend may have capacity
 	}
 }
 

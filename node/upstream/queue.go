@@ -51,7 +51,7 @@ func (w *Waiter) Wait(ctx context.Context) (Permit, error) {
 	defer timeout.Stop()
 	select {
 	case permit := <-w.permit:
-		if err := ctx.Err(); err != nil { // the permit arrived at the same moment
+		if err := ctx.Err(); err != nil { // ctx was done when the permit arrived
 			permit.Release(Permit{})
 			return Permit{}, err
 		}
@@ -96,7 +96,7 @@ func (w *Waiter) cancel() {
 // others' queues.
 func (l *load) grantWaiting() {
 	for full := 0; full < len(l.queues); {
-		next := full // among the pools not yet found full, the one with the oldest waiter
+		next := full // find the oldest waiter among pools not known to be full
 		for i := range l.queues[full:] {
 			if l.queues[full+i].firstWaiter().number < l.queues[next].firstWaiter().number {
 				next = full + i
@@ -114,14 +114,14 @@ func (l *load) grantWaiting() {
 	}
 }
 
-// lockAndGrantWaiting is grantWaiting for callers without the lock.
+// lockAndGrantWaiting acquires mu and calls grantWaiting.
 func (l *load) lockAndGrantWaiting() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.grantWaiting()
 }
 
-// firstWaiter returns the oldest waiter of the pool. There must be one.
+// firstWaiter returns the pool's oldest waiter. The queue must not be empty.
 func (p *Pool) firstWaiter() *Waiter { return p.breaker.waiting.Front().Value.(*Waiter) }
 
 // removeWaiter removes w from its queue. The caller holds mu.

@@ -43,9 +43,10 @@ type Options struct {
 	IdleTimeout time.Duration
 	// MaxIdleConns limits idle connections per backend. The default is 4096. They also count toward MaxConns.
 	MaxIdleConns int
-	// MaxConns limits the total connections from Open, including idle ones. One of several backends gets at
-	// most 8/9 of them. At the limit, Open closes idle connections or waits up to the connect timeout.
-	// Connections from DialService and Backend.Dial count once their reserve is used up. Zero means no limit.
+	// MaxConns limits the total connections from Open, including idle ones. With several backends, each gets
+	// at most 8/9 of them. At the limit, Open closes idle connections or waits up to the connect timeout.
+	// Connections from DialService and Backend.Dial count once their reserve is exhausted. Zero means no
+	// limit.
 	MaxConns int
 	// CloseIdleServices is called at the limit, at most once a second, to close idle connections from
 	// DialService.
@@ -115,9 +116,9 @@ type Registry struct {
 	// hooks.
 	mu          sync.Mutex
 	backends    map[identity]*Backend
-	services    map[string]*service // by address
+	services    map[string]*service // keyed by address
 	tlsSettings map[digest]*tlsTemplate
-	drained     map[string]Drain // by address; see SetDrained
+	drained     map[string]Drain // keyed by address; see SetDrained
 	closed      bool
 }
 
@@ -159,7 +160,7 @@ func (r *Registry) Acquire(s Spec) (*Backend, error) {
 	id := identity{tls: digestOf(s.TLS), check: digestOf(s.Check), http2: s.HTTP2}
 	switch {
 	case s.Socket != "":
-		s.Host, s.Port = "localhost", 0 // for Host and TLS
+		s.Host, s.Port = "localhost", 0 // used for the Host header and TLS
 		id.address = "unix:" + s.Socket
 	case s.Host == "":
 		return nil, &SpecError{Field: "host", Reason: "is empty"}
@@ -238,7 +239,7 @@ func (r *Registry) release(b *Backend) {
 	r.mu.Lock()
 	if r.backends[b.id] != b {
 		r.mu.Unlock()
-		return // released too often, or after Close
+		return // already removed by Release or Close
 	}
 	b.refs--
 	last := b.refs == 0
@@ -251,7 +252,7 @@ func (r *Registry) release(b *Backend) {
 	}
 }
 
-// remove is called with mu held.
+// remove unregisters b. The caller holds mu.
 func (r *Registry) remove(b *Backend) {
 	delete(r.backends, b.id)
 	r.several.Store(len(r.backends) > 1)

@@ -36,7 +36,7 @@ func (f families) LookupNetIP(ctx context.Context, _, host string) ([]netip.Addr
 		err = v6.err
 	}
 	if notFound(err) && len(found) > 0 {
-		err = nil // the name has addresses of one family
+		err = nil // the name has only one address family
 	}
 	return found, err
 }

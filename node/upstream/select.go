@@ -14,20 +14,20 @@ type eligible struct {
 	selector     balance.Selector  // indexes backends; nil with hash policies
 	byMember     []*Backend        // for hash policies, indexed like Pool.members; nil if ineligible
 	slowStart    *slowStart        // nil if no backend is ramping up
-	shares       *balance.Weighted // with slowStart
-	ejected      map[*Backend]bool // by outlier detection
+	shares       *balance.Weighted // non-nil only with slowStart
+	ejected      map[*Backend]bool // members ejected by outlier detection
 	unresponsive []*ejection       // ejections of unresponsive members
-	usesAvoided  bool              // backends includes avoided ones, because there are no others
+	usesAvoided  bool              // backends includes avoided members, for lack of others
 	failOpen     bool              // verdicts are ignored
-	healthy      bool              // backends includes one that is healthy and reachable
-	fallbacks    atomic.Uint64     // selections that the policy could not make
+	healthy      bool              // backends includes a healthy, reachable member
+	fallbacks    atomic.Uint64     // number of fallback selections
 }
 
 // prepare initializes the policy state.
 func (p *Pool) prepare(t *eligible, weights []uint32) {
 	if p.table != nil {
 		t.byMember = make([]*Backend, len(p.members))
-		rest := t.backends // in the order of the members
+		rest := t.backends // in member order
 		for i, m := range p.members {
 			if len(rest) > 0 && rest[0] == m.Backend {
 				t.byMember[i], rest = m.Backend, rest[1:]
@@ -61,8 +61,8 @@ func (p *Pool) Select(hash uint64, tried []*Backend) *Backend {
 	return p.selectBackend(hash, tried, nil)
 }
 
-// selectBackend is Select restricted to backends below the limit of bounds, if non-nil. The caller holds its
-// lock.
+// selectBackend implements Select. If bounds is non-nil, it skips backends at their limit, and the caller
+// holds bounds.mu.
 func (p *Pool) selectBackend(hash uint64, tried []*Backend, bounds *breaker) *Backend {
 	t := p.eligible.Load()
 	if len(t.backends) == 0 {
@@ -145,7 +145,7 @@ func (p *Pool) MeasuresLatency() bool { return p.policy.MeasuresLatency }
 // fastest.
 const failureCost = time.Second
 
-// ObserveLatency records how long b took to send a response head, or to fail.
+// ObserveLatency records b's time to the response head or to failure.
 func (p *Pool) ObserveLatency(b *Backend, took time.Duration, failed bool) {
 	if failed {
 		took = max(took, failureCost)

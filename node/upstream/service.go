@@ -15,13 +15,14 @@ const (
 	// The reserve is a third of Options.MaxConns, up to maxReserve, which is half of the node's spare file
 	// descriptors.
 	maxReserve = 512
-	// reserveShare is maxShare for the reserve: a service gets at most half of what the others leave free.
+	// reserveShare is the reserve's equivalent of maxShare: a service gets at most half of the slots not used
+	// by others.
 	reserveShare = 1
 )
 
-// service counts the connections to one non-backend address, or those of all probes.
+// service counts the connections to one non-backend address, or all probe connections.
 type service struct {
-	open, reserved atomic.Int64  // its shares of Registry.open and Registry.reserved
+	open, reserved atomic.Int64  // shares of Registry.open and Registry.reserved
 	awaiting       chan struct{} // see Registry.await
 	refs           int           // connections and pending dials; guarded by Registry.mu
 }

@@ -17,7 +17,7 @@ import (
 // sharedConns holds a backend's multiplexed HTTP/2 connections.
 type sharedConns struct {
 	used       atomic.Bool // set by the first connection; most backends never have one
-	spare      sync.Pool   // of *Conn, see spareStream
+	spare      sync.Pool   // holds *Conn values; see spareStream
 	limit      http2.RequestLimit
 	mu         sync.Mutex // guards the fields below; a leaf lock within this package
 	list       []*sharedConn
@@ -42,7 +42,7 @@ type sharedDial struct {
 	offer    offer
 	requests int // guarded by sharedConns.mu
 	done     chan struct{}
-	err      error // valid after done; nil on success or if the dialing request gave up
+	err      error // valid after done; nil on success or if the dialing request was canceled
 }
 
 // TakeStream returns a stream on an existing HTTP/2 connection, or nil if none has capacity. The caller
@@ -71,7 +71,7 @@ func (b *Backend) OpenStream(ctx context.Context, as Identity) (*Conn, error) {
 	return b.openShared(ctx, as)
 }
 
-// OpenNegotiated is OpenStream if the backend selects HTTP/2 by ALPN, and otherwise OpenAs.
+// OpenNegotiated behaves like OpenStream if the backend selects HTTP/2 via ALPN, and like OpenAs otherwise.
 func (b *Backend) OpenNegotiated(ctx context.Context, as Identity) (*Conn, error) {
 	if b.tls == nil {
 		return b.OpenAs(ctx, as)
@@ -127,7 +127,7 @@ func (s *sharedConns) join(b *Backend, as Identity, epoch uint64) (c *Conn, dial
 		if s.dialing == nil {
 			s.dialing = map[sharedKey]*sharedDial{}
 		}
-		if !own { // others could not share the connection
+		if !own { // HTTP/1.1 connections cannot be shared
 			s.dialing[key] = dial
 		}
 	}

@@ -9,8 +9,8 @@ import (
 type slowStart struct {
 	began    map[*Backend]time.Time
 	end      time.Time     // when the last ramp-up ends
-	duration time.Duration // of one slow start
-	done     atomic.Bool   // all have their full share
+	duration time.Duration // ramp-up time per backend
+	done     atomic.Bool   // all ramp-ups have finished
 }
 
 // active returns s, or nil once all backends have their full share, so that later requests need not read the clock.

@@ -6,7 +6,7 @@ import "syscall"
 
 // socketState is not supported on this system.
 type socketState struct {
-	raw syscall.RawConn // nil
+	raw syscall.RawConn // always nil
 }
 
 func (s *socketState) attach(syscall.Conn) {}

@@ -6,8 +6,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// spareStream returns a Conn for an HTTP/2 stream, reusing an earlier one if possible. The pool is per
-// backend, because the deadline sweeper may still call Backend on a finished request's Conn.
+// spareStream returns a Conn for an HTTP/2 stream, recycled if possible. The free list is per backend,
+// because the deadline sweeper may still call Backend on a finished request's Conn.
 func (b *Backend) spareStream() *Conn {
 	if c, ok := b.shared.spare.Get().(*Conn); ok {
 		return c

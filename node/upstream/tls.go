@@ -67,12 +67,12 @@ func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 		reason := "cannot be used with tls.key_file: " + strings.TrimPrefix(err.Error(), "tls: ")
 		return nil, &SpecError{Field: "tls.cert_file", Reason: reason}
 	}
-	// Like nginx, ignore the server's list of acceptable CAs: it is often incomplete, or names only the root of a chain
-	// whose intermediates the server has.
+	// Like nginx, ignore the server's list of acceptable CAs. It is often incomplete, or names only the root
+	// even though the server has the intermediates.
 	config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		anyCA := *request
 		if anyCA.AcceptableCAs = nil; anyCA.SupportsCertificate(&pair) != nil {
-			return new(tls.Certificate), nil // the server decides whether it needs one
+			return new(tls.Certificate), nil // let the server decide whether a certificate is required
 		}
 		return &pair, nil
 	}
@@ -99,7 +99,7 @@ func (m *tlsTemplate) configFor(host string) *tls.Config {
 func tlsConfigAs(own *tls.Config, as Identity) *tls.Config {
 	config := own.Clone()
 	config.ServerName = string(as.Name)
-	config.ClientSessionCache = nil // its single session is for the configured name
+	config.ClientSessionCache = nil // the single cached session belongs to the configured name
 	if own.InsecureSkipVerify {
 		return config
 	}
@@ -134,7 +134,7 @@ func (o offer) in(config *tls.Config) *tls.Config {
 	config = config.Clone()
 	if config.NextProtos = []string{protocolHTTP2, protocolHTTP1}; o == offerHTTP2 {
 		config.NextProtos = config.NextProtos[:1]
-		config.ClientSessionCache = nil // its single session is reserved for the default offer
+		config.ClientSessionCache = nil // the single cached session is reserved for the default offer
 	}
 	return config
 }

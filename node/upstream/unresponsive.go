@@ -13,8 +13,8 @@ const (
 	LongWait = 2 * time.Second
 	// ejectAfter is the number of consecutive unanswered requests that ejects a backend.
 	ejectAfter = 3
-	// maxLongPoll is the time without a response after which pending requests no longer pass for long polls.
-	// It matches the default timeouts.response_header.
+	// maxLongPoll is the time without a response after which pending requests are no longer presumed to be
+	// long polls. It matches the default timeouts.response_header.
 	maxLongPoll = time.Minute
 	// firstTrial is the delay between an ejection and the first trial request. It doubles up to lastTrial.
 	firstTrial, lastTrial = 5 * time.Second, time.Minute
@@ -29,9 +29,9 @@ const (
 // meanwhile, and they do not move sticky or hashed clients until maxLongPoll.
 type responses struct {
 	responded atomic.Int64 // time of the last response, on the registry's clock
-	// missing counts unanswered requests since then, and failed those that have failed.
+	// missing counts requests unanswered since the last response, and failed counts those that have failed.
 	missing, failed atomic.Int32
-	firstMissing    atomic.Int64 // when the first of them was sent
+	firstMissing    atomic.Int64 // when the first unanswered request was sent
 	ejection        atomic.Pointer[ejection]
 	trial           atomic.Bool // one request may try the backend
 
@@ -42,7 +42,7 @@ type responses struct {
 type ejection struct {
 	backend *Backend
 	since   time.Time
-	failed  bool // requests have failed, rather than being pending
+	failed  bool // requests have failed and are not merely pending
 }
 
 func (e *ejection) reason() string {
@@ -76,8 +76,9 @@ func (b *Backend) respondedSince(at time.Duration) bool {
 	return responded > 0 && responded+b.registry.sweeper.interval >= at
 }
 
-// NoResponse records that a request went unanswered for waited. failed means that it ended through no fault
-// of the client. Otherwise it is still pending, and is reported once, after LongWait.
+// NoResponse records that a request has gone unanswered for the given duration. failed means that it ended
+// through no fault of the client. Otherwise the request is still pending, and is reported once, after
+// LongWait.
 func (b *Backend) NoResponse(waited time.Duration, failed bool) {
 	s := &b.responses
 	sent := time.Since(b.registry.sweeper.begin) - waited
@@ -149,9 +150,9 @@ func (b *Backend) ejectionChanged() {
 	b.registry.options.Changed(b)
 }
 
-// unresponsive returns the ejections that the pool applies: the oldest, for at most half the candidates and
-// never all. It rounds up, or half the requests would still hang when two of three backends do. Pools with
-// outlier detection apply none.
+// unresponsive returns the ejections that the pool applies, oldest first. They cover at most half of the
+// candidates, and never all. The limit is rounded up; otherwise, with two of three backends hung, half the
+// requests would still hang. Pools with outlier detection apply none.
 func (p *Pool) unresponsive(candidates []*Backend) (silent []*ejection) {
 	isEjected := func(b *Backend) bool { return b.responses.ejection.Load() != nil }
 	if p.outliers.Load() != nil || !slices.ContainsFunc(candidates, isEjected) {

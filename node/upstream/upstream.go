@@ -23,7 +23,7 @@ import (
 // Spec describes a backend. All fields are part of its identity: one address with two health checks is two
 // backends, because a verdict is specific to its check.
 type Spec struct {
-	// Host is an IP address (IPv6 without brackets) or a host name. TLS verifies it.
+	// Host is an IP address (IPv6 without brackets) or a host name. TLS certificates are verified against it.
 	Host string
 	// Port is in the range 1 to 65535.
 	Port uint32
@@ -32,7 +32,7 @@ type Spec struct {
 	Socket string
 	// TLS enables TLS if non-nil. An empty message trusts the system CAs.
 	TLS *resourcev1.BackendTls
-	// Check is the optional health check. This package only compares it.
+	// Check is the optional health check. This package uses it only as part of the identity.
 	Check *resourcev1.HealthCheck
 	// HTTP2 is the HTTP/2 mode. The caller chooses between Open and OpenStream for each request.
 	HTTP2 resourcev1.Http2
@@ -118,8 +118,8 @@ type Verdict struct {
 	Since time.Time
 }
 
-// Counters are totals since the backend was first acquired, except for the gauges Open and Idle. They exclude
-// probe connections.
+// Counters holds totals since the backend was first acquired, plus the gauges Open and Idle. Probe
+// connections are excluded.
 type Counters struct {
 	// Requests counts calls to CountRequest.
 	Requests uint64

@@ -23,8 +23,8 @@ type Entry struct {
 	Status int
 	// Received and Sent are body bytes from and to the client.
 	Received, Sent int64
-	// Took is the duration of the request, UpstreamTook the backend's share of it. They are logged in
-	// microseconds, rounded down.
+	// Took is the request duration, and UpstreamTook is the time spent waiting for the backend. Both are
+	// truncated to microseconds.
 	Took, UpstreamTook time.Duration
 	Route              string
 	Backend            string
@@ -33,7 +33,7 @@ type Entry struct {
 	User      string
 	UserAgent []byte
 	Referer   []byte
-	// Class is the failure class; empty if the request succeeded.
+	// Class is the failure class, or empty if the request succeeded.
 	Class string
 	// Retries is the number of attempts after the first.
 	Retries int
@@ -52,7 +52,7 @@ const (
 	recordValues  = 15
 	recordFixed   = recordNumbers*8 + 1 + 16 + recordValues*2
 
-	// truncatedFlag is set in the length of a truncated value. All lengths are below it.
+	// truncatedFlag is set in the length of a truncated value. No valid length reaches this bit.
 	truncatedFlag = 1 << 15
 )
 
@@ -73,7 +73,7 @@ func (e *Entry) size(limit int) int {
 		min(len(e.GRPCStatus), limit) + min(len(e.Listener), limit) + min(len(e.TraceID), limit)
 }
 
-// encode appends e to b and truncates values that are longer than limit. decode reads the same order.
+// encode appends e to b, truncating values longer than limit. The field order must match decode.
 func (e *Entry) encode(b []byte, limit int) []byte {
 	for _, n := range [recordNumbers]int64{
 		e.Time.Unix(), int64(e.Time.Nanosecond()), int64(e.Status), e.Received, e.Sent, int64(e.Took), int64(e.UpstreamTook),

@@ -54,7 +54,7 @@ var fields = []field{
 	text("trace_id", "the ID of the [trace](tracing.md); empty if `server.tracing` is off", func(r *record) *value { return &r.traceID }),
 }
 
-// ParseFields validates a list of names for Options.Fields.
+// ParseFields validates field names for Options.Fields.
 func ParseFields(names []string) error {
 	seen := make(map[string]bool)
 	for _, name := range names {

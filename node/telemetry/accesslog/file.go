@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// filePermissions hide client addresses from other users of the machine.
+// filePermissions hides client addresses from other local users.
 const filePermissions = 0o640
 
 // readerPoll is the interval at which a FIFO is polled for a reader.
@@ -101,7 +101,7 @@ func (f *File) Write(p []byte) (int, error) {
 	return file.Write(p)
 }
 
-// Close closes the file; later writes fail. A second Close does nothing.
+// Close closes the file, so that later writes fail. It is idempotent.
 func (f *File) Close() error {
 	f.mu.Lock()
 	old := f.file
@@ -169,7 +169,7 @@ func (f *File) rotateIfFull(open *os.File) (bool, error) {
 	return true, nil
 }
 
-// numbered returns the name of the n-th rotated file. It differs from logrotate's PATH.n, so that neither
+// numbered returns the name of the n-th rotated file. It avoids logrotate's PATH.n scheme, so that neither
 // deletes the other's files.
 func (f *File) numbered(n int) string { return f.target + ".full." + strconv.Itoa(n) }
 

@@ -15,7 +15,7 @@ const (
 	JSON
 )
 
-// truncationMark ends a truncated value.
+// truncationMark is appended to truncated values.
 const truncationMark = "…"
 
 const (
@@ -25,7 +25,8 @@ const (
 
 const hexDigits = "0123456789abcdef"
 
-// Bytes that need no escaping, within quotes and in space-separated fields.
+// unescaped and unescapedInWord mark the bytes that need no escaping in quoted and unquoted fields,
+// respectively.
 var unescaped, unescapedInWord = func() (quoted, word [256]bool) {
 	for c := ' '; c <= '~'; c++ {
 		quoted[c] = c != '"' && c != '\\'
@@ -34,7 +35,7 @@ var unescaped, unescapedInWord = func() (quoted, word [256]bool) {
 	return quoted, word
 }()
 
-// timeCache caches the formatted time of the last second, because many entries share it.
+// timeCache caches the last formatted timestamp, because many entries fall within the same second.
 type timeCache struct {
 	layout string
 	second int64
@@ -95,7 +96,7 @@ func (f *formatter) appendText(dst []byte, r *record) []byte {
 	return append(dst, '\n')
 }
 
-// appendPairs writes the chosen fields as name=value, quoting strings.
+// appendPairs appends the selected fields as name=value pairs, quoting strings.
 func (f *formatter) appendPairs(dst []byte, r *record) []byte {
 	for i := range f.fields {
 		c := &f.fields[i]
@@ -121,7 +122,7 @@ func (f *formatter) appendTime(dst []byte, r *record) []byte {
 	return append(appendFraction(f.timeCache.append(dst, r.seconds), r.nanoseconds/1000), 'Z')
 }
 
-// appendTextClient escapes the zone, because it is an arbitrary interface name.
+// appendTextClient appends the client address. It escapes the zone, which is an arbitrary interface name.
 func appendTextClient(dst []byte, r *record) []byte {
 	if !r.client.IsValid() {
 		return append(dst, '-')
@@ -133,7 +134,7 @@ func appendTextClient(dst []byte, r *record) []byte {
 	return dst
 }
 
-// appendStatus writes at least three digits, which parsers of the combined format expect.
+// appendStatus pads the status to three digits, as parsers of the combined format expect.
 func appendStatus(dst []byte, status int64) []byte {
 	for unit := int64(100); unit > 1 && status >= 0 && status < unit; unit /= 10 {
 		dst = append(dst, '0')
@@ -141,7 +142,7 @@ func appendStatus(dst []byte, status int64) []byte {
 	return strconv.AppendInt(dst, status, 10)
 }
 
-// appendText escapes all bytes that are not in allowed.
+// appendText appends v, escaping bytes that are not in allowed.
 func appendText(dst []byte, v value, allowed *[256]bool) []byte {
 	if len(v.bytes) == 0 && !v.truncated {
 		return append(dst, '-')

@@ -28,8 +28,8 @@ const (
 
 // Options configures a Log.
 type Options struct {
-	// Writer receives the lines, many per call, from one goroutine. Required. The caller closes it after
-	// Log.Close. A *File is reopened after rotation.
+	// Writer receives batches of lines from a single goroutine. It is required, and the caller closes it
+	// after Log.Close. A *File is reopened after rotation.
 	Writer io.Writer
 	Format Format
 	// Fields lists the fields to log; see [ParseFields]. If nil, the format's defaults are used.
@@ -96,17 +96,18 @@ type Log struct {
 	maxValue   int
 	logger     *slog.Logger
 	halfFull   chan struct{} // signals that the queue is half full; capacity 1
-	reopen     chan struct{} // signals a call of Reopen; capacity 1
+	reopen     chan struct{} // signals a Reopen call; capacity 1
 	overflowed atomic.Uint64 // entries dropped because the queue was full or closed
 	failed     atomic.Uint64 // entries dropped because a write failed
 	written    atomic.Uint64
 
 	closing sync.Once
-	closed  chan struct{} // closed after the queue
+	closed  chan struct{} // closed once the queue is closed
 	done    chan struct{} // closed when the goroutine exits
 }
 
-// New creates a Log and starts its goroutine, which Close stops. The error names the invalid option.
+// New creates a Log and starts its goroutine, which runs until Close. It returns an error if an option is
+// invalid.
 func New(o Options) (*Log, error) {
 	o = o.withDefaults()
 	if err := o.validate(); err != nil {
@@ -140,9 +141,8 @@ func (l *Log) Log(e *Entry) {
 	}
 }
 
-// Reopen makes the log check immediately, instead of within a second, whether its File was renamed, and
-// reopen the path if so. It returns before that happens. Entries logged before the call go to the old file.
-// For other writers, Reopen does nothing.
+// Reopen triggers an immediate check for a renamed File, instead of the periodic one, and does not wait for
+// it. Entries logged before the call go to the old file. Reopen has no effect on other writers.
 func (l *Log) Reopen() {
 	select {
 	case l.reopen <- struct{}{}:
@@ -150,8 +150,8 @@ func (l *Log) Reopen() {
 	}
 }
 
-// Dropped returns the number of entries that were not written: the queue was full, a write failed, or the Log
-// was closed. Once the queue is empty, Dropped and Written add up to all logged entries.
+// Dropped returns the number of entries lost to a full queue, a failed write or a closed Log. Once the queue
+// is empty, Dropped and Written add up to the number of logged entries.
 func (l *Log) Dropped() uint64 { return l.overflowed.Load() + l.failed.Load() }
 
 // Written returns the number of entries that were written.

@@ -7,7 +7,7 @@ import (
 	"io/fs"
 )
 
-// pipeBuf is PIPE_BUF: a pipe does not interleave a write of this size with other writes.
+// pipeBuf is PIPE_BUF, the maximum size of an atomic write to a pipe.
 const pipeBuf = 4096
 
 // AtomicLen returns the number of bytes to write at once to a shared pipe: as many whole lines as fit in

@@ -3,7 +3,7 @@ package accesslog
 import "sync/atomic"
 
 const (
-	blockSize = 64 // bytes: a cache line
+	blockSize = 64 // cache line size in bytes
 	// closedBit is set in ring.head after close. Positions would take centuries to reach it at a hundred
 	// million entries per second.
 	closedBit = 1 << 63
@@ -19,7 +19,7 @@ const (
 type ring struct {
 	head atomic.Uint64 // next position to reserve; advanced by producers
 	_    [blockSize - 8]byte
-	tail atomic.Uint64 // position of the consumer, which alone advances it
+	tail atomic.Uint64 // next position to read; advanced only by the consumer
 	_    [blockSize - 8]byte
 
 	// states holds a committed record's block count at its first block, and 0 elsewhere.
@@ -28,7 +28,7 @@ type ring struct {
 	mask   uint64
 }
 
-// init creates a ring. blocks must be a power of two.
+// init initializes the ring. blocks must be a power of two.
 func (r *ring) init(blocks int) {
 	r.states, r.data, r.mask = make([]atomic.Uint32, blocks), make([]byte, blocks*blockSize), uint64(blocks-1)
 }
@@ -50,7 +50,7 @@ func (r *ring) reserve(blocks uint64) (at uint64, halfFull, ok bool) {
 		}
 		end := head + skip + blocks
 		// The tail is loaded after the head. If other producers and the consumer have advanced in between,
-		// the tail may be past end and used negative. The CompareAndSwap fails then.
+		// the tail may be past end, making used negative. In that case the CompareAndSwap fails.
 		used := int64(end - r.tail.Load())
 		if used > int64(size) {
 			return 0, false, false
@@ -98,6 +98,6 @@ func (r *ring) release() {
 	tail := r.tail.Load()
 	state := &r.states[tail&r.mask]
 	blocks := state.Load() &^ skipFlag
-	state.Store(0) // before the tail moves, because a producer may write to it right afterwards
+	state.Store(0) // must precede the tail update, after which a producer may reuse the block
 	r.tail.Store(tail + uint64(blocks))
 }

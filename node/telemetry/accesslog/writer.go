@@ -20,7 +20,7 @@ const (
 type writer struct {
 	log            *Log
 	to             io.Writer
-	file           *File // the same as to, if that is a File
+	file           *File // non-nil if to is a *File
 	pipe           bool
 	logger         *slog.Logger
 	flushInterval  time.Duration
@@ -55,7 +55,8 @@ func newWriter(l *Log, o Options) *writer {
 	return w
 }
 
-// run wakes periodically rather than per entry, which batches writes and saves Log from waking a goroutine.
+// run is the writer goroutine. It wakes periodically rather than per entry, to batch writes and keep Log
+// cheap.
 func (w *writer) run() {
 	defer close(w.log.done)
 	ticker := time.NewTicker(w.flushInterval)
@@ -131,7 +132,8 @@ func (w *writer) write() {
 	w.lines, w.partial = w.lines[:0], false
 }
 
-// keepPartialLine drops all lines after a failed write that wrote n bytes, except the rest of a partially written line.
+// keepPartialLine drops the unwritten lines after a write failed at offset n, but keeps the rest of a
+// partially written line.
 func (w *writer) keepPartialLine(n int) {
 	rest := w.lines[n:]
 	if n > 0 {
@@ -178,7 +180,7 @@ func (w *writer) maybeReport(now time.Time) {
 	}
 }
 
-// report logs the failures since the last report, and returns whether there were any.
+// report logs the failures since the last call and reports whether there were any.
 func (w *writer) report() bool {
 	overflowed, failed := w.log.overflowed.Load(), w.log.failed.Load()
 	dropped := overflowed != w.overflowed || failed != w.failed

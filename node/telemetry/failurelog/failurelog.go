@@ -21,7 +21,7 @@ const (
 // Kind is the key by which failures are grouped.
 type Kind struct {
 	Route string
-	Class string // the cause, as logged
+	Class string // failure class, as logged
 }
 
 // state is the rate limit state for one Kind.
@@ -31,8 +31,8 @@ type state struct {
 	withheld uint64    // failures suppressed since the last line
 }
 
-// Log logs the first failure of each kind immediately, then one per logInterval with the number suppressed.
-// It forgets inactive kinds. Logger is required. It is safe for concurrent use.
+// Log logs the first failure of each kind immediately, then one per logInterval with a count of suppressed
+// failures. Inactive kinds are evicted. Logger is required. A Log is safe for concurrent use.
 type Log struct {
 	Logger *slog.Logger
 
@@ -41,8 +41,8 @@ type Log struct {
 	kinds map[Kind]*state
 }
 
-// Admit reports whether to log a failure, and the number suppressed since the last line. All calls must use
-// the same clock.
+// Admit reports whether to log a failure and returns the number suppressed since the last line. All calls
+// must use the same clock.
 func (n *Log) Admit(s Kind, level slog.Level, now time.Time) (withheld uint64, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -26,7 +26,7 @@ type Attempt struct {
 	Error   string
 }
 
-// recentSize is the capacity of each ring, at most a few MB.
+// recentSize is the capacity of each ring. A full ring uses at most a few MB.
 const recentSize = 1000
 
 // Recent holds the most recent failed requests. Client errors are stored separately, so that a scan for

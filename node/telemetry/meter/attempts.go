@@ -39,7 +39,7 @@ func (a *Attempts) Ended(shard uint32, status int, took time.Duration) {
 	(*shards)[shard&uint32(len(*shards)-1)][result][bucket(took)].Add(1)
 }
 
-// create may be called concurrently; all callers get the same counters.
+// create allocates the counters. Concurrent callers get the same ones.
 func (a *Attempts) create() *[]attemptCounters {
 	shards := make([]attemptCounters, shardsFor(0))
 	a.shards.CompareAndSwap(nil, &shards)

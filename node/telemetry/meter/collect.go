@@ -33,7 +33,7 @@ var (
 		"Client connections accepted.", nil, nil)
 )
 
-// boundsInSeconds are the bucket bounds as exported.
+// boundsInSeconds holds the exported bucket bounds.
 var boundsInSeconds = func() (seconds [len(bounds)]float64) {
 	for i, b := range bounds {
 		seconds[i] = b.Seconds()
@@ -51,8 +51,8 @@ func (s *Set) Describe(out chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect implements [prometheus.Collector]. Counting continues meanwhile. No counter decreases between two calls, but a request
-// that ends during a call may appear in some metrics and not in others yet.
+// Collect implements [prometheus.Collector]. It does not block counting. Counters never decrease between
+// calls, but a request that completes during a call may appear in only some of the metrics.
 func (s *Set) Collect(out chan<- prometheus.Metric) {
 	s.collectGauges(out)
 	s.collectRejected(out)
@@ -62,7 +62,7 @@ func (s *Set) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// used returns the routes that have counts, so that a slow scrape need not hold the lock.
+// used returns a snapshot of the routes with counters, so that a slow scrape need not hold the lock.
 func (s *Set) used() []*Route {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,7 +125,7 @@ type totals struct {
 	failures                  [maxClasses + 1]uint64
 	retriesDenied             uint64
 	grpc                      [len(model.GRPCStatuses)]uint64
-	exemplars                 *exemplars // nil if there are none
+	exemplars                 *exemplars // nil if no request was traced
 }
 
 func (r *Route) totals() (t totals) {
@@ -161,8 +161,8 @@ func addEach(sums []uint64, counts []atomic.Uint64) {
 	}
 }
 
-// histogram computes the count from the buckets and not from t.requests. Requests may end between the two reads, and the count of
-// a histogram must be the sum of its buckets.
+// histogram returns the duration histogram. Its count must equal the sum of its buckets, so it cannot use
+// t.requests: requests may complete between the two reads.
 func (t *totals) histogram(route string) prometheus.Metric {
 	cumulative := make(map[float64]uint64, len(bounds))
 	var count uint64

@@ -45,7 +45,7 @@ func (e *exemplars) withExemplars(histogram prometheus.Metric) prometheus.Metric
 		}
 	}
 	if len(all) == 0 {
-		return histogram // the first one is being added
+		return histogram // the first exemplar is still being stored
 	}
 	return prometheus.MustNewMetricWithExemplars(histogram, all...)
 }

@@ -25,15 +25,15 @@ import (
 
 const (
 	maxShards = 32
-	// maxClasses makes a shardCounters 320 bytes, or five cache lines. The next smaller size, 256 bytes, has
-	// room for only four classes.
+	// maxClasses is chosen so that shardCounters fills five cache lines (320 bytes). The next smaller size,
+	// 256 bytes, has room for only four classes.
 	maxClasses = 12
 	// unknown is the label for an out-of-range index. That is a caller bug, which should show in the metrics
 	// rather than fail the request.
 	unknown = "unknown"
 )
 
-// Sender of a rejected message.
+// Senders of rejected messages.
 const (
 	Client = iota
 	Backend
@@ -70,7 +70,7 @@ func (o Options) validate() error {
 	return nil
 }
 
-// checkLabels rejects labels that would make every scrape fail.
+// checkLabels rejects label values that would break scraping.
 func checkLabels(labels []string) error {
 	seen := map[string]bool{unknown: true}
 	for _, label := range labels {
@@ -92,7 +92,7 @@ type Set struct {
 	classes []string
 	reasons []string
 	mask    uint32          // shards - 1
-	gauges  []gaugeCounters // by shard
+	gauges  []gaugeCounters // indexed by shard
 	// rejected is indexed by side and reason; the last reason is "unknown". It is not sharded, because the
 	// connection closes after a rejection anyway.
 	rejected [len(sides)][]atomic.Uint64
@@ -104,16 +104,15 @@ type Set struct {
 	registerer prometheus.Registerer // nil unless Register succeeded
 }
 
-// gaugeCounters counts the requests and connections of one shard. The counters only grow; a gauge is the
-// difference of two of them. The padding covers two cache lines, because some processors fetch lines in
-// pairs.
+// gaugeCounters counts a shard's requests and connections. Each gauge is the difference between two monotonic
+// counters. The struct is padded to two cache lines, because some processors fetch lines in pairs.
 type gaugeCounters struct {
 	started, finished atomic.Uint64 // requests
 	opened, closed    atomic.Uint64 // connections
 	_                 [128 - 4*8]byte
 }
 
-// NewSet creates a Set that is not registered yet. The error names the invalid option.
+// NewSet returns an unregistered Set, or an error if an option is invalid.
 func NewSet(o Options) (*Set, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -156,8 +155,8 @@ func (s *Set) Register(r prometheus.Registerer) error {
 	return nil
 }
 
-// Unregister undoes a successful Register. After a failed one it does nothing: a registry identifies
-// collectors by their metric names, so it would remove the other collector with these names.
+// Unregister undoes a successful Register and otherwise does nothing. Registries identify collectors by
+// metric name, so unregistering after a failure would remove the conflicting collector.
 func (s *Set) Unregister() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -167,11 +166,11 @@ func (s *Set) Unregister() {
 	}
 }
 
-// Route returns the counters for the named route, which stay the same until Forget. It takes a lock, so
-// callers should cache the result.
+// Route returns the named route's counters, which remain valid until Forget. It takes a lock, so callers
+// should cache the result.
 //
 // Call it on the first request, not while preparing a config: counters obtained before a Forget are no longer
-// exported. A route's metrics appear with its first count.
+// exported. A route's metrics appear once it has counted something.
 func (s *Set) Route(name string) *Route {
 	name = label(name)
 	s.mu.Lock()
@@ -184,28 +183,28 @@ func (s *Set) Route(name string) *Route {
 	return r
 }
 
-// Forget stops exporting a removed route's metrics, including those of its in-flight requests. A new Route
-// with that name starts at 0.
+// Forget stops exporting a removed route's metrics, even for requests still in flight. A new Route with the
+// same name starts from zero.
 func (s *Set) Forget(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.routes, label(name))
 }
 
-// label replaces invalid UTF-8, which would make every scrape fail.
+// label replaces invalid UTF-8, which would break scraping.
 func label(name string) string { return strings.ToValidUTF8(name, "\ufffd") }
 
-// AddInFlight adds delta, which may be negative, to the requests in progress. A request may start and end on
-// different shards.
+// AddInFlight adds delta, which may be negative, to the in-flight request count. A request may start and
+// finish on different shards.
 func (s *Set) AddInFlight(shard uint32, delta int) {
 	l := &s.gauges[shard&s.mask]
 	addDelta(&l.started, &l.finished, delta)
 }
 
-// RequestsInFlight returns the number of requests in progress.
+// RequestsInFlight returns the number of in-flight requests.
 func (s *Set) RequestsInFlight() uint64 {
 	var started, ended uint64
-	// Read the finished requests first: each was started before, so the difference cannot be negative.
+	// Read finished before started, so that the difference cannot be negative.
 	for i := range s.gauges {
 		ended += s.gauges[i].finished.Load()
 	}
@@ -215,10 +214,10 @@ func (s *Set) RequestsInFlight() uint64 {
 	return started - ended
 }
 
-// Connections returns the numbers of open and of total accepted client connections.
+// Connections returns the number of open client connections and the total number accepted.
 func (s *Set) Connections() (open, total uint64) {
 	var closed uint64
-	for i := range s.gauges { // first, as in RequestsInFlight
+	for i := range s.gauges { // read closed first; see RequestsInFlight
 		closed += s.gauges[i].closed.Load()
 	}
 	for i := range s.gauges {
@@ -227,7 +226,7 @@ func (s *Set) Connections() (open, total uint64) {
 	return total - closed, total
 }
 
-// AddConnections adds delta, which may be negative, to the open client connections.
+// AddConnections adds delta, which may be negative, to the open client connection count.
 func (s *Set) AddConnections(shard uint32, delta int) {
 	l := &s.gauges[shard&s.mask]
 	addDelta(&l.opened, &l.closed, delta)
@@ -241,14 +240,14 @@ func addDelta(more, fewer *atomic.Uint64, delta int) {
 	more.Add(uint64(delta))
 }
 
-// Rejected counts a rejected message. side is Client or Backend, and reason an index of
+// Rejected counts a rejected message. side is Client or Backend, and reason is an index into
 // Options.RejectReasons. Other values count as "unknown".
 func (s *Set) Rejected(side, reason int) {
 	counts := s.rejected[labelIndex(side, len(sides)-1)]
 	counts[labelIndex(reason, len(counts)-1)].Add(1)
 }
 
-// labelIndex returns n if it is a valid index of count labels, and otherwise count, the index of "unknown".
+// labelIndex returns n if it is in [0, count), and otherwise count, the index of "unknown".
 func labelIndex(n, count int) int {
 	if uint(n) >= uint(count) {
 		return count

@@ -7,14 +7,14 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// codeClasses are the values of the label code_class. "none" stands for requests that were aborted without a
-// response, and for a status above 599, which has no class (RFC 9110 section 15).
+// codeClasses are the code_class label values. "none" covers requests aborted without a response and statuses
+// above 599, which have no class (RFC 9110 section 15).
 var codeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx"}
 
 // CodeClass returns the label for the first digit of a status, 1 to 5, and "none" for 0.
 func CodeClass(digit int) string { return codeClasses[digit] }
 
-// bounds are the inclusive upper bounds of the histogram buckets. One more bucket holds longer requests.
+// bounds are the inclusive upper bounds of the histogram buckets. Slower requests go into an overflow bucket.
 var bounds = [...]time.Duration{
 	1 * time.Millisecond, 2500 * time.Microsecond, 5 * time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond,
 	50 * time.Millisecond, 100 * time.Millisecond, 250 * time.Millisecond, 500 * time.Millisecond,
@@ -47,13 +47,13 @@ type grpcCounters [maxShards]struct {
 	_     [192 - 8*len(model.GRPCStatuses)]byte
 }
 
-// shardCounters are the counters of a route on one shard. The size is a multiple of a cache line and a size
-// class of the Go allocator, which aligns pointer-free objects to a multiple of their size within a page. So
-// two shards never share a cache line.
+// shardCounters holds a route's counters for one shard. Its size is both a multiple of the cache line size
+// and an allocator size class. Go aligns pointer-free objects to their size within a page, so shards never
+// share a cache line.
 type shardCounters struct {
 	requests [len(codeClasses)]atomic.Uint64
 	buckets  [len(bounds) + 1]atomic.Uint64
-	// The total time of all requests, in whole milliseconds plus a remainder. A counter of nanoseconds would
+	// Total request duration, as whole milliseconds plus a remainder. A single nanosecond counter would
 	// overflow after two days with 100,000 concurrent long polls.
 	milliseconds, nanoseconds atomic.Uint64
 	received, sent            atomic.Uint64 // bytes
@@ -92,7 +92,7 @@ func (r *Route) EndedGRPC(shard uint32, status int) {
 // RetryDenied counts a retry prevented by the route's retry budget.
 func (r *Route) RetryDenied(shard uint32) { r.ensure(shard).retriesDenied.Add(1) }
 
-// Failed counts a request that was not forwarded completely. class is an index of Options.Classes; other
+// Failed counts a request that was not forwarded completely. class is an index into Options.Classes; other
 // values count as "unknown".
 func (r *Route) Failed(shard uint32, class int) {
 	r.shardCounters(shard).failures[labelIndex(class, int(r.classes))].Add(1)
@@ -115,7 +115,8 @@ func (c *shardCounters) addDuration(d time.Duration) {
 	c.nanoseconds.Add(uint64(d))
 }
 
-// bucket searches linearly from the shortest bound: most requests are short, which also suits the branch predictor.
+// bucket returns the bucket index for d. A linear search suits the branch predictor, since most requests are
+// short.
 func bucket(d time.Duration) int {
 	for i, bound := range &bounds {
 		if d <= bound {
@@ -125,7 +126,7 @@ func bucket(d time.Duration) int {
 	return len(bounds)
 }
 
-// shardCounters returns the counters of a shard, and creates them if necessary.
+// shardCounters returns a shard's counters, allocating them if necessary.
 func (r *Route) shardCounters(shard uint32) *shardCounters {
 	i := shard & uint32(r.mask) % maxShards
 	if all := r.counters.Load(); all != nil {
@@ -136,13 +137,13 @@ func (r *Route) shardCounters(shard uint32) *shardCounters {
 	return r.createShard(i)
 }
 
-// ensure returns all counters of the route after creating those of a shard.
+// ensure allocates the shard if necessary and returns the route's counters.
 func (r *Route) ensure(shard uint32) *counters {
 	r.shardCounters(shard)
 	return r.counters.Load()
 }
 
-// createShard may be called concurrently; all callers get the same shard.
+// createShard allocates shard i. Concurrent callers get the same shard.
 func (r *Route) createShard(i uint32) *shardCounters {
 	if r.counters.Load() == nil {
 		r.counters.CompareAndSwap(nil, new(counters))

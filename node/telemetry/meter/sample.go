@@ -7,10 +7,11 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// Counts are the counters of one route, or of all routes together. They never decrease.
+// Counts holds the monotonic counters of one route, or their sum over all routes.
 type Counts struct {
 	Requests uint64
-	// Errors are the requests with a 5xx status or without a response, ClientErrors those with a 4xx status.
+	// Errors counts requests with a 5xx status or no response, and ClientErrors counts those with a 4xx
+	// status.
 	Errors, ClientErrors uint64
 	// NoResponse counts the subset of Errors that got no response.
 	NoResponse uint64
@@ -23,7 +24,7 @@ type Counts struct {
 	Buckets [len(bounds) + 1]uint64
 }
 
-// RouteCounts are the counters of one route.
+// RouteCounts holds a route's name and counters.
 type RouteCounts struct {
 	Route string
 	Counts
@@ -36,7 +37,7 @@ func Bounds() []float64 { return slices.Clone(boundsInSeconds[:]) }
 type Selection uint8
 
 const (
-	// Busiest selects the routes with the most requests since the start.
+	// Busiest selects the routes with the most requests since startup.
 	Busiest Selection = iota
 	// Recent selects the routes with the most requests since the previous Sample with Recent. An error counts
 	// as ten requests.

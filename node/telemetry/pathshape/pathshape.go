@@ -26,7 +26,7 @@ type Path struct {
 	Known int
 }
 
-// hidden replaces a segment.
+// hidden is the placeholder for a masked segment.
 const hidden = "*"
 
 // place is a segment under a parent shape.
@@ -98,7 +98,7 @@ func isCollection(shape string) bool {
 }
 
 // isWord reports whether a segment consists of words, such as health, oauth2, get-started, index.html or v2.
-// Numbers, UUIDs, tokens, e-mail addresses and names such as john.smith do not.
+// It rejects numbers, UUIDs, tokens, email addresses and names such as john.smith.
 func isWord(segment []byte) bool {
 	name, extension, found := bytes.Cut(segment, []byte("."))
 	if found && (len(extension) > 4 || !isPlain(extension)) {

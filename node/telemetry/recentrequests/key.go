@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// SampledFields lists the headers and query parameters that a listener's routes match on. Keys store only their
-// values.
+// SampledFields lists the headers and query parameters that a listener's routes match on. A Key stores no
+// other values.
 type SampledFields struct{ Headers, Parameters []string }
 
 // maxValue is the maximum length of a stored value, in bytes.
@@ -29,7 +29,7 @@ type Key struct {
 
 	query  []byte
 	fields []field
-	// otherFields and otherParameters hash the names whose values were not stored.
+	// otherFields and otherParameters hold hashes of the names whose values were not stored.
 	otherFields, otherParameters hashes
 
 	compared []string // see Compare

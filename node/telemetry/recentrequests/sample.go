@@ -41,7 +41,7 @@ type Sample struct {
 	mu sync.Mutex // acquired only for sampled requests, and once a minute per shard
 	// ring is indexed by minute number modulo its length.
 	ring [minutes]slot
-	// interval is n: one in n requests is sampled, besides each route's first.
+	// interval is the sampling rate: one in interval requests is sampled, in addition to each route's first.
 	interval uint32
 	current  uint32 // the latest minute
 }
@@ -55,7 +55,7 @@ type slot struct {
 // shard counts down to the next sampled request for a subset of connections.
 type shard struct {
 	countdown atomic.Uint64 // high 32 bits: minute; low 32 bits: requests to skip
-	weight    uint32        // of the next sampled request; guarded by Sample.mu
+	weight    uint32        // weight of the next sampled request; guarded by Sample.mu
 	_         [64 - 12]byte // prevents false sharing
 }
 
@@ -125,8 +125,8 @@ func (s *Sample) restart(c *shard, minute uint32) (countdown uint64) {
 	return countdown
 }
 
-// slot returns the slot for minute, clearing any older content. It returns nil if a later minute has taken
-// its place.
+// slot returns the slot for minute, clearing any older content. It returns nil if the slot has been reused
+// for a later minute.
 func (s *Sample) slot(minute uint32) *slot {
 	at := &s.ring[minute%uint32(minutes)]
 	switch {

@@ -15,11 +15,11 @@ const (
 	minBackoff, maxBackoff = time.Second, 30 * time.Second
 	// maxThrottle caps the delay that a collector can request.
 	maxThrottle = time.Hour
-	// maxBatchAge is how long a batch is retried, so that it cannot block the queue forever.
+	// maxBatchAge limits the time spent retrying a batch, so that it cannot block the queue forever.
 	maxBatchAge = 5 * time.Minute
 	// logInterval is the minimum interval between two log records with the same message.
 	logInterval = time.Minute
-	// maxReason limits the collector's text in a log record, in bytes.
+	// maxReason is the maximum length in bytes of a logged collector error.
 	maxReason = 500
 )
 
@@ -36,15 +36,15 @@ type batchSender struct {
 	exporter *Exporter
 	to       *destination
 	client   client
-	held     batch // awaiting a retry
+	held     batch // batch awaiting a retry
 
 	backoff        time.Duration
 	retryAt        time.Time
-	throttledUntil time.Time // the part of the delay that the collector requested
+	throttledUntil time.Time // end of the delay requested by the collector
 	logged         map[string]logState
 }
 
-// logState is the history of one log message.
+// logState is the rate limit state for one log message.
 type logState struct {
 	reason       string
 	logged, seen time.Time
@@ -91,7 +91,7 @@ func (s *batchSender) handleFailure(err error) {
 	}
 	s.backoff = min(max(2*s.backoff, minBackoff, throttle), maxBackoff)
 	s.throttledUntil = now.Add(throttle)
-	s.retryAt = now.Add(max(s.backoff, throttle) + rand.N(s.backoff/4)) // jitter keeps nodes from retrying in step
+	s.retryAt = now.Add(max(s.backoff, throttle) + rand.N(s.backoff/4)) // jitter avoids synchronized retries across nodes
 	if ok && now.Sub(s.held.taken) < maxBatchAge {
 		s.log(logRetry, err.Error())
 		return
@@ -112,10 +112,11 @@ func (s *batchSender) log(message, reason string) {
 	s.logged[message] = state
 }
 
-// redact truncates a collector's text and removes the configured header values, because errors can echo an API key.
+// redact truncates a collector message and masks the configured header values, because errors can echo an API
+// key.
 func (s *batchSender) redact(text string) string {
 	for _, value := range s.to.Headers {
-		if secret := value[strings.LastIndexByte(value, ' ')+1:]; len(secret) >= 4 { // without a scheme such as Bearer
+		if secret := value[strings.LastIndexByte(value, ' ')+1:]; len(secret) >= 4 { // strip a scheme such as Bearer
 			text = strings.ReplaceAll(text, secret, "***")
 		}
 	}
@@ -128,7 +129,8 @@ func (s *batchSender) drop() {
 	s.held = batch{}
 }
 
-// setDestination switches to another collector, which inherits the held batch. nil only closes the client.
+// setDestination switches to another collector, which inherits the held batch. If to is nil, it only closes
+// the client.
 func (s *batchSender) setDestination(to *destination) {
 	if to == s.to {
 		return

@@ -57,7 +57,7 @@ type partialSuccess struct {
 // retryableError is a failure after which the same request may be sent again.
 type retryableError struct {
 	error
-	delay time.Duration // requested by the collector, or 0
+	delay time.Duration // delay requested by the collector, or 0
 }
 
 func newClient(c *Collector, dial DialFunc) client {
@@ -93,7 +93,7 @@ func (c *compressor) Do(w io.Writer, message []byte) error {
 	return errors.Join(err, c.writer.Close())
 }
 
-// maxResponse limits how much of an HTTP response is read, in bytes.
+// maxResponse is the maximum number of bytes read from an HTTP response.
 const maxResponse = 64 << 10
 
 type httpClient struct {
@@ -102,7 +102,8 @@ type httpClient struct {
 	compressor compressor
 }
 
-// checkRedirect follows only redirects that keep the body and the origin, because the headers can hold credentials.
+// checkRedirect follows only same-origin redirects that preserve the body, because the headers may contain
+// credentials.
 func checkRedirect(next *http.Request, via []*http.Request) error {
 	if first := via[0].URL; len(via) > 3 || next.Method != http.MethodPost || origin(next.URL) != origin(first) {
 		return http.ErrUseLastResponse
@@ -133,7 +134,7 @@ func (c *httpClient) export(ctx context.Context, message []byte) (partialSuccess
 		return partialSuccess{}, &retryableError{error: err}
 	}
 	defer response.Body.Close()
-	// The status decides. Retrying a 2xx with a truncated body would duplicate the spans.
+	// Ignore read errors: retrying a 2xx with a truncated body would duplicate the spans.
 	body, _ := io.ReadAll(io.LimitReader(response.Body, maxResponse))
 	if response.StatusCode/100 == 2 {
 		return parsePartialSuccess(body), nil
@@ -178,7 +179,7 @@ const exportMethod = "/opentelemetry.proto.collector.trace.v1.TraceService/Expor
 
 type grpcClient struct {
 	conn    *grpc.ClientConn
-	err     error // from creating conn
+	err     error // error from creating conn
 	headers metadata.MD
 }
 

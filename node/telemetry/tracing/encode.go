@@ -14,15 +14,15 @@ import (
 // Field numbers come from opentelemetry/proto/trace/v1/trace.proto. The tests decode with the generated code.
 
 const (
-	resourceSpansField = 1 // of an ExportTraceServiceRequest
-	resourceField      = 1 // of ResourceSpans
+	resourceSpansField = 1 // ExportTraceServiceRequest
+	resourceField      = 1 // ResourceSpans
 	scopeSpansField    = 2
-	scopeField         = 1 // of ScopeSpans
+	scopeField         = 1 // ScopeSpans
 	spansField         = 2
-	attributesField    = 1 // of a Resource
-	scopeNameField     = 1 // of an InstrumentationScope
+	attributesField    = 1 // Resource
+	scopeNameField     = 1 // InstrumentationScope
 
-	// of a Span
+	// Span fields.
 	traceField, spanField, parentField, nameField, kindField           = 1, 2, 4, 5, 6
 	startField, endField, spanAttributesField, linksField, statusField = 7, 8, 9, 13, 15
 )
@@ -56,7 +56,8 @@ func appendSpanHead(b []byte, trace TraceID, id, parent spanID, name string, kin
 
 func appendEnd(b []byte, at time.Time) []byte { return appendTime(b, endField, at) }
 
-// appendText appends a non-empty string attribute. It replaces invalid UTF-8, for which a collector rejects the whole batch.
+// appendText appends a string attribute unless it is empty. It replaces invalid UTF-8, which would make the
+// collector reject the whole batch.
 func appendText[T string | []byte](b []byte, key string, value T) []byte {
 	return appendKeyText(b, spanAttributesField, key, value)
 }
@@ -86,7 +87,7 @@ func validText[T string | []byte](value T) bool {
 	return true
 }
 
-// appendNumber appends an attribute, unless the value is 0.
+// appendNumber appends an integer attribute unless it is zero.
 func appendNumber(b []byte, key string, value int) []byte {
 	if value == 0 {
 		return b
@@ -105,7 +106,7 @@ func appendLink(b []byte, to spanContext) []byte {
 	return appendMessage(appendMessage(b, 1, to.trace[:]), 2, to.span[:])
 }
 
-// appendStatus marks a span as failed. Status: message = 2, code = 3; 2 is an error.
+// appendStatus marks a span as failed. Status: message = 2, code = 3; code 2 is STATUS_CODE_ERROR.
 func appendStatus(b []byte, message string) []byte {
 	if len(message) > maxText || !utf8.ValidString(message) {
 		message = string(bytes.ToValidUTF8([]byte(message[:min(len(message), maxText)]), []byte("\uFFFD")))
@@ -128,7 +129,7 @@ func appendExport(b, resource, spans []byte) []byte {
 	return append(append(b, scope...), spans...)
 }
 
-// newResource encodes the Resource that all spans of this process belong to.
+// newResource encodes the Resource shared by this process's spans.
 func newResource(service, instance string) []byte {
 	b := appendKeyText(nil, attributesField, "service.name", service)
 	return appendKeyText(b, attributesField, "service.instance.id", instance)

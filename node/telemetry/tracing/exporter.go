@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// maxQueued limits the queued spans, in bytes.
+	// maxQueued is the maximum queue size in bytes.
 	maxQueued = 2 << 20
-	// maxBatch limits the uncompressed spans of one request, in bytes. Some vendors reject requests of 1 MB or more.
+	// maxBatch is the maximum uncompressed batch size in bytes. Some vendors reject requests of 1 MB or more.
 	maxBatch = 900 << 10
 	// interval is the batching delay. A full batch is sent immediately.
 	interval = time.Second
@@ -49,8 +49,8 @@ type destination struct {
 // batch is an encoded ExportTraceServiceRequest.
 type batch struct {
 	message []byte
-	count   int       // spans
-	taken   time.Time // when it left the queue
+	count   int       // number of spans
+	taken   time.Time // dequeue time
 }
 
 // NewExporter returns an exporter without a collector. instance is the node's name.
@@ -62,7 +62,8 @@ func NewExporter(instance string, logger *slog.Logger) *Exporter {
 	return e
 }
 
-// UseDialer makes the exporter open its connections with dial, which may limit them. Call it before SetCollector.
+// UseDialer sets the exporter's dial function, which may enforce a connection limit. Call it before
+// SetCollector.
 func (e *Exporter) UseDialer(dial DialFunc) { e.dial = dial }
 
 // SetCollector directs queued and future spans to c. The first call starts a goroutine, which Close stops. It must not
@@ -102,14 +103,14 @@ func (e *Exporter) signal() {
 	}
 }
 
-// Counts returns how many spans a collector has accepted, and how many were dropped.
+// Counts returns the number of exported and dropped spans.
 func (e *Exporter) Counts() (sent, dropped uint64) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.sent, e.dropped
 }
 
-// Close exports the queued spans for at most three seconds, and stops the goroutine.
+// Close flushes the queue, waiting at most three seconds, and stops the goroutine.
 func (e *Exporter) Close() {
 	e.cancel()
 	e.mu.Lock()
@@ -137,7 +138,7 @@ func (e *Exporter) run() {
 		case <-retry:
 		case <-e.wake:
 		case <-e.closing.Done():
-			s.retryAt = s.throttledUntil // skip the backoff, but obey the collector
+			s.retryAt = s.throttledUntil // skip the backoff, but honor the collector's delay
 			for s.sendNext(lifetime) {
 			}
 			s.drop()
@@ -174,7 +175,8 @@ func (e *Exporter) take(resource []byte) batch {
 	return batch{appendExport(make([]byte, 0, len(spans)+len(resource)+64), resource, spans), count, time.Now()}
 }
 
-// splitSpans returns the size and number of the leading spans that fit in maxBatch. maxText keeps each span far smaller.
+// splitSpans returns the size and number of the leading spans that fit in maxBatch. maxText keeps each span
+// far smaller.
 func splitSpans(spans []byte) (size, count int) {
 	for {
 		_, _, n := protowire.ConsumeField(spans[size:])

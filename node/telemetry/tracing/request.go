@@ -10,12 +10,13 @@ import (
 // Policy decides which requests are traced. It is immutable and safe for concurrent use.
 type Policy struct {
 	exporter *Exporter
-	// threshold is the exclusive upper bound for sampled values of the trace ID's low 64 bits, shifted right by one.
-	// Sampling by ID, like OpenTelemetry's TraceIdRatioBased, makes services with equal ratios select the same traces.
+	// threshold is the sampling threshold. A trace is sampled if its ID's low 64 bits, shifted right by one,
+	// are below it. As with OpenTelemetry's TraceIdRatioBased, services with equal ratios then select the
+	// same traces.
 	threshold uint64
-	// continues enables continuing the traces of trusted proxies.
+	// continues is set if traces from trusted proxies are continued.
 	continues bool
-	requests  sync.Pool // of *Request
+	requests  sync.Pool // holds *Request values
 }
 
 // NewPolicy returns a policy that samples new traces with a ratio from 0 to 1. If continues is true, requests from
@@ -74,7 +75,7 @@ func (r *Request) Sampled() bool { return r.sampled }
 // TraceID returns the trace ID in hex. It is valid until End.
 func (r *Request) TraceID() []byte { return r.id[:] }
 
-// AppendParent appends the traceparent for the backend of the current attempt.
+// AppendParent appends the traceparent value for the current attempt.
 func (r *Request) AppendParent(out []byte) []byte {
 	c := r.spanContext
 	if r.attempt.id != (spanID{}) {
@@ -103,7 +104,8 @@ func (r *Request) EndAttempt(s *AttemptSpan) {
 	r.attempt = attempt{}
 }
 
-// End ends the server span and queues all spans. s may be nil if the request is not sampled. r must not be used afterwards.
+// End ends the server span and queues all spans. s may be nil if the request is not sampled. r must not be
+// used afterwards.
 func (r *Request) End(s *RequestSpan) {
 	if r.sampled {
 		r.body = s.append(r.body[:0], r)
@@ -118,7 +120,7 @@ func (r *Request) End(s *RequestSpan) {
 // maxPooled keeps the large buffers of requests with many attempts out of the pool.
 const maxPooled = 16 << 10
 
-// add appends the span in body.
+// add appends the encoded span in r.body to r.spans.
 func (r *Request) add() {
 	r.spans = appendMessage(r.spans, spansField, r.body)
 	r.count++

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// RequestSpan holds the attributes of OpenTelemetry's HTTP server conventions. Empty values are omitted.
+// RequestSpan describes a request using OpenTelemetry's HTTP server conventions. Empty values are omitted.
 type RequestSpan struct {
 	Method, Scheme, Host, Path, UserAgent, RequestID []byte
 	// Version is the HTTP version, such as "1.1".
@@ -21,7 +21,7 @@ type RequestSpan struct {
 	Failure, Message string
 }
 
-// AttemptSpan describes a backend attempt with the attributes of OpenTelemetry's HTTP client conventions.
+// AttemptSpan describes a backend attempt using OpenTelemetry's HTTP client conventions.
 type AttemptSpan struct {
 	// Number is 1 for the first attempt.
 	Number       int
@@ -106,7 +106,7 @@ func version(v string) string {
 	return v
 }
 
-// knownMethod returns the method, or _OTHER for a nonstandard method, which bounds cardinality.
+// knownMethod returns the method name, or _OTHER for nonstandard methods to bound cardinality.
 func knownMethod(method []byte) (name string, known bool) {
 	for _, name := range [...]string{"GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "QUERY", "TRACE", "CONNECT"} {
 		if string(method) == name {

@@ -9,8 +9,8 @@ import (
 const (
 	// decayTime is the time for a measurement to decay to 1/e of its weight.
 	decayTime = 10 * time.Second
-	// unknownCost is the cost per in-flight request of a backend that has not responded yet. It gets one
-	// request, and the rest go elsewhere until it responds.
+	// unknownCost is the cost per in-flight request for a backend that has not responded yet. Such a backend
+	// gets a single request until it responds.
 	unknownCost = time.Second
 )
 
@@ -21,8 +21,8 @@ type Latency struct {
 	state atomic.Uint64 // high 32 bits: float32 mean in seconds; low 32 bits: update time in milliseconds
 }
 
-// Observe records a response time. now is measured from a fixed epoch shared by all calls. It wraps after 49
-// days, which only resets the mean.
+// Observe records a response time. now is measured from a fixed epoch shared by all calls. The timestamp
+// wraps after 49 days, which merely resets the mean.
 func (l *Latency) Observe(now, took time.Duration) {
 	for {
 		old := l.state.Load()

@@ -13,8 +13,8 @@ func newRandom(c Candidates, _ Selector) Selector {
 func (s *random) Next() int { return s.shares.Pick(s.random()) }
 
 // leastRequest picks two candidates by weight and compares their in-flight requests. Two random choices do
-// nearly as well as a full scan (Mitzenmacher, 2001), and avoid herding: each node sees only its own
-// requests, so all would pick the same idlest backend.
+// nearly as well as a full scan (Mitzenmacher, 2001). They also avoid herding: each node sees only its own
+// requests, so all would pick the same least-loaded backend.
 type leastRequest struct {
 	Candidates
 	shares *Weighted
@@ -26,7 +26,7 @@ func newLeastRequest(c Candidates, _ Selector) Selector {
 
 // Next returns the first candidate, unless the second would have a lower weighted load even after taking this
 // request. Comparing only current load would favor low weights: a backend of weight 1 next to one of weight
-// 1000 is rightly idle most of the time.
+// 1000 should be idle most of the time.
 func (s *leastRequest) Next() int {
 	i, j := s.shares.Two(s.Random(), s.Random())
 	if i == j || lessLoaded(float64(s.Load.InFlight(i)), s.Weights[i], float64(s.Load.InFlight(j)+1), s.Weights[j]) {

@@ -11,12 +11,11 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Policy declares how a pool selects a backend. Exactly one of New and NewTable is set.
+// Policy is a load balancing algorithm. Exactly one of New and NewTable is set.
 type Policy struct {
 	// New returns a selector for the eligible backends. previous is the selector being replaced, or nil.
 	New func(c Candidates, previous Selector) Selector
-	// NewTable returns a table that maps a hash of the request to a backend. It covers all backends of the
-	// pool, eligible or not.
+	// NewTable returns a table that maps request hashes to backends. It includes ineligible backends.
 	NewTable func([]Member) *Table
 	// MeasuresLatency means that the policy reads Load.Cost, so the pool has to measure response times.
 	MeasuresLatency bool
@@ -53,7 +52,7 @@ type Candidates struct {
 
 // Load reports the candidates' current load. It is called concurrently.
 type Load interface {
-	// InFlight returns the number of requests that candidate i is processing.
+	// InFlight returns candidate i's number of in-flight requests.
 	InFlight(i int) int
 	// Cost returns the expected latency in seconds of a new request to candidate i.
 	Cost(i int) float64

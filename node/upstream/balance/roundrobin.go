@@ -10,10 +10,10 @@ const (
 	slotsPerWeight = 1 << 10
 )
 
-// RoundRobin is a smooth weighted round robin. It returns each index in proportion to its weight, and spreads
-// the turns of an index evenly. The schedule is computed once, so a selection costs one atomic addition.
+// RoundRobin implements smooth weighted round robin. It returns each index in proportion to its weight, with
+// its turns evenly spaced. The schedule is precomputed, so a selection costs one atomic add.
 //
-// From the start of a schedule on, every index is always less than one turn away from its exact share.
+// In any prefix of the schedule, each index is less than one turn away from its exact share.
 type RoundRobin struct {
 	schedule []uint32
 	cursor   atomic.Uint64
@@ -114,22 +114,21 @@ func gcd(a, b uint64) uint64 {
 	return a
 }
 
-// spread returns a schedule with the turns of each index spread evenly. For an index with s of n slots, turn
-// j belongs in the window from j·n/s to (j+1)·n/s, rounded outwards. Every slot goes to the open window that
-// closes first. That meets all windows: earliest deadline first is optimal for unit jobs, and the windows
-// within any range of slots never need more slots than it has. An index that gets a slot in each of its
-// windows is always less than one turn away from its share.
+// spread returns a schedule in which each index's turns are evenly spaced. For an index with s of n slots,
+// turn j belongs in the window from j·n/s to (j+1)·n/s, rounded outwards. Each slot goes to the open window
+// that closes first. This satisfies all windows: earliest deadline first is optimal for unit jobs, and no
+// range of slots is oversubscribed. Each index thus stays less than one turn away from its share.
 //
-// The usual method adds every weight to a running score at each slot. It costs O(slots · weights): a second
-// for a pool of a thousand, at every change of health.
+// The usual algorithm adds every weight to a running score at each slot. It costs O(slots · weights), or a
+// second per health change for a pool of a thousand backends.
 func spread(slots []uint64) []uint32 {
 	var n uint64
 	for _, s := range slots {
 		n += s
 	}
 	schedule := make([]uint32, 0, n)
-	// Each index waits for the slot in which its next window opens. The waiting indices form linked lists
-	// with one link for each index: opens[t] is 1 + the first index that waits for slot t, or 0.
+	// Each index waits for the slot in which its next window opens. Waiting indices are chained through link:
+	// opens[t] is 1 + the first index waiting for slot t, or 0.
 	opens, link := make([]uint32, n), make([]uint32, len(slots))
 	turn := make([]uint64, len(slots))
 	var open windows
@@ -147,7 +146,7 @@ func spread(slots []uint64) []uint32 {
 		schedule = append(schedule, i)
 		turn[i]++
 		if turn[i] < slots[i] {
-			// A window that is open already can get the next slot at the earliest.
+			// A window that is already open has to wait for the next slot.
 			at := max(t+1, turn[i]*n/slots[i])
 			link[i], opens[at] = opens[at], i+1
 		}

@@ -7,7 +7,7 @@ import (
 
 // Member is a backend in a Table.
 type Member struct {
-	// Key is a hash of the backend's identity. The table depends on the keys only, not on the order of the members.
+	// Key is a hash of the backend's identity. The table is independent of member order.
 	Key    uint64
 	Weight uint32 // 0 excludes the member
 }
@@ -73,7 +73,7 @@ func NewMaglev(members []Member) *Table {
 	return t
 }
 
-// trivial returns the table for at most one member, which is the common case.
+// trivial returns a table with at most one member, the common case.
 func trivial(order []int) *Table {
 	t := &Table{}
 	for _, i := range order {

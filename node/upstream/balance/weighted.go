@@ -6,7 +6,7 @@ type Weighted struct {
 	cells []alias
 }
 
-// alias is one of n cells of equal width. It is divided between its own index and one other.
+// alias is one of n equal-width cells, each shared by at most two indices.
 type alias struct {
 	own   uint32 // index's share of the cell, in units of 2^-32; ignored if other == index
 	index uint32

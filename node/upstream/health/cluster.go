@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// MaxMessage is the maximum gossip message size in bytes. The longest vote fits.
+	// MaxMessage is the maximum gossip message size in bytes. It is large enough for any single vote.
 	MaxMessage = 560
 	// tidyInterval is the interval between calls to Table.Tidy.
 	tidyInterval = time.Minute
@@ -31,9 +31,9 @@ type role uint8
 const (
 	idle role = iota
 	prober
-	handingOver // continues briefly after the duty has moved
-	standIn     // replaces silent probers
-	forItself   // there are too few nodes for a quorum
+	handingOver // keeps probing briefly after reassignment
+	standIn     // replaces a silent prober
+	forItself   // probes independently; too few nodes for a quorum
 )
 
 // String returns the display name.
@@ -59,7 +59,7 @@ type clusterState struct {
 	tidied           time.Time
 	sequence         uint64
 	ejectionWatchers map[vote.Key]func() // see WatchEjections
-	published        *list.List          // of *watch, least recently published first
+	published        *list.List          // holds *watch values, least recently published first
 	pending          []*watch            // votes to be published
 	publishBy        time.Time           // deadline for publishing the pending votes
 	lastPublished    time.Time           // when votes were last published
@@ -106,15 +106,16 @@ func (p *Prober) SetMembers(names []string) {
 type Received struct {
 	// From is the sender. The caller has verified its signature.
 	From string
-	// Payload is what the sender passed to Options.Publish.
+	// Payload is the message that the sender passed to Options.Publish.
 	Payload []byte
-	// Age is the minimum time since it was sent.
+	// Age is a lower bound on the time since the message was sent.
 	Age time.Duration
 	// Signed is the signed message for SyncMessages to relay, or "" if it cannot be relayed.
 	Signed string
 }
 
-// Receive adds another node's votes. On error, some or all were rejected; the rest are used.
+// Receive merges another node's votes. An error means that some or all were rejected; the rest still take
+// effect.
 func (p *Prober) Receive(m Received) error {
 	now := time.Now()
 	votes, err := vote.Decode(m.From, m.Payload, now.Add(-m.Age))
@@ -147,7 +148,7 @@ func (p *Prober) merge(votes []vote.Vote, now time.Time) (refused int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, v := range votes {
-		if v.Origin == p.self { // from before a restart, perhaps with a clock that was ahead
+		if v.Origin == p.self { // cast before a restart, possibly with a fast clock
 			p.sequence = max(p.sequence, v.Sequence)
 		}
 	}
@@ -173,8 +174,8 @@ func (p *Prober) addVotes(votes []vote.Vote, now time.Time) (refused int) {
 }
 
 // SyncMessages returns the signed messages that contain a fresh vote, with their ages, for a full state sync.
-// Those with unhealthy or unsure votes come first. Each call starts at a random position, since not all may
-// fit.
+// Messages with unhealthy or unsure votes come first. Each call starts at a random position, since the sync
+// may not have room for all of them.
 func (p *Prober) SyncMessages() iter.Seq2[string, time.Duration] {
 	now := time.Now()
 	p.mu.Lock()
@@ -225,7 +226,7 @@ func (p *Prober) inputsFor(w *watch, own upstream.Verdict, now time.Time) (input
 	return s, w.connectFailure
 }
 
-// nextProbe returns when to probe again, after a probe that started at begin.
+// nextProbe returns the next probe time, given the start of the previous probe.
 func (p *Prober) nextProbe(w *watch, begin time.Time) time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -255,7 +256,7 @@ func (p *Prober) failingCount() int {
 	return len(p.failing)
 }
 
-// takeServed reports whether Served was called since the last takeServed.
+// takeServed reports whether Served was called for w, and clears the flag.
 func (p *Prober) takeServed(w *watch) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -272,7 +273,7 @@ func (p *Prober) stopProbing(w *watch) {
 	p.stopRepeating(w)
 }
 
-// stopRepeating stops repeating the vote on w. The caller holds mu.
+// stopRepeating stops republishing the vote on w. The caller holds mu.
 func (p *Prober) stopRepeating(w *watch) {
 	w.published, w.ownVerdict, w.pending = publishedVote{}, upstream.Verdict{}, false
 	if w.element != nil {
@@ -281,9 +282,9 @@ func (p *Prober) stopRepeating(w *watch) {
 	}
 }
 
-// setLatest is called with mu held.
+// setLatest records w's latest probe result. The caller holds mu.
 func (p *Prober) setLatest(w *watch, r result) {
-	if w.local { // a Unix socket is no evidence about the network
+	if w.local { // Unix socket results do not reflect network health
 		w.latest = r
 		return
 	}
@@ -351,7 +352,7 @@ func (p *Prober) distrusts(now time.Time) bool {
 	return len(addresses) >= 2 && alive > reported/2
 }
 
-// roleOf is called with mu held.
+// roleOf returns this node's role for w. The caller holds mu.
 func (p *Prober) roleOf(w *watch, s *probeState) role {
 	switch {
 	case s.onDuty && p.votersOn(w) < vote.Probers:

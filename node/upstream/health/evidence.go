@@ -15,8 +15,8 @@ type Evidence struct {
 	// Members is the number of known nodes, including this one. Probers lists the assigned probers by rank.
 	Members int
 	Probers []string
-	// Role describes this node's part in the check. Own is its local verdict, or Unknown if it does not
-	// probe.
+	// Role describes this node's role in the check. Own is the local verdict, or Unknown if this node does
+	// not probe.
 	Role string
 	Own  upstream.Verdict
 	// Votes lists all votes on the check, counted ones first.
@@ -26,7 +26,7 @@ type Evidence struct {
 	AvoidedSince time.Time
 }
 
-// ProberVote is the vote of one prober.
+// ProberVote is one prober's vote.
 type ProberVote struct {
 	vote.Vote
 	Counted bool
@@ -69,7 +69,7 @@ func (p *Prober) Evidence(b *upstream.Backend) Evidence {
 	return e
 }
 
-// Counters are totals since NewProber.
+// Counters holds totals since NewProber.
 type Counters struct {
 	// Probes counts regular probes, and ConnectProbes those triggered by a connect failure.
 	Probes, ConnectProbes uint64

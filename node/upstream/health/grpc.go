@@ -24,7 +24,7 @@ const (
 	// maxConnAge is the age at which the connection is replaced, to verify that the backend still accepts
 	// connections and to pick up DNS changes.
 	maxConnAge = time.Minute
-	// maxHealthResponse is generous: a normal response is two bytes.
+	// maxHealthResponse is the maximum response size in bytes. A typical response is two bytes.
 	maxHealthResponse = 4 << 10
 	// grpcBuffer is the read and write buffer size per backend. Probes are small.
 	grpcBuffer = 4 << 10
@@ -71,8 +71,8 @@ func (g *grpcProbe) probe(ctx context.Context) error {
 	return nil
 }
 
-// open dials like a request and hands the connection to a new gRPC client. The client may not reconnect,
-// because its backoff of up to two minutes would delay detecting recovery.
+// open dials the backend as a request would and hands the connection to a new gRPC client. The client is
+// prevented from reconnecting, because its backoff of up to two minutes would delay detecting recovery.
 func (g *grpcProbe) open(ctx context.Context) error {
 	conn, err := g.backend.DialHTTP2(ctx)
 	if err != nil {
@@ -104,7 +104,7 @@ func (g *grpcProbe) open(ctx context.Context) error {
 	return nil
 }
 
-// close closes the connection, if there is one.
+// close closes the connection, if any.
 func (g *grpcProbe) close() {
 	if g.client == nil {
 		return
@@ -183,8 +183,8 @@ type recordingConn struct {
 	net.Conn
 
 	mu      sync.Mutex // guards the fields below; gRPC reads in its own goroutine
-	head    []byte     // the first bytes from the backend
-	readErr error      // the first error of Read
+	head    []byte     // first bytes received
+	readErr error      // first Read error
 }
 
 // frameType is the offset of the type in a frame header. The first frame must be SETTINGS (RFC 9113 section

@@ -39,7 +39,7 @@ type Options struct {
 	Publish func(message []byte) (signed string)
 }
 
-// Prober runs the health checks of a node. It is safe for concurrent use.
+// Prober runs a node's health checks. It is safe for concurrent use.
 type Prober struct {
 	logger  *slog.Logger
 	random  func(time.Duration) time.Duration
@@ -78,7 +78,7 @@ func NewProber(o Options) *Prober {
 	return p
 }
 
-// hasCheck reports whether there is anything to probe.
+// hasCheck reports whether c enables health checking.
 func hasCheck(c *resourcev1.HealthCheck) bool {
 	t := c.GetType()
 	return t != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_UNSPECIFIED && t != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE
@@ -136,7 +136,7 @@ func (p *Prober) Unwatch(b *upstream.Backend) {
 	<-w.done
 }
 
-// Close stops all probing and waits for it.
+// Close stops all probes and waits for their goroutines to exit.
 func (p *Prober) Close() {
 	p.mu.Lock()
 	p.closed = true

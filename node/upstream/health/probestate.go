@@ -18,8 +18,8 @@ const (
 	NoCheck
 	// Majority means that a quorum of probers agrees.
 	Majority
-	// OwnProbes means that local probes decide, because the cluster is too small or has lacked a quorum for
-	// too long.
+	// OwnProbes means that the verdict is based on local probes, because the cluster is too small or has
+	// lacked a quorum beyond the grace period.
 	OwnProbes
 	// Kept means that the last verdict stands while there is no quorum.
 	Kept
@@ -41,7 +41,8 @@ func (s Source) String() string {
 }
 
 const (
-	// overlapIntervals is the number of intervals a prober continues after its duty moves to another node.
+	// overlapIntervals is the number of intervals for which a node keeps probing after the check is
+	// reassigned.
 	overlapIntervals = 2
 	// standInStep staggers stand-ins by rank, so that the first one's vote arrives before the next starts.
 	// maxStandInSteps bounds the delay.
@@ -53,7 +54,7 @@ const (
 	firstVote  = time.Second
 )
 
-// inputs are the inputs to probeState.step.
+// inputs holds the arguments to probeState.step.
 type inputs struct {
 	now time.Time
 	// members is the cluster size, and rank this node's 0-based rank for the check.
@@ -73,8 +74,8 @@ type probeState struct {
 	source   Source
 
 	noQuorumSince time.Time // zero while there is a quorum
-	overlapUntil  time.Time // end of probing after the duty has moved
-	standingIn    bool      // probes in place of silent nodes
+	overlapUntil  time.Time // when to stop probing after reassignment
+	standingIn    bool      // this node replaces a silent prober
 	onDuty        bool
 }
 
@@ -178,8 +179,8 @@ func (s *probeState) setVerdict(v upstream.Verdict, source Source, now time.Time
 	s.verdict, s.source = v, source
 }
 
-// maxJitter bounds the jitter of probes, which is a twentieth of the interval. A late probe delays the
-// detection of a failure.
+// maxJitter caps probe jitter, which is otherwise 5% of the interval, because late probes delay failure
+// detection.
 const maxJitter = 250 * time.Millisecond
 
 // slot returns the next probe time after now for the given rank. A backend's probers are a third of an

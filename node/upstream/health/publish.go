@@ -16,7 +16,7 @@ const (
 	maxPublishPause = time.Second
 	// votesInMessage is the approximate number of identical votes per message.
 	votesInMessage = 27
-	// maxScanned bounds the search for votes to repeat in a message that has room.
+	// maxScanned limits the number of votes examined when filling a message with repeats.
 	maxScanned = 64
 	// Votes are repeated every repeatIntervals, or less often if all probers together would exceed
 	// gossipBudget bytes per second. Gossip carries about 3 KB of new data per second in total.

@@ -17,10 +17,10 @@ import (
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
-// maxReason is the maximum length, in bytes, of text from a backend or a library.
+// maxReason is the maximum length in bytes of a backend or library error message.
 const maxReason = 160
 
-// failure is an error whose text is the reason.
+// failure is an error whose message is used as the failure reason.
 type failure string
 
 func (f failure) Error() string { return string(f) }
@@ -130,7 +130,7 @@ func innermost(err error) string {
 	}
 }
 
-// clip returns s as one short line of printable text.
+// clip converts s to a single printable line and truncates it.
 func clip(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {

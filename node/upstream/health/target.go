@@ -24,7 +24,7 @@ const userAgent = "pyserve-health"
 const (
 	// maxHead limits the size of a response head.
 	maxHead = 64 << 10
-	// maxBody limits how much of a response body is read.
+	// maxBody is the maximum number of response body bytes to read.
 	maxBody = 64 << 10
 	// maxInterim limits the number of 1xx responses.
 	maxInterim = 10
@@ -147,7 +147,7 @@ func (t *target) exchange(conn net.Conn) error {
 		limited.N = 8 * maxBody // includes the framing of small chunks
 		return findInBody(t.expectedBody, body)
 	}
-	// The status decides; body errors are ignored.
+	// Only the status matters; ignore body errors.
 	limited.N = maxBody
 	io.Copy(io.Discard, io.LimitReader(body, maxBody))
 	return nil
@@ -167,7 +167,7 @@ func findInBody(wanted []byte, body io.Reader) error {
 		if err != nil {
 			return bodyError(wanted, err, in.N == 0)
 		}
-		if kept := len(wanted) - 1; len(window) > kept { // may be the start of a match
+		if kept := len(wanted) - 1; len(window) > kept { // keep the tail, which may start a match
 			window = window[:copy(window, window[len(window)-kept:])]
 		}
 	}

@@ -13,8 +13,8 @@ type thresholds struct {
 	// opposing counts consecutive results that contradict the verdict.
 	opposing                     uint32
 	healthyAfter, unhealthyAfter uint32
-	// wasHealthy is set once the backend has been healthy. Until then one success suffices, since it has only
-	// just started.
+	// wasHealthy is set once the backend has been healthy. Until then a single success suffices, since the
+	// backend is still starting up.
 	wasHealthy bool
 }
 

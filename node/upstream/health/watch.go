@@ -39,12 +39,12 @@ type watch struct {
 	// Guarded by Prober.mu.
 	verdict        upstream.Verdict
 	source         Source
-	served         bool // a request has succeeded although the backend is unhealthy
+	served         bool // a request succeeded while the backend was unhealthy
 	connectFailure connectFailure
 	failureLogged  time.Time // when a connect failure was last logged
 	latest         result
 	probed         time.Time        // when the last regular probe finished
-	ownVerdict     upstream.Verdict // from local probes; Unknown if there are none
+	ownVerdict     upstream.Verdict // local verdict, or Unknown without local probes
 	role           role
 	published      publishedVote // the vote as last published
 	pending        bool          // the vote awaits publication
@@ -221,7 +221,7 @@ func (t *watchLoop) probe(ctx context.Context, p *Prober) bool {
 	return true
 }
 
-// usedUnhealthy reports whether the backend is unhealthy and still gets requests, because a pool fails open.
+// usedUnhealthy reports whether the backend is unhealthy but still receives requests from a fail-open pool.
 func (t *watchLoop) usedUnhealthy() bool {
 	return t.state.verdict.State == upstream.Unhealthy && t.backend.FailsOpen()
 }

@@ -28,7 +28,7 @@ var expired = time.Unix(1, 0)
 type webSocketProbe struct {
 	backend *upstream.Backend
 	url     string
-	timeout time.Duration // only for the failure reason; the context enforces it
+	timeout time.Duration // used only in error messages; the context enforces it
 }
 
 func newWebSocketProbe(b *upstream.Backend, c *resourcev1.HealthCheck, timeout time.Duration) *webSocketProbe {
@@ -75,10 +75,10 @@ func (w *webSocketProbe) open(ctx context.Context, conn net.Conn) (*websocket.Co
 
 // ping sends a ping and returns nil once the pong arrives, regardless of how the connection closes.
 func (w *webSocketProbe) ping(ctx context.Context, socket *websocket.Conn, conn net.Conn) error {
-	var cut *time.Timer // set by the pong
+	var cut *time.Timer // non-nil once the pong arrives
 	socket.SetPongHandler(func(data string) error {
 		if data != pingData || cut != nil {
-			return nil // unsolicited, which is allowed
+			return nil // unsolicited pongs are allowed
 		}
 		cut = time.AfterFunc(closeWait, func() { conn.SetDeadline(expired) })
 		return socket.WriteControl(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""), time.Time{})
@@ -103,8 +103,8 @@ func (w *webSocketProbe) ping(ctx context.Context, socket *websocket.Conn, conn 
 	return err
 }
 
-// bounded limits how much can be read from a connection, because the library keeps a response head in memory.
-// It ignores the library's deadlines, which would replace those of the probe.
+// bounded limits the bytes read from a connection, because the WebSocket library buffers the whole response
+// head. It ignores the library's deadlines, which would override the probe's.
 type bounded struct {
 	net.Conn
 	left      int

@@ -62,7 +62,7 @@ type Ejection struct {
 // Record holds the state of one backend in a Detector.
 type Record struct {
 	consecutive   atomic.Uint32 // consecutive failures
-	total, failed atomic.Uint32 // since windowStart
+	total, failed atomic.Uint32 // request counts since windowStart
 
 	// Guarded by Detector.mu.
 	windowStart  time.Time
@@ -73,7 +73,7 @@ type Record struct {
 	removed      bool      // no longer in the pool; late results may still arrive
 }
 
-// Detector watches the backends of one pool.
+// Detector detects outliers among a pool's backends.
 type Detector struct {
 	mu      sync.Mutex
 	policy  Policy
@@ -82,7 +82,7 @@ type Detector struct {
 	totals  Totals
 }
 
-// Totals are counts since New.
+// Totals holds counts since New.
 type Totals struct {
 	// Own and Remote count ejections caused by local requests and by other nodes.
 	Own, Remote uint64
@@ -90,7 +90,7 @@ type Totals struct {
 	Capped uint64
 }
 
-// New returns a detector without backends.
+// New returns an empty Detector.
 func New() *Detector { return &Detector{records: make(map[ID]*Record)} }
 
 // Update replaces the policy and the set of backends. Remaining backends keep their state. Ejections beyond
@@ -129,7 +129,7 @@ func (d *Detector) limit() int {
 	return int(uint64(len(d.records)) * uint64(d.policy.MaxEjectionPercent) / 100)
 }
 
-// Record returns the record of a backend, or nil if it is not in the pool.
+// Record returns a backend's record, or nil if it is not in the pool.
 func (d *Detector) Record(id ID) *Record {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -153,7 +153,7 @@ func (d *Detector) observeFailure(r *Record, o Outcome, now time.Time) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if r.removed {
-		return false // its ejection would never end, and would count towards the limit
+		return false // its ejection would never expire and would count toward the cap
 	}
 	run := r.consecutive.Add(1)
 	if now.Sub(r.windowStart) >= d.policy.Interval {
@@ -164,7 +164,7 @@ func (d *Detector) observeFailure(r *Record, o Outcome, now time.Time) bool {
 	failed, total := r.failed.Add(1), r.total.Load()
 	var reason string
 	switch p := d.policy; {
-	case !r.ejection.Until.IsZero(): // the request began before the ejection, or no other backend was left
+	case !r.ejection.Until.IsZero(): // the request predates the ejection, or no other backend was available
 		return false
 	case p.Consecutive > 0 && run >= p.Consecutive:
 		reason = fmt.Sprintf("%d failures in a row", run)
@@ -178,7 +178,7 @@ func (d *Detector) observeFailure(r *Record, o Outcome, now time.Time) bool {
 	return d.eject(r, Ejection{Reason: reason, Since: now, Publishable: o == ErrorResponse}, now)
 }
 
-// eject is called with mu held.
+// eject ejects r unless the cap is reached, and reports whether it did. The caller holds mu.
 func (d *Detector) eject(r *Record, e Ejection, now time.Time) bool {
 	r.consecutive.Store(0)
 	if d.ejected >= d.limit() {
@@ -209,8 +209,8 @@ func (d *Detector) end(r *Record, now time.Time) {
 	d.ejected--
 }
 
-// ObserveRemote records the number of other nodes that have ejected the backend, and until when. It reports
-// whether this caused a local ejection.
+// ObserveRemote records the number of remote ejections for the backend and their expiry. It reports whether
+// they caused a local ejection.
 func (d *Detector) ObserveRemote(r *Record, nodes int, until, now time.Time) (ejected bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -25,10 +25,10 @@ type Selection struct {
 
 	Target
 	permit, next upstream.Permit     // for the current and next attempt; zero if not needed
-	full         bool                // the last choice found eligible backends, but no permit
+	full         bool                // the last selection found eligible backends but no permit
 	tried        []*upstream.Backend // one per attempt
 
-	// named is the backend whose response needs no new cookie.
+	// named is the backend for which no new cookie is needed.
 	named *upstream.Backend
 	// returns is set if the client's sticky backend is full. The client keeps its cookie, whichever backend
 	// responds.
@@ -108,8 +108,8 @@ func (s *Selection) Choose(p *upstream.Pool, b *upstream.Backend, c *Cookies) bo
 	return true
 }
 
-// Attempt starts an attempt on b, the backend selected last. If b has a new permit, the previous one is
-// released.
+// Attempt starts an attempt on b, the most recently selected backend. If b has a new permit, the previous
+// permit is released.
 func (s *Selection) Attempt(b *upstream.Backend) {
 	if s.next.Backend() != nil {
 		s.permit.Release(s.next)
@@ -118,8 +118,8 @@ func (s *Selection) Attempt(b *upstream.Backend) {
 	s.tried = append(s.tried, b)
 }
 
-// Retry selects an untried backend. If there is none and repeat is set, it selects a tried one, preferably
-// not the last.
+// Retry selects an untried backend. If there is none and repeat is set, it selects one that was already
+// tried, preferably not the most recent.
 func (s *Selection) Retry(repeat bool) *upstream.Backend {
 	if b := s.choose(s.tried); b != nil || !repeat {
 		return b

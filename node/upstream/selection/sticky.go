@@ -34,7 +34,7 @@ func NewCookies() *Cookies {
 	return c
 }
 
-// keys are the token keys. The first signs new tokens; all are accepted.
+// keys holds the token keys. The first signs new tokens; all are accepted.
 type keys struct {
 	list [][]byte
 }
@@ -59,14 +59,14 @@ func (c *Cookies) SetSecrets(shared [][]byte) error {
 	return nil
 }
 
-// Counts returns the number of sticky route responses that kept the client's cookie, and the number that set
-// one.
+// Counts returns the number of responses on sticky routes that kept the client's cookie, and the number that
+// set a new one.
 func (c *Cookies) Counts() (kept, sent uint64) { return c.kept.Load(), c.sent.Load() }
 
 // sticky is a route's sticky cookie config.
 type sticky struct {
 	name       string
-	attributes string // all but Secure
+	attributes string // cookie attributes other than Secure
 	secure     bool   // set Secure even over plain HTTP
 	pools      []*upstream.Pool
 	tokens     atomic.Pointer[tokens]
@@ -106,7 +106,7 @@ var tokenLength = base64.RawURLEncoding.EncodedLen(len(token{}))
 
 // tokens caches the tokens of a route's backends.
 type tokens struct {
-	keys      *keys // the keys they were computed with
+	keys      *keys // keys used to compute the tokens
 	ofBackend map[*upstream.Backend]token
 	homes     map[token]home
 }
@@ -128,7 +128,7 @@ func (s *sticky) tokensOf(k *keys) *tokens {
 		h := hmac.New(sha256.New, key)
 		for _, pool := range s.pools {
 			for _, m := range pool.Members() {
-				// Only the address: a backend with another health check is still the same server.
+				// Hash only the address: a backend with a different health check is still the same server.
 				h.Reset()
 				h.Write([]byte(m.Backend.Address()))
 				token := token(h.Sum(nil)[:len(token{})])
@@ -191,8 +191,8 @@ func (s *Selection) AppendCookie(out, fields []byte, b *upstream.Backend, secure
 	return append(out, "\r\n"...)
 }
 
-// isCacheable reports whether the Cache-Control among header lines lets shared caches reuse the response
-// without validation (RFC 9111 sections 3 and 5.2.2).
+// isCacheable reports whether the Cache-Control headers in lines let shared caches reuse the response without
+// validation (RFC 9111 sections 3 and 5.2.2).
 func isCacheable(lines []byte) bool {
 	var public, fresh, sharedAge, sharedFresh bool
 	for len(lines) > 0 {

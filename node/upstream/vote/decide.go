@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Count is the result of counting the votes on a check.
+// Count is the vote tally for a check.
 type Count struct {
 	// State is Healthy or Unhealthy if a quorum agrees, and Undecided otherwise.
 	State State

@@ -15,7 +15,8 @@ type Members struct {
 	seeds []uint64 // name hashes, parallel to names
 }
 
-// NewMembers copies names, which may be unsorted and contain duplicates.
+// NewMembers returns a set of the given names, which may be unsorted and contain duplicates. It does not
+// retain the slice.
 func NewMembers(names []string) Members {
 	m := Members{names: slices.Compact(slices.Sorted(slices.Values(names)))}
 	m.seeds = make([]uint64, len(m.names))
@@ -35,7 +36,7 @@ func (m Members) Has(name string) bool {
 	return known
 }
 
-// Equal reports whether both have the same members.
+// Equal reports whether m and other have the same members.
 func (m Members) Equal(other Members) bool { return slices.Equal(m.names, other.names) }
 
 // First returns the n members that rank highest for key, or all members if there are fewer.

@@ -18,8 +18,8 @@ const (
 	keepStale = 10 * time.Minute
 )
 
-// Table holds the newest vote of each origin on each check. Merging is commutative, associative and
-// idempotent, within the table's bounds.
+// Table holds each origin's latest vote per check. Merging is commutative, associative and idempotent, within
+// the table's size limits.
 type Table struct {
 	votes      map[Key][]Vote // sorted by origin
 	expected   map[Key]bool
@@ -75,7 +75,7 @@ func (t *Table) Merge(votes []Vote, now time.Time) (changed []Key, refused int) 
 	return slices.Compact(changed), refused
 }
 
-// put adds v. accepted is false if the table is full. changed reports whether the result of a count may have changed.
+// put adds v. accepted is false if the table is full. changed reports whether the tally may have changed.
 func (t *Table) put(v Vote, now time.Time) (accepted, changed bool) {
 	known := t.votes[v.Key]
 	at, found := find(known, v.Origin)

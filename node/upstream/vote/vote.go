@@ -20,7 +20,7 @@ const (
 // Slack is the propagation time allowed for a vote, in addition to half of its Repeat.
 const Slack = 2 * time.Second
 
-// Key identifies a check of a backend: a digest of the address, the TLS settings and the check.
+// Key identifies a backend's health check. It is a digest of the address, TLS settings and check.
 type Key [16]byte
 
 // State is a prober's assessment of a backend.
@@ -54,12 +54,12 @@ type Vote struct {
 	Key Key
 	// Origin is the name of the voting node.
 	Origin string
-	// Sequence increases with each vote of an origin on a check, even across restarts. The highest wins.
+	// Sequence orders an origin's votes on a check and increases even across restarts. The highest wins.
 	Sequence uint64
 	State    State
 	// Reason is an optional explanation of at most MaxReason bytes.
 	Reason string
-	// Since is when State began, on the origin's clock, in whole milliseconds.
+	// Since is when State last changed, on the origin's clock, in whole milliseconds.
 	Since time.Time
 	// Repeat is the interval at which the origin republishes the vote, in whole milliseconds. It is positive.
 	Repeat time.Duration

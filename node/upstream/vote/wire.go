@@ -28,7 +28,7 @@ const (
 var errShort = errors.New("truncated vote")
 
 // Encode encodes votes in order until it reaches limit bytes or a different sequence. It returns the number
-// encoded; message is nil if none fits. Consecutive votes with equal content are the most compact.
+// encoded; message is nil if none fits. Consecutive votes with equal content encode most compactly.
 func Encode(votes []Vote, limit int) (message []byte, n int) {
 	if len(votes) == 0 {
 		return nil, 0
@@ -100,7 +100,7 @@ type reader struct {
 	err  error
 }
 
-// group appends the votes of one group. common holds the fields that all votes of the message share.
+// group decodes one group and appends its votes. common holds the message-wide fields.
 func (r *reader) group(votes []Vote, common Vote) []Vote {
 	v := common
 	if state := r.bytes(1); len(state) == 1 {

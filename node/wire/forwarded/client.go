@@ -28,7 +28,7 @@ type Client struct {
 	RealIP    netip.Addr // the nearest address that is not a trusted proxy
 	Scheme    []byte     // http or https
 	Host      []byte     // the requested authority, possibly empty
-	RequestID []byte     // from a trusted proxy, or generated; points into idBuffer
+	RequestID []byte     // ID from a trusted proxy or newly generated; aliases idBuffer
 
 	elements []element // parsed from a trusted Forwarded header
 	idBuffer [maxRequestID]byte
@@ -110,7 +110,7 @@ func (c *Client) Append(out []byte, r *http1.Request, stripped []byte) []byte {
 	return append(out, "\r\n"...)
 }
 
-// PrefixField is the name of X-Forwarded-Prefix in lower case.
+// PrefixField is the lower-case name of X-Forwarded-Prefix.
 const PrefixField = "x-forwarded-prefix"
 
 // AppendPrefix appends the X-Forwarded-Prefix value: the prefixes removed by trusted proxies, followed by

@@ -42,7 +42,7 @@ func (c *Client) walkElements(trusted []netip.Prefix) {
 		}
 		a, ok := parseAddress(e.client)
 		if !ok {
-			return // "unknown", an obfuscated name (RFC 7239 section 6.3), or nothing
+			return // "unknown", an obfuscated name (RFC 7239 section 6.3), or empty
 		}
 		if c.RealIP = a; !contains(trusted, a) {
 			return

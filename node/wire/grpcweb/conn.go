@@ -15,8 +15,9 @@ import (
 type Conn struct {
 	net.Conn // accepts the gRPC call as HTTP/1.1
 
-	// MayHold reports whether a long unary response message may be buffered until its status and trailers
-	// arrive. Otherwise, or if MayHold is nil, it is streamed without the trailers. Read calls it.
+	// MayHold reports whether a large unary response message may be buffered until its status and trailers
+	// arrive. If it is nil or returns false, the message is streamed without the trailers. It is called from
+	// Read.
 	MayHold func(size int) bool
 	// Edited reports whether the caller edits a response header. In a trailers-only response, such a header stays in
 	// the head instead of moving to the body. It may be nil.
@@ -32,7 +33,7 @@ type Conn struct {
 	begun    bool // part of the response has been translated
 }
 
-// NewConn returns a Conn that sends a call over to, which must be unused.
+// NewConn returns a Conn that sends a call over the given connection, which must be unused.
 func NewConn(to net.Conn, p Protocol) *Conn {
 	c := &Conn{Conn: to, request: request{protocol: p}}
 	c.response.call = &c.request

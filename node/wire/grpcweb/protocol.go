@@ -16,7 +16,7 @@ const (
 	None Protocol = iota
 	// Web is gRPC-Web.
 	Web
-	// WebText is gRPC-Web in base64.
+	// WebText is base64-encoded gRPC-Web.
 	WebText
 	// Unary is a unary Connect call.
 	Unary
@@ -75,7 +75,7 @@ func isGRPC(value []byte) (codec string, ok bool) {
 	return codec, kind == typeGRPC
 }
 
-// Check returns an error message for the client if the call cannot be translated, or "".
+// Check returns a client-facing error message if the call cannot be translated, or "" if it can.
 func Check(r *http1.Request, p Protocol) (message string) {
 	if p != Unary && p != Stream {
 		return ""

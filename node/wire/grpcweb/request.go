@@ -33,7 +33,7 @@ type request struct {
 	inBody   bool
 	text     *textBody // nil unless the body is base64
 
-	// For the response.
+	// State needed to translate the response.
 	codec     string
 	textReply bool // the client wants a base64 response
 }

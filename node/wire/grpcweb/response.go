@@ -75,8 +75,8 @@ func (a *response) translate(out, in []byte) ([]byte, error) {
 	return out, nil
 }
 
-// isTranslated reports whether the response is gRPC. Intermediaries also send a gRPC status with another HTTP
-// status, or without a Content-Type.
+// isTranslated reports whether the response is gRPC. Intermediaries may send a gRPC status with a non-200
+// HTTP status or without a Content-Type.
 func (a *response) isTranslated() bool {
 	_, typed := isGRPC(a.head.Get(http1.ContentType))
 	if a.isTrailersOnly() {
@@ -134,7 +134,7 @@ func (a *response) appendHead(out []byte) []byte {
 		if isMetadata {
 			a.addTrailer(name, string(r.Value(i)))
 		}
-		if !isMetadata || f.ID != http1.Other { // browsers act on Set-Cookie and the like only in the head
+		if !isMetadata || f.ID != http1.Other { // browsers honor headers such as Set-Cookie only in the head
 			lines = r.AppendLine(lines, i)
 		}
 	}
@@ -154,7 +154,7 @@ func (a *response) addTrailer(name, value string) {
 	}
 }
 
-// isTransportHeader reports whether a header, named in lower case, is for the HTTP client rather than call metadata.
+// isTransportHeader reports whether the lower-case name denotes a transport header rather than call metadata.
 func isTransportHeader(name string) bool {
 	switch name {
 	case "date", "server", "vary", "via", "alt-svc", "strict-transport-security", "grpc-encoding", "grpc-accept-encoding":

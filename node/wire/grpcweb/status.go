@@ -40,7 +40,7 @@ type status struct {
 	details string // google.rpc.Status in base64
 }
 
-// read records a header or trailer if it is part of the status, and reports whether it was.
+// read records a header or trailer if it is part of the status, and reports whether it did.
 func (s *status) read(name string, value []byte) bool {
 	switch name {
 	case "grpc-status":

@@ -17,7 +17,8 @@ type stream struct {
 	left int64  // bytes remaining of a partially sent message
 }
 
-// appendData appends the complete messages in data, and any part of a long one.
+// appendData appends the complete messages in data. Messages larger than maxPartial are forwarded
+// incrementally.
 func (s *stream) appendData(q *request, out, data []byte) []byte {
 	resumed := len(s.held) > 0
 	if resumed {
@@ -32,7 +33,7 @@ func (s *stream) appendData(q *request, out, data []byte) []byte {
 	return out
 }
 
-// forwardable returns how many bytes at the start of data can be sent, and updates left.
+// forwardable returns the length of the prefix of data that can be sent, and updates s.left.
 func (s *stream) forwardable(data []byte) (n int) {
 	for {
 		part := min(s.left, int64(len(data)-n))

@@ -19,7 +19,7 @@ type textBody struct {
 	rest []byte // incomplete framing
 	// group holds an incomplete four-character group.
 	group []byte
-	data  []byte // decoded
+	data  []byte // decoded bytes
 }
 
 func newTextBody(h *http1.Head) *textBody {
@@ -93,7 +93,7 @@ func decodeGroups(out, text []byte) ([]byte, error) {
 	return out, nil
 }
 
-// appendChunk appends data as a chunk. An empty chunk would end the body.
+// appendChunk appends data as a chunk. It skips empty data, which would terminate the body.
 func appendChunk(out, data []byte) []byte {
 	if len(data) == 0 {
 		return out

@@ -7,7 +7,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// units maps the Grpc-Timeout unit suffixes (https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md).
+// units maps Grpc-Timeout unit suffixes to durations
+// (https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md).
 var units = map[byte]time.Duration{
 	'H': time.Hour, 'M': time.Minute, 'S': time.Second, 'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
 }
@@ -41,7 +42,7 @@ func TimeoutField(p Protocol) string {
 
 // AppendTimeout appends the timeout header for the remaining time, at least one millisecond.
 func AppendTimeout(out []byte, p Protocol, left time.Duration) []byte {
-	// Rounded up: if the backend gave up before the node's deadline, the client would get UNAVAILABLE.
+	// Round up: if the backend timed out before the node, the client would get UNAVAILABLE.
 	ms := strconv.AppendInt(make([]byte, 0, 20), max((left+time.Millisecond-1).Milliseconds(), 1), 10)
 	if p == Web || p == WebText {
 		return appendTimeout(out, ms)

@@ -9,8 +9,8 @@ import (
 )
 
 // maxHeld is the size in bytes up to which a unary response is always buffered until its status arrives.
-// Connect sends the status and trailers before the message, gRPC after it. Conn.MayHold decides for longer
-// messages.
+// Connect sends the status and trailers before the message, whereas gRPC sends them after it. Larger messages
+// are subject to Conn.MayHold.
 const maxHeld = 256 << 10
 
 var errLateStatus = errors.New("backend reported an error after a large unary response was partly sent")
@@ -24,7 +24,7 @@ type unary struct {
 	left     int    // message bytes not yet received
 	data     []byte // message bytes not yet sent
 	sent     bool   // the head was sent
-	extra    bool   // there was a second message
+	extra    bool   // a second message was received
 }
 
 func (u *unary) size() int { return int(binary.BigEndian.Uint32(u.prefix[1:])) }
@@ -66,7 +66,7 @@ func (u *unary) appendHead(a *response, out []byte) []byte {
 	return http1.AppendHeadEnd(http1.AppendContentLength(out, int64(u.size())))
 }
 
-// appendEnd appends the whole response, or its last part.
+// appendEnd appends the unsent remainder of the response.
 func (u *unary) appendEnd(a *response, out []byte) ([]byte, error) {
 	s := a.status
 	if s.code == codeOK {

@@ -48,8 +48,8 @@ func CheckMethod[T Text](method T) error {
 	return nil
 }
 
-// checkTarget rejects characters that would end the target or the request line. It does not check the form of the
-// target.
+// checkTarget rejects characters that would terminate the target or request line. It does not validate the
+// target's form.
 func checkTarget[T Text](target T) error {
 	for i := range len(target) {
 		switch c := target[i]; {
@@ -88,8 +88,8 @@ func AppendRequestLine[M, P, Q Text](dst []byte, method M, path P, query Q, hasQ
 	return append(out, " HTTP/1.1\r\n"...), nil
 }
 
-// AppendStatusLine appends "HTTP/1.1 status phrase" and CRLF. The version is always our own (RFC 9110 section 2.5). On
-// error it returns dst unchanged and a [Reason].
+// AppendStatusLine appends "HTTP/1.1 status phrase" and CRLF. A proxy always sends its own version (RFC 9110
+// section 2.5). On error it returns dst unchanged and a [Reason].
 func AppendStatusLine[T Text](dst []byte, status int, phrase T) ([]byte, error) {
 	if status < 100 || status > 999 {
 		return dst, BadStatus
@@ -139,7 +139,7 @@ func appendDecimal(dst []byte, n uint64) []byte {
 	}
 }
 
-// AppendHeadEnd appends the empty line after a head or after trailers.
+// AppendHeadEnd appends the empty line that terminates a head or trailer section.
 func AppendHeadEnd(dst []byte) []byte { return append(dst, "\r\n"...) }
 
 // MaxChunkHeader is the maximum length of a generated chunk header, in bytes.
@@ -173,7 +173,7 @@ func PutChunkHeader(space []byte, size int64) int {
 	return i
 }
 
-// AppendChunkEnd appends the CRLF after the data of a chunk.
+// AppendChunkEnd appends the CRLF that follows chunk data.
 func AppendChunkEnd(dst []byte) []byte { return append(dst, "\r\n"...) }
 
 // AppendLastChunk appends the last chunk. Trailers and AppendHeadEnd must follow.

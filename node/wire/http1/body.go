@@ -30,13 +30,13 @@ type phase uint8
 const (
 	ended phase = iota
 	inData
-	// The following are for chunked bodies. inData is then within a chunk.
+	// The following phases apply only to chunked bodies, where inData means inside a chunk.
 	atSize
 	atChunkEnd
 	inTrailer
 )
 
-// Reset prepares b for the body after h, which must be complete. It does not retain h. It reuses the memory of b.
+// Reset prepares b for the body that follows h, reusing b's memory. h must be complete and is not retained.
 func (b *Body) Reset(h *Head) {
 	b.trailer.reset()
 	b.trailer.tolerant = h.tolerant
@@ -58,11 +58,11 @@ func (b *Body) Reset(h *Head) {
 	}
 }
 
-// Limit caps the data of a chunked body at limit bytes. Call it before Next. A chunk header that exceeds the
-// limit fails with BodyTooLong. Other framings declare their length in the head.
+// Limit caps a chunked body's data at limit bytes. Call it before Next. A chunk that would exceed the limit
+// fails with BodyTooLong. Other framings declare their length in the head.
 func (b *Body) Limit(limit int64) { b.room = limit }
 
-// Done reports whether the body has ended, including its trailers.
+// Done reports whether the body and its trailers have been fully consumed.
 func (b *Body) Done() bool { return b.phase == ended }
 
 // Trailer returns the trailers (RFC 9110 section 6.5) after Done. They alias the buffer last passed to Next.
@@ -98,8 +98,8 @@ func (b *Body) endData() {
 	}
 }
 
-// EOF records that the connection has ended. It returns nil if the body is complete. Otherwise it returns Truncated, or
-// the earlier error.
+// EOF records that the connection has closed. It returns nil if the body is complete, and otherwise Truncated
+// or an earlier error.
 func (b *Body) EOF() error {
 	if b.failed != none {
 		return b.failed
@@ -191,7 +191,7 @@ func (b *Body) beginChunk(size int64, lineSize int) Reason {
 	return none
 }
 
-// maxExcess limits the framing overhead that a sender can accumulate, in bytes.
+// maxExcess is the maximum accumulated framing overhead in bytes.
 const maxExcess = 16 << 10
 
 // tooMuchOverhead reports whether the framing is much larger than the data. One-byte chunks are legitimate, but
@@ -202,12 +202,12 @@ func (b *Body) tooMuchOverhead(size int64, lineSize int) bool {
 	return b.excess > maxExcess
 }
 
-// NextRaw is like Next, but keeps the chunked framing for callers that forward it. raw consists of valid chunks without
-// extensions, usually a slice of buf with many chunks. It includes the end of the body if there are no trailers.
-// Otherwise the caller writes AppendLastChunk, the trailers to forward and AppendHeadEnd. raw is valid until the next
-// call.
+// NextRaw is like Next, but preserves the chunked framing for forwarding. raw consists of valid chunks
+// without extensions, is usually a slice of buf, and is valid until the next call. It includes the end of the
+// body unless there are trailers, in which case the caller writes the last chunk, the trailers and the final
+// CRLF.
 //
-// For other framings it is the same as Next. Use only one of the two for a body.
+// For other framings NextRaw is equivalent to Next. The two must not be mixed on one body.
 func (b *Body) NextRaw(buf []byte) (raw []byte, n int, err error) {
 	if b.framing != Chunked {
 		return b.Next(buf)

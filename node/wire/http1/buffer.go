@@ -9,11 +9,11 @@ const (
 	// Headroom is reserved before the data of a ResponseBuffer, so that a longer head and the first body bytes can be
 	// sent in one write.
 	Headroom = 1 << 10
-	// chunkRoom is reserved after the data, for the end of a chunk.
+	// chunkRoom is reserved after the data for a chunk's trailing CRLF.
 	chunkRoom = len("\r\n")
 )
 
-// A ResponseBuffer holds the bytes of a response that were read but not yet consumed.
+// A ResponseBuffer buffers unconsumed response bytes.
 type ResponseBuffer struct {
 	// Body decodes the buffered bytes after the head.
 	Body Body
@@ -21,7 +21,7 @@ type ResponseBuffer struct {
 	buf        []byte
 	start, end int  // buf[start:end] is unconsumed
 	taken      int  // start of the bytes that Take last returned
-	received   bool // any bytes arrived since Reset
+	received   bool // data has arrived since Reset
 }
 
 // NewResponseBuffer returns a buffer of size bytes, including Headroom. It grows for a long head or trailer.
@@ -47,7 +47,7 @@ func (b *ResponseBuffer) Unread() []byte { return b.buf[b.start:b.end] }
 // Free returns the space after the buffered bytes. Call Commit after reading into it.
 func (b *ResponseBuffer) Free() []byte { return b.buf[b.end:] }
 
-// Commit adds the first n bytes of Free.
+// Commit appends the first n bytes of Free to the buffered data.
 func (b *ResponseBuffer) Commit(n int) { b.end, b.received = b.end+n, b.received || n > 0 }
 
 // Write appends p, and grows the buffer if necessary.
@@ -60,14 +60,15 @@ func (b *ResponseBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// grow makes room after a head or trailer that fills the buffer. Their size limits bound how often this happens.
+// grow enlarges a buffer that is filled by a head or trailers. Their size limits bound the growth.
 func (b *ResponseBuffer) grow() {
 	larger := make([]byte, Headroom+MaxHead+(b.end-b.start)/2)
 	b.end = Headroom + copy(larger[Headroom:], b.Unread())
 	b.buf, b.start = larger, Headroom
 }
 
-// ReadHead parses the next head into head, reading from r as needed, and prepares Body. The head points into the buffer.
+// ReadHead parses the next head into head, reading from r as needed, and prepares Body. The head points into
+// the buffer.
 func (b *ResponseBuffer) ReadHead(r io.Reader, head *Response, method Method) error {
 	head.Reset()
 	for {
@@ -93,7 +94,7 @@ func (b *ResponseBuffer) ReadHead(r io.Reader, head *Response, method Method) er
 	}
 }
 
-// Expect prepares Body for data without chunk framing, and returns its framing. length is -1 if it is unknown.
+// Expect prepares Body for unchunked data and returns its framing. length is -1 if unknown.
 func (b *ResponseBuffer) Expect(length int64) Framing {
 	head := Head{Framing: Length, ContentLength: length}
 	if length < 0 {
@@ -119,7 +120,7 @@ func (b *ResponseBuffer) Fill(r io.Reader) error {
 	return err
 }
 
-// Take consumes n bytes and returns the body bytes among them, with their chunk framing if raw is set.
+// Take consumes n bytes and returns the body data they contain, including chunk framing if raw is set.
 func (b *ResponseBuffer) Take(raw bool) (wire []byte, n int, err error) {
 	b.taken = b.start
 	if raw {

@@ -1,6 +1,6 @@
 package http1
 
-// chunkEnd checks the CRLF after the data of a chunk.
+// chunkEnd validates the CRLF that follows chunk data.
 func chunkEnd(buf []byte) Reason {
 	if len(buf) == 0 {
 		return needMore
@@ -47,7 +47,8 @@ func chunkLine(buf []byte, tolerant bool) (size int64, n int, plain bool, r Reas
 	return size, end + 2, end == i && (i == 1 || window[0] != '0'), none
 }
 
-// tolerantExtensions is extensions for backends. It accepts whitespace after the size, and any text after a semicolon.
+// tolerantExtensions is the lenient variant of extensions, used for backends. It accepts whitespace after the
+// size and any text after a semicolon.
 func tolerantExtensions(b []byte, i int) (end int, r Reason) {
 	for i < len(b) && isBlank(b[i]) {
 		i++
@@ -65,8 +66,8 @@ func tolerantExtensions(b []byte, i int) (end int, r Reason) {
 	return i, endOfLine(b, i, other)
 }
 
-// extensions checks the chunk extensions from i to the end of the line (RFC 9112 section 7.1.1). They are hop-by-hop,
-// and a proxy ignores them.
+// extensions validates the chunk extensions from i to the end of the line (RFC 9112 section 7.1.1). They are
+// hop-by-hop and otherwise ignored.
 func extensions(b []byte, i int) (end int, r Reason) {
 	if b[i] != ';' {
 		return i, none

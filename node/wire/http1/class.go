@@ -49,8 +49,8 @@ func unhex(c byte) byte {
 	return c&^0x20 - 'A' + 10
 }
 
-// The functions below test eight bytes at once. They set the highest bit of each byte that matches. Only the lowest
-// match is reliable, because subtraction borrows from the bytes above it.
+// The functions below test eight bytes at once, setting the high bit of each matching byte. Only the lowest
+// match is reliable, because subtraction borrows from higher bytes.
 const (
 	ones  = 0x0101010101010101
 	highs = 0x8080808080808080
@@ -64,7 +64,7 @@ func belowOrDel(x uint64, limit byte) uint64 {
 	return ((x-uint64(limit)*ones)&^x | (del-ones)&^del) & highs
 }
 
-// skipText returns the index of the first control character from i on, including tab and DEL, or len(b).
+// skipText returns the index of the first control character at or after i, including tab and DEL, or len(b).
 func skipText(b []byte, i int) int {
 	for rest := b[i:]; len(rest) >= 8; rest = rest[8:] {
 		if found := belowOrDel(binary.LittleEndian.Uint64(rest), ' '); found != 0 {
@@ -92,7 +92,7 @@ func skipVisible(b []byte, i int) int {
 	return i
 }
 
-// skipToken returns the index of the first byte from i on that is not allowed in a token, or len(b).
+// skipToken returns the index of the first non-token byte at or after i, or len(b).
 func skipToken(b []byte, i int) int {
 	for i < len(b) && is(b[i], inToken) {
 		i++
@@ -115,7 +115,7 @@ func EqualFold(b []byte, lower string) bool {
 	return true
 }
 
-// equalFoldBytes compares a with b, ignoring the case of ASCII letters.
+// equalFoldBytes reports whether a and b are equal under ASCII case folding.
 func equalFoldBytes(a, b []byte) bool {
 	if len(a) != len(b) {
 		return false
@@ -135,7 +135,7 @@ func lowerByte(c byte) byte {
 	return c
 }
 
-// trim removes optional whitespace at both ends (RFC 9110 section 5.6.3).
+// trim removes leading and trailing optional whitespace (RFC 9110 section 5.6.3).
 func trim(b []byte) []byte {
 	for len(b) > 0 && isBlank(b[0]) {
 		b = b[1:]

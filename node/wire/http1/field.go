@@ -3,11 +3,11 @@ package http1
 import "bytes"
 
 // Message limits. They are not configurable, because a node with a higher limit would accept messages that
-// the next one rejects.
+// the next hop rejects.
 const (
 	MaxHead      = 64 << 10 // bytes per head, including leading and trailing empty lines
 	MaxFields    = 1024     // headers per head
-	MaxTrailer   = 16 << 10 // bytes of request trailers with the final CRLF; responses get MaxHead
+	MaxTrailer   = 16 << 10 // bytes of request trailers, including the final CRLF; responses use MaxHead
 	MaxTrailers  = 128      // trailers per message
 	MaxMethod    = 64       // bytes per method
 	MaxTarget    = 32 << 10 // bytes per request target
@@ -160,8 +160,8 @@ func (f *Fields) orIncomplete(r Reason, window []byte, limit int, tooLong Reason
 	return none
 }
 
-// line parses the line at f.next and adds it. It returns needMore if the line is incomplete, and endOfSection after the
-// empty line, with f.next after it.
+// line parses the line at f.next and adds it to the list. It returns needMore if the line is incomplete, and
+// endOfSection once it has consumed the terminating empty line.
 func (f *Fields) line(buf []byte, most int, tooMany Reason) Reason {
 	start := f.next
 	if start >= len(buf) {
@@ -273,8 +273,8 @@ func lineEnding(buf []byte, i int, bareLF bool, other Reason) (n int, r Reason) 
 	return len("\r\n"), endOfLine(buf, i, other)
 }
 
-// endOfLine returns none if there is a CRLF at i, and otherwise the reason. It returns other for any byte but
-// CR or LF.
+// endOfLine returns none if there is a CRLF at i, and otherwise a Reason. For a byte that is neither CR nor
+// LF, that Reason is other.
 func endOfLine(buf []byte, i int, other Reason) Reason {
 	switch {
 	case buf[i] == '\n':

@@ -54,12 +54,12 @@ type Head struct {
 	hasLength   bool
 	length      span // the value of Content-Length
 	websocket   bool
-	bodiless    bool // there is no body, regardless of the headers (RFC 9112 section 6.3)
-	started     bool // the first line is parsed
+	bodiless    bool // the message has no body, regardless of its headers (RFC 9112 section 6.3)
+	started     bool // the start line has been parsed
 	failed      Reason
 }
 
-// span is a part of the buffer.
+// span is a byte range in the buffer.
 type span struct{ start, end uint32 }
 
 func (f *Fields) bytes(s span) []byte { return f.buf[s.start:s.end:s.end] }
@@ -187,8 +187,8 @@ func (h *Head) parseContentLength(buf []byte, f *Field) Reason {
 	return r
 }
 
-// parseContentLengths is parseContentLength for backends, which may repeat the length within one header (RFC
-// 9110 section 8.6). It truncates the value to the first length.
+// parseContentLengths is the lenient variant of parseContentLength. Backends may repeat the length within one
+// header (RFC 9110 section 8.6), so it truncates the value to the first length.
 func (h *Head) parseContentLengths(buf []byte, f *Field) Reason {
 	value := buf[f.value:f.valueEnd]
 	first, rest := NextElement(value)
@@ -217,15 +217,15 @@ func parseLength(value []byte) (n int64, r Reason) {
 		}
 		d := int64(c - '0')
 		if n > (most-d)/10 {
-			r, n = ContentLengthOverflow, 0 // continue, because a byte that is not a digit takes precedence
+			r, n = ContentLengthOverflow, 0 // keep scanning; an invalid digit takes precedence
 		}
 		n = n*10 + d
 	}
 	return n, r
 }
 
-// parseTransferEncoding reads Transfer-Encoding. Only "chunked" is supported; the rest of the function selects the
-// error.
+// parseTransferEncoding parses Transfer-Encoding. Only "chunked" is supported; other values are parsed only
+// to classify the error.
 func (h *Head) parseTransferEncoding(value []byte) Reason {
 	switch {
 	case h.Minor == 0:

@@ -2,7 +2,7 @@ package http1
 
 import "encoding/binary"
 
-// ID identifies a well-known header name. The zero value, Other, is any other name.
+// ID identifies a well-known header name. The zero value, Other, represents all other names.
 type ID uint8
 
 const (
@@ -66,7 +66,7 @@ const (
 	numIDs int = iota
 )
 
-// names maps each ID to its name in lower case.
+// names maps each ID to its lower-case name.
 var names = [numIDs]string{
 	Accept: "accept", AcceptEncoding: "accept-encoding", Authorization: "authorization", CacheControl: "cache-control",
 	Connection: "connection", ContentEncoding: "content-encoding", ContentLength: "content-length",
@@ -93,8 +93,8 @@ func (s set) has(id ID) bool { return s>>id&1 != 0 }
 type slot struct {
 	id    ID
 	size  uint8
-	words [4]uint64 // all full blocks of eight bytes
-	last  uint64    // the last eight bytes, or all of a shorter name
+	words [4]uint64 // complete eight-byte blocks
+	last  uint64    // last eight bytes, or the whole name if shorter
 }
 
 // slots is a perfect hash table. TestIdentify fails if two names collide.
@@ -127,8 +127,8 @@ func wordOf(b []byte) (w uint64) {
 	return w
 }
 
-// identify returns the ID of a name, which must be a token. It ignores case by setting the case bit of each byte. This
-// does not change digits and "-", and maps no other token byte to a letter, digit or "-".
+// identify returns the ID of name, which must be a token. It folds case by setting each byte's case bit,
+// which leaves digits and "-" unchanged and maps no other token byte to a letter, digit or "-".
 func identify(name []byte) ID {
 	var first, last uint64
 	if n := len(name); n >= 8 {
@@ -153,7 +153,7 @@ const (
 	xForwardedWord = 'x' | '-'<<8 | 'f'<<16 | 'o'<<24 | 'r'<<32 | 'w'<<40 | 'a'<<48 | 'r'<<56
 )
 
-// sameBlocks compares the full blocks of a name.
+// sameBlocks reports whether name's complete eight-byte blocks match s.
 func sameBlocks(s *slot, name []byte) bool {
 	for i := 0; i+8 <= len(name); i += 8 {
 		if s.words[i/8] != binary.LittleEndian.Uint64(name[i:])|caseBits {

@@ -13,7 +13,7 @@ const (
 	BareLF           // a line that ends in LF alone
 	EmptyLines       // more than two empty lines before the message
 	HeadTooLong      // the head is longer than MaxHead
-	TooManyFields    // more than MaxFields
+	TooManyFields    // more than MaxFields headers
 	NoColon          // a header line without a colon
 	SpaceBeforeColon // whitespace between name and colon (RFC 9112 section 5.1)
 	ObsFold          // a line that begins with whitespace (RFC 9112 section 5.2)
@@ -40,9 +40,9 @@ const (
 
 	// Host.
 
-	MissingHost   // none in HTTP/1.1
-	DuplicateHost // more than one
-	BadHost       // not a host with an optional port
+	MissingHost   // no Host header in an HTTP/1.1 request
+	DuplicateHost // more than one Host header
+	BadHost       // an invalid host or port
 
 	// Framing.
 
@@ -53,8 +53,8 @@ const (
 	ChunkedNotLast          // a coding after chunked
 	ChunkedTwice            // chunked more than once
 	BadCoding               // an empty or malformed Transfer-Encoding, or chunked with parameters
-	BadContentLength        // anything but digits
-	ContentLengthOverflow   // more than 2^63-1
+	BadContentLength        // a non-numeric Content-Length
+	ContentLengthOverflow   // a Content-Length above 2^63-1
 	DifferingContentLengths // Content-Length values that differ
 
 	// Connection and expectations.
@@ -73,14 +73,14 @@ const (
 
 	// Bodies.
 
-	BadChunkSize      // not a hexadecimal number, or whitespace after it
-	ChunkSizeOverflow // more than 2^63-1
-	ChunkLineTooLong  // longer than MaxChunkLine
-	BadChunkExtension // violates RFC 9112 section 7.1.1
-	ChunkOverrun      // no CRLF after the data of a chunk
+	BadChunkSize      // a non-hexadecimal chunk size, or whitespace after it
+	ChunkSizeOverflow // a chunk size above 2^63-1
+	ChunkLineTooLong  // a chunk header longer than MaxChunkLine
+	BadChunkExtension // a malformed chunk extension (RFC 9112 section 7.1.1)
+	ChunkOverrun      // no CRLF after chunk data
 	ChunkOverhead     // much more framing than data
 	TrailerTooLong    // trailers longer than MaxTrailer, or MaxHead from backends
-	TooManyTrailers   // more than MaxTrailers
+	TooManyTrailers   // more than MaxTrailers trailers
 	ForbiddenTrailer  // Content-Length, Transfer-Encoding or Host as a trailer
 	Truncated         // the connection closed before the end of the body
 	BodyTooLong       // a chunked body that exceeds Body.Limit
@@ -177,7 +177,7 @@ func (r Reason) String() string {
 // Error implements error. Converting a Reason to an error does not allocate.
 func (r Reason) Error() string { return "http1: " + r.String() }
 
-// Status returns the status of the error response to a rejected request. A rejected response always results in 502.
+// Status returns the HTTP status for rejecting a request. A rejected response always results in 502.
 func (r Reason) Status() int {
 	if int(r) >= NumReasons {
 		return 400
@@ -185,7 +185,7 @@ func (r Reason) Status() int {
 	return reasons[r].status
 }
 
-// asError returns nil for none, which would otherwise be a non-nil error.
+// asError converts r to an error, mapping none to nil.
 func asError(r Reason) error {
 	if r == none {
 		return nil

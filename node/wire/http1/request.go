@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Method is the method of a request. The zero value is any other method; see [Request.MethodName].
+// Method is a request method. The zero value represents all other methods; see [Request.MethodName].
 type Method uint8
 
 const (
@@ -22,7 +22,7 @@ const (
 	PATCH
 )
 
-// methodOf is case-sensitive (RFC 9110 section 9.1).
+// methodOf returns the Method for name. Methods are case-sensitive (RFC 9110 section 9.1).
 func methodOf(name []byte) Method {
 	switch string(name) {
 	case "GET":
@@ -47,7 +47,7 @@ func methodOf(name []byte) Method {
 	return OtherMethod
 }
 
-// Request is the head of a request. The zero value is ready to use.
+// Request is a request head. The zero value is ready to use.
 type Request struct {
 	Head
 	Target
@@ -61,7 +61,7 @@ type Request struct {
 // maxEmptyLines is the number of empty lines accepted before a request line (RFC 9112 section 2.2).
 const maxEmptyLines = 2
 
-// Reset prepares r for the next request. It reuses the memory of r.
+// Reset prepares r for the next request, reusing its memory.
 func (r *Request) Reset() {
 	r.Head.reset()
 	*r = Request{Head: r.Head}
@@ -196,7 +196,7 @@ func targetError(buf []byte, start, end int) Reason {
 		if start == end {
 			return BadRequestLine
 		}
-		return BadVersion // as in HTTP/0.9
+		return BadVersion // an HTTP/0.9 request line
 	}
 	return ControlInTarget
 }
@@ -269,7 +269,7 @@ func (r *Request) RawTarget() []byte { return r.bytes(r.target) }
 // OPTIONS without a query (RFC 9112 section 3.2.4). It is empty in authority-form, and "*" in asterisk-form.
 func (r *Request) Path() []byte { return r.bytes(r.path) }
 
-// Query returns the part of the target after "?", and whether there is one.
+// Query returns the query string without the "?", and whether the target has one.
 func (r *Request) Query() (query []byte, present bool) { return r.bytes(r.query), r.hasQuery }
 
 // Authority returns the requested host and optional port as received, from the target or else from Host. It

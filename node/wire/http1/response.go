@@ -1,10 +1,10 @@
 package http1
 
-// Response is the head of a response. The zero value is ready to use.
+// Response is a response head. The zero value is ready to use.
 type Response struct {
 	Head
 
-	// Status is from 100 to 999. Values above 599 are forwarded unchanged (RFC 9110 section 15).
+	// Status is in the range 100 to 999. Values above 599 are forwarded unchanged (RFC 9110 section 15).
 	Status int
 
 	reason     span
@@ -21,7 +21,7 @@ func (r *Response) Reset() {
 // Interim reports whether another response to the same request follows: any 1xx except 101 (RFC 9110 section 15.2).
 func (r *Response) Interim() bool { return r.Status < 200 && r.Status != 101 }
 
-// ReasonPhrase returns the text after the status. It is often empty.
+// ReasonPhrase returns the reason phrase, which may be empty.
 func (r *Response) ReasonPhrase() []byte { return r.bytes(r.reason) }
 
 // Parse is like [Request.Parse]. method is the request method and must be the same in every call.
@@ -145,8 +145,8 @@ func (r *Response) finishResponse(buf []byte, method Method) Reason {
 		return UpgradeNotNamed
 	case r.Status < 200:
 	case r.Status == 204:
-		// There is no body (RFC 9112 section 6.3). If the backend sends one anyway, it must not be read as the next
-		// response.
+		// A 204 has no body (RFC 9112 section 6.3). If the backend sends one anyway, it must not be read as
+		// the next response.
 		r.KeepAlive = r.KeepAlive && !announced
 	case r.Status == 304 || method == HEAD:
 	case method == CONNECT && r.Status < 300:

@@ -23,7 +23,7 @@ type Target struct {
 	target, authority, path, query span
 }
 
-// parse parses the target at where, which must be non-empty and free of control characters.
+// parse parses the target in the given span, which must be non-empty and free of control characters.
 func (t *Target) parse(buf []byte, where span, method Method) Reason {
 	t.target = where
 	b := buf[where.start:where.end]
@@ -122,7 +122,7 @@ func splitAuthority(b []byte) (host, port []byte, ok bool) {
 	return b[:end], b[end+1:], validPort(b[end+1:])
 }
 
-// validPort accepts up to five digits, including leading zeros.
+// validPort reports whether b is a port of up to five digits. Leading zeros are allowed.
 func validPort(b []byte) bool {
 	n := 0
 	for _, c := range b {
@@ -134,7 +134,7 @@ func validPort(b []byte) bool {
 	return len(b) <= 5 && n <= 0xFFFF
 }
 
-// validIPv6 checks an IPv6 address without a zone (RFC 3986 section 3.2.2).
+// validIPv6 reports whether b is an IPv6 address without a zone (RFC 3986 section 3.2.2).
 func validIPv6(b []byte) bool {
 	groups, gap := 0, false
 	if len(b) >= 2 && b[0] == ':' && b[1] == ':' {

@@ -59,15 +59,15 @@ func refusal(code ErrorCode) error {
 }
 
 const (
-	// initialStreams is the concurrency limit if the server announces none, the minimum recommended by RFC
-	// 9113 section 6.5.2.
+	// initialStreams is the concurrency limit if the server announces none. It is the minimum recommended by
+	// RFC 9113 section 6.5.2.
 	initialStreams = 100
 	// longSilence is the period of server inactivity after which a request timeout retires the connection.
 	longSilence = time.Second
-	// longStall is the time the connection's send window may stay exhausted before new requests go elsewhere.
-	// A few unread uploads may be blocking it.
+	// longStall is the grace period for an exhausted connection send window, after which new requests use
+	// other connections. A few unread uploads may be blocking the window.
 	longStall = 100 * time.Millisecond
-	// longRefusal is the time the server may refuse every stream before the connection is replaced.
+	// longRefusal is the grace period before replacing a connection on which the server refuses every stream.
 	longRefusal = time.Second
 )
 
@@ -87,7 +87,7 @@ type Client struct {
 	endpoint
 	secure  bool          // the connection uses TLS
 	settled chan struct{} // closed when the server has sent its settings
-	ended   chan struct{} // closed when the reader has returned
+	ended   chan struct{} // closed when the reader exits
 
 	// Guarded by mu.
 	limit        *RequestLimit
@@ -98,9 +98,9 @@ type Client struct {
 	maxHeader    uint32 // the server's SETTINGS_MAX_HEADER_LIST_SIZE
 	idleSince    time.Time
 	silentSince  time.Time // first request since the server's last frame, or zero
-	retired      bool      // Open reserves no more streams
+	retired      bool      // Open rejects new streams
 	unusable     error     // if non-nil, even reserved streams cannot be used
-	refusedSince time.Time // the first REFUSED_STREAM since the last response; zero if there was none
+	refusedSince time.Time // first REFUSED_STREAM since the last response, or zero
 }
 
 // NewClient starts HTTP/2 on conn and takes ownership of it. secure indicates a TLS connection that
@@ -186,7 +186,7 @@ func (c *Client) Retire() {
 	c.retire()
 }
 
-// retire is called with mu held.
+// retire implements Retire. The caller holds mu.
 func (c *Client) retire() {
 	c.retired = true
 	if c.reserved == 0 {
@@ -213,7 +213,7 @@ func (c *Client) Close() {
 // Done returns a channel that is closed when the connection closes.
 func (c *Client) Done() <-chan struct{} { return c.ended }
 
-// read reads frames until the connection ends.
+// read processes frames until the connection closes.
 func (c *Client) read() {
 	defer close(c.ended)
 	err := c.readFrames()
@@ -227,7 +227,7 @@ func (c *Client) read() {
 
 // The functions below handle frames from the server. The caller holds mu.
 
-// frameReceived is called for each frame.
+// frameReceived records server activity.
 func (c *Client) frameReceived() { c.silentSince = time.Time{} }
 
 func (c *Client) receiveSettings(payload []byte) {
@@ -247,7 +247,7 @@ func (c *Client) receiveSettings(payload []byte) {
 	}
 }
 
-// receiveResponse is called with each response header.
+// receiveResponse updates the refusal and request limit state after a response header.
 func (c *Client) receiveResponse(id uint32) {
 	c.refusedSince = time.Time{}
 	if limit := c.limit.n.Load(); limit > 0 && ordinal(id) >= limit && c.unusable == nil {
@@ -255,7 +255,7 @@ func (c *Client) receiveResponse(id uint32) {
 	}
 }
 
-// receiveRefusal is called with each REFUSED_STREAM.
+// receiveRefusal handles REFUSED_STREAM.
 func (c *Client) receiveRefusal() {
 	if c.refusedSince.IsZero() {
 		c.refusedSince = time.Now()

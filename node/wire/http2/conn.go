@@ -20,7 +20,7 @@ type Conn struct {
 	stream      *Stream
 	concurrency int
 
-	// For writing.
+	// Write state.
 	request  http1.Request
 	head     []byte // incomplete head
 	headSent bool
@@ -29,7 +29,7 @@ type Conn struct {
 	section  []byte
 	size     int // header list size, as defined for SETTINGS_MAX_HEADER_LIST_SIZE
 
-	// For reading.
+	// Read state.
 	out     []byte // translated response bytes not yet read
 	at      int
 	state   readState
@@ -45,7 +45,7 @@ const (
 	atEnd
 )
 
-// NewConn returns a connection for [Client.Open].
+// NewConn returns a Conn for use with [Client.Open].
 func NewConn() *Conn { return &Conn{stream: newStream()} }
 
 // reset prepares c for a new stream, reusing its memory.
@@ -81,7 +81,7 @@ func (c *Conn) writeHead(p []byte) (int, error) {
 	n, err := c.request.Parse(head)
 	switch {
 	case err != nil:
-		if err == http1.HeadTooLong || err == http1.TooManyFields { // including the headers added by the node
+		if err == http1.HeadTooLong || err == http1.TooManyFields { // the limits include headers added by the node
 			err = ErrHeaderTooLarge
 		}
 		err = fmt.Errorf("translate the request to HTTP/2: %w", err)
@@ -146,7 +146,7 @@ func (c *Conn) writeBody(p []byte) error {
 		c.rest = append(c.rest, p...)
 		p = c.rest
 	}
-	var data []byte // not sent yet
+	var data []byte // pending data
 	for {
 		next, n, err := c.body.Next(p)
 		if err != nil {

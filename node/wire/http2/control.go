@@ -38,8 +38,8 @@ func (c *endpoint) handleData(h frameHeader, payload []byte) error {
 
 const prioritySize = 5
 
-// dependency returns the stream dependency of a priority. Priorities are otherwise ignored (RFC 9113 section
-// 5.3.2).
+// dependency returns the stream dependency from a priority payload. Priorities are otherwise ignored (RFC
+// 9113 section 5.3.2).
 func dependency(payload []byte) uint32 { return binary.BigEndian.Uint32(payload) &^ (1 << 31) }
 
 func (c *endpoint) handlePriority(h frameHeader, payload []byte) error {
@@ -211,13 +211,13 @@ type flood struct {
 }
 
 const (
-	// maxFlood is the limit on such frames per minute. Some frames count more than once.
+	// maxFlood is the per-minute limit on unproductive frames. Some frames count more than once.
 	maxFlood = 10_000
-	// resetCost and settingsCost allow 1,000 resets or SETTINGS.
+	// resetCost and settingsCost allow 1,000 resets or SETTINGS frames per minute.
 	resetCost, settingsCost = 10, 10
 )
 
-// add counts a frame.
+// add counts a frame and returns an error if the limit is exceeded.
 func (f *flood) add(cost int) error {
 	if f.count += cost; f.count <= maxFlood {
 		return nil

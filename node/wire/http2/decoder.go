@@ -11,8 +11,8 @@ const tableSize = 4096
 // decoder decodes header sections (RFC 7541). It must see every section on a connection, in order.
 type decoder struct {
 	table dynamicTable
-	// limit is the maximum section size. Headers beyond it are decoded and dropped, except for a short header
-	// named kept.
+	// limit is the maximum section size. Excess headers are decoded and dropped, except for the header named
+	// by kept, if it is short.
 	limit int
 	kept  string
 }
@@ -29,7 +29,7 @@ func (d *decoder) keeps(into *Fields, name, value []byte) bool {
 	return !there
 }
 
-// decode appends the headers in block to into.
+// decode decodes block and appends its headers to the given Fields.
 func (d *decoder) decode(block []byte, into *Fields) error {
 	for first := true; len(block) > 0; {
 		b := block[0]

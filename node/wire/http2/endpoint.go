@@ -13,11 +13,11 @@ type endpoint struct {
 	server *Server
 
 	conn         net.Conn
-	writeTimeout time.Duration // per write; 0 if conn enforces its own
-	write        func()        // writeQueued
+	writeTimeout time.Duration // per-write timeout; 0 if conn enforces its own
+	write        func()        // writeQueued, bound once to avoid allocations
 	writes       sync.WaitGroup
 
-	// Used by the reader only.
+	// Used only by the reader.
 	in      input
 	section section
 	decoder decoder

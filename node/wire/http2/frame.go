@@ -119,7 +119,8 @@ func appendSetting(to []byte, id uint16, value uint32) []byte {
 	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(to, id), value)
 }
 
-// appendSection appends an encoded header section as HEADERS and, if it is long, CONTINUATION.
+// appendSection appends an encoded header section as a HEADERS frame, followed by CONTINUATION frames as
+// needed.
 func appendSection(to, block []byte, stream uint32, end bool) []byte {
 	kind, flags := frameHeaders, uint8(0)
 	if end {

@@ -52,13 +52,13 @@ func (c *endpoint) readFrames() error {
 	}
 }
 
-// await reads until n bytes are in the buffer.
+// await reads until at least n bytes are buffered.
 func (c *endpoint) await(n int) error {
 	for c.in.end-c.in.start < n {
 		c.wakeReaders()
 		room := c.in.room(n, c.isQuiet)
 		read, err := c.conn.Read(room)
-		if c.in.end += read; read == 0 && err != nil { // a read may also return nothing without an error
+		if c.in.end += read; read == 0 && err != nil { // Read may return 0, nil
 			return err
 		}
 	}

@@ -49,8 +49,8 @@ func (s *Stream) receiveSection(in *section) {
 	s.conn.arrived(s)
 }
 
-// contentLength returns the declared length, or -1 if it is absent or invalid. The stream's user rejects
-// invalid lengths.
+// contentLength returns the declared length, or -1 if it is absent or invalid. Invalid lengths are rejected
+// by the stream's consumer.
 func contentLength(head *Fields) int64 {
 	value, ok := head.find("content-length")
 	if !ok {
@@ -103,7 +103,7 @@ func (s *Stream) consume(n int) {
 		return
 	}
 	roundTrip := s.conn.roundTrip
-	if roundTrip == 0 && s.conn.server != nil { // not measured yet, so at least the age of the connection
+	if roundTrip == 0 && s.conn.server != nil { // not measured yet; the connection's age is a lower bound
 		roundTrip = time.Since(s.conn.opened)
 	}
 	if increment := s.window.consume(n, roundTrip, &s.conn.spareWindow); increment > 0 {
@@ -139,7 +139,7 @@ func (s *Stream) reset(code ErrorCode) {
 
 // fail marks the stream as failed. Data already received can still be read.
 func (s *Stream) fail(err error) {
-	if s.final && s.conn.client != nil && errors.Is(err, ErrUnprocessed) { // the request must not be repeated
+	if s.final && s.conn.client != nil && errors.Is(err, ErrUnprocessed) { // the request must not be retried
 		err = errors.New("stream refused after the response header")
 	}
 	if s.err == nil {

@@ -13,12 +13,13 @@ import (
 const (
 	// MaxStreams is the limit on concurrent requests per connection.
 	MaxStreams = 250
-	// firstWindow is the receive window of a new stream, no smaller than clients assume before SETTINGS.
-	// Windows grow up to maxStreamWindow each and by spareWindow in total, so a connection buffers at most
-	// MaxStreams*firstWindow + spareWindow = 32 MiB of request bodies.
+	// firstWindow is the receive window of a new stream. It is at least the default that clients assume
+	// before SETTINGS. Windows grow up to maxStreamWindow each and by spareWindow in total, so a connection
+	// buffers at most MaxStreams*firstWindow + spareWindow = 32 MiB of request bodies.
 	firstWindow = 64 << 10
 	spareWindow = 16 << 20
-	// goAwayTimeout is the time to wait for in-flight requests after GOAWAY and the last active request.
+	// goAwayTimeout is the time to wait after GOAWAY for requests still in transit, once no request is
+	// active.
 	goAwayTimeout = time.Second
 	// lateRequests is the grace period for new requests after GOAWAY, which the client may read late. Later
 	// requests are refused and must be retried on another connection.
@@ -44,17 +45,17 @@ type Server struct {
 	workers  *Workers
 	handle   func(*Stream)
 	running  sync.WaitGroup // active streams
-	starting []*Stream      // used by the reader only, see startRequests
+	starting []*Stream      // used only by the reader; see startRequests
 
 	// Guarded by mu.
-	last       uint32    // the highest stream that the client has opened
-	active     int       // streams whose request is being handled
+	last       uint32    // highest stream ID opened by the client
+	active     int       // number of running handlers
 	waiting    []*Stream // queued requests; see isBusy
 	leaving    bool      // GOAWAY was sent
 	left       time.Time // when GOAWAY was sent
-	refuses    bool      // new requests are refused, see lateRequests
-	lastServed uint32    // the highest stream accepted before that
-	resets     []uint32  // a ring of rememberedResets
+	refuses    bool      // new requests are refused; see lateRequests
+	lastServed uint32    // highest stream ID accepted before refusing
+	resets     []uint32  // ring buffer of recently reset stream IDs
 	reset      int       // position in resets
 
 	readerEnded bool
@@ -71,7 +72,7 @@ func NewServer(conn net.Conn, pool *sync.Pool, workers *Workers, idleTimeout tim
 	c := &Server{pool: pool, workers: workers, idleTimeout: idleTimeout, idleSince: time.Now()}
 	c.begin(conn)
 	c.server, c.firstWindow, c.spareWindow = c, firstWindow, spareWindow
-	c.decoder.kept = "accept" // for the error response
+	c.decoder.kept = "accept" // needed to format the error response
 	out := appendFrameHeader(nil, 4*6, frameSettings, 0, 0)
 	out = appendSetting(out, settingMaxConcurrentStreams, MaxStreams)
 	out = appendSetting(out, settingInitialWindowSize, firstWindow)

@@ -22,7 +22,7 @@ func (s *Stream) Reject() {
 	}
 }
 
-// Track makes the stream set moved whenever it transfers body data. A nil moved disables tracking.
+// Track arranges for moved to be set whenever the stream transfers body data. A nil moved disables tracking.
 func (s *Stream) Track(moved *atomic.Bool) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/node/budget"
 )
 
-// Stream is a request and its response. One goroutine may send while another one receives.
+// Stream is an HTTP/2 stream. One goroutine may send while another receives.
 type Stream struct {
 	conn *endpoint
 	// readable and writable have capacity 1 and wake the receiver and the sender.
@@ -126,14 +126,14 @@ func (s *Stream) Flush() {
 	s.conn.flush()
 }
 
-// Fail makes all methods return err, for a request that cannot be sent.
+// Fail aborts a request that cannot be sent, making all methods return err.
 func (s *Stream) Fail(err error) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
 	s.fail(err)
 }
 
-// Send sends body data, blocking while flow control forbids it. end marks the last data.
+// Send sends body data, blocking on flow control. end marks the end of the body.
 func (s *Stream) Send(data []byte, end bool) error {
 	c := s.conn
 	c.mu.Lock()
@@ -166,7 +166,7 @@ func (s *Stream) Send(data []byte, end bool) error {
 	return nil
 }
 
-// transferred is called for each non-empty DATA frame. The caller holds mu.
+// transferred records a non-empty DATA frame. The caller holds mu.
 func (s *Stream) transferred() {
 	s.conn.flood.earn(1)
 	if s.moved != nil {
@@ -174,7 +174,7 @@ func (s *Stream) transferred() {
 	}
 }
 
-// awaitWritable waits until some of n bytes can be sent. The caller holds mu.
+// awaitWritable waits until at least one of n bytes can be sent. The caller holds mu.
 func (s *Stream) awaitWritable(n int) error {
 	c := s.conn
 	for {
@@ -200,7 +200,7 @@ func (s *Stream) awaitWritable(n int) error {
 func (s *Stream) sendEnded() {
 	if s.sentEnd = true; s.ended {
 		delete(s.conn.streams, s.id)
-		wake(s.readable) // for AwaitEnd
+		wake(s.readable) // unblock AwaitEnd
 	}
 }
 
@@ -285,8 +285,8 @@ func (s *Stream) Receive(into []byte, wait bool) (int, error) {
 	return n, nil
 }
 
-// AwaitEnd is called after the response. It waits until the request is fully sent or the server stops
-// accepting it, then returns io.EOF.
+// AwaitEnd waits until the request is fully sent or the server stops accepting it, then returns io.EOF. Call
+// it after reading the response.
 func (s *Stream) AwaitEnd() error {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()

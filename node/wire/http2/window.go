@@ -27,14 +27,14 @@ type receiveWindow struct {
 	memory budget.Claim // empty until the window grows or data backs up
 }
 
-// begin is called when data arrives.
+// begin starts the window's clock when the first data arrives.
 func (w *receiveWindow) begin() {
 	if w.updated.IsZero() {
 		w.updated = time.Now()
 	}
 }
 
-// smallBacklog is the amount of data a stream may buffer without claiming memory.
+// smallBacklog is the number of bytes a stream may buffer without claiming memory.
 const smallBacklog = 2 * maxFrameSize
 
 // store appends received data. The buffer never grows beyond the window. The caller holds mu.
@@ -50,7 +50,8 @@ func (s *Stream) store(data []byte) {
 	s.claimBacklog()
 }
 
-// claimBacklog claims the initial window once the peer makes use of it. The caller holds mu.
+// claimBacklog charges the window to the memory budget once the backlog exceeds smallBacklog. The caller
+// holds mu.
 func (s *Stream) claimBacklog() {
 	if w := &s.window; len(s.data) > smallBacklog && !s.closed {
 		w.memory.Set(w.owner, budget.Windows, w.size)

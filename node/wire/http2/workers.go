@@ -13,7 +13,7 @@ type Workers struct {
 // maxIdleWorkers limits the memory of idle goroutines to about 1 MiB.
 const maxIdleWorkers = 128
 
-// Go runs a function in another goroutine.
+// Go calls run in a worker goroutine.
 func (w *Workers) Go(run func()) {
 	w.mu.Lock()
 	last := len(w.idle) - 1

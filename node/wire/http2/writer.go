@@ -12,15 +12,15 @@ import (
 type writer struct {
 	out, spare []byte
 	flushing   bool
-	waiting    []*Stream    // blocked on the connection window or a full queue
-	turns      int          // calls of wakeUrgent
+	waiting    []*Stream    // streams blocked on the connection window or a full queue
+	turns      int          // number of wakeUrgent calls
 	memory     budget.Claim // claimed by a server once its queue fills
 }
 
 const (
 	// maxQueued is the queue size in bytes at which streams stop adding data.
 	maxQueued = 128 << 10
-	// queueMemory is the size of both buffers after the queue has been full.
+	// queueMemory is the combined size of both buffers once the queue has filled.
 	queueMemory = 3 * maxQueued
 	// maxSpare is the largest buffer that an idle connection retains.
 	maxSpare = 64 << 10
@@ -91,7 +91,7 @@ const (
 	writeTimeout = 30 * time.Second
 )
 
-// flush starts a goroutine to write the queued frames. Requests never write themselves, since they would be
+// flush starts a goroutine to write the queued frames. Request goroutines never write, since they would be
 // stuck writing other streams' data. Nor does the reader, which could deadlock with the peer. The caller
 // holds mu.
 func (c *endpoint) flush() {

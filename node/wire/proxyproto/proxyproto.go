@@ -73,7 +73,7 @@ func parse(b []byte) (h Header, need int, err error) {
 	return Header{}, 0, ErrMissing
 }
 
-// prefixMatches reports whether one of b and whole is a prefix of the other.
+// prefixMatches reports whether either argument is a prefix of the other.
 func prefixMatches(b, whole []byte) bool {
 	n := min(len(b), len(whole))
 	return bytes.Equal(b[:n], whole[:n])

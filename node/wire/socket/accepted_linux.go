@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// accepted is an accepted socket that is registered with Go's poller only when it first blocks. A short
-// connection whose request has already arrived never does.
+// accepted is an accepted socket that is registered with Go's poller only when it first blocks. A short-lived
+// connection whose request has already arrived is never registered.
 type accepted struct {
 	remote net.TCPAddr
 	ip     [16]byte // backs remote.IP
@@ -67,7 +67,7 @@ func (a *accepted) register() (*polledSocket, error) {
 	p.raw, _ = p.file.SyscallConn() // fails only for nil
 	a.fd = -1
 	a.polled.Store(p) // published only when complete, since it is read without mu
-	// Fails if the poller did not accept the socket.
+	// Setting the deadlines fails if the poller rejected the socket.
 	return p, errors.Join(p.file.SetReadDeadline(a.readBy), p.file.SetWriteDeadline(a.writeBy))
 }
 
@@ -121,12 +121,13 @@ func (a *accepted) Close() error {
 	a.fd = -1
 	a.mu.Unlock()
 	switch {
-	case p != nil: // without mu, since Close waits for Read and Write callbacks
+	case p != nil: // do not hold mu, since Close waits for Read and Write callbacks
 		return closedError(p.file.Close())
 	case fd < 0:
 		return net.ErrClosed
 	}
-	// Use a raw system call, as for reads; see ../DESIGN.md. Linux closes the descriptor even on failure.
+	// Use a raw system call to bypass the scheduler; see ../DESIGN.md. Linux closes the descriptor even on
+	// failure.
 	if _, _, errno := syscall.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0); errno != 0 {
 		return os.NewSyscallError("close", errno)
 	}

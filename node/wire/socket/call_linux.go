@@ -18,7 +18,8 @@ func Write(fd uintptr, b []byte) (int, syscall.Errno) {
 	return call(unix.SYS_SENDTO, fd, b, unix.MSG_NOSIGNAL)
 }
 
-// call uses recvfrom and sendto. read and write do the same for sockets, but cost 0.1 µs more for file bookkeeping.
+// call invokes recvfrom or sendto. read and write are equivalent for sockets, but cost 0.1 µs more in file
+// bookkeeping.
 func call(trap, fd uintptr, b []byte, flags uintptr) (int, syscall.Errno) {
 	for {
 		n, _, errno := syscall.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)), flags, 0, 0)
@@ -32,8 +33,8 @@ func call(trap, fd uintptr, b []byte, flags uintptr) (int, syscall.Errno) {
 	}
 }
 
-// ReadMore is Read for WaitFunc callbacks. more reports whether more data or EOF is pending, and is true if
-// the kernel does not report it.
+// ReadMore is like Read, for use in WaitFunc callbacks. more reports whether more data or EOF is pending, and
+// is true if the kernel cannot tell.
 func ReadMore(fd uintptr, b []byte) (n int, more bool, errno syscall.Errno) {
 	var control struct {
 		header unix.Cmsghdr

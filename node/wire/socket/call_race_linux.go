@@ -4,10 +4,10 @@ package socket
 
 import "syscall"
 
-// Read is the variant for the race detector, which only observes calls through package syscall.
+// Read reads through package syscall, so that the race detector observes the call.
 func Read(fd uintptr, b []byte) (int, syscall.Errno) { return retryInterrupted(syscall.Read, fd, b) }
 
-// ReadMore is the variant for the race detector.
+// ReadMore is like Read but also reports whether more data or EOF is pending.
 func ReadMore(fd uintptr, b []byte) (n int, more bool, errno syscall.Errno) {
 	if n, errno = Read(fd, b); errno != 0 {
 		return n, false, errno
@@ -16,7 +16,7 @@ func ReadMore(fd uintptr, b []byte) (n int, more bool, errno syscall.Errno) {
 	return n, err != syscall.EAGAIN, 0
 }
 
-// Write is the variant for the race detector.
+// Write writes through package syscall, so that the race detector observes the call.
 func Write(fd uintptr, b []byte) (int, syscall.Errno) { return retryInterrupted(syscall.Write, fd, b) }
 
 func retryInterrupted(call func(int, []byte) (int, error), fd uintptr, b []byte) (int, syscall.Errno) {
@@ -26,7 +26,7 @@ func retryInterrupted(call func(int, []byte) (int, error), fd uintptr, b []byte)
 			return n, 0
 		}
 		if errno, ok := err.(syscall.Errno); !ok || errno != syscall.EINTR {
-			return 0, errno // package syscall has no other errors here
+			return 0, errno // package syscall returns only Errno values here
 		}
 	}
 }

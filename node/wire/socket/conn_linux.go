@@ -15,8 +15,8 @@ import (
 // methods may be called concurrently, with at most one reader and one writer. RoundTrip counts as a read.
 type Conn struct {
 	tcp
-	raw           syscall.RawConn // of tcp
-	early         *accepted       // tcp, if it is registered lazily; otherwise nil
+	raw           syscall.RawConn // raw access to tcp
+	early         *accepted       // same as tcp if it is registered lazily; otherwise nil
 	inqEnabled    bool            // TCP_INQ is set, for ReadMore
 	paused        bool            // see PauseReads
 	reads, writes operation
@@ -36,7 +36,7 @@ type tcp interface {
 	SetLinger(seconds int) error
 }
 
-// operation holds the arguments and results of the callback that package net calls with the socket.
+// operation holds the arguments and results of a RawConn callback.
 type operation struct {
 	callback func(fd uintptr) (done bool) // a method value, created once to avoid an allocation per call
 	buf      []byte
@@ -45,22 +45,22 @@ type operation struct {
 
 	stage operationStage
 
-	// Used by RoundTrip only.
+	// Used only by RoundTrip.
 	request []byte
 	sent    int
 
-	// Used by ReadAtLeast only.
+	// Used only by ReadAtLeast.
 	least   int
 	waiting bool // SO_RCVLOWAT is set
 }
 
-// operationStage is the kind of a read, and the progress of a RoundTrip.
+// operationStage identifies the type of read or the phase of a RoundTrip.
 type operationStage uint8
 
 const (
-	stageRead   operationStage = iota // a plain Read, or a RoundTrip that waits for the response
-	stageProbe                        // a RoundTrip that checks that the connection is idle
-	stageWrite                        // a RoundTrip that writes the request
+	stageRead   operationStage = iota // Read, or RoundTrip awaiting the response
+	stageProbe                        // RoundTrip checking that the connection is idle
+	stageWrite                        // RoundTrip writing the request
 	stageGather                       // ReadAtLeast
 )
 
@@ -83,7 +83,7 @@ func (c *Conn) ReadFunc(ready func(fd uintptr) (done bool)) error {
 	return c.raw.Read(ready)
 }
 
-// WaitFunc is ReadFunc for a connection that usually has to wait. ready may write to the connection and set
+// WaitFunc is like ReadFunc, for a connection that usually blocks. ready may write to the connection and set
 // deadlines, but must not close it or read from it by other means. It must drain the socket before returning
 // false; see ReadMore.
 func (c *Conn) WaitFunc(ready func(fd uintptr) (done bool)) error {
@@ -132,12 +132,12 @@ func (c *Conn) readResult(o *operation, err error) (int, error) {
 	return o.n, nil
 }
 
-// opError returns errno in the form that package net uses.
+// opError wraps errno as package net would.
 func (c *Conn) opError(op string, errno syscall.Errno) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: os.NewSyscallError(op, errno)}
 }
 
-// Write implements [io.Writer]. It returns once all of b is written, or with an error.
+// Write implements [io.Writer]. It blocks until all of b is written or an error occurs.
 func (c *Conn) Write(b []byte) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
@@ -179,11 +179,11 @@ func (c *Conn) onWritable(fd uintptr) (done bool) {
 // CanRoundTrip reports whether the system supports RoundTrip.
 func (c *Conn) CanRoundTrip() bool { return true }
 
-// RoundTrip writes a request to an idle connection, waits for the response and reads its first bytes, at
-// least one. This needs one system call less than checking the connection, writing and reading separately.
+// RoundTrip writes a request to an idle connection and reads at least one byte of the response. It saves one
+// system call over a separate liveness check, write and read.
 //
 // If the peer has already sent data or closed the connection, RoundTrip writes nothing and returns usable ==
-// false. The caller must close the connection then, because the data that was read is lost.
+// false. The caller must then close the connection, because that data has been discarded.
 //
 // If wrote is less than len(request) without an error, the send buffer is full and nothing was read. The
 // caller continues with Write and Read. If wrote is 0 with an error, the peer received nothing.
@@ -204,9 +204,8 @@ func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, e
 	return true, o.sent, n, err
 }
 
-// roundTrip is called once before package net waits for data, and again after each wake-up. Package net
-// resets the readiness of the socket before the first call only, so a response that arrives between the write
-// and the wait is not missed.
+// roundTrip is the RawConn callback for RoundTrip. Package net resets the socket's readiness state only
+// before the first call, so a response that arrives between the write and the wait is not missed.
 func (o *operation) roundTrip(fd uintptr) (done bool) {
 	if o.n, o.errno = Read(fd, o.buf); o.errno != syscall.EAGAIN {
 		return true

@@ -8,7 +8,7 @@ import (
 	"net"
 )
 
-// Conn is a TCP connection that uses package net for everything.
+// Conn is a thin wrapper around [net.TCPConn].
 type Conn struct {
 	*net.TCPConn
 	paused bool // see PauseReads
@@ -42,7 +42,7 @@ func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, e
 	return false, 0, 0, errors.ErrUnsupported
 }
 
-// ReadAtLeast is [io.ReadAtLeast].
+// ReadAtLeast calls [io.ReadAtLeast].
 func (c *Conn) ReadAtLeast(b []byte, least int) (int, error) {
 	return io.ReadAtLeast(c.TCPConn, b, least)
 }

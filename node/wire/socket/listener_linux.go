@@ -47,7 +47,7 @@ func NewListener(tcp *net.TCPListener) (*Listener, error) {
 		}
 	}
 	if err == nil {
-		err = file.SetReadDeadline(time.Time{}) // fails if Go's poller did not accept the socket
+		err = file.SetReadDeadline(time.Time{}) // fails if Go's poller rejected the socket
 	}
 	if err != nil {
 		file.Close()
@@ -56,7 +56,7 @@ func NewListener(tcp *net.TCPListener) (*Listener, error) {
 	return l, nil
 }
 
-// TCP returns the socket. The caller must not close it.
+// TCP returns the underlying listener. The caller must not close it.
 func (l *Listener) TCP() *net.TCPListener { return l.tcp }
 
 // Close closes the socket and unblocks Accept.

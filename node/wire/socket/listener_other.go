@@ -10,7 +10,7 @@ type Listener struct{ tcp *net.TCPListener }
 // NewListener returns a Listener for tcp and takes ownership of it.
 func NewListener(tcp *net.TCPListener) (*Listener, error) { return &Listener{tcp}, nil }
 
-// TCP returns the socket. The caller must not close it.
+// TCP returns the underlying listener. The caller must not close it.
 func (l *Listener) TCP() *net.TCPListener { return l.tcp }
 
 // Close closes the socket and unblocks Accept.

@@ -15,15 +15,15 @@ import (
 // A Poller does not block a thread in the kernel: Go's own poller waits for the epoll descriptor.
 type Poller struct {
 	file *os.File
-	raw  syscall.RawConn // of file; safe to use after Close, unlike the descriptor's number
+	raw  syscall.RawConn // raw access to file; unlike the descriptor, safe to use after Close
 
-	// Used by Poll only.
+	// Used only by Poll.
 	pollFunc func(fd uintptr) // a method value, created once to avoid an allocation per call
 	events   []unix.EpollEvent
 	count    int
 }
 
-// NewPoller creates a Poller without sockets. name appears in errors. The caller must close the Poller.
+// NewPoller returns an empty Poller. name appears in errors. The caller must close the Poller.
 func NewPoller(name string) (*Poller, error) {
 	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
@@ -38,7 +38,7 @@ func NewPoller(name string) (*Poller, error) {
 	p.pollFunc = p.poll
 	p.raw, err = p.file.SyscallConn()
 	if err == nil {
-		err = p.file.SetReadDeadline(time.Time{}) // fails if Go's poller did not accept the descriptor
+		err = p.file.SetReadDeadline(time.Time{}) // fails if Go's poller rejected the descriptor
 	}
 	if err != nil {
 		p.file.Close()
@@ -50,7 +50,7 @@ func NewPoller(name string) (*Poller, error) {
 // Close unblocks Wait. It does not close the sockets.
 func (p *Poller) Close() error { return p.file.Close() }
 
-// Add registers a socket for the events in e, as epoll_ctl(2) describes them.
+// Add registers a socket for the events in e; see epoll_ctl(2).
 func (p *Poller) Add(fd int, e unix.EpollEvent) error { return p.control(unix.EPOLL_CTL_ADD, fd, &e) }
 
 // Remove unregisters a socket. Closing the socket does the same.
@@ -69,10 +69,10 @@ func (p *Poller) control(op, fd int, e *unix.EpollEvent) error {
 // Close.
 func (p *Poller) Wait(turn func(uintptr) (done bool)) error { return p.raw.Read(turn) }
 
-// SetDeadline sets the deadline of current and future calls of Wait.
+// SetDeadline sets the deadline for current and future Wait calls.
 func (p *Poller) SetDeadline(t time.Time) error { return p.file.SetReadDeadline(t) }
 
-// Poll stores the pending events in events without waiting, and returns their number. It returns 0 after Close.
+// Poll fills events with pending events and returns their number, without blocking. It returns 0 after Close.
 func (p *Poller) Poll(events []unix.EpollEvent) int {
 	p.events, p.count = events, 0
 	p.raw.Control(p.pollFunc) // fails only after Close

@@ -10,8 +10,8 @@ import (
 // from 64 KiB up, and nothing at 32 KiB.
 const MinLength = 64 << 10
 
-// StartBody is Start for a body with left bytes remaining, or -1 if it extends to EOF. src or dst is nil if
-// that side is not plain TCP. It returns nil if the body must be copied instead.
+// StartBody is like Start for a body with left bytes remaining, or -1 if it extends to EOF. src or dst is nil
+// if that side is not plain TCP. It returns nil if the body must be copied instead.
 func StartBody(left int64, dst, src *socket.Conn) *Mover {
 	if left >= 0 && left < MinLength || dst == nil || src == nil {
 		return nil
@@ -23,8 +23,8 @@ func StartBody(left int64, dst, src *socket.Conn) *Mover {
 	return m
 }
 
-// DrainAll writes everything in the pipe. arm is called before each write to renew the timeout, so that slow
-// but steady clients get the whole body. If arm returns false, DrainAll returns context.Canceled.
+// DrainAll empties the pipe. arm is called before each write to renew the timeout, so that slow but steady
+// clients get the whole body. If arm returns false, DrainAll returns context.Canceled.
 func (m *Mover) DrainAll(arm func() bool) (written int64, err error) {
 	for m.Held() > 0 {
 		if !arm() {

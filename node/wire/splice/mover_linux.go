@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Mover transfers data from one connection to another. It holds a pipe only while the pipe contains data, not
-// while it waits for the source. One goroutine may use it; others may close the connections and set their
-// deadlines.
+// Mover transfers data from one connection to another. It holds a pipe only while data is in transit, not
+// while waiting for the source. It is not safe for concurrent use, but other goroutines may close the
+// connections and set their deadlines.
 type Mover struct {
 	src, dst syscall.RawConn
 	pipe     *pipe // nil while waiting for the source
@@ -35,7 +35,7 @@ var movers = sync.Pool{New: func() any {
 // Start starts a transfer from src to dst. The caller must call Stop, and must have no buffered data for
 // either connection. The error wraps ErrUnavailable.
 func Start(dst, src syscall.Conn) (*Mover, error) {
-	p, err := pipes.get() // first, because a missing pipe is the most common failure
+	p, err := pipes.get() // acquire the pipe first, since this fails most often
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func Start(dst, src syscall.Conn) (*Mover, error) {
 	return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 }
 
-// Stop ends the transfer and discards data that was not drained. The Mover must not be used afterwards.
+// Stop ends the transfer and discards undrained data. The Mover must not be used afterwards.
 func (m *Mover) Stop() {
 	switch {
 	case m.pipe == nil:
@@ -65,16 +65,16 @@ func (m *Mover) Stop() {
 	movers.Put(m)
 }
 
-// Held returns the number of bytes that Fill has read and Drain has not written yet.
+// Held returns the number of bytes buffered in the pipe.
 func (m *Mover) Held() int64 { return m.held }
 
 var errNotDrained = errors.New("splice: Fill called before the pipe was drained")
 
 // Fill waits for data from the source and reads up to n bytes into the pipe; a negative n means no limit. It
-// returns the number of bytes, at least 1 unless n is 0. Held must be 0 before the call.
+// returns the number of bytes read, at least 1 unless n is 0. Held must be 0 before the call.
 //
-// Errors: io.EOF if the source has ended, ErrUnavailable if no pipe is available any more, otherwise the
-// error of the source, including os.ErrDeadlineExceeded.
+// The error is io.EOF at the end of the source, ErrUnavailable if no pipe is available, or a read error such
+// as os.ErrDeadlineExceeded.
 func (m *Mover) Fill(n int64) (int64, error) {
 	if m.held > 0 {
 		return 0, errNotDrained
@@ -128,9 +128,8 @@ func (m *Mover) tryFill(fd uintptr) bool {
 	return false
 }
 
-// Drain waits until the destination accepts data and writes as much as it accepts at once. It returns the
-// number of bytes, at least 1 unless Held is 0. Errors are those of the destination, including
-// os.ErrDeadlineExceeded.
+// Drain waits until the destination is writable and performs one write. It returns the number of bytes
+// written, at least 1 unless Held is 0, or a write error such as os.ErrDeadlineExceeded.
 func (m *Mover) Drain() (int64, error) {
 	if m.held == 0 {
 		return 0, nil
@@ -148,7 +147,7 @@ func (m *Mover) Drain() (int64, error) {
 	return m.n, nil
 }
 
-// tryDrain writes from the pipe and returns false if the destination accepts no data yet.
+// tryDrain writes from the pipe and returns false if the write would block.
 func (m *Mover) tryDrain(fd uintptr) bool {
 	m.n, m.err = move(int(fd), m.pipe.r, m.held)
 	return m.err != unix.EAGAIN

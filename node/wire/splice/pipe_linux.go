@@ -27,7 +27,7 @@ const (
 // pipe is a kernel pipe. One goroutine uses it at a time.
 type pipe struct {
 	r, w int // descriptors
-	size int // bytes
+	size int // capacity in bytes
 }
 
 // openPipe opens a pipe, and fails if the kernel grants less than minPipeSize.
@@ -38,7 +38,7 @@ func openPipe() (*pipe, error) {
 	}
 	p := &pipe{r: fds[0], w: fds[1]}
 	size, err := unix.FcntlInt(uintptr(p.w), unix.F_SETPIPE_SZ, pipeSize)
-	if err != nil { // the user's limit is exceeded: keep the size that the kernel chose
+	if err != nil { // per-user limit exceeded; keep the kernel's size
 		size, err = unix.FcntlInt(uintptr(p.w), unix.F_GETPIPE_SZ, 0)
 	}
 	if err == nil && size < minPipeSize {
@@ -52,7 +52,7 @@ func openPipe() (*pipe, error) {
 	return p, nil
 }
 
-// close closes both ends and discards the content. Linux frees a descriptor even if close(2) fails.
+// close closes both ends, discarding any data. Linux frees a descriptor even if close(2) fails.
 func (p *pipe) close() {
 	unix.Close(p.r)
 	unix.Close(p.w)
@@ -63,11 +63,11 @@ type pool struct {
 	unsupported atomic.Bool
 
 	mu   sync.Mutex // guards the fields below; no other lock is taken while it is held
-	idle []*pipe    // all empty; the most recently used is last, because its memory is still in the CPU caches
+	idle []*pipe    // empty pipes; LIFO, so that their memory stays in the CPU cache
 	open int        // number of open pipes, including idle ones
 }
 
-// pipes is shared by the process; see the package comment.
+// pipes is the process-wide pool; see the package comment.
 var pipes pool
 
 // get returns an empty pipe. The error wraps ErrUnavailable.
@@ -129,7 +129,7 @@ func (l *pool) putIdle(p *pipe) bool {
 	return true
 }
 
-// discard closes a pipe, with any data in it. Reusing such a pipe would send the data to another client.
+// discard closes a pipe that may contain data. Reusing it would leak that data to another client.
 func (l *pool) discard(p *pipe) {
 	p.close()
 	l.countClosed()
