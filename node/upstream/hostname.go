@@ -65,8 +65,8 @@ func (e *ResolveError) cause() string {
 func (e *ResolveError) Unwrap() error { return e.Err }
 
 var (
-	errNoAddress = errors.New("the response contains no address")
-	errReleased  = errors.New("the backend was released before its name was looked up")
+	errNoAddress = errors.New("DNS response contains no address")
+	errReleased  = errors.New("backend was released before its name was resolved")
 )
 
 // hostname resolves a backend's host name in the background, between start and stop. Requests use the last
@@ -187,7 +187,7 @@ func (n *hostname) update(found []netip.Addr, err error, now time.Time) (replace
 	switch {
 	case err != nil || len(kept) > 0:
 		if n.failures++; n.failures == 1 {
-			n.logger.Warn("could resolve only one address family of a backend", "error", err, "kept", kept, "addresses", dial)
+			n.logger.Warn("backend's host name resolved for only one address family", "error", err, "kept", kept, "addresses", dial)
 		}
 	default:
 		if n.failures > 0 {

@@ -165,7 +165,7 @@ func (r *Registry) Acquire(s Spec) (*Backend, error) {
 	case s.Host == "":
 		return nil, &SpecError{Field: "host", Reason: "is empty"}
 	case s.Port == 0 || s.Port > 65535:
-		return nil, &SpecError{Field: "port", Reason: fmt.Sprintf("is %d, and must be from 1 to 65535", s.Port)}
+		return nil, &SpecError{Field: "port", Reason: fmt.Sprintf("is %d, must be between 1 and 65535", s.Port)}
 	default:
 		id.address = net.JoinHostPort(s.Host, strconv.FormatUint(uint64(s.Port), 10))
 	}

@@ -230,7 +230,7 @@ func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*C
 		c.Retire()
 	}
 	if err != nil {
-		err = &DialError{Address: b.address, Err: fmt.Errorf("begin HTTP/2: %w", err)}
+		err = &DialError{Address: b.address, Err: fmt.Errorf("HTTP/2 handshake: %w", err)}
 		if !errors.Is(err, http2.ErrDeclined) {
 			b.openFailed(err)
 		}

@@ -151,7 +151,7 @@ func verifyNames(chain []*x509.Certificate, roots *x509.CertPool, names []string
 	if _, err := chain[0].Verify(options); err != nil {
 		return err
 	}
-	err := errors.New("no name is accepted")
+	err := errors.New("no server name to verify")
 	for _, name := range names {
 		if name == "" {
 			continue

@@ -64,7 +64,7 @@ func (b *Backend) Responded() {
 	s.missing.Store(0)
 	s.failed.Store(0)
 	if s.ejection.Swap(nil) != nil {
-		b.registry.options.Logger.Info("backend responds again", "backend", b.address)
+		b.registry.options.Logger.Info("backend is responding again", "backend", b.address)
 		b.ejectionChanged()
 	}
 }
@@ -103,7 +103,7 @@ func (b *Backend) NoResponse(waited time.Duration, failed bool) {
 		e.since = old.since
 	}
 	if s.ejection.CompareAndSwap(old, e) {
-		b.registry.options.Logger.Warn("backend does not respond; routes use their other backends",
+		b.registry.options.Logger.Warn("backend is not responding; using other backends",
 			"backend", b.address, "reason", e.reason())
 		b.ejectionChanged()
 	}

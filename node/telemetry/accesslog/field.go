@@ -63,10 +63,10 @@ func ParseFields(names []string) error {
 			for _, f := range fields {
 				all = append(all, f.name)
 			}
-			return fmt.Errorf("the access log has no field %q: choose from %s", name, strings.Join(all, ", "))
+			return fmt.Errorf("unknown access log field %q; choose from %s", name, strings.Join(all, ", "))
 		}
 		if seen[name] {
-			return fmt.Errorf("the field %q is listed twice", name)
+			return fmt.Errorf("field %q is listed twice", name)
 		}
 		seen[name] = true
 	}

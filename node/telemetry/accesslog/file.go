@@ -191,11 +191,11 @@ func isFileAt(file *os.File, path string) (bool, error) {
 		return false, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("check the path of the access log: %w", err)
+		return false, fmt.Errorf("stat the access log path: %w", err)
 	}
 	ours, err := file.Stat()
 	if err != nil {
-		return false, fmt.Errorf("check the open access log: %w", err)
+		return false, fmt.Errorf("stat the open access log: %w", err)
 	}
 	return os.SameFile(there, ours), nil
 }

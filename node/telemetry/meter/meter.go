@@ -59,7 +59,7 @@ func (o Options) validate() error {
 	case o.Shards < 0:
 		return fmt.Errorf("meter: Options.Shards is %d, want 0 or more", o.Shards)
 	case len(o.Classes) > maxClasses:
-		return fmt.Errorf("meter: Options.Classes are %d, at most %d can be counted", len(o.Classes), maxClasses)
+		return fmt.Errorf("meter: Options.Classes has %d entries, want at most %d", len(o.Classes), maxClasses)
 	}
 	if err := checkLabels(o.Classes); err != nil {
 		return fmt.Errorf("meter: Options.Classes: %w", err)

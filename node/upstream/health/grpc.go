@@ -82,7 +82,7 @@ func (g *grpcProbe) open(ctx context.Context) error {
 	var taken atomic.Bool
 	take := func(context.Context, string) (net.Conn, error) {
 		if taken.Swap(true) {
-			return nil, errors.New("the connection has ended")
+			return nil, errors.New("connection closed")
 		}
 		return recording, nil
 	}

@@ -204,7 +204,7 @@ func (p *Prober) logVerdict(b *upstream.Backend, before, v upstream.Verdict, sou
 	check := Kind(b.Spec().Check)
 	switch {
 	case v.State == before.State:
-		p.logger.Debug("backend is unhealthy for another reason", "backend", b.Address(), "check", check, "reason", v.Reason)
+		p.logger.Debug("backend is unhealthy for a different reason", "backend", b.Address(), "check", check, "reason", v.Reason)
 	case v.State == upstream.Unhealthy:
 		p.logger.Warn("backend is unhealthy", "backend", b.Address(), "check", check, "reason", v.Reason, "by", source.String())
 	default:

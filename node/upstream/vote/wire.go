@@ -80,7 +80,7 @@ func Decode(origin string, b []byte, castAt time.Time) ([]Vote, error) {
 		return nil, errors.New("cannot decode votes: empty message")
 	}
 	if b[0] != wireVersion {
-		return nil, fmt.Errorf("cannot decode votes: version %d is not supported, only %d", b[0], wireVersion)
+		return nil, fmt.Errorf("cannot decode votes: unsupported version %d, want %d", b[0], wireVersion)
 	}
 	r := reader{rest: b[1:]}
 	common := Vote{Origin: origin, Sequence: r.number("sequence", maxSequence), CastAt: castAt}
@@ -173,7 +173,7 @@ func (r *reader) text(what string, limit uint64) []byte {
 	}
 	for _, c := range string(b) {
 		if unicode.IsControl(c) {
-			r.err = fmt.Errorf("%s has control characters", what)
+			r.err = fmt.Errorf("%s contains control characters", what)
 			return nil
 		}
 	}

@@ -49,7 +49,7 @@ func (c *endpoint) handlePriority(h frameHeader, payload []byte) error {
 	case len(payload) != prioritySize:
 		return c.resetStream(h.stream, FrameSizeError, "invalid PRIORITY length")
 	case dependency(payload) == h.stream:
-		return c.resetStream(h.stream, ProtocolError, "a stream depends on itself")
+		return c.resetStream(h.stream, ProtocolError, "stream depends on itself")
 	}
 	return nil
 }
@@ -88,7 +88,7 @@ func (c *endpoint) handleSettings(h frameHeader, payload []byte) error {
 	case h.stream != 0:
 		return protocolError("SETTINGS on a non-zero stream")
 	case len(payload)%6 != 0, h.has(flagAck) && len(payload) > 0:
-		return &connectionError{FrameSizeError, "SETTINGS has an invalid length"}
+		return &connectionError{FrameSizeError, "invalid SETTINGS length"}
 	case h.has(flagAck):
 		if c.roundTrip == 0 {
 			c.roundTrip = time.Since(c.opened)
@@ -103,11 +103,11 @@ func (c *endpoint) handleSettings(h frameHeader, payload []byte) error {
 			c.smallTable = c.smallTable || value < tableSize
 		case settingEnablePush:
 			if value > 1 {
-				return protocolError("SETTINGS_ENABLE_PUSH is invalid")
+				return protocolError("invalid SETTINGS_ENABLE_PUSH")
 			}
 		case settingMaxFrameSize:
 			if value < maxFrameSize || value >= 1<<24 {
-				return protocolError("SETTINGS_MAX_FRAME_SIZE is invalid")
+				return protocolError("invalid SETTINGS_MAX_FRAME_SIZE")
 			}
 		case settingInitialWindowSize:
 			if value > maxWindow {

@@ -77,7 +77,7 @@ func (c *endpoint) fail(err error) {
 func (c *endpoint) failStreams(err error) {
 	for id, s := range c.streams {
 		delete(c.streams, id)
-		s.fail(fmt.Errorf("the HTTP/2 connection ended: %w", err))
+		s.fail(fmt.Errorf("HTTP/2 connection closed: %w", err))
 	}
 }
 

@@ -34,9 +34,9 @@ func (c *endpoint) readFrames() error {
 		h := parseFrameHeader(in.buf[in.start:])
 		if first && (h.kind != frameSettings || h.has(flagAck) || h.stream != 0) { // RFC 9113 section 3.4
 			if c.server != nil {
-				return protocolError("the client did not begin with SETTINGS")
+				return protocolError("first client frame is not SETTINGS")
 			}
-			return fmt.Errorf("%w: it sent %q", ErrNotHTTP2, in.buf[in.start:min(in.end, 64)])
+			return fmt.Errorf("%w: received %q", ErrNotHTTP2, in.buf[in.start:min(in.end, 64)])
 		}
 		if h.length > maxFrameSize {
 			return &connectionError{FrameSizeError, "frame too large"}
@@ -169,7 +169,7 @@ type section struct {
 // handle dispatches a frame.
 func (c *endpoint) handle(h frameHeader, payload []byte) error {
 	if s := &c.section; s.stream != 0 && (h.kind != frameContinuation || h.stream != s.stream) {
-		return protocolError("another frame interrupts a header section")
+		return protocolError("header section interrupted by another frame")
 	}
 	switch h.kind {
 	case frameHeaders, frameContinuation:
@@ -225,7 +225,7 @@ func (c *endpoint) handleHeaders(h frameHeader, payload []byte) error {
 		return protocolError("CONTINUATION without HEADERS")
 	}
 	if s.block = append(s.block, payload...); len(s.block) > 2*maxHeaderList {
-		return &connectionError{EnhanceYourCalm, "a header section is too large"}
+		return &connectionError{EnhanceYourCalm, "header section too large"}
 	}
 	if !h.has(flagEndHeaders) {
 		c.mu.Lock()

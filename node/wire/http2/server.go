@@ -134,7 +134,7 @@ func (c *Server) readPreface() error {
 		return err
 	}
 	if string(got[:]) != preface {
-		return protocolError("the client did not send the preface")
+		return protocolError("invalid client preface")
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func (c *Server) receive(id uint32, in *section) error {
 	s := c.streams[id]
 	switch {
 	case s != nil && s.ended:
-		return c.resetStream(id, StreamClosed, "a header section after the end of the request")
+		return c.resetStream(id, StreamClosed, "HEADERS after END_STREAM")
 	case s != nil && (!in.end || s.left > 0 || !validTrailer(in.fields)):
 		return c.resetStream(id, ProtocolError, "invalid trailers")
 	case s != nil:

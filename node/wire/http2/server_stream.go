@@ -18,7 +18,7 @@ func (s *Stream) Reject() {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
 	if s.err == nil && !s.closed {
-		s.conn.resetStream(s.id, ProtocolError, "the request is malformed") // a flood error is raised by the next request
+		s.conn.resetStream(s.id, ProtocolError, "malformed request") // a flood error is raised by the next request
 	}
 }
 

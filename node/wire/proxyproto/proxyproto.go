@@ -143,11 +143,11 @@ func parseFields(line string) (h Header, err error) {
 func parseAddress(host, port string, wantIPv4 bool) (netip.AddrPort, error) {
 	a, err := netip.ParseAddr(host)
 	if err != nil || a.Is4() != wantIPv4 || a.Zone() != "" {
-		return netip.AddrPort{}, fmt.Errorf("%q is not an address of the stated family", host)
+		return netip.AddrPort{}, fmt.Errorf("invalid address %q for the declared family", host)
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || strconv.FormatUint(n, 10) != port {
-		return netip.AddrPort{}, fmt.Errorf("%q is not a port", port)
+		return netip.AddrPort{}, fmt.Errorf("invalid port %q", port)
 	}
 	return netip.AddrPortFrom(a.Unmap(), uint16(n)), nil
 }
@@ -172,7 +172,7 @@ func parseBinary(b []byte) (Header, int, error) {
 	case b[12] != local && b[12] != proxied:
 		return Header{}, 0, fmt.Errorf("unsupported PROXY protocol version %d, command %d", b[12]>>4, b[12]&15)
 	case headerSize+size > MaxSize:
-		return Header{}, 0, fmt.Errorf("PROXY protocol header has %d bytes, the limit is %d", headerSize+size, MaxSize)
+		return Header{}, 0, fmt.Errorf("PROXY protocol header of %d bytes exceeds the limit of %d", headerSize+size, MaxSize)
 	case len(b) < headerSize+size:
 		return Header{}, headerSize + size - len(b), nil
 	case b[12] == local:
