@@ -138,8 +138,8 @@ func readPreshared(flag, file string, kind preshared.Kind) (*preshared.Token, er
 	return &token, nil
 }
 
-// discovery discovers the cluster for a new control node started with --bootstrap-expect. Meanwhile it answers
-// other control nodes and health checks on the final addresses. A nil search does nothing.
+// discovery finds the cluster for a new control node started with --bootstrap-expect. Meanwhile, it responds
+// to other control nodes and health checks on the final addresses. A nil discovery does nothing.
 type discovery struct {
 	addresses []string
 	token     preshared.Token

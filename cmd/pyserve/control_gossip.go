@@ -14,7 +14,8 @@ import (
 type controlGossip struct {
 	cluster atomic.Pointer[cluster.Cluster]
 
-	// mu guards the fields below. It is held while forwarding them, so that gossip sees changes in order.
+	// mu guards the fields below. It is held while they are passed to gossip, so that updates arrive in
+	// order.
 	mu    sync.Mutex
 	keys  [][]byte
 	seeds []string

@@ -56,7 +56,8 @@ func main() {
 	logging.Stderr.Flush("")
 }
 
-// signalContext returns a context that the first SIGINT or SIGTERM cancels. A second signal exits.
+// signalContext returns a context that is canceled by the first SIGINT or SIGTERM. A second signal exits the
+// process.
 func signalContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 2)
@@ -138,7 +139,7 @@ func trimLists(flags *pflag.FlagSet) {
 	})
 }
 
-// defaultName returns the host name, or "" on error, which --name validation rejects.
+// defaultName returns the host name. On error it returns "", which --name validation rejects.
 func defaultName() string {
 	name, err := os.Hostname()
 	if err != nil {

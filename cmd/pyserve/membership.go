@@ -30,7 +30,7 @@ type membership struct {
 	// quotas requests shared rate limit quota from other nodes. It is set before start.
 	quotas *peer.QuotaClient
 
-	spareCapacity atomic.Int64 // the result of peerCapacity
+	spareCapacity atomic.Int64 // cached result for peerCapacity
 
 	mu         sync.Mutex // guards the fields below
 	cluster    *cluster.Cluster
@@ -38,7 +38,7 @@ type membership struct {
 	cancel     context.CancelFunc
 	clusterID  string
 	publishing sync.WaitGroup
-	abandoned  bool // a successor process has taken over the membership
+	abandoned  bool // whether a successor process has taken over the membership
 }
 
 // joinDelay is how long a node waits for a control node before joining gossip with its stored keys, which
@@ -189,9 +189,9 @@ func (m *membership) servingPeers() []agent.Peer {
 	return out
 }
 
-// controls returns the addresses of the control nodes known to gossip. They cannot announce an address
-// while the cluster has a 0.1.0 member; it is then guessed from their gossip host and the ports in
-// --control.
+// controls returns the addresses of the control nodes known to gossip. Control nodes cannot announce an
+// address while the cluster has a 0.1.0 member; addresses are then guessed from the gossip host and the ports
+// in --control.
 func (m *membership) controls() (addresses []string) {
 	for _, member := range m.all() {
 		switch {

@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/node/agent/peer"
 )
 
-// gossipMetrics exports gossip metrics.
+// gossipMetrics collects member counts and dropped gossip messages.
 type gossipMetrics struct {
 	current          func() *cluster.Cluster // returns nil until this process has joined
 	members, dropped *prometheus.Desc

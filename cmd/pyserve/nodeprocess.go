@@ -70,7 +70,7 @@ type nodeProcess struct {
 	handover      upgrade.Process
 }
 
-// New returns the handler of SIGUSR2.
+// newUpgrader returns the SIGUSR2 handler.
 func (p *nodeProcess) newUpgrader(ctx context.Context, o nodeOptions, logger *slog.Logger) *upgrade.Upgrader {
 	p.handover.Node, p.handover.Activated, p.handover.Timeout = p.node, o.activated, o.handoverTimeout
 	p.handover.Release = func() { p.release(logger) }
@@ -146,7 +146,7 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 		return nil
 	}
 	a.Boot()
-	p.undo.Add(stopping) // if a later step fails
+	p.undo.Add(stopping) // in case a later step fails
 	if corruption != nil && p.node.Applied() == nil {
 		return nil, corruption
 	}
@@ -267,14 +267,14 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return err
 	}
-	p.undo.Add(p.node.Stop) // for a failed start; otherwise the drain runs first
+	p.undo.Add(p.node.Stop) // needed only if startup fails; otherwise the drain runs first
 	pages := admin.Pages{Metrics: admin.MetricsHandler(registry, p.node.Tracing), Ready: p.readiness, Pprof: o.pprof}
 	p.admin = admin.Start(adminListener, pages, logger)
 	p.undo.Add(p.admin.Stop)
 	return nil
 }
 
-// openAccessLog returns nil if there is no access log.
+// openAccessLog opens the access log. It returns nil if the log is disabled.
 func (p *nodeProcess) openAccessLog(o nodeOptions, logger *slog.Logger) (*accesslog.Log, error) {
 	if err := accesslog.ParseFields(o.accessLogFields); err != nil {
 		return nil, fmt.Errorf("--access-log-fields: %w", err)

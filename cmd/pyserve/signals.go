@@ -21,7 +21,7 @@ func holdSignals() {
 	}
 }
 
-// hangupContext returns a context that SIGHUP also cancels, unless the process runs under nohup.
+// hangupContext returns a context that is also canceled by SIGHUP, unless the process runs under nohup.
 func hangupContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if signal.Ignored(syscall.SIGHUP) {
 		return context.WithCancel(ctx)

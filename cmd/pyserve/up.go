@@ -57,7 +57,7 @@ and can be reused.`,
 				o.config = args[0]
 			}
 			o.dataDirNamed = cmd.Flags().Changed("data-dir")
-			out := logging.NewQueue(cmd.OutOrStdout()) // it may be the same pipe as the log
+			out := logging.NewQueue(cmd.OutOrStdout()) // may be the same pipe as the log
 			defer out.Flush("")
 			return runUp(cmd.Context(), o, out, logger)
 		},
@@ -165,9 +165,9 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 // directory.
 const dataDirMarker = "made-by-pyserve-up"
 
-// claimDataDir creates the data directory or reuses it from an earlier run. The default directory is
-// deleted on exit; if it already existed, then only after a control node has started in it, because another
-// cluster may be using it.
+// claimDataDir creates the data directory or reuses it from an earlier run. The default directory is deleted
+// on exit. If it already existed, another cluster may be using it, so it is deleted only if this run's
+// control node has started.
 func (u *up) claimDataDir() error {
 	dir := u.options.dataDir
 	entries, err := os.ReadDir(dir)
@@ -245,7 +245,7 @@ func (u *up) stopNodes(ctx context.Context) error {
 	return nil
 }
 
-// address returns a loopback address with the port. With --port 0 the system picks the port.
+// address returns a loopback address with the given port. With --port 0, the system picks the port.
 func (u *up) address(port int) string {
 	if u.options.port == 0 {
 		port = 0
@@ -347,8 +347,8 @@ func (u *up) printInstructions() {
 	io.WriteString(u.out, b.String())
 }
 
-// pyservectl returns how to invoke pyservectl: by name if it is in PATH, otherwise by its path next to this
-// executable.
+// pyservectl returns the command that runs pyservectl: its name if it is in PATH, otherwise its path next to
+// this executable.
 func pyservectl() string {
 	self, err := os.Executable()
 	if err != nil {

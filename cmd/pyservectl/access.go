@@ -22,7 +22,7 @@ func (s *settings) withAccess(cmd *cobra.Command, run func(context.Context, oper
 	return s.withAccessContext(ctx, cmd, func(c operatorv1.AccessClient) error { return run(ctx, c) })
 }
 
-// withAccessContext is withAccess without --timeout: ctx bounds the call.
+// withAccessContext is like withAccess, but ctx bounds the call instead of --timeout.
 func (s *settings) withAccessContext(ctx context.Context, cmd *cobra.Command, run func(operatorv1.AccessClient) error) error {
 	c, err := s.dialer.Connect(ctx, cmd.ErrOrStderr())
 	if err != nil {

@@ -248,7 +248,7 @@ func (r *restoreCall) printResult(m *operatorv1.RestoreResult, warnings []string
 	return err
 }
 
-// callError returns why a call failed. It prefers the context's cause, which gRPC errors omit.
+// callError returns the reason a call failed. It prefers the context's cause, which gRPC errors omit.
 func callError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -314,7 +314,7 @@ func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
 	}
 }
 
-// restoreWarnings never returns nil, which would be null in JSON.
+// restoreWarnings returns the plan's warnings. It never returns nil, which would be null in JSON.
 func restoreWarnings(p *operatorv1.RestorePlan) []string {
 	if p.GetMerge() == nil {
 		return []string{

@@ -93,8 +93,9 @@ func readForeign(name string, stdin io.Reader) (string, error) {
 	return strings.TrimPrefix(string(yamltext.UnixLines(config.Text(data))), "\uFEFF"), nil
 }
 
-// includePaths returns the places to try for an include directive of a file. Paths under /etc/nginx are also tried
-// next to the file, which may be a copy from another machine. A copy of nginx.conf prefers its own neighbors.
+// includePaths returns the candidate paths for an include directive in file. Paths under /etc/nginx are also
+// tried next to the file, which may be a copy from another machine. For nginx.conf, the adjacent files take
+// precedence.
 func includePaths(file, pattern string) []string {
 	folder := filepath.Dir(file)
 	rest, isNginx := strings.CutPrefix(pattern, "/etc/nginx/")
@@ -120,10 +121,10 @@ func includeResolver(file string) convert.Included {
 			}
 			var files []convert.File
 			for _, name := range names {
-				if isHidden(name) && !isHidden(one) { // as in glob(3)
+				if isHidden(name) && !isHidden(one) { // glob(3) skips hidden files
 					continue
 				}
-				// A broken link is not skipped: its file may have access rules.
+				// Do not skip a broken symlink: its target may contain access rules.
 				if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
 					continue
 				}
@@ -154,7 +155,7 @@ func checkConverted(document []byte) []report.Problem {
 	return problems
 }
 
-// convertedJSON is the result for -o json and yaml.
+// convertedJSON returns the result for -o json and -o yaml.
 func convertedJSON(result *convert.Result) any {
 	type finding struct {
 		File    string `json:"file"`

@@ -18,9 +18,9 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// document is a config file and the files it references, which check reads.
+// document is a config file and the files it references. The check method loads the referenced files.
 type document struct {
-	name  string // in messages
+	name  string // name used in messages
 	data  []byte
 	read  config.Files
 	files map[string][]byte
@@ -256,7 +256,7 @@ func (f *fileArgument) register(cmd *cobra.Command) {
 	cmd.Flags().StringArrayVarP(&f.flags, "filename", "f", nil, "config `FILE`, as an alternative to the argument")
 }
 
-// path returns the file's path, "-" for standard input.
+// path returns the file's path, or "-" for standard input.
 func (f *fileArgument) path(args []string) (string, error) {
 	files := slices.Compact(slices.DeleteFunc(slices.Clone(f.flags), func(name string) bool { return name == "" }))
 	switch {

@@ -91,8 +91,8 @@ func callForKey[Request any, Summary keySummary, Response interface{ GetKey() Su
 	}
 }
 
-// callToRotate is callForKey for the method that starts a rotation. It prints a note on standard error if a
-// rotation is already running.
+// callToRotate is like callForKey but for the method that starts a rotation. It prints a note on standard
+// error if a rotation is already running.
 func callToRotate[Request any, Summary keySummary, Response interface {
 	GetKey() Summary
 	GetRunning() bool

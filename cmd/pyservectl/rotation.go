@@ -27,7 +27,7 @@ type rotation[S any] struct {
 // rotationPollInterval is the delay between polls of a rotation's state.
 const rotationPollInterval = 500 * time.Millisecond
 
-// command returns the command group for the rotation. rotate needs only its help texts.
+// command returns the command group for the rotation. The caller sets only the help texts of rotate.
 func (r rotation[S]) command(s *settings, name, short string, rotate *cobra.Command, statusShort string) *cobra.Command {
 	status := &cobra.Command{Use: "status", Short: statusShort, Example: "  pyservectl " + name + " status"}
 	end := false

@@ -27,7 +27,7 @@ const (
 // Formats returns all formats.
 func Formats() []Format { return []Format{Nginx, Traefik, Caddy, HAProxy} }
 
-// The types of package model that callers need.
+// Types re-exported from package model.
 type (
 	File     = model.File
 	Included = model.Included
@@ -43,7 +43,8 @@ var dialects = map[Format]func(File, Included) (*model.Config, error){
 	Traefik: traefik.Read,
 }
 
-// Convert converts a config. It fails if the syntax is invalid or the file has no reverse proxy.
+// Convert converts a config. It returns an error if the syntax is invalid or the file configures no reverse
+// proxy.
 func Convert(format Format, file File, included Included) (*Result, error) {
 	file.Text = strings.TrimPrefix(strings.ReplaceAll(file.Text, "\r\n", "\n"), "\uFEFF")
 	read, ok := dialects[format]
@@ -57,7 +58,8 @@ func Convert(format Format, file File, included Included) (*Result, error) {
 	return c.Emit(file.Name, string(format))
 }
 
-// marks are lines that only one format has. Traefik comes last: its words are the least special.
+// marks match lines that identify a format. Traefik follows HAProxy and nginx because its keywords are less
+// distinctive.
 var marks = []struct {
 	format Format
 	line   *regexp.Regexp
@@ -70,7 +72,7 @@ var marks = []struct {
 	{Caddy, regexp.MustCompile(`(?m)^(\S[^{}]*\{\s*$|\s*(reverse_proxy|redir|respond|file_server)\b)`)},
 }
 
-// Detect recognizes the format by the content.
+// Detect determines the format of a config from its content.
 func Detect(text string) (Format, error) {
 	text = strings.ReplaceAll(text, "\r\n", "\n")
 	for _, m := range marks {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// hits counts the calls of Point by site since the last Reset.
+// hits counts the calls to Point per site since the last Reset.
 var hits [1 << 16]atomic.Uint32
 
 // Point sometimes blocks for 0.5 to 16 ms. The probability falls with every call for the same site, so loops stay fast.

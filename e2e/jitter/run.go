@@ -129,7 +129,7 @@ func instrument(path string) ([]byte, error) {
 	return source, nil
 }
 
-// interacts reports whether s, without its nested blocks, uses a channel or calls one of the interactions.
+// interacts reports whether s, excluding nested blocks, uses a channel or calls a function in interactions.
 func interacts(s ast.Stmt) (found bool) {
 	ast.Inspect(s, func(n ast.Node) bool {
 		switch n := n.(type) {

@@ -247,7 +247,7 @@ func (a *Authority) SetRenewalWindow(certificate []byte, from, to time.Time) {
 	a.post("https://"+a.management+"/set-renewal-info/", map[string]string{"certificate": string(certificate), "ARIResponse": string(advice)})
 }
 
-// Log returns what pebble has logged.
+// Log returns pebble's log output.
 func (a *Authority) Log() string {
 	a.t.Helper()
 	text, err := os.ReadFile(a.log)

@@ -53,7 +53,7 @@ func Environment(home string) []string {
 	return []string{"HOME=" + home, "PATH=" + os.Getenv("PATH")}
 }
 
-// PID returns the process id, which is also the id of the process group.
+// PID returns the process ID, which is also the process group ID.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
 // Terminate sends SIGTERM to the process. It does not wait.

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// Long skips the test in the short tier. The reason says what makes it long.
+// Long skips the test in the short tier. reason explains why the test is slow.
 func Long(t testing.TB, reason string) {
 	t.Helper()
 	if testing.Short() {

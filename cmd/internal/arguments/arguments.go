@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Check makes every command below root reject unknown subcommands and wrong argument counts with a usage
+// Check makes every command under root reject unknown subcommands and wrong argument counts with a usage
 // error. Without it, cobra's "completion" and "help" commands succeed on an unknown name. Call it after
 // adding all commands and setting the output.
 func Check(root *cobra.Command) {

@@ -23,11 +23,11 @@ const (
 	Output
 )
 
-// Paths lists where a program takes paths. A key is a flag ("--context"), or a command whose positional
-// arguments are paths ("pyservectl apply").
+// Paths lists the arguments of a program that are paths. A key is a flag ("--context"), or a command whose
+// positional arguments are paths ("pyservectl apply").
 type Paths map[string]Access
 
-// Guard keeps the commands below root from printing a secret that was passed instead of a path, as in
+// Guard keeps the commands under root from printing a secret that was passed instead of a path, as in
 // --token-file "$(cat join-token)". It runs just before the command, so it also covers environment
 // variables.
 //
@@ -66,7 +66,7 @@ func CheckInput(name, value string) error {
 	return nil
 }
 
-// guard checks the paths of one run of a command.
+// guard checks the paths of one command invocation.
 type guard struct {
 	hidden []string // flags and commands whose value was replaced
 	err    error
@@ -154,7 +154,7 @@ func mayBeSecret(value string) bool {
 	return !strings.Contains(value, "/") || !pathText.MatchString(value) || base64Text.MatchString(value)
 }
 
-// exists also finds programs in $PATH, for hooks.
+// exists reports whether path exists. It also searches $PATH, for hooks.
 func exists(path string) bool {
 	if _, err := os.Lstat(path); err == nil {
 		return true

@@ -1,4 +1,4 @@
-// Package daemon has the startup and shutdown helpers shared by the commands of pyserve. Its subpackages
+// Package daemon provides the startup and shutdown helpers shared by the pyserve commands. Its subpackages
 // integrate a process with its host.
 package daemon
 
@@ -22,7 +22,7 @@ func Listen(flag, address string) (net.Listener, error) {
 	return l, nil
 }
 
-// rootCause strips the prefix "listen tcp 127.0.0.1:80: bind: " from an error of package net.
+// rootCause strips the prefix "listen tcp 127.0.0.1:80: bind: " from a net error.
 func rootCause(err error) error {
 	for inner := errors.Unwrap(err); inner != nil; inner = errors.Unwrap(err) {
 		err = inner

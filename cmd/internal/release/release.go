@@ -15,7 +15,7 @@ var (
 	//go:embed next.txt
 	next string
 
-	// archived has a placeholder that "git archive" replaces with the output of "git describe" and the commit.
+	// archived holds a placeholder that "git archive" replaces with the output of "git describe" and the commit.
 	//
 	//go:embed archived.txt
 	archived string
@@ -33,7 +33,7 @@ func Version(linked string) string {
 
 func development() string { return strings.TrimSpace(next) + "-dev" }
 
-// archiveVersion returns "" if the placeholder was not replaced.
+// archiveVersion parses archived.txt. It returns "" if the placeholder was not replaced.
 func archiveVersion(text string) string {
 	if strings.HasPrefix(text, "$") {
 		return ""

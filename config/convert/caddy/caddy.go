@@ -1,7 +1,8 @@
 // Package caddy translates a Caddyfile into the rules of package model, with the semantics of Caddy 2.11.
 //
-// Caddy selects one site, sorts the directives of each block except route, and runs them in turn. A matcher sees the request as
-// earlier directives have left it, so the translation forks at each conditional rewrite and each block.
+// Caddy selects one site, sorts the directives of each block except route, and runs them in turn. A matcher
+// sees the request as modified by earlier directives, so the translation forks at each conditional rewrite
+// and each block.
 package caddy
 
 import (
@@ -25,11 +26,12 @@ type reader struct {
 	autoHTTPS           []string
 	email               string
 	localCerts, noHTTP3 bool
-	// hiddenPeer and hiddenClient are set if a node cannot know the address that remote_ip or client_ip compares.
+	// hiddenPeer and hiddenClient are set if the address that remote_ip or client_ip compares is unavailable
+	// to nodes.
 	hiddenPeer, hiddenClient bool
-	// guards is set if any directive can refuse a request.
+	// guards is set if any directive can deny a request.
 	guards bool
-	// budget is the number of steps that may still be built or translated.
+	// budget is the remaining number of steps to build or translate.
 	budget int
 }
 
@@ -51,7 +53,7 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 	var sites, missing []*model.Directive
 	for i, d := range top {
 		switch {
-		case len(sites) > 0 && sites[0].End == 0: // inside the site without braces
+		case len(sites) > 0 && sites[0].End == 0: // part of the site without braces
 		case d.Name == "":
 			r.globalOptions(d.Block)
 		case strings.HasPrefix(d.Name, "&("):

@@ -10,7 +10,8 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// match returns the condition of a matcher's lines. Lines that test the same thing are alternatives; all others must hold.
+// match returns the condition for a matcher's lines. Lines that test the same property are ORed; all others
+// are ANDed.
 func (r *reader) match(lines []*model.Directive, req request) *model.Cond {
 	var keys []string
 	alternatives := map[string][]*model.Cond{}
@@ -69,7 +70,7 @@ func (r *reader) match(lines []*model.Directive, req request) *model.Cond {
 			}
 		default:
 			if d.Name == "protocol" && model.OneOf(d.Arg(0), "http https") {
-				alternatives[d.Name] = nil // the last line counts
+				alternatives[d.Name] = nil // the last line wins
 				add(d.Name, map[string]*model.Cond{"https": req.tls, "http": model.Not(req.tls)}[d.Arg(0)])
 			} else {
 				all = append(all, r.Unknown(d.Source, "the matcher %s is not converted", strings.Fields(d.Name + " ?")[0]))
@@ -82,8 +83,8 @@ func (r *reader) match(lines []*model.Directive, req request) *model.Cond {
 	return model.And(all...)
 }
 
-// matchGlob converts a path pattern, which ignores case. A * at one end or both matches any text, and elsewhere part of a
-// segment.
+// matchGlob converts a case-insensitive path pattern. A leading or trailing * matches any string; elsewhere,
+// * matches within a segment.
 func (r *reader) matchGlob(d *model.Directive, glob string, req request) *model.Cond {
 	stars, inner := strings.Count(glob, "*"), regexp.QuoteMeta(strings.Trim(glob, "*"))
 	leading, trailing := strings.HasPrefix(glob, "*"), strings.HasSuffix(glob, "*")
@@ -159,7 +160,7 @@ func (r *reader) matchHeader(d *model.Directive, name string, value *model.Patte
 	return r.AnyHeader(d.Source, name, value, r.guards)
 }
 
-// headerPattern converts a value with an optional * at either end. It returns nil for any value.
+// headerPattern converts a value with an optional * at either end. It returns nil if every value matches.
 func headerPattern(value string) *model.Pattern {
 	text, leading := strings.CutPrefix(value, "*")
 	text, trailing := strings.CutSuffix(text, "*")
@@ -175,6 +176,6 @@ func headerPattern(value string) *model.Pattern {
 	if !trailing {
 		regex += "$"
 	}
-	pattern, _ := model.Regex(regex) // a quoted text is valid
+	pattern, _ := model.Regex(regex) // cannot fail: the text is quoted
 	return pattern
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// middleware returns the rules of a step that passes the request on. Unknown directives may be access plugins.
+// middleware returns the rules for a non-terminal step. Unknown directives may be access control plugins.
 func (r *reader) middleware(s *step, when *model.Cond, req *request) []model.Rule {
 	closed := func(format string, args ...any) []model.Rule {
 		return []model.Rule{{At: s.Source, When: when, Block: []model.Rule{r.Close(s.Source, format, args...)}}}
@@ -96,7 +96,7 @@ func forwardAuth(s *step) (_ model.Map, ok bool) {
 
 var sizeSyntax = regexp.MustCompile(`^([0-9.]+) ?([kmgt]?)(i?)b?$`)
 
-// parseSize parses a number of bytes, in which 1MB is 1000² and 1MiB is 1024².
+// parseSize parses a byte size. 1MB is 1000² bytes and 1MiB is 1024² bytes.
 func parseSize(text string) (int64, bool) {
 	m := sizeSyntax.FindStringSubmatch(strings.ToLower(text))
 	if m == nil {
@@ -155,7 +155,8 @@ func (r *reader) responseEdit(at model.Source, args []string, req request) []mod
 	return nil
 }
 
-// requestEdit removes a header whose value cannot be converted, so that clients cannot set it. It fails for a wildcard.
+// requestEdit converts a request header edit. If the value cannot be converted, the header is removed so that
+// clients cannot set it. It returns false for a wildcard name.
 func (r *reader) requestEdit(d *model.Directive, req request) (model.HeaderEdit, bool) {
 	e, ok := parseEdit(d.Args, req)
 	if strings.ContainsAny(e.Name, "*{") {
@@ -177,17 +178,17 @@ var shorthands = strings.NewReplacer(
 	"{http.reverse_proxy.upstream.hostport}", "{upstream_hostport}",
 )
 
-// variables are the placeholders that nodes have.
+// variables maps Caddy placeholders to their PyServe equivalents.
 var variables = map[string]model.Template{
 	"{uri}": "{path}?{query}", "{path}": "{path}", "{query}": "{query}", "{?query}": "?{query}", "{host}": "{host}",
 	"{scheme}": "{scheme}", "{method}": "{method}", "{remote_host}": "{client_ip}", "{client_ip}": "{client_ip}",
 	"{uuid}": "{request_id}",
 }
 
-// placeholder matches placeholders and environment variables, but not JSON or the repetitions of a regex.
+// placeholder matches placeholders and environment variables, but not JSON or regex repetition counts.
 var placeholder = regexp.MustCompile(`\{[a-zA-Z$?%][\w.?%\[\]:-]*\}`)
 
-// template converts the placeholders in a text. hasPath is set if {path} is available.
+// template converts the placeholders in text. hasPath reports whether {path} is available.
 func template(text string, hasPath bool) (model.Template, bool) {
 	text = shorthands.Replace(text)
 	literals := placeholder.Split(text, -1)

@@ -10,15 +10,17 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// defaultOrder is the order in which Caddy runs directives (https://caddyserver.com/docs/caddyfile/directives#directive-order).
+// defaultOrder is the order in which Caddy runs directives
+// (https://caddyserver.com/docs/caddyfile/directives#directive-order).
 var defaultOrder = strings.Fields(`tracing map vars fs root log_append skip_log log_skip log_name header request_body redir method
 	rewrite uri try_files basicauth basic_auth forward_auth request_header encode push intercept templates invoke handle route
 	abort error respond metrics reverse_proxy php_fastcgi file_server acme_server`)
 
-// step is a directive whose matcher is split from its arguments. Every kind of block is a step named "route".
+// step is a directive with its matcher separated from its arguments. Every kind of block becomes a step named
+// "route".
 type step struct {
 	model.Directive
-	matcher []*model.Directive // nil: all requests
+	matcher []*model.Directive // nil matches all requests
 	// group is "handle" or "rewrite". Within a block, only the first matching step of a group runs.
 	group string
 	steps []*step
@@ -26,7 +28,7 @@ type step struct {
 	implied bool
 }
 
-// steps returns the steps of a block in the order in which they run. matchers are the named matchers in scope.
+// steps returns a block's steps in execution order. matchers holds the named matchers in scope.
 func (r *reader) steps(block []*model.Directive, matchers map[string]*model.Directive, sorted bool, depth int) []*step {
 	matchers = maps.Clone(matchers)
 	for _, d := range block {
@@ -100,7 +102,8 @@ func (r *reader) step(d *model.Directive, matchers map[string]*model.Directive, 
 	return s
 }
 
-// precedes orders steps by directive, then by the length of their only path, then those with a matcher first.
+// precedes orders steps by directive, then by path length if both have a single path. Otherwise, steps with a
+// matcher come first.
 func (r *reader) precedes(a, b *step) bool {
 	if a.Name != b.Name {
 		return slices.Index(r.order, a.Name) < slices.Index(r.order, b.Name)
@@ -132,8 +135,9 @@ func (s *step) onlyPath() string {
 	return paths[0]
 }
 
-// sharesMatch reports whether b runs whenever the preceding a has matched. Caddy merges neighbors with equal matchers and groups,
-// which is visible only within a group or after a step that changes the request.
+// sharesMatch reports whether b runs whenever its predecessor a has matched. Caddy merges adjacent steps with
+// equal matchers and groups, which is observable only within a group or after a step that changes the
+// request.
 func sharesMatch(a, b *step) bool {
 	changes := a.group != "" || a.matcher != nil && model.OneOf(a.Name, "uri route request_header")
 	return changes && a.group == b.group && matcherKey(a.matcher) == matcherKey(b.matcher)

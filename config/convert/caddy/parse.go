@@ -16,7 +16,8 @@ const (
 	maxDirectives = 200_000
 )
 
-// inline returns the directive that d's arguments form, or else d's block. Matchers can be written in both ways.
+// inline returns d's arguments as a directive, or d's block if it has no arguments. Matchers can use either
+// form.
 func inline(d *model.Directive) []*model.Directive {
 	if len(d.Args) == 0 {
 		return d.Block
@@ -27,7 +28,7 @@ func inline(d *model.Directive) []*model.Directive {
 type line struct {
 	number        int
 	words         []string
-	opens, closes bool // it ends with an unquoted brace, which is not in words
+	opens, closes bool // whether the line ends with an unquoted brace, which words omits
 }
 
 var (
@@ -36,7 +37,7 @@ var (
 	heredocMarker       = regexp.MustCompile(`^<<([\w-]+)$`)
 )
 
-// scan splits a file into lines of words. Environment variables are replaced with their defaults; those without one remain.
+// scan splits a file into lines of words. Environment variables are replaced with their defaults, if any.
 func scan(file model.File) ([]line, error) {
 	text := variableWithDefault.ReplaceAllString(file.Text, "$1") + "\n"
 	var lines []line
@@ -79,7 +80,8 @@ func scan(file model.File) ([]line, error) {
 	return lines, nil
 }
 
-// parse returns the top-level directives. A global options block has no name, and Block is nil without braces.
+// parse returns the top-level directives. A global options block has no name. Block is nil for a directive
+// without braces.
 func parse(file model.File) ([]*model.Directive, error) {
 	lines, err := scan(file)
 	if err != nil {
@@ -119,14 +121,14 @@ func parse(file model.File) ([]*model.Directive, error) {
 	return open[0].Block, nil
 }
 
-// importer replaces import directives with snippets and files. An import that matches nothing remains.
+// importer replaces import directives with snippets and files. Unresolved imports are left in place.
 type importer struct {
 	included model.Included
 	snippets map[string][]*model.Directive
 	count    int
 }
 
-// expand returns a copy of block. args are the arguments of the enclosing import.
+// expand returns a copy of block with its imports expanded. args are the arguments of the enclosing import.
 func (im *importer) expand(block []*model.Directive, args []string, depth int) ([]*model.Directive, error) {
 	out := []*model.Directive{}
 	for _, original := range block {
@@ -179,7 +181,7 @@ func (im *importer) load(d *model.Directive, depth int) ([]*model.Directive, err
 
 var argument = regexp.MustCompile(`\{args(?:\.(\d+)|\[(\d+)\])\}`)
 
-// withArguments fills in {args[N]} and {args[:]}.
+// withArguments substitutes {args[N]} and {args[:]}.
 func withArguments(words, args []string) (out []string) {
 	const maxBytes = 1 << 12 // nested imports could otherwise double a word or a line at each level
 	for _, word := range words {

@@ -70,7 +70,7 @@ func parseUpstream(text string) (model.Backend, bool) {
 	return b, true
 }
 
-// section returns a mapping of a's options, and creates it if necessary.
+// section returns the mapping under key in a's options, creating it if necessary.
 func section(a *model.Action, key string) model.Map {
 	if a.Other[key] == nil {
 		a.Set(key, model.Map{})
@@ -87,7 +87,7 @@ var (
 		"health_uri": "path", "health_path": "path", "health_interval": "interval", "health_timeout": "timeout",
 		"health_status": "expected_status",
 	}
-	// standardHeaders are the values of header_up that nodes send anyway.
+	// standardHeaders matches the header_up values that nodes send by default.
 	standardHeaders = regexp.MustCompile(`^((X-Real-Ip|X-Forwarded-For) \{(remote|remote_host|client_ip)\}|` +
 		`X-Forwarded-Proto \{scheme\}|X-Forwarded-Host \{host(port)?\}|(Connection|Upgrade) .*)$`)
 )

@@ -12,21 +12,22 @@ import (
 	"github.com/pyserve/pyserve/config/convert/pathedit"
 )
 
-// request is the effect of the steps so far. Forks copy it, so its slices are never appended to in place.
+// request holds the accumulated effect of the preceding steps. Forks copy it, so its slices are never
+// appended to in place.
 type request struct {
-	tls  *model.Cond // the request arrived over TLS
+	tls  *model.Cond // holds if the request arrived over TLS
 	path pathedit.Path
-	// lost closes the route after a rewrite that was not converted.
+	// lost closes the route after an unconverted rewrite.
 	lost   *model.Rule
-	edited []string // request headers
-	// immediate and deferred edit the response. The rule that takes effect last comes first.
+	edited []string // names of edited request headers
+	// immediate and deferred hold response edits, in reverse order of application.
 	immediate, deferred []model.Rule
 }
 
 // cursor is a position in nested blocks.
 type cursor struct {
 	rest   []*step
-	done   []string // the block's groups in which a step has run
+	done   []string // groups in this block that have already run a step
 	parent *cursor
 }
 
@@ -115,7 +116,8 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 
 func isNever(c *model.Cond) bool { return c != nil && model.Not(c) == nil }
 
-// finish puts the response edits before the rules of an outcome. Caddy applies deferred edits last, from the inside out.
+// finish prepends the response edits to an outcome's rules. Caddy applies deferred edits last, from the
+// inside out.
 func (req request) finish(outcome ...model.Rule) []model.Rule {
 	return slices.Concat(req.deferred, req.immediate, outcome)
 }
@@ -150,7 +152,7 @@ func (r *reader) rewrite(s *step, req request) (applies *model.Cond, _ request) 
 	return applies, req
 }
 
-// respond returns the rules of a step that ends the request.
+// respond returns the rules for a terminal step.
 func (r *reader) respond(s *step, req request) []model.Rule {
 	action := model.Status(http.StatusNotImplemented)
 	switch s.Name {

@@ -57,17 +57,18 @@ func (r *reader) address(site *model.Directive, text string) (address, error) {
 	return a, nil
 }
 
-// binding is a site on the sockets where it has the same hosts.
+// binding associates a site with the sockets on which it serves the same hosts.
 type binding struct {
 	site    *model.Directive
 	sockets []model.Socket
-	hosts   []string // "" stands for all
+	hosts   []string // "" matches all hosts
 	unknown bool
 	// redirect is the target of an automatic redirect to HTTPS, which replaces the site's directives.
 	redirect model.Template
 }
 
-// rank orders bindings like Caddy: exact hosts, wildcards with the longest first, then sites for all hosts.
+// rank orders bindings as Caddy does: exact hosts, then wildcards from longest to shortest, then catch-all
+// sites.
 func (b *binding) rank() []int {
 	longest := 0
 	for _, host := range b.hosts {
@@ -141,7 +142,8 @@ func (r *reader) bind(site *model.Directive) (all []*binding, _ error) {
 	return merged, nil
 }
 
-// bindHosts returns the addresses that a site listens on. An address that is not an IP address becomes loopback.
+// bindHosts returns the addresses that a site listens on. Anything other than an IP address is replaced with
+// loopback.
 func (r *reader) bindHosts(site *model.Directive) (hosts []string) {
 	binds := slices.DeleteFunc(slices.Clone(site.Block), func(d *model.Directive) bool { return d.Name != "bind" })
 	if len(binds) == 0 && r.defaultBind != nil {
@@ -212,7 +214,7 @@ func (r *reader) addSites(sites, missing []*model.Directive) error {
 	}
 	for i, b := range bindings {
 		if wildcards := b.wildcards(); len(wildcards) > 0 && b.redirect == "" {
-			// Requests for deeper names belong to the later sites, whose access rules must still apply.
+			// Deeper subdomains belong to later sites, whose access rules must still apply.
 			deeper := r.UnknownURL(b.site.Source, "%s matches any number of labels here, but only one in Caddy", wildcards[0])
 			when := model.And(r.On(b.site.Source, b.sockets...), model.Hosts(wildcards...), deeper)
 			r.Rules = append(r.Rules, model.Rule{At: b.site.Source, When: when, Block: rules[i+1:]})
@@ -220,7 +222,7 @@ func (r *reader) addSites(sites, missing []*model.Directive) error {
 		r.Rules = append(r.Rules, rules[i])
 	}
 	r.Rules = append(r.Rules, model.Rule{Do: model.Status(http.StatusOK)})
-	// The missing sites could take any host that no other site names exactly.
+	// The missing sites could match any host that no other site lists exactly.
 	exact := slices.IndexFunc(append(bindings, &binding{}), func(b *binding) bool { return b.rank()[0] > 0 })
 	for _, d := range missing {
 		r.Rules = slices.Insert(r.Rules, exact, r.Close(d.Source, "import %s: no such snippet or file", d.Arg(0)))

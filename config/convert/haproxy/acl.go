@@ -65,7 +65,7 @@ var predefined = map[string]string{
 	"METH_CONNECT": "method CONNECT",
 }
 
-// named converts an ACL, which holds if any of its lines does.
+// named converts a named ACL, which matches if any of its lines matches.
 func (p *proxy) named(rule *directive, name string) *model.Cond {
 	var lines []*model.Cond
 	for _, d := range p.acls[name] {
@@ -132,7 +132,7 @@ func (p *proxy) parseTest(words []string) (t test, ok bool) {
 	return t, true
 }
 
-// test converts an ACL expression. Messages leave out the patterns, which may be secrets.
+// test converts an ACL expression. Messages omit the patterns, which may be secrets.
 func (p *proxy) test(d *directive, words []string) *model.Cond {
 	name := strings.Join(words[:min(1, len(words))], "")
 	unknown := func() *model.Cond { return p.Unknown(d.Source, "this condition on %s is not supported", name) }
@@ -239,7 +239,7 @@ var (
 	hostConverters = regexp.MustCompile(`^(,(lower|host_only|field\(1,:\)|word\(1,:\)))*$`)
 )
 
-// regex returns a regex for the patterns, between the anchors that the matching method needs.
+// regex returns a regex for the patterns, anchored as the matching method requires.
 func (t test) regex(patterns []string, start, end string) string {
 	quoted := make([]string, len(patterns))
 	for i, pattern := range patterns {
@@ -265,7 +265,7 @@ func (t test) flags() string {
 	return ""
 }
 
-// path converts a test of the path.
+// path converts a path test.
 func (t test) path() (_ *model.Cond, ok bool) {
 	const patternsPerRegex = 10
 	var all []*model.Cond
@@ -309,7 +309,8 @@ func (t test) path() (_ *model.Cond, ok bool) {
 	return model.Or(all...), true
 }
 
-// headerPattern converts a test of a header. HAProxy tests each comma-separated value, and nodes see them joined.
+// headerPattern converts a header test. HAProxy tests each comma-separated value separately, whereas nodes
+// match the joined values.
 func (t test) headerPattern() (_ *model.Pattern, ok bool) {
 	if t.method == "found" {
 		return nil, true

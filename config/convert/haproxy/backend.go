@@ -59,7 +59,7 @@ func (p *proxy) forward(frontend *proxy) []model.Rule {
 
 // server adds a server to the action. It returns the reason if the backend cannot be converted.
 func (p *proxy) server(d *directive, options []string, a *model.Action) (problem string) {
-	has := func(name string) bool { // unless a later no-NAME resets it
+	has := func(name string) bool { // a later no-NAME overrides NAME
 		last := slices.Clone(options)
 		slices.Reverse(last)
 		i := slices.IndexFunc(last, func(word string) bool { return word == name || word == "no-"+name })
@@ -71,7 +71,7 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 		b.Host = "unix:" + address
 	} else {
 		address, _, _ = strings.Cut(address, "/")                         // HAProxy ignores text after the port
-		if !strings.Contains(address, ":") && len(p.front.sockets) == 1 { // the default is the port of the request
+		if !strings.Contains(address, ":") && len(p.front.sockets) == 1 { // defaults to the request's port
 			address += ":" + strconv.Itoa(p.front.sockets[0].Port)
 		}
 		var ok bool
@@ -165,7 +165,7 @@ func (p *proxy) timeouts(a *model.Action) {
 	}
 }
 
-// duration converts a time. HAProxy's default unit is milliseconds.
+// duration converts a time value. HAProxy's default unit is milliseconds.
 func duration(text string) string {
 	n, err := strconv.ParseUint(strings.TrimSuffix(text, "d"), 10, 32)
 	switch {
@@ -179,7 +179,7 @@ func duration(text string) string {
 	return text + "ms"
 }
 
-// healthCheck converts option httpchk. Without it, both programs check by TCP.
+// healthCheck converts option httpchk. Without it, both proxies use TCP checks.
 func (p *proxy) healthCheck(a *model.Action) {
 	d := p.section.last("option", "httpchk")
 	if d == nil {

@@ -1,6 +1,6 @@
 // Package haproxy translates an HAProxy config into the rules of package model.
 //
-// The rules follow HAProxy's order, whatever the order in the file: a frontend runs tcp-request, monitor-uri,
+// The rules follow HAProxy's evaluation order, not file order: a frontend runs tcp-request, monitor-uri,
 // http-request, redirect and use_backend, and the backend then runs its own tcp-request, http-request and redirect.
 // A keyword that is not known to be harmless closes its section.
 package haproxy
@@ -25,7 +25,7 @@ type converter struct {
 	tlsBinds  []*directive
 }
 
-// section is a proxy section. Its lines begin with those of its defaults.
+// section is a proxy section. lines starts with the lines inherited from its defaults section.
 type section struct {
 	*directive
 	lines   []*directive
@@ -33,7 +33,7 @@ type section struct {
 	binds   map[*directive][]model.Socket
 }
 
-// all returns the lines that begin with the words.
+// all returns the lines that start with the given words.
 func (s *section) all(words ...string) (lines []*directive) {
 	for _, d := range s.lines {
 		if d.Name == words[0] && len(d.Args) >= len(words)-1 && slices.Equal(d.Args[:len(words)-1], words[1:]) {
@@ -43,7 +43,7 @@ func (s *section) all(words ...string) (lines []*directive) {
 	return lines
 }
 
-// last returns the last line that begins with the words, or nil.
+// last returns the last line that starts with the given words, or nil.
 func (s *section) last(words ...string) *directive {
 	if all := s.all(words...); all != nil {
 		return all[len(all)-1]
@@ -51,7 +51,7 @@ func (s *section) last(words ...string) *directive {
 	return nil
 }
 
-// value returns the word after the given ones in the last line that has them, or "".
+// value returns the word that follows the given words in the last matching line, or "".
 func (s *section) value(words ...string) string {
 	if d := s.last(words...); d != nil {
 		return d.Arg(len(words) - 1)
@@ -178,7 +178,7 @@ func splitAddress(address string) (host string, port int, ok bool) {
 	return host, int(n), i >= 0 && err == nil && n > 0 && !strings.ContainsAny(host, "$/")
 }
 
-// file returns a file name relative to a base directory of the global section.
+// file resolves name against a base directory set in the global section.
 func (c *converter) file(base, name string) string {
 	if dir := c.global.value(base); dir != "" && !path.IsAbs(name) {
 		return path.Join(dir, name)
@@ -186,8 +186,8 @@ func (c *converter) file(base, name string) string {
 	return name
 }
 
-// bindOptions converts the TLS options of a bind line. It returns the reason if they restrict access in a way that
-// nodes cannot.
+// bindOptions converts the TLS options of a bind line. It returns a problem if they impose an access
+// restriction that nodes cannot enforce.
 func (c *converter) bindOptions(d *directive) (problem string) {
 	for i, word := range d.Args {
 		switch name := c.file("crt-base", d.Arg(i+1)); {
@@ -220,7 +220,7 @@ func (c *converter) bindOptions(d *directive) (problem string) {
 	return problem
 }
 
-// needsTLS13 reports whether a bind line refuses TLS 1.2.
+// needsTLS13 reports whether a bind line rejects TLS 1.2.
 func (c *converter) needsTLS13(bind *directive) bool {
 	var options []string
 	for _, d := range append(c.global.all("ssl-default-bind-options"), bind) {

@@ -14,8 +14,8 @@ type directive = model.Directive
 const sectionNames = `global defaults frontend backend listen userlist peers resolvers mailers cache program http-errors ring
 	fcgi-app log-forward crt-store traces acme`
 
-// parse returns the sections of a config. uncertain has the lines that depend on the environment: those with a variable
-// and those within .if blocks.
+// parse returns the sections of a config. uncertain marks the lines that depend on the environment, because
+// they contain a variable or are inside an .if block.
 func parse(file model.File) (sections []*directive, uncertain map[*directive]bool, err error) {
 	uncertain = map[*directive]bool{}
 	depth := 0
@@ -47,7 +47,8 @@ func parse(file model.File) (sections []*directive, uncertain map[*directive]boo
 	return sections, uncertain, nil
 }
 
-// split splits a line into words. hasVariable reports an environment variable within double quotes.
+// split splits a line into words. hasVariable reports whether a double-quoted string contains an environment
+// variable.
 func split(line string) (words []string, hasVariable bool, err error) {
 	var word []byte // nil between words
 	quote := byte(0)

@@ -17,7 +17,8 @@ type proxy struct {
 	*converter
 	section, front *section
 	acls           map[string][]*directive
-	// changed has the lower-case names of the headers that earlier rules may have changed, and pathKey for the path.
+	// changed holds the lower-case names of headers that earlier rules may have changed. pathKey represents
+	// the path.
 	changed map[string]bool
 }
 
@@ -35,13 +36,13 @@ func newProxy(c *converter, s, front *section, changed map[string]bool) *proxy {
 }
 
 const (
-	// handled are the keywords that are converted, or that concern only HAProxy's own resources and logs.
+	// handled lists the keywords that are converted or that affect only HAProxy's resources and logs.
 	handled = `acl bind mode use_backend default_backend http-request http-response http-after-response tcp-request redirect
 		monitor-uri stats server default-server balance cookie http-check timeout compression enabled disabled
 		log log-format log-format-sd log-tag error-log-format capture declare description id guid maxconn fullconn backlog
 		retries retry-on hash-type http-reuse unique-id-format stick-table email-alert load-server-state-from-file
 		server-state-file-name tcp-check no bind-process`
-	// harmless are the keywords that are not converted and cannot let a refused request through.
+	// harmless lists the unconverted keywords that cannot affect access control.
 	harmless = `errorfile errorfiles errorloc errorloc302 errorloc303 http-error stick source unique-id-header monitor
 		rate-limit http-send-name-header external-check dynamic-cookie-key force-persist ignore-persist`
 	ignoredOptions = `httplog httpslog tcplog dontlognull dontlog-normal log-health-checks log-separate-errors logasap forwardfor
@@ -100,7 +101,7 @@ func (p *proxy) requestRules() []model.Rule {
 func (p *proxy) ruleSet(lines []*directive, skip int) (rules []model.Rule) {
 	isAllow := func(d *directive) bool { return model.OneOf(d.Arg(skip), "allow accept") }
 	for i, d := range lines {
-		// Conditions on what these actions store are unknown.
+		// Skip actions that only store values; conditions on those values become unknown.
 		if name := d.Arg(skip); name == "capture" || name == "set-log-level" || name == "wait-for-body" ||
 			strings.HasPrefix(name, "set-var") || strings.HasPrefix(name, "track-sc") || strings.HasPrefix(name, "sc-") {
 			continue
@@ -121,7 +122,7 @@ func (p *proxy) ruleSet(lines []*directive, skip int) (rules []model.Rule) {
 	return rules
 }
 
-// action converts one rule. a has the action's name and arguments.
+// action converts one rule. a holds the action's name and arguments.
 func (p *proxy) action(d, a *directive, when *model.Cond) model.Rule {
 	rule := model.Rule{At: d.Source, When: when}
 	problem := "unsupported action that may affect access or routing"
@@ -241,7 +242,8 @@ func (p *proxy) redirect(d *directive, args []string, when *model.Cond) model.Ru
 	return model.Rule{At: d.Source, When: when, Do: &model.Action{Redirect: &model.Redirect{To: to, Status: status}}}
 }
 
-// headerEdit converts set-header, add-header and del-header. It returns no edits if nodes have that effect anyway.
+// headerEdit converts set-header, add-header and del-header. It returns no edits if nodes behave that way by
+// default.
 func (p *proxy) headerEdit(d, a *directive) (_ []model.HeaderEdit, ok bool) {
 	edit := model.HeaderEdit{Op: model.Remove, Name: a.Arg(1)}
 	name, isRequest := strings.ToLower(edit.Name), d.Name == "http-request"
@@ -252,7 +254,7 @@ func (p *proxy) headerEdit(d, a *directive) (_ []model.HeaderEdit, ok bool) {
 		return []model.HeaderEdit{edit}, len(a.Args) == 2
 	}
 	if edit.Value, ok = p.template(a.Arg(2)); !ok && isRequest {
-		// The client's value must not reach the backend in its place.
+		// Remove the header so that the client's value cannot reach the backend.
 		p.Listf(d.Source, "%s %s: the value is not supported, so the header is removed", a.Arg(0), edit.Name)
 		return []model.HeaderEdit{edit}, true
 	}
@@ -293,7 +295,7 @@ func (p *proxy) responseRules(keyword string) (rules []model.Rule) {
 		}
 		p.Listf(d.Source, "%s %s %s: only unconditional edits with simple values are converted", d.Name, d.Arg(0), d.Arg(1))
 	}
-	slices.Reverse(rules) // the first rule of the model edits the response last
+	slices.Reverse(rules) // in the model, the first rule edits the response last
 	return rules
 }
 

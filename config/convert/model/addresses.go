@@ -14,7 +14,8 @@ func ParseNetwork(text string) (netip.Prefix, error) {
 	return network.Masked(), err
 }
 
-// addressSet is an immutable binary trie of addresses. Nil is empty. The root's halves are IPv4 and IPv6.
+// addressSet is an immutable binary trie of addresses. Nil is the empty set. The root's children are IPv4 and
+// IPv6.
 type addressSet [2]*addressSet
 
 var allAddresses = new(addressSet)
@@ -81,7 +82,8 @@ func (s ipSection) plus(o ipSection) ipSection {
 	return ipSection{slices.Concat(s.Allow, o.Allow), slices.Concat(s.Deny, o.Deny)}
 }
 
-// denying returns the shortest section that refuses exactly the clients in s, which is neither empty nor full.
+// denying returns the shortest section that denies exactly the clients in s, which must be neither empty nor
+// full.
 func (s *addressSet) denying() *ipSection {
 	allow4, deny4 := s[0].lists(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
 	allow6, deny6 := s[1].lists(netip.PrefixFrom(netip.IPv6Unspecified(), 0))
@@ -92,7 +94,8 @@ func (s *addressSet) denying() *ipSection {
 	return &allow
 }
 
-// lists returns two ways to refuse s within network n: with an allow list, and with a deny list alone.
+// lists returns two sections that deny s within network n: one with an allow list, and one with only a deny
+// list.
 func (s *addressSet) lists(n netip.Prefix) (allow, deny ipSection) {
 	whole := []string{n.String()}
 	if n.IsSingleIP() {

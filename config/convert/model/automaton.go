@@ -13,9 +13,10 @@ import (
 const (
 	// maxStates bounds the work for one pair of patterns.
 	maxStates = 2000
-	// maxRegexBytes is the longest regex that a config accepts.
+	// maxRegexBytes is the maximum length of a regex in a config.
 	maxRegexBytes = 1 << 10
-	// nonASCII stands for all other characters in a charSet. Paths and headers cannot contain a line feed.
+	// nonASCII represents all non-ASCII characters in a charSet. Paths and headers cannot contain a line
+	// feed.
 	nonASCII = '\n'
 )
 
@@ -28,7 +29,7 @@ func (s charSet) and(o charSet) charSet   { return charSet{s[0] & o[0], s[1] & o
 func (s charSet) complement() charSet     { return charSet{^s[0], ^s[1]} }
 func (s charSet) minus(o charSet) charSet { return s.and(o.complement()) }
 
-// members returns the content of a character class.
+// members formats s as the body of a character class.
 func (s charSet) members() string {
 	var out strings.Builder
 	write := func(c rune) {
@@ -59,7 +60,7 @@ func (s charSet) members() string {
 	return out.String()
 }
 
-// String returns a regex for one character of the set.
+// String returns a regex that matches any single character in s.
 func (s charSet) String() string {
 	switch {
 	case s.complement() == charSet{}:
@@ -88,7 +89,7 @@ type edge struct {
 
 var nonASCIIRegex = regexp.MustCompile(`[^\x00-\x7F]|\\[pP]|\\x[{89a-fA-F]`)
 
-// compile returns the automaton for the texts in which regex finds a match.
+// compile returns an automaton that accepts the strings containing a match of regex.
 func compile(regex string) automaton {
 	e, err := syntax.Parse(".*(?:"+regex+").*", syntax.Perl)
 	if err != nil || nonASCIIRegex.MatchString(regex) {
@@ -173,7 +174,7 @@ func closure(prog *syntax.Prog, pc uint32, atStart bool) (next []uint32, accepts
 	return next, accepts
 }
 
-// product returns the automaton for the texts that both accept.
+// product returns an automaton for the intersection of a and b.
 func product(a, b automaton) (both automaton) {
 	if a == nil || b == nil {
 		return nil
@@ -202,7 +203,7 @@ func product(a, b automaton) (both automaton) {
 	return both
 }
 
-// meets reports whether both accept some text. It errs towards true.
+// meets reports whether a and b accept a common string. It may report false positives.
 func (a automaton) meets(b automaton) bool {
 	if a == nil || b == nil {
 		return true
@@ -223,7 +224,7 @@ func (a automaton) meets(b automaton) bool {
 	return visit(0, 0)
 }
 
-// live returns the states from which a text can still be accepted.
+// live returns the states from which an accepting state is reachable.
 func (a automaton) live() (states []int) {
 	isLive := make([]bool, len(a))
 	for known := -1; known < len(states); {
@@ -237,12 +238,12 @@ func (a automaton) live() (states []int) {
 	return states
 }
 
-// includes reports whether a accepts all texts that b accepts. It errs towards false.
+// includes reports whether a accepts every string that b accepts. It may report false negatives.
 func (a automaton) includes(b automaton) bool {
 	if a == nil || b == nil {
 		return false
 	}
-	// Each item is a state of b followed by all states that a can be in after the same text.
+	// Each item is a state of b followed by all states that a can reach on the same input.
 	queue, seen := [][]int{{0, 0}}, map[string]bool{}
 	for i := 0; i < len(queue); i++ {
 		inB, inA := b[queue[i][0]], queue[i][1:]
@@ -255,7 +256,7 @@ func (a automaton) includes(b automaton) bool {
 		}
 		for _, e := range inB.edges {
 			for rest := e.chars; rest != (charSet{}); {
-				alike, item := rest, []int{e.to} // alike ends up as characters that all edges treat the same
+				alike, item := rest, []int{e.to} // alike is narrowed to characters that all edges treat equally
 				for _, f := range edges {
 					if common := alike.and(f.chars); common != (charSet{}) {
 						alike, item = common, append(item, f.to)
@@ -276,14 +277,14 @@ func (a automaton) includes(b automaton) bool {
 	return true
 }
 
-// regex converts the automaton back by eliminating its states, those with the fewest connections first.
+// regex converts the automaton to a regex by state elimination, starting with the least connected states.
 func (a automaton) regex() (string, bool) {
 	const start, end, maxLive = -1, -2, 200
 	states := a.live()
 	if len(states) == 0 || len(states) > maxLive {
 		return "", false
 	}
-	labels := map[[2]int][]string{{start, 0}: {""}} // alternatives by pair of states
+	labels := map[[2]int][]string{{start, 0}: {""}} // alternatives for each pair of states
 	link := func(from, to int, text string) {
 		if key := [2]int{from, to}; !slices.Contains(labels[key], text) {
 			labels[key] = append(labels[key], text)

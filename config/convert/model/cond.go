@@ -13,7 +13,7 @@ type Cond struct {
 	region  region
 	clients *addressSet
 	args    []*Cond
-	why     *Finding // of opUnknown
+	why     *Finding // reason for opUnknown
 	onURL   bool
 }
 
@@ -41,7 +41,8 @@ func Path(p *Pattern) *Cond {
 	return &Cond{region: region{path: p}}
 }
 
-// Hosts holds for any of the hosts, ignoring case and port. "*.example.com" is every name below example.com.
+// Hosts holds for any of the hosts, ignoring case and port. "*.example.com" matches every subdomain of
+// example.com.
 func Hosts(names ...string) *Cond {
 	if len(names) == 0 {
 		return Never()
@@ -71,7 +72,8 @@ func Header(name string, value *Pattern) *Cond {
 	return &Cond{region: region{fields: []field{{name: strings.ToLower(name), value: value}}}}
 }
 
-// Query holds if the parameter is present and its first value, decoded, matches. A nil pattern matches any value.
+// Query holds if the parameter is present and its first decoded value matches. A nil pattern matches any
+// value.
 func Query(name string, value *Pattern) *Cond {
 	return &Cond{region: region{fields: []field{{query: true, name: name, value: value}}}}
 }
@@ -200,7 +202,8 @@ func (c *Cond) unknowns() (all []*Cond) {
 	return all
 }
 
-// bound returns c without unknown parts: where it may hold if upper is set, and otherwise where it certainly holds.
+// bound returns an approximation of c without unknown parts. If upper is set, the result holds wherever c
+// might hold; otherwise it holds only where c certainly holds.
 func (c *Cond) bound(upper bool) *Cond {
 	switch {
 	case c == nil || c.op == opRegion || c.op == opClients:

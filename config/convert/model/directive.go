@@ -14,7 +14,7 @@ type Directive struct {
 	Block []*Directive
 }
 
-// Arg returns an argument, or "".
+// Arg returns the i'th argument, or "" if there is none.
 func (d *Directive) Arg(i int) string {
 	if i < 0 || i >= len(d.Args) {
 		return ""
@@ -25,10 +25,11 @@ func (d *Directive) Arg(i int) string {
 // Has reports whether word is among the arguments.
 func (d *Directive) Has(word string) bool { return slices.Contains(d.Args, word) }
 
-// urlSecret matches the user information and the query values of a URL.
+// urlSecret matches a URL's userinfo and query values.
 var urlSecret = regexp.MustCompile(`(://)[^/@\s]+(@)|([?&][\w.-]+=)[^&$\s][^&\s]*`)
 
-// String returns the directive without its block and without secrets in URLs, shortened for messages.
+// String formats the directive for messages. It omits the block, redacts secrets in URLs and truncates long
+// lines.
 func (d *Directive) String() string {
 	text := []rune(urlSecret.ReplaceAllString(strings.Join(append([]string{d.Name}, d.Args...), " "), "$1$3...$2"))
 	if len(text) > 80 {

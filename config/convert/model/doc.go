@@ -1,6 +1,6 @@
-// Package model describes what another reverse proxy does as one ordered list of rules, and writes the equivalent
-// PyServe config. A dialect parses its syntax and knows its proxy's evaluation order. This package owns everything
-// else: negation, priorities, listeners, failing closed, validity and the layout of the file.
+// Package model represents another reverse proxy's behavior as an ordered list of rules, and writes the equivalent
+// PyServe config. A dialect parses its syntax and implements its proxy's evaluation order. This package handles
+// everything else: negation, priorities, listeners, failing closed, validity and file layout.
 //
 // # Rules
 //
@@ -11,7 +11,7 @@
 //   - With adds [Options] to whichever action follows, like a middleware, and continues.
 //   - Block evaluates nested rules, and continues after them if none has ended the evaluation.
 //
-// A request that passes all rules gets 404. For example:
+// A request that reaches no action gets 404. For example:
 //
 //	c.Listen(port80, model.SocketOptions{})
 //	c.Rules = []model.Rule{{When: model.And(c.On(at, port80), model.Hosts("example.com")), Block: []model.Rule{
@@ -28,13 +28,13 @@
 //
 // Anything that is not exact must be listed, which makes the command exit 1:
 //
-//   - [Config.Listf] lists a difference that cannot let a refused request through.
+//   - [Config.Listf] lists a difference that cannot let a denied request through.
 //   - [Config.Unknown] stands for a condition that cannot be converted. Wherever it might hold, the refusals,
 //     authentication, redirects and fixed responses of its rule become 403, and the rest is skipped. Narrow it with
 //     known bounds: And(necessary, unknown) and Or(sufficient, unknown).
 //   - [Config.Close] is a rule that responds 403 in place of a directive that may affect access or routing.
 //
-// Emit lists its own limits in the same way: an action selected by the client's address (only 403 versus one action
+// Emit lists its own limitations in the same way: an action selected by the client's address (only 403 versus one action
 // is exact), two rewrites or two authentications for one request, and values that package config rejects. So dialects
 // need not validate hosts, times, sizes or header names.
 //

@@ -18,7 +18,7 @@ type Result struct {
 	Findings []Finding
 	// Routes is the number of routes in the file.
 	Routes int
-	// Settings is the number of directives that were read, and Listed the number of lines with findings.
+	// Settings is the number of directives read, and Listed the number of lines with findings.
 	Settings, Listed int
 }
 
@@ -38,10 +38,10 @@ type server struct {
 	Defaults       Map             `yaml:"defaults,omitempty"`
 	Routes         []*routeSection `yaml:"reverse_proxy"`
 
-	tls bool // of the main listener
+	tls bool // whether the main listener uses TLS
 }
 
-// Emit writes the config. file and format name the source in the first comment.
+// Emit generates the config. file and format identify the source in the header comment.
 func (c *Config) Emit(file, format string) (*Result, error) {
 	doc := document{Server: server{TrustedProxies: c.TrustedProxies}}
 	names := c.addListeners(&doc.Server, file)
@@ -55,7 +55,7 @@ func (c *Config) Emit(file, format string) (*Result, error) {
 			s.Listeners = append(s.Listeners, names[socket])
 		}
 		slices.Sort(s.Listeners)
-		// Next to http_port, a route without listeners would also redirect plain HTTP.
+		// With http_port set, a route without listeners would also redirect plain HTTP.
 		if doc.Server.HTTPPort == 0 && slices.Equal(s.Listeners, []string{"main"}) {
 			s.Listeners = nil
 		}
@@ -83,7 +83,7 @@ func (c *Config) Emit(file, format string) (*Result, error) {
 	return &Result{text, c.findings, len(routes), c.Settings, min(len(lines), c.Settings)}, nil
 }
 
-// routes returns valid routes with priorities, in the order of evaluation.
+// routes returns the validated and prioritized routes in evaluation order.
 func (c *Config) routes(file string) (routes []*route) {
 	sockets := c.openSockets()
 	for e := flatten(c); e != nil; e = e.next {
@@ -115,7 +115,7 @@ func (c *Config) routes(file string) (routes []*route) {
 	return routes
 }
 
-// comments returns the comments for the head of the file and for each route.
+// comments returns the file's header comments and the comments for each route.
 func (c *Config) comments(routes []*route) (head []string, comments [][]string) {
 	const maxHidden = 20
 	comments = make([][]string, len(routes))

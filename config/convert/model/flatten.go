@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// entry is an element of a decision list: the first entry whose region has a request decides about it. Lists are
-// immutable, share their tails, and end with an entry for all requests.
+// entry is an element of a decision list: the first entry whose region contains a request determines its
+// outcome. Lists are immutable, share their tails, and end with a catch-all entry.
 type entry struct {
 	region
 	outcome
@@ -16,14 +16,14 @@ type entry struct {
 	length int
 }
 
-// outcome is what a route does.
+// outcome describes how a route handles requests.
 type outcome struct {
 	at     Source
 	action *Action
-	denied *addressSet // these clients get 403
+	denied *addressSet // clients that get 403
 	// why explains an inexact outcome. It is listed only if the entry becomes a route.
 	why *Finding
-	// closed marks a 403 that stands in for something unconverted.
+	// closed marks a 403 response that replaces an unconverted directive.
 	closed bool
 }
 
@@ -31,7 +31,7 @@ func closedBy(why *Finding) outcome {
 	return outcome{at: Source{File: why.File, Line: why.Line}, action: Status(http.StatusForbidden), why: why, closed: true}
 }
 
-// restricts reports whether the outcome refuses any request.
+// restricts reports whether the outcome denies any request.
 func (o *outcome) restricts() bool {
 	return o.denied != nil || o.action.Auth != nil || o.action.refuses()
 }
@@ -42,9 +42,9 @@ type flattener struct {
 	config *Config
 	// maxEntries keeps the output linear: each negation or conditional option can double the list.
 	maxEntries int
-	// work is the number of entries that the current rule may still create.
+	// work is the current rule's remaining budget of new entries.
 	work int
-	// visits is the number of rules that may still be visited. Each unknown condition visits its block twice.
+	// visits is the remaining budget of rule visits. Each unknown condition visits its block twice.
 	visits int
 }
 
@@ -54,7 +54,7 @@ func flatten(c *Config) *entry {
 	return f.block(c.Rules, always(outcome{action: Status(http.StatusNotFound)}))
 }
 
-// weight returns the number of rules and of their conditions' operands.
+// weight returns the total number of rules and condition operands.
 func weight(rules []Rule) (n int) {
 	for _, r := range rules {
 		n += r.When.weight() + weight(r.Block)
@@ -116,7 +116,7 @@ func (f *flattener) rule(r *Rule, rest *entry) *entry {
 	return f.failClosed(r, r.When.necessary(), why, true, rest)
 }
 
-// bounded is like branch, but fails if the list grows too much.
+// bounded is like branch but reports false if the list grows too long.
 func (f *flattener) bounded(c *Cond, then, otherwise *entry) (*entry, bool) {
 	f.work = 10 * f.maxEntries
 	list := f.branch(c, then, otherwise)
@@ -149,8 +149,9 @@ func (f *flattener) body(r *Rule, rest *entry) *entry {
 	return f.prepend(all, nil)
 }
 
-// failClosed responds 403 to the requests within maybe that the rule could refuse, and leaves the others to rest.
-// guards is set if redirects and other fixed responses count as refusals, because they may ask for a login.
+// failClosed responds 403 to requests that match maybe and that the rule could deny, and passes the others to
+// rest. If guards is set, redirects and other fixed responses count as denials, because they may prompt for a
+// login.
 func (f *flattener) failClosed(r *Rule, maybe *Cond, why *Finding, guards bool, rest *entry) *entry {
 	var refused []*Cond
 	for e := f.body(r, always(outcome{action: &Action{}})); e != nil; e = e.next {
@@ -173,7 +174,8 @@ func (f *flattener) failClosed(r *Rule, maybe *Cond, why *Finding, guards bool, 
 	return f.branch(maybe.necessary(), closed, rest)
 }
 
-// branch returns the list that is then where c holds and otherwise elsewhere. c has no unknown parts.
+// branch returns a list that behaves like then where c holds, and like otherwise elsewhere. c must have no
+// unknown parts.
 func (f *flattener) branch(c *Cond, then, otherwise *entry) *entry {
 	switch {
 	case c == nil || then == otherwise:
@@ -219,7 +221,7 @@ func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all 
 			o = closedBy(findingf(o.at, "two regexes apply to these requests and cannot be combined: write one regex"))
 		}
 		all = append(all, entry{region: both, outcome: o})
-		// Entries hidden by a closed one are kept for its comment.
+		// Entries hidden by a closed entry are kept so that its comment can list them.
 		if !e.closed && e.covers(r) {
 			break
 		}
@@ -227,8 +229,9 @@ func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all 
 	return all
 }
 
-// byClient returns the outcome that is in for the clients and out for all others. Routes cannot be selected by
-// address, so this is exact only if one outcome is a plain 403 or both have the same action.
+// byClient returns an outcome that applies in to the given clients and out to all others. Routes cannot be
+// selected by address, so the result is exact only if one outcome is a plain 403 or both have the same
+// action.
 func byClient(clients *addressSet, in, out outcome) outcome {
 	keep := func(o, other outcome, denied *addressSet) outcome {
 		o.why = cmp.Or(o.why, other.why)
@@ -262,7 +265,7 @@ func byClient(clients *addressSet, in, out outcome) outcome {
 	return keep(out, in, out.denied.union(clients))
 }
 
-// forbids reports whether the outcome is what the ip option does to a denied client.
+// forbids reports whether the outcome is a plain 403, like the ip option's response to a denied client.
 func (o *outcome) forbids() bool {
 	return o.action.status() == http.StatusForbidden && o.action.Auth == nil
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Socket is an address that the original listens on.
+// Socket is an address that the source proxy listens on.
 type Socket struct {
 	Host string // empty for all addresses
 	Port int
@@ -33,7 +33,7 @@ func (c *Config) Listen(s Socket, o SocketOptions) {
 	c.sockets[s] = o
 }
 
-// IsTLS reports whether a declared socket has TLS.
+// IsTLS reports whether a declared socket uses TLS.
 func (c *Config) IsTLS(s Socket) bool { return c.sockets[s].TLS }
 
 // On returns the condition that a request arrived on one of the sockets. Declare all sockets first.
@@ -58,7 +58,7 @@ func (c *Config) On(at Source, sockets ...Socket) *Cond {
 	return Or(shared...)
 }
 
-// IsShadowed reports whether another socket has the same port on all addresses.
+// IsShadowed reports whether another socket listens on the same port on all addresses.
 func (c *Config) IsShadowed(s Socket) bool {
 	_, ok := c.sockets[Socket{Port: s.Port}]
 	return ok && s.Host != ""
@@ -73,7 +73,7 @@ type listener struct {
 	ProxyProtocol bool   `yaml:"proxy_protocol,omitempty"`
 }
 
-// openSockets returns the sockets that become listeners. The first is the main one: HTTPS if there is any.
+// openSockets returns the sockets that become listeners. The first is the main listener, preferably HTTPS.
 func (c *Config) openSockets() []Socket {
 	rank := func(s Socket) int {
 		return slices.Index([]bool{c.IsTLS(s) && s.Port == 443, c.IsTLS(s), s.Port == 80, true}, true)

@@ -12,8 +12,8 @@ type File struct {
 	Text string
 }
 
-// Included returns the files that an include directive names, in order. The pattern can have wildcards. Finding no
-// file is not an error.
+// Included returns the files that match an include directive, in order. The pattern may contain wildcards. It
+// is not an error if no file matches.
 type Included func(pattern string) ([]File, error)
 
 // Source is the position of a directive. End is the last line of its block, or 0.
@@ -32,10 +32,10 @@ type Finding struct {
 // String returns "FILE:LINE: message".
 func (f Finding) String() string { return fmt.Sprintf("%s:%d: %s", f.File, f.Line, f.Message) }
 
-// Config is the behaviour of another proxy. The zero value is ready to use.
+// Config describes the behavior of another proxy. The zero value is ready to use.
 type Config struct {
 	Rules []Rule
-	// Decodes is set if the original decodes the path or merges slashes before matching.
+	// Decodes is set if the source proxy decodes the path or merges slashes before matching.
 	Decodes        bool
 	TrustedProxies []string
 	SSL            SSL
@@ -49,9 +49,9 @@ type Config struct {
 
 // Rule is one step of the evaluation. At most one of Do, With and Block is set.
 type Rule struct {
-	// At is where the rule comes from. Findings within its lines become comments above the route of Do.
+	// At is the rule's source position. Findings within its lines become comments above the route for Do.
 	At    Source
-	When  *Cond // nil: always
+	When  *Cond // nil always holds
 	Do    *Action
 	With  *Options
 	Block []Rule
@@ -73,7 +73,8 @@ type Backend struct {
 	Weight *int   `yaml:"weight,omitempty"`
 }
 
-// Redirect is a route's redirect. As in a config, the request's query is appended unless To has "?" or "{query}".
+// Redirect is a route's redirect. As in a config, the request's query is appended unless To contains "?" or
+// "{query}".
 type Redirect struct {
 	To     Template
 	Status int
@@ -88,8 +89,8 @@ type Respond struct {
 	ContentType string
 }
 
-// Status returns an action that responds with a status and no body. Use 501 for what needs a web server behind the
-// route, such as static files: it is the only error status that does not count as a refusal.
+// Status returns an action that responds with a status and no body. Use 501 for features that need a web
+// server behind the route, such as static files: it is the only error status that does not count as a denial.
 func Status(status int) *Action { return &Action{Respond: &Respond{Status: status}} }
 
 func (a *Action) status() int {
@@ -101,7 +102,7 @@ func (a *Action) status() int {
 
 func (a *Action) refuses() bool { return a.status() >= 400 && a.status() != http.StatusNotImplemented }
 
-// Listf lists a line of the source. Duplicates are ignored.
+// Listf records a finding for a source line. Duplicates are ignored.
 func (c *Config) Listf(at Source, format string, args ...any) {
 	c.list(findingf(at, format, args...))
 }
@@ -120,27 +121,27 @@ func (c *Config) list(f *Finding) {
 	}
 }
 
-// Unknown lists a line and returns a condition that may or may not hold.
+// Unknown records a finding and returns a condition that may or may not hold.
 func (c *Config) Unknown(at Source, format string, args ...any) *Cond {
 	f := findingf(at, format, args...)
 	c.list(f)
 	return &Cond{op: opUnknown, why: f}
 }
 
-// UnknownURL is like Unknown for a condition on the host or path alone. A redirect that depends on it cannot be a
-// login check, so it is skipped and does not become 403.
+// UnknownURL is like Unknown but for a condition on only the host or path. A redirect that depends on it
+// cannot be a login check, so it is skipped instead of becoming a 403.
 func (c *Config) UnknownURL(at Source, format string, args ...any) *Cond {
 	u := c.Unknown(at, format, args...)
 	u.onURL = true
 	return u
 }
 
-// Close lists a line and returns a rule that responds 403 to all requests that reach it.
+// Close records a finding and returns a rule that responds 403 to all requests that reach it.
 func (c *Config) Close(at Source, format string, args ...any) Rule {
 	return Rule{At: at, When: c.Unknown(at, format, args...), Do: Status(http.StatusForbidden)}
 }
 
-// SSL is the ssl section. Emit enables it if the main listener has TLS.
+// SSL is the ssl section. Emit enables it if the main listener uses TLS.
 type SSL struct {
 	Certificates []Certificate // the first is the default
 	MinVersion   string
@@ -154,7 +155,7 @@ type Certificate struct {
 	KeyFile  string `yaml:"key_file"`
 }
 
-// AddCertificate adds a certificate unless it is already there.
+// AddCertificate adds a certificate unless it is already present.
 func (s *SSL) AddCertificate(certFile, keyFile string) {
 	if c := (Certificate{certFile, keyFile}); !slices.Contains(s.Certificates, c) {
 		s.Certificates = append(s.Certificates, c)

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Map is a YAML mapping with the keys of docs/config.md.
+// Map is a YAML mapping whose keys are documented in docs/config.md.
 type Map = map[string]any
 
 // Options are the options of a route. The path is forwarded unchanged unless Rewrite is set.
@@ -18,7 +18,8 @@ type Options struct {
 	// Request and Response are applied in order. Across rules, an earlier rule edits the request first and the
 	// response last.
 	Request, Response []HeaderEdit
-	// Other has any other options by key, such as "preserve_host" and "timeouts". A later rule overrides an earlier one.
+	// Other holds the remaining options by key, such as "preserve_host" and "timeouts". Later rules override
+	// earlier ones.
 	Other Map
 }
 
@@ -30,7 +31,7 @@ func (o *Options) Set(key string, value any) {
 	o.Other[key] = value
 }
 
-// Rewrite is a route's rewrite section. Regex sees the encoded path: get it from [Pattern.String].
+// Rewrite is a route's rewrite section. Regex matches the encoded path; obtain it from [Pattern.String].
 type Rewrite struct {
 	Regex     string   `yaml:"regex,omitempty"`
 	To        Template `yaml:"to,omitempty"`
@@ -41,7 +42,7 @@ type Rewrite struct {
 // EditOp is the operation of a HeaderEdit.
 type EditOp string
 
-// The operations on headers.
+// Header operations.
 const (
 	Set    EditOp = "set"
 	Add    EditOp = "add"
@@ -55,18 +56,19 @@ type HeaderEdit struct {
 	Value Template
 }
 
-// Template is text with the variables of docs/config.md, such as {path}. Build its constant parts with [Literal].
+// Template is a string that may contain config variables such as {path}. Build its constant parts with
+// [Literal].
 type Template string
 
-// Literal returns the template for a constant text.
+// Literal returns a template that expands to text.
 func Literal(text string) Template { return Template(strings.ReplaceAll(text, "{", "{{")) }
 
-// Constant returns the text of a template, and whether it has no variables.
+// Constant returns the unescaped text of t and reports whether t is free of variables.
 func (t Template) Constant() (string, bool) {
 	return strings.ReplaceAll(string(t), "{{", "{"), !strings.Contains(strings.ReplaceAll(string(t), "{{", ""), "{")
 }
 
-// MarshalYAML protects constant text that package config would read as an nginx variable.
+// MarshalYAML marks constant text as literal if package config would otherwise parse it as an nginx variable.
 func (t Template) MarshalYAML() (any, error) {
 	if text, ok := t.Constant(); ok && strings.ContainsAny(text, "${") {
 		return Map{"literal": text}, nil
@@ -85,7 +87,8 @@ func (t Template) body() any {
 	return text
 }
 
-// before returns a copy of a with the options of an earlier rule. conflict names an option that cannot be combined.
+// before returns a copy of a combined with o, the options of an earlier rule. conflict names an option that
+// cannot be combined.
 func (o *Options) before(a *Action) (_ *Action, conflict string) {
 	out := *a
 	out.Request, out.Response = slices.Concat(o.Request, a.Request), slices.Concat(a.Response, o.Response)
@@ -118,7 +121,7 @@ func (o *Options) before(a *Action) (_ *Action, conflict string) {
 	return &out, ""
 }
 
-// headerSection is request_headers or response_headers. Nodes remove, then set, then add.
+// headerSection is request_headers or response_headers. Nodes apply Remove, Set and Add in that order.
 type headerSection struct {
 	Set    map[string]Template `yaml:"set,omitempty"`
 	Add    Map                 `yaml:"add,omitempty"`

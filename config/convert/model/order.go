@@ -8,14 +8,14 @@ import (
 )
 
 const (
-	// maxCompared is the largest number of routes that are compared pairwise. Longer lists are not simplified, and
-	// each route gets its own priority.
+	// maxCompared is the maximum number of routes to compare pairwise. Longer lists are not simplified, and
+	// each route gets a distinct priority.
 	maxCompared = 3000
 	// priorityStep leaves room for routes that users add.
 	priorityStep = 10
 )
 
-// dropHidden removes the sockets on which a route gets no requests, and the routes that have none left.
+// dropHidden removes the sockets on which a route is unreachable, and drops routes that have no sockets left.
 func dropHidden(routes []*route) (kept []*route) {
 	if len(routes) > maxCompared {
 		return routes
@@ -42,7 +42,8 @@ func dropHidden(routes []*route) (kept []*route) {
 	return kept
 }
 
-// simplify prefers prefixes to regexes, and removes routes whose requests a later route treats the same.
+// simplify replaces regexes with prefixes where possible, and removes routes that a later route makes
+// redundant.
 func simplify(routes []*route) []*route {
 	if len(routes) > maxCompared {
 		return routes
@@ -60,7 +61,7 @@ func simplify(routes []*route) []*route {
 	}
 	for i := len(routes) - 1; i >= 0; i-- {
 		r := routes[i]
-		// Routes with a rewrite stay because strip_path differs from it for the bare prefix.
+		// Keep routes with a rewrite, because strip_path handles the bare prefix differently.
 		if r.why != nil || r.action.Rewrite != nil || r.action.Redirect != nil && r.action.Redirect.Groups != nil {
 			continue
 		}
@@ -78,12 +79,12 @@ func simplify(routes []*route) []*route {
 	return routes
 }
 
-// ambiguousPath matches the paths that a decoding proxy reads differently from all readings that nodes check against
-// restricted routes. In PCRE, $ also matches before a final line feed.
+// ambiguousPath matches paths that a decoding proxy interprets differently from every normalization that
+// nodes check against restricted routes. In PCRE, $ also matches before a final line feed.
 const ambiguousPath = `%0[0A]|(//|%2F).*(;|%3B|%5C)|(;|%3B|%5C).*(//|%2F)`
 
-// protectRefusals keeps other spellings of a refused path from reaching a backend. Nodes do that on their own only
-// for routes with 401, 403, ip or auth, and in part for 404.
+// protectRefusals keeps alternative spellings of a denied path from reaching a backend. Nodes do so
+// automatically only for routes with 401, 403, ip or auth, and partially for 404.
 func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 	var forwards []*route
 	for _, r := range routes {
@@ -103,7 +104,7 @@ func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 		exposed = true
 		status := r.action.status()
 		if r.action.refuses() && status != http.StatusUnauthorized && status != http.StatusForbidden {
-			// Nodes route /a;x like /a, unless the path of the route for /a;x has a semicolon.
+			// Nodes route /a;x like /a, unless the route that matches /a;x has a semicolon in its path.
 			path := Prefix("/")
 			if r.path != nil {
 				path = r.path
@@ -125,7 +126,7 @@ func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 	})
 }
 
-// prioritize gives each route the lowest priority with which it wins against all later routes.
+// prioritize gives each route the lowest priority at which it takes precedence over all later routes.
 func prioritize(routes []*route) {
 	// Nodes try routes with the same regex and host together, at the position of the first.
 	first, start := map[string]int{}, make([]int, len(routes))
@@ -159,8 +160,8 @@ func prioritize(routes []*route) {
 	}
 }
 
-// precedes reports whether nodes prefer r to o at equal priority (docs/config.md, "Which route wins"). It errs towards
-// false. inOrder is set if r's regex is tried before o's.
+// precedes reports whether nodes prefer r to o at equal priority (docs/config.md, "Which route wins"). It may
+// report false negatives. inOrder is set if r's regex is tried before o's.
 func (r *region) precedes(o *region, inOrder bool) bool {
 	if !slices.Equal(r.hosts, o.hosts) {
 		isWildcard := func(host string) bool { return strings.HasPrefix(host, "*") }
@@ -170,7 +171,7 @@ func (r *region) precedes(o *region, inOrder bool) bool {
 		case slices.ContainsFunc(r.hosts, isWildcard):
 			return false
 		case !listsOverlap(r.hosts, o.hosts, equal):
-			return true // only wildcards of o can match
+			return true // only o's wildcards can match
 		}
 	}
 	own, other := r.pathRank(), o.pathRank()

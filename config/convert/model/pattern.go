@@ -11,7 +11,7 @@ import (
 // Use the methods of [Spelling] for paths, and [Exact], [Prefix] and [Regex] for header and query values.
 type Pattern struct {
 	kind patternKind
-	// lead is the literal of an exact or prefix pattern. For other kinds, all matches begin with it.
+	// lead is the literal of an exact or prefix pattern. For other kinds, it is a prefix of every match.
 	lead      string
 	regex     string
 	automaton func() automaton
@@ -21,8 +21,8 @@ type patternKind int
 
 const (
 	kindRegex   patternKind = iota
-	kindPrefix              // ends anywhere
-	kindSubtree             // ends at a segment, like a route's prefix
+	kindPrefix              // may end mid-segment
+	kindSubtree             // ends at a segment boundary, like a route's prefix
 	kindExact
 )
 
@@ -30,17 +30,17 @@ func newPattern(kind patternKind, lead, regex string) *Pattern {
 	return &Pattern{kind, lead, regex, sync.OnceValue(func() automaton { return compile(regex) })}
 }
 
-// Exact matches one text.
+// Exact returns a pattern that matches only text.
 func Exact(text string) *Pattern { return newPattern(kindExact, text, "^"+regexp.QuoteMeta(text)+"$") }
 
-// Prefix matches all texts with a prefix.
+// Prefix returns a pattern that matches all strings that start with text.
 func Prefix(text string) *Pattern { return newPattern(kindPrefix, text, "^"+regexp.QuoteMeta(text)) }
 
 func subtree(path string) *Pattern {
 	return newPattern(kindSubtree, path, "^"+regexp.QuoteMeta(path)+"(?:/|$)")
 }
 
-// Regex matches the texts in which an RE2 regex finds a match.
+// Regex returns a pattern that matches all strings containing a match of an RE2 regex.
 func Regex(text string) (*Pattern, error) {
 	e, err := syntax.Parse(text, syntax.Perl)
 	if err != nil {
@@ -60,7 +60,8 @@ func Regex(text string) (*Pattern, error) {
 // String returns the pattern as a regex. Groups keep their numbers.
 func (p *Pattern) String() string { return p.regex }
 
-// Whole returns a regex that extends each match to the whole text, for a rewrite that replaces the whole path.
+// Whole returns a regex that extends each match to the entire string, for rewrites that replace the whole
+// path.
 func (p *Pattern) Whole() string {
 	text := p.regex
 	if strings.ContainsAny(text, "|") || strings.HasPrefix(text, "(?") {
@@ -75,7 +76,7 @@ func (p *Pattern) Whole() string {
 	return text + ".*"
 }
 
-// overlaps reports whether a text may match both patterns. It errs towards true.
+// overlaps reports whether a string can match both patterns. It may report false positives.
 func (p *Pattern) overlaps(o *Pattern) bool {
 	switch {
 	case p == nil || o == nil || p.regex == o.regex:
@@ -88,7 +89,7 @@ func (p *Pattern) overlaps(o *Pattern) bool {
 	return p.automaton().meets(o.automaton())
 }
 
-// covers reports whether all matches of o match p. It errs towards false.
+// covers reports whether p matches every string that o matches. It may report false negatives.
 func (p *Pattern) covers(o *Pattern) bool {
 	switch {
 	case p == nil || o != nil && p.regex == o.regex:
@@ -103,7 +104,7 @@ func (p *Pattern) covers(o *Pattern) bool {
 	return p.kind == kindPrefix && strings.HasPrefix(o.lead, p.lead)
 }
 
-// intersect returns the texts that match both patterns, or a superset if exact is false.
+// intersect returns the intersection of p and o, or a superset if exact is false.
 func (p *Pattern) intersect(o *Pattern) (both *Pattern, exact bool) {
 	switch {
 	case p.covers(o):

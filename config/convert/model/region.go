@@ -19,7 +19,7 @@ type field struct {
 	query  bool
 	name   string
 	absent bool
-	value  *Pattern // nil: any value
+	value  *Pattern // nil matches any value
 }
 
 // size returns the number of conditions.
@@ -69,7 +69,7 @@ func intersectLists[T comparable](a, b []T, covers func(a, b T) bool) (both []T)
 	return both
 }
 
-// overlaps reports whether a request may be in both regions. It errs towards true.
+// overlaps reports whether a request can be in both regions. It may report false positives.
 func (r *region) overlaps(o *region) bool {
 	if !listsOverlap(r.hosts, o.hosts, hostCovers) || !listsOverlap(r.sockets, o.sockets, equal) ||
 		!listsOverlap(r.methods, o.methods, equal) {
@@ -83,7 +83,7 @@ func (r *region) overlaps(o *region) bool {
 	return r.path.overlaps(o.path)
 }
 
-// covers reports whether all requests of o are in r. It errs towards false.
+// covers reports whether r contains every request in o. It may report false negatives.
 func (r *region) covers(o *region) bool {
 	if !listCovers(r.hosts, o.hosts, hostCovers) || !listCovers(r.sockets, o.sockets, equal) ||
 		!listCovers(r.methods, o.methods, equal) {

@@ -7,8 +7,8 @@ import (
 
 var innerAnchor = regexp.MustCompile(`[^\[\\]\^|[^\\]\$.`)
 
-// AnyHeader is like [Header] for a proxy that compares each line of a repeated header. If guards is set, the condition can
-// affect access, and repeating the header must not evade it.
+// AnyHeader is like [Header] but for a proxy that compares each line of a repeated header. If guards is set, the
+// condition can affect access, and repeating the header must not evade it.
 func (c *Config) AnyHeader(at Source, name string, value *Pattern, guards bool) *Cond {
 	if !guards || value == nil {
 		return Header(name, value)
@@ -26,7 +26,8 @@ func (c *Config) AnyHeader(at Source, name string, value *Pattern, guards bool) 
 	return Or(Header(name, value), And(Header(name, nil), c.Unknown(at, "nodes join the lines of a repeated %s header", name)))
 }
 
-// AnyQuery is like [Query] for a proxy that compares each value of a repeated parameter. guards is as in [Config.AnyHeader].
+// AnyQuery is like [Query] but for a proxy that compares each value of a repeated parameter. See
+// [Config.AnyHeader] for guards.
 func (c *Config) AnyQuery(at Source, name string, value *Pattern, guards bool) *Cond {
 	if !guards || value == nil {
 		return Query(name, value)

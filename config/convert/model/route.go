@@ -13,19 +13,19 @@ import (
 	"github.com/pyserve/pyserve/config"
 )
 
-// route is an entry on its way into the file.
+// route is a decision list entry being prepared for output.
 type route struct {
 	region
 	outcome
-	// key is equal for routes that do the same, apart from ip.
+	// key is equal for routes with the same behavior, ignoring ip.
 	key      string
 	priority int
-	// widened is set if the path gained a match that an earlier route takes.
+	// widened is set if the path was extended with a match that an earlier route already handles.
 	widened bool
 	// ip is shared by routes with the same clients. It is set after validation, because block lists are long.
 	ip      *ipSection
 	comment string
-	hidden  []*route // by a closed route
+	hidden  []*route // routes hidden by this closed route
 }
 
 // routeSection is an item of server.reverse_proxy.
@@ -47,12 +47,12 @@ type routeSection struct {
 	Options   Map       `yaml:",inline"`
 }
 
-// withoutBackend are the options that also apply to redirects and fixed responses.
+// withoutBackend lists the options that also apply to redirects and fixed responses.
 var withoutBackend = []string{"ip", "auth", "rate_limit", "cors", "response_headers", "security_headers", "error_pages"}
 
 var numberedGroup = regexp.MustCompile(`\{([1-9])\}`)
 
-// section returns the route as it is written, without listeners.
+// section returns the route's config section, without listeners.
 func (r *route) section() *routeSection {
 	s := r.outcome.section()
 	s.Path, s.Hosts, s.Methods, s.Priority = "/", r.hosts, r.methods, r.priority
@@ -91,7 +91,7 @@ func (r *route) section() *routeSection {
 		s.Options["strip_path"] = false
 		return s
 	}
-	// Replacing the route's own prefix is what strip_path does.
+	// strip_path is equivalent to replacing the route's prefix.
 	rest := &Rewrite{AddPrefix: rewrite.AddPrefix + rewrite.To[:len(rewrite.To)-1], Query: rewrite.Query}
 	s.Options["strip_path"], s.Options["rewrite"] = true, rest
 	if rest.AddPrefix == "" && rest.Query == nil {
@@ -150,15 +150,15 @@ func (o *outcome) section() *routeSection {
 	return s
 }
 
-// optional are the options that a route can lose without serving other requests or another backend.
+// optional lists the options that can be dropped without changing a route's matching or backends.
 var optional = []string{
 	"timeouts", "health_check", "sticky", "load_balancing", "compression", "retries", "circuit_breaker", "response_headers",
 }
 
 var problemKey = regexp.MustCompile(`^server\.reverse_proxy\[0\]\.(\w+)`)
 
-// validate changes the route until package config accepts it. It drops an invalid option that is optional, and
-// otherwise closes the route.
+// validate adjusts the route until package config accepts it. It drops an invalid option if it is optional,
+// and otherwise closes the route.
 func (r *route) validate(c *Config) {
 	if redirect := r.action.Redirect; redirect != nil && redirect.Groups != nil {
 		path := cmp.Or(r.path, Prefix("/"))
@@ -204,7 +204,7 @@ func (r *route) validate(c *Config) {
 			r.outcome = closedBy(why)
 		}
 	}
-	key, _ := yaml.Marshal(r.outcome.section()) // firstError has encoded it
+	key, _ := yaml.Marshal(r.outcome.section()) // cannot fail: firstError has encoded it
 	r.key = string(key)
 }
 

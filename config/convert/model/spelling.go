@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-// Spelling is the form of the path that the original compares. Its methods translate the original's patterns.
+// Spelling is the form in which the source proxy matches paths. Its methods translate that proxy's patterns.
 type Spelling int
 
 const (
@@ -20,7 +20,7 @@ const (
 	Raw
 )
 
-// delimiters may appear in a normalized path both plain and percent-encoded (RFC 3986 section 3.3).
+// delimiters may appear in a normalized path either literally or percent-encoded (RFC 3986 section 3.3).
 const delimiters = "!$&'()*+,;=:@"
 
 // isPlain reports whether c is unreserved (RFC 3986 section 2.3) or a slash.
@@ -30,7 +30,7 @@ func isPlain(c rune) bool {
 
 var percentEncoding = regexp.MustCompile(`%[0-9a-fA-F]{2}`)
 
-// Encode returns a path in the percent-encoded form of a config.
+// Encode returns path in the percent-encoded form used in configs.
 func (s Spelling) Encode(path string) string {
 	if s == Raw {
 		path = percentEncoding.ReplaceAllStringFunc(path, strings.ToUpper)
@@ -49,10 +49,11 @@ func (s Spelling) Encode(path string) string {
 // Exact matches one path.
 func (s Spelling) Exact(path string) *Pattern { return s.literal(path, Exact, "$") }
 
-// Prefix matches all paths that begin with the text, so /api also matches /apix.
+// Prefix matches all paths that start with path, so /api also matches /apix.
 func (s Spelling) Prefix(path string) *Pattern { return s.literal(path, Prefix, "") }
 
-// Subtree matches a path and everything below it, so /api matches /api and /api/x. The path has no trailing slash.
+// Subtree matches a path and everything under it, so /api matches /api and /api/x. path must not end in a
+// slash.
 func (s Spelling) Subtree(path string) *Pattern { return s.literal(path, subtree, "(?:/|$)") }
 
 func (s Spelling) literal(path string, plain func(string) *Pattern, end string) *Pattern {
@@ -76,7 +77,7 @@ func (s Spelling) quote(text string) string {
 	return out.String()
 }
 
-// Regex matches the paths in which an RE2 regex finds a match. Begin it with (?i) to ignore case.
+// Regex matches all paths containing a match of an RE2 regex. Prefix the regex with (?i) to ignore case.
 func (s Spelling) Regex(text string) (*Pattern, error) {
 	if s == Raw {
 		text = percentEncoding.ReplaceAllStringFunc(text, strings.ToUpper)
@@ -109,7 +110,7 @@ type regexEncoder struct {
 	err           error
 }
 
-// encode prints e. repeated is set directly below * and +.
+// encode prints e. repeated reports whether e is the direct operand of * or +.
 func (p *regexEncoder) encode(e *syntax.Regexp, repeated bool) string {
 	var subs []string
 	for _, sub := range e.Sub {
@@ -147,7 +148,7 @@ func (p *regexEncoder) encode(e *syntax.Regexp, repeated bool) string {
 func (p *regexEncoder) literal(e *syntax.Regexp) string {
 	text, fold := string(e.Rune), e.Flags&syntax.FoldCase != 0
 	quoted := p.quote(text)
-	// The cases of a non-ASCII letter have unrelated encodings.
+	// The case variants of a non-ASCII letter have unrelated encodings.
 	for _, c := range sortedSet([]rune(text)) {
 		if (fold || p.fold) && c >= utf8.RuneSelf && unicode.SimpleFold(c) != c {
 			cases := []string{p.quote(string(c))}

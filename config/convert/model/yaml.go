@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	// maxFlowWidth is the longest value that is written on one line.
+	// maxFlowWidth is the maximum width of a value written on one line.
 	maxFlowWidth = 105
-	// minAnchorWidth is the shortest repeated value that gets an anchor.
+	// minAnchorWidth is the minimum width of a repeated value that gets an anchor.
 	minAnchorWidth = 40
 )
 
-// moveToDefaults moves the options on which all routes agree to server.defaults.
+// moveToDefaults moves options common to all routes to server.defaults.
 func (s *server) moveToDefaults() {
 	s.Defaults = Map{}
 	keys := Map{}
@@ -50,7 +50,7 @@ func (s *server) moveToDefaults() {
 	}
 }
 
-// encode returns the file. comments has the lines above each route.
+// encode returns the YAML file. comments holds the comment lines above each route.
 func (d *document) encode(head []string, comments [][]string) ([]byte, error) {
 	// Each ip section is encoded once, because hundreds of routes can inherit a long block list.
 	lists, encoded := make([]*yaml.Node, len(d.Server.Routes)), map[*ipSection]*yaml.Node{}
@@ -100,7 +100,8 @@ func (d *document) encode(head []string, comments [][]string) ([]byte, error) {
 
 func scalar(text string) *yaml.Node { return &yaml.Node{Kind: yaml.ScalarNode, Value: text} }
 
-// anchorRepeats replaces long values that several routes have with aliases, and returns a mapping with the anchors.
+// anchorRepeats replaces long values shared by several routes with aliases, and returns a mapping of the
+// anchors.
 func anchorRepeats(routes []*yaml.Node) *yaml.Node {
 	shared := &yaml.Node{Kind: yaml.MappingNode}
 	first, counts, texts := map[string]**yaml.Node{}, map[string]int{}, map[*yaml.Node]string{}
@@ -153,7 +154,7 @@ func fold(node *yaml.Node, limit int) int {
 	for _, child := range node.Content {
 		width += fold(child, limit)
 		if node.Kind == yaml.SequenceNode && child.Kind == yaml.MappingNode {
-			width += maxFlowWidth // routes and backends get a line each
+			width += maxFlowWidth // put each route and backend on a separate line
 		}
 	}
 	if width <= limit {
@@ -169,11 +170,11 @@ func oneLine(s *routeSection) string {
 		return s.Path
 	}
 	fold(&node, 1<<30)
-	text, _ := yaml.Marshal(&node) // it was just encoded
+	text, _ := yaml.Marshal(&node) // cannot fail: it was just encoded
 	return strings.TrimSpace(string(text))
 }
 
-// comment returns the lines as a YAML comment. Text from the source cannot end it.
+// comment returns the lines as a YAML comment, sanitized so that source text cannot break out of it.
 func comment(lines []string) string {
 	var out []string
 	for _, line := range lines {

@@ -18,7 +18,7 @@ func (r request) content() []model.Rule {
 	return append(rules, r.handler()...)
 }
 
-// deniedBy returns the clients that a list of allow and deny directives refuses. The first match decides.
+// deniedBy returns the clients denied by a list of allow and deny directives. The first match wins.
 func (c *converter) deniedBy(list []*directive) *model.Cond {
 	denied, ok := c.denied[first(list)]
 	if ok {
@@ -70,7 +70,7 @@ func (r request) access() (rules []model.Rule, refusesAll bool) {
 	return rules, denied == nil
 }
 
-// own returns a directive of the selected block that nested blocks do not inherit, or nil.
+// own returns the selected block's non-inheritable directive with one of the names, or nil.
 func (r request) own(names string) *directive {
 	if r.block.Name == "server" {
 		return first(r.server.scope.own(names))
@@ -80,7 +80,7 @@ func (r request) own(names string) *directive {
 
 func (r request) pass() *directive { return r.own("proxy_pass grpc_pass") }
 
-// handler converts what produces the response.
+// handler converts the content handler.
 func (r request) handler() []model.Rule {
 	try, pass := r.own("try_files"), r.pass()
 	if try != nil && pass != nil {

@@ -6,7 +6,7 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// converted are the directives that this package handles.
+// converted lists the directives that this package handles.
 const converted = `http server location upstream listen server_name proxy_pass grpc_pass return rewrite if set break try_files
 	internal limit_except proxy_set_header grpc_set_header add_header proxy_hide_header proxy_redirect default_type
 	proxy_connect_timeout proxy_read_timeout proxy_send_timeout grpc_connect_timeout grpc_read_timeout grpc_send_timeout
@@ -15,11 +15,11 @@ const converted = `http server location upstream listen server_name proxy_pass g
 	set_real_ip_from real_ip_header proxy_pass_request_headers proxy_pass_request_body root alias
 	proxy_ssl_verify proxy_ssl_trusted_certificate proxy_ssl_certificate proxy_ssl_certificate_key proxy_ssl_name ` + applications
 
-// applications are the content handlers that need a web server behind the route.
+// applications lists the content handlers that need a web server behind the route.
 const applications = "fastcgi_pass uwsgi_pass scgi_pass memcached_pass stub_status empty_gif"
 
-// ignored are directives about nginx's own processes, buffers, logs and files, and definitions of variables, whose uses
-// are listed. A trailing * is a wildcard.
+// ignored lists the directives that configure nginx's processes, buffers, logs and files, or that define
+// variables, which are reported where they are used. A trailing * is a wildcard.
 const ignored = `user worker_* pid error_log events daemon master_process load_module pcre_jit timer_resolution thread_pool env
 	lock_file sendfile* tcp_* aio* directio* output_buffers postpone_output keepalive_* send_timeout reset_timedout_connection
 	lingering_* types* server_names_hash_* variables_hash_* map* geo split_clients valid_referers server_tokens charset*
@@ -35,7 +35,7 @@ const ignored = `user worker_* pid error_log events daemon master_process load_m
 	auth_request_set sub_filter_* grpc_next_upstream* grpc_socket_keepalive proxy_force_ranges max_ranges read_ahead
 	send_lowat geoip*`
 
-// advice is for directives that are not converted and cannot affect access or routing.
+// advice holds hints for unconverted directives that cannot affect access or routing.
 var advice = map[string]string{
 	"proxy_cache":             "nodes have no cache",
 	"error_page":              "use error_pages",
@@ -86,18 +86,18 @@ func (c *converter) unsupported(block []*directive) (rules []model.Rule) {
 			rules = append(rules, c.Close(d.Source, "%s: cannot read the file, which may have access rules", d))
 		case d.Arg(0) == "off":
 			c.Listf(d.Source, "%s: unsupported directive", d)
-		default: // without arguments, which may be secrets
+		default: // omit the arguments, which may be secrets
 			rules = append(rules, c.Close(d.Source, "%s: unsupported directive that may affect access or routing", d.Name))
 		}
 	}
 	return rules
 }
 
-// scope is a block within its enclosing blocks.
+// scope is a block linked to its enclosing blocks.
 type scope struct {
 	outer *scope
 	block []*directive
-	found map[string][]*directive // caches own, because a server can have thousands of locations
+	found map[string][]*directive // cache for own; a server can have thousands of locations
 }
 
 func (s *scope) inner(d *directive) *scope { return &scope{outer: s, block: d.Block} }
@@ -119,7 +119,8 @@ func (s *scope) own(names string) []*directive {
 	return found
 }
 
-// all is like own for the innermost block that has any: in nginx, inner directives replace all inherited ones.
+// all is like own but searches outward to the innermost block with a match: in nginx, inner directives
+// replace all inherited ones.
 func (s *scope) all(names string) []*directive {
 	for ; s != nil; s = s.outer {
 		if found := s.own(names); found != nil {
@@ -136,10 +137,10 @@ func first(all []*directive) *directive {
 	return all[0]
 }
 
-// find returns the directive that applies, or nil.
+// find returns the effective directive, or nil.
 func (s *scope) find(names string) *directive { return first(s.all(names)) }
 
-// value returns the first argument of the directive that applies, or "".
+// value returns the first argument of the effective directive, or "".
 func (s *scope) value(names string) string {
 	if d := s.find(names); d != nil {
 		return d.Arg(0)

@@ -9,14 +9,14 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// request is the state of request processing at one point of the config. It is passed by value.
+// request is the request processing state at a given point in the config. It is passed by value.
 type request struct {
 	*converter
 	server *server
 	scope  *scope
 	// block is the server or location that supplies the content.
 	block *directive
-	// variables has the values of set directives. A missing value is unknown.
+	// variables holds the values assigned by set directives. A missing value is unknown.
 	variables map[string]*string
 	// groups is the regex that $1 refers to, or nil.
 	groups *pathRegex
@@ -69,7 +69,7 @@ func (r request) enter(l location) request {
 	return r
 }
 
-// locations selects a location within the current block, which handles all other requests itself.
+// locations selects a location within the current block. The block itself handles unmatched requests.
 func (r request) locations() []model.Rule { return append(r.finalMatches(nil), r.prefixMatches()...) }
 
 // finalMatches returns the rules that take precedence over the longest prefix: exact locations, then the regexes within
@@ -180,11 +180,11 @@ func (r request) close(d *directive, message string) []model.Rule {
 	return []model.Rule{r.Close(d.Source, "%s: %s", d, message)}
 }
 
-// pathRegex is a regex on the path.
+// pathRegex is a regex that matches the path.
 type pathRegex struct {
 	*model.Pattern
 	text  string
-	names []string // of the groups
+	names []string // capture group names
 }
 
 var (
@@ -200,7 +200,7 @@ func (c *converter) pathRegex(d *directive, text string, fold bool) (*model.Cond
 		flags = "(?i)"
 	}
 	if m := finalLookahead.FindStringSubmatch(text); m != nil {
-		// The path ends or differs within the literal.
+		// Match paths that end or diverge within the literal.
 		literal, differs := strings.ReplaceAll(m[2], `\`, ""), ""
 		for i := len(literal) - 1; i >= 0; i-- {
 			char := regexp.QuoteMeta(literal[i : i+1])

@@ -25,7 +25,8 @@ type converter struct {
 	defaults  map[endpoint]*server
 	// denied caches deniedBy by the list's first directive, since all locations may inherit a long block list.
 	denied map[*directive]*model.Cond
-	// realIP is a real_ip directive that nodes cannot follow, which makes conditions on the client's address unknown.
+	// realIP is an unsupported real_ip directive, if any. It makes conditions on the client's address
+	// unknown.
 	realIP *directive
 }
 
@@ -82,7 +83,7 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 	return &c.Config, nil
 }
 
-// collect finds the servers and what they refer to by name.
+// collect finds the servers, upstreams and rate limit zones.
 func (c *converter) collect(http *scope) {
 	for _, d := range http.block {
 		switch d.Name {
@@ -144,7 +145,7 @@ func (c *converter) listen(s *server) {
 	}
 }
 
-// splitAddress splits HOST:PORT, in which the port is optional.
+// splitAddress splits HOST[:PORT], using port as the default.
 func splitAddress(address string, port int) (string, int, bool) {
 	host, digits, err := net.SplitHostPort(address)
 	if err != nil {
@@ -163,7 +164,7 @@ func (c *converter) defaultServer(socket model.Socket) *server {
 	return c.defaults[endpoint{socket, true}]
 }
 
-// hosts returns the names that nodes can match, and those that they cannot.
+// hosts splits the server names into hosts, which nodes can match, and patterns, which they cannot.
 func (s *server) hosts() (hosts, patterns []string) {
 	for _, name := range s.names {
 		switch lower := strings.ToLower(name); {
@@ -183,8 +184,9 @@ func (s *server) hosts() (hosts, patterns []string) {
 // regexes, and the default server.
 func (c *converter) selectServer() []model.Rule {
 	var exact, unknown, fallback []model.Rule
-	wildcards := map[int][]model.Rule{} // by length
-	// nginx prefers a socket with an address to one for all addresses, so its access rules must come first.
+	wildcards := map[int][]model.Rule{} // keyed by length
+	// nginx prefers a socket with a specific address to a wildcard socket, so its access rules must come
+	// first.
 	var bound, others []*server
 	for _, s := range c.servers {
 		if slices.ContainsFunc(s.sockets, func(at model.Socket) bool { return !c.IsShadowed(at) }) {
@@ -304,7 +306,7 @@ func (c *converter) tls(s *server) (rules []model.Rule) {
 	return rules
 }
 
-// isFileName reports whether a certificate or key is a fixed file, and not inline data or a variable.
+// isFileName reports whether a certificate or key is a fixed file name rather than inline data or a variable.
 func isFileName(text string) bool {
 	scheme, _, found := strings.Cut(text, ":")
 	return text != "" && !strings.Contains(text, "$") && !(found && model.OneOf(scheme, "data engine store"))

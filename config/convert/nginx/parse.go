@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// maxDepth limits nested blocks, so that a malformed file cannot exhaust the stack.
+	// maxDepth limits block nesting, so that a malformed file cannot exhaust the stack.
 	maxDepth = 50
-	// maxIncludes limits included files, which can include themselves.
+	// maxIncludes limits the number of included files, since includes can be recursive.
 	maxIncludes = 1000
 )
 
 type directive = model.Directive
 
-// parser reads words that end with a semicolon or a block.
+// parser reads directives: sequences of words terminated by a semicolon or a block.
 type parser struct {
 	file string
 	rest string
@@ -71,7 +71,7 @@ func (p *parser) block(depth int) ([]*directive, error) {
 	}
 }
 
-// words reads a name and its arguments. It returns the character that ends them, or 0 at the end of the file.
+// words reads a name and its arguments. It returns the terminating character, or 0 at EOF.
 func (p *parser) words(d *directive) (end byte, err error) {
 	for {
 		p.advance(len(p.rest) - len(strings.TrimLeft(p.rest, " \t\r\n")))
@@ -105,7 +105,7 @@ func (p *parser) advance(n int) {
 	p.rest = p.rest[n:]
 }
 
-// word reads a word, with or without quotes. The backslash of an unknown escape stays.
+// word reads a quoted or unquoted word. Unknown escapes keep their backslash.
 func (p *parser) word() (string, error) {
 	quote := byte(0)
 	if c := p.rest[0]; c == '"' || c == '\'' {
@@ -156,10 +156,11 @@ func (p *parser) skipCode() error {
 	return errors.New("a block has no closing brace")
 }
 
-// stockFiles come with nginx or certbot and do not affect proxying.
+// stockFiles ship with nginx or certbot and do not affect proxying.
 const stockFiles = "mime.types fastcgi_params fastcgi.conf uwsgi_params scgi_params koi-utf koi-win options-ssl-nginx.conf"
 
-// include replaces include directives with the content of their files. Those that cannot be read remain.
+// include replaces include directives with the contents of their files. Unreadable includes are left in
+// place.
 func (c *converter) include(all []*directive, depth int) (out []*directive, err error) {
 	for _, d := range all {
 		if d.Name != "include" {
@@ -179,7 +180,7 @@ func (c *converter) include(all []*directive, depth int) (out []*directive, err 
 		}
 		switch {
 		case len(files) > 0:
-		case path.Base(pattern) == "proxy_params": // Debian's
+		case path.Base(pattern) == "proxy_params": // shipped by Debian
 			files = []model.File{{Name: pattern, Text: "proxy_set_header Host $http_host;"}}
 		case err != nil || !strings.ContainsAny(pattern, "*?["):
 			out = append(out, d)

@@ -52,7 +52,7 @@ func (r request) proxy(pass *directive) []model.Rule {
 	}
 	r.requestHeaders(strings.TrimSuffix(pass.Name, "pass"), a)
 	for _, d := range r.scope.all("proxy_hide_header") {
-		if !strings.EqualFold(d.Arg(0), "Date") { // nginx sends its own
+		if !strings.EqualFold(d.Arg(0), "Date") { // nginx sends its own Date
 			a.Response = append(a.Response, model.HeaderEdit{Op: model.Remove, Name: d.Arg(0)})
 		}
 	}
@@ -214,7 +214,7 @@ func (r request) backendTLS(a *model.Action) {
 	}
 }
 
-// sentByNodes has the values with which a header means what nodes send anyway.
+// sentByNodes maps headers to the nginx values that are equivalent to a node's defaults.
 var sentByNodes = map[string]string{
 	"x-real-ip": "$remote_addr", "x-forwarded-for": "$proxy_add_x_forwarded_for $remote_addr", "x-forwarded-proto": "$scheme",
 	"x-forwarded-host": "$host $http_host $server_name $host:$server_port", "x-request-id": "$request_id",
@@ -240,7 +240,7 @@ func (r request) requestHeaders(module string, a *model.Action) {
 		case missing != "" && (name == "host" || sentByNodes[name] != ""):
 			r.Listf(d.Source, "%s: %s is not supported, so nodes send their own value: see trusted_proxies", d, missing)
 			edit.Op = ""
-		case missing != "": // the client's value must not reach the backend in its place
+		case missing != "": // remove the header so that the client's value cannot reach the backend
 			r.Listf(d.Source, "%s %s: %s is not supported, so the header is removed", d.Name, d.Arg(0), missing)
 			edit.Op = model.Remove
 		case value == "" && seen[name]:
@@ -304,7 +304,7 @@ func (r request) options(module string, a *model.Action) {
 	}
 }
 
-// duration converts a time. nginx's default unit is seconds.
+// duration converts a time value. nginx's default unit is seconds.
 func duration(text string) string {
 	if days, err := strconv.ParseUint(strings.TrimSuffix(text, "d"), 10, 16); err == nil && strings.HasSuffix(text, "d") {
 		return fmt.Sprintf("%dh", 24*days)

@@ -12,10 +12,10 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// scriptDirectives are those of the rewrite module, which run in file order before any access check.
+// scriptDirectives lists the rewrite module's directives, which run in file order before any access check.
 const scriptDirectives = "set if return rewrite break"
 
-// script returns the rules for the rewrite directives of a block. next continues after them.
+// script returns the rules for a block's rewrite directives. next returns the rules that follow them.
 func (r request) script(block []*directive, next func(request) []model.Rule) []model.Rule {
 	rules, ended := r.steps(block, next, true)
 	if ended {
@@ -34,7 +34,7 @@ func (r *request) steps(block []*directive, next func(request) []model.Rule, out
 				return append(rules, r.Close(d.Source, "set %s: use rewrite.query", d.Arg(0))), true
 			}
 			value := r.substitute(d.Arg(1))
-			if r.assign(d.Arg(0), &value); numberedVariable.MatchString(value) { // groups can change before it is used
+			if r.assign(d.Arg(0), &value); numberedVariable.MatchString(value) { // groups can change before the variable is used
 				r.assign(d.Arg(0), nil)
 			}
 		case "return":
@@ -64,7 +64,7 @@ func (r *request) assign(variable string, value *string) {
 func (r *request) ifBlock(d *directive, next func(request) []model.Rule) model.Rule {
 	when := r.condition(d)
 	inner := *r
-	if r.block.Name != "server" { // only in a location is the block a scope for other directives
+	if r.block.Name != "server" { // an if block is a scope only within a location
 		inner.scope = r.scope.inner(d)
 	}
 	block, ended := inner.steps(d.Block, next, false)
@@ -168,7 +168,7 @@ func (r request) rewrite(d *directive, next func(request) []model.Rule, isLast b
 		return rule
 	}
 	r.rewritten = &model.Rewrite{Regex: r.groups.Whole(), To: to}
-	// A route's rewrite leaves other paths alone, so one route is enough if they are forwarded unchanged.
+	// A route's rewrite ignores non-matching paths, so one route suffices if they are forwarded unchanged.
 	if pass := r.pass(); isLast && pass != nil && plainUpstream.MatchString(pass.Arg(0)) {
 		rule.When = nil
 	}
@@ -181,7 +181,7 @@ var (
 	methodList    = regexp.MustCompile(`^\^\(?(?:\?:)?([A-Z]+(?:\|[A-Z]+)*\)|[A-Z]+)\$$`)
 	// hostList matches a regex that is a list of names.
 	hostList = regexp.MustCompile(`^\^(?:\((?:\?:)?((?:[\w|-]|\\\.)+)\)|((?:[\w-]|\\\.)+))\$$`)
-	// pathOnly matches a regex for $request_uri that cannot reach into the query.
+	// pathOnly matches a $request_uri regex that cannot match the query.
 	pathOnly = regexp.MustCompile(`^\^(?:[\w/-]|\\[./]|\([\w/|-]+\))+$`)
 )
 
@@ -213,7 +213,7 @@ func (r *request) condition(d *directive) *model.Cond {
 
 // compare returns the condition that a variable equals a value (operator =) or matches a regex (~ and ~*).
 func (r *request) compare(d *directive, variable, operator, value string) *model.Cond {
-	const unsupported = "if: this condition on %s is not supported" // without the value, which may be a secret
+	const unsupported = "if: this condition on %s is not supported" // omits the value, which may be a secret
 	isRegex, regex := operator != "=", value
 	if isRegex {
 		r.groups = nil
@@ -280,7 +280,7 @@ func (r *request) compare(d *directive, variable, operator, value string) *model
 		header = strings.ReplaceAll(header, "_", "-")
 		p := model.Exact(value)
 		if isRegex {
-			p, _ = model.Regex(regex) // it has compiled
+			p, _ = model.Regex(regex) // cannot fail: compiled above
 		}
 		if e.MatchString("") { // a missing header is empty
 			return model.Or(model.Not(model.Header(header, nil)), model.Header(header, p))

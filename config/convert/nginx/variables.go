@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// maxValueBytes limits the value of a variable, which can double with each set directive.
+// maxValueBytes limits the length of a variable's value, which can double with each set directive.
 const maxValueBytes = 64 << 10
 
 var (
@@ -18,7 +18,7 @@ var (
 	groupReference   = regexp.MustCompile(`(^|[^{])(\{\{)*\{[1-9]\}`)
 )
 
-// templates has the variables that nodes have too.
+// templates maps nginx variables to their PyServe equivalents.
 var templates = map[string]model.Template{
 	"host": "{host}", "remote_addr": "{client_ip}", "uri": "{path}", "document_uri": "{path}",
 	"request_uri": "{path}?{query}", "args": "{query}", "query_string": "{query}", "is_args$args": "?{query}",
@@ -40,7 +40,7 @@ func (r request) substitute(text string) string {
 	})
 }
 
-// template converts a text with variables. If one has no equivalent, it returns only that variable.
+// template converts a string with variables. If a variable has no equivalent, it is returned as missing.
 func (r request) template(text string) (t model.Template, missing string) {
 	text = r.substitute(text)
 	end := 0

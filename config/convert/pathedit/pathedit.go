@@ -1,5 +1,6 @@
-// Package pathedit tracks the path of a request through the rewrites of another proxy. A route matches the client's path and has
-// one rewrite, so a [Path] translates later conditions back to the client's path and composes the rewrites.
+// Package pathedit tracks the path of a request through the rewrites of another proxy. A route matches the
+// client's path and has one rewrite, so a [Path] translates later conditions back to the client's path and
+// composes the rewrites.
 package pathedit
 
 import (
@@ -11,17 +12,17 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// Path is the current path as a function of the client's path: a prefix was removed, and another one was added. Methods that
-// report ok return false if the result has no such form.
+// Path is the current path as a function of the client's path: one prefix removed and another added. Methods
+// return ok=false if the result cannot be expressed in this form.
 type Path struct {
 	// Spelling is the form in which the proxy compares paths.
 	Spelling model.Spelling
 	// Fold is set if StripPrefix ignores case.
 	Fold bool
 
-	removed  string         // a regex without anchor and groups
-	added    string         // as the proxy spells it
-	fixed    bool           // added is the whole path
+	removed  string         // regex without anchors or groups
+	added    string         // prefix in the proxy's spelling
+	fixed    bool           // whether added is the whole path
 	replaced *model.Rewrite // if set, added precedes its result
 }
 
@@ -30,7 +31,7 @@ func (p Path) Unchanged() bool {
 	return p.removed == "" && p.added == "" && !p.fixed && p.replaced == nil
 }
 
-// Match returns the condition that regex finds a match in the current path.
+// Match returns the condition that the current path matches regex.
 func (p Path) Match(regex string) (_ *model.Cond, ok bool) {
 	switch {
 	case p.Unchanged():
@@ -80,7 +81,8 @@ func (p Path) join(rest string, fold bool) string {
 	return "^" + removed + rest
 }
 
-// startAnchors counts the ^ in a regex, and reports whether it begins with one. The count is -1 for an invalid regex.
+// startAnchors counts the ^ anchors in a regex and reports whether it starts with one. The count is -1 for an
+// invalid regex.
 func startAnchors(regex string) (count int, leading bool) {
 	e, err := syntax.Parse(regex, syntax.Perl)
 	if err != nil {
@@ -105,8 +107,8 @@ const (
 // literalAtom matches one literal character of a regex, and the quantifier after it.
 var literalAtom = regexp.MustCompile(`^(?:\\([[:punct:]])|([^\\.+*?()|\[\]{}^$]))([*+?{]?)`)
 
-// skipAdded matches the start of an anchored regex against the added prefix. It returns what is left of both; one of them
-// is empty.
+// skipAdded matches the start of an anchored regex against the added prefix. It returns the remainders of
+// both, at least one of which is empty.
 func (p Path) skipAdded(regex string, fold bool) (rest, unmatched string, _ result) {
 	if count, leading := startAnchors(regex); count != 1 || !leading {
 		return "", "", unknown
@@ -167,7 +169,7 @@ func (p Path) Rooted() Path {
 	return p
 }
 
-// AddPrefix returns the path with a literal prefix.
+// AddPrefix returns the path with a literal prefix prepended.
 func (p Path) AddPrefix(prefix string) Path {
 	p.added = prefix + p.added
 	return p
@@ -224,7 +226,7 @@ func (p Path) Rewrite() *model.Rewrite {
 	case p.removed == "":
 		return &model.Rewrite{AddPrefix: added}
 	}
-	pattern, _ := p.Spelling.Regex(p.join("", p.Fold)) // StripPrefix has compiled it
+	pattern, _ := p.Spelling.Regex(p.join("", p.Fold)) // cannot fail: StripPrefix has compiled it
 	return &model.Rewrite{Regex: pattern.String(), To: p.template(p.added)}
 }
 
@@ -247,7 +249,8 @@ func (p Path) Redirect(at model.Source, to model.Template, status int) (_ []mode
 	case p.removed == "":
 		return []model.Rule{rule(added+"{path}", nil)}, true
 	}
-	// A route can use groups only if it has all paths of their regex, and most routes end at a slash.
+	// A route can use groups only if it covers all paths that their regex matches, and most routes end at a
+	// slash.
 	var rules []model.Rule
 	for _, rest := range []string{"(/.*)", "(.*)"} {
 		if groups, err := p.Spelling.Regex(p.join(rest, p.Fold)); err == nil && (p.added == "" || rest == "(.*)") {

@@ -11,10 +11,10 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// composeVariable matches a variable that Compose fills in. "$$" is a literal dollar sign.
+// composeVariable matches a variable that Compose interpolates. "$$" is a literal dollar sign.
 var composeVariable = regexp.MustCompile(`(^|[^$])(\$\$)*\$[{A-Za-z_]`)
 
-// compose returns the static and dynamic configuration that the flags and labels of a Compose file describe.
+// compose returns the static and dynamic configuration defined by a Compose file's flags and labels.
 func (r *reader) compose(services *node) (*node, error) {
 	root := &node{}
 	for _, service := range services.all() {
@@ -78,7 +78,7 @@ func pairs(n *node) (all []*node) {
 	return all
 }
 
-// readStatic adds the options of Traefik's command line and environment that affect routing.
+// readStatic adds the routing-related options from Traefik's command line and environment.
 func readStatic(root, service *node) {
 	set := func(path []string, text string, line int) {
 		if model.OneOf(strings.ToLower(path[0]), "entrypoints providers certificatesresolvers") && len(path) < maxDepth {
@@ -156,7 +156,7 @@ func (r *reader) merge(parent, n *node) {
 	}
 }
 
-// exposedPort returns the lowest container port that a service names, which Traefik uses by default, or "".
+// exposedPort returns a service's lowest container port, which Traefik uses by default, or "".
 func exposedPort(service *node) string {
 	var ports []int
 	for _, item := range slices.Concat(service.get("expose").all(), service.get("ports").all()) {

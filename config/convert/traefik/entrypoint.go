@@ -10,7 +10,8 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// entryPoint is a listener. Traefik serves HTTP and HTTPS on each, but a node serves only the one that the routers use.
+// entryPoint is a listener. Traefik serves both HTTP and HTTPS on an entry point, but a node serves only the
+// protocol that the routers use.
 type entryPoint struct {
 	name    string
 	socket  model.Socket
@@ -18,7 +19,7 @@ type entryPoint struct {
 	options *node // nil if the static configuration is not in the file
 }
 
-// conventionalPorts are the entry points of Traefik's documentation.
+// conventionalPorts maps the entry point names in Traefik's documentation to their ports.
 var conventionalPorts = map[string]int{"web": 80, "http": 80, "websecure": 443, "web-secure": 443, "https": 443}
 
 func (r *reader) entryPoint(name string) *entryPoint {
@@ -93,7 +94,7 @@ func (e *entryPoint) isNamedBy(router *node) bool {
 	return slices.ContainsFunc(router.list("entryPoints"), func(name string) bool { return strings.EqualFold(name, e.name) })
 }
 
-// serves returns the condition that a request arrives at a router through e. ok is false if none does.
+// serves returns the condition that a request reaches a router through e. ok is false if no request can.
 func (r *reader) serves(e *entryPoint, router *node) (_ *model.Cond, ok bool) {
 	hasDefaults := slices.ContainsFunc(r.entryPoints, func(o *entryPoint) bool { return o.options.isTrue("asDefault") })
 	isDefault := router.list("entryPoints") == nil && (!hasDefaults || e.options.isTrue("asDefault"))

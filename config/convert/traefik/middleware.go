@@ -16,13 +16,13 @@ import (
 // clientPath is the path before any middleware. Traefik leaves reserved characters encoded when it matches.
 var clientPath = pathedit.Path{Spelling: model.Raw}
 
-// request is the effect of the middlewares so far.
+// request holds the accumulated effect of the preceding middlewares.
 type request struct {
 	router     *node
 	entryPoint *entryPoint
 	path       pathedit.Path
-	edited     []string // request headers
-	limited    bool     // by rateLimit
+	edited     []string // names of edited request headers
+	limited    bool     // whether a rateLimit middleware applies
 }
 
 func withoutProvider(name string) string {
@@ -30,8 +30,8 @@ func withoutProvider(name string) string {
 	return name
 }
 
-// middlewares returns the options of the named middlewares, with chains expanded. The name of each node is its kind. A middleware
-// that is not in the file has no kind, and its name as text.
+// middlewares returns the options of the named middlewares, with chains expanded. Each node's name is its
+// kind. A middleware missing from the file yields a node with no kind, whose text is the middleware's name.
 func (r *reader) middlewares(names *node, depth int) (all []*node) {
 	for _, name := range names.list() {
 		kinds := r.root.get("http", "middlewares").named(withoutProvider(name)).all()
@@ -104,7 +104,7 @@ func (r *reader) rules(chain []*node, req request) (rules []model.Rule) {
 	return append(rules, model.Rule{At: r.at(req.router), Do: action})
 }
 
-// middleware converts a middleware that leaves the path alone. Unknown kinds may be access rules.
+// middleware converts a middleware that does not change the path. Unknown kinds may be access rules.
 func (r *reader) middleware(m *node, req *request) model.Rule {
 	o := &model.Options{}
 	switch m.key() {
@@ -165,7 +165,7 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 	return model.Rule{At: r.at(m), With: o}
 }
 
-// with appends to a slice that forks share.
+// with appends name to a copy of names, which forks may share.
 func with(names []string, name string) []string {
 	return append(slices.Clone(names), http.CanonicalHeaderKey(name))
 }
@@ -199,7 +199,8 @@ func (r *reader) rateLimit(m *node, o *model.Options) {
 	}
 }
 
-// secureHeaders are the options of the headers middleware that set one response header: to a constant, or to their value.
+// secureHeaders lists the headers middleware's options that set one response header, to a constant or to the
+// option's value.
 var secureHeaders = map[string][2]string{
 	"framedeny":               {"X-Frame-Options", "DENY"},
 	"contenttypenosniff":      {"X-Content-Type-Options", "nosniff"},
@@ -257,7 +258,7 @@ func schemeTarget(scheme, port string) model.Template {
 	return model.Literal(scheme) + "://{host}:" + model.Literal(port) + "{path}"
 }
 
-// redirect returns the rules of a redirect. Traefik keeps the method of all requests but GET.
+// redirect returns the rules for a redirect. Traefik preserves the method of non-GET requests.
 func (r *reader) redirect(m *node, path pathedit.Path, to model.Template, permanent bool) (_ []model.Rule, ok bool) {
 	get, others := http.StatusFound, http.StatusTemporaryRedirect
 	if permanent {

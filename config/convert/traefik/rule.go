@@ -15,7 +15,7 @@ type ruleParser struct {
 	*reader
 	at      model.Source
 	tokens  []string
-	negated bool // the rule has a negation, so even a router without access rules turns requests away
+	negated bool // whether the rule has a negation, which excludes requests even without access rules
 	failed  bool
 }
 
@@ -96,12 +96,12 @@ func (p *ruleParser) operand(depth int) *model.Cond {
 
 var (
 	hostSyntax = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$|^[0-9a-fA-F:]+$`)
-	// anyHost and anySubdomain match the regexes of Traefik 3 and 2 that equal a route's hosts.
+	// anyHost and anySubdomain match the Traefik 2 and 3 regexes that can be expressed as a route's hosts.
 	anyHost      = regexp.MustCompile(`^\^?\.[+*]\$?$|^\{\w+:\.[+*]\}$`)
 	anySubdomain = regexp.MustCompile(`^\^?\.[+*]((?:\\\.[a-z0-9-]+)+)\$$|^\{\w+:\.[+*]\}((?:\.[a-z0-9-]+)+)$`)
 	// reservedEncoding matches an encoded percent sign or reserved character (RFC 3986 section 2.2).
 	reservedEncoding = regexp.MustCompile(`(?i)%(2[13-9A-CF]|3[ABDF]|40|5[BD])`)
-	// hostSuffix matches the literal end of a host regex.
+	// hostSuffix matches the literal suffix of a host regex.
 	hostSuffix = regexp.MustCompile(`^[^|]*?[^\\]((?:\\\.[a-z0-9-]+)+)\$$`)
 )
 

@@ -1,8 +1,9 @@
-// Package traefik translates a Traefik configuration into the rules of package model, with the semantics of Traefik 3. It reads
-// the dynamic configuration in YAML or as the labels of a Compose file, and the entry points if the same file has them.
+// Package traefik translates a Traefik configuration into the rules of package model, with the semantics of
+// Traefik 3. It reads the dynamic configuration in YAML or as the labels of a Compose file, and the entry
+// points if the same file defines them.
 //
-// Traefik tries the routers of an entry point by priority, which defaults to the length of the rule. It then runs the router's
-// middlewares in turn, each on the result of the previous one.
+// Traefik tries the routers of an entry point by priority, which defaults to the length of the rule. It then
+// runs the router's middlewares in turn, each on the result of the previous one.
 package traefik
 
 import (
@@ -27,12 +28,13 @@ type reader struct {
 	file        string
 	root        *node
 	entryPoints []*entryPoint
-	// guards is set if any router can refuse a request.
+	// guards is set if any router can deny a request.
 	guards             bool
 	usesContainerNames bool
-	// exposed has an unknown condition for each router whose container Traefik may ignore.
+	// exposed holds an unknown condition for each router whose container Traefik may ignore.
 	exposed map[string]*model.Cond
-	// budget is the number of middlewares that may still be translated. Chains and stripPrefix multiply them.
+	// budget is the remaining number of middlewares to translate. Chains and stripPrefix multiply their
+	// number.
 	budget int
 }
 
@@ -87,7 +89,7 @@ func (r *reader) closef(n *node, format string, args ...any) model.Rule {
 	return r.Close(r.at(n), format, args...)
 }
 
-// listTemplates lists the values with Go templates, which Traefik evaluates before it parses a file.
+// listTemplates reports values that contain Go templates, which Traefik evaluates before it parses a file.
 func (r *reader) listTemplates(n *node) {
 	for _, child := range n.all() {
 		if strings.Contains(child.text, "{{") {
@@ -157,7 +159,7 @@ func (r *reader) routerCondition(router, rule *node) *model.Cond {
 	return when
 }
 
-// routerRules returns what a router does on each of its entry points.
+// routerRules returns a router's rules for each of its entry points.
 func (r *reader) routerRules(router *node) (rules []model.Rule) {
 	for _, e := range r.entryPoints {
 		served, ok := r.serves(e, router)
@@ -178,7 +180,8 @@ func (r *reader) routerRules(router *node) (rules []model.Rule) {
 	return rules
 }
 
-// routerTLS enables ACME for a certificate resolver, and closes the router if its TLS options may ask for client certificates.
+// routerTLS enables ACME for a certificate resolver, and closes the router if its TLS options may require
+// client certificates.
 func (r *reader) routerTLS(router *node, e *entryPoint) []model.Rule {
 	tls := router.get("tls")
 	if tls == nil {

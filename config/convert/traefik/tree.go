@@ -11,11 +11,12 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// node is a value of a YAML file, or of the equivalent labels and flags. All methods accept nil, which is a missing value.
+// node is a value from a YAML file, or from the equivalent labels and flags. All methods accept nil, which
+// represents a missing value.
 type node struct {
 	name, text string
 	line       int
-	children   []*node // the items of a list have no name
+	children   []*node // list items have no name
 }
 
 // decode resolves aliases and merge keys. budget bounds their expansion.
@@ -102,7 +103,7 @@ func (n *node) enabled(path ...string) bool {
 	return n.get(path...) != nil && !strings.EqualFold(n.value(path...), "false")
 }
 
-// list returns the items of a list or of a comma-separated text.
+// list returns the items of a list or a comma-separated string.
 func (n *node) list(path ...string) (items []string) {
 	for item := range strings.SplitSeq(n.value(path...), ",") {
 		if item = strings.TrimSpace(item); item != "" {
@@ -120,7 +121,7 @@ func (n *node) otherThan(known string) *node {
 	return n.find(func(child *node) bool { return !model.OneOf(child.key(), known) })
 }
 
-// ensure returns the node at a path, and creates what is missing.
+// ensure returns the node at a path, creating missing nodes.
 func (n *node) ensure(line int, path ...string) *node {
 	for _, name := range path {
 		child := n.get(name)

@@ -18,7 +18,8 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// Main calls run with the arguments and a context that SIGINT and SIGTERM cancel, and exits if it fails.
+// Main calls run with the command-line arguments and a context that is canceled by SIGINT or SIGTERM. It
+// exits if run fails.
 func Main(name string, run func(ctx context.Context, args []string) error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, os.Args[1:])
@@ -39,8 +40,8 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// CheckDescriptors returns an error if a process cannot open needed files. hint explains how to reduce the
-// requirement.
+// CheckDescriptors returns an error if the file descriptor limit is below needed. hint explains how to reduce
+// the requirement.
 func CheckDescriptors(needed int, hint string) error {
 	limit, err := proc.DescriptorLimit()
 	if err == nil && limit < uint64(needed) {

@@ -68,7 +68,7 @@ func Quantile[T cmp.Ordered](sorted []T, q float64) (zero T) {
 	return sorted[max(0, int(math.Ceil(q*float64(len(sorted))))-1)]
 }
 
-// Met returns the table cell that says whether a target was met.
+// Met returns a table cell that shows whether a target was met.
 func Met(yes bool) string {
 	if yes {
 		return "met"

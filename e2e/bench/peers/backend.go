@@ -26,7 +26,7 @@ const (
 // bodySizes are the sizes of the larger bodies that the backend returns.
 var bodySizes = []int{1 << 10, 16 << 10, 128 << 10, 1 << 20}
 
-// bodyPath returns the path for a body of one of these sizes.
+// bodyPath returns the path for a body of the given size, which must be in bodySizes.
 func bodyPath(size int) string { return "/bytes/" + strconv.Itoa(size) }
 
 // pattern returns n bytes with a long period, so that a comparison detects lost, duplicated and reordered

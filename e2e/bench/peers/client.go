@@ -28,7 +28,8 @@ func newClient(conn net.Conn) *client {
 	return &client{conn: conn, r: bufio.NewReaderSize(conn, 64<<10)}
 }
 
-// exchange sends a request and checks the response. closing reports whether the proxy closes the connection afterwards.
+// exchange sends a request and checks the response. closing reports whether the proxy will close the
+// connection.
 func (c *client) exchange(request, want []byte) (closing bool, err error) {
 	if _, err := c.conn.Write(request); err != nil {
 		return false, err

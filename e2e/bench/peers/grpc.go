@@ -14,7 +14,7 @@ import (
 // callPath is the path of a gRPC echo method.
 const callPath = "/bench.Echo/Unary"
 
-// call is a gRPC call with a message of size bytes in both directions.
+// call returns a gRPC exchange with a message of size bytes in each direction.
 func call(size int) exchange {
 	framed := append([]byte{0, 0, 0, byte(size >> 8), byte(size)}, pattern(size)...) // compression flag and length
 	return exchange{method: http.MethodPost, path: callPath, body: framed, want: framed,
@@ -32,7 +32,7 @@ func startsHTTP2(r *bufio.Reader) bool {
 type http2Server struct {
 	framer *http2.Framer
 	header []byte            // encoded headers of every response
-	status []byte            // the trailers
+	status []byte            // encoded trailers
 	bodies map[uint32][]byte // bodies of incomplete requests
 	free   [][]byte
 }

@@ -29,7 +29,7 @@ type http2Client struct {
 
 type http2Stream struct {
 	began time.Time
-	ok    bool // the status is 200
+	ok    bool // whether the status is 200
 	got   int  // body bytes received
 }
 
@@ -101,7 +101,7 @@ func newHTTP2Client(conn net.Conn, e exchange, r *recorder) *http2Client {
 	return c
 }
 
-// begin starts the connection and the first exchange of n streams.
+// begin sends the connection preface and opens n streams.
 func (c *http2Client) begin(n int) error {
 	if _, err := c.out.WriteString(http2.ClientPreface); err != nil {
 		return err

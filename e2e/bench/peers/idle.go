@@ -29,7 +29,7 @@ func idle(s scenario, t target, j job) (result, error) {
 	return result{Memory: after, PerIdle: float64(after-before) / float64(max(len(opened), 1)), Errors: failed.count}, err
 }
 
-// openAll opens n connections, with s.workers attempts at a time, and returns the open ones.
+// openAll opens n connections, s.workers at a time, and returns those that succeeded.
 func openAll(s scenario, t target, n int, failed *errorCount) []net.Conn {
 	opened := make([][]net.Conn, s.workers)
 	var wg sync.WaitGroup

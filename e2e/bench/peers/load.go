@@ -29,7 +29,7 @@ type job struct {
 
 // result is the output of the load process.
 type result struct {
-	// Exchanges with a correct response.
+	// Number of exchanges with a correct response.
 	Requests int     `json:"requests,omitempty"`
 	Seconds  float64 `json:"seconds,omitempty"`
 	// CPU time of the proxy's process tree during that period.
@@ -38,7 +38,7 @@ type result struct {
 	Switches int64 `json:"context_switches,omitempty"`
 	// CPU time of unrelated programs, as a measure of background load.
 	OthersSeconds float64 `json:"others_cpu_seconds"`
-	// Microseconds.
+	// Latency percentiles, in microseconds.
 	P50  float64 `json:"p50_us,omitempty"`
 	P99  float64 `json:"p99_us,omitempty"`
 	P999 float64 `json:"p99.9_us,omitempty"`

@@ -20,7 +20,7 @@ import (
 // The names of the proxies that the tables compare.
 const (
 	pyservePeer = "pyserve"
-	beforePeer  = "before" // another version of PyServe, see the flag -before
+	beforePeer  = "before" // another version of PyServe; see the -before flag
 	nginxPeer   = "nginx"
 	haproxyPeer = "haproxy"
 	caddyPeer   = "caddy"
@@ -38,15 +38,15 @@ type peer struct {
 	name, version string
 	// command writes the proxy's configuration and returns its command line.
 	command func(s setup) (argv []string, err error)
-	// The proxy opens its port before it has loaded its routes.
+	// Whether the proxy opens its port before loading its routes.
 	opensEarly bool
 }
 
-// setup is the input of the templates in configs.
+// setup is the data for the config templates.
 type setup struct {
 	// The proxy's working directory.
 	Dir string
-	// host:port
+	// Addresses in host:port form.
 	Listen, Backend string
 	Workers         int
 	Root            bool // running as root
@@ -61,7 +61,7 @@ type setup struct {
 	Gzip bool
 	// A PyServe route option, in YAML.
 	Option string
-	// PyServe writes an access log.
+	// Whether PyServe writes an access log.
 	AccessLog bool
 	// Addresses of additional backends.
 	More []string
@@ -192,8 +192,8 @@ func haproxy(path, version string) peer {
 	}}
 }
 
-// caddyVersion returns the version that Caddy prints. After go install that is "unknown"; then it is read from the
-// build information.
+// caddyVersion returns the version that Caddy prints. A binary built by go install prints "unknown", in which
+// case the build information is used.
 func caddyVersion(ctx context.Context, path string) string {
 	version := firstLine(ctx, path, "version")
 	if info, err := buildinfo.ReadFile(path); err == nil && version == "unknown" {

@@ -93,7 +93,7 @@ func (m measurement) String() string {
 	return text
 }
 
-// median returns 0 if there are no values.
+// median returns the median of values, or 0 if there are none.
 func median(values []float64) float64 {
 	if len(values) == 0 {
 		return 0
@@ -109,7 +109,7 @@ func median(values []float64) float64 {
 // summary is the result for one proxy in one scenario: the medians of all rounds, and the sums of their errors.
 type summary struct {
 	cost, switches, rate, p50, p99, p999, memory, perIdle float64
-	lowest, highest                                       float64 // cost
+	lowest, highest                                       float64 // range of cost
 	errors, failures                                      int
 }
 

@@ -34,7 +34,7 @@ type scenario struct {
 	// Exchanges started per second, evenly spaced. Zero means a closed loop: each exchange starts when the
 	// previous one completes.
 	rate int
-	// gRPC calls: the proxy also speaks HTTP/2 to the backend.
+	// Whether the exchanges are gRPC calls, for which the proxy also uses HTTP/2 to the backend.
 	grpc bool
 	// Number of PyServe routes besides the catch-all.
 	routes int
@@ -44,18 +44,18 @@ type scenario struct {
 	option string
 	// Files next to PyServe's config, by name.
 	files map[string]string
-	// PyServe writes an access log.
+	// Whether PyServe writes an access log.
 	accessLog bool
-	// The proxy uses least_request balancing, header operations and a rate limit.
+	// Whether the proxy uses least_request balancing, header operations and a rate limit.
 	policies bool
-	// The proxy compresses responses with gzip.
+	// Whether the proxy compresses responses with gzip.
 	gzip bool
 	// The proxies to measure. Empty means all.
 	only []string
 	// The optional baseline scenario, which should cost the same.
 	like string
 	exchange
-	// Number of connections. Each has one exchange at a time, or http2Streams.
+	// Number of connections. Each carries one exchange at a time, or http2Streams exchanges over HTTP/2.
 	workers int
 	// work generates the load of one worker; nil if open is set.
 	work worker

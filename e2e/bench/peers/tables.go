@@ -123,7 +123,7 @@ func (r *report) beforeTable(b *bytes.Buffer) {
 	}
 }
 
-// likeTable shows what options, routes and backends add to a small GET.
+// likeTable shows the overhead of options, routes and backends relative to a small GET.
 func (r *report) likeTable(b *bytes.Buffer) {
 	head := "\nCPU time of PyServe for each request, divided by that of a plain small GET in the same round:\n\n| with | median |\n|---|---:|\n"
 	for _, sc := range r.selected(false, func(s scenarioNote) bool { return s.Like != "" }) {

@@ -27,12 +27,12 @@ type report struct {
 	harmless int
 }
 
-// breakage is one way in which a revision breaks a route.
+// breakage is one way for a revision to break a route.
 type breakage struct {
 	name   string
 	port   func(*backends) int
 	harmed []float64       // fraction of requests affected during the apply, per round
-	took   []time.Duration // until pyservectl returned
+	took   []time.Duration // time until pyservectl returned, per round
 	missed int             // rollouts that reached all nodes
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/proc"
 )
 
-// applies holds the measurements of changing one route, for one number of nodes and routes.
+// applies holds the measurements of single-route changes, for a given number of nodes and routes.
 type applies struct {
 	Nodes  int           `json:"nodes"`
 	Routes int           `json:"routes"`
@@ -53,7 +53,7 @@ func (b *bench) measureApplies(ctx context.Context, r *report) error {
 	return err
 }
 
-// warmUp is the number of applies before the measured ones.
+// warmUp is the number of unmeasured initial applies.
 const warmUp = 2
 
 func (c *cluster) measureApplies(ctx context.Context, nodes, routes int, change *int) (applies, error) {

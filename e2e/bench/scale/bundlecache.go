@@ -26,7 +26,7 @@ const maxCached = 3
 type bundleKey struct {
 	base  bundle.Digest
 	parts [sha256.Size]byte // hash of the resources in all parts
-	head  [sha256.Size]byte // hash of the release with its signature
+	head  [sha256.Size]byte // hash of the signed release
 }
 
 // cacheEntry is a bundle that is built once.
@@ -95,7 +95,7 @@ func (d digester) add(m *fleetv1.OfferPart) {
 
 func (d digester) sum() [sha256.Size]byte { return [sha256.Size]byte(d.hash.Sum(nil)) }
 
-// sumOf returns the hash of a release with its signature.
+// sumOf returns the hash of a signed release.
 func sumOf(r *fleetv1.Release) [sha256.Size]byte {
 	b := binary.BigEndian.AppendUint64(nil, r.GetEpoch())
 	b = binary.BigEndian.AppendUint64(b, r.GetRevision())

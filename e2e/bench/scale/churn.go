@@ -12,7 +12,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// churns holds the measurement of a fleet whose nodes come and go.
+// churns holds the measurements of a fleet whose nodes are continually replaced.
 type churns struct {
 	Nodes    int           `json:"nodes"` // concurrently running nodes
 	Duration time.Duration `json:"duration"`
@@ -27,7 +27,7 @@ type churns struct {
 	// Settled is the time from the last stop until status listed only the running nodes, all on the active
 	// revision.
 	Settled time.Duration `json:"settled"`
-	// Rows is the number of nodes in status when churnRest is over.
+	// Rows is the number of nodes in status after churnRest.
 	Rows int `json:"rows"`
 	// Before, Halfway and After hold the resource usage of the control node and the steady nodes.
 	Before  []usage `json:"before"`
@@ -46,7 +46,7 @@ const (
 	applyEvery = 3 * time.Second
 	// vanishedFor is how long an unreachable node keeps running. It exceeds the cluster's detection time.
 	vanishedFor = 20 * time.Second
-	// churnRest is the time after the last stop within which status must be correct.
+	// churnRest is the time allowed after the last stop for status to become correct.
 	churnRest = time.Minute
 	// churnForgetAfter is the control node's --forget-after, after which non-ephemeral nodes disappear from
 	// status.
@@ -100,7 +100,7 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 	}
 	result.Settled = time.Since(last)
 	note("status lists the running nodes only %v after the last stop", result.Settled)
-	if b.options.churn >= churnRest { // not in a quick test
+	if b.options.churn >= churnRest { // skipped in a quick test
 		if err := harness.Sleep(ctx, churnRest-result.Settled); err != nil {
 			return err
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
-// cluster consists of a control process, light nodes in this process, and an operator's client.
+// cluster consists of a control node process, in-process light nodes and an operator client.
 type cluster struct {
 	bench    *bench
 	dir      string

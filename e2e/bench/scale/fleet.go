@@ -94,7 +94,7 @@ func (f *lightFleet) busiestSecond() int {
 	return mostWithin(f.welcomes, time.Second)
 }
 
-// mostWithin returns the maximum number of the sorted times that fall within any period of length d.
+// mostWithin returns the maximum number of times within any period of length d. times must be sorted.
 func mostWithin(times []time.Time, d time.Duration) (most int) {
 	first := 0
 	for i, t := range times {

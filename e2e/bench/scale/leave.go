@@ -163,7 +163,7 @@ func (b *bench) startWebSocketBackend() (port int, stop func(), err error) {
 	}, nil
 }
 
-// count assigns the closed WebSockets to the fields of l.
+// count tallies the closed WebSockets in l.
 func (l *leaves) count(closed []closedSocket, began time.Time) {
 	for _, s := range closed {
 		switch {

@@ -166,7 +166,7 @@ type offer struct {
 	parts digester
 }
 
-// prepared is a bundle that waits for its Commit.
+// prepared is a bundle awaiting its Commit.
 type prepared struct {
 	nonce   uint64
 	release *fleetv1.Release
@@ -215,7 +215,7 @@ func (c *session) run() error {
 	}
 }
 
-// failure returns the reason why a Send failed: gRPC returns only io.EOF from Send, and the reason from Recv.
+// failure returns the reason a Send failed: gRPC returns only io.EOF from Send, and the reason from Recv.
 func (c *session) failure(err error) error {
 	if !errors.Is(err, io.EOF) {
 		return err
@@ -253,7 +253,7 @@ func (c *session) handle(m *fleetv1.ToNode) error {
 	return nil
 }
 
-// redirected closes the stream to a control node that is shutting down.
+// redirected is the error that closes the stream to a stopping control node.
 type redirected struct{ spread time.Duration }
 
 // Error implements error.

@@ -35,7 +35,7 @@ const (
 	controlWait = 5 * time.Second
 	// outageTarget is the goal for Newer-controlWait and for Fresh.
 	outageTarget = 5 * time.Second
-	// outageTimeout bounds both.
+	// outageTimeout bounds Newer and Fresh.
 	outageTimeout = time.Minute
 )
 

@@ -27,7 +27,7 @@ type reconnectRound struct {
 	Rest time.Duration `json:"rest"`
 }
 
-// reconnectRoutes is the number of routes, unless -routes has only smaller ones.
+// reconnectRoutes is the number of routes, unless all -routes values are smaller.
 const reconnectRoutes = 10_000
 
 // settledTime is the pause after the nodes have reconnected, during which the control node's memory peaks.

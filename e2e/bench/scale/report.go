@@ -28,7 +28,7 @@ type report struct {
 
 // The targets that the tables check.
 const (
-	applyTarget     = 250 * time.Millisecond // p99, with applyNodes nodes and one route of applyRoutes
+	applyTarget     = 250 * time.Millisecond // p99 of changing one of applyRoutes routes on applyNodes nodes
 	applyNodes      = 1000
 	applyRoutes     = 10_000
 	reconnectTarget = 10 * time.Second

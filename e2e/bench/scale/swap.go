@@ -21,7 +21,7 @@ type swaps struct {
 
 // swapRound is one apply.
 type swapRound struct {
-	// Whole is set if all routes of the bundle are new; otherwise one is.
+	// Whole is set if all of the bundle's routes are new; otherwise only one route changes.
 	Whole bool      `json:"whole"`
 	Began time.Time `json:"began"`
 	phases
@@ -32,7 +32,7 @@ type swapRound struct {
 type duringSwap struct {
 	Reading   latencies `json:"reading"`   // the control node parses the config
 	Preparing latencies `json:"preparing"` // the bundle is sent and the node prepares it
-	Swapping  latencies `json:"swapping"`  // from then until swapTail after the swap
+	Swapping  latencies `json:"swapping"`  // from the end of Preparing until swapTail after the swap
 }
 
 const (

@@ -1,5 +1,5 @@
-// Package client connects pyservectl to a cluster. It owns context files, the discovery of control nodes,
-// failover and connection errors, and leaves the calls themselves to its users.
+// Package client connects pyservectl to a cluster. It handles context files, control node discovery, failover
+// and connection errors. Callers make the RPCs.
 package client
 
 import (
@@ -26,13 +26,13 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Dialer finds and connects to the cluster's control nodes. It remembers what it learns about them, so it is
-// not safe for concurrent use; copy it instead.
+// Dialer finds and connects to the cluster's control nodes. It caches their addresses, so it is not safe for
+// concurrent use; copy it instead.
 type Dialer struct {
 	ContextFile string        // path of the context file; empty selects the default
 	Controls    []string      // overrides the context's endpoints
 	Timeout     time.Duration // bounds connecting and each call
-	ReadOnly    bool          // a node is acceptable in place of a control node
+	ReadOnly    bool          // whether a node may be used instead of a control node
 
 	usingNode     bool
 	knownControls []string // addresses reported by the server

@@ -45,8 +45,8 @@ func (d *Dialer) KeepConnected(ctx context.Context, warnings io.Writer, call fun
 	}
 }
 
-// FollowError is like RPCError for long-lived calls, where any end other than a rejection counts as a lost
-// connection.
+// FollowError is like RPCError but for long-lived calls: any termination other than a rejection counts as a
+// lost connection.
 func FollowError(err error) error {
 	switch status.Code(err) {
 	case codes.Canceled, codes.DeadlineExceeded, codes.Aborted:

@@ -39,7 +39,7 @@ type search struct {
 	warnings  io.Writer
 	file      string // context file
 	tls       *tls.Config
-	remaining []string // addresses
+	remaining []string // addresses not yet tried
 	tried     map[string]bool
 	problems  []error
 }

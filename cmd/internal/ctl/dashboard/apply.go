@@ -37,7 +37,8 @@ type liveApply struct {
 // phaseOrder is the order in which nodes are listed.
 var phaseOrder = []string{"refused", "timed out", "skipped", "away", "offered", "prepared", "serving"}
 
-// applyOf returns the running or most recent apply, or nil if there is none or the control node is too old.
+// applyOf returns the running or most recent apply, or nil if there is none or the control node lacks
+// GetApply.
 func applyOf(ctx context.Context, c *client.Conn) (*liveApply, error) {
 	response, err := c.GetApply(ctx, &operatorv1.GetApplyRequest{})
 	m := response.GetApply()

@@ -1,5 +1,5 @@
-// Package dashboard serves the live web page of "pyservectl dashboard" on loopback. Its data has the JSON
-// format of package report.
+// Package dashboard serves the live web page of "pyservectl dashboard" on loopback. It uses the JSON formats
+// of package report.
 package dashboard
 
 import (
@@ -74,7 +74,7 @@ func openBrowser(url string) {
 		program, arguments = "rundll32", []string{"url.dll,FileProtocolHandler", url}
 	}
 	if cmd := exec.Command(program, arguments...); cmd.Start() == nil {
-		go cmd.Wait() // may last as long as the browser
+		go cmd.Wait() // may not return until the browser exits
 	}
 }
 
@@ -96,7 +96,7 @@ func newHandler(d client.Dialer, key, once string) http.Handler {
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("Cache-Control", "no-store")
-		_, port, _ := net.SplitHostPort(r.Host) // the browser's view, which differs through a tunnel
+		_, port, _ := net.SplitHostPort(r.Host) // differs from the listen port behind a tunnel
 		if given := r.URL.Query().Get("key"); equalKeys(given, key) || equalKeys(given, once) && !used.Swap(true) {
 			http.SetCookie(w, &http.Cookie{
 				Name: cookiePrefix + port, Value: key, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode,

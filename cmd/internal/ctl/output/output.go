@@ -1,5 +1,5 @@
 // Package output formats the output of pyservectl: tables, JSON, YAML and terminal control. It escapes
-// untrusted text and knows nothing about the cluster.
+// untrusted text and is independent of the cluster API.
 package output
 
 import (
@@ -21,9 +21,9 @@ import (
 
 // View is the result of a command in each output format.
 type View struct {
-	Value any                   // for JSON and YAML; get -w prints the view again when it changes
-	Names []string              // for -o name
-	Table func(io.Writer) error // for -o table and wide
+	Value any                   // JSON and YAML output; get -w reprints the view when it changes
+	Names []string              // output of -o name
+	Table func(io.Writer) error // output of -o table and -o wide
 }
 
 // Format is the value of --output: table, wide, json, yaml or name.
@@ -49,7 +49,7 @@ func (f Format) Show(out io.Writer, v View) error {
 }
 
 // List returns the view of a listing, whose JSON form is an object with the given key. head holds the
-// space-separated column names. Cells that row returns beyond them are dropped.
+// space-separated column names. Extra cells returned by row are dropped.
 func List[T any](key string, items []T, name func(T) string, head string, row func(T) []string) View {
 	return View{Value: map[string]any{key: items}, Names: NamesOf(items, name), Table: func(w io.Writer) error {
 		columns := strings.Fields(head)
@@ -89,7 +89,7 @@ func (f Format) Print(to io.Writer, value any) error {
 	}
 	if f == "yaml" {
 		var node yaml.Node
-		// the parser rejects some raw characters
+		// The parser rejects some unescaped characters.
 		if err := yaml.Unmarshal([]byte(visible.YAML(string(data))), &node); err != nil {
 			return fmt.Errorf("encode the output: %w", err)
 		}
@@ -151,7 +151,8 @@ func Table(to io.Writer, head []string, rows [][]string) error {
 	return err
 }
 
-// Age formats the time elapsed since a moment in at most two units. It returns "" for the zero time.
+// Age formats the time elapsed since the given time, using at most two units. It returns "" for the zero
+// time.
 func Age(since time.Time) string {
 	if since.IsZero() {
 		return ""

@@ -16,7 +16,7 @@ func Count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// OrEmpty replaces a nil list, which would be null in JSON.
+// OrEmpty returns list, or an empty slice if list is nil, so that it is not encoded as JSON null.
 func OrEmpty(list []string) []string {
 	if list == nil {
 		return []string{}

@@ -7,7 +7,7 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// KeysOf returns all keys of a JSON text, in order.
+// KeysOf returns all keys in the JSON data, in order.
 func KeysOf(t *testing.T, data []byte) (keys []string) {
 	t.Helper()
 	var n yaml.Node

@@ -44,7 +44,7 @@ func TokenOf(m *operatorv1.TokenSummary) Token {
 	return t
 }
 
-// Describe summarizes what the token admits, and for how long.
+// Describe summarizes the token's scope and expiry.
 func (t Token) Describe() string {
 	text := "admits nodes"
 	if t.Kind == "control" {

@@ -33,9 +33,9 @@ type ApplyStream interface {
 	Recv() (*operatorv1.ApplyEvent, error)
 }
 
-// FollowApply shows events until the result, which decides the exit code.
+// FollowApply prints events until the result arrives. The result determines the exit code.
 func FollowApply(ctx context.Context, f output.Format, stream ApplyStream, v *ApplyView) error {
-	defer v.changes.end() // also if the stream fails
+	defer v.changes.end() // flush even if the stream fails
 	for {
 		event, err := stream.Recv()
 		if errors.Is(err, io.EOF) {

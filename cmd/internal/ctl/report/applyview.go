@@ -16,7 +16,7 @@ import (
 type ApplyView struct {
 	out, errors io.Writer
 	file        string
-	quiet       bool // only collect, for JSON and YAML
+	quiet       bool // collect events without printing, for JSON and YAML
 	changes     changeList
 	live        bool
 	paint       output.Painter
@@ -25,7 +25,7 @@ type ApplyView struct {
 	seen        map[string]bool // problems and changes shown before a retry; nil until the first retry
 	started     bool
 	printed     time.Time // when the wave status was last printed
-	waveLines   int       // number of lines in that status
+	waveLines   int       // line count of the last wave status
 	onWaves     func()    // called on the first wave event; may be nil
 }
 
@@ -113,7 +113,7 @@ func (v *ApplyView) rollout(m *operatorv1.RolloutStatus) {
 	if before == nil && v.onWaves != nil {
 		v.onWaves()
 	}
-	v.drawn = 0 // leave the node lines above
+	v.drawn = 0 // keep the node lines already drawn
 	sameWave := before != nil && before.Wave == now.Wave && before.State == now.State
 	if v.quiet || now.State == "rolled_back" || now.State == "aborted" || sameWave && !v.live &&
 		time.Since(v.printed) < repeatWaves {
@@ -150,7 +150,7 @@ func (v *ApplyView) node(n NodeProgress) {
 	}
 }
 
-// record records a node's latest progress.
+// record stores a node's latest progress.
 func (v *ApplyView) record(n NodeProgress) {
 	at := slices.IndexFunc(v.result.Nodes, func(known NodeProgress) bool { return known.Name == n.Name })
 	if at < 0 {

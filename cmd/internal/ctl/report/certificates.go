@@ -11,7 +11,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Certificate is the JSON form of a certificate that clients get.
+// Certificate is the JSON form of a certificate served to clients.
 type Certificate struct {
 	Names   []string `json:"names"`
 	Issuer  string   `json:"issuer"`

@@ -56,8 +56,8 @@ type changeList struct {
 	// complete and perAction default to MaxListedChanges and maxChangesPerAction.
 	complete, perAction int
 	pending             []Change          // buffered until the list is known to be long
-	shown               map[string]int    // printed, by action; nil while the list is short
-	omitted             map[[2]string]int // not printed, by kind and action
+	shown               map[string]int    // number printed per action; nil while the list is short
+	omitted             map[[2]string]int // number omitted per kind and action
 }
 
 func newChangeList(out io.Writer, all bool) changeList {

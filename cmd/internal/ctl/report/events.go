@@ -46,7 +46,7 @@ type EventPrinter struct {
 	headerPrinted bool
 
 	last        *operatorv1.Event // last event printed, or nil
-	reconnected bool              // nothing printed since the last reconnect
+	reconnected bool              // whether nothing has been printed since the last reconnect
 	recorded    uint64            // sequence number of the newest event at the reconnect
 }
 

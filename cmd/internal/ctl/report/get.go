@@ -22,7 +22,7 @@ type NotFoundError struct{ kind, name string }
 
 func (e NotFoundError) Error() string { return fmt.Sprintf("there is no %s %q", e.kind, e.name) }
 
-// selectByName returns the items with one of the names, or all items if there are no names.
+// selectByName returns the items that match any of names, or all items if names is empty.
 func selectByName[T any](kind string, items []T, names []string, has func(T, string) bool) ([]T, error) {
 	if len(names) == 0 {
 		return items, nil

@@ -17,7 +17,7 @@ import (
 
 // FollowPlan shows the events of a plan until the result arrives.
 func FollowPlan(f output.Format, stream ApplyStream, v *PlanView) error {
-	defer v.changes.end() // also if the stream fails
+	defer v.changes.end() // flush even if the stream fails
 	for {
 		event, err := stream.Recv()
 		switch {
@@ -32,7 +32,7 @@ func FollowPlan(f output.Format, stream ApplyStream, v *PlanView) error {
 	}
 }
 
-// showPlan prints the plan. The result decides the exit code.
+// showPlan prints the plan. The result determines the exit code.
 func showPlan(f output.Format, v *PlanView, r *operatorv1.ApplyResult) error {
 	var err error
 	if f.Structured() {
@@ -153,7 +153,7 @@ func (v *PlanView) plan(r *operatorv1.ApplyResult) planOutput {
 	return p
 }
 
-// skipReason returns why a node's requests were not replayed, or "".
+// skipReason returns the reason a node's requests were not replayed, or "".
 func skipReason(n *operatorv1.NodeReplay) string {
 	if n.GetOff() {
 		return "its config has request_sample: false"

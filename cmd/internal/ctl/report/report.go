@@ -1,5 +1,5 @@
-// Package report queries a cluster and renders the results of pyservectl commands. It owns the JSON schemas
-// and tables, which are a public interface, and leaves flags and connecting to the commands.
+// Package report queries a cluster and renders the results of pyservectl commands. It defines the JSON
+// schemas and tables, which are a public interface. The commands handle flags and connections.
 package report
 
 import (

@@ -41,7 +41,7 @@ func ShowRollout(f output.Format, out io.Writer, m *operatorv1.RolloutStatus) er
 // maxRolloutLine is the maximum length of a single-line rollout status.
 const maxRolloutLine = 100
 
-// rolloutLines returns the state of a rollout. A long reason gets an indented line for each clause.
+// rolloutLines formats a rollout's state. A long status is split into one indented line per clause.
 func rolloutLines(m *operatorv1.RolloutStatus) []string {
 	text := DescribeRollout(m)
 	if len(text) <= maxRolloutLine {

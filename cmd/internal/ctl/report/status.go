@@ -74,7 +74,7 @@ func StatusOf(m *operatorv1.GetStatusResponse) Status {
 	return out
 }
 
-// ExitError returns ErrNegative if the status calls for exit code 1.
+// ExitError returns ErrNegative if the status should result in exit code 1.
 func (o *Status) ExitError(strict bool) error {
 	if o == nil || !o.Converged || strict && len(o.Problems) > 0 {
 		return ErrNegative
@@ -178,10 +178,10 @@ func statusTable(f output.Format, out io.Writer, status Status) error {
 	return err
 }
 
-// nodeColumns are the columns of the table. JSON and YAML have every field of nodeStatus.
+// nodeColumns are the columns of the node table. JSON and YAML include every field of nodeStatus.
 var nodeColumns = []struct {
 	head string
-	wide bool // only with -o wide
+	wide bool // shown only with -o wide
 	text func(n nodeStatus) string
 }{
 	{"NAME", false, func(n nodeStatus) string { return n.Name }},
@@ -195,7 +195,8 @@ var nodeColumns = []struct {
 	{"NOTE", false, func(n nodeStatus) string { return n.Note }},
 }
 
-// revision returns "" if the node has not connected since the control node started.
+// revision formats the node's revision. It returns "" if the node has not connected since the control node
+// started.
 func (n nodeStatus) revision() string {
 	if n.Revision == 0 && (n.State == "disconnected" || n.State == "left") {
 		return ""

@@ -24,7 +24,7 @@ type statusProblem struct {
 	Message string `json:"message"`
 }
 
-// maxProblemsPerKind bounds the problems of one kind. One more entry counts the rest.
+// maxProblemsPerKind is the maximum number of problems listed per kind. A final entry counts the rest.
 const maxProblemsPerKind = 20
 
 // problemChecks derive problems from the list calls rather than from GetStatus, so that they also work with
@@ -104,7 +104,7 @@ func checkCertificates(ctx context.Context, c operatorv1.OperatorClient) (proble
 			what = "expired at " + output.RFC3339(row.GetExpires())
 		case state == "expiring", strings.HasPrefix(row.GetReason(), "not renewed"):
 			what = "expires at " + output.RFC3339(row.GetExpires())
-		case state == "pending" && row.GetExpires() != nil: // without a date, its first order is in progress
+		case state == "pending" && row.GetExpires() != nil: // no expiry means that the first order is in progress
 			what = "is not valid yet"
 		default:
 			continue
@@ -144,7 +144,8 @@ func checkRoutes(ctx context.Context, c operatorv1.OperatorClient) (problems []s
 	return problems, err
 }
 
-// describeOutage returns where or why a pool has no usable backend, or "" if it has one on every node.
+// describeOutage describes where or why a pool has no usable backend. It returns "" if every node has a
+// usable backend.
 func describeOutage(pool []*operatorv1.BackendSummary) string {
 	// usableOn falls back to the majority state if the node reports none.
 	usableOn := func(node string) bool {

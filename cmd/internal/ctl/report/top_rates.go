@@ -48,7 +48,8 @@ func SamplesByNode(m *operatorv1.ListSamplesResponse) map[string]*operatorv1.Nod
 	return out
 }
 
-// TopOf compares two samples. A node without a first sample, or that has restarted since, has no rates yet.
+// TopOf computes rates from two samples. A node has no rates if it lacks a first sample or restarted between
+// the two.
 func TopOf(before, after map[string]*operatorv1.NodeSample, limit int) Top {
 	out := Top{Nodes: []topNode{}, Routes: []topRoute{}, Backends: []TopBackend{}}
 	routes, backends := map[string]*rateSum{}, map[string]*rateSum{}
@@ -97,7 +98,7 @@ func eachBusiest(sums map[string]*rateSum, limit int, add func(name string, r to
 // sampled holds a node's route or backend counters by name.
 type sampled struct {
 	counts   map[string]*fleetv1.Counts
-	complete bool // omitted entries had no requests
+	complete bool // whether all entries with requests are included
 }
 
 func routesIn(s *fleetv1.Sample) sampled {
@@ -137,7 +138,7 @@ func addRates(sums map[string]*rateSum, was, now sampled, bounds []float64, seco
 	}
 }
 
-// rateSum adds up the rates of several nodes, per second.
+// rateSum accumulates the per-second rates of several nodes.
 type rateSum struct {
 	requests, errors, refused, received, sent float64
 	buckets, bounds                           []float64
@@ -161,7 +162,8 @@ func (d *rateSum) add(was, now *fleetv1.Counts, seconds float64) {
 	}
 }
 
-// rate returns 0 after a counter reset, which happens when a route is removed and added again.
+// rate returns a counter's per-second increase. It returns 0 after a reset, which happens when a route is
+// removed and added again.
 func rate(was, now uint64, seconds float64) float64 {
 	if now < was {
 		return 0

@@ -39,7 +39,7 @@ type whyBackend struct {
 	// Role is the queried node's role in probing. Own is its probe result, or null if it does not probe.
 	Role string  `json:"role"`
 	Own  *whyOwn `json:"own"`
-	// Refused, if set, is why the node avoids the backend after its own requests failed.
+	// Refused, if set, is the error that made the node avoid the backend after failed requests.
 	Refused string `json:"refused"`
 }
 
@@ -107,7 +107,7 @@ func whyOf(m *operatorv1.ExplainBackendResponse) whyOutput {
 	return w
 }
 
-// stateName returns a state as "get backends" shows it.
+// stateName formats a state as "get backends" does.
 func stateName(s fleetv1.BackendState) string {
 	return strings.ToLower(strings.TrimPrefix(s.String(), "BACKEND_STATE_"))
 }

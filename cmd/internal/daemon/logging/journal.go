@@ -27,8 +27,8 @@ type journalWriter struct {
 	to io.Writer
 
 	lock     sync.Mutex // held while a record is formatted and written
-	priority int        // of the current record
-	line     []byte     // reused
+	priority int        // priority of the current record
+	line     []byte     // scratch buffer
 }
 
 func (w *journalWriter) Write(record []byte) (int, error) {

@@ -59,7 +59,7 @@ func (l *Options) Logger(to io.Writer) (*slog.Logger, error) {
 	return logger, nil
 }
 
-// visibleJSON escapes the terminal control characters that encoding/json leaves alone.
+// visibleJSON escapes the terminal control characters that encoding/json leaves unescaped.
 type visibleJSON struct{ to io.Writer }
 
 func (w visibleJSON) Write(record []byte) (int, error) {

@@ -16,7 +16,8 @@ import (
 const (
 	// maxQueuedLog is the queue's capacity in bytes. Lines are dropped while it is full.
 	maxQueuedLog = 2 << 20
-	// logWait is how long Write waits for a line to be written, so that a healthy log survives a crash intact.
+	// logWait is the maximum time that Write blocks. Waiting ensures that a healthy log loses no lines in a
+	// crash.
 	logWait = 10 * time.Millisecond
 	// A flush gives up after flushStall without progress, or after flushTimeout in total.
 	flushStall, flushTimeout = 2 * time.Second, 10 * time.Second
@@ -25,11 +26,11 @@ const (
 // Stderr replaces os.Stderr, which blocks if its reader stalls.
 var Stderr = &Queue{to: os.Stderr}
 
-// Queue is a non-blocking log writer. It is safe for concurrent use. Call flush before exiting.
+// Queue is a non-blocking log writer. It is safe for concurrent use. Call Flush before exiting.
 type Queue struct {
 	to      io.Writer
 	writes  atomic.Uint64 // completed calls of to.Write
-	dropped atomic.Uint64 // lines
+	dropped atomic.Uint64 // number of dropped lines
 
 	mu      sync.Mutex // guards the fields below
 	pending []byte

@@ -23,7 +23,7 @@ import (
 const (
 	// minBudget is the minimum --max-memory.
 	minBudget = 16 << 20
-	// assumedMemory applies to systems without /proc/meminfo.
+	// assumedMemory is the memory size assumed on systems without /proc/meminfo.
 	assumedMemory = 8 << 30
 )
 
@@ -68,7 +68,7 @@ func parseSize(text string) (int64, bool) {
 
 // machineMemory returns the physical memory in bytes.
 func machineMemory(system fs.FS) int64 {
-	info, _ := fs.ReadFile(system, "proc/meminfo") // only Linux has it
+	info, _ := fs.ReadFile(system, "proc/meminfo") // Linux only
 	var kib int64
 	if _, err := fmt.Sscanf(string(info), "MemTotal: %d kB", &kib); err != nil {
 		return assumedMemory
@@ -108,8 +108,8 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 	}
 }
 
-// gcPercent lowers GOGC from 100 to 25 as large buffers take over the heap. They have no pointers, so the
-// additional collections are cheap.
+// gcPercent lowers GOGC from 100 to 25 as large buffers come to dominate the heap. They contain no pointers,
+// so the additional collections are cheap.
 func gcPercent(used budget.Amounts, live int64) int {
 	buffers := used.Total() - used[budget.Requests]
 	if buffers < 32<<20 {

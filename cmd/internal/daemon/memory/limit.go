@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// SetRuntimeLimit sets the runtime's soft memory limit from the cgroup of the container or systemd unit, unless
-// GOMEMLIMIT is set. Go honors only the cgroup's CPU limit, and would grow the heap until the OOM killer
-// strikes. A tenth is reserved for memory that Go does not track, such as socket buffers.
+// SetRuntimeLimit sets the runtime's soft memory limit from the cgroup of the container or systemd unit,
+// unless GOMEMLIMIT is set. Go honors only the cgroup's CPU limit, and would grow the heap until the process
+// is OOM-killed. A tenth is reserved for memory that Go does not track, such as socket buffers.
 func SetRuntimeLimit(system fs.FS) {
 	if os.Getenv("GOMEMLIMIT") != "" {
 		return
@@ -26,7 +26,7 @@ func SetRuntimeLimit(system fs.FS) {
 // cgroupLimit returns the lowest limit in bytes of this process's cgroup and its ancestors, or [math.MaxInt64].
 func cgroupLimit(system fs.FS) int64 {
 	limit := int64(math.MaxInt64)
-	groups, _ := fs.ReadFile(system, "proc/self/cgroup") // only Linux has it
+	groups, _ := fs.ReadFile(system, "proc/self/cgroup") // Linux only
 	for line := range strings.Lines(string(groups)) {
 		fields := strings.SplitN(strings.TrimSpace(line), ":", 3) // number:controllers:group
 		if len(fields) < 3 {

@@ -122,7 +122,7 @@ func runWatchdog(ctx context.Context, interval time.Duration, metrics prometheus
 			logger.Warn("cannot ping the watchdog; systemd may restart this process", "error", err)
 		}
 		if _, err := metrics.Gather(); err != nil {
-			logger.Debug("cannot collect some metrics", "error", err) // still a sign of life
+			logger.Debug("cannot collect some metrics", "error", err) // not a deadlock, so keep pinging
 		}
 		select {
 		case <-ticker.C:

@@ -36,7 +36,7 @@ const (
 // socketInfo describes a passed descriptor.
 type socketInfo struct {
 	Name    string `json:"name"`
-	Address string `json:"address,omitempty"` // as configured
+	Address string `json:"address,omitempty"` // configured address
 	// Listener is the listener's resource name. Older versions omit it and send only the main listener.
 	Listener string `json:"listener,omitempty"`
 }
@@ -69,7 +69,8 @@ const offerTimeout = 30 * time.Second
 // up to two. It must stay below the five seconds after which a control node considers a node silent.
 const verdictTimeout = 3 * time.Second
 
-// Predecessor is the process that this one replaces. On a nil predecessor, the methods perform a normal start.
+// Predecessor is the process that this one replaces. On a nil Predecessor, the methods perform a normal
+// start.
 type Predecessor struct {
 	conn        *handover.Conn
 	logger      *slog.Logger
@@ -80,7 +81,7 @@ type Predecessor struct {
 	stopSignal  *handover.StopSignal // nil if the old process is version 0.2.0
 	state       nodeState
 	serving     chan struct{} // closed when this process may accept connections
-	node        *node.Node    // adopts tunnels; set by take
+	node        *node.Node    // adopts tunnels; set by TakeOver
 	lateTunnels sync.WaitGroup
 	output      sync.Once
 }
@@ -312,7 +313,7 @@ func (p *Predecessor) BootID() string {
 }
 
 // TakeOver starts serving in place of the old process, and returns once that process has released the control
-// stream and gossip. If take fails, the old process keeps serving.
+// stream and gossip. If TakeOver fails, the old process keeps serving.
 func (p *Predecessor) TakeOver(n *node.Node) error {
 	if p == nil {
 		return nil
@@ -344,7 +345,7 @@ func (p *Predecessor) TakeOver(n *node.Node) error {
 	return nil
 }
 
-// Stop stops the goroutine started by take.
+// Stop stops the goroutine started by TakeOver.
 func (p *Predecessor) Stop(context.Context) error {
 	if p != nil {
 		p.conn.Close()

@@ -36,7 +36,7 @@ const (
 // Process is the part of a running node that a handover needs.
 type Process struct {
 	Node      *node.Node
-	Admin     net.Listener       // from ListenAdmin
+	Admin     net.Listener       // listener returned by ListenAdmin
 	Activated []*net.TCPListener // sockets of a systemd socket unit
 	Timeout   time.Duration      // grace period for tunnels that cannot be transferred
 	Release   func()             // gives up the resources that only one process can hold
@@ -58,10 +58,10 @@ type Upgrader struct {
 
 	running  atomic.Bool // never reset after a success
 	attempts sync.WaitGroup
-	replaced chan struct{}       // closed when the new process serves
+	replaced chan struct{}       // closed when the new process starts serving
 	next     *handover.Successor // set before replaced is closed
-	relays   []relay             // for the current attempt
-	reloaded atomic.Bool         // the config was reloaded since the last SIGUSR2
+	relays   []relay             // relays of the current attempt
+	reloaded atomic.Bool         // whether the config was reloaded since the last SIGUSR2
 }
 
 // relay carries packets for this process's HTTP/3 connections once the new process reads the UDP socket.
@@ -70,8 +70,8 @@ type relay struct {
 	packets net.Conn
 }
 
-// New returns an upgrader for p, which replaced previous if that is not nil. ctx is done when the node is
-// asked to stop. Call it at startup, because the executable's path may be relative.
+// New returns an Upgrader for p. previous is the process that p replaced, or nil. ctx is done when the node
+// is asked to stop. Call New at startup, because the executable's path may be relative.
 func New(ctx context.Context, p Process, previous *Predecessor, logger *slog.Logger) *Upgrader {
 	u := &Upgrader{process: p, program: programPath(), ctx: ctx, logger: logger, replaced: make(chan struct{})}
 	if previous != nil {

@@ -66,7 +66,7 @@ func parse(program *cobra.Command, c command) error {
 	if err := cmd.ParseFlags(rest); err != nil {
 		return err
 	}
-	if c.named && cmd.Flags().NArg() == 0 || !cmd.Runnable() { // a group, such as "pyservectl token"
+	if c.named && cmd.Flags().NArg() == 0 || !cmd.Runnable() { // a command group, such as "pyservectl token"
 		return nil
 	}
 	return cmd.ValidateArgs(cmd.Flags().Args())

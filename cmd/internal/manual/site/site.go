@@ -53,7 +53,7 @@ type section struct {
 	level         int
 }
 
-// read parses README.md and all pages of docs.
+// read parses README.md and all pages under docs.
 func read(root string) (*site, error) {
 	s := &site{
 		root: root, pages: map[string]*page{},

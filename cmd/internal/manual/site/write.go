@@ -32,7 +32,7 @@ type navigation struct {
 type navigationLink struct {
 	Title, Address string
 	Current        bool
-	Sections       []navigationLink // of the current page
+	Sections       []navigationLink // set only for the current page
 }
 
 func (s *site) write(out string) error {
