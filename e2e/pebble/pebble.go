@@ -217,7 +217,7 @@ func Hook(server string, arguments []string) error {
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return fmt.Errorf("the challenge server responds %s", response.Status)
+		return fmt.Errorf("challenge server returned %s", response.Status)
 	}
 	return nil
 }
@@ -273,7 +273,7 @@ func (a *Authority) Issuers() *x509.CertPool {
 		a.t.Fatal(err)
 	}
 	if block, _ := pem.Decode(text); block == nil {
-		a.t.Fatalf("no certificate of the authority: %s", text)
+		a.t.Fatalf("no CA certificate in response: %s", text)
 	}
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(text)

@@ -83,7 +83,7 @@ func (p *Process) Await(ctx context.Context, timeout time.Duration, state string
 		}
 		select {
 		case <-p.Ended:
-			return fmt.Errorf("%s has ended: %v\n%s", p.name, p.cmd.ProcessState, p.Output())
+			return fmt.Errorf("%s exited: %v\n%s", p.name, p.cmd.ProcessState, p.Output())
 		case <-ctx.Done():
 			return fmt.Errorf("%s is not %s: %w\n%s", p.name, state, ctx.Err(), p.Output())
 		case <-tick.C:
@@ -106,7 +106,7 @@ func (p *Process) Output() string {
 func DescriptorLimit() (uint64, error) {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		return 0, fmt.Errorf("read the limit of file descriptors: %w", err)
+		return 0, fmt.Errorf("read the file descriptor limit: %w", err)
 	}
 	return uint64(limit.Max), nil
 }

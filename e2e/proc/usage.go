@@ -92,7 +92,7 @@ func readTree(root int) ([]stat, error) {
 	}
 	found := tree(all, root)
 	if len(found) == 0 {
-		return nil, fmt.Errorf("there is no process %d", root)
+		return nil, fmt.Errorf("process %d not found", root)
 	}
 	return found, nil
 }
@@ -182,7 +182,7 @@ func parseSwitches(text string) (sum int64, err error) {
 		}
 	}
 	if lines != 2 {
-		return 0, errors.New("there are no two lines with context switches")
+		return 0, errors.New("expected two context switch lines")
 	}
 	return sum, nil
 }
@@ -199,7 +199,7 @@ func parseKilobytes(text, name string) (int64, error) {
 			return kilobytes << 10, err
 		}
 	}
-	return 0, fmt.Errorf("there is no line %s", name)
+	return 0, fmt.Errorf("missing %s line", name)
 }
 
 // MachineCPU returns the CPU time used by all programs and the kernel since boot.

@@ -98,7 +98,7 @@ func (f *flattener) rule(r *Rule, rest *entry) *entry {
 		return rest
 	}
 	if f.visits--; f.visits < 0 {
-		return always(closedBy(findingf(Source{}, "too many nested conditions could not be converted")))
+		return always(closedBy(findingf(Source{}, "too many nested conditions to convert")))
 	}
 	certain, otherwise := r.When, rest
 	if unknowns := r.When.unknowns(); unknowns != nil {

@@ -165,7 +165,7 @@ func (r *route) validate(c *Config) {
 		if path.covers(redirect.Groups) || r.path == nil {
 			r.path = newPattern(kindRegex, redirect.Groups.lead, redirect.Groups.regex)
 		} else {
-			r.outcome = closedBy(findingf(r.at, "the redirect uses groups of a regex, but only some of its paths get here"))
+			r.outcome = closedBy(findingf(r.at, "the redirect uses regex groups, but only some of the regex's paths reach it"))
 		}
 	}
 	for {

@@ -56,7 +56,7 @@ func (s scenario) checkResponse(ctx context.Context, transport *http.Transport, 
 	}
 	body, err := s.roundTrip(ctx, transport, s.exchange)
 	if err == nil && !bytes.Equal(body, s.want) {
-		err = fmt.Errorf("%s returns a wrong body of %d bytes", s.path, len(body))
+		err = fmt.Errorf("%s returned an unexpected body of %d bytes", s.path, len(body))
 	}
 	return err
 }
@@ -92,7 +92,7 @@ func (s scenario) roundTrip(ctx context.Context, transport *http.Transport, e ex
 		}
 	}
 	if response.StatusCode != http.StatusOK || (response.ProtoMajor == 2) != s.http2 {
-		return nil, fmt.Errorf("%s returns %s %s", e.path, response.Proto, response.Status)
+		return nil, fmt.Errorf("%s returned %s %s", e.path, response.Proto, response.Status)
 	}
 	return body, nil
 }

@@ -39,7 +39,7 @@ func (c *client) exchange(request, want []byte) (closing bool, err error) {
 		return false, fmt.Errorf("read the response: %w", err)
 	}
 	if !bytes.HasPrefix(h.first, []byte("HTTP/1.1 200 ")) {
-		return false, fmt.Errorf("the response is %q", h.first)
+		return false, fmt.Errorf("unexpected response %q", h.first)
 	}
 	if h.length != int64(len(want)) {
 		return false, fmt.Errorf("the response has Content-Length %d, want %d", h.length, len(want))

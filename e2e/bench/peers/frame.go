@@ -75,7 +75,7 @@ func readFrame(r *bufio.Reader, buf []byte) (opcode byte, payload []byte, err er
 		size = int(min(binary.BigEndian.Uint64(header[2:]), maxFrame+1))
 	}
 	if size > maxFrame {
-		return 0, nil, fmt.Errorf("the frame has more than %d bytes", maxFrame)
+		return 0, nil, fmt.Errorf("frame exceeds %d bytes", maxFrame)
 	}
 	mask := [4]byte(header[2+lengthBytes:])
 	if _, err := r.Discard(len(header)); err != nil {

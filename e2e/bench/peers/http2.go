@@ -159,7 +159,7 @@ func (c *http2Client) handle(f http2.Frame) error {
 		s.ok = s.ok || f.PseudoValue("status") == "200" // a second frame holds trailers, without a status
 		for _, field := range f.RegularFields() {
 			if field.Name == "grpc-status" && field.Value != "0" {
-				return fmt.Errorf("the gRPC status is %s", field.Value)
+				return fmt.Errorf("unexpected gRPC status %s", field.Value)
 			}
 		}
 		return c.ended(f.StreamID, s, f.StreamEnded())

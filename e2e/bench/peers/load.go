@@ -75,7 +75,7 @@ func runLoad(ctx context.Context, j job) (result, error) {
 	all := scenarios()
 	i := slices.IndexFunc(all, func(s scenario) bool { return s.name == j.Scenario })
 	if i < 0 {
-		return result{}, fmt.Errorf("there is no scenario %q", j.Scenario)
+		return result{}, fmt.Errorf("unknown scenario %q", j.Scenario)
 	}
 	s, t := all[i], target{address: j.Address}
 	if s.tls {

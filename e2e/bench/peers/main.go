@@ -59,9 +59,9 @@ func parseFlags(args []string) (options, error) {
 	f := flag.NewFlagSet("peers", flag.ContinueOnError)
 	rounds := f.Int("rounds", 3, "how many times to measure each proxy in each scenario; the tables show medians")
 	seconds := f.Float64("seconds", 2, "duration of each measurement")
-	scenario := f.String("scenario", "", "measure only the scenarios that match this regular `expression`")
-	proxy := f.String("proxy", "", "measure only the proxies that match this regular `expression`")
-	before := f.String("before", "", "also measure the pyserve in this `file`, an earlier version, and compare the cost")
+	scenario := f.String("scenario", "", "measure only the scenarios that match this `regex`")
+	proxy := f.String("proxy", "", "measure only the proxies that match this `regex`")
+	before := f.String("before", "", "also measure the earlier pyserve binary in this `file` and compare the cost")
 	file := f.String("json", "", "write every measurement to this `file`")
 	markdown := f.String("markdown", "", "also write the tables to this `file`")
 	if err := f.Parse(args); err != nil {
@@ -75,9 +75,9 @@ func parseFlags(args []string) (options, error) {
 	case f.NArg() > 0:
 		return o, fmt.Errorf("unexpected argument %q: use flags", f.Arg(0))
 	case o.rounds < 1:
-		return o, fmt.Errorf("-rounds %d: at least 1", o.rounds)
+		return o, fmt.Errorf("-rounds %d: must be at least 1", o.rounds)
 	case o.seconds < 50*time.Millisecond:
-		return o, fmt.Errorf("-seconds %v: at least 0.05", *seconds)
+		return o, fmt.Errorf("-seconds %v: must be at least 0.05", *seconds)
 	case errScenario != nil:
 		return o, fmt.Errorf("-scenario: %w", errScenario)
 	case errProxy != nil:

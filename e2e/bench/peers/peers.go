@@ -28,10 +28,10 @@ const (
 )
 
 // caddyIsMissing recommends go install, since distributions have old versions.
-const caddyIsMissing = "Caddy is left out: it is not on PATH (go install github.com/caddyserver/caddy/v2/cmd/caddy@latest)"
+const caddyIsMissing = "skipping Caddy: not found in PATH (go install github.com/caddyserver/caddy/v2/cmd/caddy@latest)"
 
 // traefikIsMissing cannot recommend go install, which rejects Traefik's module.
-const traefikIsMissing = "Traefik is left out: it is not on PATH (https://github.com/traefik/traefik/releases)"
+const traefikIsMissing = "skipping Traefik: not found in PATH (https://github.com/traefik/traefik/releases)"
 
 // peer is a proxy to measure.
 type peer struct {
@@ -110,14 +110,14 @@ func (s setup) configure(name string) (file string, err error) {
 func findPeers(ctx context.Context, dir string, names *regexp.Regexp) (found []peer, missing []string, err error) {
 	if names.MatchString(nginxPeer) {
 		if path, err := lookPath("nginx"); err != nil {
-			missing = append(missing, "nginx is left out: it is not on PATH (apt-get install nginx)")
+			missing = append(missing, "skipping nginx: not found in PATH (apt-get install nginx)")
 		} else {
 			found = append(found, nginx(path, firstLine(ctx, path, "-v")))
 		}
 	}
 	if names.MatchString(haproxyPeer) {
 		if path, err := lookPath("haproxy"); err != nil {
-			missing = append(missing, "HAProxy is left out: it is not on PATH (apt-get install haproxy)")
+			missing = append(missing, "skipping HAProxy: not found in PATH (apt-get install haproxy)")
 		} else {
 			found = append(found, haproxy(path, firstLine(ctx, path, "-v")))
 		}

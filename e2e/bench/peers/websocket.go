@@ -35,7 +35,7 @@ func (c *client) upgrade(path string) error {
 		return fmt.Errorf("read the response to the upgrade: %w", err)
 	}
 	if !bytes.HasPrefix(h.first, []byte("HTTP/1.1 101 ")) || string(h.accept) != harness.WebSocketAccept([]byte(key)) {
-		return fmt.Errorf("the response to the upgrade is %q", h.first)
+		return fmt.Errorf("unexpected upgrade response %q", h.first)
 	}
 	return nil
 }
@@ -50,7 +50,7 @@ func (c *client) echo(frame, want []byte) error {
 		return fmt.Errorf("read the echo: %w", err)
 	}
 	if !bytes.Equal(c.scratch, want) {
-		return errors.New("the echo is wrong")
+		return errors.New("echo mismatch")
 	}
 	return nil
 }

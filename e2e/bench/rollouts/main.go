@@ -32,14 +32,14 @@ func run(ctx context.Context, args []string) error {
 	f.IntVar(&o.nodes, "nodes", 20, "number of nodes")
 	f.IntVar(&o.rounds, "rounds", 20, "rollouts of each broken revision")
 	f.IntVar(&o.harmless, "harmless", 200, "rollouts of harmless revisions, half a minute each")
-	f.Float64Var(&o.rate, "rate", 1000, "requests per second, over all nodes, if responses took no time; the table has the measured number")
-	f.StringVar(&o.programs, "programs", "", "`directory` with pyserve and pyservectl; empty: build them")
+	f.Float64Var(&o.rate, "rate", 1000, "target requests per second across all nodes; the table shows the measured rate")
+	f.StringVar(&o.programs, "programs", "", "`directory` containing pyserve and pyservectl (default: build them)")
 	f.StringVar(&o.markdown, "markdown", "", "also write the table to this `file`")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 	if f.NArg() > 0 || o.nodes < 2 || o.rounds < 0 || o.harmless < 0 || o.rate <= 0 {
-		return errors.New("usage: at least 2 nodes, a positive rate, and no arguments beside the flags")
+		return errors.New("usage: need at least 2 nodes, a positive rate and no positional arguments")
 	}
 	dir, err := os.MkdirTemp("", "pyserve-rollouts-")
 	if err != nil {

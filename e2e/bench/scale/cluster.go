@@ -146,7 +146,7 @@ func (c *cluster) settle(ctx context.Context, document []byte) error {
 		return err == nil, err
 	})
 	if err != nil {
-		return fmt.Errorf("apply the initial document: %w", err)
+		return fmt.Errorf("apply the initial config: %w", err)
 	}
 	release, bundle := first.serving()
 	for _, n := range others {

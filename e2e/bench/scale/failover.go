@@ -87,7 +87,7 @@ func (b *bench) measureFailovers(ctx context.Context, r *report) error {
 		} else {
 			result.Handed = append(result.Handed, took)
 		}
-		note("another control accepted a write %s ms after the leader %s", ms(took), map[bool]string{true: "was killed", false: "received SIGTERM"}[killed])
+		note("another control node accepted a write %s ms after the leader %s", ms(took), map[bool]string{true: "was killed", false: "received SIGTERM"}[killed])
 	}
 	leader, err := awaitControls(ctx, controls)
 	if err != nil {
@@ -224,7 +224,7 @@ func awaitControls(ctx context.Context, controls []*cluster) (leader *cluster, e
 		return leader.operator.converged(ctx)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("wait until all controls are up to date: %w", err)
+		return nil, fmt.Errorf("wait until all control nodes are up to date: %w", err)
 	}
 	return leader, nil
 }
@@ -244,7 +244,7 @@ func (o *operator) leader(ctx context.Context) (string, error) {
 }
 
 // errRefused means that the control node rejected a write. Retrying does not help.
-var errRefused = errors.New("the write was refused")
+var errRefused = errors.New("write rejected")
 
 // store applies a write and returns once it is stored, without waiting until the nodes serve it.
 func (o *operator) store(ctx context.Context, w write) error {

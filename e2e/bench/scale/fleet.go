@@ -167,7 +167,7 @@ func (f *lightFleet) awaitConnected(ctx context.Context) error {
 
 // poll calls check until it returns true or an error.
 func poll(ctx context.Context, every time.Duration, check func() (bool, error)) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, defaultTimeout, fmt.Errorf("not within %v", defaultTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, defaultTimeout, fmt.Errorf("timed out after %v", defaultTimeout))
 	defer cancel()
 	tick := time.NewTicker(every)
 	defer tick.Stop()
@@ -229,7 +229,7 @@ func (f *lightFleet) enroll(ctx context.Context, client fleetv1.EnrollmentClient
 	defer cancel()
 	response, err := client.Enroll(ctx, &fleetv1.EnrollRequest{Token: token, Name: name, CertificateRequest: request})
 	if err != nil {
-		return nil, fmt.Errorf("enrol %s: %w", name, err)
+		return nil, fmt.Errorf("enroll %s: %w", name, err)
 	}
 	id := response.GetIdentity()
 	f.bundles.setReleaseKey(id.GetReleaseKey())

@@ -109,7 +109,7 @@ func (l *load) get() error {
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if err == nil && (response.StatusCode != http.StatusOK || string(body) != responseBody) {
-		err = fmt.Errorf("the response is %s %.100q", response.Status, body)
+		err = fmt.Errorf("unexpected response: %s %.100q", response.Status, body)
 	}
 	return err
 }

@@ -65,8 +65,8 @@ func parseFlags(args []string) (options, error) {
 	nodes := f.String("nodes", "3,100,1000", "numbers of nodes, a comma-separated `list`")
 	routes := f.String("routes", "10,10000,100000", "numbers of routes, a comma-separated `list`")
 	rounds := f.Int("rounds", 30, "how many times to repeat each measurement; restarts at most 5 times, swaps at most 8")
-	churn := f.Duration("churn", 10*time.Minute, "how long nodes come and go in the scenario of this name")
-	only := f.String("only", "", "run only the scenarios that match this regular `expression`: "+strings.Join(scenarioNames(), ", "))
+	churn := f.Duration("churn", 10*time.Minute, "duration of the churn scenario")
+	only := f.String("only", "", "run only the scenarios that match this `regex`: "+strings.Join(scenarioNames(), ", "))
 	short := f.Bool("short", false, "a quick run: -nodes 3,100 -routes 10,10000 -rounds 5")
 	file := f.String("json", "", "write every measurement to this `file`")
 	markdown := f.String("markdown", "", "also write the tables to this `file`")
@@ -95,11 +95,11 @@ func parseFlags(args []string) (options, error) {
 	case errOnly != nil:
 		return o, fmt.Errorf("-only: %w", errOnly)
 	case o.rounds < 1:
-		return o, fmt.Errorf("-rounds %d: at least 1", o.rounds)
+		return o, fmt.Errorf("-rounds %d: must be at least 1", o.rounds)
 	case o.churn < stopEvery:
-		return o, fmt.Errorf("-churn %v: at least %v", o.churn, stopEvery)
+		return o, fmt.Errorf("-churn %v: must be at least %v", o.churn, stopEvery)
 	case !slices.ContainsFunc(scenarioNames(), o.only.MatchString):
-		return o, fmt.Errorf("-only %s: no scenario matches; there are %s", *only, strings.Join(scenarioNames(), ", "))
+		return o, fmt.Errorf("-only %s: no scenario matches; valid names: %s", *only, strings.Join(scenarioNames(), ", "))
 	}
 	return o, nil
 }

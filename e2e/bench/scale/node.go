@@ -257,14 +257,14 @@ func (c *session) handle(m *fleetv1.ToNode) error {
 type redirected struct{ spread time.Duration }
 
 // Error implements error.
-func (*redirected) Error() string { return "control is stopping" }
+func (*redirected) Error() string { return "control node is stopping" }
 
 func (c *session) startOffer(head *fleetv1.Offer) error {
 	c.ready, c.offer = nil, &offer{head: head, parts: newDigester()}
 	if raw := head.GetBaseDigest(); len(raw) > 0 {
 		base, err := bundle.ParseDigest(raw)
 		if err != nil {
-			return fmt.Errorf("control sent an invalid base digest: %w", err)
+			return fmt.Errorf("control node sent an invalid base digest: %w", err)
 		}
 		c.offer.delta.Base = base
 	}

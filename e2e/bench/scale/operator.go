@@ -80,7 +80,7 @@ func (o *operator) apply(ctx context.Context, document []byte, began time.Time) 
 		case *operatorv1.ApplyEvent_Result:
 			p.Returned = since
 			if outcome := e.Result.GetOutcome(); outcome != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED {
-				return p, fmt.Errorf("the outcome of the apply is %s: %s", outcome, e.Result.GetReason())
+				return p, fmt.Errorf("unexpected apply outcome %s: %s", outcome, e.Result.GetReason())
 			}
 			return p, nil
 		}

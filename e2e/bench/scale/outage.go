@@ -47,7 +47,7 @@ func (b *bench) measureOutages(ctx context.Context, r *report) error {
 		if err != nil {
 			return err
 		}
-		note("without a control: %+v", round)
+		note("without a control node: %+v", round)
 		o.Rounds = append(o.Rounds, round)
 	}
 	r.Outages = o

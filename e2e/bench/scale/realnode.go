@@ -69,7 +69,7 @@ func (c *cluster) awaitNode(ctx context.Context, n *realNode) error {
 		return false, err
 	})
 	if err != nil {
-		return fmt.Errorf("node %s does not connect: %w\n%s", n.name, err, n.process.Output())
+		return fmt.Errorf("node %s did not connect: %w\n%s", n.name, err, n.process.Output())
 	}
 	return nil
 }

@@ -324,7 +324,7 @@ func describeMove(m *fleetv1.MovedRequests) string {
 	case fleetv1.ReplayEffect_REPLAY_EFFECT_REFUSED:
 		return "would be refused by " + to
 	case fleetv1.ReplayEffect_REPLAY_EFFECT_UNREACHABLE:
-		return "would find their port closed"
+		return "would reach a closed port"
 	}
 	return "would be served differently"
 }

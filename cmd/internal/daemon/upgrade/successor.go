@@ -403,7 +403,7 @@ func parentOfSuccessor() handover.Parent {
 func handoverBlocker() string {
 	switch {
 	case os.Getpid() == 1:
-		return "this is process 1, so the container would exit with it: replace the container instead"
+		return "running as PID 1, so the container would exit with this process: replace the container instead"
 	case os.Getenv("SYSTEMD_EXEC_PID") == fmt.Sprint(os.Getpid()) && os.Getenv("NOTIFY_SOCKET") == "":
 		return "systemd would kill the new process: set Type=notify and NotifyAccess=all in the unit"
 	}

@@ -52,7 +52,7 @@ func CheckCommands(t *testing.T, root string, newProgram func() *cobra.Command) 
 		}
 	}
 	if found == 0 {
-		t.Errorf("the manual has no command of %s", program)
+		t.Errorf("the manual contains no %s commands", program)
 	}
 }
 
