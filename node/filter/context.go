@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Context is the view that filters and sources have of a request. It is reused, so nothing in it may be retained after
-// the request.
+// Context is the request state exposed to filters and sources. It is reused, so its contents must not be
+// retained after the request.
 type Context struct {
 	Engine
 	Request *http1.Request
@@ -34,12 +34,12 @@ type Context struct {
 	shared   *sync.Map
 }
 
-// Engine is what the proxy provides to filters.
+// Engine provides the proxy's services to filters.
 type Engine interface {
 	// Owner returns the account to which the request's memory is charged.
 	Owner() budget.Owner
-	// Sleep pauses a request filter. It returns early if the request cannot continue, for example because the client has
-	// disconnected; the engine then ends the request, whatever the filter returns.
+	// Sleep pauses a request filter. It returns early if the request cannot continue, for example because the
+	// client has disconnected; the engine then ends the request, whatever the filter returns.
 	Sleep(time.Duration)
 }
 
@@ -48,13 +48,13 @@ type Target struct {
 	Host     []byte // canonical, as routes match it
 	Path     []byte // normalized
 	Matched  []byte // Path, or Path without segment parameters if only that matched the route
-	Routed   []byte // Path, beginning with the route's literal prefix
+	Routed   []byte // Path, starting with the route's literal prefix
 	Stripped int    // length of the prefix that the route strips from Routed
-	Upgrade  bool   // the backend is offered a protocol upgrade
+	Upgrade  bool   // whether a protocol upgrade is offered to the backend
 
-	// Rewritten and Query replace the forwarded path and query, unless they are nil.
+	// Rewritten and Query, if non-nil, replace the forwarded path and query.
 	Rewritten, Query []byte
-	// The public path begins with Prefix where the backend's path begins with Mount.
+	// Prefix is the public path prefix, and Mount is the corresponding prefix of the backend's path.
 	Prefix, Mount []byte
 	// SentPrefix is the value of X-Forwarded-Prefix.
 	SentPrefix []byte
@@ -65,7 +65,7 @@ func NewContext(e Engine, r *http1.Request, client *forwarded.Client, shared *sy
 	return Context{Engine: e, Request: r, Client: client, shared: shared}
 }
 
-// maxHeaderBuffer is the capacity of the largest response header buffer that is reused, in bytes.
+// maxHeaderBuffer is the maximum capacity in bytes of a reusable response header buffer.
 const maxHeaderBuffer = http1.MaxHead
 
 // Reset ends the request: it resets the filters' states and clears the context.
@@ -108,8 +108,8 @@ func (s *state[T]) reset() {
 	*s = state[T]{}
 }
 
-// Shared returns the node's value of type T, which all routes and revisions share. It starts as the zero value, and
-// must be safe for concurrent use.
+// Shared returns the node-wide value of type T, shared by all routes and revisions. It starts as the zero
+// value and must be safe for concurrent use.
 func Shared[T any](c *Context) *T {
 	v, ok := c.shared.Load((*T)(nil))
 	if !ok {

@@ -1,13 +1,13 @@
-// Package filter defines how route options take part in a request. Each option is a package below this one that
-// implements the interfaces of one or more phases:
+// Package filter defines how route options process a request. Each option is a subpackage that implements the
+// interfaces of one or more phases:
 //
 //  1. [RequestFilter], after routing: continue, respond or reject.
-//  2. [ForwardFilter], before each attempt at a backend: edit the request header.
-//  3. [ResponseFilter], for every final response, including those that the proxy generates: edit the header.
+//  2. [ForwardFilter], before each backend attempt: edit the request header.
+//  3. [ResponseFilter], for every final response, including proxy-generated responses: edit the header.
 //  4. [BodyFilter], for a streamed response: transform the body.
 //
-// One table in package proxy orders the filters for all phases. All requests of a route share its filters, so
-// per-request data belongs in [State].
+// A single table in package proxy orders the filters for all phases. A route's filters are shared by all of
+// its requests, so per-request data belongs in [State].
 package filter
 
 import (
@@ -51,7 +51,7 @@ type BodyWriter interface {
 
 // An Explainer is a RequestFilter that `pyservectl explain` cannot always run, for example because it has side effects.
 type Explainer interface {
-	// SkipReason returns why FilterRequest must not be called for this request, or "".
+	// SkipReason returns the reason to skip FilterRequest for this request, or "".
 	SkipReason(c *Context) string
 }
 
@@ -61,8 +61,8 @@ type Inheritor interface {
 	Inherit(previous Filter)
 }
 
-// ErrTooLong is the error of a filter whose edits make a header too large. The client gets 431.
+// ErrTooLong is returned by a filter whose edits make the headers too large. The client receives a 431.
 var ErrTooLong = errors.New("headers too large after route edits")
 
-// TooLongMessage is the client's message for ErrTooLong.
+// TooLongMessage is the client-facing message for ErrTooLong.
 const TooLongMessage = "The request is too long with what the route adds to it."

@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Header is a header section in wire format: Buf[Start:] holds lines of the form "Name: value\r\n". Methods that look up
-// a header take its name in lower case. Methods that add one do not validate it.
+// Header is a header section in wire format: Buf[Start:] holds lines of the form "Name: value\r\n". Lookup
+// methods take lower-case names. The Add methods do not validate their input.
 type Header struct {
 	Buf   []byte
 	Start int
@@ -63,7 +63,7 @@ func (h *Header) Add(name, value string) {
 	h.Buf = append(append(append(append(h.Buf, name...), ": "...), value...), "\r\n"...)
 }
 
-// AddBytes is Add for a value in a byte slice.
+// AddBytes is like Add, but takes the value as a byte slice.
 func (h *Header) AddBytes(name string, value []byte) {
 	h.Buf = append(append(append(append(h.Buf, name...), ": "...), value...), "\r\n"...)
 }
@@ -104,7 +104,8 @@ func (h *Header) DelFunc(del func(name []byte) bool) {
 	h.Buf = h.Buf[:kept]
 }
 
-// Rewrite replaces each value of a header with what edit appends to out. The lines move to the end.
+// Rewrite replaces each value of a header with the bytes that edit appends to out. The rewritten lines move
+// to the end.
 func (h *Header) Rewrite(name string, edit func(out, value []byte) []byte) {
 	end := len(h.Buf)
 	for n, value := range h.All {
@@ -117,7 +118,7 @@ func (h *Header) Rewrite(name string, edit func(out, value []byte) []byte) {
 	h.Buf = append(old.Buf, h.Buf[end:]...)
 }
 
-// MakePrivate forbids shared caches to store the response.
+// MakePrivate prevents shared caches from storing the response.
 func (h *Header) MakePrivate() {
 	var kept []byte
 	for name, value := range h.All {

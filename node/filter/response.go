@@ -6,7 +6,7 @@ import "io"
 type Kind uint8
 
 const (
-	// Generated is a response by the proxy or a filter, such as the response to a preflight.
+	// Generated is a response created by the proxy or a filter, such as a preflight response.
 	Generated Kind = iota
 	// Error is a rejection or a failure. The engine formats the body for the client's protocol and Accept header.
 	Error
@@ -31,13 +31,13 @@ type Response struct {
 	// Length is the size of a streamed body in bytes, or -1 if it is unknown.
 	Length int64
 
-	// Private makes the engine forbid shared caching, whatever later filters do to Cache-Control.
+	// Private makes the engine forbid shared caching, regardless of later changes to Cache-Control.
 	Private bool
 
-	// Message is the sentence that the client gets with an Error. Err is the cause, for logs; it may be nil.
+	// Message is the client-facing text of an Error. Err is the cause, for logs; it may be nil.
 	Message string
 	Err     error
-	// Setting is the config key that `pyservectl why` names. The default is the filter's key.
+	// Setting is the config key reported by `pyservectl why`. The default is the filter's key.
 	Setting string
 }
 
@@ -47,15 +47,15 @@ func (c *Context) Respond(status int, body []byte) *Response {
 	return &c.response
 }
 
-// Stream is like Respond, for a body that is read while it is sent. length is -1 if it is unknown.
+// Stream is like Respond, but for a streamed body. length is -1 if unknown.
 func (c *Context) Stream(status int, body io.ReadCloser, length int64) *Response {
 	r := c.Respond(status, nil)
 	r.Streamed, r.Reader, r.Length = true, body, length
 	return r
 }
 
-// Reject is like Respond, for an error response. The request counts as failed: by the client's fault below status 500,
-// and otherwise by the proxy's.
+// Reject is like Respond, but for an error response. The request counts as a client failure if status is
+// below 500, and as a proxy failure otherwise.
 func (c *Context) Reject(status int, message string, err error) *Response {
 	r := c.Respond(status, nil)
 	r.Kind, r.Message, r.Err = Error, message, err

@@ -16,8 +16,8 @@ type Access struct {
 	Auth      *auth.Policy
 }
 
-// NewAccess builds a route's access control. policy returns an auth policy, and addresses the list in a file
-// resource; both may return shared values.
+// NewAccess builds a route's access control. policy returns an auth policy, and addresses returns the IP set
+// in a file resource; both may return shared values.
 func NewAccess(r *resourcev1.Route, policy func(*resourcev1.Auth) (*auth.Policy, error),
 	addresses func(file string) (*ipset.Set, error)) (a Access, err error) {
 	if r.GetIp() != nil {
@@ -31,7 +31,7 @@ func NewAccess(r *resourcev1.Route, policy func(*resourcev1.Auth) (*auth.Policy,
 	return a, err
 }
 
-// check fails if a part that the route requires is missing, which would leave the route open.
+// check returns an error if a required filter is missing, which would leave the route unprotected.
 func (a *Access) check(r *resourcev1.Route) error {
 	if (r.GetIp() != nil) != (a.Addresses != nil) || (r.GetAuth() != nil) != (a.Auth != nil) {
 		return errors.New("auth, ip: the route's restriction of access was not compiled")

@@ -14,11 +14,11 @@ type TunnelOrigin struct {
 	RequestID string        `json:"request_id"`
 	Client    netip.Addr    `json:"client"`
 	Began     time.Time     `json:"began"`
-	Before    tunnel.Totals `json:"before"` // the traffic in earlier processes
+	Before    tunnel.Totals `json:"before"` // traffic in earlier processes
 }
 
-// TunnelRecord describes a tunnel to the process that takes it over. It crosses versions, so fields may be added but
-// not changed.
+// TunnelRecord describes a tunnel to the process that takes it over. The format must stay compatible across
+// versions: fields may be added but not changed.
 type TunnelRecord struct {
 	Route     string        `json:"route"`
 	Key       string        `json:"key"`                // the route's model.MatchKey
@@ -44,8 +44,9 @@ func NewTunnelRecord(s tunnel.Suspended) TunnelRecord {
 	return r
 }
 
-// Adopt takes over a tunnel from another process, and owns the connections. route is the route with the tunnel's key,
-// or nil. If it no longer leads to the tunnel's backend, the tunnel ends as it would after an apply.
+// Adopt takes over a tunnel from another process and takes ownership of the connections. route is the route
+// with the tunnel's key, or nil. If the route no longer uses the tunnel's backend, the tunnel is closed as it
+// would be after an apply.
 func (p *Proxy) Adopt(r TunnelRecord, route *Route, client, backend *net.TCPConn) error {
 	t := tunnel.Tunnel{
 		Client: client, Backend: backend, FromClient: r.State.ToBackend.Pending, FromBackend: r.State.ToClient.Pending,

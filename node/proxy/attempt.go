@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// maxInterims limits the 1xx responses for one request.
+// maxInterims is the maximum number of 1xx responses per request.
 const maxInterims = 64
 
 var errTooManyInterims = errors.New("too many 1xx responses")
@@ -31,7 +31,8 @@ func (fw *forwarder) send() *Failure {
 			return f
 		}
 	}
-	// after selection: rejected requests, the majority under overload, must not add to the budget
+	// Count the request only after selection, so that rejected requests (the majority under overload) do not
+	// increase the retry budget.
 	if p := fw.route.retries; p != nil {
 		at := fw.result.begun
 		if fw.selection.Pool.HasCircuitBreaker() { // the request may have waited for a permit
@@ -51,7 +52,7 @@ func (fw *forwarder) send() *Failure {
 			if f != nil {
 				fw.upload.to.leaving = false
 				fw.closeBackend()
-				fw.upload.end(nil) // it may have waited for this attempt
+				fw.upload.end(nil) // the upload may be waiting for this attempt
 			}
 			return f
 		}
@@ -79,9 +80,9 @@ func (fw *forwarder) logRetry(failed, next *upstream.Backend, f *Failure) {
 	fw.Logger.Debug("retrying request", about...)
 }
 
-// tryBackend makes an attempt: it sends the request to b and reads the head of the response.
+// tryBackend makes one attempt: it sends the request to b and reads the response head.
 func (fw *forwarder) tryBackend(b *upstream.Backend) *Failure {
-	fw.reportEnd(nil) // of a response that this attempt replaces
+	fw.reportEnd(nil) // report the response that this attempt replaces, if any
 	fw.selection.Attempt(b)
 	fw.beginAttempt()
 	var begun time.Time
@@ -109,9 +110,9 @@ func (fw *forwarder) reportLatency(b *upstream.Backend, took time.Duration, f *F
 	}
 }
 
-// sendOnce is tryBackend without the reports to the pool. It does not close the connection of a failed attempt. If an
-// idle connection turns out to be closed and the request is safe to repeat, it is sent once more on a new connection,
-// and the backend is not blamed.
+// sendOnce is like tryBackend, but does not report to the pool. It does not close the connection of a failed
+// attempt. If an idle connection turns out to be closed and the request is safe to retry, it is resent once
+// on a new connection, without counting a backend failure.
 func (fw *forwarder) sendOnce(b *upstream.Backend) *Failure {
 	fw.attempt.number++
 	fw.attempt.backend = b
@@ -143,7 +144,7 @@ func (fw *forwarder) sendOnce(b *upstream.Backend) *Failure {
 		}
 		if f == errStaleConn {
 			fw.closeBackend()
-			continue // with another idle connection, or a new one
+			continue // retry on another idle connection or a new one
 		}
 		if errors.Is(f.Err, http2.ErrNeedsHTTP1) && fw.changeToHTTP1(f) {
 			continue
@@ -172,7 +173,8 @@ func (fw *forwarder) closedWhileIdle(f *Failure) bool {
 // for this request's response. Nothing was sent.
 var errStaleConn = &Failure{Class: ClassUpstreamBefore, unsent: true}
 
-// connect takes an idle connection or opens one. sendRequest checks whether an idle connection is still usable.
+// connect reuses an idle connection or opens a new one. sendRequest checks whether an idle connection is
+// still usable.
 func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	if c := fw.login.conn; c != nil {
 		fw.login.conn = nil
@@ -243,7 +245,7 @@ func (fw *forwarder) use(c *upstream.Conn) *Failure {
 	return nil
 }
 
-// closeBackend closes the attempt's connection, and ends the upload.
+// closeBackend closes the attempt's connection and stops the upload.
 func (fw *forwarder) closeBackend() {
 	if fw.attempt.conn == nil {
 		return
@@ -261,7 +263,8 @@ func (fw *forwarder) endBackend(fine bool) {
 	if fw.attempt.conn == nil {
 		return
 	}
-	// before the timer is disarmed: the sweeper must not interrupt a connection that is back in the pool
+	// Clear this before disarming the timer: the sweeper must not interrupt a connection that is back in the
+	// pool.
 	fw.BackendConn.Store(nil)
 	clear := fw.Arm(&fw.Timer, deadline.PhaseNone, 0)
 	if !fine || !clear || !fw.response.KeepAlive || !fw.in.Body.Done() || !fw.in.Empty() || !fw.upload.outcome.complete {
@@ -290,7 +293,7 @@ func (fw *forwarder) buildHead(b *upstream.Backend) error {
 	return err
 }
 
-// sendRequest writes the request and reads the head of the final response.
+// sendRequest writes the request and reads the final response head.
 func (fw *forwarder) sendRequest() *Failure {
 	fw.in.Reset()
 	if err := fw.buildHead(fw.attempt.conn.Backend()); err != nil {
@@ -327,13 +330,13 @@ func (fw *forwarder) sendAtOnce() *Failure {
 	case err != nil:
 		return fw.writeFailed(err)
 	}
-	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.within(fw.route.timeouts.Idle)) { // the backend reads slowly
+	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.within(fw.route.timeouts.Idle)) { // the backend is reading slowly
 		return fw.attemptFailure(context.Canceled, false)
 	}
 	return fw.writeThenRead(fw.out[wrote:], true)
 }
 
-// writeThenRead writes out, then starts the upload of an incomplete body, and reads the response.
+// writeThenRead writes out, starts the upload if the body is incomplete, and reads the response.
 func (fw *forwarder) writeThenRead(out []byte, complete bool) *Failure {
 	if _, err := fw.attempt.conn.Write(out); err != nil {
 		return fw.writeFailed(err)
@@ -358,8 +361,8 @@ func (fw *forwarder) writeThenRead(out []byte, complete bool) *Failure {
 	return fw.readResponse()
 }
 
-// writeFailed reads the response after a failed write: the backend may have responded before it closed, with 413 for
-// example.
+// writeFailed reads the response after a failed write, since the backend may have responded (with 413, for
+// example) before closing the connection.
 func (fw *forwarder) writeFailed(err error) *Failure {
 	if f := fw.upload.interruption(err); f != nil {
 		return f
@@ -373,9 +376,9 @@ func (fw *forwarder) appendBufferedBody() (complete bool, f *Failure) {
 	if fw.upload.to.leaving {
 		return false, nil
 	}
-	fw.upload.received, fw.upload.outcome = 0, uploadOutcome{} // of an earlier attempt
+	fw.upload.received, fw.upload.outcome = 0, uploadOutcome{} // discard any earlier attempt's state
 	if fw.upload.kept.whole.Load() {
-		if len(fw.upload.kept.wire) > maxKept { // the upload sends it, since the backend may respond meanwhile
+		if len(fw.upload.kept.wire) > maxKept { // leave it to the upload goroutine, since the backend may respond early
 			return false, nil
 		}
 		fw.out, fw.upload.received = append(fw.out, fw.upload.kept.wire...), int64(len(fw.upload.kept.wire))
@@ -399,7 +402,7 @@ func (fw *forwarder) appendBufferedBody() (complete bool, f *Failure) {
 	return done, nil
 }
 
-// readResponse reads the head of the final response, and forwards the 1xx responses before it.
+// readResponse reads the final response head, forwarding any preceding 1xx responses.
 func (fw *forwarder) readResponse() *Failure {
 	for {
 		if err := fw.in.ReadHead(fw.attempt.conn, &fw.response, fw.Request.Method); err != nil {
@@ -444,7 +447,7 @@ func (fw *forwarder) decideReuse() {
 
 var errUnexpectedSwitch = fmt.Errorf("status 101 unasked: %w", http1.BadStatus)
 
-// readFailed returns the failure of a response whose head could not be read.
+// readFailed classifies an error reading the response head.
 func (fw *forwarder) readFailed(err error, began bool) *Failure {
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF

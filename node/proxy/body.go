@@ -11,16 +11,16 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Body is a streamed response body. A front end takes bytes from the buffer and calls Fill when it needs more.
+// Body is a streamed response body. A front end consumes the buffer and calls Fill when it needs more data.
 type Body interface {
 	Buffer() *http1.ResponseBuffer
-	// Fill blocks until the buffer has more bytes or the body has ended.
+	// Fill blocks until more data is buffered or the body ends.
 	Fill() *Failure
 	// Trailer returns the trailers, once the body has ended.
 	Trailer() *http1.Fields
 	// Socket returns the connection from which the rest of the body can be spliced, or nil.
 	Socket() *socket.Conn
-	// Failure classifies an error in reading the body.
+	// Failure classifies a body read error.
 	Failure(err error) *Failure
 }
 
@@ -45,13 +45,13 @@ func (b *readerBody) Failure(err error) *Failure {
 	return internalError(fmt.Errorf("read the response body: %w", err))
 }
 
-// filteredBody is a body that passes through body filters. The client pulls: the source is read only after the client
-// has taken the previous output, so a slow client holds no more than two buffers.
+// filteredBody is a body that passes through body filters. It is pull-based: the source is read only after
+// the client has consumed the previous output, so a slow client holds at most two buffers.
 type filteredBody struct {
 	Body    // the source
 	out     http1.ResponseBuffer
-	writers []filter.BodyWriter // the last one receives the source's data
-	flushes bool                // a body of unknown length may be a stream, so each read is passed on at once
+	writers []filter.BodyWriter // the last writer receives the source's data
+	flushes bool                // flush after each read, since a body of unknown length may be a stream
 }
 
 // filterBody returns the output of the route's body filters, or nil if none of them applies.

@@ -85,8 +85,8 @@ func (u *upload) hold(data []byte, limit int64) *Failure {
 	}
 	if size > max(cap(wire), shortBody) {
 		next := max(size, min(2*max(cap(wire), shortBody), int(limit)))
-		// Claim the whole length early, so that partial bodies do not wait for each other, but only once the client
-		// has sent an eighth of it.
+		// Claim the full length early, so that partial bodies do not block each other, but only after the
+		// client has sent an eighth of it.
 		if n := u.req.Request.ContentLength; n > 0 && n <= limit && 8*int64(size) >= n {
 			next = int(n)
 		}
@@ -127,7 +127,7 @@ func (h *heldBody) ReadMore() (wire []byte, done bool, err error) {
 
 func (h *heldBody) Unbuffered() (*socket.Conn, *http1.Body) { return nil, nil }
 
-// abort returns the failure of a body that could not be buffered.
+// abort classifies an error that occurred while buffering the body.
 func (u *upload) abort(err error) *Failure {
 	if f := u.interruption(err); f != nil {
 		return f

@@ -10,8 +10,8 @@ const (
 	backendBufferSize = 36 << 10
 	// HeadBufferSize is the initial size of a buffer for outgoing heads.
 	HeadBufferSize = 4 << 10
-	// These hold paths and hosts that need normalization.
+	// These buffers hold paths and hosts that need normalization.
 	pathBufferSize, hostBufferSize = 4 << 10, 256
-	// MaxPooledSize is the size of the largest buffer that is returned to a pool.
+	// MaxPooledSize is the maximum size of a pooled buffer.
 	MaxPooledSize = http1.MaxHead + ClientBufferSize
 )

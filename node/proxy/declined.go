@@ -8,28 +8,29 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// A request that an HTTP/2 backend has declined was not processed (RFC 9113 section 8.7). It is repeated until the
-// response header timeout, whatever its method. These repeats count neither as attempts of the retry policy nor against
-// its budget.
+// A request declined by an HTTP/2 backend was not processed (RFC 9113 section 8.7), so it is resent
+// regardless of method until the response header timeout expires. Resends count toward neither the retry
+// policy's attempts nor its budget.
 
 const (
-	// immediateRepeats need no backoff. The later ones wait about minBackoff, which doubles up to maxBackoff.
+	// The first immediateRepeats resends have no backoff. After that, the delay starts at about minBackoff
+	// and doubles up to maxBackoff.
 	immediateRepeats       = 2
 	minBackoff, maxBackoff = 5 * time.Millisecond, time.Second
-	// connectionsPerAttempt is how many connections of one backend may send GOAWAY before another backend is tried.
+	// connectionsPerAttempt is the number of GOAWAYs tolerated from one backend before another is tried.
 	connectionsPerAttempt = 4
 )
 
 // declines tracks how often a request was declined.
 type declines struct {
 	count    int
-	attempts int   // attempts that ended this way
-	until    int64 // deadline for repeats, by the sweeper's clock
+	attempts int   // number of declined attempts
+	until    int64 // deadline for resends, on the sweeper's clock
 	failover bool  // the last attempt was declined, and the request is ready for the next backend
 }
 
-// repeatDeclined handles a failure of sendOnce. It returns nil if the request is to be sent to the same backend again, and
-// otherwise the failure of the attempt.
+// repeatDeclined handles a sendOnce failure. It returns nil if the request should be resent to the same
+// backend, and the attempt's failure otherwise.
 func (fw *forwarder) repeatDeclined(f *Failure) *Failure {
 	if !f.unsent || !errors.Is(f.Err, http2.ErrDeclined) || fw.route.retries.Forbids() || !fw.canRepeat(f) ||
 		!fw.prepareRetry(f) {
@@ -42,7 +43,7 @@ func (fw *forwarder) repeatDeclined(f *Failure) *Failure {
 	if d.count > immediateRepeats && !fw.pause(backoff(d.count-immediateRepeats), d.until) {
 		return fw.dialFailure(f.Err)
 	}
-	fw.beginAttempt() // the per-try timeout applies to each repeat, not to the backoff
+	fw.beginAttempt() // the per-try timeout applies to each resend and excludes the backoff
 	// GOAWAY is routine and must not move a client to another backend. REFUSED_STREAM means overload.
 	if errors.Is(f.Err, http2.ErrRetired) && d.count%connectionsPerAttempt != 0 {
 		return nil
@@ -52,7 +53,7 @@ func (fw *forwarder) repeatDeclined(f *Failure) *Failure {
 	return f
 }
 
-// backoff returns the delay before the nth delayed repeat, with jitter.
+// backoff returns the jittered delay before the nth delayed resend.
 func backoff(n int) time.Duration {
 	d := min(minBackoff<<min(n-1, 16), maxBackoff)
 	return d/2 + rand.N(d/2)

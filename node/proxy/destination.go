@@ -10,30 +10,30 @@ import (
 type Effect uint8
 
 const (
-	// Unchanged: the request goes to the same backends, or to some of them.
+	// Unchanged means that the request goes to the same backends, or to some of them.
 	Unchanged Effect = iota
-	// Rerouted: another route serves it.
+	// Rerouted means that a different route serves the request.
 	Rerouted
-	// Retargeted: the same route sends it to other backends.
+	// Retargeted means that the same route sends the request to different backends.
 	Retargeted
-	// Unrouted: it gets 404.
+	// Unrouted means that the request receives a 404.
 	Unrouted
-	// Routed: a route serves it, and none did before.
+	// Routed means that a previously unrouted request now matches a route.
 	Routed
-	// Redirected: the client is redirected.
+	// Redirected means that the client is redirected.
 	Redirected
-	// Responded: the route itself responds.
+	// Responded means that the route responds directly.
 	Responded
-	// Refused: it gets 401, because it has no credentials, or 400, because its path is ambiguous.
+	// Refused means that the request receives a 401 for missing credentials or a 400 for an ambiguous path.
 	Refused
-	// Undecided: the result depends on data that was not sampled.
+	// Undecided means that the result depends on data that was not sampled.
 	Undecided
 )
 
 // Destination is a table's decision for a sampled request.
 type Destination struct {
 	Route *Route // nil if none matches or the listener redirects
-	// redirected means to HTTPS.
+	// redirected reports whether the request is redirected to HTTPS.
 	redirected, ambiguous, unsure bool
 }
 
@@ -61,7 +61,7 @@ func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
 
 // Comparison compares the destinations of requests before and after a change. It is not safe for concurrent use.
 type Comparison struct {
-	effects map[[2]*Route]Effect // ignoring access control
+	effects map[[2]*Route]Effect // cached effects, ignoring access control
 }
 
 // Effect returns the change's effect on the request.
@@ -96,7 +96,8 @@ func (c *Comparison) Effect(k *recentrequests.Key, old, new Destination) Effect 
 	return effect
 }
 
-// admits returns Unchanged if the route's access control treats the request like old's. old may be nil.
+// admits returns Unchanged if the route's access control treats the request the same way as the old route
+// did. old may be nil.
 func (r *Route) admits(k *recentrequests.Key, old *Route) Effect {
 	if r.access == (Access{}) || old != nil && r.access.equal(&old.access) {
 		return Unchanged
@@ -111,10 +112,10 @@ func (r *Route) admits(k *recentrequests.Key, old *Route) Effect {
 			return Refused
 		}
 	}
-	return Undecided // the sample has no credentials and no addresses
+	return Undecided // samples contain neither credentials nor addresses
 }
 
-// effectAfter returns the effect for requests that had the old route, which may be nil.
+// effectAfter returns the effect on requests that previously matched old, which may be nil.
 func (r *Route) effectAfter(old *Route) Effect {
 	fixed := r.fixedStatus != 0
 	switch {
@@ -134,7 +135,7 @@ func (r *Route) effectAfter(old *Route) Effect {
 	return Retargeted
 }
 
-// sharesBackend reports whether the routes have a backend in common, or both have none.
+// sharesBackend reports whether the routes share a backend, or neither has any.
 func (r *Route) sharesBackend(old *Route) bool {
 	before, any := make(map[string]bool), false
 	for _, p := range old.EachPool {

@@ -17,8 +17,8 @@ type RequestBody interface {
 	// Rewind restarts the body. Only Buffered and EndsWithin may have been called before. If unframed is set, later
 	// calls return the data without chunk framing.
 	Rewind(unframed bool)
-	// Buffered returns the next bytes that are already read, framed for the backend, or nil. It does not block. done is
-	// set with the last bytes. wire is valid until the next call.
+	// Buffered returns the next buffered bytes, framed for the backend, or nil. It does not block. done is
+	// true for the final bytes. wire is valid until the next call.
 	Buffered() (wire []byte, done bool, err error)
 	// ReadMore is like Buffered, but waits for the client if nothing is buffered. wire is empty if only framing
 	// arrived.
@@ -26,8 +26,9 @@ type RequestBody interface {
 	// EndsWithin waits up to d for the end of the body, without consuming it. It reports whether the whole body arrived
 	// and has no trailers. It may give up after limit bytes.
 	EndsWithin(d time.Duration, limit int) bool
-	// Unbuffered returns the connection from which the rest of the body can be spliced, and the body's decoder, on
-	// which the caller calls Skip. Both are nil if bytes are buffered or the connection is not plain TCP.
+	// Unbuffered returns the connection from which the rest of the body can be spliced, and the body's
+	// decoder, which the caller must advance with Skip. Both are nil if bytes are buffered or the connection
+	// is not plain TCP.
 	Unbuffered() (*socket.Conn, *http1.Body)
 }
 
@@ -37,8 +38,8 @@ type Downstream interface {
 	RequestBody
 	// Version returns the protocol version for Via (RFC 9110 section 7.6.3).
 	Version() string
-	// Received returns the size of the request body as the client sent it. forwarded is its size with the chunk framing
-	// that the backend gets.
+	// Received returns the size of the request body as the client sent it. forwarded is the size sent to the
+	// backend, including chunk framing.
 	Received(forwarded int64) int64
 	// SendInterim sends a 1xx response.
 	SendInterim(status int, reason, header []byte) error
@@ -48,19 +49,19 @@ type Downstream interface {
 	SendOwn(status int, header, body []byte) error
 	// StartTunnel sends the backend's 101 and hands both connections to a tunnel.
 	StartTunnel(*Response) *Failure
-	// ContinueUpload is called after SendResponse if the client is still sending its body. It reports whether the
-	// backend gets the rest, and the timeout for each read.
+	// ContinueUpload is called after SendResponse if the client is still sending its body. It returns the
+	// per-read timeout, and whether to forward the rest to the backend.
 	ContinueUpload() (timeout time.Duration, ok bool)
-	// FlushHeld is then called every RestInterval, and with last set when the backend stops reading. Some clients send
-	// nothing until they have the whole response.
+	// FlushHeld is called every RestInterval after ContinueUpload, and with last set when the backend stops
+	// reading. Some clients send nothing until they have received the whole response.
 	FlushHeld(last bool)
 }
 
-// Connection is what the requests on a client connection share.
+// Connection holds the state shared by all requests on a client connection.
 type Connection struct {
 	Client forwarded.Client // only Peer, Secure and Subject are set
 	Logins *Logins
-	Source Source            // the listener's
+	Source Source            // the listener's table source
 	Clock  *deadline.Sweeper // watches the connection or stream
 }
 
@@ -75,19 +76,20 @@ func (x *Exchange) MaxBody() int64 {
 // BodyTimeout returns the idle timeout for bodies, or 0 if there is none.
 func (x *Exchange) BodyTimeout() time.Duration { return x.route.timeouts.Idle }
 
-// BodyRead reports whether the whole request body was read from the client. known is false if the front end still
-// buffers everything that was read.
+// BodyRead reports whether the whole request body was read from the client. known is false if everything read
+// so far is still in the front end's buffer.
 func (x *Exchange) BodyRead() (all, known bool) {
 	switch {
 	case x.Request.Framing == http1.None, x.backend.upload.outcome.complete, x.backend.upload.kept.whole.Load():
 		return true, true
 	case x.backend.upload.running, x.backend.upload.started:
-		return x.backend.upload.read.Load(), true // the response may come before the upload's outcome
+		return x.backend.upload.read.Load(), true // the response may arrive before the upload's outcome
 	}
 	return false, false
 }
 
-// ContinuesUpload reports whether the backend gets the rest of the request body after this response.
+// ContinuesUpload reports whether the rest of the request body is forwarded to the backend after this
+// response.
 func (x *Exchange) ContinuesUpload() bool {
 	return x.backend.upload.running && x.backend.response.Status < 400 && x.backend.waitForArrival()
 }
@@ -100,10 +102,11 @@ func (x *Exchange) BeginResponse(status int) {
 	}
 }
 
-// rejected reports whether an error or redirect response has begun, upon which clients such as curl stop uploading.
+// rejected reports whether an error or redirect response has started. Clients such as curl stop uploading at
+// that point.
 func (req *request) rejected() bool { return req.result.headSent && req.result.status >= 300 }
 
-// Responded reports whether the final response has begun.
+// Responded reports whether the final response has started.
 func (x *Exchange) Responded() bool { return x.result.headSent }
 
 // CountSent counts response body bytes.
@@ -117,7 +120,7 @@ func (x *Exchange) ArmBody() *Failure {
 	return x.ResponseFailure(context.Canceled)
 }
 
-// WriteFailure classifies an error in writing to the client.
+// WriteFailure classifies an error writing to the client.
 func (x *Exchange) WriteFailure(err error) *Failure {
 	f := x.backend.upload.interruption(err)
 	if f == nil {
@@ -129,12 +132,12 @@ func (x *Exchange) WriteFailure(err error) *Failure {
 	return f
 }
 
-// ResponseFailure classifies a timeout while a response is sent. It returns nil if the rest of the body reports the
-// failure to the client.
+// ResponseFailure classifies a timeout that occurs while sending a response. It returns nil if the failure is
+// reported to the client in the rest of the body.
 func (x *Exchange) ResponseFailure(err error) *Failure { return x.backend.bodyFailure(err) }
 
-// HandOver starts a tunnel between client and the backend. read is what was already read from client. ended, if not
-// nil, is called with the reason when the tunnel ends or fails to start.
+// HandOver starts a tunnel between client and the backend. read holds the bytes already read from client.
+// ended, if non-nil, is called with the reason when the tunnel closes or fails to start.
 func (x *Exchange) HandOver(client net.Conn, read []byte, ended func(error)) *Failure {
 	return x.backend.startTunnel(client, read, ended)
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// fail sends an error response unless a response has begun, and records the failure.
+// fail sends an error response unless a response has already started, and records the failure.
 func (x *Exchange) fail(f *Failure) {
 	if x.result.headSent {
 		f.Status = 0
@@ -23,7 +23,7 @@ func (x *Exchange) fail(f *Failure) {
 		}
 	}
 	x.record.recordFailure(f)
-	x.RequestEnd.Store(deadline.Never) // or the next sweep would interrupt the error response too
+	x.RequestEnd.Store(deadline.Never) // otherwise the next sweep would interrupt the error response too
 	if f.Status != 0 {
 		if err := x.sendError(f); err != nil {
 			f.Err, f.Status = errors.Join(f.Err, err), 0
@@ -41,7 +41,7 @@ func (x *Exchange) sendError(f *Failure) error {
 	h := &r.Header
 	h.Buf = append(h.Buf, f.header...)
 	var mediaType string
-	var sent int // a call's error usually has the HTTP status 200
+	var sent int // status on the wire; usually 200 for a failed call
 	if x.ctx.Call = x.isCall(); x.ctx.Call {
 		sent, mediaType = x.formatCallError(r)
 	} else {
@@ -70,7 +70,7 @@ func (x *Exchange) formatCallError(r *filter.Response) (status int, mediaType st
 	x.result.grpcStatus = grpcStatusOf(r.Status)
 	if x.webCall == grpcweb.None {
 		if x.callExpired() {
-			x.result.grpcStatus = statusDeadlineExceeded // which the client reports anyway
+			x.result.grpcStatus = statusDeadlineExceeded // the client reports this status anyway
 		}
 		r.Header.Add("Grpc-Status", strconv.Itoa(x.result.grpcStatus))
 		r.Header.Add("Grpc-Message", message)

@@ -8,13 +8,14 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 )
 
-// Exchange is one request and its response. It finds the route, runs its filters, and takes the response from a filter,
-// a source or a backend. It belongs to the goroutine of its connection or stream, and is pooled with its buffers.
+// Exchange is one request and its response. It finds the route, runs its filters, and obtains the response
+// from a filter, a source or a backend. It is owned by its connection's or stream's goroutine, and is pooled
+// with its buffers.
 type Exchange struct {
 	request
 	backend  forwarder
 	record   recorder
-	streamed Response // a field, because passing it to a front end would allocate
+	streamed Response // stored here to avoid an allocation when passed to a front end
 }
 
 // NewExchange returns an exchange that is not attached to a connection.
@@ -46,15 +47,15 @@ func (x *Exchange) Detach() bool {
 	return true
 }
 
-// begin starts a request. The caller defers x.ctx.Reset.
+// begin starts a request. The caller must defer x.ctx.Reset.
 func (x *Exchange) begin() {
 	x.ctx.Start = time.Now()
 	x.requestState = requestState{result: result{begun: x.ctx.Start}}
 	x.backend.reset()
 }
 
-// Reject responds to a request that is invalid or timed out. head is what was read of it, if it could not be parsed.
-// The failure's status is 0 if the client got no response.
+// Reject responds to a request that is invalid or timed out. If the request could not be parsed, head holds
+// the bytes read so far. The failure's status is 0 if no response was sent.
 func (x *Exchange) Reject(status int, message string, err error, head []byte) *Failure {
 	x.begin()
 	defer x.ctx.Reset()
@@ -69,14 +70,14 @@ func (x *Exchange) Reject(status int, message string, err error, head []byte) *F
 	return f
 }
 
-// Handle serves the request in x.Request. It returns the failure, if any, after sending an error response if that is
-// still possible. Once it returns, nothing reads the request body.
+// Handle serves the request in x.Request. It returns the failure, if any, after sending an error response if
+// still possible. The request body is not read after Handle returns.
 //
-// Resources are released by defer, because a panic outside serve, in a log handler for example, must not leak them.
+// Cleanup is deferred so that a panic outside serve, for example in a log handler, does not leak resources.
 func (x *Exchange) Handle() *Failure {
 	x.begin()
 	table, unpin := x.tables.Pin()
-	defer unpin() // last, so that a generation is released after its requests are counted
+	defer unpin() // runs last, so that a generation is released after its requests are counted
 	defer x.ctx.Reset()
 	x.table = table
 	x.Meter.AddInFlight(x.shard, 1)

@@ -21,7 +21,8 @@ type Explanation struct {
 	Status  int
 	Message string
 	Err     error
-	// Host and Path are the values that routes match. They are empty if the request is rejected earlier.
+	// Host and Path are the values matched against routes. They are empty if the request is rejected before
+	// routing.
 	Host, Path string
 	// Steps traces the route lookup. If no route matches, Near is the route that the lower-case path would match, or
 	// nil.
@@ -35,15 +36,15 @@ type Explanation struct {
 	EndedBy   string
 	// Open lists caveats, such as filters that could not be applied.
 	Open []string
-	// Method, Target and Authority describe the request that Backend would get.
+	// Method, Target and Authority describe the request that Backend would receive.
 	Method, Target, Authority string
 	// StrangeHost is Authority if it differs from the Origin of a same-site WebSocket.
 	StrangeHost string
-	// Part is the number of the split part that would get the request, or 0.
+	// Part is the number of the split part that would receive the request, or 0.
 	Part int
 	// Fields are the forwarded headers in order, as "Name: value".
 	Fields []string
-	// Own reports whether a source of the route responds.
+	// Own reports whether one of the route's sources responds.
 	Own bool
 	// Backend is the address of the next backend to be selected; with some policies it is only one candidate. Stuck
 	// reports whether a sticky cookie selects it.
@@ -51,9 +52,9 @@ type Explanation struct {
 	Stuck   bool
 }
 
-// Explain describes how the proxy would handle a request. It runs the code that serves requests, but sends nothing.
-// source belongs to the client's listener, head is an HTTP/1.1 request head, and secure reports whether the client
-// uses TLS. A panic becomes status 500.
+// Explain describes how the proxy would handle a request. It runs the regular serving code but sends nothing.
+// source belongs to the client's listener, head is an HTTP/1.1 request head, and secure reports whether the
+// client uses TLS. A panic is reported as status 500.
 func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation) {
 	x := p.NewExchange()
 	client := &explained{x: x}
@@ -109,9 +110,9 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	return e
 }
 
-// explained is the Downstream of a request that is only explained.
+// explained is the Downstream used by Explain.
 type explained struct {
-	Downstream // nil: its other methods are not reached
+	Downstream // always nil; the promoted methods are never called
 	x          *Exchange
 	fields     string // the header of a generated response
 }
@@ -197,7 +198,7 @@ func (e *Explanation) served(x *Exchange) *Failure {
 	return nil
 }
 
-// skips reports whether a filter or source must not run for this explanation, and notes why.
+// skips reports whether a filter or source must be skipped for this explanation, and records the reason.
 func (e *Explanation) skips(x *Exchange, name string, step any) bool {
 	explainer, ok := step.(filter.Explainer)
 	if !ok {
@@ -210,7 +211,7 @@ func (e *Explanation) skips(x *Exchange, name string, step any) bool {
 	return reason != ""
 }
 
-// selectBackend records the backend and the head that it would get.
+// selectBackend records the backend and the request head that it would receive.
 func (e *Explanation) selectBackend(x *Exchange) *Failure {
 	first, eligible, stuck := x.backend.selection.Preview(x.cookies)
 	if first == nil {
@@ -221,7 +222,8 @@ func (e *Explanation) selectBackend(x *Exchange) *Failure {
 	if err := x.backend.buildHead(first); err != nil {
 		return HeadFailure(err)
 	}
-	// The request parser is no use here, because the proxy's headers may exceed its limits. Host is the first header.
+	// The request parser cannot be used here, because the proxy's headers may exceed its limits. Host is the
+	// first header.
 	lines := strings.Split(strings.TrimSuffix(string(x.backend.out), "\r\n\r\n"), "\r\n")
 	requestLine := strings.Split(lines[0], " ")
 	e.Method, e.Target, e.Fields = requestLine[0], requestLine[1], lines[1:]
@@ -235,7 +237,8 @@ func (e *Explanation) selectBackend(x *Exchange) *Failure {
 	return nil
 }
 
-// filtered lists the route's request filters, and runs those that allow it until one ends the request.
+// filtered lists the route's request filters and runs the ones that are safe to explain, until one ends the
+// request.
 func (e *Explanation) filtered(x *Exchange) (refusal *Failure) {
 	for _, f := range x.route.filters.request {
 		if e.Admission = append(e.Admission, f.key); e.EndedBy != "" || e.skips(x, f.key, f.filter) {

@@ -22,13 +22,13 @@ import (
 type Class string
 
 const (
-	// ClassClient: the request was invalid, or the client closed the connection.
+	// ClassClient means that the request was invalid or the client closed the connection.
 	ClassClient Class = "client"
-	// ClassUpstreamBefore: the backend failed before any byte of a response was sent to the client.
+	// ClassUpstreamBefore means that the backend failed before any response bytes were sent to the client.
 	ClassUpstreamBefore Class = "upstream_before_bytes"
-	// ClassUpstreamAfter: the backend failed during its response, and the client's connection was closed.
+	// ClassUpstreamAfter means that the backend failed mid-response and the client connection was closed.
 	ClassUpstreamAfter Class = "upstream_after_bytes"
-	// ClassOurs: an internal error or a limit of the proxy itself.
+	// ClassOurs means that an internal error occurred or a proxy limit was reached.
 	ClassOurs Class = "ours"
 )
 
@@ -49,7 +49,7 @@ func (c Class) index() int {
 	return 3
 }
 
-// Failure describes a failed request. The client gets Status and Message, never Err.
+// Failure describes a failed request. Status and Message are sent to the client; Err never is.
 type Failure struct {
 	Class Class
 	// Status is 0 if no response is possible and the connection must close.
@@ -59,7 +59,7 @@ type Failure struct {
 
 	// setting is the config key that would change the outcome. It is needed only where settingFor cannot derive it.
 	setting string
-	// header has additional lines for the error response.
+	// header holds additional header lines for the error response.
 	header []byte
 
 	// These fields are inputs to the retry policy.
@@ -111,10 +111,10 @@ func (u *upload) interruption(err error) *Failure {
 	return nil
 }
 
-// timeoutFailure is the failure of a body that made no progress: the client did not send it, or the backend did not
-// read it.
+// timeoutFailure returns the failure for a stalled body: either the client did not send it or the backend did
+// not read it.
 func (u *upload) timeoutFailure(err error) *Failure {
-	if u.running { // it was interrupted, and ends soon
+	if u.running { // the upload was interrupted and will stop shortly
 		u.wait()
 	}
 	if u.outcome.client != nil {
@@ -125,7 +125,8 @@ func (u *upload) timeoutFailure(err error) *Failure {
 		Message: "The backend did not read the request in time.", Err: err}
 }
 
-// attemptFailure classifies an error of an attempt. responded is whether the backend has sent some of a response.
+// attemptFailure classifies an attempt's error. responded reports whether the backend sent part of a
+// response.
 func (fw *forwarder) attemptFailure(err error, responded bool) *Failure {
 	if f := fw.upload.interruption(err); f != nil {
 		f.responded = responded
@@ -155,7 +156,7 @@ func (fw *forwarder) attemptFailure(err error, responded bool) *Failure {
 	return f
 }
 
-// dialFailure classifies an error in connecting to a backend.
+// dialFailure classifies an error connecting to a backend.
 func (fw *forwarder) dialFailure(err error) *Failure {
 	if f := fw.upload.interruption(err); f != nil {
 		return f
@@ -181,15 +182,15 @@ func isTimeout(err error) bool {
 		errors.As(err, &timeout) && timeout.Timeout()
 }
 
-// clientError is an error in reading the request body.
+// clientError wraps an error reading the request body.
 type clientError struct{ err error }
 
 func (e *clientError) Error() string { return "read the request's body: " + e.err.Error() }
 
 func (e *clientError) Unwrap() error { return e.err }
 
-// failure returns the client's failure to send the body. It returns nil while the upload runs, after it succeeded or
-// failed at the backend, and if the client stopped because of an error response.
+// failure returns the client-side upload failure. It returns nil if the upload is still running, succeeded,
+// or failed at the backend, or if the client stopped because of an error response.
 func (u *upload) failure() *Failure {
 	if u.req.rejected() || u.running && !u.poll() {
 		return nil

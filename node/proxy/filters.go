@@ -18,13 +18,14 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// filterTable lists all filters by config key, in the order in which each phase runs them.
+// filterTable lists all filters by config key, in execution order for every phase.
 //
-//   - error_pages and compression decide on the backend's own headers, before anything edits them.
+//   - error_pages and compression must see the backend's headers before any edits.
 //   - ip is the cheapest check, and a denied client must learn nothing about the route.
 //   - cors precedes rate_limit and auth, because preflights carry no credentials.
 //   - rate_limit precedes auth, to limit password guessing.
-//   - The operator's edits come last: other filters see what the client sent, and any header can be overridden.
+//   - The operator's edits run last, so other filters see the original request and any header can be
+//     overridden.
 var filterTable = []filterEntry{
 	{"error_pages", prebuilt(func(s *routeSpec) *errorpage.Set { return s.route.errorPages })},
 	{"compression", option((*resourcev1.Route).GetCompression, compression.New)},
@@ -40,8 +41,8 @@ var filterTable = []filterEntry{
 	{"response_headers", prebuilt(func(s *routeSpec) *rewrite.ResponseEdits { return s.route.rules.ResponseHeaders })},
 }
 
-// sourceTable lists the constructors of all sources, in the order in which a route tries them. A constructor returns nil
-// if the route does not use the source.
+// sourceTable lists the constructors of all sources, in the order in which a route tries them. A constructor
+// returns nil if the route does not use the source.
 var sourceTable = []func(*resourcev1.Route) (source.Source, error){fixed.New, redirect.New}
 
 type filterEntry struct {
@@ -55,7 +56,7 @@ type compileFunc func(*routeSpec) (filter.Filter, error)
 // routeSpec is the input from which a route's filters are compiled.
 type routeSpec struct {
 	name     string
-	resource *resourcev1.Route // reused by the caller: filters must copy what they keep
+	resource *resourcev1.Route // reused by the caller; filters must copy any data they retain
 	route    *Route
 }
 
@@ -70,7 +71,7 @@ func option[S comparable, F any](get func(*resourcev1.Route) S, compile func(S) 
 	}
 }
 
-// prebuilt selects a filter that was built beforehand, if there is one.
+// prebuilt selects an already built filter, if any.
 func prebuilt[F any](get func(*routeSpec) *F) compileFunc {
 	return func(spec *routeSpec) (filter.Filter, error) {
 		if f := get(spec); f != nil {

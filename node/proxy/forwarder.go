@@ -13,8 +13,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// forwarder is the response source for routes with backends. It selects backends, makes and repeats attempts, and
-// implements [Body] for the response.
+// forwarder is the response source for routes with backends. It selects backends, sends and retries the
+// request, and implements [Body] for the response.
 type forwarder struct {
 	*request
 	translate translator
@@ -28,18 +28,18 @@ type forwarder struct {
 	response http1.Response
 }
 
-// attempt is the state of the current attempt, and what earlier ones left behind.
+// attempt holds the state of the current attempt, and state carried over from earlier attempts.
 type attempt struct {
-	number     int // from 1
+	number     int // 1-based
 	backend    *upstream.Backend
 	conn       *upstream.Conn
 	private    bool              // conn belongs to the client's connection; see Logins
-	keepAlive  time.Duration     // idle timeout of conn afterwards; see newKeepAlive
+	keepAlive  time.Duration     // idle timeout of conn after the response; see newKeepAlive
 	end        int64             // deadline of the whole attempt, or deadline.Never
-	interims   int               // 1xx responses of all attempts
-	succeeding *upstream.Backend // its response began well, and the outcome is not reported yet
+	interims   int               // number of 1xx responses across all attempts
+	succeeding *upstream.Backend // backend whose response started successfully; its outcome is not yet reported
 	web        *grpcweb.Conn     // conn, if it translates gRPC-Web or Connect
-	needsHTTP1 bool              // a backend has refused the request over HTTP/2
+	needsHTTP1 bool              // a backend rejected the request over HTTP/2
 	declines   declines
 	aborted    *Failure // reported to the client at the end of a complete response; see abortWebCall
 }
@@ -55,7 +55,7 @@ func (fw *forwarder) reset() {
 	fw.upload.reset()
 }
 
-// forward sends the request to a backend, and reads the head of the final response.
+// forward sends the request to a backend and reads the final response head.
 func (fw *forwarder) forward() *Failure {
 	if f := fw.checkHead(); f == errLengthOverLimit {
 		return fw.bodyTooLong()
@@ -114,7 +114,7 @@ func (fw *forwarder) finish(f *Failure) {
 	fw.login.release()
 }
 
-// release frees what the request still holds. It also runs after a panic.
+// release frees the request's remaining resources. It also runs after a panic.
 func (fw *forwarder) release() {
 	fw.closeBackend()
 	fw.selection.End()
@@ -149,8 +149,8 @@ func (fw *forwarder) Failure(err error) *Failure {
 	return fw.bodyFailure(err)
 }
 
-// bodyFailure classifies an error that came after the head of the response was read. It returns nil if the rest of the
-// body reports the error to the client.
+// bodyFailure classifies an error that occurs after the response head was read. It returns nil if the error
+// is reported to the client in the rest of the body.
 func (fw *forwarder) bodyFailure(err error) *Failure {
 	f := fw.upload.interruption(err)
 	if f == nil {

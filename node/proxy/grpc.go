@@ -32,7 +32,7 @@ func isGRPC(r *http1.Request) bool {
 // service name must not be stripped.
 func namesMethod(rest []byte) bool { return bytes.Count(rest, []byte("/")) < 2 }
 
-// isCall reports whether the backend gets a gRPC call.
+// isCall reports whether the request is forwarded as a gRPC call.
 func (req *request) isCall() bool { return req.webCall != grpcweb.None || isGRPC(&req.Request) }
 
 // protocol returns the protocol for the backend. gRPC requires HTTP/2; upgrades and connection-based authentication
@@ -66,14 +66,15 @@ func (req *request) grpcTimeout() time.Duration {
 
 var defaultResponseHeader = model.TimeoutsOf(nil).ResponseHeader
 
-// responseHeaderTimeout returns the timeout for the response header; 0 means no limit. gRPC servers send their header
-// with the first message, so for a call the default gives way to the client's deadline or to a longer idle timeout.
+// responseHeaderTimeout returns the response header timeout, or 0 for no limit. gRPC servers send their
+// headers with the first message, so for a call the client's deadline or a longer idle timeout overrides the
+// default.
 func (req *request) responseHeaderTimeout() time.Duration {
 	t := &req.route.timeouts
 	switch {
 	case t.ResponseHeader != defaultResponseHeader || !req.isCall():
 		return t.ResponseHeader
-	case t.Idle == 0, req.grpcTimeout() > 0: // RequestEnd enforces the latter
+	case t.Idle == 0, req.grpcTimeout() > 0: // RequestEnd enforces the client's deadline
 		return 0
 	}
 	return max(t.ResponseHeader, t.Idle)
@@ -105,13 +106,13 @@ func (req *request) callExpired() bool {
 	if d == 0 || req.route == nil {
 		return false
 	}
-	// On a busy node the sweeper's clock lags, so that it may enforce the deadline slightly early.
+	// On a busy node the sweeper's clock lags, so it may enforce the deadline slightly early.
 	limit := req.route.timeouts.Request
 	enforced := req.Interrupted() == deadline.CauseRequest && (limit == 0 || d <= limit)
 	return enforced || time.Since(req.result.begun) >= d
 }
 
-// lateStatus returns the status of a call that fails after its response has begun. f may be nil.
+// lateStatus returns the status of a call that fails after its response has started. f may be nil.
 func (req *request) lateStatus(f *Failure) int {
 	switch {
 	case f != nil && errors.Is(f.Err, http1.BodyTooLong):
@@ -122,7 +123,7 @@ func (req *request) lateStatus(f *Failure) int {
 	return statusUnavailable
 }
 
-// lateMessage returns the message for a result of lateStatus.
+// lateMessage returns the message for a status returned by lateStatus.
 func (req *request) lateMessage(status int) string {
 	message := "The call was interrupted."
 	switch status {
@@ -134,7 +135,7 @@ func (req *request) lateMessage(status int) string {
 	return message + " (request " + string(req.client.RequestID) + ")"
 }
 
-// AppendLateStatus appends the trailers that end a gRPC call which failed after its response began. It appends
+// AppendLateStatus appends the trailers for a gRPC call that failed after its response started. It appends
 // nothing for other requests.
 func (x *Exchange) AppendLateStatus(out []byte) []byte {
 	if !isGRPC(&x.Request) {
@@ -145,8 +146,9 @@ func (x *Exchange) AppendLateStatus(out []byte) []byte {
 	return append(append(append(out, "\r\nGrpc-Message: "...), x.lateMessage(status)...), "\r\n"...)
 }
 
-// grpcStatus returns a call's status: the proxy's, or else the backend's from the trailers or a trailers-only
-// response. It returns -1 for other requests, and if the status has not arrived.
+// grpcStatus returns a call's status: the status set by the proxy, or else the backend's status from the
+// trailers or a trailers-only response. It returns -1 if the request is not a call or the status has not
+// arrived.
 func (fw *forwarder) grpcStatus() int {
 	switch {
 	case !fw.isCall():
@@ -173,8 +175,8 @@ func (fw *forwarder) grpcStatus() int {
 }
 
 // grpcStatusOf returns the status that gRPC clients derive from an HTTP status
-// (https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md). That table lacks size limits and
-// request timeouts.
+// (https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md). It extends that table with size
+// limits and request timeouts.
 func grpcStatusOf(status int) int {
 	switch status {
 	case http.StatusBadRequest:

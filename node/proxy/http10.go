@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// maxMeasured is the size limit, in bytes, of a body that is buffered for a backend that needs its length.
+	// maxMeasured is the maximum size in bytes of a body buffered for a backend that requires Content-Length.
 	maxMeasured = 1 << 20
 	// lengthTimeout is the time to wait for the end of a body while the backend's HTTP version is unknown.
 	lengthTimeout = 200 * time.Millisecond
@@ -23,8 +23,9 @@ const (
 
 var errNoLength = errors.New("the backend speaks HTTP/1.0, which has no chunks")
 
-// replaceChunks buffers a chunked body to send it with Content-Length. An HTTP/1.0 server ignores chunks, and runs
-// the request without its body (RFC 9112 section 6.1). If b's version is unknown, a slow body stays chunked.
+// replaceChunks buffers a chunked body in order to send it with Content-Length. An HTTP/1.0 server ignores
+// chunked encoding and processes the request without its body (RFC 9112 section 6.1). If b's version is
+// unknown, a slow body remains chunked.
 func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
 	if !fw.Arm(&fw.Timer, deadline.PhaseUpload, deadline.Never) {
 		return fw.attemptFailure(context.Canceled, false)
@@ -32,7 +33,7 @@ func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
 	if f := fw.upload.sendContinue(); f != nil {
 		return f
 	}
-	if fw.upload.kept.whole.Load() { // for a retry
+	if fw.upload.kept.whole.Load() { // the body was already kept for a retry
 		return fw.upload.dechunkKept(b)
 	}
 	if b.Version() == upstream.HTTP10 || fw.downstream.EndsWithin(lengthTimeout, maxMeasured) {
@@ -45,7 +46,7 @@ func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
 		}
 		fw.Request.Framing, fw.Request.ContentLength = http1.Length, int64(len(fw.upload.kept.wire))
 	}
-	fw.beginAttempt() // the backend has used none of its time yet
+	fw.beginAttempt() // buffering does not count toward the attempt's timeout
 	return nil
 }
 
@@ -67,8 +68,8 @@ func (u *upload) dechunkKept(b *upstream.Backend) *Failure {
 	return nil
 }
 
-// sendContinue sends the 100 response that the client is waiting for, which an HTTP/1.0 server never does (RFC 9110
-// section 10.1.1).
+// sendContinue sends the 100 response that the client is waiting for, since an HTTP/1.0 server never sends
+// one (RFC 9110 section 10.1.1).
 func (u *upload) sendContinue() *Failure {
 	if !u.req.Request.ExpectContinue {
 		return nil
@@ -78,7 +79,7 @@ func (u *upload) sendContinue() *Failure {
 	}
 	u.req.Request.ExpectContinue = false
 	for i := u.req.Request.Find(http1.Expect, 0); i >= 0; i = u.req.Request.Find(http1.Expect, i+1) {
-		u.req.Request.List()[i].Hop = true // the client has its 100 response: the backend must not send another
+		u.req.Request.List()[i].Hop = true // the client already received a 100; the backend must not send another
 	}
 	return nil
 }

@@ -7,17 +7,18 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// HTTPSRedirect makes a plain HTTP listener redirect requests to the same URL under https.
+// HTTPSRedirect makes a plain HTTP listener redirect requests to the equivalent https URL.
 type HTTPSRedirect struct {
 	// Port is the port of the https URL.
 	Port int
-	// Covers reports whether a certificate covers a host, given as by [route.CanonicalHost]. It is called
+	// Covers reports whether a certificate covers host, which is in [route.CanonicalHost] form. It is called
 	// concurrently.
 	Covers func(host []byte) bool
 }
 
-// redirectsToHTTPS reports whether the request is redirected. found is its route, or nil. Routes that name the
-// listener are exempt, and so are requests that reached a trusted proxy over HTTPS, which would loop.
+// redirectsToHTTPS reports whether the request is redirected. found is its route, or nil. Routes that
+// explicitly list the listener are exempt, as are requests that reached a trusted proxy over HTTPS, which
+// would otherwise loop.
 func (x *Exchange) redirectsToHTTPS(found *Route) bool {
 	return x.table.redirectsToHTTPS(found) && !x.cameEncrypted()
 }

@@ -24,11 +24,12 @@ func newKeepAlive(t *resourcev1.Timeouts) time.Duration {
 	return d.AsDuration()
 }
 
-// backendKeepAlive parses the backend's Keep-Alive header (RFC 2068 section 19.7.1), such as "timeout=5, max=100".
-// idle is the idle timeout, or 0 if there is none. more reports whether the connection may be reused.
+// backendKeepAlive parses the backend's Keep-Alive header (RFC 2068 section 19.7.1), such as "timeout=5,
+// max=100". idle is the idle timeout, or 0 if there is none. more reports whether the connection may be
+// reused.
 //
-// idle is up to a second shorter than the backend's timeout, because a request that crosses the backend's FIN is
-// lost, and a POST must not be repeated.
+// idle is up to a second shorter than the backend's timeout, because a request that races with the backend's
+// FIN is lost, and a POST must not be retried.
 func (fw *forwarder) backendKeepAlive() (idle time.Duration, more bool) {
 	a := &fw.response
 	more = true

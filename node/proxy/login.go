@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// loginTimeout limits an HTTP/2 request's wait for its client's authenticated connection. It then uses another
-	// connection, so that an event stream does not block the rest of a page.
+	// loginTimeout is the maximum time an HTTP/2 request waits for its client's authenticated connection.
+	// After that it uses another connection, so that an event stream does not block the rest of a page.
 	loginTimeout = 5 * time.Second
-	// maxLogins limits the idle backend connections that one client connection holds.
+	// maxLogins is the maximum number of idle backend connections per client connection.
 	maxLogins = 8
 )
 
-// Logins holds the backend connections that belong to one client connection, and close with it. NTLM and Negotiate
-// authenticate a connection, so on a shared one other clients would act in the user's name.
+// Logins holds the backend connections that are pinned to one client connection and closed with it. NTLM and
+// Negotiate authenticate the connection, so sharing it would let other clients impersonate the user.
 type Logins struct {
 	some atomic.Bool // set with the first login; most clients have none
 
@@ -31,11 +31,11 @@ type Logins struct {
 	freed chan struct{} // closed when a request releases a login; nil if no request waits
 }
 
-// requestLogin is a request's use of a login.
+// requestLogin tracks the login used by a request.
 type requestLogin struct {
 	tr   *translator
 	used *login         // nil if none
-	conn *upstream.Conn // used's connection, until the first attempt takes it
+	conn *upstream.Conn // the login's connection, until the first attempt takes it
 }
 
 type login struct {
@@ -43,12 +43,12 @@ type login struct {
 	client         netip.Addr     // a trusted proxy multiplexes many clients over one connection
 	name, accepted string         // the upstream.Identity of conn
 	conn           *upstream.Conn // nil while a request uses it
-	since          time.Time      // when the request began to use it
+	since          time.Time      // when the current request acquired conn
 	until          time.Time      // when the backend closes conn; zero if unknown
 }
 
-// take returns a matching login and its connection. It returns nil if there is none, or if it stays busy for too
-// long.
+// take returns a matching login and its connection, or nil if none matches or the connection is still busy
+// after loginTimeout.
 func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *upstream.Conn) {
 	var timeout <-chan time.Time
 	for {
@@ -72,8 +72,8 @@ func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *up
 	}
 }
 
-// idle is take without the wait. If all matching logins are busy, freed is not nil and one is a copy of the most
-// recently taken.
+// idle is the non-blocking part of take. If all matching logins are busy, freed is non-nil and one is a copy
+// of the most recently acquired login.
 func (l *Logins) idle(fits func(*login) bool) (one *login, conn *upstream.Conn, freed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -104,7 +104,8 @@ func (l *Logins) idle(fits func(*login) bool) (one *login, conn *upstream.Conn, 
 	return &last, nil, l.freed
 }
 
-// keep reserves a connection for the client's next request. used is the login that take returned for this one, or nil.
+// keep reserves a connection for the client's next request. used is the login that take returned for the
+// current request, or nil.
 func (l *Logins) keep(used *login, one login) {
 	l.some.Store(true)
 	l.mu.Lock()
@@ -118,7 +119,7 @@ func (l *Logins) keep(used *login, one login) {
 	}
 }
 
-// leave ends a request's use of a login whose connection is not kept.
+// leave releases a login whose connection is not kept.
 func (l *Logins) leave(one *login) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -149,8 +150,8 @@ func (l *Logins) Close() {
 	l.list = nil
 }
 
-// loginBackend selects the backend to which the client is logged in, for the first attempt. It returns nil if the
-// route has none.
+// loginBackend selects the backend to which the client is logged in, for the first attempt. It returns nil if
+// the route has no such backend.
 func (fw *forwarder) loginBackend() *upstream.Backend {
 	if !fw.logins.some.Load() || fw.Request.Has(http1.Authorization) &&
 		!bindsConnection(&fw.Request.Fields, http1.Authorization) {
@@ -170,7 +171,7 @@ func (fw *forwarder) loginBackend() *upstream.Backend {
 	case pool == nil, !one.until.IsZero() && time.Now().After(one.until):
 		fw.login.release()
 		return nil
-	// the backend is full: the request waits or uses another one, and the login stays
+	// The backend is at capacity: the request waits or uses another backend, and the login is kept.
 	case !fw.selection.Choose(pool, one.backend, fw.cookies):
 		if !conn.Hold() {
 			fw.login.release()
@@ -200,8 +201,8 @@ func (l *requestLogin) newLogin(a *attempt) login {
 	return login{backend: b, client: l.tr.client.RealIP, name: string(as.Name), accepted: as.Accepted}
 }
 
-// reserve registers a new login as in use before its first response is sent. An HTTP/2 or HTTP/3 client can send the
-// next step before this request has ended, and that step has to wait for this connection.
+// reserve registers a new login as in use before its first response is sent. An HTTP/2 or HTTP/3 client can
+// send the next handshake step before this request completes, and that step must wait for this connection.
 func (l *requestLogin) reserve(a *attempt) {
 	if !a.private || l.tr.Stream == nil || l.used != nil || a.conn.IsStream() {
 		return
@@ -214,8 +215,8 @@ func (l *requestLogin) reserve(a *attempt) {
 	all.list = append(all.list, &one)
 }
 
-// keep reserves the attempt's connection for the client's next request, even if the route's keep_alive is 0: a login
-// takes several requests on one connection.
+// keep reserves the attempt's connection for the client's next request, even if the route's keep_alive is 0,
+// because the handshake requires several requests on one connection.
 func (l *requestLogin) keep(a *attempt) {
 	if !a.conn.Hold() {
 		return
@@ -229,7 +230,7 @@ func (l *requestLogin) keep(a *attempt) {
 	l.used = nil
 }
 
-// release ends the request's use of the login that loginBackend found.
+// release releases the login found by loginBackend.
 func (l *requestLogin) release() {
 	if l.used == nil {
 		return

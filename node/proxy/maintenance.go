@@ -10,15 +10,15 @@ import (
 	"github.com/pyserve/pyserve/node/filter/cors"
 )
 
-// Maintenance closes a route temporarily. Clients get a 503 that states the end time.
+// Maintenance takes a route out of service temporarily. Clients receive a 503 that states the end time.
 type Maintenance struct {
 	Until time.Time
 	// Allow lists the networks whose clients are still served. IPv4 networks are not mapped into IPv6.
 	Allow []netip.Prefix
 }
 
-// SetMaintenance replaces the set of routes in maintenance, keyed by name. It applies at once, and to later
-// generations.
+// SetMaintenance replaces the set of routes in maintenance, keyed by name. It takes effect immediately and
+// persists across generations.
 func (p *Proxy) SetMaintenance(routes map[string]Maintenance) {
 	if len(routes) == 0 {
 		p.maintenance.Store(nil)

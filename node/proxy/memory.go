@@ -10,16 +10,17 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
-// A request claims its buffers from the node's budget only where requests in progress can pile up: at a new backend
-// connection, a crowded HTTP/2 connection, a pause, and a long request or response body.
+// A request claims its buffers from the node's budget only where in-flight requests can accumulate: a new
+// backend connection, a busy HTTP/2 connection, a pause, or a large request or response body.
 const (
 	// requestMemory is the size of a request's buffers and stacks.
 	requestMemory = 96 << 10
-	// clientStreamMemory and backendStreamMemory are claimed for a side that uses HTTP/2 or HTTP/3, until the
-	// response begins. Streams claim their buffers only once data has arrived, so a burst would otherwise be admitted
-	// too cheaply. gRPC calls are exempt: most are small, and a thousand of them may wait at once.
+	// clientStreamMemory and backendStreamMemory are claimed for each side that uses HTTP/2 or HTTP/3, until
+	// the response starts. Streams claim their buffers only once data arrives, so the cost of a burst would
+	// otherwise be underestimated. gRPC calls are exempt: most are small, and a thousand may be waiting at
+	// once.
 	clientStreamMemory, backendStreamMemory = 128 << 10, 256 << 10
-	// shortBody is the longest request body that needs no claim.
+	// shortBody is the maximum size of a request body that needs no claim.
 	shortBody = 16 << 10
 	// freeStreams is the number of requests that share an HTTP/2 backend connection without a claim.
 	freeStreams = 16
@@ -63,8 +64,8 @@ func (req *request) claimUpload() *Failure {
 	return req.claimRequest(false)
 }
 
-// claimResponse adjusts the claim when the response begins. The backend has processed the request, so it is not
-// rejected.
+// claimResponse adjusts the claim when the response starts. It never rejects the request, which the backend
+// has already processed.
 func (fw *forwarder) claimResponse() {
 	if fw.claims.request.Size() > 0 || fw.isLongResponse() {
 		fw.claims.request.Set(fw.Owner(), budget.Requests, requestMemory)
@@ -79,7 +80,8 @@ func (fw *forwarder) isLongResponse() bool {
 	case http1.Length:
 		return fw.response.ContentLength > backendBufferSize
 	}
-	// The body of a short gRPC response often arrives just after its head. freeStreams bounds what is missed.
+	// The body of a short gRPC response often arrives just after its head. freeStreams bounds the unclaimed
+	// memory.
 	return !fw.attempt.conn.IsStream() && !bytes.HasSuffix(fw.in.Unread(), []byte("0\r\n\r\n"))
 }
 

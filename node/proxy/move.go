@@ -10,20 +10,22 @@ import (
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
-// destination is where an upload writes. If a backend refuses a request while the client is still sending, the upload
-// continues on the next attempt's connection. A gRPC client may not end its stream until it gets a response.
+// destination is the connection to which an upload writes. If a backend rejects a request while the client is
+// still sending, the upload continues on the next attempt's connection. A gRPC client might not close its
+// stream until it receives a response.
 type destination struct {
 	leaving bool // the upload waits for the next attempt; used only by the exchange's goroutine
 
 	mu     sync.Mutex // guards the fields below and upload.kept, and is held during each write
 	conn   *upstream.Conn
-	unsent error // error in writing to conn
+	unsent error // error writing to conn
 	ended  bool  // the upload goroutine has stopped writing
 }
 
 var errNotKept = errors.New("the body was too long to be kept for another attempt")
 
-// write keeps a piece of the body and sends it. After a write error, it only keeps it.
+// write saves part of the body for a retry and sends it. After a write error, it saves the data without
+// sending it.
 func (u *upload) write(wire []byte, done bool) error {
 	u.to.mu.Lock()
 	defer u.to.mu.Unlock()
@@ -45,7 +47,8 @@ func (d *destination) end() *upstream.Conn {
 	return d.conn
 }
 
-// canLeave reports whether the upload can continue on another connection, which requires that all of it was kept.
+// canLeave reports whether the upload can continue on another connection, which requires a copy of all data
+// sent so far.
 func (u *upload) canLeave() bool {
 	if !u.running {
 		return false
@@ -55,8 +58,9 @@ func (u *upload) canLeave() bool {
 	return u.kept.on && !u.to.ended
 }
 
-// canMove reports whether the upload can continue on the next attempt's connection. f is the last attempt's failure,
-// or nil. Its backend must have refused the request, or been unreachable while the upload was already waiting.
+// canMove reports whether the upload can continue on the next attempt's connection. f is the last attempt's
+// failure, or nil. The backend must have rejected the request unprocessed, or been unreachable while the
+// upload was already waiting.
 func (u *upload) canMove(f *Failure) bool {
 	return f != nil && (f.refused || f.unsent && u.to.leaving) && u.canLeave()
 }
@@ -71,7 +75,7 @@ func (fw *forwarder) moveUpload() *Failure {
 	if u.continueAt(fw.attempt.conn) {
 		return nil
 	}
-	u.wait() // it has ended meanwhile
+	u.wait() // the upload has finished in the meantime
 	if f := fw.upload.failure(); f != nil {
 		return f
 	}

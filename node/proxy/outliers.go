@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/outlier"
 )
 
-// reportAttempt reports an attempt's outcome to b's pool. Client errors and local resource shortages do not count
-// against the backend. A response that began well is reported later, by reportEnd.
+// reportAttempt reports an attempt's outcome to b's pool. Client errors and local resource shortages do not
+// count against the backend. A response that started successfully is reported later, by reportEnd.
 func (fw *forwarder) reportAttempt(b *upstream.Backend, f *Failure) {
 	switch {
 	case f == nil || f.responded:
@@ -27,7 +27,8 @@ func (fw *forwarder) reportAttempt(b *upstream.Backend, f *Failure) {
 	}
 }
 
-// reportEnd reports the outcome of a response that began well. f is nil if the response was complete.
+// reportEnd reports the outcome of a response that started successfully. f is nil if the response was
+// complete.
 func (fw *forwarder) reportEnd(f *Failure) {
 	b := fw.attempt.succeeding
 	if b == nil {
@@ -37,7 +38,7 @@ func (fw *forwarder) reportEnd(f *Failure) {
 	outcome := outlier.Success
 	switch {
 	case f == nil:
-		outcome = fw.outcome() // a gRPC status comes at the end
+		outcome = fw.outcome() // the gRPC status arrives at the end
 	case f.Class == ClassUpstreamAfter:
 		outcome = outlier.NoResponse
 	}
@@ -52,14 +53,14 @@ func (fw *forwarder) outcome() outlier.Outcome {
 	return outcomeOf(fw.response.Status)
 }
 
-// grpcFailures has a bit for each gRPC status that counts against the backend: those that correspond to a 5xx status,
+// grpcFailures is the bit set of gRPC statuses that count against the backend: all that map to a 5xx status,
 // except UNIMPLEMENTED (https://github.com/googleapis/googleapis/blob/master/google/rpc/code.proto).
 const grpcFailures = 1<<2 | 1<<4 | 1<<13 | 1<<14 | 1<<15 // UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE, DATA_LOSS
 
 // FailedGRPC reports whether a gRPC status counts against the backend.
 func FailedGRPC(status int) bool { return grpcFailures>>status&1 != 0 }
 
-// outcomeOf counts the 5xx statuses against the backend, except 501 and 505, which are about the request.
+// outcomeOf counts 5xx statuses against the backend, except 501 and 505, which are caused by the request.
 func outcomeOf(status int) outlier.Outcome {
 	if status >= http.StatusInternalServerError && status != http.StatusNotImplemented &&
 		status != http.StatusHTTPVersionNotSupported {

@@ -8,11 +8,11 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// findByPath is like find, but ignores the parameters of path segments, so that /app;jsessionid=1 belongs to /app.
-// Java applications send such URLs to clients without cookies. matched is the path that matched.
+// findByPath is like find, but ignores path segment parameters, so that /app;jsessionid=1 matches /app. Java
+// applications send such URLs to clients without cookies. matched is the path that matched.
 //
-// Other backends read the path literally. So the literal path's route wins if it has a restriction that the other
-// route lacks, or if its own path contains a semicolon.
+// Other backends interpret the path literally, so the literal path's route wins if it has a restriction that
+// the other route lacks, or if its path contains a semicolon.
 func (t *Table) findByPath(host, path []byte, r route.Request, method []byte) (found *Route, matched []byte, ok bool,
 	err error) {
 	found, ok, err = t.find(host, path, r, method)

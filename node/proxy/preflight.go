@@ -7,10 +7,10 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// find looks up the route of a request. method is the method that a preflight announces, or nil.
+// find looks up a request's route. method is the method that a preflight announces, or nil.
 //
-// A preflight belongs to the route of the request that it announces. It does not carry that request's header values, so
-// among the routes that the request may reach, the first one that permits the request responds.
+// A preflight is routed like the request that it announces. Since it lacks that request's header values, it
+// is handled by the first candidate route that permits the request.
 func (t *Table) find(host, path []byte, r route.Request, method []byte) (*Route, bool, error) {
 	if method == nil {
 		return t.Routes.Lookup(host, path, r)
@@ -36,7 +36,7 @@ func (t *Table) find(host, path []byte, r route.Request, method []byte) (*Route,
 	return found, ok, err
 }
 
-// compared returns the request that the route's conditions were compared with.
+// compared returns the request against which the route's conditions were evaluated.
 func (x *Exchange) compared() route.Request {
 	if method := cors.Announced(&x.Request); method != nil && x.route != nil && x.route.cors != nil {
 		return cors.Actual{Request: &x.Request, Method: method}

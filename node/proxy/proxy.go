@@ -33,13 +33,13 @@ type Table struct {
 	Trusted []netip.Prefix
 	// HTTPS, if not nil, redirects requests to HTTPS.
 	HTTPS *HTTPSRedirect
-	// SubjectHeader, if set, names the header for the client certificate's subject. Clients cannot send it.
+	// SubjectHeader, if set, names the header for the client certificate's subject. Clients cannot spoof it.
 	SubjectHeader string
 	// HSTS, if set, is the Strict-Transport-Security line for HTTPS responses that lack it.
 	HSTS string
 	// AltSvc, if set, is the Alt-Svc line that advertises HTTP/3.
 	AltSvc string
-	// AltSvcEnd, if not zero, is when AltSvc stops being sent.
+	// AltSvcEnd, if nonzero, is the time after which AltSvc is no longer sent.
 	AltSvcEnd time.Time
 	// Tracing, if not nil, decides which requests are traced.
 	Tracing *tracing.Policy
@@ -64,15 +64,15 @@ type Tunnels interface {
 	Start(tunnel.Tunnel) error
 }
 
-// TunnelOwner identifies a tunnel's route and backend. The tunnel ends when no route with this key leads to the
-// backend.
+// TunnelOwner identifies a tunnel's route and backend. The tunnel is closed once no route with this key uses
+// the backend.
 type TunnelOwner struct {
-	Route string // its name
-	Key   string // its model.MatchKey
+	Route string // route name
+	Key   string // the route's model.MatchKey
 	// Listener is the name of the listener that accepted the client.
 	Listener string
 	Backend  *upstream.Backend
-	// Origin is nil unless the end of the tunnel is logged.
+	// Origin is nil unless the tunnel is logged when it closes.
 	Origin *TunnelOrigin
 }
 
@@ -91,36 +91,36 @@ type Options struct {
 	Logger     *slog.Logger
 	// Mirrors sends copies of requests to the routes' mirrors.
 	Mirrors *mirror.Sender
-	// Memory limits the memory of requests.
+	// Memory is the memory budget for requests.
 	Memory *budget.Budget
 	// Sample records requests for `pyservectl plan`; see [Table].
 	Sample *recentrequests.Sample
-	// HeadTimeout limits the time to receive a request head. The default is 10 s.
+	// HeadTimeout is the timeout for reading a request head. The default is 10 s.
 	HeadTimeout time.Duration
 	// IdleTimeout is the idle timeout of client connections. The default is 90 s.
 	IdleTimeout time.Duration
 }
 
-// Proxy serves the requests of all of a node's listeners. It is safe for concurrent use.
+// Proxy serves requests for all listeners on a node. It is safe for concurrent use.
 type Proxy struct {
 	tunnels     Tunnels
 	Meter       *meter.Set
 	accessLog   *accesslog.Log
 	Logger      *slog.Logger
-	headTimeout atomic.Int64 // nanoseconds, as is idleTimeout
+	headTimeout atomic.Int64 // this and idleTimeout are in nanoseconds
 	idleTimeout atomic.Int64
 	unrouted    *meter.Route
 	sample      *recentrequests.Sample
-	// sampledUnrouted is the mark of requests without a route.
+	// sampledUnrouted is the sampling mark for unrouted requests.
 	sampledUnrouted recentrequests.Mark
 	failures        failurelog.Log
 	recent          failurelog.Recent
 	cookies         *selection.Cookies
 	challenges      *challenge.Set
-	maintenance     atomic.Pointer[map[string]Maintenance] // by route name; nil if empty
+	maintenance     atomic.Pointer[map[string]Maintenance] // keyed by route name; nil if empty
 	memory          *budget.Budget
 	mirrors         *mirror.Sender
-	filteredBodies  sync.Pool // of *filteredBody
+	filteredBodies  sync.Pool // pool of *filteredBody
 	shared          sync.Map  // see filter.Shared
 }
 
@@ -172,5 +172,6 @@ func (p *Proxy) SummarizeFailures(done <-chan struct{}) { p.failures.Run(done) }
 // SetStickySecrets derives the keys of sticky cookies; see [selection.Cookies.SetSecrets].
 func (p *Proxy) SetStickySecrets(shared [][]byte) error { return p.cookies.SetSecrets(shared) }
 
-// StickyCookies returns how many responses of sticky routes kept the client's cookie, and how many set one.
+// StickyCookies returns the number of sticky route responses that kept the client's cookie, and the number
+// that set a new one.
 func (p *Proxy) StickyCookies() (kept, sent uint64) { return p.cookies.Counts() }

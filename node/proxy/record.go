@@ -17,7 +17,7 @@ import (
 type recorder struct {
 	*request
 	backend *forwarder
-	entry   accesslog.Entry // a field, because logging it would allocate
+	entry   accesslog.Entry // stored here to avoid an allocation per log entry
 }
 
 // protocols maps protocol versions to their names in the access log.
@@ -48,7 +48,7 @@ func (rec *recorder) logAccess(took time.Duration, grpcStatus int) {
 		rec.entry.TraceID = rec.ctx.Trace.TraceID()
 	}
 	rec.accessLog.Log(&rec.entry)
-	rec.entry = accesslog.Entry{} // it refers to the request's buffers
+	rec.entry = accesslog.Entry{} // drop the references to the request's buffers
 }
 
 // countFailure counts and logs a failed request.
@@ -68,7 +68,7 @@ func (rec *recorder) countFailure(f *Failure) {
 	}
 }
 
-// logFailure logs a failure. Above debug level, package failurelog limits the rate.
+// logFailure logs a failure. Messages above debug level are rate-limited by package failurelog.
 func (rec *recorder) logFailure(f *Failure, level slog.Level) {
 	if !rec.Logger.Enabled(context.Background(), level) {
 		return
@@ -135,11 +135,11 @@ func (rec *recorder) account(f *Failure) {
 	}
 	status := statusToCount(rec.result.status, grpcStatus)
 	rec.backend.selection.Count(status)
-	if rec.backend.attempt.number > len(rec.result.attempts) { // recordAttempt has counted the others
+	if rec.backend.attempt.number > len(rec.result.attempts) { // recordAttempt has already counted the other attempts
 		switch {
 		case rec.result.class == ClassUpstreamAfter:
 			status = 0
-		case status == 0: // the client left, or a drain ended, between the backend's header and ours
+		case status == 0: // the client disconnected or a drain timed out before the backend's headers were relayed
 			status = rec.backend.response.Status
 		}
 		rec.backend.attempt.backend.Attempts.Ended(rec.shard, status, rec.backend.attemptTook(took))

@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// request is what all parts of an exchange know about the request. It knows nothing about backends.
+// request holds the backend-independent request state.
 type request struct {
 	*Proxy
 	clientConn
@@ -21,7 +21,7 @@ type request struct {
 	Request http1.Request
 	ctx     filter.Context
 
-	pathBuffer, hostBuffer []byte // for a path or host that is not in normal form
+	pathBuffer, hostBuffer []byte // scratch space for normalizing the path and host
 	subjectHead            []byte // backs the head once the client certificate's subject is added
 }
 
@@ -33,35 +33,36 @@ type clientConn struct {
 	downstream Downstream
 	logins     *Logins
 	client     forwarded.Client
-	shard      uint32 // of the metrics
+	shard      uint32 // metrics shard
 }
 
 // requestState is zeroed for each request.
 type requestState struct {
 	table        *Table
 	route        *Route
-	lookedUp     bool             // the request was compared with the routes
+	lookedUp     bool             // the route lookup has run
 	webCall      grpcweb.Protocol // the protocol that is translated to gRPC, if any
-	mirrored     bool             // the route's mirror gets a copy
+	mirrored     bool             // the request is copied to the route's mirror
 	accept       string           // the Accept header of a head that could not be parsed
-	sleepFailure *Failure         // why Sleep returned early
+	sleepFailure *Failure         // reason that Sleep returned early
 	claims       claims
 	result       result
 }
 
-// result is what is counted and logged.
+// result holds the request's outcome for metrics and logs.
 type result struct {
 	begun        time.Time
-	status       int // of the final response, once its head is sent
+	status       int // final response status, set once the head is sent
 	headSent     bool
-	sent         int64 // body bytes
+	sent         int64 // response body bytes sent
 	upstreamTook time.Duration
-	class        Class                // of a failure
-	grpcStatus   int                  // that the proxy gave a failed call, or 0
-	attempts     []failurelog.Attempt // those that failed or were discarded
+	class        Class                // failure class, or empty
+	grpcStatus   int                  // status that the proxy assigned to a failed call, or 0
+	attempts     []failurelog.Attempt // failed or discarded attempts
 }
 
-// pause waits for d. It reports false if the request was interrupted, for example at the deadline due.
+// pause waits for d. It reports false if the request was interrupted, for example because the deadline due
+// passed.
 func (req *request) pause(d time.Duration, due int64) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	defer cancel()
@@ -74,7 +75,8 @@ func (req *request) pause(d time.Duration, due int64) bool {
 	return req.Arm(&req.Timer, deadline.PhaseResponse, deadline.Never)
 }
 
-// errLengthOverLimit is the result of checkHead for a Content-Length above the route's limit. It must not be modified.
+// errLengthOverLimit is returned by checkHead if Content-Length exceeds the route's limit. It must not be
+// modified.
 var errLengthOverLimit = refused(http.StatusRequestEntityTooLarge, tooLong, http1.BodyTooLong)
 
 // checkHead rejects a request whose head shows that it cannot be forwarded. Explain calls it too, so it must not

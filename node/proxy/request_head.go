@@ -12,14 +12,14 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxLaps limits how often a request may pass through PyServe. A route that leads back to its own listener would
-// otherwise loop until the head is too large, with a connection for each pass.
+// maxLaps is the maximum number of times a request may pass through PyServe. A route that points back to its
+// own listener would otherwise loop until the head is too large, using one connection per pass.
 const maxLaps = 16
 
 // translator converts the request head for a backend, and the backend's response header for the client.
 type translator struct {
 	*request
-	edited filter.Header // a field, because passing it to a filter would allocate
+	edited filter.Header // stored here to avoid an allocation when passed to a filter
 }
 
 // appendRequestHead appends the request head for b. It fails if the head is too large or cannot be expressed in
@@ -54,7 +54,7 @@ func (tr *translator) appendRequestHead(out []byte, b *upstream.Backend) ([]byte
 	return http1.AppendHeadEnd(appendConnection(&tr.Request, tr.ctx.Target.Upgrade, out)), nil
 }
 
-// forwardedPath returns the path that backends get.
+// forwardedPath returns the path sent to backends.
 func (tr *translator) forwardedPath() []byte {
 	path := tr.ctx.Target.Routed[tr.ctx.Target.Stripped:]
 	if tr.ctx.Target.Rewritten != nil {
@@ -205,7 +205,7 @@ func appendUpgrade(r *http1.Request, out []byte) []byte {
 	return append(out, "\r\n"...)
 }
 
-// offersUpgrade reports whether the client offers a protocol that the backend may get.
+// offersUpgrade reports whether the client offers a protocol that may be forwarded to the backend.
 func offersUpgrade(r *http1.Request) bool {
 	for i := r.Find(http1.Upgrade, 0); i >= 0; i = r.Find(http1.Upgrade, i+1) {
 		for element, rest := http1.NextElement(r.Value(i)); element != nil; element, rest = http1.NextElement(rest) {
@@ -217,7 +217,7 @@ func offersUpgrade(r *http1.Request) bool {
 	return false
 }
 
-// countLaps returns how often the request has passed through PyServe.
+// countLaps returns the number of times the request has passed through PyServe.
 func countLaps(r *http1.Request) int {
 	n := 0
 	for i := r.Find(http1.Via, 0); i >= 0; i = r.Find(http1.Via, i+1) {

@@ -30,10 +30,10 @@ func (x *Exchange) filterRequest() (_ *Failure, ended bool) {
 
 // Sleep implements [filter.Engine].
 func (x *Exchange) Sleep(d time.Duration) {
-	if x.Watch == nil { // the request is only explained
+	if x.Watch == nil { // called from Explain
 		return
 	}
-	if x.sleepFailure = x.claimRequest(false); x.sleepFailure != nil { // paused requests pile up
+	if x.sleepFailure = x.claimRequest(false); x.sleepFailure != nil { // paused requests can accumulate
 		return
 	}
 	x.pause(d, deadline.Never)
@@ -49,8 +49,8 @@ func (x *Exchange) fromSource(s source.Source) *filter.Response {
 	return r
 }
 
-// filterResponse adds the listener's headers and runs the route's response filters. Every final response passes
-// through it, wherever it comes from.
+// filterResponse adds the listener's headers and runs the route's response filters. Every final response
+// passes through it, regardless of origin.
 func (x *Exchange) filterResponse(r *filter.Response) *Failure {
 	h := &r.Header
 	if r.Status >= http.StatusInternalServerError && !h.Has("x-request-id") {
@@ -87,7 +87,8 @@ func (x *Exchange) filterResponse(r *filter.Response) *Failure {
 	return nil
 }
 
-// respond sends the response of a filter, a source or the proxy itself. For an error it only returns the failure.
+// respond sends a response from a filter, a source or the proxy itself. For an error response, it returns the
+// failure without sending anything.
 func (x *Exchange) respond(r *filter.Response) *Failure {
 	if r.Kind == filter.Error {
 		return failureOf(r)

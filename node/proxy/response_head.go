@@ -9,11 +9,11 @@ import (
 // appendResponseHeader copies the end-to-end headers of the backend's response.
 func (tr *translator) appendResponseHeader(out []byte, a *http1.Response, b *upstream.Backend) []byte {
 	list := a.List()
-	sized := a.Status < 200 || a.Status == 204 // these have no Content-Length (RFC 9110 section 8.6)
+	sized := a.Status < 200 || a.Status == 204 // 1xx and 204 responses have no Content-Length (RFC 9110 section 8.6)
 	for i := range list {
 		switch id := list[i].ID; {
 		case id == http1.Upgrade && a.Status == 426:
-			// A 426 must have Upgrade (RFC 9110 section 15.5.22).
+			// A 426 response must include Upgrade (RFC 9110 section 15.5.22).
 		case list[i].Hop:
 			continue
 		case id == http1.ContentLength:
@@ -40,7 +40,7 @@ func (tr *translator) appendResponseHeader(out []byte, a *http1.Response, b *ups
 				continue
 			}
 		case id == http1.Other && http1.EqualFold(a.Name(i), "alt-svc"):
-			continue // it names the backend's ports (RFC 7838)
+			continue // Alt-Svc refers to the backend's ports (RFC 7838)
 		}
 		out = a.AppendLine(out, i)
 	}

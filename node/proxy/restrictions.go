@@ -55,8 +55,8 @@ func (rec *recorder) loggable(target []byte) []byte {
 	return target
 }
 
-// checkSpelling rejects a path that the backend may read as belonging to a route with different restrictions.
-// Otherwise //admin or /a%2F..%2Fadmin would reach the protected /admin through a public route.
+// checkSpelling rejects a path that the backend may interpret as belonging to a route with different
+// restrictions. Otherwise //admin or /a%2F..%2Fadmin would reach the protected /admin through a public route.
 func (x *Exchange) checkSpelling(host, path []byte) *Failure {
 	other, err := x.table.otherReading(x.route, host, path, &x.Request, cors.Announced(&x.Request))
 	switch {
@@ -71,8 +71,8 @@ func (x *Exchange) checkSpelling(host, path []byte) *Failure {
 	return f
 }
 
-// otherReading returns a route with different restrictions that matches another reading of the path, or nil. method
-// is the method that a preflight announces.
+// otherReading returns a route with different restrictions that matches another interpretation of the path,
+// or nil. method is the method that a preflight announces.
 func (t *Table) otherReading(found *Route, host, path []byte, r route.Request, method []byte) (*Route, error) {
 	if !isAmbiguous(path) {
 		return nil, nil
@@ -95,16 +95,16 @@ func (t *Table) otherReading(found *Route, host, path []byte, r route.Request, m
 
 var errAmbiguous = errors.New("a backend could read the path as that of the route")
 
-// isAmbiguous reports whether backends may read a path in different ways.
+// isAmbiguous reports whether backends may interpret a path differently.
 func isAmbiguous(path []byte) bool {
 	return bytes.Contains(path, []byte("//")) || bytes.Contains(path, []byte("%2F")) || bytes.Contains(path, []byte("%5C")) ||
 		bytes.Contains(path, []byte("%3B")) || bytes.IndexByte(path, ';') >= 0
 }
 
-// plainPath returns a path as the most lenient backends read it: %2F and %5C are slashes, empty segments and
-// parameters such as ";v=1" or "%3Bv=1" are removed, and dot segments are resolved. Most backends remove empty
-// segments first, so that /a//../b is /b. With countsEmpty they are removed last, as in RFC 3986 section 5.2.4, which
-// gives /a/b.
+// plainPath returns a path as the most lenient backends interpret it: %2F and %5C are slashes, empty segments
+// and parameters such as ";v=1" or "%3Bv=1" are removed, and dot segments are resolved. Most backends remove
+// empty segments first, so /a//../b becomes /b. With countsEmpty they are removed last, as in RFC 3986
+// section 5.2.4, which yields /a/b.
 func plainPath(path []byte, countsEmpty bool) []byte {
 	path = bytes.ReplaceAll(bytes.ReplaceAll(path, []byte("%2F"), rootPath), []byte("%5C"), rootPath)
 	path = bytes.ReplaceAll(path, []byte("%3B"), []byte(";"))
@@ -125,5 +125,5 @@ func plainPath(path []byte, countsEmpty bool) []byte {
 	return slices.CompactFunc(out, func(a, b byte) bool { return a == '/' && b == '/' })
 }
 
-// equal reports whether both admit the same clients. Routes with equal auth settings share one policy.
+// equal reports whether a and b admit the same clients. Routes with equal auth settings share one policy.
 func (a *Access) equal(b *Access) bool { return a.Auth == b.Auth && a.Addresses.Equal(b.Addresses) }

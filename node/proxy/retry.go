@@ -14,7 +14,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// idempotent reports whether a request may be repeated when its result is unknown (RFC 9110 section 9.2.2).
+// idempotent reports whether a request may be retried when its result is unknown (RFC 9110 section 9.2.2).
 func idempotent(m http1.Method) bool {
 	switch m {
 	case http1.GET, http1.HEAD, http1.OPTIONS, http1.TRACE, http1.PUT, http1.DELETE:
@@ -23,8 +23,9 @@ func idempotent(m http1.Method) bool {
 	return false
 }
 
-// nextBackend selects the backend for another attempt, or returns nil if the last attempt's result stands. f is that
-// attempt's failure. If f is nil, fw.response holds a response that the client has not seen.
+// nextBackend selects the backend for another attempt, or returns nil if the last attempt's result is final.
+// f is that attempt's failure. If f is nil, fw.response holds a response that has not been sent to the
+// client.
 func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	if d := &fw.attempt.declines; d.failover {
 		d.failover = false
@@ -34,7 +35,7 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	if f == nil && p == nil || f != nil && !mayFailOver(f) || !p.Allows(fw.attemptResult(f)) || !fw.canRepeat(f) {
 		return nil
 	}
-	// the same backend if there is no other: it may have restarted
+	// If there is no other backend, retry the same one: it may have restarted.
 	next := fw.selection.Retry(f == nil || !f.unsent || f.refused)
 	if next == nil {
 		return nil
@@ -49,8 +50,8 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	return next
 }
 
-// mayFailOver reports whether another backend might succeed after f. Of the node's own shortages, only the lack of a
-// local address or port depends on the destination.
+// mayFailOver reports whether another backend might succeed after f. Among local resource shortages, only
+// address or port exhaustion depends on the destination.
 func mayFailOver(f *Failure) bool {
 	return f.Class == ClassUpstreamBefore || f.unsent && errors.Is(f.Err, syscall.EADDRNOTAVAIL)
 }
@@ -74,13 +75,13 @@ func (fw *forwarder) attemptResult(f *Failure) retry.Result {
 func (fw *forwarder) endWithoutMessage() {
 	if fw.route.retries != nil && isGRPC(&fw.Request) && fw.downstream.Version() >= "2" &&
 		bytes.HasPrefix(fw.in.Unread(), []byte("0\r\n")) {
-		fw.in.Take(false) // the next call repeats any error
+		fw.in.Take(false) // the next call returns any error again
 	}
 }
 
-// canRepeat reports whether the request can be sent again: its time is not up, and its body is complete or can be
-// kept until it is (see prepareRetry). Without a retry policy, the body must have come with the head, unless the
-// backend has not processed the request.
+// canRepeat reports whether the request can be resent: its deadline has not passed, and its body is complete
+// or can be buffered in full (see prepareRetry). Without a retry policy, the body must have arrived with the
+// head, unless the backend did not process the request.
 func (fw *forwarder) canRepeat(f *Failure) bool {
 	cause := fw.Interrupted()
 	switch {
@@ -99,10 +100,10 @@ func (fw *forwarder) canRepeat(f *Failure) bool {
 	case !fw.upload.running || f == nil && fw.Request.Framing != http1.Length: // closing the connection loses the response
 		return fw.upload.kept.whole.Load()
 	}
-	return !fw.upload.kept.denied && fw.Request.ContentLength <= maxKept // -1 for chunks
+	return !fw.upload.kept.denied && fw.Request.ContentLength <= maxKept // ContentLength is -1 for a chunked body
 }
 
-// maxKept is the size limit of a request body that is kept for a retry, in bytes as sent.
+// maxKept is the maximum wire size in bytes of a request body kept for a retry.
 const maxKept = 64 << 10
 
 // replayBody holds a request body for a retry. The upload goroutine owns it while it runs.
@@ -116,7 +117,7 @@ type replayBody struct {
 // buffered reports whether the whole body was read before the first attempt, see bufferBody.
 func (k *replayBody) buffered() bool { return k.whole.Load() && !k.on }
 
-// keep appends a piece, and gives up if the body is too long.
+// keep appends part of the body. It stops buffering if the body is too large.
 func (k *replayBody) keep(wire []byte, done bool) {
 	if !k.on {
 		return
@@ -137,8 +138,9 @@ func (k *replayBody) reset() {
 	k.whole.Store(false)
 }
 
-// keepForRetry starts keeping the body, which begins with wire, if the request may be retried or is mirrored. With
-// toStream, any method may be retried, because an HTTP/2 backend can refuse a request without processing it.
+// keepForRetry starts buffering the body if the request may be retried or is mirrored. wire is the start of
+// the body. With toStream, any method may be retried, because an HTTP/2 backend can reject a request without
+// processing it.
 func (u *upload) keepForRetry(wire []byte, toStream bool) {
 	if u.kept.whole.Load() {
 		return
@@ -154,10 +156,10 @@ func (u *upload) keepForRetry(wire []byte, toStream bool) {
 	}
 }
 
-// prepareRetry ends the attempt, and waits until the whole body is kept. It reports false if that fails.
+// prepareRetry ends the attempt and waits until the whole body is buffered. It reports whether it succeeded.
 //
-// It does not interrupt the upload, because the client sends its body only once. The upload and request timeouts
-// apply.
+// It does not interrupt the upload, because the client sends its body only once. The upload and request
+// timeouts still apply.
 func (fw *forwarder) prepareRetry(f *Failure) bool {
 	if fw.Interrupted() == deadline.CauseTimeout { // the attempt's timeout no longer matters
 		fw.ClearCause()
@@ -171,7 +173,7 @@ func (fw *forwarder) prepareRetry(f *Failure) bool {
 		if !fw.Arm(&fw.Timer, deadline.PhaseUpload, deadline.Never) {
 			return false
 		}
-		if fw.attempt.conn != nil { // nil if the upload waited for an attempt that got no connection
+		if fw.attempt.conn != nil { // nil if the upload was waiting for an attempt that failed to connect
 			fw.attempt.conn.Close()
 		}
 		fw.upload.wait()
@@ -186,8 +188,8 @@ func (fw *forwarder) prepareRetry(f *Failure) bool {
 	return true
 }
 
-// changeToHTTP1 prepares to repeat a request that the backend refused with HTTP_1_1_REQUIRED. gRPC calls cannot be
-// repeated that way.
+// changeToHTTP1 prepares to resend a request that the backend rejected with HTTP_1_1_REQUIRED. gRPC calls
+// cannot fall back to HTTP/1.1.
 func (fw *forwarder) changeToHTTP1(f *Failure) bool {
 	if !f.refused || fw.isCall() || !fw.canRepeat(f) || fw.upload.started && !fw.prepareRetry(f) {
 		return false
@@ -208,7 +210,7 @@ func (fw *forwarder) within(d time.Duration) int64 {
 	return min(fw.clock.After(d), fw.attempt.end)
 }
 
-// beginAttempt sets the deadline of the attempt as a whole.
+// beginAttempt sets the attempt's overall deadline.
 func (fw *forwarder) beginAttempt() {
 	fw.attempt.end = fw.clock.After(fw.route.retries.Timeout())
 }

@@ -34,7 +34,7 @@ type Route struct {
 	stripPath    bool
 	preserveHost bool
 	keepURLs     bool   // URLs in headers are not translated
-	hosts        string // separated by commas
+	hosts        string // comma-separated
 	listeners    []string
 	timeouts     model.Timeouts
 	retries      *retry.Policy
@@ -60,16 +60,16 @@ type Route struct {
 	sampled recentrequests.Mark
 }
 
-// Resources are the parts of a route that the caller builds, because they are shared or need more than the route's
-// own resource. Each is nil if unused.
+// Resources holds the parts of a route that the caller builds, because they are shared or depend on other
+// resources. Each is nil if unused.
 type Resources struct {
 	Access
 	Mirror     *mirror.Target
 	ErrorPages *errorpage.Set
 }
 
-// NewRoute compiles a route, except for its match conditions. The caller closes the pool. For a route with a split,
-// pass the pool of any part and call Split next. Errors name the invalid config key.
+// NewRoute compiles a route, except for its match conditions. The caller must close the pool. For a route
+// with a split, pass any part's pool and then call Split. Errors name the invalid config key.
 func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Resources) (*Route, error) {
 	if err := shared.check(r); err != nil {
 		return nil, err
@@ -126,7 +126,7 @@ func (r *Route) RateLimit() *ratelimit.Filter { return filterOf[*ratelimit.Filte
 // Name returns the route's name.
 func (r *Route) Name() string { return r.name }
 
-// Key returns the key of what the route matches; see [model.MatchKey].
+// Key returns the route's match key; see [model.MatchKey].
 func (r *Route) Key() string { return r.key }
 
 // Listeners returns the names of the listeners that serve the route, or nil for the default listeners.

@@ -12,7 +12,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// findRoute identifies the client and looks up the route. It may respond to a request for the server itself.
+// findRoute identifies the client and looks up the route. It responds directly to requests addressed to the
+// server itself.
 func (x *Exchange) findRoute() *Failure {
 	if x.table != nil && x.table.SubjectHeader != "" {
 		x.subjectHead = x.Request.Reserve(x.table.SubjectHeader, x.client.Subject, x.subjectHead)
@@ -107,7 +108,7 @@ func (x *Exchange) lookUp() *Failure {
 
 var rootPath = []byte("/")
 
-// respondOptions responds to OPTIONS *, which is about the server as a whole (RFC 9110 section 9.3.7).
+// respondOptions responds to OPTIONS *, which applies to the server as a whole (RFC 9110 section 9.3.7).
 func (x *Exchange) respondOptions() *Failure {
 	return x.respond(x.ctx.Respond(http.StatusOK, nil))
 }

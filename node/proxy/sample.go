@@ -5,7 +5,7 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 )
 
-// sampleRequest records the request for `pyservectl plan`, if the sample picks it.
+// sampleRequest records the request for `pyservectl plan` if it is selected for sampling.
 func (rec *recorder) sampleRequest() {
 	mark := &rec.sampledUnrouted
 	if rec.route != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/selection"
 )
 
-// selectFirst selects the backend of the first attempt. The request may have to wait for a permit.
+// selectFirst selects the backend for the first attempt. The request may have to wait for a permit.
 func (fw *forwarder) selectFirst() (*upstream.Backend, *Failure) {
 	b, err := fw.selection.First(fw.cookies)
 	if err == selection.ErrBusy {
@@ -46,7 +46,7 @@ func (fw *forwarder) waitForPermit() (*upstream.Backend, *Failure) {
 	return nil, fw.dialFailure(err)
 }
 
-// unavailable returns the failure for a request that no backend can take now.
+// unavailable returns the failure for a request that no backend can currently accept.
 func unavailable(err error) *Failure {
 	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusServiceUnavailable, Err: err}
 	switch {

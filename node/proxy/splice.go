@@ -31,7 +31,7 @@ func (u *upload) splice(to *upstream.Conn) (out uploadOutcome, ended bool) {
 	return out, out.client != nil || out.backend != nil
 }
 
-// spliceMore forwards a piece. more is false if splice is not available.
+// spliceMore forwards the next part of the body. more is false if splice is unavailable.
 func (u *upload) spliceMore(m *splice.Mover, body *http1.Body) (more bool, out uploadOutcome) {
 	if !u.arm() {
 		return false, uploadOutcome{client: &clientError{errUploadTimeout}}

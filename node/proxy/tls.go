@@ -16,7 +16,7 @@ func SubjectOf(nc net.Conn) []byte {
 	return SubjectIn(secured.ConnectionState())
 }
 
-// SubjectIn is like SubjectOf, for a TLS connection state.
+// SubjectIn is like SubjectOf, but takes a TLS connection state.
 func SubjectIn(state tls.ConnectionState) []byte {
 	if len(state.VerifiedChains) == 0 {
 		return nil

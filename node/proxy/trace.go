@@ -15,10 +15,11 @@ const (
 	stateField  = "tracestate"
 )
 
-// beginTrace starts the request's span. It requires readClient to have run, and a tracing policy.
+// beginTrace starts the request's span. It must be called after readClient, and only if the table has a
+// tracing policy.
 func (rec *recorder) beginTrace() {
 	var parent []byte
-	// two would contradict each other
+	// Ignore duplicate traceparent headers, which could conflict.
 	if at := rec.Request.Lookup(parentField, 0); at >= 0 && rec.Request.Lookup(parentField, at+1) < 0 {
 		parent = rec.Request.Value(at)
 	}
@@ -30,7 +31,8 @@ func (tr *translator) replacesTrace(name []byte) bool {
 	return http1.EqualFold(name, parentField) || !tr.ctx.Trace.Continues() && http1.EqualFold(name, stateField)
 }
 
-// endAttemptSpan ends the span of the attempt at b. f is its failure, or nil if it had a response.
+// endAttemptSpan ends the span for the attempt on b. f is the attempt's failure, or nil if it received a
+// response.
 func (fw *forwarder) endAttemptSpan(b *upstream.Backend, f *Failure, grpcStatus string) {
 	if !fw.ctx.Trace.Sampled() {
 		return
@@ -47,7 +49,7 @@ func (fw *forwarder) endAttemptSpan(b *upstream.Backend, f *Failure, grpcStatus 
 	fw.ctx.Trace.EndAttempt(&s)
 }
 
-// endTrace ends the spans of the request. f is its failure, or nil.
+// endTrace ends the request's spans. f is the request's failure, or nil.
 func (rec *recorder) endTrace(f *Failure, grpcStatus int) {
 	trace := rec.ctx.Trace
 	if !trace.Sampled() {
@@ -75,7 +77,7 @@ func (rec *recorder) endTrace(f *Failure, grpcStatus int) {
 	if trace.InAttempt() {
 		rec.backend.endAttemptSpan(rec.backend.attempt.backend, f, s.GRPCStatus)
 	}
-	// a refused request is the client's error, not the server's
+	// A rejected request is a client error, not a server error.
 	if f == nil || f.Class != ClassClient || rec.result.status/100 != 4 {
 		s.Failure, s.Message = describeFailure(f)
 	}
@@ -83,7 +85,7 @@ func (rec *recorder) endTrace(f *Failure, grpcStatus int) {
 	trace.End(&s)
 }
 
-// describeFailure returns a failure's kind and cause, which are empty for nil.
+// describeFailure returns a failure's kind and cause. Both are empty if f is nil.
 func describeFailure(f *Failure) (kind, cause string) {
 	switch {
 	case f == nil:

@@ -12,9 +12,9 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
 )
 
-// mayUpgradeTo reports whether the backend may be offered an upgrade to protocol. Requests in an h2c tunnel would
-// bypass the routes, and an upgrade to TLS concerns the connection to the proxy (RFC 2817). A server may always
-// decline an upgrade (RFC 9110 section 7.8).
+// mayUpgradeTo reports whether the backend may be offered an upgrade to protocol. Requests in an h2c tunnel
+// would bypass routing, and an upgrade to TLS applies only to the connection to the proxy (RFC 2817). A
+// server may always decline an upgrade (RFC 9110 section 7.8).
 func mayUpgradeTo(protocol []byte) bool {
 	name, _, _ := bytes.Cut(protocol, []byte("/"))
 	return !bytes.EqualFold(name, []byte("h2c")) && !bytes.EqualFold(name, []byte("tls"))
@@ -27,7 +27,7 @@ func (fw *forwarder) startTunnel(client net.Conn, read []byte, ended func(error)
 	fw.BackendConn.Store(nil)
 	fw.attempt.conn = nil
 	fw.clock.Forget(fw.Watch)
-	if fw.Interrupted() != deadline.CauseNone { // just before the sweeper forgot the connection
+	if fw.Interrupted() != deadline.CauseNone { // interrupted just before Forget
 		client.Close()
 		backend.Close()
 		if ended != nil {
@@ -44,7 +44,7 @@ func (fw *forwarder) startTunnel(client net.Conn, read []byte, ended func(error)
 			Backend: backend.Backend(), Origin: origin},
 		Ended: releasing(fw.selection.Permit(), reporting(log, ended)),
 	}
-	if err := fw.tunnels.Start(t); err != nil { // it has closed both connections
+	if err := fw.tunnels.Start(t); err != nil { // Start has closed both connections
 		fw.Logger.Debug("tunnel not started", "route", fw.route.name, "request_id", string(fw.client.RequestID), "error", err)
 		if ended != nil {
 			ended(err)
@@ -91,7 +91,7 @@ func (fw *forwarder) finishUpload() *Failure {
 		fw.upload.outcome.backend), true)
 }
 
-// tunnelOrigin returns the details for the tunnel's log message, or nil if that is disabled.
+// tunnelOrigin returns the details for the tunnel's log message, or nil if debug logging is disabled.
 func (req *request) tunnelOrigin() *TunnelOrigin {
 	if !req.Logger.Enabled(context.Background(), slog.LevelDebug) {
 		return nil

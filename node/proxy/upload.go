@@ -13,7 +13,7 @@ import (
 var errUploadTimeout = errors.New("the request's body stood still for too long")
 
 const (
-	// arrivalTimeout limits an early response's wait for the first bytes of the request body.
+	// arrivalTimeout is the maximum time an early response waits for the first request body bytes.
 	arrivalTimeout = 200 * time.Millisecond
 	// RestInterval is the polling interval for an upload that continues after the response.
 	RestInterval = 200 * time.Millisecond
@@ -22,16 +22,17 @@ const (
 // uploadOutcome is the result of sending a request body.
 type uploadOutcome struct {
 	complete bool  // the whole body was sent
-	client   error // error in reading from the client
-	backend  error // error in writing to the backend
+	client   error // error reading from the client
+	backend  error // error writing to the backend
 }
 
-// upload owns the request body. It buffers the body, keeps it for retries, and sends the part that did not arrive
-// with the head. Sending has its own goroutine, because the backend may respond before the body ends.
+// upload owns the request body. It buffers the body, keeps it for retries, and sends the part that did not
+// arrive with the head. It sends on a separate goroutine, because the backend may respond before the body
+// ends.
 type upload struct {
-	req     *request // not for the goroutine, which uses source
+	req     *request // must not be used by the goroutine, which uses source instead
 	source  uploadSource
-	running bool // the goroutine runs, or its outcome was not received yet
+	running bool // the goroutine is running, or its outcome has not been received
 	started bool // the goroutine has read some of the body
 	outcome uploadOutcome
 	done    chan uploadOutcome // capacity 1
@@ -39,16 +40,16 @@ type upload struct {
 	to      destination
 
 	received int64         // body bytes read, with the backend's framing
-	read     atomic.Bool   // the goroutine has read all of the body, and may still write the last of it
+	read     atomic.Bool   // the goroutine has read the whole body, but may still be writing it
 	arrived  atomic.Bool   // the client has sent some of the body
-	arrival  chan struct{} // signals arrived, unless the bytes came with the head; capacity 1
+	arrival  chan struct{} // signaled when arrived is set, unless the bytes came with the head; capacity 1
 
 	rejected atomic.Bool // see request.rejected
 
-	// responded is set both when the goroutine ends and when deliverRest starts reading from the backend. The later
-	// of the two finds it set.
+	// responded is set both when the goroutine exits and when deliverRest starts reading from the backend.
+	// Whichever happens second finds it already set.
 	responded   atomic.Bool
-	restTimeout time.Duration // for each piece of the body after the response; set before responded
+	restTimeout time.Duration // per-read body timeout after the response; written before responded is set
 }
 
 // uploadSource is the client side of an upload, with its timeouts.
@@ -57,9 +58,9 @@ type uploadSource struct {
 	clock  *deadline.Sweeper
 	client RequestBody
 
-	timeout         time.Duration // for each piece of the body
-	responseTimeout time.Duration // for the response head, after the whole body
-	attemptEnd      int64         // deadline of the attempt
+	timeout         time.Duration // timeout for each body read or write
+	responseTimeout time.Duration // response header timeout, starting once the body is sent
+	attemptEnd      int64         // attempt deadline
 }
 
 // reset clears everything but the channels and a small buffer.
@@ -68,10 +69,10 @@ func (u *upload) reset() {
 	*u = upload{req: u.req, done: u.done, arrival: u.arrival, kept: replayBody{wire: u.kept.wire}}
 }
 
-// wait receives the outcome of the goroutine.
+// wait waits for the goroutine's outcome.
 func (u *upload) wait() { u.outcome, u.running = <-u.done, false }
 
-// poll receives the outcome if it is there, and reports whether it was.
+// poll is like wait, but does not block. It reports whether the outcome was available.
 func (u *upload) poll() bool {
 	if len(u.done) == 0 {
 		return false
@@ -92,7 +93,7 @@ func (u *upload) newSource(attemptEnd int64) uploadSource {
 	}
 }
 
-// startUpload starts the goroutine that sends the rest of the body. upload.end ends it.
+// startUpload starts the goroutine that sends the rest of the body. upload.end stops it.
 func (fw *forwarder) startUpload() *Failure {
 	fw.upload.outcome = uploadOutcome{}
 	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.attempt.end) {
@@ -108,7 +109,7 @@ func (u *upload) start(from uploadSource, to *upstream.Conn) {
 	u.read.Store(false)
 	u.arrived.Store(u.received > 0)
 	select {
-	case <-u.arrival: // of an earlier upload
+	case <-u.arrival: // discard a stale signal from an earlier upload
 	default:
 	}
 	u.responded.Store(false)
@@ -116,22 +117,23 @@ func (u *upload) start(from uploadSource, to *upstream.Conn) {
 	go u.run(to)
 }
 
-// run is the upload goroutine. A read error ends the exchange's wait, since no useful response will come. After a
-// write error, or if the client stops because of an error response, a response may still come.
+// run is the upload goroutine. A read error interrupts the wait for the response, since no useful response
+// will arrive. After a write error, or if the client stops because of an error response, a response may still
+// arrive.
 func (u *upload) run(to *upstream.Conn) {
 	out := u.sendRecovered(to)
 	to = u.to.end()
 	if out.complete {
 		u.startResponseTimeout()
 	}
-	wake := u.responded.Swap(true) || out.client != nil && !u.rejected.Load() // deliverRest waits for the backend
-	u.done <- out                                                             // from here on, u may serve another request
+	wake := u.responded.Swap(true) || out.client != nil && !u.rejected.Load() // deliverRest is blocked reading from the backend
+	u.done <- out                                                             // after this, u may be reused by another request
 	if wake {
 		to.SetDeadline(deadline.Past)
 	}
 }
 
-// arm starts the timeout for the next piece of the body.
+// arm starts the timeout for the next body read or write.
 func (u *upload) arm() bool {
 	w := u.source.watch
 	for {
@@ -154,8 +156,8 @@ func (u *upload) disarm() bool {
 	return w.Arm(&w.UploadTimer, deadline.PhaseNone, 0)
 }
 
-// waitForArrival reports whether the client is sending its body. Most clients send it right after the head, but a
-// response may be faster.
+// waitForArrival reports whether the client is sending its body. Most clients send it right after the head,
+// but the response may arrive first.
 func (fw *forwarder) waitForArrival() bool {
 	if fw.upload.arrived.Load() || !fw.response.KeepAlive || fw.Request.ExpectContinue && fw.attempt.interims == 0 {
 		return fw.upload.arrived.Load()
@@ -173,8 +175,9 @@ func (fw *forwarder) waitForArrival() bool {
 	}
 }
 
-// deliverRest continues the upload after a complete response, while the backend keeps its connection open. After a
-// success, the client relies on that. After an error response, the rest is dropped.
+// deliverRest continues the upload after a complete response, for as long as the backend keeps its connection
+// open. Clients rely on this after a successful response. After an error response, the rest of the body is
+// dropped.
 func (fw *forwarder) deliverRest() {
 	if fw.attempt.conn == nil || fw.response.Status >= 400 || !fw.in.Empty() {
 		return
@@ -199,8 +202,8 @@ func (fw *forwarder) deliverRest() {
 	fw.upload.wait()
 }
 
-// endsSoon reports whether the last write completes within RestInterval. Usually it has by the time the backend
-// responds.
+// endsSoon reports whether the last write completes within RestInterval. It has usually completed by the time
+// the backend responds.
 func (u *upload) endsSoon() bool {
 	if u.poll() {
 		return true
@@ -216,7 +219,7 @@ func (u *upload) endsSoon() bool {
 	}
 }
 
-// sendRecovered turns a panic into a failure of the request, as serveRecovered does in the other goroutine.
+// sendRecovered converts a panic into a request failure, as serveRecovered does on the request goroutine.
 func (u *upload) sendRecovered(to *upstream.Conn) (out uploadOutcome) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -230,7 +233,7 @@ func (u *upload) sendRecovered(to *upstream.Conn) (out uploadOutcome) {
 // startResponseTimeout starts the response header timeout, unless the head was already read.
 func (u *upload) startResponseTimeout() {
 	s, p := &u.source, deadline.PhaseAccepted
-	if s.attemptEnd != deadline.Never { // nothing may extend the deadline of an attempt
+	if s.attemptEnd != deadline.Never { // an attempt's deadline must not be extended
 		p = deadline.PhaseResponse
 	}
 	s.watch.Timer.Change(deadline.PhaseResponse, p, min(s.clock.After(s.responseTimeout), s.attemptEnd))
@@ -267,7 +270,7 @@ func (u *upload) send(to *upstream.Conn) uploadOutcome {
 	}
 }
 
-// noteProgress is called with each piece of the body.
+// noteProgress records that n more body bytes were read.
 func (u *upload) noteProgress(n int64, done bool) {
 	u.read.Store(done)
 	u.received += n
@@ -277,8 +280,8 @@ func (u *upload) noteProgress(n int64, done bool) {
 	}
 }
 
-// end waits for the goroutine, and interrupts it if it is still sending. to is the backend connection, or nil if that
-// is closed. It can be reused only if the whole body was sent.
+// end waits for the goroutine, interrupting it if it is still sending. to is the backend connection, or nil
+// if it is already closed. The connection can be reused only if the whole body was sent.
 func (u *upload) end(to *upstream.Conn) {
 	if !u.running || u.poll() {
 		return
@@ -291,6 +294,6 @@ func (u *upload) end(to *upstream.Conn) {
 	u.source.watch.ClientConn.SetReadDeadline(time.Time{})
 	u.outcome.client = nil // caused by the interruption above
 	if u.outcome.complete && to != nil {
-		to.SetWriteDeadline(time.Time{}) // the upload was complete at that moment, and the connection may be reused
+		to.SetWriteDeadline(time.Time{}) // the upload completed before the interruption, so the connection may be reused
 	}
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxUnsizedCall is the size limit, in bytes, of a unary Connect message without Content-Length on a route without
-// buffering. gRPC needs the length before the message. It matches the default limit of gRPC servers.
+// maxUnsizedCall is the maximum size in bytes of a unary Connect message without Content-Length on an
+// unbuffered route. Such a message must be buffered, because gRPC sends the length first. The value matches
+// the default limit of gRPC servers.
 const maxUnsizedCall = 4 << 20
 
 // checkWebCall rejects requests that a grpc_web route cannot translate.
@@ -19,7 +20,7 @@ func (req *request) checkWebCall() *Failure {
 	r := &req.Request
 	switch {
 	case grpcweb.IsGet(r):
-		req.webCall = grpcweb.Unary // selects the format of the error
+		req.webCall = grpcweb.Unary // selects the error format
 		return refused(http.StatusMethodNotAllowed, "Calls with the method GET are not supported: use POST.", nil)
 	case r.Method == http1.OPTIONS && r.Lookup("access-control-request-method", 0) >= 0:
 		return refused(http.StatusForbidden, "Pages of other origins cannot call this service: the route has no cors.", nil)
@@ -38,8 +39,8 @@ func (req *request) holdWebMessage(size int) bool {
 	return size <= maxUnsizedCall && req.claims.kept.Grow(req.Owner(), budget.Copies, maxKept+2*size)
 }
 
-// abortWebCall ends a failed gRPC-Web or Connect stream with a status, which these protocols carry in the body. It
-// reports whether that is possible. The next reads from the backend then return the end of the response.
+// abortWebCall ends a failed gRPC-Web or Connect stream with a status, which these protocols carry in the
+// body. It reports whether it succeeded. Subsequent reads from the backend return the end of the response.
 func (fw *forwarder) abortWebCall(f *Failure) bool {
 	cause := fw.Interrupted()
 	if fw.attempt.web == nil || cause == deadline.CauseClientGone || cause == deadline.CauseDrain {
@@ -54,6 +55,6 @@ func (fw *forwarder) abortWebCall(f *Failure) bool {
 	if due := fw.clock.After(deadline.StallTimeout); !fw.Arm(&fw.Timer, deadline.PhaseBody, due) {
 		fw.Timer.Set(deadline.PhaseBody, due)
 	}
-	fw.ClientConn.SetWriteDeadline(time.Time{}) // if the client has gone, the next write fails too
+	fw.ClientConn.SetWriteDeadline(time.Time{}) // if the client has disconnected, the next write fails too
 	return true
 }

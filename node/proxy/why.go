@@ -14,13 +14,13 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxRecorded limits each recorded text of a failed request, in bytes.
+// maxRecorded is the maximum length in bytes of each string recorded for a failed request.
 const maxRecorded = 500
 
 // Failed returns the latest failed request with this ID, or nil if this node has no record of it.
 func (p *Proxy) Failed(requestID string) *failurelog.Request { return p.recent.Find(requestID) }
 
-// LatestFailures returns the newest failed requests: at most n caused by clients, and n others.
+// LatestFailures returns the most recent failed requests: up to n caused by clients and up to n others.
 func (p *Proxy) LatestFailures(n int) (ofClients, others []*failurelog.Request) {
 	return p.recent.Latest(n)
 }
@@ -43,11 +43,11 @@ func (fw *forwarder) recordAttempt(b *upstream.Backend, f *Failure) {
 	}
 }
 
-// countFailed counts a failed attempt. Only the backend's own failures count as its errors.
+// countFailed counts a failed attempt. Only failures caused by the backend count as backend errors.
 func (fw *forwarder) countFailed(b *upstream.Backend, f *Failure, took time.Duration) {
 	switch f.Class {
 	case ClassClient:
-		b.Attempts.Ended(fw.shard, http.StatusBadRequest, took) // f has no status if the client has gone
+		b.Attempts.Ended(fw.shard, http.StatusBadRequest, took) // f has no status if the client disconnected
 	case ClassOurs:
 	default:
 		b.Attempts.Ended(fw.shard, f.Status, took)
@@ -72,7 +72,7 @@ func (rec *recorder) recordFailure(f *Failure) {
 	rec.recent.Add(one, f.Class == ClassClient)
 }
 
-// recordBackendError records a request to which the backend responded with an error.
+// recordBackendError records a request that received an error response from the backend.
 func (rec *recorder) recordBackendError() {
 	one := rec.newRecord()
 	one.Message = fmt.Sprintf("The backend %s itself responded with %d.", rec.backend.attempt.backend.Address(),

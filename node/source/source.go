@@ -1,13 +1,14 @@
-// Package source defines responses that do not come from a backend. Each kind of source is a package below this one,
-// and is listed in a table in package proxy.
+// Package source defines responses that do not come from a backend. Each kind of source is a subpackage and
+// is listed in a table in package proxy.
 package source
 
 import "github.com/pyserve/pyserve/node/filter"
 
-// A Source responds to requests that have passed the route's request filters. Its response passes the same response
-// filters as a backend's. All requests of a route share its sources.
+// A Source responds to requests that have passed the route's request filters. Its response goes through the
+// same response filters as a backend's. A route's sources are shared by all of its requests.
 type Source interface {
-	// Serve returns the result of c.Respond, c.Stream or c.Reject, or nil to fall through to the next source and finally
-	// to the route's backends. `pyservectl explain` calls it too, unless it implements [filter.Explainer].
+	// Serve returns the result of c.Respond, c.Stream or c.Reject, or nil to fall through to the next source
+	// and finally to the route's backends. `pyservectl explain` calls it too, unless it implements
+	// [filter.Explainer].
 	Serve(c *filter.Context) *filter.Response
 }

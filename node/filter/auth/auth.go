@@ -88,8 +88,8 @@ func (p *Policy) Authenticate(r *Request) (Identity, *Refusal) { return p.authen
 // QueryKey returns the name of the query parameter to redact from logs, or "".
 func (p *Policy) QueryKey() string { return p.queryKey }
 
-// Lacks reports whether a request definitely has no credentials. hasField and hasParameter report whether the request
-// may have the named header or query parameter.
+// Lacks reports whether a request definitely has no credentials. hasField and hasParameter report whether the
+// request may contain the named header or query parameter.
 func (p *Policy) Lacks(hasField, hasParameter func(name string) bool) bool {
 	switch m := p.method.(type) {
 	case *basic, *jwtAuth:

@@ -21,7 +21,7 @@ type basic struct {
 // userFile is a parsed users_file, shared across routes regardless of realm.
 type userFile struct {
 	users *credentials.Users
-	valid *cache[string] // user names by verified credentials
+	valid *cache[string] // maps verified credentials to user names
 }
 
 func (s *Set) newBasic(m *resourcev1.BasicAuth, file func(string) ([]byte, error)) (*basic, error) {

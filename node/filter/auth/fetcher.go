@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// fetchTimeout covers discovery and the key set together.
+	// fetchTimeout is the combined timeout for discovery and the key set download.
 	fetchTimeout = 10 * time.Second
 	maxFetchSize = 1 << 20 // bytes per response
 	maxRedirects = 5
@@ -31,7 +31,7 @@ type fetcher struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 
-	mu      sync.Mutex // orders start and close
+	mu      sync.Mutex // serializes start and close
 	running sync.WaitGroup
 }
 

@@ -40,7 +40,7 @@ func (p *Policy) FilterRequest(c *filter.Context) *filter.Response {
 }
 
 func (refusal *Refusal) respond(c *filter.Context) *filter.Response {
-	if page := refusal.Response; page != nil && !c.Call { // gRPC clients follow no redirects and show no pages
+	if page := refusal.Response; page != nil && !c.Call { // gRPC clients neither follow redirects nor display pages
 		r := c.Respond(refusal.Status, page.Body)
 		r.Header.Buf = append(r.Header.Buf, page.Fields...)
 		r.Message, r.Err = "The authentication service has failed.", refusal.Err // recorded only for a 5xx
@@ -80,8 +80,8 @@ func (p *Policy) SkipReason(c *filter.Context) string {
 	return ""
 }
 
-// explainedLogins limits the credentials that explain checks. Rate limits do not count them, so a read-only operator
-// could otherwise guess passwords.
+// explainedLogins limits the credential checks made by explain. These bypass rate limits, so a read-only
+// operator could otherwise guess passwords.
 type explainedLogins struct {
 	mu     sync.Mutex
 	minute time.Time // start of the current window

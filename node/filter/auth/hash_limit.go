@@ -8,11 +8,12 @@ import (
 	"time"
 )
 
-// hashLimit limits concurrent password checks to half of the CPUs, so that wrong passwords cannot starve other requests.
-// Waiting clients are served round-robin: a flood from one address delays another client's login by a single check.
+// hashLimit limits concurrent password checks to half of the CPUs, so that wrong passwords cannot starve
+// other requests. Waiting clients are served round-robin: a flood from one address delays another client's
+// login by a single check.
 type hashLimit struct {
 	mu      sync.Mutex // guards the fields below
-	free    int        // 0 while requests wait
+	free    int        // free slots; zero while requests are queued
 	waiting int        // queued requests across all clients
 	clients []*waitingClient
 }
@@ -24,7 +25,8 @@ type waitingClient struct {
 }
 
 const (
-	// maxWaiting limits queued requests. At the limit, the longest queue loses its newest request.
+	// maxWaiting is the maximum number of queued requests. At the limit, the newest request in the longest
+	// queue is evicted.
 	maxWaiting = 200
 	// maxWait is the queue timeout.
 	maxWait = 5 * time.Second
@@ -34,7 +36,7 @@ func newHashLimit() *hashLimit { return &hashLimit{free: max(1, runtime.GOMAXPRO
 
 // acquire waits for a slot. If it returns true, the caller must call release.
 func (l *hashLimit) acquire(address netip.Addr) bool {
-	if address = address.Unmap(); address.Is6() { // one site can have a whole /48 (RFC 6177)
+	if address = address.Unmap(); address.Is6() { // a single site can own a whole /48 (RFC 6177)
 		address = netip.PrefixFrom(address, 48).Masked().Addr()
 	}
 	l.mu.Lock()

@@ -19,7 +19,7 @@ import (
 // leeway is the tolerated clock skew between an issuer and this node: one minute plus the token's transit time.
 const leeway = 90 * time.Second
 
-// bearerChallenge starts each WWW-Authenticate value (RFC 6750 section 3).
+// bearerChallenge is the prefix of every WWW-Authenticate value (RFC 6750 section 3).
 const bearerChallenge = `Bearer realm=""`
 
 // jwtAuth validates JWTs (RFC 7519) sent as bearer tokens (RFC 6750).
@@ -97,8 +97,8 @@ func (j *jwtAuth) authenticate(r *Request) (Identity, *Refusal) {
 	return identity, refusal
 }
 
-// validate checks iss, aud, exp and nbf, and returns how long the result may be cached. discovered is the issuer
-// from the discovery document, or empty.
+// validate checks iss, aud, exp and nbf, and returns the expiry time for the cached result. discovered is the
+// issuer from the discovery document, or empty.
 func (j *jwtAuth) validate(claims map[string]any, discovered string, now time.Time) (until time.Time, err error) {
 	issuers, audience := j.issuers, j.settings.GetAudience()
 	if len(issuers) == 0 && discovered != "" {

@@ -21,11 +21,11 @@ import (
 )
 
 const (
-	// serviceTimeout covers the whole exchange with an authentication service.
+	// serviceTimeout is the timeout for the whole exchange with an authentication service.
 	serviceTimeout = 10 * time.Second
 	// serviceConnectTimeout applies separately to the dial and the TLS handshake.
 	serviceConnectTimeout = 5 * time.Second
-	// maxServiceBody limits the buffered response body, in bytes.
+	// maxServiceBody is the maximum size in bytes of a buffered response body.
 	maxServiceBody = 1 << 20
 	maxServiceHead = 64 << 10
 )
@@ -38,7 +38,7 @@ func newServiceTransport() *http.Transport {
 		TLSClientConfig:     &tls.Config{MinVersion: tls.VersionTLS12},
 		TLSHandshakeTimeout: serviceConnectTimeout,
 		MaxIdleConnsPerHost: 100, IdleConnTimeout: time.Minute,
-		MaxConnsPerHost:        1000, // further requests wait; Set.UseDialer can set a lower limit
+		MaxConnsPerHost:        1000, // additional requests wait; Set.UseDialer can set a lower limit
 		MaxResponseHeaderBytes: maxServiceHead,
 		DisableCompression:     true, // the body is relayed unchanged
 		ForceAttemptHTTP2:      true,
@@ -105,8 +105,8 @@ func serviceFailure(err error) *Refusal {
 }
 
 var (
-	// neverForwarded are the end-to-end headers that frame the client's request or that the proxy sets itself. The config
-	// parser warns if request_headers lists a header that is never sent.
+	// neverForwarded are the end-to-end headers that frame the client's request or that the proxy sets
+	// itself. The config parser warns if request_headers lists a header that is never sent.
 	neverForwarded = []string{
 		"content-length", "expect", "host", "trailer", "x-forwarded-for", "x-forwarded-host", "x-forwarded-method",
 		"x-forwarded-proto", "x-forwarded-uri", "x-original-method", "x-original-uri", "x-original-url", "x-real-ip",
@@ -198,7 +198,7 @@ func namesUser(field string) bool {
 	return strings.HasSuffix(field, "-user") || strings.HasSuffix(field, "-username")
 }
 
-// notFromService are hop-by-hop response headers and headers that the proxy sets itself.
+// notFromService lists the hop-by-hop response headers and the headers that the proxy sets itself.
 var notFromService = []string{
 	"Alt-Svc", "Connection", "Content-Length", "Date", "Keep-Alive", "Proxy-Connection", "Te", "Trailer",
 	"Transfer-Encoding", "Upgrade",

@@ -12,7 +12,7 @@ type shared[K comparable, V any] struct {
 	values map[K]weak.Pointer[V]
 }
 
-// get returns the value for key. It calls create only if no policy references such a value.
+// get returns the value for key. It calls create only if no policy still references a value for key.
 func (s *shared[K, V]) get(key K, create func() (*V, error)) (*V, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

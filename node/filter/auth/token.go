@@ -22,7 +22,8 @@ var (
 
 // newTokenParser returns a parser that verifies only the signature. jwtAuth.validate checks the claims.
 func newTokenParser() *jwt.Parser {
-	// The library knows this algorithm only as EdDSA, which RFC 9864 deprecates. Registration is idempotent.
+	// The library registers this algorithm only as EdDSA, a name that RFC 9864 deprecates. Registration is
+	// idempotent.
 	jwt.RegisterSigningMethod("Ed25519", func() jwt.SigningMethod { return jwt.SigningMethodEdDSA })
 	return jwt.NewParser(jwt.WithJSONNumber(), jwt.WithStrictDecoding(), jwt.WithoutClaimsValidation())
 }

@@ -31,10 +31,11 @@ func (p *Policy) Select(r *http1.Request) Coding {
 // identity is the index of the uncompressed coding in qualities.
 const identity Coding = 0
 
-// qualities holds the Accept-Encoding weights in thousandths, plus 1. 0 means that the coding is not listed.
+// qualities holds the Accept-Encoding weights in thousandths, plus 1. Zero means that the coding is not
+// listed.
 type qualities struct {
 	listed [numCodings]int
-	others int // of "*"
+	others int // weight of "*"
 }
 
 func (q *qualities) of(c Coding) int {
@@ -47,7 +48,7 @@ func (q *qualities) of(c Coding) int {
 	return 0
 }
 
-// add reads an element such as "gzip;q=0.5".
+// add parses and records an element such as "gzip;q=0.5".
 func (q *qualities) add(element []byte) {
 	name, parameters, _ := bytes.Cut(element, []byte(";"))
 	quality := qualityOf(parameters) + 1

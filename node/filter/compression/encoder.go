@@ -12,7 +12,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// codec is the interface that the libraries' encoders share.
+// codec is the interface common to the compression libraries' encoders.
 type codec interface {
 	io.Writer
 	// Flush writes out pending data, so that the client can decode it.
@@ -60,8 +60,8 @@ func Memory(c Coding) int {
 	return 832 << 10
 }
 
-// newCodec returns an encoder with the fastest settings. Higher levels take two to four times as long to save a
-// tenth.
+// newCodec returns an encoder with the fastest settings. Higher levels take two to four times as long for
+// about 10% smaller output.
 func newCodec(c Coding) codec {
 	switch c {
 	case resourcev1.Coding_CODING_GZIP:

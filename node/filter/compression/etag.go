@@ -6,10 +6,10 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// A compressed body is a different representation, so it must not share the backend's strong entity tag (RFC 9110
-// section 8.8.1). Its tag is weak and marked: "abc" becomes W/"abc~z", and the backend gets "abc" back in conditional
-// requests. Without the mark, backends that compare tags as text would never respond with 304, and none would accept
-// the tag in If-Match.
+// A compressed body is a different representation, so it must not share the backend's strong entity tag (RFC
+// 9110 section 8.8.1). Its tag is weak and marked: "abc" becomes W/"abc~z", which is converted back to "abc"
+// in conditional requests. Without the mark, backends that compare tags as strings would never respond with
+// 304, and no backend would accept the tag in If-Match.
 
 const mark = `~z"`
 
@@ -23,7 +23,7 @@ func AppendTag(out, tag []byte) []byte {
 	return append(append(append(out, weak...), tag[:len(tag)-1]...), mark...)
 }
 
-// AppendOriginals appends a list of entity tags, with the backend's tags in place of marked ones.
+// AppendOriginals appends a list of entity tags, replacing marked tags with the backend's originals.
 func AppendOriginals(out, list []byte) []byte {
 	for len(list) > 0 {
 		end := endOfTag(list)
@@ -43,7 +43,7 @@ func AppendOriginals(out, list []byte) []byte {
 	return out
 }
 
-// endOfTag returns the length of the entity tag at the beginning of a list. A tag can contain commas.
+// endOfTag returns the length of the first entity tag in list. A tag can contain commas.
 func endOfTag(list []byte) int {
 	begin := bytes.IndexByte(list, '"')
 	if begin < 0 {

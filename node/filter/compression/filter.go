@@ -38,8 +38,8 @@ func (p *Policy) FilterForward(_ *filter.Context, h *filter.Header) error {
 	return nil
 }
 
-// FilterResponse selects the coding of a streamed response, and replaces the headers that describe the uncompressed
-// body. Other responses are short.
+// FilterResponse selects the coding of a streamed response and replaces the headers that describe the
+// uncompressed body. Non-streamed responses are short and are not compressed.
 func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 	if !r.Streamed || !p.Varies(r) {
 		return nil
@@ -47,7 +47,7 @@ func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 	h := &r.Header
 	h.AddVary("Accept-Encoding")
 	if r.Status == http.StatusNotModified {
-		if tag, _ := h.Get("etag"); HasTag(c.Request, tag) { // so that the client recognizes its copy
+		if tag, _ := h.Get("etag"); HasTag(c.Request, tag) { // let the client recognize its cached copy
 			h.Rewrite("etag", AppendTag)
 		}
 		return nil
@@ -57,7 +57,7 @@ func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 		r.Length >= 0 && !p.IsLong(r.Length) || mayLeakSecret(c) {
 		return nil
 	}
-	if c.Request.Method != http1.HEAD { // which only describes the response to GET (RFC 9110 section 9.3.2)
+	if c.Request.Method != http1.HEAD { // a HEAD response only describes the GET response (RFC 9110 section 9.3.2)
 		s := filter.State[requestState](c)
 		if !s.memory.Grow(c.Owner(), budget.Encoders, Memory(coding)+outputMemory) {
 			return nil

@@ -12,10 +12,10 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Coding is a content coding. The zero value is none.
+// Coding is a content coding. The zero value means no compression.
 type Coding = resourcev1.Coding
 
-// numCodings is the number of values, including the zero value.
+// numCodings is the number of Coding values, including the zero value.
 const numCodings = resourcev1.Coding_CODING_GZIP + 1
 
 // Name returns the coding's name in Content-Encoding.
@@ -26,7 +26,7 @@ var names = map[Coding]string{resourcev1.Coding_CODING_ZSTD: "zstd", resourcev1.
 
 // Policy is the compiled compression section of a route. It is immutable and safe for concurrent use.
 type Policy struct {
-	codings []Coding // in the order of preference
+	codings []Coding // in order of preference
 	types   []string // if empty, isText decides
 	least   int64
 }
@@ -39,8 +39,8 @@ func New(c *resourcev1.Compression) *Policy {
 // IsLong reports whether a body of this length is worth compressing.
 func (p *Policy) IsLong(length int64) bool { return length > 0 && length >= p.least }
 
-// Varies reports whether some clients get the response compressed, so that caches must compare Accept-Encoding. That
-// includes responses that only describe such a body: 206, 304 and responses to HEAD.
+// Varies reports whether the response is compressed for some clients, in which case caches must key on
+// Accept-Encoding. This includes 206, 304 and HEAD responses, which only describe such a body.
 func (p *Policy) Varies(r *filter.Response) bool {
 	var mediaType []byte
 	for name, value := range r.Header.All {
@@ -57,7 +57,7 @@ func (p *Policy) Varies(r *filter.Response) bool {
 	case r.Status < 200, r.Header.HasToken("cache-control", "no-transform"): // RFC 9111 section 5.2.2.6
 		return false
 	case mediaType == nil:
-		return r.Status == 304 // which usually has no type
+		return r.Status == 304 // a 304 usually has no Content-Type
 	}
 	return p.covers(mediaType)
 }
@@ -97,8 +97,8 @@ func (p *Policy) covers(kind []byte) bool {
 	})
 }
 
-// isText reports whether a media type is compressed by default. Event streams are not, because each would hold an
-// encoder while its page is open.
+// isText reports whether a media type is compressed by default. Event streams are excluded, because each
+// would hold an encoder for as long as the page is open.
 func isText(kind string) bool {
 	switch kind {
 	case "text/event-stream":

@@ -24,13 +24,13 @@ type Policy struct {
 	sites    []site
 	// These are header values, or empty if unset. "*" allows whatever the browser requests.
 	methods, headers, exposed string
-	exposedToRPC              string // exposed and rpcFields
+	exposedToRPC              string // exposed headers, including rpcFields
 	credentials               bool
 	maxAge                    string
 }
 
-// site matches every origin below a domain. scheme is like "https://", and domain like ".example.com" or
-// ".example.com:8443".
+// site matches every subdomain of a domain. scheme has the form "https://", and domain has the form
+// ".example.com" or ".example.com:8443".
 type site struct{ scheme, domain string }
 
 const anything = "*"
@@ -59,8 +59,8 @@ func New(c *resourcev1.Cors) *Policy {
 	return p
 }
 
-// Allows reports whether pages of an origin may read responses. Browsers send origins in lower case and without a
-// default port.
+// Allows reports whether pages from origin may read responses. Browsers send origins in lower case and
+// without a default port.
 func (p *Policy) Allows(origin []byte) bool {
 	if len(origin) == 0 {
 		return false
@@ -96,9 +96,9 @@ func Announced(r *http1.Request) []byte {
 	return nil
 }
 
-// AppendPreflight appends the headers of a preflight response, or reports false if the origin is not allowed. A
-// disallowed method or header is not rejected here: the browser compares the lists, and tells the developer what is
-// missing.
+// AppendPreflight appends the headers of a preflight response, or reports false if the origin is not allowed.
+// A disallowed method or header is not rejected here: the browser compares the lists and reports the mismatch
+// to the developer.
 func (p *Policy) AppendPreflight(out []byte, r *http1.Request) (_ []byte, allowed bool) {
 	if !p.Allows(r.Get(http1.Origin)) {
 		return out, false
@@ -110,8 +110,8 @@ func (p *Policy) AppendPreflight(out []byte, r *http1.Request) (_ []byte, allowe
 	return append(out, "\r\nVary: Origin, Access-Control-Request-Method, Access-Control-Request-Headers\r\n"...), true
 }
 
-// appendList appends a header with a list. For "*" it echoes what the browser requests, because browsers take "*"
-// literally with credentials, and it never covers Authorization.
+// appendList appends a list-valued header. For "*" it echoes the requested values, because browsers treat "*"
+// literally in credentialed requests and never apply it to Authorization.
 func appendList(out []byte, field, list string, r *http1.Request, asked string) []byte {
 	if list != anything {
 		if list == "" {
@@ -139,13 +139,14 @@ func (p *Policy) appendOrigin(out []byte, r *http1.Request) []byte {
 	return out
 }
 
-// isField reports whether a response field belongs to the protocol. The policy replaces those of the backend.
+// isField reports whether name is a CORS response header. The policy replaces the backend's CORS headers.
 func isField(name []byte) bool {
 	const prefix = "access-control-"
 	return len(name) > len(prefix) && http1.EqualFold(name[:len(prefix)], prefix)
 }
 
-// rpcFields carry the status of a gRPC-Web call that fails before its first message, so its clients need them.
+// rpcFields are the headers that carry the status of a gRPC-Web call that fails before its first message.
+// Clients must be able to read them.
 const rpcFields = "Grpc-Status, Grpc-Message, Grpc-Status-Details-Bin"
 
 // AppendFields appends the headers of a non-preflight response, if the origin is allowed.
@@ -184,15 +185,15 @@ func (p *Policy) FilterRequest(c *filter.Context) *filter.Response {
 	return r
 }
 
-// FilterResponse replaces the CORS headers of a non-preflight response. Errors get them too, so that a page can read
-// why its request failed.
+// FilterResponse replaces the CORS headers of a non-preflight response. This includes error responses, so
+// that a page can read why its request failed.
 func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 	if r.Status == http.StatusSwitchingProtocols || Announced(c.Request) != nil {
 		return nil
 	}
 	r.Header.DelFunc(isField)
 	r.Header.Buf = p.AppendFields(r.Header.Buf, c.Request)
-	if !p.everyone { // also without an Origin header, for caches
+	if !p.everyone { // caches need Vary even if the request has no Origin header
 		r.Header.AddVary("Origin")
 	}
 	return nil

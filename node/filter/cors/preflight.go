@@ -46,14 +46,14 @@ func (a Actual) announces(match func(header string) bool) bool {
 	return false
 }
 
-// unannounced are the headers that a request may have although its preflight does not list them: the CORS-safelisted
-// ones, and those that the browser adds.
+// unannounced lists the headers that a request may contain without announcing them in its preflight:
+// CORS-safelisted headers and headers added by the browser.
 var unannounced = []string{
 	"accept", "accept-language", "content-language", "content-type", "range",
 	"accept-encoding", "cache-control", "content-length", "cookie", "pragma", "priority",
 }
 
-// Unknown reports whether the preflight does not reveal the value that the request will have for a header.
+// Unknown reports whether the header's value in the actual request cannot be determined from the preflight.
 func (a Actual) Unknown(header string) bool {
 	header = strings.ToLower(header)
 	return slices.Contains(unannounced, header) || strings.HasPrefix(header, "sec-") || a.Lookup(header, 0) == announcedIndex

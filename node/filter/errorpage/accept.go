@@ -19,7 +19,7 @@ func Accept(r *http1.Request) string {
 	return strings.Join(list, ",")
 }
 
-// AcceptIn is Accept for a request head that could not be parsed.
+// AcceptIn is like Accept, but for a request head that could not be parsed.
 func AcceptIn(head []byte) string {
 	var list []string
 	begun := false // empty lines may precede a head (RFC 9112 section 2.2)

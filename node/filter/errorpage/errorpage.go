@@ -1,4 +1,4 @@
-// Package errorpage provides the bodies of error responses: the default ones, and the custom pages of the error_pages
+// Package errorpage provides error response bodies: the defaults and the custom pages of the error_pages
 // option.
 package errorpage
 
@@ -93,7 +93,7 @@ type Set struct {
 	// Backend reports whether the pages also replace the bodies of backend errors.
 	Backend bool
 	pages   map[int]*Page
-	classes map[int]*Page // by the first digit
+	classes map[int]*Page // keyed by the status code's first digit
 }
 
 // New compiles a route's pages. text returns the named template, or nil.

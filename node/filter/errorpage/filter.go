@@ -63,7 +63,7 @@ func (s *Set) replaces(c *filter.Context, r *filter.Response) bool {
 	case filter.Content:
 		return !r.Streamed && len(r.Body) == 0
 	case filter.Proxied:
-		// An API's body is kept: scripts accept every type, and need the reason for the error.
+		// Keep API error bodies: scripts accept every media type and need the error details.
 		mediaType, _ := r.Header.Get("content-type")
 		mediaType, _, _ = bytes.Cut(mediaType, []byte(";"))
 		mediaType = bytes.TrimSpace(mediaType)
@@ -73,8 +73,8 @@ func (s *Set) replaces(c *filter.Context, r *filter.Response) bool {
 	return false
 }
 
-// describesBody reports whether a header belongs to the replaced body. Content-Security-Policy does, since it could
-// block the page's styles. The proxy sends its own Date.
+// describesBody reports whether a header must be dropped with the replaced body. This includes
+// Content-Security-Policy, which could block the page's styles, and Date, which the proxy sets itself.
 func describesBody(name []byte) bool {
 	const prefix = "content-"
 	return len(name) > len(prefix) && http1.EqualFold(name[:len(prefix)], prefix) ||

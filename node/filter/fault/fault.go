@@ -1,4 +1,4 @@
-// Package fault implements the fault option, which delays or aborts a share of a route's requests.
+// Package fault implements the fault option, which delays or aborts a percentage of a route's requests.
 package fault
 
 import (

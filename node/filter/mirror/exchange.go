@@ -16,18 +16,18 @@ type Copy struct {
 	// Request is the whole request in HTTP/1.1 format. It must not be modified.
 	Request []byte
 	Method  http1.Method
-	// Memory is released when the copy has ended or is dropped.
+	// Memory is released when the copy completes or is dropped.
 	Memory budget.Claim
 	// HTTP2 selects HTTP/2 for the connection.
 	HTTP2 bool
-	// Translate, if not nil, wraps a new connection, to translate gRPC-Web and Connect.
+	// Translate, if non-nil, wraps a new connection to translate gRPC-Web and Connect.
 	Translate func(net.Conn) net.Conn
 }
 
 const (
 	// responseBuffer is the initial size of the response buffer in bytes.
 	responseBuffer = http1.Headroom + 4<<10
-	// maxDropped limits the response bytes that are discarded in order to reuse the connection.
+	// maxDropped is the maximum number of response bytes discarded in order to reuse the connection.
 	maxDropped = 1 << 20
 )
 
@@ -53,7 +53,7 @@ func (t *Target) exchange(lifetime context.Context, c Copy) error {
 	return err
 }
 
-// connect takes an idle connection or opens one.
+// connect reuses an idle connection or opens a new one.
 func (t *Target) connect(ctx context.Context, c Copy) (*upstream.Conn, error) {
 	if c.HTTP2 {
 		conn, err := t.backend.OpenStream(ctx, upstream.Identity{})

@@ -1,11 +1,11 @@
-// Package mirror sends copies of requests to an additional backend and discards the responses, to test a new version
-// with real traffic.
+// Package mirror sends copies of requests to an additional backend and discards the responses, to test a new
+// version with real traffic.
 //
-// A mirror must not affect the original requests: the engine builds the copy after the response, Send does not block,
-// and a slow mirror loses copies instead of using memory.
+// A mirror must not affect the original requests: the engine builds the copy after the response, Send does
+// not block, and copies for a slow mirror are dropped rather than queued.
 //
-// Call NewSender once, and NewTarget for each route with a mirror. Each generation that uses the route calls the
-// target's Acquire and Release. Finally, call Sender.Close.
+// Call NewSender once, and NewTarget for each route with a mirror. Each generation that uses the route calls
+// the target's Acquire and Release. Finally, call Sender.Close.
 package mirror
 
 import (
@@ -22,19 +22,21 @@ import (
 )
 
 const (
-	// MaxBody is the longest request body that is copied, in bytes.
+	// MaxBody is the maximum size in bytes of a mirrored request body.
 	MaxBody = 64 << 10
-	// Overhead is the memory of a copy in addition to its request: its goroutine, connection and response buffer.
+	// Overhead is the memory cost of a copy beyond the request itself: its goroutine, connection and response
+	// buffer.
 	Overhead = 16 << 10
-	// maxActive limits a target's concurrent copies. With their heads, they take at most 8 MiB.
+	// maxActive is the maximum number of concurrent copies per target. Including their heads, they use at
+	// most 8 MiB.
 	maxActive = 64
 	// timeout covers sending a copy and reading its whole response.
 	timeout = 10 * time.Second
 )
 
-// Counts counts a route's copies since the node started.
+// Counts holds a route's mirror counters, cumulative since the node started.
 type Counts struct {
-	Sent    uint64 // the mirror has responded, with any status
+	Sent    uint64 // the mirror responded, with any status
 	Dropped uint64 // not sent: the body was too long, or too many copies were in progress
 	Failed  uint64 // the mirror could not be reached, or did not respond in time
 }
@@ -50,19 +52,20 @@ type Target struct {
 	uses    atomic.Int32
 }
 
-// NewTarget returns a target that gets percent of the requests. It takes over the caller's reference to the backend.
+// NewTarget returns a target that mirrors the given percentage of requests. It takes over the caller's
+// reference to the backend.
 func NewTarget(b *upstream.Backend, percent uint32) *Target {
 	return &Target{backend: b, percent: percent, counts: &counters{}}
 }
 
-// Inherit continues the counters of the route's previous target.
+// Inherit carries over the counters from the route's previous target.
 func (t *Target) Inherit(previous filter.Filter) { t.counts = previous.(*Target).counts }
 
 // Header marks mirrored requests, so that backends can tell them from originals.
 const Header = "X-PyServe-Mirror"
 
-// FilterForward removes a client's own marker, also if it is spelled with underscores: CGI applications cannot tell the
-// difference.
+// FilterForward removes a client-supplied marker header, even if it is spelled with underscores, which CGI
+// applications treat as hyphens.
 func (t *Target) FilterForward(_ *filter.Context, h *filter.Header) error {
 	h.DelFunc(func(name []byte) bool {
 		return len(name) == len(Header) && strings.EqualFold(strings.ReplaceAll(string(name), "_", "-"), Header)
@@ -80,21 +83,21 @@ func (t *Target) Release() {
 	}
 }
 
-// Backend returns the backend that gets the copies.
+// Backend returns the backend that receives the copies.
 func (t *Target) Backend() *upstream.Backend { return t.backend }
 
-// Counts returns the counters. They are not read atomically together.
+// Counts returns the counters. The result is not an atomic snapshot.
 func (t *Target) Counts() Counts {
 	return Counts{Sent: t.counts.sent.Load(), Dropped: t.counts.dropped.Load(), Failed: t.counts.failed.Load()}
 }
 
-// Selects reports whether the next request is copied.
+// Selects reports whether to mirror the next request.
 func (t *Target) Selects() bool { return rand.Uint32N(100) < t.percent }
 
 // Drop counts a request that cannot be copied.
 func (t *Target) Drop() { t.counts.dropped.Add(1) }
 
-// Sender sends the copies of all routes of a node.
+// Sender sends the copies for all routes on a node.
 type Sender struct {
 	lifetime context.Context
 	end      context.CancelFunc
@@ -102,7 +105,7 @@ type Sender struct {
 	running  sync.WaitGroup
 }
 
-// NewSender returns a Sender. The caller closes it.
+// NewSender returns a Sender. The caller must close it.
 func NewSender() *Sender {
 	s := &Sender{}
 	s.lifetime, s.end = context.WithCancel(context.Background())
@@ -117,7 +120,7 @@ func (s *Sender) Close() {
 	s.running.Wait()
 }
 
-// Send sends a copy in a new goroutine, or drops it if the target has too many.
+// Send sends a copy in a new goroutine, or drops it if the target has too many copies in flight.
 func (s *Sender) Send(t *Target, c Copy) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,7 +136,7 @@ func (s *Sender) Send(t *Target, c Copy) {
 		switch err := t.exchange(s.lifetime, c); {
 		case err == nil:
 			t.counts.sent.Add(1)
-		case errors.Is(s.lifetime.Err(), context.Canceled): // the node stops
+		case errors.Is(s.lifetime.Err(), context.Canceled): // the node is shutting down
 			t.Drop()
 		default:
 			t.counts.failed.Add(1)

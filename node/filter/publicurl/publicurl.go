@@ -1,8 +1,8 @@
-// Package publicurl translates URLs in headers between their public form and the backend's: Location,
+// Package publicurl translates URLs in headers between their public and backend forms: Location,
 // Content-Location and cookie paths in responses, and Destination in requests.
 //
-// It works on the text. Only the scheme, authority and path prefix change, and other servers' URLs pass unchanged.
-// Bodies are not examined.
+// The translation is textual. Only the scheme, authority and path prefix change, and other servers' URLs pass
+// through unchanged. Bodies are not examined.
 package publicurl
 
 import (
@@ -15,7 +15,7 @@ import (
 
 // Mapping holds the backend's and the client's view of one request's URL.
 type Mapping struct {
-	// The backend's authority, and the Host that it was sent.
+	// The backend's authority and the Host header sent to it.
 	BackendAddress, BackendHost []byte
 	// BackendScheme is the scheme of the backend connection. A URL with the other scheme refers to another server,
 	// often on purpose, as in a redirect to https.
@@ -24,8 +24,8 @@ type Mapping struct {
 	PublicScheme, PublicHost []byte
 	// Prefix is the prefix that the route strips from the path.
 	Prefix string
-	// OuterPrefix is Prefix preceded by the prefixes that upstream proxies stripped, as in X-Forwarded-Prefix. It is
-	// empty if they stripped none.
+	// OuterPrefix is Prefix preceded by the prefixes stripped by proxies in front, as reported in
+	// X-Forwarded-Prefix. It is empty if they stripped nothing.
 	OuterPrefix string
 
 	// BackendPrefix replaces Prefix in the backend's paths, on a route that rewrites paths.
@@ -34,7 +34,8 @@ type Mapping struct {
 	// nil, Prefix is stripped.
 	Forward func(path []byte) ([]byte, bool)
 
-	// OtherRoute reports whether a normalized public path belongs to another route. Nil if there are no other routes.
+	// OtherRoute reports whether a normalized public path belongs to another route. It is nil if there are no
+	// other routes.
 	OtherRoute func(path []byte) bool
 }
 
@@ -61,8 +62,8 @@ func (m *Mapping) AppendPublic(out, ref []byte) []byte {
 	return m.appendPath(out, rest)
 }
 
-// appendPath appends rest, which begins with a possibly empty path. It prepends Prefix unless the backend already
-// has.
+// appendPath appends rest, which starts with a possibly empty path. It prepends Prefix unless the backend
+// already included it.
 func (m *Mapping) appendPath(out, rest []byte) []byte {
 	if m.Forward != nil {
 		return m.appendRewritten(out, rest)
@@ -76,8 +77,9 @@ func (m *Mapping) appendPath(out, rest []byte) []byte {
 	return append(out, rest...)
 }
 
-// appendRewritten is appendPath for a route that rewrites paths. A rewrite cannot be inverted in general, so the
-// public path is guessed from the request's prefix, and used only if the route maps it back to the path in rest.
+// appendRewritten is like appendPath, but for a route that rewrites paths. A rewrite cannot be inverted in
+// general, so the public path is guessed from the request's prefix and used only if the route maps it back to
+// the path in rest.
 func (m *Mapping) appendRewritten(out, rest []byte) []byte {
 	path, err := normalPath(rest)
 	if err == nil && !m.hasPrefix(rest) && isBelow(path, m.BackendPrefix) {
@@ -136,8 +138,8 @@ func (m *Mapping) isOtherRoute(cookiePath []byte) bool {
 	return m.OtherRoute(path)
 }
 
-// AppendBackend appends a Destination (RFC 4918 section 10.3) for the backend. A URL that is not below the route
-// passes unchanged.
+// AppendBackend appends a Destination (RFC 4918 section 10.3) for the backend. A URL outside the route passes
+// unchanged.
 func (m *Mapping) AppendBackend(out, ref []byte) []byte {
 	rest := ref
 	if scheme, behind, absolute := bytes.Cut(ref, []byte("://")); absolute {
@@ -178,7 +180,7 @@ func (m *Mapping) forward(path []byte) ([]byte, bool) {
 	return path, true
 }
 
-// behindPath returns the query and fragment at the end of rest, which begins with a path.
+// behindPath returns the query and fragment that follow the path in rest.
 func behindPath(rest []byte) []byte {
 	if end := bytes.IndexAny(rest, "?#"); end >= 0 {
 		return rest[end:]
@@ -186,7 +188,8 @@ func behindPath(rest []byte) []byte {
 	return nil
 }
 
-// hasPrefix reports whether the path at the beginning of rest is below Prefix or OuterPrefix, however it is encoded.
+// hasPrefix reports whether the path at the start of rest is under Prefix or OuterPrefix, regardless of its
+// encoding.
 func (m *Mapping) hasPrefix(rest []byte) bool {
 	if m.Prefix == "" {
 		return false
@@ -195,14 +198,14 @@ func (m *Mapping) hasPrefix(rest []byte) bool {
 	return err == nil && (isBelow(path, m.Prefix) || m.OuterPrefix != "" && isBelow(path, m.OuterPrefix))
 }
 
-// isPublic reports whether scheme and authority are the client's. An identical authority suffices, because a proxy in
-// front may have terminated TLS without saying so.
+// isPublic reports whether scheme and authority match the client's URL. An identical authority suffices,
+// because a proxy in front may have terminated TLS without reporting it.
 func (m *Mapping) isPublic(scheme string, authority []byte) bool {
 	return len(authority) > 0 && (bytes.EqualFold(authority, m.PublicHost) ||
 		strings.EqualFold(withPort(authority, scheme), withPort(m.PublicHost, string(m.PublicScheme))))
 }
 
-// isBackend reports whether scheme, with its colon or empty, and authority are the backend's.
+// isBackend reports whether scheme and authority identify the backend. scheme is empty or ends in a colon.
 func (m *Mapping) isBackend(scheme, authority []byte) bool {
 	if len(authority) == 0 {
 		return false
@@ -220,8 +223,9 @@ func (m *Mapping) isBackend(scheme, authority []byte) bool {
 		len(m.BackendHost) > 0 && strings.EqualFold(withPort(m.BackendHost, m.BackendScheme), name)
 }
 
-// hasBackendPort reports whether a URL has the client's host and the backend's port, as from servers that combine
-// Host with their own port. The scheme may be the backend's or, if the server reads X-Forwarded-Proto, the client's.
+// hasBackendPort reports whether a URL has the client's host and the backend's port, as generated by servers
+// that combine Host with their listening port. The scheme may be the backend's or, if the server reads
+// X-Forwarded-Proto, the client's.
 func (m *Mapping) hasBackendPort(scheme, authority []byte) bool {
 	name, own := http1.WithoutPort(authority), http1.WithoutPort(m.BackendAddress)
 	return len(name) > 0 && bytes.EqualFold(name, http1.WithoutPort(m.BackendHost)) && !bytes.EqualFold(name, own) &&
@@ -229,8 +233,8 @@ func (m *Mapping) hasBackendPort(scheme, authority []byte) bool {
 		(len(scheme) == 0 || isScheme(scheme, m.BackendScheme) || isScheme(scheme, string(m.PublicScheme)))
 }
 
-// isPreservedHost reports whether a URL has the client's scheme and a preserved Host, as from servers that read
-// X-Forwarded-Proto.
+// isPreservedHost reports whether a URL has the client's scheme and a preserved Host, as generated by servers
+// that read X-Forwarded-Proto.
 func (m *Mapping) isPreservedHost(scheme, authority []byte) bool {
 	return isScheme(scheme, string(m.PublicScheme)) && bytes.EqualFold(m.BackendHost, m.PublicHost) &&
 		strings.EqualFold(withPort(authority, string(m.PublicScheme)), withPort(m.BackendHost, string(m.PublicScheme)))
@@ -245,7 +249,7 @@ func hasPort(authority []byte) bool {
 	return len(http1.WithoutPort(authority)) < len(authority) && authority[len(authority)-1] != ':'
 }
 
-// withPort returns authority with the port of scheme if it has none.
+// withPort returns authority, adding the scheme's default port if the port is missing.
 func withPort(authority []byte, scheme string) string {
 	host := string(http1.WithoutPort(authority))
 	port := strings.TrimPrefix(string(authority[len(host):]), ":")
@@ -274,7 +278,7 @@ func normalPath(rest []byte) ([]byte, error) {
 	return route.NormalizePath(nil, rest)
 }
 
-// isBelow reports whether path is prefix, or continues it with another segment.
+// isBelow reports whether path equals prefix or is under it.
 func isBelow(path []byte, prefix string) bool {
 	return len(path) >= len(prefix) && string(path[:len(prefix)]) == prefix &&
 		(len(path) == len(prefix) || path[len(prefix)] == '/')

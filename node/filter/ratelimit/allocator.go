@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// SyncInterval is how often a node requests quota, with one call to each owner for all of its keys.
+// SyncInterval is the interval between a node's quota requests. The node batches its keys into one call per
+// owner.
 const SyncInterval = 50 * time.Millisecond
 
 const (
@@ -18,18 +19,19 @@ const (
 	// A node uses a grant for grantIntervals. The owner reserves it for claimIntervals, which allows for the call's
 	// latency.
 	grantIntervals, claimIntervals = 4, 5
-	// maxClaims limits the nodes that an owner tracks per key. The least recently heard node is evicted.
+	// maxClaims is the maximum number of nodes that an owner tracks per key. The least recently seen node is
+	// evicted.
 	maxClaims = 64
 )
 
-// shareable returns r with a burst that lasts until nodes request quota again.
+// shareable returns r with a burst large enough to last until the next quota request.
 func (r Rate) shareable() Rate {
 	r.Burst = max(r.Burst, uint32((minBurstIntervals*SyncInterval+r.Emission()-1)/r.Emission()))
 	return r
 }
 
-// maxDebt returns how far a key's theoretical arrival time may be ahead: the burst, and the headroom of all other
-// nodes.
+// maxDebt returns the maximum lead of a key's theoretical arrival time: the burst plus the headroom of all
+// other nodes.
 func maxDebt(fill int64, nodes int) int64 {
 	return fill / 2 * int64(min(max(nodes, 3), 1000)+1) // the upper bound prevents an overflow
 }
@@ -37,21 +39,21 @@ func maxDebt(fill int64, nodes int) int64 {
 // QuotaRequest reports a key's usage on one node to the key's owner, and requests quota.
 type QuotaRequest struct {
 	Key uint64
-	// Want is how many requests the node expects to allow until its next QuotaRequest.
+	// Want is the number of requests that the node expects to allow before its next QuotaRequest.
 	Want uint32
-	// Used is how many requests it has allowed since the last one.
+	// Used is the number of requests allowed since the previous QuotaRequest.
 	Used uint32
-	// ResetAfter is the time until the key's full burst is available, by the last grant. A new owner continues from
-	// there.
+	// ResetAfter is the time until the key's full burst is available, according to the last grant. A new
+	// owner resumes from this value.
 	ResetAfter time.Duration
 
 	at    time.Duration // creation time
-	nodes int           // cluster size at that time
+	nodes int           // cluster size at creation
 }
 
 // Grant is an owner's response to a QuotaRequest. It is valid for four sync intervals.
 type Grant struct {
-	// Allowed is how many requests the node may allow until its next QuotaRequest.
+	// Allowed is the number of requests that the node may allow before its next QuotaRequest.
 	Allowed uint32
 	// ResetAfter is the time until the key's full burst is available.
 	ResetAfter time.Duration
@@ -63,7 +65,7 @@ type claim struct {
 	at      int64 // time of the last request
 	demand  float64
 	allowed int64
-	credit  float64 // the part of its fair share that the node was not granted yet
+	credit  float64 // portion of the node's fair share not yet granted
 }
 
 // quota is the state of one key at its owner.
@@ -72,14 +74,14 @@ type quota struct {
 	claims []claim
 }
 
-// Allocator divides the rate of each key among the nodes that use the key. All grants together stay within the Rate.
-// A grant is reserved until the node reports its usage or the claim expires, so nodes need not return unused quota.
-// If the demand exceeds the rate, nodes get max-min fair shares: what one does not need is divided among the others.
-// Methods are safe for concurrent use.
+// Allocator divides each key's rate among the nodes that use the key. The sum of all grants stays within the
+// Rate. A grant is reserved until the node reports its usage or the claim expires, so nodes need not return
+// unused quota. If demand exceeds the rate, nodes receive max-min fair shares: a node's surplus is divided
+// among the others. Methods are safe for concurrent use.
 type Allocator struct {
 	emission, fill int64
 	maxKeys        int
-	nodes          atomic.Int32 // the size of the cluster
+	nodes          atomic.Int32 // cluster size
 
 	mu        sync.Mutex // guards the fields below
 	quotas    map[uint64]*quota
@@ -87,14 +89,14 @@ type Allocator struct {
 	used      uint64
 }
 
-// NewAllocator returns an allocator for up to keys keys.
+// NewAllocator returns an allocator that tracks at most the given number of keys.
 func NewAllocator(r Rate, keys int) *Allocator {
 	r = r.shareable()
 	return &Allocator{emission: int64(r.Emission()), fill: int64(r.Fill()), maxKeys: keys, quotas: make(map[uint64]*quota)}
 }
 
-// Allocate grants quota to a node, whose number is not 0. It returns false if there is no space for another key; the
-// nodes then enforce their own share of the rate.
+// Allocate grants quota to node, which must be nonzero. It returns false if there is no room for another key;
+// each node then enforces its local share of the rate.
 func (a *Allocator) Allocate(node uint64, r QuotaRequest, now time.Duration) (Grant, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -113,7 +115,7 @@ func (a *Allocator) Allocate(node uint64, r QuotaRequest, now time.Duration) (Gr
 	return Grant{Allowed: uint32(allowed), ResetAfter: time.Duration(max(0, k.tat-int64(now)-reserved*a.emission))}, true
 }
 
-// use counts the usage that a node reports, and releases the rest of its last grant and of all expired claims.
+// use records a node's reported usage, and releases the remainder of its last grant and all expired claims.
 func (k *quota) use(a *Allocator, node uint64, r QuotaRequest, now int64) {
 	used := min(int64(r.Used), 2*a.fill/a.emission)
 	for i, c := range k.claims {
@@ -130,7 +132,7 @@ func (k *quota) use(a *Allocator, node uint64, r QuotaRequest, now int64) {
 	k.tat = min(k.tat+used*a.emission, max(k.tat, now+maxDebt(a.fill, int(a.nodes.Load()))))
 }
 
-// allow returns how many requests a node may allow, and reserves them.
+// allow reserves quota for a node and returns the number of requests granted.
 func (k *quota) allow(a *Allocator, node uint64, r QuotaRequest, now int64) int64 {
 	c := k.claim(a, node, now)
 	elapsed := float64(max(0, now-c.at)) / float64(SyncInterval) // requests can arrive out of order
@@ -142,14 +144,15 @@ func (k *quota) allow(a *Allocator, node uint64, r QuotaRequest, now int64) int6
 		// The surplus is granted too, in equal parts: a burst can arrive at any node.
 		c.allowed = min(free, int64(c.demand+(available-demand)/float64(len(k.claims))))
 		if len(k.claims) < int(a.nodes.Load()) {
-			// Leave quota for the next node that the client visits: nodes of 0.2.0 allow nothing beyond their grant.
+			// Leave quota for the next node that the client visits: 0.2.0 nodes allow nothing beyond their
+			// grant.
 			c.allowed = min(c.allowed, max(int64(c.demand), free-free/4))
 		}
 		c.credit = 0
 	} else {
-		// Each node gets a share of what the rate yields in an interval. Up to two intervals' worth may be unclaimed
-		// at any time, since nodes do not all request at the same moment. Anything above that is burst or unused
-		// quota, and is shared as well.
+		// Each node receives a share of one interval's quota. Up to two intervals' worth may be unclaimed at
+		// any time, since nodes do not request quota simultaneously. Any excess is burst or unused quota and
+		// is shared as well.
 		yield := float64(SyncInterval) / float64(a.emission)
 		share := k.fairShare(yield + max(0, available-2*math.Floor(yield)))
 		c.credit = min(c.credit+min(share, c.demand)*elapsed, max(c.demand, 1))
@@ -160,9 +163,9 @@ func (k *quota) allow(a *Allocator, node uint64, r QuotaRequest, now int64) int6
 	return c.allowed
 }
 
-// sweep drops idle keys: those with a full burst and no claim. It reports whether there is space for another key. It
-// runs at most once in a sync interval, so that a full allocator is not searched for each new key. The caller holds
-// mu.
+// sweep drops idle keys, which have a full burst and no live claim, and reports whether there is room for
+// another key. It runs at most once per sync interval, to avoid scanning a full allocator for each new key.
+// The caller must hold mu.
 func (a *Allocator) sweep(now int64) bool {
 	if now-a.lastSweep < int64(SyncInterval) {
 		return false
@@ -179,7 +182,7 @@ func (a *Allocator) sweep(now int64) bool {
 	return len(a.quotas) < a.maxKeys
 }
 
-// Tidy drops idle keys and returns how many are left.
+// Tidy drops idle keys and returns the number remaining.
 func (a *Allocator) Tidy(now time.Duration) (keys int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -187,7 +190,7 @@ func (a *Allocator) Tidy(now time.Duration) (keys int) {
 	return len(a.quotas)
 }
 
-// Used returns how many requests nodes have reported, this node included.
+// Used returns the number of requests reported by all nodes, including this one.
 func (a *Allocator) Used() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -217,7 +220,7 @@ func (k *quota) claim(a *Allocator, node uint64, now int64) *claim {
 	return &k.claims[at]
 }
 
-// totals returns how many requests all nodes want, and how many are reserved by grants.
+// totals returns the total demand of all nodes and the number of requests reserved by grants.
 func (k *quota) totals() (demand float64, reserved int64) {
 	for _, c := range k.claims {
 		demand += c.demand
@@ -226,8 +229,8 @@ func (k *quota) totals() (demand float64, reserved int64) {
 	return demand, reserved
 }
 
-// fairShare returns the max-min fair share of available: the most that any node gets, where nodes that want less get
-// what they want.
+// fairShare returns the max-min fair share of available: the largest per-node allocation after all smaller
+// demands are met in full.
 func (k *quota) fairShare(available float64) float64 {
 	var buf [maxClaims]float64
 	demands := buf[:0]

@@ -63,7 +63,7 @@ func (f *Filter) Inherit(previous filter.Filter) {
 	}
 }
 
-// Shared returns the cluster-wide limit, or nil if the scope is the node.
+// Shared returns the cluster-wide limit, or nil for a per-node limit.
 func (f *Filter) Shared() *Shared { return f.shared }
 
 // Tidy frees the memory of idle keys.
@@ -110,7 +110,8 @@ func (f *Filter) FilterRequest(c *filter.Context) *filter.Response {
 func (f *Filter) SkipReason(*filter.Context) string { return "it counts requests" }
 
 // FilterResponse replaces the backend's rate limit headers with the client's quota
-// (draft-ietf-httpapi-ratelimit-headers). A 429 from elsewhere describes another limit, and keeps its headers.
+// (draft-ietf-httpapi-ratelimit-headers). A 429 that this filter did not generate describes another limit and
+// keeps its headers.
 func (f *Filter) FilterResponse(c *filter.Context, r *filter.Response) error {
 	v := filter.State[verdict](c)
 	if v.allowed && r.Status == http.StatusTooManyRequests {
@@ -143,7 +144,7 @@ func (f *Filter) key(r *http1.Request, client netip.Addr) uint64 {
 	case client.Unmap().Is4():
 		key = address[12:]
 	default:
-		key = address[:8] // an IPv6 client usually has a whole /64 (RFC 6177)
+		key = address[:8] // an IPv6 client usually owns a whole /64 (RFC 6177)
 	}
 	if f.shared != nil {
 		return stableHash(key) ^ f.shared.ID()
@@ -151,7 +152,8 @@ func (f *Filter) key(r *http1.Request, client netip.Addr) uint64 {
 	return maphash.Bytes(keySeed, key)
 }
 
-// stableHash is the same on every node. SHA-256 keeps clients from finding collisions without a shared secret.
+// stableHash returns a hash that is identical on every node. SHA-256 keeps clients from finding collisions
+// and needs no shared secret.
 func stableHash(b []byte) uint64 {
 	sum := sha256.Sum256(b)
 	return binary.LittleEndian.Uint64(sum[:])

@@ -1,14 +1,14 @@
-// Package ratelimit decides whether a request is within a rate limit. It uses GCRA, the generic cell rate algorithm
-// (ITU-T I.371): a leaky bucket that stores one timestamp for each key. [Filter] is the route option. The limiters
-// below it are pure: the caller passes hashed keys and the time.
+// Package ratelimit decides whether a request is within a rate limit. It uses GCRA, the generic cell rate
+// algorithm (ITU-T I.371): a leaky bucket that stores one timestamp per key. [Filter] is the route option.
+// The underlying limiters are pure: the caller passes hashed keys and the time.
 //
-// Limiter enforces a limit on one node. Call New, then Allow from any number of goroutines, and Tidy every few
-// seconds.
+// Limiter enforces a limit on one node. Call New, then Allow from any number of goroutines, and Tidy every
+// few seconds.
 //
-// Shared enforces one limit on all nodes together. Every key has a quota owner among the nodes (Owners). The owner
-// divides the rate among the nodes that use the key (Allocator), and each node spends the quota it was granted
-// (Quotas). Call NewShared, then Allow as above. Once in a SyncInterval, send what Shared.Requests returns to the
-// owners and pass their grants back. See node/filter/DESIGN.md.
+// Shared enforces a single limit across all nodes. Each key is owned by one node (Owners). The owner divides
+// the rate among the nodes that use the key (Allocator), and each node spends the quota it was granted
+// (Quotas). Call NewShared, then Allow as above. Once per SyncInterval, send the result of Shared.Requests to
+// the owners and pass their grants back. See node/filter/DESIGN.md.
 package ratelimit
 
 import (
@@ -19,26 +19,27 @@ import (
 
 // Rate is the limit for one key.
 type Rate struct {
-	// Requests are allowed in each period Per. Requests is at least 1, and Per at least Requests nanoseconds.
+	// Requests is the number of requests allowed per period Per. Requests must be at least 1, and Per at
+	// least Requests nanoseconds.
 	Requests uint32
 	Per      time.Duration
-	// Burst is how many requests are allowed at once after a pause. At least 1.
+	// Burst is the number of requests allowed at once after an idle period. It must be at least 1.
 	Burst uint32
 }
 
-// Emission is the interval between evenly spaced requests.
+// Emission returns the interval between evenly spaced requests.
 func (r Rate) Emission() time.Duration { return max(1, r.Per/time.Duration(r.Requests)) }
 
-// Fill is the time in which an exhausted key regains its full burst.
+// Fill returns the time an exhausted key takes to regain its full burst.
 func (r Rate) Fill() time.Duration { return r.Emission() * time.Duration(r.Burst) }
 
 // Result is the state of a key after a request.
 type Result struct {
-	// Remaining is how many more requests are allowed right now.
+	// Remaining is the number of additional requests allowed immediately.
 	Remaining uint32
 	// ResetAfter is the time until the full burst is available again.
 	ResetAfter time.Duration
-	// RetryAfter is the time until the next request is allowed; 0 while Remaining is above 0.
+	// RetryAfter is the time until the next request is allowed. It is zero if Remaining is positive.
 	RetryAfter time.Duration
 }
 
@@ -49,8 +50,8 @@ const (
 	bucketSlots = 8
 	// minBuckets is the initial size of a shard.
 	minBuckets = 2
-	// MaxKeys is the capacity of a Limiter: 32 MiB. A full Limiter evicts the key that has used the least of its
-	// rate, among those that share the new key's buckets.
+	// MaxKeys is the capacity of a Limiter, equivalent to 32 MiB. A full Limiter evicts the least-used key in
+	// the new key's buckets.
 	MaxKeys    = 1 << 21
 	maxBuckets = MaxKeys / shards / bucketSlots
 )
@@ -66,7 +67,7 @@ type bucket [bucketSlots]entry
 
 type shard struct {
 	mu      sync.Mutex
-	buckets []bucket // nil, or a power of two long
+	buckets []bucket // nil, or length is a power of two
 	limited uint64
 	_       [64]byte // keeps the next shard off this cache line
 }
@@ -75,18 +76,18 @@ type shard struct {
 type Limiter struct {
 	rate           Rate
 	emission, fill int64
-	maxBuckets     int // in each shard; lower in tests
+	maxBuckets     int // per shard; lower in tests
 	shards         [shards]shard
 	evicted        atomic.Uint64
 }
 
-// New returns an empty limiter, which takes 3 KiB.
+// New returns an empty limiter, which occupies 3 KiB.
 func New(r Rate) *Limiter {
 	return &Limiter{rate: r, emission: int64(r.Emission()), fill: int64(r.Fill()), maxBuckets: maxBuckets}
 }
 
-// Allow reports whether a request is allowed, and counts it if so; a rejected request costs its key nothing. now
-// comes from any clock that never goes back. key is a 64-bit hash that clients cannot predict.
+// Allow reports whether a request is allowed, and counts it if so; rejected requests consume no quota. now
+// must come from a monotonic clock. key must be a 64-bit hash that clients cannot predict.
 func (l *Limiter) Allow(key uint64, now time.Duration) (Result, bool) {
 	if key == 0 {
 		key = 1
@@ -94,7 +95,8 @@ func (l *Limiter) Allow(key uint64, now time.Duration) (Result, bool) {
 	return l.allow(key, int64(now), l.emission, l.fill)
 }
 
-// AllowShare is Allow with the rate and the burst divided by the number of nodes. The burst stays at least 1.
+// AllowShare is like Allow, but divides the rate and burst by the number of nodes. The resulting burst is at
+// least 1.
 func (l *Limiter) AllowShare(key uint64, nodes int, now time.Duration) (Result, bool) {
 	if key == 0 {
 		key = 1
@@ -165,13 +167,12 @@ func (s *shard) find(l *Limiter, key uint64, now int64) *entry {
 	}
 }
 
-// first and second return the two buckets that may hold a key. With two choices, nearly all slots are in use before a
-// key finds none free. The lowest bits of the key have already selected the shard.
+// first and second return the two buckets that may hold a key. With two choices, nearly all slots fill before
+// an insertion fails. The key's low bits already select the shard.
 func (s *shard) first(key uint64) int  { return int(key/shards) & (len(s.buckets) - 1) }
 func (s *shard) second(key uint64) int { return int(key>>40) & (len(s.buckets) - 1) }
 
-// resize moves the active entries to n buckets. Where they no longer fit, the keys that have used the least of their
-// rate are dropped.
+// resize moves the active entries to n buckets. If they do not fit, the least-used keys are dropped.
 func (s *shard) resize(n int, now int64) {
 	old := s.buckets
 	s.buckets = make([]bucket, n)
@@ -243,7 +244,7 @@ type Usage struct {
 	Limited, Evicted uint64
 }
 
-// Usage locks one shard at a time, so its numbers are not from a single moment.
+// Usage returns the limiter's metrics. It locks one shard at a time, so the result is not an atomic snapshot.
 func (l *Limiter) Usage(now time.Duration) Usage {
 	u := Usage{Evicted: l.evicted.Load()}
 	for i := range l.shards {

@@ -7,10 +7,10 @@ import (
 	"sync"
 )
 
-// Owners maps each key to its quota owner: the reachable member with the highest score for the key (rendezvous
-// hashing). Nodes that see the same members agree on every owner, and a member that joins or leaves moves only its
-// own keys. A member that does not respond is skipped at once, long before gossip reports that it is dead. Methods
-// are safe for concurrent use.
+// Owners maps each key to its quota owner: the reachable member with the highest score for the key
+// (rendezvous hashing). Nodes that see the same members agree on every owner, and when a member joins or
+// leaves, only its keys move. An unresponsive member is skipped immediately, long before gossip declares it
+// dead. Methods are safe for concurrent use.
 type Owners struct {
 	self string
 
@@ -21,7 +21,7 @@ type Owners struct {
 type candidate struct {
 	name        string
 	hash        uint64
-	unreachable bool // the last call to it failed
+	unreachable bool // the last call to this member failed
 	suspect     bool // another node may have failed to reach it
 }
 
@@ -36,7 +36,7 @@ func newCandidate(name string) candidate {
 	return candidate{name: name, hash: h.Sum64()}
 }
 
-// SetMembers replaces the members and reports whether that changed anything. Self is always a member.
+// SetMembers replaces the member list and reports whether it changed. Self is always a member.
 func (o *Owners) SetMembers(names []string) (changed bool) {
 	names = append(slices.Clone(names), o.self)
 	slices.Sort(names)
@@ -58,7 +58,7 @@ func (o *Owners) SetMembers(names []string) (changed bool) {
 	return true
 }
 
-// find returns the member of that name, or nil. The caller holds mu.
+// find returns the named member, or nil. The caller holds mu.
 func (o *Owners) find(name string) *candidate {
 	if i, ok := slices.BinarySearchFunc(o.members, name,
 		func(m candidate, name string) int { return cmp.Compare(m.name, name) }); ok {
@@ -83,7 +83,8 @@ func (o *Owners) owner(key uint64) *candidate {
 	return owner
 }
 
-// score ends with the finalizer of SplitMix64, because FNV alone does not spread names that differ in their last bytes.
+// score returns a member's rendezvous score for key. It applies the SplitMix64 finalizer, because FNV alone
+// poorly distributes names that differ only in their last bytes.
 func score(hash, key uint64) uint64 {
 	x := hash ^ key
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
@@ -98,8 +99,8 @@ func (o *Owners) Owner(key uint64) string {
 	return o.owner(key).name
 }
 
-// Owns reports whether this node owns a key for which another node requested quota. If it does not, the owner becomes
-// a suspect: the other node failed to reach it, or sees other members.
+// Owns reports whether this node owns a key for which another node requested quota. If not, it marks the
+// owner as suspect: the requesting node either failed to reach the owner or has a different member list.
 func (o *Owners) Owns(key uint64) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -117,8 +118,8 @@ func (o *Owners) SetReachable(name string, reachable bool) {
 	}
 }
 
-// Suspects returns the members that need a test call: those that became suspects since the last call of Suspects, and
-// with all, the unreachable ones as well.
+// Suspects returns the members to probe: those marked suspect since the previous call and, if all is set, the
+// unreachable members.
 func (o *Owners) Suspects(all bool) (names []string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -139,7 +140,7 @@ func (o *Owners) Count() int {
 	return len(o.members)
 }
 
-// Unreachable returns how many members did not respond to the last call.
+// Unreachable returns the number of members that did not respond to the last call.
 func (o *Owners) Unreachable() (n int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

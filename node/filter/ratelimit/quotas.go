@@ -10,24 +10,25 @@ import (
 const (
 	// requestAhead is the number of sync intervals for which a node requests quota in advance.
 	requestAhead = 1.5
-	// resetMargin is subtracted from the reset time that is reported to an owner. It covers the delay of the call:
-	// without it, each delayed call would make the owner believe that more was used.
+	// resetMargin is subtracted from the reset time reported to an owner, to compensate for call latency.
+	// Without it, each delayed call would make the owner overestimate usage.
 	resetMargin = SyncInterval
-	// busyPeriod is the time for which a node uses no headroom after the owner reports that a key's usage exceeds it.
+	// busyPeriod is how long a node disables headroom after the owner reports that a key's usage exceeds the
+	// headroom.
 	busyPeriod = time.Second
-	// maxFailures is the number of consecutive failed or deferred quota requests after which a node uses no headroom.
-	// It outlasts an owner change.
+	// maxFailures is the number of consecutive failed or deferred quota requests after which a node disables
+	// headroom. It is large enough to outlast an owner change.
 	maxFailures = 10
 )
 
-// Quotas decide requests on one node for the keys that all nodes share. A request never waits for the network: it
-// spends the quota that the key's owner granted. Without a current grant, the node enforces its own share of the
-// rate. Beyond both, it allows requests while it knows of less than half of the burst in use (the headroom), and
-// reports them to the owner like all others. Methods are safe for concurrent use.
+// Quotas enforces cluster-wide limits on one node. A request never waits for the network: it spends quota
+// granted by the key's owner. Without a current grant, the node enforces its local share of the rate. It also
+// allows requests while the known usage is under half of the burst (the headroom), and reports them to the
+// owner as usual. Methods are safe for concurrent use.
 type Quotas struct {
-	local          *Limiter // for keys beyond maxKeys
+	local          *Limiter // limiter for keys beyond maxKeys
 	emission, fill int64
-	headroom       int64 // the time in which half of the burst refills
+	headroom       int64 // time to refill half of the burst
 	maxKeys        int   // per shard
 	seed           maphash.Seed
 	shards         [shards]quotaShard
@@ -36,27 +37,30 @@ type Quotas struct {
 type quotaShard struct {
 	mu   sync.Mutex
 	keys map[uint64]localQuota
-	// Counts of requests: rejected; allowed by a grant; allowed by share or headroom; and for keys beyond maxKeys.
+	// Request counters: rejected, allowed by a grant, allowed by share or headroom, and for keys beyond
+	// maxKeys.
 	limited, byQuota, byShare, overflow uint64
 	_                                   [16]byte // keeps the next shard off this cache line
 }
 
-// localQuota is what a node knows of one key. It holds no pointers, so the garbage collector skips the map's contents.
+// localQuota is a node's state for one key. It holds no pointers, so the garbage collector skips the map's
+// contents.
 type localQuota struct {
 	// ownerTAT is the theoretical arrival time of the next request, as the owner last reported it. tat adds the
 	// requests allowed by share since then, and assumes that the other nodes allowed as many.
 	ownerTAT, tat int64
 	knownTAT      int64  // ownerTAT plus the requests that this node has allowed since
-	busyUntil     int64  // when the busyPeriod ends
-	expires       int64  // when the grant ends
-	allowed       uint32 // requests left of the grant
-	unreported    uint32 // allowed requests that the owner does not know of yet
+	busyUntil     int64  // end of the busyPeriod
+	expires       int64  // grant expiry time
+	allowed       uint32 // requests remaining in the grant
+	unreported    uint32 // allowed requests not yet reported to the owner
 	seen          uint32 // requests since the last sync, allowed or not
 	demand        float32
 	failures      uint8 // consecutive failed quota requests
 }
 
-// NewQuotas returns quotas for up to keys keys. Each key beyond that gets the node's share of the rate.
+// NewQuotas returns quotas for at most the given number of keys. Additional keys are limited to the node's
+// share of the rate.
 func NewQuotas(r Rate, keys int) *Quotas {
 	r = r.shareable()
 	return &Quotas{
@@ -140,7 +144,7 @@ func (k *localQuota) allowShare(q *Quotas, nodes, now int64) (Result, bool) {
 	return result(tat-now, emission, fill), passes
 }
 
-// Requests appends to requests one QuotaRequest for each key in use. Call it once in a SyncInterval, send each
+// Requests appends to requests one QuotaRequest for each key in use. Call it once per SyncInterval, send each
 // request to the key's owner, and pass the outcome to Granted, Failed or Deferred.
 func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest) []QuotaRequest {
 	emission := q.emission * int64(max(1, nodes))
@@ -158,8 +162,8 @@ func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest)
 				byShare, known := (k.tat-int64(now)+emission-1)/emission, (k.knownTAT-int64(now)+q.emission-1)/q.emission
 				k.unreported = uint32(min(int64(k.unreported), max(0, byShare, known)))
 			}
-			// A moving average, but a rise counts at once: too little quota would reject requests that are within the
-			// limit.
+			// Use a moving average, but apply increases immediately: too little quota would reject requests
+			// that are within the limit.
 			if k.demand += (float32(k.seen) - k.demand) / 4; float32(k.seen) > k.demand {
 				k.demand = float32(k.seen)
 			}
@@ -178,7 +182,7 @@ func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest)
 	return requests
 }
 
-// update changes the state of a key, if the node still has it.
+// update modifies a key's state if the key is still tracked.
 func (q *Quotas) update(key uint64, change func(*localQuota)) {
 	s := &q.shards[maphash.Comparable(q.seed, key)%shards]
 	s.mu.Lock()
@@ -189,7 +193,7 @@ func (q *Quotas) update(key uint64, change func(*localQuota)) {
 	}
 }
 
-// Granted stores an owner's grant. Values above what the rate can ever yield are capped.
+// Granted stores an owner's grant, capping values that exceed the rate's maximum.
 func (q *Quotas) Granted(r QuotaRequest, g Grant, now time.Duration) {
 	q.update(r.Key, func(k *localQuota) {
 		k.ownerTAT = int64(r.at) + min(max(int64(g.ResetAfter), 0), maxDebt(q.fill, r.nodes))
@@ -200,12 +204,12 @@ func (q *Quotas) Granted(r QuotaRequest, g Grant, now time.Duration) {
 		}
 		k.expires = int64(now + grantIntervals*SyncInterval)
 		k.allowed = min(g.Allowed, uint32(q.fill/q.emission))
-		k.allowed -= min(k.allowed, k.unreported) // allowed while the request was under way
+		k.allowed -= min(k.allowed, k.unreported) // requests allowed while the call was in flight
 	})
 }
 
-// Failed ends a request that the owner did not grant, and the current grant with it. The next request reports the
-// usage again.
+// Failed records a failed quota request and expires the current grant. The next request reports the usage
+// again.
 func (q *Quotas) Failed(r QuotaRequest) {
 	q.update(r.Key, func(k *localQuota) {
 		k.restore(r)
@@ -213,7 +217,7 @@ func (q *Quotas) Failed(r QuotaRequest) {
 	})
 }
 
-// Deferred puts back a request that was not sent. The next request reports the usage.
+// Deferred records that a quota request was not sent. The next request reports its usage.
 func (q *Quotas) Deferred(r QuotaRequest) { q.update(r.Key, func(k *localQuota) { k.restore(r) }) }
 
 func (k *localQuota) restore(r QuotaRequest) {
@@ -221,9 +225,10 @@ func (k *localQuota) restore(r QuotaRequest) {
 	k.unreported += min(r.Used, math.MaxUint32-k.unreported)
 }
 
-// Passed counts the requests that Quotas allowed, by the reason.
+// Passed counts the requests that Quotas allowed, by reason.
 type Passed struct {
-	// ByQuota were covered by an owner's grant, ByShare by the node's own share of the rate or by the headroom.
+	// ByQuota counts requests covered by an owner's grant, and ByShare requests covered by the local share or
+	// headroom.
 	ByQuota, ByShare uint64
 }
 

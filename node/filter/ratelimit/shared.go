@@ -4,7 +4,8 @@ import (
 	"time"
 )
 
-// sharedKeys is the capacity of a node for each shared limit, as an owner and as a user of quota.
+// sharedKeys is a node's key capacity per shared limit. It applies separately to the Allocator and the
+// Quotas.
 const sharedKeys = 1 << 16
 
 // Shared is one node's side of a cluster-wide rate limit. It spends quota (Quotas), and allocates the quota of the
@@ -22,18 +23,18 @@ func NewShared(id uint64, r Rate) *Shared {
 	return s
 }
 
-// ID returns the id given to NewShared.
+// ID returns the ID passed to NewShared.
 func (s *Shared) ID() uint64 { return s.id }
 
-// SetNodes sets how many nodes share the rate, this one included.
+// SetNodes sets the number of nodes that share the rate, including this one.
 func (s *Shared) SetNodes(n int) { s.nodes.Store(int32(n)) }
 
-// Allow is Quotas.Allow with the number set by SetNodes.
+// Allow calls Quotas.Allow with the node count set by SetNodes.
 func (s *Shared) Allow(key uint64, now time.Duration) (Result, bool) {
 	return s.Quotas.Allow(key, int(s.nodes.Load()), now)
 }
 
-// Requests is Quotas.Requests with the number set by SetNodes.
+// Requests calls Quotas.Requests with the node count set by SetNodes.
 func (s *Shared) Requests(now time.Duration, requests []QuotaRequest) []QuotaRequest {
 	return s.Quotas.Requests(int(s.nodes.Load()), now, requests)
 }

@@ -99,7 +99,7 @@ func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 				out = out[:at+len(bytes.TrimSuffix(out[at:], questionMark))]
 			}
 		}
-		// An empty variable may have left a space at an end.
+		// An empty variable may have left leading or trailing whitespace.
 		out = out[:at+copy(out[at:], bytes.Trim(out[at:], " \t"))]
 		if err := http1.CheckValue(out[at:]); err != nil {
 			return nil, err

@@ -48,9 +48,9 @@ var errNotNormal = errors.New("the path that would be forwarded is not in normal
 
 // FilterRequest sets the path and query to forward.
 //
-// Joining normalized parts may not give a normalized path: a group can be half of a percent-encoding, or dots that
-// become a segment ("/a../b"). Such a request is rejected rather than corrected, because the backend would get a path
-// that neither the client nor the operator wrote.
+// Joining normalized parts does not always yield a normalized path: a capture group can hold half of a
+// percent-encoding, or dots that become a segment ("/a../b"). Such a request is rejected rather than
+// corrected, because the backend would receive a path that neither the client nor the operator wrote.
 func (p *Path) FilterRequest(c *filter.Context) *filter.Response {
 	t, v, buf := &c.Target, VariablesOf(c), filter.State[targetBuffer](c)
 	out := p.appendPath(buf.bytes[:0], t.Routed[t.Stripped:], v)
@@ -86,12 +86,12 @@ func (p *Path) findPrefixes(c *filter.Context) {
 	t := &c.Target
 	same := commonSegments(t.Routed, t.Rewritten)
 	public, mount := t.Routed[:len(t.Routed)-same], t.Rewritten[:len(t.Rewritten)-same]
-	if same == 0 { // such as "/api" for "/"
+	if same == 0 { // for example, "/api" rewritten to "/"
 		public, mount = bytes.TrimSuffix(public, rootPath), bytes.TrimSuffix(mount, rootPath)
 	}
 	t.Prefix, t.Mount, t.SentPrefix = public, mount, nil
 	if len(mount) > 0 || len(public) == 0 {
-		return // no prefix makes the backend's paths public
+		return // no prefix maps the backend's paths to public paths
 	}
 	// The common suffix may be a coincidence, so test the prefix with another path.
 	const probe = "/x"
@@ -100,7 +100,7 @@ func (p *Path) findPrefixes(c *filter.Context) {
 	}
 }
 
-// commonSegments returns the length of the longest common suffix of two paths that begins with a slash.
+// commonSegments returns the length of the longest slash-prefixed suffix common to a and b.
 func commonSegments(a, b []byte) (same int) {
 	for n := 1; n <= min(len(a), len(b)) && a[len(a)-n] == b[len(b)-n]; n++ {
 		if a[len(a)-n] == '/' {
@@ -110,8 +110,7 @@ func commonSegments(a, b []byte) (same int) {
 	return same
 }
 
-// Forwarded returns the path that the backend would get for another public path. ok is false if the route would not
-// forward it.
+// Forwarded returns the backend path for another public path. ok is false if the route would not forward it.
 func (p *Path) Forwarded(c *filter.Context, public []byte) (_ []byte, ok bool) {
 	rest, ok := bytes.CutPrefix(public, c.Target.Routed[:c.Target.Stripped])
 	if !ok || p.expression != nil && !p.expression.Match(public) {

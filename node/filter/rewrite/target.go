@@ -79,8 +79,8 @@ func (t *Target) match(path []byte, v *Variables) {
 
 var rootPath = []byte("/")
 
-// AppendPath appends the path to forward in place of path, which may be empty. The result can be empty, or not in
-// normal form.
+// AppendPath appends the rewritten form of path, which may be empty. The result may be empty or not
+// normalized.
 func (t *Target) AppendPath(out, path []byte, v *Variables) []byte {
 	t.match(path, v)
 	out = t.prefix.Append(out, v)
@@ -95,8 +95,8 @@ func (t *Target) AppendPath(out, path []byte, v *Variables) []byte {
 	return append(out, path...)
 }
 
-// AppendQuery appends the query to forward in place of query. Call it after AppendPath, whose groups it uses. Other
-// parameters stay as they are, byte for byte.
+// AppendQuery appends the rewritten form of query. Call it after AppendPath, whose capture groups it uses.
+// Unedited parameters are preserved byte for byte.
 func (t *Target) AppendQuery(out, query []byte, v *Variables) []byte {
 	start := len(out)
 	separate := func() {
@@ -128,7 +128,7 @@ func (t *Target) AppendQuery(out, query []byte, v *Variables) []byte {
 // applies reports whether the parameter is set, which may depend on the match.
 func (p *parameter) applies(v *Variables) bool { return !p.needsMatch || v.matches != nil }
 
-// drops reports whether a parameter is removed or replaced. name is as in the query.
+// drops reports whether a parameter is removed or replaced. name is still percent-encoded.
 func (t *Target) drops(name []byte, v *Variables) bool {
 	text := string(name)
 	if strings.ContainsAny(text, "%+") {

@@ -1,7 +1,8 @@
 // Package rewrite implements the options that edit requests and responses: rewrite, request_headers and
-// response_headers. It also provides the templates that their values, redirects and fixed responses use.
+// response_headers. It also provides the templates used by these options, redirects and fixed responses.
 //
-// Header edits run on finished header lines, including the proxy's own, so a route without edits pays nothing.
+// Header edits run on serialized header lines, including those added by the proxy, so a route without edits
+// pays nothing.
 package rewrite
 
 import (
@@ -18,7 +19,7 @@ import (
 type Variables struct {
 	Request  *http1.Request
 	Client   *forwarded.Client
-	Path     []byte // in normal form
+	Path     []byte // normalized
 	Compared []byte // the path that matched the route
 	groups   []int  // submatches of the route's regex in Compared; nil until needed
 
@@ -59,7 +60,7 @@ type Template []templatePart
 type templatePart struct {
 	literal    string
 	variable   model.Variable
-	expression *regexp.Regexp // for VariableGroup
+	expression *regexp.Regexp // set only for VariableGroup
 	group      int
 	adjacent   bool // the group belongs to the section's regex, not the route's
 }
@@ -129,7 +130,7 @@ func newCompiler(r *resourcev1.Route) *compiler {
 // Compile compiles a template that may refer to the groups of the route's regex.
 func Compile(r *resourcev1.Route, text string) (Template, error) { return newCompiler(r).compile(text) }
 
-// CompileBody is Compile for a response body, in which unknown braces are text.
+// CompileBody is like Compile, but for a response body, in which unrecognized braces are literal.
 func CompileBody(r *resourcev1.Route, text string) (Template, error) {
 	return newCompiler(r).compileWith(model.ParseBody, text)
 }

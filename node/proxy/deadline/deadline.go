@@ -26,7 +26,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Phase is what a connection is waiting for. It determines which I/O an interruption must unblock.
+// Phase identifies the event that a connection is waiting for. It determines which I/O an interruption must
+// unblock.
 type Phase int64
 
 const (
@@ -107,7 +108,7 @@ type Cancelable interface {
 // Past is a deadline that interrupts blocked reads and writes.
 var Past = time.Unix(1, 0)
 
-// StallTimeout limits how long a client may leave its socket buffer full, regardless of route timeouts.
+// StallTimeout is the maximum time a client's socket buffer may stay full, regardless of route timeouts.
 const StallTimeout = time.Minute
 
 // Watch is the sweeper's state for a connection or HTTP/2 stream. The owner sets the first group of fields
@@ -129,7 +130,7 @@ type Watch struct {
 
 	requests atomic.Uint32 // unchanged between sweeps for a slow request
 	cause    atomic.Uint32
-	parked   atomic.Bool // in the idle or asleep list
+	parked   atomic.Bool // whether the watch is in the idle or asleep list
 
 	shard *shard
 
@@ -140,8 +141,8 @@ type Watch struct {
 	frequent    bool  // the last request arrived before the connection was due to sleep
 	idleSince   int64 // on the sweeper's clock
 	movement    movement
-	waits       int64 // Timer at the last check
-	since       int64 // when that value was first seen; Never once the wait is reported
+	waits       int64 // value of Timer at the last check
+	since       int64 // when the value in waits was first seen; Never once the wait is reported
 }
 
 // Arm starts a phase of t. It reports false if the previous deadline expired, in which case all blocked I/O

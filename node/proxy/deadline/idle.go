@@ -2,9 +2,9 @@ package deadline
 
 // IdleConn is a connection that was idle when IdleConns was called.
 type IdleConn struct {
-	Since int64 // on the sweeper's clock
+	Since int64 // start of the idle period, on the sweeper's clock
 	watch *Watch
-	seen  int64 // value of Timer at that time
+	seen  int64 // value of Timer when IdleConns was called
 }
 
 // IdleConns returns the connections that became idle no later than latest.

@@ -19,8 +19,8 @@ const (
 	idleSweeps = 20
 	shardCount = 16
 	// A connection releases its goroutine after sleepLooks idle checks (one to two seconds). Once a shard has
-	// maxAwake idle goroutines, further connections release theirs immediately, unless their last pause was
-	// short. A burst of new connections thus needs few stacks, while a client that sends a request every
+	// maxAwake idle goroutines, additional connections release theirs immediately, unless their last pause
+	// was short. A burst of new connections thus needs few stacks, while a client that sends a request every
 	// second keeps its goroutine.
 	sleepLooks = 2
 	maxAwake   = 64
@@ -31,7 +31,7 @@ const (
 	hot = iota
 	slow
 	idle
-	asleep // or about to be
+	asleep // includes connections about to sleep
 	listCount
 	none = -1 // no longer watched
 )
@@ -65,7 +65,7 @@ func (s *shard) move(w *Watch, list int) {
 // Sweeper checks a listener's watches and serves as their clock. Call Start, then Run in a goroutine.
 type Sweeper struct {
 	base   time.Time
-	now    atomic.Int64           // since base, as of the last sweep
+	now    atomic.Int64           // time of the last sweep, in nanoseconds since base
 	skip   atomic.Int64           // added to the clock by SkipTo
 	date   atomic.Pointer[[]byte] // the Date header for the current second
 	second int64                  // Unix time of date
@@ -76,7 +76,7 @@ type Sweeper struct {
 
 	closed closeDetector
 
-	waiting []waitingRequest // found by the current sweep
+	waiting []waitingRequest // long-waiting requests found by the current sweep
 }
 
 // Start starts the clock.

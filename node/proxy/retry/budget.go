@@ -24,7 +24,7 @@ type budget struct {
 	born  time.Time
 	half  time.Duration
 	cells [budgetCells]struct {
-		halves [2]atomic.Uint64 // half number in the high 32 bits, request count in the low
+		halves [2]atomic.Uint64 // half-window number in the high 32 bits, request count in the low 32
 		_      [48]byte
 	}
 
@@ -37,7 +37,7 @@ func newBudget(now time.Time, window time.Duration) *budget {
 	return &budget{born: now, half: window / 2}
 }
 
-// number returns the 1-based number of the half containing at. Zero marks an unused counter.
+// number returns the 1-based number of the half-window containing at. Zero marks an unused counter.
 func (b *budget) number(at time.Time) uint32 { return uint32(at.Sub(b.born)/b.half) + 1 }
 
 // addRequest counts a request. at must be recent.

@@ -68,7 +68,7 @@ func (p *Policy) Acquire() bool { return p.budget.acquire(p.percent, time.Now())
 
 // Result is the outcome of an attempt: a backend failure, or a response that has not been forwarded yet.
 type Result struct {
-	Attempt    int  // starting at 1
+	Attempt    int  // 1-based
 	Status     int  // status the client would receive, from the backend or the proxy
 	GRPCStatus int  // status of a trailers-only gRPC response; 0 if absent or OK
 	Idempotent bool // the request is safe to repeat even if its outcome is unknown

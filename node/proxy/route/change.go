@@ -61,7 +61,7 @@ func (c *updater[T]) copyShared() {
 	c.hosts, c.wildcards = maps.Clone(c.hosts), maps.Clone(c.wildcards)
 }
 
-// replacesRule reports whether more than the value changes.
+// replacesRule reports whether the change affects more than the rule's value.
 func (change *Change[T]) replacesRule() bool {
 	before, after := change.Old, change.New
 	return before == nil || after == nil || before.Match != after.Match || before.Path != after.Path ||

@@ -165,7 +165,7 @@ func (c *conditions) reason(miss int) string {
 	return c.query[miss-len(c.headers)].reason("the query parameter ")
 }
 
-// reason omits the value, which may be a secret.
+// reason describes why c failed. It omits the value, which may be a secret.
 func (c *condition) reason(what string) string {
 	switch {
 	case c.exact != nil:

@@ -1,5 +1,5 @@
 // Package route matches requests to routes. A [Table] is compiled from rules and is immutable afterwards. The
-// caller supplies each rule's Value; the package knows nothing about backends.
+// caller supplies each rule's Value; the package is independent of backends.
 //
 // Call [Compile] once per generation, or [Table.Change] for small updates. For each request, call
 // [NormalizePath] and [CanonicalHost], then [Table.Lookup]. Forward the normalized path: if the backend saw a

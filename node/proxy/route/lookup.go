@@ -29,7 +29,7 @@ type lookup struct {
 	value []byte
 }
 
-// spend deducts n bytes from the budget and reports whether it still holds.
+// spend deducts n bytes from the budget and reports whether the budget was sufficient.
 func (l *lookup) spend(n int) bool {
 	if l.budget >= 0 {
 		l.budget -= n

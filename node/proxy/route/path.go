@@ -69,7 +69,7 @@ func dotSegment(rest []byte) bool {
 	return string(segment) == "." || string(segment) == ".."
 }
 
-// rewrite normalizes a path whose first good bytes are already normalized. In a single pass, it decodes each
+// rewrite normalizes raw, given that raw[:good] is already normalized. In a single pass, it decodes each
 // segment into out and removes it again if it is a dot segment.
 func rewrite(dst, raw []byte, good int) ([]byte, error) {
 	out := append(dst[:0], raw[:good]...)

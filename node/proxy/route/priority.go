@@ -12,8 +12,8 @@ type level struct {
 	hostRules
 }
 
-// byPriority returns the indexes of rules, highest priority first, and whether any priority is not 0. Compile adds
-// rules in this order, so that levels are only ever appended.
+// byPriority returns the indexes of rules, highest priority first, and whether any priority is nonzero.
+// Compile adds rules in this order, so that levels are only ever appended.
 func byPriority[T any](rules []Rule[T]) (order []int32, prioritized bool) {
 	order = make([]int32, len(rules))
 	for i := range rules {
@@ -58,8 +58,8 @@ func (c *hostRules) eachLevel(yield func(int32, *hostRules) bool) {
 	}
 }
 
-// findPrioritized is like find, for a table with priorities. It visits hosts in their usual order, so a later
-// host wins only with a higher priority.
+// findPrioritized is like find, but for a table with priorities. It visits hosts in their usual order, so a
+// later host wins only with a higher priority.
 func (t *Table[T]) findPrioritized(host, path []byte, l *lookup) int32 {
 	best, bestPriority := int32(-1), int64(math.MinInt64)
 	// try reports whether lower priorities of the same host can still win.
@@ -73,7 +73,7 @@ func (t *Table[T]) findPrioritized(host, path []byte, l *lookup) int32 {
 		}
 		return rule < 0
 	}
-	search := func(c hostRules) { // not eachLevel, which would allocate
+	search := func(c hostRules) { // avoid eachLevel, which would allocate
 		for i := range c.levels {
 			if !try(c.levels[i].priority, c.levels[i].hostRules) {
 				break

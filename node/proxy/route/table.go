@@ -44,11 +44,11 @@ func (e *RuleError) Error() string {
 // Each host's paths form a tree with one level per segment. A lookup descends only while some rule shares the
 // segments, so neither many rules nor a path of ten thousand slashes slows it down.
 type Table[T any] struct {
-	values    []T     // by rule number
+	values    []T     // indexed by rule number
 	free      []int32 // unused rule numbers
 	paths     tree
-	hosts     map[string]hostRules // by exact name
-	wildcards map[string]hostRules // by the part after "*."
+	hosts     map[string]hostRules // keyed by exact name
+	wildcards map[string]hostRules // keyed by the suffix after "*."
 	anyHost   hostRules
 	groups    [][]candidate // the targets of negative slots; see slot
 	// Lengths of the shortest and longest key in wildcards. Other host suffixes need no lookup.
@@ -57,7 +57,7 @@ type Table[T any] struct {
 	removed int
 	// Number of bytes that one lookup may compare.
 	budget int
-	// Whether any rule has a priority other than 0.
+	// Whether any rule has a nonzero priority.
 	prioritized bool
 }
 

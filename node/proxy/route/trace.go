@@ -21,7 +21,7 @@ type Miss[T any] struct {
 	Reason string
 }
 
-// maxMissed limits Step.Missed.
+// maxMissed is the maximum length of Step.Missed.
 const maxMissed = 10
 
 // Trace returns the steps that Lookup takes for the same arguments. Hosts without rules are omitted, so the

@@ -53,7 +53,7 @@ func (t *tree) newRoot() int32 {
 	return int32(len(t.nodes) - 1)
 }
 
-// insert returns the node for path below root, adding nodes as needed. The empty path is the root itself.
+// insert returns the node for path under root, adding nodes as needed. The empty path is the root itself.
 func (t *tree) insert(root int32, path []byte) int32 {
 	at := root
 	for len(path) > 0 {
@@ -119,8 +119,8 @@ func (t *tree) matches(number, parent int32, segment []byte) bool {
 	return n.parent == parent && string(t.text[n.begin:n.begin+int(n.length)]) == string(segment)
 }
 
-// hash multiplies by 2^64 divided by the golden ratio to spread adjacent parents. They often have identically
-// named children, which would otherwise cluster.
+// hash hashes a parent and segment. It multiplies by 2^64 divided by the golden ratio to spread adjacent
+// parents, whose identically named children would otherwise cluster.
 func (t *tree) hash(parent int32, segment []byte) uint32 {
 	return uint32((maphash.Bytes(t.seed, segment) ^ uint64(parent)) * 0x9E3779B97F4A7C15 >> 32)
 }

@@ -25,9 +25,9 @@ func (s *Set) closeTunnel(l liveTunnel) {
 // Remaining tunnels are aborted when ctx is done. Without a deadline, Close waits until ctx is canceled.
 func (s *Set) Close(ctx context.Context) int { return s.CloseAfter(ctx, nil) }
 
-// CloseAfter is like Close, for a proxy that is still completing upgrades. Until last is closed, new tunnels
-// are accepted and closed gracefully instead of being rejected. CloseAfter does not return before last is
-// closed.
+// CloseAfter is like Close, but for a proxy that is still completing upgrades. Until last is closed, new
+// tunnels are accepted and closed gracefully instead of being rejected. CloseAfter does not return before
+// last is closed.
 func (s *Set) CloseAfter(ctx context.Context, last <-chan struct{}) int {
 	if !s.startClose() {
 		<-s.empty

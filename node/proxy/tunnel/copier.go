@@ -38,7 +38,7 @@ type copier struct {
 	copyFunc    func(uintptr) bool // c.copyReady, bound once
 	buf         *[]byte            // pooled; nil while idle
 	minBuf      []byte             // used if raw is nil
-	belowTLS    *socket.Conn       // underlying socket if src is a TLS connection and it is known
+	belowTLS    *socket.Conn       // underlying socket of a TLS src, if known
 	readN       int                // result of tryRead
 	callbackErr error              // error from tryRead or copyReady
 	largeReads  bool               // the last read was large, so the next one uses a large buffer
@@ -159,8 +159,8 @@ func (c *copier) read() ([]byte, error) {
 	return nil, c.readFailure(err)
 }
 
-// readReceived reads any further TLS records that are already buffered, so that one write forwards many short
-// messages. MQTT clients, for example, often send one record per message.
+// readReceived reads any additional TLS records that are already buffered, so that one write forwards many
+// short messages. MQTT clients, for example, often send one record per message.
 func (c *copier) readReceived(into []byte) (n int) {
 	c.belowTLS.PauseReads(true)
 	defer c.belowTLS.PauseReads(false)

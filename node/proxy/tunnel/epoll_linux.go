@@ -38,11 +38,11 @@ type epollTunnel struct {
 	set             *Set
 	reactor         *reactor
 	backendSlot     io.Closer // if non-nil, keeps the backend connection counted
-	halves          [2]half   // by direction
-	err             error     // set with ended
+	halves          [2]half   // indexed by direction
+	err             error     // valid once ended is set
 	idle            time.Duration
 	lastActive      time.Duration // time of the last transfer on the reactor's clock, at most one tick late
-	closeStartedAt  time.Duration // on the reactor's clock
+	closeStartedAt  time.Duration // start of the graceful close, on the reactor's clock
 	slot            uint32
 	activeSinceTick bool // data was transferred since the last tick
 	closing         bool
@@ -80,7 +80,7 @@ const (
 
 func (e *epollTunnel) info() *tunnelInfo { return &e.tunnelInfo }
 
-// totals may be called without the lock.
+// totals returns the traffic counters. It may be called without the lock.
 func (e *epollTunnel) totals() Totals {
 	return Totals{
 		ToBackend: Traffic{Bytes: e.halves[toBackend].bytes.Load(), Messages: e.halves[toBackend].messages.Load()},
@@ -88,15 +88,15 @@ func (e *epollTunnel) totals() Totals {
 	}
 }
 
-// abort must be called without the lock.
+// abort closes the tunnel without a handshake. It must be called without the lock.
 func (e *epollTunnel) abort(err error) {
 	e.reactor.mu.Lock()
 	defer e.reactor.unlock()
 	e.unlessSuspended(func() { e.close(err) })
 }
 
-// closeGracefully must be called without the lock. It need not wake the reactor: reading can only resume when
-// a side becomes writable, which raises an event.
+// closeGracefully starts the closing handshake. It must be called without the lock. It need not wake the
+// reactor: reading can only resume when a side becomes writable, which raises an event.
 func (e *epollTunnel) closeGracefully() {
 	e.reactor.mu.Lock()
 	defer e.reactor.unlock()

@@ -21,8 +21,8 @@ const (
 	stageLength                      // the second byte
 	stageExtendedLength              // the 2 or 8 bytes of an extended length
 	stagePayload                     // the masking key and the payload
-	stageClosed                      // nothing: a Close frame has passed
-	stageInvalid                     // nothing: the stream is malformed
+	stageClosed                      // terminal: a Close frame was seen
+	stageInvalid                     // terminal: the stream is malformed
 )
 
 // frameTracker tracks frame boundaries in one direction of a WebSocket, however the data is split. It buffers
@@ -42,7 +42,7 @@ type frameTracker struct {
 // atBoundary reports whether a frame can be inserted here.
 func (f *frameTracker) atBoundary() bool { return f.stage == stageFirstByte }
 
-// done reports whether frames can no longer be inserted, because a Close frame has passed or the stream is
+// done reports whether frames can no longer be inserted, because a Close frame was seen or the stream is
 // malformed.
 func (f *frameTracker) done() bool { return f.stage >= stageClosed }
 
@@ -106,7 +106,7 @@ func (f *frameTracker) parseLength(b byte) {
 	case length < length16:
 		f.startPayload(uint64(length))
 	case f.first&controlBit != 0:
-		f.stage = stageInvalid // section 5.5: a control frame carries 125 bytes at most
+		f.stage = stageInvalid // section 5.5: a control frame carries at most 125 bytes
 	case length == length16:
 		f.stage, f.left, f.length = stageExtendedLength, 2, 0
 	default:

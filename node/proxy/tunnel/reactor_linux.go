@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// maxReactors limits the reactors on machines with many cores. Each transfers several hundred thousand
-	// messages per second.
+	// maxReactors caps the number of reactors on machines with many cores. Each reactor transfers several
+	// hundred thousand messages per second.
 	maxReactors = 8
 	// maxEvents limits both the events and the queued reads per round. The reactor yields to other goroutines
 	// after maxRounds rounds.
@@ -89,8 +89,8 @@ type reactor struct {
 	free    []uint32
 	queue   []event        // sockets with more data to read, each at most once
 	current []event        // the previous queue, which is being served
-	served  int            // elements of current that were served
-	ended   []*epollTunnel // to be cleaned up after unlocking
+	served  int            // number of elements of current already served
+	ended   []*epollTunnel // tunnels to clean up after unlocking
 	buffer  []byte
 	events  [maxEvents]unix.EpollEvent
 }

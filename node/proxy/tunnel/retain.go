@@ -2,10 +2,10 @@ package tunnel
 
 import "time"
 
-// Retain closes, gradually over Options.Spread, the tunnels whose owner keep rejects. New tunnels with such
-// an owner are closed immediately. A later call replaces keep and spares any remaining tunnels that the new
-// keep accepts. keep is called with a lock held, so it must be fast and must not call the Set. Retain does
-// not wait and does not affect a Drain.
+// Retain closes the tunnels for whose owner keep returns false, gradually over Options.Spread. New tunnels
+// with such an owner are closed immediately. A later call replaces keep and spares any remaining tunnels that
+// the new keep accepts. keep is called with a lock held, so it must be fast and must not call the Set. Retain
+// does not wait and does not affect a Drain.
 func (s *Set) Retain(keep func(owner any) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,7 +152,7 @@ const capacityDelay = 5 * time.Second
 type capacityLimiter struct {
 	available func() int // capacity of the other nodes; nil means unlimited
 	since     time.Time
-	taken     int // tunnels closed since then
+	taken     int // tunnels closed in the current period
 }
 
 // take returns how many of n tunnels may be closed now.

@@ -24,7 +24,8 @@ func (s *Set) Suspend() iter.Seq[Suspended] {
 	}
 }
 
-// suspend, like all methods in this file except record and restore, must be called without the lock.
+// suspend pauses the tunnel and reports whether it did. Like all methods in this file except record and
+// restore, it must be called without the lock.
 func (e *epollTunnel) suspend() bool {
 	r := e.reactor
 	r.mu.Lock()

@@ -1,4 +1,4 @@
-// Package tunnel forwards data between two connections after an HTTP upgrade. It knows nothing about HTTP or
+// Package tunnel forwards data between two connections after an HTTP upgrade. It is independent of HTTP and
 // backends, and parses only WebSocket frame headers, to count messages and to find a boundary for a Close
 // frame.
 //
@@ -129,11 +129,11 @@ type liveTunnel interface {
 // Set manages open tunnels. It is safe for concurrent use.
 type Set struct {
 	idle, spread               time.Duration
-	smallBuffers, largeBuffers sync.Pool      // of *[]byte
+	smallBuffers, largeBuffers sync.Pool      // pools of *[]byte
 	aborts                     sync.WaitGroup // one goroutine per abort, because closing a TLS connection can block for seconds
 	sweeps                     sync.WaitGroup // Retain and Drain goroutines
 	sealing                    sync.WaitGroup // CloseAfter goroutine
-	closeStarted               chan struct{}  // closed when closed is set
+	closeStarted               chan struct{}  // closed when Close starts
 	reactors                   reactors
 
 	// starts guards successor. It is read-locked while a tunnel starts, so that Suspend finds every tunnel

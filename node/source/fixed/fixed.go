@@ -15,8 +15,8 @@ type response struct {
 	status      int
 	contentType string
 	body        []byte
-	template    rewrite.Template  // replaces body; nil if variables are off
-	escape      *strings.Replacer // for the values of variables; nil for plain text
+	template    rewrite.Template  // replaces body; nil if variables are disabled
+	escape      *strings.Replacer // escapes variable values; nil for plain text
 }
 
 // New returns the route's fixed response, or nil if it has none.
@@ -66,7 +66,8 @@ var (
 	jsonEscapes = strings.NewReplacer(`"`, `\"`, `\`, `\\`, "<", `\u003c`, "'", `\u0027`, "`", `\u0060`, "$", `\u0024`)
 )
 
-// escapesFor returns the escapes that keep a client's value from becoming markup, or nil for plain text.
+// escapesFor returns a replacer that prevents markup injection through client-supplied values, or nil for
+// plain text.
 func escapesFor(contentType string) *strings.Replacer {
 	media, _, _ := strings.Cut(strings.ToLower(contentType), ";")
 	switch media = strings.TrimSpace(media); {

@@ -20,7 +20,7 @@ type redirect struct {
 	location     rewrite.Template
 	appendsQuery bool // the request's query is appended to location
 	dropsQuery   bool // location ends in "?", which drops the query
-	relative     bool // location begins with a path
+	relative     bool // location starts with a path
 	needsHost    bool // location contains the request's host
 }
 
