@@ -65,4 +65,4 @@ type Inheritor interface {
 var ErrTooLong = errors.New("headers too large after route edits")
 
 // TooLongMessage is the client-facing message for ErrTooLong.
-const TooLongMessage = "The request is too long with what the route adds to it."
+const TooLongMessage = "The request headers are too large after route edits."

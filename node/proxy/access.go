@@ -34,7 +34,7 @@ func NewAccess(r *resourcev1.Route, policy func(*resourcev1.Auth) (*auth.Policy,
 // check returns an error if a required filter is missing, which would leave the route unprotected.
 func (a *Access) check(r *resourcev1.Route) error {
 	if (r.GetIp() != nil) != (a.Addresses != nil) || (r.GetAuth() != nil) != (a.Auth != nil) {
-		return errors.New("auth, ip: the route's restriction of access was not compiled")
+		return errors.New("auth, ip: the route's access control was not compiled")
 	}
 	return nil
 }

@@ -445,7 +445,7 @@ func (fw *forwarder) decideReuse() {
 	}
 }
 
-var errUnexpectedSwitch = fmt.Errorf("status 101 unasked: %w", http1.BadStatus)
+var errUnexpectedSwitch = fmt.Errorf("unsolicited status 101: %w", http1.BadStatus)
 
 // readFailed classifies an error reading the response head.
 func (fw *forwarder) readFailed(err error, began bool) *Failure {

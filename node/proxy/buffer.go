@@ -22,7 +22,7 @@ const (
 )
 
 // errTooLong means that a body exceeds the buffering limit. The caller chooses the response.
-var errTooLong = &Failure{Class: ClassClient, Err: errors.New("the body is too long to be buffered")}
+var errTooLong = &Failure{Class: ClassClient, Err: errors.New("body too large to buffer")}
 
 // bufferBody reads the whole request body, up to limit bytes, before a backend is selected. Trailers are dropped.
 func (u *upload) bufferBody(limit int64) *Failure {

@@ -104,7 +104,7 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	}
 	e.refused(f)
 	if f != nil && x.isCall() {
-		e.Open = append(e.Open, fmt.Sprintf("the client of this call receives it as the gRPC status %d",
+		e.Open = append(e.Open, fmt.Sprintf("the client receives this as gRPC status %d",
 			grpcStatusOf(f.Status)))
 	}
 	return e

@@ -90,7 +90,7 @@ var errPanic = errors.New("panic")
 // panicked returns an error with a panic's cause and stack. Call it from the deferred function that recovers.
 func panicked(cause any) error { return fmt.Errorf("%w: %v\n%s", errPanic, cause, debug.Stack()) }
 
-var errClientGone = errors.New("the client has closed the connection")
+var errClientGone = errors.New("client closed the connection")
 
 // interruption returns the failure for a request that the sweeper interrupted, or nil.
 func (u *upload) interruption(err error) *Failure {
@@ -138,7 +138,7 @@ func (fw *forwarder) attemptFailure(err error, responded bool) *Failure {
 	}
 	if errors.Is(err, http2.ErrHeaderTooLarge) {
 		return refused(http.StatusRequestHeaderFieldsTooLarge,
-			"The header of the request is larger than the backend accepts.", err)
+			"The request headers exceed the backend's limit.", err)
 	}
 	f := &Failure{Class: ClassUpstreamBefore, Status: http.StatusBadGateway, Err: err, responded: responded}
 	f.refused = !responded && errors.Is(err, http2.ErrUnprocessed)

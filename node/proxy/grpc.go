@@ -130,7 +130,7 @@ func (req *request) lateMessage(status int) string {
 	case statusResourceExhausted:
 		message = tooLong
 	case statusDeadlineExceeded:
-		message = "The deadline of the call was exceeded."
+		message = "The call deadline was exceeded."
 	}
 	return message + " (request " + string(req.client.RequestID) + ")"
 }

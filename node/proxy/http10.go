@@ -21,7 +21,7 @@ const (
 	lengthTimeout = 200 * time.Millisecond
 )
 
-var errNoLength = errors.New("the backend speaks HTTP/1.0, which has no chunks")
+var errNoLength = errors.New("HTTP/1.0 backend does not support chunked encoding")
 
 // replaceChunks buffers a chunked body in order to send it with Content-Length. An HTTP/1.0 server ignores
 // chunked encoding and processes the request without its body (RFC 9112 section 6.1). If b's version is
@@ -40,7 +40,7 @@ func (fw *forwarder) replaceChunks(b *upstream.Backend) *Failure {
 		switch f := fw.upload.readWholeBody(maxMeasured); f {
 		case nil:
 		case errTooLong:
-			return refused(http.StatusLengthRequired, "The backend needs the length of a body as long as this.", errNoLength)
+			return refused(http.StatusLengthRequired, "The backend requires Content-Length for a body of this size.", errNoLength)
 		default:
 			return f
 		}
@@ -57,7 +57,7 @@ func (u *upload) dechunkKept(b *upstream.Backend) *Failure {
 	for rest := u.kept.wire; !body.Done(); {
 		piece, n, err := body.Next(rest)
 		if err != nil || n == 0 {
-			return internalError(fmt.Errorf("read the chunks of a kept body: %w", cmp.Or(err, io.ErrUnexpectedEOF)))
+			return internalError(fmt.Errorf("decode buffered chunked body: %w", cmp.Or(err, io.ErrUnexpectedEOF)))
 		}
 		rest, data = rest[n:], append(data, piece...)
 	}
@@ -93,7 +93,7 @@ func (fw *forwarder) checkVersion() *Failure {
 		b.Version() == upstream.HTTP11 {
 		return nil
 	}
-	f := refused(http.StatusLengthRequired, "The backend needs the length of the body, and may have run the request without it.", errNoLength)
+	f := refused(http.StatusLengthRequired, "The backend requires Content-Length and may have processed the request without its body.", errNoLength)
 	f.responded = true
 	return f
 }

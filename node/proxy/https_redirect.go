@@ -38,7 +38,7 @@ func (t *Table) servesHost(host []byte) bool { return t.Routes.HasHost(host) || 
 // redirectToHTTPS sends the redirect. Unknown hosts get 404, so that the proxy is not an open redirector.
 func (x *Exchange) redirectToHTTPS(host []byte) *Failure {
 	if !x.table.servesHost(host) {
-		return refused(http.StatusNotFound, "No route or certificate is for this host.", nil)
+		return refused(http.StatusNotFound, "No route or certificate matches this host.", nil)
 	}
 	r := x.ctx.Respond(http.StatusPermanentRedirect, nil)
 	out := append(append(r.Header.Buf, "Location: https://"...), http1.WithoutPort(x.Request.Authority())...)

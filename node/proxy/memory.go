@@ -29,7 +29,7 @@ const (
 // claims holds a request's memory claims. The upload goroutine owns window while it runs.
 type claims struct{ request, kept, body, window budget.Claim }
 
-var errNoMemory = errors.New("the route or the client has used its share of the node's memory budget")
+var errNoMemory = errors.New("route or client exceeded its share of the node's memory budget")
 
 // Memory returns the node's memory budget, or nil if there is none.
 func (p *Proxy) Memory() *budget.Budget { return p.memory }

@@ -22,7 +22,7 @@ type destination struct {
 	ended  bool  // the upload goroutine has stopped writing
 }
 
-var errNotKept = errors.New("the body was too long to be kept for another attempt")
+var errNotKept = errors.New("body too large to buffer for a retry")
 
 // write saves part of the body for a retry and sends it. After a write error, it saves the data without
 // sending it.

@@ -106,7 +106,7 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 	}
 	if r.Kind == filter.Content && r.Status/100 == 2 && x.ctx.Target.Upgrade && x.downstream.Version() >= "2.0" {
 		// A 2xx response to CONNECT would open a WebSocket (RFC 8441 section 5, RFC 9220).
-		return refused(http.StatusBadRequest, "No WebSocket can be opened here.", nil)
+		return refused(http.StatusBadRequest, "This URL does not accept WebSocket connections.", nil)
 	}
 	if f := x.filterResponse(r); f != nil {
 		return f

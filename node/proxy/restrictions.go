@@ -66,8 +66,8 @@ func (x *Exchange) checkSpelling(host, path []byte) *Failure {
 		return nil
 	}
 	f := refused(http.StatusBadRequest, "The path of the request is ambiguous.",
-		fmt.Errorf("%w %s, which has other restrictions", errAmbiguous, other.name))
-	f.setting = "auth and ip, which differ in the two routes"
+		fmt.Errorf("%w %s, which has different restrictions", errAmbiguous, other.name))
+	f.setting = "auth and ip, which differ between the two routes"
 	return f
 }
 
@@ -93,7 +93,7 @@ func (t *Table) otherReading(found *Route, host, path []byte, r route.Request, m
 	return nil, nil
 }
 
-var errAmbiguous = errors.New("a backend could read the path as that of the route")
+var errAmbiguous = errors.New("a backend could interpret the path as matching route")
 
 // isAmbiguous reports whether backends may interpret a path differently.
 func isAmbiguous(path []byte) bool {

@@ -79,7 +79,7 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Reso
 	}
 	prefix := cmp.Or(r.GetStripPrefix(), r.GetPath())
 	if !strings.HasPrefix(r.GetPath(), prefix) {
-		return nil, errors.New("strip_prefix: the path does not begin with it")
+		return nil, errors.New("strip_prefix: not a prefix of the path")
 	}
 	if len(prefix) > 0 && prefix[len(prefix)-1] == '/' {
 		prefix = prefix[:len(prefix)-1]

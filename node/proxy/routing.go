@@ -45,7 +45,7 @@ func (x *Exchange) lookUp() *Failure {
 	r := &x.Request
 	switch r.Form {
 	case http1.AuthorityForm:
-		return refused(http.StatusNotImplemented, "This server is not a forward proxy: CONNECT is not supported.", nil)
+		return refused(http.StatusNotImplemented, "This server is not a forward proxy; CONNECT is not supported.", nil)
 	case http1.AsteriskForm:
 		return x.respondOptions()
 	}

@@ -87,7 +87,7 @@ func (fw *forwarder) finishUpload() *Failure {
 	case fw.upload.outcome.client != nil:
 		return fw.upload.failure()
 	}
-	return fw.attemptFailure(errors.Join(errors.New("send the body before the change of protocol"),
+	return fw.attemptFailure(errors.Join(errors.New("send request body before upgrade"),
 		fw.upload.outcome.backend), true)
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/node/upstream"
 )
 
-var errUploadTimeout = errors.New("the request's body stood still for too long")
+var errUploadTimeout = errors.New("request body idle timeout")
 
 const (
 	// arrivalTimeout is the maximum time an early response waits for the first request body bytes.

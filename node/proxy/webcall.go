@@ -21,7 +21,7 @@ func (req *request) checkWebCall() *Failure {
 	switch {
 	case grpcweb.IsGet(r):
 		req.webCall = grpcweb.Unary // selects the error format
-		return refused(http.StatusMethodNotAllowed, "Calls with the method GET are not supported: use POST.", nil)
+		return refused(http.StatusMethodNotAllowed, "GET requests are not supported; use POST.", nil)
 	case r.Method == http1.OPTIONS && r.Lookup("access-control-request-method", 0) >= 0:
 		return refused(http.StatusForbidden, "Pages of other origins cannot call this service: the route has no cors.", nil)
 	case req.webCall == grpcweb.None:

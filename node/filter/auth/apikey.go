@@ -43,7 +43,7 @@ func (a *apiKey) authenticate(r *Request) (Identity, *Refusal) {
 	}
 	name, ok := a.keys.Name(key)
 	if !ok {
-		return Identity{}, unauthorized("The API key is not valid.", a.challenge, errors.New("the API key is unknown"))
+		return Identity{}, unauthorized("Invalid API key.", a.challenge, errors.New("unknown API key"))
 	}
 	return Identity{User: name}, nil
 }
@@ -53,7 +53,7 @@ func (a *apiKey) find(r *Request) ([]byte, error) {
 	if a.header != "" {
 		if at := r.Lookup(a.header, 0); at >= 0 {
 			if r.Lookup(a.header, at+1) >= 0 {
-				return nil, errors.New("the request has multiple API keys")
+				return nil, errors.New("multiple API keys")
 			}
 			return r.Value(at), nil
 		}

@@ -169,7 +169,7 @@ func authorization(r *Request, scheme string) (credentials []byte, err error) {
 		return nil, errNoCredentials
 	}
 	if r.Lookup("authorization", at+1) >= 0 {
-		return nil, errors.New("the request has multiple Authorization headers")
+		return nil, errors.New("multiple Authorization headers")
 	}
 	value := r.Value(at)
 	if len(value) <= len(scheme) || !http1.EqualFold(value[:len(scheme)], scheme) || value[len(scheme)] != ' ' {

@@ -54,7 +54,7 @@ func (b *basic) authenticate(r *Request) (Identity, *Refusal) {
 		return Identity{}, unauthorized(loginRequired, b.challenge, errors.New("malformed basic credentials"))
 	}
 	if !b.hashes.acquire(r.Client.RealIP) {
-		const message = "Too many logins at the same time."
+		const message = "Too many concurrent logins."
 		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Message: message, Err: errHashesBusy}
 	}
 	defer b.hashes.release()
@@ -63,7 +63,7 @@ func (b *basic) authenticate(r *Request) (Identity, *Refusal) {
 	}
 	user := string(name)
 	if !b.users.Check(user, string(password)) {
-		return Identity{}, unauthorized("The name or the password is wrong.", b.challenge, errWrongPassword)
+		return Identity{}, unauthorized("Incorrect user name or password.", b.challenge, errWrongPassword)
 	}
 	b.valid.put(hash, user)
 	return Identity{User: user}, nil

@@ -43,7 +43,7 @@ func (refusal *Refusal) respond(c *filter.Context) *filter.Response {
 	if page := refusal.Response; page != nil && !c.Call { // gRPC clients neither follow redirects nor display pages
 		r := c.Respond(refusal.Status, page.Body)
 		r.Header.Buf = append(r.Header.Buf, page.Fields...)
-		r.Message, r.Err = "The authentication service has failed.", refusal.Err // recorded only for a 5xx
+		r.Message, r.Err = "The authentication service failed.", refusal.Err // recorded only for a 5xx
 		return r
 	}
 	r := c.Reject(refusal.Status, refusal.Message, refusal.Err)

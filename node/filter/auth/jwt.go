@@ -69,7 +69,7 @@ func (j *jwtAuth) authenticate(r *Request) (Identity, *Refusal) {
 	now := time.Now()
 	keys, err := j.keys.get(now)
 	if err != nil {
-		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Message: "The token cannot be checked.", Err: err}
+		return Identity{}, &Refusal{Status: http.StatusServiceUnavailable, Message: "The token could not be verified.", Err: err}
 	}
 	hash := j.valid.hash(token)
 	if cached, ok := j.valid.get(hash); ok && cached.keyVersion == keys.version && now.Before(cached.expires) {
@@ -88,7 +88,7 @@ func (j *jwtAuth) authenticate(r *Request) (Identity, *Refusal) {
 		expires, err = j.validate(claims, keys.issuer, now)
 	}
 	if err != nil {
-		return Identity{}, unauthorized("The token is not valid.", bearerChallenge+`, error="invalid_token"`, err)
+		return Identity{}, unauthorized("Invalid token.", bearerChallenge+`, error="invalid_token"`, err)
 	}
 	identity, refusal := j.authorize(claims)
 	if refusal == nil {
@@ -160,7 +160,7 @@ func (j *jwtAuth) authorize(claims map[string]any) (Identity, *Refusal) {
 }
 
 func forbidden(challenge string, err error) *Refusal {
-	return &Refusal{Status: http.StatusForbidden, Message: "The token does not allow this.", Challenge: challenge, Err: err}
+	return &Refusal{Status: http.StatusForbidden, Message: "The token does not permit this request.", Challenge: challenge, Err: err}
 }
 
 // scopeChallenge returns the challenge for a token that fails c (RFC 6750 section 3.1). Clients request every scope

@@ -62,7 +62,7 @@ func (s *keySet) get(now time.Time) (*fetchedKeys, error) {
 		s.startFetch(now)
 	default:
 		if keys = s.refresh(now); keys == nil || now.Sub(keys.fetched) >= keepFor {
-			return nil, errors.New("the issuer's keys could not be fetched")
+			return nil, errors.New("cannot fetch the issuer's keys")
 		}
 	}
 	return keys, nil

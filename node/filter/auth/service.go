@@ -92,7 +92,7 @@ func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 
 // serviceFailure returns the refusal for a missing or invalid service response.
 func serviceFailure(err error) *Refusal {
-	status, message := http.StatusBadGateway, "The authentication service has failed."
+	status, message := http.StatusBadGateway, "The authentication service failed."
 	var netErr net.Error
 	switch {
 	case errors.Is(err, syscall.EMFILE):
@@ -101,7 +101,7 @@ func serviceFailure(err error) *Refusal {
 		errors.As(err, &netErr) && netErr.Timeout():
 		status, message = http.StatusGatewayTimeout, "The authentication service did not respond in time."
 	}
-	return &Refusal{Status: status, Message: message, Err: fmt.Errorf("send a request to the authentication service: %w", err)}
+	return &Refusal{Status: status, Message: message, Err: fmt.Errorf("call authentication service: %w", err)}
 }
 
 var (

@@ -178,7 +178,7 @@ func (p *Policy) FilterRequest(c *filter.Context) *filter.Response {
 	case Announced(c.Request) == nil:
 		return nil
 	case !c.OriginAllowed:
-		return c.Reject(http.StatusForbidden, "Pages of this origin cannot use this URL.", nil)
+		return c.Reject(http.StatusForbidden, "Cross-origin requests from this origin are not allowed.", nil)
 	}
 	r := c.Respond(http.StatusNoContent, nil)
 	r.Header.Buf, _ = p.AppendPreflight(r.Header.Buf, c.Request)

@@ -52,13 +52,13 @@ func (f *Filter) Equal(other *Filter) bool {
 }
 
 var (
-	errDenied     = errors.New("the client's address is denied")
-	errNotAllowed = errors.New("the client's address is not among those allowed")
+	errDenied     = errors.New("client address is denied")
+	errNotAllowed = errors.New("client address is not in the allow list")
 )
 
 // FilterRequest rejects clients that are denied or not allowed.
 func (f *Filter) FilterRequest(c *filter.Context) *filter.Response {
-	const message = "Clients with your address are not allowed here."
+	const message = "Access from your IP address is not allowed."
 	contains := func(s *ipset.Set) bool { return s.Contains(c.Client.RealIP) }
 	switch {
 	case slices.ContainsFunc(f.deny, contains):

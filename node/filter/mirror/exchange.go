@@ -75,13 +75,13 @@ func (t *Target) connect(ctx context.Context, c Copy) (*upstream.Conn, error) {
 // no complete response head arrived.
 func drop(conn io.ReadWriter, c Copy) (reusable bool, err error) {
 	if _, err := conn.Write(c.Request); err != nil {
-		return false, fmt.Errorf("send the copy: %w", err)
+		return false, fmt.Errorf("send mirrored request: %w", err)
 	}
 	var response http1.Response
 	in := http1.NewResponseBuffer(responseBuffer)
 	for final := false; !final; final = !response.Interim() {
 		if err := in.ReadHead(conn, &response, c.Method); err != nil {
-			return false, fmt.Errorf("read the response to the copy: %w", err)
+			return false, fmt.Errorf("read mirror response: %w", err)
 		}
 	}
 	for total := 0; response.KeepAlive && total < maxDropped; {

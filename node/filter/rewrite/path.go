@@ -44,7 +44,7 @@ func (b *targetBuffer) Reset() {
 	}
 }
 
-var errNotNormal = errors.New("the path that would be forwarded is not in normal form")
+var errNotNormal = errors.New("rewritten path is not normalized")
 
 // FilterRequest sets the path and query to forward.
 //
@@ -64,7 +64,7 @@ func (p *Path) FilterRequest(c *filter.Context) *filter.Response {
 		t.Query = out[end:]
 	}
 	if buf.bytes = out; len(out) > http1.MaxTarget {
-		return c.Reject(http.StatusRequestURITooLong, "The path or query is too long with what the route adds to it.", nil)
+		return c.Reject(http.StatusRequestURITooLong, "The path or query is too long after rewriting.", nil)
 	}
 	if t.Rewritten = out[:end:end]; !isNormal(t.Rewritten) {
 		return c.Reject(http.StatusBadRequest, "The path of the request is not valid.", errNotNormal)

@@ -78,7 +78,7 @@ func (c *copier) closeWrite() {
 		return
 	}
 	if err := half.CloseWrite(); err != nil {
-		c.tunnel.close(fmt.Errorf("close the write side to %s: %w", c.dst.RemoteAddr(), err))
+		c.tunnel.close(fmt.Errorf("half-close connection to %s: %w", c.dst.RemoteAddr(), err))
 	}
 }
 

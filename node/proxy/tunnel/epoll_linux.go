@@ -301,7 +301,7 @@ func (e *epollTunnel) handleEOF(d direction) {
 	}
 	h.endedWithoutClose = true
 	if err := unix.Shutdown(int(e.halves[d.opposite()].fd), unix.SHUT_WR); err != nil {
-		e.close(fmt.Errorf("close the write side to the %s: %w", d.to(), os.NewSyscallError("shutdown", err)))
+		e.close(fmt.Errorf("half-close connection to the %s: %w", d.to(), os.NewSyscallError("shutdown", err)))
 		return
 	}
 	e.endDirection(d)

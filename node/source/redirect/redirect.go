@@ -47,7 +47,7 @@ func New(route *resourcev1.Route) (source.Source, error) {
 
 func (r *redirect) Serve(c *filter.Context) *filter.Response {
 	if r.needsHost && len(c.Client.Hostname(c.Request)) == 0 {
-		return c.Reject(http.StatusBadRequest, "The redirect needs a host, and the request names none.", nil)
+		return c.Reject(http.StatusBadRequest, "The redirect requires a host, but the request has none.", nil)
 	}
 	out := c.Respond(r.status, nil)
 	line := append(r.appendLocation(append(out.Header.Buf, "Location: "...), c), "\r\n"...)
