@@ -318,7 +318,7 @@ func TestFailedReplacement(t *testing.T) {
 		{"a program that fails", script("echo some lines >&2; echo 'no such library' >&2; exit 3"), document, "exit status 3: no such library"},
 		{"a program that is killed", script("kill -9 $$"), document, "signal: killed: no output"},
 		{"a program that does nothing", script("exec sleep 100"), document, "no message within 10s"},
-		{"a program of another kind", script("echo hello >&3; exec sleep 100"), document, "the program"},
+		{"a program of another kind", script("echo hello >&3; exec sleep 100"), document, "unexpected first message"},
 		{"the release without hand-over", released(t, "0.1.0").pyserve, document, "address already in use"},
 		{"an invalid configuration", programs.pyserve, "server:\n  prot: 1\n", "server.prot"},
 		{"no program", "", document, "no such file"},

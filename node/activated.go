@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
@@ -10,10 +11,13 @@ import (
 	"syscall"
 )
 
-// activatedSocket returns a duplicate of the activated socket for address, or nil. The original stays open
+// activatedSockets are the listening sockets passed by systemd.
+type activatedSockets []*net.TCPListener
+
+// dup returns a duplicate of the activated socket for address, or nil. The original stays open
 // because a later config may use the address again.
-func (n *Node) activatedSocket(address string) (*net.TCPListener, error) {
-	socket := n.activatedFor(address)
+func (a activatedSockets) dup(address string) (*net.TCPListener, error) {
+	socket := a.find(address)
 	if socket == nil {
 		return nil, nil
 	}
@@ -29,9 +33,9 @@ func (n *Node) activatedSocket(address string) (*net.TCPListener, error) {
 	return duplicate.(*net.TCPListener), nil
 }
 
-// activatedFor returns the activated socket for address, or nil.
-func (n *Node) activatedFor(address string) *net.TCPListener {
-	for _, socket := range n.activated {
+// find returns the activated socket for address, or nil.
+func (a activatedSockets) find(address string) *net.TCPListener {
+	for _, socket := range a {
 		if isAddressOf(address, socket) {
 			return socket
 		}
@@ -39,13 +43,13 @@ func (n *Node) activatedFor(address string) *net.TCPListener {
 	return nil
 }
 
-// activatedHint returns a suffix for a listen error if an activated socket holds the port, or "".
-func (n *Node) activatedHint(address string, err error) string {
+// hint returns a suffix for a listen error if an activated socket holds the port, or "".
+func (a activatedSockets) hint(address string, err error) string {
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		return ""
 	}
 	_, port, _ := net.SplitHostPort(address)
-	for _, socket := range n.activated {
+	for _, socket := range a {
 		if _, bound, _ := net.SplitHostPort(socket.Addr().String()); bound == port {
 			return fmt.Sprintf("; the systemd socket unit has %s: write the same address in both", socket.Addr())
 		}
@@ -53,15 +57,15 @@ func (n *Node) activatedHint(address string, err error) string {
 	return ""
 }
 
-// warnOfUnusedSockets warns about activated sockets that have become unused, since the kernel still queues
+// warnUnused warns about activated sockets that have become unused, since the kernel still queues
 // connections on them.
-func (n *Node) warnOfUnusedSockets(g, old *Generation) {
+func (a activatedSockets) warnUnused(logger *slog.Logger, g, old *Generation) {
 	uses := func(g *Generation, socket *net.TCPListener) bool {
-		return slices.ContainsFunc(g.services, func(s *service) bool { return n.activatedFor(s.port.address) == socket })
+		return slices.ContainsFunc(g.services, func(s *service) bool { return a.find(s.port.address) == socket })
 	}
-	for _, socket := range n.activated {
+	for _, socket := range a {
 		if !uses(g, socket) && (old == nil || uses(old, socket)) {
-			n.logger.Warn("no listener is configured for a port of the systemd socket unit; its clients will hang",
+			logger.Warn("no listener is configured for a port of the systemd socket unit; its clients will hang",
 				"address", socket.Addr())
 		}
 	}
@@ -82,10 +86,10 @@ func isAddressOf(address string, socket *net.TCPListener) bool {
 	return err == nil && ip == bound.Addr().Unmap()
 }
 
-// closeActivated closes this process's descriptors. The supervisor keeps the sockets open for the next
+// close closes this process's descriptors. The supervisor keeps the sockets open for the next
 // process.
-func (n *Node) closeActivated() {
-	for _, socket := range n.activated {
+func (a activatedSockets) close() {
+	for _, socket := range a {
 		socket.Close()
 	}
 }

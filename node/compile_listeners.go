@@ -26,7 +26,7 @@ func (c *compiler) readListeners() {
 	section := c.g.section(model.KindListener)
 	if at, ok := section.Find(model.ListenerName); ok {
 		c.readListener(section.At(at))
-	} else if c.listen != "" {
+	} else if c.flags.main != "" {
 		c.addListener(model.ListenerName, &resourcev1.Listener{})
 	} else {
 		c.refusals.addf("server", "the bundle has no listener")
@@ -137,32 +137,20 @@ func (c *compiler) httpsRedirect(l *resourcev1.Listener) *proxy.HTTPSRedirect {
 
 // addressOf returns a listener's host:port. Options override the resource.
 func (c *compiler) addressOf(name string, l *resourcev1.Listener) string {
-	if address := c.flagAddress(name); address != "" {
+	if address := c.flags.address(name); address != "" {
 		return address
 	}
 	return net.JoinHostPort(l.GetHost(), strconv.FormatUint(uint64(l.GetPort()), 10))
-}
-
-// flagAddress returns the address that Options specifies for a listener, or "".
-func (n *Node) flagAddress(name string) string {
-	address := n.listenAt[name]
-	switch {
-	case name == model.ListenerName:
-		return n.listen
-	case address == "" && n.ownPort != nil:
-		return n.ownPort(name)
-	}
-	return address
 }
 
 func (c *compiler) bind(s *service, address string) {
 	ctx, cancel := context.WithTimeout(context.Background(), bindTimeout)
 	defer cancel()
 	p := &port{address: address}
-	socket, hold := c.takeInherited(s.name, address)
+	socket, hold := c.inherited.takeTCP(s.name, address)
 	var err error
 	if socket == nil {
-		if socket, err = c.activatedSocket(address); err != nil {
+		if socket, err = c.activated.dup(address); err != nil {
 			c.refusals.addf(c.bindField(s.name, err), "%s", err)
 			return
 		}
@@ -176,7 +164,7 @@ func (c *compiler) bind(s *service, address string) {
 	})
 	if err != nil {
 		c.refusals.addf(c.bindField(s.name, err), "cannot listen on %s: %s%s",
-			address, listener.Reason(address, err), c.activatedHint(address, err))
+			address, listener.Reason(address, err), c.activated.hint(address, err))
 		return
 	}
 	p.Listener = bound
@@ -187,8 +175,8 @@ func (c *compiler) bind(s *service, address string) {
 // sockets never qualify, since the conflict would return on the next start.
 func (c *compiler) replacedSocket(address string) *net.TCPListener {
 	_, wanted, _ := net.SplitHostPort(address)
-	for _, in := range c.inherited {
-		if _, number, _ := net.SplitHostPort(in.Address); number == wanted && c.activatedFor(in.Address) == nil {
+	for _, in := range c.inherited.tcp {
+		if _, number, _ := net.SplitHostPort(in.Address); number == wanted && c.activated.find(in.Address) == nil {
 			return in.Socket
 		}
 	}
@@ -197,7 +185,7 @@ func (c *compiler) replacedSocket(address string) *net.TCPListener {
 	}
 	for _, s := range c.previous.services {
 		if _, number, _ := net.SplitHostPort(s.port.Address()); number == wanted &&
-			!c.g.usesPort(s.port) && c.activatedFor(s.port.address) == nil {
+			!c.g.usesPort(s.port) && c.activated.find(s.port.address) == nil {
 			return s.port.Socket()
 		}
 	}
@@ -209,7 +197,7 @@ func (c *compiler) bindField(name string, err error) string {
 	var lookup *net.DNSError
 	badHost := errors.Is(err, syscall.EADDRNOTAVAIL) || errors.As(err, &lookup)
 	switch {
-	case c.flagAddress(name) != "":
+	case c.flags.address(name) != "":
 		return flagListen
 	case name == model.PlainListenerName && !badHost:
 		return fieldPlainPort

@@ -45,7 +45,7 @@ func (c *compiler) bindHTTP3(s *service, l *resourcev1.Listener) {
 	bound, err := listener.BindHTTP3(ctx, at, listener.HTTP3Options{
 		Server: connserver.New(c.proxy, p), TLS: p.http3TLS, Config: c.quicConfig,
 		CloseAfterResponse: c.Draining, Keys: c.quicKeys, ServerID: c.serverID, Logger: c.logger, Limit: c.limit,
-		Inherited: c.takeInheritedUDP(s.name, p.address), Replaces: same, SharePortWith: other,
+		Inherited: c.inherited.takeUDP(s.name, p.address), Replaces: same, SharePortWith: other,
 	})
 	if err != nil {
 		c.refusals.addf(http3Field(s.name), "cannot listen on UDP %s: %s", at, reasonUDP(err))

@@ -85,9 +85,7 @@ type Options struct {
 
 // Node is a data plane. It is safe for concurrent use.
 type Node struct {
-	listen       string
-	listenAt     map[string]string
-	ownPort      func(listener string) string
+	flags        addressFlags
 	logger       *slog.Logger
 	registry     *upstream.Registry
 	prober       *health.Prober
@@ -110,10 +108,9 @@ type Node struct {
 	http3        []*listener.HTTP3 // open sockets, including draining ones; guarded by mu
 	http3Failure atomic.Pointer[http3Failure]
 
-	inherited      []ListenSocket   // not yet claimed; guarded by mu
-	inheritedHTTP3 []InheritedHTTP3 // not yet claimed; guarded by mu
-	activated      []*net.TCPListener
-	replaced       atomic.Bool // see Replace
+	inherited inheritedSockets // guarded by mu
+	activated activatedSockets
+	replaced  atomic.Bool // see Replace
 
 	maintenance atomic.Pointer[map[string]proxy.Maintenance] // by route name
 
@@ -160,9 +157,9 @@ func New(o Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{
-		listen: o.Listen, listenAt: o.ListenAt, ownPort: o.OwnPort, logger: logger, registerer: o.Registerer,
+		flags: addressFlags{o.Listen, o.ListenAt, o.OwnPort}, logger: logger, registerer: o.Registerer,
 		meter: counts, accessLog: o.AccessLog, peerCapacity: o.PeerCapacity,
-		inherited: o.Inherited, inheritedHTTP3: o.InheritedHTTP3, activated: o.Activated,
+		inherited: inheritedSockets{o.Inherited, o.InheritedHTTP3}, activated: o.Activated,
 		serverID:     listener.ServerIDOf(o.Name),
 		certificates: certificates.NewStore(), auth: auth.NewSet(logger), accessCache: newAccessCache(),
 		tunnels: tunnel.NewSet(tunnel.Options{Spread: o.TunnelRemovalTime}),
@@ -212,8 +209,8 @@ func (n *Node) close() {
 	if n.collector != nil {
 		n.registerer.Unregister(n.collector)
 	}
-	n.closeInherited()
-	n.closeActivated()
+	n.inherited.close()
+	n.activated.close()
 }
 
 // Prepare builds a generation from a bundle without affecting the live one. It compiles routes, certificates
@@ -301,10 +298,10 @@ func (n *Node) serve(g *Generation) {
 	n.quotas.setGeneration(g)
 	n.applyTracing(g, n.live.Load())
 	old := n.live.Swap(g)
-	n.warnOfUnusedAddresses(g, old)
-	n.warnOfUnusedSockets(g, old)
+	n.flags.warnUnused(n.logger, g, old)
+	n.activated.warnUnused(n.logger, g, old)
 	n.registry.StartServing()
-	n.closeInherited() // unclaimed sockets are no longer configured
+	n.inherited.close() // unclaimed sockets are no longer configured
 	for _, s := range g.services {
 		s.port.serving.Store(s)
 		if s.bound {
@@ -324,16 +321,6 @@ func (n *Node) serve(g *Generation) {
 	n.tunnels.Retain(g.keepsTunnel)
 	n.logger.Info("applied", "revision", g.release.GetRevision(), "routes", len(g.routes))
 	n.signal()
-}
-
-// warnOfUnusedAddresses warns about Options.ListenAt entries that name no configured listener.
-func (n *Node) warnOfUnusedAddresses(g, old *Generation) {
-	for name, address := range n.listenAt {
-		if g.service(name) == nil && (old == nil || old.service(name) != nil) {
-			n.logger.Warn("--listen has an address for a listener that the configuration does not have",
-				"listener", name, "address", address)
-		}
-	}
 }
 
 // drainOldPort drains a removed or moved listener's port in the background, without a timeout. It pins the

@@ -52,37 +52,43 @@ type InheritedHTTP3 struct {
 	listener.InheritedUDP
 }
 
-// takeInheritedUDP is like takeInherited, for a listener's UDP socket.
-func (n *Node) takeInheritedUDP(name, address string) *listener.InheritedUDP {
-	i := slices.IndexFunc(n.inheritedHTTP3, func(in InheritedHTTP3) bool { return samePort(address, name, in.Address, in.Listener) })
+// inheritedSockets holds the previous process's sockets that no listener has claimed yet.
+type inheritedSockets struct {
+	tcp []ListenSocket
+	udp []InheritedHTTP3
+}
+
+// takeUDP is like takeTCP, for a listener's UDP socket.
+func (s *inheritedSockets) takeUDP(name, address string) *listener.InheritedUDP {
+	i := slices.IndexFunc(s.udp, func(in InheritedHTTP3) bool { return samePort(address, name, in.Address, in.Listener) })
 	if i < 0 {
 		return nil
 	}
-	in := n.inheritedHTTP3[i]
-	n.inheritedHTTP3 = slices.Delete(n.inheritedHTTP3, i, i+1)
+	in := s.udp[i]
+	s.udp = slices.Delete(s.udp, i, i+1)
 	return &in.InheritedUDP
 }
 
-// takeInherited returns the inherited socket for a listener, or nil. The caller holds mu.
-func (n *Node) takeInherited(name, address string) (*net.TCPListener, <-chan struct{}) {
-	i := slices.IndexFunc(n.inherited, func(in ListenSocket) bool { return samePort(address, name, in.Address, in.Listener) })
+// takeTCP claims the inherited socket for a listener, or returns nil.
+func (s *inheritedSockets) takeTCP(name, address string) (*net.TCPListener, <-chan struct{}) {
+	i := slices.IndexFunc(s.tcp, func(in ListenSocket) bool { return samePort(address, name, in.Address, in.Listener) })
 	if i < 0 {
 		return nil, nil
 	}
-	in := n.inherited[i]
-	n.inherited = slices.Delete(n.inherited, i, i+1)
+	in := s.tcp[i]
+	s.tcp = slices.Delete(s.tcp, i, i+1)
 	return in.Socket, in.Hold
 }
 
-// closeInherited closes unclaimed sockets, on which the kernel would otherwise keep queuing connections.
-func (n *Node) closeInherited() {
-	for _, in := range n.inherited {
+// close closes unclaimed sockets, on which the kernel would otherwise keep queuing connections.
+func (s *inheritedSockets) close() {
+	for _, in := range s.tcp {
 		in.Socket.Close()
 	}
-	for _, in := range n.inheritedHTTP3 {
+	for _, in := range s.udp {
 		in.Close()
 	}
-	n.inherited, n.inheritedHTTP3 = nil, nil
+	s.tcp, s.udp = nil, nil
 }
 
 // ListenSockets returns the listening sockets, main listener first.
