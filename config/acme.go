@@ -140,7 +140,7 @@ func (r acmeDecoder) externalAccount(v value) (*resourcev1.ExternalAccount, bool
 		return nil, false // the defaults shown in the reference
 	}
 	if s.keyID.Value == "" || s.hmacFile.Value == "" {
-		r.Errorf(v, "needs both key_id and hmac_file: the CA provides them")
+		r.Errorf(v, "requires both key_id and hmac_file: the CA provides them")
 		return nil, false
 	}
 	out := &resourcev1.ExternalAccount{KeyId: s.keyID.Value}
@@ -181,7 +181,7 @@ func (r acmeDecoder) email(v value) (string, bool) {
 	local, host, ok := strings.Cut(address, "@")
 	invalid := func(c rune) bool { return c <= ' ' || c > '~' || strings.ContainsRune(`,?&<>"`, c) }
 	if !ok || local == "" || syntax.CheckHostName(strings.ToLower(host)) != nil || strings.ContainsFunc(local, invalid) {
-		r.Errorf(v, "%s is not an email address: write one such as ops@example.com", quote(text))
+		r.Errorf(v, "%s is not an email address: use an address such as ops@example.com", quote(text))
 		return "", false
 	}
 	return address, true
@@ -200,9 +200,9 @@ func (r acmeDecoder) acmeDirectory(v value) (string, bool) {
 	case strings.EqualFold(text, "staging") || strings.EqualFold(text, "letsencrypt-staging"):
 		r.Errorf(v, "%s is not a URL: write %s", quote(text), model.LetsEncryptStaging)
 	case err != nil || u.Hostname() == "" || u.User != nil || u.Fragment != "" || u.Scheme != "https" && u.Scheme != "http":
-		r.Errorf(v, "%s is not an ACME directory URL: write one such as %s", quote(text), model.LetsEncryptStaging)
+		r.Errorf(v, "%s is not an ACME directory URL: use a URL such as %s", quote(text), model.LetsEncryptStaging)
 	case u.Scheme == "http" && !isLoopback(u.Hostname()):
-		r.Errorf(v, "ACME requires TLS: write https://%s", strings.TrimPrefix(text, "http://"))
+		r.Errorf(v, "ACME requires TLS: use https://%s", strings.TrimPrefix(text, "http://"))
 	default:
 		return text, true
 	}

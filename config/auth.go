@@ -55,7 +55,7 @@ func (r authDecoder) decode(v value) (*resourcev1.Auth, bool) {
 		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_ApiKey{ApiKey: s.apiKey.Value}})
 	}
 	if len(methods) != 1 {
-		r.Errorf(v, "has %d methods: write one of basic, forward, jwt and api_key, or auth: off", len(methods))
+		r.Errorf(v, "has %d methods: use one of basic, forward, jwt and api_key, or auth: off", len(methods))
 		return nil, false
 	}
 	return methods[0], true
@@ -98,7 +98,7 @@ func (r authDecoder) users(file option[string], data []byte) []byte {
 		return nil
 	}
 	if users.Len() == 0 {
-		r.Errorf(file.At, "%s has no user: add one with htpasswd -B", quote(file.Value))
+		r.Errorf(file.At, "%s contains no users: add a user with htpasswd -B", quote(file.Value))
 	}
 	return users.Text()
 }
@@ -107,7 +107,7 @@ func (r authDecoder) realm(v value) (string, bool) {
 	text, ok := r.Text(v, "a string such as Staff")
 	invalid := func(c rune) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }
 	if ok && (len(text) > 128 || strings.ContainsFunc(text, invalid)) {
-		r.Errorf(v, "%s is not a valid realm: write at most 128 letters, digits and spaces", quote(text))
+		r.Errorf(v, "%s is not a valid realm: use at most 128 letters, digits and spaces", quote(text))
 		return "", false
 	}
 	return text, ok
@@ -156,7 +156,7 @@ func (r authDecoder) apiKeyAuth(v value) (*resourcev1.ApiKeyAuth, bool) {
 	switch {
 	case r.ErrorCount() > before:
 	case !s.keysFile.IsSet():
-		r.Errorf(v, "keys_file is missing: write the name of a file with a line NAME:KEY for each key")
+		r.Errorf(v, "keys_file is missing: set it to a file with one NAME:KEY line per key")
 	case out.Header == "" && out.Query == "":
 		r.Errorf(v, "header and query are both empty: set at least one")
 	}
@@ -174,7 +174,7 @@ func (r authDecoder) apiKeys(file option[string], data []byte) []byte {
 		return nil
 	}
 	if keys.Len() == 0 {
-		r.Errorf(file.At, "%s has no key: write a line NAME:KEY for each one", quote(file.Value))
+		r.Errorf(file.At, "%s contains no keys: add one NAME:KEY line per key", quote(file.Value))
 	}
 	return keys.Text()
 }
@@ -224,7 +224,7 @@ func (r authDecoder) checkServiceHeader(v value, name string) {
 		r.Warnf(v, "%s describes the client's connection or body and is never sent to the service: delete it", name)
 	case slices.Contains(proxyServiceHeaders, folded), folded == "proxy-authorization":
 		if strings.Contains(name, "_") {
-			r.Warnf(v, "%s is never sent to the service: write it with hyphens", name)
+			r.Warnf(v, "%s is never sent to the service: use hyphens in the name", name)
 		}
 	case folded == "forwarded", strings.HasPrefix(folded, "x-forwarded-"):
 		r.trustedHeaders = append(r.trustedHeaders, v.Where())
@@ -238,7 +238,7 @@ func (r *reader) warnUntrustedHeaders(trustedProxies int) {
 		return
 	}
 	for _, at := range r.trustedHeaders {
-		r.Warnf(at, "this header is sent to the service only if it comes from a trusted proxy: write server.trusted_proxies")
+		r.Warnf(at, "this header is sent to the service only if it comes from a trusted proxy: set server.trusted_proxies")
 	}
 }
 
@@ -287,7 +287,7 @@ func (r authDecoder) identityFields(v value) (names []string) {
 func (r authDecoder) rejectSameField(v value, name string, others []string) {
 	i := slices.IndexFunc(others, func(other string) bool { return foldHeaderName(other) == foldHeaderName(name) })
 	if i >= 0 {
-		r.Refusef(v, "%s and %s are the same header for CGI and WSGI applications: write one of them", others[i], name)
+		r.Refusef(v, "%s and %s are the same header for CGI and WSGI applications: keep only one", others[i], name)
 	}
 }
 
@@ -305,7 +305,7 @@ func (r authDecoder) identityField(v value) (string, bool) {
 		why = "is set by the proxy"
 	}
 	if why != "" {
-		r.Errorf(v, "%s %s: write another name", name, why)
+		r.Errorf(v, "%s %s: use a different name", name, why)
 		return "", false
 	}
 	return name, true

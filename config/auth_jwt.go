@@ -74,7 +74,7 @@ func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
 		}
 	}
 	if sources != 1 {
-		r.Errorf(v, "needs exactly one key source: write discovery_url, jwks_url or jwks_file")
+		r.Errorf(v, "requires exactly one key source: set discovery_url, jwks_url or jwks_file")
 		return out, false
 	}
 	if strings.HasSuffix(out.JwksUrl, discoveryPath) {
@@ -84,7 +84,7 @@ func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
 		r.Warnf(s.discoveryURL.At, "does not look like a discovery URL: write the issuer's URL followed by %s", discoveryPath)
 	}
 	if out.Audience == "" && !slices.ContainsFunc(s.claims, identifiesClient) {
-		r.Warnf(v, "accepts tokens for every application of the issuer: write audience, or require client_id in claims")
+		r.Warnf(v, "accepts tokens for every application of the issuer: set audience, or require client_id in claims")
 	}
 	return out, true
 }

@@ -80,7 +80,7 @@ func (r backendDecoder) backends(v value) ([]backend, bool) {
 		}
 	})
 	if len(out) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "the list has no backend: write one such as {host: 10.0.0.1, port: 8000}")
+		r.Errorf(v, "empty list: add a backend such as {host: 10.0.0.1, port: 8000}")
 	}
 	return out, r.ErrorCount() == before
 }

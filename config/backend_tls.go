@@ -60,7 +60,7 @@ func (r backendTLSDecoder) decode(v value) (*resourcev1.BackendTls, bool) {
 		}
 	}
 	if s.certFile.IsSet() != s.keyFile.IsSet() {
-		r.Errorf(v, "a client certificate needs its private key: write both cert_file and key_file, or neither")
+		r.Errorf(v, "a client certificate requires a private key: set both cert_file and key_file, or neither")
 	}
 	if s.certFile.IsSet() || s.keyFile.IsSet() {
 		pair := r.keyPair(s.certFile, s.keyFile)

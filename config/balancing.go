@@ -94,7 +94,7 @@ func (r balancingDecoder) decode(v value) (*resourcev1.LoadBalancing, bool) {
 		return l, true
 	}
 	if l.HashOn != resourcev1.HashOn_HASH_ON_UNSPECIFIED {
-		r.Errorf(v, "hash applies only to the policies %s: write one of them, or delete hash", hashPolicyNames())
+		r.Errorf(v, "hash applies only to the policies %s: use one of them, or delete hash", hashPolicyNames())
 		return nil, false
 	}
 	if l.Policy == resourcev1.BalancingPolicy_BALANCING_POLICY_UNSPECIFIED {
@@ -114,15 +114,15 @@ func (r balancingDecoder) hash(v value, l *resourcev1.LoadBalancing) {
 	case resourcev1.HashOn_HASH_ON_HEADER:
 		l.HashName = strings.ToLower(l.HashName)
 		if l.HashName == "" {
-			r.Errorf(v, "on: header needs the header's name: write {on: header, name: X-User}")
+			r.Errorf(v, "on: header requires a header name: use {on: header, name: X-User}")
 		}
 	case resourcev1.HashOn_HASH_ON_COOKIE:
 		if l.HashName == "" {
-			r.Errorf(v, "on: cookie needs the cookie's name: write {on: cookie, name: session}")
+			r.Errorf(v, "on: cookie requires a cookie name: use {on: cookie, name: session}")
 		}
 	default:
 		if l.HashName != "" {
-			r.Errorf(v, "name applies only to on: header and on: cookie: write one of them, or delete name")
+			r.Errorf(v, "name applies only to on: header and on: cookie: use one of them, or delete name")
 		}
 		if l.HashOn == resourcev1.HashOn_HASH_ON_UNSPECIFIED {
 			l.HashOn = resourcev1.HashOn_HASH_ON_CLIENT_IP
@@ -142,7 +142,7 @@ func (r balancingDecoder) slowStart(v value) (*durationpb.Duration, bool) {
 	case d == 0:
 		return nil, true
 	case d < minSlowStart:
-		r.Errorf(v, "%s is too short to have an effect: write 1s or more, or 0s for no slow start", visible.Duration(d))
+		r.Errorf(v, "%s is too short to have an effect: use at least 1s, or 0s to disable slow start", visible.Duration(d))
 		return nil, false
 	}
 	return durationpb.New(d), true

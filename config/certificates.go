@@ -35,9 +35,9 @@ func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
 		switch {
 		case !certificateSection.ReadValid(r, item, &c):
 		case !c.certFile.IsSet():
-			r.Errorf(item, "the certificate is missing: write cert_file, the path of a PEM file")
+			r.Errorf(item, "the certificate is missing: set cert_file to the path of a PEM file")
 		case !c.keyFile.IsSet():
-			r.Errorf(item, "the certificate needs its key: write key_file, the path of a PEM file")
+			r.Errorf(item, "the private key is missing: set key_file to the path of a PEM file")
 		case len(all) == maxCertificates:
 			r.Errorf(item, "the list has more than %d certificates", maxCertificates)
 		default:
@@ -56,7 +56,7 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 	all := s.certificates
 	hasAny := s.certFile.IsSet() || len(all) > 0 || s.hasACME
 	if !s.enabled.IsSet() && hasAny && !usedByOther {
-		r.Warnf(at, "TLS is off: write enabled: true to switch it on")
+		r.Warnf(at, "TLS is disabled: set enabled: true")
 	}
 	if !s.enabled.Value && !(usedByOther && hasAny) {
 		return nil
@@ -67,10 +67,10 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 	if s.certFile.IsSet() || s.keyFile.IsSet() || len(all) == 0 && !s.hasInvalidList && !s.hasACME {
 		if !s.certFile.IsSet() {
 			r.Errorf(at, "TLS needs a certificate: "+
-				"write cert_file, the path of a PEM file, or acme for one that the control node obtains")
+				"set cert_file to the path of a PEM file, or use acme to obtain a certificate automatically")
 		}
 		if !s.keyFile.IsSet() {
-			r.Errorf(at, "TLS needs the certificate's key: write key_file, the path of a PEM file")
+			r.Errorf(at, "TLS needs a private key: set key_file to the path of a PEM file")
 		}
 		all = append([]certificateFiles{{s.certFile, s.keyFile}}, all...)
 	}
@@ -93,7 +93,7 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 			pairs = append(pairs, filePair{file, pair.leaf})
 			if i > 0 && len(model.CertificateNames(pair.leaf)) == 0 {
 				r.Warnf(file.At, "the certificate in %s has no host name, so it is never served: "+
-					"write it as ssl.cert_file to make it the default", quote(file.Value))
+					"move it to ssl.cert_file to make it the default", quote(file.Value))
 			}
 		}
 	}
@@ -177,5 +177,5 @@ func (r sslDecoder) warnHostsWithoutCertificate(at located, certificates []fileP
 	if more := len(uncovered) - 1; more > 0 {
 		also = " and " + visible.Count(more, "more host")
 	}
-	r.Warnf(at, "no certificate covers %s%s: clients will reject the connection; add one below certificates", uncovered[0], also)
+	r.Warnf(at, "no certificate covers %s%s: clients will reject the connection; add a certificate under certificates", uncovered[0], also)
 }

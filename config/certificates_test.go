@@ -57,8 +57,8 @@ func TestCertificatesThatShareANameOrFile(t *testing.T) {
 func TestIncompleteCertificateList(t *testing.T) {
 	const begin = "server: {reverse_proxy: [{}]}\nssl: {enabled: true, certificates: "
 	for list, want := range map[string]string{
-		"[{cert_file: a.pem}]": "2: ssl.certificates[0]: the certificate needs its key: write key_file, the path of a PEM file",
-		"[{key_file: a.key}]":  "2: ssl.certificates[0]: the certificate is missing: write cert_file, the path of a PEM file",
+		"[{cert_file: a.pem}]": "2: ssl.certificates[0]: the private key is missing: set key_file to the path of a PEM file",
+		"[{key_file: a.key}]":  "2: ssl.certificates[0]: the certificate is missing: set cert_file to the path of a PEM file",
 		"[a.pem]":              `2: ssl.certificates[0]: "a.pem" is not valid here: write a mapping such as {cert_file: shop.pem, key_file: shop.key}`,
 		"a.pem":                `2: ssl.certificates: "a.pem" is not valid here: write a list such as [{cert_file: shop.pem, key_file: shop.key}]`,
 	} {
@@ -118,7 +118,7 @@ func TestHostWithoutCertificate(t *testing.T) {
 	wantProblems(t, document("a.example, c.b.example, '*.b.example'", ""), files)
 	wantProblems(t, document("c.example", ", listeners: [http]"), files)
 	const at = "2: ssl: warning: no certificate covers "
-	const advice = ": clients will reject the connection; add one below certificates"
+	const advice = ": clients will reject the connection; add a certificate under certificates"
 	wantProblems(t, document("A.example, c.example", ""), files, at+"c.example"+advice)
 	wantProblems(t, document("b.example, c.d.b.example, 10.0.0.1", ""), files, at+"10.0.0.1 and 2 more hosts"+advice)
 }

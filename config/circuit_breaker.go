@@ -60,13 +60,13 @@ func (r breakerDecoder) decode(v value) (*resourcev1.CircuitBreaker, bool) {
 	switch {
 	case out.MaxConnections == 0 && out.MaxRequests == 0:
 		if out.MaxPending > 0 {
-			r.Warnf(s.pending.At, "is not used: without max_connections or max_requests, no request waits")
+			r.Warnf(s.pending.At, "is not used: without max_connections or max_requests, no requests are queued")
 		}
 		return nil, true
 	case out.MaxPending > 0:
 		out.PendingTimeout = durationpb.New(s.timeout.Or(defaultPending))
 	case s.timeout.IsSet():
-		r.Warnf(s.timeout.At, "is not used: max_pending is 0, so no request waits")
+		r.Warnf(s.timeout.At, "is not used: max_pending is 0, so no requests are queued")
 	}
 	return out, true
 }

@@ -32,8 +32,8 @@ func TestCircuitBreakerProblems(t *testing.T) {
 		"{max_connections: many}": `.max_connections: "many" is not valid here: write a whole number from 0 to 1000000`,
 		"{max_requests: 1, max_pending: 1, pending_timeout: 0s}": `.pending_timeout: "0s" is out of range: write a duration from 1ms to 1h`,
 		"{max_request: 1}":                       ".max_request: unknown key: did you mean max_requests?",
-		"{max_pending: 1}":                       ".max_pending: warning: is not used: without max_connections or max_requests, no request waits",
-		"{max_requests: 1, pending_timeout: 1s}": ".pending_timeout: warning: is not used: max_pending is 0, so no request waits",
+		"{max_pending: 1}":                       ".max_pending: warning: is not used: without max_connections or max_requests, no requests are queued",
+		"{max_requests: 1, pending_timeout: 1s}": ".pending_timeout: warning: is not used: max_pending is 0, so no requests are queued",
 	} {
 		wantProblems(t, routeEntry("circuit_breaker: "+written), nil, at+want)
 	}

@@ -44,5 +44,5 @@ func TestClientTimeoutProblems(t *testing.T) {
 		`4: server.timeouts.keep_alive: "61m" is out of range: write a duration from 1ms to 1h`,
 		`5: server.timeouts.request_header: "0s" is out of range: write a duration from 1ms to 10m`,
 		`6: server.timeouts.drain: "-1s" is out of range: write a duration from 0s to 24h`,
-		`7: server.timeouts.shutdown_delay: 5 has no unit: write "5s" for seconds (ms, s, m and h are known)`)
+		`7: server.timeouts.shutdown_delay: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`)
 }

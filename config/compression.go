@@ -72,7 +72,7 @@ func (g *routeGroup) checkCoding(r *reader) {
 	isCoding := func(name string) bool { return strings.EqualFold(name, "content-encoding") }
 	if g.policies.compression.Value != nil && slices.ContainsFunc(append(names, edits.GetRemove()...), isCoding) {
 		r.Errorf(g.responseHeaders.At, "Content-Encoding cannot be changed in a route with compression: "+
-			"write compression: false in this route")
+			"set compression: false in this route")
 	}
 }
 
@@ -102,7 +102,7 @@ func (r compressionDecoder) codings(v value) ([]resourcev1.Coding, bool) {
 		}
 	})
 	if len(out) == 0 && r.ErrorCount() == before && !r.Recording() {
-		r.Errorf(v, "the list has no algorithm: write zstd, br or gzip, or compression: false")
+		r.Errorf(v, "empty list: add zstd, br or gzip, or set compression: false")
 	}
 	return out, r.ErrorCount() == before
 }
@@ -117,7 +117,7 @@ func (r compressionDecoder) compressedType(v value) (string, bool) {
 	major, minor, _ := strings.Cut(text, "/")
 	if strings.ContainsAny(text, "; ") || strings.Contains(major, "*") || strings.Contains(minor, "*") && minor != "*" {
 		r.Errorf(v, "%s is not a media type: "+
-			"write one such as application/json, without parameters, or text/* for all text types", quote(text))
+			"use a type without parameters, such as application/json, or text/* for all text types", quote(text))
 		return "", false
 	}
 	return text, true

@@ -99,7 +99,7 @@ func (r corsDecoder) checkCredentials(s *corsSettings) {
 		r.Errorf(s.credentials.At, `cannot be combined with the origin "null", which any site can send from a frame: `+
 			`list the allowed origins`)
 	case slices.Contains(s.expose.Value, syntax.Wildcard):
-		r.Errorf(s.expose.At, `browsers treat "*" as a literal header name if credentials is true: write the names`)
+		r.Errorf(s.expose.At, `browsers treat "*" as a literal header name if credentials is true: list the header names`)
 	}
 }
 
@@ -116,7 +116,7 @@ func (r corsDecoder) orWildcard(one func(value) (string, bool)) func(value) (str
 func (r corsDecoder) headerName(v value) (string, bool) {
 	name, ok := r.Text(v, "a header name such as X-Request-ID")
 	if ok && (!syntax.IsToken(name) || len(name) > maxHeaderNameBytes) {
-		r.Errorf(v, "%s is not a header name: write one such as X-Request-ID", quote(name))
+		r.Errorf(v, "%s is not a header name: use a name such as X-Request-ID", quote(name))
 		return "", false
 	}
 	return strings.ToLower(name), ok
@@ -139,11 +139,11 @@ func (r corsDecoder) origin(v value) (string, bool) {
 	case !hasScheme:
 		r.Errorf(v, "%s has no scheme: write https://%s, or http:// if the page is not encrypted", quote(written), text)
 	case strings.Contains(domain, "*"):
-		r.Errorf(v, "%s has a * in the middle: write one such as https://*.example.com, which matches any subdomain",
+		r.Errorf(v, "%s has a misplaced wildcard: use a pattern such as https://*.example.com, which matches any subdomain",
 			quote(written))
 	case !ok || !isScheme(scheme):
 		r.Errorf(v, "%s is not an origin: "+
-			"write a scheme, a host and, if it is not the default, a port, such as https://app.example.com", quote(written))
+			"use a scheme, a host and an optional port, such as https://app.example.com", quote(written))
 	default:
 		name := address.Host
 		if strings.Contains(name, ":") {
@@ -156,7 +156,7 @@ func (r corsDecoder) origin(v value) (string, bool) {
 			name = "*." + name
 		}
 		if made := scheme + "://" + name; address.Path != "" || strings.HasSuffix(text, "/") || strings.ContainsAny(text, "?#@") {
-			r.Errorf(v, "%s is more than an origin: write %s", quote(written), made)
+			r.Errorf(v, "%s must contain only a scheme, host and port: use %s", quote(written), made)
 		} else {
 			return made, true
 		}

@@ -16,7 +16,7 @@ var defaultsSection = section[*reader, entry]{
 func asMisplaced(keys []key[*reader, entry]) []key[*reader, entry] {
 	out := slices.Clone(keys)
 	for i := range out {
-		out[i].Use, out[i].Note = syntax.Misplaced, "write it in each route that needs it"
+		out[i].Use, out[i].Note = syntax.Misplaced, "set it in each route that needs it"
 	}
 	return out
 }
@@ -69,7 +69,7 @@ func (g *routeGroup) inherit(r *reader, defaults *entry) {
 	}
 	if toBackend && g.preserveHost.Value && setsHost(g.requestHeaders.Value) {
 		r.Errorf(g.preserveHost.At, "cannot be combined with Host in request_headers of server.defaults: "+
-			"write request_headers here too, or delete this key")
+			"set request_headers here too, or delete this key")
 	}
 	if isRegex && (fromDefaults(g.requestHeaders.At) || fromDefaults(g.responseHeaders.At) || fromDefaults(g.rewrite.At)) {
 		g.checkInherited(r, defaults.templates)

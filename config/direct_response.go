@@ -52,11 +52,11 @@ func (r responseDecoder) redirect(v value, e *entry) (*resourcev1.Redirect, bool
 	case !s.to.IsSet():
 		r.Errorf(v, `to is missing: write the redirect target, such as to: "https://example.com{path}"`)
 	case len(to) > syntax.MaxRedirectBytes:
-		r.Errorf(s.to.At, "the target has %d bytes: write at most %d", len(to), syntax.MaxRedirectBytes)
+		r.Errorf(s.to.At, "the target has %d bytes: the limit is %d", len(to), syntax.MaxRedirectBytes)
 	case backReference.MatchString(to):
 		r.Errorf(s.to.At, `%s is not a group here: write $%s`, backReference.FindString(to), backReference.FindString(to)[1:])
 	case strings.ContainsFunc(to, syntax.NotInURL):
-		r.Errorf(s.to.At, "%s has a character that is not valid in a URL: write it percent-encoded", quote(to))
+		r.Errorf(s.to.At, "%s has a character that is not valid in a URL: percent-encode it", quote(to))
 	default:
 		e.addTemplate(templateUse{at: s.to.At, text: to, check: syntax.CheckRedirect, into: &out.To})
 	}
@@ -75,7 +75,7 @@ func (r responseDecoder) redirectStatus(v value) (uint32, bool) {
 	}
 	status, ok := r.Uint32(v, 0, 999)
 	if ok && !slices.Contains(redirectStatuses, status) {
-		r.Errorf(v, "%d is not a redirect status: write 301, 302, 303, 307 or 308", status)
+		r.Errorf(v, "%d is not a redirect status: must be 301, 302, 303, 307 or 308", status)
 		return 0, false
 	}
 	return status, ok
@@ -121,14 +121,14 @@ func (r responseDecoder) respond(v value) (*resourcev1.Respond, bool) {
 	out := &resourcev1.Respond{Status: s.status.Or(http.StatusOK), Body: s.body.Value}
 	switch bare := out.Status == 204 || out.Status == 205 || out.Status == 304; {
 	case len(out.Body) > maxResponseBodyBytes:
-		r.Errorf(s.body.At, "the body has %d bytes: write at most %d, or send it from a backend",
+		r.Errorf(s.body.At, "the body has %d bytes: the limit is %d; send larger bodies from a backend",
 			len(out.Body), maxResponseBodyBytes)
 	case bare && out.Body != "":
 		r.Errorf(s.body.At, "a response with status %d has no body: delete it", out.Status)
 	case out.Body != "":
 		out.ContentType = s.media.Or("text/plain; charset=utf-8")
 	case s.media.IsSet():
-		r.Errorf(s.media.At, "the response has no body: write body, or delete content_type")
+		r.Errorf(s.media.At, "the response has no body: set body, or delete content_type")
 	}
 	return out, r.ErrorCount() == before
 }

@@ -110,7 +110,7 @@ func (r dnsDecoder) dnsNames(v value) ([]string, bool) {
 	slices.Sort(names)
 	names = slices.Compact(names)
 	if len(names) > maxDNSNames {
-		r.Errorf(v, "the list has more than %d names: write one name, and CNAME records for the others", maxDNSNames)
+		r.Errorf(v, "the list has more than %d names: keep one name, and use CNAME records for the others", maxDNSNames)
 		return nil, false
 	}
 	return names, ok
@@ -157,7 +157,7 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	}{
 		{&s.server, "server is missing: write the address of the zone's primary server"},
 		{&s.zone, "zone is missing: write the zone to update, such as example.com"},
-		{&s.secretFile, "secret_file is missing: write the name of the file with the TSIG key"},
+		{&s.secretFile, "secret_file is missing: set it to the TSIG key file"},
 	} {
 		if !needed.option.IsSet() {
 			r.Errorf(v, "%s", needed.advice)
@@ -194,7 +194,7 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 // compareWithKey reports a value that differs between the config and the key file.
 func (r dnsDecoder) compareWithKey(written *option[string], inFile, file string) {
 	if written.IsSet() && inFile != "" && written.Value != inFile {
-		r.Errorf(written.At, "%s has %s: write the same here, or delete the line", quote(file), quote(inFile))
+		r.Errorf(written.At, "%s has %s: use the same value here, or delete the line", quote(file), quote(inFile))
 	}
 }
 

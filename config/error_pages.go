@@ -50,7 +50,7 @@ func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 		}
 		if !statusKey.MatchString(name.Value) {
 			r.Errorf(syntax.PlaceOf(name, child.Step), "%s is not an error status: "+
-				"write one from 400 to 599, 4xx or 5xx", quote(name.Value))
+				"must be 400 to 599, 4xx or 5xx", quote(name.Value))
 			continue
 		}
 		page, ok := r.errorPage(child, strings.ToLower(name.Value))
@@ -62,7 +62,7 @@ func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 		}
 	}
 	if len(out.Pages) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "there is no page: %s", pagesForm)
+		r.Errorf(v, "no pages are defined: %s", pagesForm)
 	}
 	slices.SortFunc(out.Pages, func(a, b *resourcev1.ErrorPage) int {
 		return cmp.Or(cmp.Compare(a.First, b.First), cmp.Compare(a.Last, b.Last))
@@ -82,7 +82,7 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 		return nil, false
 	}
 	if page.Type = pageTypes[strings.ToLower(filepath.Ext(file.Value))]; page.Type == "" {
-		r.Errorf(v, "%s has an unknown type: write the name of a file that ends in .html, .txt or .json",
+		r.Errorf(v, "%s has an unknown type: the file name must end in .html, .txt or .json",
 			syntax.QuoteFile(file.Value))
 		return nil, false
 	}
@@ -100,9 +100,9 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 	case !utf8.ValidString(text):
 		r.Errorf(v, "%s is not UTF-8: save it as UTF-8", quote(file.Value))
 	case strings.TrimSpace(text) == "":
-		r.Errorf(v, "%s is empty: write the page into it", quote(file.Value))
+		r.Errorf(v, "%s is empty: add the page content", quote(file.Value))
 	case len(text) > maxResponseBodyBytes:
-		r.Errorf(v, "%s has %d bytes, but a page may have at most %d: serve images and fonts separately",
+		r.Errorf(v, "%s has %d bytes, but the limit is %d: serve images and fonts separately",
 			quote(file.Value), len(text), maxResponseBodyBytes)
 	default:
 		page.Text = r.shareText(text)

@@ -138,7 +138,7 @@ func unmatchable(expression string) string {
 	case missing == "{" && place != nil:
 		return fmt.Sprintf("%s is literal text in a regex: write (?P<%s>[^/]+)", quote(place[0]), place[1])
 	case missing == "?":
-		return `a path ends before the "?": write the parameters as conditions under query`
+		return `a path ends before the "?": add the parameters as conditions under query`
 	case missing == "#":
 		return `clients do not send "#" or the fragment after it: delete both`
 	case missing[0] == '%':

@@ -92,7 +92,7 @@ func (r headerDecoder) decode(v value, e *entry, request bool) (*resourcev1.Fiel
 	}
 	for _, f := range edits.Set {
 		if slices.Contains(edits.Remove, strings.ToLower(f.Name)) {
-			r.Warnf(v, "%s is listed below set and below remove: delete one of them", f.Name)
+			r.Warnf(v, "%s is listed under both set and remove: delete one of them", f.Name)
 		}
 	}
 	if len(edits.Set)+len(edits.Add)+len(edits.Remove)+len(edits.Replace) == 0 {
@@ -153,7 +153,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 		}
 	}
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d headers: write at most %d", len(out), maxEdits)
+		r.Errorf(v, "the list has %d headers: the limit is %d", len(out), maxEdits)
 	}
 	slices.SortStableFunc(out, func(a, b *resourcev1.Field) int {
 		return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name))
@@ -171,9 +171,9 @@ func (r headerDecoder) checkSide(at place, name string, request bool) {
 	switch {
 	case request && folded == "content-disposition":
 	case request && syntax.IsResponseHeader(name):
-		r.Warnf(at, "%s is a response header: write it below response_headers", name)
+		r.Warnf(at, "%s is a response header: move it under response_headers", name)
 	case !request && slices.Contains(requestOnly, folded):
-		r.Warnf(at, "%s is a request header: write it below request_headers", name)
+		r.Warnf(at, "%s is a request header: move it under request_headers", name)
 	}
 }
 
@@ -196,7 +196,7 @@ func (r headerDecoder) removed(v value, e *fieldEdits) []string {
 		}
 	})
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d headers: write at most %d", len(out), maxEdits)
+		r.Errorf(v, "the list has %d headers: the limit is %d", len(out), maxEdits)
 	}
 	slices.Sort(out)
 	return out
@@ -212,13 +212,13 @@ func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add boo
 	}
 	switch {
 	case !syntax.IsToken(name):
-		r.Errorf(at, "%s is not a header name: write letters, digits and hyphens", quote(name))
+		r.Errorf(at, "%s is not a header name: use only letters, digits and hyphens", quote(name))
 	case len(name) > maxHeaderNameBytes:
-		r.Errorf(at, "the name has %d bytes: write at most %d", len(name), maxHeaderNameBytes)
+		r.Errorf(at, "the name has %d bytes: the limit is %d", len(name), maxHeaderNameBytes)
 	case fixed:
 		r.Errorf(at, "%s %s: delete it", name, reason)
 	case add && e.request && slices.Contains(replacedFields, folded):
-		r.Errorf(at, "%s is set by the proxy and cannot occur twice: write it below set", name)
+		r.Errorf(at, "%s is set by the proxy and cannot occur twice: move it under set", name)
 	default:
 		return true
 	}
@@ -242,7 +242,7 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 	case !ok:
 		return "", false
 	case len(text) > maxHeaderValueBytes:
-		r.Errorf(v, "the value has %d bytes: write at most %d", len(text), maxHeaderValueBytes)
+		r.Errorf(v, "the value has %d bytes: the limit is %d", len(text), maxHeaderValueBytes)
 		return "", false
 	case strings.ContainsFunc(text, syntax.IsControl):
 		r.Errorf(v, "%s has a control character, such as a line break: delete it", syntax.QuoteUnlessSecret(v, text))
@@ -274,7 +274,7 @@ func checkHostTemplate(t model.Template) error {
 			}
 		case model.VariableHost:
 		default:
-			return errors.New("{host} is the only variable that is allowed in Host: write it, or a host name")
+			return errors.New("{host} is the only variable allowed in Host: use {host} or a host name")
 		}
 	}
 	return nil

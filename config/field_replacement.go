@@ -45,7 +45,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 			continue
 		}
 		if e.request && strings.EqualFold(name.Value, "host") {
-			r.Errorf(at, "Host cannot be partially replaced: write it below set, or preserve_host: true")
+			r.Errorf(at, "Host cannot be partially replaced: move it under set, or use preserve_host: true")
 			continue
 		}
 		same := func(f *resourcev1.FieldReplacement) bool { return strings.EqualFold(f.Name, name.Value) }
@@ -59,7 +59,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 		}
 	}
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d headers: write at most %d", len(out), maxEdits)
+		r.Errorf(v, "the list has %d headers: the limit is %d", len(out), maxEdits)
 	}
 	slices.SortFunc(out, func(a, b *resourcev1.FieldReplacement) int {
 		return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name))
@@ -74,12 +74,12 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 	}
 	switch to := s.to.Value; {
 	case !s.regex.IsSet() || !s.to.IsSet():
-		r.Errorf(v, `regex or to is missing: write both, such as {regex: "^https:", to: "http:"}`)
+		r.Errorf(v, `regex or to is missing: set both, such as {regex: "^https:", to: "http:"}`)
 		return nil
 	case !r.CheckRegex(s.regex.At, s.regex.Value):
 		return nil
 	case len(to) > maxHeaderValueBytes:
-		r.Errorf(s.to.At, "the value has %d bytes: write at most %d", len(to), maxHeaderValueBytes)
+		r.Errorf(s.to.At, "the value has %d bytes: the limit is %d", len(to), maxHeaderValueBytes)
 		return nil
 	case strings.ContainsFunc(to, syntax.IsControl):
 		r.Errorf(s.to.At, "%s has a control character, such as a line break: delete it", quote(to))

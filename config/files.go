@@ -98,7 +98,7 @@ func (c *fileCache) get(name string) ([]byte, error) {
 }
 
 func tooLarge(size, limit int) error {
-	return fmt.Errorf("it has %d bytes, and the limit is %d", size, limit)
+	return fmt.Errorf("size of %d bytes exceeds the limit of %d", size, limit)
 }
 
 // content returns the content of a PEM file.

@@ -22,7 +22,7 @@ func TestAddressKeysOfOtherProxies(t *testing.T) {
 		"servers: ['a:1', {url: 'http://b:2'}]": `servers` + key + `backends: [{host: a, port: 1}, {host: b, port: 2}]`,
 		"upstreams: []":                         `upstreams` + key + `backends, a list such as [{host: 10.0.0.1, port: 8000}]`,
 		"backends: [{address: 'a:1'}]":          `backends[0].address` + key + `host and port: "host: a, port: 1"`,
-		"host: http://user:hunter2@a:1":         `host: "http://…@a:1" is more than a host: write host: a and port: 1`,
+		"host: http://user:hunter2@a:1":         `host: "http://…@a:1" must contain only a host: use host: a and port: 1`,
 	} {
 		wantProblems(t, routeEntry(written), nil, at+want)
 	}
@@ -40,7 +40,7 @@ func TestKeysForAnchors(t *testing.T) {
 	}
 	wantProblems(t, ".common: &c {port: 1}\nserver: {reverse_proxy: [*c]}", nil, "1: \".common\": unknown key: write x-common for a section that only holds an anchor")
 	wantProblems(t, "x-a: &a {port: 1}\nx-b: &b {host: b}\n"+routeEntry("<<: *a\n<<: *b"), nil,
-		`6: server.reverse_proxy[0]: duplicate "<<", first on line 5: write one with a list, such as <<: [*a, *b]`)
+		`6: server.reverse_proxy[0]: duplicate "<<", first on line 5: use a single key with a list, such as <<: [*a, *b]`)
 	wantProblems(t, "server: {x-a: 1}", nil, "1: server.x-a: unknown key: write "+visible.OneOf(keysOf(&serverSection)))
 }
 

@@ -69,10 +69,10 @@ func otherProgram(top value) string {
 	return ""
 }
 
-const writeRoutes = "write its routes below server.reverse_proxy"
+const writeRoutes = "add its routes under server.reverse_proxy"
 
 // foreignFile returns the error message for another program's file. The argument describes the file type.
-func foreignFile(is string) string { return "this is not a PyServe configuration but " + is }
+func foreignFile(is string) string { return "not a PyServe config: looks like " + is }
 
 // otherText returns a problem if the text looks like another program's config and is not a YAML mapping.
 func otherText(document []byte) Problems {

@@ -22,7 +22,7 @@ func TestFilesOfOtherPrograms(t *testing.T) {
 		"apiVersion: v1\nkind: Service\n---\napiVersion: networking.k8s.io/v1\nkind: Ingress\n": "a Kubernetes manifest",
 		"static_resources: {listeners: []}\n":                                                   "an Envoy configuration",
 	} {
-		wantProblems(t, document, nil, "1: this is not a PyServe configuration but "+is+": write its routes below server.reverse_proxy")
+		wantProblems(t, document, nil, "1: not a PyServe config: looks like "+is+": add its routes under server.reverse_proxy")
 	}
 	wantProblems(t, "type: routing\nconfig: {regex_locations: {}}\n", nil,
 		"1: this is an extension file, not a config: reference it from a config, such as extensions: [{type: routing, source: ./routing.yaml}]")

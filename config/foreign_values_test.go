@@ -83,13 +83,13 @@ func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
 		"host: {$HOST}":                       at + `host: "{$HOST}"` + filled,
 		"port: {env.PORT}":                    at + `port: "{env.PORT}"` + filled,
 		"port: <%= port %>":                   at + `port: "<%= port %>"` + filled,
-		`{match: regex, path: "^/api\b"}`:     at + `path: in double quotes \b is a control character: write single quotes`,
-		`{ssl: true, port: 443, tls: {ca_file: "C:\new\both.pem"}}`: at + `tls.ca_file: in double quotes \n and \b are control characters: write single quotes`,
+		`{match: regex, path: "^/api\b"}`:     at + `path: in double quotes \b is a control character: use single quotes`,
+		`{ssl: true, port: 443, tls: {ca_file: "C:\new\both.pem"}}`: at + `tls.ca_file: in double quotes \n and \b are control characters: use single quotes`,
 	} {
 		wantProblems(t, routeEntry(written), nil, want)
 	}
 	wantProblems(t, "server: {reverse_proxy: [{}]}\nssl: {enabled: true, cert_file: \"C:\\new.pem\", key_file: “a”}", nil,
-		`2: ssl.cert_file: in double quotes \n is a control character: write single quotes`,
+		`2: ssl.cert_file: in double quotes \n is a control character: use single quotes`,
 		`2: ssl.key_file: unexpected smart quote (U+201C) before the value: write a plain one (")`)
 	wantProblems(t, "server:\n  port: 80\n\u00a0\u00a0host: a\n", nil, `3: unexpected no-break space (U+00A0) before this key: write a plain one (" ")`)
 	const space = ` unexpected no-break space (U+00A0) before this key: write a plain one (" ")`
@@ -101,7 +101,7 @@ func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
 
 // Smart quotes may be intentional, as in a page body, but most come from a word processor.
 func TestTextInSmartQuotes(t *testing.T) {
-	const warning = `: keeps its smart quotes: write plain ones (") if they are not part of the text`
+	const warning = `: contains literal smart quotes: use ASCII quotes (") if they are not part of the text`
 	for written, at := range map[string]string{
 		"name: “shop”":                        "name",
 		"headers: {X-V: “2”}":                 "headers.X-V",

@@ -94,7 +94,7 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 	interval := s.interval.Or(model.DefaultProbeInterval)
 	timeout := s.timeout.Or(min(model.DefaultProbeTimeout, interval))
 	if timeout > interval {
-		r.Errorf(s.timeout.At, "%s is longer than the interval: write at most %s",
+		r.Errorf(s.timeout.At, "%s is longer than the interval: must be at most %s",
 			visible.Duration(timeout), visible.Duration(interval))
 	}
 	check := &resourcev1.HealthCheck{
@@ -128,11 +128,11 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 func (s *checkSettings) rejectKeys(r healthCheckDecoder, kind string) {
 	if s.path.IsSet() && (kind == "tcp" || kind == "none") {
 		r.Errorf(s.path.At, "applies only to type: http, grpc and websocket, but the type is %s: "+
-			"write one of them, or delete this key", kind)
+			"use one of them, or delete this key", kind)
 	}
 	for _, at := range []place{s.statuses.At, s.body.At} {
 		if at.IsSet() && kind != "http" {
-			r.Errorf(at, "applies only to type: http, but the type is %s: write type: http, or delete this key", kind)
+			r.Errorf(at, "applies only to type: http, but the type is %s: set type: http, or delete this key", kind)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func (s *checkSettings) rejectKeys(r healthCheckDecoder, kind string) {
 func (r healthCheckDecoder) grpcService(at place, path string) {
 	name := path[1:]
 	if service, _, method := strings.Cut(name, "/"); method && service != "" {
-		r.Errorf(at, `%s has more than a service name: write "/%s"`, quote(path), service)
+		r.Errorf(at, `%s must contain only a service name: use "/%s"`, quote(path), service)
 	} else if strings.ContainsAny(name, "/?%") {
 		r.Errorf(at, `%s is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`, quote(path))
 	}
@@ -175,9 +175,9 @@ func (r healthCheckDecoder) probePath(v value) (string, bool) {
 	case !strings.HasPrefix(path, "/"):
 		r.Errorf(v, `%s does not begin with "/": write a path such as "/healthz"`, quote(path))
 	case strings.ContainsFunc(path, notTarget):
-		r.Errorf(v, "%s has characters that are not valid in a request: write them percent-encoded", quote(path))
+		r.Errorf(v, "%s has characters that are not valid in a request: percent-encode them", quote(path))
 	case len(path) > syntax.MaxPathBytes:
-		r.Errorf(v, "the path has %d bytes: write at most %d", len(path), syntax.MaxPathBytes)
+		r.Errorf(v, "the path has %d bytes: the limit is %d", len(path), syntax.MaxPathBytes)
 	default:
 		return path, true
 	}
@@ -190,9 +190,9 @@ func (r healthCheckDecoder) expectedBody(v value) (string, bool) {
 	switch {
 	case !ok:
 	case text == "":
-		r.Errorf(v, `the text is empty, and every body contains it: write a string such as "ready", or delete the key`)
+		r.Errorf(v, `an empty string matches every body: use a string such as "ready", or delete the key`)
 	case len(text) > maxExpectedBodyBytes:
-		r.Errorf(v, "the text has %d bytes: write at most %d", len(text), maxExpectedBodyBytes)
+		r.Errorf(v, "the text has %d bytes: the limit is %d", len(text), maxExpectedBodyBytes)
 	default:
 		return text, true
 	}

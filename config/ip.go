@@ -49,7 +49,7 @@ func (r ipDecoder) decode(v value) (*resourcev1.AddressFilter, bool) {
 	case r.ErrorCount() > before:
 		return nil, false
 	case s.allow.IsSet() && len(out.Allow) == 0 && !s.allowFile.IsSet():
-		r.Errorf(s.allow.At, "the list has no network, so it would allow every client: write one, or delete the key")
+		r.Errorf(s.allow.At, "an empty list would allow every client: add a network, or delete the key")
 		return nil, false
 	case len(out.Allow)+len(out.Deny) == 0 && !s.allowFile.IsSet() && !s.denyFile.IsSet():
 		return nil, true
@@ -80,7 +80,7 @@ func (r ipDecoder) rangesOfAtLeast(least int, file option[string], data []byte) 
 		return nil
 	}
 	if set.Len() < least {
-		r.Errorf(file.At, "%s has no address: write the addresses of the allowed clients", quote(file.Value))
+		r.Errorf(file.At, "%s contains no addresses: add the addresses of the allowed clients", quote(file.Value))
 	}
 	return set.Text()
 }

@@ -114,17 +114,17 @@ func (l *location) applyReturn(r *reader, e *entry) {
 	redirects := slices.Contains(redirectStatuses, uint32(status))
 	switch {
 	case err != nil || status < 200 || status > 599:
-		r.Errorf(l.Return.At, `%s does not begin with a status from 200 to 599: write one such as "200 OK"`,
+		r.Errorf(l.Return.At, `%s does not begin with a status from 200 to 599: use a value such as "200 OK"`,
 			quote(l.Return.Value))
 	case redirects:
 		to := keepQuery(l.template(r, l.Return.At, text, e))
 		if strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes {
-			r.Errorf(l.Return.At, `%s has no target for the redirect: write one such as "301 https://example.com/"`,
+			r.Errorf(l.Return.At, `%s has no valid redirect target: use a value such as "301 https://example.com/"`,
 				quote(l.Return.Value))
 			return
 		}
 		if e.match.Value == "exact" && text == e.path.Value {
-			r.Warnf(l.Return.At, "redirects to itself (%s): write another target", text)
+			r.Warnf(l.Return.At, "redirects to itself (%s): use a different target", text)
 		}
 		e.useTemplate(l.Return.At, to, syntax.CheckRedirect)
 		e.redirect = syntax.OptionAt(&resourcev1.Redirect{To: to, Status: uint32(status)}, l.Return.At)
@@ -138,7 +138,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 			answer.Body, answer.ContentType = text, l.ContentType.Or("text/plain")
 		}
 		if len(text) > maxResponseBodyBytes {
-			r.Errorf(l.Return.At, "the text has %d bytes: write at most %d, or write proxy_pass", len(text), maxResponseBodyBytes)
+			r.Errorf(l.Return.At, "the text has %d bytes: the limit is %d; use proxy_pass for larger bodies", len(text), maxResponseBodyBytes)
 		}
 		e.respond = syntax.OptionAt(answer, l.Return.At)
 	}

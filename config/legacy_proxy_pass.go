@@ -31,13 +31,13 @@ func (l *location) applyProxyPass(r *reader, e *entry) {
 	}
 	switch {
 	case !ok || scheme != "http" && scheme != "https":
-		r.Errorf(l.ProxyPass.At, `%s is not a backend URL: write one such as "http://localhost:3000"`, quote(whole))
+		r.Errorf(l.ProxyPass.At, `%s is not a backend URL: use a URL such as "http://localhost:3000"`, quote(whole))
 		return
 	case strings.ContainsAny(authority, "{$"):
 		r.Errorf(l.ProxyPass.At, "%s lets the request select the backend: write a location for each", quote(whole))
 		return
 	case strings.ContainsAny(rest, "?#@"):
-		r.Errorf(l.ProxyPass.At, "%s has more than a host, port and path: delete the rest", quote(whole))
+		r.Errorf(l.ProxyPass.At, "%s must contain only a scheme, host, port and path: delete the rest", quote(whole))
 		return
 	}
 	b, ok := l.backendAt(r, scheme, authority)
@@ -93,7 +93,7 @@ func (l *location) backendAt(r *reader, scheme, authority string) (b backend, ok
 	if u.Port() != "" {
 		n, err := strconv.ParseUint(u.Port(), 10, 16)
 		if err != nil || n == 0 {
-			r.Errorf(at, "%s is not a port: write a number from 1 to 65535", quote(u.Port()))
+			r.Errorf(at, "%s is not a port: must be a number from 1 to 65535", quote(u.Port()))
 			return b, false
 		}
 		port = uint32(n)
@@ -177,10 +177,10 @@ func checkForwardPath(t model.Template) error {
 	}
 	text := sample.String()
 	if !strings.HasPrefix(text, "/") {
-		return errors.New(`does not begin with "/", so a request could control more than the path: write "/" first`)
+		return errors.New(`does not begin with "/", so a request could control more than the path: add a leading "/"`)
 	}
 	if normal, err := syntax.NormalizePath(text); err != nil || normal != text {
-		return errors.New("is not a normalized path: write it without . and .. segments, and with percent-encodings")
+		return errors.New("is not a normalized path: remove . and .. segments and percent-encode special characters")
 	}
 	return nil
 }

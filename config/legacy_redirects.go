@@ -42,7 +42,7 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 		}
 		if taken {
 			s.r.Warnf(one.At, "is never used, even in PyServe: the route on %s matches %s first. "+
-				"To redirect anyway, write %s below server.reverse_proxy",
+				"To redirect anyway, write %s under server.reverse_proxy",
 				s.r.LineOf(at), one.Path, fmt.Sprintf("{path: %s, match: exact, redirect: {to: %q, status: 302}}",
 					one.Path, one.To))
 			continue
@@ -62,7 +62,7 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 			s.r.Warnf(one.At, "redirects to %s, which no route matches: "+
 				"nodes do not serve files, so write a route to a server that does", to)
 		case to == one.Path || to != "" && next[to] == one.Path:
-			s.r.Warnf(one.At, "redirects back to %s in an endless loop: write another target", one.Path)
+			s.r.Warnf(one.At, "redirects back to %s in an endless loop: use a different target", one.Path)
 		}
 	}
 }

@@ -90,7 +90,7 @@ func (s *routeSet) narrow(parent *routeGroup, path, match string, at place) *rou
 // That server protects only files; here a backend serves the files, so the route enforces the password.
 func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 	if s.tooMany(len(locations)) {
-		s.r.Restrictf(locations[0].At, "too many locations and routes to compare: write auth in the routes")
+		s.r.Restrictf(locations[0].At, "too many locations and routes to compare: set auth in the routes")
 		return
 	}
 	for _, l := range locations {
@@ -112,7 +112,7 @@ func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 			parent = s.matching(l.Path)
 		}
 		if parent == nil {
-			s.r.Warnf(l.At, "no route has this path, and nodes do not serve files: after the password, the response is 404")
+			s.r.Warnf(l.At, "no route matches this path, and nodes do not serve files: authenticated requests get 404")
 			e := newPathEntry(l.At, "exact", l.Path)
 			e.isUnserved = true
 			e.respond, e.auth = syntax.OptionAt(&resourcev1.Respond{Status: 404}, l.At), auth
@@ -211,7 +211,7 @@ func (s *securitySettings) addHeaders(g *routeGroup) {
 // narrow adds a route for each rule that covers only part of an existing route.
 func (s *securitySettings) narrow(routes *routeSet) {
 	if routes.tooMany(len(s.Rules)) {
-		routes.r.Restrictf(s.Rules[0].At, "too many rules and routes to compare: write rate_limit in the routes")
+		routes.r.Restrictf(s.Rules[0].At, "too many rules and routes to compare: set rate_limit in the routes")
 		return
 	}
 	for _, rule := range s.Rules {
@@ -219,7 +219,7 @@ func (s *securitySettings) narrow(routes *routeSet) {
 		switch {
 		case particular != nil:
 			routes.r.Restrictf(rule.At, "the route on %s gets only some of these requests: "+
-				"write rate_limit in that route, and in one for %s", routes.r.LineOf(particular.first.at), rule.Path)
+				"set rate_limit in that route and in a route for %s", routes.r.LineOf(particular.first.at), rule.Path)
 		case parent == nil:
 			s.warnPartial(routes, rule)
 		case parent.first.path.Or("/") != rule.Path:

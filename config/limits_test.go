@@ -40,7 +40,7 @@ func TestRouteLimit(t *testing.T) {
 		t.Fatalf("%d routes were refused:\n%s", MaxRoutes, joined(problems))
 	}
 	b.WriteString("    - {path: /more}\n    - {path: /and/more}\n")
-	wantOneProblem(t, []byte(b.String()), nil, "100003: server.reverse_proxy[100000]: the config has more than 100000 routes: write fewer")
+	wantOneProblem(t, []byte(b.String()), nil, "100003: server.reverse_proxy[100000]: the config has more than 100000 routes: remove some")
 }
 
 func TestBackendLimit(t *testing.T) {
@@ -53,7 +53,7 @@ func TestBackendLimit(t *testing.T) {
 	for i := range 500 {
 		fmt.Fprintf(&b, "    - {path: /a%d, backends: *all}\n", i)
 	}
-	wantOneProblem(t, []byte(b.String()), nil, "1504: server.reverse_proxy[500]: the config has more than 500000 backends: write fewer")
+	wantOneProblem(t, []byte(b.String()), nil, "1504: server.reverse_proxy[500]: the config has more than 500000 backends: remove some")
 }
 
 func TestNamesLimit(t *testing.T) {
@@ -66,7 +66,7 @@ func TestNamesLimit(t *testing.T) {
 	for i := range 3000 {
 		fmt.Fprintf(&b, "    - {path: /a%d, port: 80, hosts: *all}\n", i)
 	}
-	wantOneProblem(t, []byte(b.String()), nil, ": the paths and hosts up to here have more than 32 MiB: write fewer aliases")
+	wantOneProblem(t, []byte(b.String()), nil, ": the paths and hosts so far exceed 32 MiB: use fewer aliases")
 }
 
 func TestRegexLimit(t *testing.T) {
@@ -89,7 +89,7 @@ func TestResourceSizeLimit(t *testing.T) {
 	for i := range 300 {
 		fmt.Fprintf(&b, "    - {path: /a%d, port: 443, ssl: true, tls: {ca_file: ./ca.pem}}\n", i)
 	}
-	const want = ": the resources up to here have more than 128 MiB: write fewer aliases, or smaller files"
+	const want = ": the resources so far exceed 128 MiB: use fewer aliases, or smaller files"
 	wantOneProblem(t, []byte(b.String()), files, want)
 }
 

@@ -139,11 +139,11 @@ func (r sslDecoder) clientAuth(v value) (clientAuth, bool) {
 	clientAuthSection.Read(r, v, &c)
 	switch isOn := c.mode.IsSet() && c.mode.Value != "off"; {
 	case isOn && !c.caFile.IsSet():
-		r.Errorf(c.mode.At, "needs a CA to verify client certificates: write ca_file")
+		r.Errorf(c.mode.At, "needs a CA to verify client certificates: set ca_file")
 	case isOn:
 		c.ca = r.caBundle(c.caFile)
 	case c.caFile.IsSet() && !c.mode.IsSet():
-		r.Warnf(c.caFile.At, "is not used: write mode: request or require")
+		r.Warnf(c.caFile.At, "is not used: set mode: request or require")
 	}
 	return c, r.ErrorCount() == before
 }
@@ -162,9 +162,9 @@ func (r sslDecoder) subjectHeader(v value) (string, bool) {
 	}
 	switch {
 	case !syntax.IsToken(name) || len(name) > maxHeaderNameBytes:
-		r.Errorf(v, "%s is not a header name: write letters, digits and hyphens", quote(name))
+		r.Errorf(v, "%s is not a header name: use only letters, digits and hyphens", quote(name))
 	case reserved:
-		r.Errorf(v, "%s has another meaning: write a name such as %s", quote(name), defaultSubjectHeader)
+		r.Errorf(v, "%s is a reserved header: use a name such as %s", quote(name), defaultSubjectHeader)
 	default:
 		return name, true
 	}

@@ -65,7 +65,7 @@ func (r listenerDecoder) checkHTTP3(on, proxyProtocol option[bool], tls bool, en
 	case !tls:
 		r.Errorf(on.At, "HTTP/3 is always encrypted, and this listener has no TLS: %s, or delete http3", enable)
 	case proxyProtocol.Value:
-		r.Errorf(on.At, "HTTP/3 has no PROXY protocol, so nodes would mistake the proxy for the client: "+
+		r.Errorf(on.At, "HTTP/3 does not support the PROXY protocol, so nodes would mistake the proxy for the client: "+
 			"delete http3 or proxy_protocol")
 	}
 }
@@ -83,13 +83,13 @@ func (r listenerDecoder) decode(v value) ([]listenerSettings, bool) {
 			return
 		}
 		if !item.Has("name") {
-			r.Errorf(item, "the listener has no name: write one, such as name: internal")
+			r.Errorf(item, "the listener has no name: add a name, such as name: internal")
 		}
 		if !item.Has("port") {
-			r.Errorf(item, "the listener has no port: write one, such as port: 8081")
+			r.Errorf(item, "the listener has no port: add a port, such as port: 8081")
 		}
 		if all = append(all, l); len(all) == maxListeners+1 {
-			r.Errorf(item, "there are more than %d listeners: write fewer", maxListeners)
+			r.Errorf(item, "too many listeners: the limit is %d", maxListeners)
 		}
 	})
 	return all, ok
@@ -99,7 +99,7 @@ func (r listenerDecoder) decode(v value) ([]listenerSettings, bool) {
 func (r listenerDecoder) newListenerName(v value) (string, bool) {
 	name, ok := r.listenerName(v)
 	if ok && (name == model.ListenerName || name == model.PlainListenerName) {
-		r.Errorf(v, "%s is reserved for the listener on %s: write another name", quote(v.Node.Value),
+		r.Errorf(v, "%s is reserved for the listener on %s: use a different name", quote(v.Node.Value),
 			map[string]string{model.ListenerName: "server.port", model.PlainListenerName: "server.http_port"}[name])
 		return "", false
 	}
@@ -114,7 +114,7 @@ func (r listenerDecoder) listenerName(v value) (string, bool) {
 	}
 	odd := func(c rune) bool { return !model.IsUnreserved(byte(c)) || c >= 0x80 || c == '~' }
 	if name == "" || len(name) > maxListenerNameBytes || strings.ContainsFunc(name, odd) {
-		r.Errorf(v, "%s is not a name: write up to %d letters, digits, dots, underscores and hyphens",
+		r.Errorf(v, "%s is not a valid name: use up to %d letters, digits, dots, underscores and hyphens",
 			quote(name), maxListenerNameBytes)
 		return "", false
 	}
@@ -139,7 +139,7 @@ func (r matchDecoder) routeListeners(v value) ([]string, bool) {
 		}
 	})
 	if len(names) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "the list has no listener: write one, or delete listeners")
+		r.Errorf(v, "empty list: add a listener, or delete listeners")
 	}
 	slices.Sort(names)
 	return names, r.ErrorCount() == before
@@ -157,13 +157,13 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 			HttpsPort: s.httpsPort.Value,
 		}
 		if out.Listener.Certificate == "" {
-			r.Errorf(s.httpPort.At, "redirects to https, but ssl is off: switch it on with ssl: {enabled: "+
-				"true}, or write server.port for plain HTTP")
+			r.Errorf(s.httpPort.At, "redirects to https, but ssl is off: enable it with ssl: {enabled: "+
+				"true}, or use server.port for plain HTTP")
 		}
 		ports.add(model.PlainListenerName, s.httpPort, plain)
 		further[model.PlainListenerName] = plain
 	} else if s.httpsPort.IsSet() && !s.http3.Value {
-		r.Warnf(s.httpsPort.At, "is not used: it is the port in the redirects of http_port, and for HTTP/3")
+		r.Warnf(s.httpsPort.At, "is not used: it applies only to http_port redirects and HTTP/3")
 	}
 	for _, l := range s.listeners.Value {
 		resource := &resourcev1.Listener{
@@ -172,16 +172,16 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 		}
 		if l.ssl.Value {
 			if resource.Certificate = model.CertificateName; !certificate {
-				r.Errorf(l.ssl.At, "TLS needs a certificate: write cert_file and key_file in the ssl section")
+				r.Errorf(l.ssl.At, "TLS needs a certificate: set cert_file and key_file in the ssl section")
 			}
 		}
 		r.checkHTTP3(l.http3, l.proxyProtocol, l.ssl.Value, "write ssl: true")
 		if l.proxyProtocol.Value && len(s.trustedProxies.Value) == 0 {
-			r.Errorf(l.proxyProtocol.At, "needs trusted_proxies: write the addresses of the proxies that send the header")
+			r.Errorf(l.proxyProtocol.At, "requires trusted_proxies: list the addresses of the proxies that send the header")
 		}
 		ports.add(l.name.Value, l.port, resource)
 		if further[l.name.Value] != nil && l.name.IsSet() {
-			r.Errorf(l.name.At, "another listener has the name %s: write another name", quote(l.name.Value))
+			r.Errorf(l.name.At, "duplicate listener name %s: use a different name", quote(l.name.Value))
 		}
 		further[l.name.Value] = resource
 	}
@@ -209,7 +209,7 @@ func (p *listenerPorts) add(name string, port option[uint32], l *resourcev1.List
 			if other.at.IsSet() {
 				where = " on " + p.r.LineOf(other.at)
 			}
-			p.r.Errorf(port.At, "the listener %s has port %d too%s: write another port", other.name, l.Port, where)
+			p.r.Errorf(port.At, "the listener %s also uses port %d%s: use a different port", other.name, l.Port, where)
 			return
 		}
 	}
@@ -239,7 +239,7 @@ func (s *routeSet) checkListeners(all map[string]*resourcev1.Listener) {
 		for _, name := range g.first.listeners.Value {
 			l := all[name]
 			if l == nil {
-				s.r.Errorf(g.first.listeners.At, "there is no listener %s%s", quote(name), listenerAdvice(name, all))
+				s.r.Errorf(g.first.listeners.At, "unknown listener %s%s", quote(name), listenerAdvice(name, all))
 				continue
 			}
 			if name == model.ListenerName || l.GetHttpsRedirect() || l.GetAdditional().GetDefault() {
@@ -255,7 +255,7 @@ func (s *routeSet) rejectDuplicate(g *routeGroup, listener string) {
 	for _, host := range g.first.claimedHosts() {
 		if other := s.claimant(claim{rule, site{host: host}}); other != nil {
 			s.r.Errorf(g.first.listeners.At, "the listener %s already serves the route on %s, "+
-				"which matches the same requests and names no listener: write listeners there too",
+				"which matches the same requests and names no listener: set listeners there too",
 				model.ShownListener(listener), s.r.LineOf(other.first.at))
 			return
 		}

@@ -26,7 +26,7 @@ func (s *routeSet) warnLoops(listeners map[string]*resourcev1.Listener) {
 			if !s.loops(g, at, listeners, &steps) {
 				continue
 			}
-			advice := "redirects to this route again: write another path or host, or delete the route"
+			advice := "redirects to this route again: use a different path or host, or delete the route"
 			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.Or("prefix") == "prefix" &&
 				strings.Trim(to.To, "/") != strings.Trim(g.first.path.Or("/"), "/") || to.To == g.first.path.Value+"/" {
 				advice = "also matches this route, so it redirects again: write match: exact"

@@ -10,11 +10,11 @@ func TestRedirectLoops(t *testing.T) {
 		"path: /app, redirect: {to: /app/}":                                                       "write match: exact",
 		"path: /app, redirect: {to: /app/new}":                                                    "write match: exact",
 		"path: /, redirect: {to: /index.html}":                                                    "write match: exact",
-		"path: /a, match: exact, redirect: {to: /a}":                                              "write another path",
-		"path: /, redirect: {to: '{path}'}":                                                       "write another path",
-		"path: /, redirect: {to: '/new{path}'}":                                                   "write another path",
-		"path: '^/a/(?P<x>.*)', match: regex, redirect: {to: '/a/b/{x}'}":                         "write another path",
-		"path: /, hosts: [a.com], redirect: {to: 'http://{host}:8000{path}'}":                     "write another path",
+		"path: /a, match: exact, redirect: {to: /a}":                                              "use a different path",
+		"path: /, redirect: {to: '{path}'}":                                                       "use a different path",
+		"path: /, redirect: {to: '/new{path}'}":                                                   "use a different path",
+		"path: '^/a/(?P<x>.*)', match: regex, redirect: {to: '/a/b/{x}'}":                         "use a different path",
+		"path: /, hosts: [a.com], redirect: {to: 'http://{host}:8000{path}'}":                     "use a different path",
 		"path: /, hosts: [a.com, www.a.com], redirect: {to: 'http://www.a.com{path}'}":            "warning: \"http://www.a.com{path}\" redirects to this route",
 		"path: /app, methods: [GET], redirect: {to: '/app/?x=1', status: 302}":                    "write match: exact",
 		"path: /app, match: exact, redirect: {to: /app/}":                                         "",
@@ -35,7 +35,7 @@ func TestRedirectLoops(t *testing.T) {
 		}
 	}
 	wantProblems(t, "server: {port: 443, reverse_proxy: [{path: /, redirect: {to: 'https://{host}{path}'}}]}\nssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}",
-		sslFiles(t), `1: server.reverse_proxy[0].redirect: warning: "https://{host}{path}" redirects to this route again: write another path or host, or delete the route`)
+		sslFiles(t), `1: server.reverse_proxy[0].redirect: warning: "https://{host}{path}" redirects to this route again: use a different path or host, or delete the route`)
 }
 
 // A redirect can lead to another listener that serves the same route.
@@ -66,12 +66,12 @@ func TestRedirectLoopsBetweenListeners(t *testing.T) {
 func TestHeadersInWrongDirection(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for written, want := range map[string]string{
-		"request_headers: {set: {Set-Cookie: a=b}}":                      "request_headers.set.Set-Cookie: warning: Set-Cookie is a response header: write it below response_headers",
-		"request_headers: {add: {Strict-Transport-Security: max-age=1}}": "request_headers.add.Strict-Transport-Security: warning: Strict-Transport-Security is a response header: write it below response_headers",
-		"request_headers: {set: {Access-Control-Allow-Origin: '*'}}":     "request_headers.set.Access-Control-Allow-Origin: warning: Access-Control-Allow-Origin is a response header: write it below response_headers",
-		"request_headers: {set: {Server: a}}":                            "request_headers.set.Server: warning: Server is a response header: write it below response_headers",
-		"response_headers: {set: {Authorization: a}}":                    "response_headers.set.Authorization: warning: Authorization is a request header: write it below request_headers",
-		"response_headers: {set: {X-A: a}, remove: [x-a]}":               "response_headers: warning: X-A is listed below set and below remove: delete one of them",
+		"request_headers: {set: {Set-Cookie: a=b}}":                      "request_headers.set.Set-Cookie: warning: Set-Cookie is a response header: move it under response_headers",
+		"request_headers: {add: {Strict-Transport-Security: max-age=1}}": "request_headers.add.Strict-Transport-Security: warning: Strict-Transport-Security is a response header: move it under response_headers",
+		"request_headers: {set: {Access-Control-Allow-Origin: '*'}}":     "request_headers.set.Access-Control-Allow-Origin: warning: Access-Control-Allow-Origin is a response header: move it under response_headers",
+		"request_headers: {set: {Server: a}}":                            "request_headers.set.Server: warning: Server is a response header: move it under response_headers",
+		"response_headers: {set: {Authorization: a}}":                    "response_headers.set.Authorization: warning: Authorization is a request header: move it under request_headers",
+		"response_headers: {set: {X-A: a}, remove: [x-a]}":               "response_headers: warning: X-A is listed under both set and remove: delete one of them",
 	} {
 		wantProblems(t, routeEntry(written), nil, at+want)
 	}

@@ -37,7 +37,7 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 		switch {
 		case !ok:
 		case len(methods) == maxMethods:
-			r.Errorf(item, "a route has at most %d methods: delete methods to match every method", maxMethods)
+			r.Errorf(item, "a route can have at most %d methods: delete methods to match every method", maxMethods)
 		case slices.Contains(methods, method):
 			r.Warnf(item, "%s is listed twice", quote(method))
 		default:
@@ -48,7 +48,7 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 		return nil, r.ErrorCount() == before
 	}
 	if len(methods) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "the list has no method: write one, or delete methods to match every method")
+		r.Errorf(v, "empty list: add a method, or delete methods to match every method")
 	}
 	slices.Sort(methods)
 	return methods, r.ErrorCount() == before
@@ -80,7 +80,7 @@ func (r matchDecoder) fieldMatches(
 		switch {
 		case !ok:
 		case len(out) == maxFieldMatches:
-			r.Errorf(at, "a route has at most %d conditions here: write fewer", maxFieldMatches)
+			r.Errorf(at, "a route can have at most %d conditions here", maxFieldMatches)
 			return nil, false
 		case slices.ContainsFunc(out, func(other *resourcev1.FieldMatch) bool { return other.Name == m.Name }):
 			r.Errorf(at, "is listed twice with different case: keep one of them")
@@ -100,10 +100,10 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 		r.Errorf(at, "%s is not a header: write %s", name, instead)
 		return nil, false
 	case !syntax.IsToken(name) || len(name) > maxMatchNameBytes:
-		r.Errorf(at, "%s is not a header name: write one such as X-Version", quote(name))
+		r.Errorf(at, "%s is not a header name: use a name such as X-Version", quote(name))
 		return nil, false
 	case m.Name == "host":
-		r.Errorf(at, "the host is not a header: write hosts")
+		r.Errorf(at, "the host is not a header: use hosts")
 		return nil, false
 	}
 	if !r.condition(v, m) {
@@ -112,7 +112,7 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 	exact := m.GetExact()
 	switch {
 	case strings.ContainsFunc(exact, func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7F }):
-		r.Errorf(v, "%s has a control character, which headers cannot have: delete it", quote(exact))
+		r.Errorf(v, "%s has a control character, which is not allowed in headers: delete it", quote(exact))
 	case strings.Trim(exact, " \t") != exact:
 		r.Errorf(v, "%s begins or ends with a space, which headers ignore: delete it", quote(exact))
 	default:
@@ -124,7 +124,7 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 
 func (r matchDecoder) parameterMatch(at place, name string, v value) (*resourcev1.FieldMatch, bool) {
 	if name == "" || len(name) > maxMatchNameBytes {
-		r.Errorf(at, "the name of a parameter must have 1 to %d bytes: write it without percent-encodings", maxMatchNameBytes)
+		r.Errorf(at, "a parameter name must be 1 to %d bytes long, without percent-encoding", maxMatchNameBytes)
 		return nil, false
 	}
 	m := &resourcev1.FieldMatch{Name: name}
@@ -156,7 +156,7 @@ func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
 	if v.Node.Kind != yaml.MappingNode {
 		text, ok := r.Text(v, conditionSection.Form)
 		if ok && len(text) > maxMatchValueBytes {
-			r.Errorf(v, "the value has %d bytes: write at most %d", len(text), maxMatchValueBytes)
+			r.Errorf(v, "the value has %d bytes: the limit is %d", len(text), maxMatchValueBytes)
 			return false
 		}
 		if ok && !strings.HasPrefix(m.Name, "if-") { // "*" is a valid value of If-Match
@@ -172,7 +172,7 @@ func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
 	case r.ErrorCount() > before:
 		return false
 	case c.regex.IsSet() == c.present.IsSet():
-		r.Errorf(v, "a condition needs either regex or present: write one of them")
+		r.Errorf(v, "a condition needs either regex or present: set exactly one")
 		return false
 	case c.regex.IsSet():
 		m.Condition = &resourcev1.FieldMatch_Regex{Regex: c.regex.Value}

@@ -13,7 +13,7 @@ var mirrorSection = section[mirrorDecoder, resourcev1.Mirror]{
 		{Name: "host", Form: "host name or IP address", Doc: "the backend that receives the copies; required",
 			Read: func(r mirrorDecoder, v value, m *resourcev1.Mirror) {
 				if _, socket := syntax.SocketPath(v.Node.Value); socket {
-					r.Errorf(v, "a mirror cannot have a Unix socket: write a host name or an IP address")
+					r.Errorf(v, "a mirror cannot use a Unix socket: use a host name or an IP address")
 				} else if host, ok := r.Host(v, syntax.Address.HostAndPort); ok {
 					m.Host = host
 				}
@@ -39,7 +39,7 @@ func (r mirrorDecoder) decode(v value) (*resourcev1.Mirror, bool) {
 		return nil, false
 	}
 	if m.Host == "" {
-		r.Errorf(v, "has no host: write the backend that gets the copies, such as {host: 10.0.0.9, port: 8000}")
+		r.Errorf(v, "has no host: set the backend that receives the copies, such as {host: 10.0.0.9, port: 8000}")
 		return nil, false
 	}
 	return m, true

@@ -93,11 +93,11 @@ func (r outlierDecoder) decode(v value) (*resourcev1.OutlierDetection, bool) {
 		o.MaxEjectionTime = durationpb.New(max(base, defaultMaxEjection))
 	case o.MaxEjectionTime.AsDuration() < base:
 		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time, which is %s: "+
-			"write at least that, or delete max_ejection_time", visible.Duration(base))
+			"increase it, or delete max_ejection_time", visible.Duration(base))
 		return nil, false
 	}
 	if o.ConsecutiveFailures == 0 && o.FailurePercent == 0 {
-		r.Warnf(v, "ejects no backend: write consecutive_failures or failure_percent, or delete the section")
+		r.Warnf(v, "ejects no backends: set consecutive_failures or failure_percent, or delete the section")
 	}
 	return o, true
 }

@@ -260,13 +260,13 @@ var serverSection = section[*reader, serverSettings]{
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.PasswordLocations(v, &s.passwords) }},
 		{Name: "static_dir", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
 		{Name: "templates_dir", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
-		{Name: "ssl", Use: syntax.Misplaced, Note: "write it at the top, beside server"},
+		{Name: "ssl", Use: syntax.Misplaced, Note: "move it to the top level, next to server"},
 	},
 }
 
 func (r listenerDecoder) listenHost(v value) (string, bool) {
 	if v.Node.Value == "*" {
-		r.Errorf(v, `"*" is not an address: leave host out for every address, or write 0.0.0.0 for every IPv4 address`)
+		r.Errorf(v, `"*" is not an address: omit host to listen on all addresses, or use 0.0.0.0 for all IPv4 addresses`)
 		return "", false
 	}
 	return r.Host(v, syntax.Address.HostAndPort)
@@ -280,7 +280,7 @@ func (r *reader) routes(v value) (*routeSet, bool) {
 		}
 		r.Release(item)
 	}
-	ok := r.List(v, `a list, in which each route begins with "- "`, add)
+	ok := r.List(v, `a list in which each route begins with "- "`, add)
 	r.EachDeferredRoute(v, add)
 	return set, ok
 }
@@ -319,7 +319,7 @@ func (r *reader) document(top value) *model.Resources {
 	}
 	r.warnUntrustedHeaders(len(d.server.trustedProxies.Value))
 	if d.server.proxyProtocol.Value && len(d.server.trustedProxies.Value) == 0 {
-		r.Errorf(d.server.proxyProtocol.At, "needs trusted_proxies: write the addresses of the proxies that send the header")
+		r.Errorf(d.server.proxyProtocol.At, "requires trusted_proxies: list the addresses of the proxies that send the header")
 	}
 	var certificates []filePair
 	if d.ssl.IsSet() {
@@ -327,7 +327,7 @@ func (r *reader) document(top value) *model.Resources {
 		certificates = sslDecoder{r.fileReader}.addCertificates(d.ssl.At, &d.ssl.Value, usedByOther, out)
 	}
 	listenerDecoder{r.Reader}.checkHTTP3(d.server.http3, d.server.proxyProtocol, out.Listener.Certificate != "",
-		"switch it on with ssl: {enabled: true}")
+		"enable it with ssl: {enabled: true}")
 	if out.Listener.Http3 = d.server.http3.Value; out.Listener.Http3 {
 		out.Listener.Http3Port = d.server.httpsPort.Value
 	}

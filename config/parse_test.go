@@ -145,7 +145,7 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 		{"server: {}\nfrobnicate: {}", "2: frobnicate: unknown key: write server, ssl or extensions"},
 		{"loging: {}", "1: loging: unknown key: did you mean logging?"},
 		{"reverse_proxy: []", "1: reverse_proxy: does not belong here: write it below server"},
-		{"server: {ssl: {}}", "1: server.ssl: does not belong here: write it at the top, beside server"},
+		{"server: {ssl: {}}", "1: server.ssl: does not belong here: move it to the top level, next to server"},
 		{"server: {prot: 1}", "1: server.prot: unknown key: did you mean port?"},
 		{"server: {trusted-proxies: []}", "1: server.trusted-proxies: unknown key: did you mean trusted_proxies?"},
 		{"server: {'a b': 1}", `1: server."a b": unknown key: write ` + visible.OneOf(keysOf(&serverSection))},
@@ -193,12 +193,12 @@ func TestWrongTypes(t *testing.T) {
 		{"server: {proxy_protocol: 'false'}", `1: server.proxy_protocol: "false" is a string: write false without quotes`},
 		{"server: {proxy_protocol: 1}", `1: server.proxy_protocol: "1" is not valid here: write true or false`},
 		{"server: {trusted_proxies: 10.0.0.0/8}", `1: server.trusted_proxies: "10.0.0.0/8" is not valid here: write a list such as [10.0.0.0/8]`},
-		{"server: {reverse_proxy: {path: /}}", `1: server.reverse_proxy: a mapping is not valid here: write a list, in which each route begins with "- "`},
+		{"server: {reverse_proxy: {path: /}}", `1: server.reverse_proxy: a mapping is not valid here: write a list in which each route begins with "- "`},
 		{"server: {reverse_proxy: [/api]}", `1: server.reverse_proxy[0]: "/api" is not valid here: write a mapping such as {path: /api, host: localhost, port: 3000}`},
 		{"server: {reverse_proxy: [~]}", `1: server.reverse_proxy[0]: the value is missing: write a mapping such as {path: /api, host: localhost, port: 3000}`},
 		{routeEntry("backends: [a:80]"), `3: server.reverse_proxy[0].backends[0]: "a:80" is not valid here: write a mapping such as {host: 10.0.0.1, port: 8000}`},
-		{routeEntry("backends: []"), `3: server.reverse_proxy[0].backends: the list has no backend: write one such as {host: 10.0.0.1, port: 8000}`},
-		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: the list has no host: write one, or delete hosts to match every host`},
+		{routeEntry("backends: []"), `3: server.reverse_proxy[0].backends: empty list: add a backend such as {host: 10.0.0.1, port: 8000}`},
+		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or delete hosts to match every host`},
 		{routeEntry("timeouts: 5s"), `3: server.reverse_proxy[0].timeouts: "5s" is not valid here: write a mapping such as {connect: 5s, response_header: 60s}`},
 		{routeEntry("hosts: {a: b}"), `3: server.reverse_proxy[0].hosts: a mapping is not valid here: write a list such as [api.example.com]`},
 	} {
@@ -223,7 +223,7 @@ func TestConfigWithoutRoutes(t *testing.T) {
 	const foreign = "this is not a PyServe configuration: write a server section"
 	for document, message := range map[string]string{
 		"server:\n": empty, "server: {}\n": empty, "server:\n  reverse_proxy:\n": empty, "server:\n  reverse_proxy: []\n": empty, "server: {}\nssl:\n": empty,
-		"{}": foreign, "version: 2\n": foreign, traefik: "this is not a PyServe configuration but a Traefik configuration: write its routes below server.reverse_proxy",
+		"{}": foreign, "version: 2\n": foreign, traefik: "not a PyServe config: looks like a Traefik configuration: add its routes under server.reverse_proxy",
 		"server: {port: 8000}\nhttp: {static_dir: ./static}\n": files, "server: {static_dir: ./static}\n": files,
 		"server: {redirect_instructions: [{/home: /index.html}]}\nhttp: {static_dir: ./static}\n": files,
 		routing(`"__default__": {spa_fallback: true, root: ./dist}`):                              files,
@@ -255,12 +255,12 @@ ssl:
 `, nil,
 		"2: server.port: 99999 is out of range: write a whole number from 1 to 65535",
 		`4: server.reverse_proxy[0].path: "api" does not begin with "/": write "/api"`,
-		`5: server.reverse_proxy[0].host: "http://x:3000" is more than a host: write host: x and port: 3000`,
+		`5: server.reverse_proxy[0].host: "http://x:3000" must contain only a host: use host: x and port: 3000`,
 		`6: server.reverse_proxy[0].port: "http" is not valid here: write a whole number from 1 to 65535`,
-		`8: server.reverse_proxy[1].hosts[0]: "https://b.example.com/x" is more than a host: write b.example.com, and the rest as path`,
-		`9: server.reverse_proxy[1].health_check.interval: 5 has no unit: write "5s" for seconds (ms, s, m and h are known)`,
-		"11: ssl.enabled: TLS needs a certificate: write cert_file, the path of a PEM file, or acme for one that the control node obtains",
-		"11: ssl.enabled: TLS needs the certificate's key: write key_file, the path of a PEM file",
+		`8: server.reverse_proxy[1].hosts[0]: "https://b.example.com/x" must contain only a host: use b.example.com, and the rest as path`,
+		`9: server.reverse_proxy[1].health_check.interval: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
+		"11: ssl.enabled: TLS needs a certificate: set cert_file to the path of a PEM file, or use acme to obtain a certificate automatically",
+		"11: ssl.enabled: TLS needs a private key: set key_file to the path of a PEM file",
 	)
 }
 

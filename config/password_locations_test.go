@@ -97,7 +97,7 @@ func TestPasswordsAreNotQuoted(t *testing.T) {
 
 func TestLocationsThatCannotBeProtected(t *testing.T) {
 	for locations, want := range map[string]string{
-		`{/a: {proxy_pass: "http://b"}}`:                                 `."/a": PyServe's locations only check passwords: write a route below server.reverse_proxy, or a location in a routing extension's regex_locations`,
+		`{/a: {proxy_pass: "http://b"}}`:                                 `."/a": PyServe's locations only check passwords: add a route under server.reverse_proxy, or a location in a routing extension's regex_locations`,
 		"[{/docs: {auth: {password: hunter2}}}]":                         ": is not a mapping of paths: write {/docs: {auth: {type: basic, username: ann, password: …}}}",
 		"{/a: {auth: {type: digest, username: ann, password: hunter2}}}": `."/a".auth: PyServe rejects every request unless the type is basic: write type: basic`,
 		"{/a: {auth: {type: basic, username: ann}}}":                     `."/a".auth: needs a username without a colon, and a password`,

@@ -15,7 +15,7 @@ func TestPrefixesWithAStar(t *testing.T) {
 		}
 	}
 	r, problems := parse([]byte(routeEntry("path: /api/*")), nil, today, AcceptedBefore)
-	if want := `3: server.reverse_proxy[0].path: warning: "*" is literal text, as in 0.1.0: write "/api" to match everything below it`; joined(problems) != want || r.Routes["/api/*"] == nil {
+	if want := `3: server.reverse_proxy[0].path: warning: "*" is literal text, as in 0.1.0: write "/api" to match everything under it`; joined(problems) != want || r.Routes["/api/*"] == nil {
 		t.Errorf("in a document that runs already: %s", joined(problems))
 	}
 }
@@ -71,17 +71,17 @@ func TestPathsOfOtherPrograms(t *testing.T) {
 		" /shop":                              `" /shop" has a space or a quotation mark around the path: write "/shop"`,
 		"/a|/b":                               `"/a|/b" is 2 paths: write a route for each, /a and /b`,
 		"/a /b":                               `"/a /b" is 2 paths: write a route for each, /a and /b`,
-		"/api*":                               `warning: "*" is literal text in a path: write "/api" for it and everything below it, or match: regex and path: '^/api'`,
+		"/api*":                               `warning: "*" is literal text in a path: write "/api" for it and everything under it, or match: regex and path: '^/api'`,
 		"= /health":                           `"= /health" is an nginx location: write match: exact and path: /health`,
 		"^~ /api":                             `"^~ /api" is an nginx location: write "/api"`,
 		"GET /api":                            `"GET /api" has a method before the path: write methods: [GET] and path: /api`,
 		"GET,POST:/api":                       `"GET,POST:/api" has a method before the path: write methods: [GET, POST] and path: /api`,
 		"/a, /b":                              `"/a, /b" is 2 paths: write a route for each, /a and /b`,
-		"handle_path /api/*":                  `"handle_path /api/*" has more than a path: write "/api"`,
+		"handle_path /api/*":                  `"handle_path /api/*" must contain only a path: use "/api"`,
 		"location ~ ^/x":                      `"~ ^/x" is a regular expression: write match: regex and path: '^/x'`,
 		"@api":                                `"@api" is a Caddy named matcher: write its path`,
 		"!/api":                               `"!/api" excludes a path: write a route for "/api", and one for the rest`,
-		"/api/...":                            `warning: "..." is literal text in a path: write "/api" for everything below it`,
+		"/api/...":                            `warning: "..." is literal text in a path: write "/api" for everything under it`,
 		"/$1":                                 `warning: "$1" is literal text in a path: write the request path, or "/" for all`,
 		"$request_uri":                        `"$request_uri" is literal text in a path: write the request path, or "/" for all`,
 		"a.example.com/api":                   `"a.example.com/api" begins with a host: write hosts: [a.example.com] and path: /api`,

@@ -55,7 +55,7 @@ func (r *fileReader) readKeyPair(certFile, keyFile option[string]) keyPair {
 	pair := keyPair{encodeCertificates(certificates), pem.EncodeToMemory(key), certificates[0]}
 	if _, err := tls.X509KeyPair(pair.chain, pair.key); err != nil {
 		if strings.Contains(err.Error(), "does not match") {
-			r.Errorf(keyFile.At, "%s is not the key of the certificate in %s: write the names of a matching pair",
+			r.Errorf(keyFile.At, "%s is not the key of the certificate in %s: use a matching certificate and key",
 				quote(keyFile.Value), quote(certFile.Value))
 		} else {
 			r.Errorf(keyFile.At, "the key in %s has an unknown format: write a PKCS #8, PKCS #1 or SEC 1 key in PEM",
@@ -114,7 +114,7 @@ func (r *fileReader) certificates(file option[string], isChain bool) []*x509.Cer
 	case r.ErrorCount() > before:
 		return nil
 	case out == nil && number > 0:
-		r.Errorf(file.At, "%s contains no readable certificate: write the name of another file", quote(file.Value))
+		r.Errorf(file.At, "%s contains no readable certificate: use a different file", quote(file.Value))
 	case out == nil:
 		r.Errorf(file.At, "%s %s", quote(file.Value),
 			credentials.DescribeMissing(data, blocks, "certificate", "-----BEGIN CERTIFICATE-----"))

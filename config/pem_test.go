@@ -83,10 +83,10 @@ func TestPEMProblems(t *testing.T) {
 		"key of OpenSSH":                     {key: named("OPENSSH PRIVATE KEY"), want: keyAt + `the key in "./ssl/key.pem" is in OpenSSH format: convert it to PEM (ssh-keygen -p -m PEM -f …)`},
 		"key locked in the old way": {key: strings.Replace(key, "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n", 1),
 			want: keyAt + `the key in "./ssl/key.pem" is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)`},
-		"public key":                 {key: named("PUBLIC KEY"), want: keyAt + `"./ssl/key.pem" contains a public key, not a private key: write the name of another file`},
+		"public key":                 {key: named("PUBLIC KEY"), want: keyAt + `"./ssl/key.pem" contains a public key, not a private key: use a different file`},
 		"certificate request":        {cert: strings.ReplaceAll(leaf, "CERTIFICATE", "CERTIFICATE REQUEST"), want: certAt + `"./ssl/cert.pem" contains a certificate request, not a certificate: use the certificate file issued by the CA`},
 		"empty":                      {cert: "\n", want: certAt + `"./ssl/cert.pem" is empty: it must contain a certificate in PEM format`},
-		"dashes of a word processor": {cert: strings.ReplaceAll(leaf, "-----", "—–"), want: certAt + `"./ssl/cert.pem" has no line -----BEGIN CERTIFICATE-----: write five hyphens on both sides`},
+		"dashes of a word processor": {cert: strings.ReplaceAll(leaf, "-----", "—–"), want: certAt + `"./ssl/cert.pem" has no line -----BEGIN CERTIFICATE-----: use five hyphens on each side`},
 		"PKCS #12":                   {cert: "\x30\x82\x03\x00\x02\x01\x03", want: certAt + `"./ssl/cert.pem" is in a binary format such as PKCS #12: convert it to PEM (openssl pkcs12 -in … -nodes -out …)`},
 		"trusted certificate":        {cert: leaf + strings.ReplaceAll(other, " CERT", " TRUSTED CERT"), want: certAt + `certificate 2 in "./ssl/cert.pem" is in a format that only OpenSSL reads: convert it (openssl x509 -in … -out …)`},
 	} {

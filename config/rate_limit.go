@@ -69,7 +69,7 @@ func (r rateLimitDecoder) rateKey(v value) (string, bool) {
 	case isHeader && len(name) <= maxHeaderNameBytes && syntax.IsToken(name):
 		return headerKey + strings.ToLower(name), true
 	case isHeader:
-		r.Errorf(v, "%s is not a header name: write one such as %sX-Api-Key", quote(name), headerKey)
+		r.Errorf(v, "%s is not a header name: use a name such as %sX-Api-Key", quote(name), headerKey)
 		return "", false
 	default:
 		r.Errorf(v, "%s is not valid here: write client_ip, route or header:NAME", quote(word))
@@ -89,7 +89,7 @@ func (r rateLimitDecoder) decode(v value) (*resourcev1.RateLimit, bool) {
 	}
 	per, burst := s.per.Or(time.Second), s.burst.Or(s.requests.Value)
 	if per/time.Duration(s.requests.Value) > maxRefillTime/time.Duration(burst) {
-		r.Errorf(v, "a burst of %d would take more than %s to refill: write a smaller burst, or a shorter per",
+		r.Errorf(v, "a burst of %d would take more than %s to refill: reduce burst or per",
 			burst, visible.Duration(maxRefillTime))
 		return nil, false
 	}

@@ -36,9 +36,9 @@ func TestRateLimitProblems(t *testing.T) {
 		"{requests: 1, per: 1ms}":                 `.per: "1ms" is out of range: write a duration from 100ms to 24h`,
 		"{requests: 1, key: user}":                `.key: "user" is not valid here: write client_ip, route or header:NAME`,
 		"{requests: 1, scope: fleet}":             `.scope: "fleet" is not valid here: write node or cluster`,
-		"{requests: 1, key: 'header:'}":           `.key: "" is not a header name: write one such as header:X-Api-Key`,
-		"{requests: 1, key: 'header:a b'}":        `.key: "a b" is not a header name: write one such as header:X-Api-Key`,
-		"{requests: 1, per: 24h, burst: 1000000}": ": a burst of 1000000 would take more than 720h to refill: write a smaller burst, or a shorter per",
+		"{requests: 1, key: 'header:'}":           `.key: "" is not a header name: use a name such as header:X-Api-Key`,
+		"{requests: 1, key: 'header:a b'}":        `.key: "a b" is not a header name: use a name such as header:X-Api-Key`,
+		"{requests: 1, per: 24h, burst: 1000000}": ": a burst of 1000000 would take more than 720h to refill: reduce burst or per",
 	} {
 		wantProblems(t, routeEntry("rate_limit: "+written), nil, at+want)
 	}

@@ -294,9 +294,9 @@ func (f *reach) advice(g, by *routeGroup) string {
 				line, strings.Join(shared(g, by), " and "))
 		}
 		return fmt.Sprintf("the route on %s takes precedence for the same requests: "+
-			"write one more condition here, such as methods", line)
+			"add another condition here, such as methods", line)
 	case by.first.match.Value == "regex":
-		return fmt.Sprintf("the regex on %s takes precedence for the same requests: write this route above it", line)
+		return fmt.Sprintf("the regex on %s takes precedence for the same requests: move this route above it", line)
 	case by.first.match.Value == "exact":
 		return fmt.Sprintf("the route on %s matches exactly this path: delete one of them", line)
 	case path == "/":

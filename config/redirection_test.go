@@ -32,7 +32,7 @@ func TestRedirectInstructionsBecomeRoutes(t *testing.T) {
 
 // PyServe tries redirects last.
 func TestRedirectOfAMatchedPathIsNeverUsed(t *testing.T) {
-	const instead = " matches /old/a first. To redirect anyway, write {path: /old/a, match: exact, redirect: {to: \"/new\", status: 302}} below server.reverse_proxy"
+	const instead = " matches /old/a first. To redirect anyway, write {path: /old/a, match: exact, redirect: {to: \"/new\", status: 302}} under server.reverse_proxy"
 	const never = `2: server.redirect_instructions[0]."/old/a": warning: is never used, even in PyServe: the route on line `
 	for _, path := range []string{"/", "/old", "/old/a", "{path: /old/a, match: exact}"} {
 		if path[0] != '{' {
@@ -76,7 +76,7 @@ func TestRedirectTargetsWithoutRoute(t *testing.T) {
 		{"/b/c", "  reverse_proxy: [{path: /b}]\n", ""},
 		{"/b", routing(`"__default__": {proxy_pass: "http://b"}`), ""},
 		{"https://example.com/b", "", ""},
-		{"/a", "", at + "warning: redirects back to /a in an endless loop: write another target"},
+		{"/a", "", at + "warning: redirects back to /a in an endless loop: use a different target"},
 	} {
 		var want []string
 		if c.want != "" {

@@ -39,9 +39,9 @@ func TestCORSProblems(t *testing.T) {
 		"{}":                                                               `origins is missing: write the allowed origins`,
 		"{origins: [a.example]}":                                           `"a.example" has no scheme: write https://a.example`,
 		"{origins: ['*.a.example']}":                                       `write https://*.a.example`,
-		"{origins: [https://a.example/]}":                                  `is more than an origin: write https://a.example`,
-		"{origins: ['https://a.example/b?c']}":                             `is more than an origin: write https://a.example`,
-		"{origins: ['https://a-*.example']}":                               `has a * in the middle`,
+		"{origins: [https://a.example/]}":                                  `must contain only a scheme, host and port: use https://a.example`,
+		"{origins: ['https://a.example/b?c']}":                             `must contain only a scheme, host and port: use https://a.example`,
+		"{origins: ['https://a-*.example']}":                               `has a misplaced wildcard`,
 		"{origins: ['https://']}":                                          `is not an origin`,
 		"{origins: ['*'], credentials: true}":                              `cannot be combined with the origin "*"`,
 		"{origins: [https://a.example, '*'], credentials: true}":           `cannot be combined with the origin "*"`,
@@ -69,7 +69,7 @@ func TestCompressionForms(t *testing.T) {
 		}
 	}
 	for option, want := range map[string]string{
-		"{algorithms: []}": "the list has no algorithm", "{algorithms: [gzip, gzip]}": "is listed twice", "{algorithms: [deflate]}": "is not valid here",
+		"{algorithms: []}": "empty list: add zstd", "{algorithms: [gzip, gzip]}": "is listed twice", "{algorithms: [deflate]}": "is not valid here",
 		"{types: [text/html; charset=utf-8]}": "without parameters", "{types: ['*/*']}": "is not a media type", "5": "write true or false",
 	} {
 		if _, problems := parse([]byte(routeWith("compression: "+option)), memory(nil), today); !strings.Contains(joined(problems), want) {
@@ -81,7 +81,7 @@ func TestCompressionForms(t *testing.T) {
 func TestCompressionKeepsItsContentEncoding(t *testing.T) {
 	const edits = "response_headers: {set: {content-Encoding: br}}"
 	_, problems := parse([]byte("server: {defaults: {compression: true}, reverse_proxy: [{path: /a, host: b, "+edits+"}]}"), memory(nil), today)
-	if !strings.Contains(joined(problems), "write compression: false in this route") {
+	if !strings.Contains(joined(problems), "set compression: false in this route") {
 		t.Error(joined(problems))
 	}
 	mustParse(t, "server: {defaults: {compression: true}, reverse_proxy: [{path: /a, host: b, compression: off, "+edits+"}]}", nil)
@@ -126,9 +126,9 @@ func TestErrorPageProblems(t *testing.T) {
 		"a.html": []byte("a"), "a.png": []byte("a"), "empty.html": []byte(" \n"), "latin.html": []byte("\xe4"), "large.html": make([]byte, maxResponseBodyBytes+1),
 	}
 	for option, want := range map[string]string{
-		"{}": "there is no page", "{backend: true}": "there is no page", "error.html": "write a mapping", "{200: a.html}": `"200" is not an error status`,
-		"{6xx: a.html}": "is not an error status", "{502: none.html}": "cannot be read", "{502: a.png}": "ends in .html, .txt or .json", "{502: empty.html}": "is empty",
-		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "a page may have at most 65536", "{502: a.html, backend: 5}": "write true or false",
+		"{}": "no pages are defined", "{backend: true}": "no pages are defined", "error.html": "write a mapping", "{200: a.html}": `"200" is not an error status`,
+		"{6xx: a.html}": "is not an error status", "{502: none.html}": "cannot be read", "{502: a.png}": "must end in .html, .txt or .json", "{502: empty.html}": "is empty",
+		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "the limit is 65536", "{502: a.html, backend: 5}": "write true or false",
 	} {
 		if _, problems := parse([]byte(routeWith("error_pages: "+option)), memory(files), today); !problems.HasErrors() || !strings.Contains(joined(problems), want) {
 			t.Errorf("%s:\n%s\nwant %s", option, joined(problems), want)

@@ -41,7 +41,7 @@ func TestAccessRestrictionsAreRejected(t *testing.T) {
 	}
 	wantProblems(t, "security: {blocked_ips: [192.0.2.1]}\nserver: {reverse_proxy: [{path: /a}]}", nil, "1: security.blocked_ips: "+noAddressRules)
 	wantProblems(t, extension("basic_auth", "{password: hunter2}"), nil,
-		`3: extensions[0].type: the cluster does not use the extension "basic_auth" of PyServe, which restricts access: restrict it on the backend, and delete this`)
+		`3: extensions[0].type: the cluster does not use the PyServe extension "basic_auth", which restricts access: restrict it on the backend, and delete this`)
 	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", deny: all}`), nil, `5: extensions[0].config.regex_locations."/a".deny: does not belong here: `+noAddressRules)
 }
 
@@ -52,7 +52,7 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 		"http: {static_dir: ., allowed_ips: [192.0.2.1]}":                         "http.allowed_ips: " + noAddressRules,
 		"http: {admin: {basic_auth: {password: hunter2}}}":                        "http.admin.basic_auth: " + legacy.NoAuthentication,
 		"extensions: [{type: middleware, config: {a: {whitelist: [192.0.2.1]}}}]": "extensions[0].config.a.whitelist: " + noAddressRules,
-		"extensions: [{type: firewall, config: {rules: [a]}}]":                    `extensions[0].type: the cluster does not use the extension "firewall" of PyServe, which restricts access: restrict it on the backend, and delete this`,
+		"extensions: [{type: firewall, config: {rules: [a]}}]":                    `extensions[0].type: the cluster does not use the PyServe extension "firewall", which restricts access: restrict it on the backend, and delete this`,
 		"locations: {/a: {auth: {type: digest}}}":                                 `locations."/a".auth: PyServe rejects every request unless the type is basic: write type: basic`,
 	} {
 		if _, problems := parse([]byte(route+written), nil, today); !strings.HasSuffix(joined(problems), "2: "+want) {

@@ -90,7 +90,7 @@ func (r retriesDecoder) retriedOn(v value, t *resourcev1.Retries) {
 		}
 	})
 	if ok && !t.ConnectFailure && len(t.Statuses) == 0 && r.ErrorCount() == before {
-		r.Warnf(v, "the list is empty, so no request is retried: write attempts: 0 if that is intended")
+		r.Warnf(v, "the list is empty, so no request is retried: set attempts: 0 if that is intended")
 	}
 	slices.Sort(t.Statuses)
 }

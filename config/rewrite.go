@@ -67,7 +67,7 @@ var queryEditsSection = section[rewriteDecoder, queryEdits]{
 				slices.Sort(q.Remove)
 				q.Remove = slices.Compact(q.Remove)
 				if len(q.Remove) > maxEdits {
-					r.Errorf(v, "the list has %d parameters: write at most %d", len(q.Remove), maxEdits)
+					r.Errorf(v, "the list has %d parameters: the limit is %d", len(q.Remove), maxEdits)
 				}
 			}},
 	},
@@ -89,7 +89,7 @@ func (r rewriteDecoder) parameters(v value, q *queryEdits) {
 		if isSecret(item) {
 			field.Value, ok = r.secretField(item, name.Value)
 		} else if field.Value, ok = r.Template(item, "a value such as en"); len(field.Value) > maxHeaderValueBytes {
-			r.Errorf(item, "the value has %d bytes: write at most %d", len(field.Value), maxHeaderValueBytes)
+			r.Errorf(item, "the value has %d bytes: the limit is %d", len(field.Value), maxHeaderValueBytes)
 		}
 		if q.Set = append(q.Set, field); ok && !isSecret(item) {
 			q.templates[field] = item.Where()
@@ -97,7 +97,7 @@ func (r rewriteDecoder) parameters(v value, q *queryEdits) {
 	}
 	slices.SortFunc(q.Set, func(a, b *resourcev1.Field) int { return strings.Compare(a.Name, b.Name) })
 	if len(q.Set) > maxEdits {
-		r.Errorf(v, "the list has %d parameters: write at most %d", len(q.Set), maxEdits)
+		r.Errorf(v, "the list has %d parameters: the limit is %d", len(q.Set), maxEdits)
 	}
 }
 
@@ -115,7 +115,7 @@ func (r rewriteDecoder) decode(v value, e *entry) (*resourcev1.Rewrite, bool) {
 			return nil, false
 		}
 		if !s.to.IsSet() {
-			r.Errorf(s.regex.At, `needs to, which replaces its match: write it, such as to: "/{1}"`)
+			r.Errorf(s.regex.At, `has no replacement: add one, such as to: "/{1}"`)
 		}
 		if why := unmatchable(out.Regex); why != "" {
 			r.Warnf(s.regex.At, "no path matches %s: %s", quote(out.Regex), why)
@@ -153,7 +153,7 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 		switch part.Variable {
 		case model.NoVariable:
 			if i := strings.IndexAny(part.Literal, "?#"); i >= 0 {
-				return fmt.Errorf(`a path ends before %s: write parameters below query, such as query: {set: {id: "{1}"}}`,
+				return fmt.Errorf(`a path ends before %s: set parameters under query, such as query: {set: {id: "{1}"}}`,
 					quote(part.Literal[i:i+1]))
 			}
 			sample.WriteString(part.Literal)
@@ -171,15 +171,15 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 		if err != nil {
 			return err
 		}
-		return fmt.Errorf("has a character that is not valid in a path: write it percent-encoded, as in %s", quote(encoded))
+		return fmt.Errorf("has a character that is not valid in a path: percent-encode it, as in %s", quote(encoded))
 	}
 	if own == nil {
 		if !strings.HasPrefix(text, "/") {
-			return errors.New(`does not begin with "/": write "/" first`)
+			return errors.New(`does not begin with "/": add a leading "/"`)
 		}
 		if normal, err := syntax.NormalizePath(text); err != nil || normal != text {
-			return errors.New("is not a normalized path: write it without . and .. " +
-				"segments, and with percent-encodings in upper case")
+			return errors.New("is not a normalized path: remove . and .. " +
+				"segments and use uppercase percent-encodings")
 		}
 		return nil
 	}
@@ -214,7 +214,7 @@ func checkSample(t model.Template, own *resyntax.Regexp) error {
 			}
 		}
 		if out += sample[m[1]:]; out != "" && out[0] != '/' {
-			return fmt.Errorf(`yields %s for the path %s, and the result does not begin with "/": write "/" first`,
+			return fmt.Errorf(`yields %s for the path %s, and the result does not begin with "/": add a leading "/"`,
 				quote(out), quote(sample))
 		}
 	}

@@ -41,16 +41,16 @@ func TestInvalidRewrite(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].rewrite."
 	for written, want := range map[string]string{
 		`{regex: "^/v1/(.*"}`:                 at + `regex: "^/v1/(.*" is not a regular expression (RE2): missing closing ) in "^/v1/(.*"`,
-		`{regex: "^/v1/(.*)"}`:                at + `regex: needs to, which replaces its match: write it, such as to: "/{1}"`,
+		`{regex: "^/v1/(.*)"}`:                at + `regex: has no replacement: add one, such as to: "/{1}"`,
 		`{regex: "^v1", to: /}`:               at + `regex: warning: no path matches "^v1": every path begins with /: write "^/v1"`,
-		`{regex: "^/v1/", to: ""}`:            at + `to: "": yields "x" for the path "/v1/x", and the result does not begin with "/": write "/" first`,
+		`{regex: "^/v1/", to: ""}`:            at + `to: "": yields "x" for the path "/v1/x", and the result does not begin with "/": add a leading "/"`,
 		`{regex: "^/v1/(.*)", to: "/{2}"}`:    at + `to: "/{2}": {2} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
 		`{to: "/$1"}`:                         at + `to: warning: $1 is not a group: write regex with a group, such as "^/old/(.*)", and {1}`,
-		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at + `to: "/s?q={1}": a path ends before "?": write parameters below query, such as query: {set: {id: "{1}"}}`,
-		`{to: "/a b"}`:                        at + `to: "/a b": has a character that is not valid in a path: write it percent-encoded, as in "/a%20b"`,
-		`{to: "/a/../b"}`:                     at + `to: "/a/../b": is not a normalized path: write it without . and .. segments, and with percent-encodings in upper case`,
+		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at + `to: "/s?q={1}": a path ends before "?": set parameters under query, such as query: {set: {id: "{1}"}}`,
+		`{to: "/a b"}`:                        at + `to: "/a b": has a character that is not valid in a path: percent-encode it, as in "/a%20b"`,
+		`{to: "/a/../b"}`:                     at + `to: "/a/../b": is not a normalized path: remove . and .. segments and use uppercase percent-encodings`,
 		`{to: "{query}"}`:                     at + `to: "{query}": a path has no query, and the request's query is forwarded anyway: delete {query}`,
-		`{add_prefix: app}`:                   at + `add_prefix: "app": does not begin with "/": write "/" first`,
+		`{add_prefix: app}`:                   at + `add_prefix: "app": does not begin with "/": add a leading "/"`,
 		`{query: {set: {a: {}}}}`:             at + `query.set.a: the file is missing: write {file: NAME}, or a string`,
 	} {
 		wantProblems(t, routeEntry("rewrite: "+written), nil, want)
@@ -67,9 +67,9 @@ func TestReplacedHeaders(t *testing.T) {
 	}
 	const at = "3: server.reverse_proxy[0].response_headers.replace"
 	for written, want := range map[string]string{
-		"{Location: {regex: a}}":              at + `.Location: regex or to is missing: write both, such as {regex: "^https:", to: "http:"}`,
+		"{Location: {regex: a}}":              at + `.Location: regex or to is missing: set both, such as {regex: "^https:", to: "http:"}`,
 		"{Location: {regex: (, to: a}}":       at + `.Location.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
-		`{Location: {regex: a, to: "b\r\n"}}`: at + `.Location.to: in double quotes \r and \n are control characters: write single quotes`,
+		`{Location: {regex: a, to: "b\r\n"}}`: at + `.Location.to: in double quotes \r and \n are control characters: use single quotes`,
 		"{Location: {regex: a, to: '{1}'}}":   at + `.Location.to: "{1}": {1} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
 		"{Connection: {regex: a, to: b}}":     at + ".Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
 		"[a]":                                 at + `: a list is not valid here: write a mapping such as {Destination: {regex: "^https:", to: "http:"}}`,

@@ -64,7 +64,7 @@ func TestInvalidTemplates(t *testing.T) {
 		"{usr}":                      `{usr} is not a known variable: did you mean {user}? "{{" is a brace`,
 		"{}":                         `{} is not a known variable: write {path}, {host}, {query}, {client_ip}, {user}, {query}, or "{{" for a brace`,
 		"{query}":                    "{query} is both a variable and a regex group: rename the group",
-		strings.Repeat("{path}", 17): "the template has more than 16 variables: write fewer",
+		strings.Repeat("{path}", 17): "the template has more than 16 variables: remove some",
 	} {
 		if _, err := model.ParseTemplate(text, []string{"user", "query"}); err == nil || err.Error() != want {
 			t.Errorf("%s: %v, want %s", text, err, want)
@@ -96,7 +96,7 @@ func TestInvalidHeaderEdits(t *testing.T) {
 		"request_headers: [A]":                         at + "request_headers: a list is not valid here: write a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
 		"request_headers: {set: [A]}":                  at + "request_headers.set: a list is not valid here: write a mapping such as {X-Frame-Options: DENY}",
 		"request_headers: {set: {A: [b]}}":             at + `request_headers.set.A: a list is not valid here: write a value such as "nosniff"`,
-		"request_headers: {set: {'a b': c}}":           at + `request_headers.set."a b": "a b" is not a header name: write letters, digits and hyphens`,
+		"request_headers: {set: {'a b': c}}":           at + `request_headers.set."a b": "a b" is not a header name: use only letters, digits and hyphens`,
 		"request_headers: {set: {A: b, a: c}}":         at + "request_headers.set.a: is listed twice with different case: keep one of them",
 		`request_headers: {set: {A: "b\x9b31m"}}`:      at + `request_headers.set.A: warning: "b\u009b31m" contains an invisible or control character: delete it`,
 		`response_headers: {add: {A: ["b\u202e"]}}`:    at + `response_headers.add.A[0]: warning: "b\u202e" contains an invisible or control character: delete it`,
@@ -106,9 +106,9 @@ func TestInvalidHeaderEdits(t *testing.T) {
 		"request_headers: {set: {Connection: x}}":      at + "request_headers.set.Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
 		"request_headers: {remove: [content_length]}":  at + "request_headers.remove[0]: content_length describes the length of the body, which the proxy does not change: delete it",
 		"request_headers: {remove: [Host]}":            at + "request_headers.remove[0]: Host is required in every request: delete it here",
-		"request_headers: {add: {X-Forwarded-For: x}}": at + "request_headers.add.X-Forwarded-For: X-Forwarded-For is set by the proxy and cannot occur twice: write it below set",
+		"request_headers: {add: {X-Forwarded-For: x}}": at + "request_headers.add.X-Forwarded-For: X-Forwarded-For is set by the proxy and cannot occur twice: move it under set",
 		"request_headers: {set: {Host: 'a b'}}":        at + `request_headers.set.Host: "a b": " " is not valid in a host: write a host, optionally with a port`,
-		"request_headers: {set: {Host: '{path}'}}":     at + `request_headers.set.Host: "{path}": {host} is the only variable that is allowed in Host: write it, or a host name`,
+		"request_headers: {set: {Host: '{path}'}}":     at + `request_headers.set.Host: "{path}": {host} is the only variable allowed in Host: use {host} or a host name`,
 		"response_headers: {set: {Date: x}}":           at + "response_headers.set.Date: Date is required in every response: delete it",
 		"{request_headers: {set: {Host: x}}, preserve_host: true}": at +
 			"preserve_host: cannot be combined with Host in request_headers: delete one of them",
@@ -116,8 +116,8 @@ func TestInvalidHeaderEdits(t *testing.T) {
 		wantProblems(t, routeEntry(entry), nil, want)
 	}
 	wantProblems(t, routeEntry("{path: /, request_headers: {set: {A: b}}}\n")+"    - {path: /, request_headers: {set: {A: c}}}\n", nil,
-		`4: server.reverse_proxy[1]: warning: localhost:80 is also on line 3 of this route: it is one backend with weight 2`,
-		"4: server.reverse_proxy[1].request_headers: differs from line 3, in another entry of the same route: write the same value in both, or delete one")
+		`4: server.reverse_proxy[1]: warning: localhost:80 is also on line 3 of this route: the entries are merged into one backend with weight 2`,
+		"4: server.reverse_proxy[1].request_headers: differs from line 3, in another entry of the same route: use the same value in both, or delete one")
 }
 
 func TestRedirectTargets(t *testing.T) {
@@ -138,7 +138,7 @@ func TestRedirectTargets(t *testing.T) {
 func TestResponseProblems(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	const first = "the target is not an absolute URL or path: begin with https://, http://, / or {path}"
-	const host = "{host} is the only variable that is allowed in the host: write a / before other variables"
+	const host = "{host} is the only variable allowed in the host: add a / before other variables"
 	for to, why := range map[string]string{
 		"//example.com":              "the target begins with // and has no scheme: write https:// or http://",
 		"example.com":                first,
@@ -146,9 +146,9 @@ func TestResponseProblems(t *testing.T) {
 		"javascript:alert(1)":        first,
 		"{x}":                        first,
 		"{query}":                    first,
-		"https://":                   "the host after // is missing: write one, or {host} for the request's host",
-		"https:///x":                 "the host after // is missing: write one, or {host} for the request's host",
-		"https://{path}":             "the host after // is missing: write one, or {host} for the request's host",
+		"https://":                   "the host after // is missing: add a host, or {host} for the request's host",
+		"https:///x":                 "the host after // is missing: add a host, or {host} for the request's host",
+		"https://{path}":             "the host after // is missing: add a host, or {host} for the request's host",
 		"https://{x}.example.com":    host,
 		"https://example.com{x}":     host,
 		"https://example.com{query}": host,
@@ -159,17 +159,17 @@ func TestResponseProblems(t *testing.T) {
 	}
 	for entry, want := range map[string]string{
 		"redirect: {}":                               at + `redirect: to is missing: write the redirect target, such as to: "https://example.com{path}"`,
-		"redirect: {to: '/a b'}":                     at + `redirect.to: "/a b" has a character that is not valid in a URL: write it percent-encoded`,
-		`redirect: {to: '/\a'}`:                      at + `redirect.to: "/\\a" has a character that is not valid in a URL: write it percent-encoded`,
-		"redirect: {to: /a, status: 304}":            at + "redirect.status: 304 is not a redirect status: write 301, 302, 303, 307 or 308",
+		"redirect: {to: '/a b'}":                     at + `redirect.to: "/a b" has a character that is not valid in a URL: percent-encode it`,
+		`redirect: {to: '/\a'}`:                      at + `redirect.to: "/\\a" has a character that is not valid in a URL: percent-encode it`,
+		"redirect: {to: /a, status: 304}":            at + "redirect.status: 304 is not a redirect status: must be 301, 302, 303, 307 or 308",
 		"{redirect: {to: /a}, respond: {}}":          at + "respond: cannot be combined with redirect: delete one of them",
 		"{redirect: {to: /a}, host: b}":              at + "host: cannot be combined with redirect, which needs no backend: delete one of them",
 		"{respond: {}, backends: [{}]}":              at + "backends: cannot be combined with respond, which needs no backend: delete one of them",
 		"{respond: {}, strip_path: true}":            at + "strip_path: warning: is not used: respond needs no backend",
 		"respond: {status: 101}":                     at + "respond.status: 101 is out of range: write a whole number from 200 to 599",
 		"respond: {status: 204, body: x}":            at + "respond.body: a response with status 204 has no body: delete it",
-		"respond: {content_type: text/html}":         at + "respond.content_type: the response has no body: write body, or delete content_type",
-		`respond: {body: x, content_type: "a\r\nb"}`: at + `respond.content_type: in double quotes \r and \n are control characters: write single quotes`,
+		"respond: {content_type: text/html}":         at + "respond.content_type: the response has no body: set body, or delete content_type",
+		`respond: {body: x, content_type: "a\r\nb"}`: at + `respond.content_type: in double quotes \r and \n are control characters: use single quotes`,
 		"max_body_bytes: -1":                         at + "max_body_bytes: -1 is out of range: write a whole number from 0 to 1099511627776",
 	} {
 		wantProblems(t, routeEntry(entry), nil, want)
@@ -180,7 +180,7 @@ func TestResponseProblems(t *testing.T) {
 
 func TestProxyProtocolNeedsTrustedProxies(t *testing.T) {
 	wantProblems(t, "server: {proxy_protocol: true, reverse_proxy: [{}]}", nil,
-		"1: server.proxy_protocol: needs trusted_proxies: write the addresses of the proxies that send the header")
+		"1: server.proxy_protocol: requires trusted_proxies: list the addresses of the proxies that send the header")
 	for text, want := range map[string]bool{"true": true, "false": false} {
 		r := mustParse(t, "server: {proxy_protocol: "+text+", trusted_proxies: [10.0.0.1], reverse_proxy: [{}]}", nil)
 		if r.Listener.ProxyProtocol != want {

@@ -83,7 +83,7 @@ func (r rolloutDecoder) waves(v value) ([]string, bool) {
 	for i := 1; i < len(sizes); i++ {
 		smaller, sharedBefore, _ := model.ParseWave(sizes[i-1])
 		if next, shared, _ := model.ParseWave(sizes[i]); shared == sharedBefore && next <= smaller {
-			r.Errorf(v, "%s follows %s: write each wave larger than the one before", sizes[i], sizes[i-1])
+			r.Errorf(v, "%s follows %s: each wave must be larger than the previous one", sizes[i], sizes[i-1])
 			return nil, false
 		}
 	}

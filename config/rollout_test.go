@@ -32,7 +32,7 @@ func TestRolloutProblems(t *testing.T) {
 		"{strategy: wave}":       `"wave" is not valid here: did you mean waves?`,
 		"{waves: [0]}":           `"0" is not a wave size: write a number of nodes such as 1, or a percentage such as "10%"`,
 		"{waves: [101%]}":        `"101%" is not a wave size`,
-		"{waves: [1, 50%, 10%]}": "10% follows 50%: write each wave larger than the one before",
+		"{waves: [1, 50%, 10%]}": "10% follows 50%: each wave must be larger than the previous one",
 		"{waves: []}":            "the list is empty: write the size of each wave, or delete the key",
 		"{max_wait: 1s}":         `"1s" is out of range: write a duration from 10s to 24h`,
 	} {

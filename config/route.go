@@ -191,7 +191,7 @@ func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 		switch {
 		case !ok:
 		case len(hosts) == maxHosts:
-			r.Errorf(item, "a route has at most %d hosts: write a pattern, or another route for the rest", maxHosts)
+			r.Errorf(item, "a route can have at most %d hosts: write a pattern, or another route for the rest", maxHosts)
 		case slices.Contains(hosts, host):
 			r.Warnf(item, "%s is listed twice", quote(host))
 		default:
@@ -202,7 +202,7 @@ func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 		return nil, r.ErrorCount() == before
 	}
 	if len(hosts) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "the list has no host: write one, or delete hosts to match every host")
+		r.Errorf(v, "empty list: add a host, or delete hosts to match every host")
 	}
 	slices.Sort(hosts)
 	return hosts, r.ErrorCount() == before
@@ -265,7 +265,7 @@ func (r *reader) checkPath(e *entry) {
 		if !r.Tolerates(AcceptedBefore) {
 			text = plain
 		} else {
-			r.Warnf(e.path.At, `"*" is literal text, as in 0.1.0: write %s to match everything below it`, quote(plain))
+			r.Warnf(e.path.At, `"*" is literal text, as in 0.1.0: write %s to match everything under it`, quote(plain))
 		}
 	}
 	path, err := syntax.CheckPath(text, prefix)
@@ -325,7 +325,7 @@ func (r *reader) checkRegex(e *entry) {
 }
 
 func (r *reader) rejectBackendKeys(e *entry) {
-	const message = "cannot be combined with backends: write it there, or delete backends"
+	const message = "cannot be combined with backends: set it in backends, or delete backends"
 	for _, at := range e.single[0].written() {
 		if at.IsSet() {
 			r.Errorf(at, message)

@@ -50,13 +50,13 @@ func (r matchDecoder) routeName(v value) (string, bool) {
 	switch {
 	case !ok, name == "":
 	case len(name) > maxRouteNameBytes:
-		r.Errorf(v, "the name has %d bytes: write at most %d", len(name), maxRouteNameBytes)
+		r.Errorf(v, "the name has %d bytes: the limit is %d", len(name), maxRouteNameBytes)
 	case strings.TrimSpace(name) != name || strings.ContainsFunc(name, func(c rune) bool { return !unicode.IsPrint(c) }):
-		r.Errorf(v, "%s is not a name: write one such as shop", quote(name))
+		r.Errorf(v, "%s is not a valid name: use a name such as shop", quote(name))
 	case strings.HasSuffix(name, "]"):
-		r.Errorf(v, `%s ends with "]", like generated names: write another name`, quote(name))
+		r.Errorf(v, `%s ends with "]", like generated names: use a different name`, quote(name))
 	case name == "none":
-		r.Errorf(v, `"none" is reserved for unmatched requests: write another name`)
+		r.Errorf(v, `"none" is reserved for unmatched requests: use a different name`)
 	default:
 		return name, true
 	}

@@ -319,7 +319,7 @@ func agree(r *reader, have, other syntax.Setting) {
 		have.Assign(other)
 	case !have.Equal(other):
 		r.Errorf(other, "differs from line %d, in another entry of the same route: "+
-			"write the same value in both, or delete one", have.Where().Line)
+			"use the same value in both, or delete one", have.Where().Line)
 	}
 }
 

@@ -144,7 +144,7 @@ func (s *routeSet) nameIsFree(name string, e *entry) bool {
 		if e.label.IsSet() {
 			at = e.label.At
 		}
-		s.r.Errorf(at, "the route on %s already has the name %s: write another name", s.r.LineOf(other.first.at), quote(name))
+		s.r.Errorf(at, "the route on %s already has the name %s: use a different name", s.r.LineOf(other.first.at), quote(name))
 	}
 	return other == nil
 }
@@ -198,12 +198,12 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 		if other := s.claimant(claim{rule, at}); other != nil {
 			if !slices.Equal(other.first.listeners.Value, e.listeners.Value) {
 				s.r.Errorf(e.listeners.At, "the listener %s already has a route for %s on line %d: "+
-					"write the same listeners in both, or delete it from one",
+					"use the same listeners in both, or delete it from one",
 					model.ShownListener(at.listener), rule, other.first.at.Line)
 				return false
 			}
 			s.r.Errorf(e.hosts.At, "%s already has a route for %s on line %d: "+
-				"write the same hosts in both, or delete it from one",
+				"use the same hosts in both, or delete it from one",
 				quote(at.host), rule, other.first.at.Line)
 			return false
 		}
@@ -218,7 +218,7 @@ func (s *routeSet) countConditional(e *entry) bool {
 		at := claim{path, of}
 		if s.alike[at]++; s.alike[at] > maxConditionalRoutes {
 			s.r.Errorf(e.at, "%s has more than %d routes with conditions, which are slow to compare: "+
-				"write fewer, or other paths or hosts",
+				"remove some, or use different paths or hosts",
 				path, maxConditionalRoutes)
 			return false
 		}
@@ -233,11 +233,11 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 	s.nameBytes += nameBytes
 	switch {
 	case nameBytes > 0 && len(s.groups) == MaxRoutes:
-		s.r.Errorf(e.at, "the config has more than %d routes: write fewer", MaxRoutes)
+		s.r.Errorf(e.at, "the config has more than %d routes: remove some", MaxRoutes)
 	case s.backends > MaxBackends:
-		s.r.Errorf(e.at, "the config has more than %d backends: write fewer", MaxBackends)
+		s.r.Errorf(e.at, "the config has more than %d backends: remove some", MaxBackends)
 	case s.nameBytes > maxNameBytes:
-		s.r.Errorf(e.at, "the paths and hosts up to here have more than %d MiB: write fewer aliases", maxNameBytes>>20)
+		s.r.Errorf(e.at, "the paths and hosts so far exceed %d MiB: use fewer aliases", maxNameBytes>>20)
 	default:
 		return true
 	}
@@ -249,7 +249,7 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 func (g *routeGroup) join(r *reader, e *entry) {
 	if g.first.split.IsSet() || e.split.IsSet() {
 		r.Errorf(e.at, "belongs to the same route as the entry on line %d, and only one entry can have a split: "+
-			"write all parts there", g.first.at.Line)
+			"move all parts there", g.first.at.Line)
 		return
 	}
 	if len(g.backends) == 1 && g.first.hasOnlyLegacyKeys() && e.hasOnlyLegacyKeys() {
@@ -279,7 +279,7 @@ func (g *routeGroup) warnShared(r *reader) {
 	first := model.BackendAddress(g.backends[0].resource())
 	if slices.ContainsFunc(g.backends, func(b backend) bool { return model.BackendAddress(b.resource()) != first }) {
 		r.Warnf(g.secondEntry, "matches the same requests as the entry on line %d, and both backends get a share, "+
-			"but PyServe's Python server uses only the first: delete this entry, or write both in backends of one entry",
+			"but PyServe's Python server uses only the first: delete this entry, or list both under backends in one entry",
 			g.first.at.Line)
 	}
 }
@@ -328,7 +328,7 @@ func (s *routeSet) resources(out *model.Resources) {
 			g.warnShared(s.r)
 		}
 		if size > maxResourceBytes {
-			s.r.Errorf(g.first.at, "the resources up to here have more than %d MiB: write fewer aliases, or smaller files",
+			s.r.Errorf(g.first.at, "the resources so far exceed %d MiB: use fewer aliases, or smaller files",
 				maxResourceBytes>>20)
 			return
 		}
@@ -431,11 +431,11 @@ func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int
 		r.Errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them",
 			model.BackendAddress(have), first)
 	case sum > maxWeight:
-		r.Errorf(b.at, "%s is also on line %d of this route, and the sum of the weights is more than %d: keep one of them",
+		r.Errorf(b.at, "%s is also on line %d of this route, and the combined weight exceeds %d: keep one of them",
 			model.BackendAddress(have), first, maxWeight)
 	default:
 		have.Weight = sum
-		r.Warnf(b.at, "%s is also on line %d of this route: it is one backend with weight %d",
+		r.Warnf(b.at, "%s is also on line %d of this route: the entries are merged into one backend with weight %d",
 			model.BackendAddress(have), first, sum)
 	}
 }

@@ -43,13 +43,13 @@ func TestPathProblems(t *testing.T) {
 		"~ ^/x":       `"~ ^/x" does not begin with "/": for a regex, write match: regex and put the regex in path`,
 		"http://x/a":  `"http://x/a" is a URL: write hosts: [x] and path: /a`,
 		"/a?b=c":      `"/a?b=c" has a query: write path: /a and query: {b: "c"}`,
-		"/a#b":        `"/a#b" has more than a path: write "/a"`,
+		"/a#b":        `"/a#b" must contain only a path: use "/a"`,
 		"/a/../b":     `"/a/../b"` + refused + `"/b"`,
 		"/a/./b":      `"/a/./b"` + refused + `"/a/b"`,
 		"/a/%2e%2E/b": `"/a/%2e%2E/b"` + refused + `"/b"`,
 		"/a/..":       `"/a/.."` + refused + `"/"`,
 		"/a/b/..":     `"/a/b/.."` + refused + `"/a"`,
-		"/..":         `"/.." leads above "/": write it without ".."`,
+		"/..":         `"/.." escapes the root "/": remove ".."`,
 		"/%41":        `"/%41"` + refused + `"/A"`,
 		"/%2f":        `"/%2f"` + refused + `"/%2F"`,
 		"/a b":        `"/a b"` + refused + `"/a%20b"`,
@@ -59,7 +59,7 @@ func TestPathProblems(t *testing.T) {
 		"/%zz":        `"/%zz" has a "%" that is not a percent-encoding: write %25 for a percent sign`,
 		"/a//":        `"/a/"` + refused + `"/a"`,
 		"/a\tb":       `"/a\tb" has a control character: delete it`,
-		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("the path has %d bytes: write at most %d", syntax.MaxPathBytes+1, syntax.MaxPathBytes),
+		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("the path has %d bytes: the limit is %d", syntax.MaxPathBytes+1, syntax.MaxPathBytes),
 	} {
 		if got, err := syntax.CheckPath(path, true); err == nil || err.Error() != want {
 			t.Errorf("%q gave %q, %v\nwant %s", path, got, err, want)
@@ -87,8 +87,8 @@ func TestRegularExpressions(t *testing.T) {
 		{"{match: regex, path: ''}", path + `the value is missing: write a regex such as "^/v[0-9]+/"`},
 		{"{match: regex}", `3: server.reverse_proxy[0].match: match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`},
 		{"{match: regex, path: '" + strings.Repeat("x{999}", 11) + "'}", path + `"x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}" compiles to more than 10000 instructions: use smaller repetitions`},
-		{`{match: regex, path: "a\nb"}`, path + `in double quotes \n is a control character: write single quotes`},
-		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "the regex has 1025 bytes: write at most 1024"},
+		{`{match: regex, path: "a\nb"}`, path + `in double quotes \n is a control character: use single quotes`},
+		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "the regex has 1025 bytes: the limit is 1024"},
 		{"{match: regex, path: ^/x, strip_path: true}", "3: server.reverse_proxy[0].strip_path: a regular expression cannot be stripped from a path: write strip_path: false, or delete the key"},
 		{"{match: regexp, path: ^/x}", `3: server.reverse_proxy[0].match: "regexp" is not valid here: did you mean regex?`},
 	} {
@@ -119,25 +119,25 @@ server:
 func TestHosts(t *testing.T) {
 	const host = "3: server.reverse_proxy[0].host: "
 	for written, want := range map[string]string{
-		"http://x:3000":         `"http://x:3000" is more than a host: write host: x and port: 3000`,
-		"https://x":             `"https://x" is more than a host: write host: x and port: 443 and ssl: true`,
-		"https://X.com/api":     `"https://X.com/api" is more than a host: write host: x.com and port: 443 and ssl: true`,
-		"wss://x:9":             `"wss://x:9" is more than a host: write host: x and port: 9 and ssl: true`,
-		"x:3000":                `"x:3000" is more than a host: write host: x and port: 3000`,
-		"x/api":                 `"x/api" is more than a host: write host: x`,
-		"'[::1]:80'":            `"[::1]:80" is more than a host: write host: ::1 and port: 80`,
+		"http://x:3000":         `"http://x:3000" must contain only a host: use host: x and port: 3000`,
+		"https://x":             `"https://x" must contain only a host: use host: x and port: 443 and ssl: true`,
+		"https://X.com/api":     `"https://X.com/api" must contain only a host: use host: x.com and port: 443 and ssl: true`,
+		"wss://x:9":             `"wss://x:9" must contain only a host: use host: x and port: 9 and ssl: true`,
+		"x:3000":                `"x:3000" must contain only a host: use host: x and port: 3000`,
+		"x/api":                 `"x/api" must contain only a host: use host: x`,
+		"'[::1]:80'":            `"[::1]:80" must contain only a host: use host: ::1 and port: 80`,
 		"x:99999":               `"x:99999" is not a host: write a host name or an IP address, without scheme, port or path`,
 		"'::zz'":                `"::zz" is not a host: write a host name or an IP address, without scheme, port or path`,
 		"10.0.0.256":            `"10.0.0.256" is not an IPv4 address: write four numbers from 0 to 255`,
 		"10.0":                  `"10.0" is not an IPv4 address: write four numbers from 0 to 255`,
 		"fe80::1%eth0":          `"fe80::1%eth0" has a zone, which differs between machines: write the address without %eth0`,
-		"a..b":                  `"a..b" is not a host name: write a name on both sides of each dot`,
-		"-a":                    `"-a" is not a host name: write labels that do not start or end with "-"`,
-		"a b":                   `"a b" is not a host name: write letters, digits, hyphens and dots`,
-		"example.com.":          `"example.com." is not a host name: write it without the trailing dot, "example.com"`,
-		"bücher.de":             `"bücher.de" is not a host name: write international names in their ASCII form, which begins with xn--`,
+		"a..b":                  `"a..b" is not a host name: labels must not be empty`,
+		"-a":                    `"-a" is not a host name: labels must not start or end with "-"`,
+		"a b":                   `"a b" is not a host name: use only letters, digits, hyphens and dots`,
+		"example.com.":          `"example.com." is not a host name: remove the trailing dot: "example.com"`,
+		"bücher.de":             `"bücher.de" is not a host name: use the ASCII form of international names, which begins with xn--`,
 		"''":                    `the value is missing: write a host name or an IP address`,
-		strings.Repeat("a", 64): fmt.Sprintf("%q is not a host name: write at most 63 characters between dots", strings.Repeat("a", 64)),
+		strings.Repeat("a", 64): fmt.Sprintf("%q is not a host name: labels must be at most 63 characters long", strings.Repeat("a", 64)),
 	} {
 		wantProblems(t, routeEntry("host: "+written), nil, host+want)
 	}
@@ -149,8 +149,8 @@ func TestHosts(t *testing.T) {
 			t.Errorf("%s became %q, want %q", written, got, want)
 		}
 	}
-	wantProblems(t, "server: {host: '*', reverse_proxy: [{}]}", nil, `1: server.host: "*" is not an address: leave host out for every address, or write 0.0.0.0 for every IPv4 address`)
-	wantProblems(t, "server: {host: '0.0.0.0:80', reverse_proxy: [{}]}", nil, `1: server.host: "0.0.0.0:80" is more than a host: write host: 0.0.0.0 and port: 80`)
+	wantProblems(t, "server: {host: '*', reverse_proxy: [{}]}", nil, `1: server.host: "*" is not an address: omit host to listen on all addresses, or use 0.0.0.0 for all IPv4 addresses`)
+	wantProblems(t, "server: {host: '0.0.0.0:80', reverse_proxy: [{}]}", nil, `1: server.host: "0.0.0.0:80" must contain only a host: use host: 0.0.0.0 and port: 80`)
 }
 
 func TestHostPatterns(t *testing.T) {
@@ -158,19 +158,19 @@ func TestHostPatterns(t *testing.T) {
 		".example.com":   `".example.com" begins with a dot: write "example.com", "*.example.com" or both`,
 		"'*.a.com:443'":  `"*.a.com:443" has a port: write "*.a.com", which matches every port`,
 		"':8080'":        `":8080" is a port, not a host: delete hosts to match every host`,
-		"'{x}.a.com'":    `"{x}.a.com" is not a host name: write "*.a.com" for every name below it`,
-		"'**.a.com'":     `"**.a.com" is not a host name: write "*.a.com" for every name below it`,
-		"http://*.a.com": `"http://*.a.com" is more than a host: write "*.a.com"`,
-		"a.com/b":        `"a.com/b" is more than a host: write a.com, and the rest as path`,
+		"'{x}.a.com'":    `"{x}.a.com" is not a host name: write "*.a.com" to match any subdomain`,
+		"'**.a.com'":     `"**.a.com" is not a host name: write "*.a.com" to match any subdomain`,
+		"http://*.a.com": `"http://*.a.com" must contain only a host: use "*.a.com"`,
+		"a.com/b":        `"a.com/b" must contain only a host: use a.com, and the rest as path`,
 		"$host":          `"$host" is literal text here: write the host name, or delete hosts to match every host`,
 		"Host(`a.com`)":  "\"Host(`a.com`)\" is a Traefik rule: write \"a.com\"",
-		"~^www":          `"~^www" is a regular expression, not a host name: write each host, or "*.example.com" for all names below example.com`,
+		"~^www":          `"~^www" is a regular expression, not a host name: write each host, or "*.example.com" for any subdomain of example.com`,
 		"'a.*.com'":      `"a.*.com" has a "*" that is not at the beginning: write "*.example.com" or the whole name`,
 		"'*example.com'": `"*example.com" has a "*" that is not at the beginning: write "*.example.com" or the whole name`,
-		"'*.*.com'":      `"*.*.com" is not a host pattern: write letters, digits, hyphens and dots`,
-		"'*.'":           `"*." is not a host pattern: write a name on both sides of each dot`,
-		"a.com:80":       `"a.com:80" is more than a host: write a.com`,
-		"https://a.com/": `"https://a.com/" is more than a host: write a.com`,
+		"'*.*.com'":      `"*.*.com" is not a host pattern: use only letters, digits, hyphens and dots`,
+		"'*.'":           `"*." is not a host pattern: labels must not be empty`,
+		"a.com:80":       `"a.com:80" must contain only a host: use a.com`,
+		"https://a.com/": `"https://a.com/" must contain only a host: use a.com`,
 		"true":           `"true" is not valid here: write a host such as api.example.com or "*.example.com"`,
 	} {
 		wantProblems(t, routeEntry("hosts: ["+written+"]"), nil, "3: server.reverse_proxy[0].hosts[0]: "+want)
@@ -193,9 +193,9 @@ func manyTwice(n int) []string {
 func TestTrustedProxies(t *testing.T) {
 	for written, want := range map[string]string{
 		"10.0.0.1/8":  `"10.0.0.1/8" is not the first address of the network: write 10.0.0.0/8, or the address alone`,
-		"10.0.0.0/33": `"10.0.0.0/33" is not a network: write one such as 10.0.0.0/8 or fd00::/8, or an address`,
-		"example.com": `"example.com" is not a network: write one such as 10.0.0.0/8 or fd00::/8, or an address`,
-		"''":          `"" is not a network: write one such as 10.0.0.0/8 or fd00::/8, or an address`,
+		"10.0.0.0/33": `"10.0.0.0/33" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
+		"example.com": `"example.com" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
+		"''":          `"" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
 	} {
 		wantProblems(t, "server: {trusted_proxies: ["+written+"], reverse_proxy: [{}]}", nil, "1: server.trusted_proxies[0]: "+want)
 	}
@@ -241,7 +241,7 @@ func TestEntriesOfOneRouteMustAgree(t *testing.T) {
 		"tls":           {"{ca_file: ./ca.pem}", "{server_name: x}"},
 	} {
 		document := fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /a, host: a, port: 1, ssl: true, %s: %s}\n    - {path: /a, host: b, port: 1, ssl: true, %s: %s}\n", key, values[0], key, values[1])
-		wantProblems(t, document, files, fmt.Sprintf("4: server.reverse_proxy[1].%s: differs from line 3, in another entry of the same route: write the same value in both, or delete one", key))
+		wantProblems(t, document, files, fmt.Sprintf("4: server.reverse_proxy[1].%s: differs from line 3, in another entry of the same route: use the same value in both, or delete one", key))
 	}
 	mustParse(t, "server:\n  reverse_proxy:\n    - {path: /a, host: a, health_check: {interval: 1s}}\n    - {path: /a, host: b, health_check: {interval: 1000ms, type: tcp}}\n", nil)
 }
@@ -253,19 +253,19 @@ func TestOverlappingHosts(t *testing.T) {
     - {path: /a, port: 80, hosts: [z.com, y.com]}
     - {path: /a, port: 80, hosts: ["*.com"]}
     - {path: /a}
-`, nil, `4: server.reverse_proxy[1].hosts: "y.com" already has a route for /a on line 3: write the same hosts in both, or delete it from one`)
+`, nil, `4: server.reverse_proxy[1].hosts: "y.com" already has a route for /a on line 3: use the same hosts in both, or delete it from one`)
 }
 
 func TestDuplicateBackends(t *testing.T) {
 	document := "server:\n  reverse_proxy:\n    - {path: /a, host: A}\n    - {path: /a, host: a}\n"
-	wantProblems(t, document, nil, "4: server.reverse_proxy[1]: warning: a:80 is also on line 3 of this route: it is one backend with weight 2")
+	wantProblems(t, document, nil, "4: server.reverse_proxy[1]: warning: a:80 is also on line 3 of this route: the entries are merged into one backend with weight 2")
 	if got := outline(mustParse(t, document, nil)); got != "/a -> a:80 weight 2" {
 		t.Errorf("got %s", got)
 	}
 	wantProblems(t, routeEntry("backends:\n- {host: a, port: 443, ssl: true}\n- {host: a, port: 443}"), nil,
 		"5: server.reverse_proxy[0].backends[1]: a:443 is also on line 4 of this route, once with ssl and once without: keep one of them")
 	wantProblems(t, routeEntry("backends:\n- {host: a, weight: 600}\n- {host: a, weight: 600}"), nil,
-		"5: server.reverse_proxy[0].backends[1]: a:80 is also on line 4 of this route, and the sum of the weights is more than 1000: keep one of them")
+		"5: server.reverse_proxy[0].backends[1]: a:80 is also on line 4 of this route, and the combined weight exceeds 1000: keep one of them")
 }
 
 func TestWeights(t *testing.T) {
@@ -276,7 +276,7 @@ func TestWeights(t *testing.T) {
 }
 
 func TestBackendsReplaceHost(t *testing.T) {
-	const message = ": cannot be combined with backends: write it there, or delete backends"
+	const message = ": cannot be combined with backends: set it in backends, or delete backends"
 	wantProblems(t, routeEntry("host: a\nport: 1\nssl: false\nbackends: [{host: b}]"), nil,
 		"3: server.reverse_proxy[0].host"+message, "4: server.reverse_proxy[0].port"+message, "5: server.reverse_proxy[0].ssl"+message)
 }

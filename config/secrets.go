@@ -48,17 +48,17 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	case !ok:
 		return "", false
 	case strings.EqualFold(name, "Host"):
-		r.Errorf(v, "Host is not secret: write it here")
+		r.Errorf(v, "Host is not secret: set it inline")
 	case isFileMarker(text):
 		return text, true
 	case text == "":
-		r.Errorf(v, "%s is empty: write the value into it", quote(file))
+		r.Errorf(v, "%s is empty: add the value", quote(file))
 	case len(text) > maxHeaderValueBytes:
-		r.Errorf(v, "%s has %d bytes: a header's value has at most %d", quote(file), len(text), maxHeaderValueBytes)
+		r.Errorf(v, "%s has %d bytes: a header value is limited to %d", quote(file), len(text), maxHeaderValueBytes)
 	case strings.ContainsAny(text, "\r\n"):
-		r.Errorf(v, "%s has several lines: a header's value is one line", quote(file))
+		r.Errorf(v, "%s has multiple lines: a header value must be a single line", quote(file))
 	case !visible.Is(text):
-		r.Errorf(v, "%s has a control or invisible character: write only the value into it", quote(file))
+		r.Errorf(v, "%s has a control or invisible character: the file must contain only the value", quote(file))
 	default:
 		return text, true
 	}

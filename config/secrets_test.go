@@ -53,19 +53,19 @@ func TestTextFromAFile(t *testing.T) {
 func TestUnusableTextFromAFile(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].request_headers.set.Authorization"
 	for text, want := range map[string]string{
-		"":                        at + `: "f" is empty: write the value into it`,
-		"hunter2\nsecond":         at + `: "f" has several lines: a header's value is one line`,
-		"hunter2\x1b[31m":         at + `: "f" has a control or invisible character: write only the value into it`,
-		"hunter\u200b2":           at + `: "f" has a control or invisible character: write only the value into it`,
+		"":                        at + `: "f" is empty: add the value`,
+		"hunter2\nsecond":         at + `: "f" has multiple lines: a header value must be a single line`,
+		"hunter2\x1b[31m":         at + `: "f" has a control or invisible character: the file must contain only the value`,
+		"hunter\u200b2":           at + `: "f" has a control or invisible character: the file must contain only the value`,
 		"hunter2\xff":             at + `.file: "f" is not UTF-8: save it as UTF-8`,
-		strings.Repeat("x", 4097): at + `: "f" has 4097 bytes: a header's value has at most 4096`,
+		strings.Repeat("x", 4097): at + `: "f" has 4097 bytes: a header value is limited to 4096`,
 	} {
 		wantProblems(t, routeEntry("request_headers: {set: {Authorization: {file: f}}}"), map[string][]byte{"f": []byte(text)}, want)
 	}
 	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {flie: f}}}"), nil, at+".flie: unknown key: did you mean file?")
 	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil, at+": the file is missing: write {file: NAME}, or a string")
 	wantProblems(t, routeEntry("request_headers: {set: {Host: {file: f}}}"), map[string][]byte{"f": []byte("a")},
-		"3: server.reverse_proxy[0].request_headers.set.Host: Host is not secret: write it here")
+		"3: server.reverse_proxy[0].request_headers.set.Host: Host is not secret: set it inline")
 }
 
 func TestLiteralCredentialCausesAWarning(t *testing.T) {

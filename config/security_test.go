@@ -50,7 +50,7 @@ func TestPyServeRateLimiting(t *testing.T) {
 		t.Errorf("a type in full-width letters: %v", got)
 	}
 	wantProblems(t, secured("{path: /, headers: {A: b}}", "{rate_limiting: {rules: {/api: {burst: 5}}}}"), nil,
-		`2: extensions[0].config.rate_limiting.rules."/api": the route on line 1 gets only some of these requests: write rate_limit in that route, and in one for /api`)
+		`2: extensions[0].config.rate_limiting.rules."/api": the route on line 1 gets only some of these requests: set rate_limit in that route and in a route for /api`)
 	wantProblems(t, secured("{path: /}", "{rate_limiting: {request_per_minute: 5}}"), nil,
 		"2: extensions[0].config.rate_limiting.request_per_minute: unknown key: did you mean requests_per_minute?")
 }

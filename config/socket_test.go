@@ -31,15 +31,15 @@ func TestUnixSocketProblems(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for written, want := range map[string]string{
 		"port: 80\nhost: 'unix:/run/a.sock'": "port: a Unix socket has no port: delete port",
-		"host: 'unix:run/a.sock'":            `host: "unix:run/a.sock" has no absolute path: write one such as unix:/run/app.sock`,
-		"host: 'unix:///run/a.sock'":         `host: "unix:///run/a.sock" is not a plain path: write "unix:/run/a.sock"`,
+		"host: 'unix:run/a.sock'":            `host: "unix:run/a.sock" is not an absolute path: use a path such as unix:/run/app.sock`,
+		"host: 'unix:///run/a.sock'":         `host: "unix:///run/a.sock" is not a canonical path: use "unix:/run/a.sock"`,
 		"host: 'unix:/'":                     "host: the path is a directory: write a socket path such as unix:/run/app.sock",
 		"host: /run/a.sock":                  `host: "/run/a.sock" is not a host: write "unix:/run/a.sock" for the Unix socket`,
 		"host: 'unix//run/a.sock'":           `host: "unix//run/a.sock" is not a host: write "unix:/run/a.sock" for the Unix socket`,
 		"host: 'http://unix:/run/a.sock:/'":  `host: "http://unix:/run/a.sock:/" is not a host: write "unix:/run/a.sock" for the Unix socket`,
-		"mirror: {percent: 5}":               "mirror: has no host: write the backend that gets the copies, such as {host: 10.0.0.9, port: 8000}",
+		"mirror: {percent: 5}":               "mirror: has no host: set the backend that receives the copies, such as {host: 10.0.0.9, port: 8000}",
 		"mirror: {host: b, percent: 0}":      "mirror.percent: 0 is out of range: write a whole number from 1 to 100",
-		"mirror: {host: 'unix:/run/a.sock'}": `mirror.host: a mirror cannot have a Unix socket: write a host name or an IP address`,
+		"mirror: {host: 'unix:/run/a.sock'}": `mirror.host: a mirror cannot use a Unix socket: use a host name or an IP address`,
 		"buffering: {max_bytes: 1GiB}":       `buffering.max_bytes: "1GiB" is out of range: write a number of bytes from 0 to 67108864`,
 		"buffering: true":                    `buffering: "true" is not valid here: write a mapping such as {max_bytes: 1MiB}`,
 	} {

@@ -31,15 +31,15 @@ func TestSourceFileProblems(t *testing.T) {
 	const location = "type: routing\nconfig:\n  regex_locations:\n    "
 	for text, want := range map[string]string{
 		location + `"/a": {proxypass: "http://b"}`: `./routes.yaml:4: config.regex_locations."/a".proxypass: unknown key: did you mean proxy_pass?`,
-		location + `"/a": {return: 1}`:             `./routes.yaml:4: config.regex_locations."/a".return: "1" does not begin with a status from 200 to 599: write one such as "200 OK"`,
+		location + `"/a": {return: 1}`:             `./routes.yaml:4: config.regex_locations."/a".return: "1" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
 		location + `"/web/": {return: 200}`:        `./routes.yaml:4: config.regex_locations."/web/": in PyServe, this location comes before the route on line 1, which would get its requests here: write that route as a location, or delete it`,
 		"type: routing\nsource: ./routes.yaml\n":   "./routes.yaml:2: source: does not belong here: source files cannot be nested: inline that file's content",
-		"type: routing\nregex_locations: {}\n":     "./routes.yaml:2: regex_locations: does not belong here: write it below config",
+		"type: routing\nregex_locations: {}\n":     "./routes.yaml:2: regex_locations: does not belong here: move it under config",
 		"type: routing\nextensions: []\n":          "./routes.yaml:2: extensions: does not belong here: " + wholeDocument,
 		"config: {}":                               "warning: ./routes.yaml:1: has no type: write type: routing",
 		"type: routing\nconfig: {a: [}\n":          `./routes.yaml:2: a value is missing or begins with a character that needs quotes`,
-		"-----BEGIN PRIVATE KEY-----\nhunter2\n":   `"./routes.yaml" does not contain an extension: write type and config in it`,
-		"":                                         `"./routes.yaml" is empty: write type and config in it`,
+		"-----BEGIN PRIVATE KEY-----\nhunter2\n":   `"./routes.yaml" does not contain an extension: add type and config`,
+		"":                                         `"./routes.yaml" is empty: add type and config`,
 		"type: routing\nconfig: &a {x: *a}":        "./routes.yaml:2: config.x: the alias *a refers to itself: write the value",
 	} {
 		wantProblems(t, sourced, withRoutes(text), at+want)

@@ -38,7 +38,7 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 			case syntax.IsNull(item.Node):
 				r.WrongValue(item, "write "+splitSection.Form)
 			case len(parts) == model.MaxParts:
-				r.Errorf(item, "a split has at most %d parts: write fewer", model.MaxParts)
+				r.Errorf(item, "a split can have at most %d parts", model.MaxParts)
 			case splitSection.Read(r, item, &p):
 				if !p.backends.IsSet() && r.ErrorCount() == before {
 					r.Errorf(item, "this part has no backends: write %s", splitSection.Form)
@@ -50,7 +50,7 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 		return nil, false
 	}
 	if len(parts) == 0 {
-		r.Errorf(v, "the list has no part: write %s", splitSection.Form)
+		r.Errorf(v, "empty list: add %s", splitSection.Form)
 		return nil, false
 	}
 	if !slices.ContainsFunc(parts, func(p part) bool { return p.weight.Or(1) > 0 }) {
@@ -108,7 +108,7 @@ func (g *routeGroup) rejectSharedBackends(r *reader) {
 		case other == nil:
 			first[name] = b
 		case other.part != b.part:
-			r.Errorf(b.at, "%s is also in part %d, on line %d: write it in one part", name, other.part, other.at.Line)
+			r.Errorf(b.at, "%s is also in part %d, on line %d: keep it in only one part", name, other.part, other.at.Line)
 		}
 	}
 }

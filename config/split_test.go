@@ -53,7 +53,7 @@ server:
 
 func TestSplitProblems(t *testing.T) {
 	for entry, want := range map[string]string{
-		"split: []":               "split: the list has no part: write a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
+		"split: []":               "split: empty list: add a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 		"split: [{weight: 5}]":    "split[0]: this part has no backends: write a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 		"split: [{wieght: 5}]":    "split[0].wieght: unknown key: did you mean weight?",
 		"split: [{weight: 1001}]": "split[0].weight: 1001 is out of range: write a whole number from 0 to 1000",
@@ -62,13 +62,13 @@ func TestSplitProblems(t *testing.T) {
 		"{respond: {status: 200}, split: [{backends: [{port: 2}]}]}":                     "split: cannot be combined with respond, which needs no backend: delete one of them",
 		"split: [{weight: 0, backends: [{port: 2}]}]":                                    "split: warning: every part has weight 0: all requests will get 503",
 		"split: [{backends: [{port: 2, weight: 0}]}]":                                    "split[0].backends[0]: warning: every backend of this part has weight 0: the other parts get its requests",
-		"split: [{backends: [{port: 2}]}, {backends: [{port: 3}, {port: 2}]}]":           "split[1].backends[1]: localhost:2 is also in part 1, on line 3: write it in one part",
-		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: a split has at most 32 parts: write fewer",
+		"split: [{backends: [{port: 2}]}, {backends: [{port: 3}, {port: 2}]}]":           "split[1].backends[1]: localhost:2 is also in part 1, on line 3: keep it in only one part",
+		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: a split can have at most 32 parts",
 	} {
 		wantProblems(t, routeEntry(entry), nil, "3: server.reverse_proxy[0]."+want)
 	}
 	wantProblems(t, "server:\n  reverse_proxy:\n    - {path: /a, port: 1}\n    - {path: /a, split: [{backends: [{port: 2}]}]}\n", nil,
-		"4: server.reverse_proxy[1]: belongs to the same route as the entry on line 3, and only one entry can have a split: write all parts there")
+		"4: server.reverse_proxy[1]: belongs to the same route as the entry on line 3, and only one entry can have a split: move all parts there")
 }
 
 func TestDiffOfSplits(t *testing.T) {

@@ -59,11 +59,11 @@ func TestCertificateProblems(t *testing.T) {
 		"both missing":  {nil, nil, []string{certAt + `"./ssl/cert.pem" cannot be read: file does not exist`, keyAt + `"./ssl/key.pem" cannot be read: file does not exist`}},
 		"no PEM":        {[]byte("x"), key, []string{certAt + `"./ssl/cert.pem" contains no certificate in PEM format, which begins with -----BEGIN CERTIFICATE-----`}},
 		"broken":        {broken, key, []string{certAt + `certificate 1 in "./ssl/cert.pem" cannot be read: malformed certificate`}},
-		"swapped":       {key, cert, []string{certAt + `"./ssl/cert.pem" contains a private key, not a certificate: write the certificate file's name`, keyAt + `"./ssl/key.pem" contains a certificate, not a private key: write the key file's name`}},
-		"another's key": {cert, otherKey, []string{keyAt + `"./ssl/key.pem" is not the key of the certificate in "./ssl/cert.pem": write the names of a matching pair`}},
+		"swapped":       {key, cert, []string{certAt + `"./ssl/cert.pem" contains a private key, not a certificate: use the certificate file`, keyAt + `"./ssl/key.pem" contains a certificate, not a private key: use the key file`}},
+		"another's key": {cert, otherKey, []string{keyAt + `"./ssl/key.pem" is not the key of the certificate in "./ssl/cert.pem": use a matching certificate and key`}},
 		"locked key":    {cert, locked, []string{keyAt + `the key in "./ssl/key.pem" is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)`}},
 		"nonsense key":  {cert, nonsense, []string{keyAt + `the key in "./ssl/key.pem" has an unknown format: write a PKCS #8, PKCS #1 or SEC 1 key in PEM`}},
-		"too large":     {bytes.Repeat([]byte("x"), maxFileBytes+1), key, []string{certAt + `"./ssl/cert.pem" cannot be read: it has 1048577 bytes, and the limit is 1048576`}},
+		"too large":     {bytes.Repeat([]byte("x"), maxFileBytes+1), key, []string{certAt + `"./ssl/cert.pem" cannot be read: size of 1048577 bytes exceeds the limit of 1048576`}},
 		"expired":       {expired, expiredKey, []string{certAt + `warning: the certificate in "./ssl/cert.pem" expired on 2026-04-30: clients will reject it`}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -88,7 +88,7 @@ func TestDisabledSSL(t *testing.T) {
 	off := strings.Replace(sslDocument, "enabled: true", "enabled: false", 1)
 	wantProblems(t, off, nil)
 	unsaid := strings.Replace(sslDocument, "enabled: true", "# enabled", 1)
-	wantProblems(t, unsaid, nil, "4: ssl: warning: TLS is off: write enabled: true to switch it on")
+	wantProblems(t, unsaid, nil, "4: ssl: warning: TLS is disabled: set enabled: true")
 }
 
 func TestParseWithoutFiles(t *testing.T) {
@@ -140,13 +140,13 @@ func TestBackendTLSProblems(t *testing.T) {
 	files := sslFiles(t)
 	const at = "3: server.reverse_proxy[0].tls"
 	for written, want := range map[string]string{
-		"port: 443, ssl: true, tls: {cert_file: ./ssl/cert.pem}":                     at + ": a client certificate needs its private key: write both cert_file and key_file, or neither",
+		"port: 443, ssl: true, tls: {cert_file: ./ssl/cert.pem}":                     at + ": a client certificate requires a private key: set both cert_file and key_file, or neither",
 		"port: 443, ssl: true, tls: {ca_file: ./none.pem}":                           at + `.ca_file: "./none.pem" cannot be read: file does not exist`,
-		"port: 443, ssl: true, tls: {ca_file: ./ssl/key.pem}":                        at + `.ca_file: "./ssl/key.pem" contains a private key, not a certificate: write the certificate file's name`,
-		"port: 443, ssl: true, tls: {server_name: 'a:443'}":                          at + `.server_name: "a:443" is more than a host: write a`,
+		"port: 443, ssl: true, tls: {ca_file: ./ssl/key.pem}":                        at + `.ca_file: "./ssl/key.pem" contains a private key, not a certificate: use the certificate file`,
+		"port: 443, ssl: true, tls: {server_name: 'a:443'}":                          at + `.server_name: "a:443" must contain only a host: use a`,
 		"port: 443, ssl: true, tls: {ca_file: ./ca.pem, insecure_skip_verify: true}": at + ".ca_file: warning: is not used: insecure_skip_verify is true",
 		"tls: {ca_file: ./ca.pem}":                                                   at + ": warning: is not used: no backend of this route has ssl: true",
-		`port: 443, ssl: true, tls: {ca_file: "a\nb"}`:                               at + `.ca_file: in double quotes \n is a control character: write single quotes`,
+		`port: 443, ssl: true, tls: {ca_file: "a\nb"}`:                               at + `.ca_file: in double quotes \n is a control character: use single quotes`,
 	} {
 		wantProblems(t, routeEntry("{"+written+"}"), files, want)
 	}

@@ -83,14 +83,14 @@ func (s *routeSet) sharedCookies() {
 		switch {
 		case other == nil || slices.Equal(addresses(g), addresses(other)):
 		case !fromDefaults(g.sticky.At):
-			s.r.Warnf(g.sticky.At, "the route on %s has the cookie %s too, but other backends, "+
-				"so a client of both routes would lose its backend at each switch: write another cookie in one of them",
+			s.r.Warnf(g.sticky.At, "the route on %s also uses the cookie %s but has different backends, "+
+				"so a client of both routes would lose its backend at each switch: use a different cookie in one of them",
 				s.r.LineOf(other.first.at), quote(cookie))
 		case !warned:
 			warned = true
 			s.r.Warnf(g.sticky.At, "the routes on %s and %s have the same cookie, but different backends, "+
 				"so a client of both routes would lose its backend at each switch: "+
-				"write sticky with another cookie in one of them",
+				"set sticky with a different cookie in one of them",
 				s.r.LineOf(other.first.at), s.r.LineOf(g.first.at))
 		}
 	}

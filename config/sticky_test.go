@@ -28,5 +28,5 @@ func TestSharedCookieWithOtherBackendsIsAWarning(t *testing.T) {
 		}
 	}
 	wantProblems(t, "server:\n  reverse_proxy:\n    - {path: /a, port: 1, sticky: {}}\n    - {path: /b, port: 2, sticky: {}}\n", nil,
-		`4: server.reverse_proxy[1].sticky: warning: the route on line 3 has the cookie "pyserve_backend" too, but other backends, so a client of both routes would lose its backend at each switch: write another cookie in one of them`)
+		`4: server.reverse_proxy[1].sticky: warning: the route on line 3 also uses the cookie "pyserve_backend" but has different backends, so a client of both routes would lose its backend at each switch: use a different cookie in one of them`)
 }

@@ -225,7 +225,7 @@ func (r *reader) checkTemplates(e *entry) {
 		}
 		if err != nil {
 			if syntax.InCredential(use.at) {
-				err = errors.New(`write "{{" for a brace, or put the value into a file and write {file: NAME}`)
+				err = errors.New(`write "{{" for a brace, or put the value in a file and write {file: NAME}`)
 			}
 			r.Errorf(use.at, "%s: %s", syntax.QuoteUnlessSecret(use.at, use.text), err)
 		}

@@ -92,7 +92,7 @@ func (r *reader) checkBody(e *entry) {
 	}
 	t, err := model.ParseBody(respond.Body, e.groups())
 	if err != nil || t.CountVariables() > model.MaxVariables {
-		r.Warnf(at, "the body has more than %d variables, so it is sent literally: write fewer, or body: {literal: TEXT}",
+		r.Warnf(at, "the body has more than %d variables, so it is sent literally: use fewer variables, or body: {literal: TEXT}",
 			model.MaxVariables)
 		return
 	}

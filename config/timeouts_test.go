@@ -65,7 +65,7 @@ func TestExplicitDefaultTimeoutsEqualOmitted(t *testing.T) {
 func TestTimeoutProblems(t *testing.T) {
 	const limits = `: write a duration from 1ms to 8784h, or 0s for no limit`
 	for written, want := range map[string]string{
-		"{connect: 5}":           `connect: 5 has no unit: write "5s" for seconds (ms, s, m and h are known)`,
+		"{connect: 5}":           `connect: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
 		"{connect: 0s}":          `connect: "0s" is out of range: write a duration from 1ms to 10m`,
 		"{connect: 0}":           `connect: "0" is out of range: write a duration from 1ms to 10m`,
 		"{connect: -5s}":         `connect: "-5s" is out of range: write a duration from 1ms to 10m`,
@@ -82,7 +82,7 @@ func TestTimeoutProblems(t *testing.T) {
 		wantProblems(t, routeEntry("timeouts: "+written), nil, "3: server.reverse_proxy[0].timeouts."+want)
 	}
 	wantProblems(t, routeEntry("path: /a\ntimeouts:\n  connect: 1\n  idle: -1s"), nil,
-		`5: server.reverse_proxy[0].timeouts.connect: 1 has no unit: write "1s" for seconds (ms, s, m and h are known)`,
+		`5: server.reverse_proxy[0].timeouts.connect: 1 has no unit: write "1s" for seconds (valid units are ms, s, m and h)`,
 		`6: server.reverse_proxy[0].timeouts.idle: "-1s" is out of range: write a duration from 0s to 8784h`)
 }
 

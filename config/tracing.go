@@ -89,7 +89,7 @@ func (r tracingDecoder) decode(v value) (*resourcev1.Tracing, bool) {
 	protocol := s.protocol.Or(protocolGRPC)
 	endpoint := r.endpoint(s.endpoint, protocol)
 	if s.caFile.IsSet() && endpoint.Scheme != "https" {
-		r.Errorf(s.caFile.At, "requires TLS: write https in endpoint, or delete ca_file")
+		r.Errorf(s.caFile.At, "requires TLS: use https in endpoint, or delete ca_file")
 	}
 	return &resourcev1.Tracing{
 		Endpoint: endpoint.String(), Protocol: protocol, Headers: s.headers.Value, CaPem: authorities,
@@ -196,7 +196,7 @@ func (r tracingDecoder) tracingHeader(v value, name string) (string, bool) {
 	case !ok:
 		return "", false
 	case len(text) > maxHeaderValueBytes || strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' }):
-		r.Errorf(v, "invalid header value: write at most %d printable ASCII characters", maxHeaderValueBytes)
+		r.Errorf(v, "invalid header value: must be at most %d printable ASCII characters", maxHeaderValueBytes)
 		return "", false
 	case model.IsCredential(name, text):
 		r.Warnf(v, "anyone who can view the config can read this value: move it to a file and write {file: NAME}")

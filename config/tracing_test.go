@@ -48,7 +48,7 @@ func TestTracingProblems(t *testing.T) {
 		`{endpoint: "http://c", headers: {Host: a}}`:           `2: server.tracing.headers.Host: "Host" cannot be set here: write a header such as Authorization`,
 		`{endpoint: "http://c", headers: {X-A: a, x-a: b}}`:    "2: server.tracing.headers.x-a: is listed twice with different case: keep one of them",
 		`{endpoint: "http://c", headers: {Authorization: s3}}`: "2: server.tracing.headers.Authorization: warning: anyone who can view the config can read this value: move it to a file and write {file: NAME}",
-		`{endpoint: "http://c", ca_file: ca.pem}`:              "2: server.tracing.ca_file: requires TLS: write https in endpoint, or delete ca_file",
+		`{endpoint: "http://c", ca_file: ca.pem}`:              "2: server.tracing.ca_file: requires TLS: use https in endpoint, or delete ca_file",
 	} {
 		if _, problems := parse([]byte(tracingDocument(section)), func(string) ([]byte, error) { return storedSample(t)["ca.pem"], nil }, today); joined(problems) != want {
 			t.Errorf("%s:\n%s\nwant\n%s", section, joined(problems), want)

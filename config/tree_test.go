@@ -64,7 +64,7 @@ func TestUnreadableTrees(t *testing.T) {
 		bomb += fmt.Sprintf("%c: &%c [%s]\n", i, i, strings.TrimSuffix(strings.Repeat(fmt.Sprintf("*%c,", i-1), 10), ","))
 	}
 	for name, test := range map[string]struct{ document, want string }{
-		"alias bomb":      {"server: {}\n" + bomb, "8: g: more than 6,000,000 values with all aliases expanded: write fewer aliases"},
+		"alias bomb":      {"server: {}\n" + bomb, "8: g: more than 6,000,000 values with all aliases expanded: use fewer aliases"},
 		"alias of itself": {"server: &s\n  a: *s\n", "2: server.a: the alias *s refers to itself: write the value"},
 		"merge of itself": {"server: &s\n  <<: *s\n", `2: server."<<": the alias *s refers to itself: write the value`},
 		"merge of text":   {"server:\n  <<: x\n", `2: server: "<<" merges only mappings: write an alias of a mapping, such as *defaults`},

@@ -22,7 +22,7 @@ func TestDurations(t *testing.T) {
 	}
 	const at = "3: server.reverse_proxy[0].timeouts.request: "
 	for written, want := range map[string]string{
-		"500":            `500 has no unit: write "500s" for seconds (ms, s, m and h are known)`,
+		"500":            `500 has no unit: write "500s" for seconds (valid units are ms, s, m and h)`,
 		"5M":             `"5M" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
 		"1:30":           `"1:30" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
 		"5 weeks":        `"5 weeks" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
@@ -48,9 +48,9 @@ func TestByteSizes(t *testing.T) {
 	for written, want := range map[string]string{
 		"10MB":            `"10MB" can mean 10000000 or 10485760 bytes: write the number, or "10MiB"`,
 		"5 k":             `"5 k" can mean 5000 or 5120 bytes: write the number, or "5KiB"`,
-		"1.5MiB":          `"1.5MiB" is not a whole number: write one such as 10485760 or "10MiB"`,
+		"1.5MiB":          `"1.5MiB" is not a whole number: use a value such as 10485760 or "10MiB"`,
 		"10.000.000":      `"10.000.000" is not valid here: write a whole number from 0 to 1099511627776`,
-		"10 acres":        `"10 acres" is not a number of bytes: write one such as 10485760 or "10MiB"`,
+		"10 acres":        `"10 acres" is not a number of bytes: use a value such as 10485760 or "10MiB"`,
 		"99999999999 TiB": `"99999999999 TiB" is out of range: write a number of bytes from 0 to 1099511627776`,
 	} {
 		wantProblems(t, routeEntry("max_body_bytes: "+written), nil, at+want)

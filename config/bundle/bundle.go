@@ -299,7 +299,7 @@ func (b *Bundle) Decode() (*model.Resources, error) {
 		}
 	}
 	if r.Listener = listeners[model.ListenerName]; r.Listener == nil {
-		return nil, errors.New("the bundle has no main listener")
+		return nil, errors.New("bundle has no main listener")
 	}
 	if delete(listeners, model.ListenerName); len(listeners) > 0 {
 		r.FurtherListeners = listeners

@@ -147,7 +147,7 @@ func (b *Bundle) merge(upserted *Bundle, removed []Key) (*Bundle, error) {
 		i++
 	}
 	if len(removed) > 0 {
-		return nil, fmt.Errorf("the delta removes %s %.200q, which is not in its base", removed[0].Kind, removed[0].Name)
+		return nil, fmt.Errorf("delta removes %s %.200q, which is not in its base", removed[0].Kind, removed[0].Name)
 	}
 	if err := m.finish(); err != nil {
 		return nil, err

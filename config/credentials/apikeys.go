@@ -35,7 +35,7 @@ func ParseAPIKeys(file []byte) (keys *APIKeys, warnings, errors []error) {
 		var sum [sha256.Size]byte
 		switch digits, isHashed := strings.CutPrefix(key, hashedKey); {
 		case !ok || name == "" || !isVisible(name) || len(name) > maxUserName:
-			wrong.add(number, "malformed entry: write NAME:KEY, without spaces in the name")
+			wrong.add(number, "malformed entry: expected NAME:KEY, without spaces in the name")
 			continue
 		case isHashed:
 			decoded, err := hex.DecodeString(digits)

@@ -67,7 +67,7 @@ func ParseTokenKeys(file []byte, published bool) (keys []TokenKey, text []byte, 
 		return nil, nil, errNoKeySet
 	}
 	if len(entries) > maxTokenKeys {
-		return nil, nil, fmt.Errorf("has %d keys: write at most %d", len(entries), maxTokenKeys)
+		return nil, nil, fmt.Errorf("has %d keys: the limit is %d", len(entries), maxTokenKeys)
 	}
 	var normalized []jwk
 	reason := errors.New("write RSA, EC or Ed25519 keys")

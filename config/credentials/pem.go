@@ -130,11 +130,11 @@ func DescribeMissing(data []byte, blocks []PEMBlock, wanted, begin string) strin
 	for _, b := range blocks {
 		switch {
 		case b.IsKey():
-			return "contains a private key, not a certificate: write the certificate file's name"
+			return "contains a private key, not a certificate: use the certificate file"
 		case b.IsCertificate():
-			return "contains a certificate, not a private key: write the key file's name"
+			return "contains a certificate, not a private key: use the key file"
 		case strings.HasSuffix(b.Kind, "PUBLIC KEY"):
-			return "contains a public key, not a " + wanted + ": write the name of another file"
+			return "contains a public key, not a " + wanted + ": use a different file"
 		case strings.HasSuffix(b.Kind, "CERTIFICATE REQUEST"):
 			return "contains a certificate request, not a " + wanted + ": use the certificate file issued by the CA"
 		}
@@ -143,7 +143,7 @@ func DescribeMissing(data []byte, blocks []PEMBlock, wanted, begin string) strin
 	case len(bytes.TrimSpace(data)) == 0:
 		return "is empty: it must contain a " + wanted + " in PEM format"
 	case strings.Contains(string(data), strings.Trim(begin, "-")):
-		return "has no line " + begin + ": write five hyphens on both sides"
+		return "has no line " + begin + ": use five hyphens on each side"
 	case len(data) > 1 && data[0] == 0x30 && data[1] >= 0x80:
 		return "is in a binary format such as PKCS #12: convert it to PEM (openssl pkcs12 -in … -nodes -out …)"
 	}

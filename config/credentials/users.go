@@ -42,7 +42,7 @@ func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 		known[name] = number
 		switch {
 		case !ok || name == "":
-			wrong.add(number, "malformed entry: write NAME:HASH, as htpasswd -B does")
+			wrong.add(number, "malformed entry: expected NAME:HASH, as htpasswd -B does")
 			continue
 		case len(name) > maxUserName || !utf8.ValidString(name) || strings.Contains(name, "\t") || !visible.Is(name):
 			wrong.add(number, "the user name is too long or contains an invisible character: retype it")

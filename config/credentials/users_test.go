@@ -84,8 +84,8 @@ func TestUnusableUsers(t *testing.T) {
 	}
 	const hash = ":$apr1$abc$PZF73YJz5hJ9yyI.7OP.R.\n"
 	for text, want := range map[string]string{
-		"hunter2":                   "line 1: malformed entry: write NAME:HASH, as htpasswd -B does",
-		hash:                        "line 1: malformed entry: write NAME:HASH, as htpasswd -B does",
+		"hunter2":                   "line 1: malformed entry: expected NAME:HASH, as htpasswd -B does",
+		hash:                        "line 1: malformed entry: expected NAME:HASH, as htpasswd -B does",
 		"a\x01" + hash:              "line 1: the user name is too long or contains an invisible character: retype it",
 		"\u200bann" + hash:          "line 1: the user name is too long or contains an invisible character: retype it",
 		"ann" + hash + "ann" + hash: "line 2: duplicate of the user on line 1: delete one entry",

@@ -49,7 +49,7 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 			last, err = parseAddress(strings.TrimSpace(to))
 		}
 		if err == nil && (first.BitLen() != last.BitLen() || last.Less(first)) {
-			err = errors.New("is not a range: write the lower address first")
+			err = errors.New("is not a range: put the lower address first")
 		}
 		return first, last, err
 	}
@@ -59,7 +59,7 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 	}
 	network, err := netip.ParsePrefix(text)
 	if err != nil {
-		return first, last, errors.New("is not a network: write one such as 192.0.2.0/24 or 2001:db8::/32")
+		return first, last, errors.New("is not a network: use a CIDR prefix such as 192.0.2.0/24 or 2001:db8::/32")
 	}
 	if network != network.Masked() { // the user may have meant a single address
 		return first, last, fmt.Errorf("is not the first address of the network: write %s, or the address alone", network.Masked())
@@ -74,7 +74,7 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 func parseAddress(text string) (netip.Addr, error) {
 	a, err := netip.ParseAddr(text)
 	if err != nil || a.Zone() != "" {
-		return netip.Addr{}, errors.New("is not an address: write one such as 192.0.2.1, or a network such as 192.0.2.0/24")
+		return netip.Addr{}, errors.New("is not an address: use an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24")
 	}
 	return a.Unmap(), nil
 }

@@ -35,7 +35,7 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 				e.source.Take(v, r.AsText("the path of a YAML file"))
 			}},
 		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
-		{Name: "regex_locations", Use: syntax.Misplaced, Note: "write it below config"},
+		{Name: "regex_locations", Use: syntax.Misplaced, Note: "move it under config"},
 	},
 }
 
@@ -71,12 +71,12 @@ func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Securi
 			}
 		case kind != "" && (AccessAdvice(kind) != "" || restrictionBy(kind) != "" && restrictionBy(kind) != noSuchRule):
 			if !e.config.IsSet() || r.IsActive(e.config.Value) {
-				r.Restrictf(e.kind.At, "the cluster does not use the extension %s of PyServe, which restricts access: restrict it on the backend, and delete this",
+				r.Restrictf(e.kind.At, "the cluster does not use the PyServe extension %s, which restricts access: restrict it on the backend, and delete this",
 					visible.Quote(kind))
 			}
 		case kind != "" && kind != "caching" && kind != "monitoring" && e.config.IsSet() && r.RejectRestrictions(e.config.Value):
 		case kind != "":
-			r.Warnf(e.kind.At, "the cluster does not use the extension %s of PyServe", visible.Quote(kind))
+			r.Warnf(e.kind.At, "the cluster does not use the PyServe extension %s", visible.Quote(kind))
 		}
 	})
 }
@@ -128,7 +128,7 @@ var sourceSection = syntax.Section[*Decoder, extensionSettings]{
 		{Name: "type", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.kind.Take(v, r.AsText("routing")) }},
 		{Name: "config", Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.config = syntax.OptionAt(v, v.Where()) }},
 		{Name: "source", Use: syntax.Misplaced, Note: "source files cannot be nested: inline that file's content"},
-		{Name: "regex_locations", Use: syntax.Misplaced, Note: "write it below config"},
+		{Name: "regex_locations", Use: syntax.Misplaced, Note: "move it under config"},
 		{Name: "extensions", Use: syntax.Misplaced, Note: wholeDocument},
 		{Name: "server", Use: syntax.Misplaced, Note: wholeDocument},
 	},

@@ -81,7 +81,7 @@ func (r *Decoder) seconds(v syntax.Value) (time.Duration, bool) {
 	}
 	n, err := strconv.ParseFloat(text, 64)
 	if least := model.MinTimeout.Seconds(); err != nil || !(n >= least && n <= model.MaxTimeout.Seconds()) {
-		r.Errorf(v, "%s is not a number of seconds from %v to %v: write one such as 30",
+		r.Errorf(v, "%s is not a number of seconds from %v to %v: use a value such as 30",
 			visible.Quote(text), least, model.MaxTimeout.Seconds())
 		return 0, false
 	}
@@ -111,7 +111,7 @@ var pythonOnly = []struct {
 	{regexp.MustCompile(`\(\?P=`), false, "has a backreference, which RE2 does not support: write out the alternatives"},
 	{regexp.MustCompile(`\(\?\(`), false, "has a conditional group, which RE2 does not support: write a location for each case"},
 	{regexp.MustCompile(`\(\?>|[*+?}]\+`), false,
-		"has a possessive or atomic group, which RE2 does not support: write it without the last + or the ?>"},
+		"has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>"},
 	{regexp.MustCompile(`\(\?#`), false, "has a comment: delete it"},
 	{regexp.MustCompile(`\(\?[ims]*[aLux]`), false, "has a flag that RE2 does not support: write only i, m and s"},
 	{regexp.MustCompile(`\\Z`), true, `has \Z: write \z`},

@@ -59,7 +59,7 @@ func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 // passwordOf reads a location's auth section. If it is incomplete, the Python server rejects every request.
 func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 	if v.Node.Kind != yaml.MappingNode || !v.Has("auth") {
-		r.Restrictf(at, "PyServe's locations only check passwords: write a route below server.reverse_proxy, or a location in a routing extension's regex_locations")
+		r.Restrictf(at, "PyServe's locations only check passwords: add a route under server.reverse_proxy, or a location in a routing extension's regex_locations")
 		return nil
 	}
 	for name, child := range v.Entries() {

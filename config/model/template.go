@@ -91,7 +91,7 @@ func ParseTemplate(text string, groups []string) (Template, error) {
 			return nil, err
 		}
 		if variables++; variables > MaxVariables {
-			return nil, fmt.Errorf("the template has more than %d variables: write fewer", MaxVariables)
+			return nil, fmt.Errorf("the template has more than %d variables: remove some", MaxVariables)
 		}
 		end()
 		parts, rest = append(parts, part), after
@@ -157,7 +157,7 @@ func ParseBody(text string, groups []string) (Template, error) {
 		// Literals count as parts. The parser enforces the exact limit, because nodes must accept stored
 		// bodies.
 		if parts, rest = append(parts, part), m[1]; len(parts) > 2*MaxVariables {
-			return nil, fmt.Errorf("the body has more than %d variables: write fewer", MaxVariables)
+			return nil, fmt.Errorf("the body has more than %d variables: remove some", MaxVariables)
 		}
 	}
 	if rest < len(text) {

@@ -113,12 +113,12 @@ func controlsIn(text string) string {
 	}
 	switch len(escapes) {
 	case 0:
-		return "in double quotes, backslashes start escape sequences: write single quotes"
+		return "in double quotes, backslashes start escape sequences: use single quotes"
 	case 1:
-		return "in double quotes " + escapes[0] + " is a control character: write single quotes"
+		return "in double quotes " + escapes[0] + " is a control character: use single quotes"
 	}
 	return "in double quotes " + strings.Join(escapes[:len(escapes)-1], ", ") + " and " + escapes[len(escapes)-1] +
-		" are control characters: write single quotes"
+		" are control characters: use single quotes"
 }
 
 // oddKey explains an unexpected character in a key, or returns "".

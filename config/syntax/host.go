@@ -61,7 +61,7 @@ func ParseHost(text string, advise func(Address) string) (string, error) {
 	}
 	if strings.ContainsAny(text, ":/@[]?#") {
 		if a, ok := SplitAddress(text); ok {
-			return "", fmt.Errorf("%s is more than a host: write %s", visible.Quote(text), advise(a))
+			return "", fmt.Errorf("%s must contain only a host: use %s", visible.Quote(text), advise(a))
 		}
 		return "", fmt.Errorf("%s is not a host: write a host name or an IP address, without scheme, port or path", visible.Quote(text))
 	}
@@ -117,24 +117,24 @@ func CheckHostName(name string) error {
 		return fmt.Errorf("write at most %d characters", longestHost)
 	}
 	if trimmed, dotted := strings.CutSuffix(name, "."); dotted && trimmed != "" {
-		return fmt.Errorf("write it without the trailing dot, %s", visible.Quote(trimmed))
+		return fmt.Errorf("remove the trailing dot: %s", visible.Quote(trimmed))
 	}
 	for label := range strings.SplitSeq(name, ".") {
 		if label == "" {
-			return errors.New("write a name on both sides of each dot")
+			return errors.New("labels must not be empty")
 		}
 		if len(label) > 63 {
-			return errors.New("write at most 63 characters between dots")
+			return errors.New("labels must be at most 63 characters long")
 		}
 		if label[0] == '-' || label[len(label)-1] == '-' {
-			return errors.New(`write labels that do not start or end with "-"`)
+			return errors.New(`labels must not start or end with "-"`)
 		}
 		for _, c := range label {
 			if c > 0x7F {
-				return errors.New("write international names in their ASCII form, which begins with xn--")
+				return errors.New("use the ASCII form of international names, which begins with xn--")
 			}
 			if c != '-' && c != '_' && (c < '0' || c > '9') && (c < 'a' || c > 'z') {
-				return errors.New("write letters, digits, hyphens and dots")
+				return errors.New("use only letters, digits, hyphens and dots")
 			}
 		}
 	}
@@ -181,15 +181,15 @@ func hostAdvice(text string) string {
 	case strings.HasPrefix(text, ".") && CheckHostName(strings.ToLower(text[1:])) == nil:
 		return fmt.Sprintf(`%s begins with a dot: write %s, "*.%s" or both`, visible.Quote(text), visible.Quote(text[1:]), text[1:])
 	case hostPlace.MatchString(text) && CheckHostName(strings.ToLower(hostPlace.ReplaceAllString(text, ""))) == nil:
-		return fmt.Sprintf("%s is not a host name: write %s for every name below it",
+		return fmt.Sprintf("%s is not a host name: write %s to match any subdomain",
 			visible.Quote(text), visible.Quote("*."+hostPlace.ReplaceAllString(text, "")))
 	case hostSigns.MatchString(text):
-		return fmt.Sprintf(`%s is a regular expression, not a host name: write each host, or "*.example.com" for all names below example.com`,
+		return fmt.Sprintf(`%s is a regular expression, not a host name: write each host, or "*.example.com" for any subdomain of example.com`,
 			visible.Quote(text))
 	case below && path != "" && (wild || CheckHostName(strings.ToLower(name)) == nil):
-		return fmt.Sprintf("%s is more than a host: write %s, and the rest as path", visible.Quote(text), hostInList(name))
+		return fmt.Sprintf("%s must contain only a host: use %s, and the rest as path", visible.Quote(text), hostInList(name))
 	case wild && scheme:
-		return fmt.Sprintf("%s is more than a host: write %s", visible.Quote(text), visible.Quote(name))
+		return fmt.Sprintf("%s must contain only a host: use %s", visible.Quote(text), visible.Quote(name))
 	case wild && isPort:
 		return fmt.Sprintf("%s has a port: write %s, which matches every port", visible.Quote(text), visible.Quote(name))
 	}
@@ -254,7 +254,7 @@ func (r *Reader) network(v Value) (netip.Prefix, bool) {
 	network, err := netip.ParsePrefix(text)
 	switch {
 	case err != nil:
-		r.Errorf(v, "%s is not a network: write one such as 10.0.0.0/8 or fd00::/8, or an address", visible.Quote(text))
+		r.Errorf(v, "%s is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address", visible.Quote(text))
 		return netip.Prefix{}, false
 	case network != network.Masked():
 		r.Errorf(v, "%s is not the first address of the network: write %s, or the address alone", visible.Quote(text), network.Masked())
@@ -300,16 +300,16 @@ func CheckSocket(at string) error {
 	clean := path.Clean("/" + strings.TrimSuffix(at, ":"))
 	switch {
 	case !strings.HasPrefix(at, "/"):
-		return fmt.Errorf("%s has no absolute path: write one such as unix:/run/app.sock", visible.Quote(model.SocketScheme+at))
+		return fmt.Errorf("%s is not an absolute path: use a path such as unix:/run/app.sock", visible.Quote(model.SocketScheme+at))
 	case strings.ContainsFunc(at, func(c rune) bool { return c < ' ' || c == 0x7F }):
-		return fmt.Errorf("%s has a control character: write a path without it", visible.Quote(model.SocketScheme+at))
+		return fmt.Errorf("%s has a control character: delete it", visible.Quote(model.SocketScheme+at))
 	case clean == "/":
 		return errors.New("the path is a directory: write a socket path such as unix:/run/app.sock")
 	case clean != at:
-		return fmt.Errorf("%s is not a plain path: write %s",
+		return fmt.Errorf("%s is not a canonical path: use %s",
 			visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))
 	case len(at) > longestSocket:
-		return fmt.Errorf("the path of a Unix socket has at most %d bytes: write a shorter one", longestSocket)
+		return fmt.Errorf("a Unix socket path is limited to %d bytes: use a shorter path", longestSocket)
 	}
 	return nil
 }

@@ -15,11 +15,11 @@ func (r *Reader) Token(v Value, form string) (string, bool) {
 		return "", false
 	}
 	if name != "" && !IsToken(name) {
-		r.Errorf(v, "%s is not a valid header or cookie name: write letters, digits, - and _", visible.Quote(name))
+		r.Errorf(v, "%s is not a valid header or cookie name: use only letters, digits, - and _", visible.Quote(name))
 		return "", false
 	}
 	if name == "" || len(name) > longest {
-		r.Errorf(v, "a name has 1 to %d characters: write %s", longest, form)
+		r.Errorf(v, "a name must be 1 to %d characters long: use %s", longest, form)
 		return "", false
 	}
 	return name, true
@@ -34,7 +34,7 @@ func (r *Reader) MediaType(v Value) (string, bool) {
 	major, minor, slash := strings.Cut(strings.TrimSpace(kind), "/")
 	if !slash || !IsToken(major) || !IsToken(minor) || len(text) > 256 || strings.Trim(text, " \t") != text ||
 		strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c >= 0x7F }) {
-		r.Errorf(v, "%s is not a media type: write one such as application/json", visible.Quote(text))
+		r.Errorf(v, "%s is not a media type: use a type such as application/json", visible.Quote(text))
 		return "", false
 	}
 	return text, true
@@ -82,7 +82,7 @@ func (r *Reader) Method(v Value) (string, bool) {
 	upper := strings.ToUpper(method)
 	switch {
 	case !IsToken(method) || len(method) > longestMethod:
-		r.Errorf(v, "%s is not a method: write one such as GET", visible.Quote(method))
+		r.Errorf(v, "%s is not a method: use a method such as GET", visible.Quote(method))
 	case upper != method:
 		r.Errorf(v, "%s is not uppercase, and methods are case-sensitive: write %s", visible.Quote(method), upper)
 	case method == "CONNECT":

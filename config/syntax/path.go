@@ -32,7 +32,7 @@ func CheckPath(text string, prefix bool) (string, error) {
 	case text == "":
 		return "", errors.New(`the value is missing: write a path that begins with "/"`)
 	case len(text) > MaxPathBytes:
-		return "", fmt.Errorf("the path has %d bytes: write at most %d", len(text), MaxPathBytes)
+		return "", fmt.Errorf("the path has %d bytes: the limit is %d", len(text), MaxPathBytes)
 	case text[0] != '/' && strings.Contains(text, "://"):
 		if u, err := url.Parse(text); err == nil && u.Hostname() != "" {
 			return "", fmt.Errorf("%s is a URL: write hosts: [%s] and path: %s",
@@ -53,7 +53,7 @@ func CheckPath(text string, prefix bool) (string, error) {
 		value, _, _ = strings.Cut(value, "&")
 		return "", fmt.Errorf("%s has a query: write path: %s and query: {%s: %q}", visible.Quote(text), path, name, value)
 	case strings.ContainsAny(text, "?#"):
-		return "", fmt.Errorf("%s has more than a path: write %s", visible.Quote(text), visible.Quote(text[:strings.IndexAny(text, "?#")]))
+		return "", fmt.Errorf("%s must contain only a path: use %s", visible.Quote(text), visible.Quote(text[:strings.IndexAny(text, "?#")]))
 	}
 	normal, err := NormalizePath(text)
 	if err != nil {
@@ -96,7 +96,7 @@ func NormalizePath(text string) (string, error) {
 		case ".", "..":
 			if segment == ".." {
 				if len(kept) == 0 {
-					return "", fmt.Errorf(`%s leads above "/": write it without ".."`, visible.Quote(text))
+					return "", fmt.Errorf(`%s escapes the root "/": remove ".."`, visible.Quote(text))
 				}
 				kept = kept[:len(kept)-1]
 			}
@@ -147,7 +147,7 @@ func checkExpression(text string) (int, error) {
 	case text == "":
 		return 0, errors.New(`the value is missing: write a regex such as "^/v[0-9]+/"`)
 	case len(text) > longestExpression:
-		return 0, fmt.Errorf("the regex has %d bytes: write at most %d", len(text), longestExpression)
+		return 0, fmt.Errorf("the regex has %d bytes: the limit is %d", len(text), longestExpression)
 	case strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c == 0x7F }):
 		return 0, fmt.Errorf(`%s has a control character: write it as an escape such as \n`, visible.Quote(text))
 	}

@@ -72,7 +72,7 @@ func PatternAdvice(text string, regex func(string) string) string {
 		rest := directive.ReplaceAllString(text, "")
 		path, _ := PlainPrefix(rest)
 		return cmp.Or(PatternAdvice(path, regex),
-			fmt.Sprintf("%s has more than a path: write %s", visible.Quote(text), visible.Quote(path)))
+			fmt.Sprintf("%s must contain only a path: use %s", visible.Quote(text), visible.Quote(path)))
 	case strings.HasPrefix(text, "$") && NginxVariableIn(text) != "":
 		return fmt.Sprintf(`%s is literal text in a path: write the request path, or "/" for all`, visible.Quote(text))
 	case strings.HasPrefix(text, "@"):
@@ -100,14 +100,14 @@ func PatternAdvice(text string, regex func(string) string) string {
 			visible.Quote(cmp.Or(name, GroupReference.FindString(text))), visible.Quote("/"))
 	}
 	if rest, ok := strings.CutSuffix(text, "/..."); ok {
-		return fmt.Sprintf(`"..." is literal text in a path: write %s for everything below it`, visible.Quote(cmp.Or(rest, "/")))
+		return fmt.Sprintf(`"..." is literal text in a path: write %s for everything under it`, visible.Quote(cmp.Or(rest, "/")))
 	}
 	if paths := severalPaths(text); paths != nil {
 		return fmt.Sprintf("%s is %d paths: write a route for each, %s", visible.Quote(text), len(paths), strings.Join(paths, " and "))
 	}
 	if rest, ok := strings.CutSuffix(text, "*"); ok && !strings.HasSuffix(rest, "/") &&
 		!strings.ContainsAny(rest, `*{:<.()\\[`) && startOfSegment.MatchString(text) {
-		return fmt.Sprintf(`"*" is literal text in a path: write %s for it and everything below it, or %s`,
+		return fmt.Sprintf(`"*" is literal text in a path: write %s for it and everything under it, or %s`,
 			visible.Quote(rest), regex("^"+starsOf(rest)))
 	}
 	if named := parameter.MatchString(text); named || star.MatchString(text) {
@@ -154,7 +154,7 @@ func ruleAdvice(text string, regex func(string) string) string {
 			case "Host", "HostSNI":
 				hosts = append(hosts, value)
 			case "HostRegexp":
-				return fmt.Sprintf(`%s is a Traefik rule: write hosts, such as "*.example.com" for all names below example.com`,
+				return fmt.Sprintf(`%s is a Traefik rule: write hosts, such as "*.example.com" for any subdomain of example.com`,
 					visible.Quote(text))
 			case "Method":
 				methods = append(methods, value)

@@ -60,7 +60,7 @@ func checkAuthority(t model.Template) error {
 		case model.VariableHost:
 			named = true
 		default:
-			return errors.New("{host} is the only variable that is allowed in the host: write a / before other variables")
+			return errors.New("{host} is the only variable allowed in the host: add a / before other variables")
 		}
 	}
 	return authorityEnds(named)
@@ -68,7 +68,7 @@ func checkAuthority(t model.Template) error {
 
 func authorityEnds(named bool) error {
 	if !named {
-		return errors.New("the host after // is missing: write one, or {host} for the request's host")
+		return errors.New("the host after // is missing: add a host, or {host} for the request's host")
 	}
 	return nil
 }

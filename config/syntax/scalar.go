@@ -58,7 +58,7 @@ func (r *Reader) Text(v Value, form string) (string, bool) {
 		switch v.Node.Tag {
 		case StringTag, IntegerTag, floatTag, timestampTag:
 			if isPlain(v.Node) && yamltext.IsInSmartQuotes(v.Node.Value) {
-				r.Warnf(v, "keeps its smart quotes: write plain ones (\") if they are not part of the text")
+				r.Warnf(v, "contains literal smart quotes: use ASCII quotes (\") if they are not part of the text")
 			}
 			return v.Node.Value, true
 		}
@@ -161,7 +161,7 @@ func (r *Reader) Duration(v Value, least, most time.Duration) (time.Duration, bo
 	d, ok := parseTime(written)
 	switch bare := strings.Trim(written, "0123456789.") == ""; {
 	case bare && written != "0" && written != "":
-		r.Errorf(v, `%s has no unit: write "%ss" for seconds (ms, s, m and h are known)`,
+		r.Errorf(v, `%s has no unit: write "%ss" for seconds (valid units are ms, s, m and h)`,
 			visible.ShortWord(written), visible.ShortWord(written))
 	case !ok:
 		r.Errorf(v, `%s is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`, visible.Quote(written))

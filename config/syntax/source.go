@@ -36,10 +36,10 @@ func (r *Reader) Include(file Option[string], data []byte, isExtension func(*yam
 	foreign := problems != nil && WithoutContent(data, problems)[0] == NotAConfig || problems == nil && !isExtension(Resolve(root))
 	switch {
 	case len(bytes.TrimSpace(data)) == 0:
-		r.Refusef(file.At, "%s is empty: write type and config in it", visible.Quote(file.Value))
+		r.Refusef(file.At, "%s is empty: add type and config", visible.Quote(file.Value))
 		return nil
 	case foreign: // may be a key file, so do not quote it
-		r.Refusef(file.At, "%s does not contain an extension: write type and config in it", visible.Quote(file.Value))
+		r.Refusef(file.At, "%s does not contain an extension: add type and config", visible.Quote(file.Value))
 		return nil
 	case problems != nil:
 		for _, p := range problems {

@@ -91,7 +91,7 @@ func (c *treeCheck) node(node *yaml.Node, depth int) extent {
 		inner := c.node(child, depth+1)
 		c.path = path
 		if total.nodes += inner.nodes; total.nodes > maxNodes {
-			c.refuse(child, "more than 6,000,000 values with all aliases expanded: write fewer aliases")
+			c.refuse(child, "more than 6,000,000 values with all aliases expanded: use fewer aliases")
 			total.nodes = maxNodes // prevent overflow
 		}
 		total.depth = max(total.depth, inner.depth)
@@ -164,7 +164,7 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 		}
 		switch {
 		case first != nil && name.Tag == mergeTag:
-			c.errorf(written, `duplicate "<<", first on line %d: write one with a list, such as <<: [*a, *b]`, first.Line)
+			c.errorf(written, `duplicate "<<", first on line %d: use a single key with a list, such as <<: [*a, *b]`, first.Line)
 		case first != nil && oddKey(name.Value) != "": // the odd character is reported instead
 		case first != nil:
 			c.errorf(written, "duplicate key %s, first on line %d: keep one of them%s",

@@ -107,7 +107,7 @@ func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 		return r.Uint64(v, least, most)
 	}
 	if strings.Contains(m[0], ".") {
-		r.Errorf(v, `%s is not a whole number: write one such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
+		r.Errorf(v, `%s is not a whole number: use a value such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
 		return 0, false
 	}
 	n, _ := strconv.ParseUint(m[1], 10, 64)
@@ -131,7 +131,7 @@ func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 			visible.Quote(v.Node.Value), decimal, times(unit, 1024), written, strings.ToUpper(unit[:1]))
 		return 0, false
 	case !strings.EqualFold(unit, "b") && !strings.EqualFold(unit, "byte") && !strings.EqualFold(unit, "bytes"):
-		r.Errorf(v, `%s is not a number of bytes: write one such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
+		r.Errorf(v, `%s is not a number of bytes: use a value such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
 		return 0, false
 	}
 	if n < least || n > most {

@@ -171,7 +171,7 @@ func (r *repairer) comment() bool {
 		end = i + len("*/")
 	}
 	lines := bytes.Count(rest[:end], []byte("\n"))
-	r.replace(end, strings.Repeat("\n", lines), `"/*" does not begin a comment: write "#" before each line of it`)
+	r.replace(end, strings.Repeat("\n", lines), `"/*" does not begin a comment: write "#" before each line`)
 	if r.line += lines; lines > 0 {
 		r.began = bytes.LastIndexByte(r.text[:r.at], '\n') + 1
 	}

@@ -22,7 +22,7 @@ func TestCharactersAndPlaceholdersOfOtherPrograms(t *testing.T) {
 		"bullet":               {"server:\n  reverse_proxy:\n    • path: /a\n      port: 1\n", `3: unexpected bullet (U+2022): write a hyphen and a space ("- ")`},
 		"template of a build":  {"server:\n  host: @HOST@\n  port: %{port}\n", `2: "@HOST@"` + filled + "\n" + `3: "%{port}"` + filled},
 		"comment of JavaScript": {"{\n  // the server\n  \"server\": {\n    \"port\": 80, // plain\n    /* no\n     TLS */ \"host\": \"a\"\n  }\n}\n",
-			`2: "//" does not begin a comment: write "#"` + "\n" + `4: "//" does not begin a comment: write "#"` + "\n" + `5: "/*" does not begin a comment: write "#" before each line of it`},
+			`2: "//" does not begin a comment: write "#"` + "\n" + `4: "//" does not begin a comment: write "#"` + "\n" + `5: "/*" does not begin a comment: write "#" before each line`},
 		"missing comma":       {"{\"server\": {\n  \"port\": 80 # plain\n  \"host\": \"a\"\n}}\n", "2: a comma is missing at the end of this line"},
 		"one brace too many":  {"{\"server\": {\n}}\n}\n", `3: "}" has no opening bracket: delete it`},
 		"tab after a hyphen":  {"server:\n  reverse_proxy:\n    -\tpath: /a\n      port: 1\n", `3: unexpected tab after "-": write a space`},

@@ -24,9 +24,9 @@ type syntaxError struct {
 }
 
 var syntaxErrors = []syntaxError{
-	{"did not find expected key", true, true, "this line does not fit into the mapping around it: check its indentation and quotes"},
+	{"did not find expected key", true, true, "this line does not fit the enclosing mapping: check its indentation and quotes"},
 	{"did not find expected '-' indicator", true, true,
-		`this line does not fit into the list around it: check its indentation, and begin each item with "- "`},
+		`this line does not fit the enclosing list: check its indentation, and begin each item with "- "`},
 	{"did not find expected ',' or ']'", true, false, `this "[" is not closed, or a comma is missing after it`},
 	{"did not find expected ',' or '}'", true, false, `this "{" is not closed, or a comma is missing after it`},
 	{"did not find expected node content", true, false, "a value is missing or begins with a character that needs quotes"},
@@ -36,7 +36,7 @@ var syntaxErrors = []syntaxError{
 	{"block sequence entries are not allowed in this context", false, false, `unexpected "- ": begin a list on its own line`},
 	{"could not find expected ':'", false, false, `this key has no colon: write "key: value"`},
 	{"found character that cannot start any token", false, false,
-		"a value begins with a character that needs quotes around it: @, ` or %"},
+		"a value begins with a character that must be quoted: @, ` or %"},
 	{"found unexpected end of stream", false, false, "this quote is not closed"},
 	{"found unknown escape character", false, false, `unknown escape in double quotes: write "\\" for a backslash, or use single quotes`},
 	{"did not find expected alphabetic or numeric character", false, false,
@@ -78,7 +78,7 @@ func syntaxProblem(document []byte, err error) *Problem {
 		line = max(line, lineContaining(document, "*"+name))
 	}
 	if tab := firstTabIndent(document); tab > 0 && tab <= line+1 {
-		return &Problem{Line: tab, Column: 1, Message: "this line is indented with a tab: write spaces"}
+		return &Problem{Line: tab, Column: 1, Message: "this line is indented with a tab: use spaces"}
 	}
 	// yaml.v3 reports an error at EOF on the line after the last.
 	last := bytes.Count(bytes.TrimRight(document, "\n"), []byte("\n")) + 1

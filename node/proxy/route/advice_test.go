@@ -112,7 +112,7 @@ func applyAdvice(t *testing.T, routes []string, p config.Problem) []string {
 		if strings.Contains(p.Message, "move it below this one") {
 			move(there, here)
 		}
-	case strings.Contains(p.Message, "write this route above it"):
+	case strings.Contains(p.Message, "move this route above it"):
 		move(here, there)
 	case plainPath.MatchString(p.Message):
 		replace(here, "path: "+plainPath.FindStringSubmatch(p.Message)[1])
