@@ -40,7 +40,7 @@ func validateBind(bind, advertise string) error {
 	}
 	if advertise == "" {
 		if unspecified(host) {
-			return fmt.Errorf("option Advertise: required, because others cannot connect to Bind %q", bind)
+			return fmt.Errorf("option Advertise: required, because other members cannot connect to Bind %q", bind)
 		}
 		return nil
 	}

@@ -114,7 +114,7 @@ func TestJoinDelayWaitsForNewerKeys(t *testing.T) {
 		if err := late.SetKeys([][]byte{next}); err != nil {
 			t.Fatal(err)
 		}
-		if n := w.log.count("another gossip key"); n > 0 {
+		if n := w.log.count("a different gossip key"); n > 0 {
 			t.Errorf("it tried to join %d times with the old key", n)
 		}
 		late.SetSeeds([]string{host(1)})

@@ -164,7 +164,7 @@ func (c *Cluster) loadPeers() *peerList {
 		c.options.RememberFile = "" // do not overwrite a newer version's file
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		c.options.Logger.Warn("cannot read the remembered peers; starting without them", "error", err)
+		c.options.Logger.Warn("cannot read the saved peers; starting without them", "error", err)
 	}
 	return newPeerList()
 }
@@ -219,7 +219,7 @@ func (c *Cluster) savePeers() {
 		return
 	}
 	if err := writePeers(c.options.RememberFile, peers); err != nil {
-		c.options.Logger.Warn("cannot write the remembered peers", "error", err)
+		c.options.Logger.Warn("cannot write the saved peers", "error", err)
 	}
 }
 

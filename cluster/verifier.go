@@ -281,7 +281,7 @@ func validateIssuers(issuers [][]byte) error {
 	}
 	for _, key := range issuers {
 		if len(key) != ed25519.PublicKeySize {
-			return fmt.Errorf("a voucher verification key has %d bytes, not %d", len(key), ed25519.PublicKeySize)
+			return fmt.Errorf("a voucher verification key has %d bytes, want %d", len(key), ed25519.PublicKeySize)
 		}
 	}
 	return nil
@@ -297,7 +297,7 @@ func (o Options) checkVoucher(issuers [][]byte, raw []byte) error {
 		return fmt.Errorf("option Key: %w", err)
 	}
 	if key != v.Key {
-		return errors.New("the voucher is for another key than Options.Key")
+		return errors.New("the voucher does not match Options.Key")
 	}
 	return nil
 }

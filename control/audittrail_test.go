@@ -50,7 +50,7 @@ func TestAuditTrailHasEnrollmentsButNotCallersWithoutToken(t *testing.T) {
 	if got := trail(t, c, "edge-1"); len(got) != 1 || got[0] != "Enroll token "+stored.ID+": done" {
 		t.Errorf("the trail holds %v", got)
 	}
-	if got := trail(t, c, "web-1"); len(got) != 1 || !strings.Contains(got[0], "not for this name") {
+	if got := trail(t, c, "web-1"); len(got) != 1 || !strings.Contains(got[0], "not valid for this name") {
 		t.Errorf("the trail holds %v", got)
 	}
 	if _, entries := c.Audit.Entries(); len(entries) != 4 { // two are from startup

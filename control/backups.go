@@ -180,7 +180,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 		return nil, err
 	}
 	if err := b.outOfService.ReleaseNames(ctx, renamed); err != nil {
-		b.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
+		b.logger.Warn("a route stays in maintenance because it reuses the former name of a route in maintenance", "error", err)
 	}
 	result := &operatorv1.RestoreResult{Epoch: epoch}
 	if active := b.store.Active(); active != nil {

@@ -37,9 +37,9 @@ func TestCorruptFilesAreReplacedAndSetAside(t *testing.T) {
 		damage func(content []byte) []byte
 		reason string
 	}{
-		"half a context":        {AdminFile, func(b []byte) []byte { return b[:len(b)/2] }, "are not a complete context"},
+		"half a context":        {AdminFile, func(b []byte) []byte { return b[:len(b)/2] }, "incomplete context"},
 		"an empty context":      {AdminFile, func([]byte) []byte { return nil }, "it is empty"},
-		"zeros for a context":   {AdminFile, func(b []byte) []byte { return make([]byte, len(b)) }, "are not a complete context"},
+		"zeros for a context":   {AdminFile, func(b []byte) []byte { return make([]byte, len(b)) }, "incomplete context"},
 		"half a token":          {JoinTokenFile, func(b []byte) []byte { return b[:len(b)/2] }, "the token is malformed"},
 		"an empty token":        {ControlTokenFile, func([]byte) []byte { return nil }, "the token is malformed"},
 		"another secret":        {JoinTokenFile, otherSecret, "its secret does not match token "},

@@ -178,7 +178,7 @@ func TestApplyReplacesRevisionsThatControlLost(t *testing.T) {
 			n.Connect(serving(c, peer))
 			testenv.Eventually(t, "status names what is lost", func() bool {
 				rows := c.Status.Nodes().GetNodes()
-				return len(rows) == 1 && strings.Contains(rows[0].GetNote(), "control has lost the revisions after 2")
+				return len(rows) == 1 && strings.Contains(rows[0].GetNote(), "the control node has lost the revisions after 2")
 			})
 			if n.Applied().GetRevision() != lost.GetRevision() {
 				t.Fatalf("the node went back to revision %d by itself", n.Applied().GetRevision())

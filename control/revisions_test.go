@@ -98,7 +98,7 @@ func TestRollbackIsRefused(t *testing.T) {
 	refused(1, nil, 0, "nothing was applied yet")
 	mustApply(t, c, document(1))
 	refused(0, nil, 1, "there is no revision before revision 1")
-	refused(7, nil, 1, "there is no revision 7")
+	refused(7, nil, 1, "revision 7 not found")
 	mustApply(t, c, document(2))
 	refused(1, &operatorv1.ApplyOptions{ExpectRevision: 1}, 2, "revision 2 is active, not 1 as expected")
 	n1 := &fleettest.Node{Name: "n1"}

@@ -86,7 +86,7 @@ func TestApplySkipsANode(t *testing.T) {
 	document := fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: %d\n  reverse_proxy: [{path: /, respond: {body: ok}}]\n", taken.Addr().(*net.TCPAddr).Port)
 	file := c.write("config.yaml", document)
 	c.ctl("apply", file).expect(t, 1, "node n2 refuses it", "--skip n2")
-	c.ctl("apply", file, "--skip", "n9").expect(t, 1, `there is no node "n9"`)
+	c.ctl("apply", file, "--skip", "n9").expect(t, 1, `cannot skip unknown node "n9"`)
 	c.ctl("apply", file, "--skip", "n2").expect(t, 0, "node n2: skipped", "served by 1 node, but not by n2")
 	if code := probe(n2.admin, "/readyz"); code == http.StatusOK {
 		t.Error("n2 is ready without a configuration")

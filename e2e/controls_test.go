@@ -186,7 +186,7 @@ func TestPlannedStopTransfersLeadership(t *testing.T) {
 	// A control node that is gone for good can be removed.
 	c.ctl("control", "remove", "control").must(t, 0, "control")
 	c.controlsShow("c2", "c3")
-	c.ctl("control", "remove", "control").expect(t, 2, "there is no such control node")
+	c.ctl("control", "remove", "control").expect(t, 2, "control node not found")
 }
 
 // TestLostMajority loses two of three control nodes permanently.

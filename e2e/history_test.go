@@ -71,15 +71,15 @@ func TestHistoryAndRollback(t *testing.T) {
 	c.ctl("rollback", "1").must(t, 0, "applied: revision 4") // the same content, but the history must show the rollback
 	c.ctl("rollback", "2", "--message", "on again").must(t, 0, "applied: revision 5")
 	serves("/two", "/one")
-	c.ctl("rollback", "99").expect(t, 1, "there is no revision 99", "revision 5")
+	c.ctl("rollback", "99").expect(t, 1, "revision 99 not found", "revision 5")
 	c.ctl("rollback", "two").expect(t, 2, "is not a revision")
 	if r := c.ctl("get", "config", "--revision", "1").expect(t, 0); r.stdout != one {
 		t.Errorf("the document of revision 1 is\n%s", r.stdout)
 	}
 	c.ctlReading(one, "diff", "-", "--revision", "1").expect(t, 0, "no difference from revision 1")
 	c.ctlReading(one, "diff", "-", "--revision", "2").expect(t, 1, "+ route /one created", "- route /two removed")
-	c.ctlReading(one, "diff", "-", "--revision", "99").expect(t, 2, "there is no revision 99")
-	c.ctl("get", "config", "--revision", "99").expect(t, 2, "there is no revision 99")
+	c.ctlReading(one, "diff", "-", "--revision", "99").expect(t, 2, "revision 99 not found")
+	c.ctl("get", "config", "--revision", "99").expect(t, 2, "revision 99 not found")
 
 	whole := decode(t, c.ctl("history", "-o", "json").expect(t, 0))
 	checkKeys(t, "a revision", first(t, whole["revisions"]), "revision", "digest", "parent", "author", "message", "created", "active")

@@ -29,7 +29,7 @@ import (
 const MaxMetadata = memberlist.MetaMaxSize
 
 // ErrForeignKey means that the member at an address uses a different gossip key.
-var ErrForeignKey = errors.New("the member uses another gossip key")
+var ErrForeignKey = errors.New("the member uses a different gossip key")
 
 // ErrForeignCluster means that the server closed the connection immediately, as members do for a mismatched
 // label.
@@ -177,7 +177,7 @@ func keyring(keys [][]byte) (*memberlist.Keyring, error) {
 	copies := make([][]byte, len(keys))
 	for i, key := range keys {
 		if len(key) != 32 {
-			return nil, fmt.Errorf("gossip key %d has %d bytes, not 32", i+1, len(key))
+			return nil, fmt.Errorf("gossip key %d has %d bytes, want 32", i+1, len(key))
 		}
 		copies[i] = slices.Clone(key)
 	}

@@ -37,10 +37,10 @@ func AppendExchange(b []byte, t AgedMessage) []byte {
 // DecodeExchange splits an untrusted exchange into undecoded messages, which alias b.
 func DecodeExchange(b []byte) ([]AgedMessage, error) {
 	if len(b) == 0 {
-		return nil, errors.New("the exchange is empty")
+		return nil, errors.New("empty state exchange")
 	}
 	if b[0] != exchangeVersion {
-		return nil, fmt.Errorf("the exchange has an unknown layout version: %d", b[0])
+		return nil, fmt.Errorf("unknown state exchange layout version: %d", b[0])
 	}
 	var messages []AgedMessage
 	for b = b[1:]; len(b) > 0; {

@@ -91,7 +91,7 @@ const (
 )
 
 // ErrLayout is returned for metadata with an unknown layout version.
-var ErrLayout = errors.New("metadata with an unknown layout version")
+var ErrLayout = errors.New("unknown metadata layout version")
 
 // EncodeUnsigned returns the metadata without its signature. With a voucher, the caller appends the signature.
 func (m Metadata) EncodeUnsigned() []byte {

@@ -49,7 +49,7 @@ const (
 // Check returns an error if the message exceeds a limit.
 func (m Message) Check() error {
 	if len(m.Payload) > MaxPayload {
-		return fmt.Errorf("the message's payload has %d bytes, more than %d", len(m.Payload), MaxPayload)
+		return fmt.Errorf("message payload too large: %d bytes, limit %d", len(m.Payload), MaxPayload)
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func DecodeMessage(b []byte) (m Message, unsigned []byte, err error) {
 
 func decodeUnsigned(b []byte) (Message, error) {
 	if b[0] != messageVersion {
-		return Message{}, fmt.Errorf("the message has an unknown layout version: %d", b[0])
+		return Message{}, fmt.Errorf("unknown message layout version: %d", b[0])
 	}
 	m := Message{Topic: Topic(b[1]), Sequence: binary.BigEndian.Uint64(b[2:])}
 	origin, rest, err := cutString(b[messageHead:])
@@ -106,10 +106,10 @@ func decodeUnsigned(b []byte) (Message, error) {
 		return Message{}, err
 	}
 	if m.Origin.Role, m.Origin.Name, err = ParseWireName(string(origin)); err != nil {
-		return Message{}, fmt.Errorf("the message's origin: %w", err)
+		return Message{}, fmt.Errorf("message origin: %w", err)
 	}
 	if len(rest) < 2 || len(rest[2:]) != int(binary.BigEndian.Uint16(rest)) {
-		return Message{}, errors.New("the message's payload has the wrong length")
+		return Message{}, errors.New("invalid message payload length")
 	}
 	m.Payload = rest[2:]
 	return m, m.Check()

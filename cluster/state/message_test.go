@@ -51,7 +51,7 @@ func TestDecodeTruncatedMessage(t *testing.T) {
 func TestMessageCheck(t *testing.T) {
 	m := largestMessage()
 	m.Payload = append(m.Payload, 0)
-	if err := m.Check(); err == nil || !strings.Contains(err.Error(), "payload has 561") {
+	if err := m.Check(); err == nil || !strings.Contains(err.Error(), "payload too large: 561") {
 		t.Error(err)
 	}
 }

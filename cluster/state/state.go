@@ -93,7 +93,7 @@ func CheckName(name string) error {
 	}
 	for i := range len(name) {
 		if !nameByte(name[i], i == 0) {
-			return fmt.Errorf("%q is not a valid name: use a-z A-Z 0-9 . _ - and start with a letter or digit", name)
+			return fmt.Errorf("invalid name %q: use a-z A-Z 0-9 . _ - and start with a letter or digit", name)
 		}
 	}
 	return nil

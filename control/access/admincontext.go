@@ -152,5 +152,5 @@ func describeCorruption(path string) string {
 	case info.Size() == 0:
 		return "it is empty"
 	}
-	return fmt.Sprintf("its %d bytes are not a complete context", info.Size())
+	return fmt.Sprintf("incomplete context (%d bytes)", info.Size())
 }

@@ -124,7 +124,7 @@ func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus
 	status, current := a.Status(), a.store.CAs()
 	audit.Describe(ctx, "old authority %s", status.Old)
 	if len(current) < 2 {
-		return status, fmt.Errorf("%w: none is in progress", ErrRotation)
+		return status, fmt.Errorf("%w: no rotation is in progress", ErrRotation)
 	}
 	// A node or control node that has not reconnected yet may still need the old CA.
 	missing := func() bool {

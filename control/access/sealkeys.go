@@ -134,7 +134,7 @@ func (k *SealKeys) apply(ctx context.Context) error {
 	if ring.Stage == keyring.Settled {
 		k.journal.Add(journal.KeyRotated, identity.SealFile,
 			fmt.Sprintf("control %s stores everything with key %s", k.options.Name, keyring.KeyID(ring.Keys[0])))
-		k.logger.Info("everything on this disk is encrypted with the current key", "key", keyring.KeyID(ring.Keys[0]))
+		k.logger.Info("all data on this disk is encrypted with the current key", "key", keyring.KeyID(ring.Keys[0]))
 	}
 	k.fleet.SetSealDigest(ring.Digest())
 	return nil

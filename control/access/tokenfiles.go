@@ -154,7 +154,7 @@ func (t *Tokens) presharedToken(ctx context.Context, kind identity.TokenKind, cu
 		return token, nil
 	}
 	if !first {
-		t.options.Logger.Warn("the cluster does not know the pre-shared token: "+
+		t.options.Logger.Warn("the pre-shared token is not registered in the cluster: "+
 			"the file has changed since the cluster's first start, or the token was revoked. "+
 			"Existing tokens are unaffected; use pyservectl token create to add more", "kind", kind.String())
 		return "", nil

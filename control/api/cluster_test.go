@@ -321,7 +321,7 @@ func TestWithoutALeaderAnUnknownNodeIsNotRefusedAsRevoked(t *testing.T) {
 		return status.Code(err) != codes.PermissionDenied
 	})
 	// Like a node whose enrollment this control node has not applied yet.
-	checkCode(t, err, codes.Unavailable, "cannot tell whether the node is registered")
+	checkCode(t, err, codes.Unavailable, "cannot determine whether the node is registered")
 }
 
 // Right after the election, the new leader is not yet connected to the other follower.

@@ -302,7 +302,7 @@ func messageTypes(method string) (input, output protoreflect.MessageType, err er
 	}
 	described, ok := found.(protoreflect.MethodDescriptor)
 	if !ok {
-		return nil, nil, fmt.Errorf("%s is not a method", method)
+		return nil, nil, fmt.Errorf("unknown method %s", method)
 	}
 	if input, err = protoregistry.GlobalTypes.FindMessageByName(described.Input().FullName()); err != nil {
 		return nil, nil, err

@@ -86,7 +86,7 @@ func TestHistoryAndRollbackOverTheWire(t *testing.T) {
 		}
 	}
 	_, err = c.DiffRevisions(deadline(t), &operatorv1.DiffRevisionsRequest{From: 1, To: 9})
-	checkCode(t, err, codes.NotFound, "there is no revision 9")
+	checkCode(t, err, codes.NotFound, "revision 9 not found")
 	events, err = rollback(&operatorv1.RollbackRequest{Revision: 9})
 	if err != nil || len(events) != 1 || events[0].GetResult().GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED {
 		t.Errorf("of a revision that is not there: %v, %v", events, err)
@@ -110,5 +110,5 @@ func TestConfigOfAnEarlierRevision(t *testing.T) {
 	}
 	stream, err = c.GetConfig(deadline(t), &operatorv1.GetConfigRequest{Revision: 3})
 	_, err = gather(t, stream, err)
-	checkCode(t, err, codes.NotFound, "there is no revision 3")
+	checkCode(t, err, codes.NotFound, "revision 3 not found")
 }

@@ -71,7 +71,7 @@ func TestStoppedControlIsRemoved(t *testing.T) {
 		return err == nil
 	})
 	_, err = c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c3"})
-	checkCode(t, err, codes.NotFound, "there is no such control node")
+	checkCode(t, err, codes.NotFound, "control node not found")
 	removed := identity.Peer{Role: identity.RoleControl, Name: "c3"}
 	if err := c1.control.Membership.Check(removed); !errors.Is(err, replication.ErrRemoved) {
 		t.Errorf("the leader returns %v", err)

@@ -66,7 +66,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 		return false, fmt.Errorf("store revision %d (pyservectl status shows whether it was stored): %w", revision, err)
 	}
 	if err := a.outOfService.ReleaseNames(ctx, renamed); err != nil {
-		a.logger.Warn("a route stays in maintenance because it has the former name of a closed route", "error", err)
+		a.logger.Warn("a route stays in maintenance because it reuses the former name of a route in maintenance", "error", err)
 	}
 	return false, nil
 }

@@ -83,7 +83,7 @@ func (r *Revisions) get(number uint64) (*store.Snapshot, error) {
 	found, err := r.store.Get(number)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
-		return nil, fmt.Errorf("there is no revision %d; %w", number, ErrNoRevision)
+		return nil, fmt.Errorf("revision %d not found; %w", number, ErrNoRevision)
 	case errors.Is(err, store.ErrNotKept):
 		return nil, fmt.Errorf("revision %d is too old: only its history entry is kept; %w", number, ErrNoRevision)
 	}
@@ -296,7 +296,7 @@ func (r *Revisions) filesOf(d Document) config.Files {
 		if data, ok := held()[name]; ok {
 			return data, config.ErrStored
 		}
-		return nil, errors.New("it was not sent with the config, and the control node has no file of that name")
+		return nil, errors.New("the file was not sent with the config, and the control node has no file of that name")
 	}
 }
 

@@ -44,7 +44,7 @@ func (r *Rollouts) rollOut(
 	}, emit)
 	defer func() {
 		if errors.Is(err, errInWaves) {
-			finish(r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, "it is being rolled out in waves"), nil)
+			finish(r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, "wave rollout in progress"), nil)
 			return
 		}
 		finish(result, err)

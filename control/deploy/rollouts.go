@@ -128,13 +128,13 @@ func (r *Rollouts) apply(
 	}
 	if old := strings.Join(r.releasedControls(), ", "); old != "" {
 		if options := encoded.MissingOptions(nil); options != nil && !r.revisions.activeHasNewerOptions() {
-			return r.refused(fmt.Sprintf("control %s has an older version. "+
-				"As the leader, it could not replace a revision with `%s`: upgrade it, or apply without that",
+			return r.refused(fmt.Sprintf("control node %s runs an older version. "+
+				"As the leader, it could not replace a revision with `%s`: upgrade it, or apply without that option",
 				old, strings.Join(options, "`, `"))), nil
 		}
 		if len(resources.Secrets) > 0 {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
-				Warning: true, Message: fmt.Sprintf("control %s has an older version, "+
+				Warning: true, Message: fmt.Sprintf("control node %s runs an older version, "+
 					"and its explain output shows file contents to every viewer: upgrade it", old),
 			}}})
 		}
@@ -295,7 +295,7 @@ func (r *Rollouts) resume(
 func (r *Rollouts) unmetExpectation(o *operatorv1.ApplyOptions) string {
 	for _, name := range o.GetSkip() {
 		if _, registered := r.store.Node(name); !registered {
-			return fmt.Sprintf("there is no node %q to skip", name)
+			return fmt.Sprintf("cannot skip unknown node %q", name)
 		}
 	}
 	expected, active := o.GetExpectRevision(), r.revisions.activeNumber()

@@ -98,7 +98,7 @@ func (r *Rollouts) followWaves(
 		changed := r.store.Changed()
 		now := r.waves.Latest()
 		if string(now.GetRevision().GetRelease().GetSignature()) != string(signature) {
-			return r.refused("the rollout has ended, and another one has begun: see pyservectl events"), nil
+			return r.refused("the rollout has ended, and a new rollout has started: see pyservectl events"), nil
 		}
 		if status := r.waves.Status(); !proto.Equal(status, last) {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Rollout{Rollout: status}})

@@ -121,7 +121,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	// Skip registered nodes, whose names may predate this check.
 	if _, known := n.store.Node(name); !known {
 		if other := n.store.SimilarNodeName(name); other != "" {
-			return nil, fmt.Errorf("%q: there is a node %q already: %w", name, other, ErrSimilarName)
+			return nil, fmt.Errorf("%q: node %q already exists: %w", name, other, ErrSimilarName)
 		}
 	}
 	if held {
@@ -187,7 +187,7 @@ func (n *Registry) CheckRegistered(peer identity.Peer) error {
 	switch {
 	case !ok && !n.store.IsLeader() && n.leadership.Leader() == "":
 		// Without a leader, the local store may be stale.
-		return fmt.Errorf("%q: there is no leader, and this control node cannot tell whether the node is registered: %w",
+		return fmt.Errorf("%q: there is no leader, and this control node cannot determine whether the node is registered: %w",
 			peer.Name, replication.ErrNotLeader)
 	case !ok:
 		return fmt.Errorf("%q: %w", peer.Name, ErrRevoked)

@@ -13,7 +13,7 @@ import (
 // ErrCannotFollow ends the node streams of a follower that cannot write to disk. Its nodes would otherwise
 // prepare a revision and never be told to commit it.
 var ErrCannotFollow = errors.New("this control node cannot write to its disk, so it cannot follow the leader; " +
-	"connect to another one")
+	"connect to another control node")
 
 // Serve serves the stream of a registered node until the stream ends or the node is revoked.
 func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {

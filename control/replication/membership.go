@@ -20,7 +20,7 @@ var (
 	// ErrControlRunning is returned when the name is in use by a connected control node.
 	ErrControlRunning = errors.New("a control node with that name is running")
 	// ErrControlNotFound is returned for an unknown control node name.
-	ErrControlNotFound = errors.New("there is no such control node")
+	ErrControlNotFound = errors.New("control node not found")
 )
 
 // Presence reports which control nodes are connected.

@@ -119,7 +119,7 @@ func (q *Queries) servingNode() string {
 func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) {
 	scheme, host, target := splitURL(m.GetUrl())
 	if scheme != "http" && scheme != "https" {
-		return nil, fmt.Errorf("%w: %s:// is neither http:// nor https://", nodes.ErrInvalidQuery, scheme)
+		return nil, fmt.Errorf("%w: %s:// is not supported: use http:// or https://", nodes.ErrInvalidQuery, scheme)
 	}
 	var fields []string
 	for _, line := range m.GetHeaders() {

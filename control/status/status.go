@@ -139,7 +139,7 @@ func (s *Status) versionNote() string {
 		return ""
 	}
 	slices.Sort(old)
-	return fmt.Sprintf("new features require upgrading control %s (cluster version %d, then %d)",
+	return fmt.Sprintf("new features require upgrading control node %s (cluster version %d, then %d)",
 		strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
 }
 
@@ -189,7 +189,7 @@ func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1
 // joinNotes concatenates two notes. The first may be empty.
 func joinNotes(note, more string) string { return strings.TrimPrefix(note+"; "+more, "; ") }
 
-const notInGossip = "gossip has not seen it yet"
+const notInGossip = "not yet seen by gossip"
 
 // withoutGossip returns the gossip state to display for a node that is not a gossip member. A connected node
 // may still be joining, or its gossip port may be blocked.
@@ -225,14 +225,14 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 	case n.Applied == nil:
 		return "joining", "receiving its first configuration"
 	case active == nil && n.Applied.GetRevision() > 0:
-		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: control has lost its revisions; "+
+		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: the control node has lost its revisions; "+
 			"restore a backup, or apply a configuration",
 			n.Applied.GetRevision(), n.Applied.GetEpoch())
 	case n.Refused != 0:
 		return "ready", fmt.Sprintf("refused revision %d, which no node serves: %s", n.Refused, n.Reason())
 	case behind && n.Ahead(active.Release):
 		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: "+
-			"control has lost the revisions after %d; restore a newer backup, or apply a configuration",
+			"the control node has lost the revisions after %d; restore a newer backup, or apply a configuration",
 			n.Applied.GetRevision(), n.Applied.GetEpoch(), active.Number)
 	case behind:
 		return "ready", fmt.Sprintf("updating to revision %d", active.Number)

@@ -42,12 +42,12 @@ func TestNodeState(t *testing.T) {
 		"serves":                            {fleet.Node{Connected: true, Applied: release(5)}, active, "ready", ""},
 		"serves, and reports an old reason": {fleet.Node{Connected: true, Applied: release(5), Refusals: why}, active, "ready", ""},
 		"on its way":                        {fleet.Node{Connected: true, Applied: release(4)}, active, "ready", "updating to revision 5"},
-		"serves what control lost":          {fleet.Node{Connected: true, Applied: release(9)}, active, "ready", "serves revision 9 of epoch 1 and keeps it: control has lost the revisions after 5; restore a newer backup, or apply a configuration"},
+		"serves what control lost":          {fleet.Node{Connected: true, Applied: release(9)}, active, "ready", "serves revision 9 of epoch 1 and keeps it: the control node has lost the revisions after 5; restore a newer backup, or apply a configuration"},
 		"refuses what is active":            {fleet.Node{Connected: true, Applied: release(4), Refused: 5, Rejected: true, Refusals: why}, active, "rejected", "server.port: in use"},
 		"refused a proposal":                {fleet.Node{Connected: true, Applied: release(5), Refused: 6, Refusals: why}, active, "ready", "refused revision 6, which no node serves: server.port: in use"},
 		"drains":                            {fleet.Node{Connected: true, Applied: release(5), Status: &fleetv1.Status{Draining: true}}, active, "draining", ""},
 		"drains before it served":           {fleet.Node{Connected: true, Status: &fleetv1.Status{Draining: true}}, active, "draining", ""},
-		"serves, and control knows nothing": {fleet.Node{Connected: true, Applied: release(5)}, nil, "ready", "serves revision 5 of epoch 1 and keeps it: control has lost its revisions; restore a backup, or apply a configuration"},
+		"serves, and control knows nothing": {fleet.Node{Connected: true, Applied: release(5)}, nil, "ready", "serves revision 5 of epoch 1 and keeps it: the control node has lost its revisions; restore a backup, or apply a configuration"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if state, note := nodeState(tt.node, tt.active); state != tt.state || note != tt.note {
@@ -65,7 +65,7 @@ func TestNodeGossipAndNotes(t *testing.T) {
 		note   string
 	}{
 		{fleet.Node{Connected: true}, "alive", "alive", "no configuration yet: pyservectl apply FILE"},
-		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}}, "", "suspect", "gossip has not seen it yet"},
+		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}}, "", "suspect", "not yet seen by gossip"},
 		{fleet.Node{Connected: true}, "", "suspect", "no configuration yet: pyservectl apply FILE"},
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{GossipAddress: "172.17.0.2:7946"}}, "dead", "dead",
 			"gossip at 172.17.0.2:7946 does not respond: open that port for TCP and UDP, and behind NAT set --advertise-gossip"},

@@ -38,9 +38,9 @@ var (
 	// ErrTokenExhausted means that the token has reached its maximum number of uses.
 	ErrTokenExhausted = errors.New("the token is used up")
 	// ErrTokenName means that the name does not match the token's pattern.
-	ErrTokenName = errors.New("the token is not for this name")
+	ErrTokenName = errors.New("the token is not valid for this name")
 	// ErrTokenKind means that the token is of the wrong kind.
-	ErrTokenKind = errors.New("the token is of another kind")
+	ErrTokenKind = errors.New("wrong token kind")
 )
 
 // expiredTokenRetention is how long an expired token is kept, so that clients get ErrTokenExpired rather than

@@ -14,7 +14,7 @@ var (
 	// ErrNotLeader means that another control node is the leader, or that there is no leader.
 	ErrNotLeader = errors.New("this control node is not the leader")
 	// ErrServerNotFound means that no control node has the given name.
-	ErrServerNotFound = errors.New("there is no such control node")
+	ErrServerNotFound = errors.New("control node not found")
 )
 
 // membershipTimeout is the timeout for each step of a membership change.

@@ -131,7 +131,7 @@ func Open(issuer ed25519.PublicKey, cluster, holder string, raw []byte) (Voucher
 		return Voucher{}, fmt.Errorf("a voucher must be %d bytes, got %d", Size, len(raw))
 	}
 	if len(issuer) != ed25519.PublicKeySize {
-		return Voucher{}, fmt.Errorf("the issuer's key has %d bytes, not %d", len(issuer), ed25519.PublicKeySize)
+		return Voucher{}, fmt.Errorf("the issuer's key has %d bytes, want %d", len(issuer), ed25519.PublicKeySize)
 	}
 	head, signature := raw[:endSize+KeySize], raw[endSize+KeySize:]
 	if len(cluster) > maxName || len(holder) > maxName || !ed25519.Verify(issuer, signedMessage(cluster, holder, head), signature) {

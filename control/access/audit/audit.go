@@ -140,7 +140,7 @@ func Verify(anchor Anchor, entries []Entry) error {
 		case e.Previous != before.Hash:
 			return &BrokenError{e.Sequence, "its previous hash does not match the preceding entry"}
 		case e.Hash != e.sum():
-			return &BrokenError{e.Sequence, "it was changed"}
+			return &BrokenError{e.Sequence, "the entry was modified"}
 		}
 		before = Anchor{e.Sequence, e.Hash}
 	}

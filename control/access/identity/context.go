@@ -129,7 +129,7 @@ func (c *Context) Save(path string) error {
 func LoadContext(path string) (*Context, error) {
 	data, warnings, err := readContext(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("there is no context file %s: copy admin.yaml from a control node's data directory, "+
+		return nil, fmt.Errorf("context file %s not found: copy admin.yaml from a control node's data directory, "+
 			"or specify a file with --context", path)
 	}
 	if err != nil {
@@ -147,7 +147,7 @@ func LoadContext(path string) (*Context, error) {
 	for _, key := range slices.Sorted(maps.Keys(c.Unknown)) {
 		if key != "version" {
 			c.Warnings = append(c.Warnings,
-				fmt.Sprintf("%s has the unknown key %.40q: it is misspelled, or a newer version wrote it", path, key))
+				fmt.Sprintf("%s has an unknown key %.40q: misspelled, or written by a newer version", path, key))
 		}
 	}
 	return c, nil
@@ -213,7 +213,7 @@ func readContext(path string) (data []byte, warnings []string, err error) {
 		return nil, nil, fmt.Errorf("%s is not a regular file or a pipe", path)
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 && !pipe {
-		warnings = append(warnings, fmt.Sprintf("%s contains a private key and is readable by other users (mode %#o): chmod 600 it", path, mode))
+		warnings = append(warnings, fmt.Sprintf("%s contains a private key and is readable by other users (mode %#o): run chmod 600 on it", path, mode))
 	}
 	data, err = io.ReadAll(io.LimitReader(f, maxContext+1))
 	return data, warnings, err

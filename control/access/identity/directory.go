@@ -68,7 +68,7 @@ func (d keyDirectory) exists() (bool, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
 	case err != nil:
-		return false, fmt.Errorf("look for the cluster's identity: %w", err)
+		return false, fmt.Errorf("check for the cluster's identity: %w", err)
 	case !info.IsDir():
 		return false, fmt.Errorf("%s is not a directory", d.path())
 	}
@@ -116,7 +116,7 @@ func (d keyDirectory) makeTemporary() (string, error) {
 func (d keyDirectory) removeUnfinished() error {
 	left, err := filepath.Glob(filepath.Join(escapeGlob(d.parent), unfinishedPattern))
 	if err != nil {
-		return fmt.Errorf("look for an unfinished identity: %w", err)
+		return fmt.Errorf("check for an unfinished identity: %w", err)
 	}
 	for _, path := range left {
 		if err := os.RemoveAll(path); err != nil {

@@ -59,11 +59,11 @@ type Ring struct {
 // Check returns an error if the ring is invalid.
 func (r Ring) Check() error {
 	if len(r.Keys) == 0 || len(r.Keys) > MaxKeys {
-		return fmt.Errorf("there must be 1 to %d gossip keys, not %d", MaxKeys, len(r.Keys))
+		return fmt.Errorf("want 1 to %d gossip keys, got %d", MaxKeys, len(r.Keys))
 	}
 	for i, key := range r.Keys {
 		if len(key) != KeyBytes {
-			return fmt.Errorf("gossip key %d has %d bytes, not %d", i+1, len(key), KeyBytes)
+			return fmt.Errorf("gossip key %d has %d bytes, want %d", i+1, len(key), KeyBytes)
 		}
 		if slices.ContainsFunc(r.Keys[:i], func(before []byte) bool { return bytes.Equal(before, key) }) {
 			return fmt.Errorf("gossip key %d is a duplicate", i+1)

@@ -92,7 +92,7 @@ func TestUpdateWithBIND(t *testing.T) {
 		want   string
 	}{
 		{func(u *Update) { u.Secret = otherSecret }, `the secret of key "Edge" does not match`},
-		{func(u *Update) { u.Key = "unknown" }, `it has no key "unknown"`},
+		{func(u *Update) { u.Key = "unknown" }, `unknown key "unknown"`},
 		{func(u *Update) { u.Algorithm = "hmac-sha512" }, "with algorithm hmac-sha512"},
 		{func(u *Update) { u.Key = "guest" }, `key "guest" may not change this name`},
 		{func(u *Update) { u.Zone = "org" }, "not the primary server"},

@@ -183,13 +183,13 @@ func (u *Update) refused(response *dns.Msg, name string) error {
 	}
 	switch code {
 	case dns.RcodeBadKey:
-		reason = fmt.Sprintf("it has no key %q with algorithm %s: compare key and algorithm with its config", u.Key, u.Algorithm)
+		reason = fmt.Sprintf("unknown key %q with algorithm %s: check key and algorithm against the server's config", u.Key, u.Algorithm)
 	case dns.RcodeBadSig:
 		reason = fmt.Sprintf("the secret of key %q does not match: copy it again", u.Key)
 	case dns.RcodeBadTime:
-		reason = "its clock differs from this control node's by more than five minutes: synchronize them"
+		reason = "clock skew with this control node exceeds five minutes: synchronize the clocks"
 	case dns.RcodeNotAuth, dns.RcodeNotZone:
-		reason = fmt.Sprintf("it is not the primary server of zone %q: correct server or zone", u.Zone)
+		reason = fmt.Sprintf("not the primary server for zone %q: correct server or zone", u.Zone)
 	case dns.RcodeRefused:
 		reason = fmt.Sprintf("key %q may not change this name: allow it in the server's update policy", u.Key)
 	default:

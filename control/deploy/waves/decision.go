@@ -169,13 +169,13 @@ func (w Policy) Next(m Snapshot) Decision {
 	case m.Verdict == Inconclusive && m.Elapsed < w.MaxWait:
 		next := "the next wave begins"
 		if w.StopOnLowTraffic {
-			next = "the nodes return to the old revision"
+			next = "the nodes roll back to the old revision"
 		}
 		return Decision{Reason: fmt.Sprintf("waiting up to %s for more traffic, then %s%s", w.MaxWait, next, m.details())}
 	case m.Verdict == Inconclusive && w.StopOnLowTraffic:
 		return Decision{
 			Action: RollBack,
-			Reason: fmt.Sprintf("there was too little traffic within %s to compare the nodes%s", w.MaxWait, m.details()),
+			Reason: fmt.Sprintf("too little traffic within %s to compare the nodes%s", w.MaxWait, m.details()),
 		}
 	}
 	d := w.expand(m)

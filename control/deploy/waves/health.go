@@ -81,10 +81,10 @@ func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (He
 	case !n.Connected && isNew && alone:
 		return Reconnecting, ""
 	case !n.Connected && isNew && replication.GossipStates(w.options.Members)[n.Name] == "alive":
-		return Failed, "disconnected from control after it received the revision, and did not return, " +
-			"though gossip sees it: the network between them may be cut"
+		return Failed, "disconnected from the control node after it received the revision, and did not reconnect, " +
+			"though gossip sees it: the network may be partitioned"
 	case !n.Connected && isNew:
-		return Failed, "disconnected after it received the revision, and did not return: it may have crashed"
+		return Failed, "disconnected after it received the revision, and did not reconnect: it may have crashed"
 	case !n.Connected:
 		return Excluded, ""
 	case isNew && w.processes[n.Name].crashed:

@@ -51,7 +51,7 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	}
 	w.options.Journal.Add(journal.RolloutEnded, journal.Revision(number),
 		fmt.Sprintf("nodes return to revision %d: %s", active, reason))
-	w.logger.Warn("aborted a wave rollout; the nodes return to the active revision", "revision", number, "reason", reason)
+	w.logger.Warn("aborted a wave rollout; the nodes roll back to the active revision", "revision", number, "reason", reason)
 	if err != nil || !w.options.Leadership.DirectsNodes() { // recordEnd or the next leader does the rest
 		return nil
 	}
@@ -68,7 +68,7 @@ func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 			if w.rollBackUnrecorded(ctx, r, err) || !w.options.Leadership.DirectsNodes() {
 				return nil
 			}
-			return fmt.Errorf("return the nodes to the active revision: %w", err)
+			return fmt.Errorf("roll back the nodes to the active revision: %w", err)
 		}
 		w.unrecorded.Store(nil)
 		w.FollowStore()

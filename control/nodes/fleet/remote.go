@@ -73,12 +73,12 @@ func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, conn
 	switch {
 	case connected:
 		f.options.Journal.Add(journal.NodeConnected, name,
-			fmt.Sprintf("to control %s, version %s, serving revision %d", fl.name, r.GetVersion(), r.GetApplied().GetRevision()))
+			fmt.Sprintf("to control node %s, version %s, serving revision %d", fl.name, r.GetVersion(), r.GetApplied().GetRevision()))
 	case old == nil || !old.report.GetConnected():
 	case !r.GetConnected() && r.GetLeft():
 		f.options.Journal.Add(journal.NodeLeft, name, "it shut down gracefully")
 	case !r.GetConnected():
-		f.options.Journal.Add(journal.NodeDisconnected, name, "its stream to control "+fl.name+" ended")
+		f.options.Journal.Add(journal.NodeDisconnected, name, "its stream to control node "+fl.name+" ended")
 	case r.GetRefused() != 0 && r.GetRefused() != old.report.GetRefused():
 		f.options.Journal.Add(journal.NodeRefused, name,
 			fmt.Sprintf("revision %d: %s", r.GetRefused(), describeRefusals(r.GetRefusals())))

@@ -216,8 +216,8 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 	first := slices.Min(keys(names))
 	switch {
 	case len(members) > 0 && slices.ContainsFunc(members, func(m Peer) bool { return !bytes.Equal(m.CAHash, members[0].CAHash) }):
-		return decision{reason: "there are two clusters, and this control node cannot tell which to join: " +
-			"move the --data-dir of one of them away"}
+		return decision{reason: "found two clusters, and this control node cannot determine which to join: " +
+			"move the --data-dir of one cluster away"}
 	case len(members) > 0:
 		return decision{action: joinCluster, members: members}
 	case len(missing) > 0:

@@ -30,7 +30,7 @@ func (c *Comparison) coverage(limit float64, sufficient bool) string {
 	case compared == 0:
 		return served + "; no route had enough traffic to compare"
 	case len(few) == 0 && !sufficient:
-		return served + "; too few of them in this wave"
+		return served + "; too few requests in this wave"
 	case len(few) == 0:
 		return fmt.Sprintf("%s; every route with traffic was compared", served)
 	}

@@ -59,7 +59,7 @@ func (v Verdict) String() string {
 	case Worse:
 		return "worse"
 	}
-	return "too little traffic to tell"
+	return "too little traffic to compare"
 }
 
 // Metric is a quantity by which nodes are compared.

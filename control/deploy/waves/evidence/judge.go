@@ -57,7 +57,7 @@ func (c *Comparison) judge() Result {
 	}
 	if likely != nil {
 		result := c.finding(likely)
-		result.Reason = "not certain yet: " + result.Reason
+		result.Reason = "inconclusive so far: " + result.Reason
 		return result
 	}
 	return c.sufficient(limit)
