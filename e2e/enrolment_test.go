@@ -103,7 +103,7 @@ func TestRefusedEnrollments(t *testing.T) {
 		{"no token", "", nil, []string{"has not joined a cluster", "--token-file"}},
 		{"a file that does not exist", filepath.Join(c.dir, "nowhere"), nil, []string{"--token-file", "nowhere", "does not exist"}},
 		{"an empty file", c.write("empty", ""), nil, []string{"--token-file", "contains no token"}},
-		{"a file without a token", c.write("nonsense", "hello\n"), nil, []string{"this is not a join token"}},
+		{"a file without a token", c.write("nonsense", "hello\n"), nil, []string{"invalid join token"}},
 		{"a wrong token", c.write("forged", forged+"\n"), nil, []string{"refuses", "does not belong to this cluster"}},
 		{"half a token", c.write("half", string(good[:len(good)/2])), nil, []string{"token"}},
 		{"the token of another cluster", other.joinToken(), nil, []string{"belongs to another cluster"}},

@@ -72,7 +72,7 @@ func TestHistoryAndRollback(t *testing.T) {
 	c.ctl("rollback", "2", "--message", "on again").must(t, 0, "applied: revision 5")
 	serves("/two", "/one")
 	c.ctl("rollback", "99").expect(t, 1, "revision 99 not found", "revision 5")
-	c.ctl("rollback", "two").expect(t, 2, "is not a revision")
+	c.ctl("rollback", "two").expect(t, 2, "invalid revision")
 	if r := c.ctl("get", "config", "--revision", "1").expect(t, 0); r.stdout != one {
 		t.Errorf("the document of revision 1 is\n%s", r.stdout)
 	}

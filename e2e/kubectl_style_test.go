@@ -25,7 +25,7 @@ func TestKubectlStyleCommands(t *testing.T) {
 		}
 	}
 	c.ctl("get", "node", "n2", "-o", "json").expect(t, 0, `"name": "n2"`)
-	c.ctl("get", "node", "n3").expect(t, 1, `there is no node "n3"`)
+	c.ctl("get", "node", "n3").expect(t, 1, `node "n3" not found`)
 	c.ctl("get", "route", "/a").expect(t, 0, "/a")
 	c.ctl("get", "control").expect(t, 0, "leader")
 	if version := c.ctl("--version").expect(t, 0, "pyservectl ").stdout; version != c.ctl("version").stdout {

@@ -58,7 +58,7 @@ func TestNodeWithACorruptIdentityForwards(t *testing.T) {
 	c.start(n1)
 	c.ready(n1)
 	get(t, client, "http://"+n1.listen+"/old/x").received(t)
-	for _, text := range []string{"cannot connect to control", path + " is corrupt", "run pyservectl node revoke"} {
+	for _, text := range []string{"cannot connect to a control node", path + " is corrupt", "run pyservectl node revoke"} {
 		n1.logs(t, text)
 	}
 	c.statusShows("n1 disconnected", func(s status) bool { return s.row("n1").State == "disconnected" })

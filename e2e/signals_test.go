@@ -71,7 +71,7 @@ func TestPlanAndHistoryReportWhatChanges(t *testing.T) {
 	c.mustApply(one)
 	probe(c.nodes[0].listen, "/api")
 	plan := c.ctl("plan", c.write("merged.yaml", merged)).must(t, 1, "/api: 50 % of its requests would move", b.address()+" 0 % → 50 %")
-	if strings.Contains(plan.stdout, "none would go elsewhere") {
+	if strings.Contains(plan.stdout, "none would be routed differently") {
 		t.Errorf("plan denies the change:\n%s", plan.stdout)
 	}
 

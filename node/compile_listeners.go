@@ -45,7 +45,7 @@ func (c *compiler) readListener(resource bundle.Resource) {
 		return
 	}
 	if resource.Name != model.ListenerName && l.GetAdditional() == nil && !l.GetHttpsRedirect() {
-		c.refusals.addf("", "the bundle has another main listener, %q", resource.Name)
+		c.refusals.addf("", "unexpected main listener %q in the bundle", resource.Name)
 		return
 	}
 	c.addListener(resource.Name, l)
@@ -64,7 +64,7 @@ func (c *compiler) trustedProxies() (trusted []netip.Prefix) {
 	for _, text := range c.listeners[0].GetTrustedProxies() {
 		network, err := netip.ParsePrefix(text)
 		if err != nil {
-			c.refusals.addf(fieldTrusted, "%q is not a network in CIDR form", text)
+			c.refusals.addf(fieldTrusted, "invalid CIDR network %q", text)
 			continue
 		}
 		if network.Addr().Is4In6() && network.Bits() >= 96 {

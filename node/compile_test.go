@@ -199,7 +199,7 @@ func TestMalformedBundleIsRefused(t *testing.T) {
 		"unknown kind":     {bundle.Resource{Key: bundle.Key{Kind: "wasm", Name: "x"}}, `the bundle contains a resource of kind "wasm"`},
 		"unknown option":   {bundle.Resource{Key: bundle.Key{Kind: "option", Name: "later"}}, "the bundle needs `later`, which this version does not know"},
 		"unknown field":    {bundle.Resource{Key: bundle.Key{Kind: "route", Name: "/a"}, Body: []byte{0x80, 0x7d, 1}}, `decode route "/a": the resource has field 2000 of Route`},
-		"another listener": {bundle.Resource{Key: bundle.Key{Kind: "listener", Name: "other"}}, `the bundle has another main listener, "other"`},
+		"another listener": {bundle.Resource{Key: bundle.Key{Kind: "listener", Name: "other"}}, `unexpected main listener "other" in the bundle`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t, Options{})

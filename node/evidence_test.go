@@ -44,7 +44,7 @@ func TestEvidenceHasAnEntryForEachHealthCheckOfAnAddress(t *testing.T) {
 		e.GetCheck() != "not probed" || e.GetDecidedBy() != "no check" {
 		t.Errorf("%v", e)
 	}
-	if e := evidence[1]; strings.Join(e.GetRoutes(), " ") != "/b" || e.GetCheck() != "http /healthz every 1h0m0s; 3 failures or 2 successes in a row count" ||
+	if e := evidence[1]; strings.Join(e.GetRoutes(), " ") != "/b" || e.GetCheck() != "http /healthz every 1h0m0s; thresholds: 3 consecutive failures, 2 consecutive successes" ||
 		e.GetMembers() != 1 {
 		t.Errorf("%v", e)
 	}

@@ -279,11 +279,11 @@ func mismatchReason(e proxy.Explanation) string {
 	case len(near) > 0:
 		why = ": " + strings.Join(near, "; ")
 	case len(e.Steps) == 0 && e.Host == "":
-		why = ": the request has no host, and there is no route for every host"
+		why = ": the request has no host, and no route applies to all hosts"
 	case len(e.Steps) == 0:
-		why = fmt.Sprintf(": there is no route for the host %s, and none for every host", e.Host)
+		why = fmt.Sprintf(": there is no route for the host %s, and no route applies to all hosts", e.Host)
 	case len(e.Steps) == 1 && e.Steps[0].Host == "" && e.Host != "":
-		why = fmt.Sprintf(": there is no route for the host %s, and those for every host do not match the path", e.Host)
+		why = fmt.Sprintf(": there is no route for the host %s, and no route for all hosts matches the path", e.Host)
 	default:
 		why = ": there are routes for " + hosts(e.Steps, " and ") + ", but none matches the path"
 	}

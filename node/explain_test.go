@@ -61,13 +61,13 @@ func TestExplainNamesRoutesThatNearlyMatch(t *testing.T) {
 			t.Errorf("%s%s: %v", host, target, a)
 		}
 	}
-	check("a.org", "/api", "no route matches /api: there is no route for the host a.org, and none for every host")
-	check("", "/api", "no route matches /api: the request has no host, and there is no route for every host")
+	check("a.org", "/api", "no route matches /api: there is no route for the host a.org, and no route applies to all hosts")
+	check("", "/api", "no route matches /api: the request has no host, and no route applies to all hosts")
 	check("x.example.com", "/b/../apix", "no route matches /apix: there are routes for *.example.com, but none matches the path")
 	check("x.example.com", "/API/x", "no route matches /API/x: there are routes for *.example.com, but none matches the path; /api would match in lower case: paths are case-sensitive")
 	b = nodetest.NewBuild().Route("/api", 3001)
 	apply(t, n, 2, b)
-	check("a.org", "/b", "no route matches /b: there is no route for the host a.org, and those for every host do not match the path")
+	check("a.org", "/b", "no route matches /b: there is no route for the host a.org, and no route for all hosts matches the path")
 	check("", "/b", "no route matches /b: there are routes for every host, but none matches the path")
 }
 

@@ -63,7 +63,7 @@ func TestInvalidBundlesAreRefused(t *testing.T) {
 		"missing pool": {func(b *nodetest.Build) { b.Routes["/"].Pool = "lost" },
 			Refusal{"server.reverse_proxy", `route /: the bundle has no pool "lost"`}},
 		"trusted proxies": {func(b *nodetest.Build) { b.Listener.TrustedProxies = []string{"10.0.0.0"} },
-			Refusal{"server.trusted_proxies", `"10.0.0.0" is not a network in CIDR form`}},
+			Refusal{"server.trusted_proxies", `invalid CIDR network "10.0.0.0"`}},
 		"unknown enum value": {func(b *nodetest.Build) { b.Pools["/"].HealthCheck.Type = 99 },
 			Refusal{"", `decode pool "/": the resource has value 99 of HealthCheck.type, which this version does not know: upgrade it`}},
 		"strip_path with a regular expression": {func(b *nodetest.Build) { b.Routes["/"].Match = resourcev1.PathMatch_PATH_MATCH_REGEX },

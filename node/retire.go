@@ -45,7 +45,7 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 		n.prober.Close() // no more backends will be selected
 	})
 	if kept := n.tunnels.Len(); kept > 0 {
-		n.logger.Info("waiting for tunnels that cannot be handed over to close", "tunnels", kept, "handover_timeout", keep)
+		n.logger.Info("waiting for the remaining tunnels, which cannot be handed over", "tunnels", kept, "handover_timeout", keep)
 	}
 	n.awaitTunnels(ctx, keep, idle)
 	if left := n.tunnels.Len(); left > 0 && ctx.Err() == nil {

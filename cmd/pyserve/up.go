@@ -315,7 +315,7 @@ func (u *up) printInstructions() {
 	if len(u.nodes) > 1 {
 		nodes = fmt.Sprintf("%d nodes with the same config", len(u.nodes))
 	}
-	fmt.Fprintf(&b, "PyServe is up: 1 control, %s.\n\n", nodes)
+	fmt.Fprintf(&b, "PyServe is up: 1 control node, %s.\n\n", nodes)
 	first := u.nodes[0].node.ListenAddress()
 	for i, p := range u.nodes {
 		for at, l := range p.node.Listeners() {

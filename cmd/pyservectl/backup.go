@@ -300,7 +300,7 @@ func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
 	}
 	m := p.GetMerge()
 	if m.GetAuditEntries() > 0 {
-		fmt.Fprintf(to, "it adds contexts: %d, revoked context names: %d, tokens: %d, audit entries: %d\n",
+		fmt.Fprintf(to, "the restore adds contexts: %d, revoked context names: %d, tokens: %d, audit entries: %d\n",
 			m.GetContexts(), m.GetRevocations(), m.GetTokens(), m.GetAuditEntries())
 	}
 	if names := m.GetRevokedNodes(); len(names) > 0 {

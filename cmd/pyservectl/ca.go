@@ -76,7 +76,7 @@ func (a authorityOutput) lines() []string {
 	if a.Old != "" {
 		lines = append(lines, fmt.Sprintf("CA %s is still trusted", output.ShortDigest(a.Old)))
 		if len(a.Pending) > 0 {
-			lines = append(lines, "these nodes still have certificates from it: "+output.Printable(strings.Join(a.Pending, ", ")))
+			lines = append(lines, "these nodes still have certificates from the old CA: "+output.Printable(strings.Join(a.Pending, ", ")))
 		}
 		if len(a.Away) > 0 {
 			lines = append(lines,

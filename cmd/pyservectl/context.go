@@ -117,7 +117,7 @@ directory still grants access to the cluster. Copies of the old admin.yaml stop 
 					fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster has no record of a context named %q; any "+
 						"certificate with that name is now rejected. Check the spelling with pyservectl context list\n", args[0])
 				} else if n := len(m.GetRevoked()); n != 1 && !repeated {
-					what = fmt.Sprintf("revoked (%d that were valid)", n)
+					what = fmt.Sprintf("revoked (%d valid contexts)", n)
 				}
 				return s.printDone(cmd, "context", args[0], what)
 			})

@@ -75,7 +75,7 @@ func revisionArgument(args []string) (uint64, error) {
 	}
 	revision, err := strconv.ParseUint(args[0], 10, 64)
 	if err != nil || revision == 0 {
-		return 0, fmt.Errorf("%q is not a revision: use a number from pyservectl history", args[0])
+		return 0, fmt.Errorf("invalid revision %q: use a number from pyservectl history", args[0])
 	}
 	return revision, nil
 }

@@ -12,7 +12,7 @@ func TestRollbackRejectsInvalidRevision(t *testing.T) {
 	t.Setenv("PYSERVE_CONTEXT", "/nowhere")
 	for _, arg := range []string{"0", "abc", "1.5", "99999999999999999999", "v3"} {
 		if _, _, err := run(t, "", "rollback", arg); err == nil || errors.Is(err, report.ErrNegative) ||
-			!strings.Contains(err.Error(), "is not a revision") {
+			!strings.Contains(err.Error(), "invalid revision") {
 			t.Errorf("%s: the error is %v", arg, err)
 		}
 	}

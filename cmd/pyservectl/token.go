@@ -136,7 +136,7 @@ that node's next start.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id := cmp.Or(identity.TokenID(args[0]), args[0]) // given a full token, never send or print its secret
 			if len(id) > identity.MaxTokenID {
-				return errors.New("there is no such token: pass its ID, as shown by pyservectl token list")
+				return errors.New("token not found: pass its ID, as shown by pyservectl token list")
 			}
 			return s.revoke(cmd, func(ctx context.Context, c operatorv1.AccessClient, repeated bool) error {
 				m, err := c.RevokeToken(ctx, &operatorv1.RevokeTokenRequest{Id: id})

@@ -288,12 +288,12 @@ func TestUnreadable(t *testing.T) {
 		text   string
 		want   string
 	}{
-		"open block":          {Nginx, "server {\n listen 80;\n", "a:3: a block has no closing brace"},
+		"open block":          {Nginx, "server {\n listen 80;\n", "a:3: missing closing brace"},
 		"no semicolon":        {Nginx, "server {\n listen 80\n}", "a:3: listen 80 does not end with a semicolon"},
 		"no server":           {Nginx, "events {}", "a has no server block"},
-		"open quote":          {Nginx, "server { a 'b; }", "a:1: a quoted text does not end"},
-		"Caddy block":         {Caddy, "a.com {\n respond hi", "a:2: a block has no closing brace"},
-		"Caddy end":           {Caddy, "}\n", "a:1: a closing brace has no block"},
+		"open quote":          {Nginx, "server { a 'b; }", "a:1: unterminated quoted string"},
+		"Caddy block":         {Caddy, "a.com {\n respond hi", "a:2: missing closing brace"},
+		"Caddy end":           {Caddy, "}\n", "a:1: unexpected closing brace"},
 		"YAML":                {Traefik, "a: [", "a: yaml: "},
 		"TOML":                {Traefik, "[http.routers.a]\nrule = 'x'", "a is TOML"},
 		"variable in a label": {Traefik, "services:\n  shop:\n    labels: ['traefik.http.routers.a.rule=Host(`$$a.${DOMAIN}`)']", "a:3: the label has a variable"},
@@ -301,7 +301,7 @@ func TestUnreadable(t *testing.T) {
 		"no label":            {Traefik, "services:\n  shop: {labels: [a=b]}", "a has no routers"},
 		"no router":           {Traefik, "http: {}", "a has no routers"},
 		"no frontend":         {HAProxy, "backend a\n", "a has no frontend"},
-		"HAProxy, no quote":   {HAProxy, "frontend a\n acl 'x", "a:2: a quoted text does not end"},
+		"HAProxy, no quote":   {HAProxy, "frontend a\n acl 'x", "a:2: unterminated quoted string"},
 	} {
 		if _, err := Convert(c.format, File{Name: "a", Text: c.text}, noFiles); err == nil || !strings.HasPrefix(err.Error(), c.want) {
 			t.Errorf("%s: the error is %v, want %s", name, err, c.want)

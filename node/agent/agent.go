@@ -253,7 +253,7 @@ func (a *Agent) Run(ctx context.Context) {
 		switch {
 		case to == nil: // already logged
 		case errors.As(err, &moved):
-			a.options.Logger.Info("control is stopping; connecting to another one", "control", to.Address)
+			a.options.Logger.Info("control node is stopping; connecting to another control node", "control", to.Address)
 			if round.several && moved.spread != nil {
 				a.pause.overrideNext(moved.spread.AsDuration())
 			}

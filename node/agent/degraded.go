@@ -103,7 +103,7 @@ func (a *Agent) RunDegraded(ctx context.Context, why error) {
 	again := time.NewTicker(degradedLogInterval)
 	defer again.Stop()
 	for {
-		a.options.Logger.Error("this node cannot connect to control: it serves its last known good bundle "+
+		a.options.Logger.Error("this node cannot connect to a control node: it serves its last known good bundle "+
 			"and receives no changes until it is enrolled again", "reason", why)
 		select {
 		case <-again.C:

@@ -54,7 +54,7 @@ func TestNodeWithACorruptIdentityServesItsBundle(t *testing.T) {
 		r.RunDegraded(ctx, why)
 	}()
 	testenv.Eventually(t, "the log says why", func() bool {
-		return r.log.Has("cannot connect to control") && r.log.Has("remove the file and start the node with a join token")
+		return r.log.Has("cannot connect to a control node") && r.log.Has("remove the file and start the node with a join token")
 	})
 	cancel()
 	<-done

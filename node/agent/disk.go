@@ -173,7 +173,7 @@ func (a *Agent) notes() []string {
 		notes = append(notes, fmt.Sprintf("no usable bundle on its disk: %v", m.skipped))
 	case m.skipped != nil:
 		notes = append(notes, fmt.Sprintf("the newest bundle on its disk is not usable, "+
-			"so it serves the previous one until a control node sends another: %v", m.skipped))
+			"so the node serves the previous bundle until a control node sends another: %v", m.skipped))
 	}
 	if u := m.unsaved; u != nil {
 		notes = append(notes, fmt.Sprintf("revision %d is not saved on its disk, "+
@@ -197,7 +197,7 @@ func (a *Agent) notes() []string {
 	}
 	if failed := m.trial.failed(); failed != nil && sameRelease(failed, a.options.Node.Applied()) {
 		notes = append(notes, fmt.Sprintf("its process crashed %d times within %s of serving revision %d; "+
-			"it still serves it, because there is no older one on its disk", maxCrashes, trialTime, failed.GetRevision()))
+			"it still serves it, because no older revision is on disk", maxCrashes, trialTime, failed.GetRevision()))
 	}
 	for i := range notes {
 		notes[i] = sanitize(notes[i])

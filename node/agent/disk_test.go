@@ -227,7 +227,7 @@ func TestCrashingBundleIsServedIfThereIsNoOther(t *testing.T) {
 	r.run()
 	w = s.welcome(t)
 	m := w.status(t, "a note", func(m *fleetv1.Status) bool { return len(m.GetNotes()) > 0 })
-	if !strings.Contains(m.GetNotes()[0], "there is no older one on its disk") || len(m.GetRefusals()) > 0 {
+	if !strings.Contains(m.GetNotes()[0], "no older revision is on disk") || len(m.GetRefusals()) > 0 {
 		t.Errorf("got %v", m)
 	}
 	r.passTrial(t, s)

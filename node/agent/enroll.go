@@ -174,7 +174,7 @@ func checkToken(token string) error {
 		return err
 	}
 	if _, err := preshared.Parse(preshared.Join, token); err != nil {
-		return fmt.Errorf("this is not a join token, which is the whole line of the control node's join-token file "+
+		return fmt.Errorf("invalid join token: use the whole line of the control node's join-token file "+
 			"or a pre-shared token: %w", err)
 	}
 	return nil
@@ -205,7 +205,7 @@ func pinnedToken(ctx context.Context, control *established, token string) (strin
 func authorityHash(token string) (string, error) {
 	fields := strings.Split(strings.TrimSpace(token), ".")
 	if len(fields) != 4 {
-		return "", errors.New("this is not a join token, which has four fields joined by dots; " +
+		return "", errors.New("invalid join token: want four fields separated by dots; " +
 			"use the whole line of the control node's join-token file")
 	}
 	if fields[0] == "psc1" {
@@ -213,7 +213,7 @@ func authorityHash(token string) (string, error) {
 	}
 	raw, err := hex.DecodeString(fields[3])
 	if err != nil || len(raw) != sha256.Size || fields[0] != "psj1" {
-		return "", errors.New("the join token is malformed; use the whole line of the control node's join-token file")
+		return "", errors.New("malformed join token: use the whole line of the control node's join-token file")
 	}
 	return hex.EncodeToString(raw), nil // normalized to lower case
 }
@@ -226,14 +226,14 @@ func verifyPinned(state tls.ConnectionState, pin string) error {
 		return hex.EncodeToString(sum[:]) == pin
 	})
 	if at < 1 {
-		return errors.New("it belongs to another cluster, or its CA was replaced after the token was created " +
+		return errors.New("the control node belongs to another cluster, or its CA was replaced after the token was created " +
 			"(no CA matches the hash in the token)")
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(state.PeerCertificates[at])
 	// During a CA rotation, the chain includes the old CA cross-signed by the new one.
 	if err := skew.Verify(state.PeerCertificates, roots, controlServerName, x509.ExtKeyUsageServerAuth, nil); err != nil {
-		return fmt.Errorf("its certificate is not valid: %w", err)
+		return fmt.Errorf("invalid control node certificate: %w", err)
 	}
 	return nil
 }

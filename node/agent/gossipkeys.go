@@ -15,7 +15,7 @@ const (
 // checkGossipKeys validates keys. Saving invalid ones would keep the node out of gossip after a restart.
 func checkGossipKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(keys) > maxGossipKeys {
-		return fmt.Errorf("there must be 1 to %d keys, not %d", maxGossipKeys, len(keys))
+		return fmt.Errorf("want 1 to %d keys, got %d", maxGossipKeys, len(keys))
 	}
 	for i, key := range keys {
 		if len(key) != gossipKeyBytes {

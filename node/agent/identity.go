@@ -236,7 +236,7 @@ func newIdentity(name, keyPEM string, m *fleetv1.Identity) (*Identity, error) {
 		id.CAPEM += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	}
 	if err := id.check(); err != nil {
-		return nil, fmt.Errorf("control issued an invalid identity: %w", err)
+		return nil, fmt.Errorf("the control node issued an invalid identity: %w", err)
 	}
 	return id, nil
 }

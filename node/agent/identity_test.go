@@ -133,7 +133,7 @@ func TestInvalidIssuedIdentityIsRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := newIdentity("n1", keyPEM, issued); err == nil || !strings.Contains(err.Error(), "control issued an invalid identity") {
+	if _, err := newIdentity("n1", keyPEM, issued); err == nil || !strings.Contains(err.Error(), "control node issued an invalid identity") {
 		t.Errorf("the error is %v", err)
 	}
 	if _, err := newIdentity("n1", keyPEM, nil); err == nil {
@@ -285,10 +285,10 @@ func TestControlMustHaveThePinnedCA(t *testing.T) {
 		"another cluster":                       {[]*x509.Certificate{otherLeaf, otherRoot}, pinned(root), "another cluster"},
 		"the authority shown as itself":         {[]*x509.Certificate{root}, pinned(root), "another cluster"},
 		"a leaf that is pinned":                 {[]*x509.Certificate{leaf, root}, pinned(leaf), "another cluster"},
-		"a foreign leaf beside our authority":   {[]*x509.Certificate{otherLeaf, root}, pinned(root), "not valid"},
-		"a foreign leaf before our whole chain": {[]*x509.Certificate{otherLeaf, leaf, root}, pinned(root), "not valid"},
-		"another name":                          {[]*x509.Certificate{wrongName, root}, pinned(root), "not valid"},
-		"an authority that is none":             {[]*x509.Certificate{byNotCA, notCA}, pinned(notCA), "not valid"},
+		"a foreign leaf beside our authority":   {[]*x509.Certificate{otherLeaf, root}, pinned(root), "invalid control node certificate"},
+		"a foreign leaf before our whole chain": {[]*x509.Certificate{otherLeaf, leaf, root}, pinned(root), "invalid control node certificate"},
+		"another name":                          {[]*x509.Certificate{wrongName, root}, pinned(root), "invalid control node certificate"},
+		"an authority that is none":             {[]*x509.Certificate{byNotCA, notCA}, pinned(notCA), "invalid control node certificate"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := verifyPinned(tls.ConnectionState{PeerCertificates: tt.chain}, tt.pin)

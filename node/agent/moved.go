@@ -63,7 +63,7 @@ func (a *Agent) joinCluster(ctx context.Context, control *established, err error
 		a.issued.version = &fleetv1.IssuedVersion{} // the old cluster's entries stay in use until replaced
 	}
 	a.options.Logger.Info("joined this control node's cluster with the join token; "+
-		"serving the last configuration until it sends one",
+		"serving the last configuration until the control node sends a new revision",
 		"control", control.Address)
 	return nil
 }

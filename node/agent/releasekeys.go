@@ -97,7 +97,7 @@ func (k releaseKeys) save(dataDir string) error {
 
 func checkReleaseKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(keys) > maxReleaseKeys {
-		return fmt.Errorf("there must be 1 to %d release keys, not %d", maxReleaseKeys, len(keys))
+		return fmt.Errorf("want 1 to %d release keys, got %d", maxReleaseKeys, len(keys))
 	}
 	for i, key := range keys {
 		if len(key) != ed25519.PublicKeySize {

@@ -42,7 +42,7 @@ func (a *Agent) Freeze(ctx context.Context) error {
 	}
 	if u := a.disk.unsaved; u != nil && !sameContent(u.release, a.disk.stored) {
 		a.mu.Unlock()
-		return fmt.Errorf("revision %d is not saved on disk, and the new process would start with the previous one: %w",
+		return fmt.Errorf("revision %d is not saved on disk, and the new process would start with the previous revision: %w",
 			u.release.GetRevision(), u.reason)
 	}
 	if a.saveIssued(true); a.issued.unsaved && keepsFile(a.issued.saveFailed) == nil {

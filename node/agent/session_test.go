@@ -184,7 +184,7 @@ func TestRedirectIsNotLoggedAsAnError(t *testing.T) {
 	w.serve(t, 1, s.sign(1, 1, a), nil, a)
 	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Redirect{Redirect: &fleetv1.Redirect{}}})
 	s.welcome(t)
-	if !r.log.Has("control is stopping; connecting to another one") || r.log.Has("no connection to control") {
+	if !r.log.Has("control node is stopping; connecting to another control node") || r.log.Has("no connection to control") {
 		t.Error("the log does not have the reason")
 	}
 	if r.revision() != 1 {

@@ -35,7 +35,7 @@ func socketCause(op *net.OpError) string {
 	case errors.Is(op, net.ErrClosed):
 		return "this node has closed the connection"
 	case errors.Is(op, syscall.ECONNRESET), errors.Is(op, syscall.EPIPE):
-		return "the other side has closed the connection"
+		return "the peer has closed the connection"
 	}
 	return op.Err.Error()
 }

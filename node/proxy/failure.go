@@ -98,7 +98,7 @@ func (u *upload) interruption(err error) *Failure {
 	case deadline.CauseClientGone:
 		return &Failure{Class: ClassClient, Err: errClientGone}
 	case deadline.CauseDrain:
-		return &Failure{Class: ClassOurs, Err: errors.New("cut at the end of a drain")}
+		return &Failure{Class: ClassOurs, Err: errors.New("aborted at the end of a drain")}
 	case deadline.CauseRequest:
 		return &Failure{Class: ClassUpstreamBefore, Status: http.StatusGatewayTimeout, timeout: true,
 			Message: "The request timed out.", Err: err}
@@ -185,7 +185,7 @@ func isTimeout(err error) bool {
 // clientError wraps an error reading the request body.
 type clientError struct{ err error }
 
-func (e *clientError) Error() string { return "read the request's body: " + e.err.Error() }
+func (e *clientError) Error() string { return "read the request body: " + e.err.Error() }
 
 func (e *clientError) Unwrap() error { return e.err }
 

@@ -250,7 +250,7 @@ func TestWebSocketRefusedForForeignHostIsExplained(t *testing.T) {
 	w.Send("GET /chat HTTP/1.1\r\nHost: www.example\r\nOrigin: http://www.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
 		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 	w.Want("GET", 403, "")
-	if lines := log.Lines("write preserve_host: true"); len(lines) != 1 {
+	if lines := log.Lines("set preserve_host: true"); len(lines) != 1 {
 		t.Errorf("%q in the log, want one line", lines)
 	}
 }
@@ -271,5 +271,5 @@ func TestWebSocketClosedForForeignHostIsExplained(t *testing.T) {
 			t.Errorf("%s: setting %q, want %q", c.origin, failed[0].Setting, c.setting)
 		}
 	}
-	testenv.Eventually(t, "one warning", func() bool { return len(log.Lines("write preserve_host: true")) == 1 })
+	testenv.Eventually(t, "one warning", func() bool { return len(log.Lines("set preserve_host: true")) == 1 })
 }

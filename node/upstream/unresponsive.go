@@ -47,9 +47,9 @@ type ejection struct {
 
 func (e *ejection) reason() string {
 	if e.failed {
-		return "3 requests in a row got no response"
+		return "3 consecutive requests got no response"
 	}
-	return "3 requests in a row wait for a response"
+	return "3 consecutive requests are awaiting a response"
 }
 
 // Responded records that the backend has sent a response head or a 1xx response.

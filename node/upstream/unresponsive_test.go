@@ -59,7 +59,7 @@ func TestThreeConsecutiveUnansweredRequestsEject(t *testing.T) {
 		if got := share(p, backends, 300); !slices.Equal(got, []int{0, 150, 150}) {
 			t.Errorf("shares %v after three in a row", got)
 		}
-		if e, stands := p.Ejection(backends[0]); !stands || e.Reason != "3 requests in a row got no response" {
+		if e, stands := p.Ejection(backends[0]); !stands || e.Reason != "3 consecutive requests got no response" {
 			t.Errorf("%+v", e)
 		}
 		backends[0].Responded()

@@ -61,7 +61,7 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 		case d.Name == "import":
 			missing = append(missing, d)
 		case d.Block == nil && len(sites) > 0:
-			return nil, fmt.Errorf("%s:%d: a directive is outside of all sites", d.File, d.Line)
+			return nil, fmt.Errorf("%s:%d: directive outside a site block", d.File, d.Line)
 		case d.Block == nil:
 			d.Block = top[i+1:]
 			fallthrough

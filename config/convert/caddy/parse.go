@@ -53,7 +53,7 @@ func scan(file model.File) ([]line, error) {
 		case first == '#' || first == ' ' || first == '\t' || first == '\r' || raw == "\\\n":
 			isWord = false
 		case current.opens || current.closes || raw == "}" && current.words != nil:
-			return nil, fmt.Errorf("%s:%d: a block's brace must end its line, and a closing brace must stand alone",
+			return nil, fmt.Errorf("%s:%d: an opening brace must end its line, and a closing brace must be on its own line",
 				file.Name, number)
 		case raw == "{" || raw == "}":
 			current.opens, current.closes, isWord = raw == "{", raw == "}", false
@@ -92,7 +92,7 @@ func parse(file model.File) ([]*model.Directive, error) {
 		l, parent := lines[i], open[len(open)-1]
 		if l.closes {
 			if len(open) == 1 {
-				return nil, fmt.Errorf("%s:%d: a closing brace has no block", file.Name, l.number)
+				return nil, fmt.Errorf("%s:%d: unexpected closing brace", file.Name, l.number)
 			}
 			parent.End, open = l.number, open[:len(open)-1]
 			continue
@@ -116,7 +116,7 @@ func parse(file model.File) ([]*model.Directive, error) {
 		}
 	}
 	if len(open) > 1 {
-		return nil, fmt.Errorf("%s:%d: a block has no closing brace", file.Name, lines[len(lines)-1].number)
+		return nil, fmt.Errorf("%s:%d: missing closing brace", file.Name, lines[len(lines)-1].number)
 	}
 	return open[0].Block, nil
 }

@@ -43,8 +43,8 @@ func TestInvalid(t *testing.T) {
 	for text, want := range map[string]string{
 		"a {\nb \"c\n}":                        "f:2: unterminated string",
 		"a {\nb <<END\n}":                      "f:2: unterminated heredoc",
-		"a {\nrespond 403 }\n}":                "f:2: a block's brace",
-		"a {\n}\nrespond 403":                  "f:3: a directive is outside of all sites",
+		"a {\nrespond 403 }\n}":                "f:2: an opening brace",
+		"a {\n}\nrespond 403":                  "f:3: directive outside a site block",
 		"(s) {\nimport s\n}\na {\nimport s\n}": "f:2: too many imports",
 		"{\n}":                                 "f has no site",
 	} {

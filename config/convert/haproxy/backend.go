@@ -80,7 +80,7 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 		}
 	}
 	if has("backup") {
-		p.Listf(d.Source, "server %s: left out: backup servers are not supported", d.Arg(0))
+		p.Listf(d.Source, "server %s: omitted: backup servers are not supported", d.Arg(0))
 		return ""
 	}
 	for _, name := range []string{"maxconn", "send-proxy", "send-proxy-v2", "sni", "source", "crl-file", "port", "addr"} {

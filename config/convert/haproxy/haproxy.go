@@ -132,7 +132,7 @@ func (c *converter) bind(s *section) {
 	case mode == "" && len(s.lines) == len(s.Block):
 		c.Listf(s.Source, "%s: no mode and no defaults: assuming mode http", s)
 	case mode != "http":
-		c.Listf(s.Source, "%s: left out: nodes proxy HTTP only", s)
+		c.Listf(s.Source, "%s: omitted: nodes proxy HTTP only", s)
 		return
 	}
 	s.binds = map[*directive][]model.Socket{}
@@ -144,7 +144,7 @@ func (c *converter) bind(s *section) {
 			}
 			host, port, ok := splitAddress(rest)
 			if !ok || c.uncertain[d] || !model.OneOf(family, "ipv4 ipv6 quic4 quic6") {
-				c.Listf(d.Source, "%s: left out: nodes listen on a fixed address and a single port", d)
+				c.Listf(d.Source, "%s: omitted: nodes listen on a fixed address and a single port", d)
 				continue
 			}
 			options := model.SocketOptions{
@@ -166,7 +166,7 @@ func (c *converter) bind(s *section) {
 		}
 	}
 	if s.last("bind") == nil && s.Name == "frontend" {
-		c.Listf(s.Source, "%s: left out: it has no bind line", s)
+		c.Listf(s.Source, "%s: omitted: no bind line", s)
 	}
 }
 

@@ -81,7 +81,7 @@ func split(line string) (words []string, hasVariable bool, err error) {
 		}
 	}
 	if quote != 0 {
-		return nil, false, errors.New("a quoted text does not end")
+		return nil, false, errors.New("unterminated quoted string")
 	}
 	if word != nil {
 		words = append(words, string(word))

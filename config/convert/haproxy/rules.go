@@ -153,7 +153,7 @@ func (p *proxy) action(d, a *directive, when *model.Cond) model.Rule {
 		if rewrite := p.rewrite(a); rewrite != nil {
 			rule.With = &model.Options{Rewrite: rewrite}
 		}
-		p.changed[pathKey], problem = true, "this change of the path is not supported: use rewrite"
+		p.changed[pathKey], problem = true, "unsupported path rewrite: use rewrite"
 	case "cache-use":
 		p.Listf(d.Source, "%s: nodes have no cache", d)
 		return model.Rule{}
@@ -192,7 +192,7 @@ func (p *proxy) response(d, a *directive) *model.Action {
 			ok = false
 		}
 		if !ok {
-			p.Listf(d.Source, "%s %s: the response lacks its %s", d.Name, a.Arg(0), key)
+			p.Listf(d.Source, "%s %s: the response's %s is not converted", d.Name, a.Arg(0), key)
 		}
 	}
 	return action

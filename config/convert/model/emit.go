@@ -74,7 +74,7 @@ func (c *Config) Emit(file, format string) (*Result, error) {
 		for _, p := range problems {
 			if !p.Warning && strings.HasPrefix(p.Path, "ssl.acme") {
 				c.SSL.ACME = nil
-				c.Listf(Source{File: file, Line: 1}, "ACME is left out: %s", p.Message)
+				c.Listf(Source{File: file, Line: 1}, "ACME is omitted: %s", p.Message)
 				return c.Emit(file, format)
 			}
 		}

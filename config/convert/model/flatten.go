@@ -218,7 +218,7 @@ func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all 
 		both, exact := r.intersect(&e.region)
 		o := outcomeOf(e)
 		if !exact && !o.closed {
-			o = closedBy(findingf(o.at, "two regexes apply to these requests and cannot be combined: write one regex"))
+			o = closedBy(findingf(o.at, "two regexes apply to these requests and cannot be combined: use a single regex"))
 		}
 		all = append(all, entry{region: both, outcome: o})
 		// Entries hidden by a closed entry are kept so that its comment can list them.

@@ -49,13 +49,13 @@ func (p *parser) block(depth int) ([]*directive, error) {
 		case empty && end == ';':
 			continue
 		case empty && end == '{':
-			return nil, errors.New("a block has no name")
+			return nil, errors.New("missing block name")
 		case empty && (end == '}') == (depth > 0):
 			return all, nil
 		case empty && end == '}':
-			return nil, errors.New("a closing brace has no block")
+			return nil, errors.New("unexpected closing brace")
 		case empty:
-			return nil, errors.New("a block has no closing brace")
+			return nil, errors.New("missing closing brace")
 		case end == '{' && strings.HasSuffix(d.Name, "_by_lua_block"):
 			err = p.skipCode()
 		case end == '{':
@@ -133,7 +133,7 @@ func (p *parser) word() (string, error) {
 		}
 	}
 	if quote != 0 {
-		return "", errors.New("a quoted text does not end")
+		return "", errors.New("unterminated quoted string")
 	}
 	p.advance(len(p.rest))
 	return out.String(), nil
@@ -153,7 +153,7 @@ func (p *parser) skipCode() error {
 			}
 		}
 	}
-	return errors.New("a block has no closing brace")
+	return errors.New("missing closing brace")
 }
 
 // stockFiles ship with nginx or certbot and do not affect proxying.

@@ -176,7 +176,7 @@ func headerName(variable string) string {
 func (r request) upstreamServer(d *directive, useTLS bool) (model.Backend, bool) {
 	b, ok := backendAt(d.Arg(0), useTLS, false)
 	if !ok || d.Has("backup") {
-		r.Listf(d.Source, "%s: left out: only primary servers with a fixed address are converted", d)
+		r.Listf(d.Source, "%s: omitted: only primary servers with a fixed address are converted", d)
 		return b, false
 	}
 	if weight, err := strconv.Atoi(parameter(d, "weight")); err == nil && weight != 1 {

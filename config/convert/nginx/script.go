@@ -164,7 +164,7 @@ func (r request) rewrite(d *directive, next func(request) []model.Rule, isLast b
 	}
 	to, missing := r.template(target)
 	if missing != "" || r.groups == nil || strings.Contains(string(to), "?") {
-		rule.Block = r.close(d, "only rewrites of the path are converted: use rewrite and rewrite.query")
+		rule.Block = r.close(d, "only path rewrites are converted: use rewrite and rewrite.query")
 		return rule
 	}
 	r.rewritten = &model.Rewrite{Regex: r.groups.Whole(), To: to}

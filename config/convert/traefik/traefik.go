@@ -175,7 +175,7 @@ func (r *reader) routerRules(router *node) (rules []model.Rule) {
 		rules = append(rules, model.Rule{At: r.at(router), When: served, Block: block})
 	}
 	if rules == nil {
-		r.listf(router, "the router %s is left out: its tls setting fits none of its entry points", router.name)
+		r.listf(router, "the router %s is omitted: its tls setting matches none of its entry points", router.name)
 	}
 	return rules
 }

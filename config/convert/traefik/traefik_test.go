@@ -64,8 +64,8 @@ func TestEntryPoints(t *testing.T) {
 		withRouter(rule + "entryPoints: [private]"):                                           "host: 127.0.0.1\n  port: 18000\n",
 		"entryPoints: {a: {address: '10.0.0.1:81'}}\n" + withRouter(rule):                     "host: 10.0.0.1\n  port: 81\n",
 		"entryPoints: {a: {address: ':81'}}\n" + withRouter(rule+"entryPoints: [a], tls: {}"): "enabled: true",
-		withRouter(rule + "entryPoints: [web], tls: {}"):                                      "fits none of its entry points",
-		withRouter(rule + "tls: {certResolver: le}"):                                          "ACME is left out",
+		withRouter(rule + "entryPoints: [web], tls: {}"):                                      "matches none of its entry points",
+		withRouter(rule + "tls: {certResolver: le}"):                                          "ACME is omitted",
 	} {
 		if got := convertValid(t, text); !strings.Contains(string(got.Document), want) {
 			t.Errorf("%s: got\n%s\nwant %s", text, got.Document, want)

@@ -39,7 +39,7 @@ func check(ctx context.Context, s scenario, address string, roots *x509.CertPool
 	}
 	for _, want := range []string{"X-Forwarded-For: 127.0.0.1", "X-Forwarded-Proto: " + s.scheme(), "X-Forwarded-Host: " + hostName} {
 		if !bytes.Contains(bytes.ToLower(seen), bytes.ToLower([]byte("\r\n"+want+"\r\n"))) {
-			return fmt.Errorf("the backend does not receive %q, but\n%s", want, seen)
+			return fmt.Errorf("the backend did not receive %q; got:\n%s", want, seen)
 		}
 	}
 	return nil

@@ -47,7 +47,7 @@ func (c *client) exchange(request, want []byte) (closing bool, err error) {
 	return h.close, c.compare(want)
 }
 
-var errWrongBody = errors.New("the response body is wrong")
+var errWrongBody = errors.New("unexpected response body")
 
 // compare reads a body and returns an error if it differs from want.
 func (c *client) compare(want []byte) error {

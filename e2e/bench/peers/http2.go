@@ -202,7 +202,7 @@ func (c *http2Client) ended(id uint32, s *http2Stream, last bool) error {
 		return nil
 	}
 	if !s.ok || s.got != len(c.want) {
-		return fmt.Errorf("the response is not 200 with %d bytes", len(c.want))
+		return fmt.Errorf("unexpected response: want status 200 and %d bytes", len(c.want))
 	}
 	delete(c.streams, id)
 	if c.recorder == nil {

@@ -74,10 +74,10 @@ func TestLoadOnTheBackendWithoutAProxy(t *testing.T) {
 func TestWrongResponsesCountAsErrors(t *testing.T) {
 	t.Parallel()
 	for want, handler := range map[string]http.HandlerFunc{
-		"502 Bad Gateway":     func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
-		"body is wrong":       func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.ToUpper(string(smallBody()))) },
-		"Content-Length 3":    func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "yes") },
-		"read the response: ": func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"502 Bad Gateway":          func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
+		"unexpected response body": func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.ToUpper(string(smallBody()))) },
+		"Content-Length 3":         func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "yes") },
+		"read the response: ":      func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 	} {
 		server := httptest.NewServer(handler)
 		r := loadOn(t, plain, server.Listener.Addr().String())
@@ -89,9 +89,9 @@ func TestWrongResponsesCountAsErrors(t *testing.T) {
 func TestWrongHTTP2ResponsesCountAsErrors(t *testing.T) {
 	t.Parallel()
 	for want, handler := range map[string]http.HandlerFunc{
-		"not 200 with 13 bytes": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
-		"body is wrong":         func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "something else, and longer") },
-		"a stream was reset":    func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"want status 200 and 13 bytes": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
+		"unexpected response body":     func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "something else, and longer") },
+		"a stream was reset":           func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 	} {
 		server := httptest.NewUnstartedServer(handler)
 		server.EnableHTTP2 = true

@@ -57,7 +57,7 @@ type options struct {
 
 func parseFlags(args []string) (options, error) {
 	f := flag.NewFlagSet("peers", flag.ContinueOnError)
-	rounds := f.Int("rounds", 3, "how many times to measure each proxy in each scenario; the tables show medians")
+	rounds := f.Int("rounds", 3, "number of measurements per proxy and scenario; the tables show medians")
 	seconds := f.Float64("seconds", 2, "duration of each measurement")
 	scenario := f.String("scenario", "", "measure only the scenarios that match this `regex`")
 	proxy := f.String("proxy", "", "measure only the proxies that match this `regex`")
@@ -147,7 +147,7 @@ func (o options) selected() []scenario {
 func (b *bench) rounds(ctx context.Context, o options, peers []peer) (*report, error) {
 	selected := slices.DeleteFunc(o.selected(), func(s scenario) bool { return !slices.ContainsFunc(peers, s.measures) })
 	if len(selected) == 0 {
-		return nil, errors.New("the flags select no scenario or no proxy")
+		return nil, errors.New("no scenarios or proxies match the flags")
 	}
 	const overhead = 900 * time.Millisecond // startup, check, warm-up and shutdown
 	total := time.Duration(o.rounds*len(selected)*len(peers)) * (o.seconds + overhead)

@@ -111,7 +111,7 @@ func (c *cluster) checkServed() error {
 	want, _ := c.fleet.nodes[0].serving()
 	for _, n := range c.fleet.nodes {
 		if have, _ := n.serving(); have.GetRevision() != want.GetRevision() {
-			return fmt.Errorf("after the apply %s serves revision %d, but %s revision %d",
+			return fmt.Errorf("after the apply, %s serves revision %d, but %s serves revision %d",
 				n.name, have.GetRevision(), c.fleet.nodes[0].name, want.GetRevision())
 		}
 	}

@@ -64,7 +64,7 @@ func parseFlags(args []string) (options, error) {
 	f := flag.NewFlagSet("scale", flag.ContinueOnError)
 	nodes := f.String("nodes", "3,100,1000", "numbers of nodes, a comma-separated `list`")
 	routes := f.String("routes", "10,10000,100000", "numbers of routes, a comma-separated `list`")
-	rounds := f.Int("rounds", 30, "how many times to repeat each measurement; restarts at most 5 times, swaps at most 8")
+	rounds := f.Int("rounds", 30, "number of rounds per measurement; at most 5 for restarts and 8 for swaps")
 	churn := f.Duration("churn", 10*time.Minute, "duration of the churn scenario")
 	only := f.String("only", "", "run only the scenarios that match this `regex`: "+strings.Join(scenarioNames(), ", "))
 	short := f.Bool("short", false, "a quick run: -nodes 3,100 -routes 10,10000 -rounds 5")
@@ -118,7 +118,7 @@ func parseCounts(list string, most int) ([]int, error) {
 	for text := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(strings.TrimSpace(text))
 		if err != nil || n < 1 || n > most {
-			return nil, fmt.Errorf("%q is not a number from 1 to %d", text, most)
+			return nil, fmt.Errorf("invalid number %q: must be between 1 and %d", text, most)
 		}
 		counts = append(counts, n)
 	}

@@ -152,7 +152,7 @@ func (s *Successor) receiveHello() error {
 	m, err := s.Receive()
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return fmt.Errorf("the program does not support a hand-over: no message within %s", helloTimeout)
+		return fmt.Errorf("the program does not support handover: no message within %s", helloTimeout)
 	case errors.Is(err, io.EOF):
 		return err
 	case err != nil:
@@ -164,7 +164,7 @@ func (s *Successor) receiveHello() error {
 		return fmt.Errorf("unexpected first message from the new process: %q", m.Kind)
 	}
 	if !slices.Contains(h.Versions, Version) {
-		return fmt.Errorf("the program %s does not speak version %d of the hand-over, only %v", h.Program, Version, h.Versions)
+		return fmt.Errorf("the program %s does not support handover version %d, only %v", h.Program, Version, h.Versions)
 	}
 	s.Program = h.Program
 	return nil

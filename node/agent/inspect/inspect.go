@@ -304,7 +304,7 @@ func (s *Service) otherNodeError(name string) error {
 				s.options.Name, name, member.Address)
 		}
 	}
-	return status.Errorf(codes.NotFound, "this is node %s, which does not know a node %s", s.options.Name, name)
+	return status.Errorf(codes.NotFound, "node %s does not know of a node named %s", s.options.Name, name)
 }
 
 // ListControls returns the known control nodes by address. Clients also use it to test the connection.

@@ -197,7 +197,7 @@ func TestExplainBackendCoversOnlyItsOwnNode(t *testing.T) {
 		t.Errorf("of a backend that there is not: %v, %v", m, err)
 	}
 	d.members = []Member{{Name: "n2", Address: "10.0.0.9:7946"}, {Name: "n2", Node: true, Address: "10.0.0.2:7946"}}
-	for name, want := range map[string]string{"n2": "ask n2 with --control 10.0.0.2:7946", "n3": "does not know a node n3"} {
+	for name, want := range map[string]string{"n2": "ask n2 with --control 10.0.0.2:7946", "n3": "does not know of a node named n3"} {
 		if _, err := d.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: backend, Node: name}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("asked for what %s thinks: %v, want %q", name, err, want)
 		}

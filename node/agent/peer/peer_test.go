@@ -421,9 +421,9 @@ func TestRequestForTooManyResourcesIsRejected(t *testing.T) {
 		return err
 	}
 	for want, sums := range map[string][][]byte{
-		"at most 4096":           make([][]byte, maxResources+1),
-		"must be 32 bytes":       {[]byte("short")},
-		"not have this resource": {bytes.Repeat([]byte{1}, 32)},
+		"at most 4096":                     make([][]byte, maxResources+1),
+		"must be 32 bytes":                 {[]byte("short")},
+		"resource not found in the bundle": {bytes.Repeat([]byte{1}, 32)},
 	} {
 		if err := ask(sums...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)

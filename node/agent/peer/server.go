@@ -111,7 +111,7 @@ func NewServer(o ServerOptions) *Server {
 	}
 	s.serving.Go(func() {
 		if err := s.grpc.Serve(s.queue); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
-			o.Logger.Error("the peer service failed; other nodes cannot fetch the configuration from this one", "error", err)
+			o.Logger.Error("the peer service failed; other nodes cannot fetch the configuration from this node", "error", err)
 		}
 	})
 	return s
@@ -246,7 +246,7 @@ func (s *Server) Resources(m *peerv1.ResourcesRequest, stream grpc.ServerStreami
 	for _, sum := range wanted {
 		body, ok := bodies[sum]
 		if !ok {
-			return status.Error(codes.NotFound, "the bundle does not have this resource")
+			return status.Error(codes.NotFound, "resource not found in the bundle")
 		}
 		if err := sendBody(stream, body); err != nil {
 			return err

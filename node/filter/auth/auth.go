@@ -148,7 +148,7 @@ func (s *Set) New(settings *resourcev1.Auth, file func(name string) ([]byte, err
 		policy.method, err = s.newAPIKey(m.ApiKey, file)
 		policy.queryKey = m.ApiKey.GetQuery()
 	default:
-		err = errors.New("no method is set")
+		err = errors.New("no authentication method configured")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("auth: %w", err)

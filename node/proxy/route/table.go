@@ -158,7 +158,7 @@ func (t *Table[T]) add(rule int32, r *Rule[T], e *ruleSet) *RuleError {
 			return &RuleError{Field: "path", Reason: reason}
 		}
 	default:
-		return &RuleError{Field: "match", Reason: fmt.Sprintf("%v is not prefix, exact or regex", r.Match)}
+		return &RuleError{Field: "match", Reason: fmt.Sprintf("invalid value %v: must be prefix, exact or regex", r.Match)}
 	}
 	return t.forEachHost(r, enter)
 }
@@ -175,7 +175,7 @@ func (t *Table[T]) forEachHost(r *Rule[T], enter func(host string, c *hostRules)
 	for _, host := range hosts {
 		key := string(CanonicalHost(nil, []byte(host)))
 		if host != "" && !validHost(key) {
-			return &RuleError{Field: "hosts", Reason: fmt.Sprintf("%q is not a valid host name or wildcard", host)}
+			return &RuleError{Field: "hosts", Reason: fmt.Sprintf("invalid host name or wildcard %q", host)}
 		}
 		c := t.rulesOf(key)
 		if !enter(key, c.levelFor(r.Conditions.Priority)) {

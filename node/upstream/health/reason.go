@@ -68,7 +68,7 @@ func socketReason(err error) string {
 	case errors.Is(err, fs.ErrPermission):
 		return "permission denied: the node's user may not open the socket or a directory above it"
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return "connection refused: no program listens on the socket"
+		return "connection refused: nothing is listening on the socket"
 	case errors.Is(err, syscall.EAGAIN):
 		return "connection refused: the socket's accept queue is full"
 	}
@@ -103,7 +103,7 @@ func certificateReason(err error, now time.Time) string {
 	case errors.As(err, &authority):
 		return "certificate signed by unknown authority"
 	case errors.As(err, &name):
-		return fmt.Sprintf("certificate is not for %s", clip(name.Host))
+		return fmt.Sprintf("certificate is not valid for %s", clip(name.Host))
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired && invalid.Cert != nil:
 		if now.Before(invalid.Cert.NotBefore) {
 			return "certificate is not valid before " + invalid.Cert.NotBefore.UTC().Format(time.RFC3339)

@@ -305,7 +305,7 @@ func TestTLSProbeVerifies(t *testing.T) {
 		{"good", good, trust, ""},
 		{"good by name", good, &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "backend.example"}, ""},
 		{"not verified", expired, &resourcev1.BackendTls{InsecureSkipVerify: true}, ""},
-		{"another name", good, &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "other.example"}, "certificate is not for other.example"},
+		{"another name", good, &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "other.example"}, "certificate is not valid for other.example"},
 		{"another authority", good, &resourcev1.BackendTls{CaPem: stranger.PEM}, "certificate signed by unknown authority"},
 		{"expired", expired, trust, "certificate expired at " + end.Format(time.RFC3339)},
 		{"no TLS", plain, trust, "the backend does not speak TLS"},

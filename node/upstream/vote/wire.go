@@ -113,12 +113,12 @@ func (r *reader) group(votes []Vote, common Vote) []Vote {
 		r.err = v.validate()
 	}
 	if r.err == nil && n[0] == 0 {
-		r.err = errors.New("a group has no votes")
+		r.err = errors.New("empty vote group")
 	}
 	cast := common.Sequence / 1000
 	for i := 0; r.err == nil && i < int(n[0]); i++ {
 		copy(v.Key[:], r.bytes(uint64(len(v.Key))))
-		v.Since = time.UnixMilli(int64(cast - r.number("age of the state", cast)))
+		v.Since = time.UnixMilli(int64(cast - r.number("state age", cast)))
 		if r.err == nil {
 			votes = append(votes, v)
 		}
@@ -131,7 +131,7 @@ func (v Vote) validate() error {
 	case v.State != Healthy && v.State != Unhealthy && v.State != Unsure:
 		return fmt.Errorf("unknown state %d", v.State)
 	case v.Repeat == 0:
-		return errors.New("the repeat time is 0")
+		return errors.New("zero repeat interval")
 	}
 	return nil
 }

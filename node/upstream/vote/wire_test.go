@@ -107,15 +107,15 @@ func TestDecodeInvalid(t *testing.T) {
 		{"another version", append([]byte{1}, good[1:]...), "version 1"},
 		{"a truncated message", good[:len(good)-1], "truncated"},
 		{"a truncated second group", append(bytes.Clone(good), 1), "the first 1: truncated"},
-		{"an empty group", none, "no votes"},
+		{"an empty group", none, "empty vote group"},
 		{"a reason too long", encoded(func(v *Vote) { v.Reason = strings.Repeat("x", MaxReason+1) }), "length of reason"},
 		{"a reason that is not text", encoded(func(v *Vote) { v.Reason = "\xff" }), "not UTF-8"},
 		{"a reason with an escape sequence", encoded(func(v *Vote) { v.Reason = "\x1b[2J" }), "control characters"},
 		{"an unknown state", encoded(func(v *Vote) { v.State = 9 }), "state 9"},
-		{"no repeat time", encoded(func(v *Vote) { v.Repeat = 0 }), "repeat time is 0"},
+		{"no repeat time", encoded(func(v *Vote) { v.Repeat = 0 }), "zero repeat interval"},
 		{"a repeat time that is too long", encoded(func(v *Vote) { v.Repeat = 25 * time.Hour }), "repeat time exceeds"},
 		{"a sequence that is too high", encoded(func(v *Vote) { v.Sequence = 1 << 63 }), "sequence exceeds"},
-		{"a state older than the epoch", append(bytes.Clone(good[:len(good)-1]), 1), "age of the state exceeds"},
+		{"a state older than the epoch", append(bytes.Clone(good[:len(good)-1]), 1), "state age exceeds"},
 	} {
 		if votes, err := Decode("n1", c.message, epoch); err == nil || votes != nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %d votes, %v", c.name, len(votes), err)

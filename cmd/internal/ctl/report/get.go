@@ -20,7 +20,7 @@ import (
 // NotFoundError is returned if no object has a requested name. The exit code is 1.
 type NotFoundError struct{ kind, name string }
 
-func (e NotFoundError) Error() string { return fmt.Sprintf("there is no %s %q", e.kind, e.name) }
+func (e NotFoundError) Error() string { return fmt.Sprintf("%s %q not found", e.kind, e.name) }
 
 // selectByName returns the items that match any of names, or all items if names is empty.
 func selectByName[T any](kind string, items []T, names []string, has func(T, string) bool) ([]T, error) {

@@ -62,7 +62,7 @@ func TestPlanOutput(t *testing.T) {
 		no        bool
 	}{
 		"moved requests": {dryRun, "", []*operatorv1.ApplyEvent{ready, replayEvent(busyHour(), &operatorv1.NodeReplay{Name: "n1"})}, `1 node could serve it
-of 48,210 sampled requests of the last hour 211 would go elsewhere, 0.44 % of the traffic:
+of 48,210 sampled requests from the last hour 211 would be routed differently, 0.44 % of the traffic:
       209 from /api to /api/v2: GET /api/v2/users/*, POST *.example.com/api/v2/orders
         2 would get 404: GET /health
 12 cannot be decided, 0.025 % of the traffic: routing depends on credentials, addresses or values that are not sampled
@@ -73,7 +73,7 @@ of 48,210 sampled requests of the last hour 211 would go elsewhere, 0.44 % of th
 			`1 node could serve it
 node n2: away: its connection ended
 requests to node n1 are not included: its version does not sample requests
-of 7 sampled requests of the last 2 minutes none would go elsewhere
+of 7 sampled requests from the last 2 minutes none would be routed differently
 `, "", true},
 		"no requests": {dryRun, "", []*operatorv1.ApplyEvent{
 			ready, replayEvent(&fleetv1.Replay{}, &operatorv1.NodeReplay{Name: "n1", Off: true}),
@@ -107,7 +107,7 @@ func TestPlanListsTheLargestMovesFirst(t *testing.T) {
 		})
 	}
 	out, _, _ := planOf(t, "table", 5, "", replayEvent(sum))
-	if !strings.Contains(out, " 83 would go elsewhere, 8 % ") ||
+	if !strings.Contains(out, " 83 would be routed differently, 8 % ") ||
 		!strings.Contains(out, "       12 from / to aaaaaaaaaaaa: GET /x\n       11 ") ||
 		!strings.Contains(out, "        8 others: -o wide shows more\n") {
 		t.Errorf("printed\n%s", out)
@@ -141,7 +141,7 @@ func TestLargePlanIsSummarized(t *testing.T) {
 ~ route /r2 changed
 and more: 497 routes changed; -o wide shows all
 1 node could serve it
-of 10,000 sampled requests of the last minute 1,200 would go elsewhere, 12 % of the traffic:
+of 10,000 sampled requests from the last minute 1,200 would be routed differently, 12 % of the traffic:
       700 would get 404: GET /gone/*
       500 to other backends: GET /r0, GET /r1, GET /r2, …
 `

@@ -218,15 +218,15 @@ func (v *PlanView) printTraffic(all bool) {
 	for _, l := range lines {
 		count, weight = count+l.count, weight+l.weight
 	}
-	of := fmt.Sprintf("of %s sampled requests of the last %s", output.Thousands(sum.GetSampled()),
+	of := fmt.Sprintf("of %s sampled requests from the last %s", output.Thousands(sum.GetSampled()),
 		period(sum.GetSpan().AsDuration()))
 	switch {
 	case count == 0 && len(v.replay.GetShares()) > 0:
 		fmt.Fprintf(v.out, "%s none would change its route\n", of)
 	case count == 0:
-		fmt.Fprintf(v.out, "%s none would go elsewhere\n", of)
+		fmt.Fprintf(v.out, "%s none would be routed differently\n", of)
 	default:
-		fmt.Fprintf(v.out, "%s %s would go elsewhere, %s of the traffic:\n", of,
+		fmt.Fprintf(v.out, "%s %s would be routed differently, %s of the traffic:\n", of,
 			v.paint.Paint(output.Yellow, output.Thousands(count)), percent(weight, sum.GetWeight()))
 	}
 	shown := len(lines)
