@@ -162,7 +162,7 @@ func TestNewValidatesOptions(t *testing.T) {
 		"option Key: ":                  func(o *Options) { o.Key = nil },
 		"option Issuers":                func(o *Options) { o.Issuers = nil },
 		"option Voucher":                func(o *Options) { o.Voucher = bytes.Repeat([]byte{1}, voucher.Size) },
-		"another key":                   func(o *Options) { o.Key = issuer },
+		"does not match Options.Key":    func(o *Options) { o.Key = issuer },
 		"option Seeds[0]":               func(o *Options) { o.Seeds = []string{"10.0.0.1"} },
 		"option RejoinInterval":         func(o *Options) { o.RejoinInterval = -1 },
 		"option Bind":                   func(o *Options) { o.Bind = "127.0.0.1" },

@@ -101,7 +101,7 @@ func TestCertificatesThatClientsReject(t *testing.T) {
 			template: x509.Certificate{NotAfter: end, DNSNames: names, IssuingCertificateURL: []string{"http://ca.example/ca.der"}}},
 		`"./ssl/cert.pem" lacks the issuer of its first certificate: many clients will reject it; use the chain that the CA provided`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names}, more: inPEM(other.certificate)},
-		`the certificate in "./ssl/cert.pem" requires a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; request one without that`: {
+		`the certificate in "./ssl/cert.pem" requires a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; request one without that extension`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names, ExtraExtensions: []pkix.Extension{{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 24}, Value: []byte{0x30, 3, 2, 1, 5}}}}},
 	} {
 		chain, key := a.complete(&c.template)

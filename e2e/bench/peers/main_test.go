@@ -160,7 +160,7 @@ func TestFailureContainsTheReason(t *testing.T) {
 	for _, test := range []struct {
 		peer peer
 		want string
-	}{{ending, "exit status 3\nno"}, {bare, `does not receive "X-Forwarded-For: 127.0.0.1"`}} {
+	}{{ending, "exit status 3\nno"}, {bare, `did not receive "X-Forwarded-For: 127.0.0.1"`}} {
 		checkContains(t, b.measure(ctx, test.peer, small, time.Second).Failure, test.want)
 	}
 	interrupted, cancel := context.WithCancel(ctx)

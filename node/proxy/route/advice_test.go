@@ -82,7 +82,7 @@ func TestRejectedRoutesAreUnreachable(t *testing.T) {
 var (
 	otherLine = regexp.MustCompile(`on line (\d+)`)
 	newPath   = regexp.MustCompile(`write (match: \w+)(?:,| and) path: ('(?:[^']|'')*'|[^ ,]+)( and strip_path: false)?( there)?`)
-	plainPath = regexp.MustCompile(`write "(\^?/[^"]*)"`)
+	plainPath = regexp.MustCompile(`(?:write|use) "(\^?/[^"]*)"`)
 	oldPath   = regexp.MustCompile(`path: ("[^"]*"|'(?:[^']|'')*'|[^ ,]+)(, match: \w+)?`)
 )
 
