@@ -141,7 +141,7 @@ func (r *Roster) settle(key Origin, old, m Member, now time.Time) Liveness {
 	return m.State
 }
 
-// forget removes expired departed members, and the oldest beyond the limit.
+// forget removes departed members that have expired, and evicts the oldest departed members beyond the limit.
 func (r *Roster) forget(changes []Change, now time.Time) []Change {
 	var gone []Member
 	for key, m := range r.members {

@@ -87,7 +87,8 @@ func (r *Replica) ClusterVersion() uint32 {
 	return max(version, r.machine.usedVersion())
 }
 
-// checkVersion returns [ErrTooOld], naming the control nodes that do not support a command version, if any.
+// checkVersion returns [ErrTooOld] if any control node does not support the command version. The error names
+// those nodes.
 func (r *Replica) checkVersion(version uint32) error {
 	if version <= r.ClusterVersion() {
 		return nil

@@ -43,7 +43,7 @@ func (s *socketState) check() (readable, ended bool) {
 
 func (s *socketState) peekNow(fd uintptr) {
 	for {
-		// Package net sockets are non-blocking.
+		// Recvfrom does not block, because package net creates non-blocking sockets.
 		if s.got, _, s.err = unix.Recvfrom(int(fd), s.into[:], unix.MSG_PEEK); s.err != unix.EINTR {
 			return
 		}

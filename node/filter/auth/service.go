@@ -112,7 +112,8 @@ var (
 		"x-forwarded-proto", "x-forwarded-uri", "x-original-method", "x-original-uri", "x-original-url", "x-real-ip",
 		"x-request-id",
 	}
-	// forwardedIfListed describe the request body or the backend's response, neither of which the service sees.
+	// forwardedIfListed holds the headers that are forwarded only if listed. They describe the request body
+	// or the backend's response, neither of which the service sees.
 	forwardedIfListed = []string{
 		"content-encoding", "content-type", "if-match", "if-modified-since", "if-none-match", "if-range",
 		"if-unmodified-since", "max-forwards", "range",

@@ -113,7 +113,8 @@ func resolve(out []byte, start int) ([]byte, error) {
 	return out, nil
 }
 
-// appendNormal appends the normal form of the first character of rest, and returns its length in rest.
+// appendNormal normalizes the first, possibly percent-encoded, character of rest and appends it. It returns
+// the extended slice and the number of bytes consumed.
 func appendNormal(out, rest []byte) ([]byte, int, error) {
 	c := rest[0]
 	if c == '%' {
