@@ -135,8 +135,12 @@ func (f *fixture) deliver(key string) Delivery {
 
 // run starts an engine and returns a function that stops it.
 func (f *fixture) run() (e *Engine, stop func()) {
-	ctx, cancel := context.WithCancel(f.t.Context())
 	e = New(f.options)
+	return e, f.start(e)
+}
+
+func (f *fixture) start(e *Engine) (stop func()) {
+	ctx, cancel := context.WithCancel(f.t.Context())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -147,7 +151,7 @@ func (f *fixture) run() (e *Engine, stop func()) {
 		<-ended
 	}
 	f.t.Cleanup(stop)
-	return e, stop
+	return stop
 }
 
 func (f *fixture) issued(name string) func() bool {

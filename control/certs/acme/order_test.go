@@ -74,10 +74,9 @@ func TestRenewalFollowsARI(t *testing.T) {
 	// The certificate is three hours old, which is past the clamp against renewal loops.
 	f.options.Now = func() time.Time { return time.Now().Add(3 * time.Hour) }
 	f.options.transport = withoutDate
-	e, _ := f.run()
-	e.mu.Lock()
+	e := New(f.options)
 	e.ariSpread = 0
-	e.mu.Unlock()
+	f.start(e)
 	testenv.Eventually(f.t, "the second certificate", func() bool { return string(f.chain("shop.example.com")) != string(first) })
 	if !strings.Contains(f.pebble.Log(), "is a replacement of") {
 		t.Error("the order lacks \"replaces\" and counts toward rate limits")
