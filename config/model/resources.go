@@ -96,10 +96,20 @@ func ShownListener(resource string) string {
 	return resource
 }
 
-// BackendAddress returns a backend's host:port or unix:path, which identifies it in status and logs.
+// BackendAddress returns the name of a backend in status and logs: host:port, unix:PATH, srv:NAME, consul:NAME,
+// kubernetes:NAMESPACE/NAME or service:NAME.
 func BackendAddress(b *resourcev1.Backend) string {
-	if b.GetSocket() != "" {
+	switch {
+	case b.GetSocket() != "":
 		return SocketScheme + b.GetSocket()
+	case b.GetSrv() != "":
+		return "srv:" + b.GetSrv()
+	case b.GetConsul() != nil:
+		return "consul:" + b.GetConsul().GetName()
+	case b.GetKubernetes() != nil:
+		return "kubernetes:" + b.GetKubernetes().GetNamespace() + "/" + b.GetKubernetes().GetName()
+	case b.GetService() != "":
+		return "service:" + b.GetService()
 	}
 	return net.JoinHostPort(b.GetHost(), strconv.FormatUint(uint64(b.GetPort()), 10))
 }

@@ -189,14 +189,14 @@ func (RateKey) EnumDescriptor() ([]byte, []int) {
 	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{2}
 }
 
-// Where a rate limit applies.
+// Where a rate limit or a concurrency limit applies.
 type RateScope int32
 
 const (
 	RateScope_RATE_SCOPE_UNSPECIFIED RateScope = 0
-	// Each node allows the rate.
+	// Each node enforces the limit.
 	RateScope_RATE_SCOPE_NODE RateScope = 1
-	// All nodes together allow the rate.
+	// All nodes together enforce the limit.
 	RateScope_RATE_SCOPE_CLUSTER RateScope = 2
 )
 
@@ -3430,8 +3430,10 @@ type CircuitBreaker struct {
 	MaxPending uint32 `protobuf:"varint,3,opt,name=max_pending,json=maxPending,proto3" json:"max_pending,omitempty"`
 	// How long a request waits for a permit. Unset if max_pending is 0.
 	PendingTimeout *durationpb.Duration `protobuf:"bytes,4,opt,name=pending_timeout,json=pendingTimeout,proto3" json:"pending_timeout,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Where the limits apply. Unspecified means each node.
+	Scope         RateScope `protobuf:"varint,5,opt,name=scope,proto3,enum=pyserve.resource.v1.RateScope" json:"scope,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CircuitBreaker) Reset() {
@@ -3492,6 +3494,13 @@ func (x *CircuitBreaker) GetPendingTimeout() *durationpb.Duration {
 	return nil
 }
 
+func (x *CircuitBreaker) GetScope() RateScope {
+	if x != nil {
+		return x.Scope
+	}
+	return RateScope_RATE_SCOPE_UNSPECIFIED
+}
+
 // Backend is a server of a pool.
 type Backend struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3506,7 +3515,16 @@ type Backend struct {
 	// If unset, the pool's value applies.
 	Http2 Http2 `protobuf:"varint,5,opt,name=http2,proto3,enum=pyserve.resource.v1.Http2" json:"http2,omitempty"`
 	// The absolute path of a Unix socket on each node, instead of host and port.
-	Socket        string `protobuf:"bytes,25,opt,name=socket,proto3" json:"socket,omitempty"`
+	Socket string `protobuf:"bytes,25,opt,name=socket,proto3" json:"socket,omitempty"`
+	// Used only while no other endpoint of the pool is healthy.
+	Backup bool `protobuf:"varint,26,opt,name=backup,proto3" json:"backup,omitempty"`
+	// At most one of the following is set, instead of host, port and socket. It supplies the endpoints.
+	// The name of a set of DNS SRV records.
+	Srv        string             `protobuf:"bytes,27,opt,name=srv,proto3" json:"srv,omitempty"`
+	Consul     *ConsulService     `protobuf:"bytes,28,opt,name=consul,proto3" json:"consul,omitempty"`
+	Kubernetes *KubernetesService `protobuf:"bytes,29,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
+	// A service whose members come from `pyservectl service` and from Docker labels.
+	Service       string `protobuf:"bytes,30,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3583,6 +3601,157 @@ func (x *Backend) GetSocket() string {
 	return ""
 }
 
+func (x *Backend) GetBackup() bool {
+	if x != nil {
+		return x.Backup
+	}
+	return false
+}
+
+func (x *Backend) GetSrv() string {
+	if x != nil {
+		return x.Srv
+	}
+	return ""
+}
+
+func (x *Backend) GetConsul() *ConsulService {
+	if x != nil {
+		return x.Consul
+	}
+	return nil
+}
+
+func (x *Backend) GetKubernetes() *KubernetesService {
+	if x != nil {
+		return x.Kubernetes
+	}
+	return nil
+}
+
+func (x *Backend) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+// ConsulService selects the passing instances of a Consul service.
+type ConsulService struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Sorted. An instance must have all of them.
+	Tags          []string `protobuf:"bytes,2,rep,name=tags,proto3" json:"tags,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConsulService) Reset() {
+	*x = ConsulService{}
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConsulService) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConsulService) ProtoMessage() {}
+
+func (x *ConsulService) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConsulService.ProtoReflect.Descriptor instead.
+func (*ConsulService) Descriptor() ([]byte, []int) {
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *ConsulService) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ConsulService) GetTags() []string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+// KubernetesService selects the endpoints of a Kubernetes Service.
+type KubernetesService struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// A port's name, or the endpoints' port number. Empty selects the only port.
+	Port          string `protobuf:"bytes,3,opt,name=port,proto3" json:"port,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KubernetesService) Reset() {
+	*x = KubernetesService{}
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesService) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesService) ProtoMessage() {}
+
+func (x *KubernetesService) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesService.ProtoReflect.Descriptor instead.
+func (*KubernetesService) Descriptor() ([]byte, []int) {
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *KubernetesService) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *KubernetesService) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KubernetesService) GetPort() string {
+	if x != nil {
+		return x.Port
+	}
+	return ""
+}
+
 // BackendTls configures backend verification and the proxy's client certificate.
 type BackendTls struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3604,7 +3773,7 @@ type BackendTls struct {
 
 func (x *BackendTls) Reset() {
 	*x = BackendTls{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +3785,7 @@ func (x *BackendTls) String() string {
 func (*BackendTls) ProtoMessage() {}
 
 func (x *BackendTls) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[36]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3798,7 @@ func (x *BackendTls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendTls.ProtoReflect.Descriptor instead.
 func (*BackendTls) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *BackendTls) GetCaPem() []byte {
@@ -3690,14 +3859,16 @@ type HealthCheck struct {
 	// For HTTP: the statuses that count as a success.
 	ExpectedStatuses []*StatusRange `protobuf:"bytes,7,rep,name=expected_statuses,json=expectedStatuses,proto3" json:"expected_statuses,omitempty"`
 	// For HTTP, an optional string that the first 64 KiB of the body must contain.
-	ExpectedBody  string `protobuf:"bytes,8,opt,name=expected_body,json=expectedBody,proto3" json:"expected_body,omitempty"`
+	ExpectedBody string `protobuf:"bytes,8,opt,name=expected_body,json=expectedBody,proto3" json:"expected_body,omitempty"`
+	// The port to probe. Zero means the endpoint's port.
+	Port          uint32 `protobuf:"varint,9,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HealthCheck) Reset() {
 	*x = HealthCheck{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3709,7 +3880,7 @@ func (x *HealthCheck) String() string {
 func (*HealthCheck) ProtoMessage() {}
 
 func (x *HealthCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[37]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3722,7 +3893,7 @@ func (x *HealthCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthCheck.ProtoReflect.Descriptor instead.
 func (*HealthCheck) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HealthCheck) GetType() HealthCheckType {
@@ -3781,6 +3952,13 @@ func (x *HealthCheck) GetExpectedBody() string {
 	return ""
 }
 
+func (x *HealthCheck) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
 // StatusRange is an inclusive range of HTTP status codes.
 type StatusRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3792,7 +3970,7 @@ type StatusRange struct {
 
 func (x *StatusRange) Reset() {
 	*x = StatusRange{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +3982,7 @@ func (x *StatusRange) String() string {
 func (*StatusRange) ProtoMessage() {}
 
 func (x *StatusRange) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[38]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +3995,7 @@ func (x *StatusRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRange.ProtoReflect.Descriptor instead.
 func (*StatusRange) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *StatusRange) GetFirst() uint32 {
@@ -3850,7 +4028,7 @@ type DnsRecords struct {
 
 func (x *DnsRecords) Reset() {
 	*x = DnsRecords{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3862,7 +4040,7 @@ func (x *DnsRecords) String() string {
 func (*DnsRecords) ProtoMessage() {}
 
 func (x *DnsRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[39]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3875,7 +4053,7 @@ func (x *DnsRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsRecords.ProtoReflect.Descriptor instead.
 func (*DnsRecords) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DnsRecords) GetNames() []string {
@@ -3923,7 +4101,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3935,7 +4113,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[40]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3948,7 +4126,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Rollout) GetStrategy() string {
@@ -3991,7 +4169,7 @@ type DnsProvider struct {
 
 func (x *DnsProvider) Reset() {
 	*x = DnsProvider{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4003,7 +4181,7 @@ func (x *DnsProvider) String() string {
 func (*DnsProvider) ProtoMessage() {}
 
 func (x *DnsProvider) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[41]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4016,7 +4194,7 @@ func (x *DnsProvider) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsProvider.ProtoReflect.Descriptor instead.
 func (*DnsProvider) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DnsProvider) GetHook() bool {
@@ -4051,7 +4229,7 @@ type DnsUpdate struct {
 
 func (x *DnsUpdate) Reset() {
 	*x = DnsUpdate{}
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4063,7 +4241,7 @@ func (x *DnsUpdate) String() string {
 func (*DnsUpdate) ProtoMessage() {}
 
 func (x *DnsUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[42]
+	mi := &file_pyserve_resource_v1_resource_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4076,7 +4254,7 @@ func (x *DnsUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DnsUpdate.ProtoReflect.Descriptor instead.
 func (*DnsUpdate) Descriptor() ([]byte, []int) {
-	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_resource_v1_resource_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DnsUpdate) GetServer() string {
@@ -4356,20 +4534,35 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x10minimum_requests\x18\x05 \x01(\rR\x0fminimumRequests\x125\n" +
 	"\binterval\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12E\n" +
 	"\x11max_ejection_time\x18\a \x01(\v2\x19.google.protobuf.DurationR\x0fmaxEjectionTime\x12#\n" +
-	"\rpanic_percent\x18\b \x01(\rR\fpanicPercent\"\xc1\x01\n" +
+	"\rpanic_percent\x18\b \x01(\rR\fpanicPercent\"\xf7\x01\n" +
 	"\x0eCircuitBreaker\x12'\n" +
 	"\x0fmax_connections\x18\x01 \x01(\rR\x0emaxConnections\x12!\n" +
 	"\fmax_requests\x18\x02 \x01(\rR\vmaxRequests\x12\x1f\n" +
 	"\vmax_pending\x18\x03 \x01(\rR\n" +
 	"maxPending\x12B\n" +
-	"\x0fpending_timeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x0ependingTimeout\"\xa5\x01\n" +
+	"\x0fpending_timeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x0ependingTimeout\x124\n" +
+	"\x05scope\x18\x05 \x01(\x0e2\x1e.pyserve.resource.v1.RateScopeR\x05scope\"\xed\x02\n" +
 	"\aBackend\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x16\n" +
 	"\x06weight\x18\x03 \x01(\rR\x06weight\x12\x10\n" +
 	"\x03tls\x18\x04 \x01(\bR\x03tls\x120\n" +
 	"\x05http2\x18\x05 \x01(\x0e2\x1a.pyserve.resource.v1.Http2R\x05http2\x12\x16\n" +
-	"\x06socket\x18\x19 \x01(\tR\x06socket\"\xe9\x01\n" +
+	"\x06socket\x18\x19 \x01(\tR\x06socket\x12\x16\n" +
+	"\x06backup\x18\x1a \x01(\bR\x06backup\x12\x10\n" +
+	"\x03srv\x18\x1b \x01(\tR\x03srv\x12:\n" +
+	"\x06consul\x18\x1c \x01(\v2\".pyserve.resource.v1.ConsulServiceR\x06consul\x12F\n" +
+	"\n" +
+	"kubernetes\x18\x1d \x01(\v2&.pyserve.resource.v1.KubernetesServiceR\n" +
+	"kubernetes\x12\x18\n" +
+	"\aservice\x18\x1e \x01(\tR\aservice\"7\n" +
+	"\rConsulService\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04tags\x18\x02 \x03(\tR\x04tags\"Y\n" +
+	"\x11KubernetesService\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04port\x18\x03 \x01(\tR\x04port\"\xe9\x01\n" +
 	"\n" +
 	"BackendTls\x12\x15\n" +
 	"\x06ca_pem\x18\x01 \x01(\fR\x05caPem\x12\x1b\n" +
@@ -4379,7 +4572,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"serverName\x120\n" +
 	"\x14insecure_skip_verify\x18\x05 \x01(\bR\x12insecureSkipVerify\x12)\n" +
 	"\rrenegotiation\x18\x06 \x01(\bH\x00R\rrenegotiation\x88\x01\x01B\x10\n" +
-	"\x0e_renegotiation\"\x99\x03\n" +
+	"\x0e_renegotiation\"\xad\x03\n" +
 	"\vHealthCheck\x128\n" +
 	"\x04type\x18\x01 \x01(\x0e2$.pyserve.resource.v1.HealthCheckTypeR\x04type\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x125\n" +
@@ -4388,7 +4581,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x11healthy_threshold\x18\x05 \x01(\rR\x10healthyThreshold\x12/\n" +
 	"\x13unhealthy_threshold\x18\x06 \x01(\rR\x12unhealthyThreshold\x12M\n" +
 	"\x11expected_statuses\x18\a \x03(\v2 .pyserve.resource.v1.StatusRangeR\x10expectedStatuses\x12#\n" +
-	"\rexpected_body\x18\b \x01(\tR\fexpectedBody\"7\n" +
+	"\rexpected_body\x18\b \x01(\tR\fexpectedBody\x12\x12\n" +
+	"\x04port\x18\t \x01(\rR\x04port\"7\n" +
 	"\vStatusRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\rR\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\rR\x04last\"\x9d\x01\n" +
@@ -4477,7 +4671,7 @@ func file_pyserve_resource_v1_resource_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_resource_v1_resource_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_pyserve_resource_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_pyserve_resource_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(ClientAuthMode)(0),         // 0: pyserve.resource.v1.ClientAuthMode
 	(PathMatch)(0),              // 1: pyserve.resource.v1.PathMatch
@@ -4524,32 +4718,34 @@ var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(*OutlierDetection)(nil),    // 42: pyserve.resource.v1.OutlierDetection
 	(*CircuitBreaker)(nil),      // 43: pyserve.resource.v1.CircuitBreaker
 	(*Backend)(nil),             // 44: pyserve.resource.v1.Backend
-	(*BackendTls)(nil),          // 45: pyserve.resource.v1.BackendTls
-	(*HealthCheck)(nil),         // 46: pyserve.resource.v1.HealthCheck
-	(*StatusRange)(nil),         // 47: pyserve.resource.v1.StatusRange
-	(*DnsRecords)(nil),          // 48: pyserve.resource.v1.DnsRecords
-	(*Rollout)(nil),             // 49: pyserve.resource.v1.Rollout
-	(*DnsProvider)(nil),         // 50: pyserve.resource.v1.DnsProvider
-	(*DnsUpdate)(nil),           // 51: pyserve.resource.v1.DnsUpdate
-	(*durationpb.Duration)(nil), // 52: google.protobuf.Duration
-	(*ErrorPage)(nil),           // 53: pyserve.resource.v1.ErrorPage
-	(*Cors)(nil),                // 54: pyserve.resource.v1.Cors
-	(*Compression)(nil),         // 55: pyserve.resource.v1.Compression
-	(*ErrorPages)(nil),          // 56: pyserve.resource.v1.ErrorPages
+	(*ConsulService)(nil),       // 45: pyserve.resource.v1.ConsulService
+	(*KubernetesService)(nil),   // 46: pyserve.resource.v1.KubernetesService
+	(*BackendTls)(nil),          // 47: pyserve.resource.v1.BackendTls
+	(*HealthCheck)(nil),         // 48: pyserve.resource.v1.HealthCheck
+	(*StatusRange)(nil),         // 49: pyserve.resource.v1.StatusRange
+	(*DnsRecords)(nil),          // 50: pyserve.resource.v1.DnsRecords
+	(*Rollout)(nil),             // 51: pyserve.resource.v1.Rollout
+	(*DnsProvider)(nil),         // 52: pyserve.resource.v1.DnsProvider
+	(*DnsUpdate)(nil),           // 53: pyserve.resource.v1.DnsUpdate
+	(*durationpb.Duration)(nil), // 54: google.protobuf.Duration
+	(*ErrorPage)(nil),           // 55: pyserve.resource.v1.ErrorPage
+	(*Cors)(nil),                // 56: pyserve.resource.v1.Cors
+	(*Compression)(nil),         // 57: pyserve.resource.v1.Compression
+	(*ErrorPages)(nil),          // 58: pyserve.resource.v1.ErrorPages
 }
 var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	13, // 0: pyserve.resource.v1.Listener.timeouts:type_name -> pyserve.resource.v1.ClientTimeouts
 	11, // 1: pyserve.resource.v1.Listener.additional:type_name -> pyserve.resource.v1.AdditionalListener
-	52, // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
+	54, // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
 	12, // 3: pyserve.resource.v1.Listener.client_auth:type_name -> pyserve.resource.v1.ClientAuth
 	10, // 4: pyserve.resource.v1.Listener.tracing:type_name -> pyserve.resource.v1.Tracing
-	53, // 5: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
+	55, // 5: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
 	29, // 6: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
 	0,  // 7: pyserve.resource.v1.ClientAuth.mode:type_name -> pyserve.resource.v1.ClientAuthMode
-	52, // 8: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
-	52, // 9: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
-	52, // 10: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
-	52, // 11: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
+	54, // 8: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
+	54, // 9: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
+	54, // 10: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
+	54, // 11: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
 	1,  // 12: pyserve.resource.v1.Route.match:type_name -> pyserve.resource.v1.PathMatch
 	39, // 13: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
 	27, // 14: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
@@ -4567,18 +4763,18 @@ var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	32, // 26: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
 	17, // 27: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
 	18, // 28: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
-	54, // 29: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
-	55, // 30: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
-	56, // 31: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
+	56, // 29: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
+	57, // 30: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
+	58, // 31: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
 	16, // 32: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
-	52, // 33: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
+	54, // 33: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
 	20, // 34: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
 	21, // 35: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
 	22, // 36: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
 	25, // 37: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
 	23, // 38: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
 	24, // 39: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	52, // 40: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
+	54, // 40: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
 	2,  // 41: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
 	3,  // 42: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
 	29, // 43: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
@@ -4586,43 +4782,46 @@ var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	31, // 45: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
 	33, // 46: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
 	29, // 47: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
-	52, // 48: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
-	52, // 49: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
+	54, // 48: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
+	54, // 49: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
 	4,  // 50: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
-	52, // 51: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
-	52, // 52: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
-	52, // 53: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
-	52, // 54: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
-	52, // 55: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
-	52, // 56: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
+	54, // 51: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
+	54, // 52: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
+	54, // 53: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
+	54, // 54: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
+	54, // 55: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
+	54, // 56: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
 	44, // 57: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
-	46, // 58: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
-	45, // 59: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
+	48, // 58: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
+	47, // 59: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
 	41, // 60: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
-	52, // 61: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
+	54, // 61: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
 	42, // 62: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
 	43, // 63: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
 	5,  // 64: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
 	6,  // 65: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
 	7,  // 66: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
-	52, // 67: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
-	52, // 68: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
-	52, // 69: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
-	52, // 70: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
-	5,  // 71: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
-	8,  // 72: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
-	52, // 73: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	52, // 74: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	47, // 75: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
-	52, // 76: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
-	51, // 77: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	52, // 78: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
-	51, // 79: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	80, // [80:80] is the sub-list for method output_type
-	80, // [80:80] is the sub-list for method input_type
-	80, // [80:80] is the sub-list for extension type_name
-	80, // [80:80] is the sub-list for extension extendee
-	0,  // [0:80] is the sub-list for field type_name
+	54, // 67: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
+	54, // 68: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
+	54, // 69: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
+	54, // 70: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
+	3,  // 71: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
+	5,  // 72: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
+	45, // 73: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
+	46, // 74: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
+	8,  // 75: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
+	54, // 76: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	54, // 77: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	49, // 78: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
+	54, // 79: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
+	53, // 80: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	54, // 81: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
+	53, // 82: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	83, // [83:83] is the sub-list for method output_type
+	83, // [83:83] is the sub-list for method input_type
+	83, // [83:83] is the sub-list for extension type_name
+	83, // [83:83] is the sub-list for extension extendee
+	0,  // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_resource_v1_resource_proto_init() }
@@ -4643,14 +4842,14 @@ func file_pyserve_resource_v1_resource_proto_init() {
 		(*FieldMatch_Present)(nil),
 	}
 	file_pyserve_resource_v1_resource_proto_msgTypes[32].OneofWrappers = []any{}
-	file_pyserve_resource_v1_resource_proto_msgTypes[36].OneofWrappers = []any{}
+	file_pyserve_resource_v1_resource_proto_msgTypes[38].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_resource_v1_resource_proto_rawDesc), len(file_pyserve_resource_v1_resource_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   43,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

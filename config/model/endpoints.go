@@ -1,0 +1,46 @@
+package model
+
+import (
+	"net/url"
+
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// MaxEndpoints is the maximum number of endpoints of one backend.
+const MaxEndpoints = 10_000
+
+// Endpoint is one address of a backend, as reported by a discovery source.
+type Endpoint struct {
+	Address string // host:port
+	Weight  uint32 // relative to the backend's other endpoints; 0 means 1
+	State   EndpointState
+}
+
+// EndpointState says whether the source wants an endpoint to receive requests.
+type EndpointState uint8
+
+const (
+	// EndpointActive endpoints receive requests while they are healthy.
+	EndpointActive EndpointState = iota
+	// EndpointPending endpoints are health checked but receive no requests yet.
+	EndpointPending
+	// EndpointTerminating endpoints are shutting down. They receive requests only if no active endpoint is healthy.
+	EndpointTerminating
+	// EndpointMissing endpoints were dropped by a source that suddenly reported none. They receive requests while they
+	// are healthy, until the control plane removes them after a grace period.
+	EndpointMissing
+)
+
+// DiscoveryKey identifies the endpoint list that the control plane supplies for b. It is the backend's address plus
+// any tags or port, or "" if nodes find the endpoints themselves.
+func DiscoveryKey(b *resourcev1.Backend) string {
+	switch {
+	case len(b.GetConsul().GetTags()) > 0:
+		return BackendAddress(b) + "?" + url.Values{"tag": b.GetConsul().GetTags()}.Encode()
+	case b.GetKubernetes().GetPort() != "":
+		return BackendAddress(b) + ":" + b.GetKubernetes().GetPort()
+	case b.GetConsul() != nil, b.GetKubernetes() != nil, b.GetService() != "":
+		return BackendAddress(b)
+	}
+	return ""
+}
