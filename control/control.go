@@ -32,6 +32,7 @@ import (
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/discovery"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -81,6 +82,8 @@ type Options struct {
 	// GossipIssuers, if non-nil, installs the voucher verification keys and this control node's voucher after
 	// each change. An error means that they were not installed, and the call is retried.
 	GossipIssuers func(issuers [][]byte, voucher []byte) error
+	// Consul and Kubernetes supply the endpoints of such backends. If one is nil, a config that needs it is refused.
+	Consul, Kubernetes discovery.Source
 	// Version is the version shown to operators.
 	Version string
 	// ForgetAfter is the time after which a disconnected node is dropped from the status. Zero means one

@@ -1,0 +1,39 @@
+// Package discovery watches the sources that supply a backend's endpoints, such as Consul and Kubernetes. It keeps
+// the last list while a source is unreachable, and bridges a source that suddenly reports nothing.
+//
+// The package needs no control node: a standalone node uses it too. Package catalog stores the lists and delivers them
+// to the nodes of a cluster.
+package discovery
+
+import (
+	"context"
+	"errors"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Source supplies the endpoints of one kind of backend.
+type Source interface {
+	// Watch blocks until ctx is done, and retries by itself. It calls update with each full list, in any order, or
+	// with an error while the source is unreachable. The first success after an error must call update even if the
+	// list is unchanged. update does not block or retain the slice.
+	Watch(ctx context.Context, backend *resourcev1.Backend, update func([]model.Endpoint, error))
+}
+
+// Sources holds the configured sources. A nil source is not configured.
+type Sources struct {
+	Consul, Kubernetes Source
+}
+
+// For returns the source of a Consul or Kubernetes backend, or an error that names the missing flag.
+func (s Sources) For(b *resourcev1.Backend) (Source, error) {
+	source, flag := s.Consul, "--consul"
+	if b.GetKubernetes() != nil {
+		source, flag = s.Kubernetes, "--kubernetes"
+	}
+	if source == nil {
+		return nil, errors.New("requires " + flag)
+	}
+	return source, nil
+}
