@@ -61,6 +61,11 @@ var permissions = map[string]identity.Role{
 	operatorv1.Operator_BeginMaintenance_FullMethodName: identity.RoleOperator,
 	operatorv1.Operator_EndMaintenance_FullMethodName:   identity.RoleOperator,
 
+	operatorv1.Operator_ListServices_FullMethodName:   identity.RoleViewer,
+	operatorv1.Operator_AddMembers_FullMethodName:     identity.RoleEditor,
+	operatorv1.Operator_RemoveMembers_FullMethodName:  identity.RoleEditor,
+	operatorv1.Operator_ReplaceMembers_FullMethodName: identity.RoleEditor,
+
 	operatorv1.Operator_RemoveControl_FullMethodName: identity.RoleAdmin,
 
 	operatorv1.Access_CreateToken_FullMethodName:      identity.RoleAdmin,
@@ -100,6 +105,9 @@ var audited = map[string]bool{
 	operatorv1.Operator_Undrain_FullMethodName:          true,
 	operatorv1.Operator_DrainBackend_FullMethodName:     true,
 	operatorv1.Operator_UndrainBackend_FullMethodName:   true,
+	operatorv1.Operator_AddMembers_FullMethodName:       true,
+	operatorv1.Operator_RemoveMembers_FullMethodName:    true,
+	operatorv1.Operator_ReplaceMembers_FullMethodName:   true,
 	operatorv1.Operator_BeginMaintenance_FullMethodName: true,
 	operatorv1.Operator_EndMaintenance_FullMethodName:   true,
 	operatorv1.Operator_RenewCertificate_FullMethodName: true,

@@ -67,6 +67,10 @@ var servedBy = map[string]server{
 	operatorv1.Operator_Undrain_FullMethodName:          leaderOnly,
 	operatorv1.Operator_DrainBackend_FullMethodName:     leaderOnly, // the leader tracks delivery
 	operatorv1.Operator_UndrainBackend_FullMethodName:   leaderOnly,
+	operatorv1.Operator_ListServices_FullMethodName:     leaderIfAny,
+	operatorv1.Operator_AddMembers_FullMethodName:       leaderOnly,
+	operatorv1.Operator_RemoveMembers_FullMethodName:    leaderOnly,
+	operatorv1.Operator_ReplaceMembers_FullMethodName:   leaderOnly,
 	operatorv1.Operator_BeginMaintenance_FullMethodName: leaderOnly,
 	operatorv1.Operator_EndMaintenance_FullMethodName:   leaderOnly,
 	operatorv1.Operator_RenewCertificate_FullMethodName: leaderOnly,

@@ -1084,6 +1084,7 @@ type ToNode struct {
 	//	*ToNode_ReleaseKeys
 	//	*ToNode_Controls
 	//	*ToNode_Redirect
+	//	*ToNode_Endpoints
 	//	*ToNode_Issued
 	Message       isToNode_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
@@ -1226,6 +1227,15 @@ func (x *ToNode) GetRedirect() *Redirect {
 	return nil
 }
 
+func (x *ToNode) GetEndpoints() *EndpointUpdate {
+	if x != nil {
+		if x, ok := x.Message.(*ToNode_Endpoints); ok {
+			return x.Endpoints
+		}
+	}
+	return nil
+}
+
 func (x *ToNode) GetIssued() *Issued {
 	if x != nil {
 		if x, ok := x.Message.(*ToNode_Issued); ok {
@@ -1283,6 +1293,10 @@ type ToNode_Redirect struct {
 	Redirect *Redirect `protobuf:"bytes,8,opt,name=redirect,proto3,oneof"`
 }
 
+type ToNode_Endpoints struct {
+	Endpoints *EndpointUpdate `protobuf:"bytes,420,opt,name=endpoints,proto3,oneof"`
+}
+
 type ToNode_Issued struct {
 	Issued *Issued `protobuf:"bytes,180,opt,name=issued,proto3,oneof"`
 }
@@ -1308,6 +1322,8 @@ func (*ToNode_ReleaseKeys) isToNode_Message() {}
 func (*ToNode_Controls) isToNode_Message() {}
 
 func (*ToNode_Redirect) isToNode_Message() {}
+
+func (*ToNode_Endpoints) isToNode_Message() {}
 
 func (*ToNode_Issued) isToNode_Message() {}
 
@@ -1881,6 +1897,8 @@ type Hello struct {
 	// Set if earlier attempts showed that the process uses a copy of another node's identity. It is accepted
 	// only after that node has been gone for several minutes.
 	Copied bool `protobuf:"varint,130,opt,name=copied,proto3" json:"copied,omitempty"`
+	// Unset from older nodes, which receive no endpoint lists.
+	Endpoints *KnownEndpoints `protobuf:"bytes,420,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
 	// The node's Issued version, with number 0 if it has no entries. Unset from older nodes.
 	Issued        *IssuedVersion `protobuf:"bytes,180,opt,name=issued,proto3" json:"issued,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1978,6 +1996,13 @@ func (x *Hello) GetCopied() bool {
 		return x.Copied
 	}
 	return false
+}
+
+func (x *Hello) GetEndpoints() *KnownEndpoints {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
 }
 
 func (x *Hello) GetIssued() *IssuedVersion {
@@ -2972,6 +2997,10 @@ type Status struct {
 	PublicAddresses []string `protobuf:"bytes,200,rep,name=public_addresses,json=publicAddresses,proto3" json:"public_addresses,omitempty"`
 	// The node is shutting down and accepts no more revisions. Implies draining.
 	Stopping bool `protobuf:"varint,160,opt,name=stopping,proto3" json:"stopping,omitempty"`
+	// The version of the endpoint lists in use. Unset from older nodes.
+	EndpointLists *EndpointVersion `protobuf:"bytes,420,opt,name=endpoint_lists,json=endpointLists,proto3" json:"endpoint_lists,omitempty"`
+	// Unset without --docker.
+	Docker *DockerReport `protobuf:"bytes,421,opt,name=docker,proto3" json:"docker,omitempty"`
 	// All listeners, the main one first. Empty without a config, and from older nodes with a single listener.
 	Listeners     []*ListenerStatus `protobuf:"bytes,161,rep,name=listeners,proto3" json:"listeners,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3104,6 +3133,20 @@ func (x *Status) GetStopping() bool {
 		return x.Stopping
 	}
 	return false
+}
+
+func (x *Status) GetEndpointLists() *EndpointVersion {
+	if x != nil {
+		return x.EndpointLists
+	}
+	return nil
+}
+
+func (x *Status) GetDocker() *DockerReport {
+	if x != nil {
+		return x.Docker
+	}
+	return nil
 }
 
 func (x *Status) GetListeners() []*ListenerStatus {
@@ -3275,6 +3318,8 @@ type Question struct {
 	Take  *TakeSample            `protobuf:"bytes,5,opt,name=take,proto3" json:"take,omitempty"`
 	// Requests the verdict and votes for the backend with this host:port.
 	Backend string `protobuf:"bytes,6,opt,name=backend,proto3" json:"backend,omitempty"`
+	// Requests the progress of a change of a service's members.
+	EndpointQuery *EndpointQuery `protobuf:"bytes,420,opt,name=endpoint_query,json=endpointQuery,proto3" json:"endpoint_query,omitempty"`
 	// The request's head in HTTP/1.1 format, at most 64 KiB.
 	Head []byte `protobuf:"bytes,2,opt,name=head,proto3" json:"head,omitempty"`
 	// Whether the request uses TLS.
@@ -3349,6 +3394,13 @@ func (x *Question) GetBackend() string {
 	return ""
 }
 
+func (x *Question) GetEndpointQuery() *EndpointQuery {
+	if x != nil {
+		return x.EndpointQuery
+	}
+	return nil
+}
+
 func (x *Question) GetHead() []byte {
 	if x != nil {
 		return x.Head
@@ -3415,6 +3467,8 @@ type Answer struct {
 	Sample *Sample `protobuf:"bytes,10,opt,name=sample,proto3" json:"sample,omitempty"`
 	// For backend. Unset from older nodes.
 	Verdicts *Verdicts `protobuf:"bytes,11,opt,name=verdicts,proto3" json:"verdicts,omitempty"`
+	// For endpoint_query.
+	EndpointProgress *EndpointProgress `protobuf:"bytes,420,opt,name=endpoint_progress,json=endpointProgress,proto3" json:"endpoint_progress,omitempty"`
 	// The route's other policies, one line per config key.
 	Policies []string `protobuf:"bytes,12,rep,name=policies,proto3" json:"policies,omitempty"`
 	// The selected part of the route's split, starting at 1. Zero without a split.
@@ -3532,6 +3586,13 @@ func (x *Answer) GetSample() *Sample {
 func (x *Answer) GetVerdicts() *Verdicts {
 	if x != nil {
 		return x.Verdicts
+	}
+	return nil
+}
+
+func (x *Answer) GetEndpointProgress() *EndpointProgress {
+	if x != nil {
+		return x.EndpointProgress
 	}
 	return nil
 }
@@ -4935,7 +4996,7 @@ var File_pyserve_fleet_v1_fleet_proto protoreflect.FileDescriptor
 
 const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\n" +
-	"\x1cpyserve/fleet/v1/fleet.proto\x12\x10pyserve.fleet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"j\n" +
+	"\x1cpyserve/fleet/v1/fleet.proto\x12\x10pyserve.fleet.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a pyserve/fleet/v1/discovery.proto\"j\n" +
 	"\rEnrollRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12/\n" +
@@ -4989,7 +5050,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x06status\x18\x05 \x01(\v2\x18.pyserve.fleet.v1.StatusH\x00R\x06status\x125\n" +
 	"\aleaving\x18\x06 \x01(\v2\x19.pyserve.fleet.v1.LeavingH\x00R\aleaving\x122\n" +
 	"\x06answer\x18\a \x01(\v2\x18.pyserve.fleet.v1.AnswerH\x00R\x06answerB\t\n" +
-	"\amessage\"\xc8\x05\n" +
+	"\amessage\"\x8b\x06\n" +
 	"\x06ToNode\x125\n" +
 	"\awelcome\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.WelcomeH\x00R\awelcome\x12/\n" +
 	"\x05offer\x18\x02 \x01(\v2\x17.pyserve.fleet.v1.OfferH\x00R\x05offer\x12<\n" +
@@ -5003,7 +5064,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"gossipKeys\x12B\n" +
 	"\frelease_keys\x18< \x01(\v2\x1d.pyserve.fleet.v1.ReleaseKeysH\x00R\vreleaseKeys\x128\n" +
 	"\bcontrols\x18\a \x01(\v2\x1a.pyserve.fleet.v1.ControlsH\x00R\bcontrols\x128\n" +
-	"\bredirect\x18\b \x01(\v2\x1a.pyserve.fleet.v1.RedirectH\x00R\bredirect\x123\n" +
+	"\bredirect\x18\b \x01(\v2\x1a.pyserve.fleet.v1.RedirectH\x00R\bredirect\x12A\n" +
+	"\tendpoints\x18\xa4\x03 \x01(\v2 .pyserve.fleet.v1.EndpointUpdateH\x00R\tendpoints\x123\n" +
 	"\x06issued\x18\xb4\x01 \x01(\v2\x18.pyserve.fleet.v1.IssuedH\x00R\x06issuedB\t\n" +
 	"\amessage\"\xc4\x01\n" +
 	"\x06Issued\x125\n" +
@@ -5042,7 +5104,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x05token\x18\x03 \x01(\tR\x05token\x12+\n" +
 	"\x11key_authorization\x18\x04 \x01(\tR\x10keyAuthorization\"=\n" +
 	"\bRedirect\x121\n" +
-	"\x06spread\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06spread\"\xe4\x02\n" +
+	"\x06spread\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06spread\"\xa5\x03\n" +
 	"\x05Hello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x18\n" +
@@ -5052,7 +5114,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\aoptions\x18( \x03(\tR\aoptions\x12!\n" +
 	"\frelease_keys\x18< \x01(\fR\vreleaseKeys\x12\x1c\n" +
 	"\tephemeral\x18d \x01(\bR\tephemeral\x12\x17\n" +
-	"\x06copied\x18\x82\x01 \x01(\bR\x06copied\x128\n" +
+	"\x06copied\x18\x82\x01 \x01(\bR\x06copied\x12?\n" +
+	"\tendpoints\x18\xa4\x03 \x01(\v2 .pyserve.fleet.v1.KnownEndpointsR\tendpoints\x128\n" +
 	"\x06issued\x18\xb4\x01 \x01(\v2\x1f.pyserve.fleet.v1.IssuedVersionR\x06issued\"\xc9\x01\n" +
 	"\aWelcome\x12\x1f\n" +
 	"\vgossip_keys\x18\x01 \x03(\fR\n" +
@@ -5111,7 +5174,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bNeedFull\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\t\n" +
-	"\aLeaving\"\xed\x04\n" +
+	"\aLeaving\"\xf1\x05\n" +
 	"\x06Status\x123\n" +
 	"\aapplied\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\aapplied\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12%\n" +
@@ -5127,7 +5190,9 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x06issued\x18\xb4\x01 \x01(\v2\x1f.pyserve.fleet.v1.IssuedVersionR\x06issued\x12!\n" +
 	"\frelease_keys\x18< \x01(\fR\vreleaseKeys\x12*\n" +
 	"\x10public_addresses\x18\xc8\x01 \x03(\tR\x0fpublicAddresses\x12\x1b\n" +
-	"\bstopping\x18\xa0\x01 \x01(\bR\bstopping\x12?\n" +
+	"\bstopping\x18\xa0\x01 \x01(\bR\bstopping\x12I\n" +
+	"\x0eendpoint_lists\x18\xa4\x03 \x01(\v2!.pyserve.fleet.v1.EndpointVersionR\rendpointLists\x127\n" +
+	"\x06docker\x18\xa5\x03 \x01(\v2\x1e.pyserve.fleet.v1.DockerReportR\x06docker\x12?\n" +
 	"\tlisteners\x18\xa1\x01 \x03(\v2 .pyserve.fleet.v1.ListenerStatusR\tlisteners\"N\n" +
 	"\x0eListenerStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -5139,18 +5204,19 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x05state\x18\x03 \x01(\x0e2\x1e.pyserve.fleet.v1.BackendStateR\x05state\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x120\n" +
 	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1b\n" +
-	"\tfail_open\x18\x06 \x01(\bR\bfailOpen\"\xd6\x02\n" +
+	"\tfail_open\x18\x06 \x01(\bR\bfailOpen\"\x9f\x03\n" +
 	"\bQuestion\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
 	"\x05drain\x18\x04 \x01(\v2\x17.pyserve.fleet.v1.DrainR\x05drain\x120\n" +
 	"\x04take\x18\x05 \x01(\v2\x1c.pyserve.fleet.v1.TakeSampleR\x04take\x12\x18\n" +
-	"\abackend\x18\x06 \x01(\tR\abackend\x12\x12\n" +
+	"\abackend\x18\x06 \x01(\tR\abackend\x12G\n" +
+	"\x0eendpoint_query\x18\xa4\x03 \x01(\v2\x1f.pyserve.fleet.v1.EndpointQueryR\rendpointQuery\x12\x12\n" +
 	"\x04head\x18\x02 \x01(\fR\x04head\x12\x10\n" +
 	"\x03tls\x18\x03 \x01(\bR\x03tls\x12\x13\n" +
 	"\x04port\x18\xa0\x01 \x01(\rR\x04port\x12&\n" +
 	"\x0efailed_request\x18\xd2\x01 \x01(\tR\rfailedRequest\x12(\n" +
 	"\x0flatest_failures\x18\xe6\x01 \x01(\rR\x0elatestFailures\x122\n" +
-	"\x06replay\x18\xf0\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\x06replay\"\xe3\x04\n" +
+	"\x06replay\x18\xf0\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\x06replay\"\xb5\x05\n" +
 	"\x06Answer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05route\x18\x02 \x01(\tR\x05route\x123\n" +
@@ -5163,7 +5229,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x04load\x18\t \x01(\v2\x16.pyserve.fleet.v1.LoadR\x04load\x120\n" +
 	"\x06sample\x18\n" +
 	" \x01(\v2\x18.pyserve.fleet.v1.SampleR\x06sample\x126\n" +
-	"\bverdicts\x18\v \x01(\v2\x1a.pyserve.fleet.v1.VerdictsR\bverdicts\x12\x1a\n" +
+	"\bverdicts\x18\v \x01(\v2\x1a.pyserve.fleet.v1.VerdictsR\bverdicts\x12P\n" +
+	"\x11endpoint_progress\x18\xa4\x03 \x01(\v2\".pyserve.fleet.v1.EndpointProgressR\x10endpointProgress\x12\x1a\n" +
 	"\bpolicies\x18\f \x03(\tR\bpolicies\x12\x12\n" +
 	"\x04part\x18\r \x01(\rR\x04part\x12\x1b\n" +
 	"\blistener\x18\xa0\x01 \x01(\tR\blistener\x12:\n" +
@@ -5398,8 +5465,14 @@ var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(*Drain)(nil),                 // 60: pyserve.fleet.v1.Drain
 	(*Load)(nil),                  // 61: pyserve.fleet.v1.Load
 	(*Forward)(nil),               // 62: pyserve.fleet.v1.Forward
-	(*timestamppb.Timestamp)(nil), // 63: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
+	(*EndpointUpdate)(nil),        // 63: pyserve.fleet.v1.EndpointUpdate
+	(*timestamppb.Timestamp)(nil), // 64: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 65: google.protobuf.Duration
+	(*KnownEndpoints)(nil),        // 66: pyserve.fleet.v1.KnownEndpoints
+	(*EndpointVersion)(nil),       // 67: pyserve.fleet.v1.EndpointVersion
+	(*DockerReport)(nil),          // 68: pyserve.fleet.v1.DockerReport
+	(*EndpointQuery)(nil),         // 69: pyserve.fleet.v1.EndpointQuery
+	(*EndpointProgress)(nil),      // 70: pyserve.fleet.v1.EndpointProgress
 }
 var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	13, // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
@@ -5424,80 +5497,86 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	28, // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
 	26, // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
 	23, // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
-	16, // 22: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
-	17, // 23: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
-	18, // 24: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
-	63, // 25: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
-	63, // 26: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
-	63, // 27: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
-	64, // 28: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
-	30, // 29: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
-	30, // 30: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
-	18, // 31: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	30, // 32: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
-	33, // 33: pyserve.fleet.v1.OfferPart.removed:type_name -> pyserve.fleet.v1.ResourceKey
-	34, // 34: pyserve.fleet.v1.OfferPart.upserted:type_name -> pyserve.fleet.v1.Resource
-	36, // 35: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
-	30, // 36: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
-	30, // 37: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
-	44, // 38: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	36, // 39: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
-	18, // 40: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	43, // 41: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	1,  // 42: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	63, // 43: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
-	60, // 44: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
-	55, // 45: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
-	30, // 46: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
-	62, // 47: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
-	44, // 48: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	61, // 49: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
-	56, // 50: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
-	52, // 51: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	49, // 52: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
-	47, // 53: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
-	64, // 54: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
-	48, // 55: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
-	48, // 56: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
-	2,  // 57: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
-	50, // 58: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
-	50, // 59: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
-	50, // 60: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	63, // 61: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	64, // 62: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
-	51, // 63: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	64, // 64: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
-	53, // 65: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
-	44, // 66: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
-	44, // 67: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
-	54, // 68: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	63, // 69: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	63, // 70: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	64, // 71: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	64, // 72: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	61, // 73: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
-	59, // 74: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
-	57, // 75: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
-	58, // 76: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
-	59, // 77: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	59, // 78: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	3,  // 79: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	64, // 80: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	4,  // 81: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	6,  // 82: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	8,  // 83: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	14, // 84: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	11, // 85: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	5,  // 86: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	7,  // 87: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	9,  // 88: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	15, // 89: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	12, // 90: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	86, // [86:91] is the sub-list for method output_type
-	81, // [81:86] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	63, // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
+	16, // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
+	17, // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
+	18, // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
+	64, // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
+	64, // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
+	64, // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
+	65, // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
+	30, // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
+	30, // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
+	66, // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
+	18, // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	30, // 34: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
+	33, // 35: pyserve.fleet.v1.OfferPart.removed:type_name -> pyserve.fleet.v1.ResourceKey
+	34, // 36: pyserve.fleet.v1.OfferPart.upserted:type_name -> pyserve.fleet.v1.Resource
+	36, // 37: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
+	30, // 38: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
+	30, // 39: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
+	44, // 40: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	36, // 41: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
+	18, // 42: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	67, // 43: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
+	68, // 44: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
+	43, // 45: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	1,  // 46: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	64, // 47: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
+	60, // 48: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
+	55, // 49: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
+	69, // 50: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
+	30, // 51: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
+	62, // 52: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	44, // 53: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	61, // 54: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	56, // 55: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
+	52, // 56: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
+	70, // 57: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	49, // 58: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
+	47, // 59: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
+	65, // 60: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	48, // 61: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
+	48, // 62: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
+	2,  // 63: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
+	50, // 64: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
+	50, // 65: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
+	50, // 66: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
+	64, // 67: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	65, // 68: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	51, // 69: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
+	65, // 70: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	53, // 71: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
+	44, // 72: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
+	44, // 73: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
+	54, // 74: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
+	64, // 75: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	64, // 76: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	65, // 77: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	65, // 78: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	61, // 79: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	59, // 80: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
+	57, // 81: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
+	58, // 82: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
+	59, // 83: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	59, // 84: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	3,  // 85: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
+	65, // 86: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	4,  // 87: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	6,  // 88: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	8,  // 89: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	14, // 90: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	11, // 91: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	5,  // 92: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	7,  // 93: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	9,  // 94: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	15, // 95: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	12, // 96: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	92, // [92:97] is the sub-list for method output_type
+	87, // [87:92] is the sub-list for method input_type
+	87, // [87:87] is the sub-list for extension type_name
+	87, // [87:87] is the sub-list for extension extendee
+	0,  // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_fleet_v1_fleet_proto_init() }
@@ -5505,6 +5584,7 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 	if File_pyserve_fleet_v1_fleet_proto != nil {
 		return
 	}
+	file_pyserve_fleet_v1_discovery_proto_init()
 	file_pyserve_fleet_v1_fleet_proto_msgTypes[10].OneofWrappers = []any{
 		(*FromNode_Hello)(nil),
 		(*FromNode_Prepared)(nil),
@@ -5526,6 +5606,7 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 		(*ToNode_ReleaseKeys)(nil),
 		(*ToNode_Controls)(nil),
 		(*ToNode_Redirect)(nil),
+		(*ToNode_Endpoints)(nil),
 		(*ToNode_Issued)(nil),
 	}
 	file_pyserve_fleet_v1_fleet_proto_msgTypes[52].OneofWrappers = []any{}

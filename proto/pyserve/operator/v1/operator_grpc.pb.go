@@ -45,6 +45,10 @@ const (
 	Operator_Undrain_FullMethodName          = "/pyserve.operator.v1.Operator/Undrain"
 	Operator_DrainBackend_FullMethodName     = "/pyserve.operator.v1.Operator/DrainBackend"
 	Operator_UndrainBackend_FullMethodName   = "/pyserve.operator.v1.Operator/UndrainBackend"
+	Operator_ListServices_FullMethodName     = "/pyserve.operator.v1.Operator/ListServices"
+	Operator_AddMembers_FullMethodName       = "/pyserve.operator.v1.Operator/AddMembers"
+	Operator_RemoveMembers_FullMethodName    = "/pyserve.operator.v1.Operator/RemoveMembers"
+	Operator_ReplaceMembers_FullMethodName   = "/pyserve.operator.v1.Operator/ReplaceMembers"
 	Operator_BeginMaintenance_FullMethodName = "/pyserve.operator.v1.Operator/BeginMaintenance"
 	Operator_EndMaintenance_FullMethodName   = "/pyserve.operator.v1.Operator/EndMaintenance"
 	Operator_ListMaintenance_FullMethodName  = "/pyserve.operator.v1.Operator/ListMaintenance"
@@ -115,6 +119,15 @@ type OperatorClient interface {
 	DrainBackend(ctx context.Context, in *DrainBackendRequest, opts ...grpc.CallOption) (*DrainBackendResponse, error)
 	// UndrainBackend returns a backend to rotation, or NOT_FOUND if it is not drained.
 	UndrainBackend(ctx context.Context, in *UndrainBackendRequest, opts ...grpc.CallOption) (*UndrainBackendResponse, error)
+	// ListServices returns the services that have members or that an active route uses, in parts.
+	ListServices(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListServicesResponse], error)
+	// AddMembers adds members to a service, or renews their TTL, without changing the config.
+	AddMembers(ctx context.Context, in *AddMembersRequest, opts ...grpc.CallOption) (*ChangeMembersResponse, error)
+	// RemoveMembers removes members from a service, or returns NOT_FOUND if one was not added by a command.
+	RemoveMembers(ctx context.Context, in *RemoveMembersRequest, opts ...grpc.CallOption) (*ChangeMembersResponse, error)
+	// ReplaceMembers waits until the new members are healthy, switches every node to them, and drains the other
+	// members that were added by a command. It returns FAILED_PRECONDITION if they stay unhealthy.
+	ReplaceMembers(ctx context.Context, in *ReplaceMembersRequest, opts ...grpc.CallOption) (*ChangeMembersResponse, error)
 	// BeginMaintenance temporarily closes a route on every node. A second call replaces the first. It returns
 	// NOT_FOUND for an unknown route.
 	BeginMaintenance(ctx context.Context, in *BeginMaintenanceRequest, opts ...grpc.CallOption) (*BeginMaintenanceResponse, error)
@@ -460,6 +473,55 @@ func (c *operatorClient) UndrainBackend(ctx context.Context, in *UndrainBackendR
 	return out, nil
 }
 
+func (c *operatorClient) ListServices(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListServicesResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[10], Operator_ListServices_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ListServicesRequest, ListServicesResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Operator_ListServicesClient = grpc.ServerStreamingClient[ListServicesResponse]
+
+func (c *operatorClient) AddMembers(ctx context.Context, in *AddMembersRequest, opts ...grpc.CallOption) (*ChangeMembersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeMembersResponse)
+	err := c.cc.Invoke(ctx, Operator_AddMembers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) RemoveMembers(ctx context.Context, in *RemoveMembersRequest, opts ...grpc.CallOption) (*ChangeMembersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeMembersResponse)
+	err := c.cc.Invoke(ctx, Operator_RemoveMembers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) ReplaceMembers(ctx context.Context, in *ReplaceMembersRequest, opts ...grpc.CallOption) (*ChangeMembersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeMembersResponse)
+	err := c.cc.Invoke(ctx, Operator_ReplaceMembers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *operatorClient) BeginMaintenance(ctx context.Context, in *BeginMaintenanceRequest, opts ...grpc.CallOption) (*BeginMaintenanceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BeginMaintenanceResponse)
@@ -522,7 +584,7 @@ func (c *operatorClient) ChangeRollout(ctx context.Context, in *ChangeRolloutReq
 
 func (c *operatorClient) WatchEvents(ctx context.Context, in *WatchEventsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEventsResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[10], Operator_WatchEvents_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[11], Operator_WatchEvents_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -600,6 +662,15 @@ type OperatorServer interface {
 	DrainBackend(context.Context, *DrainBackendRequest) (*DrainBackendResponse, error)
 	// UndrainBackend returns a backend to rotation, or NOT_FOUND if it is not drained.
 	UndrainBackend(context.Context, *UndrainBackendRequest) (*UndrainBackendResponse, error)
+	// ListServices returns the services that have members or that an active route uses, in parts.
+	ListServices(*ListServicesRequest, grpc.ServerStreamingServer[ListServicesResponse]) error
+	// AddMembers adds members to a service, or renews their TTL, without changing the config.
+	AddMembers(context.Context, *AddMembersRequest) (*ChangeMembersResponse, error)
+	// RemoveMembers removes members from a service, or returns NOT_FOUND if one was not added by a command.
+	RemoveMembers(context.Context, *RemoveMembersRequest) (*ChangeMembersResponse, error)
+	// ReplaceMembers waits until the new members are healthy, switches every node to them, and drains the other
+	// members that were added by a command. It returns FAILED_PRECONDITION if they stay unhealthy.
+	ReplaceMembers(context.Context, *ReplaceMembersRequest) (*ChangeMembersResponse, error)
 	// BeginMaintenance temporarily closes a route on every node. A second call replaces the first. It returns
 	// NOT_FOUND for an unknown route.
 	BeginMaintenance(context.Context, *BeginMaintenanceRequest) (*BeginMaintenanceResponse, error)
@@ -698,6 +769,18 @@ func (UnimplementedOperatorServer) DrainBackend(context.Context, *DrainBackendRe
 }
 func (UnimplementedOperatorServer) UndrainBackend(context.Context, *UndrainBackendRequest) (*UndrainBackendResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UndrainBackend not implemented")
+}
+func (UnimplementedOperatorServer) ListServices(*ListServicesRequest, grpc.ServerStreamingServer[ListServicesResponse]) error {
+	return status.Error(codes.Unimplemented, "method ListServices not implemented")
+}
+func (UnimplementedOperatorServer) AddMembers(context.Context, *AddMembersRequest) (*ChangeMembersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddMembers not implemented")
+}
+func (UnimplementedOperatorServer) RemoveMembers(context.Context, *RemoveMembersRequest) (*ChangeMembersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveMembers not implemented")
+}
+func (UnimplementedOperatorServer) ReplaceMembers(context.Context, *ReplaceMembersRequest) (*ChangeMembersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReplaceMembers not implemented")
 }
 func (UnimplementedOperatorServer) BeginMaintenance(context.Context, *BeginMaintenanceRequest) (*BeginMaintenanceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method BeginMaintenance not implemented")
@@ -1095,6 +1178,71 @@ func _Operator_UndrainBackend_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Operator_ListServices_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ListServicesRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(OperatorServer).ListServices(m, &grpc.GenericServerStream[ListServicesRequest, ListServicesResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Operator_ListServicesServer = grpc.ServerStreamingServer[ListServicesResponse]
+
+func _Operator_AddMembers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddMembersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).AddMembers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_AddMembers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).AddMembers(ctx, req.(*AddMembersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_RemoveMembers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveMembersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).RemoveMembers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_RemoveMembers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).RemoveMembers(ctx, req.(*RemoveMembersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_ReplaceMembers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReplaceMembersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).ReplaceMembers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_ReplaceMembers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).ReplaceMembers(ctx, req.(*ReplaceMembersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Operator_BeginMaintenance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BeginMaintenanceRequest)
 	if err := dec(in); err != nil {
@@ -1278,6 +1426,18 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Operator_UndrainBackend_Handler,
 		},
 		{
+			MethodName: "AddMembers",
+			Handler:    _Operator_AddMembers_Handler,
+		},
+		{
+			MethodName: "RemoveMembers",
+			Handler:    _Operator_RemoveMembers_Handler,
+		},
+		{
+			MethodName: "ReplaceMembers",
+			Handler:    _Operator_ReplaceMembers_Handler,
+		},
+		{
 			MethodName: "BeginMaintenance",
 			Handler:    _Operator_BeginMaintenance_Handler,
 		},
@@ -1352,6 +1512,11 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Drain",
 			Handler:       _Operator_Drain_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListServices",
+			Handler:       _Operator_ListServices_Handler,
 			ServerStreams: true,
 		},
 		{
