@@ -49,6 +49,7 @@ func (c *Control) assemble(started time.Time) {
 	c.Status = status.New(status.Options{
 		Name: o.Name, Store: c.store, Fleet: c.fleet, Leadership: c.Leadership, Announcer: c.announcer, Presence: c.presence,
 		Revisions: c.Revisions, Waves: c.Waves, Members: o.Members, Controls: o.Controls, Notes: c.certNotes,
+		ClusterName: c.ClusterName.Get,
 	})
 }
 
@@ -68,6 +69,8 @@ func (c *Control) assembleDeploy() {
 		Store: c.store, Fleet: c.fleet, CA: c.ca, Leadership: c.Leadership, Lock: c.rolloutLock, Presence: c.presence,
 		Journal: c.Journal, Logger: o.Logger, Now: o.Now,
 	}
+	c.ClusterName = deploy.NewClusterName(do, o.ClusterName)
+	do.ClusterName = c.ClusterName
 	tracker := waves.NewTracker(c.store, c.fleet, c.ca, o.Logger)
 	c.epochs = deploy.NewEpochs(do)
 	c.Revisions = deploy.NewRevisions(do)

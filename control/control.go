@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/status"
 
 	"github.com/pyserve/pyserve/cluster/trust/preshared"
@@ -59,6 +60,8 @@ type Options struct {
 	DataDir string
 	// Name must be unique among the control nodes. Required.
 	Name string
+	// ClusterName names a cluster that has no name yet. It may be empty.
+	ClusterName string
 	// Endpoint is the host:port that nodes and operators dial. Required.
 	Endpoint string
 	// Members returns the nodes in the gossip member list. It is nil if gossip is disabled.
@@ -108,6 +111,9 @@ func (o Options) validate() error {
 	case o.Name == "":
 		return errors.New("--name must not be empty")
 	}
+	if err := model.CheckClusterName(o.ClusterName); err != nil && o.ClusterName != "" {
+		return fmt.Errorf("--cluster-name: %w", err)
+	}
 	if _, _, err := net.SplitHostPort(o.Endpoint); err != nil {
 		return fmt.Errorf("--listen and --advertise result in %q, which is not host:port: %w", o.Endpoint, err)
 	}
@@ -120,6 +126,8 @@ type Control struct {
 	Waves     *waves.Runner     // wave rollouts
 	Revisions *deploy.Revisions // history, config files, diff
 	Backups   *Backups
+
+	ClusterName *deploy.ClusterName
 
 	Nodes        *nodes.Registry      // enrollment, streams, revocation
 	Drains       *nodes.Drains        // drain, undrain
@@ -251,6 +259,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 	for {
 		c.Tokens.EnsurePendingFiles(ctx)
 		c.admin.Register(ctx)
+		c.ClusterName.StoreInitial(ctx)
 		c.GossipKeys.ApplyOrLog()
 		c.ReleaseKeys.ApplyOrLog()
 		if now := c.Leadership.Endpoints(); !slices.Equal(endpoints, now) {

@@ -28,6 +28,7 @@ before it expires, use "pyservectl context revoke".
 
 Each role includes the permissions of the roles listed above it:
   viewer    read: status, get, history, diff, explain, why, events
+  planner   preview a change: plan, apply --dry-run
   editor    change the config: apply, rollback
   operator  manage nodes: drain, undrain
   admin     manage access: tokens, contexts, node revoke, ca, audit`,
@@ -62,7 +63,7 @@ Each role includes the permissions of the roles listed above it:
 			})
 		},
 	}
-	create.Flags().StringVar(&role, "role", "", "viewer, editor, operator or admin; required")
+	create.Flags().StringVar(&role, "role", "", "viewer, planner, editor, operator or admin; required")
 	create.Flags().DurationVar(&ttl, "ttl", 90*24*time.Hour, "lifetime, at most two years")
 	return group("context", "Create, list and revoke contexts for users and programs",
 		`  pyservectl context create alice --role editor > alice.yaml

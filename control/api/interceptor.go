@@ -69,7 +69,7 @@ func (i interceptor) authorize(ctx context.Context, method string) (context.Cont
 		return nil, err
 	}
 	err = statusError(i.control.Contexts.Check(from))
-	if err == nil && !from.Role.Includes(need) {
+	if err == nil && !mayCall(from.Role, need, method) {
 		err = permissionError(from, need, method)
 	}
 	if err != nil {
@@ -105,8 +105,12 @@ func (i interceptor) checkExpiry(from identity.Peer, method string) error {
 
 func permissionError(from identity.Peer, need identity.Role, method string) error {
 	if from.Role.IsUser() && need.IsUser() {
-		return status.Errorf(codes.PermissionDenied, "%s has the role %s, and %s needs the role %s", from.Name,
-			from.Role, path.Base(method), need)
+		alternative := ""
+		if from.Role == identity.RoleViewer && mayCall(identity.RolePlanner, need, method) {
+			alternative = " (planner for a plan)"
+		}
+		return status.Errorf(codes.PermissionDenied, "%s has the role %s, and %s needs the role %s%s", from.Name,
+			from.Role, path.Base(method), need, alternative)
 	}
 	return status.Errorf(codes.PermissionDenied, "the certificate of %s does not permit calling %s", from.Name, method)
 }

@@ -48,7 +48,10 @@ var permissions = map[string]identity.Role{
 
 	operatorv1.Operator_GetRollout_FullMethodName: identity.RoleViewer,
 
-	operatorv1.Operator_Apply_FullMethodName:         identity.RoleEditor,
+	operatorv1.Operator_GetCluster_FullMethodName:    identity.RoleViewer,
+	operatorv1.Operator_RenameCluster_FullMethodName: identity.RoleAdmin,
+
+	operatorv1.Operator_Apply_FullMethodName:         identity.RoleEditor, // or a planner; see mayCall
 	operatorv1.Operator_Rollback_FullMethodName:      identity.RoleEditor,
 	operatorv1.Operator_ChangeRollout_FullMethodName: identity.RoleEditor,
 
@@ -92,12 +95,19 @@ var permissions = map[string]identity.Role{
 	operatorv1.Access_Restore_FullMethodName:          identity.RoleAdmin,
 }
 
+// mayCall reports whether a role may call a method that requires the role need. A planner may call Apply, whose
+// handler restricts it to dry runs.
+func mayCall(role, need identity.Role, method string) bool {
+	return role.Includes(need) || role == identity.RolePlanner && method == operatorv1.Operator_Apply_FullMethodName
+}
+
 // audited is the set of mutating methods, whose calls are recorded in the audit trail. A test checks it
 // against the method names.
 var audited = map[string]bool{
 	fleetv1.Enrollment_Join_FullMethodName:              true,
 	operatorv1.Operator_RemoveControl_FullMethodName:    true,
 	fleetv1.Enrollment_Enroll_FullMethodName:            true,
+	operatorv1.Operator_RenameCluster_FullMethodName:    true,
 	operatorv1.Operator_Apply_FullMethodName:            true,
 	operatorv1.Operator_Rollback_FullMethodName:         true,
 	operatorv1.Operator_ChangeRollout_FullMethodName:    true,

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -60,6 +61,9 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 	options := first.GetOptions()
 	if options == nil {
 		return fmt.Errorf("the first message of Apply must be its options: %w", errMalformed)
+	}
+	if from := caller(stream.Context()); !options.GetDryRun() && !from.Role.Includes(identity.RoleEditor) {
+		return permissionError(from, identity.RoleEditor, operatorv1.Operator_Apply_FullMethodName)
 	}
 	if err := checkOptions(options); err != nil {
 		return err

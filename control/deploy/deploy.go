@@ -29,6 +29,8 @@ type Options struct {
 	Journal    *journal.Journal
 	Logger     *slog.Logger
 	Now        func() time.Time
+
+	ClusterName *ClusterName
 }
 
 // Document is a config file with the files that it references.

@@ -38,6 +38,8 @@ type Options struct {
 	// Members and Controls return the nodes and the other control nodes known to gossip, or nil if gossip is
 	// not running.
 	Members, Controls func() []replication.Member
+	// ClusterName returns the cluster's name, or "".
+	ClusterName func() string
 	// Notes returns additional warnings, such as those about certificates.
 	Notes func() []string
 }
@@ -56,7 +58,7 @@ func (s *Status) Watch() (changed <-chan struct{}, stop func()) { return s.optio
 // if draining. A stopping node counts only while it serves the revision. Nodes absent for longer than
 // [nodes.Options.ForgetAfter] are ignored.
 func (s *Status) Nodes() *operatorv1.GetStatusResponse {
-	m := &operatorv1.GetStatusResponse{}
+	m := &operatorv1.GetStatusResponse{Cluster: s.options.ClusterName()}
 	if err := s.options.Leadership.DiskError(); err != nil {
 		m.Notes = append(m.Notes, "control "+s.options.Name+": "+err.Error())
 	}

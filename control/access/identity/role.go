@@ -2,13 +2,14 @@ package identity
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
 // Role is the kind of peer that a certificate identifies. The zero value is invalid.
 type Role uint8
 
-// Each user role includes the permissions of the preceding user roles.
+// Control nodes exchange these numbers when they forward a call, so new roles go last.
 const (
 	// RoleNode and RoleControl are for machines. Their permissions are not available to users.
 	RoleNode Role = iota + 1
@@ -21,11 +22,16 @@ const (
 	RoleOperator
 	// RoleAdmin can also manage access.
 	RoleAdmin
+	// RolePlanner is a viewer that can also plan a change. Versions before 0.3.0 reject it.
+	RolePlanner
 )
+
+// userRoles lists the user roles. Each includes the permissions of the preceding roles.
+var userRoles = []Role{RoleViewer, RolePlanner, RoleEditor, RoleOperator, RoleAdmin}
 
 var roleNames = [...]string{
 	RoleNode: "node", RoleControl: "control",
-	RoleViewer: "viewer", RoleEditor: "editor", RoleOperator: "operator", RoleAdmin: "admin",
+	RoleViewer: "viewer", RolePlanner: "planner", RoleEditor: "editor", RoleOperator: "operator", RoleAdmin: "admin",
 }
 
 // String returns the role as written in certificates.
@@ -38,11 +44,11 @@ func (r Role) String() string {
 
 // Includes reports whether the role has the permissions of need.
 func (r Role) Includes(need Role) bool {
-	return r == need || r.IsUser() && need.IsUser() && r > need
+	return r == need || need.IsUser() && slices.Index(userRoles, r) > slices.Index(userRoles, need)
 }
 
 // IsUser reports whether the role is for users rather than machines.
-func (r Role) IsUser() bool { return r >= RoleViewer && r <= RoleAdmin }
+func (r Role) IsUser() bool { return slices.Contains(userRoles, r) }
 
 func parseRole(s string) (Role, bool) {
 	for role, name := range roleNames {
@@ -58,5 +64,9 @@ func ParseUserRole(s string) (Role, error) {
 	if role, ok := parseRole(s); ok && role.IsUser() {
 		return role, nil
 	}
-	return 0, fmt.Errorf("the role must be one of %s, not %.40q", strings.Join(roleNames[RoleViewer:], ", "), s)
+	var names []string
+	for _, role := range userRoles {
+		names = append(names, role.String())
+	}
+	return 0, fmt.Errorf("the role must be one of %s, not %.40q", strings.Join(names, ", "), s)
 }

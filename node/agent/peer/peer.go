@@ -87,7 +87,7 @@ const (
 )
 
 // operatorRoles are the user roles. All have read access.
-var operatorRoles = []string{"viewer", "editor", "operator", "admin"}
+var operatorRoles = []string{"viewer", "planner", "editor", "operator", "admin"}
 
 // identityOf returns the role and name in a verified certificate, or an error if it belongs to another
 // cluster.

@@ -1203,7 +1203,7 @@ type CreateContextRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name shown in the history and the audit trail. The rules for node names apply.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// viewer, editor, operator or admin.
+	// viewer, planner, editor, operator or admin.
 	Role string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
 	// At most two years. If unset or zero, 90 days.
 	Ttl *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`

@@ -396,6 +396,8 @@ type ApplyOptions struct {
 	Skip []string `protobuf:"bytes,7,rep,name=skip,proto3" json:"skip,omitempty"`
 	// Accept a config without routes.
 	AllowEmpty bool `protobuf:"varint,8,opt,name=allow_empty,json=allowEmpty,proto3" json:"allow_empty,omitempty"`
+	// The user has confirmed the removal of routes, so server.rollout.max_removed_percent does not apply.
+	AllowRemovals bool `protobuf:"varint,520,opt,name=allow_removals,json=allowRemovals,proto3" json:"allow_removals,omitempty"`
 	// If unset, it acts like CLUSTER but does not wait for a wave rollout, since older clients would time out.
 	Strategy RolloutStrategy `protobuf:"varint,250,opt,name=strategy,proto3,enum=pyserve.operator.v1.RolloutStrategy" json:"strategy,omitempty"`
 	// With dry_run, also replay recent requests against the new config.
@@ -486,6 +488,13 @@ func (x *ApplyOptions) GetSkip() []string {
 func (x *ApplyOptions) GetAllowEmpty() bool {
 	if x != nil {
 		return x.AllowEmpty
+	}
+	return false
+}
+
+func (x *ApplyOptions) GetAllowRemovals() bool {
+	if x != nil {
+		return x.AllowRemovals
 	}
 	return false
 }
@@ -1945,6 +1954,167 @@ func (x *ApplyProgress) GetError() string {
 	return ""
 }
 
+type GetClusterRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetClusterRequest) Reset() {
+	*x = GetClusterRequest{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetClusterRequest) ProtoMessage() {}
+
+func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetClusterRequest.ProtoReflect.Descriptor instead.
+func (*GetClusterRequest) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{24}
+}
+
+type GetClusterResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty if the cluster has no name.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetClusterResponse) Reset() {
+	*x = GetClusterResponse{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetClusterResponse) ProtoMessage() {}
+
+func (x *GetClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetClusterResponse.ProtoReflect.Descriptor instead.
+func (*GetClusterResponse) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *GetClusterResponse) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type RenameClusterRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenameClusterRequest) Reset() {
+	*x = RenameClusterRequest{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenameClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenameClusterRequest) ProtoMessage() {}
+
+func (x *RenameClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenameClusterRequest.ProtoReflect.Descriptor instead.
+func (*RenameClusterRequest) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *RenameClusterRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type RenameClusterResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenameClusterResponse) Reset() {
+	*x = RenameClusterResponse{}
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenameClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenameClusterResponse) ProtoMessage() {}
+
+func (x *RenameClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenameClusterResponse.ProtoReflect.Descriptor instead.
+func (*RenameClusterResponse) Descriptor() ([]byte, []int) {
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{27}
+}
+
 type GetStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Include nodes that have been gone for longer than --forget-after.
@@ -1955,7 +2125,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2137,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[24]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2150,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{24}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetStatusRequest) GetAll() bool {
@@ -2003,13 +2173,15 @@ type GetStatusResponse struct {
 	// are not yet written.
 	ClusterVersion uint32         `protobuf:"varint,50,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
 	StaleSources   []*StaleSource `protobuf:"bytes,420,rep,name=stale_sources,json=staleSources,proto3" json:"stale_sources,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The cluster's name. Empty if it has none, or if a node responds.
+	Cluster       string `protobuf:"bytes,520,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
 	*x = GetStatusResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2021,7 +2193,7 @@ func (x *GetStatusResponse) String() string {
 func (*GetStatusResponse) ProtoMessage() {}
 
 func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[25]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2034,7 +2206,7 @@ func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStatusResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{25}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetStatusResponse) GetRevision() uint64 {
@@ -2086,6 +2258,13 @@ func (x *GetStatusResponse) GetStaleSources() []*StaleSource {
 	return nil
 }
 
+func (x *GetStatusResponse) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
 type NodeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2109,7 +2288,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2300,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[26]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2313,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{26}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -2217,7 +2396,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2229,7 +2408,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[27]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2242,7 +2421,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{27}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetConfigRequest) GetRevision() uint64 {
@@ -2263,7 +2442,7 @@ type GetConfigResponse struct {
 
 func (x *GetConfigResponse) Reset() {
 	*x = GetConfigResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2454,7 @@ func (x *GetConfigResponse) String() string {
 func (*GetConfigResponse) ProtoMessage() {}
 
 func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[28]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2467,7 @@ func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetConfigResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{28}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetConfigResponse) GetRevision() uint64 {
@@ -2320,7 +2499,7 @@ type ListRoutesRequest struct {
 
 func (x *ListRoutesRequest) Reset() {
 	*x = ListRoutesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2332,7 +2511,7 @@ func (x *ListRoutesRequest) String() string {
 func (*ListRoutesRequest) ProtoMessage() {}
 
 func (x *ListRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[29]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2345,7 +2524,7 @@ func (x *ListRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutesRequest.ProtoReflect.Descriptor instead.
 func (*ListRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 type ListRoutesResponse struct {
@@ -2357,7 +2536,7 @@ type ListRoutesResponse struct {
 
 func (x *ListRoutesResponse) Reset() {
 	*x = ListRoutesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2369,7 +2548,7 @@ func (x *ListRoutesResponse) String() string {
 func (*ListRoutesResponse) ProtoMessage() {}
 
 func (x *ListRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[30]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2382,7 +2561,7 @@ func (x *ListRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRoutesResponse.ProtoReflect.Descriptor instead.
 func (*ListRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{30}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListRoutesResponse) GetRoutes() []*RouteSummary {
@@ -2412,7 +2591,7 @@ type RouteSummary struct {
 
 func (x *RouteSummary) Reset() {
 	*x = RouteSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2424,7 +2603,7 @@ func (x *RouteSummary) String() string {
 func (*RouteSummary) ProtoMessage() {}
 
 func (x *RouteSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[31]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2437,7 +2616,7 @@ func (x *RouteSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteSummary.ProtoReflect.Descriptor instead.
 func (*RouteSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{31}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RouteSummary) GetName() string {
@@ -2511,7 +2690,7 @@ type ListBackendsRequest struct {
 
 func (x *ListBackendsRequest) Reset() {
 	*x = ListBackendsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2523,7 +2702,7 @@ func (x *ListBackendsRequest) String() string {
 func (*ListBackendsRequest) ProtoMessage() {}
 
 func (x *ListBackendsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[32]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2536,7 +2715,7 @@ func (x *ListBackendsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackendsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackendsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 type ListBackendsResponse struct {
@@ -2548,7 +2727,7 @@ type ListBackendsResponse struct {
 
 func (x *ListBackendsResponse) Reset() {
 	*x = ListBackendsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2560,7 +2739,7 @@ func (x *ListBackendsResponse) String() string {
 func (*ListBackendsResponse) ProtoMessage() {}
 
 func (x *ListBackendsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[33]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2573,7 +2752,7 @@ func (x *ListBackendsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackendsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackendsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListBackendsResponse) GetBackends() []*BackendSummary {
@@ -2605,7 +2784,7 @@ type BackendSummary struct {
 
 func (x *BackendSummary) Reset() {
 	*x = BackendSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2796,7 @@ func (x *BackendSummary) String() string {
 func (*BackendSummary) ProtoMessage() {}
 
 func (x *BackendSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[34]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2809,7 @@ func (x *BackendSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendSummary.ProtoReflect.Descriptor instead.
 func (*BackendSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *BackendSummary) GetRoute() string {
@@ -2704,7 +2883,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +2895,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[35]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +2908,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 type ListCertificatesResponse struct {
@@ -2741,7 +2920,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2932,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[36]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2945,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{36}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*CertificateSummary {
@@ -2786,7 +2965,7 @@ type RenewCertificateRequest struct {
 
 func (x *RenewCertificateRequest) Reset() {
 	*x = RenewCertificateRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2798,7 +2977,7 @@ func (x *RenewCertificateRequest) String() string {
 func (*RenewCertificateRequest) ProtoMessage() {}
 
 func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[37]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2811,7 +2990,7 @@ func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RenewCertificateRequest) GetName() string {
@@ -2829,7 +3008,7 @@ type RenewCertificateResponse struct {
 
 func (x *RenewCertificateResponse) Reset() {
 	*x = RenewCertificateResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +3020,7 @@ func (x *RenewCertificateResponse) String() string {
 func (*RenewCertificateResponse) ProtoMessage() {}
 
 func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[38]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +3033,7 @@ func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 type CertificateSummary struct {
@@ -2879,7 +3058,7 @@ type CertificateSummary struct {
 
 func (x *CertificateSummary) Reset() {
 	*x = CertificateSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2891,7 +3070,7 @@ func (x *CertificateSummary) String() string {
 func (*CertificateSummary) ProtoMessage() {}
 
 func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[39]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2904,7 +3083,7 @@ func (x *CertificateSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateSummary.ProtoReflect.Descriptor instead.
 func (*CertificateSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CertificateSummary) GetNames() []string {
@@ -2973,7 +3152,7 @@ type ListControlsRequest struct {
 
 func (x *ListControlsRequest) Reset() {
 	*x = ListControlsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2985,7 +3164,7 @@ func (x *ListControlsRequest) String() string {
 func (*ListControlsRequest) ProtoMessage() {}
 
 func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[40]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2998,7 +3177,7 @@ func (x *ListControlsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsRequest.ProtoReflect.Descriptor instead.
 func (*ListControlsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListControlsRequest) GetLocal() bool {
@@ -3017,7 +3196,7 @@ type ListControlsResponse struct {
 
 func (x *ListControlsResponse) Reset() {
 	*x = ListControlsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3208,7 @@ func (x *ListControlsResponse) String() string {
 func (*ListControlsResponse) ProtoMessage() {}
 
 func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[41]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3221,7 @@ func (x *ListControlsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListControlsResponse.ProtoReflect.Descriptor instead.
 func (*ListControlsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListControlsResponse) GetControls() []*ControlSummary {
@@ -3075,7 +3254,7 @@ type ControlSummary struct {
 
 func (x *ControlSummary) Reset() {
 	*x = ControlSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3266,7 @@ func (x *ControlSummary) String() string {
 func (*ControlSummary) ProtoMessage() {}
 
 func (x *ControlSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[42]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3279,7 @@ func (x *ControlSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ControlSummary.ProtoReflect.Descriptor instead.
 func (*ControlSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ControlSummary) GetName() string {
@@ -3175,7 +3354,7 @@ type RemoveControlRequest struct {
 
 func (x *RemoveControlRequest) Reset() {
 	*x = RemoveControlRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3187,7 +3366,7 @@ func (x *RemoveControlRequest) String() string {
 func (*RemoveControlRequest) ProtoMessage() {}
 
 func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[43]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3200,7 +3379,7 @@ func (x *RemoveControlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlRequest.ProtoReflect.Descriptor instead.
 func (*RemoveControlRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RemoveControlRequest) GetName() string {
@@ -3220,7 +3399,7 @@ type RemoveControlResponse struct {
 
 func (x *RemoveControlResponse) Reset() {
 	*x = RemoveControlResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3232,7 +3411,7 @@ func (x *RemoveControlResponse) String() string {
 func (*RemoveControlResponse) ProtoMessage() {}
 
 func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[44]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3245,7 +3424,7 @@ func (x *RemoveControlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveControlResponse.ProtoReflect.Descriptor instead.
 func (*RemoveControlResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RemoveControlResponse) GetTokens() []string {
@@ -3265,7 +3444,7 @@ type ListRevisionsRequest struct {
 
 func (x *ListRevisionsRequest) Reset() {
 	*x = ListRevisionsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3277,7 +3456,7 @@ func (x *ListRevisionsRequest) String() string {
 func (*ListRevisionsRequest) ProtoMessage() {}
 
 func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[45]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3290,7 +3469,7 @@ func (x *ListRevisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListRevisionsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListRevisionsRequest) GetLimit() uint32 {
@@ -3312,7 +3491,7 @@ type ListRevisionsResponse struct {
 
 func (x *ListRevisionsResponse) Reset() {
 	*x = ListRevisionsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3503,7 @@ func (x *ListRevisionsResponse) String() string {
 func (*ListRevisionsResponse) ProtoMessage() {}
 
 func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[46]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3337,7 +3516,7 @@ func (x *ListRevisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRevisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListRevisionsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListRevisionsResponse) GetRevisions() []*RevisionSummary {
@@ -3367,7 +3546,7 @@ type RolledBackRevision struct {
 
 func (x *RolledBackRevision) Reset() {
 	*x = RolledBackRevision{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3379,7 +3558,7 @@ func (x *RolledBackRevision) String() string {
 func (*RolledBackRevision) ProtoMessage() {}
 
 func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[47]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3392,7 +3571,7 @@ func (x *RolledBackRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBackRevision.ProtoReflect.Descriptor instead.
 func (*RolledBackRevision) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RolledBackRevision) GetRevision() *RevisionSummary {
@@ -3435,7 +3614,7 @@ type RevisionSummary struct {
 
 func (x *RevisionSummary) Reset() {
 	*x = RevisionSummary{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3447,7 +3626,7 @@ func (x *RevisionSummary) String() string {
 func (*RevisionSummary) ProtoMessage() {}
 
 func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[48]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3460,7 +3639,7 @@ func (x *RevisionSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionSummary.ProtoReflect.Descriptor instead.
 func (*RevisionSummary) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RevisionSummary) GetRevision() uint64 {
@@ -3530,7 +3709,7 @@ type RollbackRequest struct {
 
 func (x *RollbackRequest) Reset() {
 	*x = RollbackRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3721,7 @@ func (x *RollbackRequest) String() string {
 func (*RollbackRequest) ProtoMessage() {}
 
 func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[49]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3734,7 @@ func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
 func (*RollbackRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RollbackRequest) GetRevision() uint64 {
@@ -3587,7 +3766,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +3778,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[50]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +3791,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ExplainRequest) GetMethod() string {
@@ -3669,7 +3848,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +3860,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[51]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +3873,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ExplainResponse) GetRoute() string {
@@ -3781,7 +3960,7 @@ type ExplainedForward struct {
 
 func (x *ExplainedForward) Reset() {
 	*x = ExplainedForward{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +3972,7 @@ func (x *ExplainedForward) String() string {
 func (*ExplainedForward) ProtoMessage() {}
 
 func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[52]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +3985,7 @@ func (x *ExplainedForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedForward.ProtoReflect.Descriptor instead.
 func (*ExplainedForward) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ExplainedForward) GetMethod() string {
@@ -3849,7 +4028,7 @@ type ExplainedBackend struct {
 
 func (x *ExplainedBackend) Reset() {
 	*x = ExplainedBackend{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3861,7 +4040,7 @@ func (x *ExplainedBackend) String() string {
 func (*ExplainedBackend) ProtoMessage() {}
 
 func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[53]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3874,7 +4053,7 @@ func (x *ExplainedBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainedBackend.ProtoReflect.Descriptor instead.
 func (*ExplainedBackend) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ExplainedBackend) GetAddress() string {
@@ -3908,7 +4087,7 @@ type ListFailuresRequest struct {
 
 func (x *ListFailuresRequest) Reset() {
 	*x = ListFailuresRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3920,7 +4099,7 @@ func (x *ListFailuresRequest) String() string {
 func (*ListFailuresRequest) ProtoMessage() {}
 
 func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[54]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3933,7 +4112,7 @@ func (x *ListFailuresRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresRequest.ProtoReflect.Descriptor instead.
 func (*ListFailuresRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListFailuresRequest) GetLimit() uint32 {
@@ -3956,7 +4135,7 @@ type ListFailuresResponse struct {
 
 func (x *ListFailuresResponse) Reset() {
 	*x = ListFailuresResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4147,7 @@ func (x *ListFailuresResponse) String() string {
 func (*ListFailuresResponse) ProtoMessage() {}
 
 func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[55]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4160,7 @@ func (x *ListFailuresResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListFailuresResponse.ProtoReflect.Descriptor instead.
 func (*ListFailuresResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListFailuresResponse) GetFailed() []*ListedFailure {
@@ -4009,7 +4188,7 @@ type ListedFailure struct {
 
 func (x *ListedFailure) Reset() {
 	*x = ListedFailure{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4200,7 @@ func (x *ListedFailure) String() string {
 func (*ListedFailure) ProtoMessage() {}
 
 func (x *ListedFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[56]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4213,7 @@ func (x *ListedFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedFailure.ProtoReflect.Descriptor instead.
 func (*ListedFailure) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListedFailure) GetNode() string {
@@ -4063,7 +4242,7 @@ type ListSamplesRequest struct {
 
 func (x *ListSamplesRequest) Reset() {
 	*x = ListSamplesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4075,7 +4254,7 @@ func (x *ListSamplesRequest) String() string {
 func (*ListSamplesRequest) ProtoMessage() {}
 
 func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[57]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4088,7 +4267,7 @@ func (x *ListSamplesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesRequest.ProtoReflect.Descriptor instead.
 func (*ListSamplesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListSamplesRequest) GetRoutes() uint32 {
@@ -4114,7 +4293,7 @@ type ListSamplesResponse struct {
 
 func (x *ListSamplesResponse) Reset() {
 	*x = ListSamplesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4126,7 +4305,7 @@ func (x *ListSamplesResponse) String() string {
 func (*ListSamplesResponse) ProtoMessage() {}
 
 func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[58]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4139,7 +4318,7 @@ func (x *ListSamplesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSamplesResponse.ProtoReflect.Descriptor instead.
 func (*ListSamplesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListSamplesResponse) GetNodes() []*NodeSample {
@@ -4161,7 +4340,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4173,7 +4352,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[59]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4186,7 +4365,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *NodeSample) GetNode() string {
@@ -4227,7 +4406,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4239,7 +4418,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[60]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4252,7 +4431,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DrainRequest) GetNode() string {
@@ -4308,7 +4487,7 @@ type DrainEvent struct {
 
 func (x *DrainEvent) Reset() {
 	*x = DrainEvent{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4320,7 +4499,7 @@ func (x *DrainEvent) String() string {
 func (*DrainEvent) ProtoMessage() {}
 
 func (x *DrainEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[61]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4333,7 +4512,7 @@ func (x *DrainEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainEvent.ProtoReflect.Descriptor instead.
 func (*DrainEvent) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DrainEvent) GetWaitingFor() []string {
@@ -4380,7 +4559,7 @@ type UndrainRequest struct {
 
 func (x *UndrainRequest) Reset() {
 	*x = UndrainRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4392,7 +4571,7 @@ func (x *UndrainRequest) String() string {
 func (*UndrainRequest) ProtoMessage() {}
 
 func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[62]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4405,7 +4584,7 @@ func (x *UndrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainRequest.ProtoReflect.Descriptor instead.
 func (*UndrainRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *UndrainRequest) GetNode() string {
@@ -4423,7 +4602,7 @@ type UndrainResponse struct {
 
 func (x *UndrainResponse) Reset() {
 	*x = UndrainResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4435,7 +4614,7 @@ func (x *UndrainResponse) String() string {
 func (*UndrainResponse) ProtoMessage() {}
 
 func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[63]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4448,7 +4627,7 @@ func (x *UndrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainResponse.ProtoReflect.Descriptor instead.
 func (*UndrainResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 type ExplainBackendRequest struct {
@@ -4463,7 +4642,7 @@ type ExplainBackendRequest struct {
 
 func (x *ExplainBackendRequest) Reset() {
 	*x = ExplainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4475,7 +4654,7 @@ func (x *ExplainBackendRequest) String() string {
 func (*ExplainBackendRequest) ProtoMessage() {}
 
 func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[64]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4488,7 +4667,7 @@ func (x *ExplainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendRequest.ProtoReflect.Descriptor instead.
 func (*ExplainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ExplainBackendRequest) GetAddress() string {
@@ -4518,7 +4697,7 @@ type ExplainBackendResponse struct {
 
 func (x *ExplainBackendResponse) Reset() {
 	*x = ExplainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4530,7 +4709,7 @@ func (x *ExplainBackendResponse) String() string {
 func (*ExplainBackendResponse) ProtoMessage() {}
 
 func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[65]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4543,7 +4722,7 @@ func (x *ExplainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainBackendResponse.ProtoReflect.Descriptor instead.
 func (*ExplainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ExplainBackendResponse) GetNode() string {
@@ -4577,7 +4756,7 @@ type FindFilesRequest struct {
 
 func (x *FindFilesRequest) Reset() {
 	*x = FindFilesRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4768,7 @@ func (x *FindFilesRequest) String() string {
 func (*FindFilesRequest) ProtoMessage() {}
 
 func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[66]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4781,7 @@ func (x *FindFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesRequest.ProtoReflect.Descriptor instead.
 func (*FindFilesRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *FindFilesRequest) GetNames() []string {
@@ -4622,7 +4801,7 @@ type FindFilesResponse struct {
 
 func (x *FindFilesResponse) Reset() {
 	*x = FindFilesResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4634,7 +4813,7 @@ func (x *FindFilesResponse) String() string {
 func (*FindFilesResponse) ProtoMessage() {}
 
 func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[67]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4647,7 +4826,7 @@ func (x *FindFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindFilesResponse.ProtoReflect.Descriptor instead.
 func (*FindFilesResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *FindFilesResponse) GetNames() []string {
@@ -4669,7 +4848,7 @@ type WatchEventsRequest struct {
 
 func (x *WatchEventsRequest) Reset() {
 	*x = WatchEventsRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4681,7 +4860,7 @@ func (x *WatchEventsRequest) String() string {
 func (*WatchEventsRequest) ProtoMessage() {}
 
 func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[68]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4694,7 +4873,7 @@ func (x *WatchEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsRequest.ProtoReflect.Descriptor instead.
 func (*WatchEventsRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WatchEventsRequest) GetLimit() uint32 {
@@ -4723,7 +4902,7 @@ type WatchEventsResponse struct {
 
 func (x *WatchEventsResponse) Reset() {
 	*x = WatchEventsResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +4914,7 @@ func (x *WatchEventsResponse) String() string {
 func (*WatchEventsResponse) ProtoMessage() {}
 
 func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[69]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +4927,7 @@ func (x *WatchEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEventsResponse.ProtoReflect.Descriptor instead.
 func (*WatchEventsResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WatchEventsResponse) GetEvents() []*Event {
@@ -4781,7 +4960,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4793,7 +4972,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[70]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4806,7 +4985,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Event) GetSequence() uint64 {
@@ -4858,7 +5037,7 @@ type DrainBackendRequest struct {
 
 func (x *DrainBackendRequest) Reset() {
 	*x = DrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4870,7 +5049,7 @@ func (x *DrainBackendRequest) String() string {
 func (*DrainBackendRequest) ProtoMessage() {}
 
 func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[71]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4883,7 +5062,7 @@ func (x *DrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*DrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DrainBackendRequest) GetAddress() string {
@@ -4916,7 +5095,7 @@ type DrainBackendResponse struct {
 
 func (x *DrainBackendResponse) Reset() {
 	*x = DrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4928,7 +5107,7 @@ func (x *DrainBackendResponse) String() string {
 func (*DrainBackendResponse) ProtoMessage() {}
 
 func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[72]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4941,7 +5120,7 @@ func (x *DrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*DrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DrainBackendResponse) GetDelivery() *Delivery {
@@ -4960,7 +5139,7 @@ type UndrainBackendRequest struct {
 
 func (x *UndrainBackendRequest) Reset() {
 	*x = UndrainBackendRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5151,7 @@ func (x *UndrainBackendRequest) String() string {
 func (*UndrainBackendRequest) ProtoMessage() {}
 
 func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[73]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5164,7 @@ func (x *UndrainBackendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendRequest.ProtoReflect.Descriptor instead.
 func (*UndrainBackendRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *UndrainBackendRequest) GetAddress() string {
@@ -5004,7 +5183,7 @@ type UndrainBackendResponse struct {
 
 func (x *UndrainBackendResponse) Reset() {
 	*x = UndrainBackendResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5016,7 +5195,7 @@ func (x *UndrainBackendResponse) String() string {
 func (*UndrainBackendResponse) ProtoMessage() {}
 
 func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[74]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5029,7 +5208,7 @@ func (x *UndrainBackendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainBackendResponse.ProtoReflect.Descriptor instead.
 func (*UndrainBackendResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *UndrainBackendResponse) GetDelivery() *Delivery {
@@ -5054,7 +5233,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5066,7 +5245,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[75]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5079,7 +5258,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Delivery) GetNodes() uint32 {
@@ -5117,7 +5296,7 @@ type ChangeMembersResponse struct {
 
 func (x *ChangeMembersResponse) Reset() {
 	*x = ChangeMembersResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5129,7 +5308,7 @@ func (x *ChangeMembersResponse) String() string {
 func (*ChangeMembersResponse) ProtoMessage() {}
 
 func (x *ChangeMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[76]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5142,7 +5321,7 @@ func (x *ChangeMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembersResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMembersResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ChangeMembersResponse) GetDelivery() *Delivery {
@@ -5187,7 +5366,7 @@ type BeginMaintenanceRequest struct {
 
 func (x *BeginMaintenanceRequest) Reset() {
 	*x = BeginMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5199,7 +5378,7 @@ func (x *BeginMaintenanceRequest) String() string {
 func (*BeginMaintenanceRequest) ProtoMessage() {}
 
 func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[77]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5212,7 +5391,7 @@ func (x *BeginMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *BeginMaintenanceRequest) GetRoute() string {
@@ -5246,7 +5425,7 @@ type BeginMaintenanceResponse struct {
 
 func (x *BeginMaintenanceResponse) Reset() {
 	*x = BeginMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5258,7 +5437,7 @@ func (x *BeginMaintenanceResponse) String() string {
 func (*BeginMaintenanceResponse) ProtoMessage() {}
 
 func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[78]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5271,7 +5450,7 @@ func (x *BeginMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*BeginMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *BeginMaintenanceResponse) GetDelivery() *Delivery {
@@ -5297,7 +5476,7 @@ type EndMaintenanceRequest struct {
 
 func (x *EndMaintenanceRequest) Reset() {
 	*x = EndMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5309,7 +5488,7 @@ func (x *EndMaintenanceRequest) String() string {
 func (*EndMaintenanceRequest) ProtoMessage() {}
 
 func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[79]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5322,7 +5501,7 @@ func (x *EndMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *EndMaintenanceRequest) GetRoute() string {
@@ -5341,7 +5520,7 @@ type EndMaintenanceResponse struct {
 
 func (x *EndMaintenanceResponse) Reset() {
 	*x = EndMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5353,7 +5532,7 @@ func (x *EndMaintenanceResponse) String() string {
 func (*EndMaintenanceResponse) ProtoMessage() {}
 
 func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[80]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5366,7 +5545,7 @@ func (x *EndMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*EndMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *EndMaintenanceResponse) GetDelivery() *Delivery {
@@ -5384,7 +5563,7 @@ type ListMaintenanceRequest struct {
 
 func (x *ListMaintenanceRequest) Reset() {
 	*x = ListMaintenanceRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5396,7 +5575,7 @@ func (x *ListMaintenanceRequest) String() string {
 func (*ListMaintenanceRequest) ProtoMessage() {}
 
 func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[81]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5409,7 +5588,7 @@ func (x *ListMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{85}
 }
 
 type ListMaintenanceResponse struct {
@@ -5422,7 +5601,7 @@ type ListMaintenanceResponse struct {
 
 func (x *ListMaintenanceResponse) Reset() {
 	*x = ListMaintenanceResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5434,7 +5613,7 @@ func (x *ListMaintenanceResponse) String() string {
 func (*ListMaintenanceResponse) ProtoMessage() {}
 
 func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[82]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5447,7 +5626,7 @@ func (x *ListMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*ListMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{82}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListMaintenanceResponse) GetRoutes() []*v1.Maintenance {
@@ -5467,7 +5646,7 @@ type ExplainFailureRequest struct {
 
 func (x *ExplainFailureRequest) Reset() {
 	*x = ExplainFailureRequest{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5479,7 +5658,7 @@ func (x *ExplainFailureRequest) String() string {
 func (*ExplainFailureRequest) ProtoMessage() {}
 
 func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[83]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5492,7 +5671,7 @@ func (x *ExplainFailureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureRequest.ProtoReflect.Descriptor instead.
 func (*ExplainFailureRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{83}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ExplainFailureRequest) GetRequestId() string {
@@ -5513,7 +5692,7 @@ type ExplainFailureResponse struct {
 
 func (x *ExplainFailureResponse) Reset() {
 	*x = ExplainFailureResponse{}
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5525,7 +5704,7 @@ func (x *ExplainFailureResponse) String() string {
 func (*ExplainFailureResponse) ProtoMessage() {}
 
 func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[84]
+	mi := &file_pyserve_operator_v1_operator_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5538,7 +5717,7 @@ func (x *ExplainFailureResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainFailureResponse.ProtoReflect.Descriptor instead.
 func (*ExplainFailureResponse) Descriptor() ([]byte, []int) {
-	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{84}
+	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ExplainFailureResponse) GetNode() string {
@@ -5562,7 +5741,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\"pyserve/operator/v1/operator.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\"pyserve/operator/v1/services.proto\"2\n" +
 	"\bFilePart\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"\xe7\x02\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"\x8f\x03\n" +
 	"\fApplyOptions\x12\x18\n" +
 	"\amessage\x18\x01 \x01(\tR\amessage\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12'\n" +
@@ -5573,7 +5752,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"request_id\x18\x06 \x01(\fR\trequestId\x12\x12\n" +
 	"\x04skip\x18\a \x03(\tR\x04skip\x12\x1f\n" +
 	"\vallow_empty\x18\b \x01(\bR\n" +
-	"allowEmpty\x12A\n" +
+	"allowEmpty\x12&\n" +
+	"\x0eallow_removals\x18\x88\x04 \x01(\bR\rallowRemovals\x12A\n" +
 	"\bstrategy\x18\xfa\x01 \x01(\x0e2$.pyserve.operator.v1.RolloutStrategyR\bstrategy\x12\x17\n" +
 	"\x06replay\x18\xf0\x01 \x01(\bR\x06replay\"\xa7\x01\n" +
 	"\rRolloutStatus\x12\x1a\n" +
@@ -5666,9 +5846,15 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x05ended\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x127\n" +
 	"\x05nodes\x18\a \x03(\v2!.pyserve.operator.v1.NodeProgressR\x05nodes\x128\n" +
 	"\x06result\x18\b \x01(\v2 .pyserve.operator.v1.ApplyResultR\x06result\x12\x14\n" +
-	"\x05error\x18\t \x01(\tR\x05error\"$\n" +
+	"\x05error\x18\t \x01(\tR\x05error\"\x13\n" +
+	"\x11GetClusterRequest\"(\n" +
+	"\x12GetClusterResponse\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"*\n" +
+	"\x14RenameClusterRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x17\n" +
+	"\x15RenameClusterResponse\"$\n" +
 	"\x10GetStatusRequest\x12\x10\n" +
-	"\x03all\x18d \x01(\bR\x03all\"\xa3\x02\n" +
+	"\x03all\x18d \x01(\bR\x03all\"\xbe\x02\n" +
 	"\x11GetStatusResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1c\n" +
@@ -5676,7 +5862,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x05nodes\x18\x04 \x03(\v2\x1f.pyserve.operator.v1.NodeStatusR\x05nodes\x12\x14\n" +
 	"\x05notes\x18\x05 \x03(\tR\x05notes\x12'\n" +
 	"\x0fcluster_version\x182 \x01(\rR\x0eclusterVersion\x12F\n" +
-	"\rstale_sources\x18\xa4\x03 \x03(\v2 .pyserve.operator.v1.StaleSourceR\fstaleSources\"\xbb\x02\n" +
+	"\rstale_sources\x18\xa4\x03 \x03(\v2 .pyserve.operator.v1.StaleSourceR\fstaleSources\x12\x19\n" +
+	"\acluster\x18\x88\x04 \x01(\tR\acluster\"\xbb\x02\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -5937,10 +6124,13 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x15APPLY_OUTCOME_REFUSED\x10\x03\x12\x1c\n" +
 	"\x18APPLY_OUTCOME_INCOMPLETE\x10\x04\x12\x19\n" +
 	"\x15APPLY_OUTCOME_DRY_RUN\x10\x05\x12\x1a\n" +
-	"\x16APPLY_OUTCOME_DETACHED\x10\x062\x91\x1b\n" +
+	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xd8\x1c\n" +
 	"\bOperator\x12O\n" +
 	"\x05Apply\x12!.pyserve.operator.v1.ApplyRequest\x1a\x1f.pyserve.operator.v1.ApplyEvent(\x010\x01\x12M\n" +
-	"\x04Diff\x12 .pyserve.operator.v1.DiffRequest\x1a!.pyserve.operator.v1.DiffResponse(\x01\x12Z\n" +
+	"\x04Diff\x12 .pyserve.operator.v1.DiffRequest\x1a!.pyserve.operator.v1.DiffResponse(\x01\x12]\n" +
+	"\n" +
+	"GetCluster\x12&.pyserve.operator.v1.GetClusterRequest\x1a'.pyserve.operator.v1.GetClusterResponse\x12f\n" +
+	"\rRenameCluster\x12).pyserve.operator.v1.RenameClusterRequest\x1a*.pyserve.operator.v1.RenameClusterResponse\x12Z\n" +
 	"\tGetStatus\x12%.pyserve.operator.v1.GetStatusRequest\x1a&.pyserve.operator.v1.GetStatusResponse\x12^\n" +
 	"\vWatchStatus\x12%.pyserve.operator.v1.GetStatusRequest\x1a&.pyserve.operator.v1.GetStatusResponse0\x01\x12\\\n" +
 	"\tGetConfig\x12%.pyserve.operator.v1.GetConfigRequest\x1a&.pyserve.operator.v1.GetConfigResponse0\x01\x12_\n" +
@@ -5991,7 +6181,7 @@ func file_pyserve_operator_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_operator_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
+var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 90)
 var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(RolloutStrategy)(0),             // 0: pyserve.operator.v1.RolloutStrategy
 	(RolloutAction)(0),               // 1: pyserve.operator.v1.RolloutAction
@@ -6022,85 +6212,89 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(*GetApplyRequest)(nil),          // 26: pyserve.operator.v1.GetApplyRequest
 	(*GetApplyResponse)(nil),         // 27: pyserve.operator.v1.GetApplyResponse
 	(*ApplyProgress)(nil),            // 28: pyserve.operator.v1.ApplyProgress
-	(*GetStatusRequest)(nil),         // 29: pyserve.operator.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),        // 30: pyserve.operator.v1.GetStatusResponse
-	(*NodeStatus)(nil),               // 31: pyserve.operator.v1.NodeStatus
-	(*GetConfigRequest)(nil),         // 32: pyserve.operator.v1.GetConfigRequest
-	(*GetConfigResponse)(nil),        // 33: pyserve.operator.v1.GetConfigResponse
-	(*ListRoutesRequest)(nil),        // 34: pyserve.operator.v1.ListRoutesRequest
-	(*ListRoutesResponse)(nil),       // 35: pyserve.operator.v1.ListRoutesResponse
-	(*RouteSummary)(nil),             // 36: pyserve.operator.v1.RouteSummary
-	(*ListBackendsRequest)(nil),      // 37: pyserve.operator.v1.ListBackendsRequest
-	(*ListBackendsResponse)(nil),     // 38: pyserve.operator.v1.ListBackendsResponse
-	(*BackendSummary)(nil),           // 39: pyserve.operator.v1.BackendSummary
-	(*ListCertificatesRequest)(nil),  // 40: pyserve.operator.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil), // 41: pyserve.operator.v1.ListCertificatesResponse
-	(*RenewCertificateRequest)(nil),  // 42: pyserve.operator.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil), // 43: pyserve.operator.v1.RenewCertificateResponse
-	(*CertificateSummary)(nil),       // 44: pyserve.operator.v1.CertificateSummary
-	(*ListControlsRequest)(nil),      // 45: pyserve.operator.v1.ListControlsRequest
-	(*ListControlsResponse)(nil),     // 46: pyserve.operator.v1.ListControlsResponse
-	(*ControlSummary)(nil),           // 47: pyserve.operator.v1.ControlSummary
-	(*RemoveControlRequest)(nil),     // 48: pyserve.operator.v1.RemoveControlRequest
-	(*RemoveControlResponse)(nil),    // 49: pyserve.operator.v1.RemoveControlResponse
-	(*ListRevisionsRequest)(nil),     // 50: pyserve.operator.v1.ListRevisionsRequest
-	(*ListRevisionsResponse)(nil),    // 51: pyserve.operator.v1.ListRevisionsResponse
-	(*RolledBackRevision)(nil),       // 52: pyserve.operator.v1.RolledBackRevision
-	(*RevisionSummary)(nil),          // 53: pyserve.operator.v1.RevisionSummary
-	(*RollbackRequest)(nil),          // 54: pyserve.operator.v1.RollbackRequest
-	(*ExplainRequest)(nil),           // 55: pyserve.operator.v1.ExplainRequest
-	(*ExplainResponse)(nil),          // 56: pyserve.operator.v1.ExplainResponse
-	(*ExplainedForward)(nil),         // 57: pyserve.operator.v1.ExplainedForward
-	(*ExplainedBackend)(nil),         // 58: pyserve.operator.v1.ExplainedBackend
-	(*ListFailuresRequest)(nil),      // 59: pyserve.operator.v1.ListFailuresRequest
-	(*ListFailuresResponse)(nil),     // 60: pyserve.operator.v1.ListFailuresResponse
-	(*ListedFailure)(nil),            // 61: pyserve.operator.v1.ListedFailure
-	(*ListSamplesRequest)(nil),       // 62: pyserve.operator.v1.ListSamplesRequest
-	(*ListSamplesResponse)(nil),      // 63: pyserve.operator.v1.ListSamplesResponse
-	(*NodeSample)(nil),               // 64: pyserve.operator.v1.NodeSample
-	(*DrainRequest)(nil),             // 65: pyserve.operator.v1.DrainRequest
-	(*DrainEvent)(nil),               // 66: pyserve.operator.v1.DrainEvent
-	(*UndrainRequest)(nil),           // 67: pyserve.operator.v1.UndrainRequest
-	(*UndrainResponse)(nil),          // 68: pyserve.operator.v1.UndrainResponse
-	(*ExplainBackendRequest)(nil),    // 69: pyserve.operator.v1.ExplainBackendRequest
-	(*ExplainBackendResponse)(nil),   // 70: pyserve.operator.v1.ExplainBackendResponse
-	(*FindFilesRequest)(nil),         // 71: pyserve.operator.v1.FindFilesRequest
-	(*FindFilesResponse)(nil),        // 72: pyserve.operator.v1.FindFilesResponse
-	(*WatchEventsRequest)(nil),       // 73: pyserve.operator.v1.WatchEventsRequest
-	(*WatchEventsResponse)(nil),      // 74: pyserve.operator.v1.WatchEventsResponse
-	(*Event)(nil),                    // 75: pyserve.operator.v1.Event
-	(*DrainBackendRequest)(nil),      // 76: pyserve.operator.v1.DrainBackendRequest
-	(*DrainBackendResponse)(nil),     // 77: pyserve.operator.v1.DrainBackendResponse
-	(*UndrainBackendRequest)(nil),    // 78: pyserve.operator.v1.UndrainBackendRequest
-	(*UndrainBackendResponse)(nil),   // 79: pyserve.operator.v1.UndrainBackendResponse
-	(*Delivery)(nil),                 // 80: pyserve.operator.v1.Delivery
-	(*ChangeMembersResponse)(nil),    // 81: pyserve.operator.v1.ChangeMembersResponse
-	(*BeginMaintenanceRequest)(nil),  // 82: pyserve.operator.v1.BeginMaintenanceRequest
-	(*BeginMaintenanceResponse)(nil), // 83: pyserve.operator.v1.BeginMaintenanceResponse
-	(*EndMaintenanceRequest)(nil),    // 84: pyserve.operator.v1.EndMaintenanceRequest
-	(*EndMaintenanceResponse)(nil),   // 85: pyserve.operator.v1.EndMaintenanceResponse
-	(*ListMaintenanceRequest)(nil),   // 86: pyserve.operator.v1.ListMaintenanceRequest
-	(*ListMaintenanceResponse)(nil),  // 87: pyserve.operator.v1.ListMaintenanceResponse
-	(*ExplainFailureRequest)(nil),    // 88: pyserve.operator.v1.ExplainFailureRequest
-	(*ExplainFailureResponse)(nil),   // 89: pyserve.operator.v1.ExplainFailureResponse
-	nil,                              // 90: pyserve.operator.v1.BackendSummary.NodesEntry
-	(*durationpb.Duration)(nil),      // 91: google.protobuf.Duration
-	(*v1.Replay)(nil),                // 92: pyserve.fleet.v1.Replay
-	(*timestamppb.Timestamp)(nil),    // 93: google.protobuf.Timestamp
-	(*StaleSource)(nil),              // 94: pyserve.operator.v1.StaleSource
-	(*v1.ListenerStatus)(nil),        // 95: pyserve.fleet.v1.ListenerStatus
-	(*v1.FailedRequest)(nil),         // 96: pyserve.fleet.v1.FailedRequest
-	(*v1.Sample)(nil),                // 97: pyserve.fleet.v1.Sample
-	(*v1.Evidence)(nil),              // 98: pyserve.fleet.v1.Evidence
-	(*v1.Maintenance)(nil),           // 99: pyserve.fleet.v1.Maintenance
-	(*ListServicesRequest)(nil),      // 100: pyserve.operator.v1.ListServicesRequest
-	(*AddMembersRequest)(nil),        // 101: pyserve.operator.v1.AddMembersRequest
-	(*RemoveMembersRequest)(nil),     // 102: pyserve.operator.v1.RemoveMembersRequest
-	(*ReplaceMembersRequest)(nil),    // 103: pyserve.operator.v1.ReplaceMembersRequest
-	(*ListServicesResponse)(nil),     // 104: pyserve.operator.v1.ListServicesResponse
+	(*GetClusterRequest)(nil),        // 29: pyserve.operator.v1.GetClusterRequest
+	(*GetClusterResponse)(nil),       // 30: pyserve.operator.v1.GetClusterResponse
+	(*RenameClusterRequest)(nil),     // 31: pyserve.operator.v1.RenameClusterRequest
+	(*RenameClusterResponse)(nil),    // 32: pyserve.operator.v1.RenameClusterResponse
+	(*GetStatusRequest)(nil),         // 33: pyserve.operator.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),        // 34: pyserve.operator.v1.GetStatusResponse
+	(*NodeStatus)(nil),               // 35: pyserve.operator.v1.NodeStatus
+	(*GetConfigRequest)(nil),         // 36: pyserve.operator.v1.GetConfigRequest
+	(*GetConfigResponse)(nil),        // 37: pyserve.operator.v1.GetConfigResponse
+	(*ListRoutesRequest)(nil),        // 38: pyserve.operator.v1.ListRoutesRequest
+	(*ListRoutesResponse)(nil),       // 39: pyserve.operator.v1.ListRoutesResponse
+	(*RouteSummary)(nil),             // 40: pyserve.operator.v1.RouteSummary
+	(*ListBackendsRequest)(nil),      // 41: pyserve.operator.v1.ListBackendsRequest
+	(*ListBackendsResponse)(nil),     // 42: pyserve.operator.v1.ListBackendsResponse
+	(*BackendSummary)(nil),           // 43: pyserve.operator.v1.BackendSummary
+	(*ListCertificatesRequest)(nil),  // 44: pyserve.operator.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil), // 45: pyserve.operator.v1.ListCertificatesResponse
+	(*RenewCertificateRequest)(nil),  // 46: pyserve.operator.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil), // 47: pyserve.operator.v1.RenewCertificateResponse
+	(*CertificateSummary)(nil),       // 48: pyserve.operator.v1.CertificateSummary
+	(*ListControlsRequest)(nil),      // 49: pyserve.operator.v1.ListControlsRequest
+	(*ListControlsResponse)(nil),     // 50: pyserve.operator.v1.ListControlsResponse
+	(*ControlSummary)(nil),           // 51: pyserve.operator.v1.ControlSummary
+	(*RemoveControlRequest)(nil),     // 52: pyserve.operator.v1.RemoveControlRequest
+	(*RemoveControlResponse)(nil),    // 53: pyserve.operator.v1.RemoveControlResponse
+	(*ListRevisionsRequest)(nil),     // 54: pyserve.operator.v1.ListRevisionsRequest
+	(*ListRevisionsResponse)(nil),    // 55: pyserve.operator.v1.ListRevisionsResponse
+	(*RolledBackRevision)(nil),       // 56: pyserve.operator.v1.RolledBackRevision
+	(*RevisionSummary)(nil),          // 57: pyserve.operator.v1.RevisionSummary
+	(*RollbackRequest)(nil),          // 58: pyserve.operator.v1.RollbackRequest
+	(*ExplainRequest)(nil),           // 59: pyserve.operator.v1.ExplainRequest
+	(*ExplainResponse)(nil),          // 60: pyserve.operator.v1.ExplainResponse
+	(*ExplainedForward)(nil),         // 61: pyserve.operator.v1.ExplainedForward
+	(*ExplainedBackend)(nil),         // 62: pyserve.operator.v1.ExplainedBackend
+	(*ListFailuresRequest)(nil),      // 63: pyserve.operator.v1.ListFailuresRequest
+	(*ListFailuresResponse)(nil),     // 64: pyserve.operator.v1.ListFailuresResponse
+	(*ListedFailure)(nil),            // 65: pyserve.operator.v1.ListedFailure
+	(*ListSamplesRequest)(nil),       // 66: pyserve.operator.v1.ListSamplesRequest
+	(*ListSamplesResponse)(nil),      // 67: pyserve.operator.v1.ListSamplesResponse
+	(*NodeSample)(nil),               // 68: pyserve.operator.v1.NodeSample
+	(*DrainRequest)(nil),             // 69: pyserve.operator.v1.DrainRequest
+	(*DrainEvent)(nil),               // 70: pyserve.operator.v1.DrainEvent
+	(*UndrainRequest)(nil),           // 71: pyserve.operator.v1.UndrainRequest
+	(*UndrainResponse)(nil),          // 72: pyserve.operator.v1.UndrainResponse
+	(*ExplainBackendRequest)(nil),    // 73: pyserve.operator.v1.ExplainBackendRequest
+	(*ExplainBackendResponse)(nil),   // 74: pyserve.operator.v1.ExplainBackendResponse
+	(*FindFilesRequest)(nil),         // 75: pyserve.operator.v1.FindFilesRequest
+	(*FindFilesResponse)(nil),        // 76: pyserve.operator.v1.FindFilesResponse
+	(*WatchEventsRequest)(nil),       // 77: pyserve.operator.v1.WatchEventsRequest
+	(*WatchEventsResponse)(nil),      // 78: pyserve.operator.v1.WatchEventsResponse
+	(*Event)(nil),                    // 79: pyserve.operator.v1.Event
+	(*DrainBackendRequest)(nil),      // 80: pyserve.operator.v1.DrainBackendRequest
+	(*DrainBackendResponse)(nil),     // 81: pyserve.operator.v1.DrainBackendResponse
+	(*UndrainBackendRequest)(nil),    // 82: pyserve.operator.v1.UndrainBackendRequest
+	(*UndrainBackendResponse)(nil),   // 83: pyserve.operator.v1.UndrainBackendResponse
+	(*Delivery)(nil),                 // 84: pyserve.operator.v1.Delivery
+	(*ChangeMembersResponse)(nil),    // 85: pyserve.operator.v1.ChangeMembersResponse
+	(*BeginMaintenanceRequest)(nil),  // 86: pyserve.operator.v1.BeginMaintenanceRequest
+	(*BeginMaintenanceResponse)(nil), // 87: pyserve.operator.v1.BeginMaintenanceResponse
+	(*EndMaintenanceRequest)(nil),    // 88: pyserve.operator.v1.EndMaintenanceRequest
+	(*EndMaintenanceResponse)(nil),   // 89: pyserve.operator.v1.EndMaintenanceResponse
+	(*ListMaintenanceRequest)(nil),   // 90: pyserve.operator.v1.ListMaintenanceRequest
+	(*ListMaintenanceResponse)(nil),  // 91: pyserve.operator.v1.ListMaintenanceResponse
+	(*ExplainFailureRequest)(nil),    // 92: pyserve.operator.v1.ExplainFailureRequest
+	(*ExplainFailureResponse)(nil),   // 93: pyserve.operator.v1.ExplainFailureResponse
+	nil,                              // 94: pyserve.operator.v1.BackendSummary.NodesEntry
+	(*durationpb.Duration)(nil),      // 95: google.protobuf.Duration
+	(*v1.Replay)(nil),                // 96: pyserve.fleet.v1.Replay
+	(*timestamppb.Timestamp)(nil),    // 97: google.protobuf.Timestamp
+	(*StaleSource)(nil),              // 98: pyserve.operator.v1.StaleSource
+	(*v1.ListenerStatus)(nil),        // 99: pyserve.fleet.v1.ListenerStatus
+	(*v1.FailedRequest)(nil),         // 100: pyserve.fleet.v1.FailedRequest
+	(*v1.Sample)(nil),                // 101: pyserve.fleet.v1.Sample
+	(*v1.Evidence)(nil),              // 102: pyserve.fleet.v1.Evidence
+	(*v1.Maintenance)(nil),           // 103: pyserve.fleet.v1.Maintenance
+	(*ListServicesRequest)(nil),      // 104: pyserve.operator.v1.ListServicesRequest
+	(*AddMembersRequest)(nil),        // 105: pyserve.operator.v1.AddMembersRequest
+	(*RemoveMembersRequest)(nil),     // 106: pyserve.operator.v1.RemoveMembersRequest
+	(*ReplaceMembersRequest)(nil),    // 107: pyserve.operator.v1.ReplaceMembersRequest
+	(*ListServicesResponse)(nil),     // 108: pyserve.operator.v1.ListServicesResponse
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
-	91,  // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
+	95,  // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
 	0,   // 1: pyserve.operator.v1.ApplyOptions.strategy:type_name -> pyserve.operator.v1.RolloutStrategy
 	7,   // 2: pyserve.operator.v1.GetRolloutResponse.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	1,   // 3: pyserve.operator.v1.ChangeRolloutRequest.action:type_name -> pyserve.operator.v1.RolloutAction
@@ -6113,7 +6307,7 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	21,  // 10: pyserve.operator.v1.ApplyEvent.result:type_name -> pyserve.operator.v1.ApplyResult
 	7,   // 11: pyserve.operator.v1.ApplyEvent.rollout:type_name -> pyserve.operator.v1.RolloutStatus
 	14,  // 12: pyserve.operator.v1.ApplyEvent.replay:type_name -> pyserve.operator.v1.ReplayResult
-	92,  // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
+	96,  // 13: pyserve.operator.v1.ReplayResult.sum:type_name -> pyserve.fleet.v1.Replay
 	17,  // 14: pyserve.operator.v1.ReplayResult.nodes:type_name -> pyserve.operator.v1.NodeReplay
 	15,  // 15: pyserve.operator.v1.ReplayResult.shares:type_name -> pyserve.operator.v1.ShareChange
 	16,  // 16: pyserve.operator.v1.ShareChange.backends:type_name -> pyserve.operator.v1.BackendShare
@@ -6125,119 +6319,123 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	19,  // 22: pyserve.operator.v1.DiffResponse.changes:type_name -> pyserve.operator.v1.Change
 	19,  // 23: pyserve.operator.v1.DiffRevisionsResponse.changes:type_name -> pyserve.operator.v1.Change
 	28,  // 24: pyserve.operator.v1.GetApplyResponse.apply:type_name -> pyserve.operator.v1.ApplyProgress
-	93,  // 25: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
-	93,  // 26: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
+	97,  // 25: pyserve.operator.v1.ApplyProgress.began:type_name -> google.protobuf.Timestamp
+	97,  // 26: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
 	20,  // 27: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
 	21,  // 28: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
-	31,  // 29: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
-	94,  // 30: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
-	93,  // 31: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	95,  // 32: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	36,  // 33: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
-	39,  // 34: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
-	93,  // 35: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
-	90,  // 36: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
-	44,  // 37: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
-	93,  // 38: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
-	47,  // 39: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
-	53,  // 40: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
-	52,  // 41: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
-	53,  // 42: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
-	93,  // 43: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
+	35,  // 29: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
+	98,  // 30: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
+	97,  // 31: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	99,  // 32: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	40,  // 33: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
+	43,  // 34: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
+	97,  // 35: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
+	94,  // 36: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
+	48,  // 37: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
+	97,  // 38: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
+	51,  // 39: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
+	57,  // 40: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
+	56,  // 41: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
+	57,  // 42: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
+	97,  // 43: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
 	6,   // 44: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
-	57,  // 45: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
-	58,  // 46: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
-	61,  // 47: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
-	61,  // 48: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
-	96,  // 49: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
-	64,  // 50: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
-	97,  // 51: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
-	91,  // 52: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
-	91,  // 53: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
-	98,  // 54: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
-	75,  // 55: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
-	93,  // 56: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
-	80,  // 57: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	80,  // 58: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	80,  // 59: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	91,  // 60: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
-	80,  // 61: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	93,  // 62: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
-	80,  // 63: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	99,  // 64: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
-	96,  // 65: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
+	61,  // 45: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
+	62,  // 46: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
+	65,  // 47: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
+	65,  // 48: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
+	100, // 49: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
+	68,  // 50: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
+	101, // 51: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
+	95,  // 52: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
+	95,  // 53: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
+	102, // 54: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
+	79,  // 55: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
+	97,  // 56: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
+	84,  // 57: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	84,  // 58: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	84,  // 59: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	95,  // 60: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
+	84,  // 61: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	97,  // 62: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
+	84,  // 63: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	103, // 64: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
+	100, // 65: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
 	12,  // 66: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
 	22,  // 67: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
-	29,  // 68: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	29,  // 69: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	32,  // 70: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
-	34,  // 71: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
-	37,  // 72: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
-	40,  // 73: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
-	42,  // 74: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
-	45,  // 75: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
-	48,  // 76: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
-	50,  // 77: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
-	24,  // 78: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
-	26,  // 79: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
-	54,  // 80: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
-	55,  // 81: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
-	69,  // 82: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
-	88,  // 83: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
-	59,  // 84: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
-	62,  // 85: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	65,  // 86: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	67,  // 87: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	76,  // 88: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	78,  // 89: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	100, // 90: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
-	101, // 91: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
-	102, // 92: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
-	103, // 93: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
-	82,  // 94: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	84,  // 95: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	86,  // 96: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	71,  // 97: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	8,   // 98: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10,  // 99: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	73,  // 100: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13,  // 101: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	23,  // 102: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	30,  // 103: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	30,  // 104: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	33,  // 105: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	35,  // 106: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	38,  // 107: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	41,  // 108: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	43,  // 109: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
-	46,  // 110: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	49,  // 111: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	51,  // 112: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	25,  // 113: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	27,  // 114: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13,  // 115: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	56,  // 116: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	70,  // 117: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	89,  // 118: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	60,  // 119: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	63,  // 120: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	66,  // 121: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	68,  // 122: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	77,  // 123: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	79,  // 124: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	104, // 125: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
-	81,  // 126: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	81,  // 127: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	81,  // 128: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	83,  // 129: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	85,  // 130: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	87,  // 131: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	72,  // 132: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	9,   // 133: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11,  // 134: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	74,  // 135: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	101, // [101:136] is the sub-list for method output_type
-	66,  // [66:101] is the sub-list for method input_type
+	29,  // 68: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
+	31,  // 69: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
+	33,  // 70: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	33,  // 71: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	36,  // 72: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
+	38,  // 73: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
+	41,  // 74: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
+	44,  // 75: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
+	46,  // 76: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
+	49,  // 77: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
+	52,  // 78: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
+	54,  // 79: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
+	24,  // 80: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
+	26,  // 81: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
+	58,  // 82: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
+	59,  // 83: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
+	73,  // 84: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
+	92,  // 85: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
+	63,  // 86: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
+	66,  // 87: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
+	69,  // 88: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	71,  // 89: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	80,  // 90: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	82,  // 91: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	104, // 92: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
+	105, // 93: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
+	106, // 94: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
+	107, // 95: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
+	86,  // 96: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	88,  // 97: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	90,  // 98: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	75,  // 99: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	8,   // 100: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10,  // 101: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	77,  // 102: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13,  // 103: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	23,  // 104: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	30,  // 105: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
+	32,  // 106: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
+	34,  // 107: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	34,  // 108: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	37,  // 109: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	39,  // 110: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	42,  // 111: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	45,  // 112: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	47,  // 113: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	50,  // 114: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	53,  // 115: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	55,  // 116: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	25,  // 117: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	27,  // 118: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13,  // 119: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	60,  // 120: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	74,  // 121: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	93,  // 122: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	64,  // 123: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	67,  // 124: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	70,  // 125: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	72,  // 126: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	81,  // 127: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	83,  // 128: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	108, // 129: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
+	85,  // 130: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	85,  // 131: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	85,  // 132: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	87,  // 133: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	89,  // 134: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	91,  // 135: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	76,  // 136: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	9,   // 137: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11,  // 138: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	78,  // 139: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	103, // [103:140] is the sub-list for method output_type
+	66,  // [66:103] is the sub-list for method input_type
 	66,  // [66:66] is the sub-list for extension type_name
 	66,  // [66:66] is the sub-list for extension extendee
 	0,   // [0:66] is the sub-list for field type_name
@@ -6267,7 +6465,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_operator_v1_operator_proto_rawDesc), len(file_pyserve_operator_v1_operator_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   86,
+			NumMessages:   90,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -23,6 +23,8 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Operator_Apply_FullMethodName            = "/pyserve.operator.v1.Operator/Apply"
 	Operator_Diff_FullMethodName             = "/pyserve.operator.v1.Operator/Diff"
+	Operator_GetCluster_FullMethodName       = "/pyserve.operator.v1.Operator/GetCluster"
+	Operator_RenameCluster_FullMethodName    = "/pyserve.operator.v1.Operator/RenameCluster"
 	Operator_GetStatus_FullMethodName        = "/pyserve.operator.v1.Operator/GetStatus"
 	Operator_WatchStatus_FullMethodName      = "/pyserve.operator.v1.Operator/WatchStatus"
 	Operator_GetConfig_FullMethodName        = "/pyserve.operator.v1.Operator/GetConfig"
@@ -70,6 +72,10 @@ type OperatorClient interface {
 	Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ApplyRequest, ApplyEvent], error)
 	// Diff compares a config with a stored revision.
 	Diff(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[DiffRequest, DiffResponse], error)
+	// GetCluster returns the cluster's name.
+	GetCluster(ctx context.Context, in *GetClusterRequest, opts ...grpc.CallOption) (*GetClusterResponse, error)
+	// RenameCluster sets the cluster's name.
+	RenameCluster(ctx context.Context, in *RenameClusterRequest, opts ...grpc.CallOption) (*RenameClusterResponse, error)
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
 	// WatchStatus sends the status immediately and after each change.
 	WatchStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GetStatusResponse], error)
@@ -180,6 +186,26 @@ func (c *operatorClient) Diff(ctx context.Context, opts ...grpc.CallOption) (grp
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_DiffClient = grpc.ClientStreamingClient[DiffRequest, DiffResponse]
+
+func (c *operatorClient) GetCluster(ctx context.Context, in *GetClusterRequest, opts ...grpc.CallOption) (*GetClusterResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetClusterResponse)
+	err := c.cc.Invoke(ctx, Operator_GetCluster_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) RenameCluster(ctx context.Context, in *RenameClusterRequest, opts ...grpc.CallOption) (*RenameClusterResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenameClusterResponse)
+	err := c.cc.Invoke(ctx, Operator_RenameCluster_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *operatorClient) GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -613,6 +639,10 @@ type OperatorServer interface {
 	Apply(grpc.BidiStreamingServer[ApplyRequest, ApplyEvent]) error
 	// Diff compares a config with a stored revision.
 	Diff(grpc.ClientStreamingServer[DiffRequest, DiffResponse]) error
+	// GetCluster returns the cluster's name.
+	GetCluster(context.Context, *GetClusterRequest) (*GetClusterResponse, error)
+	// RenameCluster sets the cluster's name.
+	RenameCluster(context.Context, *RenameClusterRequest) (*RenameClusterResponse, error)
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
 	// WatchStatus sends the status immediately and after each change.
 	WatchStatus(*GetStatusRequest, grpc.ServerStreamingServer[GetStatusResponse]) error
@@ -703,6 +733,12 @@ func (UnimplementedOperatorServer) Apply(grpc.BidiStreamingServer[ApplyRequest, 
 }
 func (UnimplementedOperatorServer) Diff(grpc.ClientStreamingServer[DiffRequest, DiffResponse]) error {
 	return status.Error(codes.Unimplemented, "method Diff not implemented")
+}
+func (UnimplementedOperatorServer) GetCluster(context.Context, *GetClusterRequest) (*GetClusterResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetCluster not implemented")
+}
+func (UnimplementedOperatorServer) RenameCluster(context.Context, *RenameClusterRequest) (*RenameClusterResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RenameCluster not implemented")
 }
 func (UnimplementedOperatorServer) GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetStatus not implemented")
@@ -837,6 +873,42 @@ func _Operator_Diff_Handler(srv interface{}, stream grpc.ServerStream) error {
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Operator_DiffServer = grpc.ClientStreamingServer[DiffRequest, DiffResponse]
+
+func _Operator_GetCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetClusterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).GetCluster(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_GetCluster_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).GetCluster(ctx, req.(*GetClusterRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_RenameCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenameClusterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).RenameCluster(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_RenameCluster_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).RenameCluster(ctx, req.(*RenameClusterRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _Operator_GetStatus_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetStatusRequest)
@@ -1369,6 +1441,14 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "pyserve.operator.v1.Operator",
 	HandlerType: (*OperatorServer)(nil),
 	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "GetCluster",
+			Handler:    _Operator_GetCluster_Handler,
+		},
+		{
+			MethodName: "RenameCluster",
+			Handler:    _Operator_RenameCluster_Handler,
+		},
 		{
 			MethodName: "GetStatus",
 			Handler:    _Operator_GetStatus_Handler,
