@@ -190,6 +190,7 @@ type serverSettings struct {
 	trustedProxies option[[]netip.Prefix]
 	timeouts       option[model.ClientTimeouts]
 	requestSample  option[bool]
+	cache          option[*resourcev1.CacheLimits]
 	dns            option[*resourcev1.DnsRecords]
 	tracing        option[*resourcev1.Tracing]
 	rollout        option[*resourcev1.Rollout]
@@ -236,6 +237,8 @@ var serverSection = section[*reader, serverSettings]{
 			Doc: "nodes keep a sample of the last hour's requests in memory, for `pyservectl plan`; " +
 				"see [Security](security.md#sampled-requests)",
 			Read: func(r *reader, v value, s *serverSettings) { s.requestSample.Take(v, r.Bool) }},
+		{Name: "cache", Form: "section", Doc: "the size of each node's response cache",
+			Read: func(r *reader, v value, s *serverSettings) { s.cache.Take(v, cacheDecoder{r.Reader}.limits) }},
 		{Name: "dns", Form: "section", Doc: "DNS records that track the nodes; see [DNS](dns.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.dns.Take(v, dnsDecoder{r.fileReader}.decode) }},
 		{Name: "tracing", Form: "section", Doc: "exports request traces to an OpenTelemetry collector; see [Traces](tracing.md)",
@@ -304,6 +307,7 @@ func (r *reader) document(top value) *model.Resources {
 			ProxyProtocol: d.server.proxyProtocol.Value,
 			Timeouts:      d.server.timeouts.Or(model.DefaultClientTimeouts).Resource(),
 			Tracing:       d.server.tracing.Value,
+			Cache:         d.server.cache.Value,
 			ErrorPages:    d.server.defaults.Value.pagesWithoutRoute(),
 
 			NoRequestSample: !d.server.requestSample.Or(true),

@@ -42,6 +42,7 @@ type policies struct {
 	ip              option[*resourcev1.AddressFilter]
 	cors            option[*resourcev1.Cors]
 	compression     option[*resourcev1.Compression]
+	cache           option[*resourcev1.Cache]
 	errorPages      option[*resourcev1.ErrorPages]
 	securityHeaders option[bool]
 	fault           option[*resourcev1.Fault]
@@ -234,6 +235,11 @@ var routeOptions = []routeOption{
 		value: func(p *policies) syntax.Setting { return &p.compression },
 		read: func(r *reader, v value, e *entry) {
 			e.compression.TakeUnlessOff(r, v, nil, compressionDecoder{r.Reader}.decode)
+		}},
+	{name: "cache", form: "section, or true", about: "stores responses in each node's memory; disabled by default",
+		value: func(p *policies) syntax.Setting { return &p.cache },
+		read: func(r *reader, v value, e *entry) {
+			e.cache.TakeUnlessOff(r, v, nil, cacheDecoder{r.Reader}.decode)
 		}},
 	{name: "error_pages", form: "mapping of statuses to files",
 		about: "custom pages for proxy errors, such as `{404: not-found.html, 5xx: error.html}`; `backend: " +

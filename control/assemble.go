@@ -76,6 +76,7 @@ func (c *Control) assembleDeploy() {
 	c.Revisions = deploy.NewRevisions(do)
 	c.Backends = status.NewBackends(c.store, c.fleet, c.Revisions, o.Replication.Peers, o.Logger)
 	c.OutOfService = deploy.NewOutOfService(do, c.Revisions, tracker, c.Backends.List)
+	c.Purges = deploy.NewPurges(c.OutOfService)
 	c.activator = deploy.NewActivator(do, o.Name, c.Revisions, c.epochs, c.OutOfService, tracker)
 	wo := waves.Options{
 		Name: o.Name, Leadership: c.Leadership, Presence: c.presence, Epochs: c.epochs, Activator: c.activator,
@@ -109,7 +110,7 @@ func (c *Control) assembleAccess() {
 func (c *Control) assembleCerts() {
 	o := c.certsOptions()
 	c.Issued = nodes.NewDelivery(c.store, c.fleet, c.presence,
-		acme.CertificatePrefix, acme.ChallengePrefix, deploy.DrainedPrefix, deploy.MaintenancePrefix)
+		acme.CertificatePrefix, acme.ChallengePrefix, deploy.DrainedPrefix, deploy.MaintenancePrefix, deploy.PurgePrefix)
 	c.dnsPublisher = certs.NewDNSPublisher(o)
 	c.Issuer = certs.NewIssuer(o, c.Issued, c.dnsPublisher)
 	c.Certificates = certs.NewInventory(o, c.Issuer)

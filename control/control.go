@@ -132,11 +132,12 @@ type Control struct {
 	Nodes        *nodes.Registry      // enrollment, streams, revocation
 	Drains       *nodes.Drains        // drain, undrain
 	OutOfService *deploy.OutOfService // backend drains and route maintenance
-	Issued       *nodes.Delivery      // sends ACME certificates, challenges, drains and maintenance to nodes
-	Certificates *certs.Inventory     // lists the served certificates
-	Issuer       *certs.Issuer        // obtains and renews ACME certificates
-	Queries      *status.Queries      // explain, counters
-	Status       *status.Status       // node and control node status
+	Purges       *deploy.Purges
+	Issued       *nodes.Delivery  // sends ACME certificates, challenges, drains and maintenance to nodes
+	Certificates *certs.Inventory // lists the served certificates
+	Issuer       *certs.Issuer    // obtains and renews ACME certificates
+	Queries      *status.Queries  // explain, counters
+	Status       *status.Status   // node and control node status
 	Backends     *status.Backends
 	Commands     nodes.Commands
 

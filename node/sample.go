@@ -72,7 +72,8 @@ func counts(c *meter.Counts) *fleetv1.Counts {
 	}
 	return &fleetv1.Counts{
 		Requests: c.Requests, Errors: c.Errors, Refused: c.ClientErrors, Received: c.Received, Sent: c.Sent,
-		Buckets:  slices.Clone(c.Buckets[:]),
+		Buckets:   slices.Clone(c.Buckets[:]),
+		CacheHits: c.CacheHits, CacheMisses: c.CacheMisses,
 		Failures: &failures, WithoutResponse: c.Failures[notReached] + c.Failures[internal],
 	}
 }

@@ -110,7 +110,7 @@ Exit codes:
 		newGetCommand(s), newControlCommand(s), newBackupCommand(s), newRestoreCommand(s), newVersionCommand(s))
 	root.AddCommand(newHistoryCommand(s), newRollbackCommand(s), newRolloutCommand(s),
 		requireOutput(newExplainCommand(s)), requireOutput(newWhyCommand(s)), newEventsCommand(s))
-	root.AddCommand(newCertificateCommand(s))
+	root.AddCommand(newPurgeCommand(s), newCertificateCommand(s))
 	root.AddCommand(newDrainCommand(s), newUndrainCommand(s), newBackendCommand(s), newMaintenanceCommand(s),
 		newTopCommand(s), newDashboardCommand(s))
 	root.AddCommand(newTokenCommand(s), newNodeCommand(s), newContextCommand(s), newAuditCommand(s),

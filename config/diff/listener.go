@@ -32,6 +32,7 @@ func listenerDetails(a, b *resourcev1.Listener) []string {
 		listenerTLSDetails(first, a, b),
 		detailUnless(false, first, "proxy_protocol", a.GetProxyProtocol(), b.GetProxyProtocol()),
 		detailUnless(true, first, "request_sample", !a.GetNoRequestSample(), !b.GetNoRequestSample()),
+		detailUnless(model.DefaultCacheBytes, first, "cache: max_bytes", model.CacheBytesOf(a), model.CacheBytesOf(b)),
 		detailUnless(false, first, "default", a.GetAdditional().GetDefault(), b.GetAdditional().GetDefault()),
 		detailUnless(0, first, "https_port", a.GetHttpsPort(), b.GetHttpsPort()),
 		timeoutDetails(first, model.ClientTimeoutsOf(a), model.ClientTimeoutsOf(b)),

@@ -56,6 +56,8 @@ var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.Acme.resolver":               "dns.resolver",
 	"pyserve.resource.v1.Tracing.ca_pem":              "ca_file",
 
+	"pyserve.resource.v1.CacheKey.no_query": "query: none",
+
 	"pyserve.resource.v1.ErrorPages.pages": keyOfMessage,
 	"pyserve.resource.v1.ErrorPage.first":  keyOfMessage,
 	"pyserve.resource.v1.ErrorPage.last":   keyOfMessage,

@@ -63,6 +63,7 @@ var listedOptions = []Option{
 	{Name: "mirror", NeedsBackend: true},
 	{Name: "cors"},
 	{Name: "compression", NeedsBackend: true},
+	{Name: "cache", NeedsBackend: true},
 }
 
 func optionsOf(resource proto.Message) (options []Option) {

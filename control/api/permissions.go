@@ -56,6 +56,7 @@ var permissions = map[string]identity.Role{
 	operatorv1.Operator_ChangeRollout_FullMethodName: identity.RoleEditor,
 
 	operatorv1.Operator_RenewCertificate_FullMethodName: identity.RoleEditor,
+	operatorv1.Operator_Purge_FullMethodName:            identity.RoleEditor,
 
 	operatorv1.Operator_Drain_FullMethodName:            identity.RoleOperator,
 	operatorv1.Operator_Undrain_FullMethodName:          identity.RoleOperator,
@@ -121,6 +122,7 @@ var audited = map[string]bool{
 	operatorv1.Operator_BeginMaintenance_FullMethodName: true,
 	operatorv1.Operator_EndMaintenance_FullMethodName:   true,
 	operatorv1.Operator_RenewCertificate_FullMethodName: true,
+	operatorv1.Operator_Purge_FullMethodName:            true,
 	operatorv1.Access_CreateToken_FullMethodName:        true,
 	operatorv1.Access_RevokeToken_FullMethodName:        true,
 	operatorv1.Access_RevokeNode_FullMethodName:         true,

@@ -75,6 +75,7 @@ var servedBy = map[string]server{
 	operatorv1.Operator_ReplaceMembers_FullMethodName:   leaderOnly,
 	operatorv1.Operator_BeginMaintenance_FullMethodName: leaderOnly,
 	operatorv1.Operator_EndMaintenance_FullMethodName:   leaderOnly,
+	operatorv1.Operator_Purge_FullMethodName:            leaderOnly,
 	operatorv1.Operator_RenewCertificate_FullMethodName: leaderOnly,
 	operatorv1.Operator_ListMaintenance_FullMethodName:  leaderIfAny,
 

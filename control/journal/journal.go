@@ -47,6 +47,7 @@ const (
 	BackendUp          Kind = "backend-up"           // a backend, as reported by one node
 	BackendDrained     Kind = "backend-drained"      // a backend that an operator has taken out of rotation
 	BackendUndrained   Kind = "backend-undrained"    // a backend that is back in rotation
+	Purged             Kind = "purged"               // cached responses that an operator removed
 	MaintenanceBegun   Kind = "maintenance-begun"    // a route that entered maintenance
 	MaintenanceEnded   Kind = "maintenance-ended"    // a route whose maintenance was ended early
 	DNSUpdated         Kind = "dns-updated"          // a name whose address records were changed

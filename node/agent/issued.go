@@ -37,9 +37,10 @@ const (
 
 // issuedState holds the ACME certificates and pending challenges.
 type issuedState struct {
-	entries map[string][]byte // encoded entries by key; copied on write
-	version *fleetv1.IssuedVersion
-	invalid error // error for unusable entries, or nil
+	entries   map[string][]byte // encoded entries by key; copied on write
+	version   *fleetv1.IssuedVersion
+	lastPurge uint64 // sequence number of the last applied purge
+	invalid   error  // error for unusable entries, or nil
 	// unsaved is set while the file is stale, and saveFailed is the write error. saved is the time of the
 	// last write attempt.
 	unsaved    bool
@@ -94,10 +95,13 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 	if m.GetVersion() == nil {
 		return nil
 	}
+	urgent := !onlyPurgesDiffer(a.issued.entries, s.issued) // the cache does not survive a restart
 	a.useIssued(s.issued, m.GetVersion())
 	s.issued = nil
 	a.issued.unsaved = true
-	a.saveIssued(false)
+	if urgent {
+		a.saveIssued(false)
+	}
 	return s.sendStatus(false)
 }
 
@@ -118,6 +122,9 @@ func (a *Agent) useIssued(next map[string][]byte, version *fleetv1.IssuedVersion
 	}
 	if state.invalid != nil || changed(before, next, maintenancePrefix) {
 		problems = append(problems, a.useMaintenance())
+	}
+	if changed(before, next, purgePrefix) {
+		problems = append(problems, a.usePurges(before))
 	}
 	if problems == nil {
 		return

@@ -19,6 +19,8 @@ var (
 		"Retries, on the same or another backend.", []string{"route"}, nil)
 	grpcDesc = prometheus.NewDesc("pyserve_grpc_calls_total",
 		"Completed gRPC calls, by gRPC status.", []string{"route", "grpc_status"}, nil)
+	cacheDesc = prometheus.NewDesc("pyserve_cache_requests_total",
+		"Requests to cached routes, by result: hit, stale, revalidated, miss or bypass.", []string{"route", "result"}, nil)
 	deniedDesc = prometheus.NewDesc("pyserve_retries_denied_total",
 		"Retries denied because the route's retry budget was used up.", []string{"route"}, nil)
 	failuresDesc = prometheus.NewDesc("pyserve_request_failures_total",
@@ -45,7 +47,7 @@ var boundsInSeconds = func() (seconds [len(bounds)]float64) {
 func (s *Set) Describe(out chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		requestsDesc, secondsDesc, bytesDesc, retriesDesc, grpcDesc, deniedDesc, failuresDesc, inFlightDesc, rejectedDesc, connectionsDesc,
-		connectionsTotalDesc,
+		connectionsTotalDesc, cacheDesc,
 	} {
 		out <- d
 	}
@@ -103,6 +105,11 @@ func (s *Set) collectRoute(out chan<- prometheus.Metric, route string, t *totals
 	if t.retriesDenied > 0 {
 		out <- counter(deniedDesc, t.retriesDenied, route)
 	}
+	if t.cache != [numCacheResults]uint64{} {
+		for result := CacheHit; result < numCacheResults; result++ {
+			out <- counter(cacheDesc, t.cache[result], route, result.String())
+		}
+	}
 	for status, n := range t.grpc {
 		if n > 0 {
 			out <- counter(grpcDesc, n, route, model.GRPCStatuses[status])
@@ -125,6 +132,7 @@ type totals struct {
 	failures                  [maxClasses + 1]uint64
 	retriesDenied             uint64
 	grpc                      [len(model.GRPCStatuses)]uint64
+	cache                     [numCacheResults]uint64
 	exemplars                 *exemplars // nil if no request was traced
 }
 
@@ -136,6 +144,11 @@ func (r *Route) totals() (t totals) {
 		}
 	}
 	t.retriesDenied, t.exemplars = all.retriesDenied.Load(), all.exemplars.Load()
+	if cache := all.cache.Load(); cache != nil {
+		for i := range cache {
+			addEach(t.cache[:], cache[i].results[:])
+		}
+	}
 	if grpc := all.grpc.Load(); grpc != nil {
 		for i := range grpc {
 			addEach(t.grpc[:], grpc[i].calls[:])

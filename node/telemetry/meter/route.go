@@ -36,9 +36,10 @@ type Route struct {
 type counters struct {
 	shards        [maxShards]atomic.Pointer[shardCounters]
 	retriesDenied atomic.Uint64
-	grpc          atomic.Pointer[grpcCounters] // nil until the first gRPC call
-	sampled       atomic.Uint64                // request count at the last Sample with Recent
-	exemplars     atomic.Pointer[exemplars]    // nil until the first traced request
+	grpc          atomic.Pointer[grpcCounters]  // nil until the first gRPC call
+	cache         atomic.Pointer[cacheCounters] // nil until the first request to a cached route
+	sampled       atomic.Uint64                 // request count at the last Sample with Recent
+	exemplars     atomic.Pointer[exemplars]     // nil until the first traced request
 }
 
 // grpcCounters counts a route's gRPC calls by status.

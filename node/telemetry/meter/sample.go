@@ -18,6 +18,9 @@ type Counts struct {
 	// Failures counts failed requests by class (see Options.Classes), and GRPC counts gRPC calls by status.
 	Failures [maxClasses + 1]uint64
 	GRPC     [len(model.GRPCStatuses)]uint64
+	// CacheHits counts responses served from the cache without waiting for a backend's response, and
+	// CacheMisses the other cacheable requests.
+	CacheHits, CacheMisses uint64
 	// Received and Sent are body bytes from and to clients.
 	Received, Sent uint64
 	// Buckets counts requests by duration; see Bounds. The last is the overflow bucket.
@@ -85,6 +88,7 @@ func keepBusiest(routes []candidate, limit int) []candidate {
 
 func (t *totals) counts() Counts {
 	c := Counts{Received: t.received, Sent: t.sent, Buckets: t.buckets, Failures: t.failures, GRPC: t.grpc}
+	c.CacheHits, c.CacheMisses = t.cache[CacheHit]+t.cache[CacheStale], t.cache[CacheMiss]+t.cache[CacheRevalidated]
 	for i, n := range t.requests {
 		c.Requests += n
 		switch codeClasses[i] {
@@ -107,6 +111,8 @@ func (c *Counts) add(more *Counts) {
 	c.NoResponse += more.NoResponse
 	c.Received += more.Received
 	c.Sent += more.Sent
+	c.CacheHits += more.CacheHits
+	c.CacheMisses += more.CacheMisses
 	for i, n := range more.Buckets {
 		c.Buckets[i] += n
 	}

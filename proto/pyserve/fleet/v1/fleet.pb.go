@@ -2019,7 +2019,9 @@ type Welcome struct {
 	GossipKeys [][]byte `protobuf:"bytes,1,rep,name=gossip_keys,json=gossipKeys,proto3" json:"gossip_keys,omitempty"`
 	// Gossip addresses to join, host:port.
 	GossipSeeds []string `protobuf:"bytes,2,rep,name=gossip_seeds,json=gossipSeeds,proto3" json:"gossip_seeds,omitempty"`
-	ControlName string   `protobuf:"bytes,3,opt,name=control_name,json=controlName,proto3" json:"control_name,omitempty"`
+	// The version that the node reaches once it has the missed issued entries. Unset from older control nodes.
+	Issued      *IssuedVersion `protobuf:"bytes,500,opt,name=issued,proto3" json:"issued,omitempty"`
+	ControlName string         `protobuf:"bytes,3,opt,name=control_name,json=controlName,proto3" json:"control_name,omitempty"`
 	// host:port of every control node.
 	Controls []string `protobuf:"bytes,4,rep,name=controls,proto3" json:"controls,omitempty"`
 	// As in Identity, for this stream's certificate. Nodes enrolled by an older control node have no voucher
@@ -2071,6 +2073,13 @@ func (x *Welcome) GetGossipKeys() [][]byte {
 func (x *Welcome) GetGossipSeeds() []string {
 	if x != nil {
 		return x.GossipSeeds
+	}
+	return nil
+}
+
+func (x *Welcome) GetIssued() *IssuedVersion {
+	if x != nil {
+		return x.Issued
 	}
 	return nil
 }
@@ -4715,8 +4724,12 @@ type Counts struct {
 	Failures *uint64 `protobuf:"varint,260,opt,name=failures,proto3,oneof" json:"failures,omitempty"`
 	// The subset of failures without a backend response.
 	WithoutResponse uint64 `protobuf:"varint,261,opt,name=without_response,json=withoutResponse,proto3" json:"without_response,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Requests served from the cache, and cacheable requests that went to a backend. Both are zero without a
+	// cache.
+	CacheHits     uint64 `protobuf:"varint,500,opt,name=cache_hits,json=cacheHits,proto3" json:"cache_hits,omitempty"`
+	CacheMisses   uint64 `protobuf:"varint,501,opt,name=cache_misses,json=cacheMisses,proto3" json:"cache_misses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Counts) Reset() {
@@ -4801,6 +4814,20 @@ func (x *Counts) GetFailures() uint64 {
 func (x *Counts) GetWithoutResponse() uint64 {
 	if x != nil {
 		return x.WithoutResponse
+	}
+	return 0
+}
+
+func (x *Counts) GetCacheHits() uint64 {
+	if x != nil {
+		return x.CacheHits
+	}
+	return 0
+}
+
+func (x *Counts) GetCacheMisses() uint64 {
+	if x != nil {
+		return x.CacheMisses
 	}
 	return 0
 }
@@ -5116,11 +5143,12 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\tephemeral\x18d \x01(\bR\tephemeral\x12\x17\n" +
 	"\x06copied\x18\x82\x01 \x01(\bR\x06copied\x12?\n" +
 	"\tendpoints\x18\xa4\x03 \x01(\v2 .pyserve.fleet.v1.KnownEndpointsR\tendpoints\x128\n" +
-	"\x06issued\x18\xb4\x01 \x01(\v2\x1f.pyserve.fleet.v1.IssuedVersionR\x06issued\"\xc9\x01\n" +
+	"\x06issued\x18\xb4\x01 \x01(\v2\x1f.pyserve.fleet.v1.IssuedVersionR\x06issued\"\x83\x02\n" +
 	"\aWelcome\x12\x1f\n" +
 	"\vgossip_keys\x18\x01 \x03(\fR\n" +
 	"gossipKeys\x12!\n" +
-	"\fgossip_seeds\x18\x02 \x03(\tR\vgossipSeeds\x12!\n" +
+	"\fgossip_seeds\x18\x02 \x03(\tR\vgossipSeeds\x128\n" +
+	"\x06issued\x18\xf4\x03 \x01(\v2\x1f.pyserve.fleet.v1.IssuedVersionR\x06issued\x12!\n" +
 	"\fcontrol_name\x18\x03 \x01(\tR\vcontrolName\x12\x1a\n" +
 	"\bcontrols\x18\x04 \x03(\tR\bcontrols\x12\x18\n" +
 	"\avoucher\x18\x05 \x01(\fR\avoucher\x12!\n" +
@@ -5326,7 +5354,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x06counts\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06counts\"[\n" +
 	"\rBackendCounts\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x120\n" +
-	"\x06counts\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06counts\"\xfb\x01\n" +
+	"\x06counts\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06counts\"\xbf\x02\n" +
 	"\x06Counts\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12\x18\n" +
@@ -5335,7 +5363,10 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x04sent\x18\x05 \x01(\x04R\x04sent\x12\x18\n" +
 	"\abuckets\x18\x06 \x03(\x04R\abuckets\x12 \n" +
 	"\bfailures\x18\x84\x02 \x01(\x04H\x00R\bfailures\x88\x01\x01\x12*\n" +
-	"\x10without_response\x18\x85\x02 \x01(\x04R\x0fwithoutResponseB\v\n" +
+	"\x10without_response\x18\x85\x02 \x01(\x04R\x0fwithoutResponse\x12\x1e\n" +
+	"\n" +
+	"cache_hits\x18\xf4\x03 \x01(\x04R\tcacheHits\x12\"\n" +
+	"\fcache_misses\x18\xf5\x03 \x01(\x04R\vcacheMissesB\v\n" +
 	"\t_failures\"\xb2\x01\n" +
 	"\x05Drain\x120\n" +
 	"\x04what\x18\x01 \x01(\x0e2\x1c.pyserve.fleet.v1.Drain.WhatR\x04what\x12-\n" +
@@ -5509,74 +5540,75 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	30, // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
 	66, // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
 	18, // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	30, // 34: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
-	33, // 35: pyserve.fleet.v1.OfferPart.removed:type_name -> pyserve.fleet.v1.ResourceKey
-	34, // 36: pyserve.fleet.v1.OfferPart.upserted:type_name -> pyserve.fleet.v1.Resource
-	36, // 37: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
-	30, // 38: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
-	30, // 39: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
-	44, // 40: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	36, // 41: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
-	18, // 42: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	67, // 43: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
-	68, // 44: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
-	43, // 45: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	1,  // 46: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	64, // 47: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
-	60, // 48: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
-	55, // 49: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
-	69, // 50: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
-	30, // 51: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
-	62, // 52: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
-	44, // 53: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	61, // 54: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
-	56, // 55: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
-	52, // 56: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	70, // 57: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
-	49, // 58: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
-	47, // 59: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
-	65, // 60: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
-	48, // 61: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
-	48, // 62: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
-	2,  // 63: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
-	50, // 64: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
-	50, // 65: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
-	50, // 66: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	64, // 67: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	65, // 68: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
-	51, // 69: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	65, // 70: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
-	53, // 71: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
-	44, // 72: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
-	44, // 73: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
-	54, // 74: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	64, // 75: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	64, // 76: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	65, // 77: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	65, // 78: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	61, // 79: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
-	59, // 80: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
-	57, // 81: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
-	58, // 82: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
-	59, // 83: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	59, // 84: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	3,  // 85: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	65, // 86: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	4,  // 87: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	6,  // 88: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	8,  // 89: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	14, // 90: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	11, // 91: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	5,  // 92: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	7,  // 93: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	9,  // 94: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	15, // 95: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	12, // 96: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	92, // [92:97] is the sub-list for method output_type
-	87, // [87:92] is the sub-list for method input_type
-	87, // [87:87] is the sub-list for extension type_name
-	87, // [87:87] is the sub-list for extension extendee
-	0,  // [0:87] is the sub-list for field type_name
+	18, // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	30, // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
+	33, // 36: pyserve.fleet.v1.OfferPart.removed:type_name -> pyserve.fleet.v1.ResourceKey
+	34, // 37: pyserve.fleet.v1.OfferPart.upserted:type_name -> pyserve.fleet.v1.Resource
+	36, // 38: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
+	30, // 39: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
+	30, // 40: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
+	44, // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	36, // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
+	18, // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	67, // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
+	68, // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
+	43, // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	1,  // 47: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	64, // 48: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
+	60, // 49: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
+	55, // 50: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
+	69, // 51: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
+	30, // 52: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
+	62, // 53: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	44, // 54: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	61, // 55: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	56, // 56: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
+	52, // 57: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
+	70, // 58: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	49, // 59: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
+	47, // 60: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
+	65, // 61: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	48, // 62: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
+	48, // 63: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
+	2,  // 64: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
+	50, // 65: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
+	50, // 66: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
+	50, // 67: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
+	64, // 68: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	65, // 69: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	51, // 70: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
+	65, // 71: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	53, // 72: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
+	44, // 73: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
+	44, // 74: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
+	54, // 75: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
+	64, // 76: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	64, // 77: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	65, // 78: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	65, // 79: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	61, // 80: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	59, // 81: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
+	57, // 82: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
+	58, // 83: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
+	59, // 84: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	59, // 85: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	3,  // 86: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
+	65, // 87: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	4,  // 88: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	6,  // 89: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	8,  // 90: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	14, // 91: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	11, // 92: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	5,  // 93: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	7,  // 94: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	9,  // 95: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	15, // 96: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	12, // 97: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	93, // [93:98] is the sub-list for method output_type
+	88, // [88:93] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_fleet_v1_fleet_proto_init() }

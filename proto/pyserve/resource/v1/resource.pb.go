@@ -572,6 +572,8 @@ type Listener struct {
 	Tracing *Tracing `protobuf:"bytes,220,opt,name=tracing,proto3" json:"tracing,omitempty"`
 	// Main listener only: disables the sample of recent requests for `pyservectl plan`.
 	NoRequestSample bool `protobuf:"varint,240,opt,name=no_request_sample,json=noRequestSample,proto3" json:"no_request_sample,omitempty"`
+	// Main listener only. If unset, the defaults apply.
+	Cache *CacheLimits `protobuf:"bytes,500,opt,name=cache,proto3" json:"cache,omitempty"`
 	// Main listener only: error pages for unrouted requests on all listeners.
 	ErrorPages    []*ErrorPage `protobuf:"bytes,310,rep,name=error_pages,json=errorPages,proto3" json:"error_pages,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -725,6 +727,13 @@ func (x *Listener) GetNoRequestSample() bool {
 		return x.NoRequestSample
 	}
 	return false
+}
+
+func (x *Listener) GetCache() *CacheLimits {
+	if x != nil {
+		return x.Cache
+	}
+	return nil
 }
 
 func (x *Listener) GetErrorPages() []*ErrorPage {
@@ -1150,6 +1159,8 @@ type Route struct {
 	Cors *Cors `protobuf:"bytes,50,opt,name=cors,proto3" json:"cors,omitempty"`
 	// If unset, response bodies are passed through.
 	Compression *Compression `protobuf:"bytes,51,opt,name=compression,proto3" json:"compression,omitempty"`
+	// If unset, responses are not cached.
+	Cache *Cache `protobuf:"bytes,500,opt,name=cache,proto3" json:"cache,omitempty"`
 	// If unset, proxy errors use the standard bodies.
 	ErrorPages *ErrorPages `protobuf:"bytes,52,opt,name=error_pages,json=errorPages,proto3" json:"error_pages,omitempty"`
 	// Add the common security headers that the backend omitted.
@@ -1419,6 +1430,13 @@ func (x *Route) GetCors() *Cors {
 func (x *Route) GetCompression() *Compression {
 	if x != nil {
 		return x.Compression
+	}
+	return nil
+}
+
+func (x *Route) GetCache() *Cache {
+	if x != nil {
+		return x.Cache
 	}
 	return nil
 }
@@ -4296,7 +4314,7 @@ var File_pyserve_resource_v1_resource_proto protoreflect.FileDescriptor
 
 const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a#pyserve/resource/v1/responses.proto\"\xf7\x05\n" +
+	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a#pyserve/resource/v1/responses.proto\"\xb0\x06\n" +
 	"\bListener\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12'\n" +
@@ -4321,7 +4339,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\n" +
 	"http3_port\x18\x1f \x01(\rR\thttp3Port\x127\n" +
 	"\atracing\x18\xdc\x01 \x01(\v2\x1c.pyserve.resource.v1.TracingR\atracing\x12+\n" +
-	"\x11no_request_sample\x18\xf0\x01 \x01(\bR\x0fnoRequestSample\x12@\n" +
+	"\x11no_request_sample\x18\xf0\x01 \x01(\bR\x0fnoRequestSample\x127\n" +
+	"\x05cache\x18\xf4\x03 \x01(\v2 .pyserve.resource.v1.CacheLimitsR\x05cache\x12@\n" +
 	"\verror_pages\x18\xb6\x02 \x03(\v2\x1e.pyserve.resource.v1.ErrorPageR\n" +
 	"errorPages\"\xeb\x01\n" +
 	"\aTracing\x12\x1a\n" +
@@ -4350,7 +4369,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\akey_pem\x18\x02 \x01(\fR\x06keyPem\x12\x1e\n" +
 	"\n" +
 	"additional\x18\x03 \x01(\bR\n" +
-	"additional\"\xbc\r\n" +
+	"additional\"\xef\r\n" +
 	"\x05Route\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x124\n" +
 	"\x05match\x18\x02 \x01(\x0e2\x1e.pyserve.resource.v1.PathMatchR\x05match\x12\x14\n" +
@@ -4387,7 +4406,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x06mirror\x18# \x01(\v2\x1b.pyserve.resource.v1.MirrorR\x06mirror\x12<\n" +
 	"\tbuffering\x18$ \x01(\v2\x1e.pyserve.resource.v1.BufferingR\tbuffering\x12-\n" +
 	"\x04cors\x182 \x01(\v2\x19.pyserve.resource.v1.CorsR\x04cors\x12B\n" +
-	"\vcompression\x183 \x01(\v2 .pyserve.resource.v1.CompressionR\vcompression\x12@\n" +
+	"\vcompression\x183 \x01(\v2 .pyserve.resource.v1.CompressionR\vcompression\x121\n" +
+	"\x05cache\x18\xf4\x03 \x01(\v2\x1a.pyserve.resource.v1.CacheR\x05cache\x12@\n" +
 	"\verror_pages\x184 \x01(\v2\x1f.pyserve.resource.v1.ErrorPagesR\n" +
 	"errorPages\x12)\n" +
 	"\x10security_headers\x185 \x01(\bR\x0fsecurityHeaders\x12\x1a\n" +
@@ -4728,10 +4748,12 @@ var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(*DnsProvider)(nil),         // 52: pyserve.resource.v1.DnsProvider
 	(*DnsUpdate)(nil),           // 53: pyserve.resource.v1.DnsUpdate
 	(*durationpb.Duration)(nil), // 54: google.protobuf.Duration
-	(*ErrorPage)(nil),           // 55: pyserve.resource.v1.ErrorPage
-	(*Cors)(nil),                // 56: pyserve.resource.v1.Cors
-	(*Compression)(nil),         // 57: pyserve.resource.v1.Compression
-	(*ErrorPages)(nil),          // 58: pyserve.resource.v1.ErrorPages
+	(*CacheLimits)(nil),         // 55: pyserve.resource.v1.CacheLimits
+	(*ErrorPage)(nil),           // 56: pyserve.resource.v1.ErrorPage
+	(*Cors)(nil),                // 57: pyserve.resource.v1.Cors
+	(*Compression)(nil),         // 58: pyserve.resource.v1.Compression
+	(*Cache)(nil),               // 59: pyserve.resource.v1.Cache
+	(*ErrorPages)(nil),          // 60: pyserve.resource.v1.ErrorPages
 }
 var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	13, // 0: pyserve.resource.v1.Listener.timeouts:type_name -> pyserve.resource.v1.ClientTimeouts
@@ -4739,89 +4761,91 @@ var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	54, // 2: pyserve.resource.v1.Listener.hsts:type_name -> google.protobuf.Duration
 	12, // 3: pyserve.resource.v1.Listener.client_auth:type_name -> pyserve.resource.v1.ClientAuth
 	10, // 4: pyserve.resource.v1.Listener.tracing:type_name -> pyserve.resource.v1.Tracing
-	55, // 5: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
-	29, // 6: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
-	0,  // 7: pyserve.resource.v1.ClientAuth.mode:type_name -> pyserve.resource.v1.ClientAuthMode
-	54, // 8: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
-	54, // 9: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
-	54, // 10: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
-	54, // 11: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
-	1,  // 12: pyserve.resource.v1.Route.match:type_name -> pyserve.resource.v1.PathMatch
-	39, // 13: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
-	27, // 14: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
-	27, // 15: pyserve.resource.v1.Route.query:type_name -> pyserve.resource.v1.FieldMatch
-	28, // 16: pyserve.resource.v1.Route.rate_limit:type_name -> pyserve.resource.v1.RateLimit
-	30, // 17: pyserve.resource.v1.Route.request_headers:type_name -> pyserve.resource.v1.FieldEdits
-	30, // 18: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
-	34, // 19: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
-	35, // 20: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
-	36, // 21: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
-	37, // 22: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
-	38, // 23: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
-	19, // 24: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
-	26, // 25: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
-	32, // 26: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
-	17, // 27: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
-	18, // 28: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
-	56, // 29: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
-	57, // 30: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
-	58, // 31: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
-	16, // 32: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
-	54, // 33: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
-	20, // 34: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
-	21, // 35: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
-	22, // 36: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
-	25, // 37: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
-	23, // 38: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
-	24, // 39: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	54, // 40: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
-	2,  // 41: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
-	3,  // 42: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
-	29, // 43: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
-	29, // 44: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
-	31, // 45: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
-	33, // 46: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
-	29, // 47: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
-	54, // 48: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
-	54, // 49: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
-	4,  // 50: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
-	54, // 51: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
-	54, // 52: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
-	54, // 53: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
-	54, // 54: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
-	54, // 55: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
-	54, // 56: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
-	44, // 57: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
-	48, // 58: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
-	47, // 59: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
-	41, // 60: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
-	54, // 61: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
-	42, // 62: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
-	43, // 63: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
-	5,  // 64: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
-	6,  // 65: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
-	7,  // 66: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
-	54, // 67: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
-	54, // 68: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
-	54, // 69: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
-	54, // 70: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
-	3,  // 71: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
-	5,  // 72: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
-	45, // 73: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
-	46, // 74: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
-	8,  // 75: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
-	54, // 76: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	54, // 77: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	49, // 78: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
-	54, // 79: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
-	53, // 80: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	54, // 81: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
-	53, // 82: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	83, // [83:83] is the sub-list for method output_type
-	83, // [83:83] is the sub-list for method input_type
-	83, // [83:83] is the sub-list for extension type_name
-	83, // [83:83] is the sub-list for extension extendee
-	0,  // [0:83] is the sub-list for field type_name
+	55, // 5: pyserve.resource.v1.Listener.cache:type_name -> pyserve.resource.v1.CacheLimits
+	56, // 6: pyserve.resource.v1.Listener.error_pages:type_name -> pyserve.resource.v1.ErrorPage
+	29, // 7: pyserve.resource.v1.Tracing.headers:type_name -> pyserve.resource.v1.Field
+	0,  // 8: pyserve.resource.v1.ClientAuth.mode:type_name -> pyserve.resource.v1.ClientAuthMode
+	54, // 9: pyserve.resource.v1.ClientTimeouts.request_header:type_name -> google.protobuf.Duration
+	54, // 10: pyserve.resource.v1.ClientTimeouts.keep_alive:type_name -> google.protobuf.Duration
+	54, // 11: pyserve.resource.v1.ClientTimeouts.drain:type_name -> google.protobuf.Duration
+	54, // 12: pyserve.resource.v1.ClientTimeouts.shutdown_delay:type_name -> google.protobuf.Duration
+	1,  // 13: pyserve.resource.v1.Route.match:type_name -> pyserve.resource.v1.PathMatch
+	39, // 14: pyserve.resource.v1.Route.timeouts:type_name -> pyserve.resource.v1.Timeouts
+	27, // 15: pyserve.resource.v1.Route.headers:type_name -> pyserve.resource.v1.FieldMatch
+	27, // 16: pyserve.resource.v1.Route.query:type_name -> pyserve.resource.v1.FieldMatch
+	28, // 17: pyserve.resource.v1.Route.rate_limit:type_name -> pyserve.resource.v1.RateLimit
+	30, // 18: pyserve.resource.v1.Route.request_headers:type_name -> pyserve.resource.v1.FieldEdits
+	30, // 19: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
+	34, // 20: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
+	35, // 21: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
+	36, // 22: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
+	37, // 23: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
+	38, // 24: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
+	19, // 25: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
+	26, // 26: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
+	32, // 27: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
+	17, // 28: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
+	18, // 29: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
+	57, // 30: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
+	58, // 31: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
+	59, // 32: pyserve.resource.v1.Route.cache:type_name -> pyserve.resource.v1.Cache
+	60, // 33: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
+	16, // 34: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
+	54, // 35: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
+	20, // 36: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
+	21, // 37: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
+	22, // 38: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
+	25, // 39: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
+	23, // 40: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
+	24, // 41: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
+	54, // 42: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
+	2,  // 43: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
+	3,  // 44: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
+	29, // 45: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
+	29, // 46: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
+	31, // 47: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
+	33, // 48: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
+	29, // 49: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
+	54, // 50: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
+	54, // 51: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
+	4,  // 52: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
+	54, // 53: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
+	54, // 54: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
+	54, // 55: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
+	54, // 56: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
+	54, // 57: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
+	54, // 58: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
+	44, // 59: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
+	48, // 60: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
+	47, // 61: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
+	41, // 62: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
+	54, // 63: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
+	42, // 64: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
+	43, // 65: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
+	5,  // 66: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
+	6,  // 67: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
+	7,  // 68: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
+	54, // 69: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
+	54, // 70: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
+	54, // 71: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
+	54, // 72: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
+	3,  // 73: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
+	5,  // 74: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
+	45, // 75: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
+	46, // 76: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
+	8,  // 77: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
+	54, // 78: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	54, // 79: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	49, // 80: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
+	54, // 81: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
+	53, // 82: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	54, // 83: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
+	53, // 84: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	85, // [85:85] is the sub-list for method output_type
+	85, // [85:85] is the sub-list for method input_type
+	85, // [85:85] is the sub-list for extension type_name
+	85, // [85:85] is the sub-list for extension extendee
+	0,  // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_resource_v1_resource_proto_init() }
@@ -4829,6 +4853,7 @@ func file_pyserve_resource_v1_resource_proto_init() {
 	if File_pyserve_resource_v1_resource_proto != nil {
 		return
 	}
+	file_pyserve_resource_v1_cache_proto_init()
 	file_pyserve_resource_v1_responses_proto_init()
 	file_pyserve_resource_v1_resource_proto_msgTypes[10].OneofWrappers = []any{
 		(*Auth_Basic)(nil),
