@@ -53,6 +53,7 @@ const (
 	Operator_ReplaceMembers_FullMethodName   = "/pyserve.operator.v1.Operator/ReplaceMembers"
 	Operator_BeginMaintenance_FullMethodName = "/pyserve.operator.v1.Operator/BeginMaintenance"
 	Operator_EndMaintenance_FullMethodName   = "/pyserve.operator.v1.Operator/EndMaintenance"
+	Operator_Purge_FullMethodName            = "/pyserve.operator.v1.Operator/Purge"
 	Operator_ListMaintenance_FullMethodName  = "/pyserve.operator.v1.Operator/ListMaintenance"
 	Operator_FindFiles_FullMethodName        = "/pyserve.operator.v1.Operator/FindFiles"
 	Operator_GetRollout_FullMethodName       = "/pyserve.operator.v1.Operator/GetRollout"
@@ -139,6 +140,8 @@ type OperatorClient interface {
 	BeginMaintenance(ctx context.Context, in *BeginMaintenanceRequest, opts ...grpc.CallOption) (*BeginMaintenanceResponse, error)
 	// EndMaintenance reopens a route, or returns NOT_FOUND if it is not in maintenance.
 	EndMaintenance(ctx context.Context, in *EndMaintenanceRequest, opts ...grpc.CallOption) (*EndMaintenanceResponse, error)
+	// Purge removes cached responses from every node, and waits for the connected nodes to confirm.
+	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
 	// ListMaintenance returns the routes in maintenance.
 	ListMaintenance(ctx context.Context, in *ListMaintenanceRequest, opts ...grpc.CallOption) (*ListMaintenanceResponse, error)
 	// FindFiles reports which referenced files are stored with the active config and need not be sent. It never
@@ -568,6 +571,16 @@ func (c *operatorClient) EndMaintenance(ctx context.Context, in *EndMaintenanceR
 	return out, nil
 }
 
+func (c *operatorClient) Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PurgeResponse)
+	err := c.cc.Invoke(ctx, Operator_Purge_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *operatorClient) ListMaintenance(ctx context.Context, in *ListMaintenanceRequest, opts ...grpc.CallOption) (*ListMaintenanceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListMaintenanceResponse)
@@ -706,6 +719,8 @@ type OperatorServer interface {
 	BeginMaintenance(context.Context, *BeginMaintenanceRequest) (*BeginMaintenanceResponse, error)
 	// EndMaintenance reopens a route, or returns NOT_FOUND if it is not in maintenance.
 	EndMaintenance(context.Context, *EndMaintenanceRequest) (*EndMaintenanceResponse, error)
+	// Purge removes cached responses from every node, and waits for the connected nodes to confirm.
+	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
 	// ListMaintenance returns the routes in maintenance.
 	ListMaintenance(context.Context, *ListMaintenanceRequest) (*ListMaintenanceResponse, error)
 	// FindFiles reports which referenced files are stored with the active config and need not be sent. It never
@@ -823,6 +838,9 @@ func (UnimplementedOperatorServer) BeginMaintenance(context.Context, *BeginMaint
 }
 func (UnimplementedOperatorServer) EndMaintenance(context.Context, *EndMaintenanceRequest) (*EndMaintenanceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method EndMaintenance not implemented")
+}
+func (UnimplementedOperatorServer) Purge(context.Context, *PurgeRequest) (*PurgeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
 }
 func (UnimplementedOperatorServer) ListMaintenance(context.Context, *ListMaintenanceRequest) (*ListMaintenanceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListMaintenance not implemented")
@@ -1351,6 +1369,24 @@ func _Operator_EndMaintenance_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Operator_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).Purge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_Purge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).Purge(ctx, req.(*PurgeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Operator_ListMaintenance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListMaintenanceRequest)
 	if err := dec(in); err != nil {
@@ -1524,6 +1560,10 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "EndMaintenance",
 			Handler:    _Operator_EndMaintenance_Handler,
+		},
+		{
+			MethodName: "Purge",
+			Handler:    _Operator_Purge_Handler,
 		},
 		{
 			MethodName: "ListMaintenance",
