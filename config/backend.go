@@ -2,6 +2,7 @@ package config
 
 import (
 	"regexp"
+	"slices"
 
 	"gopkg.in/yaml.v3"
 
@@ -18,7 +19,9 @@ type backend struct {
 	weight option[uint32]
 	ssl    option[bool]
 	http2  option[resourcev1.Http2]
-	part   int // 1-based index of its part in a split, or 0
+	backup bool
+	source *backendSource // nil for a host or socket
+	part   int            // 1-based index of its part in a split, or 0
 }
 
 // written returns the positions of the host, port and ssl keys.
@@ -27,17 +30,17 @@ func (b *backend) written() []place { return []place{b.host.At, b.port.At, b.ssl
 type backendDecoder struct{ *syntax.Reader }
 
 var backendSection = section[backendDecoder, backend]{
-	Form: "a mapping such as {host: 10.0.0.1, port: 8000}",
+	Form: "HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}",
 
 	Advise: syntax.AddressAdvice,
-	Keys: []key[backendDecoder, backend]{
+	Keys: slices.Concat([]key[backendDecoder, backend]{
 		{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost",
 			Doc:  "an IPv6 address may be written with or without brackets; a socket is written as in a route",
 			Read: func(r backendDecoder, v value, b *backend) { b.host.Take(v, r.backendHost) }},
-		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "",
-			Read: func(r backendDecoder, v value, b *backend) { b.port.Take(v, r.Port) }},
+		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "with `kubernetes`, also the name of a port",
+			Read: backendDecoder.backendPort},
 		{Name: "weight", Form: "number, 0 to 1000", Default: "1",
-			Doc:  "the share of requests, relative to the other backends; 0 sends no new requests",
+			Doc:  "the share of requests, relative to the other backends and divided among its endpoints; 0 sends no new requests",
 			Read: func(r backendDecoder, v value, b *backend) { b.weight.Take(v, r.AsUint32(0, maxWeight)) }},
 		{Name: "ssl", Form: "true or false", Default: "false", Doc: "connect to this backend over TLS",
 			Read: func(r backendDecoder, v value, b *backend) { b.ssl.Take(v, r.Bool) }},
@@ -47,7 +50,9 @@ var backendSection = section[backendDecoder, backend]{
 					b.http2.Value = resourcev1.Http2_HTTP2_AUTO // explicit, so that it overrides the route's value
 				}
 			}},
-	},
+		{Name: "backup", Form: "true or false", Default: "false", Doc: "use this backend only while no other endpoint is healthy",
+			Read: func(r backendDecoder, v value, b *backend) { b.backup, _ = r.Bool(v) }},
+	}, sourceKeys),
 }
 
 func (r backendDecoder) http2(v value) (resourcev1.Http2, bool) {
@@ -72,10 +77,7 @@ func (r backendDecoder) backends(v value) ([]backend, bool) {
 	before := r.ErrorCount()
 	var out []backend
 	r.List(v, "a list such as [{host: 10.0.0.1, port: 8000}]", func(item value) {
-		b := backend{at: item.Where()}
-		if syntax.IsNull(item.Node) {
-			r.WrongValue(item, "write "+backendSection.Form)
-		} else if backendSection.Read(r, item, &b) {
+		if b, ok := r.backend(item); ok {
 			out = append(out, b)
 		}
 	})

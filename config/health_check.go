@@ -33,6 +33,7 @@ type checkSettings struct {
 	kind, path         option[string]
 	interval, timeout  option[time.Duration]
 	healthy, unhealthy option[uint32]
+	port               option[uint32]
 	statuses           option[[]*resourcev1.StatusRange]
 	body               option[string]
 }
@@ -53,6 +54,8 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 			Doc: "the request path for http and websocket; " +
 				"for grpc, `/` followed by a service name, such as `/shop.Cart`, or `/` for the whole server",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.path.Take(v, r.probePath) }},
+		{Name: "port", Form: "number, 1 to 65535", Doc: "the port to probe; the default is the endpoint's port",
+			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.port.Take(v, r.Port) }},
 		{Name: "interval", Form: "duration, 100ms to 1h", Default: "5s", Doc: "the time between probes of a backend",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
 				s.interval.Take(v, r.AsDuration(minProbeInterval, maxProbeInterval))
@@ -99,6 +102,7 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 	}
 	check := &resourcev1.HealthCheck{
 		Type:               resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
+		Port:               s.port.Value,
 		Interval:           durationpb.New(interval),
 		Timeout:            durationpb.New(timeout),
 		HealthyThreshold:   s.healthy.Or(model.DefaultHealthyThreshold),
@@ -157,7 +161,7 @@ func (r healthCheckDecoder) escapes(at place, path string) {
 }
 
 func (s *checkSettings) warnUnused(r healthCheckDecoder) {
-	for _, at := range []place{s.interval.At, s.timeout.At, s.healthy.At, s.unhealthy.At} {
+	for _, at := range []place{s.interval.At, s.timeout.At, s.healthy.At, s.unhealthy.At, s.port.At} {
 		if at.IsSet() {
 			r.Warnf(at, "is not used: type none sends no probes")
 		}

@@ -196,7 +196,7 @@ func TestWrongTypes(t *testing.T) {
 		{"server: {reverse_proxy: {path: /}}", `1: server.reverse_proxy: a mapping is not valid here: write a list in which each route begins with "- "`},
 		{"server: {reverse_proxy: [/api]}", `1: server.reverse_proxy[0]: "/api" is not valid here: write a mapping such as {path: /api, host: localhost, port: 3000}`},
 		{"server: {reverse_proxy: [~]}", `1: server.reverse_proxy[0]: the value is missing: write a mapping such as {path: /api, host: localhost, port: 3000}`},
-		{routeEntry("backends: [a:80]"), `3: server.reverse_proxy[0].backends[0]: "a:80" is not valid here: write a mapping such as {host: 10.0.0.1, port: 8000}`},
+		{routeEntry("backends: [80]"), `3: server.reverse_proxy[0].backends[0]: "80" is not valid here: write HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("backends: []"), `3: server.reverse_proxy[0].backends: empty list: add a backend such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or delete hosts to match every host`},
 		{routeEntry("timeouts: 5s"), `3: server.reverse_proxy[0].timeouts: "5s" is not valid here: write a mapping such as {connect: 5s, response_header: 60s}`},

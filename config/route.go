@@ -252,7 +252,7 @@ func (r *reader) entry(v value) (*entry, bool) {
 			if b.port.IsSet() {
 				r.Errorf(b.port.At, "a Unix socket has no port: delete port")
 			}
-		} else if b.ssl.Value && !b.port.IsSet() {
+		} else if b.ssl.Value && !b.port.IsSet() && b.source == nil {
 			r.Warnf(b.ssl.At, "the port for TLS is 80 by default: write port: 443, or port: 80 if that is intended")
 		}
 	}

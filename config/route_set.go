@@ -415,8 +415,10 @@ func (g *routeGroup) uniqueBackends(r *reader) []*resourcev1.Backend {
 }
 
 func (b *backend) resource() *resourcev1.Backend {
-	one := &resourcev1.Backend{Weight: b.weight.Or(1), Tls: b.ssl.Value, Http2: b.http2.Value}
-	if path, ok := syntax.SocketPath(b.host.Value); ok {
+	one := &resourcev1.Backend{Weight: b.weight.Or(1), Tls: b.ssl.Value, Http2: b.http2.Value, Backup: b.backup}
+	if b.source != nil {
+		b.source.store(one, b.port.Value)
+	} else if path, ok := syntax.SocketPath(b.host.Value); ok {
 		one.Socket = path
 	} else {
 		one.Host, one.Port = b.host.Or("localhost"), b.port.Or(80)
@@ -429,6 +431,9 @@ func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int
 	switch sum := have.Weight + more.Weight; {
 	case have.Tls != more.Tls:
 		r.Errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them",
+			model.BackendAddress(have), first)
+	case have.Backup != more.Backup || model.DiscoveryKey(have) != model.DiscoveryKey(more):
+		r.Errorf(b.at, "%s is also on line %d of this route, with a different backup, tags or port: keep one of them, or use split",
 			model.BackendAddress(have), first)
 	case sum > maxWeight:
 		r.Errorf(b.at, "%s is also on line %d of this route, and the combined weight exceeds %d: keep one of them",

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -103,7 +104,8 @@ func (g *routeGroup) rejectSharedBackends(r *reader) {
 	first := make(map[string]*backend)
 	for i := range g.backends {
 		b := &g.backends[i]
-		name := model.BackendAddress(b.resource())
+		resource := b.resource()
+		name := cmp.Or(model.DiscoveryKey(resource), model.BackendAddress(resource))
 		switch other := first[name]; {
 		case other == nil:
 			first[name] = b

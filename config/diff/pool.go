@@ -41,11 +41,11 @@ func backendDetails(a, b []*resourcev1.Backend) []string {
 	}
 	before := make(map[string]*resourcev1.Backend, len(a))
 	for _, one := range a {
-		before[model.BackendAddress(one)] = one
+		before[backendName(one)] = one
 	}
 	var added, changed, removed, stayed []string
 	for _, one := range b {
-		name := model.BackendAddress(one)
+		name := backendName(one)
 		was, ok := before[name]
 		if !ok {
 			added = append(added, "backends: + "+describeBackend(name, one))
@@ -59,13 +59,16 @@ func backendDetails(a, b []*resourcev1.Backend) []string {
 		if was.Tls != one.Tls {
 			changed = append(changed, fmt.Sprintf("backends: %s ssl %t → %t", name, was.Tls, one.Tls))
 		}
+		if was.Backup != one.Backup {
+			changed = append(changed, fmt.Sprintf("backends: %s backup %t → %t", name, was.Backup, one.Backup))
+		}
 		if was.Http2 != one.Http2 {
 			changed = append(changed, fmt.Sprintf("backends: %s http2 %s → %s", name, http2Text(was.Http2), http2Text(one.Http2)))
 		}
 	}
 	var order []string // previous order of the remaining backends
 	for _, one := range a {
-		if name := model.BackendAddress(one); before[name] != nil {
+		if name := backendName(one); before[name] != nil {
 			removed = append(removed, "backends: - "+name)
 		} else {
 			order = append(order, name)
@@ -79,7 +82,13 @@ func backendDetails(a, b []*resourcev1.Backend) []string {
 }
 
 func sameBackend(a, b *resourcev1.Backend) bool {
-	return a.Host == b.Host && a.Port == b.Port && a.Socket == b.Socket && a.Weight == b.Weight && a.Tls == b.Tls && a.Http2 == b.Http2
+	return a.Host == b.Host && a.Port == b.Port && a.Socket == b.Socket && a.Weight == b.Weight && a.Tls == b.Tls &&
+		a.Http2 == b.Http2 && a.Backup == b.Backup && a.Srv == b.Srv && model.DiscoveryKey(a) == model.DiscoveryKey(b)
+}
+
+// backendName returns a backend's address, with any Consul tags or Kubernetes port.
+func backendName(b *resourcev1.Backend) string {
+	return cmp.Or(model.DiscoveryKey(b), model.BackendAddress(b))
 }
 
 func http2Text(m resourcev1.Http2) string {
@@ -95,6 +104,9 @@ func describeBackend(name string, b *resourcev1.Backend) string {
 	}
 	if b.Tls {
 		name += " ssl"
+	}
+	if b.Backup {
+		name += " backup"
 	}
 	if b.Http2 != resourcev1.Http2_HTTP2_UNSPECIFIED {
 		name += " http2 " + http2Text(b.Http2)
@@ -126,6 +138,7 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 		return details // the other settings apply only to probes
 	}
 	compare("path", a.Path, b.Path)
+	compare("port", checkPort(a), checkPort(b))
 	// Format only differences, because a cluster may have many identical checks.
 	if a.Interval.AsDuration() != b.Interval.AsDuration() || a.Timeout.AsDuration() != b.Timeout.AsDuration() {
 		compare("interval", duration(a.Interval), duration(b.Interval))
@@ -157,7 +170,17 @@ func describeCheck(c *resourcev1.HealthCheck) string {
 		return "none"
 	}
 	words := []string{checkType(c), c.GetPath(), "every", visible.Duration(c.GetInterval().AsDuration())}
+	if c.GetPort() != 0 {
+		words = append(words, "on port", checkPort(c))
+	}
 	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ")
+}
+
+func checkPort(c *resourcev1.HealthCheck) string {
+	if c.GetPort() == 0 {
+		return ""
+	}
+	return strconv.Itoa(int(c.GetPort()))
 }
 
 func checkType(c *resourcev1.HealthCheck) string {

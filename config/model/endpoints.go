@@ -1,7 +1,9 @@
 package model
 
 import (
+	"fmt"
 	"net/url"
+	"strings"
 
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -43,4 +45,15 @@ func DiscoveryKey(b *resourcev1.Backend) string {
 		return BackendAddress(b)
 	}
 	return ""
+}
+
+// CheckServiceName validates the name of a service, including a Consul service.
+func CheckServiceName(name string) error {
+	const punctuation = "-_."
+	invalid := func(c rune) bool { return c > 0x7F || !IsUnreserved(byte(c)) || c == '~' }
+	if name == "" || len(name) > 128 || strings.ContainsFunc(name, invalid) || strings.Contains(punctuation, name[:1]) {
+		return fmt.Errorf("invalid service name %.140q: use 1 to 128 letters, digits and %q, starting with a letter or digit",
+			name, punctuation)
+	}
+	return nil
 }

@@ -43,6 +43,12 @@ var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.Route.strip_prefix":      "rules of rate_limiting",
 	"pyserve.resource.v1.JwtAuth.issuers":         "issuer: list",
 
+	"pyserve.resource.v1.ConsulService.name":          keyOfMessage,
+	"pyserve.resource.v1.KubernetesService.namespace": keyOfMessage,
+	"pyserve.resource.v1.ConsulService.tags":          keyOfMessage,
+	"pyserve.resource.v1.KubernetesService.port":      keyOfMessage,
+	"pyserve.resource.v1.KubernetesService.name":      keyOfMessage,
+
 	// These have user-defined keys.
 	"pyserve.resource.v1.ClaimMatch.name":    "name",
 	"pyserve.resource.v1.ClaimMatch.values":  "values",

@@ -266,7 +266,7 @@ func (x Drain_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Drain_What.Descriptor instead.
 func (Drain_What) EnumDescriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56, 0}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58, 0}
 }
 
 type EnrollRequest struct {
@@ -3011,7 +3011,9 @@ type Status struct {
 	// Unset without --docker.
 	Docker *DockerReport `protobuf:"bytes,421,opt,name=docker,proto3" json:"docker,omitempty"`
 	// All listeners, the main one first. Empty without a config, and from older nodes with a single listener.
-	Listeners     []*ListenerStatus `protobuf:"bytes,161,rep,name=listeners,proto3" json:"listeners,omitempty"`
+	Listeners []*ListenerStatus `protobuf:"bytes,161,rep,name=listeners,proto3" json:"listeners,omitempty"`
+	// At most 10, oldest first.
+	StaleNames    []*StaleName `protobuf:"bytes,400,rep,name=stale_names,json=staleNames,proto3" json:"stale_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3165,6 +3167,13 @@ func (x *Status) GetListeners() []*ListenerStatus {
 	return nil
 }
 
+func (x *Status) GetStaleNames() []*StaleName {
+	if x != nil {
+		return x.StaleNames
+	}
+	return nil
+}
+
 // ListenerStatus describes one of a node's listeners.
 type ListenerStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3241,7 +3250,10 @@ type BackendStatus struct {
 	// When the backend entered this state.
 	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
 	// The backend is unhealthy but receives requests, because the pool has too few healthy backends.
-	FailOpen      bool `protobuf:"varint,6,opt,name=fail_open,json=failOpen,proto3" json:"fail_open,omitempty"`
+	FailOpen bool `protobuf:"varint,6,opt,name=fail_open,json=failOpen,proto3" json:"fail_open,omitempty"`
+	// The endpoints of a host name, SRV name or service. In a Status, only those that changed since the stream's last
+	// Status; a backend with many of them is repeated.
+	Endpoints     []*EndpointStatus `protobuf:"bytes,400,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3318,6 +3330,174 @@ func (x *BackendStatus) GetFailOpen() bool {
 	return false
 }
 
+func (x *BackendStatus) GetEndpoints() []*EndpointStatus {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
+// EndpointStatus is a node's verdict on one address of a backend.
+type EndpointStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// host:port.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// Draining if the endpoint is drained, terminating, or removed and still finishing its requests.
+	State  BackendState           `protobuf:"varint,2,opt,name=state,proto3,enum=pyserve.fleet.v1.BackendState" json:"state,omitempty"`
+	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Since  *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
+	// Requests and tunnels in flight. Reported only for terminating and removed endpoints.
+	InFlight uint32 `protobuf:"varint,5,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	// The endpoint is health checked but receives no requests yet.
+	Pending bool `protobuf:"varint,6,opt,name=pending,proto3" json:"pending,omitempty"`
+	// The node has forgotten the endpoint. No other field but address is set.
+	Gone          bool `protobuf:"varint,7,opt,name=gone,proto3" json:"gone,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndpointStatus) Reset() {
+	*x = EndpointStatus{}
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndpointStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndpointStatus) ProtoMessage() {}
+
+func (x *EndpointStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndpointStatus.ProtoReflect.Descriptor instead.
+func (*EndpointStatus) Descriptor() ([]byte, []int) {
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *EndpointStatus) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *EndpointStatus) GetState() BackendState {
+	if x != nil {
+		return x.State
+	}
+	return BackendState_BACKEND_STATE_UNSPECIFIED
+}
+
+func (x *EndpointStatus) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *EndpointStatus) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *EndpointStatus) GetInFlight() uint32 {
+	if x != nil {
+		return x.InFlight
+	}
+	return 0
+}
+
+func (x *EndpointStatus) GetPending() bool {
+	if x != nil {
+		return x.Pending
+	}
+	return false
+}
+
+func (x *EndpointStatus) GetGone() bool {
+	if x != nil {
+		return x.Gone
+	}
+	return false
+}
+
+// StaleName is a backend's DNS name whose lookups fail, so that the node uses the last answer.
+type StaleName struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in BackendStatus.
+	Backend string `protobuf:"bytes,1,opt,name=backend,proto3" json:"backend,omitempty"`
+	// When the last answer was received.
+	Resolved      *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=resolved,proto3" json:"resolved,omitempty"`
+	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StaleName) Reset() {
+	*x = StaleName{}
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StaleName) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StaleName) ProtoMessage() {}
+
+func (x *StaleName) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StaleName.ProtoReflect.Descriptor instead.
+func (*StaleName) Descriptor() ([]byte, []int) {
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *StaleName) GetBackend() string {
+	if x != nil {
+		return x.Backend
+	}
+	return ""
+}
+
+func (x *StaleName) GetResolved() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Resolved
+	}
+	return nil
+}
+
+func (x *StaleName) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // Question is a command to a node. By default it asks how a request would be handled, without forwarding it;
 // drain, take or backend select another command. The node responds in order.
 type Question struct {
@@ -3347,7 +3527,7 @@ type Question struct {
 
 func (x *Question) Reset() {
 	*x = Question{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3539,7 @@ func (x *Question) String() string {
 func (*Question) ProtoMessage() {}
 
 func (x *Question) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[41]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3552,7 @@ func (x *Question) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Question.ProtoReflect.Descriptor instead.
 func (*Question) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{41}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Question) GetId() uint64 {
@@ -3494,7 +3674,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3686,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[42]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3699,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{42}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Answer) GetId() uint64 {
@@ -3664,7 +3844,7 @@ type Replay struct {
 
 func (x *Replay) Reset() {
 	*x = Replay{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3856,7 @@ func (x *Replay) String() string {
 func (*Replay) ProtoMessage() {}
 
 func (x *Replay) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[43]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3869,7 @@ func (x *Replay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replay.ProtoReflect.Descriptor instead.
 func (*Replay) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{43}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Replay) GetSampled() uint64 {
@@ -3768,7 +3948,7 @@ type MovedRequests struct {
 
 func (x *MovedRequests) Reset() {
 	*x = MovedRequests{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +3960,7 @@ func (x *MovedRequests) String() string {
 func (*MovedRequests) ProtoMessage() {}
 
 func (x *MovedRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +3973,7 @@ func (x *MovedRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedRequests.ProtoReflect.Descriptor instead.
 func (*MovedRequests) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MovedRequests) GetMethod() string {
@@ -3866,7 +4046,7 @@ type FailureRecord struct {
 
 func (x *FailureRecord) Reset() {
 	*x = FailureRecord{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3878,7 +4058,7 @@ func (x *FailureRecord) String() string {
 func (*FailureRecord) ProtoMessage() {}
 
 func (x *FailureRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3891,7 +4071,7 @@ func (x *FailureRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureRecord.ProtoReflect.Descriptor instead.
 func (*FailureRecord) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FailureRecord) GetRequest() *FailedRequest {
@@ -3947,7 +4127,7 @@ type FailedRequest struct {
 
 func (x *FailedRequest) Reset() {
 	*x = FailedRequest{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3959,7 +4139,7 @@ func (x *FailedRequest) String() string {
 func (*FailedRequest) ProtoMessage() {}
 
 func (x *FailedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3972,7 +4152,7 @@ func (x *FailedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedRequest.ProtoReflect.Descriptor instead.
 func (*FailedRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FailedRequest) GetRequestId() string {
@@ -4078,15 +4258,17 @@ type FailedAttempt struct {
 	Backend string                 `protobuf:"bytes,1,opt,name=backend,proto3" json:"backend,omitempty"`
 	Took    *durationpb.Duration   `protobuf:"bytes,2,opt,name=took,proto3" json:"took,omitempty"`
 	// Zero if there was no response.
-	Status        uint32 `protobuf:"varint,3,opt,name=status,proto3" json:"status,omitempty"`
-	Error         string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	Status uint32 `protobuf:"varint,3,opt,name=status,proto3" json:"status,omitempty"`
+	Error  string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	// As in Evidence.
+	Endpoint      string `protobuf:"bytes,400,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FailedAttempt) Reset() {
 	*x = FailedAttempt{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4098,7 +4280,7 @@ func (x *FailedAttempt) String() string {
 func (*FailedAttempt) ProtoMessage() {}
 
 func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4111,7 +4293,7 @@ func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAttempt.ProtoReflect.Descriptor instead.
 func (*FailedAttempt) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FailedAttempt) GetBackend() string {
@@ -4142,6 +4324,13 @@ func (x *FailedAttempt) GetError() string {
 	return ""
 }
 
+func (x *FailedAttempt) GetEndpoint() string {
+	if x != nil {
+		return x.Endpoint
+	}
+	return ""
+}
+
 // Verdicts covers all backends with one address, which may differ in health checks or TLS settings.
 type Verdicts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4153,7 +4342,7 @@ type Verdicts struct {
 
 func (x *Verdicts) Reset() {
 	*x = Verdicts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4165,7 +4354,7 @@ func (x *Verdicts) String() string {
 func (*Verdicts) ProtoMessage() {}
 
 func (x *Verdicts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4178,7 +4367,7 @@ func (x *Verdicts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdicts.ProtoReflect.Descriptor instead.
 func (*Verdicts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Verdicts) GetEvidence() []*Evidence {
@@ -4210,15 +4399,17 @@ type Evidence struct {
 	Votes []*Vote `protobuf:"bytes,9,rep,name=votes,proto3" json:"votes,omitempty"`
 	// Why this node avoids the backend regardless of the verdict, after its requests failed. Empty if it does
 	// not.
-	Refused       string                 `protobuf:"bytes,10,opt,name=refused,proto3" json:"refused,omitempty"`
-	RefusedSince  *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=refused_since,json=refusedSince,proto3" json:"refused_since,omitempty"`
+	Refused      string                 `protobuf:"bytes,10,opt,name=refused,proto3" json:"refused,omitempty"`
+	RefusedSince *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=refused_since,json=refusedSince,proto3" json:"refused_since,omitempty"`
+	// The endpoint's host:port, if the backend is a host name, SRV name or service.
+	Endpoint      string `protobuf:"bytes,400,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4230,7 +4421,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4243,7 +4434,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Evidence) GetStatus() *BackendStatus {
@@ -4323,6 +4514,13 @@ func (x *Evidence) GetRefusedSince() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Evidence) GetEndpoint() string {
+	if x != nil {
+		return x.Endpoint
+	}
+	return ""
+}
+
 // Vote is the latest report of a probing node.
 type Vote struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4341,7 +4539,7 @@ type Vote struct {
 
 func (x *Vote) Reset() {
 	*x = Vote{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4353,7 +4551,7 @@ func (x *Vote) String() string {
 func (*Vote) ProtoMessage() {}
 
 func (x *Vote) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4366,7 +4564,7 @@ func (x *Vote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Vote.ProtoReflect.Descriptor instead.
 func (*Vote) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Vote) GetNode() string {
@@ -4425,7 +4623,7 @@ type TakeSample struct {
 
 func (x *TakeSample) Reset() {
 	*x = TakeSample{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4437,7 +4635,7 @@ func (x *TakeSample) String() string {
 func (*TakeSample) ProtoMessage() {}
 
 func (x *TakeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4450,7 +4648,7 @@ func (x *TakeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeSample.ProtoReflect.Descriptor instead.
 func (*TakeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *TakeSample) GetRoutes() uint32 {
@@ -4495,7 +4693,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4705,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4718,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Sample) GetAt() *durationpb.Duration {
@@ -4610,7 +4808,7 @@ type RouteCounts struct {
 
 func (x *RouteCounts) Reset() {
 	*x = RouteCounts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4622,7 +4820,7 @@ func (x *RouteCounts) String() string {
 func (*RouteCounts) ProtoMessage() {}
 
 func (x *RouteCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4635,7 +4833,7 @@ func (x *RouteCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteCounts.ProtoReflect.Descriptor instead.
 func (*RouteCounts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RouteCounts) GetRoute() string {
@@ -4655,16 +4853,18 @@ func (x *RouteCounts) GetCounts() *Counts {
 // BackendCounts counts a backend's attempts across all routes. Incomplete responses and failed gRPC calls are
 // errors. Bytes are not counted.
 type BackendCounts struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Counts        *Counts                `protobuf:"bytes,2,opt,name=counts,proto3" json:"counts,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Counts  *Counts                `protobuf:"bytes,2,opt,name=counts,proto3" json:"counts,omitempty"`
+	// The busiest endpoints, if the backend is a host name, SRV name or service.
+	Endpoints     []*BackendCounts `protobuf:"bytes,400,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BackendCounts) Reset() {
 	*x = BackendCounts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4876,7 @@ func (x *BackendCounts) String() string {
 func (*BackendCounts) ProtoMessage() {}
 
 func (x *BackendCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4889,7 @@ func (x *BackendCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendCounts.ProtoReflect.Descriptor instead.
 func (*BackendCounts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *BackendCounts) GetAddress() string {
@@ -4702,6 +4902,13 @@ func (x *BackendCounts) GetAddress() string {
 func (x *BackendCounts) GetCounts() *Counts {
 	if x != nil {
 		return x.Counts
+	}
+	return nil
+}
+
+func (x *BackendCounts) GetEndpoints() []*BackendCounts {
+	if x != nil {
+		return x.Endpoints
 	}
 	return nil
 }
@@ -4734,7 +4941,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +4953,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +4966,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Counts) GetRequests() uint64 {
@@ -4844,7 +5051,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4856,7 +5063,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4869,7 +5076,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Drain) GetWhat() Drain_What {
@@ -4900,7 +5107,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4912,7 +5119,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4925,7 +5132,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Load) GetRequests() uint64 {
@@ -4963,7 +5170,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4975,7 +5182,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4988,7 +5195,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Forward) GetMethod() string {
@@ -5202,7 +5409,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bNeedFull\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\t\n" +
-	"\aLeaving\"\xf1\x05\n" +
+	"\aLeaving\"\xb0\x06\n" +
 	"\x06Status\x123\n" +
 	"\aapplied\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\aapplied\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12%\n" +
@@ -5221,18 +5428,33 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bstopping\x18\xa0\x01 \x01(\bR\bstopping\x12I\n" +
 	"\x0eendpoint_lists\x18\xa4\x03 \x01(\v2!.pyserve.fleet.v1.EndpointVersionR\rendpointLists\x127\n" +
 	"\x06docker\x18\xa5\x03 \x01(\v2\x1e.pyserve.fleet.v1.DockerReportR\x06docker\x12?\n" +
-	"\tlisteners\x18\xa1\x01 \x03(\v2 .pyserve.fleet.v1.ListenerStatusR\tlisteners\"N\n" +
+	"\tlisteners\x18\xa1\x01 \x03(\v2 .pyserve.fleet.v1.ListenerStatusR\tlisteners\x12=\n" +
+	"\vstale_names\x18\x90\x03 \x03(\v2\x1b.pyserve.fleet.v1.StaleNameR\n" +
+	"staleNames\"N\n" +
 	"\x0eListenerStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12\x10\n" +
-	"\x03tls\x18\x03 \x01(\bR\x03tls\"\xdc\x01\n" +
+	"\x03tls\x18\x03 \x01(\bR\x03tls\"\x9d\x02\n" +
 	"\rBackendStatus\x12\x14\n" +
 	"\x05route\x18\x01 \x01(\tR\x05route\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x124\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x1e.pyserve.fleet.v1.BackendStateR\x05state\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x120\n" +
 	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1b\n" +
-	"\tfail_open\x18\x06 \x01(\bR\bfailOpen\"\x9f\x03\n" +
+	"\tfail_open\x18\x06 \x01(\bR\bfailOpen\x12?\n" +
+	"\tendpoints\x18\x90\x03 \x03(\v2 .pyserve.fleet.v1.EndpointStatusR\tendpoints\"\xf5\x01\n" +
+	"\x0eEndpointStatus\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x124\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1e.pyserve.fleet.v1.BackendStateR\x05state\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x120\n" +
+	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1b\n" +
+	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12\x18\n" +
+	"\apending\x18\x06 \x01(\bR\apending\x12\x12\n" +
+	"\x04gone\x18\a \x01(\bR\x04gone\"s\n" +
+	"\tStaleName\x12\x18\n" +
+	"\abackend\x18\x01 \x01(\tR\abackend\x126\n" +
+	"\bresolved\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bresolved\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\x9f\x03\n" +
 	"\bQuestion\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
 	"\x05drain\x18\x04 \x01(\v2\x17.pyserve.fleet.v1.DrainR\x05drain\x120\n" +
@@ -5302,14 +5524,15 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bsentence\x18\v \x01(\tR\bsentence\x12\x14\n" +
 	"\x05error\x18\f \x01(\tR\x05error\x12\x18\n" +
 	"\asetting\x18\r \x01(\tR\asetting\x12;\n" +
-	"\battempts\x18\x0e \x03(\v2\x1f.pyserve.fleet.v1.FailedAttemptR\battempts\"\x86\x01\n" +
+	"\battempts\x18\x0e \x03(\v2\x1f.pyserve.fleet.v1.FailedAttemptR\battempts\"\xa3\x01\n" +
 	"\rFailedAttempt\x12\x18\n" +
 	"\abackend\x18\x01 \x01(\tR\abackend\x12-\n" +
 	"\x04took\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04took\x12\x16\n" +
 	"\x06status\x18\x03 \x01(\rR\x06status\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"B\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12\x1b\n" +
+	"\bendpoint\x18\x90\x03 \x01(\tR\bendpoint\"B\n" +
 	"\bVerdicts\x126\n" +
-	"\bevidence\x18\x01 \x03(\v2\x1a.pyserve.fleet.v1.EvidenceR\bevidence\"\x94\x03\n" +
+	"\bevidence\x18\x01 \x03(\v2\x1a.pyserve.fleet.v1.EvidenceR\bevidence\"\xb1\x03\n" +
 	"\bEvidence\x127\n" +
 	"\x06status\x18\x01 \x01(\v2\x1f.pyserve.fleet.v1.BackendStatusR\x06status\x12\x16\n" +
 	"\x06routes\x18\x02 \x03(\tR\x06routes\x12\x14\n" +
@@ -5323,7 +5546,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x05votes\x18\t \x03(\v2\x16.pyserve.fleet.v1.VoteR\x05votes\x12\x18\n" +
 	"\arefused\x18\n" +
 	" \x01(\tR\arefused\x12?\n" +
-	"\rrefused_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\frefusedSince\"\xc1\x01\n" +
+	"\rrefused_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\frefusedSince\x12\x1b\n" +
+	"\bendpoint\x18\x90\x03 \x01(\tR\bendpoint\"\xc1\x01\n" +
 	"\x04Vote\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -5351,10 +5575,11 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x0e_backend_count\"U\n" +
 	"\vRouteCounts\x12\x14\n" +
 	"\x05route\x18\x01 \x01(\tR\x05route\x120\n" +
-	"\x06counts\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06counts\"[\n" +
+	"\x06counts\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06counts\"\x9b\x01\n" +
 	"\rBackendCounts\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x120\n" +
-	"\x06counts\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06counts\"\xbf\x02\n" +
+	"\x06counts\x18\x02 \x01(\v2\x18.pyserve.fleet.v1.CountsR\x06counts\x12>\n" +
+	"\tendpoints\x18\x90\x03 \x03(\v2\x1f.pyserve.fleet.v1.BackendCountsR\tendpoints\"\xbf\x02\n" +
 	"\x06Counts\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12\x18\n" +
@@ -5431,7 +5656,7 @@ func file_pyserve_fleet_v1_fleet_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_fleet_v1_fleet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
+var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(BootstrapState)(0),           // 0: pyserve.fleet.v1.BootstrapState
 	(BackendState)(0),             // 1: pyserve.fleet.v1.BackendState
@@ -5478,32 +5703,34 @@ var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(*Status)(nil),                // 42: pyserve.fleet.v1.Status
 	(*ListenerStatus)(nil),        // 43: pyserve.fleet.v1.ListenerStatus
 	(*BackendStatus)(nil),         // 44: pyserve.fleet.v1.BackendStatus
-	(*Question)(nil),              // 45: pyserve.fleet.v1.Question
-	(*Answer)(nil),                // 46: pyserve.fleet.v1.Answer
-	(*Replay)(nil),                // 47: pyserve.fleet.v1.Replay
-	(*MovedRequests)(nil),         // 48: pyserve.fleet.v1.MovedRequests
-	(*FailureRecord)(nil),         // 49: pyserve.fleet.v1.FailureRecord
-	(*FailedRequest)(nil),         // 50: pyserve.fleet.v1.FailedRequest
-	(*FailedAttempt)(nil),         // 51: pyserve.fleet.v1.FailedAttempt
-	(*Verdicts)(nil),              // 52: pyserve.fleet.v1.Verdicts
-	(*Evidence)(nil),              // 53: pyserve.fleet.v1.Evidence
-	(*Vote)(nil),                  // 54: pyserve.fleet.v1.Vote
-	(*TakeSample)(nil),            // 55: pyserve.fleet.v1.TakeSample
-	(*Sample)(nil),                // 56: pyserve.fleet.v1.Sample
-	(*RouteCounts)(nil),           // 57: pyserve.fleet.v1.RouteCounts
-	(*BackendCounts)(nil),         // 58: pyserve.fleet.v1.BackendCounts
-	(*Counts)(nil),                // 59: pyserve.fleet.v1.Counts
-	(*Drain)(nil),                 // 60: pyserve.fleet.v1.Drain
-	(*Load)(nil),                  // 61: pyserve.fleet.v1.Load
-	(*Forward)(nil),               // 62: pyserve.fleet.v1.Forward
-	(*EndpointUpdate)(nil),        // 63: pyserve.fleet.v1.EndpointUpdate
-	(*timestamppb.Timestamp)(nil), // 64: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 65: google.protobuf.Duration
-	(*KnownEndpoints)(nil),        // 66: pyserve.fleet.v1.KnownEndpoints
-	(*EndpointVersion)(nil),       // 67: pyserve.fleet.v1.EndpointVersion
-	(*DockerReport)(nil),          // 68: pyserve.fleet.v1.DockerReport
-	(*EndpointQuery)(nil),         // 69: pyserve.fleet.v1.EndpointQuery
-	(*EndpointProgress)(nil),      // 70: pyserve.fleet.v1.EndpointProgress
+	(*EndpointStatus)(nil),        // 45: pyserve.fleet.v1.EndpointStatus
+	(*StaleName)(nil),             // 46: pyserve.fleet.v1.StaleName
+	(*Question)(nil),              // 47: pyserve.fleet.v1.Question
+	(*Answer)(nil),                // 48: pyserve.fleet.v1.Answer
+	(*Replay)(nil),                // 49: pyserve.fleet.v1.Replay
+	(*MovedRequests)(nil),         // 50: pyserve.fleet.v1.MovedRequests
+	(*FailureRecord)(nil),         // 51: pyserve.fleet.v1.FailureRecord
+	(*FailedRequest)(nil),         // 52: pyserve.fleet.v1.FailedRequest
+	(*FailedAttempt)(nil),         // 53: pyserve.fleet.v1.FailedAttempt
+	(*Verdicts)(nil),              // 54: pyserve.fleet.v1.Verdicts
+	(*Evidence)(nil),              // 55: pyserve.fleet.v1.Evidence
+	(*Vote)(nil),                  // 56: pyserve.fleet.v1.Vote
+	(*TakeSample)(nil),            // 57: pyserve.fleet.v1.TakeSample
+	(*Sample)(nil),                // 58: pyserve.fleet.v1.Sample
+	(*RouteCounts)(nil),           // 59: pyserve.fleet.v1.RouteCounts
+	(*BackendCounts)(nil),         // 60: pyserve.fleet.v1.BackendCounts
+	(*Counts)(nil),                // 61: pyserve.fleet.v1.Counts
+	(*Drain)(nil),                 // 62: pyserve.fleet.v1.Drain
+	(*Load)(nil),                  // 63: pyserve.fleet.v1.Load
+	(*Forward)(nil),               // 64: pyserve.fleet.v1.Forward
+	(*EndpointUpdate)(nil),        // 65: pyserve.fleet.v1.EndpointUpdate
+	(*timestamppb.Timestamp)(nil), // 66: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 67: google.protobuf.Duration
+	(*KnownEndpoints)(nil),        // 68: pyserve.fleet.v1.KnownEndpoints
+	(*EndpointVersion)(nil),       // 69: pyserve.fleet.v1.EndpointVersion
+	(*DockerReport)(nil),          // 70: pyserve.fleet.v1.DockerReport
+	(*EndpointQuery)(nil),         // 71: pyserve.fleet.v1.EndpointQuery
+	(*EndpointProgress)(nil),      // 72: pyserve.fleet.v1.EndpointProgress
 }
 var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	13, // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
@@ -5516,29 +5743,29 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	40, // 7: pyserve.fleet.v1.FromNode.need_full:type_name -> pyserve.fleet.v1.NeedFull
 	42, // 8: pyserve.fleet.v1.FromNode.status:type_name -> pyserve.fleet.v1.Status
 	41, // 9: pyserve.fleet.v1.FromNode.leaving:type_name -> pyserve.fleet.v1.Leaving
-	46, // 10: pyserve.fleet.v1.FromNode.answer:type_name -> pyserve.fleet.v1.Answer
+	48, // 10: pyserve.fleet.v1.FromNode.answer:type_name -> pyserve.fleet.v1.Answer
 	25, // 11: pyserve.fleet.v1.ToNode.welcome:type_name -> pyserve.fleet.v1.Welcome
 	31, // 12: pyserve.fleet.v1.ToNode.offer:type_name -> pyserve.fleet.v1.Offer
 	32, // 13: pyserve.fleet.v1.ToNode.offer_part:type_name -> pyserve.fleet.v1.OfferPart
 	37, // 14: pyserve.fleet.v1.ToNode.commit:type_name -> pyserve.fleet.v1.Commit
 	38, // 15: pyserve.fleet.v1.ToNode.abort:type_name -> pyserve.fleet.v1.Abort
-	45, // 16: pyserve.fleet.v1.ToNode.question:type_name -> pyserve.fleet.v1.Question
+	47, // 16: pyserve.fleet.v1.ToNode.question:type_name -> pyserve.fleet.v1.Question
 	29, // 17: pyserve.fleet.v1.ToNode.authority:type_name -> pyserve.fleet.v1.AuthorityInUse
 	27, // 18: pyserve.fleet.v1.ToNode.gossip_keys:type_name -> pyserve.fleet.v1.GossipKeys
 	28, // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
 	26, // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
 	23, // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
-	63, // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
+	65, // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
 	16, // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
 	17, // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
 	18, // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
-	64, // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
-	64, // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
-	64, // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
-	65, // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
+	66, // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
+	66, // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
+	66, // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
+	67, // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
 	30, // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
 	30, // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
-	66, // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
+	68, // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
 	18, // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
 	18, // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
 	30, // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
@@ -5550,65 +5777,71 @@ var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
 	44, // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
 	36, // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
 	18, // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	67, // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
-	68, // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
+	69, // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
+	70, // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
 	43, // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	1,  // 47: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	64, // 48: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
-	60, // 49: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
-	55, // 50: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
-	69, // 51: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
-	30, // 52: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
-	62, // 53: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
-	44, // 54: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	61, // 55: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
-	56, // 56: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
-	52, // 57: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	70, // 58: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
-	49, // 59: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
-	47, // 60: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
-	65, // 61: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
-	48, // 62: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
-	48, // 63: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
-	2,  // 64: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
-	50, // 65: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
-	50, // 66: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
-	50, // 67: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	64, // 68: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	65, // 69: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
-	51, // 70: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	65, // 71: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
-	53, // 72: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
-	44, // 73: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
-	44, // 74: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
-	54, // 75: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	64, // 76: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	64, // 77: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	65, // 78: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	65, // 79: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	61, // 80: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
-	59, // 81: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
-	57, // 82: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
-	58, // 83: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
-	59, // 84: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	59, // 85: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	3,  // 86: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	65, // 87: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	4,  // 88: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	6,  // 89: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	8,  // 90: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	14, // 91: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	11, // 92: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	5,  // 93: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	7,  // 94: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	9,  // 95: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	15, // 96: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	12, // 97: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	93, // [93:98] is the sub-list for method output_type
-	88, // [88:93] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	46, // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
+	1,  // 48: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	66, // 49: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
+	45, // 50: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
+	1,  // 51: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	66, // 52: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
+	66, // 53: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
+	62, // 54: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
+	57, // 55: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
+	71, // 56: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
+	30, // 57: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
+	64, // 58: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	44, // 59: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	63, // 60: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	58, // 61: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
+	54, // 62: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
+	72, // 63: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	51, // 64: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
+	49, // 65: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
+	67, // 66: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	50, // 67: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
+	50, // 68: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
+	2,  // 69: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
+	52, // 70: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
+	52, // 71: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
+	52, // 72: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
+	66, // 73: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	67, // 74: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	53, // 75: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
+	67, // 76: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	55, // 77: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
+	44, // 78: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
+	44, // 79: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
+	56, // 80: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
+	66, // 81: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	66, // 82: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	67, // 83: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	67, // 84: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	63, // 85: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	61, // 86: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
+	59, // 87: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
+	60, // 88: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
+	61, // 89: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	61, // 90: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	60, // 91: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
+	3,  // 92: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
+	67, // 93: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	4,  // 94: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	6,  // 95: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	8,  // 96: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	14, // 97: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	11, // 98: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	5,  // 99: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	7,  // 100: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	9,  // 101: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	15, // 102: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	12, // 103: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	99, // [99:104] is the sub-list for method output_type
+	94, // [94:99] is the sub-list for method input_type
+	94, // [94:94] is the sub-list for extension type_name
+	94, // [94:94] is the sub-list for extension extendee
+	0,  // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_fleet_v1_fleet_proto_init() }
@@ -5641,15 +5874,15 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 		(*ToNode_Endpoints)(nil),
 		(*ToNode_Issued)(nil),
 	}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[52].OneofWrappers = []any{}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[55].OneofWrappers = []any{}
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[54].OneofWrappers = []any{}
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[57].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_fleet_v1_fleet_proto_rawDesc), len(file_pyserve_fleet_v1_fleet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   59,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1,0 +1,226 @@
+package config
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// maxTags is the maximum number of Consul tags of a backend.
+const maxTags = 16
+
+// backendSource holds the keys of a backend whose endpoints are discovered.
+type backendSource struct {
+	srv, consul, kubernetes, service option[string]
+	tags                             option[[]string]
+	portName                         option[string]
+}
+
+// ownSource returns the backend's source for modification, allocating it if needed.
+func (b *backend) ownSource() *backendSource {
+	if b.source == nil {
+		b.source = new(backendSource)
+	}
+	return b.source
+}
+
+var sourceKeys = []key[backendDecoder, backend]{
+	{Name: "srv", Form: "DNS name",
+		Doc:  "instead of `host` and `port`: the targets of these SRV records, with their ports, weights and priorities",
+		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().srv.Take(v, r.srvName) }},
+	{Name: "consul", Form: "service name", Doc: "instead of `host` and `port`: the passing instances of this Consul service",
+		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().consul.Take(v, r.serviceName) }},
+	{Name: "tags", Form: "list of names", Doc: "with `consul`: only instances that have all of these tags",
+		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().tags.Take(v, r.tags) }},
+	{Name: "kubernetes", Form: "NAMESPACE/SERVICE",
+		Doc:  "instead of `host`: the endpoints of this Kubernetes Service; `port` is optional if it has only one",
+		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().kubernetes.Take(v, r.kubernetesService) }},
+	{Name: "service", Form: "service name",
+		Doc:  "instead of `host` and `port`: the members from `pyservectl service` and from Docker labels",
+		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().service.Take(v, r.serviceName) }},
+}
+
+func (r backendDecoder) srvName(v value) (string, bool) {
+	text, ok := r.Text(v, "a DNS name such as _api._tcp.example.com")
+	if !ok {
+		return "", false
+	}
+	name := strings.ToLower(text)
+	if err := syntax.CheckHostName(strings.TrimSuffix(name, ".")); err != nil {
+		r.Errorf(v, "%s is not a DNS name: %s", quote(text), err)
+		return "", false
+	}
+	return name, true
+}
+
+func (r backendDecoder) serviceName(v value) (string, bool) {
+	text, ok := r.Text(v, "a service name such as api")
+	if !ok {
+		return "", false
+	}
+	if err := model.CheckServiceName(text); err != nil {
+		if a, ok := syntax.SplitAddress(text); ok && a.Port != "" {
+			r.Errorf(v, "%s is an address, not a service name: write %s", quote(text), a.Backend())
+		} else {
+			r.Errorf(v, "%s", err)
+		}
+		return "", false
+	}
+	return text, true
+}
+
+func (r backendDecoder) tags(v value) ([]string, bool) {
+	before := r.ErrorCount()
+	var tags []string
+	r.List(v, "a list such as [v2]", func(item value) {
+		switch tag, ok := r.Text(item, "a tag such as v2"); {
+		case !ok:
+		case tag == "" || len(tag) > 255:
+			r.Errorf(item, "a tag must have 1 to 255 bytes")
+		case len(tags) == maxTags:
+			r.Errorf(item, "a backend can have at most %d tags", maxTags)
+		default:
+			tags = append(tags, tag)
+		}
+	})
+	slices.Sort(tags)
+	return slices.Compact(tags), r.ErrorCount() == before
+}
+
+// kubernetesLabel matches the name of a namespace, Service or port (RFC 1123 section 2.1).
+var kubernetesLabel = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`)
+
+func (r backendDecoder) kubernetesService(v value) (string, bool) {
+	text, ok := r.Text(v, "NAMESPACE/SERVICE, such as shop/api")
+	if !ok {
+		return "", false
+	}
+	if namespace, name, _ := strings.Cut(text, "/"); !kubernetesLabel.MatchString(namespace) || !kubernetesLabel.MatchString(name) {
+		r.Errorf(v, "%s is not a Kubernetes Service: write NAMESPACE/SERVICE in lowercase, such as default/api", quote(text))
+		return "", false
+	}
+	return text, true
+}
+
+// backendPort reads a port number, or the name of a Kubernetes port.
+func (r backendDecoder) backendPort(v value, b *backend) {
+	name := v.Node.Value
+	if !r.Recording() && (b.source == nil || !b.source.kubernetes.IsSet()) || v.Node.Tag != syntax.StringTag ||
+		strings.Trim(name, "0123456789") == "" {
+		b.port.Take(v, r.Port)
+		return
+	}
+	if r.RecordsShape(v, func() shape { return shape{"type": "string", "pattern": "^[a-z][-a-z0-9]*$"} }) {
+		return
+	}
+	if !kubernetesLabel.MatchString(name) {
+		r.Errorf(v, "%s is not a port: write a number, or a name such as http", quote(name))
+		return
+	}
+	b.source.portName = syntax.OptionAt(name, v.Where())
+}
+
+// backend reads one item of backends: a mapping, HOST:PORT or a URL.
+func (r backendDecoder) backend(v value) (b backend, ok bool) {
+	b.at = v.Where()
+	switch {
+	case syntax.IsNull(v.Node):
+		r.WrongValue(v, "write "+backendSection.Form)
+		return b, false
+	case v.Node.Kind == yaml.ScalarNode && v.Node.Tag == syntax.StringTag:
+		return b, r.shortForm(v, &b)
+	case v.Node.Kind == yaml.MappingNode && v.Has("kubernetes"): // port may come first
+		b.ownSource().kubernetes = syntax.OptionAt("", b.at)
+	}
+	return b, backendSection.ReadValid(r, v, &b) && r.checkSource(&b)
+}
+
+// shortForm reads "HOST:PORT", "http://HOST[:PORT]", "https://HOST[:PORT]" or "unix:PATH".
+func (r backendDecoder) shortForm(v value, b *backend) bool {
+	if r.RecordsShape(v, func() shape { return shape{"type": "string", "pattern": ":"} }) {
+		return false
+	}
+	r.CheckForeign(v, false)
+	text := v.Node.Value
+	if _, socket := syntax.SocketPath(text); socket || foreignSocket.MatchString(text) {
+		b.host.Take(v, r.backendHost)
+		return b.host.IsSet()
+	}
+	scheme, rest, isURL := strings.Cut(text, "://")
+	scheme = strings.ToLower(scheme)
+	a, ok := syntax.SplitAddress(text)
+	switch {
+	case strings.Contains(text, "@"): // do not print a password
+		r.Errorf(v, "a backend address cannot contain credentials: set an Authorization header with request_headers")
+	case isURL && scheme != "http" && scheme != "https":
+		r.Errorf(v, "%s has an unsupported scheme: write %s, with http:// or https:// if needed", quote(text), quote(rest))
+	case !ok || !isURL && a.Port == "":
+		r.Errorf(v, `%s is not a backend address: write HOST:PORT with a port from 1 to 65535, such as 10.0.0.1:8000 or "[::1]:8000"`,
+			quote(text))
+	case a.Path != "" || strings.ContainsAny(text, "?#"):
+		r.Errorf(v, "%s has a path or query: delete it, and use rewrite to change the forwarded path", quote(text))
+	case !isURL && strings.Count(text, ":") > 1 && text[0] != '[':
+		r.Errorf(v, `%s is ambiguous: write an IPv6 address in brackets, such as "[::1]:8000"`, quote(text))
+	default:
+		host, err := syntax.ParseHost(a.Host, syntax.Address.Backend)
+		if err != nil {
+			r.Errorf(v, "%s", err)
+			return false
+		}
+		port, _ := strconv.Atoi(cmp.Or(a.Port, "80")) // validated by SplitAddress
+		b.host, b.port = syntax.OptionAt(host, b.at), syntax.OptionAt(uint32(port), b.at)
+		b.ssl = syntax.OptionAt(isURL && scheme == "https", b.at)
+		return true
+	}
+	return false
+}
+
+// checkSource rejects keys that do not apply to the backend's kind.
+func (r backendDecoder) checkSource(b *backend) bool {
+	s, before := b.source, r.ErrorCount()
+	if s == nil {
+		return true
+	}
+	kind := ""
+	for _, k := range []struct {
+		name string
+		at   place
+	}{{"srv", s.srv.At}, {"consul", s.consul.At}, {"kubernetes", s.kubernetes.At}, {"service", s.service.At}, {"host", b.host.At}} {
+		switch {
+		case !k.at.IsSet():
+		case kind == "":
+			kind = k.name
+		default:
+			r.Errorf(k.at, "cannot be combined with %s: delete one of them, or write two backends", kind)
+		}
+	}
+	if s.tags.IsSet() && !s.consul.IsSet() {
+		r.Errorf(s.tags.At, "applies only to consul: delete it")
+	} else if b.port.IsSet() && kind != "kubernetes" {
+		r.Errorf(b.port.At, "cannot be combined with %s, which supplies the ports: delete it", kind)
+	}
+	return r.ErrorCount() == before
+}
+
+// store sets the source of a resource. port is the backend's port number, or 0.
+func (s *backendSource) store(to *resourcev1.Backend, port uint32) {
+	to.Srv, to.Service = s.srv.Value, s.service.Value
+	if s.consul.IsSet() {
+		to.Consul = &resourcev1.ConsulService{Name: s.consul.Value, Tags: s.tags.Value}
+	}
+	if s.kubernetes.IsSet() {
+		namespace, name, _ := strings.Cut(s.kubernetes.Value, "/")
+		to.Kubernetes = &resourcev1.KubernetesService{Namespace: namespace, Name: name, Port: s.portName.Value}
+		if port != 0 {
+			to.Kubernetes.Port = strconv.Itoa(int(port))
+		}
+	}
+}
