@@ -21,6 +21,7 @@ const (
 type breakerSettings struct {
 	connections, requests, pending option[uint32]
 	timeout                        option[time.Duration]
+	scope                          option[string]
 }
 
 type breakerDecoder struct{ *syntax.Reader }
@@ -45,6 +46,11 @@ var circuitBreakerSection = section[breakerDecoder, breakerSettings]{
 			Read: func(r breakerDecoder, v value, s *breakerSettings) {
 				s.timeout.Take(v, r.AsDuration(minPendingTimeout, maxPendingTimeout))
 			}},
+		{Name: "scope", Form: "node or cluster", Default: "node",
+			Doc: "node: max_connections and max_requests apply to each node; cluster: to all nodes together",
+			Read: func(r breakerDecoder, v value, s *breakerSettings) {
+				s.scope.Take(v, r.AsChoice("node", "cluster"))
+			}},
 	},
 }
 
@@ -57,10 +63,16 @@ func (r breakerDecoder) decode(v value) (*resourcev1.CircuitBreaker, bool) {
 	out := &resourcev1.CircuitBreaker{
 		MaxConnections: s.connections.Value, MaxRequests: s.requests.Value, MaxPending: s.pending.Value,
 	}
+	if s.scope.Value == "cluster" {
+		out.Scope = resourcev1.RateScope_RATE_SCOPE_CLUSTER
+	}
 	switch {
 	case out.MaxConnections == 0 && out.MaxRequests == 0:
 		if out.MaxPending > 0 {
 			r.Warnf(s.pending.At, "is not used: without max_connections or max_requests, no requests are queued")
+		}
+		if s.scope.IsSet() {
+			r.Warnf(s.scope.At, "is not used: set max_connections or max_requests")
 		}
 		return nil, true
 	case out.MaxPending > 0:

@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/concurrency"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -25,6 +26,9 @@ type pool struct {
 	uses     atomic.Int32                 // number of generations that use the pool
 	outliers *resourcev1.OutlierDetection // nil if disabled
 	options  upstream.PoolOptions
+
+	limitedBackends []string // configured addresses, if the circuit breaker has cluster scope
+	clusterLimits   []concurrency.Limit
 }
 
 // release drops one reference. Each generation that uses the pool must call it exactly once.
@@ -104,6 +108,7 @@ func (c *compiler) addPool(resource bundle.Resource) {
 		options.Before = previous.Pool
 	}
 	p.Pool = upstream.NewPool(members, options)
+	p.clusterLimits = p.ClusterLimits(resource.Name, p.limitedBackends)
 	c.g.addOutlierPool(resource.Name, p)
 }
 
@@ -130,6 +135,11 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 	}
 	if b := p.GetCircuitBreaker(); b != nil {
 		to.options.CircuitBreaker = proto.CloneOf(b)
+		if b.GetScope() == resourcev1.RateScope_RATE_SCOPE_CLUSTER {
+			for _, backend := range p.GetBackends() {
+				to.limitedBackends = append(to.limitedBackends, model.BackendAddress(backend))
+			}
+		}
 	}
 	if o := p.GetOutlierDetection(); o != nil {
 		to.outliers = proto.CloneOf(o)

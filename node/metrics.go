@@ -242,6 +242,15 @@ var metrics = []metric{
 				add(float64(b.Pending), b.route, "pending")
 			}
 		}},
+	{"circuit_breaker_share", gauge, []string{"route"},
+		"This node's current share of max_requests, for circuit breakers with cluster scope.",
+		func(s *snapshot, add addSeries) {
+			for _, b := range s.breakers {
+				if b.ClusterScope {
+					add(float64(b.Share), b.route)
+				}
+			}
+		}},
 	{"circuit_breaker_rejected_total", counter, []string{"route", "reason"},
 		"Requests rejected with 503 by a circuit breaker. full: immediately. timeout: after waiting for a permit.",
 		func(s *snapshot, add addSeries) {

@@ -77,6 +77,7 @@ func occupancy(r *proxy.Route) (sum upstream.Occupancy) {
 		sum.Pending += o.Pending
 		sum.Refused += o.Refused
 		sum.Expired += o.Expired
+		sum.Share, sum.ClusterScope = sum.Share+o.Share, sum.ClusterScope || o.ClusterScope
 	}
 	return sum
 }

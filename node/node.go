@@ -32,6 +32,7 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/concurrency"
 	"github.com/pyserve/pyserve/node/upstream/health"
 	"github.com/pyserve/pyserve/node/wire/splice"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -91,6 +92,7 @@ type Node struct {
 	prober       *health.Prober
 	outliers     *outliers
 	quotas       *quotaSync
+	sharer       *concurrency.Sharer
 	tunnels      *tunnel.Set
 	proxy        *proxy.Proxy
 	mirrors      *mirror.Sender
@@ -174,6 +176,8 @@ func New(o Options) (*Node, error) {
 	n.background.Go(n.clean)
 	n.quotas = newQuotaSync(o.Name, o.RequestQuota)
 	n.background.Go(func() { n.quotas.run(n.lifetime) })
+	n.sharer = newSharer(o.Name, o.RequestQuota)
+	n.background.Go(func() { n.sharer.Run(n.lifetime) })
 	n.registry = upstream.NewRegistry(upstream.Options{
 		Logger: logger, Added: n.prober.Watch, Removed: n.prober.Unwatch, Failed: n.prober.Failed, Served: n.prober.Served,
 		Changed: n.verdictChanged, MaxConns: listener.DefaultMaxConnections(listener.MaxOpenFiles()),
@@ -231,6 +235,7 @@ func (n *Node) Prepare(release *fleetv1.Release, b *bundle.Bundle) (*Generation,
 		return nil, err
 	}
 	n.prepared = g
+	n.sharer.Prepare(g.clusterLimits())
 	return g, nil
 }
 
@@ -272,6 +277,7 @@ func (n *Node) SetDrained(backends map[string]upstream.Drain) { n.registry.SetDr
 func (n *Node) discardPrepared() {
 	g := n.prepared
 	n.prepared = nil
+	n.sharer.Prepare(nil)
 	g.discard()
 }
 
@@ -296,6 +302,7 @@ func (n *Node) serve(g *Generation) {
 	n.proxy.SetClientTimeouts(g.timeouts.RequestHeader, g.timeouts.KeepAlive)
 	n.outliers.serve(g)
 	n.quotas.setGeneration(g)
+	n.sharer.Use(g.clusterLimits())
 	n.applyTracing(g, n.live.Load())
 	old := n.live.Swap(g)
 	n.flags.warnUnused(n.logger, g, old)

@@ -243,6 +243,9 @@ var ErrQuotaRequest = errors.New("invalid quota request")
 
 // AllocateQuota handles another node's quota request. The only possible error is ErrQuotaRequest.
 func (n *Node) AllocateQuota(from string, m *peerv1.LendRequest) (*peerv1.LendResponse, error) {
+	if m.GetSlots() != nil {
+		return &peerv1.LendResponse{Slots: n.sharer.Receive(from, m.GetSlots())}, nil
+	}
 	return n.quotas.allocate(from, m)
 }
 

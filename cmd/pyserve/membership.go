@@ -13,10 +13,12 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cluster"
+	"github.com/pyserve/pyserve/cluster/state"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
 	"github.com/pyserve/pyserve/node/agent/inspect"
 	"github.com/pyserve/pyserve/node/agent/peer"
+	"github.com/pyserve/pyserve/node/upstream/concurrency"
 	"github.com/pyserve/pyserve/node/upstream/health"
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
@@ -122,6 +124,7 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	var capacity cluster.Capacity
+	started := time.Now()
 	for {
 		capacity = capacity.Next(m.node.Capacity())
 		facts := cluster.Facts{Draining: m.node.Draining(), Capacity: capacity, Version: version}
@@ -132,6 +135,7 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 		c.Update(facts)
 		m.quotas.SetNodes(m.otherNodes(c))
 		m.node.SetMembers(m.nodeNames(c))
+		m.node.SetLimitMembers(limitMembers(c.Members(), time.Since(started)))
 		m.spareCapacity.Store(int64(capacityPerDrainingNode(c.Members(), m.options.name)))
 		select {
 		case <-ticker.C:
@@ -140,6 +144,24 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 			return
 		}
 	}
+}
+
+// aloneAfter is how long a node that has found no other member waits before it assumes that it is the only node.
+const aloneAfter = 5 * time.Second
+
+// limitMembers returns the nodes that share concurrency limits.
+func limitMembers(members []cluster.Member, uptime time.Duration) concurrency.Members {
+	out := concurrency.Members{Complete: len(members) > 1 || uptime >= aloneAfter}
+	for _, member := range members {
+		switch {
+		case member.Role != cluster.RoleNode:
+		case member.State == state.Dead:
+			out.Failed = append(out.Failed, member.Name)
+		case !member.State.Gone():
+			out.Live = append(out.Live, member.Name)
+		}
+	}
+	return out
 }
 
 // peerCapacity returns the spare tunnel capacity of the other nodes.

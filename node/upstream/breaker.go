@@ -15,6 +15,7 @@ type breaker struct {
 	number     uint64 // creation order among the breakers that share a load
 	maxPending int
 	timeout    time.Duration
+	backends   []string // configured addresses, with cluster scope; guarded by load.mu
 	*load
 
 	// Guarded by load.mu.
@@ -25,6 +26,7 @@ type breaker struct {
 // limits are concurrency limits. Zero means unlimited.
 type limits struct {
 	requests, connections int
+	cluster               bool // load.shares apply instead of the numbers
 }
 
 // load counts in-flight and queued requests. It is inherited by the next pool of the same name.
@@ -40,6 +42,8 @@ type load struct {
 	lastReleased *Backend       // the backend of the last released permit
 	queues       []*Pool        // pools with waiting requests, in any order
 	pending      int
+	shares       map[string]int // this node's shares of limits with cluster scope
+	admitted     uint64
 	arrivals     uint64
 	refused      uint64
 	expired      uint64
@@ -57,7 +61,10 @@ func newBreaker(c *resourcev1.CircuitBreaker, before *Pool) *breaker {
 		return nil
 	}
 	b := &breaker{
-		ownLimits:  limits{requests: int(c.GetMaxRequests()), connections: int(c.GetMaxConnections())},
+		ownLimits: limits{
+			requests: int(c.GetMaxRequests()), connections: int(c.GetMaxConnections()),
+			cluster: c.GetScope() == resourcev1.RateScope_RATE_SCOPE_CLUSTER,
+		},
 		maxPending: int(c.GetMaxPending()), timeout: c.GetPendingTimeout().AsDuration(),
 	}
 	if before != nil && before.breaker != nil {
@@ -78,6 +85,7 @@ func (b *breaker) lock() {
 	b.mu.Lock()
 	if b.number > b.newest {
 		b.newest, b.limits = b.number, b.ownLimits
+		b.dropRemovedShares()
 		b.releases += 2 // invalidates saturated
 		b.grantWaiting()
 	}
@@ -173,17 +181,25 @@ func (p *Pool) selectWithRoom(hash uint64, tried []*Backend) *Backend {
 func (b *breaker) newPermit(at *Backend, beside Permit) Permit {
 	if beside.load != b.load {
 		b.requests++
+		b.admitted++
 	}
 	b.connections[at.address]++
 	return Permit{b.load, at}
 }
 
 // atMaxRequests reports whether the pool has reached its request limit.
-func (l *load) atMaxRequests() bool { return l.limits.requests > 0 && l.requests >= l.limits.requests }
+func (l *load) atMaxRequests() bool { return l.reached(l.limits.requests, allBackends, l.requests) }
 
 // atMaxConnections reports whether the backend has reached its limit.
 func (l *load) atMaxConnections(at *Backend) bool {
-	return l.limits.connections > 0 && l.connections[at.address] >= l.limits.connections
+	return l.limits.connections > 0 && l.reached(l.limits.connections, at.address, l.connections[at.address])
+}
+
+func (l *load) reached(limit int, key string, inFlight int) bool {
+	if limit > 0 && l.limits.cluster {
+		return inFlight >= l.shares[key]
+	}
+	return limit > 0 && inFlight >= limit
 }
 
 // Release releases the permit. keep is another permit that the request retains, or zero. Releasing the zero
@@ -210,6 +226,9 @@ func (p Permit) Release(keep Permit) {
 type Occupancy struct {
 	// Requests counts permit holders, including tunnels, and Pending counts queued requests.
 	Requests, Pending int
+	// Share is this node's share of max_requests, if ClusterScope is set.
+	Share        int
+	ClusterScope bool
 	// Refused counts requests rejected immediately, and Expired those that timed out in the queue.
 	Refused, Expired uint64
 }
@@ -219,5 +238,9 @@ func (p *Pool) Occupancy() Occupancy {
 	l := p.breaker.load
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return Occupancy{Requests: l.requests, Pending: l.pending, Refused: l.refused, Expired: l.expired}
+	o := Occupancy{Requests: l.requests, Pending: l.pending, Refused: l.refused, Expired: l.expired}
+	if own := p.breaker.ownLimits; own.cluster && own.requests > 0 {
+		o.Share, o.ClusterScope = l.shares[allBackends], true
+	}
+	return o
 }

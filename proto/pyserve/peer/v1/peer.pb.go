@@ -368,8 +368,10 @@ func (x *ResourcesResponse) GetLast() bool {
 // LendRequest reports usage and requests quotas, for at most 4,096 keys of all limits. An empty request only
 // checks the connection.
 type LendRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Limits        []*LimitAsks           `protobuf:"bytes,1,rep,name=limits,proto3" json:"limits,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Limits []*LimitAsks           `protobuf:"bytes,1,rep,name=limits,proto3" json:"limits,omitempty"`
+	// Set for calls about concurrency limits, instead of limits.
+	Slots         *SlotReport `protobuf:"bytes,440,opt,name=slots,proto3" json:"slots,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -407,6 +409,13 @@ func (*LendRequest) Descriptor() ([]byte, []int) {
 func (x *LendRequest) GetLimits() []*LimitAsks {
 	if x != nil {
 		return x.Limits
+	}
+	return nil
+}
+
+func (x *LendRequest) GetSlots() *SlotReport {
+	if x != nil {
+		return x.Slots
 	}
 	return nil
 }
@@ -494,8 +503,10 @@ func (x *LimitAsks) GetLevels() []uint64 {
 
 // LendResponse has one LimitGrants for each LimitAsks, in the same order.
 type LendResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Limits        []*LimitGrants         `protobuf:"bytes,1,rep,name=limits,proto3" json:"limits,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Limits []*LimitGrants         `protobuf:"bytes,1,rep,name=limits,proto3" json:"limits,omitempty"`
+	// Set if the request has slots. Unset from older nodes.
+	Slots         *SlotGrants `protobuf:"bytes,440,opt,name=slots,proto3" json:"slots,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -533,6 +544,13 @@ func (*LendResponse) Descriptor() ([]byte, []int) {
 func (x *LendResponse) GetLimits() []*LimitGrants {
 	if x != nil {
 		return x.Limits
+	}
+	return nil
+}
+
+func (x *LendResponse) GetSlots() *SlotGrants {
+	if x != nil {
+		return x.Slots
 	}
 	return nil
 }
@@ -601,6 +619,214 @@ func (x *LimitGrants) GetLevels() []uint64 {
 	return nil
 }
 
+// SlotReport describes a node's use of all its cluster-wide concurrency limits. Without limits, it is a ping.
+type SlotReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A random process ID, because two processes share a name during a handover.
+	Process uint64 `protobuf:"fixed64,1,opt,name=process,proto3" json:"process,omitempty"`
+	// Increases with each report, so that a delayed report is ignored.
+	Sequence      uint64       `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Limits        []*SlotUsage `protobuf:"bytes,3,rep,name=limits,proto3" json:"limits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SlotReport) Reset() {
+	*x = SlotReport{}
+	mi := &file_pyserve_peer_v1_peer_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlotReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlotReport) ProtoMessage() {}
+
+func (x *SlotReport) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_peer_v1_peer_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlotReport.ProtoReflect.Descriptor instead.
+func (*SlotReport) Descriptor() ([]byte, []int) {
+	return file_pyserve_peer_v1_peer_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *SlotReport) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
+func (x *SlotReport) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+func (x *SlotReport) GetLimits() []*SlotUsage {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+// SlotUsage is a node's use of one limit, in concurrent requests.
+type SlotUsage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A hash of the pool's name and, for max_connections, the backend's address.
+	Limit uint64 `protobuf:"fixed64,1,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The configured limit for the whole cluster.
+	Max uint32 `protobuf:"varint,2,opt,name=max,proto3" json:"max,omitempty"`
+	// The node's current share.
+	Share uint32 `protobuf:"varint,3,opt,name=share,proto3" json:"share,omitempty"`
+	// May exceed share after it was lowered.
+	InFlight uint32 `protobuf:"varint,4,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	// The recent average and peak demand, including queued and rejected requests.
+	Average       uint32 `protobuf:"varint,5,opt,name=average,proto3" json:"average,omitempty"`
+	Peak          uint32 `protobuf:"varint,6,opt,name=peak,proto3" json:"peak,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SlotUsage) Reset() {
+	*x = SlotUsage{}
+	mi := &file_pyserve_peer_v1_peer_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlotUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlotUsage) ProtoMessage() {}
+
+func (x *SlotUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_peer_v1_peer_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlotUsage.ProtoReflect.Descriptor instead.
+func (*SlotUsage) Descriptor() ([]byte, []int) {
+	return file_pyserve_peer_v1_peer_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *SlotUsage) GetLimit() uint64 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *SlotUsage) GetMax() uint32 {
+	if x != nil {
+		return x.Max
+	}
+	return 0
+}
+
+func (x *SlotUsage) GetShare() uint32 {
+	if x != nil {
+		return x.Share
+	}
+	return 0
+}
+
+func (x *SlotUsage) GetInFlight() uint32 {
+	if x != nil {
+		return x.InFlight
+	}
+	return 0
+}
+
+func (x *SlotUsage) GetAverage() uint32 {
+	if x != nil {
+		return x.Average
+	}
+	return 0
+}
+
+func (x *SlotUsage) GetPeak() uint32 {
+	if x != nil {
+		return x.Peak
+	}
+	return 0
+}
+
+// SlotGrants is the response to a SlotReport.
+type SlotGrants struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new share of each reported limit. Empty if the responding node is not the coordinator.
+	Shares []uint32 `protobuf:"varint,1,rep,packed,name=shares,proto3" json:"shares,omitempty"`
+	// Whether the responding node has cluster-wide concurrency limits itself.
+	HasLimits     bool `protobuf:"varint,2,opt,name=has_limits,json=hasLimits,proto3" json:"has_limits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SlotGrants) Reset() {
+	*x = SlotGrants{}
+	mi := &file_pyserve_peer_v1_peer_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlotGrants) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlotGrants) ProtoMessage() {}
+
+func (x *SlotGrants) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_peer_v1_peer_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlotGrants.ProtoReflect.Descriptor instead.
+func (*SlotGrants) Descriptor() ([]byte, []int) {
+	return file_pyserve_peer_v1_peer_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *SlotGrants) GetShares() []uint32 {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+func (x *SlotGrants) GetHasLimits() bool {
+	if x != nil {
+		return x.HasLimits
+	}
+	return false
+}
+
 var File_pyserve_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_pyserve_peer_v1_peer_proto_rawDesc = "" +
@@ -622,21 +848,40 @@ const file_pyserve_peer_v1_peer_proto_rawDesc = "" +
 	"\x06sha256\x18\x02 \x03(\fR\x06sha256\";\n" +
 	"\x11ResourcesResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\bR\x04last\"A\n" +
+	"\x04last\x18\x02 \x01(\bR\x04last\"u\n" +
 	"\vLendRequest\x122\n" +
-	"\x06limits\x18\x01 \x03(\v2\x1a.pyserve.peer.v1.LimitAsksR\x06limits\"w\n" +
+	"\x06limits\x18\x01 \x03(\v2\x1a.pyserve.peer.v1.LimitAsksR\x06limits\x122\n" +
+	"\x05slots\x18\xb8\x03 \x01(\v2\x1b.pyserve.peer.v1.SlotReportR\x05slots\"w\n" +
 	"\tLimitAsks\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\x06R\x05limit\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\x06R\x04keys\x12\x14\n" +
 	"\x05wants\x18\x03 \x03(\rR\x05wants\x12\x12\n" +
 	"\x04used\x18\x04 \x03(\rR\x04used\x12\x16\n" +
-	"\x06levels\x18\x05 \x03(\x04R\x06levels\"D\n" +
+	"\x06levels\x18\x05 \x03(\x04R\x06levels\"x\n" +
 	"\fLendResponse\x124\n" +
-	"\x06limits\x18\x01 \x03(\v2\x1c.pyserve.peer.v1.LimitGrantsR\x06limits\"S\n" +
+	"\x06limits\x18\x01 \x03(\v2\x1c.pyserve.peer.v1.LimitGrantsR\x06limits\x122\n" +
+	"\x05slots\x18\xb8\x03 \x01(\v2\x1b.pyserve.peer.v1.SlotGrantsR\x05slots\"S\n" +
 	"\vLimitGrants\x12\x12\n" +
 	"\x04lent\x18\x01 \x03(\bR\x04lent\x12\x18\n" +
 	"\aallowed\x18\x02 \x03(\rR\aallowed\x12\x16\n" +
-	"\x06levels\x18\x03 \x03(\x04R\x06levels2\xb9\x02\n" +
+	"\x06levels\x18\x03 \x03(\x04R\x06levels\"v\n" +
+	"\n" +
+	"SlotReport\x12\x18\n" +
+	"\aprocess\x18\x01 \x01(\x06R\aprocess\x12\x1a\n" +
+	"\bsequence\x18\x02 \x01(\x04R\bsequence\x122\n" +
+	"\x06limits\x18\x03 \x03(\v2\x1a.pyserve.peer.v1.SlotUsageR\x06limits\"\x94\x01\n" +
+	"\tSlotUsage\x12\x14\n" +
+	"\x05limit\x18\x01 \x01(\x06R\x05limit\x12\x10\n" +
+	"\x03max\x18\x02 \x01(\rR\x03max\x12\x14\n" +
+	"\x05share\x18\x03 \x01(\rR\x05share\x12\x1b\n" +
+	"\tin_flight\x18\x04 \x01(\rR\binFlight\x12\x18\n" +
+	"\aaverage\x18\x05 \x01(\rR\aaverage\x12\x12\n" +
+	"\x04peak\x18\x06 \x01(\rR\x04peak\"C\n" +
+	"\n" +
+	"SlotGrants\x12\x16\n" +
+	"\x06shares\x18\x01 \x03(\rR\x06shares\x12\x1d\n" +
+	"\n" +
+	"has_limits\x18\x02 \x01(\bR\thasLimits2\xb9\x02\n" +
 	"\x04Peer\x12C\n" +
 	"\x04Head\x12\x1c.pyserve.peer.v1.HeadRequest\x1a\x1d.pyserve.peer.v1.HeadResponse\x12Q\n" +
 	"\bManifest\x12 .pyserve.peer.v1.ManifestRequest\x1a!.pyserve.peer.v1.ManifestResponse0\x01\x12T\n" +
@@ -655,7 +900,7 @@ func file_pyserve_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_pyserve_peer_v1_peer_proto_rawDescData
 }
 
-var file_pyserve_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_pyserve_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_pyserve_peer_v1_peer_proto_goTypes = []any{
 	(*HeadRequest)(nil),       // 0: pyserve.peer.v1.HeadRequest
 	(*HeadResponse)(nil),      // 1: pyserve.peer.v1.HeadResponse
@@ -668,26 +913,32 @@ var file_pyserve_peer_v1_peer_proto_goTypes = []any{
 	(*LimitAsks)(nil),         // 8: pyserve.peer.v1.LimitAsks
 	(*LendResponse)(nil),      // 9: pyserve.peer.v1.LendResponse
 	(*LimitGrants)(nil),       // 10: pyserve.peer.v1.LimitGrants
-	(*v1.Release)(nil),        // 11: pyserve.fleet.v1.Release
+	(*SlotReport)(nil),        // 11: pyserve.peer.v1.SlotReport
+	(*SlotUsage)(nil),         // 12: pyserve.peer.v1.SlotUsage
+	(*SlotGrants)(nil),        // 13: pyserve.peer.v1.SlotGrants
+	(*v1.Release)(nil),        // 14: pyserve.fleet.v1.Release
 }
 var file_pyserve_peer_v1_peer_proto_depIdxs = []int32{
-	11, // 0: pyserve.peer.v1.HeadResponse.release:type_name -> pyserve.fleet.v1.Release
+	14, // 0: pyserve.peer.v1.HeadResponse.release:type_name -> pyserve.fleet.v1.Release
 	4,  // 1: pyserve.peer.v1.ManifestResponse.entries:type_name -> pyserve.peer.v1.ManifestEntry
 	8,  // 2: pyserve.peer.v1.LendRequest.limits:type_name -> pyserve.peer.v1.LimitAsks
-	10, // 3: pyserve.peer.v1.LendResponse.limits:type_name -> pyserve.peer.v1.LimitGrants
-	0,  // 4: pyserve.peer.v1.Peer.Head:input_type -> pyserve.peer.v1.HeadRequest
-	2,  // 5: pyserve.peer.v1.Peer.Manifest:input_type -> pyserve.peer.v1.ManifestRequest
-	5,  // 6: pyserve.peer.v1.Peer.Resources:input_type -> pyserve.peer.v1.ResourcesRequest
-	7,  // 7: pyserve.peer.v1.Peer.Lend:input_type -> pyserve.peer.v1.LendRequest
-	1,  // 8: pyserve.peer.v1.Peer.Head:output_type -> pyserve.peer.v1.HeadResponse
-	3,  // 9: pyserve.peer.v1.Peer.Manifest:output_type -> pyserve.peer.v1.ManifestResponse
-	6,  // 10: pyserve.peer.v1.Peer.Resources:output_type -> pyserve.peer.v1.ResourcesResponse
-	9,  // 11: pyserve.peer.v1.Peer.Lend:output_type -> pyserve.peer.v1.LendResponse
-	8,  // [8:12] is the sub-list for method output_type
-	4,  // [4:8] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	11, // 3: pyserve.peer.v1.LendRequest.slots:type_name -> pyserve.peer.v1.SlotReport
+	10, // 4: pyserve.peer.v1.LendResponse.limits:type_name -> pyserve.peer.v1.LimitGrants
+	13, // 5: pyserve.peer.v1.LendResponse.slots:type_name -> pyserve.peer.v1.SlotGrants
+	12, // 6: pyserve.peer.v1.SlotReport.limits:type_name -> pyserve.peer.v1.SlotUsage
+	0,  // 7: pyserve.peer.v1.Peer.Head:input_type -> pyserve.peer.v1.HeadRequest
+	2,  // 8: pyserve.peer.v1.Peer.Manifest:input_type -> pyserve.peer.v1.ManifestRequest
+	5,  // 9: pyserve.peer.v1.Peer.Resources:input_type -> pyserve.peer.v1.ResourcesRequest
+	7,  // 10: pyserve.peer.v1.Peer.Lend:input_type -> pyserve.peer.v1.LendRequest
+	1,  // 11: pyserve.peer.v1.Peer.Head:output_type -> pyserve.peer.v1.HeadResponse
+	3,  // 12: pyserve.peer.v1.Peer.Manifest:output_type -> pyserve.peer.v1.ManifestResponse
+	6,  // 13: pyserve.peer.v1.Peer.Resources:output_type -> pyserve.peer.v1.ResourcesResponse
+	9,  // 14: pyserve.peer.v1.Peer.Lend:output_type -> pyserve.peer.v1.LendResponse
+	11, // [11:15] is the sub-list for method output_type
+	7,  // [7:11] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_peer_v1_peer_proto_init() }
@@ -701,7 +952,7 @@ func file_pyserve_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_peer_v1_peer_proto_rawDesc), len(file_pyserve_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

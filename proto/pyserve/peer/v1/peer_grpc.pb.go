@@ -43,7 +43,8 @@ type PeerClient interface {
 	Manifest(ctx context.Context, in *ManifestRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ManifestResponse], error)
 	// Resources returns bodies in the requested order.
 	Resources(ctx context.Context, in *ResourcesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ResourcesResponse], error)
-	// Lend grants quota for the shared rate limit keys that this node owns. Only nodes may call it.
+	// Lend grants quota for the shared rate limit keys that this node owns, or slots of the cluster's concurrency
+	// limits. Only nodes may call it.
 	Lend(ctx context.Context, in *LendRequest, opts ...grpc.CallOption) (*LendResponse, error)
 }
 
@@ -127,7 +128,8 @@ type PeerServer interface {
 	Manifest(*ManifestRequest, grpc.ServerStreamingServer[ManifestResponse]) error
 	// Resources returns bodies in the requested order.
 	Resources(*ResourcesRequest, grpc.ServerStreamingServer[ResourcesResponse]) error
-	// Lend grants quota for the shared rate limit keys that this node owns. Only nodes may call it.
+	// Lend grants quota for the shared rate limit keys that this node owns, or slots of the cluster's concurrency
+	// limits. Only nodes may call it.
 	Lend(context.Context, *LendRequest) (*LendResponse, error)
 	mustEmbedUnimplementedPeerServer()
 }
