@@ -45,7 +45,7 @@ const (
 var libraryUsers = map[string]string{
 	"github.com/hashicorp/memberlist": "cluster/gossip cluster/gossiptest",
 	"github.com/hashicorp/raft":       "control/store",
-	"gopkg.in/yaml.v3":                "config control/access/identity cmd",
+	"gopkg.in/yaml.v3":                "config control/access/identity control/discovery/kubernetes cmd",
 	"github.com/spf13/cobra":          "cmd",
 }
 

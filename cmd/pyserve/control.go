@@ -28,6 +28,7 @@ type controlOptions struct {
 	forceSingle, pprof                                                     bool
 	dnsHook, dashboard                                                     string
 	forgetAfter                                                            time.Duration
+	sources                                                                sourceOptions
 }
 
 func newControlCommand(log *logging.Options) *cobra.Command {
@@ -102,6 +103,7 @@ replicated to it is lost. Never restart the other control nodes with their old d
 		"time after which a disconnected node is dropped from status and convergence checks; it can still reconnect")
 	f.StringVar(&o.dnsHook, "dns-hook", "", "program that updates DNS records if the config sets hook: true; "+
 		"called as PROGRAM present|cleanup NAME VALUE or PROGRAM set NAME TYPE TTL VALUE...")
+	o.sources.addFlags(f)
 	f.BoolVar(&o.forceSingle, "force-single", false, "make this the only control node, after the permanent loss of a majority")
 	return cmd
 }

@@ -130,9 +130,14 @@ func (p *controlProcess) openControl(
 			return fmt.Errorf("--dns-hook: %w", err)
 		}
 	}
+	sources, err := o.sources.open()
+	if err != nil {
+		return err
+	}
 	p.control, err = control.New(control.Options{
 		DataDir: o.dataDir, Name: o.name, Endpoint: p.endpoint, Version: version, Logger: logger,
 		ForgetAfter: o.forgetAfter, PresharedToken: o.presharedToken, DNSHook: hook,
+		Consul: sources.Consul, Kubernetes: sources.Kubernetes,
 		Members:       func() []control.Member { return gossip.members(cluster.RoleNode) },
 		Controls:      func() []control.Member { return gossip.members(cluster.RoleControl) },
 		GossipAddress: gossip.address, GossipKeys: gossip.setKeys, GossipIssuers: gossip.setIssuers,

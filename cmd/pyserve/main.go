@@ -81,6 +81,7 @@ func stoppedDuringStart(ctx context.Context, err error) bool {
 var paths = arguments.Paths{
 	"--config": arguments.Input, "--dns-hook": arguments.Input, "pyserve up": arguments.Input,
 	"--token-file": arguments.Input, "--join-token-file": arguments.Input, "--control-token-file": arguments.Input,
+	"--consul-token-file": arguments.Input, "--consul-ca-file": arguments.Input, "--kubernetes": arguments.Input,
 	"--data-dir": arguments.Output, "--access-log": arguments.Output, "pyserve man": arguments.Output,
 }
 

@@ -1,0 +1,42 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/spf13/pflag"
+
+	endpoints "github.com/pyserve/pyserve/control/discovery"
+	"github.com/pyserve/pyserve/control/discovery/consul"
+	"github.com/pyserve/pyserve/control/discovery/kubernetes"
+)
+
+// sourceOptions holds the flags for Consul and Kubernetes.
+type sourceOptions struct {
+	consul     consul.Options
+	kubernetes string
+}
+
+func (o *sourceOptions) addFlags(f *pflag.FlagSet) {
+	f.StringVar(&o.consul.URL, "consul", "", "URL of Consul's HTTP API, for consul backends")
+	f.StringVar(&o.consul.TokenFile, "consul-token-file", "", "file containing Consul's ACL token")
+	f.StringVar(&o.consul.CAFile, "consul-ca-file", "", "PEM file with the CA of Consul's HTTPS certificate")
+	f.StringVar(&o.kubernetes, "kubernetes", "", "in-cluster, or a kubeconfig file, for kubernetes backends")
+}
+
+// open validates the flags and returns the configured sources.
+func (o *sourceOptions) open() (s endpoints.Sources, err error) {
+	if o.consul.URL != "" {
+		if s.Consul, err = consul.New(o.consul); err != nil {
+			return endpoints.Sources{}, fmt.Errorf("--consul: %w", err)
+		}
+	} else if o.consul != (consul.Options{}) {
+		return s, errors.New("--consul-token-file and --consul-ca-file require --consul")
+	}
+	if o.kubernetes != "" {
+		if s.Kubernetes, err = kubernetes.New(o.kubernetes); err != nil {
+			return endpoints.Sources{}, fmt.Errorf("--kubernetes: %w", err)
+		}
+	}
+	return s, nil
+}

@@ -1,0 +1,115 @@
+package kubernetes
+
+import (
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+)
+
+type metadata struct{ Name, ResourceVersion, Continue string }
+
+// slice is an EndpointSlice of discovery.k8s.io/v1.
+type slice struct {
+	Metadata    metadata
+	AddressType string
+	Ports       []port
+	Endpoints   []struct {
+		Addresses  []string
+		Conditions conditions
+	}
+}
+
+// port is a port of an EndpointSlice or of a Service.
+type port struct {
+	Name, Protocol string
+	Port           uint16
+}
+
+func (p port) isTCP() bool { return p.Port != 0 && (p.Protocol == "" || p.Protocol == "TCP") }
+
+type conditions struct{ Ready, Serving, Terminating *bool }
+
+// state returns the endpoint's state, or false if it must not receive requests.
+func (c conditions) state() (model.EndpointState, bool) {
+	ready := c.Ready == nil || *c.Ready
+	if c.Terminating == nil || !*c.Terminating {
+		return model.EndpointActive, ready
+	}
+	if c.Serving == nil {
+		return model.EndpointTerminating, ready
+	}
+	return model.EndpointTerminating, *c.Serving
+}
+
+// selectPort returns the port that want names, or zero. want is a name, a number, or "" for the only port.
+func (s *slice) selectPort(want string) uint16 {
+	tcp := slices.DeleteFunc(slices.Clone(s.Ports), func(p port) bool { return !p.isTCP() })
+	if want == "" && len(tcp) == 1 {
+		return tcp[0].Port
+	}
+	number, _ := strconv.ParseUint(want, 10, 16) // zero for a name
+	if len(s.Ports) == 0 {
+		return uint16(number) // a headless Service need not declare ports
+	}
+	for _, p := range tcp {
+		if want != "" && p.Name == want || uint64(p.Port) == number {
+			return p.Port
+		}
+	}
+	return 0
+}
+
+// endpointsOf merges a Service's slices. It fails if there are endpoints, but none has the port.
+func endpointsOf(all map[string]*slice, want string) ([]model.Endpoint, error) {
+	// A dual-stack Service lists every pod once per family.
+	family := "IPv6"
+	for _, s := range all {
+		if s.AddressType == "IPv4" && len(s.Endpoints) > 0 {
+			family = "IPv4"
+		}
+	}
+	states, offered := make(map[string]model.EndpointState), make(map[string]bool)
+	populated, matched := false, false
+	for _, s := range all {
+		if s.AddressType != family || len(s.Endpoints) == 0 {
+			continue
+		}
+		populated = true
+		number := s.selectPort(want)
+		if number == 0 {
+			for _, p := range s.Ports {
+				offered[strings.TrimSpace(fmt.Sprintf("%s %d/%s", p.Name, p.Port, p.Protocol))] = true
+			}
+			continue
+		}
+		matched = true
+		for _, e := range s.Endpoints {
+			state, usable := e.Conditions.state()
+			if !usable || len(e.Addresses) == 0 {
+				continue
+			}
+			// An endpoint that moves between slices is briefly in both. Further addresses have no defined meaning.
+			address := net.JoinHostPort(e.Addresses[0], strconv.Itoa(int(number)))
+			if _, seen := states[address]; !seen || state == model.EndpointActive {
+				states[address] = state
+			}
+		}
+	}
+	if populated && !matched {
+		ports := slices.Sorted(maps.Keys(offered))
+		if want == "" {
+			return nil, fmt.Errorf("the backend needs a port; the endpoints have %q", ports)
+		}
+		return nil, fmt.Errorf("no TCP port %q; the endpoints have %q", want, ports)
+	}
+	endpoints := make([]model.Endpoint, 0, len(states))
+	for _, address := range slices.Sorted(maps.Keys(states)) {
+		endpoints = append(endpoints, model.Endpoint{Address: address, State: states[address]})
+	}
+	return endpoints, nil
+}
