@@ -21,7 +21,7 @@ func TestClusterConcurrencyLimit(t *testing.T) {
 	} {
 		t.Run(key, func(t *testing.T) {
 			if len(names) > 3 {
-				testenv.Long(t)
+				testenv.Long(t, "ten nodes")
 			}
 			testClusterConcurrencyLimit(t, key, names)
 		})
