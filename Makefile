@@ -89,6 +89,12 @@ soak: ## SOAK (5m) of everything at once: all traffic, clients that break off, d
 convert-differential: ## RUNS (2000) generated configs per dialect, converted and compared with nginx, HAProxy, Caddy and Traefik
 	CONVERT_CONFIGS=$(RUNS) go test -count=1 -v -timeout 1h -run TestDifferential ./e2e/convert
 
+.PHONY: catalog-peers
+catalog-peers: ## discovery under load with real consul, etcd, kube-apiserver, kube-controller-manager and kubectl; needs root
+	go test -c -o bin/e2e.test ./e2e && go build ./cmd/...
+	cd e2e && CATALOG_PEERS=1 unshare -n sh -c 'ip link set lo up && ip address add 10.99.0.1/24 dev lo && \
+		../bin/e2e.test -test.v -test.run ^TestCatalogPeers'
+
 .PHONY: h2spec
 h2spec: ## HTTP/2 by the book, over TLS and with prior knowledge; part of `make test-long`
 	go test -count=1 -v -run TestSpecification ./node/downstream/http2conn
