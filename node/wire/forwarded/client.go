@@ -93,7 +93,9 @@ func (c *Client) Append(out []byte, r *http1.Request, stripped []byte) []byte {
 	if c.Trusted {
 		out = c.appendElements(appendForwardedFor(out, r))
 	}
+	start := len(out)
 	out = c.Peer.AppendTo(out)
+	peer := out[start:]
 	out = append(out, "\r\nX-Forwarded-Proto: "...)
 	out = append(out, c.Scheme...)
 	if len(c.Host) > 0 {
@@ -104,7 +106,11 @@ func (c *Client) Append(out []byte, r *http1.Request, stripped []byte) []byte {
 		out = c.AppendPrefix(append(out, "\r\nX-Forwarded-Prefix: "...), r, stripped)
 	}
 	out = append(out, "\r\nX-Real-IP: "...)
-	out = c.RealIP.AppendTo(out)
+	if c.RealIP == c.Peer {
+		out = append(out, peer...)
+	} else {
+		out = c.RealIP.AppendTo(out)
+	}
 	out = append(out, "\r\nX-Request-ID: "...)
 	out = append(out, c.RequestID...)
 	return append(out, "\r\n"...)

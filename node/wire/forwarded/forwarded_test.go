@@ -1,6 +1,7 @@
 package forwarded
 
 import (
+	"encoding/binary"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -113,6 +114,14 @@ func TestValidRequestID(t *testing.T) {
 	} {
 		if got := validRequestID([]byte(id)); got != want {
 			t.Errorf("%q: %t", id, got)
+		}
+	}
+}
+
+func TestHexDigits(t *testing.T) {
+	for x, want := range map[uint64]string{0xf0e1d2c3b4a59687: "01234567", 0x08192a3b4c5d6e7f: "89abcdef"} {
+		if got := string(binary.BigEndian.AppendUint64(nil, hexDigits(x))); got != want {
+			t.Errorf("hexDigits(%#x) = %q, want %q", x, got, want)
 		}
 	}
 }

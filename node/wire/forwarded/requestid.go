@@ -2,7 +2,6 @@ package forwarded
 
 import (
 	"encoding/binary"
-	"encoding/hex"
 	"math/rand/v2"
 	"strings"
 )
@@ -27,8 +26,18 @@ func validRequestID(id []byte) bool {
 
 // appendRequestID appends 128 random bits in hex. IDs must be unique but not secret, so math/rand suffices.
 func appendRequestID(dst []byte) []byte {
-	var b [16]byte
-	binary.LittleEndian.PutUint64(b[:8], rand.Uint64())
-	binary.LittleEndian.PutUint64(b[8:], rand.Uint64())
-	return hex.AppendEncode(dst, b[:])
+	for range 2 {
+		random := rand.Uint64()
+		dst = binary.LittleEndian.AppendUint64(dst, hexDigits(random))
+		dst = binary.LittleEndian.AppendUint64(dst, hexDigits(random>>4))
+	}
+	return dst
+}
+
+// hexDigits converts the low four bits of each byte to a hex digit, eight at a time.
+func hexDigits(x uint64) uint64 {
+	const ones = 0x0101010101010101
+	x &= 0xf * ones
+	isLetter := (x + 6*ones) >> 4 & ones
+	return x + '0'*ones + isLetter*('a'-'0'-10)
 }
