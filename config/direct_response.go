@@ -102,7 +102,7 @@ var respondSection = section[responseDecoder, respondSettings]{
 		{Name: "status", Form: "number, 200 to 599", Default: "200", Doc: "the response status",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.status.Take(v, r.AsUint32(200, 599)) }},
 		{Name: "body", Form: "text, `{literal: TEXT}` or `{file: NAME}`, at most 64 KiB",
-			Doc:  "may contain [variables](#variables); other braces and file contents are sent literally",
+			Doc:  "may contain [variables](rewriting.md#variables); other braces and file contents are sent literally",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.body.Take(v, r.body) }},
 		{Name: "content_type", Form: "media type", Default: "text/plain; charset=utf-8", Doc: "the `Content-Type` of the body",
 			Read: func(r responseDecoder, v value, s *respondSettings) { s.media.Take(v, r.MediaType) }},

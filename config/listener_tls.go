@@ -57,7 +57,7 @@ var sslSection = section[sslDecoder, sslSettings]{
 		{Name: "client_auth", Form: "section", Doc: "client certificate authentication",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.clientAuth.Take(v, r.clientAuth) }},
 		{Name: "acme", Form: "section",
-			Doc: "certificates that the control node obtains and renews; see [TLS and certificates](tls.md)",
+			Doc: "certificates that the control node obtains and renews; see [ACME](../guides/acme.md)",
 			Read: func(r sslDecoder, v value, s *sslSettings) {
 				s.hasACME = true
 				s.acme.Take(v, acmeDecoder(r).decode)

@@ -15,18 +15,10 @@ import (
 
 	"github.com/pyserve/pyserve/config/legacy"
 	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/e2e/docstest"
 )
 
-const (
-	reference    = "../docs/config.md"
-	applications = "../docs/applications.md"
-	tlsPage      = "../docs/tls.md"
-	accessPage   = "../docs/access.md"
-	responses    = "../docs/responses.md"
-	tracingPage  = "../docs/tracing.md"
-)
-
-var update = flag.Bool("update", false, "write the tables of "+reference+" anew from the sections")
+var update = flag.Bool("update", false, "rewrite the generated tables in docs/reference, and the schema")
 
 // table formats a section's keys as they appear in the reference.
 func table[D syntax.Decoder, T any](t *testing.T, s section[D, T]) string {
@@ -143,31 +135,32 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"unused":          keysThat(documentSection, syntax.Unused),
 		"unused-server":   keysThat(serverSection, syntax.Unused),
 	}
-	data, err := os.ReadFile(reference)
-	if err != nil {
-		t.Fatal(err)
+	for _, page := range docstest.Pages(t) {
+		text := page.Text
+		for name, want := range parts {
+			before, rest, found := strings.Cut(text, "<!-- "+name+" -->\n")
+			if !found {
+				continue
+			}
+			got, after, _ := strings.Cut(rest, "<!-- end -->")
+			if got != want && !*update {
+				t.Errorf("%s: table %q is\n%s\nwant\n%s\n(run make generate)", page.Path, name, got, want)
+			}
+			text = before + "<!-- " + name + " -->\n" + want + "<!-- end -->" + after
+			delete(parts, name)
+		}
+		if *update && text != page.Text {
+			if err := os.WriteFile(page.Path, []byte(text), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
 	}
-	text := string(data)
-	for name, want := range parts {
-		part := regexp.MustCompile(`(?s)(<!-- ` + name + ` -->\n)(.*?)(<!-- end -->)`)
-		m := part.FindStringSubmatch(text)
-		if m == nil {
-			t.Errorf("%s has no part %q", reference, name)
-			continue
-		}
-		if m[2] != want && !*update {
-			t.Errorf("%s: the part %q is\n%s\nbut the section declares\n%s\n(make generate writes it)", reference, name, m[2], want)
-		}
-		text = strings.Replace(text, m[0], m[1]+want+m[3], 1)
-	}
-	if *update {
-		if err := os.WriteFile(reference, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
+	for name := range parts {
+		t.Errorf("no page has the marker <!-- %s -->", name)
 	}
 }
 
-func TestExamplesOfTheReferenceAreAccepted(t *testing.T) {
+func TestExamplesOfTheManualAreAccepted(t *testing.T) {
 	files := sslFiles(t)
 	files["./ssl/cert.pem"], files["./ssl/key.pem"] = newAuthority(t).pairFor("*.example.com", "*.shop.example.com")
 	files["./client.pem"], files["./client-key.pem"] = files["./ssl/cert.pem"], files["./ssl/key.pem"]
@@ -179,7 +172,7 @@ func TestExamplesOfTheReferenceAreAccepted(t *testing.T) {
 		files[name] = []byte("secret\n")
 	}
 	files["./tsig.key"], files["./tsig-secret"], files["./eab.key"] = []byte(tsigKeygen), []byte(tsigSecret), []byte(macKey)
-	for _, example := range examples(t, reference, applications, tlsPage, accessPage, responses, tracingPage) {
+	for _, example := range docstest.Configs(t) {
 		wantProblems(t, example, files)
 	}
 }

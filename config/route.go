@@ -144,7 +144,7 @@ var destinationKeys = []key[*reader, entry]{
 			e.ownConditions().query.Take(v, matchDecoder{r.Reader}.queryMatches)
 		}},
 	{Name: "priority", Form: "integer, may be negative", Default: "0",
-		Doc: "among matching routes, the highest priority wins: see [Which route wins](#which-route-wins)",
+		Doc: "among matching routes, the highest priority wins: see [Precedence](#precedence)",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().priority.Take(v, matchDecoder{r.Reader}.priority)
 		}},

@@ -250,7 +250,7 @@ var routeOptions = []routeOption{
 		},
 		withoutBackend: true},
 	{name: "security_headers", form: "true or false", initial: "false",
-		about:          "adds common security headers to responses that lack them: see [Responses](responses.md#security-headers)",
+		about:          "adds common security headers to responses that lack them: see [Responses](responses.md#security_headers)",
 		value:          func(p *policies) syntax.Setting { return &p.securityHeaders },
 		read:           func(r *reader, v value, e *entry) { e.securityHeaders.Take(v, r.Bool) },
 		withoutBackend: true},

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +13,8 @@ import (
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/e2e/docstest"
 )
 
 const schemaFile = "../docs/config.schema.json"
@@ -86,29 +87,9 @@ func withTextKeys(v any) any {
 	return v
 }
 
-// examples returns the YAML blocks in the given pages.
-func examples(t *testing.T, pages ...string) []string {
-	t.Helper()
-	var out []string
-	for _, page := range pages {
-		data, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		found := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(string(data), -1)
-		if len(found) == 0 {
-			t.Fatalf("%s has no examples", page)
-		}
-		for _, m := range found {
-			out = append(out, m[1])
-		}
-	}
-	return out
-}
-
 func TestSchemaAcceptsValidDocuments(t *testing.T) {
 	schema := compiledSchema(t)
-	documents := examples(t, reference, applications)
+	documents := docstest.Configs(t)
 	files, err := filepath.Glob("testdata/*/*.yaml")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no documents (%v)", err)
@@ -182,7 +163,7 @@ func TestSchemaRejectsStructuralErrors(t *testing.T) {
 	}
 }
 
-// TestEverySupportedKeyHasAnExample checks that each schema key appears in an example in the reference.
+// TestEverySupportedKeyHasAnExample checks that each schema key appears in an example in the manual.
 func TestEverySupportedKeyHasAnExample(t *testing.T) {
 	var schema map[string]any
 	if err := yaml.Unmarshal(Schema(), &schema); err != nil {
@@ -194,11 +175,11 @@ func TestEverySupportedKeyHasAnExample(t *testing.T) {
 			missing[path] = true
 		}
 	})
-	for _, example := range examples(t, reference) {
+	for _, example := range docstest.Configs(t) {
 		used(schema, plain(t, example), "", func(path string) { delete(missing, path) })
 	}
 	for _, path := range slices.Sorted(maps.Keys(missing)) {
-		t.Errorf("no example in %s has %s", reference, path)
+		t.Errorf("no example in the manual has %s", path)
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// saveIdentity copies the control node's identity directory, as docs/backup.md advises, and returns the copy.
+// saveIdentity copies the control node's identity directory, as docs/guides/backup.md advises, and returns the copy.
 func (c *cluster) saveIdentity() string {
 	c.t.Helper()
 	saved := filepath.Join(c.t.TempDir(), "identity")
@@ -110,7 +110,7 @@ func (c *cluster) ctlWithContext(context string, args ...string) result {
 	return runToEnd(c.t, command{name: "pyservectl", program: programs.pyservectl, args: args, dir: c.dir}, "")
 }
 
-// TestRebuildAfterTotalLoss follows "After a total loss" in docs/backup.md.
+// TestRebuildAfterTotalLoss follows "After a total loss" in docs/guides/backup.md.
 func TestRebuildAfterTotalLoss(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

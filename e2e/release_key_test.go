@@ -89,7 +89,7 @@ func TestReleaseKeyRotation(t *testing.T) {
 	c.converged()
 }
 
-// TestCommandsAfterATheft runs the commands in docs/security.md in order. Afterwards nothing stolen from a
+// TestCommandsAfterATheft runs the commands in docs/guides/rotate-keys.md in order. Afterwards nothing stolen from a
 // control node is still in use.
 func TestCommandsAfterATheft(t *testing.T) {
 	testenv.Long(t, "rotates every key")
@@ -108,7 +108,7 @@ func TestCommandsAfterATheft(t *testing.T) {
 	}
 	c3.stop(t)
 
-	_, text, _ := strings.Cut(read(t, "../docs/security.md"), "## After a theft\n")
+	_, text, _ := strings.Cut(read(t, "../docs/guides/rotate-keys.md"), "## After a compromise\n")
 	_, text, _ = strings.Cut(text, "```sh\n")
 	text, _, _ = strings.Cut(text, "```")
 	var ran []string

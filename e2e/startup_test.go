@@ -180,13 +180,13 @@ func TestAdminEndpoints(t *testing.T) {
 // type conventions.
 func checkMetrics(t *testing.T, metrics string) {
 	t.Helper()
-	reference, err := os.ReadFile("../docs/monitoring/metrics.md")
+	reference, err := os.ReadFile("../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range regexp.MustCompile(`(?m)^# TYPE (pyserve_\w+)`).FindAllStringSubmatch(metrics, -1) {
 		if !strings.Contains(string(reference), "\n| `"+m[1]+"` | ") {
-			t.Errorf("docs/monitoring/metrics.md does not have %s", m[1])
+			t.Errorf("docs/reference/metrics.md does not have %s", m[1])
 		}
 	}
 	problems, err := promlint.New(strings.NewReader(metrics)).Lint()

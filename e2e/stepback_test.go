@@ -61,10 +61,10 @@ func identityOf(t *testing.T, n *daemon) (id nodeIdentity) {
 	return id
 }
 
-// TestEveryStoredFileIsDocumented compares the data directories with docs/files.md.
+// TestEveryStoredFileIsDocumented compares the data directories with docs/reference/files.md.
 func TestEveryStoredFileIsDocumented(t *testing.T) {
 	t.Parallel()
-	document := read(t, filepath.Join("..", "docs", "files.md"))
+	document := read(t, filepath.Join("..", "docs", "reference", "files.md"))
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")
 	c.mustApply(route("/1", b.port))
@@ -81,7 +81,7 @@ func TestEveryStoredFileIsDocumented(t *testing.T) {
 				return nil // a file may disappear
 			}
 			if !strings.Contains(document, "`"+path+"`") {
-				t.Errorf("docs/files.md does not list the file %s of a %s", path, d.kind)
+				t.Errorf("docs/reference/files.md does not list the file %s of a %s", path, d.kind)
 			}
 			return nil
 		})

@@ -14,7 +14,7 @@ type upgrade struct {
 	load     *balancer
 }
 
-// replace restarts each daemon with another binary, as described in docs/upgrading.md, and applies a config
+// replace restarts each daemon with another binary, as described in docs/guides/upgrading.md, and applies a config
 // after each restart.
 func (u *upgrade) replace(program string, daemons ...*daemon) {
 	t := u.t

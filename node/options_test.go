@@ -6,7 +6,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest"
 )
 
-// Each option behaves as documented in docs/config.md. The tests in node/proxy cover the details.
+// Each option behaves as documented in docs/reference. The tests in node/proxy cover the details.
 func TestRouteOptions(t *testing.T) {
 	b := nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 0\r\n\r\n")
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})

@@ -4,23 +4,18 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"os"
-	"regexp"
 	"slices"
 	"testing"
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/e2e/docstest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
 
-// One node serves all examples in docs/config.md in turn.
-func TestExamplesOfTheReferenceAreServed(t *testing.T) {
-	data, err := os.ReadFile("../docs/config.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+// One node serves all examples in the manual in turn.
+func TestExamplesOfTheManualAreServed(t *testing.T) {
 	authority := certtest.New(t)
 	pair, shop := authority.Issue(t, "localhost"), authority.Issue(t, "shop.example.com")
 	files := map[string][]byte{
@@ -36,19 +31,15 @@ func TestExamplesOfTheReferenceAreServed(t *testing.T) {
 	}
 	files["not-found.html"], files["error.html"] = []byte("<p>{status}"), []byte("<p>{reason}")
 	n := newNode(t, Options{Listen: "127.0.0.1:0", OwnPort: func(string) string { return "127.0.0.1:0" }})
-	examples := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(string(data), -1)
-	if len(examples) == 0 {
-		t.Fatal("no examples")
-	}
-	for i, example := range examples {
-		resources, problems := config.Parse([]byte(example[1]), func(name string) ([]byte, error) {
+	for i, example := range docstest.Configs(t) {
+		resources, problems := config.Parse([]byte(example), func(name string) ([]byte, error) {
 			if data, ok := files[name]; ok {
 				return data, nil
 			}
 			return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 		})
 		if resources == nil {
-			t.Errorf("%v\n%s", problems, example[1])
+			t.Errorf("%v\n%s", problems, example)
 			continue
 		}
 		toLoopback(resources)
@@ -58,13 +49,13 @@ func TestExamplesOfTheReferenceAreServed(t *testing.T) {
 		}
 		generation, err := n.Prepare(release(uint64(i+1)), made)
 		if err != nil {
-			t.Errorf("%v\n%s", err, example[1])
+			t.Errorf("%v\n%s", err, example)
 			continue
 		}
 		n.Apply(generation)
 		for name := range resources.Routes {
 			if generation.route(name) == nil {
-				t.Errorf("the route %s is not served:\n%s", name, example[1])
+				t.Errorf("the route %s is not served:\n%s", name, example)
 			}
 		}
 	}

@@ -6,4 +6,4 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/manual/manualtest"
 )
 
-func TestCommandsInTheManual(t *testing.T) { manualtest.CheckCommands(t, "../..", newRoot) }
+func TestCommandsInTheManual(t *testing.T) { manualtest.CheckCommands(t, newRoot) }

@@ -24,11 +24,11 @@ import (
 )
 
 const (
-	monitoringPage  = "../../docs/monitoring.md"
+	monitoringPage  = "../../docs/guides/monitoring.md"
 	monitoringFiles = "../../docs/monitoring"
 )
 
-var update = flag.Bool("update", false, "write the tables of docs/monitoring/metrics.md anew from the code")
+var update = flag.Bool("update", false, "write the tables of docs/reference/metrics.md anew from the code")
 
 // describedMetric is a metric as its collector declares it.
 type describedMetric struct {
@@ -97,10 +97,10 @@ func metricsTable(metrics map[string]describedMetric) string {
 	return b.String()
 }
 
-// TestReferenceOfMetrics compares docs/monitoring/metrics.md with the code. With -update, it rewrites the
+// TestReferenceOfMetrics compares docs/reference/metrics.md with the code. With -update, it rewrites the
 // tables.
 func TestReferenceOfMetrics(t *testing.T) {
-	path := filepath.Join(monitoringFiles, "metrics.md")
+	path := "../../docs/reference/metrics.md"
 	data, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -230,7 +230,7 @@ func TestDashboardHasOneVariable(t *testing.T) {
 	}
 }
 
-// TestAlertsAreDocumented checks that each alert has a runbook and an entry in docs/monitoring.md.
+// TestAlertsAreDocumented checks that each alert has a runbook and an entry in docs/guides/monitoring.md.
 func TestAlertsAreDocumented(t *testing.T) {
 	rules, err := os.ReadFile(filepath.Join(monitoringFiles, "alerts.yaml"))
 	if err != nil {
@@ -250,7 +250,7 @@ func TestAlertsAreDocumented(t *testing.T) {
 			t.Errorf("%s has no runbook", name)
 		}
 		if !strings.Contains(string(page), "\n| `"+name+"` |") {
-			t.Errorf("docs/monitoring.md does not have %s", name)
+			t.Errorf("docs/guides/monitoring.md does not have %s", name)
 		}
 	}
 }
@@ -289,16 +289,16 @@ func TestDashboardQueries(t *testing.T) {
 	promtool(t, "check", "rules", path)
 }
 
-// TestPrometheusExample checks the first example in docs/monitoring.md. The second needs Kubernetes
+// TestPrometheusExample checks the first example in docs/guides/monitoring.md. The second needs Kubernetes
 // discovery, which Debian's promtool lacks.
 func TestPrometheusExample(t *testing.T) {
 	page, err := os.ReadFile(monitoringPage)
 	if err != nil {
 		t.Fatal(err)
 	}
-	example := regexp.MustCompile("(?s)```yaml\n(# /etc/prometheus/prometheus.yml\n.*?)```").FindSubmatch(page)
+	example := regexp.MustCompile("(?s)```yml\n(# /etc/prometheus/prometheus.yml\n.*?)```").FindSubmatch(page)
 	if example == nil {
-		t.Fatal("docs/monitoring.md has no example")
+		t.Fatal("docs/guides/monitoring.md has no example")
 	}
 	path := filepath.Join(t.TempDir(), "prometheus.yml")
 	if err := os.WriteFile(path, example[1], 0o644); err != nil {

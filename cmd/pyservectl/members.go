@@ -64,7 +64,7 @@ Stop the control node first. It cannot rejoin with its old data directory; to ad
 with an empty directory.
 
 Its certificate is revoked, but its data directory still contains the cluster's keys, so delete it.
-If the machine may have been compromised, rotate the keys as described in docs/security.md.`,
+If the machine may have been compromised, rotate the keys as described in docs/guides/rotate-keys.md.`,
 		Example: `  pyservectl control remove c3`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -1,5 +1,5 @@
 // Package datafile provides atomic writes, format versions and forward-compatible JSON for the files in data
-// directories, which docs/files.md lists.
+// directories, which docs/reference/files.md lists.
 //
 // A file without a version is version 1, because released binaries reject or ignore a version key. A higher
 // version yields a [VersionError] and leaves the file untouched. Unknown keys are preserved on rewrite.

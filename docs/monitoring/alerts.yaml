@@ -1,4 +1,4 @@
-# Alerts for a PyServe cluster: load this file by rule_files in prometheus.yml. docs/monitoring.md has more on each alert.
+# Alerts for a PyServe cluster: load this file by rule_files in prometheus.yml. docs/guides/monitoring.md has more on each alert.
 #
 # If one Prometheus scrapes several clusters, give their targets a label "cluster". The rules keep the clusters apart by it.
 groups:

@@ -28,7 +28,7 @@ var verdictNames = [verdictCount]string{
 	"different and listed", "silently different", "opened",
 }
 
-// judge compares two outcomes. It allows only the differences that docs/convert.md describes for all conversions. ask sends a
+// judge compares two outcomes. It allows only the differences that docs/guides/convert.md describes for all conversions. ask sends a
 // request to the original.
 func (d dialect) judge(q request, got, want outcome, exact bool, ask func(request) outcome) verdict {
 	if got.equals(want) {

@@ -1,4 +1,4 @@
-# Three control nodes and three nodes. Create the two token files first: see docs/containers.md.
+# Three control nodes and three nodes. Create the two token files first: see docs/guides/containers.md.
 x-control: &control
   image: registry.example.com/pyserve:0.2.0
   command:

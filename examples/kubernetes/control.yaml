@@ -1,4 +1,4 @@
-# Three control nodes. Create the two token Secrets first: see docs/containers.md.
+# Three control nodes. Create the two token Secrets first: see docs/guides/containers.md.
 apiVersion: v1
 kind: Service
 metadata: {name: pyserve-control}

@@ -1,4 +1,4 @@
-# Three nodes behind a LoadBalancer Service. They need control.yaml: see docs/containers.md.
+# Three nodes behind a LoadBalancer Service. They need control.yaml: see docs/guides/containers.md.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: pyserve-node}

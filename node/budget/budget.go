@@ -1,7 +1,7 @@
 // Package budget accounts for the memory used by a node's traffic and grants or denies further claims. It
 // allocates nothing: callers claim memory before allocating it, and degrade if a claim is denied.
 //
-// Every claim takes a shared lock, so short requests on open connections make no claims. docs/capacity.md
+// Every claim takes a shared lock, so short requests on open connections make no claims. docs/concepts/limits.md
 // describes the policy.
 package budget
 

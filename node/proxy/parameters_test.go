@@ -83,7 +83,7 @@ func TestPathParametersDoNotChangeRouteBehavior(t *testing.T) {
 	}
 }
 
-// docs/config.md recommends this route to exempt such URLs from the other paths' restrictions.
+// docs/reference/routes.md recommends this route to exempt such URLs from the other paths' restrictions.
 func TestRouteForPathsWithParameters(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	expression := func(path string) Site {

@@ -42,7 +42,7 @@ func (r *reader) siteRules(b *binding) (rules []model.Rule) {
 			case option.Name == "client_auth":
 				rules = append(rules, r.Close(option.Source, "client_auth is not converted: set ssl.client_auth"))
 			default:
-				r.Listf(option.Source, "the TLS option %s is not converted: see docs/tls.md", option.Name)
+				r.Listf(option.Source, "the TLS option %s is not converted: see docs/reference/tls.md", option.Name)
 			}
 		}
 	}

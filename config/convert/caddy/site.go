@@ -186,7 +186,7 @@ func (r *reader) certificate(site *model.Directive, a address) {
 	switch {
 	case slices.Contains(r.autoHTTPS, "off") || slices.Contains(r.autoHTTPS, "disable_certs"):
 	case internal || a.unknown || strings.HasPrefix(a.host, "*"):
-		r.Listf(site.Source, "%s needs a certificate: see docs/tls.md", cmp.Or(a.host, "this site"))
+		r.Listf(site.Source, "%s needs a certificate: see docs/guides/acme.md", cmp.Or(a.host, "this site"))
 	default:
 		if r.SSL.ACME == nil {
 			r.SSL.ACME = model.Map{}

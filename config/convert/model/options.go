@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Map is a YAML mapping whose keys are documented in docs/config.md.
+// Map is a YAML mapping whose keys are documented in docs/reference.
 type Map = map[string]any
 
 // Options are the options of a route. The path is forwarded unchanged unless Rewrite is set.

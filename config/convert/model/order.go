@@ -160,7 +160,7 @@ func prioritize(routes []*route) {
 	}
 }
 
-// precedes reports whether nodes prefer r to o at equal priority (docs/config.md, "Which route wins"). It may
+// precedes reports whether nodes prefer r to o at equal priority (docs/reference/routes.md, "Precedence"). It may
 // report false negatives. inOrder is set if r's regex is tried before o's.
 func (r *region) precedes(o *region, inOrder bool) bool {
 	if !slices.Equal(r.hosts, o.hosts) {

@@ -67,7 +67,7 @@ func TestFlushedDataIsDecodable(t *testing.T) {
 	}
 }
 
-// maxMemory is the per-response compression memory stated in docs/responses.md, excluding connection buffers.
+// maxMemory is the per-response compression memory stated in docs/reference/responses.md, excluding connection buffers.
 const maxMemory = 1 << 20
 
 func TestEncoderMemory(t *testing.T) {

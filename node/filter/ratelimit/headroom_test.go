@@ -95,7 +95,7 @@ func TestOwnerReservesQuotaForOtherNodes(t *testing.T) {
 	}
 }
 
-// The bounds are quoted in docs/config.md.
+// The bounds are quoted in docs/reference/traffic.md.
 func TestClientCannotGainByChangingNodes(t *testing.T) {
 	const burst, rounds = 100, 30
 	rate := Rate{burst, time.Second, burst}

@@ -228,7 +228,7 @@ func FuzzAllocator(f *testing.F) {
 	})
 }
 
-// The logged figures are quoted in docs/config.md.
+// The logged figures are quoted in docs/reference/traffic.md.
 func TestMemoryOfSharedKeys(t *testing.T) {
 	heap := func() int64 {
 		runtime.GC()

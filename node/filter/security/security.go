@@ -1,4 +1,4 @@
-// Package security adds the headers of the security_headers option. docs/responses.md explains the selection.
+// Package security adds the headers of the security_headers option. docs/reference/responses.md explains the selection.
 package security
 
 import (

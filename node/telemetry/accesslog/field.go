@@ -9,7 +9,7 @@ import (
 // field is a column of the access log.
 type field struct {
 	name string
-	// about is the description shown in docs/access-log.md.
+	// about is the description shown in docs/reference/access-log.md.
 	about string
 	// text returns a string field's value. Numeric fields set append instead.
 	text   func(*record) *value
@@ -51,7 +51,7 @@ var fields = []field{
 	text("user", "authenticated user name", func(r *record) *value { return &r.user }),
 	text("grpc_status", "the status of a gRPC call, such as `UNAVAILABLE`", func(r *record) *value { return &r.grpcStatus }),
 	text("listener", "the listener that accepted the client", func(r *record) *value { return &r.listener }),
-	text("trace_id", "the ID of the [trace](tracing.md); empty if `server.tracing` is off", func(r *record) *value { return &r.traceID }),
+	text("trace_id", "the ID of the [trace](../guides/tracing.md); empty if `server.tracing` is off", func(r *record) *value { return &r.traceID }),
 }
 
 // ParseFields validates field names for Options.Fields.

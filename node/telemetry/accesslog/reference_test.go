@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-const reference = "../../../docs/access-log.md"
+const reference = "../../../docs/reference/access-log.md"
 
 var update = flag.Bool("update", false, "write the table of "+reference+" anew")
 

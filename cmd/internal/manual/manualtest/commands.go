@@ -3,16 +3,15 @@ package manualtest
 
 import (
 	"fmt"
-	"io/fs"
-	"os"
 	"path"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pyserve/pyserve/e2e/docstest"
 )
 
 // command is a command line found in the manual.
@@ -24,27 +23,13 @@ type command struct {
 }
 
 // CheckCommands fails for each command line in README.md and docs that has invalid flags or a wrong number
-// of arguments. root is the repository root.
-func CheckCommands(t *testing.T, root string, newProgram func() *cobra.Command) {
+// of arguments.
+func CheckCommands(t *testing.T, newProgram func() *cobra.Command) {
 	t.Helper()
 	program := newProgram().Name()
-	files := []string{filepath.Join(root, "README.md")}
-	err := filepath.WalkDir(filepath.Join(root, "docs"), func(file string, _ fs.DirEntry, err error) error {
-		if filepath.Ext(file) == ".md" {
-			files = append(files, file)
-		}
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	found := 0
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, c := range commandsOf(program, file, string(text)) {
+	for _, page := range docstest.Pages(t) {
+		for _, c := range commandsOf(program, page.Path, page.Text) {
 			found++
 			if err := parse(newProgram(), c); err != nil {
 				t.Errorf("%s: %s %s: %v", c.place, program, strings.Join(c.arguments, " "), err)

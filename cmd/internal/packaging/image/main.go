@@ -77,7 +77,7 @@ func build(dir, arch, version string, created time.Time) (v1.Image, error) {
 		"org.opencontainers.image.title":         "PyServe",
 		"org.opencontainers.image.description":   "Reverse proxy that runs as a cluster",
 		"org.opencontainers.image.source":        "https://github.com/pyserve/pyserve",
-		"org.opencontainers.image.documentation": "https://github.com/pyserve/pyserve/blob/main/docs/containers.md",
+		"org.opencontainers.image.documentation": "https://github.com/pyserve/pyserve/blob/main/docs/guides/containers.md",
 		"org.opencontainers.image.licenses":      "MIT",
 		"org.opencontainers.image.version":       version,
 		"org.opencontainers.image.created":       created.Format(time.RFC3339),

@@ -1,0 +1,75 @@
+import { cpSync, readFileSync } from 'node:fs'
+import { posix } from 'node:path'
+import { defineConfig } from 'vitepress'
+
+const repository = 'https://github.com/pyserve/pyserve'
+
+// The sidebar mirrors docs/README.md: a group for each heading, and an entry for each list item.
+const sidebar = readFileSync(new URL('../README.md', import.meta.url), 'utf8').split(/^## /m).slice(1).map((section) => ({
+  text: section.split('\n')[0],
+  collapsed: false,
+  items: [...section.matchAll(/^- \[(.+?)\]\((.+?)\.md\)/gm)].map(([, text, page]) => ({ text, link: `/${page}` })),
+}))
+
+// Generates GitHub's heading anchors, so that links work in both places.
+const slugify = (text) => text.toLowerCase().replace(/[^\p{L}\p{N}_ -]/gu, '').replaceAll(' ', '-')
+
+// Points links to files outside docs at the repository.
+function repositoryLinks({ tokens, env }) {
+  for (const link of tokens.flatMap((token) => token.children ?? []).filter((token) => token.type === 'link_open')) {
+    const path = posix.join('docs', posix.dirname(env.relativePath ?? ''), link.attrGet('href'))
+    if (!path.startsWith('docs')) link.attrSet('href', `${repository}/blob/main/${path}`)
+  }
+}
+
+// Labels each table cell with its column heading, which the phone layout shows instead of the header row.
+function labelCells({ tokens }) {
+  let labels, column
+  tokens.forEach((token, i) => {
+    if (token.type === 'table_open') labels = []
+    if (token.type === 'tr_open') column = 0
+    if (token.type === 'th_open') labels.push(tokens[i + 1].content.replaceAll('`', ''))
+    if (token.type === 'td_open') token.attrSet('data-label', labels[column++])
+  })
+}
+
+export default defineConfig({
+  title: 'PyServe',
+  description: 'A reverse proxy that runs as a cluster',
+  base: process.env.DOCS_BASE ?? '/',
+  outDir: '../bin/docs',
+  rewrites: { 'README.md': 'index.md' },
+  head: [['link', { rel: 'icon', href: 'data:,' }]],
+  markdown: {
+    anchor: { slugify },
+    attrs: { disable: true }, // braces are YAML here
+    config(md) {
+      md.core.ruler.push('repository_links', repositoryLinks)
+      md.core.ruler.push('label_cells', labelCells)
+      // Keep Vue from interpolating {{…}} in code spans.
+      const code = md.renderer.rules.code_inline
+      md.renderer.rules.code_inline = (...args) => code(...args).replace('<code', '<code v-pre')
+    },
+  },
+  buildEnd({ srcDir, outDir }) {
+    for (const name of ['config.schema.json', 'monitoring']) cpSync(`${srcDir}/${name}`, `${outDir}/${name}`, { recursive: true })
+  },
+  themeConfig: {
+    sidebar,
+    outline: [2, 3],
+    socialLinks: [{ icon: 'github', link: repository }],
+    search: {
+      provider: 'local',
+      options: {
+        detailedView: true,
+        miniSearch: {
+          options: {
+            // Keeps keys such as preserve_host whole. The function is serialized, so it cannot use outer variables.
+            tokenize: (text) => text.split(/[^\p{L}\p{N}_]+/u).filter(Boolean),
+          },
+          searchOptions: { combineWith: 'AND', fuzzy: (term) => (term.length > 4 ? 0.2 : false) },
+        },
+      },
+    },
+  },
+})
