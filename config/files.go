@@ -44,6 +44,7 @@ type fileReader struct {
 	// secrets and controlSecrets are copied to the corresponding fields of the resources.
 	secrets        model.Secrets
 	controlSecrets map[[sha256.Size]byte][]byte
+	usesEnv        bool // the config has an {env: NAME} secret
 	// texts holds the strings shared by routes, keyed by resource name.
 	texts map[string]*resourcev1.Text
 }
@@ -150,9 +151,12 @@ func ReadFile(path string, stdin io.Reader) (text []byte, files Files, err error
 		if !filepath.IsAbs(name) {
 			name = filepath.Join(filepath.Dir(path), name)
 		}
-		return readAtMost(name, maxListBytes+1)
+		return ReadReferenced(name)
 	}, nil
 }
+
+// ReadReferenced reads a file that a config references, up to one byte past the size limit.
+func ReadReferenced(path string) ([]byte, error) { return readAtMost(path, maxListBytes+1) }
 
 func readAtMost(path string, limit int64) ([]byte, error) {
 	f, err := os.Open(path)

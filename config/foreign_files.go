@@ -108,6 +108,20 @@ func (r *reader) rejectForeignConfig(top value) bool {
 	return false
 }
 
+// resemblesConfig reports whether an unchecked tree has a key of a config. A context file has the key cluster too,
+// but must not be quoted.
+func resemblesConfig(top value) bool {
+	hasKey := func(name string) bool {
+		for i := 0; i < len(top.Node.Content); i += 2 {
+			if top.Node.Content[i].Value == name {
+				return true
+			}
+		}
+		return false
+	}
+	return documentSection.Resembles(top.Node) && !(hasKey("cluster") && hasKey("endpoints") && !hasKey("server"))
+}
+
 // foreignTree returns the problem for a file that contains no known top-level key.
 func foreignTree(document []byte, root *yaml.Node) Problems {
 	if other := otherText(document); other != nil {

@@ -67,7 +67,7 @@ func TestOddCharactersInQuotedText(t *testing.T) {
 }
 
 func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
-	const at, filled = "3: server.reverse_proxy[0].", " is an unfilled placeholder: fill it in first, for example with envsubst, or write the value"
+	const at, filled = "3: server.reverse_proxy[0].", " is an unfilled placeholder: write the value, or declare it under variables and write \"${NAME}\" in quotes"
 	for written, want := range map[string]string{
 		"{path: /api\u00a0}":                  at + `path: unexpected no-break space (U+00A0) after "/api": delete it`,
 		"path: /a\u200bb":                     at + `path: unexpected zero-width space (U+200B) after "/a": delete it`,

@@ -8,7 +8,7 @@ func TestVariablesAndPatternsOfOtherPrograms(t *testing.T) {
 		`request_headers: {set: {X-A: "%{HTTP_HOST}"}}`:                `request_headers.set.X-A: "%{HTTP_HOST}" is literal text here: write {host}`,
 		`request_headers: {set: {X-A: "%DOWNSTREAM_REMOTE_ADDRESS%"}}`: `request_headers.set.X-A: warning: "%DOWNSTREAM_REMOTE_ADDRESS%" is literal text here: write {client_ip}`,
 		`request_headers: {set: {X-A: "%[src]"}}`:                      `request_headers.set.X-A: warning: "%[src]" is literal text here: write {client_ip}`,
-		`request_headers: {set: {X-A: "{{ .Values.a }}"}}`:             `request_headers.set.X-A: warning: "{{ .Values.a }}" is an unfilled placeholder: fill it in first, for example with envsubst, or write the value`,
+		`request_headers: {set: {X-A: "{{ .Values.a }}"}}`:             `request_headers.set.X-A: warning: "{{ .Values.a }}" is an unfilled placeholder: write the value, or declare it under variables and write "${NAME}" in quotes`,
 		`request_headers: {set: {X-A: $client_ip}}`:                    `request_headers.set.X-A: warning: $client_ip is literal text here: write {client_ip}`,
 		`{path: /a, redirect: {to: "/new/:splat"}}`:                    `redirect.to: warning: ":splat" is literal text here: write {path}, or match: regex, a path with a group such as "^/old/(?P<rest>.*)", and {rest}`,
 		`{path: /a, redirect: {to: '/new/\1'}}`:                        `redirect.to: \1 is not a group here: write $1`,

@@ -65,21 +65,14 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 		files = func(string) ([]byte, error) { return nil, errors.New("files are not available") }
 	}
 	r := newReader(files, now, tolerate...)
-	separators := syntax.SeparatorProblems(document)
-	for _, p := range separators {
+	for _, p := range syntax.SeparatorProblems(document) {
 		r.Warnf(place{Line: int32(p.Line), Column: int32(p.Column)}, "%s", p.Message)
 	}
 	root := r.ParseWithoutRoutes(document, size)
 	if root == nil {
 		var problems Problems
 		if root, problems = syntax.ParseText(document); problems != nil {
-			if separators != nil { // the separators are the likely cause
-				return nil, separators
-			}
-			if other := otherText(document); other != nil {
-				return nil, other
-			}
-			return nil, syntax.WithoutContent(document, problems)
+			return nil, syntaxProblems(document, problems)
 		}
 	}
 	top := value{Node: syntax.Resolve(root)}
@@ -87,7 +80,7 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 		r.Errorf(top, "the config is empty: write a server section")
 		return nil, r.Problems()
 	}
-	if !documentSection.Resembles(top.Node) {
+	if !resemblesConfig(top) {
 		return nil, foreignTree(document, root)
 	}
 	if !syntax.CheckTree(r.Reader, root) {
@@ -114,6 +107,17 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	return resources, r.Problems()
 }
 
+// syntaxProblems returns the most likely cause of a config's YAML errors.
+func syntaxProblems(document []byte, problems Problems) Problems {
+	if separators := syntax.SeparatorProblems(document); separators != nil {
+		return separators
+	}
+	if other := otherText(document); other != nil {
+		return other
+	}
+	return syntax.WithoutContent(document, problems)
+}
+
 // schemeOf returns the URL scheme of client requests. Templates may need it before the ssl section is read.
 func schemeOf(top value) string {
 	for name, node := range syntax.Pairs(top.Node) {
@@ -132,6 +136,7 @@ func schemeOf(top value) string {
 
 // documentSettings is the top level of a config, as written.
 type documentSettings struct {
+	cluster   option[string]
 	server    serverSettings
 	ssl       option[sslSettings]
 	locations locationSet
@@ -145,6 +150,14 @@ var documentSection = section[*reader, documentSettings]{
 	Form:         "sections, such as server:",
 	AnchorPrefix: "x-",
 	Keys: []key[*reader, documentSettings]{
+		{Name: "cluster", Form: "name", Doc: "`apply`, `plan` and `diff` refuse a cluster with another name or none",
+			Read: func(r *reader, v value, d *documentSettings) { d.cluster.Take(v, r.clusterName) }},
+		{Name: "include", Form: "list of paths", Default: "[]",
+			Doc:  "files, directories or patterns, relative to this file, whose settings and lists are joined with it",
+			Read: loaderKey(includeShape)},
+		{Name: "variables", Form: "mapping of names to defaults",
+			Doc:  "the names that are replaced in values, as `${NAME}`; a name without a default is required",
+			Read: loaderKey(variablesShape)},
 		{Name: "server", Form: "section", Doc: "the listeners and routes",
 			Read: func(r *reader, v value, d *documentSettings) {
 				r.defaultGuards = r.guardsOfDefaults(v) // the defaults may follow the routes
@@ -193,7 +206,7 @@ type serverSettings struct {
 	cache          option[*resourcev1.CacheLimits]
 	dns            option[*resourcev1.DnsRecords]
 	tracing        option[*resourcev1.Tracing]
-	rollout        option[*resourcev1.Rollout]
+	rollout        option[rolloutSettings]
 	defaults       option[*entry]
 	routes         option[*routeSet]
 	redirects      []legacy.Redirect
@@ -279,6 +292,9 @@ func (r *reader) routes(v value) (*routeSet, bool) {
 	set := newRouteSet(r)
 	add := func(item value) {
 		if e, ok := r.entry(item); ok {
+			if r.observeRoute != nil {
+				r.observeRoute(item, e.key())
+			}
 			set.add(e)
 		}
 		r.Release(item)
@@ -316,7 +332,8 @@ func (r *reader) document(top value) *model.Resources {
 		Routes:       make(map[string]*resourcev1.Route),
 		Pools:        make(map[string]*resourcev1.Pool),
 		DNS:          d.server.dns.Value,
-		Rollout:      d.server.rollout.Value,
+		Rollout:      d.server.rollout.Value.resource(),
+		Guards:       d.guards(),
 	}
 	for _, network := range d.server.trustedProxies.Value {
 		out.Listener.TrustedProxies = append(out.Listener.TrustedProxies, network.String())
@@ -360,7 +377,7 @@ func (r *reader) document(top value) *model.Resources {
 	r.addFiles(out)
 	acmeDecoder{r.fileReader}.checkACME(&d.ssl.Value, out)
 	sslDecoder{r.fileReader}.warnHostsWithoutCertificate(d.ssl.At, certificates, out)
-	out.Secrets, out.ControlSecrets = r.secrets, r.controlSecrets
+	out.Secrets, out.ControlSecrets, out.UsesEnv = r.secrets, r.controlSecrets, r.usesEnv
 	if r.ErrorCount() == 0 && !hasRoute {
 		r.rejectEmpty(top)
 	}

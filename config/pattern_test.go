@@ -66,8 +66,8 @@ func TestAdviceForPatterns(t *testing.T) {
 
 func TestPathsOfOtherPrograms(t *testing.T) {
 	for path, want := range map[string]string{
-		"/${PREFIX}/api":                      `"${PREFIX}" is an unfilled placeholder: fill it in first, for example with envsubst, or write the value`,
-		"/{{ prefix }}/api":                   `"{{ prefix }}" is an unfilled placeholder: fill it in first, for example with envsubst, or write the value`,
+		"/${PREFIX}/api":                      `"${PREFIX}" is an unfilled placeholder: write the value, or declare it under variables and write "${NAME}" in quotes`,
+		"/{{ prefix }}/api":                   `"{{ prefix }}" is an unfilled placeholder: write the value, or declare it under variables and write "${NAME}" in quotes`,
 		" /shop":                              `" /shop" has a space or a quotation mark around the path: write "/shop"`,
 		"/a|/b":                               `"/a|/b" is 2 paths: write a route for each, /a and /b`,
 		"/a /b":                               `"/a /b" is 2 paths: write a route for each, /a and /b`,

@@ -35,6 +35,8 @@ type reader struct {
 	advised []*entry
 	// trustedHeaders are the entries of forward.request_headers that only trusted proxies can supply.
 	trustedHeaders []place
+	// observeRoute is set by [Inspect].
+	observeRoute func(v value, key string)
 }
 
 // Aliases for the types of package syntax that every section declaration uses.

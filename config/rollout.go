@@ -20,7 +20,9 @@ const (
 type rolloutSettings struct {
 	strategy, onLittleTraffic option[string]
 	waves                     option[[]string]
+	maxRemovedPercent         option[uint32]
 	maxWait                   option[time.Duration]
+	hasResource               bool
 }
 
 type rolloutDecoder struct{ *syntax.Reader }
@@ -46,19 +48,31 @@ var rolloutSection = section[rolloutDecoder, rolloutSettings]{
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
 				s.onLittleTraffic.Take(v, r.AsChoice(model.OnLittleTrafficContinue, model.OnLittleTrafficStop))
 			}},
+		{Name: "max_removed_percent", Form: "number, 0 to 100",
+			Doc: "an apply that removes a larger share of the routes needs `--yes`; the lower value of the active and " +
+				"the new config applies",
+			Read: func(r rolloutDecoder, v value, s *rolloutSettings) { s.maxRemovedPercent.Take(v, r.AsUint32(0, 100)) }},
 	},
 }
 
-func (r rolloutDecoder) decode(v value) (*resourcev1.Rollout, bool) {
-	var s rolloutSettings
-	if !rolloutSection.ReadValid(r, v, &s) {
-		return nil, false
+func (r rolloutDecoder) decode(v value) (s rolloutSettings, ok bool) {
+	ok = rolloutSection.ReadValid(r, v, &s)
+	// The guard alone is not a choice of strategy, and must not change the digest.
+	s.hasResource = !s.maxRemovedPercent.IsSet() ||
+		s.strategy.IsSet() || s.waves.IsSet() || s.maxWait.IsSet() || s.onLittleTraffic.IsSet()
+	return s, ok
+}
+
+// resource returns the rollout resource, or nil for the default.
+func (s *rolloutSettings) resource() *resourcev1.Rollout {
+	if !s.hasResource {
+		return nil
 	}
 	return &resourcev1.Rollout{
 		Strategy: s.strategy.Or(model.RolloutAll), Waves: s.waves.Or(slices.Clone(model.DefaultWaves)),
 		MaxWait:         durationpb.New(s.maxWait.Or(model.DefaultMaxWait)),
 		OnLittleTraffic: s.onLittleTraffic.Or(model.OnLittleTrafficContinue),
-	}, true
+	}
 }
 
 // waves reads the list of wave sizes.

@@ -14,17 +14,19 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// secretSettings is {file: NAME} as written.
-type secretSettings struct{ file option[string] }
+// secretSettings is {file: NAME} or {env: NAME} as written.
+type secretSettings struct{ file, env option[string] }
 
 var secretSection = section[*fileReader, secretSettings]{
-	Form: "a string, {file: NAME} or {literal: TEXT}",
+	Form: "a string, {file: NAME}, {env: NAME} or {literal: TEXT}",
 	Keys: []key[*fileReader, secretSettings]{
 		{Name: "file", Form: "file name",
 			Doc: "the file that contains the value; relative to the config file and uploaded with it",
 			Read: func(r *fileReader, v value, s *secretSettings) {
 				s.file.Take(v, r.AsFilePath("a file with the text"))
 			}},
+		{Name: "env", Form: "name", Doc: "the environment variable of pyservectl that contains the value",
+			Read: func(r *fileReader, v value, s *secretSettings) { s.env.Take(v, r.envSecretName) }},
 	},
 }
 
@@ -52,13 +54,13 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	case isFileMarker(text):
 		return text, true
 	case text == "":
-		r.Errorf(v, "%s is empty: add the value", quote(file))
+		r.Errorf(v, "%s is empty: add the value", secretSource(file))
 	case len(text) > maxHeaderValueBytes:
-		r.Errorf(v, "%s has %d bytes: a header value is limited to %d", quote(file), len(text), maxHeaderValueBytes)
+		r.Errorf(v, "%s has %d bytes: a header value is limited to %d", secretSource(file), len(text), maxHeaderValueBytes)
 	case strings.ContainsAny(text, "\r\n"):
-		r.Errorf(v, "%s has multiple lines: a header value must be a single line", quote(file))
+		r.Errorf(v, "%s has multiple lines: a header value must be a single line", secretSource(file))
 	case !visible.Is(text):
-		r.Errorf(v, "%s has a control or invisible character: the file must contain only the value", quote(file))
+		r.Errorf(v, "%s has a control or invisible character: the file must contain only the value", secretSource(file))
 	default:
 		return text, true
 	}
@@ -75,7 +77,7 @@ func (r *fileReader) secretBody(v value) (string, bool) {
 	case isFileMarker(text):
 		return text, true
 	case strings.ContainsFunc(text, func(c rune) bool { return syntax.IsControl(c) && c != '\n' && c != '\r' }):
-		r.Errorf(v, "%s is not a text file: send it from a backend", quote(file))
+		r.Errorf(v, "%s is not a text file: send it from a backend", secretSource(file))
 		return "", false
 	}
 	return r.keepSecret(text), true
@@ -88,19 +90,26 @@ func (r *fileReader) secret(v value) (text, file string, ok bool) {
 	if !secretSection.ReadValid(r, v, &s) {
 		return "", "", false
 	}
-	if !s.file.IsSet() {
+	read := r.textOf
+	switch {
+	case s.file.IsSet() && s.env.IsSet():
+		r.Errorf(v, "has both file and env: delete one of them")
+		return "", "", false
+	case s.env.IsSet():
+		s.file, read = s.env, r.envText
+	case !s.file.IsSet():
 		r.Errorf(v, "the file is missing: write {file: NAME}, or a string")
 		return "", "", false
 	}
 	file = s.file.Value
-	data, ok := r.textOf(s.file)
+	data, ok := read(s.file)
 	switch {
 	case !ok:
 		return "", file, false
 	case r.isNameOnly(s.file):
 		return fileMarker + file, file, true
 	case !utf8.Valid(data):
-		r.Errorf(s.file.At, "%s is not UTF-8: save it as UTF-8", quote(file))
+		r.Errorf(s.file.At, "%s is not UTF-8: save it as UTF-8", secretSource(file))
 		return "", file, false
 	}
 	return strings.TrimLeft(string(data), "\uFEFF"), file, true
@@ -144,7 +153,7 @@ const fileMarker = "\x00file:"
 func isFileMarker(text string) bool { return strings.HasPrefix(text, fileMarker) }
 
 // mayHaveSecrets matches configs that may read values from files. Keys such as cert_file do not match.
-var mayHaveSecrets = regexp.MustCompile(`\bfile\b`)
+var mayHaveSecrets = regexp.MustCompile(`\b(?:file|env)\b`)
 
 // SecretsOf returns the secrets in made, which must have been generated from document and decoded from a
 // bundle.

@@ -21,6 +21,7 @@ import (
 )
 
 type controlOptions struct {
+	clusterName                                                            string
 	dataDir, name, listen, admin, gossip, raft, advertise, join, tokenFile string
 	joinTokenFile, controlTokenFile                                        string
 	advertiseGossip, advertiseRaft                                         string
@@ -78,6 +79,8 @@ replicated to it is lost. Never restart the other control nodes with their old d
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.dataDir, "data-dir", "./data/control", "directory for persistent state")
+	f.StringVar(&o.clusterName, "cluster-name", "",
+		"name for a cluster that has none yet, such as production; see pyservectl cluster rename")
 	f.StringVar(&o.name, "name", defaultName(), "name of this control node, unique in the cluster")
 	f.StringVar(&o.listen, "listen", "127.0.0.1:7400", "gRPC address for nodes and pyservectl")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7401", "HTTP address for metrics, health and the dashboard")

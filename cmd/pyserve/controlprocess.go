@@ -136,6 +136,7 @@ func (p *controlProcess) openControl(
 	}
 	p.control, err = control.New(control.Options{
 		DataDir: o.dataDir, Name: o.name, Endpoint: p.endpoint, Version: version, Logger: logger,
+		ClusterName: o.clusterName,
 		ForgetAfter: o.forgetAfter, PresharedToken: o.presharedToken, DNSHook: hook,
 		Consul: sources.Consul, Kubernetes: sources.Kubernetes,
 		Members:       func() []control.Member { return gossip.members(cluster.RoleNode) },

@@ -73,7 +73,7 @@ func loggerFor(cmd *cobra.Command, l *logging.Options) (*slog.Logger, error) {
 
 // misspelledVariables returns the environment variables that resemble a pyserve setting.
 func misspelledVariables(root *cobra.Command, environment []string) []variables.Misspelled {
-	settings := []string{"JOIN_TOKEN", "CONTEXT", "HANDOVER"} // variables without a pyserve flag
+	settings := []string{"JOIN_TOKEN", "CONTEXT", "CONTEXT_DATA", "HANDOVER"} // variables without a pyserve flag
 	for _, cmd := range root.Commands() {
 		for _, flags := range []*pflag.FlagSet{cmd.LocalFlags(), cmd.InheritedFlags()} {
 			flags.VisitAll(func(f *pflag.Flag) { settings = append(settings, strings.TrimPrefix(variable(f), variables.Prefix)) })

@@ -79,7 +79,8 @@ func stoppedDuringStart(ctx context.Context, err error) bool {
 
 // paths lists the flags and positional arguments that take a path.
 var paths = arguments.Paths{
-	"--config": arguments.Input, "--dns-hook": arguments.Input, "pyserve up": arguments.Input,
+	"--config": arguments.Input, "--filename": arguments.Input, "--var-file": arguments.Input,
+	"--dns-hook": arguments.Input, "pyserve up": arguments.Input,
 	"--token-file": arguments.Input, "--join-token-file": arguments.Input, "--control-token-file": arguments.Input,
 	"--consul-token-file": arguments.Input, "--consul-ca-file": arguments.Input, "--kubernetes": arguments.Input,
 	"--data-dir": arguments.Output, "--access-log": arguments.Output, "pyserve man": arguments.Output,

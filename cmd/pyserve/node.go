@@ -23,16 +23,17 @@ import (
 )
 
 type nodeOptions struct {
-	controls                                                []string
-	tokenFile, name, dataDir, listen, admin, gossip, config string
-	join                                                    []string
-	accessLog, accessLogFormat, advertiseGossip             string
-	accessLogFields                                         []string
-	accessLogMaxSize, accessLogKeep                         uint
-	maxMemory                                               string
-	publicAddresses                                         []string
-	ephemeral, pprof                                        bool
-	handoverTimeout                                         time.Duration
+	controls                                        []string
+	tokenFile, name, dataDir, listen, admin, gossip string
+	config                                          configSource
+	join                                            []string
+	accessLog, accessLogFormat, advertiseGossip     string
+	accessLogFields                                 []string
+	accessLogMaxSize, accessLogKeep                 uint
+	maxMemory                                       string
+	publicAddresses                                 []string
+	ephemeral, pprof                                bool
+	handoverTimeout                                 time.Duration
 	// ownPort returns the address of an additional listener missing from --listen. Only pyserve up sets it.
 	ownPort func(listener string) string
 	// token is the join token from the environment or from pyserve up.
@@ -85,7 +86,7 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 				return err
 			}
 			o.token = os.Getenv("PYSERVE_JOIN_TOKEN")
-			if o.config != "" {
+			if o.config.isSet() {
 				return runStandalone(cmd.Context(), o, logger)
 			}
 			return runNode(cmd.Context(), o, logger)
@@ -120,7 +121,10 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 			"closes them immediately")
 	f.StringVar(&o.maxMemory, "max-memory", "",
 		"memory budget for traffic, such as 1GiB (default: 5/8 of the container's limit or of the machine's memory)")
-	f.StringVar(&o.config, "config", "", "run standalone from this config file, without a control node or gossip")
+	f.StringVar(&o.config.main, "config", "",
+		"run standalone from this config file or directory, without a control node or gossip")
+	f.StringArrayVarP(&o.config.paths, "filename", "f", nil, "like --config, but can be repeated to join several files")
+	o.config.registerVariables(f)
 	return cmd
 }
 

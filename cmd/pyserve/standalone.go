@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
@@ -47,11 +46,11 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 
 // reloader returns a function that reloads the file. An invalid file changes nothing. Once ctx is done, the
 // function does nothing.
-func reloader(ctx context.Context, n *node.Node, file string, logger *slog.Logger) func() {
+func reloader(ctx context.Context, n *node.Node, file configSource, logger *slog.Logger) func() {
 	revision := uint64(firstRevision)
 	return func() {
 		if ctx.Err() != nil {
-			logger.Info("skipping config reload: the node is stopping", "file", file)
+			logger.Info("skipping config reload: the node is stopping", "file", file.String())
 			return
 		}
 		revision++
@@ -60,31 +59,31 @@ func reloader(ctx context.Context, n *node.Node, file string, logger *slog.Logge
 			systemd.NotifyStatus("The last reload failed, see the log. Serving the previous config.", logger)
 			return
 		}
-		systemd.NotifyStatus("Serving "+file, logger)
+		systemd.NotifyStatus("Serving "+file.String(), logger)
 	}
 }
 
 // loadFile parses a config file and logs its warnings. A starting node has no previous config to keep, so
 // it falls back to the more lenient rules of 0.1.0.
-func loadFile(file string, starting bool, logger *slog.Logger) (*model.Resources, error) {
-	text, files, err := config.ReadFile(file, nil)
+func loadFile(file configSource, starting bool, logger *slog.Logger) (*model.Resources, error) {
+	c, err := file.load()
 	if err != nil {
 		return nil, err
 	}
-	resources, problems := config.Parse(text, files)
+	resources, problems := c.Parse(c.ReadFile)
 	if resources == nil && starting {
-		if tolerated, warnings := config.Parse(text, files, config.AcceptedBefore); tolerated != nil {
-			logger.Warn("serving the file in compatibility mode; a reload will reject it", "error", problemsError(file, problems))
+		if tolerated, warnings := c.Parse(c.ReadFile, config.AcceptedBefore); tolerated != nil {
+			logger.Warn("serving the file in compatibility mode; a reload will reject it", "error", problemsError(problems))
 			resources, problems = tolerated, warnings
 		}
 	}
 	for _, p := range problems {
 		if p.Warning {
-			logger.Warn(file + ":" + p.String())
+			logger.Warn(p.String())
 		}
 	}
 	if resources == nil {
-		return nil, problemsError(file, problems)
+		return nil, problemsError(problems)
 	}
 	return resources, nil
 }
@@ -92,7 +91,7 @@ func loadFile(file string, starting bool, logger *slog.Logger) (*model.Resources
 const singleMachineACME = "to get certificates on a single machine, run `pyserve control`, " +
 	"`pyserve node --token-file data/control/join-token` and `pyservectl apply FILE`"
 
-func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger) error {
+func serveFile(n *node.Node, file configSource, revision uint64, logger *slog.Logger) error {
 	resources, err := loadFile(file, revision == firstRevision, logger)
 	if err != nil {
 		return err
@@ -102,7 +101,7 @@ func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger) 
 			return fmt.Errorf("%s: ssl.acme: requires a control node; %s. Or set ssl.cert_file and ssl.key_file",
 				file, singleMachineACME)
 		}
-		logger.Warn(file + ": ssl.acme: ignored on a standalone node; " + singleMachineACME)
+		logger.Warn(file.String() + ": ssl.acme: ignored on a standalone node; " + singleMachineACME)
 	}
 	b, err := bundle.Encode(resources)
 	if err != nil {
@@ -114,16 +113,6 @@ func serveFile(n *node.Node, file string, revision uint64, logger *slog.Logger) 
 		return err
 	}
 	n.Apply(generation)
-	logger.Info("serving", "file", file, "listen", n.ListenAddress(), "digest", digest.Short())
+	logger.Info("serving", "file", file.String(), "listen", n.ListenAddress(), "digest", digest.Short())
 	return nil
-}
-
-func problemsError(file string, problems config.Problems) error {
-	var lines []string
-	for _, p := range problems {
-		if !p.Warning {
-			lines = append(lines, file+":"+p.String())
-		}
-	}
-	return errors.New("invalid config:\n" + strings.Join(lines, "\n"))
 }

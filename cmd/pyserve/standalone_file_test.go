@@ -29,7 +29,7 @@ func TestStartAndReloadAgree(t *testing.T) {
 		`{path: /logs-*, methods: [ALL]}`: "/logs-*",
 	} {
 		for _, starting := range []bool{true, false} {
-			resources, err := loadFile(writeRoutes(t, route), starting, slog.New(slog.DiscardHandler))
+			resources, err := loadFile(configSource{main: writeRoutes(t, route)}, starting, slog.New(slog.DiscardHandler))
 			if err != nil {
 				t.Fatalf("%s: %v", route, err)
 			}
@@ -44,13 +44,13 @@ func TestCompatibilityModeIsStartupOnly(t *testing.T) {
 	file := writeRoutes(t, "{path: /api/*, respond: {status: 404}}, {path: /api}") // two routes in 0.1.0, a conflict today
 	var log strings.Builder
 	logger := slog.New(slog.NewTextHandler(&log, nil))
-	if _, err := loadFile(file, true, logger); err != nil {
+	if _, err := loadFile(configSource{main: file}, true, logger); err != nil {
 		t.Errorf("at the start: %v", err)
 	}
 	if got, want := log.String(), "compatibility mode"; !strings.Contains(got, want) {
 		t.Errorf("got the log %q, want %q in it", got, want)
 	}
-	if _, err := loadFile(file, false, logger); err == nil {
+	if _, err := loadFile(configSource{main: file}, false, logger); err == nil {
 		t.Error("a reload accepts the file")
 	}
 }

@@ -22,14 +22,16 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/source"
 	"github.com/pyserve/pyserve/control"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 type upOptions struct {
-	nodes, port     int
-	dataDir, config string
-	dataDirNamed    bool
+	nodes, port  int
+	dataDir      string
+	config       configSource
+	dataDirNamed bool
 }
 
 func newUpCommand(log *logging.Options) *cobra.Command {
@@ -54,7 +56,7 @@ and can be reused.`,
 				return err
 			}
 			if len(args) == 1 {
-				o.config = args[0]
+				o.config.main = args[0]
 			}
 			o.dataDirNamed = cmd.Flags().Changed("data-dir")
 			out := logging.NewQueue(cmd.OutOrStdout()) // may be the same pipe as the log
@@ -67,6 +69,7 @@ and can be reused.`,
 	f.StringVar(&o.dataDir, "data-dir", "./data", "directory for the cluster's state")
 	f.IntVar(&o.port, "port", 8080,
 		"port of the first node, incremented for each additional node; 0 picks free ports for everything")
+	o.config.registerVariables(cmd.Flags())
 	return cmd
 }
 
@@ -94,6 +97,7 @@ func runUp(ctx context.Context, o upOptions, out io.Writer, logger *slog.Logger)
 
 // up is a cluster in one process.
 type up struct {
+	source  *source.Config // nil for the demo
 	options upOptions
 	out     io.Writer
 	logger  *slog.Logger
@@ -140,17 +144,20 @@ func (u *up) start(ctx context.Context) error {
 
 // document returns the given config file, or the demo config.
 func (u *up) document() (document []byte, files map[string][]byte, err error) {
-	if u.options.config == "" {
+	if !u.options.config.isSet() {
 		return u.startDemo()
 	}
-	document, read, err := config.ReadFile(u.options.config, nil)
-	if err != nil {
+	if u.source, err = u.options.config.load(); err != nil {
 		return nil, nil, err
 	}
+	document, read := u.source.Data, u.source.ReadFile
 	// Report errors before anything starts.
-	resources, problems := config.Parse(document, read)
+	resources, problems := u.source.Parse(read)
 	if resources == nil {
-		return nil, nil, problemsError(u.options.config, problems)
+		return nil, nil, problemsError(problems)
+	}
+	for _, p := range u.source.Problems {
+		u.warn(p)
 	}
 	files = map[string][]byte{}
 	for _, name := range config.NamedFiles(document) {
@@ -290,10 +297,14 @@ func (u *up) waitForNodes(ctx context.Context) error {
 	}
 }
 
+func (u *up) warn(p source.Problem) {
+	fmt.Fprintf(u.out, "warning: %s:%d: %s: %s\n", p.File, p.Line, p.Path, p.Message)
+}
+
 func (u *up) apply(ctx context.Context, document control.Document) error {
 	emit := func(e *operatorv1.ApplyEvent) {
 		if p := e.GetProblem(); p != nil && p.GetWarning() && !u.demo {
-			fmt.Fprintf(u.out, "warning: %s:%d: %s: %s\n", u.options.config, p.GetLine(), p.GetPath(), p.GetMessage())
+			u.warn(u.source.Locate(config.Problem{Line: int(p.GetLine()), Path: p.GetPath(), Message: p.GetMessage()}))
 		}
 	}
 	options := &operatorv1.ApplyOptions{Message: "pyserve up"}

@@ -29,11 +29,11 @@ type applyFlags struct {
 }
 
 func newApplyCommand(s *settings) *cobra.Command {
-	flags, file := applyFlags{}, fileArgument{}
+	flags, file := applyFlags{}, sourceFlags{}
 	cmd := &cobra.Command{
 		Use:   "apply FILE",
 		Short: "Apply a config to the cluster",
-		Long: `Apply a config to the cluster. FILE replaces the entire active config; use - for standard input.
+		Long: `Apply a config to the cluster. FILE replaces the entire active config.
 
 Every connected node first prepares the config. If any node fails, the command prints the reason and
 nothing changes. Otherwise all nodes switch to it, and the command exits with code 0.
@@ -47,21 +47,18 @@ Disconnected nodes do not block an apply; they switch when they reconnect. Reapp
 config prints "unchanged" and creates no revision.`,
 		Example: `  pyservectl apply config.yaml
   pyservectl apply --dry-run config.yaml
+  pyservectl apply -f base.yaml -f routes/ --var-file production.env
   pyservectl apply --strategy waves config.yaml
-  pyservectl apply --message "shop to v2" --expect-revision 7 config.yaml`,
+  pyservectl apply -m "shop to v2" --expect-revision 7 config.yaml`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := flags.check(); err != nil {
 				return err
 			}
-			path, err := file.path(args)
+			d, err := s.loadChecked(cmd, &file, args, tolerance(flags.allowEmpty)...)
 			if err != nil {
 				return err
 			}
-			d, err := s.loadChecked(cmd, path, tolerance(flags.allowEmpty)...)
-			if err != nil {
-				return err
-			}
-			if err := s.confirmRemovals(cmd, d, flags); err != nil {
+			if err := s.confirmRemovals(cmd, d, &flags); err != nil {
 				return err
 			}
 			return s.apply(cmd, d, flags)
@@ -72,7 +69,7 @@ config prints "unchanged" and creates no revision.`,
 	s.completeFlag(cmd, "skip", nodeNames)
 	registerAllowEmpty(cmd, &flags.allowEmpty)
 	cmd.Flags().BoolVar(&flags.yes, "yes", false,
-		"do not ask for confirmation when more than half of the routes would be removed")
+		"confirm the removal of more than half of the routes, or of more than server.rollout.max_removed_percent")
 	cmd.Flags().StringVar(&flags.strategy, "strategy", "", "rollout `STRATEGY`: all or waves (default: server.rollout)")
 	return cmd
 }
@@ -82,7 +79,7 @@ func (flags *applyFlags) register(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.BoolVar(&flags.dryRun, "dry-run", false, "validate and prepare the config on every node without applying it")
 	f.BoolVar(&flags.detach, "detach", false, "return as soon as the revision is stored, without waiting for nodes")
-	f.StringVar(&flags.message, "message", "", "message to record in the history")
+	f.StringVarP(&flags.message, "message", "m", "", "message to record in the history")
 	f.Uint64Var(&flags.expect, "expect-revision", 0, "apply only if this revision is active")
 	f.StringSliceVar(&flags.skip, "skip", nil,
 		"proceed without this `NODE` if it rejects the config or times out; it keeps its current config")
@@ -107,7 +104,7 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 	return &operatorv1.ApplyOptions{
 		Message: flags.message, DryRun: flags.dryRun, ExpectRevision: flags.expect, Detach: flags.detach,
 		Timeout: durationpb.New(s.dialer.Timeout), RequestId: request, Skip: flags.skip, AllowEmpty: flags.allowEmpty,
-		Strategy: strategies[flags.strategy],
+		Strategy: strategies[flags.strategy], AllowRemovals: flags.yes,
 	}
 }
 
@@ -138,8 +135,12 @@ func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) erro
 	defer cancel()
 	requests := d.requests(s.applyOptions(flags))
 	v := report.NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, unlimited)
+	v.SetSource(d.source)
 	err := s.dialer.Retry(ctx, cmd.ErrOrStderr(), func(c *client.Conn) error {
 		v.Restart()
+		if err := showCluster(ctx, c, v); err != nil {
+			return err
+		}
 		stream, err := startApply(ctx, c, requests)
 		if err != nil {
 			return err
@@ -158,9 +159,9 @@ const maxShownRemovals = 5
 
 // confirmRemovals prompts before an apply removes more than half of the routes, which suggests the wrong
 // file. It prompts only on a terminal, so scripts are unaffected.
-func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags applyFlags) error {
+func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags *applyFlags) error {
 	in := cmd.InOrStdin()
-	if flags.yes || flags.dryRun || d.name == "standard input" || !output.IsTerminal(in) {
+	if flags.yes || flags.dryRun || d.usesStdin || !output.IsTerminal(in) {
 		return nil
 	}
 	var removed []string
@@ -199,6 +200,7 @@ func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags applyF
 		fmt.Fprintln(out, "nothing was changed")
 		return report.ErrNegative
 	}
+	flags.yes = true
 	return nil
 }
 

@@ -13,7 +13,7 @@ import (
 func TestPathsAreGuarded(t *testing.T) {
 	argumentstest.CheckPaths(t, newRoot, paths,
 		"--control", "--output", "--message", "--strategy", "--skip", "--from", "--header", "--node", "--allow", "--role",
-		"--node-pattern",
+		"--node-pattern", "--var", "pyservectl cluster rename",
 		"pyservectl certificate renew", "pyservectl backend drain", "pyservectl backend undrain",
 		"pyservectl context create", "pyservectl context revoke",
 		"pyservectl control", "pyservectl control remove", "pyservectl drain", "pyservectl undrain", "pyservectl explain",
@@ -38,7 +38,7 @@ func TestContextContentIsNotPrinted(t *testing.T) {
 	}
 }
 
-func TestSeveralConfigFilesAreRefused(t *testing.T) {
+func TestArgumentAndFlagAreExclusive(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PYSERVE_CONTEXT", "missing.yaml")
 	for _, name := range []string{"a", "b"} {
@@ -48,8 +48,7 @@ func TestSeveralConfigFilesAreRefused(t *testing.T) {
 	}
 	for _, command := range []string{"validate", "diff", "plan", "apply"} {
 		for args, want := range map[string]string{
-			"-f a -f b": "more than once", "--filename=a -fb": "more than once", "-f - -f b": "more than once",
-			"-f a -f b -f a": "more than once", "a -f b": "not both", "-f a b": "not both", "a b": "wrong number",
+			"a -f b": "not both", "-f a b": "not both", "a b": "wrong number",
 		} {
 			_, _, err := run(t, "", strings.Fields(command+" "+args)...)
 			if err == nil || errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), want) {

@@ -15,31 +15,33 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/source"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
 // document is a config file and the files it references. The check method loads the referenced files.
 type document struct {
-	name  string // name used in messages
-	data  []byte
-	read  config.Files
-	files map[string][]byte
+	source *source.Config
+	name   string // name used in messages
+	data   []byte
+	read   config.Files
+	files  map[string][]byte
 	// readErrors holds the error for each unreadable file.
 	readErrors map[string]error
+
+	usesStdin, untrusted bool
 }
 
-// readDocument reads a config file, or standard input if path is "-".
-func readDocument(path string, stdin io.Reader) (*document, error) {
-	d := &document{name: path, files: map[string][]byte{}, readErrors: map[string]error{}}
-	if path == "-" {
-		d.name = "standard input"
-	}
-	text, read, err := config.ReadFile(path, stdin)
+// readDocument loads a config from files, directories and standard input.
+func readDocument(paths []string, o source.Options) (*document, error) {
+	c, err := source.Load(paths, o)
 	if err != nil {
 		return nil, err
 	}
-	d.data, d.read = config.Text(text), read // the control node stores this text for "get config"
-	return d, nil
+	return &document{
+		source: c, name: c.Name, data: c.Data, read: c.ReadFile, files: map[string][]byte{}, readErrors: map[string]error{},
+		usesStdin: slices.Contains(paths, source.Stdin), untrusted: o.Trust == source.Untrusted,
+	}, nil
 }
 
 // file returns a referenced file, reading it at most once.
@@ -61,12 +63,8 @@ func (d *document) file(name string) ([]byte, error) {
 
 // check parses the config offline and reads the files it references.
 func (d *document) check(tolerate ...config.Tolerance) (*model.Resources, []report.Problem) {
-	resources, found := config.Parse(d.data, d.file, tolerate...)
-	problems := make([]report.Problem, 0, len(found))
-	for _, p := range found {
-		problems = append(problems, report.Problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning})
-	}
-	return resources, problems
+	resources, problems := d.source.Parse(d.file, tolerate...)
+	return resources, report.LocalProblems(problems...)
 }
 
 // parts splits the config for upload. Referenced files come first, so that the control node has them when
@@ -95,21 +93,17 @@ func (d *document) requests(options *operatorv1.ApplyOptions) []*operatorv1.Appl
 }
 
 func newValidateCommand(s *settings) *cobra.Command {
-	file, allowEmpty := fileArgument{}, false
+	file, allowEmpty := sourceFlags{}, false
 	cmd := &cobra.Command{
 		Use:   "validate FILE",
 		Short: "Validate a config offline",
 		Long: `Validate a config without contacting the cluster. All problems are reported at once, as FILE:LINE:
-path: message. Use - as FILE for standard input.
+path: message.
 
 Exit code 1 means that there are errors. Warnings do not affect the exit code.`,
 		Example: `  pyservectl validate config.yaml`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			path, err := file.path(args)
-			if err != nil {
-				return err
-			}
-			d, err := readDocument(path, cmd.InOrStdin())
+			d, err := file.read(cmd, args)
 			if err != nil {
 				return err
 			}
@@ -153,13 +147,24 @@ func summary(r *model.Resources) string {
 	return fmt.Sprintf("%s, %s", output.Count(len(r.Routes), "route"), output.Count(backends, "backend"))
 }
 
-// loadChecked reads and validates a config before anything is sent. A referenced file may be missing
-// locally if the cluster has stored it.
-func (s *settings) loadChecked(cmd *cobra.Command, path string, tolerate ...config.Tolerance) (*document, error) {
-	d, err := readDocument(path, cmd.InOrStdin())
+// loadChecked reads and validates a config before anything is sent.
+func (s *settings) loadChecked(
+	cmd *cobra.Command, from *sourceFlags, args []string, tolerate ...config.Tolerance,
+) (*document, error) {
+	d, err := from.read(cmd, args)
 	if err != nil {
 		return nil, err
 	}
+	if problems := s.checkWithCluster(cmd, d, tolerate...); problems != nil {
+		report.PrintProblems(cmd.ErrOrStderr(), d.name, problems)
+		return nil, report.ErrNegative
+	}
+	return d, nil
+}
+
+// checkWithCluster returns the problems of an invalid config, and nil for a valid one. A referenced file may be
+// missing locally if the cluster has stored it.
+func (s *settings) checkWithCluster(cmd *cobra.Command, d *document, tolerate ...config.Tolerance) []report.Problem {
 	resources, problems := d.check(tolerate...)
 	if missing := d.missing(); resources == nil && len(missing) > 0 {
 		err := s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
@@ -172,13 +177,28 @@ func (s *settings) loadChecked(cmd *cobra.Command, path string, tolerate ...conf
 		if err != nil {
 			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot check whether the cluster has stored the missing files:", err)
 		}
+		if d.untrusted {
+			d.fillEnvSecrets()
+		}
 		resources, problems = d.check(tolerate...)
 	}
-	if resources == nil {
-		report.PrintProblems(cmd.ErrOrStderr(), d.name, problems)
-		return nil, report.ErrNegative
+	if resources != nil {
+		return nil
 	}
-	return d, nil
+	return problems
+}
+
+// fillEnvSecrets gives each new {env: NAME} secret a placeholder, so that a pull request can be planned without it.
+func (d *document) fillEnvSecrets() {
+	for _, name := range slices.Sorted(slices.Values(d.missing())) {
+		if variable, ok := config.EnvSecret(name); ok {
+			delete(d.readErrors, name)
+			d.files[name] = []byte("placeholder-for-" + variable)
+			d.source.Problems = append(d.source.Problems, source.Problem{Problem: config.Problem{
+				Warning: true, Message: "{env: " + variable + "} is new: set the environment variable when you apply",
+			}})
+		}
+	}
 }
 
 // missing returns the names of the referenced files that do not exist.
@@ -193,7 +213,7 @@ func (d *document) missing() []string {
 }
 
 func newDiffCommand(s *settings) *cobra.Command {
-	revision, file := uint64(0), fileArgument{}
+	revision, file := uint64(0), sourceFlags{}
 	cmd := &cobra.Command{
 		Use:   "diff FILE",
 		Short: "Compare a config with the active config",
@@ -205,11 +225,7 @@ Exit code 0 means that there are no differences, and 1 that there are.`,
   pyservectl diff config.yaml --revision 7
   pyservectl get config --revision 9 | pyservectl diff - --revision 7`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			path, err := file.path(args)
-			if err != nil {
-				return err
-			}
-			d, err := s.loadChecked(cmd, path, config.AllowEmpty)
+			d, err := s.loadChecked(cmd, &file, args, config.AllowEmpty)
 			if err != nil {
 				return err
 			}
@@ -231,7 +247,7 @@ func (s *settings) diff(cmd *cobra.Command, d *document, revision uint64) error 
 	if err != nil {
 		return err
 	}
-	return report.PrintDiff(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, response)
+	return report.PrintDiff(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.source, response)
 }
 
 func sendDiff(ctx context.Context, c *client.Conn, d *document, revision uint64) (*operatorv1.DiffResponse, error) {
@@ -246,30 +262,6 @@ func sendDiff(ctx context.Context, c *client.Conn, d *document, revision uint64)
 	}
 	response, err := stream.CloseAndRecv()
 	return response, client.RPCError(err)
-}
-
-// fileArgument is a command's config file, given as an argument or, as in kubectl, with -f.
-type fileArgument struct{ flags []string }
-
-func (f *fileArgument) register(cmd *cobra.Command) {
-	cmd.Args = cobra.MaximumNArgs(1)
-	cmd.Flags().StringArrayVarP(&f.flags, "filename", "f", nil, "config `FILE`, as an alternative to the argument")
-}
-
-// path returns the file's path, or "-" for standard input.
-func (f *fileArgument) path(args []string) (string, error) {
-	files := slices.Compact(slices.DeleteFunc(slices.Clone(f.flags), func(name string) bool { return name == "" }))
-	switch {
-	case len(files) > 1:
-		return "", errors.New("-f is given more than once, but the config must be a single file: merge the files")
-	case len(files) > 0 && len(args) > 0:
-		return "", errors.New("pass the config as FILE or with -f FILE, not both")
-	case len(files) > 0:
-		return files[0], nil
-	case len(args) > 0:
-		return args[0], nil
-	}
-	return "", errors.New("no config file given; use - for standard input")
 }
 
 func newSchemaCommand() *cobra.Command {

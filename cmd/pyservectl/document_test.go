@@ -11,6 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/outputtest"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	"github.com/pyserve/pyserve/config/source"
 )
 
 const validDocument = "server:\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: 3000}\n"
@@ -79,7 +80,7 @@ func TestConfigIncludesReferencedFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	d, err := readDocument(filepath.Join(dir, "config.yaml"), nil)
+	d, err := readDocument([]string{filepath.Join(dir, "config.yaml")}, source.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

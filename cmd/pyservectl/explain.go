@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"errors"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -13,24 +15,29 @@ import (
 func newExplainCommand(s *settings) *cobra.Command {
 	request := &operatorv1.ExplainRequest{}
 	cmd := &cobra.Command{
-		Use:   "explain METHOD URL",
+		Use:   "explain [METHOD] URL",
 		Short: "Show how a request would be routed, and why",
 		Long: `Show how a request would be routed, and why: the matching route, the request that a backend would
 receive, the backends and the route's policies. A serving node evaluates the request against its
 live config without contacting a backend.
 
-URL is the public URL, such as https://host/path; its scheme and port select the listener. A bare
-path means a request to the main listener without a host. Set X-Forwarded-For to simulate a client
-address, and Content-Length to simulate a body size.
+METHOD defaults to GET. URL is the public URL, such as https://host/path; its scheme and port select
+the listener. A bare path means a request to the main listener without a host. Set X-Forwarded-For
+to simulate a client address, and Content-Length to simulate a body size.
 
 Exit code 1 means that no route matches; the reason then names the closest route.`,
-		Example: `  pyservectl explain GET http://shop.example.com/api/users?x=1
-  pyservectl explain GET /api/users -H 'Host: shop.example.com'
+		Example: `  pyservectl explain http://shop.example.com/api/users?x=1
+  pyservectl explain POST /api/users -H 'Host: shop.example.com'
   pyservectl explain GET /admin -H 'X-Forwarded-For: 192.0.2.7'
   pyservectl explain GET https://shop.example.com/ --node n1 -o json`,
-		Args: cobra.ExactArgs(2),
+		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			request.Method, request.Url = args[0], args[1]
+			request.Method, request.Url = "GET", args[len(args)-1]
+			if len(args) == 2 {
+				request.Method = args[0]
+			} else if !strings.ContainsAny(request.Url, "/.:") {
+				return errors.New("missing URL: pass a URL such as https://host/path, or a path")
+			}
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				return report.Explain(ctx, s.output, c, request, cmd.OutOrStdout())
 			})

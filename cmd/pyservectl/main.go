@@ -34,6 +34,7 @@ const (
 	exitOK       = 0
 	exitNegative = 1 // differences found, not converged, config rejected
 	exitFailure  = 2 // usage error, no connection
+	exitChanges  = 3 // plan --detailed-exitcode found changes
 )
 
 func main() {
@@ -44,6 +45,8 @@ func main() {
 	switch {
 	case err == nil:
 		os.Exit(exitOK)
+	case errors.Is(err, errChanges):
+		os.Exit(exitChanges)
 	case errors.Is(err, report.ErrNegative):
 		os.Exit(exitNegative)
 	}
@@ -67,6 +70,7 @@ var readOnlyCommands = map[string]bool{
 // paths lists the flags and positional arguments that take a path. The client checks PYSERVE_CONTEXT itself.
 var paths = arguments.Paths{
 	"--context": arguments.Input, "--filename": arguments.Input, "--seal-key": arguments.Input,
+	"--var-file":          arguments.Input,
 	"pyservectl validate": arguments.Input, "pyservectl diff": arguments.Input, "pyservectl plan": arguments.Input,
 	"pyservectl apply": arguments.Input, "pyservectl convert": arguments.Input, "pyservectl restore": arguments.Input,
 	"pyservectl backup": arguments.Output, "pyservectl man": arguments.Output,
@@ -95,22 +99,23 @@ Exit codes:
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s is given more than once; using the last value\n", name)
 			}
 			s.dialer.ReadOnly = readOnlyCommands[cmd.CommandPath()]
-			return s.validate()
+			return s.validate(cmd)
 		},
 	}
 	root.SetVersionTemplate("{{.Name}} {{.Version}}\n")
 	f := root.PersistentFlags()
 	f.StringVar(&s.dialer.ContextFile, "context", "", "context `FILE` with the cluster's address and your "+
-		"credentials (default $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, then ./data/control/admin.yaml)")
+		"credentials (default: the content of $PYSERVE_CONTEXT_DATA, then $PYSERVE_CONTEXT, then ~/.pyserve/admin.yaml, "+
+		"then ./data/control/admin.yaml)")
 	f.StringSliceVar(&s.dialer.Controls, "control", nil, "control node addresses, `HOST:PORT[,...]`, overriding the context")
-	f.StringVarP((*string)(&s.output), "output", "o", "table", "output `FORMAT`: table, wide, json, yaml or name")
+	f.StringVarP((*string)(&s.output), "output", "o", "table", "output `FORMAT`: table, wide, json, yaml, name, or markdown for plan")
 	f.DurationVar(&s.dialer.Timeout, "timeout", 60*time.Second, "maximum time to wait for the cluster")
 	root.AddCommand(requireOutput(newValidateCommand(s)), newSchemaCommand(), newConvertCommand(s),
 		newApplyCommand(s), requireOutput(newDiffCommand(s)), requireOutput(newPlanCommand(s)), newStatusCommand(s),
 		newGetCommand(s), newControlCommand(s), newBackupCommand(s), newRestoreCommand(s), newVersionCommand(s))
 	root.AddCommand(newHistoryCommand(s), newRollbackCommand(s), newRolloutCommand(s),
 		requireOutput(newExplainCommand(s)), requireOutput(newWhyCommand(s)), newEventsCommand(s))
-	root.AddCommand(newPurgeCommand(s), newCertificateCommand(s))
+	root.AddCommand(newPurgeCommand(s), newCertificateCommand(s), newClusterCommand(s))
 	root.AddCommand(newDrainCommand(s), newUndrainCommand(s), newBackendCommand(s), newMaintenanceCommand(s),
 		newTopCommand(s), newDashboardCommand(s))
 	root.AddCommand(newTokenCommand(s), newNodeCommand(s), newContextCommand(s), newAuditCommand(s),
@@ -120,9 +125,13 @@ Exit codes:
 	return root
 }
 
-func (s *settings) validate() error {
+func (s *settings) validate(cmd *cobra.Command) error {
 	switch s.output {
 	case "table", "wide", "json", "yaml", "name":
+	case report.Markdown:
+		if cmd.CommandPath() != "pyservectl plan" {
+			return errors.New("--output must be table, wide, json, yaml or name; only plan supports markdown")
+		}
 	default:
 		return fmt.Errorf("--output must be table, wide, json, yaml or name, not %q", s.output)
 	}

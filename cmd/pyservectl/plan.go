@@ -1,56 +1,76 @@
 package main
 
 import (
+	"errors"
+	"fmt"
+
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/source"
 )
 
+// errChanges is the result of plan --detailed-exitcode if an apply would change the cluster.
+var errChanges = fmt.Errorf("the plan has changes: %w", report.ErrNegative)
+
 func newPlanCommand(s *settings) *cobra.Command {
-	file := fileArgument{}
+	file, detailed, untrusted := sourceFlags{trust: source.Published}, false, false
 	cmd := &cobra.Command{
 		Use:   "plan FILE",
 		Short: "Preview a config change and its effect on recent traffic",
-		Long: `Preview a config change without applying it. FILE is the complete config; use - for standard input.
+		Long: `Preview a config change without applying it.
 
 The command lists the same changes as diff, and has every connected node prepare the config to
 verify that it could serve it. It then replays the nodes' in-memory sample of the last hour's
 requests, and counts those that would get a different route, different backends or an error. Only
 path patterns such as /users/* are shown, never individual requests. It also lists the routes whose
-traffic split would change.
+traffic split would change. -o markdown formats the result as a pull request comment.
 
-Exit code 0 means that there are no differences, and 1 that there are or that a node cannot serve
-the config.`,
+Exit code 0 means that there are no differences, and 1 that there are or that an apply would be
+refused. With --detailed-exitcode: 0 no changes, 1 refused, 2 could not run, 3 changes.`,
 		Example: `  pyservectl plan config.yaml
-  pyservectl plan config.yaml -o json`,
+  pyservectl plan config.yaml -o json
+  pyservectl plan config.yaml --var-file staging.env --untrusted --detailed-exitcode -o markdown`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			path, err := file.path(args)
+			if untrusted {
+				file.trust = source.Untrusted
+			}
+			d, err := file.read(cmd, args)
 			if err != nil {
 				return err
 			}
-			d, err := s.loadChecked(cmd, path, config.AllowEmpty)
-			if err != nil {
-				return err
+			v := report.NewPlanView(report.NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, nil))
+			if problems := s.checkWithCluster(cmd, d, config.AllowEmpty); problems != nil {
+				return v.Invalid(s.output, problems)
 			}
-			return s.plan(cmd, d)
+			if err = s.plan(cmd, d, v); detailed && v.HasChanges() && errors.Is(err, report.ErrNegative) {
+				return errChanges
+			}
+			return err
 		},
 	}
 	file.register(cmd)
+	cmd.Flags().BoolVar(&detailed, "detailed-exitcode", false, "exit with code 3 instead of 1 if there are changes")
+	cmd.Flags().BoolVar(&untrusted, "untrusted", false,
+		"for pull requests: do not let the config read the environment, hidden files or files outside the working directory")
 	return cmd
 }
 
 // plan is a dry run of apply that also compares recent requests.
-func (s *settings) plan(cmd *cobra.Command, d *document) error {
+func (s *settings) plan(cmd *cobra.Command, d *document, v *report.PlanView) error {
 	ctx, _, cancel := s.withRolloutTimeout(cmd.Context())
 	defer cancel()
 	options := s.applyOptions(applyFlags{dryRun: true, allowEmpty: true})
 	options.Replay = true
 	requests := d.requests(options)
-	v := report.NewPlanView(report.NewApplyView(s.output, cmd.OutOrStdout(), cmd.ErrOrStderr(), d.name, nil))
+	v.SetSource(d.source)
 	return s.dialer.Retry(ctx, cmd.ErrOrStderr(), func(c *client.Conn) error {
 		v.Restart()
+		if err := showCluster(ctx, c, v.ApplyView); err != nil {
+			return err
+		}
 		stream, err := startApply(ctx, c, requests)
 		if err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -33,7 +34,10 @@ func newTopCommand(s *settings) *cobra.Command {
   P50, P99     latency percentiles, estimated from a histogram
 
 For backends, every attempt counts as a request, including attempts retried elsewhere. Only the
-routes and backends with the most requests since node startup are considered.`,
+routes and backends with the most requests since node startup are considered.
+
+With -w, the tables fit the terminal: long names are shortened, ACTIVE is the number of requests in
+flight, and WS the number of WebSockets. -o wide shortens nothing.`,
 		Example: `  pyservectl top
   pyservectl top -w --interval 5s
   pyservectl top -o json | jq '.nodes[] | {name, requests}'`,
@@ -48,13 +52,16 @@ routes and backends with the most requests since node startup are considered.`,
 	f := cmd.Flags()
 	f.DurationVar(&o.interval, "interval", 2*time.Second, "sampling interval")
 	f.IntVar(&o.limit, "limit", 20, "maximum number of routes and of backends to show")
-	f.BoolVarP(&o.watch, "watch", "w", false, "keep watching until interrupted")
+	f.BoolVarP(&o.watch, "watch", "w", false, "keep watching until you press q or Ctrl-C")
 	return cmd
 }
 
 func (s *settings) top(cmd *cobra.Command, o topFlags) error {
 	first := true
 	if o.watch {
+		ctx, stop := output.UntilQuitKey(cmd.Context(), cmd.InOrStdin())
+		defer stop()
+		cmd.SetContext(ctx)
 		return s.dialer.KeepConnected(cmd.Context(), cmd.ErrOrStderr(), func(c *client.Conn) error {
 			return s.compareSamples(cmd, c, o, &first)
 		})
@@ -96,10 +103,12 @@ func (s *settings) compareSamples(cmd *cobra.Command, c *client.Conn, o topFlags
 		if err != nil {
 			return ignoreInterrupt(cmd.Context(), err)
 		}
-		if o.watch {
-			s.output.StartScreen(cmd.OutOrStdout(), *first)
+		out, top := cmd.OutOrStdout(), report.TopOf(before, after, o.limit)
+		if !o.watch {
+			return report.PrintTop(s.output, out, top)
 		}
-		if err := report.PrintTop(s.output, cmd.OutOrStdout(), report.TopOf(before, after, o.limit)); err != nil || !o.watch {
+		s.output.StartScreen(out, *first)
+		if err := report.PrintTopScreen(s.output, out, top, output.Width(out)); err != nil {
 			return err
 		}
 		before = after

@@ -2,6 +2,7 @@ package diff
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
@@ -58,6 +59,27 @@ func dnsDetails(a, b *resourcev1.DnsRecords) []string {
 		return details
 	}
 	return append(details, fileDetail("secret_file:", a.GetRfc2136().GetSecretSha256(), b.GetRfc2136().GetSecretSha256())...)
+}
+
+// diffRollout compares server.rollout, which consists of a resource and a guard.
+func diffRollout(old, new *model.Resources) []Change {
+	name := model.RolloutName
+	changes := diffKind(model.KindRollout, one(name, old.Rollout), one(name, new.Rollout), rolloutDetails)
+	limit := func(r *model.Resources) string {
+		if r.Guards.MaxRemovedPercent == nil {
+			return "none"
+		}
+		return strconv.Itoa(int(*r.Guards.MaxRemovedPercent))
+	}
+	details := detail(false, "max_removed_percent", limit(old), limit(new))
+	switch {
+	case details == nil:
+	case len(changes) > 0 && changes[0].Action != Removed:
+		changes[0].Details = append(changes[0].Details, details...)
+	default:
+		changes = append(changes, Change{Changed, model.KindRollout, name, details})
+	}
+	return changes
 }
 
 func rolloutDetails(a, b *resourcev1.Rollout) []string {

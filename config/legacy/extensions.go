@@ -32,7 +32,7 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 			}},
 		{Name: "source", Form: "file name", Doc: "instead of `config`: a YAML file with the extension's `type` and `config`, relative to the config file and uploaded with it",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
-				e.source.Take(v, r.AsText("the path of a YAML file"))
+				e.source.Take(v, r.AsFilePath("a YAML file"))
 			}},
 		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
 		{Name: "regex_locations", Use: syntax.Misplaced, Note: "move it under config"},

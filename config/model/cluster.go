@@ -15,3 +15,13 @@ func CheckClusterName(name string) error {
 	}
 	return nil
 }
+
+// Guards protect a cluster from the wrong config. Only control nodes check them, so they are not part of a bundle,
+// and older nodes can serve a config that has them.
+type Guards struct {
+	// Cluster is the name of the only cluster that accepts the config, or "". ClusterLine is its line in the config.
+	Cluster     string
+	ClusterLine int
+	// MaxRemovedPercent is server.rollout.max_removed_percent, or nil.
+	MaxRemovedPercent *uint32
+}

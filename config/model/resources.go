@@ -68,6 +68,9 @@ type Resources struct {
 	DNS     *resourcev1.DnsRecords      // nil if DNS records are not managed
 	ACME    *resourcev1.Acme            // nil if ACME is off
 	Rollout *resourcev1.Rollout         // nil for the default
+	Guards  Guards
+	// UsesEnv is set by the parser if the config has an {env: NAME} secret.
+	UsesEnv bool
 	// Secrets holds the values read from files. Bundles do not mark them; see config.SecretsOf.
 	Secrets Secrets
 	// ControlSecrets holds the files that only control nodes use, keyed by SHA-256. Bundles contain only the

@@ -18,13 +18,15 @@ func (r *Reader) FileName(v Value) (string, bool) { return r.FilePath(v, "a PEM 
 
 // FilePath reads a file path. what describes the expected file.
 func (r *Reader) FilePath(v Value, what string) (string, bool) {
+	r.observe(v, AsPath)
 	name, ok := r.Text(v, "the path of "+what)
 	if !ok {
 		return "", false
 	}
 	if len(name) > 4096 || strings.ContainsFunc(name, func(c rune) bool { return c < ' ' || c == 0x7F }) {
 		r.Errorf(v, "the value is not a file name: write the path of %s, not its content", what)
-		return name, r.suspected[spotOf(v)] != nil // avoid also reporting the key as missing
+		// Avoid also reporting the key as missing. Names with a NUL are reserved for the parser.
+		return strings.ReplaceAll(name, "\x00", ""), r.suspected[spotOf(v)] != nil
 	}
 	return name, name != ""
 }

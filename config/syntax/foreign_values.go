@@ -43,7 +43,7 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 	switch found := placeholderIn(text); {
 	case found != "" && !(template && braceVariable.MatchString(found)) && (!mayBeSecret(v) || isOnlyPlaceholder(text, found)):
 		if mayBeSecret(v) && bareVariable.MatchString(found) {
-			r.Suspectf(v, at, "the value looks like an unfilled placeholder: fill it in first, for example with envsubst")
+			r.Suspectf(v, at, "the value looks like an unfilled placeholder: write the value, or {env: NAME} for a secret")
 		} else {
 			r.Suspectf(v, at, "%s", yamltext.Unfilled(found))
 		}

@@ -25,6 +25,7 @@ func (r *Reader) Literal(v Value) (string, bool) {
 // Template reads a template, or {literal: TEXT} as an escaped template. form describes the expected value.
 func (r *Reader) Template(v Value, form string) (string, bool) {
 	if v.Node.Kind != yaml.MappingNode || !r.Recording() && !v.Has("literal") {
+		r.observe(v, AsTemplate)
 		return r.Text(v, form)
 	}
 	text, ok := r.Literal(v)

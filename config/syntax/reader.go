@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"gopkg.in/yaml.v3"
+
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
@@ -55,6 +57,8 @@ type Reader struct {
 	Advise func(key string) string
 	// Guarded must be set while a route with auth or ip is read; see [Reader.Unmatchedf].
 	Guarded bool
+	// Observe, if set, is called before a value is read as text, a template or a path. It may edit the value.
+	Observe func(Value, Reading)
 
 	sources     []sourceFile     // files included so far
 	aliased     bool             // nodes may be read more than once
@@ -70,6 +74,22 @@ type Reader struct {
 	suspected  map[spot]*suspicion
 }
 
+// Reading is a way in which a key declaration reads a scalar.
+type Reading uint8
+
+// Templates and paths are also read as text.
+const (
+	AsText Reading = iota
+	AsTemplate
+	AsPath
+)
+
+func (r *Reader) observe(v Value, as Reading) {
+	if r.Observe != nil && v.Node.Kind == yaml.ScalarNode && !IsNull(v.Node) {
+		r.Observe(v, as)
+	}
+}
+
 // Decoder is a *Reader or a type that embeds one.
 type Decoder interface{ base() *Reader }
 
@@ -77,7 +97,7 @@ func (r *Reader) base() *Reader { return r }
 
 // Release frees the subtree of a value that has been read, unless an alias may refer to it.
 func (r *Reader) Release(v Value) {
-	if !r.aliased {
+	if !r.aliased && r.Observe == nil {
 		v.Node.Content = nil
 	}
 }

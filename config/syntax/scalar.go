@@ -54,6 +54,7 @@ func (r *Reader) Text(v Value, form string) (string, bool) {
 	if r.RecordsShape(v, func() Shape { return TextShape }) {
 		return "", false
 	}
+	r.observe(v, AsText)
 	if v.Node.Kind == yaml.ScalarNode {
 		switch v.Node.Tag {
 		case StringTag, IntegerTag, floatTag, timestampTag:

@@ -109,6 +109,9 @@ func (s *Section[D, T]) index(v Value, name string) int {
 	return i
 }
 
+// maxListedKeys is the size of the largest section whose keys are all listed in a message.
+const maxListedKeys = 10
+
 // unknown returns the message for an unknown key.
 func (s *Section[D, T]) unknown(r *Reader, name string, v Value) string {
 	if s.Advise != nil {
@@ -137,6 +140,9 @@ func (s *Section[D, T]) unknown(r *Reader, name string, v Value) string {
 	}
 	if r.Advise != nil && r.Advise(name) != "" {
 		return r.Advise(name)
+	}
+	if len(here) > maxListedKeys {
+		return "unknown key: the nearest keys are " + strings.Join(visible.Closest(name, here, 3), ", ")
 	}
 	return fmt.Sprintf("unknown key: write %s", visible.OneOf(here))
 }

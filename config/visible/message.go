@@ -1,8 +1,10 @@
 package visible
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -52,6 +54,25 @@ func Nearest(word string, candidates []string) string {
 		}
 	}
 	return best
+}
+
+// Closest returns the n candidates most similar to word, however different they are. Candidates that share a
+// word with it, as rate_limit does with limit_req, come first.
+func Closest(word string, candidates []string, n int) []string {
+	word = strings.ToLower(word[:min(len(word), 64)])
+	parts := strings.FieldsFunc(word, func(c rune) bool { return c < 'a' || c > 'z' })
+	score := func(candidate string) float64 {
+		a, b := Fold(word), Fold(candidate)
+		d := float64(distance(a, b)) / float64(max(len(a), len(b), 1))
+		for _, part := range parts {
+			if len(part) >= 3 && strings.Contains(b, strings.TrimSuffix(part, "s")) {
+				d--
+			}
+		}
+		return d
+	}
+	sorted := slices.SortedStableFunc(slices.Values(candidates), func(a, b string) int { return cmp.Compare(score(a), score(b)) })
+	return sorted[:min(n, len(sorted))]
 }
 
 // Fold lowercases word and removes hyphens, underscores and spaces.

@@ -30,8 +30,12 @@ func (r *Rollouts) newOptionRefusal(next *bundle.Bundle) string {
 	if active := r.store.Active(); active != nil && usedNewOptions(active.Bundle) != nil {
 		return "" // a downgraded control node must not block other changes
 	}
+	return upgradeReason(used, r.store.Replica.Servers())
+}
+
+func upgradeReason(options []string, servers []store.Server) string {
 	return fmt.Sprintf("`%s` requires version 0.3.0 on every control node: upgrade %s, or apply without it",
-		strings.Join(used, "`, `"), strings.Join(olderServers(r.store.Replica.Servers()), ", "))
+		strings.Join(options, "`, `"), strings.Join(olderServers(servers), ", "))
 }
 
 func olderServers(servers []store.Server) (names []string) {

@@ -26,6 +26,7 @@ var ErrNoRevision = errors.New("pyservectl history lists all revisions")
 type Revisions struct {
 	store   *store.Store
 	secrets *controlSecrets
+	cluster *ClusterName
 	decoded atomic.Pointer[decodedRevision] // cached active revision
 	// unrestricted is the revision that was active at startup if it lacks access restrictions specified in
 	// its config, and nil otherwise.
@@ -34,7 +35,7 @@ type Revisions struct {
 
 // NewRevisions returns a Revisions.
 func NewRevisions(o Options) *Revisions {
-	return &Revisions{store: o.Store, secrets: &controlSecrets{store: o.Store, logger: o.Logger}}
+	return &Revisions{store: o.Store, cluster: o.ClusterName, secrets: &controlSecrets{store: o.Store, logger: o.Logger}}
 }
 
 // Secret returns the control-plane secret with the given SHA-256 hash, or nil.
@@ -112,6 +113,7 @@ func (r *Revisions) Resources(revision *store.Snapshot) (*model.Resources, error
 		return nil, fmt.Errorf("decode the bundle of revision %d: %w", revision.Number, err)
 	}
 	decoded.Secrets = config.SecretsOf(revision.Document, decoded)
+	decoded.Guards.MaxRemovedPercent = config.RemovalLimitOf(revision.Document)
 	decoded.ControlSecrets = r.secrets.of(revision.Bundle)
 	if revision == r.store.Active() {
 		r.decoded.Store(&decodedRevision{revision, decoded})
@@ -180,6 +182,10 @@ func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffRe
 		response.Revision = old.Number
 	}
 	if resources == nil {
+		return response, nil
+	}
+	if p := r.cluster.mismatch(resources.Guards); p != nil {
+		response.Problems = append(response.Problems, p)
 		return response, nil
 	}
 	var err error

@@ -28,6 +28,9 @@ func (r *Rollouts) rollOut(
 	if err != nil {
 		return nil, err
 	}
+	if reason := r.removalRefusal(next, changes, o, emit); reason != "" {
+		return r.refused(reason), nil
+	}
 	if err := r.outOfService.warnOfRemovedRoutes(next.resources, emit); err != nil {
 		return nil, err
 	}
@@ -94,7 +97,7 @@ func (r *Rollouts) rollOut(
 		return nil, err
 	}
 	r.activator.activated(ctx, target, next.resources)
-	r.logger.Info("new revision", "revision", revision, "digest", digest.Short(), "author", next.author, "changes", changes)
+	r.logger.Info("new revision", "revision", revision, "digest", digest.Short(), "author", next.author, "changes", len(changes))
 	if o.GetDetach() {
 		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
 	}
@@ -103,20 +106,20 @@ func (r *Rollouts) rollOut(
 	return result, err
 }
 
-// emitChanges emits an event for each difference from the active revision and returns the count.
-func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEvent)) (count int, err error) {
+// emitChanges emits an event for each difference from the active revision and returns them.
+func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEvent)) ([]*operatorv1.Change, error) {
 	changes, err := r.revisions.changes(r.store.Active(), next.resources)
 	if errors.Is(err, model.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
 			Warning: true, Message: "the changes are not listed: " + err.Error(),
 		}}})
 	} else if err != nil {
-		return 0, err
+		return nil, err
 	}
 	for _, change := range changes {
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Change{Change: change}})
 	}
-	return len(changes), nil
+	return changes, nil
 }
 
 // endDryRun replays recent requests if the options ask for it, and withdraws the dry run's target.

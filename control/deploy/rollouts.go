@@ -94,6 +94,9 @@ func (r *Rollouts) apply(
 	if resources == nil {
 		return r.refused("the config has errors"), nil
 	}
+	if reason := r.guardRefusal(resources, emit); reason != "" {
+		return r.refused(reason), nil
+	}
 	encoded, err := bundle.Encode(resources)
 	if err != nil {
 		return nil, fmt.Errorf("encode the config: %w", err)
@@ -113,7 +116,7 @@ func (r *Rollouts) apply(
 	if active := r.store.Active(); active != nil {
 		// Always replace a revision that lacks its access restrictions, even if the digest is unchanged.
 		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) &&
-			r.revisions.RestrictionNote() == "" {
+			!r.revisions.changesRemovalLimit(resources) && r.revisions.RestrictionNote() == "" {
 			if !o.GetDryRun() {
 				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
 					return nil, err

@@ -82,5 +82,6 @@ func LineSeparators(document []byte) []Problem {
 
 // Unfilled returns the message for an unexpanded placeholder.
 func Unfilled(placeholder string) string {
-	return visible.Quote(placeholder) + " is an unfilled placeholder: fill it in first, for example with envsubst, or write the value"
+	return visible.Quote(placeholder) +
+		` is an unfilled placeholder: write the value, or declare it under variables and write "${NAME}" in quotes`
 }

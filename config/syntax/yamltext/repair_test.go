@@ -6,7 +6,7 @@ import (
 )
 
 func TestCharactersAndPlaceholdersOfOtherPrograms(t *testing.T) {
-	const filled = " is an unfilled placeholder: fill it in first, for example with envsubst, or write the value"
+	const filled = " is an unfilled placeholder: write the value, or declare it under variables and write \"${NAME}\" in quotes"
 	for name, test := range map[string]struct{ document, want string }{
 		"no-break space": {"server:\n  port:\u00a080\n  host: a\n", "2: unexpected no-break space (U+00A0) after port: write a plain one"},
 		"each of them": {"server:\n  port:\u202f80\n  host:\u3000a\n  timeouts: {}\n",

@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -149,6 +150,19 @@ func LoadContext(path string) (*Context, error) {
 			c.Warnings = append(c.Warnings,
 				fmt.Sprintf("%s has an unknown key %.40q: misspelled, or written by a newer version", path, key))
 		}
+	}
+	return c, nil
+}
+
+// ContextFromText parses the content of a context file, optionally in base64, from the named environment variable.
+func ContextFromText(variable, text string) (*Context, error) {
+	data := []byte(text)
+	if decoded, err := base64.StdEncoding.DecodeString(strings.TrimSpace(text)); err == nil {
+		data = decoded
+	}
+	c, err := parseContext(data)
+	if err != nil {
+		return nil, fmt.Errorf("invalid %s: %w; it must hold the output of pyservectl context create", variable, err)
 	}
 	return c, nil
 }

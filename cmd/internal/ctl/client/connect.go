@@ -38,7 +38,7 @@ type Dialer struct {
 	knownControls []string // addresses reported by the server
 	lastFailed    string   // address of the last lost connection
 
-	pipedContext func() (*identity.Context, error) // nil unless the context is a pipe, which can be read only once
+	pipedContext func() (*identity.Context, error) // nil if the context is a regular file
 }
 
 // WithTimeout returns a context that expires after the timeout.
@@ -46,16 +46,27 @@ func (d *Dialer) WithTimeout(ctx context.Context) (context.Context, context.Canc
 	return context.WithTimeout(ctx, d.Timeout)
 }
 
-// contextFile returns the context file's path: --context, PYSERVE_CONTEXT, or the first default path that
-// exists.
+// contextData is the environment variable that holds the content of a context file.
+const contextData = "PYSERVE_CONTEXT_DATA"
+
+// contextFile returns the context's source: --context, PYSERVE_CONTEXT_DATA, PYSERVE_CONTEXT, or the first default
+// path that exists.
 func (d *Dialer) contextFile(warnings io.Writer) (string, error) {
 	if d.ContextFile != "" {
 		return d.ContextFile, nil
 	}
-	if named := os.Getenv("PYSERVE_CONTEXT"); named != "" {
+	named := os.Getenv("PYSERVE_CONTEXT")
+	if named != "" && os.Getenv(contextData) != "" {
+		fmt.Fprintf(warnings, "warning: PYSERVE_CONTEXT is ignored, because %s is set\n", contextData)
+	} else if named != "" {
 		return named, arguments.CheckInput("PYSERVE_CONTEXT", named)
 	}
-	for _, v := range variables.FindMisspelled(os.Environ(), []string{"CONTEXT"}) {
+	if data, ok := os.LookupEnv(contextData); ok {
+		// An empty value is an error, since falling back to a default context could select another cluster.
+		d.pipedContext = func() (*identity.Context, error) { return identity.ContextFromText(contextData, data) }
+		return contextData, nil
+	}
+	for _, v := range variables.FindMisspelled(os.Environ(), []string{"CONTEXT", "CONTEXT_DATA"}) {
 		fmt.Fprintf(warnings, "warning: the environment variable %s has no effect; did you mean %s?\n", v.Name, v.Similar)
 	}
 	var places []string

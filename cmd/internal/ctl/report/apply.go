@@ -20,6 +20,7 @@ type applyOutput struct {
 	Changes  []Change       `json:"changes"`
 	Nodes    []NodeProgress `json:"nodes"`
 	Rollout  *rolloutOutput `json:"rollout,omitempty"`
+	Cluster  string         `json:"cluster,omitempty"`
 }
 
 type NodeProgress struct {

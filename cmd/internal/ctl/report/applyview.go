@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/config/source"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -16,7 +17,8 @@ import (
 type ApplyView struct {
 	out, errors io.Writer
 	file        string
-	quiet       bool // collect events without printing, for JSON and YAML
+	source      *source.Config // nil for a stored config
+	quiet       bool           // collect events without printing, for JSON and YAML
 	changes     changeList
 	live        bool
 	paint       output.Painter
@@ -43,9 +45,30 @@ func newApplyView(out, errors io.Writer, file string, quiet bool) *ApplyView {
 // NewApplyView returns a view that prints in the format f. file names the config in problem messages. onWaves,
 // which may be nil, is called if the apply turns out to be a rollout in waves.
 func NewApplyView(f output.Format, out, errors io.Writer, file string, onWaves func()) *ApplyView {
-	v := newApplyView(out, errors, file, f.Structured())
+	v := newApplyView(out, errors, file, f.Structured() || f == Markdown)
 	v.changes.all, v.onWaves = f.Wide(), onWaves
 	return v
+}
+
+// SetSource shows the warnings of loading a config, and makes later problems refer to its files.
+func (v *ApplyView) SetSource(c *source.Config) {
+	v.source = c
+	v.addProblems(LocalProblems(c.Problems...))
+}
+
+// SetCluster shows the cluster's name, if it has one.
+func (v *ApplyView) SetCluster(name string) {
+	if name != v.result.Cluster && name != "" && !v.quiet {
+		fmt.Fprintln(v.out, "cluster:", output.Printable(name))
+	}
+	v.result.Cluster = name
+}
+
+func (v *ApplyView) addProblems(problems []Problem) {
+	v.result.Problems = append(v.result.Problems, problems...)
+	if !v.quiet {
+		PrintProblems(v.errors, v.file, problems)
+	}
 }
 
 // Phases maps node phases to their JSON values.
@@ -76,14 +99,11 @@ func (v *ApplyView) Restart() {
 func (v *ApplyView) handle(event *operatorv1.ApplyEvent) {
 	switch e := event.GetEvent().(type) {
 	case *operatorv1.ApplyEvent_Problem:
-		p := problemsOf([]*operatorv1.Problem{e.Problem})
+		p := problemsOf(v.source, e.Problem)
 		if v.seen != nil && v.seen[fmt.Sprintf("%+v", p[0])] {
 			return
 		}
-		v.result.Problems = append(v.result.Problems, p...)
-		if !v.quiet {
-			PrintProblems(v.errors, v.file, p)
-		}
+		v.addProblems(p)
 	case *operatorv1.ApplyEvent_Change:
 		c := ChangeOf(e.Change)
 		if v.seen != nil && v.seen[fmt.Sprintf("%+v", c)] {

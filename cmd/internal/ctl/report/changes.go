@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/config/source"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -114,8 +115,8 @@ func (l *changeList) end() {
 }
 
 // PrintDiff prints the result of a diff. It returns ErrNegative if there are changes or errors.
-func PrintDiff(f output.Format, out, errs io.Writer, file string, response *operatorv1.DiffResponse) error {
-	problems := problemsOf(response.GetProblems())
+func PrintDiff(f output.Format, out, errs io.Writer, from *source.Config, response *operatorv1.DiffResponse) error {
+	problems := append(LocalProblems(from.Problems...), problemsOf(from, response.GetProblems()...)...)
 	changes := make([]Change, 0, len(response.GetChanges()))
 	for _, m := range response.GetChanges() {
 		changes = append(changes, ChangeOf(m))
@@ -124,13 +125,13 @@ func PrintDiff(f output.Format, out, errs io.Writer, file string, response *oper
 	if f.Structured() {
 		err = f.Print(out, map[string]any{"revision": response.GetRevision(), "problems": problems, "changes": changes})
 	} else {
-		PrintProblems(errs, file, problems)
+		PrintProblems(errs, from.Name, problems)
 		list := newChangeList(out, f.Wide())
 		for _, change := range changes {
 			list.add(change)
 		}
 		list.end()
-		if len(changes) == 0 {
+		if len(changes) == 0 && !hasErrors(problems) {
 			fmt.Fprintf(out, "no difference from revision %d\n", response.GetRevision())
 		}
 	}

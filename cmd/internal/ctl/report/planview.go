@@ -35,9 +35,13 @@ func FollowPlan(f output.Format, stream ApplyStream, v *PlanView) error {
 // showPlan prints the plan. The result determines the exit code.
 func showPlan(f output.Format, v *PlanView, r *operatorv1.ApplyResult) error {
 	var err error
-	if f.Structured() {
+	v.outcome = r.GetOutcome()
+	switch {
+	case f.Structured():
 		err = f.Print(v.out, v.plan(r))
-	} else {
+	case f == Markdown:
+		err = v.printMarkdown(r)
+	default:
 		v.changes.end()
 		v.finish(r, f.Wide())
 	}
@@ -50,7 +54,25 @@ func showPlan(f output.Format, v *PlanView, r *operatorv1.ApplyResult) error {
 // PlanView collects the events of a plan and prints changes as they arrive.
 type PlanView struct {
 	*ApplyView
-	replay *operatorv1.ReplayResult // nil if nothing was replayed
+	replay  *operatorv1.ReplayResult // nil if nothing was replayed
+	outcome operatorv1.ApplyOutcome
+}
+
+// HasChanges reports whether the plan has finished, and an apply would be accepted and create a revision.
+func (v *PlanView) HasChanges() bool {
+	return v.outcome == operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN
+}
+
+// Invalid shows the problems of a config that was not sent to the cluster, and returns [ErrNegative].
+func (v *PlanView) Invalid(f output.Format, problems []Problem) error {
+	PrintProblems(v.errors, v.file, problems)
+	if f == Markdown {
+		v.result.Problems = problems
+		if err := v.printMarkdown(nil); err != nil {
+			return err
+		}
+	}
+	return ErrNegative
 }
 
 // Limits that keep a plan on one screen; see changeList.
@@ -94,6 +116,7 @@ type planOutput struct {
 	// Shares lists the routes whose traffic split would change. UnlistedShares counts the omitted routes.
 	Shares         []shareChange `json:"shares"`
 	UnlistedShares uint32        `json:"unlisted_shares"`
+	Cluster        string        `json:"cluster,omitempty"`
 }
 
 type plannedNode struct {
@@ -129,7 +152,7 @@ func (v *PlanView) plan(r *operatorv1.ApplyResult) planOutput {
 	sum := v.replay.GetSum()
 	p := planOutput{
 		Outcome: Outcomes[r.GetOutcome()], Revision: r.GetRevision(), Reason: r.GetReason(),
-		Problems: v.result.Problems, Changes: v.result.Changes,
+		Problems: v.result.Problems, Changes: v.result.Changes, Cluster: v.result.Cluster,
 		Sampled: sum.GetSampled(), Requests: sum.GetWeight(),
 		Seconds: sum.GetSpan().AsDuration().Round(time.Second).Seconds(), Undecided: sum.GetUndecided(),
 		Nodes: []plannedNode{}, Moved: []movedRequests{}, Unlisted: sum.GetRest().GetCount(),

@@ -3,13 +3,16 @@
 package report
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/source"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -22,20 +25,41 @@ type Problem struct {
 	Path    string `json:"path"`
 	Message string `json:"message"`
 	Warning bool   `json:"warning"`
+	File    string `json:"file,omitempty"` // empty unless the problem is in a local file
 }
 
-// PrintProblems prints a line FILE:LINE: path: message for each problem.
+// PrintProblems prints a line FILE:LINE: path: message for each problem. name is the default for FILE.
 func PrintProblems(to io.Writer, name string, problems []Problem) {
 	for _, p := range problems {
 		message := config.Problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning}.String()
-		fmt.Fprintf(to, "%s:%s\n", name, output.Printable(message))
+		if p.Line == 0 { // about the change as a whole
+			fmt.Fprintln(to, output.Printable(strings.TrimPrefix(message, "0: ")))
+			continue
+		}
+		fmt.Fprintln(to, output.Printable(cmp.Or(p.File, name)+":"+message))
 	}
 }
 
-func problemsOf(ms []*operatorv1.Problem) []Problem {
+// LocalProblems converts the problems of a local config.
+func LocalProblems(found ...source.Problem) []Problem {
+	out := make([]Problem, 0, len(found))
+	for _, p := range found {
+		out = append(out, Problem{p.Line, p.Path, p.Message, p.Warning, p.File})
+	}
+	return out
+}
+
+// problemsOf converts the problems that a control node found in from, which is nil for a stored config.
+func problemsOf(from *source.Config, ms ...*operatorv1.Problem) []Problem {
 	out := make([]Problem, 0, len(ms))
 	for _, m := range ms {
-		out = append(out, Problem{int(m.GetLine()), m.GetPath(), m.GetMessage(), m.GetWarning()})
+		p := source.Problem{Problem: config.Problem{
+			Line: int(m.GetLine()), Path: m.GetPath(), Message: m.GetMessage(), Warning: m.GetWarning(),
+		}}
+		if from != nil && p.Line > 0 {
+			p = from.Locate(p.Problem)
+		}
+		out = append(out, LocalProblems(p)...)
 	}
 	return out
 }

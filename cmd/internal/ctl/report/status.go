@@ -56,6 +56,7 @@ func StatusOf(m *operatorv1.GetStatusResponse) Status {
 	out := Status{
 		Revision: m.GetRevision(), Digest: m.GetDigest(), Converged: m.GetConverged(), Nodes: []nodeStatus{},
 		Notes: slices.Clone(m.GetNotes()), ClusterVersion: m.GetClusterVersion(), Problems: []statusProblem{},
+		Cluster: m.GetCluster(),
 	}
 	for _, n := range m.GetNodes() {
 		row := nodeStatus{
@@ -152,6 +153,9 @@ func PrintStatus(f output.Format, out io.Writer, status Status) error {
 }
 
 func statusTable(f output.Format, out io.Writer, status Status) error {
+	if status.Cluster != "" {
+		fmt.Fprintf(out, "cluster: %s\n\n", output.Printable(status.Cluster))
+	}
 	if len(status.Nodes) > 0 {
 		if err := nodeTable(f, out, status.Nodes); err != nil {
 			return err

@@ -75,26 +75,64 @@ func PrintTop(f output.Format, out io.Writer, t Top) error {
 	})
 }
 
+// PrintTopScreen is like PrintTop, but fits a table in width columns, unless the format is wide.
+func PrintTopScreen(f output.Format, out io.Writer, t Top, width int) error {
+	if f != "table" {
+		return PrintTop(f, out, t)
+	}
+	var rows [][]string
+	var notes []string
+	head := slices.Concat([]string{"NODE"}, rateHead, []string{"ACTIVE", "CONNS", "WS"})
+	for _, n := range t.Nodes {
+		rows = append(rows, n.row()[:len(head)])
+		if n.Note != "" {
+			notes = append(notes, output.Shorten(output.Printable(n.Name+": "+n.Note), width))
+		}
+	}
+	table := func(out io.Writer, head []string, rows [][]string) error {
+		return output.FittedTable(out, width, head, rows)
+	}
+	if err := table(out, head, rows); err != nil {
+		return err
+	}
+	for _, note := range notes {
+		fmt.Fprintln(out, note)
+	}
+	return trafficTables(out, t, table)
+}
+
+var rateHead = []string{"REQ/S", "5XX/S", "4XX/S", "IN/S", "OUT/S", "P50", "P99"}
+
+func (n topNode) row() []string {
+	if n.noSample {
+		return append([]string{n.Name}, append(make([]string, 10), n.Note)...)
+	}
+	return append([]string{n.Name}, append(n.cells(), strconv.FormatUint(n.InFlight, 10),
+		strconv.FormatUint(n.Connections, 10), strconv.FormatUint(n.WebSockets, 10), n.Note)...)
+}
+
+// tableFunc is [output.Table] or a variant of it.
+type tableFunc func(out io.Writer, head []string, rows [][]string) error
+
 func topTable(out io.Writer, t Top) error {
 	var rows [][]string
 	for _, n := range t.Nodes {
-		if n.noSample {
-			rows = append(rows, append([]string{n.Name}, append(make([]string, 10), n.Note)...))
-			continue
-		}
-		rows = append(rows, append([]string{n.Name}, append(n.cells(), strconv.FormatUint(n.InFlight, 10),
-			strconv.FormatUint(n.Connections, 10), strconv.FormatUint(n.WebSockets, 10), n.Note)...))
+		rows = append(rows, n.row())
 	}
-	rateHead := []string{"REQ/S", "5XX/S", "4XX/S", "IN/S", "OUT/S", "P50", "P99"}
 	head := slices.Concat([]string{"NODE"}, rateHead, []string{"IN FLIGHT", "CONNS", "WEBSOCKETS", "NOTE"})
 	if err := output.Table(out, head, rows); err != nil {
 		return err
 	}
-	rows = nil
+	return trafficTables(out, t, output.Table)
+}
+
+// trafficTables prints the tables of routes and backends.
+func trafficTables(out io.Writer, t Top, table tableFunc) error {
+	var rows [][]string
 	for _, r := range t.Routes {
 		rows = append(rows, append([]string{r.Route}, r.cells()...))
 	}
-	if err := printSection(out, append([]string{"ROUTE"}, rateHead...), rows); err != nil {
+	if err := printSection(out, table, append([]string{"ROUTE"}, rateHead...), rows); err != nil {
 		return err
 	}
 	rows = nil
@@ -103,18 +141,18 @@ func topTable(out io.Writer, t Top) error {
 			b.Backend, number(b.Requests), number(b.Errors), number(b.Refused), milliseconds(b.P50), milliseconds(b.P99),
 		})
 	}
-	return printSection(out, []string{"BACKEND", "REQ/S", "5XX/S", "4XX/S", "P50", "P99"}, rows)
+	return printSection(out, table, []string{"BACKEND", "REQ/S", "5XX/S", "4XX/S", "P50", "P99"}, rows)
 }
 
 // printSection prints a table after an empty line, unless it has no rows.
-func printSection(out io.Writer, head []string, rows [][]string) error {
+func printSection(out io.Writer, table tableFunc, head []string, rows [][]string) error {
 	if len(rows) == 0 {
 		return nil
 	}
 	if _, err := fmt.Fprintln(out); err != nil {
 		return err
 	}
-	return output.Table(out, head, rows)
+	return table(out, head, rows)
 }
 
 func (r topRates) cells() []string {

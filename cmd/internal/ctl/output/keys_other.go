@@ -1,0 +1,13 @@
+//go:build !linux && !darwin
+
+package output
+
+import (
+	"context"
+	"io"
+)
+
+// UntilQuitKey reads no keys on this system, where only Ctrl-C ends a watch.
+func UntilQuitKey(ctx context.Context, _ io.Reader) (_ context.Context, stop func()) {
+	return context.WithCancel(ctx)
+}

@@ -1,0 +1,51 @@
+package main
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/pyserve/pyserve/config/source"
+)
+
+// configSource selects the config of a standalone node or of pyserve up.
+type configSource struct {
+	main                  string
+	paths, vars, varFiles []string
+}
+
+func (c *configSource) registerVariables(f *pflag.FlagSet) {
+	f.StringArrayVar(&c.vars, "var", nil, "value of a variable that the config declares, as NAME=VALUE; can be repeated")
+	f.StringArrayVar(&c.varFiles, "var-file", nil, "dotenv or YAML file with values of variables; can be repeated")
+}
+
+// nonEmpty drops the values that empty environment variables produce.
+func nonEmpty(values ...string) []string {
+	return slices.DeleteFunc(slices.Clone(values), func(v string) bool { return v == "" })
+}
+
+func (c configSource) allPaths() []string { return nonEmpty(append([]string{c.main}, c.paths...)...) }
+
+func (c configSource) isSet() bool { return len(c.allPaths()) > 0 }
+
+func (c configSource) String() string { return strings.Join(c.allPaths(), ", ") }
+
+// load reads the config and its variable files anew.
+func (c configSource) load() (*source.Config, error) {
+	return source.Load(c.allPaths(), source.Options{
+		Vars: nonEmpty(c.vars...), VarFiles: nonEmpty(c.varFiles...), Getenv: os.Getenv,
+	})
+}
+
+func problemsError(problems []source.Problem) error {
+	var lines []string
+	for _, p := range problems {
+		if !p.Warning {
+			lines = append(lines, p.String())
+		}
+	}
+	return errors.New("invalid config:\n" + strings.Join(lines, "\n"))
+}

@@ -1,0 +1,47 @@
+package main
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	"github.com/pyserve/pyserve/config/model"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+func newClusterCommand(s *settings) *cobra.Command {
+	const example = `  pyservectl cluster rename production`
+	return group("cluster", "Name the cluster", example, &cobra.Command{
+		Use:   "rename NAME",
+		Short: "Set the cluster's name",
+		Long: `Set the cluster's name, which status, plan, apply and the dashboard show. A config with "cluster: NAME"
+is refused by every cluster with another name or none. Contexts and tokens remain valid.`,
+		Example: example,
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := model.CheckClusterName(args[0]); err != nil {
+				return err
+			}
+			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
+				if _, err := c.RenameCluster(ctx, &operatorv1.RenameClusterRequest{Name: args[0]}); err != nil {
+					return client.RPCError(err)
+				}
+				return s.printDone(cmd, "cluster", args[0], "renamed")
+			})
+		},
+	})
+}
+
+// showCluster passes the cluster's name to a view. Control nodes before 0.3.0 have no name.
+func showCluster(ctx context.Context, c *client.Conn, v *report.ApplyView) error {
+	m, err := c.GetCluster(ctx, &operatorv1.GetClusterRequest{})
+	if err != nil && status.Code(err) != codes.Unimplemented {
+		return client.RPCError(err)
+	}
+	v.SetCluster(m.GetName())
+	return nil
+}

@@ -1,0 +1,36 @@
+package config
+
+import (
+	"bytes"
+
+	"github.com/pyserve/pyserve/config/model"
+)
+
+func (r *reader) clusterName(v value) (string, bool) {
+	name, ok := r.Text(v, "a name such as production")
+	if err := model.CheckClusterName(name); ok && err != nil {
+		r.Errorf(v, "%v", err)
+		return "", false
+	}
+	return name, ok
+}
+
+// guards returns the settings that protect a cluster from the wrong config.
+func (d *documentSettings) guards() model.Guards {
+	g := model.Guards{Cluster: d.cluster.Value, ClusterLine: int(d.cluster.At.Line)}
+	if limit := d.server.rollout.Value.maxRemovedPercent; limit.IsSet() {
+		g.MaxRemovedPercent = &limit.Value
+	}
+	return g
+}
+
+// RemovalLimitOf returns server.rollout.max_removed_percent of a stored config, or nil. Bundles do not contain it.
+func RemovalLimitOf(document []byte) (limit *uint32) {
+	if bytes.Contains(document, []byte("max_removed_percent")) {
+		parseNames(document, func(names *model.Resources) bool {
+			limit = names.Guards.MaxRemovedPercent
+			return true
+		})
+	}
+	return limit
+}

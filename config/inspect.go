@@ -1,0 +1,62 @@
+package config
+
+import (
+	"time"
+
+	"gopkg.in/yaml.v3"
+
+	"github.com/pyserve/pyserve/config/syntax"
+)
+
+// This file is the parser's interface for package source, which joins several files before they are parsed.
+
+// Tree returns the top-level mapping of one file of a config, or its syntax errors. The aliases in the tree are
+// safe to follow. Like [Parse], it never quotes a file that does not resemble a config.
+func Tree(document []byte) (*yaml.Node, Problems) {
+	root, problems := syntax.ParseText(document)
+	if problems != nil {
+		return nil, syntaxProblems(document, problems)
+	}
+	top := value{Node: syntax.Resolve(root)}
+	if !resemblesConfig(top) {
+		return nil, foreignTree(document, root)
+	}
+	r := newReader(nil, time.Time{})
+	if !syntax.CheckTree(r.Reader, root) || r.ErrorCount() > 0 || r.rejectForeignConfig(top) {
+		return nil, r.Problems()
+	}
+	problems = syntax.SeparatorProblems(document)
+	for i := range problems {
+		problems[i].Warning = true
+	}
+	return top.Node, problems
+}
+
+// Inspect decodes the result of [Tree] without reading files or reporting problems. It calls observe for each value
+// that a key declaration reads as text, a template or a path, and route for each valid route. Entries with equal
+// keys match the same requests.
+func Inspect(tree *yaml.Node, observe func(syntax.Value, syntax.Reading), route func(v syntax.Value, key string)) {
+	r := newReader(func(string) ([]byte, error) { return nil, ErrStored }, time.Now(), syntax.NamesOnly)
+	r.Observe, r.observeRoute = observe, route
+	top := value{Node: tree}
+	r.scheme = schemeOf(top)
+	documentSection.Read(r, top, new(documentSettings))
+}
+
+// loaderKey returns the Read function of a key that package source resolves and removes. It contributes only the
+// key's shape to the schema.
+func loaderKey(accepted shape) func(*reader, value, *documentSettings) {
+	return func(r *reader, v value, _ *documentSettings) {
+		if !r.RecordsShape(v, func() shape { return accepted }) {
+			r.Errorf(v, "must be resolved before the config is uploaded: apply it with pyservectl")
+		}
+	}
+}
+
+var (
+	includeShape   = shape{"type": []string{"array", "string", "null"}, "items": shape{"type": "string"}}
+	variablesShape = shape{
+		"type": []string{"object", "null"}, "propertyNames": shape{"pattern": "^[A-Z][A-Z0-9_]*$"},
+		"additionalProperties": shape{"type": []string{"string", "number", "boolean", "null"}},
+	}
+)

@@ -1,0 +1,138 @@
+// Package source loads a config from disk. It reads the files, follows include, replaces variables and joins the
+// result into one document, which is all that package config and control nodes see. It maps the problems of that
+// document back to the original files.
+//
+// It is the only part of the config packages that reads the environment.
+package source
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"strings"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
+)
+
+// Stdin is the path that selects standard input.
+const Stdin = "-"
+
+// Options configure [Load].
+type Options struct {
+	// Stdin is read for the path [Stdin]. If it is nil, that path names a file.
+	Stdin io.Reader
+	// Vars holds NAME=VALUE assignments, and VarFiles the paths of dotenv or YAML files. Later entries win.
+	Vars, VarFiles []string
+	// Getenv returns an environment variable. If it is nil, the environment is empty.
+	Getenv func(name string) string
+	// Trust limits what the config can read.
+	Trust Trust
+}
+
+// Trust is the access that a config has to the machine that loads it.
+type Trust uint8
+
+const (
+	// Trusted configs can read any file, and any environment variable except those of PyServe.
+	Trusted Trust = iota
+	// Published is for output that others will read. Variables, whose values are shown, cannot take what looks
+	// like a credential from the environment.
+	Published
+	// Untrusted configs cannot read the environment, hidden files, or files outside the working directory.
+	Untrusted
+)
+
+// Config is a loaded config.
+type Config struct {
+	// Name describes the config in messages.
+	Name string
+	// Data is the document for [config.Parse]. A single file without include and variables is unchanged, except
+	// that it is UTF-8. Data is nil if the files cannot be joined.
+	Data []byte
+	// Problems holds the errors and warnings of loading and joining.
+	Problems []Problem
+
+	dir     string // relative paths in Data start here
+	disk    disk
+	getenv  func(string) string
+	origins *origins // nil if Data is
+}
+
+// Load reads a config from files and directories. It returns an error if one of paths or a variable file is
+// unreadable. Mistakes in the config are reported in [Config.Problems] or by [Config.Parse].
+func Load(paths []string, o Options) (*Config, error) {
+	c := &Config{Name: describe(paths, o.Stdin != nil), getenv: o.Getenv}
+	if o.Getenv == nil || o.Trust == Untrusted {
+		c.getenv = func(string) string { return "" }
+	}
+	var err error
+	if c.disk, err = newDisk(o.Trust); err != nil {
+		return nil, err
+	}
+	l := newLoader(c, o)
+	if err := l.variables.assign(o, c.disk); err != nil {
+		return nil, err
+	}
+	if err := l.load(paths); err != nil {
+		return nil, fmt.Errorf("cannot read the configuration: %w", err)
+	}
+	return c, nil
+}
+
+func describe(paths []string, hasStdin bool) string {
+	switch {
+	case len(paths) != 1:
+		return "the config"
+	case paths[0] == Stdin && hasStdin:
+		return "standard input"
+	}
+	return paths[0]
+}
+
+// Parse is like [config.Parse], and includes the problems of loading. files is usually [Config.ReadFile].
+func (c *Config) Parse(files config.Files, tolerate ...config.Tolerance) (*model.Resources, []Problem) {
+	problems := append([]Problem{}, c.Problems...)
+	if c.Data == nil {
+		return nil, problems
+	}
+	resources, found := config.Parse(c.Data, files, tolerate...)
+	for _, p := range found {
+		problems = append(problems, c.Locate(p))
+	}
+	return resources, problems
+}
+
+// Path returns the location of a file or directory that Data names. It fails if the config may not read it.
+func (c *Config) Path(name string) (string, error) {
+	if !filepath.IsAbs(name) {
+		name = filepath.Join(c.dir, name)
+	}
+	path, _, _ := strings.Cut(name, "\x00") // the rest tells config.ReadReferenced how to read it
+	return name, c.disk.check(path)
+}
+
+// ReadFile implements [config.Files] for Data, including its {env: NAME} secrets.
+func (c *Config) ReadFile(name string) ([]byte, error) {
+	if variable, ok := config.EnvSecret(name); ok {
+		if value := c.getenv(variable); value != "" && config.CheckEnvName(variable) == nil {
+			return []byte(value), nil
+		}
+		return nil, fs.ErrNotExist
+	}
+	path, err := c.Path(name)
+	if err != nil {
+		return nil, err
+	}
+	return config.ReadReferenced(path)
+}
+
+// reason returns the cause of a file error, without the path.
+func reason(err error) error {
+	if e, ok := errors.AsType[*fs.PathError](err); ok {
+		return e.Err
+	}
+	return err
+}

@@ -1,0 +1,104 @@
+package deploy
+
+import (
+	"fmt"
+	"reflect"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// mismatch returns an error if a config is meant for another cluster, and nil otherwise.
+func (c *ClusterName) mismatch(g model.Guards) *operatorv1.Problem {
+	name := c.Get()
+	if g.Cluster == "" || g.Cluster == name {
+		return nil
+	}
+	message := fmt.Sprintf("the config is for the cluster %q, but this cluster is %q: check the context", g.Cluster, name)
+	if name == "" {
+		message = fmt.Sprintf("the config is for the cluster %q, but this cluster has no name: check the context, "+
+			"or run pyservectl cluster rename %s", g.Cluster, g.Cluster)
+	}
+	return &operatorv1.Problem{Line: uint32(g.ClusterLine), Path: "cluster", Message: message}
+}
+
+// guardRefusal returns the reason why this cluster cannot accept a parsed config, or "".
+func (r *Rollouts) guardRefusal(next *model.Resources, emit func(*operatorv1.ApplyEvent)) string {
+	if p := r.revisions.cluster.mismatch(next.Guards); p != nil {
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: p}})
+		return "the config is for another cluster"
+	}
+	// An older leader could not parse the stored config, so it would not know which values are secret.
+	if key := newKeyIn(next); key != "" && r.store.Replica.ClusterVersion() < newOptionsVersion {
+		return upgradeReason([]string{key}, r.store.Replica.Servers())
+	}
+	return ""
+}
+
+// newKeyIn returns a key of the config that 0.2.0 does not know and that leaves no trace in the bundle, or "".
+func newKeyIn(r *model.Resources) string {
+	switch {
+	case r.Guards.Cluster != "":
+		return "cluster"
+	case r.Guards.MaxRemovedPercent != nil:
+		return "server.rollout.max_removed_percent"
+	case r.UsesEnv:
+		return "{env: NAME}"
+	}
+	return ""
+}
+
+// changesRemovalLimit reports whether next has another max_removed_percent than the active revision. That needs a
+// new revision even if the digest is unchanged.
+func (r *Revisions) changesRemovalLimit(next *model.Resources) bool {
+	active, err := r.Resources(r.store.Active())
+	return err == nil && !reflect.DeepEqual(active.Guards.MaxRemovedPercent, next.Guards.MaxRemovedPercent)
+}
+
+// removalRefusal returns a reason if an apply removes more routes than max_removed_percent allows, or "".
+func (r *Rollouts) removalRefusal(
+	next nextRevision, changes []*operatorv1.Change, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) string {
+	removed := 0
+	for _, c := range changes {
+		if c.GetKind() == string(model.KindRoute) && c.GetAction() == operatorv1.ChangeAction_CHANGE_ACTION_REMOVED {
+			removed++
+		}
+	}
+	if removed == 0 || next.rollback || o.GetAllowRemovals() {
+		return ""
+	}
+	active, err := r.revisions.Resources(r.store.Active())
+	if err != nil {
+		return "" // there would be no changes
+	}
+	message, exceeded := checkRemovals(removed, len(active.Routes), active.Guards, next.resources.Guards)
+	if exceeded && !o.GetDryRun() {
+		return message
+	}
+	if message != "" {
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{
+			Problem: &operatorv1.Problem{Warning: true, Message: message},
+		}})
+	}
+	return ""
+}
+
+// checkRemovals returns a message if removing routes exceeds a limit or deserves a warning. The lower limit of both
+// configs applies, because the wrong file is unlikely to have one.
+func checkRemovals(removed, routes int, active, next model.Guards) (message string, exceeded bool) {
+	limit := active.MaxRemovedPercent
+	if limit == nil || next.MaxRemovedPercent != nil && *next.MaxRemovedPercent < *limit {
+		limit = next.MaxRemovedPercent
+	}
+	removes := fmt.Sprintf("this removes %d of %s", removed, visible.Count(routes, "route"))
+	switch {
+	case limit != nil && 100*removed > int(*limit)*routes:
+		return fmt.Sprintf("%s, more than server.rollout.max_removed_percent (%d): apply it with --yes if that is intended",
+			removes, *limit), true
+	case limit == nil && 2*removed > routes:
+		return removes + "; set server.rollout.max_removed_percent to refuse such changes without --yes", false
+	}
+	return "", false
+}
