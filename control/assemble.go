@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/traffic"
 )
 
 // assemble creates the components in dependency order. The store, identity and fleet are already open.
@@ -32,6 +33,7 @@ func (c *Control) assemble(started time.Time) {
 	}
 	c.presence = nodes.NewPresence(no)
 	c.Commands = nodes.NewCommands(no)
+	c.Traffic = traffic.NewPoller(nodes.TrafficSampler(no))
 	c.Drains = nodes.NewDrains(no, c.presence)
 
 	c.assembleDeploy()

@@ -39,6 +39,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/traffic"
 )
 
 // Files created in the data directory at the first start.
@@ -140,6 +141,7 @@ type Control struct {
 	Status       *status.Status   // node and control node status
 	Backends     *status.Backends
 	Commands     nodes.Commands
+	Traffic      *traffic.Poller // rates and their history; the caller runs it
 
 	Leadership *replication.Leadership // leader state
 	Replicas   *replication.Replicas   // streams between control nodes

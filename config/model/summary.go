@@ -18,12 +18,16 @@ var pathMatches = map[resourcev1.PathMatch]string{
 // RouteSummaries returns the routes for the operator API, sorted by name.
 func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 	out := make([]*operatorv1.RouteSummary, 0, len(r.Routes))
+	defaults := r.defaultListeners()
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
 		route := r.Routes[name]
 		row := &operatorv1.RouteSummary{
 			Name: name, Path: route.GetPath(), Match: pathMatches[route.GetMatch()], Hosts: route.GetHosts(),
 			StripPath: route.GetStripPath(), PreserveHost: route.GetPreserveHost(), Answer: responseText(route),
 			Conditions: ConditionsOf(route).Shown(),
+		}
+		if row.Listeners = route.GetListeners(); len(row.Listeners) == 0 {
+			row.Listeners = defaults
 		}
 		for _, pool := range r.PoolsOf(route) {
 			for _, b := range pool.GetBackends() {
@@ -33,6 +37,17 @@ func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 		out = append(out, row)
 	}
 	return out
+}
+
+// defaultListeners returns the listeners that serve the routes that name none.
+func (r *Resources) defaultListeners() []string {
+	names := []string{MainListener}
+	for _, name := range slices.Sorted(maps.Keys(r.FurtherListeners)) {
+		if r.FurtherListeners[name].GetAdditional().GetDefault() {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // responseText describes a route's redirect or fixed response, or returns "".

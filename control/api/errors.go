@@ -59,6 +59,7 @@ var statusCodes = []struct {
 	{identity.ErrTokenUnknown, codes.Unauthenticated},
 	{store.ErrInvalid, codes.InvalidArgument},
 	{deploy.ErrNoRevision, codes.NotFound},
+	{deploy.ErrUnknownRoute, codes.NotFound},
 	{nodes.ErrInvalidQuery, codes.InvalidArgument},
 	{waves.ErrNoRollout, codes.FailedPrecondition},
 	{nodes.ErrNoServingNode, codes.FailedPrecondition},

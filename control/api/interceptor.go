@@ -26,6 +26,7 @@ type interceptor struct {
 	control *control.Control
 	peers   *Peers // nil if there are no other control nodes
 	logger  *slog.Logger
+	viewer  bool // set for the in-memory server of NewViewer
 }
 
 // callerKey is the context key for the caller's identity.
@@ -117,6 +118,9 @@ func permissionError(from identity.Peer, need identity.Role, method string) erro
 
 // identify returns the identity in the connection's client certificate.
 func (i interceptor) identify(ctx context.Context) (identity.Peer, error) {
+	if i.viewer {
+		return viewerIdentity(i.control.Now()), nil
+	}
 	p, ok := peer.FromContext(ctx)
 	if !ok {
 		return identity.Peer{}, identity.ErrAnonymous

@@ -46,6 +46,10 @@ var permissions = map[string]identity.Role{
 	operatorv1.Operator_Diff_FullMethodName:             identity.RoleViewer,
 	operatorv1.Operator_FindFiles_FullMethodName:        identity.RoleViewer, // lets diff skip stored files
 
+	operatorv1.Operator_GetTraffic_FullMethodName:        identity.RoleViewer,
+	operatorv1.Operator_GetTrafficHistory_FullMethodName: identity.RoleViewer,
+	operatorv1.Operator_GetRoutePolicies_FullMethodName:  identity.RoleViewer,
+
 	operatorv1.Operator_GetRollout_FullMethodName: identity.RoleViewer,
 
 	operatorv1.Operator_GetCluster_FullMethodName:    identity.RoleViewer,

@@ -40,8 +40,12 @@ var servedBy = map[string]server{
 	replicav1.Replica_ListVerdicts_FullMethodName: local,
 	replicav1.Replica_Announce_FullMethodName:     local, // the store forwards its write to the leader
 
-	operatorv1.Operator_GetCluster_FullMethodName:       leaderIfAny,
-	operatorv1.Operator_RenameCluster_FullMethodName:    leaderOnly,
+	operatorv1.Operator_GetCluster_FullMethodName:        leaderIfAny,
+	operatorv1.Operator_RenameCluster_FullMethodName:     leaderOnly,
+	operatorv1.Operator_GetTraffic_FullMethodName:        leaderIfAny,
+	operatorv1.Operator_GetTrafficHistory_FullMethodName: leaderIfAny,
+	operatorv1.Operator_GetRoutePolicies_FullMethodName:  leaderIfAny,
+
 	operatorv1.Operator_GetStatus_FullMethodName:        leaderIfAny,
 	operatorv1.Operator_WatchStatus_FullMethodName:      leaderIfAny,
 	operatorv1.Operator_GetConfig_FullMethodName:        leaderIfAny,

@@ -2,9 +2,11 @@ package nodes
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -72,4 +74,39 @@ func (c Commands) RecentSamples(ctx context.Context, names []string) map[string]
 		}
 	}
 	return samples
+}
+
+// maxParallelSamples keeps background sampling well below a follower's limit on pending commands.
+const maxParallelSamples = 32
+
+// TrafficSampler returns a function that collects the counters of all nodes that respond. It returns nothing on a
+// follower, which sees only its own nodes.
+func TrafficSampler(o Options) func(context.Context) map[string]*fleetv1.Sample {
+	c := NewCommands(o)
+	return func(ctx context.Context) map[string]*fleetv1.Sample {
+		if o.Leadership.IsFollower() {
+			return nil
+		}
+		all := slices.DeleteFunc(c.fleet.Nodes(), func(n fleet.Node) bool { return !n.Connected })
+		routes := min(maxSampleRoutes, uint32(maxAllSampleRoutes/max(len(all), 1)))
+		results, slots := make([]*fleetv1.Sample, len(all)), make(chan struct{}, maxParallelSamples)
+		var group sync.WaitGroup
+		for i, n := range all {
+			slots <- struct{}{}
+			group.Go(func() {
+				defer func() { <-slots }()
+				ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+				defer cancel()
+				results[i] = c.sample(ctx, n.Name, routes).GetSample()
+			})
+		}
+		group.Wait()
+		samples := map[string]*fleetv1.Sample{}
+		for i, s := range results {
+			if s != nil {
+				samples[all[i].Name] = s
+			}
+		}
+		return samples
+	}
 }

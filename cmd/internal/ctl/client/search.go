@@ -27,6 +27,11 @@ type Conn struct {
 	Address string
 }
 
+// NewConn returns a Conn for an established connection.
+func NewConn(conn *grpc.ClientConn, address string) *Conn {
+	return &Conn{operatorv1.NewOperatorClient(conn), conn, address}
+}
+
 // Access returns a client of the Access service on the same connection.
 func (c *Conn) Access() operatorv1.AccessClient { return operatorv1.NewAccessClient(c.conn) }
 
@@ -145,7 +150,7 @@ func (s *search) newClient(to *dialer.Connection, alive keepalive.ClientParamete
 	if err != nil {
 		return nil, fmt.Errorf("invalid control node address %q: %w", to.Address, err)
 	}
-	return &Conn{operatorv1.NewOperatorClient(conn), conn, to.Address}, nil
+	return NewConn(conn, to.Address), nil
 }
 
 // add queues the control nodes that have not been tried yet.

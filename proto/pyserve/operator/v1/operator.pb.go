@@ -2576,8 +2576,10 @@ type RouteSummary struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	// prefix, exact or regex.
-	Match        string   `protobuf:"bytes,3,opt,name=match,proto3" json:"match,omitempty"`
-	Hosts        []string `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Match string   `protobuf:"bytes,3,opt,name=match,proto3" json:"match,omitempty"`
+	Hosts []string `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	// The listeners that serve the route, as named in ListenerStatus.
+	Listeners    []string `protobuf:"bytes,460,rep,name=listeners,proto3" json:"listeners,omitempty"`
 	StripPath    bool     `protobuf:"varint,5,opt,name=strip_path,json=stripPath,proto3" json:"strip_path,omitempty"`
 	PreserveHost bool     `protobuf:"varint,6,opt,name=preserve_host,json=preserveHost,proto3" json:"preserve_host,omitempty"`
 	Backends     []string `protobuf:"bytes,7,rep,name=backends,proto3" json:"backends,omitempty"`
@@ -2643,6 +2645,13 @@ func (x *RouteSummary) GetMatch() string {
 func (x *RouteSummary) GetHosts() []string {
 	if x != nil {
 		return x.Hosts
+	}
+	return nil
+}
+
+func (x *RouteSummary) GetListeners() []string {
+	if x != nil {
+		return x.Listeners
 	}
 	return nil
 }
@@ -5904,7 +5913,7 @@ var File_pyserve_operator_v1_operator_proto protoreflect.FileDescriptor
 
 const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/operator/v1/operator.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\x1fpyserve/operator/v1/purge.proto\x1a\"pyserve/operator/v1/services.proto\"2\n" +
+	"\"pyserve/operator/v1/operator.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\x1fpyserve/operator/v1/purge.proto\x1a\"pyserve/operator/v1/services.proto\x1a!pyserve/operator/v1/traffic.proto\"2\n" +
 	"\bFilePart\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"\x8f\x03\n" +
@@ -6050,12 +6059,13 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x04data\x18\x03 \x01(\fR\x04data\"\x13\n" +
 	"\x11ListRoutesRequest\"O\n" +
 	"\x12ListRoutesResponse\x129\n" +
-	"\x06routes\x18\x01 \x03(\v2!.pyserve.operator.v1.RouteSummaryR\x06routes\"\xfa\x01\n" +
+	"\x06routes\x18\x01 \x03(\v2!.pyserve.operator.v1.RouteSummaryR\x06routes\"\x99\x02\n" +
 	"\fRouteSummary\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05match\x18\x03 \x01(\tR\x05match\x12\x14\n" +
 	"\x05hosts\x18\x04 \x03(\tR\x05hosts\x12\x1d\n" +
+	"\tlisteners\x18\xcc\x03 \x03(\tR\tlisteners\x12\x1d\n" +
 	"\n" +
 	"strip_path\x18\x05 \x01(\bR\tstripPath\x12#\n" +
 	"\rpreserve_host\x18\x06 \x01(\bR\fpreserveHost\x12\x1a\n" +
@@ -6308,7 +6318,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x15APPLY_OUTCOME_REFUSED\x10\x03\x12\x1c\n" +
 	"\x18APPLY_OUTCOME_INCOMPLETE\x10\x04\x12\x19\n" +
 	"\x15APPLY_OUTCOME_DRY_RUN\x10\x05\x12\x1a\n" +
-	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xa8\x1d\n" +
+	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xec\x1f\n" +
 	"\bOperator\x12O\n" +
 	"\x05Apply\x12!.pyserve.operator.v1.ApplyRequest\x1a\x1f.pyserve.operator.v1.ApplyEvent(\x010\x01\x12M\n" +
 	"\x04Diff\x12 .pyserve.operator.v1.DiffRequest\x1a!.pyserve.operator.v1.DiffResponse(\x01\x12]\n" +
@@ -6333,7 +6343,11 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x0eExplainBackend\x12*.pyserve.operator.v1.ExplainBackendRequest\x1a+.pyserve.operator.v1.ExplainBackendResponse\x12i\n" +
 	"\x0eExplainFailure\x12*.pyserve.operator.v1.ExplainFailureRequest\x1a+.pyserve.operator.v1.ExplainFailureResponse\x12c\n" +
 	"\fListFailures\x12(.pyserve.operator.v1.ListFailuresRequest\x1a).pyserve.operator.v1.ListFailuresResponse\x12`\n" +
-	"\vListSamples\x12'.pyserve.operator.v1.ListSamplesRequest\x1a(.pyserve.operator.v1.ListSamplesResponse\x12M\n" +
+	"\vListSamples\x12'.pyserve.operator.v1.ListSamplesRequest\x1a(.pyserve.operator.v1.ListSamplesResponse\x12]\n" +
+	"\n" +
+	"GetTraffic\x12&.pyserve.operator.v1.GetTrafficRequest\x1a'.pyserve.operator.v1.GetTrafficResponse\x12r\n" +
+	"\x11GetTrafficHistory\x12-.pyserve.operator.v1.GetTrafficHistoryRequest\x1a..pyserve.operator.v1.GetTrafficHistoryResponse\x12o\n" +
+	"\x10GetRoutePolicies\x12,.pyserve.operator.v1.GetRoutePoliciesRequest\x1a-.pyserve.operator.v1.GetRoutePoliciesResponse\x12M\n" +
 	"\x05Drain\x12!.pyserve.operator.v1.DrainRequest\x1a\x1f.pyserve.operator.v1.DrainEvent0\x01\x12T\n" +
 	"\aUndrain\x12#.pyserve.operator.v1.UndrainRequest\x1a$.pyserve.operator.v1.UndrainResponse\x12c\n" +
 	"\fDrainBackend\x12(.pyserve.operator.v1.DrainBackendRequest\x1a).pyserve.operator.v1.DrainBackendResponse\x12i\n" +
@@ -6368,119 +6382,125 @@ func file_pyserve_operator_v1_operator_proto_rawDescGZIP() []byte {
 var file_pyserve_operator_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_pyserve_operator_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
 var file_pyserve_operator_v1_operator_proto_goTypes = []any{
-	(RolloutStrategy)(0),             // 0: pyserve.operator.v1.RolloutStrategy
-	(RolloutAction)(0),               // 1: pyserve.operator.v1.RolloutAction
-	(ChangeAction)(0),                // 2: pyserve.operator.v1.ChangeAction
-	(NodePhase)(0),                   // 3: pyserve.operator.v1.NodePhase
-	(ApplyOutcome)(0),                // 4: pyserve.operator.v1.ApplyOutcome
-	(*FilePart)(nil),                 // 5: pyserve.operator.v1.FilePart
-	(*ApplyOptions)(nil),             // 6: pyserve.operator.v1.ApplyOptions
-	(*RolloutStatus)(nil),            // 7: pyserve.operator.v1.RolloutStatus
-	(*GetRolloutRequest)(nil),        // 8: pyserve.operator.v1.GetRolloutRequest
-	(*GetRolloutResponse)(nil),       // 9: pyserve.operator.v1.GetRolloutResponse
-	(*ChangeRolloutRequest)(nil),     // 10: pyserve.operator.v1.ChangeRolloutRequest
-	(*ChangeRolloutResponse)(nil),    // 11: pyserve.operator.v1.ChangeRolloutResponse
-	(*ApplyRequest)(nil),             // 12: pyserve.operator.v1.ApplyRequest
-	(*ApplyEvent)(nil),               // 13: pyserve.operator.v1.ApplyEvent
-	(*ReplayResult)(nil),             // 14: pyserve.operator.v1.ReplayResult
-	(*ShareChange)(nil),              // 15: pyserve.operator.v1.ShareChange
-	(*BackendShare)(nil),             // 16: pyserve.operator.v1.BackendShare
-	(*NodeReplay)(nil),               // 17: pyserve.operator.v1.NodeReplay
-	(*Problem)(nil),                  // 18: pyserve.operator.v1.Problem
-	(*Change)(nil),                   // 19: pyserve.operator.v1.Change
-	(*NodeProgress)(nil),             // 20: pyserve.operator.v1.NodeProgress
-	(*ApplyResult)(nil),              // 21: pyserve.operator.v1.ApplyResult
-	(*DiffRequest)(nil),              // 22: pyserve.operator.v1.DiffRequest
-	(*DiffResponse)(nil),             // 23: pyserve.operator.v1.DiffResponse
-	(*DiffRevisionsRequest)(nil),     // 24: pyserve.operator.v1.DiffRevisionsRequest
-	(*DiffRevisionsResponse)(nil),    // 25: pyserve.operator.v1.DiffRevisionsResponse
-	(*GetApplyRequest)(nil),          // 26: pyserve.operator.v1.GetApplyRequest
-	(*GetApplyResponse)(nil),         // 27: pyserve.operator.v1.GetApplyResponse
-	(*ApplyProgress)(nil),            // 28: pyserve.operator.v1.ApplyProgress
-	(*GetClusterRequest)(nil),        // 29: pyserve.operator.v1.GetClusterRequest
-	(*GetClusterResponse)(nil),       // 30: pyserve.operator.v1.GetClusterResponse
-	(*RenameClusterRequest)(nil),     // 31: pyserve.operator.v1.RenameClusterRequest
-	(*RenameClusterResponse)(nil),    // 32: pyserve.operator.v1.RenameClusterResponse
-	(*GetStatusRequest)(nil),         // 33: pyserve.operator.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),        // 34: pyserve.operator.v1.GetStatusResponse
-	(*NodeStatus)(nil),               // 35: pyserve.operator.v1.NodeStatus
-	(*GetConfigRequest)(nil),         // 36: pyserve.operator.v1.GetConfigRequest
-	(*GetConfigResponse)(nil),        // 37: pyserve.operator.v1.GetConfigResponse
-	(*ListRoutesRequest)(nil),        // 38: pyserve.operator.v1.ListRoutesRequest
-	(*ListRoutesResponse)(nil),       // 39: pyserve.operator.v1.ListRoutesResponse
-	(*RouteSummary)(nil),             // 40: pyserve.operator.v1.RouteSummary
-	(*ListBackendsRequest)(nil),      // 41: pyserve.operator.v1.ListBackendsRequest
-	(*ListBackendsResponse)(nil),     // 42: pyserve.operator.v1.ListBackendsResponse
-	(*BackendSummary)(nil),           // 43: pyserve.operator.v1.BackendSummary
-	(*EndpointSummary)(nil),          // 44: pyserve.operator.v1.EndpointSummary
-	(*ListCertificatesRequest)(nil),  // 45: pyserve.operator.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil), // 46: pyserve.operator.v1.ListCertificatesResponse
-	(*RenewCertificateRequest)(nil),  // 47: pyserve.operator.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil), // 48: pyserve.operator.v1.RenewCertificateResponse
-	(*CertificateSummary)(nil),       // 49: pyserve.operator.v1.CertificateSummary
-	(*ListControlsRequest)(nil),      // 50: pyserve.operator.v1.ListControlsRequest
-	(*ListControlsResponse)(nil),     // 51: pyserve.operator.v1.ListControlsResponse
-	(*ControlSummary)(nil),           // 52: pyserve.operator.v1.ControlSummary
-	(*RemoveControlRequest)(nil),     // 53: pyserve.operator.v1.RemoveControlRequest
-	(*RemoveControlResponse)(nil),    // 54: pyserve.operator.v1.RemoveControlResponse
-	(*ListRevisionsRequest)(nil),     // 55: pyserve.operator.v1.ListRevisionsRequest
-	(*ListRevisionsResponse)(nil),    // 56: pyserve.operator.v1.ListRevisionsResponse
-	(*RolledBackRevision)(nil),       // 57: pyserve.operator.v1.RolledBackRevision
-	(*RevisionSummary)(nil),          // 58: pyserve.operator.v1.RevisionSummary
-	(*RollbackRequest)(nil),          // 59: pyserve.operator.v1.RollbackRequest
-	(*ExplainRequest)(nil),           // 60: pyserve.operator.v1.ExplainRequest
-	(*ExplainResponse)(nil),          // 61: pyserve.operator.v1.ExplainResponse
-	(*ExplainedForward)(nil),         // 62: pyserve.operator.v1.ExplainedForward
-	(*ExplainedBackend)(nil),         // 63: pyserve.operator.v1.ExplainedBackend
-	(*ListFailuresRequest)(nil),      // 64: pyserve.operator.v1.ListFailuresRequest
-	(*ListFailuresResponse)(nil),     // 65: pyserve.operator.v1.ListFailuresResponse
-	(*ListedFailure)(nil),            // 66: pyserve.operator.v1.ListedFailure
-	(*ListSamplesRequest)(nil),       // 67: pyserve.operator.v1.ListSamplesRequest
-	(*ListSamplesResponse)(nil),      // 68: pyserve.operator.v1.ListSamplesResponse
-	(*NodeSample)(nil),               // 69: pyserve.operator.v1.NodeSample
-	(*DrainRequest)(nil),             // 70: pyserve.operator.v1.DrainRequest
-	(*DrainEvent)(nil),               // 71: pyserve.operator.v1.DrainEvent
-	(*UndrainRequest)(nil),           // 72: pyserve.operator.v1.UndrainRequest
-	(*UndrainResponse)(nil),          // 73: pyserve.operator.v1.UndrainResponse
-	(*ExplainBackendRequest)(nil),    // 74: pyserve.operator.v1.ExplainBackendRequest
-	(*ExplainBackendResponse)(nil),   // 75: pyserve.operator.v1.ExplainBackendResponse
-	(*FindFilesRequest)(nil),         // 76: pyserve.operator.v1.FindFilesRequest
-	(*FindFilesResponse)(nil),        // 77: pyserve.operator.v1.FindFilesResponse
-	(*WatchEventsRequest)(nil),       // 78: pyserve.operator.v1.WatchEventsRequest
-	(*WatchEventsResponse)(nil),      // 79: pyserve.operator.v1.WatchEventsResponse
-	(*Event)(nil),                    // 80: pyserve.operator.v1.Event
-	(*DrainBackendRequest)(nil),      // 81: pyserve.operator.v1.DrainBackendRequest
-	(*DrainBackendResponse)(nil),     // 82: pyserve.operator.v1.DrainBackendResponse
-	(*UndrainBackendRequest)(nil),    // 83: pyserve.operator.v1.UndrainBackendRequest
-	(*UndrainBackendResponse)(nil),   // 84: pyserve.operator.v1.UndrainBackendResponse
-	(*Delivery)(nil),                 // 85: pyserve.operator.v1.Delivery
-	(*ChangeMembersResponse)(nil),    // 86: pyserve.operator.v1.ChangeMembersResponse
-	(*PurgeResponse)(nil),            // 87: pyserve.operator.v1.PurgeResponse
-	(*BeginMaintenanceRequest)(nil),  // 88: pyserve.operator.v1.BeginMaintenanceRequest
-	(*BeginMaintenanceResponse)(nil), // 89: pyserve.operator.v1.BeginMaintenanceResponse
-	(*EndMaintenanceRequest)(nil),    // 90: pyserve.operator.v1.EndMaintenanceRequest
-	(*EndMaintenanceResponse)(nil),   // 91: pyserve.operator.v1.EndMaintenanceResponse
-	(*ListMaintenanceRequest)(nil),   // 92: pyserve.operator.v1.ListMaintenanceRequest
-	(*ListMaintenanceResponse)(nil),  // 93: pyserve.operator.v1.ListMaintenanceResponse
-	(*ExplainFailureRequest)(nil),    // 94: pyserve.operator.v1.ExplainFailureRequest
-	(*ExplainFailureResponse)(nil),   // 95: pyserve.operator.v1.ExplainFailureResponse
-	nil,                              // 96: pyserve.operator.v1.BackendSummary.NodesEntry
-	nil,                              // 97: pyserve.operator.v1.EndpointSummary.NodesEntry
-	(*durationpb.Duration)(nil),      // 98: google.protobuf.Duration
-	(*v1.Replay)(nil),                // 99: pyserve.fleet.v1.Replay
-	(*timestamppb.Timestamp)(nil),    // 100: google.protobuf.Timestamp
-	(*StaleSource)(nil),              // 101: pyserve.operator.v1.StaleSource
-	(*v1.ListenerStatus)(nil),        // 102: pyserve.fleet.v1.ListenerStatus
-	(*v1.FailedRequest)(nil),         // 103: pyserve.fleet.v1.FailedRequest
-	(*v1.Sample)(nil),                // 104: pyserve.fleet.v1.Sample
-	(*v1.Evidence)(nil),              // 105: pyserve.fleet.v1.Evidence
-	(*v1.Maintenance)(nil),           // 106: pyserve.fleet.v1.Maintenance
-	(*ListServicesRequest)(nil),      // 107: pyserve.operator.v1.ListServicesRequest
-	(*AddMembersRequest)(nil),        // 108: pyserve.operator.v1.AddMembersRequest
-	(*RemoveMembersRequest)(nil),     // 109: pyserve.operator.v1.RemoveMembersRequest
-	(*ReplaceMembersRequest)(nil),    // 110: pyserve.operator.v1.ReplaceMembersRequest
-	(*PurgeRequest)(nil),             // 111: pyserve.operator.v1.PurgeRequest
-	(*ListServicesResponse)(nil),     // 112: pyserve.operator.v1.ListServicesResponse
+	(RolloutStrategy)(0),              // 0: pyserve.operator.v1.RolloutStrategy
+	(RolloutAction)(0),                // 1: pyserve.operator.v1.RolloutAction
+	(ChangeAction)(0),                 // 2: pyserve.operator.v1.ChangeAction
+	(NodePhase)(0),                    // 3: pyserve.operator.v1.NodePhase
+	(ApplyOutcome)(0),                 // 4: pyserve.operator.v1.ApplyOutcome
+	(*FilePart)(nil),                  // 5: pyserve.operator.v1.FilePart
+	(*ApplyOptions)(nil),              // 6: pyserve.operator.v1.ApplyOptions
+	(*RolloutStatus)(nil),             // 7: pyserve.operator.v1.RolloutStatus
+	(*GetRolloutRequest)(nil),         // 8: pyserve.operator.v1.GetRolloutRequest
+	(*GetRolloutResponse)(nil),        // 9: pyserve.operator.v1.GetRolloutResponse
+	(*ChangeRolloutRequest)(nil),      // 10: pyserve.operator.v1.ChangeRolloutRequest
+	(*ChangeRolloutResponse)(nil),     // 11: pyserve.operator.v1.ChangeRolloutResponse
+	(*ApplyRequest)(nil),              // 12: pyserve.operator.v1.ApplyRequest
+	(*ApplyEvent)(nil),                // 13: pyserve.operator.v1.ApplyEvent
+	(*ReplayResult)(nil),              // 14: pyserve.operator.v1.ReplayResult
+	(*ShareChange)(nil),               // 15: pyserve.operator.v1.ShareChange
+	(*BackendShare)(nil),              // 16: pyserve.operator.v1.BackendShare
+	(*NodeReplay)(nil),                // 17: pyserve.operator.v1.NodeReplay
+	(*Problem)(nil),                   // 18: pyserve.operator.v1.Problem
+	(*Change)(nil),                    // 19: pyserve.operator.v1.Change
+	(*NodeProgress)(nil),              // 20: pyserve.operator.v1.NodeProgress
+	(*ApplyResult)(nil),               // 21: pyserve.operator.v1.ApplyResult
+	(*DiffRequest)(nil),               // 22: pyserve.operator.v1.DiffRequest
+	(*DiffResponse)(nil),              // 23: pyserve.operator.v1.DiffResponse
+	(*DiffRevisionsRequest)(nil),      // 24: pyserve.operator.v1.DiffRevisionsRequest
+	(*DiffRevisionsResponse)(nil),     // 25: pyserve.operator.v1.DiffRevisionsResponse
+	(*GetApplyRequest)(nil),           // 26: pyserve.operator.v1.GetApplyRequest
+	(*GetApplyResponse)(nil),          // 27: pyserve.operator.v1.GetApplyResponse
+	(*ApplyProgress)(nil),             // 28: pyserve.operator.v1.ApplyProgress
+	(*GetClusterRequest)(nil),         // 29: pyserve.operator.v1.GetClusterRequest
+	(*GetClusterResponse)(nil),        // 30: pyserve.operator.v1.GetClusterResponse
+	(*RenameClusterRequest)(nil),      // 31: pyserve.operator.v1.RenameClusterRequest
+	(*RenameClusterResponse)(nil),     // 32: pyserve.operator.v1.RenameClusterResponse
+	(*GetStatusRequest)(nil),          // 33: pyserve.operator.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),         // 34: pyserve.operator.v1.GetStatusResponse
+	(*NodeStatus)(nil),                // 35: pyserve.operator.v1.NodeStatus
+	(*GetConfigRequest)(nil),          // 36: pyserve.operator.v1.GetConfigRequest
+	(*GetConfigResponse)(nil),         // 37: pyserve.operator.v1.GetConfigResponse
+	(*ListRoutesRequest)(nil),         // 38: pyserve.operator.v1.ListRoutesRequest
+	(*ListRoutesResponse)(nil),        // 39: pyserve.operator.v1.ListRoutesResponse
+	(*RouteSummary)(nil),              // 40: pyserve.operator.v1.RouteSummary
+	(*ListBackendsRequest)(nil),       // 41: pyserve.operator.v1.ListBackendsRequest
+	(*ListBackendsResponse)(nil),      // 42: pyserve.operator.v1.ListBackendsResponse
+	(*BackendSummary)(nil),            // 43: pyserve.operator.v1.BackendSummary
+	(*EndpointSummary)(nil),           // 44: pyserve.operator.v1.EndpointSummary
+	(*ListCertificatesRequest)(nil),   // 45: pyserve.operator.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 46: pyserve.operator.v1.ListCertificatesResponse
+	(*RenewCertificateRequest)(nil),   // 47: pyserve.operator.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil),  // 48: pyserve.operator.v1.RenewCertificateResponse
+	(*CertificateSummary)(nil),        // 49: pyserve.operator.v1.CertificateSummary
+	(*ListControlsRequest)(nil),       // 50: pyserve.operator.v1.ListControlsRequest
+	(*ListControlsResponse)(nil),      // 51: pyserve.operator.v1.ListControlsResponse
+	(*ControlSummary)(nil),            // 52: pyserve.operator.v1.ControlSummary
+	(*RemoveControlRequest)(nil),      // 53: pyserve.operator.v1.RemoveControlRequest
+	(*RemoveControlResponse)(nil),     // 54: pyserve.operator.v1.RemoveControlResponse
+	(*ListRevisionsRequest)(nil),      // 55: pyserve.operator.v1.ListRevisionsRequest
+	(*ListRevisionsResponse)(nil),     // 56: pyserve.operator.v1.ListRevisionsResponse
+	(*RolledBackRevision)(nil),        // 57: pyserve.operator.v1.RolledBackRevision
+	(*RevisionSummary)(nil),           // 58: pyserve.operator.v1.RevisionSummary
+	(*RollbackRequest)(nil),           // 59: pyserve.operator.v1.RollbackRequest
+	(*ExplainRequest)(nil),            // 60: pyserve.operator.v1.ExplainRequest
+	(*ExplainResponse)(nil),           // 61: pyserve.operator.v1.ExplainResponse
+	(*ExplainedForward)(nil),          // 62: pyserve.operator.v1.ExplainedForward
+	(*ExplainedBackend)(nil),          // 63: pyserve.operator.v1.ExplainedBackend
+	(*ListFailuresRequest)(nil),       // 64: pyserve.operator.v1.ListFailuresRequest
+	(*ListFailuresResponse)(nil),      // 65: pyserve.operator.v1.ListFailuresResponse
+	(*ListedFailure)(nil),             // 66: pyserve.operator.v1.ListedFailure
+	(*ListSamplesRequest)(nil),        // 67: pyserve.operator.v1.ListSamplesRequest
+	(*ListSamplesResponse)(nil),       // 68: pyserve.operator.v1.ListSamplesResponse
+	(*NodeSample)(nil),                // 69: pyserve.operator.v1.NodeSample
+	(*DrainRequest)(nil),              // 70: pyserve.operator.v1.DrainRequest
+	(*DrainEvent)(nil),                // 71: pyserve.operator.v1.DrainEvent
+	(*UndrainRequest)(nil),            // 72: pyserve.operator.v1.UndrainRequest
+	(*UndrainResponse)(nil),           // 73: pyserve.operator.v1.UndrainResponse
+	(*ExplainBackendRequest)(nil),     // 74: pyserve.operator.v1.ExplainBackendRequest
+	(*ExplainBackendResponse)(nil),    // 75: pyserve.operator.v1.ExplainBackendResponse
+	(*FindFilesRequest)(nil),          // 76: pyserve.operator.v1.FindFilesRequest
+	(*FindFilesResponse)(nil),         // 77: pyserve.operator.v1.FindFilesResponse
+	(*WatchEventsRequest)(nil),        // 78: pyserve.operator.v1.WatchEventsRequest
+	(*WatchEventsResponse)(nil),       // 79: pyserve.operator.v1.WatchEventsResponse
+	(*Event)(nil),                     // 80: pyserve.operator.v1.Event
+	(*DrainBackendRequest)(nil),       // 81: pyserve.operator.v1.DrainBackendRequest
+	(*DrainBackendResponse)(nil),      // 82: pyserve.operator.v1.DrainBackendResponse
+	(*UndrainBackendRequest)(nil),     // 83: pyserve.operator.v1.UndrainBackendRequest
+	(*UndrainBackendResponse)(nil),    // 84: pyserve.operator.v1.UndrainBackendResponse
+	(*Delivery)(nil),                  // 85: pyserve.operator.v1.Delivery
+	(*ChangeMembersResponse)(nil),     // 86: pyserve.operator.v1.ChangeMembersResponse
+	(*PurgeResponse)(nil),             // 87: pyserve.operator.v1.PurgeResponse
+	(*BeginMaintenanceRequest)(nil),   // 88: pyserve.operator.v1.BeginMaintenanceRequest
+	(*BeginMaintenanceResponse)(nil),  // 89: pyserve.operator.v1.BeginMaintenanceResponse
+	(*EndMaintenanceRequest)(nil),     // 90: pyserve.operator.v1.EndMaintenanceRequest
+	(*EndMaintenanceResponse)(nil),    // 91: pyserve.operator.v1.EndMaintenanceResponse
+	(*ListMaintenanceRequest)(nil),    // 92: pyserve.operator.v1.ListMaintenanceRequest
+	(*ListMaintenanceResponse)(nil),   // 93: pyserve.operator.v1.ListMaintenanceResponse
+	(*ExplainFailureRequest)(nil),     // 94: pyserve.operator.v1.ExplainFailureRequest
+	(*ExplainFailureResponse)(nil),    // 95: pyserve.operator.v1.ExplainFailureResponse
+	nil,                               // 96: pyserve.operator.v1.BackendSummary.NodesEntry
+	nil,                               // 97: pyserve.operator.v1.EndpointSummary.NodesEntry
+	(*durationpb.Duration)(nil),       // 98: google.protobuf.Duration
+	(*v1.Replay)(nil),                 // 99: pyserve.fleet.v1.Replay
+	(*timestamppb.Timestamp)(nil),     // 100: google.protobuf.Timestamp
+	(*StaleSource)(nil),               // 101: pyserve.operator.v1.StaleSource
+	(*v1.ListenerStatus)(nil),         // 102: pyserve.fleet.v1.ListenerStatus
+	(*v1.FailedRequest)(nil),          // 103: pyserve.fleet.v1.FailedRequest
+	(*v1.Sample)(nil),                 // 104: pyserve.fleet.v1.Sample
+	(*v1.Evidence)(nil),               // 105: pyserve.fleet.v1.Evidence
+	(*v1.Maintenance)(nil),            // 106: pyserve.fleet.v1.Maintenance
+	(*GetTrafficRequest)(nil),         // 107: pyserve.operator.v1.GetTrafficRequest
+	(*GetTrafficHistoryRequest)(nil),  // 108: pyserve.operator.v1.GetTrafficHistoryRequest
+	(*GetRoutePoliciesRequest)(nil),   // 109: pyserve.operator.v1.GetRoutePoliciesRequest
+	(*ListServicesRequest)(nil),       // 110: pyserve.operator.v1.ListServicesRequest
+	(*AddMembersRequest)(nil),         // 111: pyserve.operator.v1.AddMembersRequest
+	(*RemoveMembersRequest)(nil),      // 112: pyserve.operator.v1.RemoveMembersRequest
+	(*ReplaceMembersRequest)(nil),     // 113: pyserve.operator.v1.ReplaceMembersRequest
+	(*PurgeRequest)(nil),              // 114: pyserve.operator.v1.PurgeRequest
+	(*GetTrafficResponse)(nil),        // 115: pyserve.operator.v1.GetTrafficResponse
+	(*GetTrafficHistoryResponse)(nil), // 116: pyserve.operator.v1.GetTrafficHistoryResponse
+	(*GetRoutePoliciesResponse)(nil),  // 117: pyserve.operator.v1.GetRoutePoliciesResponse
+	(*ListServicesResponse)(nil),      // 118: pyserve.operator.v1.ListServicesResponse
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	98,  // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
@@ -6575,62 +6595,68 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	94,  // 89: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
 	64,  // 90: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
 	67,  // 91: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	70,  // 92: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	72,  // 93: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	81,  // 94: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	83,  // 95: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	107, // 96: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
-	108, // 97: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
-	109, // 98: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
-	110, // 99: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
-	88,  // 100: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	90,  // 101: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	111, // 102: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
-	92,  // 103: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	76,  // 104: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	8,   // 105: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10,  // 106: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	78,  // 107: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13,  // 108: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	23,  // 109: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	30,  // 110: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
-	32,  // 111: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
-	34,  // 112: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	34,  // 113: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	37,  // 114: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	39,  // 115: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	42,  // 116: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	46,  // 117: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	48,  // 118: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
-	51,  // 119: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	54,  // 120: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	56,  // 121: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	25,  // 122: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	27,  // 123: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13,  // 124: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	61,  // 125: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	75,  // 126: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	95,  // 127: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	65,  // 128: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	68,  // 129: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	71,  // 130: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	73,  // 131: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	82,  // 132: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	84,  // 133: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	112, // 134: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
-	86,  // 135: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 136: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 137: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	89,  // 138: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	91,  // 139: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	87,  // 140: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
-	93,  // 141: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	77,  // 142: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	9,   // 143: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11,  // 144: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	79,  // 145: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	108, // [108:146] is the sub-list for method output_type
-	70,  // [70:108] is the sub-list for method input_type
+	107, // 92: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
+	108, // 93: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
+	109, // 94: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
+	70,  // 95: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	72,  // 96: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	81,  // 97: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	83,  // 98: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	110, // 99: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
+	111, // 100: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
+	112, // 101: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
+	113, // 102: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
+	88,  // 103: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	90,  // 104: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	114, // 105: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
+	92,  // 106: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	76,  // 107: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	8,   // 108: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10,  // 109: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	78,  // 110: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13,  // 111: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	23,  // 112: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	30,  // 113: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
+	32,  // 114: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
+	34,  // 115: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	34,  // 116: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	37,  // 117: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	39,  // 118: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	42,  // 119: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	46,  // 120: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	48,  // 121: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	51,  // 122: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	54,  // 123: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	56,  // 124: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	25,  // 125: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	27,  // 126: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13,  // 127: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	61,  // 128: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	75,  // 129: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	95,  // 130: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	65,  // 131: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	68,  // 132: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	115, // 133: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
+	116, // 134: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
+	117, // 135: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
+	71,  // 136: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	73,  // 137: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	82,  // 138: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	84,  // 139: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	118, // 140: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
+	86,  // 141: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 142: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 143: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	89,  // 144: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	91,  // 145: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	87,  // 146: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
+	93,  // 147: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	77,  // 148: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	9,   // 149: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11,  // 150: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	79,  // 151: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	111, // [111:152] is the sub-list for method output_type
+	70,  // [70:111] is the sub-list for method input_type
 	70,  // [70:70] is the sub-list for extension type_name
 	70,  // [70:70] is the sub-list for extension extendee
 	0,   // [0:70] is the sub-list for field type_name
@@ -6643,6 +6669,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 	}
 	file_pyserve_operator_v1_purge_proto_init()
 	file_pyserve_operator_v1_services_proto_init()
+	file_pyserve_operator_v1_traffic_proto_init()
 	file_pyserve_operator_v1_operator_proto_msgTypes[7].OneofWrappers = []any{
 		(*ApplyRequest_Options)(nil),
 		(*ApplyRequest_Part)(nil),

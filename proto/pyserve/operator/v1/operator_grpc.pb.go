@@ -21,44 +21,47 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Operator_Apply_FullMethodName            = "/pyserve.operator.v1.Operator/Apply"
-	Operator_Diff_FullMethodName             = "/pyserve.operator.v1.Operator/Diff"
-	Operator_GetCluster_FullMethodName       = "/pyserve.operator.v1.Operator/GetCluster"
-	Operator_RenameCluster_FullMethodName    = "/pyserve.operator.v1.Operator/RenameCluster"
-	Operator_GetStatus_FullMethodName        = "/pyserve.operator.v1.Operator/GetStatus"
-	Operator_WatchStatus_FullMethodName      = "/pyserve.operator.v1.Operator/WatchStatus"
-	Operator_GetConfig_FullMethodName        = "/pyserve.operator.v1.Operator/GetConfig"
-	Operator_ListRoutes_FullMethodName       = "/pyserve.operator.v1.Operator/ListRoutes"
-	Operator_ListBackends_FullMethodName     = "/pyserve.operator.v1.Operator/ListBackends"
-	Operator_ListCertificates_FullMethodName = "/pyserve.operator.v1.Operator/ListCertificates"
-	Operator_RenewCertificate_FullMethodName = "/pyserve.operator.v1.Operator/RenewCertificate"
-	Operator_ListControls_FullMethodName     = "/pyserve.operator.v1.Operator/ListControls"
-	Operator_RemoveControl_FullMethodName    = "/pyserve.operator.v1.Operator/RemoveControl"
-	Operator_ListRevisions_FullMethodName    = "/pyserve.operator.v1.Operator/ListRevisions"
-	Operator_DiffRevisions_FullMethodName    = "/pyserve.operator.v1.Operator/DiffRevisions"
-	Operator_GetApply_FullMethodName         = "/pyserve.operator.v1.Operator/GetApply"
-	Operator_Rollback_FullMethodName         = "/pyserve.operator.v1.Operator/Rollback"
-	Operator_Explain_FullMethodName          = "/pyserve.operator.v1.Operator/Explain"
-	Operator_ExplainBackend_FullMethodName   = "/pyserve.operator.v1.Operator/ExplainBackend"
-	Operator_ExplainFailure_FullMethodName   = "/pyserve.operator.v1.Operator/ExplainFailure"
-	Operator_ListFailures_FullMethodName     = "/pyserve.operator.v1.Operator/ListFailures"
-	Operator_ListSamples_FullMethodName      = "/pyserve.operator.v1.Operator/ListSamples"
-	Operator_Drain_FullMethodName            = "/pyserve.operator.v1.Operator/Drain"
-	Operator_Undrain_FullMethodName          = "/pyserve.operator.v1.Operator/Undrain"
-	Operator_DrainBackend_FullMethodName     = "/pyserve.operator.v1.Operator/DrainBackend"
-	Operator_UndrainBackend_FullMethodName   = "/pyserve.operator.v1.Operator/UndrainBackend"
-	Operator_ListServices_FullMethodName     = "/pyserve.operator.v1.Operator/ListServices"
-	Operator_AddMembers_FullMethodName       = "/pyserve.operator.v1.Operator/AddMembers"
-	Operator_RemoveMembers_FullMethodName    = "/pyserve.operator.v1.Operator/RemoveMembers"
-	Operator_ReplaceMembers_FullMethodName   = "/pyserve.operator.v1.Operator/ReplaceMembers"
-	Operator_BeginMaintenance_FullMethodName = "/pyserve.operator.v1.Operator/BeginMaintenance"
-	Operator_EndMaintenance_FullMethodName   = "/pyserve.operator.v1.Operator/EndMaintenance"
-	Operator_Purge_FullMethodName            = "/pyserve.operator.v1.Operator/Purge"
-	Operator_ListMaintenance_FullMethodName  = "/pyserve.operator.v1.Operator/ListMaintenance"
-	Operator_FindFiles_FullMethodName        = "/pyserve.operator.v1.Operator/FindFiles"
-	Operator_GetRollout_FullMethodName       = "/pyserve.operator.v1.Operator/GetRollout"
-	Operator_ChangeRollout_FullMethodName    = "/pyserve.operator.v1.Operator/ChangeRollout"
-	Operator_WatchEvents_FullMethodName      = "/pyserve.operator.v1.Operator/WatchEvents"
+	Operator_Apply_FullMethodName             = "/pyserve.operator.v1.Operator/Apply"
+	Operator_Diff_FullMethodName              = "/pyserve.operator.v1.Operator/Diff"
+	Operator_GetCluster_FullMethodName        = "/pyserve.operator.v1.Operator/GetCluster"
+	Operator_RenameCluster_FullMethodName     = "/pyserve.operator.v1.Operator/RenameCluster"
+	Operator_GetStatus_FullMethodName         = "/pyserve.operator.v1.Operator/GetStatus"
+	Operator_WatchStatus_FullMethodName       = "/pyserve.operator.v1.Operator/WatchStatus"
+	Operator_GetConfig_FullMethodName         = "/pyserve.operator.v1.Operator/GetConfig"
+	Operator_ListRoutes_FullMethodName        = "/pyserve.operator.v1.Operator/ListRoutes"
+	Operator_ListBackends_FullMethodName      = "/pyserve.operator.v1.Operator/ListBackends"
+	Operator_ListCertificates_FullMethodName  = "/pyserve.operator.v1.Operator/ListCertificates"
+	Operator_RenewCertificate_FullMethodName  = "/pyserve.operator.v1.Operator/RenewCertificate"
+	Operator_ListControls_FullMethodName      = "/pyserve.operator.v1.Operator/ListControls"
+	Operator_RemoveControl_FullMethodName     = "/pyserve.operator.v1.Operator/RemoveControl"
+	Operator_ListRevisions_FullMethodName     = "/pyserve.operator.v1.Operator/ListRevisions"
+	Operator_DiffRevisions_FullMethodName     = "/pyserve.operator.v1.Operator/DiffRevisions"
+	Operator_GetApply_FullMethodName          = "/pyserve.operator.v1.Operator/GetApply"
+	Operator_Rollback_FullMethodName          = "/pyserve.operator.v1.Operator/Rollback"
+	Operator_Explain_FullMethodName           = "/pyserve.operator.v1.Operator/Explain"
+	Operator_ExplainBackend_FullMethodName    = "/pyserve.operator.v1.Operator/ExplainBackend"
+	Operator_ExplainFailure_FullMethodName    = "/pyserve.operator.v1.Operator/ExplainFailure"
+	Operator_ListFailures_FullMethodName      = "/pyserve.operator.v1.Operator/ListFailures"
+	Operator_ListSamples_FullMethodName       = "/pyserve.operator.v1.Operator/ListSamples"
+	Operator_GetTraffic_FullMethodName        = "/pyserve.operator.v1.Operator/GetTraffic"
+	Operator_GetTrafficHistory_FullMethodName = "/pyserve.operator.v1.Operator/GetTrafficHistory"
+	Operator_GetRoutePolicies_FullMethodName  = "/pyserve.operator.v1.Operator/GetRoutePolicies"
+	Operator_Drain_FullMethodName             = "/pyserve.operator.v1.Operator/Drain"
+	Operator_Undrain_FullMethodName           = "/pyserve.operator.v1.Operator/Undrain"
+	Operator_DrainBackend_FullMethodName      = "/pyserve.operator.v1.Operator/DrainBackend"
+	Operator_UndrainBackend_FullMethodName    = "/pyserve.operator.v1.Operator/UndrainBackend"
+	Operator_ListServices_FullMethodName      = "/pyserve.operator.v1.Operator/ListServices"
+	Operator_AddMembers_FullMethodName        = "/pyserve.operator.v1.Operator/AddMembers"
+	Operator_RemoveMembers_FullMethodName     = "/pyserve.operator.v1.Operator/RemoveMembers"
+	Operator_ReplaceMembers_FullMethodName    = "/pyserve.operator.v1.Operator/ReplaceMembers"
+	Operator_BeginMaintenance_FullMethodName  = "/pyserve.operator.v1.Operator/BeginMaintenance"
+	Operator_EndMaintenance_FullMethodName    = "/pyserve.operator.v1.Operator/EndMaintenance"
+	Operator_Purge_FullMethodName             = "/pyserve.operator.v1.Operator/Purge"
+	Operator_ListMaintenance_FullMethodName   = "/pyserve.operator.v1.Operator/ListMaintenance"
+	Operator_FindFiles_FullMethodName         = "/pyserve.operator.v1.Operator/FindFiles"
+	Operator_GetRollout_FullMethodName        = "/pyserve.operator.v1.Operator/GetRollout"
+	Operator_ChangeRollout_FullMethodName     = "/pyserve.operator.v1.Operator/ChangeRollout"
+	Operator_WatchEvents_FullMethodName       = "/pyserve.operator.v1.Operator/WatchEvents"
 )
 
 // OperatorClient is the client API for Operator service.
@@ -114,6 +117,12 @@ type OperatorClient interface {
 	ListFailures(ctx context.Context, in *ListFailuresRequest, opts ...grpc.CallOption) (*ListFailuresResponse, error)
 	// ListSamples returns the nodes' counters. Compute rates from two calls.
 	ListSamples(ctx context.Context, in *ListSamplesRequest, opts ...grpc.CallOption) (*ListSamplesResponse, error)
+	// GetTraffic returns the current rates of the cluster and of its nodes, routes and backends.
+	GetTraffic(ctx context.Context, in *GetTrafficRequest, opts ...grpc.CallOption) (*GetTrafficResponse, error)
+	// GetTrafficHistory returns the rates that the leader has recorded for one subject.
+	GetTrafficHistory(ctx context.Context, in *GetTrafficHistoryRequest, opts ...grpc.CallOption) (*GetTrafficHistoryResponse, error)
+	// GetRoutePolicies describes the options of an active route, or returns NOT_FOUND.
+	GetRoutePolicies(ctx context.Context, in *GetRoutePoliciesRequest, opts ...grpc.CallOption) (*GetRoutePoliciesResponse, error)
 	// Drain moves a node's clients to other nodes. It streams progress events, the last of which has the
 	// result. It returns NOT_FOUND for an unknown node, and FAILED_PRECONDITION if too many nodes are already
 	// draining or no other node is serving.
@@ -453,6 +462,36 @@ func (c *operatorClient) ListSamples(ctx context.Context, in *ListSamplesRequest
 	return out, nil
 }
 
+func (c *operatorClient) GetTraffic(ctx context.Context, in *GetTrafficRequest, opts ...grpc.CallOption) (*GetTrafficResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetTrafficResponse)
+	err := c.cc.Invoke(ctx, Operator_GetTraffic_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) GetTrafficHistory(ctx context.Context, in *GetTrafficHistoryRequest, opts ...grpc.CallOption) (*GetTrafficHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetTrafficHistoryResponse)
+	err := c.cc.Invoke(ctx, Operator_GetTrafficHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) GetRoutePolicies(ctx context.Context, in *GetRoutePoliciesRequest, opts ...grpc.CallOption) (*GetRoutePoliciesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetRoutePoliciesResponse)
+	err := c.cc.Invoke(ctx, Operator_GetRoutePolicies_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *operatorClient) Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainEvent], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Operator_ServiceDesc.Streams[9], Operator_Drain_FullMethodName, cOpts...)
@@ -693,6 +732,12 @@ type OperatorServer interface {
 	ListFailures(context.Context, *ListFailuresRequest) (*ListFailuresResponse, error)
 	// ListSamples returns the nodes' counters. Compute rates from two calls.
 	ListSamples(context.Context, *ListSamplesRequest) (*ListSamplesResponse, error)
+	// GetTraffic returns the current rates of the cluster and of its nodes, routes and backends.
+	GetTraffic(context.Context, *GetTrafficRequest) (*GetTrafficResponse, error)
+	// GetTrafficHistory returns the rates that the leader has recorded for one subject.
+	GetTrafficHistory(context.Context, *GetTrafficHistoryRequest) (*GetTrafficHistoryResponse, error)
+	// GetRoutePolicies describes the options of an active route, or returns NOT_FOUND.
+	GetRoutePolicies(context.Context, *GetRoutePoliciesRequest) (*GetRoutePoliciesResponse, error)
 	// Drain moves a node's clients to other nodes. It streams progress events, the last of which has the
 	// result. It returns NOT_FOUND for an unknown node, and FAILED_PRECONDITION if too many nodes are already
 	// draining or no other node is serving.
@@ -808,6 +853,15 @@ func (UnimplementedOperatorServer) ListFailures(context.Context, *ListFailuresRe
 }
 func (UnimplementedOperatorServer) ListSamples(context.Context, *ListSamplesRequest) (*ListSamplesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSamples not implemented")
+}
+func (UnimplementedOperatorServer) GetTraffic(context.Context, *GetTrafficRequest) (*GetTrafficResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetTraffic not implemented")
+}
+func (UnimplementedOperatorServer) GetTrafficHistory(context.Context, *GetTrafficHistoryRequest) (*GetTrafficHistoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetTrafficHistory not implemented")
+}
+func (UnimplementedOperatorServer) GetRoutePolicies(context.Context, *GetRoutePoliciesRequest) (*GetRoutePoliciesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetRoutePolicies not implemented")
 }
 func (UnimplementedOperatorServer) Drain(*DrainRequest, grpc.ServerStreamingServer[DrainEvent]) error {
 	return status.Error(codes.Unimplemented, "method Drain not implemented")
@@ -1203,6 +1257,60 @@ func _Operator_ListSamples_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Operator_GetTraffic_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetTrafficRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).GetTraffic(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_GetTraffic_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).GetTraffic(ctx, req.(*GetTrafficRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_GetTrafficHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetTrafficHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).GetTrafficHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_GetTrafficHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).GetTrafficHistory(ctx, req.(*GetTrafficHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_GetRoutePolicies_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetRoutePoliciesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).GetRoutePolicies(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_GetRoutePolicies_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).GetRoutePolicies(ctx, req.(*GetRoutePoliciesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Operator_Drain_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(DrainRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -1528,6 +1636,18 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSamples",
 			Handler:    _Operator_ListSamples_Handler,
+		},
+		{
+			MethodName: "GetTraffic",
+			Handler:    _Operator_GetTraffic_Handler,
+		},
+		{
+			MethodName: "GetTrafficHistory",
+			Handler:    _Operator_GetTrafficHistory_Handler,
+		},
+		{
+			MethodName: "GetRoutePolicies",
+			Handler:    _Operator_GetRoutePolicies_Handler,
 		},
 		{
 			MethodName: "Undrain",

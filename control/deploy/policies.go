@@ -1,0 +1,32 @@
+package deploy
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+)
+
+// ErrUnknownRoute is returned for a route that is not in the active config.
+var ErrUnknownRoute = errors.New("is not in the active config")
+
+// Policies describes the options of an active route, with secrets redacted. For a split, it describes the first part.
+func (r *Revisions) Policies(name string) (lines []string, err error) {
+	resources, err := r.Resources(r.store.Active())
+	if err != nil {
+		return nil, err
+	}
+	route := resources.Routes[name]
+	if route == nil {
+		return nil, fmt.Errorf("route %.200q %w", name, ErrUnknownRoute)
+	}
+	for _, pool := range resources.PoolsOf(route) {
+		lines = model.PoliciesOf(route, pool)
+		break
+	}
+	for i, line := range lines {
+		lines[i] = strings.ToValidUTF8(resources.Secrets.RedactPolicy(line), "\uFFFD")
+	}
+	return lines, nil
+}

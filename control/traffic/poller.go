@@ -1,0 +1,65 @@
+package traffic
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+const (
+	// Nodes are sampled every watchedInterval for watchedFor after a query, and otherwise every idleInterval.
+	watchedInterval = time.Second
+	watchedFor      = 15 * time.Second
+	idleInterval    = 5 * time.Second
+	// perNode stretches the interval in a large cluster, up to largestInterval, which leaves no step of the history empty.
+	perNode         = 10 * time.Millisecond
+	largestInterval = 8 * time.Second
+)
+
+// Poller feeds a Recorder with the nodes' samples.
+type Poller struct {
+	*Recorder
+	sample  func(context.Context) map[string]*fleetv1.Sample
+	queried atomic.Int64 // Unix nanoseconds
+}
+
+// NewPoller returns a Poller. sample returns the counters of the nodes that respond, by name.
+func NewPoller(sample func(context.Context) map[string]*fleetv1.Sample) *Poller {
+	return &Poller{Recorder: NewRecorder(), sample: sample}
+}
+
+// Run samples the nodes until ctx is done.
+func (p *Poller) Run(ctx context.Context) {
+	ticker := time.NewTicker(watchedInterval)
+	defer ticker.Stop()
+	var last time.Time
+	for nodes := 0; ; {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		interval := idleInterval
+		if nodes == 0 || time.Since(time.Unix(0, p.queried.Load())) < watchedFor {
+			interval = watchedInterval
+		}
+		interval = min(max(interval, time.Duration(nodes)*perNode), largestInterval)
+		if time.Since(last) < interval-watchedInterval/2 {
+			continue
+		}
+		last = time.Now()
+		samples := p.sample(ctx)
+		p.Record(time.Now(), samples)
+		nodes = len(samples)
+	}
+}
+
+// Watch returns the current rates and speeds up sampling for a while.
+func (p *Poller) Watch() *operatorv1.GetTrafficResponse {
+	now := time.Now()
+	p.queried.Store(now.UnixNano())
+	return p.Current(now)
+}

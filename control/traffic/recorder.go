@@ -1,0 +1,256 @@
+// Package traffic turns the nodes' counters into current rates and a bounded in-memory history. A [Recorder] does the
+// arithmetic and a [Poller] feeds it. Long-term storage is left to Prometheus.
+package traffic
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// window is the period that current rates cover.
+const window = 10 * time.Second
+
+// maxInterval is the longest period between two samples that yields rates. A longer one becomes a gap.
+const maxInterval = 30 * time.Second
+
+type kind uint8
+
+const (
+	clusterKind kind = iota
+	nodeKind
+	routeKind
+	backendKind
+	endpointKind // has no history
+	kinds
+)
+
+// subject identifies a series. The cluster is the zero value.
+type subject struct {
+	kind kind
+	name string
+}
+
+// period holds the traffic of some span of time.
+type period struct {
+	tallies map[subject]*tally
+	// partial marks the kinds whose unlisted subjects may have had requests.
+	partial [kinds]bool
+}
+
+func newPeriod() period { return period{tallies: map[subject]*tally{}} }
+
+func (p *period) tally(s subject) *tally {
+	t := p.tallies[s]
+	if t == nil {
+		t = new(tally)
+		p.tallies[s] = t
+	}
+	return t
+}
+
+func (p *period) merge(other *period) {
+	for s, t := range other.tallies {
+		p.tally(s).merge(t)
+	}
+	for k, partial := range other.partial {
+		p.partial[k] = p.partial[k] || partial
+	}
+}
+
+// rates returns the averages of a listed subject.
+func (p *period) rates(s subject, bounds []float64) rates {
+	t := p.tallies[s]
+	if s.kind == nodeKind || p.partial[s.kind] {
+		return t.rates(t.seconds, bounds)
+	}
+	return t.rates(p.tallies[subject{}].seconds, bounds) // it was idle in the rounds that omit it
+}
+
+// round is the period between two calls of Record.
+type round struct {
+	period
+	end time.Time
+}
+
+// Recorder computes rates from successive samples. It is safe for concurrent use.
+type Recorder struct {
+	mu        sync.Mutex // guards all fields
+	previous  map[string]nodeSample
+	last      time.Time // of the last call of Record
+	bounds    []float64 // of the latency buckets, in seconds
+	recent    []round   // oldest first
+	hour, day *history
+}
+
+type nodeSample struct {
+	*fleetv1.Sample
+	received time.Time
+}
+
+// NewRecorder returns an empty Recorder.
+func NewRecorder() *Recorder {
+	return &Recorder{
+		previous: map[string]nodeSample{},
+		hour:     newHistory(10*time.Second, time.Hour), day: newHistory(5*time.Minute, 24*time.Hour),
+	}
+}
+
+// Record adds one sample of each node that responded, by name.
+func (r *Recorder) Record(now time.Time, samples map[string]*fleetv1.Sample) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name, s := range r.previous {
+		if now.Sub(s.received) > maxInterval {
+			delete(r.previous, name)
+		}
+	}
+	next, seconds := round{newPeriod(), now}, now.Sub(r.last).Seconds()
+	r.last = now
+	for name, s := range samples {
+		before := r.previous[name].Sample
+		r.previous[name] = nodeSample{s, now}
+		r.bounds = s.GetBounds()
+		if before != nil && seconds > 0 {
+			next.addNode(name, before, s, seconds)
+		}
+	}
+	r.recent = slices.DeleteFunc(r.recent, func(old round) bool { return now.Sub(old.end) >= window })
+	if len(next.tallies) == 0 {
+		return
+	}
+	for _, t := range next.tallies {
+		t.seconds = float32(seconds)
+	}
+	r.recent = append(r.recent, next)
+	r.hour.add(&next, r.bounds)
+	r.day.add(&next, r.bounds)
+}
+
+// addNode adds a node's traffic between two samples, scaled to the length of the round. The node's own clock
+// measures the interval, so a delayed response does not distort its rates.
+func (r *round) addNode(name string, before, after *fleetv1.Sample, seconds float64) {
+	elapsed := (after.GetAt().AsDuration() - before.GetAt().AsDuration()).Seconds()
+	if elapsed <= 0 || after.GetConnectionsTotal() < before.GetConnectionsTotal() {
+		return // the node has restarted
+	}
+	scale := float32(seconds / elapsed)
+	r.tally(subject{}).add(before.GetAll(), after.GetAll(), scale)
+	r.tally(subject{nodeKind, name}).add(before.GetAll(), after.GetAll(), scale)
+	r.addListed(routeKind, routesOf(before), routesOf(after), scale)
+	r.addListed(backendKind, backendsOf(before), backendsOf(after), scale)
+	r.addEndpoints(before, after, scale)
+}
+
+func (r *round) addListed(k kind, before, after listing, scale float32) {
+	if !before.complete || !after.complete {
+		r.partial[k] = true
+	}
+	for name, counts := range after.counts {
+		if old := before.counts[name]; old != nil || before.complete {
+			r.tally(subject{k, name}).add(old, counts, scale)
+		}
+	}
+}
+
+// addEndpoints adds the endpoints that both samples list. Several backends can share one.
+func (r *round) addEndpoints(before, after *fleetv1.Sample, scale float32) {
+	r.partial[endpointKind] = true
+	old := map[[2]string]*fleetv1.Counts{}
+	for _, b := range before.GetBackends() {
+		for _, e := range b.GetEndpoints() {
+			old[[2]string{b.GetAddress(), e.GetAddress()}] = e.GetCounts()
+		}
+	}
+	for _, b := range after.GetBackends() {
+		for _, e := range b.GetEndpoints() {
+			if counts := old[[2]string{b.GetAddress(), e.GetAddress()}]; counts != nil {
+				r.tally(subject{endpointKind, e.GetAddress()}).add(counts, e.GetCounts(), scale)
+			}
+		}
+	}
+}
+
+// listing holds a sample's routes or backends. It is complete if it includes all that have had requests.
+type listing struct {
+	counts   map[string]*fleetv1.Counts
+	complete bool
+}
+
+func routesOf(s *fleetv1.Sample) listing {
+	l := listing{map[string]*fleetv1.Counts{}, len(s.GetRoutes()) >= int(s.GetRouteCount())}
+	for _, r := range s.GetRoutes() {
+		l.counts[r.GetRoute()] = r.GetCounts()
+	}
+	return l
+}
+
+func backendsOf(s *fleetv1.Sample) listing {
+	l := listing{map[string]*fleetv1.Counts{}, s.BackendCount != nil && len(s.GetBackends()) >= int(s.GetBackendCount())}
+	for _, b := range s.GetBackends() {
+		l.counts[b.GetAddress()] = b.GetCounts()
+	}
+	return l
+}
+
+// Current returns the rates of the last few seconds.
+func (r *Recorder) Current(now time.Time) *operatorv1.GetTrafficResponse {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.recent) == 0 || now.Sub(r.last) > maxInterval {
+		return &operatorv1.GetTrafficResponse{}
+	}
+	sum := newPeriod()
+	for i := range r.recent {
+		sum.merge(&r.recent[i].period)
+	}
+	m := &operatorv1.GetTrafficResponse{
+		Seconds: sum.tallies[subject{}].seconds, AllRoutes: !sum.partial[routeKind], AllBackends: !sum.partial[backendKind],
+		Nodes: map[string]*operatorv1.Rates{}, Routes: map[string]*operatorv1.Rates{},
+		Backends: map[string]*operatorv1.Rates{}, Endpoints: map[string]*operatorv1.Rates{},
+		Load: map[string]*operatorv1.NodeLoad{},
+	}
+	for s := range sum.tallies {
+		rates := sum.rates(s, r.bounds).message()
+		switch s.kind {
+		case clusterKind:
+			m.Total = rates
+		case nodeKind:
+			sample := r.previous[s.name]
+			m.Nodes[s.name], m.Load[s.name] = rates, &operatorv1.NodeLoad{
+				InFlight: uint32(sample.GetLoad().GetRequests()), Websockets: uint32(sample.GetLoad().GetTunnels()),
+				Connections: uint32(sample.GetConnections()),
+			}
+		case routeKind:
+			m.Routes[s.name] = rates
+		case backendKind:
+			m.Backends[s.name] = rates
+		case endpointKind:
+			m.Endpoints[s.name] = rates
+		}
+	}
+	return m
+}
+
+// History returns the recorded rates of the requested subject.
+func (r *Recorder) History(now time.Time, m *operatorv1.GetTrafficHistoryRequest) *operatorv1.GetTrafficHistoryResponse {
+	var s subject
+	switch {
+	case m.GetNode() != "":
+		s = subject{nodeKind, m.GetNode()}
+	case m.GetRoute() != "":
+		s = subject{routeKind, m.GetRoute()}
+	case m.GetBackend() != "":
+		s = subject{backendKind, m.GetBackend()}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	h := r.hour
+	if m.GetDay() {
+		h = r.day
+	}
+	return &operatorv1.GetTrafficHistoryResponse{StepSeconds: h.step, Points: h.points(now, s, r.bounds), Now: uint32(now.Unix())}
+}
