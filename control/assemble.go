@@ -40,6 +40,7 @@ func (c *Control) assemble(started time.Time) {
 	c.assembleAccess()
 	c.assembleCerts()
 
+	c.Teams = deploy.NewTeams(deploy.Options{Journal: c.Journal, Now: o.Now}, c.Rollouts, teamContexts{c.Contexts})
 	c.Nodes = nodes.NewRegistry(no, c.ca, c.presence, c.Tokens)
 	c.Membership = replication.NewMembership(ro, c.ca, c.announcer, c.rolloutLock, c.presence, c.Tokens, c.SealKeys.CheckJoin)
 	c.Backups = &Backups{
@@ -69,7 +70,7 @@ func (c *Control) assembleDeploy() {
 	o := c.options
 	do := deploy.Options{
 		Store: c.store, Fleet: c.fleet, CA: c.ca, Leadership: c.Leadership, Lock: c.rolloutLock, Presence: c.presence,
-		Journal: c.Journal, Logger: o.Logger, Now: o.Now,
+		Journal: c.Journal, Logger: o.Logger, Now: o.Now, OwnAddresses: c.ownAddresses,
 	}
 	c.ClusterName = deploy.NewClusterName(do, o.ClusterName)
 	do.ClusterName = c.ClusterName

@@ -65,6 +65,8 @@ type Options struct {
 	ClusterName string
 	// Endpoint is the host:port that nodes and operators dial. Required.
 	Endpoint string
+	// Addresses holds the other addresses that the process listens on. Teams cannot use them as backends.
+	Addresses []string
 	// Members returns the nodes in the gossip member list. It is nil if gossip is disabled.
 	Members func() []Member
 	// Controls returns the other control nodes in the gossip member list. It is nil if gossip is disabled.
@@ -129,6 +131,7 @@ type Control struct {
 	Backups   *Backups
 
 	ClusterName *deploy.ClusterName
+	Teams       *deploy.Teams
 
 	Nodes        *nodes.Registry      // enrollment, streams, revocation
 	Drains       *nodes.Drains        // drain, undrain

@@ -139,6 +139,7 @@ func (p *controlProcess) openControl(
 		ClusterName: o.clusterName,
 		ForgetAfter: o.forgetAfter, PresharedToken: o.presharedToken, DNSHook: hook,
 		Consul: sources.Consul, Kubernetes: sources.Kubernetes,
+		Addresses:     []string{o.listen, o.gossip, o.raft, p.adminAddress},
 		Members:       func() []control.Member { return gossip.members(cluster.RoleNode) },
 		Controls:      func() []control.Member { return gossip.members(cluster.RoleControl) },
 		GossipAddress: gossip.address, GossipKeys: gossip.setKeys, GossipIssuers: gossip.setIssuers,

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -66,6 +67,7 @@ type nodeProcess struct {
 
 	unlockDataDir func() error // idempotent; nil without a data directory
 	admin         *admin.Server
+	adminPort     uint32
 	membership    *membership // nil on a standalone node
 	handover      upgrade.Process
 }
@@ -168,7 +170,7 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership, logger *slog.Logger) (*agent.Agent, error) {
 	return agent.New(agent.Options{
 		Node: p.node, Identity: id, Controls: o.controls, GossipControls: m.controls, DataDir: o.dataDir,
-		Version: version, BootID: o.predecessor.BootID(),
+		Version: version, BootID: o.predecessor.BootID(), AdminPort: p.adminPort,
 		Ephemeral: o.ephemeral, PublicAddresses: o.publicAddresses, Token: o.reenrollToken(logger),
 		OnCopied: func(copied bool) {
 			p.copied.Store(copied)
@@ -251,6 +253,9 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 		return err
 	}
 	p.handover.Admin = adminListener
+	if address, ok := adminListener.Addr().(*net.TCPAddr); ok {
+		p.adminPort = uint32(address.Port)
+	}
 	if p.accessLog, err = p.openAccessLog(o, logger); err != nil {
 		return err
 	}

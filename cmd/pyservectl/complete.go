@@ -47,6 +47,14 @@ func controlNames(ctx context.Context, c *client.Conn) (names []string, err erro
 	return names, err
 }
 
+func teamNames(ctx context.Context, c *client.Conn) (names []string, err error) {
+	m, err := c.ListTeams(ctx, &operatorv1.ListTeamsRequest{})
+	for _, team := range m.GetTeams() {
+		names = append(names, team.GetName())
+	}
+	return names, err
+}
+
 func listenerNames(ctx context.Context, c *client.Conn) (names []string, err error) {
 	m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{})
 	for _, l := range report.ListenersOf(report.StatusOf(m).Nodes) {

@@ -18,6 +18,7 @@ import (
 
 func newContextCommand(s *settings) *cobra.Command {
 	var role string
+	var team teamName
 	var ttl time.Duration
 	create := &cobra.Command{
 		Use:   "create NAME",
@@ -45,7 +46,7 @@ Each role includes the permissions of the roles listed above it:
 			}
 			return s.withAccess(cmd, func(ctx context.Context, c operatorv1.AccessClient) error {
 				m, err := c.CreateContext(ctx, &operatorv1.CreateContextRequest{
-					Name: args[0], Role: role, Ttl: durationpb.New(ttl), CertificateRequest: request.DER,
+					Name: args[0], Role: role, Ttl: durationpb.New(ttl), CertificateRequest: request.DER, Team: string(team),
 				})
 				if err != nil {
 					return client.RPCError(err)
@@ -53,6 +54,10 @@ Each role includes the permissions of the roles listed above it:
 				made, err := request.Context(m.GetCluster(), m.GetEndpoints(), m.GetCertificate(), m.GetCaCertificates())
 				if err != nil {
 					return fmt.Errorf("the control node issued an invalid context: %w", err)
+				}
+				if team != "" && !isConfined(m.GetCertificate()) {
+					return fmt.Errorf("the control node does not support teams: upgrade it, and run pyservectl context revoke %s",
+						args[0])
 				}
 				if err := s.printContext(cmd.OutOrStdout(), made); err != nil {
 					return lostSecret("context", args[0], err)
@@ -64,6 +69,7 @@ Each role includes the permissions of the roles listed above it:
 		},
 	}
 	create.Flags().StringVar(&role, "role", "", "viewer, planner, editor, operator or admin; required")
+	create.Flags().Var(&team, "team", "confine the context to this `TEAM`; the role must be viewer, planner or editor")
 	create.Flags().DurationVar(&ttl, "ttl", 90*24*time.Hour, "lifetime, at most two years")
 	return group("context", "Create, list and revoke contexts for users and programs",
 		`  pyservectl context create alice --role editor > alice.yaml
@@ -85,7 +91,7 @@ func newContextListCommand(s *settings) *cobra.Command {
 					contexts = append(contexts, report.Context{
 						Name: c.GetName(), Role: c.GetRole(), Issued: c.GetIssued().AsTime().Format(time.RFC3339),
 						Expires: c.GetExpires().AsTime().Format(time.RFC3339), Author: c.GetAuthor(), Revoked: c.GetRevoked(),
-						EndsWithRotation: c.GetEndsWithRotation(), Refused: c.GetRefused(),
+						EndsWithRotation: c.GetEndsWithRotation(), Refused: c.GetRefused(), Team: c.GetTeam(),
 					})
 				}
 				return report.PrintContexts(s.output, cmd.OutOrStdout(), contexts, m.GetRevokedNames())

@@ -20,7 +20,7 @@ type getter func(ctx context.Context, f output.Format, c *client.Conn, names []s
 
 func newGetCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "get config|routes|backends|certificates|nodes|controls|listeners",
+		Use:   "get config|routes|backends|certificates|nodes|controls|listeners|teams",
 		Short: "Show the active config and its objects",
 		Example: `  pyservectl get config > running.yaml
   pyservectl get backends -w
@@ -46,6 +46,7 @@ func newGetCommand(s *settings) *cobra.Command {
 		{"certificates", "certificate", "Show the certificates that nodes serve", report.GetCertificates, certificateNames},
 		{"nodes", "node", "Show the nodes", nodes, nodeNames},
 		{"controls", "control", "Show the control nodes", report.GetControls, controlNames},
+		{"teams", "team", "Show the teams and their grants", report.GetTeams, teamNames},
 		{"listeners", "listener", "Show the addresses that nodes listen on", report.GetListeners, listenerNames},
 	} {
 		sub := &cobra.Command{

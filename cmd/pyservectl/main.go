@@ -120,6 +120,8 @@ Exit codes:
 		newTopCommand(s), newDashboardCommand(s))
 	root.AddCommand(newTokenCommand(s), newNodeCommand(s), newContextCommand(s), newAuditCommand(s),
 		newAuthorityCommand(s), newGossipCommand(s), newReleaseCommand(s), newSealCommand(s), manual.NewCommand())
+	root.AddCommand(newTeamCommand(s))
+	s.registerTeamFlags(root, "")
 	arguments.Check(root)
 	paths.Guard(root)
 	return root

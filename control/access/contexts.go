@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pyserve/pyserve/control/access/audit"
@@ -52,6 +51,13 @@ type IssuedContext struct {
 func (c *Contexts) Create(
 	ctx context.Context, author, name string, role identity.Role, request []byte, lifetime time.Duration,
 ) (*IssuedContext, error) {
+	return c.CreateFor(ctx, author, name, role, "", request, lifetime)
+}
+
+// CreateFor is like Create, but confines the context to a team unless team is empty.
+func (c *Contexts) CreateFor(
+	ctx context.Context, author, name string, role identity.Role, team string, request []byte, lifetime time.Duration,
+) (*IssuedContext, error) {
 	if lifetime == 0 {
 		lifetime = defaultContextLifetime
 	}
@@ -59,7 +65,8 @@ func (c *Contexts) Create(
 		return nil, fmt.Errorf("%w: the context lifetime must be between 1m and %dh, got %s",
 			store.ErrInvalid, int(identity.MaxContextLifetime.Hours()), lifetime)
 	}
-	certificate, err := c.ca.IssueUser(name, role, request, lifetime, c.RevokedUntil(name))
+	after := later(c.RevokedUntil(name), c.RevokedUntil(teamRevocation(team)))
+	certificate, err := c.ca.IssueMember(name, role, team, request, lifetime, after)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
@@ -73,14 +80,14 @@ func (c *Contexts) Create(
 	}
 	// Store the record and its audit entry first, so that every returned certificate is recorded.
 	audit.Describe(ctx, "context %s, role %s, until %s, serial %s",
-		name, role, leaf.NotAfter.UTC().Format(time.RFC3339), identity.Serial(leaf))
+		name, role.In(team), leaf.NotAfter.UTC().Format(time.RFC3339), identity.Serial(leaf))
 	err = c.store.PutContext(ctx, store.Context{
-		KeyHash: hash, Name: name, Role: role.String(), Issued: identity.IssuedAt(leaf), Expires: leaf.NotAfter, Author: author,
+		KeyHash: hash, Name: name, Role: role.In(team), Issued: identity.IssuedAt(leaf), Expires: leaf.NotAfter, Author: author,
 	})
 	if err != nil {
 		return nil, err
 	}
-	c.logger.Info("issued a context", "name", name, "role", role, "until", leaf.NotAfter)
+	c.logger.Info("issued a context", "name", name, "role", role.In(team), "until", leaf.NotAfter)
 	return &IssuedContext{
 		Cluster: c.ca.ClusterID(), Endpoints: c.leadership.Endpoints(),
 		Certificate: certificate, CAs: c.ca.Certificates(), Expires: leaf.NotAfter,
@@ -104,8 +111,9 @@ func (c *Contexts) List() []ContextState {
 	now, since, authorities := c.now(), c.ca.Created(), len(c.store.CAs())
 	for _, issued := range c.store.Contexts() {
 		if now.Before(issued.Expires) {
+			_, team := identity.SplitRole(issued.Role)
 			out = append(out, ContextState{
-				Context: issued, Revoked: c.revoked(issued.Name, issued.Issued),
+				Context: issued, Revoked: c.revoked(issued.Name, issued.Issued) || c.revoked(teamRevocation(team), issued.Issued),
 				Replaced: authorities > 0 && issued.Issued.Before(since), Rotating: authorities > 1,
 			})
 		}
@@ -163,6 +171,26 @@ func (c *Contexts) Revoke(ctx context.Context, name string) (revoked []ContextSt
 	return revoked, known, nil
 }
 
+// teamRevocation returns the name under which a team's contexts are revoked.
+func teamRevocation(team string) string { return "team:" + team }
+
+// RevokeTeam revokes all contexts issued so far for a team, so that they do not work for a new team of the same name.
+func (c *Contexts) RevokeTeam(ctx context.Context, team string) error {
+	now, name := c.now(), teamRevocation(team)
+	until := later(now.Add(revocationSkew), c.RevokedUntil(name).Add(time.Second))
+	for _, issued := range c.List() {
+		if _, of := identity.SplitRole(issued.Role); of == team {
+			until = later(until, issued.Issued)
+		}
+	}
+	r := store.Revocation{Name: name, Until: until, Ends: until.Add(identity.MaxContextLifetime)}
+	if err := c.store.RevokeContext(ctx, r, now); err != nil {
+		return err
+	}
+	c.EndRevokedCalls()
+	return nil
+}
+
 // RevokedNames returns the sorted names that are revoked and have no context in [Contexts.List].
 func (c *Contexts) RevokedNames() []string {
 	listed := map[string]bool{}
@@ -170,8 +198,8 @@ func (c *Contexts) RevokedNames() []string {
 		listed[issued.Name] = true
 	}
 	var names []string
-	for _, r := range c.store.Revocations() {
-		if !listed[r.Name] && !strings.HasPrefix(r.Name, replication.ControlRevocation("")) && c.now().Before(r.Ends) {
+	for _, r := range c.store.Revocations() { // those of control nodes and teams have invalid names
+		if !listed[r.Name] && identity.CheckName(r.Name) == nil && c.now().Before(r.Ends) {
 			names = append(names, r.Name)
 		}
 	}
@@ -194,7 +222,7 @@ func (c *Contexts) revoked(name string, issued time.Time) bool {
 
 // Check returns [ErrContextRevoked] for a user whose certificate was revoked.
 func (c *Contexts) Check(peer identity.Peer) error {
-	if peer.Role.IsUser() && c.revoked(peer.Name, peer.Issued) {
+	if peer.Role.IsUser() && (c.revoked(peer.Name, peer.Issued) || c.revoked(teamRevocation(peer.Team), peer.Issued)) {
 		return fmt.Errorf("%s: %w", peer.Name, ErrContextRevoked)
 	}
 	return nil

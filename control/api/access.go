@@ -86,8 +86,11 @@ func (a *accessServer) CreateContext(
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
-	issued, err := a.control.Contexts.Create(ctx, caller(ctx).Name, m.GetName(), role, m.GetCertificateRequest(),
-		m.GetTtl().AsDuration())
+	if _, err := a.control.Teams.Get(m.GetTeam()); err != nil && m.GetTeam() != "" {
+		return nil, err
+	}
+	issued, err := a.control.Contexts.CreateFor(ctx, caller(ctx).Name, m.GetName(), role, m.GetTeam(),
+		m.GetCertificateRequest(), m.GetTtl().AsDuration())
 	if err != nil {
 		return nil, err
 	}
@@ -116,8 +119,9 @@ func (a *accessServer) RevokeContext(
 func contextSummaries(all []access.ContextState) []*operatorv1.ContextSummary {
 	var out []*operatorv1.ContextSummary
 	for _, c := range all {
+		role, team := identity.SplitRole(c.Role)
 		out = append(out, &operatorv1.ContextSummary{
-			Name: c.Name, Role: c.Role, Issued: timestamppb.New(c.Issued), Expires: timestamppb.New(c.Expires),
+			Name: c.Name, Role: role, Team: team, Issued: timestamppb.New(c.Issued), Expires: timestamppb.New(c.Expires),
 			Author: c.Author, Revoked: c.Revoked,
 			EndsWithRotation: c.Replaced && c.Rotating, Refused: c.Replaced && !c.Rotating,
 		})

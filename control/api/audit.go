@@ -33,7 +33,7 @@ func (i interceptor) recordRefusal(ctx context.Context, from identity.Peer, meth
 func (i interceptor) beginNote(ctx context.Context, from identity.Peer, method string) (_ context.Context, finish func(error)) {
 	key, role := "", ""
 	if from.Role != anonymous {
-		key, role = from.Role.String()+"/"+from.Name, from.Role.String()
+		key, role = from.Role.String()+"/"+from.Name, from.Role.In(from.ActsFor)
 	}
 	ctx, note := audit.Begin(ctx, from.Name, role, addressOf(ctx), path.Base(method))
 	note.SetCertificate(from.Serial)
@@ -71,9 +71,10 @@ func (a *accessServer) ListAudit(
 	rows := make([]*operatorv1.AuditEntry, 0, len(entries))
 	for i := range entries {
 		e := &entries[i]
+		_, team := identity.SplitRole(e.Role)
 		rows = append(rows, &operatorv1.AuditEntry{
 			Sequence: e.Sequence, Time: timestamppb.New(e.Time), Actor: e.Actor, Role: e.Role, Address: e.Address,
-			Method: e.Method, What: e.What, Outcome: e.Outcome, Previous: e.Previous[:], Hash: e.Hash[:],
+			Method: e.Method, What: e.What, Outcome: e.Outcome, Previous: e.Previous[:], Hash: e.Hash[:], Team: team,
 		})
 	}
 	return sendRows(rows, func(part []*operatorv1.AuditEntry) error {

@@ -16,6 +16,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
 )
 
 var (
@@ -58,6 +59,9 @@ var statusCodes = []struct {
 	{identity.ErrTokenKind, codes.PermissionDenied},
 	{identity.ErrTokenUnknown, codes.Unauthenticated},
 	{store.ErrInvalid, codes.InvalidArgument},
+	{teams.ErrNotFound, codes.NotFound},
+	{teams.ErrRefused, codes.FailedPrecondition},
+	{teams.ErrOutsideGrant, codes.PermissionDenied},
 	{deploy.ErrNoRevision, codes.NotFound},
 	{deploy.ErrUnknownRoute, codes.NotFound},
 	{nodes.ErrInvalidQuery, codes.InvalidArgument},

@@ -16,6 +16,11 @@ func (o *operator) WatchEvents(
 ) error {
 	j := o.control.Journal
 	events, last := j.Recent(int(request.GetLimit()))
+	if team := teamOf(stream.Context()); team != "" && request.GetLimit() > 0 { // the limit counts only its events
+		events, last = j.Recent(0)
+		events = keep(events, func(e journal.Event) bool { return e.Team == team })
+		events = events[max(0, len(events)-int(request.GetLimit())):]
+	}
 	if err := sendEvents(stream, events, 0); err != nil || !request.GetFollow() {
 		return err
 	}
@@ -43,6 +48,7 @@ func sendEvents(stream grpc.ServerStreamingServer[operatorv1.WatchEventsResponse
 	for _, e := range events {
 		rows = append(rows, &operatorv1.Event{
 			Sequence: e.Sequence, Time: timestamppb.New(e.Time), Kind: string(e.Kind), Subject: e.Subject, Message: e.Message,
+			Team: e.Team,
 		})
 	}
 	return sendRows(rows, func(part []*operatorv1.Event) error {

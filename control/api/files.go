@@ -6,6 +6,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func (o *operator) FindFiles(_ context.Context, request *operatorv1.FindFilesRequest) (*operatorv1.FindFilesResponse, error) {
-	return &operatorv1.FindFilesResponse{Names: o.control.Revisions.StoredFiles(request.GetNames())}, nil
+func (o *operator) FindFiles(ctx context.Context, request *operatorv1.FindFilesRequest) (*operatorv1.FindFilesResponse, error) {
+	owner := o.control.Revisions.Of(teamOf(ctx))
+	return &operatorv1.FindFilesResponse{Names: owner.StoredFiles(request.GetNames())}, nil
 }

@@ -12,8 +12,11 @@ import (
 func (o *operator) ListRevisions(
 	request *operatorv1.ListRevisionsRequest, stream grpc.ServerStreamingServer[operatorv1.ListRevisionsResponse],
 ) error {
-	limit := int(request.GetLimit())
-	revisions := o.control.Revisions.List(limit)
+	limit, team := int(request.GetLimit()), teamOf(stream.Context())
+	revisions, err := o.control.Revisions.Of(team).List(limit)
+	if err != nil {
+		return err
+	}
 	var oldest uint64
 	if limit > 0 && len(revisions) == limit {
 		oldest = revisions[limit-1].GetRevision()
@@ -22,6 +25,9 @@ func (o *operator) ListRevisions(
 	if err != nil {
 		return err
 	}
+	rolledBack = keep(rolledBack, func(r *operatorv1.RolledBackRevision) bool {
+		return team == "" || r.GetRevision().GetTeam() == team
+	})
 	err = sendRows(revisions, func(part []*operatorv1.RevisionSummary) error {
 		return stream.Send(&operatorv1.ListRevisionsResponse{Revisions: part})
 	})
@@ -35,19 +41,20 @@ func (o *operator) ListRevisions(
 
 func (o *operator) Rollback(request *operatorv1.RollbackRequest, stream grpc.ServerStreamingServer[operatorv1.ApplyEvent]) error {
 	options := request.GetOptions()
-	if err := checkOptions(options); err != nil {
+	if err := checkOptions(stream.Context(), options); err != nil {
 		return err
 	}
 	audit.Describe(stream.Context(), "back to revision %d", request.GetRevision())
 	return streamRollout(stream, options, func(emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
-		return o.control.Rollouts.Rollback(stream.Context(), caller(stream.Context()).Name, request.GetRevision(), options, emit)
+		ctx := stream.Context()
+		return o.control.Rollouts.RollbackFor(ctx, caller(ctx).Name, teamOf(ctx), request.GetRevision(), options, emit)
 	})
 }
 
 func (o *operator) DiffRevisions(
-	_ context.Context, request *operatorv1.DiffRevisionsRequest,
+	ctx context.Context, request *operatorv1.DiffRevisionsRequest,
 ) (*operatorv1.DiffRevisionsResponse, error) {
-	changes, err := o.control.Revisions.Compare(request.GetFrom(), request.GetTo())
+	changes, err := o.control.Revisions.Of(teamOf(ctx)).Compare(request.GetFrom(), request.GetTo())
 	return &operatorv1.DiffRevisionsResponse{Changes: changes}, err
 }
 

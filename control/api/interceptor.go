@@ -73,6 +73,9 @@ func (i interceptor) authorize(ctx context.Context, method string) (context.Cont
 	if err == nil && !mayCall(from.Role, need, method) {
 		err = permissionError(from, need, method)
 	}
+	if err == nil && from.Role.IsUser() {
+		err = selectTeam(ctx, &from, method)
+	}
 	if err != nil {
 		i.recordRefusal(ctx, from, method, err)
 		return nil, err
@@ -168,7 +171,9 @@ func (i interceptor) unary(
 		}
 	}
 	ctx, finish := i.beginAudit(ctx, caller(ctx), info.FullMethod)
-	response, err = next(ctx, request)
+	if response, err = next(ctx, request); err == nil {
+		response, err = i.confine(ctx, info.FullMethod, response)
+	}
 	finish(err)
 	if info.FullMethod == fleetv1.Enrollment_ProveToken_FullMethodName && err != nil {
 		i.recordRefusal(ctx, identity.Peer{}, info.FullMethod, err)
@@ -213,7 +218,7 @@ func (i interceptor) stream(
 		ctx = watching
 	}
 	ctx, finish := i.beginAudit(ctx, caller(ctx), info.FullMethod)
-	err = next(server, streamWithContext{stream, ctx})
+	err = next(server, confinedStream{streamWithContext{stream, ctx}, i, info.FullMethod})
 	finish(err)
 	return statusError(err)
 }

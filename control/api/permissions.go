@@ -76,6 +76,11 @@ var permissions = map[string]identity.Role{
 
 	operatorv1.Operator_RemoveControl_FullMethodName: identity.RoleAdmin,
 
+	operatorv1.Operator_ListTeams_FullMethodName:  identity.RoleViewer,
+	operatorv1.Operator_CreateTeam_FullMethodName: identity.RoleAdmin,
+	operatorv1.Operator_UpdateTeam_FullMethodName: identity.RoleAdmin,
+	operatorv1.Operator_DeleteTeam_FullMethodName: identity.RoleAdmin,
+
 	operatorv1.Access_CreateToken_FullMethodName:      identity.RoleAdmin,
 	operatorv1.Access_ListTokens_FullMethodName:       identity.RoleAdmin,
 	operatorv1.Access_RevokeToken_FullMethodName:      identity.RoleAdmin,
@@ -127,6 +132,9 @@ var audited = map[string]bool{
 	operatorv1.Operator_EndMaintenance_FullMethodName:   true,
 	operatorv1.Operator_RenewCertificate_FullMethodName: true,
 	operatorv1.Operator_Purge_FullMethodName:            true,
+	operatorv1.Operator_CreateTeam_FullMethodName:       true,
+	operatorv1.Operator_UpdateTeam_FullMethodName:       true,
+	operatorv1.Operator_DeleteTeam_FullMethodName:       true,
 	operatorv1.Access_CreateToken_FullMethodName:        true,
 	operatorv1.Access_RevokeToken_FullMethodName:        true,
 	operatorv1.Access_RevokeNode_FullMethodName:         true,

@@ -2,7 +2,9 @@ package api
 
 import (
 	"context"
+	"fmt"
 
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -20,7 +22,10 @@ func mayAbort(method string, request any) bool {
 func (o *operator) ChangeRollout(
 	ctx context.Context, m *operatorv1.ChangeRolloutRequest,
 ) (*operatorv1.ChangeRolloutResponse, error) {
-	status, err := o.control.Waves.Change(ctx, m.GetAction())
+	if caller(ctx).Team != "" && m.GetAction() == operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE {
+		return nil, fmt.Errorf("a pause is %w, because it holds up all other owners", teams.ErrOutsideGrant)
+	}
+	status, err := o.control.Waves.ChangeFor(ctx, teamOf(ctx), m.GetAction(), nil)
 	if err != nil {
 		return nil, err
 	}

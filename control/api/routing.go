@@ -83,6 +83,11 @@ var servedBy = map[string]server{
 	operatorv1.Operator_RenewCertificate_FullMethodName: leaderOnly,
 	operatorv1.Operator_ListMaintenance_FullMethodName:  leaderIfAny,
 
+	operatorv1.Operator_ListTeams_FullMethodName:  leaderIfAny,
+	operatorv1.Operator_CreateTeam_FullMethodName: leaderOnly,
+	operatorv1.Operator_UpdateTeam_FullMethodName: leaderOnly,
+	operatorv1.Operator_DeleteTeam_FullMethodName: leaderOnly,
+
 	operatorv1.Access_CreateToken_FullMethodName:      leaderOnly,
 	operatorv1.Access_ListTokens_FullMethodName:       leaderIfAny,
 	operatorv1.Access_ListAudit_FullMethodName:        leaderIfAny,

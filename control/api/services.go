@@ -65,7 +65,7 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 	if from := caller(stream.Context()); !options.GetDryRun() && !from.Role.Includes(identity.RoleEditor) {
 		return permissionError(from, identity.RoleEditor, operatorv1.Operator_Apply_FullMethodName)
 	}
-	if err := checkOptions(options); err != nil {
+	if err := checkOptions(stream.Context(), options); err != nil {
 		return err
 	}
 	document, err := receiveDocument(func() (*operatorv1.FilePart, error) {
@@ -75,6 +75,7 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 	if err != nil {
 		return err
 	}
+	document.Team = teamOf(stream.Context())
 	audit.Describe(stream.Context(), "a document of %d bytes", len(document.Data))
 	return streamRollout(stream, options, func(emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 		return o.control.Rollouts.Apply(stream.Context(), caller(stream.Context()).Name, document, options, emit)
@@ -108,11 +109,11 @@ func outcome(result *operatorv1.ApplyResult) string {
 	return strings.TrimSuffix(word+": "+result.GetReason(), ": ")
 }
 
-func checkOptions(o *operatorv1.ApplyOptions) error {
+func checkOptions(ctx context.Context, o *operatorv1.ApplyOptions) error {
 	if len(o.GetMessage()) > maxMessage {
 		return fmt.Errorf("--message exceeds %d bytes: %w", maxMessage, errTooLarge)
 	}
-	return nil
+	return checkTeamOptions(ctx, o)
 }
 
 // maxMessage is the maximum length of a revision message, in bytes.
@@ -128,6 +129,7 @@ func (o *operator) Diff(stream grpc.ClientStreamingServer[operatorv1.DiffRequest
 	if err != nil {
 		return err
 	}
+	document.Team = teamOf(stream.Context())
 	response, err := o.control.Revisions.Diff(document, revision)
 	if err != nil {
 		return err
@@ -197,7 +199,7 @@ func sendRows[M proto.Message](rows []M, send func([]M) error) error {
 func (o *operator) GetConfig(
 	request *operatorv1.GetConfigRequest, stream grpc.ServerStreamingServer[operatorv1.GetConfigResponse],
 ) error {
-	document, revision, digest, err := o.control.Revisions.Document(request.GetRevision())
+	document, revision, digest, err := o.control.Revisions.Of(teamOf(stream.Context())).Document(request.GetRevision())
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access/keyring"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -57,7 +56,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 	}
 	_, err = a.store.Commit(ctx, store.Proposal{
 		Release: target.Release, Parent: a.revisions.activeNumber(), Bundle: next.bundle, Document: next.document,
-		Author: next.author, Message: next.message, Request: next.request,
+		Author: next.author, Message: next.message, Request: next.request, Team: next.team,
 	})
 	if errors.Is(err, store.ErrConflict) {
 		return true, nil
@@ -72,9 +71,9 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 }
 
 // activated instructs the nodes to commit a stored revision.
-func (a *Activator) activated(ctx context.Context, target *fleet.Target, resources *model.Resources) {
+func (a *Activator) activated(ctx context.Context, target *fleet.Target, next nextRevision) {
 	a.fleet.SetTarget(target)
-	a.revisions.cacheActive(resources, target)
+	a.revisions.cacheActive(next, target)
 	a.revisions.secrets.removeUnused(context.WithoutCancel(ctx))
 	a.log.activated(a.store.Active())
 }
@@ -93,19 +92,20 @@ func (a *Activator) Activate(ctx context.Context, m *storev1.Rollout, target *fl
 	if err != nil {
 		return err
 	}
-	resources, err := a.revisions.Resources(&store.Snapshot{
-		Revision: store.Revision{Number: target.Release.GetRevision()}, Bundle: target.Bundle, Document: document,
+	decoded, err := a.revisions.decode(&store.Snapshot{
+		Revision: store.Revision{Number: target.Release.GetRevision(), Parent: m.GetRevision().GetParent()},
+		Bundle:   target.Bundle, Document: document,
 	})
 	if err != nil {
 		return err
 	}
 	next := nextRevision{
-		resources: resources, bundle: target.Bundle, document: document, author: m.GetRevision().GetAuthor(),
-		message: m.GetRevision().GetMessage(), request: request,
+		resources: decoded.resources, bundle: target.Bundle, document: document, author: m.GetRevision().GetAuthor(),
+		message: m.GetRevision().GetMessage(), request: request, team: m.GetRevision().GetTeam(), state: decoded.state,
 	}
 	if conflict, err := a.commitToStore(ctx, target, next); conflict || err != nil {
 		return errors.Join(err, ctx.Err())
 	}
-	a.activated(ctx, target, resources)
+	a.activated(ctx, target, next)
 	return nil
 }

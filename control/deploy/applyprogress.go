@@ -56,8 +56,8 @@ func (p *applyProgress) get() *operatorv1.ApplyProgress {
 	}
 	m := &operatorv1.ApplyProgress{
 		Revision: p.current.GetRevision(), Author: p.current.GetAuthor(), Message: p.current.GetMessage(),
-		DryRun: p.current.GetDryRun(),
-		Began:  p.current.GetBegan(), Ended: p.current.GetEnded(), Result: p.current.GetResult(), Error: p.current.GetError(),
+		DryRun: p.current.GetDryRun(), Team: p.current.GetTeam(),
+		Began: p.current.GetBegan(), Ended: p.current.GetEnded(), Result: p.current.GetResult(), Error: p.current.GetError(),
 	}
 	for _, node := range p.nodes {
 		m.Nodes = append(m.Nodes, node)

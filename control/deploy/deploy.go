@@ -31,10 +31,14 @@ type Options struct {
 	Now        func() time.Time
 
 	ClusterName *ClusterName
+	// OwnAddresses returns the addresses that this control node listens on.
+	OwnAddresses func() []string
 }
 
 // Document is a config file with the files that it references.
 type Document struct {
 	Data  []byte
 	Files map[string][]byte
+	// Team owns the config. It is empty for the cluster's config.
+	Team string
 }

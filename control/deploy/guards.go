@@ -73,7 +73,8 @@ func (r *Rollouts) removalRefusal(
 	if err != nil {
 		return "" // there would be no changes
 	}
-	message, exceeded := checkRemovals(removed, len(active.Routes), active.Guards, next.resources.Guards)
+	own, _ := r.revisions.Of(next.team).Resources() // the revision was just decoded
+	message, exceeded := checkRemovals(removed, len(own.Routes), active.Guards, next.resources.Guards)
 	if exceeded && !o.GetDryRun() {
 		return message
 	}

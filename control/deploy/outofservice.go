@@ -192,7 +192,7 @@ func (o *OutOfService) BeginMaintenance(
 	if err := o.closeInRollout(ctx); err != nil {
 		return nil, err
 	}
-	o.journal.Add(journal.MaintenanceBegun, m.GetRoute(),
+	o.journal.AddFor(o.revisions.teams.Owner(m.GetRoute()), journal.MaintenanceBegun, m.GetRoute(),
 		fmt.Sprintf("by %s, until %s", author, until.AsTime().Format(time.RFC3339)))
 	return &operatorv1.BeginMaintenanceResponse{Delivery: delivery, Until: until}, nil
 }
@@ -229,7 +229,7 @@ func (o *OutOfService) EndMaintenance(ctx context.Context, route, author string)
 	}
 	delivery, err := o.deliver(ctx, MaintenancePrefix+route, nil)
 	if err == nil {
-		o.journal.Add(journal.MaintenanceEnded, route, "by "+author)
+		o.journal.AddFor(o.revisions.teams.Owner(route), journal.MaintenanceEnded, route, "by "+author)
 	}
 	return delivery, err
 }

@@ -59,7 +59,7 @@ func (p *Purges) Purge(
 	if err != nil {
 		return nil, err
 	}
-	o.journal.Add(journal.Purged, DescribePurge(m), "by "+author)
+	o.journal.AddFor(strings.TrimSuffix(routePrefix, "/"), journal.Purged, DescribePurge(m), "by "+author)
 	response := &operatorv1.PurgeResponse{Delivery: o.awaitNodes(ctx, key)}
 	for _, n := range o.fleet.Nodes() {
 		if !n.Connected {

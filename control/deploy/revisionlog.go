@@ -68,7 +68,7 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 	if active.Message != "" {
 		text += ": " + active.Message
 	}
-	l.journal.Add(kind, journal.Revision(active.Number), text)
+	l.journal.AddFor(active.Team, kind, journal.Revision(active.Number), text)
 }
 
 // expectRollback marks a revision as a rollback, since the store does not record that.
@@ -79,12 +79,12 @@ func (l *revisionLog) expectRollback(revision uint64) {
 }
 
 // finished logs a rollout that was rejected or did not reach every node in time.
-func (l *revisionLog) finished(revision uint64, author string, r *operatorv1.ApplyResult) {
+func (l *revisionLog) finished(revision uint64, next nextRevision, r *operatorv1.ApplyResult) {
 	kinds := map[operatorv1.ApplyOutcome]journal.Kind{
 		operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED:    journal.RevisionRefused,
 		operatorv1.ApplyOutcome_APPLY_OUTCOME_INCOMPLETE: journal.RevisionIncomplete,
 	}
 	if kind, ok := kinds[r.GetOutcome()]; ok {
-		l.journal.Add(kind, journal.Revision(revision), fmt.Sprintf("by %s: %s", author, r.GetReason()))
+		l.journal.AddFor(next.team, kind, journal.Revision(revision), fmt.Sprintf("by %s: %s", next.author, r.GetReason()))
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -16,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -24,10 +24,12 @@ var ErrNoRevision = errors.New("pyservectl history lists all revisions")
 
 // Revisions provides read-only access to the stored revisions.
 type Revisions struct {
-	store   *store.Store
-	secrets *controlSecrets
-	cluster *ClusterName
-	decoded atomic.Pointer[decodedRevision] // cached active revision
+	store     *store.Store
+	secrets   *controlSecrets
+	cluster   *ClusterName
+	teams     teams.Registry
+	addresses func() *teams.Cluster
+	decoded   atomic.Pointer[decodedRevision] // cached active revision
 	// unrestricted is the revision that was active at startup if it lacks access restrictions specified in
 	// its config, and nil otherwise.
 	unrestricted atomic.Pointer[store.Snapshot]
@@ -35,7 +37,10 @@ type Revisions struct {
 
 // NewRevisions returns a Revisions.
 func NewRevisions(o Options) *Revisions {
-	return &Revisions{store: o.Store, cluster: o.ClusterName, secrets: &controlSecrets{store: o.Store, logger: o.Logger}}
+	return &Revisions{
+		store: o.Store, secrets: &controlSecrets{store: o.Store, logger: o.Logger}, teams: teams.Registry{Store: o.Store},
+		addresses: func() *teams.Cluster { return clusterAddresses(o) }, cluster: o.ClusterName,
+	}
 }
 
 // Secret returns the control-plane secret with the given SHA-256 hash, or nil.
@@ -45,6 +50,7 @@ func (r *Revisions) Secret(sum []byte) []byte { return r.secrets.get(sum) }
 type decodedRevision struct {
 	revision  *store.Snapshot
 	resources *model.Resources
+	state     teams.State
 }
 
 // List returns up to limit revisions, newest first. Zero means no limit.
@@ -58,25 +64,15 @@ func (r *Revisions) List(limit int) []*operatorv1.RevisionSummary {
 		out = append(out, &operatorv1.RevisionSummary{
 			Revision: revision.Number, Digest: revision.Digest.String(), Parent: revision.Parent,
 			Author: revision.Author, Message: visible.Text(revision.Message), Created: timestamppb.New(revision.Created),
-			Active: revision.Active, Whole: revision.Release != nil,
+			Active: revision.Active, Whole: revision.Release != nil, Team: revision.Team,
 		})
 	}
 	return out
 }
 
-// Document returns a revision's config file. If number is 0, it selects the active revision; the returned
-// revision is 0 if none is active.
+// Document is [Owner.Document] for the cluster's config.
 func (r *Revisions) Document(number uint64) (document []byte, revision uint64, digest string, err error) {
-	found := r.store.Active()
-	if number != 0 {
-		if found, err = r.get(number); err != nil {
-			return nil, 0, "", err
-		}
-	}
-	if found == nil {
-		return nil, 0, "", nil
-	}
-	return found.Document, found.Number, found.Bundle.Digest().String(), nil
+	return r.Of("").Document(number)
 }
 
 // get returns a revision with its bundle, or [ErrNoRevision].
@@ -102,21 +98,32 @@ func (r *Revisions) activeNumber() uint64 {
 // Resources decodes a revision, which may be nil. The active revision is cached, because decoding 100,000
 // routes takes most of a second and the dashboard polls every two seconds.
 func (r *Revisions) Resources(revision *store.Snapshot) (*model.Resources, error) {
+	decoded, err := r.decode(revision)
+	if err != nil {
+		return nil, err
+	}
+	return decoded.resources, nil
+}
+
+func (r *Revisions) decode(revision *store.Snapshot) (*decodedRevision, error) {
 	if revision == nil {
-		return &model.Resources{}, nil
+		return &decodedRevision{resources: &model.Resources{}}, nil
 	}
 	if known := r.decoded.Load(); known != nil && known.revision == revision {
-		return known.resources, nil
+		return known, nil
 	}
-	decoded, err := revision.Bundle.Decode()
+	resources, err := revision.Bundle.Decode()
 	if err != nil {
 		return nil, fmt.Errorf("decode the bundle of revision %d: %w", revision.Number, err)
 	}
-	decoded.Secrets = config.SecretsOf(revision.Document, decoded)
-	decoded.Guards.MaxRemovedPercent = config.RemovalLimitOf(revision.Document)
-	decoded.ControlSecrets = r.secrets.of(revision.Bundle)
+	resources.ControlSecrets = r.secrets.of(revision.Bundle)
+	state, err := teams.Split(revision.Document, resources, revision.Parent)
+	if err != nil {
+		return nil, fmt.Errorf("revision %d: %w", revision.Number, err)
+	}
+	decoded := &decodedRevision{revision, resources, state}
 	if revision == r.store.Active() {
-		r.decoded.Store(&decodedRevision{revision, decoded})
+		r.decoded.Store(decoded)
 	}
 	return decoded, nil
 }
@@ -125,7 +132,7 @@ func (r *Revisions) Resources(revision *store.Snapshot) (*model.Resources, error
 // Only 0.1.0 stored such revisions, so checking at startup is sufficient.
 func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 	active := r.store.Active()
-	if active == nil {
+	if active == nil || teams.IsJoined(active.Document) {
 		return
 	}
 	served, err := r.Resources(active)
@@ -148,20 +155,24 @@ func (r *Revisions) RestrictionNote() string {
 }
 
 // cacheActive caches the target's source resources if it is still the active revision.
-func (r *Revisions) cacheActive(resources *model.Resources, t *fleet.Target) {
+func (r *Revisions) cacheActive(next nextRevision, t *fleet.Target) {
 	if active := r.store.Active(); active != nil && active.Number == t.Release.GetRevision() &&
 		active.Bundle.Digest() == t.Bundle.Digest() {
-		r.decoded.Store(&decodedRevision{active, resources})
+		r.decoded.Store(&decodedRevision{active, next.resources, next.state})
 	}
 }
 
 // Routes returns the active routes, sorted by name.
 func (r *Revisions) Routes() ([]*operatorv1.RouteSummary, error) {
-	resources, err := r.Resources(r.store.Active())
+	decoded, err := r.decode(r.store.Active())
 	if err != nil {
 		return nil, err
 	}
-	return resources.RouteSummaries(), nil
+	rows := decoded.resources.RouteSummaries()
+	for _, row := range rows {
+		row.Team = decoded.state.Owner(row.GetName())
+	}
+	return rows, nil
 }
 
 // Diff compares a config with a revision. Revision 0 selects the active revision.
@@ -173,7 +184,14 @@ func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffRe
 			return nil, err
 		}
 	}
-	resources, problems := config.Parse(document.Data, r.filesOf(document), config.AllowEmpty)
+	own, problems := r.parse(document, config.AllowEmpty)
+	if own != nil {
+		_, _, more, err := r.join(own, r.filesOf(document))
+		if err != nil {
+			return nil, err
+		}
+		problems = append(problems, more...)
+	}
 	response := &operatorv1.DiffResponse{}
 	for _, p := range problems {
 		response.Problems = append(response.Problems, problemMessage(p))
@@ -181,28 +199,28 @@ func (r *Revisions) Diff(document Document, revision uint64) (*operatorv1.DiffRe
 	if old != nil {
 		response.Revision = old.Number
 	}
-	if resources == nil {
+	if own == nil {
 		return response, nil
 	}
-	if p := r.cluster.mismatch(resources.Guards); p != nil {
+	if p := r.cluster.mismatch(own.Resources.Guards); p != nil {
 		response.Problems = append(response.Problems, p)
 		return response, nil
 	}
+	if problems.HasErrors() {
+		return response, nil
+	}
 	var err error
-	response.Changes, err = r.changes(old, resources)
+	response.Changes, err = r.Of(document.Team).changes(old, own.Resources)
 	return response, err
 }
 
 // Compare returns the changes between two revisions. If from is 0, it compares against an empty config.
 func (r *Revisions) Compare(from, to uint64) ([]*operatorv1.Change, error) {
-	var old *store.Snapshot
-	if from != 0 {
-		var err error
-		if old, err = r.get(from); err != nil {
-			return nil, err
-		}
+	old, next, err := r.pair(from, to)
+	if err != nil {
+		return nil, err
 	}
-	next, err := r.get(to)
+	before, err := r.Resources(old)
 	if err != nil {
 		return nil, err
 	}
@@ -210,7 +228,18 @@ func (r *Revisions) Compare(from, to uint64) ([]*operatorv1.Change, error) {
 	if err != nil {
 		return nil, err
 	}
-	return r.changes(old, resources)
+	return changesBetween(before, resources), nil
+}
+
+// pair returns two revisions. old is nil if from is 0.
+func (r *Revisions) pair(from, to uint64) (old, next *store.Snapshot, err error) {
+	if from != 0 {
+		if old, err = r.get(from); err != nil {
+			return nil, nil, err
+		}
+	}
+	next, err = r.get(to)
+	return old, next, err
 }
 
 var changeActions = map[diff.Action]operatorv1.ChangeAction{
@@ -275,55 +304,15 @@ func (r *Revisions) secretsOf(number uint64) (model.Secrets, error) {
 	return resources.Secrets, nil
 }
 
-// changes returns the differences between a revision and new resources.
-func (r *Revisions) changes(old *store.Snapshot, next *model.Resources) ([]*operatorv1.Change, error) {
-	current, err := r.Resources(old)
-	if err != nil {
-		return nil, err
-	}
+func changesBetween(current, next *model.Resources) []*operatorv1.Change {
 	var out []*operatorv1.Change
 	for _, change := range diff.Resources(current, next) {
 		out = append(out, &operatorv1.Change{
 			Action: changeActions[change.Action], Kind: string(change.Kind), Name: change.Name, Details: change.Details,
 		})
 	}
-	return out, nil
+	return out
 }
 
-// filesOf returns the files that a config references. A file that was not uploaded resolves to the active
-// config's file of the same name, because private keys are never returned and an operator editing the config
-// may not have them.
-func (r *Revisions) filesOf(d Document) config.Files {
-	held := sync.OnceValue(r.activeFiles)
-	return func(name string) ([]byte, error) {
-		if data, ok := d.Files[name]; ok {
-			return data, nil
-		}
-		if data, ok := held()[name]; ok {
-			return data, config.ErrStored
-		}
-		return nil, errors.New("the file was not sent with the config, and the control node has no file of that name")
-	}
-}
-
-// activeFiles returns the files that the active config references.
-func (r *Revisions) activeFiles() map[string][]byte {
-	active := r.store.Active()
-	resources, err := r.Resources(active)
-	if active == nil || err != nil {
-		return nil // other users of the active revision report the error
-	}
-	return config.StoredFiles(active.Document, resources)
-}
-
-// StoredFiles returns the subset of names that refer to stored files. It never returns file contents.
-func (r *Revisions) StoredFiles(names []string) []string {
-	var known []string
-	held := r.activeFiles()
-	for _, name := range names {
-		if config.IsStored(held, name) {
-			known = append(known, name)
-		}
-	}
-	return known
-}
+// StoredFiles is [Owner.StoredFiles] for the cluster's config.
+func (r *Revisions) StoredFiles(names []string) []string { return r.Of("").StoredFiles(names) }

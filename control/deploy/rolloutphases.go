@@ -43,7 +43,7 @@ func (r *Rollouts) rollOut(
 		return nil, err
 	}
 	emit, finish := r.progress.begin(&operatorv1.ApplyProgress{
-		Revision: revision, Author: next.author, Message: next.message, DryRun: o.GetDryRun(),
+		Revision: revision, Author: next.author, Message: next.message, DryRun: o.GetDryRun(), Team: next.team,
 	}, emit)
 	defer func() {
 		if errors.Is(err, errInWaves) {
@@ -73,7 +73,7 @@ func (r *Rollouts) rollOut(
 		r.fleet.Withdraw(target)
 		result := r.refused(plan.Reason())
 		if !o.GetDryRun() {
-			r.activator.log.finished(revision, next.author, result)
+			r.activator.log.finished(revision, next, result)
 		}
 		return result, nil
 	}
@@ -96,19 +96,19 @@ func (r *Rollouts) rollOut(
 		}
 		return nil, err
 	}
-	r.activator.activated(ctx, target, next.resources)
+	r.activator.activated(ctx, target, next)
 	r.logger.Info("new revision", "revision", revision, "digest", digest.Short(), "author", next.author, "changes", len(changes))
 	if o.GetDetach() {
 		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
 	}
 	result, err = r.commit(ctx, plan, target, o, emit)
-	r.activator.log.finished(revision, next.author, result)
+	r.activator.log.finished(revision, next, result)
 	return result, err
 }
 
 // emitChanges emits an event for each difference from the active revision and returns them.
 func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEvent)) ([]*operatorv1.Change, error) {
-	changes, err := r.revisions.changes(r.store.Active(), next.resources)
+	changes, err := r.revisions.Of(next.team).changes(r.store.Active(), next.state.Resources(next.team))
 	if errors.Is(err, model.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
 			Warning: true, Message: "the changes are not listed: " + err.Error(),

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -64,6 +66,8 @@ type nextRevision struct {
 	author, message string
 	rollback        bool
 	request         store.RequestID // zero if the call has no request ID
+	team            string          // the owner whose config changes
+	state           teams.State     // the configs that resources joins
 }
 
 // Apply rolls a config out to every connected node, all at once or in waves.
@@ -87,36 +91,37 @@ func (r *Rollouts) apply(
 	if o.GetAllowEmpty() {
 		tolerate = append(tolerate, config.AllowEmpty)
 	}
-	resources, problems := config.Parse(document.Data, r.revisions.filesOf(document), tolerate...)
+	own, problems := r.revisions.parse(document, tolerate...)
 	for _, p := range problems {
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
 	}
-	if resources == nil {
+	if own == nil {
 		return r.refused("the config has errors"), nil
 	}
-	if reason := r.guardRefusal(resources, emit); reason != "" {
+	if reason := r.guardRefusal(own.Resources, emit); reason != "" {
 		return r.refused(reason), nil
 	}
-	encoded, err := bundle.Encode(resources)
-	if err != nil {
-		return nil, fmt.Errorf("encode the config: %w", err)
-	}
-	ctx, release, err := r.lock.AcquireFor(ctx, o.GetDryRun())
+	ctx, release, err := r.acquire(ctx, document.Team, o, emit)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
-	request, result, err := r.checkRequest(ctx, o, emit)
+	request, result, err := r.checkRequest(ctx, document.Team, o, emit)
 	if result != nil || err != nil {
 		return result, err
 	}
 	if reason := r.waves.BusyReason(); reason != "" {
 		return r.refused(reason), nil
 	}
+	next, result, err := r.compose(own, r.revisions.filesOf(document), emit)
+	if result != nil || err != nil {
+		return result, err
+	}
+	resources, encoded := next.resources, next.bundle
 	if active := r.store.Active(); active != nil {
 		// Always replace a revision that lacks its access restrictions, even if the digest is unchanged.
 		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) &&
-			!r.revisions.changesRemovalLimit(resources) && r.revisions.RestrictionNote() == "" {
+			!r.revisions.changesRemovalLimit(resources) && r.revisions.RestrictionNote() == "" && !r.revisions.changesUnserved(next) {
 			if !o.GetDryRun() {
 				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
 					return nil, err
@@ -142,7 +147,8 @@ func (r *Rollouts) apply(
 			}}})
 		}
 	}
-	return r.rollOut(ctx, nextRevision{resources, encoded, document.Data, author, o.GetMessage(), false, request}, o, emit)
+	next.bundle, next.author, next.message, next.request = encoded, author, o.GetMessage(), request
+	return r.rollOut(ctx, next, o, emit)
 }
 
 // releasedControls returns the names of the connected 0.1.0 control nodes, which support neither newer
@@ -162,34 +168,55 @@ func (r *Rollouts) releasedControls() (names []string) {
 func (r *Rollouts) Rollback(
 	ctx context.Context, author string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
+	return r.RollbackFor(ctx, author, "", number, o, emit)
+}
+
+// RollbackFor is like Rollback for a team's config, or for the cluster's if team is empty. Other owners keep their
+// configs, and number 0 selects the revision before the owner's last change.
+func (r *Rollouts) RollbackFor(
+	ctx context.Context, author, team string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
 	endsWaves := func() bool {
-		return r.waves.Running() != nil && !o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
+		running := r.waves.Running()
+		return running != nil && (team == "" || team == running.GetRevision().GetTeam()) &&
+			!o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
 	}
-	if r.waves.AbortsWithoutLeader() && endsWaves() && r.unmetExpectation(o) == "" { // the lock requires a leader
-		return r.abortWaves(ctx, o, emit)
+	if r.waves.AbortsWithoutLeader() && endsWaves() && r.unmetExpectation(team, o) == "" { // the lock requires a leader
+		return r.abortWaves(ctx, team, o, emit)
 	}
-	ctx, release, err := r.lock.AcquireFor(ctx, o.GetDryRun())
+	ctx, release, err := r.acquire(ctx, team, o, emit)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
-	request, result, err := r.checkRequest(ctx, o, emit)
+	request, result, err := r.checkRequest(ctx, team, o, emit)
 	if result != nil || err != nil {
 		return result, err
 	}
 	active := r.store.Active()
 	if endsWaves() {
-		return r.abortWaves(ctx, o, emit)
+		return r.abortWaves(ctx, team, o, emit)
 	}
 	if reason := r.waves.BusyReason(); reason != "" {
 		return r.refused(reason), nil
 	}
-	if number == 0 && active != nil {
-		number = active.Parent
-	}
-	switch {
-	case active == nil:
+	if active == nil {
 		return r.refused("nothing was applied yet"), nil
+	}
+	parent, shared := active.Parent, team != "" || teams.IsJoined(active.Document)
+	if shared {
+		own, err := r.revisions.Of(team).config(active)
+		if err != nil {
+			return nil, err
+		}
+		if own == nil {
+			return r.refused(fmt.Sprintf("team %s has applied nothing yet", team)), nil
+		}
+		parent = own.Parent
+	}
+	switch number = cmp.Or(number, parent); {
+	case number == 0 && shared:
+		return r.refused("there is no earlier version of this config"), nil
 	case number == 0:
 		return r.refused(fmt.Sprintf("there is no revision before revision %d", active.Number)), nil
 	case number == active.Number:
@@ -210,11 +237,12 @@ func (r *Rollouts) Rollback(
 	if err != nil {
 		return nil, err
 	}
-	resources, err := r.revisions.Resources(old)
+	decoded, err := r.revisions.decode(old)
 	if err != nil {
 		return nil, err
 	}
-	if problems := config.MissingRestrictions(old.Document, resources); len(problems) > 0 {
+	cluster := decoded.state[""]
+	if problems := config.MissingRestrictions(cluster.Document, cluster.Resources); len(problems) > 0 && team == "" {
 		for _, p := range problems {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
 		}
@@ -226,14 +254,20 @@ func (r *Rollouts) Rollback(
 	if message == "" {
 		message = fmt.Sprintf("rollback to revision %d", old.Number)
 	}
-	return r.rollOut(ctx, nextRevision{resources, old.Bundle, old.Document, author, message, true, request}, o, emit)
+	next := nextRevision{team: team, author: author, message: message, rollback: true, request: request}
+	if shared || decoded.state.HasTeams() {
+		return r.rollBackOwner(ctx, old, next, o, emit)
+	}
+	next.resources, next.bundle, next.document = decoded.resources, old.Bundle, old.Document
+	next.state = teams.State{"": {Document: old.Document, Resources: decoded.resources, Parent: active.Number}}
+	return r.rollOut(ctx, next, o, emit)
 }
 
 // abortWaves aborts the running wave rollout and waits until all nodes serve the active revision.
 func (r *Rollouts) abortWaves(
-	ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+	ctx context.Context, team string, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
-	if _, err := r.waves.ChangeWithID(ctx, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
+	if _, err := r.waves.ChangeFor(ctx, team, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
 		return nil, err
 	}
 	if !r.leadership.DirectsNodes() {
@@ -249,7 +283,7 @@ func (r *Rollouts) abortWaves(
 // checkRequest returns a result if the call must not create a revision, either because an earlier attempt
 // with the same request ID already did, or because a precondition in the options fails.
 func (r *Rollouts) checkRequest(
-	ctx context.Context, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+	ctx context.Context, team string, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (store.RequestID, *operatorv1.ApplyResult, error) {
 	request, err := store.ParseRequestID(o.GetRequestId())
 	if err != nil {
@@ -266,7 +300,7 @@ func (r *Rollouts) checkRequest(
 	if r.waves.StartedBy(request) {
 		return request, nil, errInWaves
 	}
-	if reason := r.unmetExpectation(o); reason != "" {
+	if reason := r.unmetExpectation(team, o); reason != "" {
 		return request, r.refused(reason), nil
 	}
 	return request, nil, nil
@@ -295,14 +329,14 @@ func (r *Rollouts) resume(
 }
 
 // unmetExpectation describes the first failed precondition in the options, or returns "".
-func (r *Rollouts) unmetExpectation(o *operatorv1.ApplyOptions) string {
+func (r *Rollouts) unmetExpectation(team string, o *operatorv1.ApplyOptions) string {
 	for _, name := range o.GetSkip() {
 		if _, registered := r.store.Node(name); !registered {
 			return fmt.Sprintf("cannot skip unknown node %q", name)
 		}
 	}
 	expected, active := o.GetExpectRevision(), r.revisions.activeNumber()
-	if expected == 0 || expected == active {
+	if expected == 0 || expected == active || r.revisions.Of(team).unchangedSince(expected) {
 		return ""
 	}
 	return fmt.Sprintf("revision %d is active, not %d as expected", active, expected)

@@ -78,7 +78,7 @@ func (r *Rollouts) startWaves(
 	}
 	return r.waves.Start(ctx, store.Proposal{
 		Release: target.Release, Bundle: next.bundle, Document: next.document,
-		Author: next.author, Message: next.message, Request: next.request,
+		Author: next.author, Message: next.message, Request: next.request, Team: next.team,
 	}, settings, skip)
 }
 
@@ -91,6 +91,7 @@ func (r *Rollouts) followWaves(
 ) (*operatorv1.ApplyResult, error) {
 	began := r.waves.Latest()
 	signature := began.GetRevision().GetRelease().GetSignature()
+	request, _ := store.ParseRequestID(began.GetRequestId()) // checkRequest has validated it
 	ticker := time.NewTicker(followInterval)
 	defer ticker.Stop()
 	var last *operatorv1.RolloutStatus
@@ -98,6 +99,9 @@ func (r *Rollouts) followWaves(
 		changed := r.store.Changed()
 		now := r.waves.Latest()
 		if string(now.GetRevision().GetRelease().GetSignature()) != string(signature) {
+			if number, done := r.store.Result(request); done && request != (store.RequestID{}) { // a team was waiting
+				return r.awaitActive(ctx, number, o, emit)
+			}
 			return r.refused("the rollout has ended, and a new rollout has started: see pyservectl events"), nil
 		}
 		if status := r.waves.Status(); !proto.Equal(status, last) {
@@ -136,5 +140,8 @@ func (r *Rollouts) awaitActive(
 		return nil, fmt.Errorf("revision %d is active and nodes are updating: %w", number, err)
 	}
 	defer release()
+	if r.waves.Running() != nil { // some nodes already serve the next revision
+		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, ""), nil
+	}
 	return r.resume(ctx, number, o, emit)
 }

@@ -50,6 +50,9 @@ const (
 	Purged             Kind = "purged"               // cached responses that an operator removed
 	MaintenanceBegun   Kind = "maintenance-begun"    // a route that entered maintenance
 	MaintenanceEnded   Kind = "maintenance-ended"    // a route whose maintenance was ended early
+	TeamCreated        Kind = "team-created"         // a team
+	TeamUpdated        Kind = "team-updated"         // a team whose grant changed
+	TeamDeleted        Kind = "team-deleted"         // a team
 	DNSUpdated         Kind = "dns-updated"          // a name whose address records were changed
 	DNSFailed          Kind = "dns-failed"           // server.dns, whose records are out of date
 )
@@ -64,6 +67,8 @@ type Event struct {
 	Subject string
 	// Message describes the event.
 	Message string
+	// Team owns the subject. It may be empty.
+	Team string
 }
 
 // maxText limits the subject and message length in bytes, since they may contain text from nodes.
@@ -85,7 +90,10 @@ func New(size int, now func() time.Time) *Journal {
 }
 
 // Add records an event and drops the oldest one if the journal is full.
-func (j *Journal) Add(kind Kind, subject, message string) {
+func (j *Journal) Add(kind Kind, subject, message string) { j.AddFor("", kind, subject, message) }
+
+// AddFor is like Add for a subject that a team owns.
+func (j *Journal) AddFor(team string, kind Kind, subject, message string) {
 	if j == nil {
 		return
 	}
@@ -93,7 +101,9 @@ func (j *Journal) Add(kind Kind, subject, message string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.last++
-	j.ring[(j.last-1)%uint64(len(j.ring))] = Event{j.last, at, kind, visible.Short(subject, maxText), visible.Short(message, maxText)}
+	j.ring[(j.last-1)%uint64(len(j.ring))] = Event{
+		j.last, at, kind, visible.Short(subject, maxText), visible.Short(message, maxText), team,
+	}
 	if j.changed != nil {
 		close(j.changed)
 		j.changed = nil

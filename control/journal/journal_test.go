@@ -31,7 +31,7 @@ func TestEventsAreOrderedAndTimed(t *testing.T) {
 	j.Add(NodeConnected, "n1", "hello")
 	j.Add(NodeLeft, "n2", "")
 	events, last := j.Recent(0)
-	want := Event{1, time.Date(2026, 1, 2, 3, 4, 6, 0, time.UTC), NodeConnected, "n1", "hello"}
+	want := Event{1, time.Date(2026, 1, 2, 3, 4, 6, 0, time.UTC), NodeConnected, "n1", "hello", ""}
 	if last != 2 || len(events) != 2 || events[0] != want || events[1].Subject != "n2" {
 		t.Errorf("got %+v, last %d", events, last)
 	}

@@ -43,6 +43,8 @@ type Revision struct {
 	Author  string
 	Message string
 	Created time.Time
+	// Team is the team whose config changed, or empty for the cluster's config.
+	Team string
 	// Release is the signed statement that nodes verify. It is nil in a summary and must not be modified.
 	Release *fleetv1.Release
 	// Active is set if this was the newest revision when it was read.
@@ -68,6 +70,8 @@ type Proposal struct {
 	// Document is the bundle's source config, if any.
 	Document []byte
 	Author   string
+	// Team is as in [Revision].
+	Team string
 	// Message optionally describes the change.
 	Message string
 	// Request makes retries idempotent. If zero, a random ID is used.
@@ -81,6 +85,7 @@ func (r *Revision) toProto() *storev1.Revision {
 	}
 	return &storev1.Revision{
 		Release: release, Parent: r.Parent, Author: r.Author, Message: r.Message, Created: timestamppb.New(r.Created),
+		Team: r.Team,
 	}
 }
 
@@ -95,7 +100,7 @@ func revisionFrom(m *storev1.Revision) (Revision, error) {
 	}
 	r := Revision{
 		Number: m.GetRelease().GetRevision(), Digest: digest, Parent: m.GetParent(),
-		Author: m.GetAuthor(), Message: m.GetMessage(), Created: created, Release: m.GetRelease(),
+		Author: m.GetAuthor(), Message: m.GetMessage(), Created: created, Release: m.GetRelease(), Team: m.GetTeam(),
 	}
 	return r, r.check()
 }

@@ -90,6 +90,7 @@ func (s *Store) prepare(p *Proposal) (*storev1.CommitRevision, error) {
 	}
 	m := &storev1.Revision{
 		Release: proto.CloneOf(p.Release), Parent: p.Parent, Author: p.Author, Message: p.Message, Created: timestamppb.New(s.now()),
+		Team: p.Team,
 	}
 	s.machine.mu.RLock()
 	revision, err := s.machine.state.checkNext(m)

@@ -31,6 +31,9 @@ const (
 )
 
 func (c *capture) version() uint32 {
+	if len(EntrySet{All: c.kept}.WithPrefix(TeamPrefix)) > 0 || c.entryRemovals[kindOf(TeamPrefix)].Count > 0 {
+		return max(c.used, teamsVersion) // the history may hold configs of a deleted team
+	}
 	if c.hasGaps() {
 		return max(c.used, gapsVersion)
 	}

@@ -20,6 +20,13 @@ const releasedVersion = 4
 // entry and apply another revision mid-rollout.
 const rolloutVersion = 8
 
+// TeamPrefix is the key prefix for teams.
+const TeamPrefix = "team/"
+
+// teamsVersion is the first version that supports teams. An older leader would drop their routes, and would treat a
+// team's forwarded call as an unrestricted one.
+const teamsVersion = 9
+
 // versions maps each action to the command version it requires. Raise highest for a new action, or for a new
 // field that older control nodes must not ignore.
 type versions struct {
@@ -54,6 +61,9 @@ func currentVersions() versions {
 func (v versions) of(c *storev1.Command) uint32 {
 	if strings.HasPrefix(c.GetPutEntry().GetEntry().GetKey(), rolloutPrefix) {
 		return rolloutVersion
+	}
+	if strings.HasPrefix(c.GetPutEntry().GetEntry().GetKey(), TeamPrefix) {
+		return teamsVersion
 	}
 	if skipsNumbers(c) {
 		return gapsVersion

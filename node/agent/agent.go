@@ -70,6 +70,8 @@ type Options struct {
 	// PublicAddresses are the node's IP addresses for DNS records. If nil, the control node uses the node's
 	// listen address or the source address of its stream.
 	PublicAddresses []string
+	// AdminPort is the port of the node's admin address, which teams must not use as a backend.
+	AdminPort uint32
 	// Token is an optional join token, used to enroll again after an ephemeral node was unregistered, or
 	// after a control node lost its data and created a new cluster.
 	Token string

@@ -23,7 +23,7 @@ func (s *session) sendStatus(scan bool) error {
 	}
 	m := &fleetv1.Status{
 		Applied: s.agent.applied(), Listen: n.ListenAddress(), Draining: n.Draining(), Stopping: n.Stopping(),
-		Refusals: s.agent.refusals, PublicAddresses: s.agent.options.PublicAddresses,
+		Refusals: s.agent.refusals, PublicAddresses: s.agent.options.PublicAddresses, AdminPort: s.agent.options.AdminPort,
 		Notes: append(s.agent.notes(), s.failOpen...), BackendsFull: s.reported == nil,
 		Authority: s.agent.identity.Load().authority(), Issued: s.agent.issued.version, Listeners: n.Listeners(),
 	}

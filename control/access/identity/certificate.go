@@ -62,6 +62,10 @@ type Peer struct {
 	CAHash [32]byte `json:"Authority"`
 	// Serial is the certificate's hexadecimal serial number. Older control nodes do not forward it.
 	Serial string `json:"Serial,omitempty"`
+	// Team is the team that the certificate is confined to, if any.
+	Team string `json:"Team,omitempty"`
+	// ActsFor is the team that a call is confined to: Team, or the one that another user has selected.
+	ActsFor string `json:"ActsFor,omitempty"`
 }
 
 // Expired reports whether the peer's certificate has expired. The peer is still authenticated; the caller
@@ -91,8 +95,10 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 	}
 	u := leaf.URIs[0]
 	roleName, name, _ := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/")
+	roleName, team := SplitRole(roleName)
 	role, known := parseRole(roleName)
-	if !known || CheckName(name) != nil || u.String() != a.identityURI(role, name).String() {
+	known = known && (team == "" || role.AllowsTeam())
+	if !known || CheckName(name) != nil || u.String() != a.identityURI(role.In(team), name).String() {
 		return Peer{}, fmt.Errorf("the client certificate's identity %.200q does not belong to cluster %s", u.String(), a.clusterID)
 	}
 	key, err := voucher.KeyOf(leaf.PublicKey)
@@ -102,6 +108,7 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 	return Peer{
 		Role: role, Name: name, KeyHash: sha256.Sum256(leaf.RawSubjectPublicKeyInfo), Key: key,
 		Expires: leaf.NotAfter, Issued: IssuedAt(leaf), CAHash: sha256.Sum256(by.Raw), Serial: Serial(leaf),
+		Team: team, ActsFor: team,
 	}, nil
 }
 
@@ -143,19 +150,19 @@ func (a *CA) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
 	return nil, fmt.Errorf("the client certificate is not from cluster %s, or is not valid yet", a.clusterID)
 }
 
-func (a *CA) identityURI(role Role, name string) *url.URL {
-	return &url.URL{Scheme: "pyserve", Host: a.clusterID, Path: "/" + role.String() + "/" + name}
+func (a *CA) identityURI(role, name string) *url.URL {
+	return &url.URL{Scheme: "pyserve", Host: a.clusterID, Path: "/" + role + "/" + name}
 }
 
 // issue signs a certificate, using at as the issue time. dnsName may be empty.
 func (a *CA) issue(
-	by issuer, at time.Time, public crypto.PublicKey, role Role, name, dnsName string,
+	by issuer, at time.Time, public crypto.PublicKey, role, name, dnsName string,
 	lifetime time.Duration, usage ...x509.ExtKeyUsage,
 ) ([]byte, error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	template := a.template(pkix.Name{CommonName: name, OrganizationalUnit: []string{role.String()}}, lifetime, by.certificate.NotAfter)
+	template := a.template(pkix.Name{CommonName: name, OrganizationalUnit: []string{role}}, lifetime, by.certificate.NotAfter)
 	template.NotBefore = at.Add(-backdate)
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = usage
@@ -179,7 +186,7 @@ func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 		return nil, err
 	}
 	by := a.issuers()
-	der, err := a.issue(by[0], a.now(), public, RoleNode, name, nodeServerName, nodeLifetime,
+	der, err := a.issue(by[0], a.now(), public, RoleNode.String(), name, nodeServerName, nodeLifetime,
 		x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
 	if err != nil {
 		return nil, err
@@ -207,6 +214,16 @@ func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 // IssueUser issues a user certificate. As in [CA.IssueNode], only the request's public key is used. after is
 // the name's revocation cutoff, or zero; the issue time is moved past it regardless of the clock.
 func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Duration, after time.Time) ([]byte, error) {
+	return a.IssueMember(name, role, "", csrDER, lifetime, after)
+}
+
+// IssueMember is like IssueUser, but confines the certificate to a team unless team is empty.
+func (a *CA) IssueMember(
+	name string, role Role, team string, csrDER []byte, lifetime time.Duration, after time.Time,
+) ([]byte, error) {
+	if team != "" && !role.AllowsTeam() {
+		return nil, fmt.Errorf("a team's role must be viewer, planner or editor, not %s", role)
+	}
 	if !role.IsUser() {
 		return nil, fmt.Errorf("%s is not a user role", role)
 	}
@@ -221,7 +238,7 @@ func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Dura
 	if since := IssuedAt(by.certificate); at.Before(since) {
 		at = since // see Created
 	}
-	return a.issue(by, at, public, role, name, "", lifetime, x509.ExtKeyUsageClientAuth)
+	return a.issue(by, at, public, role.In(team), name, "", lifetime, x509.ExtKeyUsageClientAuth)
 }
 
 func requestedKey(csrDER []byte) (crypto.PublicKey, error) {
@@ -311,7 +328,7 @@ func (a *CA) issueServer(name string) (*tls.Certificate, error) {
 		return nil, fmt.Errorf("generate the control node's key: %w", err)
 	}
 	by := a.oldest()
-	der, err := a.issue(by, a.now(), key.Public(), RoleControl, name, ServerName, serverLifetime,
+	der, err := a.issue(by, a.now(), key.Public(), RoleControl.String(), name, ServerName, serverLifetime,
 		x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
 	if err != nil {
 		return nil, err

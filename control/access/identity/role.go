@@ -50,6 +50,24 @@ func (r Role) Includes(need Role) bool {
 // IsUser reports whether the role is for users rather than machines.
 func (r Role) IsUser() bool { return slices.Contains(userRoles, r) }
 
+// AllowsTeam reports whether the role can be confined to a team.
+func (r Role) AllowsTeam() bool { return RoleEditor.Includes(r) }
+
+// In returns the role as written in the certificate of a team's member, such as "editor@shop". Nodes, and versions
+// before 0.3.0, reject it as an unknown role. If team is empty, In returns the plain role.
+func (r Role) In(team string) string {
+	if team == "" {
+		return r.String()
+	}
+	return r.String() + "@" + team
+}
+
+// SplitRole reverses [Role.In].
+func SplitRole(text string) (role, team string) {
+	role, team, _ = strings.Cut(text, "@")
+	return role, team
+}
+
 func parseRole(s string) (Role, bool) {
 	for role, name := range roleNames {
 		if s == name && role > 0 {

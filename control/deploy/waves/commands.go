@@ -11,6 +11,7 @@ import (
 
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
@@ -36,7 +37,7 @@ func (w *Runner) Status() *operatorv1.RolloutStatus {
 	wave, total := w.progress(r)
 	m := &operatorv1.RolloutStatus{
 		Revision: release.GetRevision(), State: StateNames[r.GetState()], Wave: uint32(wave), Waves: uint32(total),
-		Reason: r.GetReason(),
+		Reason: r.GetReason(), Team: r.GetRevision().GetTeam(),
 	}
 	nodes := w.options.Presence.Nodes()
 	if IsOpen(r) {
@@ -90,12 +91,12 @@ func (w *Runner) progress(r *storev1.Rollout) (wave, total int) {
 
 // Change pauses, resumes, promotes or aborts the running rollout. It may return [ErrNoRollout].
 func (w *Runner) Change(ctx context.Context, action operatorv1.RolloutAction) (*operatorv1.RolloutStatus, error) {
-	return w.ChangeWithID(ctx, action, nil)
+	return w.ChangeFor(ctx, "", action, nil)
 }
 
-// ChangeWithID is like Change but takes a request ID.
-func (w *Runner) ChangeWithID(
-	ctx context.Context, action operatorv1.RolloutAction, request []byte,
+// ChangeFor is like Change but takes a request ID. If team is not empty, it ignores the rollouts of other owners.
+func (w *Runner) ChangeFor(
+	ctx context.Context, team string, action operatorv1.RolloutAction, request []byte,
 ) (*operatorv1.RolloutStatus, error) {
 	// Confirming leadership requires a write, which fails on a full disk. An abort can skip the check, since
 	// its write fails anyway if the rollout has changed.
@@ -110,7 +111,7 @@ func (w *Runner) ChangeWithID(
 			return nil, err
 		}
 	}
-	if err := w.change(ctx, action, request); err != nil {
+	if err := w.change(ctx, team, action, request); err != nil {
 		return nil, err
 	}
 	status := w.Status()
@@ -120,12 +121,15 @@ func (w *Runner) ChangeWithID(
 	return status, nil
 }
 
-func (w *Runner) change(ctx context.Context, action operatorv1.RolloutAction, request []byte) error {
+func (w *Runner) change(ctx context.Context, team string, action operatorv1.RolloutAction, request []byte) error {
 	w.changing.Lock()
 	defer w.changing.Unlock()
 	r := w.Running()
 	if r == nil || action != operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT && w.endedBeforeRestart(r) {
 		return ErrNoRollout
+	}
+	if team != "" && r.GetRevision().GetTeam() != team {
+		return fmt.Errorf("the running rollout is %w", teams.ErrOutsideGrant)
 	}
 	w.begin(r)
 	wave, _ := w.progress(r)
@@ -175,6 +179,7 @@ func (w *Runner) Start(ctx context.Context, p store.Proposal, settings *resource
 	r := &storev1.Rollout{
 		Revision: &storev1.Revision{
 			Release: p.Release, Parent: parent, Author: p.Author, Message: p.Message, Created: timestamppb.New(w.options.Now()),
+			Team: p.Team,
 		},
 		Staged: staged, RequestId: p.Request[:], Settings: settings, State: storev1.RolloutState_ROLLOUT_STATE_RUNNING,
 		Skip: skip,

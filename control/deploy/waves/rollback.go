@@ -49,7 +49,7 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	if err != nil && !w.rollBackUnrecorded(ctx, next, err) {
 		return err
 	}
-	w.options.Journal.Add(journal.RolloutEnded, journal.Revision(number),
+	w.options.Journal.AddFor(r.GetRevision().GetTeam(), journal.RolloutEnded, journal.Revision(number),
 		fmt.Sprintf("nodes return to revision %d: %s", active, reason))
 	w.logger.Warn("aborted a wave rollout; the nodes roll back to the active revision", "revision", number, "reason", reason)
 	if err != nil || !w.options.Leadership.DirectsNodes() { // recordEnd or the next leader does the rest

@@ -219,7 +219,8 @@ func (w *Runner) expand(ctx context.Context, r *storev1.Rollout, m Snapshot, d D
 	w.FollowStore()
 	wave, total := w.progress(next)
 	text := fmt.Sprintf("wave %d of %d: %d of %d nodes get it", wave, total, len(chosen), len(all))
-	w.options.Journal.Add(journal.RolloutWave, journal.Revision(r.GetRevision().GetRelease().GetRevision()), text)
+	revision := r.GetRevision()
+	w.options.Journal.AddFor(revision.GetTeam(), journal.RolloutWave, journal.Revision(revision.GetRelease().GetRevision()), text)
 	w.logger.Info("starting the next wave", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave,
 		"nodes", d.Nodes)
 	return nil

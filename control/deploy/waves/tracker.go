@@ -178,7 +178,7 @@ func (t *Tracker) RolledBack(oldest uint64) ([]*operatorv1.RolledBackRevision, e
 		}
 		summary := &operatorv1.RevisionSummary{
 			Revision: release.GetRevision(), Digest: hex.EncodeToString(release.GetDigest()), Parent: revision.GetParent(),
-			Author: revision.GetAuthor(), Message: revision.GetMessage(), Created: revision.GetCreated(),
+			Author: revision.GetAuthor(), Message: revision.GetMessage(), Created: revision.GetCreated(), Team: revision.GetTeam(),
 		}
 		rows = append(rows, &operatorv1.RolledBackRevision{
 			Revision: summary, State: StateNames[r.GetState()], Reason: r.GetReason(),

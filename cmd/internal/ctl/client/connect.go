@@ -33,6 +33,7 @@ type Dialer struct {
 	Controls    []string      // overrides the context's endpoints
 	Timeout     time.Duration // bounds connecting and each call
 	ReadOnly    bool          // whether a node may be used instead of a control node
+	Team        string        // if set, every call is confined to this team
 
 	usingNode     bool
 	knownControls []string // addresses reported by the server
@@ -120,6 +121,10 @@ func (d *Dialer) Connect(ctx context.Context, warnings io.Writer) (*Conn, error)
 	}
 	c, err := found.run(ctx)
 	if err != nil {
+		return nil, err
+	}
+	if err := d.checkTeam(ctx, c); err != nil {
+		c.Close()
 		return nil, err
 	}
 	if fresh := d.updatedEndpoints(operator.Endpoints, c.Address); fresh != nil && d.pipedContext == nil {

@@ -144,7 +144,7 @@ const maxResponseSize = 256 << 20
 
 func (s *search) newClient(to *dialer.Connection, alive keepalive.ClientParameters) (*Conn, error) {
 	conn, err := grpc.NewClient("passthrough:///"+to.Address, grpc.WithTransportCredentials(credentials.NewTLS(s.tls)),
-		grpc.WithContextDialer(to.Dial),
+		grpc.WithContextDialer(to.Dial), grpc.WithPerRPCCredentials(teamMetadata(s.Team)),
 		grpc.WithKeepaliveParams(alive), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseSize)),
 		grpc.WithNoProxy())
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
@@ -94,6 +95,8 @@ type Context struct {
 	// already has.
 	EndsWithRotation bool `json:"ends_with_rotation"`
 	Refused          bool `json:"refused"`
+	// Team is the team that the context is confined to, if any.
+	Team string `json:"team"`
 }
 
 func PrintContexts(f output.Format, out io.Writer, contexts []Context, revokedNames []string) error {
@@ -116,7 +119,7 @@ func contextTable(out io.Writer, contexts []Context, revokedNames []string) erro
 		case c.EndsWithRotation:
 			state = "good until ca rotate --finish"
 		}
-		rows = append(rows, []string{c.Name, c.Role, c.Issued, c.Expires, state, c.Author})
+		rows = append(rows, []string{c.Name, strings.TrimSuffix(c.Role+"@"+c.Team, "@"), c.Issued, c.Expires, state, c.Author})
 	}
 	for _, name := range revokedNames {
 		rows = append(rows, []string{name, "-", "-", "-", "revoked", "-"})

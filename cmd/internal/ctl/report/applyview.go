@@ -113,6 +113,11 @@ func (v *ApplyView) handle(event *operatorv1.ApplyEvent) {
 		if !v.quiet {
 			v.changes.add(c)
 		}
+	case *operatorv1.ApplyEvent_WaitingFor:
+		fmt.Fprintf(v.errors, "waiting for the rollout of revision %d to end\n", e.WaitingFor)
+		if v.onWaves != nil {
+			v.onWaves()
+		}
 	case *operatorv1.ApplyEvent_Rollout:
 		v.changes.end()
 		v.rollout(e.Rollout)

@@ -11,6 +11,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/access/identity"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -71,6 +72,8 @@ type auditEntryOutput struct {
 	Hash     string `json:"hash"`
 	// Certificate is the serial number of the caller's certificate, in hexadecimal.
 	Certificate string `json:"certificate"`
+	// Team is the team that the caller acted for. Role then ends in "@TEAM", as covered by Hash.
+	Team string `json:"team"`
 }
 
 // PrintAudit prints the newest entries, and the result of verifying all of them.
@@ -93,9 +96,10 @@ func PrintAudit(f output.Format, w, notes io.Writer, anchor audit.Anchor, entrie
 	}
 	for _, e := range shown {
 		what, serial := e.Certificate()
+		_, team := identity.SplitRole(e.Role)
 		out.Entries = append(out.Entries, auditEntryOutput{
 			e.Sequence, e.Time.Format(time.RFC3339), e.Actor, e.Role, e.Address, e.Method, what, e.Outcome,
-			hex.EncodeToString(e.Previous[:]), hex.EncodeToString(e.Hash[:]), serial,
+			hex.EncodeToString(e.Previous[:]), hex.EncodeToString(e.Hash[:]), serial, team,
 		})
 	}
 	head := "ENTRY TIME ACTOR ROLE FROM METHOD WHAT OUTCOME" + f.IfWide(" CERTIFICATE HASH", "")

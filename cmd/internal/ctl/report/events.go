@@ -21,6 +21,7 @@ type Event struct {
 	Subject  string `json:"subject"`
 	Message  string `json:"message"`
 	Missed   uint64 `json:"missed,omitempty"`
+	Team     string `json:"team,omitempty"`
 }
 
 // newestEvent returns the sequence number of the newest event, or 0 if there is none.
@@ -109,7 +110,7 @@ func (p *EventPrinter) Print(m *operatorv1.WatchEventsResponse) error {
 func EventOf(e *operatorv1.Event) Event {
 	return Event{
 		Sequence: e.GetSequence(), Time: e.GetTime().AsTime().Format(time.RFC3339), Kind: e.GetKind(),
-		Subject: e.GetSubject(), Message: e.GetMessage(),
+		Subject: e.GetSubject(), Message: e.GetMessage(), Team: e.GetTeam(),
 	}
 }
 
@@ -131,6 +132,9 @@ func (p *EventPrinter) event(e Event) error {
 	if !p.headerPrinted {
 		p.headerPrinted = true
 		fmt.Fprintf(p.out, row, "TIME", "KIND", "SUBJECT", "MESSAGE")
+	}
+	if e.Team != "" && e.Team != e.Subject {
+		e.Message = "team " + e.Team + ", " + e.Message
 	}
 	_, err := fmt.Fprintf(p.out, row, e.Time, e.Kind, output.Printable(e.Subject), output.Printable(e.Message))
 	return err

@@ -77,6 +77,8 @@ type routeOutput struct {
 	Response string `json:"answer"`
 	// Conditions are the route's match conditions other than host and path.
 	Conditions []string `json:"conditions"`
+	// Team is empty for a route of the cluster's config.
+	Team string `json:"team"`
 }
 
 func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {
@@ -87,7 +89,7 @@ func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []str
 			routes = append(routes, routeOutput{
 				r.GetName(), r.GetPath(), r.GetMatch(), output.OrEmpty(r.GetHosts()), r.GetStripPath(),
 				r.GetPreserveHost(), output.OrEmpty(r.GetBackends()),
-				r.GetAnswer(), output.OrEmpty(r.GetConditions()),
+				r.GetAnswer(), output.OrEmpty(r.GetConditions()), r.GetTeam(),
 			})
 		}
 	})
@@ -95,13 +97,14 @@ func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []str
 		return output.View{}, err
 	}
 	routes, err = selectByName("route", routes, names, func(r routeOutput, name string) bool {
-		return r.Name == name || r.Path == name
+		return r.Name == name || r.Path == name || r.Name == r.Team+"/"+name
 	})
-	const head = "NAME PATH MATCH HOSTS CONDITIONS STRIPS KEEPS-HOST BACKENDS"
+	head := "NAME PATH MATCH HOSTS CONDITIONS STRIPS KEEPS-HOST BACKENDS" +
+		teamColumn(routes, func(r routeOutput) string { return r.Team })
 	return output.List("routes", routes, func(r routeOutput) string { return r.Name }, head, func(r routeOutput) []string {
 		return []string{
 			r.Name, r.Path, r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), output.YesNo(r.StripPath),
-			output.YesNo(r.PreserveHost), cmp.Or(r.Response, output.JoinList(r.Backends, f.Wide())),
+			output.YesNo(r.PreserveHost), cmp.Or(r.Response, output.JoinList(r.Backends, f.Wide())), r.Team,
 		}
 	}), err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -23,6 +24,7 @@ type RevisionSummary struct {
 	Created  string `json:"created"`
 	Active   bool   `json:"active"`
 	Whole    bool   `json:"whole"`
+	Team     string `json:"team"`
 }
 
 // rolledBackOutput is the JSON form of a revision whose rollout in waves was rolled back or aborted.
@@ -56,7 +58,7 @@ func ListRevisions(ctx context.Context, c *client.Conn, limit uint32) (History, 
 func revisionOf(r *operatorv1.RevisionSummary) RevisionSummary {
 	return RevisionSummary{
 		r.GetRevision(), r.GetDigest(), r.GetParent(), r.GetAuthor(), r.GetMessage(),
-		r.GetCreated().AsTime().Format(time.RFC3339), r.GetActive(), r.GetWhole(),
+		r.GetCreated().AsTime().Format(time.RFC3339), r.GetActive(), r.GetWhole(), r.GetTeam(),
 	}
 }
 
@@ -82,9 +84,14 @@ func historyTable(f output.Format, out io.Writer, h History) error {
 		return err
 	}
 	var rows [][]string
+	team := teamColumn(h.Revisions, func(r RevisionSummary) string { return r.Team })
 	add := func(r RevisionSummary, label, message string) {
 		digest := f.IfWide(r.Digest, output.ShortDigest(r.Digest))
-		rows = append(rows, []string{label, digest, r.Author, r.Created, message})
+		row := []string{label, digest, r.Author, r.Created, message}
+		if team != "" {
+			row = slices.Insert(row, 3, r.Team)
+		}
+		rows = append(rows, row)
 	}
 	pending := h.RolledBack
 	addRolledBack := func(above uint64) {
@@ -99,7 +106,7 @@ func historyTable(f output.Format, out io.Writer, h History) error {
 		add(r, r.label(), r.Message)
 	}
 	addRolledBack(0)
-	return output.Table(out, []string{"REVISION", "DIGEST", "AUTHOR", "CREATED", "MESSAGE"}, rows)
+	return output.Table(out, strings.Fields("REVISION DIGEST AUTHOR"+team+" CREATED MESSAGE"), rows)
 }
 
 // label returns the revision number with its state in parentheses.

@@ -3013,7 +3013,9 @@ type Status struct {
 	// All listeners, the main one first. Empty without a config, and from older nodes with a single listener.
 	Listeners []*ListenerStatus `protobuf:"bytes,161,rep,name=listeners,proto3" json:"listeners,omitempty"`
 	// At most 10, oldest first.
-	StaleNames    []*StaleName `protobuf:"bytes,400,rep,name=stale_names,json=staleNames,proto3" json:"stale_names,omitempty"`
+	StaleNames []*StaleName `protobuf:"bytes,400,rep,name=stale_names,json=staleNames,proto3" json:"stale_names,omitempty"`
+	// The port of the node's admin address. Zero from older nodes.
+	AdminPort     uint32 `protobuf:"varint,540,opt,name=admin_port,json=adminPort,proto3" json:"admin_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3172,6 +3174,13 @@ func (x *Status) GetStaleNames() []*StaleName {
 		return x.StaleNames
 	}
 	return nil
+}
+
+func (x *Status) GetAdminPort() uint32 {
+	if x != nil {
+		return x.AdminPort
+	}
+	return 0
 }
 
 // ListenerStatus describes one of a node's listeners.
@@ -5409,7 +5418,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\bNeedFull\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\t\n" +
-	"\aLeaving\"\xb0\x06\n" +
+	"\aLeaving\"\xd0\x06\n" +
 	"\x06Status\x123\n" +
 	"\aapplied\x18\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\aapplied\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12%\n" +
@@ -5430,7 +5439,9 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x06docker\x18\xa5\x03 \x01(\v2\x1e.pyserve.fleet.v1.DockerReportR\x06docker\x12?\n" +
 	"\tlisteners\x18\xa1\x01 \x03(\v2 .pyserve.fleet.v1.ListenerStatusR\tlisteners\x12=\n" +
 	"\vstale_names\x18\x90\x03 \x03(\v2\x1b.pyserve.fleet.v1.StaleNameR\n" +
-	"staleNames\"N\n" +
+	"staleNames\x12\x1e\n" +
+	"\n" +
+	"admin_port\x18\x9c\x04 \x01(\rR\tadminPort\"N\n" +
 	"\x0eListenerStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06listen\x18\x02 \x01(\tR\x06listen\x12\x10\n" +

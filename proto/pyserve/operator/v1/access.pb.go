@@ -1209,8 +1209,10 @@ type CreateContextRequest struct {
 	Ttl *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// A PKCS #10 certificate request, DER. The private key stays with the client.
 	CertificateRequest []byte `protobuf:"bytes,4,opt,name=certificate_request,json=certificateRequest,proto3" json:"certificate_request,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// If set, the context is confined to this team.
+	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateContextRequest) Reset() {
@@ -1269,6 +1271,13 @@ func (x *CreateContextRequest) GetCertificateRequest() []byte {
 		return x.CertificateRequest
 	}
 	return nil
+}
+
+func (x *CreateContextRequest) GetTeam() string {
+	if x != nil {
+		return x.Team
+	}
+	return ""
 }
 
 type CreateContextResponse struct {
@@ -1451,7 +1460,9 @@ type ContextSummary struct {
 	// The context's CA is being replaced, so the context stops working when the rotation finishes.
 	EndsWithRotation bool `protobuf:"varint,80,opt,name=ends_with_rotation,json=endsWithRotation,proto3" json:"ends_with_rotation,omitempty"`
 	// The context's CA has been replaced, so no control node accepts it.
-	Refused       bool `protobuf:"varint,81,opt,name=refused,proto3" json:"refused,omitempty"`
+	Refused bool `protobuf:"varint,81,opt,name=refused,proto3" json:"refused,omitempty"`
+	// The team that the context is confined to, if any.
+	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1540,6 +1551,13 @@ func (x *ContextSummary) GetRefused() bool {
 		return x.Refused
 	}
 	return false
+}
+
+func (x *ContextSummary) GetTeam() string {
+	if x != nil {
+		return x.Team
+	}
+	return ""
 }
 
 type RevokeContextRequest struct {
@@ -1753,8 +1771,10 @@ type AuditEntry struct {
 	// "done", or the reason for a refusal.
 	Outcome string `protobuf:"bytes,8,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// SHA-256 of the previous entry and of this one.
-	Previous      []byte `protobuf:"bytes,9,opt,name=previous,proto3" json:"previous,omitempty"`
-	Hash          []byte `protobuf:"bytes,10,opt,name=hash,proto3" json:"hash,omitempty"`
+	Previous []byte `protobuf:"bytes,9,opt,name=previous,proto3" json:"previous,omitempty"`
+	Hash     []byte `protobuf:"bytes,10,opt,name=hash,proto3" json:"hash,omitempty"`
+	// The team that the caller acted for. It is derived from role, which is then "ROLE@TEAM".
+	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1857,6 +1877,13 @@ func (x *AuditEntry) GetHash() []byte {
 		return x.Hash
 	}
 	return nil
+}
+
+func (x *AuditEntry) GetTeam() string {
+	if x != nil {
+		return x.Team
+	}
+	return ""
 }
 
 type RotateAuthorityRequest struct {
@@ -3308,12 +3335,13 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\x11RevokeNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"2\n" +
 	"\x12RevokeNodeResponse\x12\x1c\n" +
-	"\tconnected\x18\x01 \x01(\bR\tconnected\"\x9c\x01\n" +
+	"\tconnected\x18\x01 \x01(\bR\tconnected\"\xb1\x01\n" +
 	"\x14CreateContextRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12/\n" +
-	"\x13certificate_request\x18\x04 \x01(\fR\x12certificateRequest\"\xd0\x01\n" +
+	"\x13certificate_request\x18\x04 \x01(\fR\x12certificateRequest\x12\x13\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"\xd0\x01\n" +
 	"\x15CreateContextResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1c\n" +
 	"\tendpoints\x18\x02 \x03(\tR\tendpoints\x12 \n" +
@@ -3323,7 +3351,7 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\x13ListContextsRequest\"|\n" +
 	"\x14ListContextsResponse\x12?\n" +
 	"\bcontexts\x18\x01 \x03(\v2#.pyserve.operator.v1.ContextSummaryR\bcontexts\x12#\n" +
-	"\rrevoked_names\x18\x02 \x03(\tR\frevokedNames\"\x9c\x02\n" +
+	"\rrevoked_names\x18\x02 \x03(\tR\frevokedNames\"\xb1\x02\n" +
 	"\x0eContextSummary\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x122\n" +
@@ -3332,7 +3360,8 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\x06author\x18\x05 \x01(\tR\x06author\x12\x18\n" +
 	"\arevoked\x18\x06 \x01(\bR\arevoked\x12,\n" +
 	"\x12ends_with_rotation\x18P \x01(\bR\x10endsWithRotation\x12\x18\n" +
-	"\arefused\x18Q \x01(\bR\arefused\"*\n" +
+	"\arefused\x18Q \x01(\bR\arefused\x12\x13\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"*\n" +
 	"\x14RevokeContextRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"p\n" +
 	"\x15RevokeContextResponse\x12=\n" +
@@ -3343,7 +3372,7 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\x0fanchor_sequence\x18\x01 \x01(\x04R\x0eanchorSequence\x12\x1f\n" +
 	"\vanchor_hash\x18\x02 \x01(\fR\n" +
 	"anchorHash\x129\n" +
-	"\aentries\x18\x03 \x03(\v2\x1f.pyserve.operator.v1.AuditEntryR\aentries\"\x92\x02\n" +
+	"\aentries\x18\x03 \x03(\v2\x1f.pyserve.operator.v1.AuditEntryR\aentries\"\xa7\x02\n" +
 	"\n" +
 	"AuditEntry\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12.\n" +
@@ -3356,7 +3385,8 @@ const file_pyserve_operator_v1_access_proto_rawDesc = "" +
 	"\aoutcome\x18\b \x01(\tR\aoutcome\x12\x1a\n" +
 	"\bprevious\x18\t \x01(\fR\bprevious\x12\x12\n" +
 	"\x04hash\x18\n" +
-	" \x01(\fR\x04hash\"\x18\n" +
+	" \x01(\fR\x04hash\x12\x13\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"\x18\n" +
 	"\x16RotateAuthorityRequest\"^\n" +
 	"\x17RotateAuthorityResponse\x12C\n" +
 	"\tauthority\x18\x01 \x01(\v2%.pyserve.operator.v1.AuthoritySummaryR\tauthority\"\x17\n" +

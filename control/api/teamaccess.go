@@ -1,0 +1,140 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/teams"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// teamRule says how a method treats a call for a team. The zero value denies it.
+type teamRule struct {
+	allowed bool
+	// filter, if set, removes other owners' objects from a copy of each response.
+	filter func(teams.Team, proto.Message) error
+}
+
+var (
+	denied = teamRule{}
+	// shared methods return nothing that belongs to an owner.
+	shared = teamRule{allowed: true}
+	// confined methods pass teamOf(ctx) to the code that they call.
+	confined = teamRule{allowed: true}
+)
+
+func filtered[M proto.Message](filter func(teams.Team, M) error) teamRule {
+	return teamRule{true, func(t teams.Team, m proto.Message) error { return filter(t, m.(M)) }}
+}
+
+// teamAccess classifies the methods that a viewer, planner or editor may call. A team cannot call unlisted methods,
+// which include all those that need a higher role. A test checks that the list is complete.
+var teamAccess = map[string]teamRule{
+	operatorv1.Operator_GetCluster_FullMethodName:   shared,
+	operatorv1.Operator_ListControls_FullMethodName: shared,
+
+	operatorv1.Operator_Apply_FullMethodName:         confined,
+	operatorv1.Operator_Diff_FullMethodName:          confined,
+	operatorv1.Operator_Rollback_FullMethodName:      confined,
+	operatorv1.Operator_ChangeRollout_FullMethodName: confined,
+	operatorv1.Operator_GetConfig_FullMethodName:     confined,
+	operatorv1.Operator_FindFiles_FullMethodName:     confined,
+	operatorv1.Operator_ListRevisions_FullMethodName: confined,
+	operatorv1.Operator_DiffRevisions_FullMethodName: confined,
+	operatorv1.Operator_Purge_FullMethodName:         confined,
+
+	operatorv1.Operator_ListTeams_FullMethodName:        filtered(ownTeam),
+	operatorv1.Operator_GetStatus_FullMethodName:        filtered(ownStatus),
+	operatorv1.Operator_WatchStatus_FullMethodName:      filtered(ownStatus),
+	operatorv1.Operator_ListRoutes_FullMethodName:       filtered(ownRoutes),
+	operatorv1.Operator_ListBackends_FullMethodName:     filtered(ownBackends),
+	operatorv1.Operator_ListCertificates_FullMethodName: filtered(ownCertificates),
+	operatorv1.Operator_ListMaintenance_FullMethodName:  filtered(ownMaintenance),
+	operatorv1.Operator_ListSamples_FullMethodName:      filtered(ownSamples),
+	operatorv1.Operator_ListFailures_FullMethodName:     filtered(ownFailures),
+	operatorv1.Operator_ExplainFailure_FullMethodName:   filtered(ownFailure),
+	operatorv1.Operator_ExplainBackend_FullMethodName:   filtered(ownEvidence),
+	operatorv1.Operator_Explain_FullMethodName:          filtered(ownExplanation),
+	operatorv1.Operator_WatchEvents_FullMethodName:      filtered(ownEvents),
+	operatorv1.Operator_GetApply_FullMethodName:         filtered(ownApply),
+	operatorv1.Operator_GetRollout_FullMethodName:       filtered(ownRollout),
+
+	operatorv1.Operator_RenewCertificate_FullMethodName: denied, // all owners share the ACME account's rate limits
+
+	operatorv1.Operator_ListServices_FullMethodName:   denied,
+	operatorv1.Operator_AddMembers_FullMethodName:     denied,
+	operatorv1.Operator_RemoveMembers_FullMethodName:  denied,
+	operatorv1.Operator_ReplaceMembers_FullMethodName: denied,
+}
+
+// teamOf returns the team that a call is confined to, or "".
+func teamOf(ctx context.Context) string { return caller(ctx).ActsFor }
+
+// selectTeam applies a user's choice of a team, and checks that the team may call the method.
+func selectTeam(ctx context.Context, from *identity.Peer, method string) error {
+	for _, team := range metadata.ValueFromIncomingContext(ctx, operatorv1.TeamKey) {
+		if err := teams.CheckName(team); err != nil {
+			return status.Error(codes.InvalidArgument, err.Error())
+		}
+		if from.ActsFor != "" && from.ActsFor != team {
+			return status.Errorf(codes.PermissionDenied, "%s belongs to team %s, not to team %s", from.Name, from.ActsFor, team)
+		}
+		from.ActsFor = team
+	}
+	if from.ActsFor != "" && !teamAccess[method].allowed {
+		return status.Errorf(codes.PermissionDenied, "%s acts for team %s, and a team may not call %s",
+			from.Name, from.ActsFor, path.Base(method))
+	}
+	return nil
+}
+
+// confine returns the part of a response that the caller may see.
+func (i interceptor) confine(ctx context.Context, method string, response any) (any, error) {
+	filter := teamAccess[method].filter
+	if teamOf(ctx) == "" || filter == nil {
+		return response, nil
+	}
+	t, err := i.control.Teams.Get(teamOf(ctx))
+	if err != nil {
+		return nil, err
+	}
+	m := proto.Clone(response.(proto.Message)) // the handler may keep the original
+	if err := filter(t, m); err != nil {
+		return nil, err
+	}
+	return m, nil
+}
+
+// confinedStream applies [interceptor.confine] to each response.
+type confinedStream struct {
+	grpc.ServerStream
+	interceptor interceptor
+	method      string
+}
+
+// SendMsg implements [grpc.ServerStream].
+func (s confinedStream) SendMsg(response any) error {
+	m, err := s.interceptor.confine(s.Context(), s.method, response)
+	if err != nil {
+		return err
+	}
+	return s.ServerStream.SendMsg(m)
+}
+
+// checkTeamOptions rejects the options with which a team could hold up other owners.
+func checkTeamOptions(ctx context.Context, o *operatorv1.ApplyOptions) error {
+	if caller(ctx).Team != "" && len(o.GetSkip()) > 0 {
+		return fmt.Errorf("--skip is %w: node %s could not serve the revisions of other owners either",
+			teams.ErrOutsideGrant, strings.Join(o.GetSkip(), ", "))
+	}
+	return nil
+}

@@ -1,0 +1,125 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/teams"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// The functions in this file reduce a response to what a team may see; see teamAccess.
+
+func keep[T any](rows []T, wanted func(T) bool) []T {
+	return slices.DeleteFunc(rows, func(row T) bool { return !wanted(row) })
+}
+
+// ofOwnRoutes keeps the rows that concern a team's routes.
+func ofOwnRoutes[T interface{ GetRoute() string }](t teams.Team, rows []T) []T {
+	return keep(rows, func(row T) bool { return teams.Owns(t.Name, row.GetRoute()) })
+}
+
+func ownTeam(t teams.Team, m *operatorv1.ListTeamsResponse) error {
+	m.Teams = keep(m.Teams, func(row *operatorv1.TeamSummary) bool { return row.GetName() == t.Name })
+	return nil
+}
+
+// ownStatus drops the free text, which may name any owner's routes, services and certificates.
+func ownStatus(_ teams.Team, m *operatorv1.GetStatusResponse) error {
+	m.Notes, m.StaleSources = nil, nil
+	for _, n := range m.GetNodes() {
+		n.Note = ""
+	}
+	return nil
+}
+
+func ownRoutes(t teams.Team, m *operatorv1.ListRoutesResponse) error {
+	m.Routes = keep(m.Routes, func(row *operatorv1.RouteSummary) bool { return row.GetTeam() == t.Name })
+	return nil
+}
+
+func ownBackends(t teams.Team, m *operatorv1.ListBackendsResponse) error {
+	m.Backends = ofOwnRoutes(t, m.Backends)
+	return nil
+}
+
+func ownCertificates(t teams.Team, m *operatorv1.ListCertificatesResponse) error {
+	m.Certificates = keep(m.Certificates, func(row *operatorv1.CertificateSummary) bool {
+		row.Names = keep(row.Names, func(name string) bool {
+			return teams.Grant{Hosts: []string{name}}.Overlap(teams.Grant{Hosts: t.Hosts}) != ""
+		})
+		return len(row.Names) > 0
+	})
+	return nil
+}
+
+func ownMaintenance(t teams.Team, m *operatorv1.ListMaintenanceResponse) error {
+	m.Routes = ofOwnRoutes(t, m.Routes)
+	return nil
+}
+
+func ownSamples(t teams.Team, m *operatorv1.ListSamplesResponse) error {
+	for _, n := range m.GetNodes() {
+		if s := n.GetSample(); s != nil {
+			s.Routes = ofOwnRoutes(t, s.Routes)
+			s.RouteCount = uint32(len(s.Routes))
+			s.Backends, s.BackendCount = nil, nil // they are counted across routes
+		}
+	}
+	return nil
+}
+
+func ownFailures(t teams.Team, m *operatorv1.ListFailuresResponse) error {
+	own := func(row *operatorv1.ListedFailure) bool { return teams.Owns(t.Name, row.GetRequest().GetRoute()) }
+	m.Failed, m.Refused = keep(m.Failed, own), keep(m.Refused, own)
+	return nil
+}
+
+func ownFailure(t teams.Team, m *operatorv1.ExplainFailureResponse) error {
+	if !teams.Owns(t.Name, m.GetRequest().GetRoute()) {
+		return fmt.Errorf("no route of team %s has a record of request %q: %w",
+			t.Name, m.GetRequest().GetRequestId(), nodes.ErrFailureNotFound)
+	}
+	return nil
+}
+
+func ownEvidence(t teams.Team, m *operatorv1.ExplainBackendResponse) error {
+	m.Backends = keep(m.Backends, func(e *fleetv1.Evidence) bool {
+		e.Routes = keep(e.Routes, func(route string) bool { return teams.Owns(t.Name, route) })
+		return len(e.Routes) > 0
+	})
+	return nil
+}
+
+// ownExplanation hides how other owners' routes handle a request. The reason may name routes that almost matched.
+func ownExplanation(t teams.Team, m *operatorv1.ExplainResponse) error {
+	switch {
+	case m.GetRoute() == "" && strings.Contains(m.GetReason(), "no route matches"):
+		m.Reason = "no route matches"
+	case m.GetRoute() != "" && !teams.Owns(t.Name, m.GetRoute()):
+		return fmt.Errorf("the route of this request is %w", teams.ErrOutsideGrant)
+	}
+	return nil
+}
+
+func ownEvents(t teams.Team, m *operatorv1.WatchEventsResponse) error {
+	m.Events = keep(m.Events, func(e *operatorv1.Event) bool { return e.GetTeam() == t.Name })
+	return nil
+}
+
+func ownApply(t teams.Team, m *operatorv1.GetApplyResponse) error {
+	if m.GetApply().GetTeam() != t.Name {
+		m.Apply = nil
+	}
+	return nil
+}
+
+func ownRollout(t teams.Team, m *operatorv1.GetRolloutResponse) error {
+	if r := m.GetRollout(); r.GetRevision() != 0 && r.GetTeam() != t.Name {
+		r.Reason = "it changes another owner's config"
+	}
+	return nil
+}

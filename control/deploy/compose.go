@@ -1,0 +1,220 @@
+package deploy
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/diff"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// emptyConfig is the cluster's config if a team applies first.
+const emptyConfig = "server: {}\n"
+
+// join checks an owner's new config and joins it with the other owners' active configs. The resources are nil if any
+// problem is an error. files resolves the config's file names.
+func (r *Revisions) join(own *teams.Config, files config.Files) (teams.State, *model.Resources, config.Problems, error) {
+	active, state := r.store.Active(), teams.State{}
+	if active != nil && (own.Team != "" || teams.IsJoined(active.Document)) {
+		decoded, err := r.decode(active)
+		if err != nil {
+			return nil, nil, nil, err
+		}
+		state = decoded.state
+	}
+	problems, err := r.check(own)
+	if err != nil || len(problems) > 0 {
+		return nil, nil, locate(problems, own, files), err
+	}
+	next := *own
+	next.Parent = r.activeNumber()
+	if state = state.With(&next); state[""] == nil {
+		resources, _ := config.Parse([]byte(emptyConfig), nil, config.AllowEmpty)
+		state = state.With(&teams.Config{Document: []byte(emptyConfig), Resources: resources})
+	}
+	if cluster := *state[""]; state.HasTeams() && cluster.DefaultAccess == nil {
+		clusterFiles := files
+		if own.Team != "" {
+			clusterFiles = r.filesOf(Document{})
+		}
+		if cluster.DefaultAccess, err = config.DefaultAccess(cluster.Document, clusterFiles); err != nil {
+			message := fmt.Sprintf("cannot read the access control that teams inherit (%v): "+
+				"an admin must apply the cluster's config with its files", err)
+			return nil, nil, config.Problems{{Line: 1, Message: message}}, nil
+		}
+		state = state.With(&cluster)
+	}
+	joined, problems := state.Join(own.Team)
+	return state, joined, locate(problems, own, files), nil
+}
+
+// check returns the errors in a config that concern teams.
+func (r *Revisions) check(own *teams.Config) (problems []teams.Problem, err error) {
+	if own.Team == "" {
+		for name := range own.Resources.Routes {
+			if team := r.teams.Owner(name); team != "" {
+				message := fmt.Sprintf("names that start with %q are reserved for team %s", team+"/", team)
+				problems = append(problems, teams.Problem{Route: name, Message: message})
+			}
+		}
+		return problems, nil
+	}
+	if note := r.RestrictionNote(); note != "" {
+		return []teams.Problem{{Message: "an admin must fix the cluster's config first: " + note}}, nil
+	}
+	t, err := r.teams.Get(own.Team)
+	if err != nil {
+		return nil, err
+	}
+	return teams.Check(own, t.Grant, r.addresses()), nil
+}
+
+// locate adds their position in own to the problems that concern its routes, and limits their number.
+func locate(problems []teams.Problem, own *teams.Config, files config.Files) (out config.Problems) {
+	if len(problems) == 0 {
+		return nil
+	}
+	positions := config.RoutePositions(own.Document, files)
+	for _, p := range problems {
+		at, found := positions[strings.TrimPrefix(p.Route, teams.Qualify(own.Team, ""))]
+		if at.Message, at.Warning = p.Message, p.Warning; !found || own.Resources.Routes[p.Route] == nil {
+			at.Line, at.Path, at.Message = 1, "", p.String()
+		}
+		out = append(out, at)
+	}
+	if len(out) > syntax.MaxProblems && out.HasErrors() {
+		out = slices.DeleteFunc(out, func(p config.Problem) bool { return p.Warning })
+	}
+	slices.SortStableFunc(out, func(a, b config.Problem) int { return a.Line - b.Line })
+	return out[:min(len(out), syntax.MaxProblems)]
+}
+
+// compose returns the content of the revision in which own replaces its owner's config, or a refusal. The caller must
+// hold the rollout lock.
+func (r *Rollouts) compose(
+	own *teams.Config, files config.Files, emit func(*operatorv1.ApplyEvent),
+) (nextRevision, *operatorv1.ApplyResult, error) {
+	state, joined, problems, err := r.revisions.join(own, files)
+	for _, p := range problems {
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
+	}
+	switch {
+	case err != nil:
+		return nextRevision{}, nil, err
+	case joined == nil:
+		return nextRevision{}, r.refused("the config has errors"), nil
+	}
+	next, err := encodeRevision(own.Team, state, joined)
+	if len(next.document) > store.MaxDocumentBytes {
+		return next, r.refused(fmt.Sprintf("the configs of all teams would exceed %d MiB", store.MaxDocumentBytes>>20)), nil
+	}
+	return next, nil, err
+}
+
+func encodeRevision(team string, state teams.State, joined *model.Resources) (next nextRevision, err error) {
+	next = nextRevision{team: team, state: state, resources: joined}
+	if next.bundle, err = bundle.Encode(joined); err == nil {
+		next.document, err = state.Document(joined)
+	}
+	if err != nil {
+		return nextRevision{}, fmt.Errorf("encode the config: %w", err)
+	}
+	return next, nil
+}
+
+// changesUnserved reports whether next, which has the digest of the active revision, changes something that the bundle
+// omits, such as a route that a team has replaced.
+func (r *Revisions) changesUnserved(next nextRevision) bool {
+	if !next.state.HasTeams() {
+		return false
+	}
+	old, err := r.Of(next.team).config(r.store.Active())
+	own := next.state[next.team]
+	if err != nil || old == nil || !old.Resources.Secrets.Cover(own.Resources.Secrets) {
+		return true
+	}
+	if next.team == "" && !proto.Equal(old.DefaultAccess.Route, own.DefaultAccess.Route) {
+		return true
+	}
+	return len(diff.Resources(old.Resources, own.Resources)) > 0
+}
+
+// unchangedSince reports whether a revision of a cluster with teams has the owner's active config.
+func (o Owner) unchangedSince(revision uint64) bool {
+	active := o.revisions.store.Active()
+	if active == nil || revision > active.Number || o.team == "" && !teams.IsJoined(active.Document) {
+		return false
+	}
+	c, err := o.config(active)
+	return err == nil && (c == nil || c.Parent < revision)
+}
+
+// acquire takes the rollout lock. A team waits for the wave rollouts of other owners, because it cannot end them.
+func (r *Rollouts) acquire(
+	ctx context.Context, team string, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (during context.Context, release func(), err error) {
+	mustWait := func() bool {
+		running := r.waves.Running()
+		return team != "" && r.waves.BusyReason() != "" && (running == nil || running.GetRevision().GetTeam() != team)
+	}
+	for {
+		if during, release, err = r.lock.AcquireFor(ctx, o.GetDryRun()); err != nil || !mustWait() {
+			return during, release, err
+		}
+		release()
+		number := r.waves.Latest().GetRevision().GetRelease().GetRevision()
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_WaitingFor{WaitingFor: number}})
+		for changed := r.store.Changed(); mustWait() && r.leadership.DirectsNodes(); changed = r.store.Changed() {
+			select {
+			case <-changed:
+			case <-time.After(followInterval):
+			case <-r.fleet.Closed():
+				return ctx, nil, fmt.Errorf("nothing was changed: %w", store.ErrClosed)
+			case <-ctx.Done():
+				return ctx, nil, fmt.Errorf("wait for the rollout of revision %d: %w", number, context.Cause(ctx))
+			}
+		}
+	}
+}
+
+// rollBackOwner creates a revision in which one owner has its config of an earlier revision. The caller must hold the
+// rollout lock.
+func (r *Rollouts) rollBackOwner(
+	ctx context.Context, old *store.Snapshot, change nextRevision, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
+) (*operatorv1.ApplyResult, error) {
+	own, err := r.revisions.Of(change.team).config(old)
+	switch {
+	case err != nil:
+		return nil, err
+	case own == nil:
+		return r.refused(fmt.Sprintf("team %s has no config in revision %d", change.team, old.Number)), nil
+	}
+	next, result, err := r.compose(own, withStored(nil, func() map[string][]byte { return storedFiles(own) }), emit)
+	if result != nil || err != nil {
+		return result, err
+	}
+	next.author, next.message, next.request, next.rollback = change.author, change.message, change.request, true
+	return r.rollOut(ctx, next, o, emit)
+}
+
+// firstReserved returns a route name in r that would belong to a new team, or "".
+func firstReserved(team string, r *model.Resources) string {
+	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
+		if teams.Owns(team, name) {
+			return name
+		}
+	}
+	return ""
+}

@@ -1,0 +1,187 @@
+package deploy
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Owner is a view of the revisions that contains only one team's config, or only the cluster's.
+type Owner struct {
+	revisions *Revisions
+	team      string
+}
+
+// Of returns a team's view, or the cluster's if team is empty.
+func (r *Revisions) Of(team string) Owner { return Owner{r, team} }
+
+// config returns the owner's config in a revision, or nil if there is none. revision may be nil.
+func (o Owner) config(revision *store.Snapshot) (*teams.Config, error) {
+	if revision == nil {
+		return nil, nil
+	}
+	if o.team != "" {
+		if t, err := o.revisions.teams.Get(o.team); err != nil || revision.Number <= t.CreatedAfter {
+			return nil, err
+		}
+	}
+	decoded, err := o.revisions.decode(revision)
+	if err != nil {
+		return nil, err
+	}
+	return decoded.state[o.team], nil
+}
+
+// resources is like config, but returns empty resources if there is no config.
+func (o Owner) resources(revision *store.Snapshot) (*model.Resources, error) {
+	c, err := o.config(revision)
+	if c == nil {
+		return &model.Resources{}, err
+	}
+	return c.Resources, nil
+}
+
+// Resources returns the owner's active resources, as written.
+func (o Owner) Resources() (*model.Resources, error) { return o.resources(o.revisions.store.Active()) }
+
+// List returns up to limit revisions, newest first. Zero means no limit. A team sees only its own revisions, the
+// newest of which is active.
+func (o Owner) List(limit int) ([]*operatorv1.RevisionSummary, error) {
+	if o.team == "" {
+		return o.revisions.List(limit), nil
+	}
+	t, err := o.revisions.teams.Get(o.team)
+	if err != nil {
+		return nil, err
+	}
+	rows := slices.DeleteFunc(o.revisions.List(0), func(r *operatorv1.RevisionSummary) bool {
+		return r.GetTeam() != o.team || r.GetRevision() <= t.CreatedAfter
+	})
+	if len(rows) > 0 {
+		rows[0].Active, rows[0].Whole = true, true
+	}
+	if limit > 0 {
+		rows = rows[:min(limit, len(rows))]
+	}
+	return rows, nil
+}
+
+// Document returns the owner's config file in a revision. If number is 0, it selects the active revision. The returned
+// revision is 0 if the owner has no config.
+func (o Owner) Document(number uint64) (document []byte, revision uint64, digest string, err error) {
+	found := o.revisions.store.Active()
+	if number != 0 {
+		if found, err = o.revisions.get(number); err != nil {
+			return nil, 0, "", err
+		}
+	}
+	if found == nil {
+		return nil, 0, "", nil
+	}
+	document = found.Document
+	if o.team != "" || teams.IsJoined(document) { // otherwise the bundle need not be decodable
+		c, err := o.config(found)
+		if c == nil {
+			return nil, 0, "", err
+		}
+		document = c.Document
+	}
+	return document, found.Number, found.Bundle.Digest().String(), nil
+}
+
+// Compare returns the changes between two revisions. A team sees only the changes to its own config.
+func (o Owner) Compare(from, to uint64) ([]*operatorv1.Change, error) {
+	if o.team == "" {
+		return o.revisions.Compare(from, to)
+	}
+	old, next, err := o.revisions.pair(from, to)
+	if err != nil {
+		return nil, err
+	}
+	resources, err := o.resources(next)
+	if err != nil {
+		return nil, err
+	}
+	return o.changes(old, resources)
+}
+
+// changes returns the differences between the owner's config in a revision and new resources.
+func (o Owner) changes(old *store.Snapshot, next *model.Resources) ([]*operatorv1.Change, error) {
+	current, err := o.resources(old)
+	if err != nil {
+		return nil, err
+	}
+	return changesBetween(current, next), nil
+}
+
+// StoredFiles returns the subset of names that refer to the owner's stored files. It never returns file contents.
+func (o Owner) StoredFiles(names []string) []string {
+	var known []string
+	held := o.activeFiles()
+	for _, name := range names {
+		if config.IsStored(held, name) {
+			known = append(known, name)
+		}
+	}
+	return known
+}
+
+// activeFiles returns the files that the owner's active config references.
+func (o Owner) activeFiles() map[string][]byte {
+	c, _ := o.config(o.revisions.store.Active()) // other users of the active revision report the error
+	return storedFiles(c)
+}
+
+// storedFiles returns the files that a config references. c may be nil.
+func storedFiles(c *teams.Config) map[string][]byte {
+	if c == nil {
+		return nil
+	}
+	return config.StoredFiles(c.Document, c.Resources)
+}
+
+// filesOf returns the files that a config references. A file that was not uploaded resolves to the file of the same
+// name in the owner's active config, because private keys are never returned and an operator editing the config may
+// not have them.
+func (r *Revisions) filesOf(d Document) config.Files {
+	return withStored(d.Files, r.Of(d.Team).activeFiles)
+}
+
+func withStored(uploaded map[string][]byte, stored func() map[string][]byte) config.Files {
+	held := sync.OnceValue(stored)
+	return func(name string) ([]byte, error) {
+		if data, ok := uploaded[name]; ok {
+			return data, nil
+		}
+		if data, ok := held()[name]; ok {
+			return data, config.ErrStored
+		}
+		return nil, errors.New("the file was not sent with the config, and the control node has no file of that name")
+	}
+}
+
+// parse parses a config for its owner. The result is nil if any problem is an error.
+func (r *Revisions) parse(d Document, tolerate ...config.Tolerance) (*teams.Config, config.Problems) {
+	if d.Team != "" && len(d.Data) > teams.MaxDocumentBytes {
+		message := fmt.Sprintf("the config has %d KiB: a team's limit is %d KiB", len(d.Data)>>10, teams.MaxDocumentBytes>>10)
+		return nil, config.Problems{{Line: 1, Message: message}}
+	}
+	resources, problems := config.Parse(d.Data, r.filesOf(d), tolerate...)
+	switch {
+	case resources == nil:
+		return nil, problems
+	case d.Team == "":
+		return &teams.Config{Document: d.Data, Resources: resources}, problems
+	}
+	if reserved := config.CheckTeamKeys(d.Data); len(reserved) > 0 {
+		return nil, reserved
+	}
+	return teams.NewConfig(d.Team, d.Data, resources), problems
+}

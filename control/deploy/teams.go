@@ -1,0 +1,228 @@
+package deploy
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Teams creates, changes and deletes teams. It holds the rollout lock meanwhile, so that the active routes of a team are
+// always within its grant.
+type Teams struct {
+	teams.Registry
+	rollouts *Rollouts
+	journal  *journal.Journal
+	now      func() time.Time
+	holders  []TeamHolder
+}
+
+// TeamHolder is a component that stores objects of teams outside the revisions.
+type TeamHolder interface {
+	// CheckTeam returns an error if a team's objects exceed its new grant.
+	CheckTeam(t teams.Team, c *teams.Cluster) error
+	// RemoveTeam removes a team's objects.
+	RemoveTeam(ctx context.Context, name string) error
+}
+
+// NewTeams returns a Teams.
+func NewTeams(o Options, r *Rollouts, holders ...TeamHolder) *Teams {
+	return &Teams{Registry: r.revisions.teams, rollouts: r, journal: o.Journal, now: o.Now, holders: holders}
+}
+
+// Cluster returns the addresses that no team may contact.
+func (t *Teams) Cluster() *teams.Cluster { return t.rollouts.revisions.addresses() }
+
+// clusterAddresses collects the addresses of the control nodes and nodes.
+func clusterAddresses(o Options) *teams.Cluster {
+	c := &teams.Cluster{}
+	// Other control nodes and older nodes do not report their admin address, so assume the defaults.
+	for _, address := range append(o.OwnAddresses(), ":7401", ":7410") {
+		c.AddManagement(address)
+	}
+	for _, s := range o.Store.Replica.Servers() {
+		c.AddManagement(s.Endpoint)
+		c.AddManagement(s.RaftAddress)
+		c.AddManagement(s.GossipAddress)
+	}
+	for _, n := range o.Fleet.Nodes() {
+		c.AddManagement(n.Status.GetGossipAddress())
+		for _, host := range append([]string{n.Host}, n.Status.GetPublicAddresses()...) {
+			c.AddManagement(net.JoinHostPort(host, strconv.Itoa(int(n.Status.GetAdminPort()))))
+		}
+		c.AddListener(n.Status.GetListen())
+		for _, l := range n.Status.GetListeners() {
+			c.AddListener(l.GetListen())
+		}
+	}
+	return c
+}
+
+// Summaries returns the teams, sorted by name.
+func (t *Teams) Summaries() ([]*operatorv1.TeamSummary, error) {
+	all, err := t.List()
+	if err != nil {
+		return nil, err
+	}
+	rows := make([]*operatorv1.TeamSummary, 0, len(all))
+	for _, team := range all {
+		resources, err := t.rollouts.revisions.Of(team.Name).Resources()
+		if err != nil {
+			return nil, err
+		}
+		rows = append(rows, &operatorv1.TeamSummary{
+			Name: team.Name, Routes: uint32(len(resources.Routes)), Created: timestamppb.New(team.Created),
+			Grant: &operatorv1.Grant{Hosts: team.Hosts, Paths: team.Paths, Backends: team.Backends, Allow: team.Allow},
+		})
+	}
+	return rows, nil
+}
+
+// lock takes the rollout lock. It fails during a wave rollout, whose revision was checked against the current teams.
+func (t *Teams) lock(ctx context.Context) (release func(), err error) {
+	if release, err = t.rollouts.lock.Acquire(ctx); err != nil {
+		return nil, err
+	}
+	if reason := t.rollouts.waves.BusyReason(); reason != "" {
+		release()
+		return nil, fmt.Errorf("%s; %w", reason, teams.ErrRefused)
+	}
+	return release, nil
+}
+
+// Create adds a team without routes.
+func (t *Teams) Create(ctx context.Context, author, name string, g teams.Grant) error {
+	if err := teams.CheckName(name); err != nil {
+		return fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	release, err := t.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if _, err := t.Get(name); err == nil {
+		return fmt.Errorf("team %s already exists: use pyservectl team update; %w", name, teams.ErrRefused)
+	}
+	revisions := t.rollouts.revisions
+	active, err := revisions.Resources(t.Store.Active())
+	if err != nil {
+		return err
+	}
+	if route := firstReserved(name, active); route != "" {
+		return fmt.Errorf("the name of route %q would be reserved for the team: rename the route first; %w",
+			route, teams.ErrRefused)
+	}
+	team := teams.Team{Name: name, Grant: g, Created: t.now(), CreatedAfter: revisions.activeNumber()}
+	return t.put(ctx, journal.TeamCreated, author, team)
+}
+
+// Update changes a team's grant. It returns [teams.ErrRefused] if the team's objects would be outside it.
+func (t *Teams) Update(ctx context.Context, author, name string, change func(*teams.Grant)) error {
+	release, err := t.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	team, err := t.Get(name)
+	if err != nil {
+		return err
+	}
+	change(&team.Grant)
+	return t.put(ctx, journal.TeamUpdated, author, team)
+}
+
+func (t *Teams) put(ctx context.Context, event journal.Kind, author string, team teams.Team) (err error) {
+	if team.Grant, err = team.Normalize(); err != nil {
+		return fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	audit.Describe(ctx, "team %s, %s", team.Name, describeGrant(team.Grant))
+	decoded, err := t.rollouts.revisions.decode(t.Store.Active())
+	if err != nil {
+		return err
+	}
+	cluster := t.Cluster()
+	if own := decoded.state[team.Name]; own != nil {
+		if err := teams.FirstError(teams.Check(own, team.Grant, cluster)); err != nil {
+			return fmt.Errorf("%w; change the team's config first; %w", err, teams.ErrRefused)
+		}
+	}
+	for _, h := range t.holders {
+		if err := h.CheckTeam(team, cluster); err != nil {
+			return fmt.Errorf("%w; %w", err, teams.ErrRefused)
+		}
+	}
+	if err := t.Put(ctx, team); err != nil {
+		return err
+	}
+	t.journal.AddFor(team.Name, event, team.Name, fmt.Sprintf("by %s: %s", author, describeGrant(team.Grant)))
+	return nil
+}
+
+func describeGrant(g teams.Grant) string {
+	parts := []string{
+		"hosts " + strings.Join(g.Hosts, ","), "paths " + strings.Join(g.Paths, ","),
+		"backends " + strings.Join(g.Backends, ","), "allow " + strings.Join(g.Allow, ","),
+	}
+	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return strings.HasSuffix(part, " ") }), ", ")
+}
+
+// Delete removes a team's routes in a new revision, then its other objects, then the team. It returns the number of
+// routes. After an error, it can be repeated.
+func (t *Teams) Delete(ctx context.Context, author, name string) (routes int, err error) {
+	release, err := t.lock(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer release()
+	if _, err := t.Get(name); err != nil {
+		return 0, err
+	}
+	step := audit.WithoutNote(ctx)
+	if routes, err = t.removeRoutes(step, author, name); err != nil {
+		return 0, err
+	}
+	for _, h := range t.holders {
+		if err := h.RemoveTeam(step, name); err != nil {
+			return 0, err
+		}
+	}
+	if err := t.Remove(ctx, name); err != nil {
+		return 0, err
+	}
+	t.journal.AddFor(name, journal.TeamDeleted, name, "by "+author)
+	return routes, nil
+}
+
+func (t *Teams) removeRoutes(ctx context.Context, author, name string) (int, error) {
+	decoded, err := t.rollouts.revisions.decode(t.Store.Active())
+	if err != nil || decoded.state[name] == nil {
+		return 0, err
+	}
+	state := decoded.state.Without(name)
+	joined, problems := state.Join(name)
+	if joined == nil {
+		return 0, teams.FirstError(problems)
+	}
+	next, err := encodeRevision(name, state, joined)
+	if err != nil {
+		return 0, err
+	}
+	next.author, next.message = author, "delete team "+name
+	o := &operatorv1.ApplyOptions{Strategy: operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_ALL, AllowRemovals: true}
+	result, err := t.rollouts.rollOut(ctx, next, o, func(*operatorv1.ApplyEvent) {})
+	if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED {
+		return 0, fmt.Errorf("cannot remove the team's routes: %s; %w", result.GetReason(), teams.ErrRefused)
+	}
+	return len(decoded.state[name].Resources.Routes), err
+}

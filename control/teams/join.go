@@ -1,0 +1,191 @@
+package teams
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/config"
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Join merges the configs into the resources of one revision. s must contain the cluster's config, and each team's
+// config must have passed [Check] for grants that do not overlap. changed is the owner whose config is new, and who
+// reads the problems. The resources are nil if any problem is an error.
+//
+// A team's route inherits the auth and ip options that its requests would have without teams. It replaces a route of
+// the cluster that matches the same requests.
+func (s State) Join(changed string) (*model.Resources, []Problem) {
+	cluster := s[""]
+	if !s.HasTeams() {
+		return cluster.Resources, nil
+	}
+	j := &joiner{out: copyOf(cluster.Resources), cluster: indexCluster(cluster), changed: changed}
+	for name := range cluster.Resources.Routes {
+		if team := s.Owner(name); team != "" {
+			j.errorf(name, "names that start with %q are reserved for team %s", team+"/", team)
+		}
+	}
+	for _, team := range slices.Sorted(maps.Keys(s))[1:] {
+		j.add(s[team])
+	}
+	if len(j.out.Routes) > config.MaxRoutes {
+		j.errorf("", "the cluster would have %d routes: the limit is %d", len(j.out.Routes), config.MaxRoutes)
+	}
+	if FirstError(j.problems) != nil {
+		return nil, j.problems
+	}
+	if j.cluster.defaultsUsed {
+		maps.Copy(j.out.Files, cluster.DefaultAccess.Files)
+	}
+	return j.out, j.problems
+}
+
+// copyOf returns a copy of r whose per-owner maps can be changed.
+func copyOf(r *model.Resources) *model.Resources {
+	out := *r
+	out.Routes, out.Pools, out.Files, out.Texts = cloned(r.Routes), cloned(r.Pools), cloned(r.Files), cloned(r.Texts)
+	out.Secrets = cloned(r.Secrets)
+	return &out
+}
+
+// cloned is like [maps.Clone], but never returns nil.
+func cloned[M ~map[string]V, V any](m M) M {
+	if m == nil {
+		return M{}
+	}
+	return maps.Clone(m)
+}
+
+type joiner struct {
+	out      *model.Resources
+	cluster  *clusterRules
+	changed  string
+	problems []Problem
+}
+
+func (j *joiner) errorf(route, format string, args ...any) {
+	j.problems = append(j.problems, Problem{Route: route, Message: fmt.Sprintf(format, args...)})
+}
+
+// warnf adds a warning about a team's route, unless the change is another team's.
+func (j *joiner) warnf(route, format string, args ...any) {
+	if j.changed == "" || Owns(j.changed, route) {
+		j.problems = append(j.problems, Problem{Route: route, Message: fmt.Sprintf(format, args...), Warning: true})
+	}
+}
+
+func (j *joiner) add(c *Config) {
+	r := c.Resources
+	maps.Copy(j.out.Routes, r.Routes)
+	maps.Copy(j.out.Pools, r.Pools)
+	maps.Copy(j.out.Files, r.Files)
+	maps.Copy(j.out.Texts, r.Texts)
+	maps.Copy(j.out.Secrets, r.Secrets)
+	if !j.cluster.guarded && !j.cluster.namesHosts {
+		return
+	}
+	rules := rulesOf(r.Routes)
+	if j.cluster.guarded {
+		rules = j.protect(c, rules)
+	}
+	for _, t := range rules {
+		j.replace(t)
+	}
+}
+
+// replace removes t's host from the cluster's routes that match the same requests, since nodes reject duplicates.
+func (j *joiner) replace(t *rule) {
+	for _, same := range j.cluster.at[t.place()] {
+		if same.conditions != t.conditions || same.priority != t.priority {
+			continue
+		}
+		if slices.ContainsFunc(same.route.GetListeners(), func(l string) bool { return !j.cluster.listeners[l] }) {
+			j.errorf(t.name, "matches the same requests as the cluster's route %q, which also serves other listeners", same.name)
+			continue
+		}
+		if same.guard == (guard{}) {
+			j.warnf(t.name, "replaces the cluster's route %q for %s", same.name, t.host)
+		}
+		route := proto.CloneOf(j.out.Routes[same.name])
+		route.Hosts = slices.DeleteFunc(route.Hosts, func(host string) bool { return host == t.host })
+		if j.out.Routes[same.name] = route; len(route.Hosts) == 0 {
+			delete(j.out.Routes, same.name)
+			for _, pool := range poolNames(route) {
+				delete(j.out.Pools, *pool)
+			}
+		}
+	}
+}
+
+// protect adds the cluster's guards to a team's routes. It returns the rules, with those of any derived routes.
+func (j *joiner) protect(c *Config, rules []*rule) []*rule {
+	rules = j.cluster.assignGuards(rules, j.errorf)
+	first := make(map[string]guard, len(c.Resources.Routes))
+	for _, t := range rules {
+		g, seen := first[t.name]
+		switch {
+		case !seen && !t.narrowed:
+			if first[t.name] = t.guard; t.guard != (guard{}) {
+				j.out.Routes[t.name] = j.guarded(c.Team, t)
+			}
+		case t.narrowed:
+			j.derive(c, t)
+		case g != t.guard:
+			rest := proto.CloneOf(j.out.Routes[t.name])
+			rest.Hosts = slices.DeleteFunc(rest.Hosts, func(host string) bool { return host == t.host })
+			j.out.Routes[t.name] = rest
+			j.derive(c, t)
+		}
+	}
+	return rules
+}
+
+// derive adds a route for the part of a team's route that needs another guard than the rest.
+func (j *joiner) derive(c *Config, t *rule) {
+	name := fmt.Sprintf("%s [%s]", t.name, model.RuleText([]string{t.host}, t.match, t.path, ""))
+	if j.out.Routes[name] != nil {
+		j.errorf(t.name, "the name %q is needed for a part of this route", name)
+		return
+	}
+	route := j.guarded(c.Team, t)
+	if t.narrowed && route.StripPath && route.StripPrefix == "" {
+		route.StripPrefix = route.Path
+	}
+	route.Hosts, route.Match, route.Path = []string{t.host}, t.match, t.path
+	for _, pool := range poolNames(route) {
+		own := name + (*pool)[len(t.name):] // keeps the suffix of a split's part
+		j.out.Pools[own], *pool = c.Resources.Pools[*pool], own
+	}
+	j.out.Routes[name] = route
+}
+
+// guarded returns a copy of t's route with t's guard. A route has one auth and one ip option, so the cluster's may
+// conflict with the team's. The team's change is then refused, whereas the cluster's change prevails.
+func (j *joiner) guarded(team string, t *rule) *resourcev1.Route {
+	route := proto.CloneOf(t.route)
+	conflict := func(key string) {
+		if j.changed == team {
+			j.errorf(t.name, "%s conflicts with the %[1]s that the cluster's config sets for %s: remove it to inherit that one",
+				key, t.host)
+		} else {
+			j.warnf(t.name, "its %s is replaced by the one that the cluster's config sets for %s", key, t.host)
+		}
+	}
+	if auth := t.guard.auth; auth != nil {
+		if route.Auth != nil && !proto.Equal(route.Auth, auth) {
+			conflict("auth")
+		}
+		route.Auth = auth
+	}
+	if ip := t.guard.ip; ip != nil {
+		if route.Ip = intersect(ip, route.Ip); route.Ip == nil {
+			conflict("ip")
+			route.Ip = ip
+		}
+	}
+	return route
+}

@@ -1,0 +1,110 @@
+package teams
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/control/store"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+var (
+	// ErrNotFound is returned for an unknown team.
+	ErrNotFound = errors.New("pyservectl get teams lists the teams")
+	// ErrRefused is returned for a change of a team that conflicts with the cluster's state.
+	ErrRefused = errors.New("nothing was changed")
+	// ErrOutsideGrant is returned for a call about an object that is not the team's.
+	ErrOutsideGrant = errors.New("outside the team's grant")
+)
+
+// maxTeams limits the teams of a cluster.
+const maxTeams = 1000
+
+// Team is a named grant.
+type Team struct {
+	Name string
+	Grant
+	Created time.Time
+	// CreatedAfter is the revision that was active at creation. Up to it, the name belongs to a deleted team.
+	CreatedAfter uint64
+}
+
+// Registry stores the teams. They are independent of revisions, so a rollback never restores a withdrawn grant.
+type Registry struct{ Store *store.Store }
+
+// Get returns a team, or [ErrNotFound].
+func (r Registry) Get(name string) (Team, error) {
+	value := r.Store.Entry(store.TeamPrefix + name)
+	if value == nil {
+		return Team{}, fmt.Errorf("team %.80q not found; %w", name, ErrNotFound)
+	}
+	return decodeTeam(name, value)
+}
+
+// List returns the teams, sorted by name.
+func (r Registry) List() (all []Team, err error) {
+	for _, e := range r.Store.Entries(store.TeamPrefix) {
+		t, err := decodeTeam(strings.TrimPrefix(e.Key, store.TeamPrefix), e.Value)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, t)
+	}
+	return all, nil
+}
+
+// Owner returns the team that a route's name is reserved for, or "".
+func (r Registry) Owner(route string) string {
+	if team, _, ok := strings.Cut(route, "/"); ok && r.Store.Entry(store.TeamPrefix+team) != nil {
+		return team
+	}
+	return ""
+}
+
+func decodeTeam(name string, value []byte) (Team, error) {
+	m := &storev1.Team{}
+	if err := proto.Unmarshal(value, m); err != nil {
+		return Team{}, fmt.Errorf("decode team %s: %w", name, err)
+	}
+	return Team{
+		Name: name, Grant: Grant{m.GetHosts(), m.GetPaths(), m.GetBackends(), m.GetAllow()},
+		Created: m.GetCreated().AsTime(), CreatedAfter: m.GetCreatedAfter(),
+	}, nil
+}
+
+// Put stores a team with a normalized grant. It returns [ErrRefused] if the grant overlaps another team's. The caller
+// must hold the rollout lock.
+func (r Registry) Put(ctx context.Context, t Team) error {
+	all, err := r.List()
+	if err != nil {
+		return err
+	}
+	key := store.TeamPrefix + t.Name
+	if len(all) >= maxTeams && r.Store.Entry(key) == nil {
+		return fmt.Errorf("the cluster already has %d teams; %w", maxTeams, ErrRefused)
+	}
+	for _, other := range all {
+		if shared := t.Overlap(other.Grant); shared != "" && other.Name != t.Name {
+			return fmt.Errorf("the grant overlaps the grant of team %s at %s; %w", other.Name, shared, ErrRefused)
+		}
+	}
+	value, err := proto.Marshal(&storev1.Team{
+		Hosts: t.Hosts, Paths: t.Paths, Backends: t.Backends, Allow: t.Allow,
+		Created: timestamppb.New(t.Created), CreatedAfter: t.CreatedAfter,
+	})
+	if err != nil {
+		return fmt.Errorf("encode team %s: %w", t.Name, err)
+	}
+	return r.Store.PutEntry(ctx, key, value, r.Store.Entry(key))
+}
+
+// Remove deletes a team's grant.
+func (r Registry) Remove(ctx context.Context, name string) error {
+	return r.Store.PutEntry(ctx, store.TeamPrefix+name, nil, r.Store.Entry(store.TeamPrefix+name))
+}

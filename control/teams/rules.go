@@ -1,0 +1,161 @@
+package teams
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"math"
+	"regexp/syntax"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+const (
+	matchPrefix = resourcev1.PathMatch_PATH_MATCH_PREFIX
+	matchExact  = resourcev1.PathMatch_PATH_MATCH_EXACT
+	matchRegex  = resourcev1.PathMatch_PATH_MATCH_REGEX
+)
+
+// rule is a route on one of its hosts. Its methods reason about sets of requests, and err on the side of protection
+// where regexes or conditions make the answer uncertain.
+type rule struct {
+	name  string
+	route *resourcev1.Route
+
+	host       string // a name, a wildcard, or "" for all hosts
+	match      resourcev1.PathMatch
+	path       string
+	stem       string // every matching path starts with it
+	conditions string // without the priority
+	count      int    // of conditions
+	priority   int32
+
+	guard    guard
+	partial  bool // it is missing from one of the teams' listeners
+	narrowed bool // it covers only a part of the route's paths
+}
+
+// rulesOf returns the rules of routes, longest path first.
+func rulesOf(routes map[string]*resourcev1.Route) []*rule {
+	rules := make([]*rule, 0, len(routes))
+	for _, name := range slices.Sorted(maps.Keys(routes)) {
+		route := routes[name]
+		conditions := model.ConditionsOf(route)
+		conditions.Priority = 0
+		stem := route.GetPath()
+		if route.GetMatch() == matchRegex {
+			stem = regexStem(stem)
+		}
+		for _, host := range orElse(route.GetHosts(), "") {
+			rules = append(rules, &rule{
+				name: name, route: route, host: host, match: route.GetMatch(), path: route.GetPath(), stem: stem,
+				conditions: conditions.String(), count: conditions.Count(), priority: route.GetPriority(),
+			})
+		}
+	}
+	slices.SortStableFunc(rules, func(a, b *rule) int { return cmp.Compare(len(b.stem), len(a.stem)) })
+	return rules
+}
+
+// regexStem returns the literal text at the start of an anchored regex, or "/".
+func regexStem(regex string) string {
+	e, err := syntax.Parse(regex, syntax.Perl)
+	if err != nil || e.Op != syntax.OpConcat || e.Sub[0].Op != syntax.OpBeginText {
+		return "/"
+	}
+	if literal := e.Sub[1]; literal.Op == syntax.OpLiteral && literal.Flags&syntax.FoldCase == 0 && literal.Rune[0] == '/' {
+		return string(literal.Rune)
+	}
+	return "/"
+}
+
+// place is a rule's position in a node's routing table.
+type place struct {
+	host  string
+	match resourcev1.PathMatch
+	path  string
+}
+
+func (r *rule) place() place { return place{r.host, r.match, r.path} }
+
+// ruleIndex finds rules by their place.
+type ruleIndex map[place][]*rule
+
+func (x ruleIndex) add(r *rule) { x[r.place()] = append(x[r.place()], r) }
+
+// containing yields the rules of exactly this host pattern that match every path of r, on every listener.
+func (x ruleIndex) containing(host string, r *rule) iter.Seq[*rule] {
+	return func(yield func(*rule) bool) {
+		visit := func(match resourcev1.PathMatch, path string) bool {
+			return !slices.ContainsFunc(x[place{host, match, path}], func(o *rule) bool { return !o.partial && !yield(o) })
+		}
+		if r.match != matchPrefix && !visit(r.match, r.path) {
+			return
+		}
+		prefix := r.stem
+		if r.match == matchRegex { // the stem may end inside a segment
+			prefix = parent(prefix)
+		}
+		for visit(matchPrefix, prefix) && prefix != "/" {
+			prefix = parent(prefix)
+		}
+	}
+}
+
+func parent(path string) string { return cmp.Or(path[:max(strings.LastIndexByte(path, '/'), 0)], "/") }
+
+// hostsAround yields the host patterns that contain host, starting with host itself.
+func hostsAround(host string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		if !yield(host) {
+			return
+		}
+		for rest, more := strings.TrimPrefix(host, "*."), true; more; {
+			if _, rest, more = strings.Cut(rest, "."); more && !yield("*."+rest) {
+				return
+			}
+		}
+		yield("")
+	}
+}
+
+// sharesPath reports whether some path may match both rules.
+func (r *rule) sharesPath(o *rule) bool { return r.mayMatch(o.stem) || o.mayMatch(r.stem) }
+
+func (r *rule) mayMatch(path string) bool {
+	switch r.match {
+	case matchExact:
+		return r.path == path
+	case matchPrefix:
+		return pathContains(r.path, path)
+	}
+	return strings.HasPrefix(path, r.stem)
+}
+
+// outranks reports whether r certainly wins every request that matches both rules. It mirrors the order of a node's
+// routing table.
+func (r *rule) outranks(o *rule) bool {
+	order := cmp.Or(cmp.Compare(r.priority, o.priority), cmp.Compare(r.hostRank(), o.hostRank()),
+		cmp.Compare(r.pathRank(), o.pathRank()))
+	return order > 0 || order == 0 && r.match != matchRegex && r.count > o.count
+}
+
+func (r *rule) hostRank() int {
+	if r.host == "" || r.host[0] == '*' {
+		return len(r.host)
+	}
+	return math.MaxInt
+}
+
+func (r *rule) pathRank() int {
+	switch r.match {
+	case matchExact:
+		return math.MaxInt
+	case matchPrefix:
+		return len(r.path)
+	}
+	return 0
+}
