@@ -9,9 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/testing/protocmp"
 
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
@@ -264,7 +262,7 @@ func checkRoundTrip(t *testing.T, want State, joined *model.Resources) {
 	for team, c := range want {
 		a, b := got[team].Resources, c.Resources
 		if !maps.EqualFunc(a.Routes, b.Routes, equal) || !maps.EqualFunc(a.Pools, b.Pools, equal) {
-			t.Errorf("config of %q (-got +want):\n%s", team, cmp.Diff(a, b, protocmp.Transform()))
+			t.Errorf("config of %q: got %v and %v, want %v and %v", team, a.Routes, a.Pools, b.Routes, b.Pools)
 		}
 	}
 }

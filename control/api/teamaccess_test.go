@@ -1,0 +1,101 @@
+package api
+
+import (
+	"context"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/pyserve/pyserve/control/access/identity"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+func TestTeamAccessListsEveryMethod(t *testing.T) {
+	for _, m := range methods() {
+		_, listed := teamAccess[m.name]
+		if want := permissions[m.name].AllowsTeam(); listed != want {
+			t.Errorf("teamAccess lists %s: got %v, want %v", m.name, listed, want)
+		}
+	}
+}
+
+// member creates a team and connects with a context of it.
+func (s *site) member(t *testing.T, team string, role identity.Role) *grpc.ClientConn {
+	t.Helper()
+	admin := s.operator(t)
+	_, err := operatorv1.NewOperatorClient(admin).CreateTeam(deadline(t), &operatorv1.CreateTeamRequest{
+		Name: team, Grant: &operatorv1.Grant{Hosts: []string{team + ".test"}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	request, err := identity.NewContextRequest()
+	if err != nil {
+		t.Fatal(err)
+	}
+	m, err := operatorv1.NewAccessClient(admin).CreateContext(deadline(t), &operatorv1.CreateContextRequest{
+		Name: "member", Role: role.String(), Team: team, CertificateRequest: request.DER,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	made, err := request.Context(m.GetCluster(), m.GetEndpoints(), m.GetCertificate(), m.GetCaCertificates())
+	if err != nil {
+		t.Fatal(err)
+	}
+	config, err := made.ClientTLS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dial(t, s.address, credentials.NewTLS(config))
+}
+
+func TestTeamCallsOnlyAllowedMethods(t *testing.T) {
+	t.Parallel()
+	conn := newSite(t).member(t, "shop", identity.RoleEditor)
+	for _, m := range methods() {
+		if permissions[m.name] == anonymous {
+			continue
+		}
+		err := call(t, conn, m)
+		if got := status.Code(err) != codes.PermissionDenied; got != teamAccess[m.name].allowed || status.Code(err) == codes.Internal {
+			t.Errorf("%s: got %v, want allowed: %v", m.name, err, teamAccess[m.name].allowed)
+		}
+	}
+}
+
+func TestUnlistedMethodIsDeniedToTeams(t *testing.T) {
+	err := selectTeam(context.Background(), &identity.Peer{Name: "alice", ActsFor: "shop"}, "/new.Service/Method")
+	checkCode(t, err, codes.PermissionDenied, "a team may not call Method")
+}
+
+func TestMemberCannotSelectAnotherTeam(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.member(t, "blog", identity.RoleViewer)
+	c := operatorv1.NewOperatorClient(s.member(t, "shop", identity.RoleEditor))
+	for team, want := range map[string]codes.Code{"shop": codes.OK, "blog": codes.PermissionDenied, "": codes.InvalidArgument} {
+		m, err := c.ListTeams(metadata.AppendToOutgoingContext(deadline(t), operatorv1.TeamKey, team), &operatorv1.ListTeamsRequest{})
+		if status.Code(err) != want || err == nil && (len(m.GetTeams()) != 1 || m.GetTeams()[0].GetName() != "shop") {
+			t.Errorf("team %q: got %v, %v, want %v and only its own team", team, m, err, want)
+		}
+	}
+}
+
+func TestContextOfDeletedTeamStaysRevoked(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	old := s.member(t, "shop", identity.RoleEditor)
+	_, err := operatorv1.NewOperatorClient(s.operator(t)).DeleteTeam(deadline(t), &operatorv1.DeleteTeamRequest{Name: "shop"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := listControls(t, s.member(t, "shop", identity.RoleEditor)); err != nil {
+		t.Errorf("the new team's context: %v", err)
+	}
+	checkCode(t, listControls(t, old), codes.Unauthenticated, "revoked")
+}
