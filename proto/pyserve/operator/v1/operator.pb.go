@@ -528,7 +528,9 @@ type RolloutStatus struct {
 	New uint32 `protobuf:"varint,5,opt,name=new,proto3" json:"new,omitempty"`
 	Old uint32 `protobuf:"varint,6,opt,name=old,proto3" json:"old,omitempty"`
 	// What the rollout is waiting for, why it was stopped, or what was compared before it completed.
-	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	// As in RevisionSummary.
+	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -608,6 +610,13 @@ func (x *RolloutStatus) GetOld() uint32 {
 func (x *RolloutStatus) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *RolloutStatus) GetTeam() string {
+	if x != nil {
+		return x.Team
 	}
 	return ""
 }
@@ -872,6 +881,7 @@ type ApplyEvent struct {
 	//	*ApplyEvent_Result
 	//	*ApplyEvent_Rollout
 	//	*ApplyEvent_Replay
+	//	*ApplyEvent_WaitingFor
 	Event         isApplyEvent_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -968,6 +978,15 @@ func (x *ApplyEvent) GetReplay() *ReplayResult {
 	return nil
 }
 
+func (x *ApplyEvent) GetWaitingFor() uint64 {
+	if x != nil {
+		if x, ok := x.Event.(*ApplyEvent_WaitingFor); ok {
+			return x.WaitingFor
+		}
+	}
+	return 0
+}
+
 type isApplyEvent_Event interface {
 	isApplyEvent_Event()
 }
@@ -999,6 +1018,11 @@ type ApplyEvent_Replay struct {
 	Replay *ReplayResult `protobuf:"bytes,240,opt,name=replay,proto3,oneof"`
 }
 
+type ApplyEvent_WaitingFor struct {
+	// A team's call is waiting for the end of another owner's wave rollout, which has this revision.
+	WaitingFor uint64 `protobuf:"varint,540,opt,name=waiting_for,json=waitingFor,proto3,oneof"`
+}
+
 func (*ApplyEvent_Problem) isApplyEvent_Event() {}
 
 func (*ApplyEvent_Change) isApplyEvent_Event() {}
@@ -1010,6 +1034,8 @@ func (*ApplyEvent_Result) isApplyEvent_Event() {}
 func (*ApplyEvent_Rollout) isApplyEvent_Event() {}
 
 func (*ApplyEvent_Replay) isApplyEvent_Event() {}
+
+func (*ApplyEvent_WaitingFor) isApplyEvent_Event() {}
 
 // ReplayResult describes how a config would have affected recent requests.
 type ReplayResult struct {
@@ -1855,8 +1881,10 @@ type ApplyProgress struct {
 	Ended *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=ended,proto3" json:"ended,omitempty"`
 	Nodes []*NodeProgress        `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// Unset while it is running, and after an error.
-	Result        *ApplyResult `protobuf:"bytes,8,opt,name=result,proto3" json:"result,omitempty"`
-	Error         string       `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
+	Result *ApplyResult `protobuf:"bytes,8,opt,name=result,proto3" json:"result,omitempty"`
+	Error  string       `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
+	// As in RevisionSummary.
+	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1950,6 +1978,13 @@ func (x *ApplyProgress) GetResult() *ApplyResult {
 func (x *ApplyProgress) GetError() string {
 	if x != nil {
 		return x.Error
+	}
+	return ""
+}
+
+func (x *ApplyProgress) GetTeam() string {
+	if x != nil {
+		return x.Team
 	}
 	return ""
 }
@@ -2586,7 +2621,9 @@ type RouteSummary struct {
 	// The proxy-generated response, such as "redirect 308 /new". Empty for a route with backends.
 	Answer string `protobuf:"bytes,8,opt,name=answer,proto3" json:"answer,omitempty"`
 	// Conditions besides host and path, such as "GET,POST", "x-version=\"2\"" and "?beta=\"1\"".
-	Conditions    []string `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	Conditions []string `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// The owner. Empty for a route of the cluster's config.
+	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2689,6 +2726,13 @@ func (x *RouteSummary) GetConditions() []string {
 		return x.Conditions
 	}
 	return nil
+}
+
+func (x *RouteSummary) GetTeam() string {
+	if x != nil {
+		return x.Team
+	}
+	return ""
 }
 
 type ListBackendsRequest struct {
@@ -3729,7 +3773,9 @@ type RevisionSummary struct {
 	Created *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=created,proto3" json:"created,omitempty"`
 	Active  bool                   `protobuf:"varint,7,opt,name=active,proto3" json:"active,omitempty"`
 	// Whether the bundle and config file are still stored, so that a rollback is possible.
-	Whole         bool `protobuf:"varint,8,opt,name=whole,proto3" json:"whole,omitempty"`
+	Whole bool `protobuf:"varint,8,opt,name=whole,proto3" json:"whole,omitempty"`
+	// The team whose config changed. Empty for the cluster's config.
+	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3818,6 +3864,13 @@ func (x *RevisionSummary) GetWhole() bool {
 		return x.Whole
 	}
 	return false
+}
+
+func (x *RevisionSummary) GetTeam() string {
+	if x != nil {
+		return x.Team
+	}
+	return ""
 }
 
 type RollbackRequest struct {
@@ -5074,8 +5127,10 @@ type Event struct {
 	// "node-connected", "revision-applied" …
 	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	// For example a node's name, "revision 7" or a backend's address.
-	Subject       string `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
-	Message       string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
+	Subject string `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
+	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
+	// The team that owns the subject, if any.
+	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5141,6 +5196,13 @@ func (x *Event) GetSubject() string {
 func (x *Event) GetMessage() string {
 	if x != nil {
 		return x.Message
+	}
+	return ""
+}
+
+func (x *Event) GetTeam() string {
+	if x != nil {
+		return x.Team
 	}
 	return ""
 }
@@ -5913,7 +5975,7 @@ var File_pyserve_operator_v1_operator_proto protoreflect.FileDescriptor
 
 const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/operator/v1/operator.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\x1fpyserve/operator/v1/purge.proto\x1a\"pyserve/operator/v1/services.proto\x1a!pyserve/operator/v1/traffic.proto\"2\n" +
+	"\"pyserve/operator/v1/operator.proto\x12\x13pyserve.operator.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cpyserve/fleet/v1/fleet.proto\x1a\x1fpyserve/operator/v1/purge.proto\x1a\x1fpyserve/operator/v1/teams.proto\x1a\"pyserve/operator/v1/services.proto\x1a!pyserve/operator/v1/traffic.proto\"2\n" +
 	"\bFilePart\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"\x8f\x03\n" +
@@ -5930,7 +5992,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"allowEmpty\x12&\n" +
 	"\x0eallow_removals\x18\x88\x04 \x01(\bR\rallowRemovals\x12A\n" +
 	"\bstrategy\x18\xfa\x01 \x01(\x0e2$.pyserve.operator.v1.RolloutStrategyR\bstrategy\x12\x17\n" +
-	"\x06replay\x18\xf0\x01 \x01(\bR\x06replay\"\xa7\x01\n" +
+	"\x06replay\x18\xf0\x01 \x01(\bR\x06replay\"\xbc\x01\n" +
 	"\rRolloutStatus\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x12\n" +
@@ -5938,7 +6000,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x05waves\x18\x04 \x01(\rR\x05waves\x12\x10\n" +
 	"\x03new\x18\x05 \x01(\rR\x03new\x12\x10\n" +
 	"\x03old\x18\x06 \x01(\rR\x03old\x12\x16\n" +
-	"\x06reason\x18\a \x01(\tR\x06reason\"\x13\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x12\x13\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"\x13\n" +
 	"\x11GetRolloutRequest\"R\n" +
 	"\x12GetRolloutResponse\x12<\n" +
 	"\arollout\x18\x01 \x01(\v2\".pyserve.operator.v1.RolloutStatusR\arollout\"R\n" +
@@ -5949,7 +6012,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\fApplyRequest\x12=\n" +
 	"\aoptions\x18\x01 \x01(\v2!.pyserve.operator.v1.ApplyOptionsH\x00R\aoptions\x123\n" +
 	"\x04part\x18\x02 \x01(\v2\x1d.pyserve.operator.v1.FilePartH\x00R\x04partB\t\n" +
-	"\amessage\"\xfa\x02\n" +
+	"\amessage\"\x9e\x03\n" +
 	"\n" +
 	"ApplyEvent\x128\n" +
 	"\aproblem\x18\x01 \x01(\v2\x1c.pyserve.operator.v1.ProblemH\x00R\aproblem\x125\n" +
@@ -5957,7 +6020,9 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x04node\x18\x03 \x01(\v2!.pyserve.operator.v1.NodeProgressH\x00R\x04node\x12:\n" +
 	"\x06result\x18\x04 \x01(\v2 .pyserve.operator.v1.ApplyResultH\x00R\x06result\x12?\n" +
 	"\arollout\x18\xfa\x01 \x01(\v2\".pyserve.operator.v1.RolloutStatusH\x00R\arollout\x12<\n" +
-	"\x06replay\x18\xf0\x01 \x01(\v2!.pyserve.operator.v1.ReplayResultH\x00R\x06replayB\a\n" +
+	"\x06replay\x18\xf0\x01 \x01(\v2!.pyserve.operator.v1.ReplayResultH\x00R\x06replay\x12\"\n" +
+	"\vwaiting_for\x18\x9c\x04 \x01(\x04H\x00R\n" +
+	"waitingForB\a\n" +
 	"\x05event\"\xd4\x01\n" +
 	"\fReplayResult\x12*\n" +
 	"\x03sum\x18\x01 \x01(\v2\x18.pyserve.fleet.v1.ReplayR\x03sum\x125\n" +
@@ -6011,7 +6076,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\achanges\x18\x01 \x03(\v2\x1b.pyserve.operator.v1.ChangeR\achanges\"\x11\n" +
 	"\x0fGetApplyRequest\"L\n" +
 	"\x10GetApplyResponse\x128\n" +
-	"\x05apply\x18\x01 \x01(\v2\".pyserve.operator.v1.ApplyProgressR\x05apply\"\xe3\x02\n" +
+	"\x05apply\x18\x01 \x01(\v2\".pyserve.operator.v1.ApplyProgressR\x05apply\"\xf8\x02\n" +
 	"\rApplyProgress\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x12\x18\n" +
@@ -6021,7 +6086,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x05ended\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x127\n" +
 	"\x05nodes\x18\a \x03(\v2!.pyserve.operator.v1.NodeProgressR\x05nodes\x128\n" +
 	"\x06result\x18\b \x01(\v2 .pyserve.operator.v1.ApplyResultR\x06result\x12\x14\n" +
-	"\x05error\x18\t \x01(\tR\x05error\"\x13\n" +
+	"\x05error\x18\t \x01(\tR\x05error\x12\x13\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"\x13\n" +
 	"\x11GetClusterRequest\"(\n" +
 	"\x12GetClusterResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"*\n" +
@@ -6059,7 +6125,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x04data\x18\x03 \x01(\fR\x04data\"\x13\n" +
 	"\x11ListRoutesRequest\"O\n" +
 	"\x12ListRoutesResponse\x129\n" +
-	"\x06routes\x18\x01 \x03(\v2!.pyserve.operator.v1.RouteSummaryR\x06routes\"\x99\x02\n" +
+	"\x06routes\x18\x01 \x03(\v2!.pyserve.operator.v1.RouteSummaryR\x06routes\"\xae\x02\n" +
 	"\fRouteSummary\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -6073,7 +6139,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x06answer\x18\b \x01(\tR\x06answer\x12\x1e\n" +
 	"\n" +
 	"conditions\x18\t \x03(\tR\n" +
-	"conditions\"\x15\n" +
+	"conditions\x12\x13\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"\x15\n" +
 	"\x13ListBackendsRequest\"W\n" +
 	"\x14ListBackendsResponse\x12?\n" +
 	"\bbackends\x18\x01 \x03(\v2#.pyserve.operator.v1.BackendSummaryR\bbackends\"\xae\x03\n" +
@@ -6148,7 +6215,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x12RolledBackRevision\x12@\n" +
 	"\brevision\x18\x01 \x01(\v2$.pyserve.operator.v1.RevisionSummaryR\brevision\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xf3\x01\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\x88\x02\n" +
 	"\x0fRevisionSummary\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x16\n" +
@@ -6157,7 +6224,8 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\amessage\x18\x05 \x01(\tR\amessage\x124\n" +
 	"\acreated\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\acreated\x12\x16\n" +
 	"\x06active\x18\a \x01(\bR\x06active\x12\x14\n" +
-	"\x05whole\x18\b \x01(\bR\x05whole\"j\n" +
+	"\x05whole\x18\b \x01(\bR\x05whole\x12\x13\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"j\n" +
 	"\x0fRollbackRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12;\n" +
 	"\aoptions\x18\x02 \x01(\v2!.pyserve.operator.v1.ApplyOptionsR\aoptions\"h\n" +
@@ -6237,13 +6305,14 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x06follow\x18\x02 \x01(\bR\x06follow\"a\n" +
 	"\x13WatchEventsResponse\x122\n" +
 	"\x06events\x18\x01 \x03(\v2\x1a.pyserve.operator.v1.EventR\x06events\x12\x16\n" +
-	"\x06missed\x18\x02 \x01(\x04R\x06missed\"\x9b\x01\n" +
+	"\x06missed\x18\x02 \x01(\x04R\x06missed\"\xb0\x01\n" +
 	"\x05Event\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x18\n" +
 	"\asubject\x18\x04 \x01(\tR\asubject\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"_\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\x12\x13\n" +
+	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"_\n" +
 	"\x13DrainBackendRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x14\n" +
@@ -6318,7 +6387,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x15APPLY_OUTCOME_REFUSED\x10\x03\x12\x1c\n" +
 	"\x18APPLY_OUTCOME_INCOMPLETE\x10\x04\x12\x19\n" +
 	"\x15APPLY_OUTCOME_DRY_RUN\x10\x05\x12\x1a\n" +
-	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xec\x1f\n" +
+	"\x16APPLY_OUTCOME_DETACHED\x10\x062\xe5\"\n" +
 	"\bOperator\x12O\n" +
 	"\x05Apply\x12!.pyserve.operator.v1.ApplyRequest\x1a\x1f.pyserve.operator.v1.ApplyEvent(\x010\x01\x12M\n" +
 	"\x04Diff\x12 .pyserve.operator.v1.DiffRequest\x1a!.pyserve.operator.v1.DiffResponse(\x01\x12]\n" +
@@ -6362,6 +6431,13 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x05Purge\x12!.pyserve.operator.v1.PurgeRequest\x1a\".pyserve.operator.v1.PurgeResponse\x12l\n" +
 	"\x0fListMaintenance\x12+.pyserve.operator.v1.ListMaintenanceRequest\x1a,.pyserve.operator.v1.ListMaintenanceResponse\x12Z\n" +
 	"\tFindFiles\x12%.pyserve.operator.v1.FindFilesRequest\x1a&.pyserve.operator.v1.FindFilesResponse\x12]\n" +
+	"\n" +
+	"CreateTeam\x12&.pyserve.operator.v1.CreateTeamRequest\x1a'.pyserve.operator.v1.CreateTeamResponse\x12]\n" +
+	"\n" +
+	"UpdateTeam\x12&.pyserve.operator.v1.UpdateTeamRequest\x1a'.pyserve.operator.v1.UpdateTeamResponse\x12]\n" +
+	"\n" +
+	"DeleteTeam\x12&.pyserve.operator.v1.DeleteTeamRequest\x1a'.pyserve.operator.v1.DeleteTeamResponse\x12Z\n" +
+	"\tListTeams\x12%.pyserve.operator.v1.ListTeamsRequest\x1a&.pyserve.operator.v1.ListTeamsResponse\x12]\n" +
 	"\n" +
 	"GetRollout\x12&.pyserve.operator.v1.GetRolloutRequest\x1a'.pyserve.operator.v1.GetRolloutResponse\x12f\n" +
 	"\rChangeRollout\x12).pyserve.operator.v1.ChangeRolloutRequest\x1a*.pyserve.operator.v1.ChangeRolloutResponse\x12b\n" +
@@ -6497,10 +6573,18 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(*RemoveMembersRequest)(nil),      // 112: pyserve.operator.v1.RemoveMembersRequest
 	(*ReplaceMembersRequest)(nil),     // 113: pyserve.operator.v1.ReplaceMembersRequest
 	(*PurgeRequest)(nil),              // 114: pyserve.operator.v1.PurgeRequest
-	(*GetTrafficResponse)(nil),        // 115: pyserve.operator.v1.GetTrafficResponse
-	(*GetTrafficHistoryResponse)(nil), // 116: pyserve.operator.v1.GetTrafficHistoryResponse
-	(*GetRoutePoliciesResponse)(nil),  // 117: pyserve.operator.v1.GetRoutePoliciesResponse
-	(*ListServicesResponse)(nil),      // 118: pyserve.operator.v1.ListServicesResponse
+	(*CreateTeamRequest)(nil),         // 115: pyserve.operator.v1.CreateTeamRequest
+	(*UpdateTeamRequest)(nil),         // 116: pyserve.operator.v1.UpdateTeamRequest
+	(*DeleteTeamRequest)(nil),         // 117: pyserve.operator.v1.DeleteTeamRequest
+	(*ListTeamsRequest)(nil),          // 118: pyserve.operator.v1.ListTeamsRequest
+	(*GetTrafficResponse)(nil),        // 119: pyserve.operator.v1.GetTrafficResponse
+	(*GetTrafficHistoryResponse)(nil), // 120: pyserve.operator.v1.GetTrafficHistoryResponse
+	(*GetRoutePoliciesResponse)(nil),  // 121: pyserve.operator.v1.GetRoutePoliciesResponse
+	(*ListServicesResponse)(nil),      // 122: pyserve.operator.v1.ListServicesResponse
+	(*CreateTeamResponse)(nil),        // 123: pyserve.operator.v1.CreateTeamResponse
+	(*UpdateTeamResponse)(nil),        // 124: pyserve.operator.v1.UpdateTeamResponse
+	(*DeleteTeamResponse)(nil),        // 125: pyserve.operator.v1.DeleteTeamResponse
+	(*ListTeamsResponse)(nil),         // 126: pyserve.operator.v1.ListTeamsResponse
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	98,  // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
@@ -6611,52 +6695,60 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	114, // 105: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
 	92,  // 106: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
 	76,  // 107: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	8,   // 108: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10,  // 109: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	78,  // 110: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13,  // 111: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	23,  // 112: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	30,  // 113: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
-	32,  // 114: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
-	34,  // 115: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	34,  // 116: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	37,  // 117: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	39,  // 118: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	42,  // 119: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	46,  // 120: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	48,  // 121: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
-	51,  // 122: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	54,  // 123: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	56,  // 124: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	25,  // 125: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	27,  // 126: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13,  // 127: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	61,  // 128: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	75,  // 129: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	95,  // 130: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	65,  // 131: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	68,  // 132: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	115, // 133: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
-	116, // 134: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
-	117, // 135: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
-	71,  // 136: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	73,  // 137: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	82,  // 138: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	84,  // 139: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	118, // 140: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
-	86,  // 141: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 142: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 143: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	89,  // 144: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	91,  // 145: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	87,  // 146: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
-	93,  // 147: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	77,  // 148: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	9,   // 149: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11,  // 150: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	79,  // 151: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	111, // [111:152] is the sub-list for method output_type
-	70,  // [70:111] is the sub-list for method input_type
+	115, // 108: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
+	116, // 109: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
+	117, // 110: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
+	118, // 111: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
+	8,   // 112: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10,  // 113: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	78,  // 114: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13,  // 115: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	23,  // 116: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	30,  // 117: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
+	32,  // 118: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
+	34,  // 119: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	34,  // 120: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	37,  // 121: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	39,  // 122: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	42,  // 123: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	46,  // 124: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	48,  // 125: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	51,  // 126: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	54,  // 127: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	56,  // 128: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	25,  // 129: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	27,  // 130: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13,  // 131: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	61,  // 132: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	75,  // 133: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	95,  // 134: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	65,  // 135: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	68,  // 136: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	119, // 137: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
+	120, // 138: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
+	121, // 139: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
+	71,  // 140: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	73,  // 141: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	82,  // 142: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	84,  // 143: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	122, // 144: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
+	86,  // 145: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 146: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 147: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	89,  // 148: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	91,  // 149: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	87,  // 150: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
+	93,  // 151: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	77,  // 152: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	123, // 153: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
+	124, // 154: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
+	125, // 155: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
+	126, // 156: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
+	9,   // 157: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11,  // 158: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	79,  // 159: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	115, // [115:160] is the sub-list for method output_type
+	70,  // [70:115] is the sub-list for method input_type
 	70,  // [70:70] is the sub-list for extension type_name
 	70,  // [70:70] is the sub-list for extension extendee
 	0,   // [0:70] is the sub-list for field type_name
@@ -6668,6 +6760,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 		return
 	}
 	file_pyserve_operator_v1_purge_proto_init()
+	file_pyserve_operator_v1_teams_proto_init()
 	file_pyserve_operator_v1_services_proto_init()
 	file_pyserve_operator_v1_traffic_proto_init()
 	file_pyserve_operator_v1_operator_proto_msgTypes[7].OneofWrappers = []any{
@@ -6681,6 +6774,7 @@ func file_pyserve_operator_v1_operator_proto_init() {
 		(*ApplyEvent_Result)(nil),
 		(*ApplyEvent_Rollout)(nil),
 		(*ApplyEvent_Replay)(nil),
+		(*ApplyEvent_WaitingFor)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

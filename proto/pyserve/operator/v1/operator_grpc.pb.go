@@ -59,6 +59,10 @@ const (
 	Operator_Purge_FullMethodName             = "/pyserve.operator.v1.Operator/Purge"
 	Operator_ListMaintenance_FullMethodName   = "/pyserve.operator.v1.Operator/ListMaintenance"
 	Operator_FindFiles_FullMethodName         = "/pyserve.operator.v1.Operator/FindFiles"
+	Operator_CreateTeam_FullMethodName        = "/pyserve.operator.v1.Operator/CreateTeam"
+	Operator_UpdateTeam_FullMethodName        = "/pyserve.operator.v1.Operator/UpdateTeam"
+	Operator_DeleteTeam_FullMethodName        = "/pyserve.operator.v1.Operator/DeleteTeam"
+	Operator_ListTeams_FullMethodName         = "/pyserve.operator.v1.Operator/ListTeams"
 	Operator_GetRollout_FullMethodName        = "/pyserve.operator.v1.Operator/GetRollout"
 	Operator_ChangeRollout_FullMethodName     = "/pyserve.operator.v1.Operator/ChangeRollout"
 	Operator_WatchEvents_FullMethodName       = "/pyserve.operator.v1.Operator/WatchEvents"
@@ -156,6 +160,16 @@ type OperatorClient interface {
 	// FindFiles reports which referenced files are stored with the active config and need not be sent. It never
 	// returns their contents.
 	FindFiles(ctx context.Context, in *FindFilesRequest, opts ...grpc.CallOption) (*FindFilesResponse, error)
+	// CreateTeam grants hosts to a new team. It returns FAILED_PRECONDITION if the team exists or the grant
+	// overlaps another.
+	CreateTeam(ctx context.Context, in *CreateTeamRequest, opts ...grpc.CallOption) (*CreateTeamResponse, error)
+	// UpdateTeam changes a grant. It returns FAILED_PRECONDITION if the team's routes would be outside it.
+	UpdateTeam(ctx context.Context, in *UpdateTeamRequest, opts ...grpc.CallOption) (*UpdateTeamResponse, error)
+	// DeleteTeam removes a team with its routes, and revokes its contexts.
+	DeleteTeam(ctx context.Context, in *DeleteTeamRequest, opts ...grpc.CallOption) (*DeleteTeamResponse, error)
+	// ListTeams returns the teams. Any call acts for a team if the caller's certificate or the metadata key
+	// "pyserve-team" names one. Control nodes that lack this method ignore that key.
+	ListTeams(ctx context.Context, in *ListTeamsRequest, opts ...grpc.CallOption) (*ListTeamsResponse, error)
 	// GetRollout returns the latest wave rollout.
 	GetRollout(ctx context.Context, in *GetRolloutRequest, opts ...grpc.CallOption) (*GetRolloutResponse, error)
 	// ChangeRollout pauses, resumes, promotes or aborts the running wave rollout. It returns
@@ -640,6 +654,46 @@ func (c *operatorClient) FindFiles(ctx context.Context, in *FindFilesRequest, op
 	return out, nil
 }
 
+func (c *operatorClient) CreateTeam(ctx context.Context, in *CreateTeamRequest, opts ...grpc.CallOption) (*CreateTeamResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateTeamResponse)
+	err := c.cc.Invoke(ctx, Operator_CreateTeam_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) UpdateTeam(ctx context.Context, in *UpdateTeamRequest, opts ...grpc.CallOption) (*UpdateTeamResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateTeamResponse)
+	err := c.cc.Invoke(ctx, Operator_UpdateTeam_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) DeleteTeam(ctx context.Context, in *DeleteTeamRequest, opts ...grpc.CallOption) (*DeleteTeamResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteTeamResponse)
+	err := c.cc.Invoke(ctx, Operator_DeleteTeam_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *operatorClient) ListTeams(ctx context.Context, in *ListTeamsRequest, opts ...grpc.CallOption) (*ListTeamsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListTeamsResponse)
+	err := c.cc.Invoke(ctx, Operator_ListTeams_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *operatorClient) GetRollout(ctx context.Context, in *GetRolloutRequest, opts ...grpc.CallOption) (*GetRolloutResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetRolloutResponse)
@@ -771,6 +825,16 @@ type OperatorServer interface {
 	// FindFiles reports which referenced files are stored with the active config and need not be sent. It never
 	// returns their contents.
 	FindFiles(context.Context, *FindFilesRequest) (*FindFilesResponse, error)
+	// CreateTeam grants hosts to a new team. It returns FAILED_PRECONDITION if the team exists or the grant
+	// overlaps another.
+	CreateTeam(context.Context, *CreateTeamRequest) (*CreateTeamResponse, error)
+	// UpdateTeam changes a grant. It returns FAILED_PRECONDITION if the team's routes would be outside it.
+	UpdateTeam(context.Context, *UpdateTeamRequest) (*UpdateTeamResponse, error)
+	// DeleteTeam removes a team with its routes, and revokes its contexts.
+	DeleteTeam(context.Context, *DeleteTeamRequest) (*DeleteTeamResponse, error)
+	// ListTeams returns the teams. Any call acts for a team if the caller's certificate or the metadata key
+	// "pyserve-team" names one. Control nodes that lack this method ignore that key.
+	ListTeams(context.Context, *ListTeamsRequest) (*ListTeamsResponse, error)
 	// GetRollout returns the latest wave rollout.
 	GetRollout(context.Context, *GetRolloutRequest) (*GetRolloutResponse, error)
 	// ChangeRollout pauses, resumes, promotes or aborts the running wave rollout. It returns
@@ -901,6 +965,18 @@ func (UnimplementedOperatorServer) ListMaintenance(context.Context, *ListMainten
 }
 func (UnimplementedOperatorServer) FindFiles(context.Context, *FindFilesRequest) (*FindFilesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FindFiles not implemented")
+}
+func (UnimplementedOperatorServer) CreateTeam(context.Context, *CreateTeamRequest) (*CreateTeamResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateTeam not implemented")
+}
+func (UnimplementedOperatorServer) UpdateTeam(context.Context, *UpdateTeamRequest) (*UpdateTeamResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateTeam not implemented")
+}
+func (UnimplementedOperatorServer) DeleteTeam(context.Context, *DeleteTeamRequest) (*DeleteTeamResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteTeam not implemented")
+}
+func (UnimplementedOperatorServer) ListTeams(context.Context, *ListTeamsRequest) (*ListTeamsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListTeams not implemented")
 }
 func (UnimplementedOperatorServer) GetRollout(context.Context, *GetRolloutRequest) (*GetRolloutResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRollout not implemented")
@@ -1531,6 +1607,78 @@ func _Operator_FindFiles_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Operator_CreateTeam_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateTeamRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).CreateTeam(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_CreateTeam_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).CreateTeam(ctx, req.(*CreateTeamRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_UpdateTeam_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateTeamRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).UpdateTeam(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_UpdateTeam_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).UpdateTeam(ctx, req.(*UpdateTeamRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_DeleteTeam_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteTeamRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).DeleteTeam(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_DeleteTeam_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).DeleteTeam(ctx, req.(*DeleteTeamRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Operator_ListTeams_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListTeamsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OperatorServer).ListTeams(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Operator_ListTeams_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OperatorServer).ListTeams(ctx, req.(*ListTeamsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Operator_GetRollout_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetRolloutRequest)
 	if err := dec(in); err != nil {
@@ -1692,6 +1840,22 @@ var Operator_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FindFiles",
 			Handler:    _Operator_FindFiles_Handler,
+		},
+		{
+			MethodName: "CreateTeam",
+			Handler:    _Operator_CreateTeam_Handler,
+		},
+		{
+			MethodName: "UpdateTeam",
+			Handler:    _Operator_UpdateTeam_Handler,
+		},
+		{
+			MethodName: "DeleteTeam",
+			Handler:    _Operator_DeleteTeam_Handler,
+		},
+		{
+			MethodName: "ListTeams",
+			Handler:    _Operator_ListTeams_Handler,
 		},
 		{
 			MethodName: "GetRollout",
