@@ -7,6 +7,7 @@ COMMIT  := $(shell git describe --always --exclude '*' --abbrev=12 --dirty=.dirt
 VERSION ?= $(or $(TAG:v%=%),$(if $(COMMIT),$(shell cat cmd/internal/release/next.txt)-dev+$(COMMIT)))
 LDFLAGS := -s -w -X main.version=$(VERSION)
 TOOL    := go tool -modfile=tools.mod
+SITE    := docs/.vitepress
 GOTEST  ?= go test
 FUZZTIME ?= 30s
 SOAK    ?= 5m
@@ -38,8 +39,12 @@ image: ## build the amd64 and arm64 container image as an OCI layout in bin/imag
 	VERSION='$(VERSION)' sh cmd/internal/packaging/build-image amd64 arm64
 
 .PHONY: docs
-docs: ## build the manual as a website in bin/docs; needs Node.js
-	cd docs/.vitepress && npm ci --ignore-scripts --no-audit --no-fund && npm run build
+docs: $(SITE)/node_modules ## build the manual as a website in bin/docs; needs Node.js
+	cd $(SITE) && npm run build
+
+$(SITE)/node_modules: $(SITE)/package-lock.json
+	cd $(SITE) && npm ci --prefer-offline --ignore-scripts --no-audit --no-fund
+	@touch $@
 
 .PHONY: up
 up: build ## run a local demo cluster; Ctrl-C stops it

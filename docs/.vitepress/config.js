@@ -1,5 +1,6 @@
 import { cpSync, readFileSync } from 'node:fs'
 import { posix } from 'node:path'
+import { fileURLToPath } from 'node:url'
 import { defineConfig } from 'vitepress'
 
 const repository = 'https://github.com/pyserve/pyserve'
@@ -51,6 +52,8 @@ export default defineConfig({
       md.renderer.rules.code_inline = (...args) => code(...args).replace('<code', '<code v-pre')
     },
   },
+  // The pages are outside this package, so Vue must be resolved from here.
+  vite: { resolve: { alias: { vue: fileURLToPath(new URL('node_modules/vue', import.meta.url)) } } },
   buildEnd({ srcDir, outDir }) {
     for (const name of ['config.schema.json', 'monitoring']) cpSync(`${srcDir}/${name}`, `${outDir}/${name}`, { recursive: true })
   },
