@@ -60,7 +60,7 @@ export default defineConfig({
   themeConfig: {
     sidebar,
     outline: [2, 3],
-    socialLinks: [{ icon: 'github', link: repository }],
+    nav: [{ text: 'GitHub', link: repository }],
     search: {
       provider: 'local',
       options: {
@@ -70,7 +70,7 @@ export default defineConfig({
             // Keeps keys such as preserve_host whole. The function is serialized, so it cannot use outer variables.
             tokenize: (text) => text.split(/[^\p{L}\p{N}_]+/u).filter(Boolean),
           },
-          searchOptions: { combineWith: 'AND', fuzzy: (term) => (term.length > 4 ? 0.2 : false) },
+          searchOptions: { combineWith: 'AND', fuzzy: (term) => (term.length > 4 ? 1 : false) },
         },
       },
     },
