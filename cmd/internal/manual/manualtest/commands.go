@@ -134,6 +134,9 @@ func split(line string) (commands [][]string) {
 		case r == '#' && !inWord:
 			endCommand()
 			return commands
+		case r == '>' && word.String() == "2": // a redirection, not an argument
+			inWord = false
+			endCommand()
 		case strings.ContainsRune("|&;<>()", r):
 			endCommand()
 		default:
