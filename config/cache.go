@@ -28,8 +28,10 @@ var cacheSection = section[cacheDecoder, resourcev1.Cache]{
 			Doc:  "the lifetime of responses without `max-age` or `Expires`; with 0s it is derived from `Last-Modified`",
 			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) { c.DefaultTtl = r.duration(v) }},
 		{Name: "max_object_bytes", Form: "number of bytes, 1 to 1073741824", Default: "8MiB",
-			Doc:  "the size of the largest body to store",
-			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) { c.MaxObjectBytes, _ = r.Bytes(v, 1, 1<<30) }},
+			Doc: "the size of the largest body to store",
+			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) {
+				c.MaxObjectBytes, _ = r.Bytes(v, 1, model.MaxCacheObjectBytes)
+			}},
 		{Name: "stale_while_revalidate", Form: "duration, 0s to 8760h", Default: "0s",
 			Doc:  "how long an expired response is served while it is refreshed, unless the response specifies it",
 			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) { c.StaleWhileRevalidate = r.duration(v) }},

@@ -14,6 +14,7 @@ import (
 
 // optionExamples holds a non-default value for each route option.
 var optionExamples = map[string]string{
+	"cache":             "{default_ttl: 1m}",
 	"strip_path":        "false",
 	"preserve_host":     "true",
 	"timeouts":          "{idle: 5s}",

@@ -75,6 +75,7 @@ func (c *compiler) build() {
 		return
 	}
 	c.g.timeouts = model.ClientTimeoutsOf(c.listeners[0])
+	c.g.cacheBytes = model.CacheBytesOf(c.listeners[0])
 	c.readTracing()
 	c.readCertificates()
 	c.buildServices()

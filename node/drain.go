@@ -180,6 +180,7 @@ func (n *Node) finishStop(ctx context.Context, live *Generation, ports *portDrai
 		}
 		live.unpin()
 	}
+	n.proxy.StopDetached()
 	n.generations.Wait()
 	n.close()
 	n.signal()

@@ -49,6 +49,9 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		a.Policies = append(a.Policies, "order: "+strings.Join(e.Admission, ", "))
 	}
 	a.Policies = append(a.Policies, n.policiesOf(a.Route, e.Part)...)
+	if e.Cache != "" {
+		a.Policies = append(a.Policies, "cache lookup: "+e.Cache)
+	}
 	if e.Target != "" {
 		a.Forward = &fleetv1.Forward{Method: text(e.Method), Path: text(e.Target), Host: text(e.Authority)}
 		for _, field := range e.Fields {

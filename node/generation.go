@@ -41,6 +41,7 @@ type Generation struct {
 	certificates []*certificates.Certificate
 	byName       *certificates.Index
 	timeouts     model.ClientTimeouts
+	cacheBytes   uint64
 	tracer       *tracer // nil if tracing is disabled
 
 	// refs counts one pin per in-flight request, plus one held by the node until the generation is replaced

@@ -58,6 +58,15 @@ var metrics = []metric{
 			"copies: a request was not mirrored or not kept for a retry. bodies: a buffered body had to wait. requests: a request got 503.",
 		forUses(func(_ int64, denied uint64) float64 { return float64(denied) })},
 
+	{"cache_bytes", gauge, nil, "Memory used by the response cache.",
+		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Bytes)) }},
+	{"cache_limit_bytes", gauge, nil, "Current limit of the cache: server.cache.max_bytes, or less if the memory budget is short.",
+		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Limit)) }},
+	{"cache_responses", gauge, nil, "Responses in the cache.",
+		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Responses)) }},
+	{"cache_evictions_total", counter, nil, "Entries removed from the cache to make room.",
+		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Evictions)) }},
+
 	{"tunnels", gauge, nil, "Open upgraded connections, mostly WebSockets.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.tunnels.Len())) }},
 	{"tunnel_bytes_total", counter, []string{"direction"}, "Bytes forwarded by tunnels.",

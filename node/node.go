@@ -196,6 +196,7 @@ func New(o Options) (*Node, error) {
 		n.close()
 		return nil, err
 	}
+	n.background.Go(func() { n.proxy.Cache().Run(n.lifetime.Done()) })
 	return n, nil
 }
 
@@ -325,6 +326,7 @@ func (n *Node) serve(g *Generation) {
 		}
 		old.unpin()
 	}
+	g.configureCache()
 	n.tunnels.Retain(g.keepsTunnel)
 	n.logger.Info("applied", "revision", g.release.GetRevision(), "routes", len(g.routes))
 	n.signal()

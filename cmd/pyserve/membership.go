@@ -231,6 +231,16 @@ func (m *membership) controls() (addresses []string) {
 	return addresses
 }
 
+// controlAlive reports whether gossip sees a running control node.
+func (m *membership) controlAlive() bool {
+	for _, member := range m.all() {
+		if member.Role == cluster.RoleControl && !member.State.Gone() {
+			return true
+		}
+	}
+	return false
+}
+
 // members returns all members, for operator queries to this node.
 func (m *membership) members() []inspect.Member {
 	var out []inspect.Member

@@ -179,6 +179,7 @@ func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership,
 			}
 		},
 		Gossip: m.address, OnIdentity: m.updateIdentity, Peers: m.servingPeers, Logger: logger,
+		ControlAlive: m.controlAlive,
 	})
 }
 

@@ -333,7 +333,7 @@ func TestInclude(t *testing.T) {
 			t.Errorf("a route is open although a file is missing:\n%s", result.Document)
 		}
 	}
-	want := "[backend:4: proxy_cache x: nodes have no cache " +
+	want := "[backend:4: proxy_cache x: use cache, with default_ttl for proxy_cache_valid and key for proxy_cache_key " +
 		"nginx.conf:3: include gone.conf: cannot read the file, which may have access rules]"
 	if got := fmt.Sprint(result.Findings); got != want {
 		t.Errorf("got %s, want %s", got, want)

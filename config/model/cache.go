@@ -14,6 +14,9 @@ import (
 // DefaultCacheBytes is the default of server.cache.max_bytes.
 const DefaultCacheBytes = 256 << 20
 
+// MaxCacheObjectBytes is the upper bound of cache.max_object_bytes.
+const MaxCacheObjectBytes = 1 << 30
+
 // CacheBytesOf returns the size of a node's cache, given the main listener.
 func CacheBytesOf(l *resourcev1.Listener) uint64 {
 	return cmp.Or(l.GetCache().GetMaxBytes(), DefaultCacheBytes)

@@ -48,6 +48,8 @@ type Options struct {
 	// GossipControls optionally returns control node addresses learned through gossip, so that the agent
 	// finds a control node that has moved. They are only hints; the TLS handshake verifies the peer.
 	GossipControls func() []string
+	// ControlAlive optionally reports whether gossip sees a running control node.
+	ControlAlive func() bool
 	// DataDir holds the identity and the bundles. Required.
 	DataDir string
 	// Version is reported to the control node.
@@ -269,6 +271,7 @@ func (a *Agent) Run(ctx context.Context) {
 		a.retrySave()
 		a.saveIssued(false)
 		a.mu.Unlock()
+		a.suspendIfIsolated()
 		if a.pause.wait(ctx) != nil {
 			return
 		}

@@ -39,8 +39,9 @@ const (
 type issuedState struct {
 	entries   map[string][]byte // encoded entries by key; copied on write
 	version   *fleetv1.IssuedVersion
-	lastPurge uint64 // sequence number of the last applied purge
-	invalid   error  // error for unusable entries, or nil
+	lastPurge uint64                 // sequence number of the last applied purge
+	invalid   error                  // error for unusable entries, or nil
+	awaited   *fleetv1.IssuedVersion // the cache is suspended until this version; may be nil
 	// unsaved is set while the file is stale, and saveFailed is the write error. saved is the time of the
 	// last write attempt.
 	unsaved    bool
@@ -97,6 +98,9 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 	}
 	urgent := !onlyPurgesDiffer(a.issued.entries, s.issued) // the cache does not survive a restart
 	a.useIssued(s.issued, m.GetVersion())
+	if a.issued.awaited != nil {
+		a.resumeIfCaughtUp()
+	}
 	s.issued = nil
 	a.issued.unsaved = true
 	if urgent {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"maps"
 	"strings"
+	"time"
 
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -38,4 +39,42 @@ func onlyPurgesDiffer(before, next map[string][]byte) bool {
 		}
 	}
 	return changed(before, next, purgePrefix)
+}
+
+const (
+	// catchUpTimeout limits the suspension of the cache while missed purges are on their way.
+	catchUpTimeout = 30 * time.Second
+	// isolationDelay exceeds the time that gossip takes to detect a failed control node.
+	isolationDelay = 15 * time.Second
+)
+
+// awaitPurges suspends the cache until the node has the issued entries of the given version, which may be nil.
+func (a *Agent) awaitPurges(version *fleetv1.IssuedVersion) {
+	if a.issued.awaited = version; !a.resumeIfCaughtUp() {
+		a.options.Node.SuspendCache(catchUpTimeout)
+	}
+}
+
+func (a *Agent) resumeIfCaughtUp() bool {
+	has, want := a.issued.version, a.issued.awaited
+	if want.GetNumber() > 0 && (has.GetEpoch() < want.GetEpoch() ||
+		has.GetEpoch() == want.GetEpoch() && has.GetNumber() < want.GetNumber()) {
+		return false
+	}
+	a.issued.awaited = nil
+	a.options.Node.ResumeCache()
+	return true
+}
+
+// suspendIfIsolated suspends the cache if a control node is running but out of reach, because it may be
+// accepting purges. While all control nodes are down there are no purges, and the cache keeps working.
+func (a *Agent) suspendIfIsolated() {
+	if a.options.ControlAlive == nil || !a.options.ControlAlive() {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.disconnectedSince.IsZero() && a.options.Now().Sub(a.disconnectedSince) > isolationDelay {
+		a.options.Node.SuspendCache(catchUpTimeout)
+	}
 }

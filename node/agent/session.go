@@ -274,6 +274,7 @@ func (s *session) execute(command *fleetv1.NodeCommand) error {
 func (s *session) welcome(ctx context.Context, m *fleetv1.Welcome) error {
 	a := s.agent
 	s.welcomed = a.options.Now()
+	a.awaitPurges(m.GetIssued())
 	a.pause.reset()
 	a.disconnectedSince = time.Time{}
 	a.control.Store(&s.control.Address)

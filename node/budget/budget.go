@@ -8,6 +8,7 @@ package budget
 import (
 	"net/netip"
 	"sync"
+	"sync/atomic"
 )
 
 // Use is the purpose of a claim. As the budget fills, uses are denied in the order of the constants.
@@ -46,6 +47,8 @@ const (
 // Budget tracks a node's traffic memory. It is safe for concurrent use.
 type Budget struct {
 	limit, useCap int64
+	cached        atomic.Int64
+	cacheTooLarge chan struct{} // capacity 1
 
 	mu       sync.Mutex // guards the fields below
 	used     Amounts
@@ -76,7 +79,10 @@ type client struct {
 // New returns a budget of limit bytes. Each use except Requests is capped at useCap; Bodies gets a quarter
 // more.
 func New(limit, useCap int64) *Budget {
-	return &Budget{limit: limit, useCap: useCap, routes: map[string]Amounts{}, clients: map[client]Amounts{}}
+	return &Budget{
+		limit: limit, useCap: useCap, routes: map[string]Amounts{}, clients: map[client]Amounts{},
+		cacheTooLarge: make(chan struct{}, 1),
+	}
 }
 
 // Limit returns the size of the budget in bytes.
@@ -144,6 +150,7 @@ func (b *Budget) add(c client, use Use, n int64) {
 	b.used[use] += n
 	addTo(b.routes, c.route, use, n)
 	addTo(b.clients, c, use, n)
+	b.checkCache()
 }
 
 func addTo[K comparable](holders map[K]Amounts, key K, use Use, n int64) {

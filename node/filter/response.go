@@ -61,3 +61,17 @@ func (c *Context) Reject(status int, message string, err error) *Response {
 	r.Kind, r.Message, r.Err = Error, message, err
 	return r
 }
+
+// A StoredBody is a [Response.Reader] whose data is in memory and is sent repeatedly. A body filter can store
+// its output there instead of transforming each response.
+type StoredBody interface {
+	// SelectVariant switches to the named variant of the body, which t creates on first use, and returns its
+	// length. It reports false if the variant is unavailable; the body is then unchanged.
+	SelectVariant(name string, t Transformer) (length int64, ok bool)
+}
+
+// A Transformer creates a variant of a [StoredBody].
+type Transformer interface {
+	// Transform writes the variant of body to dst, and reports whether it succeeded.
+	Transform(dst io.Writer, body []byte) bool
+}

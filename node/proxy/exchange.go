@@ -15,6 +15,7 @@ type Exchange struct {
 	request
 	backend  forwarder
 	record   recorder
+	origin   origin
 	streamed Response // stored here to avoid an allocation when passed to a front end
 }
 
@@ -122,10 +123,13 @@ func (x *Exchange) serve() *Failure {
 			return x.respond(r)
 		}
 	}
+	if x.route.cache != nil {
+		return x.serveCached()
+	}
 	if f := x.backend.forward(); f != nil {
 		return f
 	}
-	if f := x.relay(); f != nil {
+	if f := x.relayResponse(x.backendResponse()); f != nil {
 		return f
 	}
 	return x.backend.attempt.aborted

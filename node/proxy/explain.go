@@ -44,6 +44,8 @@ type Explanation struct {
 	Part int
 	// Fields are the forwarded headers in order, as "Name: value".
 	Fields []string
+	// Cache describes how the route's cache would handle the request. It is empty without a cache.
+	Cache string
 	// Own reports whether one of the route's sources responds.
 	Own bool
 	// Backend is the address of the next backend to be selected; with some policies it is only one candidate. Stuck
@@ -100,6 +102,9 @@ func (p *Proxy) Explain(source Source, head []byte, secure bool) (e Explanation)
 	if f == nil && x.route != nil && !x.result.headSent {
 		if f = x.checkHead(); f == nil {
 			f = e.selectBackend(x)
+		}
+		if c := x.route.cache; c != nil {
+			e.Cache = c.Explain(&x.ctx, x.cache, x.newOrigin())
 		}
 	}
 	e.refused(f)

@@ -24,6 +24,7 @@ import (
 //   - ip is the cheapest check, and a denied client must learn nothing about the route.
 //   - cors precedes rate_limit and auth, because preflights carry no credentials.
 //   - rate_limit precedes auth, to limit password guessing.
+//   - cache only edits validators and adds Cache-Status here; it responds after the sources.
 //   - The operator's edits run last, so other filters see the original request and any header can be
 //     overridden.
 var filterTable = []filterEntry{
@@ -38,6 +39,7 @@ var filterTable = []filterEntry{
 	{"rewrite", prebuilt(func(s *routeSpec) *rewrite.Path { return s.route.rules.Path })},
 	{"mirror", prebuilt(func(s *routeSpec) *mirror.Target { return s.route.mirror })},
 	{"request_headers", prebuilt(func(s *routeSpec) *rewrite.RequestEdits { return s.route.rules.RequestHeaders })},
+	{"cache", compileCache},
 	{"response_headers", prebuilt(func(s *routeSpec) *rewrite.ResponseEdits { return s.route.rules.ResponseHeaders })},
 }
 

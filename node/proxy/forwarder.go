@@ -63,7 +63,7 @@ func (fw *forwarder) forward() *Failure {
 		return f
 	}
 	if d := fw.route.timeouts.Request; d > 0 {
-		fw.RequestEnd.Store(fw.clock.After(d))
+		fw.RequestEnd.Store(min(fw.RequestEnd.Load(), fw.clock.After(d))) // it may have waited for the cache
 	}
 	if d := fw.grpcTimeout(); d > 0 {
 		fw.RequestEnd.Store(min(fw.RequestEnd.Load(), fw.clock.After(d)))

@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
+	"github.com/pyserve/pyserve/node/source/cache"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
@@ -119,6 +120,9 @@ type Proxy struct {
 	challenges      *challenge.Set
 	maintenance     atomic.Pointer[map[string]Maintenance] // keyed by route name; nil if empty
 	memory          *budget.Budget
+	cache           *cache.Store
+	detached        detachedSet
+	cachedBodies    sync.Pool // pool of *cachedBody
 	mirrors         *mirror.Sender
 	filteredBodies  sync.Pool // pool of *filteredBody
 	shared          sync.Map  // see filter.Shared
@@ -141,7 +145,7 @@ func New(o Options) (*Proxy, error) {
 		tunnels: o.Tunnels, Meter: o.Meter, accessLog: o.AccessLog, Logger: o.Logger,
 		unrouted: o.Meter.Route(noRoute), cookies: selection.NewCookies(), challenges: o.Challenges,
 		mirrors: o.Mirrors, sample: o.Sample,
-		memory: o.Memory,
+		memory: o.Memory, cache: cache.NewStore(o.Memory),
 	}
 	if p.challenges == nil {
 		p.challenges = &challenge.Set{}

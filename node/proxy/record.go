@@ -30,8 +30,9 @@ func (rec *recorder) logAccess(took time.Duration, grpcStatus int) {
 		Time: rec.result.begun, Client: rec.client.RealIP, Method: r.MethodName(), Host: r.Authority(),
 		Target: rec.loggable(r.RawTarget()),
 		Proto:  protocols[rec.downstream.Version()], Status: rec.result.status, Received: rec.backend.upload.received,
-		Sent: rec.result.sent,
-		Took: took, UpstreamTook: rec.result.upstreamTook, Route: rec.routeName(), RequestID: rec.client.RequestID,
+		Cache: rec.result.cache.String(),
+		Sent:  rec.result.sent,
+		Took:  took, UpstreamTook: rec.result.upstreamTook, Route: rec.routeName(), RequestID: rec.client.RequestID,
 		UserAgent: r.Get(http1.UserAgent), Referer: rec.loggable(r.Get(http1.Referer)), User: rec.ctx.User,
 		Class: string(rec.result.class), Retries: max(rec.backend.attempt.number-1, 0), Part: rec.backend.selection.Part(),
 	}
@@ -126,6 +127,9 @@ func (rec *recorder) account(f *Failure) {
 	took := time.Since(rec.result.begun)
 	rec.backend.upload.received = rec.downstream.Received(rec.backend.upload.received)
 	rec.counts().Ended(rec.shard, rec.result.status, took, rec.backend.upload.received, rec.result.sent)
+	if rec.result.cache != 0 {
+		rec.counts().EndedCached(rec.shard, rec.result.cache)
+	}
 	grpcStatus := -1
 	if rec.result.headSent {
 		grpcStatus = rec.backend.grpcStatus()
@@ -139,6 +143,8 @@ func (rec *recorder) account(f *Failure) {
 		switch {
 		case rec.result.class == ClassUpstreamAfter:
 			status = 0
+		case rec.result.cache == meter.CacheStale: // the backend sent an error
+			status = rec.backend.response.Status
 		case status == 0: // the client disconnected or a drain timed out before the backend's headers were relayed
 			status = rec.backend.response.Status
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/grpcweb"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -56,6 +57,7 @@ type result struct {
 	headSent     bool
 	sent         int64 // response body bytes sent
 	upstreamTook time.Duration
+	cache        meter.CacheResult
 	class        Class                // failure class, or empty
 	grpcStatus   int                  // status that the proxy assigned to a failed call, or 0
 	attempts     []failurelog.Attempt // failed or discarded attempts

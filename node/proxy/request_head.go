@@ -35,7 +35,15 @@ func (tr *translator) appendRequestHead(out []byte, b *upstream.Backend) ([]byte
 		return nil, err
 	}
 	out = append(tr.appendHost(append(out, "Host: "...), b), "\r\n"...)
-	start := len(out)
+	if out, err = tr.appendRequestHeader(out, b); err != nil {
+		return nil, err
+	}
+	return http1.AppendHeadEnd(appendConnection(&tr.Request, tr.ctx.Target.Upgrade, out)), nil
+}
+
+// appendRequestHeader appends the end-to-end headers for b, except Host.
+func (tr *translator) appendRequestHeader(out []byte, b *upstream.Backend) ([]byte, error) {
+	r, start := &tr.Request, len(out)
 	out = tr.appendFields(out, b)
 	out = tr.client.Append(out, r, tr.ctx.Target.SentPrefix)
 	if tr.ctx.Trace != nil {
@@ -50,8 +58,7 @@ func (tr *translator) appendRequestHead(out []byte, b *upstream.Backend) ([]byte
 			return nil, err
 		}
 	}
-	out = tr.edited.Buf
-	return http1.AppendHeadEnd(appendConnection(&tr.Request, tr.ctx.Target.Upgrade, out)), nil
+	return tr.edited.Buf, nil
 }
 
 // forwardedPath returns the path sent to backends.

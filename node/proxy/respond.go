@@ -150,8 +150,8 @@ type Response struct {
 	Upstream *http1.Response
 }
 
-// relay sends the backend's response.
-func (x *Exchange) relay() *Failure {
+// backendResponse returns the backend's response, before any filters.
+func (x *Exchange) backendResponse() *filter.Response {
 	a := &x.backend.response
 	r := x.ctx.Stream(a.Status, nil, a.ContentLength)
 	r.Kind = filter.Proxied
@@ -159,6 +159,12 @@ func (x *Exchange) relay() *Failure {
 	if len(x.route.filters.body) > 0 && a.Framing == http1.Chunked {
 		r.Length = x.backend.in.BodySize()
 	}
+	return r
+}
+
+// relayResponse sends the result of backendResponse.
+func (x *Exchange) relayResponse(r *filter.Response) *Failure {
+	a := &x.backend.response
 	if f := x.filterResponse(r); f != nil {
 		return f
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/retry"
+	"github.com/pyserve/pyserve/node/source/cache"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 	"github.com/pyserve/pyserve/node/upstream"
@@ -52,6 +53,7 @@ type Route struct {
 	buffering   int64         // maximum size of a body that is read before a backend is selected
 	mirror      *mirror.Target
 
+	cache      *cache.Route
 	cors       *cors.Policy
 	errorPages *errorpage.Set
 

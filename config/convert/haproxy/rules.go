@@ -155,7 +155,7 @@ func (p *proxy) action(d, a *directive, when *model.Cond) model.Rule {
 		}
 		p.changed[pathKey], problem = true, "unsupported path rewrite: use rewrite"
 	case "cache-use":
-		p.Listf(d.Source, "%s: nodes have no cache", d)
+		p.Listf(d.Source, "%s: use cache: true", d)
 		return model.Rule{}
 	case "auth":
 		problem = "write the users to a file and use auth.basic"

@@ -37,7 +37,7 @@ const ignored = `user worker_* pid error_log events daemon master_process load_m
 
 // advice holds hints for unconverted directives that cannot affect access or routing.
 var advice = map[string]string{
-	"proxy_cache":             "nodes have no cache",
+	"proxy_cache":             "use cache, with default_ttl for proxy_cache_valid and key for proxy_cache_key",
 	"error_page":              "use error_pages",
 	"proxy_intercept_errors":  "use error_pages with backend: true",
 	"proxy_cookie_path":       "nodes translate cookie paths; for other changes use response_headers.replace",

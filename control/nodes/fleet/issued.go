@@ -78,6 +78,16 @@ func (f *Fleet) SetIssued(next Issued) {
 	f.wakeAll()
 }
 
+// issuedVersion returns the version of the current entries, or nil.
+func (f *Fleet) issuedVersion() *fleetv1.IssuedVersion {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.issued == nil {
+		return nil
+	}
+	return &fleetv1.IssuedVersion{Epoch: f.issued.Epoch, Number: f.issued.number}
+}
+
 // addRemovals extends old's removal history. If an entry was added and removed between the two snapshots, its
 // key is unknown here although other control nodes may have sent it, so the history restarts.
 func (i *issuedEntries) addRemovals(old *issuedEntries) {

@@ -227,6 +227,7 @@ func (s *session) transmit(m *fleetv1.ToNode) error {
 // send is the only writer to the stream.
 func (s *session) send() error {
 	welcome := &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: s.fleet.options.Welcome()}}
+	welcome.GetWelcome().Issued = s.fleet.issuedVersion()
 	s.sentControls, s.sentKeys = welcome.GetWelcome().GetControls(), welcome.GetWelcome().GetGossipKeys()
 	s.sentReleaseKeys = welcome.GetWelcome().GetReleaseKeys()
 	if err := s.transmit(welcome); err != nil {

@@ -25,6 +25,7 @@ const (
 	haproxyPeer = "haproxy"
 	caddyPeer   = "caddy"
 	traefikPeer = "traefik"
+	varnishPeer = "varnish" // only for cache hits
 )
 
 // caddyIsMissing recommends go install, since distributions have old versions.
@@ -59,6 +60,8 @@ type setup struct {
 	Policies bool
 	// Compress responses with gzip. PyServe uses Option instead.
 	Gzip bool
+	// Cache responses. PyServe uses Option instead.
+	Cache bool
 	// A PyServe route option, in YAML.
 	Option string
 	// Whether PyServe writes an access log.
@@ -135,6 +138,13 @@ func findPeers(ctx context.Context, dir string, names *regexp.Regexp) (found []p
 		} else {
 			_, version, _ := strings.Cut(firstLine(ctx, path, "version"), ":")
 			found = append(found, traefik(path, "Traefik "+strings.TrimSpace(version)))
+		}
+	}
+	if names.MatchString(varnishPeer) {
+		if path, err := lookPath("varnishd"); err != nil {
+			missing = append(missing, "skipping Varnish: not found in PATH (apt-get install varnish)")
+		} else {
+			found = append(found, varnish(path, firstLine(ctx, path, "-V")))
 		}
 	}
 	if name := "reverseproxy"; names.MatchString(name) {

@@ -50,6 +50,8 @@ type scenario struct {
 	policies bool
 	// Whether the proxy compresses responses with gzip.
 	gzip bool
+	// Whether the proxy serves the response from its cache.
+	cache bool
 	// The proxies to measure. Empty means all.
 	only []string
 	// The optional baseline scenario, which should cost the same.
@@ -127,6 +129,7 @@ func scenarios() []scenario {
 			{name: "idle-keepalive", about: "an idle keep-alive connection", exchange: small, workers: 32, open: openKeepAlive},
 			{name: "idle-http2", about: "an idle HTTP/2 connection over TLS", tls: true, http2: true, exchange: small, workers: 32, open: openHTTP2},
 		},
+		cacheScenarios(),
 		pyserveScenarios(small),
 	)
 }
@@ -156,7 +159,7 @@ func (s scenario) measures(p peer) bool {
 	if name == beforePeer {
 		name = pyservePeer
 	}
-	return len(s.only) == 0 || slices.Contains(s.only, name)
+	return len(s.only) == 0 && name != varnishPeer || slices.Contains(s.only, name)
 }
 
 // browserHeader returns the headers that a browser sends for a same-site navigation: 20 including Host, 1.2

@@ -57,7 +57,8 @@ func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 		r.Length >= 0 && !p.IsLong(r.Length) || mayLeakSecret(c) {
 		return nil
 	}
-	if c.Request.Method != http1.HEAD { // a HEAD response only describes the GET response (RFC 9110 section 9.3.2)
+	// A HEAD response only describes the GET response (RFC 9110 section 9.3.2).
+	if c.Request.Method != http1.HEAD && !selectStored(c, r, coding) {
 		s := filter.State[requestState](c)
 		if !s.memory.Grow(c.Owner(), budget.Encoders, Memory(coding)+outputMemory) {
 			return nil
@@ -71,6 +72,39 @@ func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 	h.Rewrite("etag", AppendTag)
 	h.Add("Content-Encoding", Name(coding))
 	return nil
+}
+
+// selectStored switches a stored body to its compressed variant, and reports whether it did.
+func selectStored(c *filter.Context, r *filter.Response, coding Coding) bool {
+	body, ok := r.Reader.(filter.StoredBody)
+	if !ok {
+		return false
+	}
+	t := filter.State[transformer](c)
+	t.c, t.coding = c, coding
+	length, ok := body.SelectVariant(Name(coding), t)
+	if ok {
+		r.Length = length
+	}
+	return ok
+}
+
+// transformer compresses a stored body.
+type transformer struct {
+	c      *filter.Context
+	coding Coding
+}
+
+func (t *transformer) Transform(dst io.Writer, body []byte) bool {
+	var memory budget.Claim
+	defer memory.Release()
+	if !memory.Grow(t.c.Owner(), budget.Encoders, Memory(t.coding)+len(body)) {
+		return false
+	}
+	e := filter.Shared[Encoders](t.c).Start(t.coding, dst)
+	defer e.Release()
+	_, err := e.Write(body)
+	return err == nil && e.Close() == nil
 }
 
 // mayLeakSecret reports whether the request could be a BREACH probe, in which a cross-site page sends guesses with the

@@ -161,6 +161,7 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 		l.Close()
 		p.Server.Drain(ctx)
 		serving.Wait()
+		p.Proxy.StopDetached()
 		testenv.Eventually(t, "all claimed memory is released", func() bool { // tunnels release theirs after Close
 			used, _ := o.Memory.Usage()
 			return used.Total() == 0

@@ -42,6 +42,8 @@ type Entry struct {
 	Listener   string
 	// TraceID is the trace ID in hex, if any.
 	TraceID []byte
+	// Cache is the cache result, such as "hit", or empty if the request did not reach a cache.
+	Cache string
 	// Part is the 1-based traffic split part that served the request, or 0 without a split.
 	Part int
 }
@@ -49,7 +51,7 @@ type Entry struct {
 // A record is a queued entry: 8-byte numbers, the client address, and length-prefixed values.
 const (
 	recordNumbers = 9
-	recordValues  = 15
+	recordValues  = 16
 	recordFixed   = recordNumbers*8 + 1 + 16 + recordValues*2
 
 	// truncatedFlag is set in the length of a truncated value. No valid length reaches this bit.
@@ -65,7 +67,7 @@ const (
 
 // size returns an upper bound for the number of bytes that encode appends.
 func (e *Entry) size(limit int) int {
-	return recordFixed +
+	return recordFixed + min(len(e.Cache), limit) +
 		min(len(e.Client.Zone()), limit) +
 		min(len(e.Method), limit) + min(len(e.Host), limit) + min(len(e.Target), limit) + min(len(e.Proto), limit) +
 		min(len(e.Route), limit) + min(len(e.Backend), limit) + min(len(e.RequestID), limit) +
@@ -96,6 +98,7 @@ func (e *Entry) encode(b []byte, limit int) []byte {
 	b = appendValue(b, e.User, limit)
 	b = appendValue(b, e.GRPCStatus, limit)
 	b = appendValue(b, e.Listener, limit)
+	b = appendValue(b, e.Cache, limit)
 	return appendValue(b, e.TraceID, limit)
 }
 
@@ -150,6 +153,7 @@ type record struct {
 	proto                     value
 	route, backend, id        value
 	userAgent, referer, class value
+	cache                     value
 	user, grpcStatus          value
 	listener, traceID         value
 }
@@ -171,7 +175,7 @@ func (r *record) decode(b []byte) {
 	b = b[17:]
 	for _, v := range [recordValues]*value{
 		&r.zone, &r.method, &r.host, &r.target, &r.proto, &r.route, &r.backend, &r.id, &r.userAgent, &r.referer, &r.class, &r.user,
-		&r.grpcStatus, &r.listener, &r.traceID,
+		&r.grpcStatus, &r.listener, &r.cache, &r.traceID,
 	} {
 		length := binary.LittleEndian.Uint16(b)
 		end := 2 + int(length&^truncatedFlag)

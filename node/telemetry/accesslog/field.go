@@ -52,6 +52,8 @@ var fields = []field{
 	text("grpc_status", "the status of a gRPC call, such as `UNAVAILABLE`", func(r *record) *value { return &r.grpcStatus }),
 	text("listener", "the listener that accepted the client", func(r *record) *value { return &r.listener }),
 	text("trace_id", "the ID of the [trace](../guides/tracing.md); empty if `server.tracing` is off", func(r *record) *value { return &r.traceID }),
+	text("cache", "`hit`, `stale`, `revalidated`, `miss` or `bypass`; empty if the route has no cache",
+		func(r *record) *value { return &r.cache }),
 }
 
 // ParseFields validates field names for Options.Fields.

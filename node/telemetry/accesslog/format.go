@@ -93,6 +93,9 @@ func (f *formatter) appendText(dst []byte, r *record) []byte {
 	dst = appendText(append(dst, ` grpc_status=`...), r.grpcStatus, &unescapedInWord)
 	dst = appendText(append(dst, ` listener=`...), r.listener, &unescapedInWord)
 	dst = appendText(append(dst, ` trace_id=`...), r.traceID, &unescapedInWord)
+	if len(r.cache.bytes) > 0 {
+		dst = appendText(append(dst, ` cache=`...), r.cache, &unescapedInWord)
+	}
 	return append(dst, '\n')
 }
 

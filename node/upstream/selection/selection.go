@@ -184,6 +184,25 @@ func (s *Selection) preview() (b *upstream.Backend, eligible bool) {
 	return s.part.pool.Preview(hash)
 }
 
+// SelectPart selects the request's split part ahead of First, and returns it as Part does.
+func (s *Selection) SelectPart(c *Cookies) int {
+	if split := s.policy.split; split != nil && s.part == nil {
+		if own, sticky := s.home(c); sticky {
+			s.use(own.pool)
+		} else {
+			s.part = split.partAt(s.policy.point(s.hash(), split.selections.Add(1)))
+		}
+	}
+	return s.Part()
+}
+
+// UsePart selects the split part that Part returned for another request to the same route.
+func (s *Selection) UsePart(number int) {
+	if number > 0 {
+		s.part = &s.policy.split.parts[number-1]
+	}
+}
+
 // Part returns the request's 1-based split part, or 0 if there is none.
 func (s *Selection) Part() int {
 	if s.part == nil {

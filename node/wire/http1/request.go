@@ -3,6 +3,7 @@ package http1
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 	"strings"
 )
 
@@ -65,6 +66,14 @@ const maxEmptyLines = 2
 func (r *Request) Reset() {
 	r.Head.reset()
 	*r = Request{Head: r.Head}
+}
+
+// Clone returns a copy of a parsed request that shares no memory with r.
+func (r *Request) Clone() Request {
+	c := *r
+	c.buf, c.list = bytes.Clone(r.buf), slices.Clone(r.list)
+	c.reserved, c.options = slices.Clone(r.reserved), slices.Clone(r.options)
+	return c
 }
 
 // Parse parses a request head. buf must contain all bytes since the start of the request, but may move

@@ -28,6 +28,9 @@ type topRates struct {
 	P50      float64 `json:"p50_ms"`
 	P95      float64 `json:"p95_ms"`
 	P99      float64 `json:"p99_ms"`
+
+	CacheHits   float64 `json:"cache_hits"`
+	CacheMisses float64 `json:"cache_misses"`
 }
 
 type topNode struct {
@@ -129,10 +132,19 @@ func topTable(out io.Writer, t Top) error {
 // trafficTables prints the tables of routes and backends.
 func trafficTables(out io.Writer, t Top, table tableFunc) error {
 	var rows [][]string
-	for _, r := range t.Routes {
-		rows = append(rows, append([]string{r.Route}, r.cells()...))
+	cached := slices.ContainsFunc(t.Routes, func(r topRoute) bool { return r.CacheHits+r.CacheMisses > 0 })
+	head := append([]string{"ROUTE"}, rateHead...)
+	if cached {
+		head = append(head, "HITS/S", "MISSES/S")
 	}
-	if err := printSection(out, table, append([]string{"ROUTE"}, rateHead...), rows); err != nil {
+	for _, r := range t.Routes {
+		row := append([]string{r.Route}, r.cells()...)
+		if cached {
+			row = append(row, number(r.CacheHits), number(r.CacheMisses))
+		}
+		rows = append(rows, row)
+	}
+	if err := printSection(out, table, head, rows); err != nil {
 		return err
 	}
 	rows = nil

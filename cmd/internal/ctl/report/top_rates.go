@@ -141,6 +141,7 @@ func addRates(sums map[string]*rateSum, was, now sampled, bounds []float64, seco
 // rateSum accumulates the per-second rates of several nodes.
 type rateSum struct {
 	requests, errors, refused, received, sent float64
+	cacheHits, cacheMisses                    float64
 	buckets, bounds                           []float64
 }
 
@@ -150,6 +151,8 @@ func (d *rateSum) add(was, now *fleetv1.Counts, seconds float64) {
 	d.refused += rate(was.GetRefused(), now.GetRefused(), seconds)
 	d.received += rate(was.GetReceived(), now.GetReceived(), seconds)
 	d.sent += rate(was.GetSent(), now.GetSent(), seconds)
+	d.cacheHits += rate(was.GetCacheHits(), now.GetCacheHits(), seconds)
+	d.cacheMisses += rate(was.GetCacheMisses(), now.GetCacheMisses(), seconds)
 	for i, n := range now.GetBuckets() {
 		if i >= len(d.buckets) {
 			d.buckets = append(d.buckets, 0)
@@ -175,7 +178,8 @@ func (d *rateSum) rates(bounds []float64) topRates {
 	return topRates{
 		Requests: d.requests, Errors: d.errors, Refused: d.refused, Received: d.received, Sent: d.sent,
 		P50: 1000 * quantile(0.5, d.buckets, bounds), P95: 1000 * quantile(0.95, d.buckets, bounds),
-		P99: 1000 * quantile(0.99, d.buckets, bounds),
+		P99:       1000 * quantile(0.99, d.buckets, bounds),
+		CacheHits: d.cacheHits, CacheMisses: d.cacheMisses,
 	}
 }
 

@@ -94,7 +94,8 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 		}
 		used, _ := b.Usage()
 		metrics.Read(live)
-		if p := gcPercent(used, int64(live[0].Value.Uint64())); tunes && p != percent {
+		heap := int64(live[0].Value.Uint64())
+		if p := min(gcPercent(used, heap), cacheGCPercent(b.Cached(), heap)); tunes && p != percent {
 			percent = p
 			debug.SetGCPercent(p)
 		}
@@ -116,4 +117,12 @@ func gcPercent(used budget.Amounts, live int64) int {
 		return 100
 	}
 	return 100 - 25*int(min(3, 4*buffers/max(live, 1)))
+}
+
+// cacheGCPercent returns the GOGC that lets garbage grow to a tenth of the cache, plus the size of the other
+// live data. Otherwise a full cache would take twice its configured size.
+func cacheGCPercent(cached, live int64) int {
+	const minHeap = 4 << 20 // the runtime's smallest heap goal
+	other := max(live-cached, minHeap)
+	return int(100 * (other + cached/10) / (other + cached))
 }

@@ -1,0 +1,51 @@
+package budget
+
+import "math"
+
+// The response cache makes no claims, because it can give memory back at any time. It may use what the claims
+// leave of half of the budget. All methods in this file accept a nil Budget.
+
+// CacheLimit returns the number of bytes that the cache may use now.
+func (b *Budget) CacheLimit() int64 {
+	if b == nil {
+		return math.MaxInt64
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.cacheLimit()
+}
+
+func (b *Budget) cacheLimit() int64 { return max(b.limit/2-b.used.Total(), 0) }
+
+// AddCached records a change in the size of the cache.
+func (b *Budget) AddCached(n int64) {
+	if b != nil {
+		b.cached.Add(n)
+	}
+}
+
+// Cached returns the size of the cache in bytes.
+func (b *Budget) Cached() int64 {
+	if b == nil {
+		return 0
+	}
+	return b.cached.Load()
+}
+
+// CacheTooLarge returns a channel that receives a value when claims have pushed the limit below the cache's size.
+func (b *Budget) CacheTooLarge() <-chan struct{} {
+	if b == nil {
+		return nil
+	}
+	return b.cacheTooLarge
+}
+
+// checkCache signals CacheTooLarge if necessary. The caller holds mu.
+func (b *Budget) checkCache() {
+	if b.cached.Load() > b.cacheLimit() {
+		select {
+		case b.cacheTooLarge <- struct{}{}:
+		default:
+		}
+	}
+}

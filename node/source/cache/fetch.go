@@ -1,0 +1,253 @@
+package cache
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/source"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// uncacheableFor is the time for which requests do not wait for each other after an uncacheable response.
+const uncacheableFor = 2 * time.Minute
+
+// bypass forwards a request that the cache cannot answer.
+func (t *transaction) bypass() *filter.Response {
+	t.result, t.forward = meter.CacheBypass, "method"
+	method := t.c.Request.Method
+	if method == http1.GET || method == http1.HEAD {
+		t.forward = "bypass"
+	}
+	r, err := t.origin.Fetch()
+	if err != nil {
+		return nil
+	}
+	if method != http1.GET && method != http1.HEAD && method != http1.OPTIONS && method != http1.TRACE && r.Status < 400 {
+		t.invalidate(&r.Header)
+	}
+	return r
+}
+
+// invalidate removes the responses that an unsafe request may have changed (RFC 9111 section 4.4).
+func (t *transaction) invalidate(h *filter.Header) {
+	t.scratch = t.appendOwnURL(t.scratch[:0])
+	t.store.invalidate(t.scratch)
+	for name, value := range h.All {
+		if !oneOf(name, "location", "content-location") {
+			continue
+		}
+		base, err := url.ParseRequestURI(string(t.c.Target.Path))
+		if err == nil {
+			base, err = base.Parse(string(value))
+		}
+		if err != nil {
+			continue
+		}
+		if u, ok := parseTarget(base.String()); ok && (u.host == "" || u.host == string(t.publicHost())) {
+			t.store.invalidate(t.urlOf(u))
+		}
+	}
+}
+
+// fetch forwards a cacheable request, and stores the response if possible.
+func (t *transaction) fetch() *filter.Response {
+	stores := t.c.Request.Method == http1.GET && !t.request.noStore
+	if stores {
+		t.pending = t.store.announce(t.route, t.key, t.urlEnd)
+		if t.entry != nil && t.entry.removed.Load() { // a purge since the lookup has missed the pending entry
+			t.setEntry(nil)
+		}
+		// Otherwise the response is probably private, and the client's validators save its transfer.
+		t.ownValidators = t.entry != nil || t.detached || t.flight != nil && t.audience != authenticated
+	}
+	requested := time.Now()
+	r, err := t.origin.Fetch()
+	t.now = time.Now()
+	if errors.Is(err, source.ErrCanceled) {
+		return nil
+	}
+	if err == nil {
+		t.forwardStatus = r.Status
+	}
+	if err != nil || isServerError(r.Status) && (t.detached || t.acceptsOnError(t.entry)) {
+		t.flight.finish(failed)
+		if t.detached || !t.acceptsOnError(t.entry) {
+			return nil
+		}
+		t.result = meter.CacheStale
+		return t.respond(t.entry)
+	}
+	switch {
+	case !stores:
+		return r
+	case r.Status == http.StatusNotModified && t.entry != nil:
+		return t.freshen(r, requested)
+	case r.Status == http.StatusPartialContent && !t.detached:
+		t.completeInBackground(r, requested)
+		return r
+	}
+	if e, marker := t.newEntry(r.Status, &r.Header, requested); e == nil || !t.startFill(r, marker, e) {
+		t.giveUp(r.Status)
+	}
+	if t.ownValidators && t.conditional && r.Status == http.StatusOK && t.notModified(&r.Header) {
+		r.Status, r.Length = http.StatusNotModified, 0
+		if r.Header.DelFunc(describesBody); r.Reader == nil {
+			r.Reader = io.NopCloser(http.NoBody)
+		}
+	}
+	return r
+}
+
+// isServerError reports whether stale-if-error applies to a status (RFC 5861 section 4).
+func isServerError(status int) bool { return status == 500 || status >= 502 && status <= 504 }
+
+// newEntry returns an entry without a body, and its marker if it has Vary. The entry is nil if the response
+// must not be stored.
+func (t *transaction) newEntry(status int, h *filter.Header, requested time.Time) (e, marker *entry) {
+	f, vary, ok := t.route.assess(status, h, requested, t.now)
+	if !ok || f.audience < t.audience || t.origin.Personal() || !t.selectVariant(vary) {
+		return nil, nil
+	}
+	e = t.entryAt(t.key)
+	e.freshness, e.status, e.tags = f, status, tagsOf(h)
+	e.header = storedHeader(h, t.c.Client.RequestID, t.now)
+	if len(vary) > 0 {
+		marker = t.entryAt(t.key[:t.primaryEnd])
+		marker.vary = vary
+	}
+	return e, marker
+}
+
+func (t *transaction) entryAt(key []byte) *entry {
+	e := &entry{slot: slot{t.route, string(key)}}
+	e.url = e.key[:t.urlEnd]
+	return e
+}
+
+// maxObject returns the size of the largest body to store.
+func (t *transaction) maxObject() int64 { return min(t.route.maxObject, t.store.limit()/2) }
+
+// startFill stores the body of r in e, and makes r read it from there. It reports false if there is no room.
+func (t *transaction) startFill(r *filter.Response, marker, e *entry) bool {
+	limit := t.maxObject()
+	if r.Length > limit {
+		return false
+	}
+	e.body = newBody(t.store)
+	t.fetched = e.body
+	var ok bool
+	if e.body.data, ok = e.body.allocate(int(max(r.Length, 0))); !ok {
+		return false
+	}
+	from, buffered := t.origin.Body()
+	store, pending, waiting, uncacheable := t.store, t.pending, t.flight, t.uncacheableMarker()
+	f := &fill{from: from, body: e.body, length: r.Length, limit: limit, end: func(err error) {
+		switch {
+		case err == errNoRoom:
+			store.put(uncacheable)
+			waiting.finish(pass)
+		case err == io.EOF && store.commit(pending, marker, e):
+			store.forget(uncacheable.slot)
+		}
+		waiting.finish(retry)
+	}}
+	if t.stored = true; !buffered && !t.detached {
+		f.start(waiting)
+		r.Reader = f
+		return true
+	}
+	f.run()
+	t.reader = reader{body: e.body, rest: e.body.data}
+	r.Reader = &t.reader
+	return true
+}
+
+// giveUp handles a response that is not stored.
+func (t *transaction) giveUp(status int) {
+	if status >= http.StatusInternalServerError { // the next response may be cacheable again
+		t.flight.finish(failed)
+		return
+	}
+	if t.entry != nil && status != http.StatusPreconditionFailed && status != http.StatusRequestedRangeNotSatisfiable &&
+		status != http.StatusTooManyRequests {
+		t.store.discard(t.entry)
+	}
+	// Most uncacheable URLs are never requested concurrently, and their markers would evict responses.
+	if status != http.StatusNotModified &&
+		(t.flight.hasWaiters() || t.ownValidators && t.conditional || t.detached || t.flight == nil && t.knownUncacheable()) {
+		t.store.put(t.uncacheableMarker())
+	}
+	t.flight.finish(pass)
+}
+
+func (t *transaction) uncacheableMarker() *entry {
+	e := t.entryAt(append([]byte(t.pending.key), '\n', byte(t.audience))) // as flightKey before the fetch
+	e.received, e.lifetime = t.now, uncacheableFor
+	return e
+}
+
+// freshen updates the stored response with a 304 (RFC 9111 section 4.3.4), and serves it.
+func (t *transaction) freshen(update *filter.Response, requested time.Time) *filter.Response {
+	old := t.entry
+	h := updatedHeader(old.header, &update.Header)
+	if e, marker := t.newEntry(old.status, &h, requested); e != nil {
+		e.body = old.body
+		e.visited.Store(true)
+		t.stored = t.store.commit(t.pending, marker, e)
+		t.flight.finish(retry)
+	} else {
+		t.giveUp(old.status)
+	}
+	t.result = meter.CacheRevalidated
+	return t.respondWith(old.status, h.Buf, old.body) // with this client's own headers, such as Set-Cookie
+}
+
+// completeInBackground fetches the whole response after a 206, if it looks cacheable. The client's range is
+// not widened, because the size is unknown until the backend responds.
+func (t *transaction) completeInBackground(r *filter.Response, requested time.Time) {
+	e, _ := t.newEntry(http.StatusOK, &r.Header, requested)
+	size, sized := completeLength(&r.Header)
+	if e == nil || e.lifetime == 0 || !sized || size > t.maxObject() || t.flight == nil || !t.detach() {
+		t.giveUp(r.Status)
+	}
+}
+
+// refresh revalidates the entry in the background, unless that is already in progress. It reports false if the
+// request must do so itself.
+func (t *transaction) refresh() bool {
+	if t.c.Request.Method != http1.GET || t.request.noStore {
+		return true // the next GET refreshes it
+	}
+	if t.flight == nil {
+		f, leads := t.store.join(t.route, t.flightKey())
+		if !leads {
+			return true
+		}
+		t.flight = f
+	}
+	return t.detach()
+}
+
+// detach hands the request's flight to a background fetch of the whole response.
+func (t *transaction) detach() bool {
+	rt, store, f := t.route, t.store, t.flight
+	started := t.origin.Detach(func(c *filter.Context, o source.Origin) {
+		t := rt.begin(c, store, o)
+		if t.flight, t.detached = f, true; !t.prepare() {
+			return
+		}
+		t.conditional = false
+		if e := t.lookup(); e == nil || e.staleness(t.now) >= 0 {
+			t.fetch()
+		}
+	})
+	if started {
+		t.flight = nil
+	}
+	return started
+}

@@ -1,0 +1,132 @@
+package cache
+
+import (
+	"errors"
+	"io"
+	"sync"
+	"time"
+)
+
+const (
+	// firstCapacity is the initial size of a body of unknown length.
+	firstCapacity = 16 << 10
+	// maxFillWait limits the time for which other requests wait for a body, which may be an endless stream.
+	maxFillWait = 10 * time.Second
+)
+
+// errNoRoom means that a body exceeds the route's limit or does not fit into the store.
+var errNoRoom = errors.New("response too large to cache")
+
+// A fill copies a backend's body into the store. It reads at the backend's pace, so that a slow first client
+// does not delay the requests that wait for the response. That client reads what has arrived.
+type fill struct {
+	from   io.Reader
+	body   *body
+	length int64 // -1 if unknown
+	limit  int64
+	// end is called before the last bytes become readable, so that the client's next request finds the response.
+	end func(error)
+
+	running sync.WaitGroup
+	offset  int // the client's position
+
+	mu       sync.Mutex // guards the fields below
+	progress sync.Cond
+	arrived  []byte
+	err      error // io.EOF once the body is complete
+}
+
+// run copies the body. For a known length, body.data must have that capacity.
+func (f *fill) run() {
+	data := f.body.data
+	for {
+		var err error
+		if data, err = f.readMore(data); err == io.EOF {
+			f.body.data = f.trim(data)
+			data = f.body.data
+		}
+		if err != nil {
+			f.end(err)
+		}
+		f.mu.Lock()
+		f.arrived, f.err = data, err
+		f.mu.Unlock()
+		f.progress.Signal()
+		if err != nil {
+			return
+		}
+	}
+}
+
+func (f *fill) readMore(data []byte) ([]byte, error) {
+	if int64(len(data)) == f.length {
+		return data, io.EOF
+	}
+	if len(data) == cap(data) {
+		larger, ok := f.body.allocate(int(min(max(2*int64(len(data)), firstCapacity), f.limit+1)))
+		if !ok {
+			return data, errNoRoom
+		}
+		f.body.free(data)
+		data, f.body.data = append(larger, data...), nil
+	}
+	n, err := f.from.Read(data[len(data):cap(data)])
+	switch data = data[:len(data)+n]; {
+	case int64(len(data)) > f.limit:
+		err = errNoRoom
+	case int64(len(data)) == f.length:
+		err = io.EOF
+	case err == io.EOF && f.length >= 0:
+		err = io.ErrUnexpectedEOF
+	}
+	return data, err
+}
+
+// trim releases the spare capacity of a body whose length was unknown.
+func (f *fill) trim(data []byte) []byte {
+	if f.length >= 0 || cap(data)-len(data) <= len(data)/8 {
+		return data
+	}
+	f.body.free(data)
+	exact := append([]byte(nil), data...)
+	f.body.store.charge(int64(cap(exact)))
+	f.body.charged.Add(int64(cap(exact)))
+	return exact
+}
+
+// start runs the fill in the background until Close. Waiting requests are released after maxFillWait.
+func (f *fill) start(waiting *flight) {
+	f.progress.L = &f.mu
+	f.running.Go(func() {
+		timer := time.AfterFunc(maxFillWait, func() { waiting.finish(pass) })
+		defer timer.Stop()
+		f.run()
+	})
+}
+
+// Read returns the bytes that have arrived. If the body turns out to be too large, it continues with the backend.
+func (f *fill) Read(p []byte) (int, error) {
+	f.mu.Lock()
+	for f.offset == len(f.arrived) && f.err == nil {
+		f.progress.Wait()
+	}
+	rest, err := f.arrived[f.offset:], f.err
+	f.mu.Unlock()
+	switch {
+	case len(rest) > 0:
+		n := copy(p, rest)
+		f.offset += n
+		return n, nil
+	case err == errNoRoom:
+		f.body.free(f.arrived) // the stream may last for hours
+		f.arrived, f.offset = nil, 0
+		return f.from.Read(p)
+	}
+	return 0, err
+}
+
+// Close waits until the fill has stopped reading from the backend.
+func (f *fill) Close() error {
+	f.running.Wait()
+	return nil
+}

@@ -1,0 +1,59 @@
+package cache
+
+import "sync"
+
+// outcome tells the requests that waited for a flight what to do next.
+type outcome uint8
+
+const (
+	retry  outcome = iota // look again; if the response is still missing, one of them fetches it
+	pass                  // the response cannot be shared: fetch in parallel
+	failed                // like pass, but a stale response may be served instead
+)
+
+// A flight is a fetch that other requests for the same key wait for.
+type flight struct {
+	slot
+	store   *Store
+	done    chan struct{}
+	once    sync.Once
+	outcome outcome // set before done is closed
+	joined  bool    // guarded by Store.mu
+}
+
+// join returns the key's flight, and whether it is new. The caller must finish a new flight.
+func (s *Store) join(route *Route, key []byte) (f *flight, leads bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f = s.flights[slot{route, string(key)}]; f != nil {
+		f.joined = true
+		return f, false
+	}
+	f = &flight{slot: slot{route, string(key)}, store: s, done: make(chan struct{})}
+	s.flights[f.slot] = f
+	return f, true
+}
+
+// hasWaiters reports whether another request has joined f, which may be nil.
+func (f *flight) hasWaiters() bool {
+	if f == nil {
+		return false
+	}
+	f.store.mu.RLock()
+	defer f.store.mu.RUnlock()
+	return f.joined
+}
+
+// finish wakes the waiting requests. Only the first call has an effect. f may be nil.
+func (f *flight) finish(o outcome) {
+	if f == nil {
+		return
+	}
+	f.once.Do(func() {
+		f.store.mu.Lock()
+		delete(f.store.flights, f.slot)
+		f.store.mu.Unlock()
+		f.outcome = o
+		close(f.done)
+	})
+}

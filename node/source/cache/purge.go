@@ -1,0 +1,122 @@
+package cache
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/proxy/route"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// maxPendingPurges is the number of tag purges that a fetch can outlast and still be stored.
+const maxPendingPurges = 64
+
+// purge is a compiled fleetv1.Purge.
+type purge struct {
+	scope    *fleetv1.Purge
+	all      bool
+	urls     map[string][]target // by path
+	prefixes []target
+	tags     map[string]bool
+}
+
+// target is a normalized URL. An empty host matches every host.
+type target struct {
+	host, path, query string
+	hasQuery          bool
+}
+
+// Purge removes the selected responses, and prevents fetches in progress from storing them.
+func (s *Store) Purge(purges ...*fleetv1.Purge) {
+	var all []*purge
+	for _, m := range purges {
+		all = append(all, compilePurge(m))
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.removeFunc(func(e *entry) bool {
+		return slices.ContainsFunc(all, func(p *purge) bool { return p.selects(e) })
+	})
+}
+
+func compilePurge(m *fleetv1.Purge) *purge {
+	p := &purge{
+		scope: m, all: len(m.GetUrls())+len(m.GetPrefixes())+len(m.GetTags()) == 0,
+		urls: map[string][]target{}, tags: map[string]bool{},
+	}
+	for _, text := range m.GetUrls() {
+		if t, ok := parseTarget(text); ok {
+			p.urls[t.path] = append(p.urls[t.path], t)
+		}
+	}
+	for _, text := range m.GetPrefixes() {
+		if t, ok := parseTarget(text); ok {
+			p.prefixes = append(p.prefixes, t)
+		}
+	}
+	for _, tag := range m.GetTags() {
+		p.tags[tag] = true
+	}
+	return p
+}
+
+// parseTarget reports false for a URL that no request can have.
+func parseTarget(text string) (target, bool) {
+	u, err := model.ParsePurgeURL(text)
+	if err != nil {
+		return target{}, false
+	}
+	raw := u.RawPath // set if the spelling differs from package url's
+	if raw == "" {
+		raw = u.EscapedPath()
+	}
+	path, err := route.NormalizePath(nil, []byte(raw))
+	host := route.CanonicalHost(nil, []byte(u.Host))
+	return target{string(host), string(path), u.RawQuery, u.RawQuery != "" || u.ForceQuery}, err == nil
+}
+
+// selects reports whether e must be removed. The tags of a pending entry are not known yet, so it remembers
+// the purge instead. The caller holds Store.mu.
+func (p *purge) selects(e *entry) bool {
+	switch {
+	case !model.PurgeCovers(p.scope, e.route.name):
+		return false
+	case p.all || p.matchesURL(e) || p.matchesTags(e.tags):
+		return true
+	case e.pending && len(p.tags) > 0:
+		e.purges = append(e.purges, p)
+	}
+	return len(e.purges) > maxPendingPurges
+}
+
+func (p *purge) matchesURL(e *entry) bool {
+	if len(p.urls)+len(p.prefixes) == 0 {
+		return false
+	}
+	publicHost, rest, _ := strings.Cut(e.url, "\x00")
+	routedHost, _, _ := strings.Cut(e.key[len(e.url)+1:], "\x00")
+	path, _, _ := strings.Cut(rest, "?")
+	query := rest[len(path):]
+	onHost := func(t target) bool { return t.host == "" || t.host == publicHost || t.host == routedHost }
+	keyed := func(t target) string { return string(e.route.appendQuery(nil, []byte(t.query), t.hasQuery)) }
+	return slices.ContainsFunc(p.urls[path], func(t target) bool { return onHost(t) && keyed(t) == query }) ||
+		slices.ContainsFunc(p.prefixes, func(t target) bool {
+			if t.hasQuery {
+				return onHost(t) && path == t.path && strings.HasPrefix(query, keyed(t))
+			}
+			return onHost(t) && strings.HasPrefix(path, t.path)
+		})
+}
+
+func (p *purge) matchesTags(tags string) bool {
+	if len(p.tags) == 0 {
+		return false
+	}
+	for tag := range strings.SplitSeq(tags, " ") {
+		if p.tags[tag] {
+			return true
+		}
+	}
+	return false
+}

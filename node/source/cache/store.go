@@ -1,0 +1,311 @@
+package cache
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/budget"
+)
+
+// entryOverhead is the memory in bytes that an entry takes besides its strings and its body's data: the
+// structs, their map slots, and rounding to the allocator's size classes.
+const entryOverhead = 640
+
+// slot identifies an entry.
+type slot struct {
+	route *Route
+	key   string
+}
+
+// An entry is a stored response, or a marker if it has no body. The fields above visited are constant while the
+// entry is in the store.
+type entry struct {
+	slot
+	url string // a prefix of key
+	freshness
+	status int
+	header []byte
+	tags   string
+	body   *body
+	vary   []string // for a marker: the responses are stored under keys that include these headers
+
+	visited atomic.Bool // used since the eviction hand last passed
+	removed atomic.Bool
+
+	// Guarded by Store.mu.
+	size             int64
+	newer, older     *entry // the eviction queue
+	previous, next   *entry // the entries with the same URL
+	pending, indexed bool   // pending: the response is being fetched; indexed: the entry is in Store.urls
+	purges           []*purge
+}
+
+// Store holds a node's cached responses. It is safe for concurrent use.
+type Store struct {
+	memory   *budget.Budget // may be nil
+	maxBytes atomic.Int64
+	// used includes bodies that are still being filled, or are evicted but still being sent.
+	used      atomic.Int64
+	evictions atomic.Uint64
+	suspension
+
+	mu                   sync.RWMutex // guards the fields below
+	entries              map[slot]*entry
+	urls                 map[string]*entry // lists of stored and pending entries
+	flights              map[slot]*flight
+	newest, oldest, hand *entry
+	responses            int
+}
+
+// NewStore returns an empty store that leaves memory to the budget's other uses. memory may be nil.
+func NewStore(memory *budget.Budget) *Store {
+	s := &Store{memory: memory, entries: map[slot]*entry{}, urls: map[string]*entry{}, flights: map[slot]*flight{}}
+	s.maxBytes.Store(model.DefaultCacheBytes)
+	return s
+}
+
+// Stats describes a store.
+type Stats struct {
+	Responses    int
+	Bytes, Limit int64
+	Evictions    uint64
+}
+
+// Stats returns the store's current size and limit.
+func (s *Store) Stats() Stats {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return Stats{Responses: s.responses, Bytes: s.used.Load(), Limit: s.limit(), Evictions: s.evictions.Load()}
+}
+
+// Configure sets the store's size, and drops the entries of routes that are no longer served.
+func (s *Store) Configure(maxBytes int64, routes map[*Route]bool) {
+	s.maxBytes.Store(maxBytes)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.removeFunc(func(e *entry) bool { return !routes[e.route] })
+	s.makeRoom(0)
+}
+
+// Run evicts entries when the memory budget runs short, and detects pauses of the process, until done is closed.
+func (s *Store) Run(done <-chan struct{}) {
+	ticker := time.NewTicker(heartbeat)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-done:
+			return
+		case <-ticker.C:
+			s.beat(time.Now())
+		case <-s.memory.CacheTooLarge():
+			s.reserve(0)
+		}
+	}
+}
+
+func (s *Store) limit() int64 { return min(s.maxBytes.Load(), s.memory.CacheLimit()) }
+
+func (s *Store) charge(n int64) {
+	s.used.Add(n)
+	s.memory.AddCached(n)
+}
+
+// reserve charges n bytes, evicting entries if necessary. It reports false if they do not fit.
+func (s *Store) reserve(n int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.makeRoom(n)
+}
+
+// makeRoom is like reserve, but the caller holds mu. It evicts by SIEVE: the hand moves from old entries to new
+// ones and spares those that were used since its last pass, so a scan of unique URLs mostly evicts itself.
+func (s *Store) makeRoom(n int64) bool {
+	limit := s.limit()
+	if n > limit {
+		return false
+	}
+	for s.used.Load()+n > limit {
+		if s.hand == nil {
+			s.hand = s.oldest
+		}
+		e := s.hand
+		if e == nil {
+			return false
+		}
+		if s.hand = e.newer; !e.visited.Swap(false) {
+			s.remove(e)
+			s.evictions.Add(1)
+		}
+	}
+	s.charge(n)
+	return true
+}
+
+// get returns the entry with the given key, or nil. The caller must release its body.
+func (s *Store) get(route *Route, key []byte) *entry {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	e := s.entries[slot{route, string(key)}]
+	if e == nil {
+		return nil
+	}
+	if !e.visited.Load() {
+		e.visited.Store(true)
+	}
+	e.body.retain()
+	return e
+}
+
+// announce returns a pending entry for a response that is about to be fetched. It stands for that response in
+// purges and invalidations until it is passed to commit or discard.
+func (s *Store) announce(route *Route, key []byte, urlLength int) *entry {
+	e := &entry{slot: slot{route, string(key)}, pending: true}
+	e.url = e.key[:urlLength]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.index(e)
+	return e
+}
+
+// commit stores e and its marker, which may be nil, in place of a pending entry. It stores nothing if the
+// response was purged in the meantime or does not fit.
+func (s *Store) commit(pending, marker, e *entry) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	purged := !pending.indexed || slices.ContainsFunc(pending.purges, func(p *purge) bool { return p.matchesTags(e.tags) })
+	s.remove(pending)
+	if purged {
+		return false
+	}
+	if marker != nil {
+		if old := s.entries[marker.slot]; (old == nil || !slices.Equal(old.vary, marker.vary)) && !s.insert(marker) {
+			return false
+		}
+	}
+	return s.insert(e)
+}
+
+// put stores a marker.
+func (s *Store) put(e *entry) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.insert(e)
+}
+
+// forget removes a marker, if it exists.
+func (s *Store) forget(at slot) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e := s.entries[at]; e != nil {
+		s.remove(e)
+	}
+}
+
+// discard removes a stored or pending entry, unless it is already removed.
+func (s *Store) discard(e *entry) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.remove(e)
+}
+
+// invalidate removes all entries with the given URL.
+func (s *Store) invalidate(url []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for e := s.urls[string(url)]; e != nil; e = s.urls[string(url)] {
+		s.remove(e)
+	}
+}
+
+// The methods below require mu.
+
+func (s *Store) insert(e *entry) bool {
+	if old := s.entries[e.slot]; old != nil {
+		s.remove(old)
+	}
+	e.size = int64(entryOverhead + len(e.key) + len(e.key)/8 + cap(e.header) + len(e.tags))
+	for _, name := range e.vary {
+		e.size += int64(len(name)) + 32
+	}
+	if !s.makeRoom(e.size) {
+		return false
+	}
+	if e.body.retain(); e.body != nil {
+		s.responses++
+	}
+	s.entries[e.slot] = e
+	s.index(e)
+	if e.older = s.newest; e.older != nil {
+		e.older.newer = e
+	} else {
+		s.oldest = e
+	}
+	s.newest = e
+	return true
+}
+
+func (s *Store) index(e *entry) {
+	if e.next = s.urls[e.url]; e.next != nil {
+		e.next.previous = e
+	}
+	s.urls[e.url], e.indexed = e, true
+}
+
+func (s *Store) remove(e *entry) {
+	if !e.indexed {
+		return
+	}
+	e.removed.Store(true)
+	if e.next != nil {
+		e.next.previous = e.previous
+	}
+	switch {
+	case e.previous != nil:
+		e.previous.next = e.next
+	case e.next != nil:
+		s.urls[e.next.url] = e.next
+	default:
+		delete(s.urls, e.url)
+	}
+	if e.previous, e.next, e.indexed = nil, nil, false; !e.pending {
+		s.dequeue(e)
+	}
+}
+
+func (s *Store) dequeue(e *entry) {
+	if s.hand == e {
+		s.hand = e.newer
+	}
+	if e.newer != nil {
+		e.newer.older = e.older
+	} else {
+		s.newest = e.older
+	}
+	if e.older != nil {
+		e.older.newer = e.newer
+	} else {
+		s.oldest = e.newer
+	}
+	e.newer, e.older = nil, nil
+	delete(s.entries, e.slot)
+	s.charge(-e.size)
+	if e.body.release(); e.body != nil {
+		s.responses--
+	}
+}
+
+// removeFunc removes the stored and pending entries that satisfy del.
+func (s *Store) removeFunc(del func(*entry) bool) {
+	for _, e := range s.urls {
+		for e != nil {
+			next := e.next
+			if del(e) {
+				s.remove(e)
+			}
+			e = next
+		}
+	}
+}
