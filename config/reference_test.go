@@ -132,6 +132,9 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"retries":         table(t, retriesSection),
 		"cors":            table(t, corsSection),
 		"compression":     table(t, compressionSection),
+		"cache":           table(t, cacheSection),
+		"cache_key":       table(t, cacheKeySection),
+		"cache_limits":    table(t, cacheLimitsSection),
 		"unused":          keysThat(documentSection, syntax.Unused),
 		"unused-server":   keysThat(serverSection, syntax.Unused),
 	}

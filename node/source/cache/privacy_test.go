@@ -110,9 +110,7 @@ func TestAuthRunsBeforeTheCache(t *testing.T) {
 			}
 		})
 		f := start(t, numbered("Cache-Control: "+control), func(s *Site, _ *Settings) {
-			s.Route.Auth = &resourcev1.Auth{Forward: &resourcev1.ForwardAuth{
-				Url: service.URL, Timeout: Seconds(time.Minute), RequestHeaders: []string{"cookie"},
-			}}
+			s.Route.Auth = &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: service.URL}}}
 		})
 		f.want("1", "/", "Cookie: s=a")
 		f.want(second, "/", "Cookie: s=b")
@@ -124,7 +122,7 @@ func TestAuthRunsBeforeTheCache(t *testing.T) {
 
 func TestClientCertificateAuthenticates(t *testing.T) {
 	front, config := Secure(t)
-	pair := certtest.NewAuthority(t).Issue(t, "client")
+	pair := certtest.New(t).Issue(t, "client")
 	certificate, err := tls.X509KeyPair(pair.ChainPEM, pair.KeyPEM)
 	if err != nil {
 		t.Fatal(err)

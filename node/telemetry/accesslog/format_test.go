@@ -179,6 +179,7 @@ type jsonEntry struct {
 	GRPCStatus   string      `json:"grpc_status"`
 	Listener     string      `json:"listener"`
 	TraceID      string      `json:"trace_id"`
+	Cache        string      `json:"cache"`
 }
 
 // textLine matches a line of the Text format. Quoted values contain only escapes and bytes that need none.

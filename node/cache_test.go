@@ -1,0 +1,70 @@
+package node
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/proxytest"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// countingBackend responds with its name and the number of the request.
+func countingBackend(t *testing.T, name string) uint32 {
+	var requests atomic.Int32
+	return proxytest.PortOf(proxytest.Backend(t, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, name, requests.Add(1))
+	}))
+}
+
+func cacheForAnHour() *resourcev1.Cache {
+	return &resourcev1.Cache{MaxObjectBytes: 1 << 20, DefaultTtl: durationpb.New(time.Hour)}
+}
+
+func TestApplyDropsOnlyTheCacheOfChangedRoutes(t *testing.T) {
+	n := newNode(t, Options{})
+	b := nodetest.NewBuild().Route("/a", countingBackend(t, "a")).Route("/b", countingBackend(t, "b"))
+	b.Routes["/a"].Cache, b.Routes["/b"].Cache = cacheForAnHour(), cacheForAnHour()
+	apply(t, n, 1, b)
+	url := "http://" + n.ListenAddress()
+	wantBody(t, url+"/a", "a1")
+	wantBody(t, url+"/b", "b1")
+	b.Routes["/b"].PreserveHost = true
+	apply(t, n, 2, b)
+	if got := n.proxy.Cache().Stats().Responses; got != 1 {
+		t.Errorf("got %d responses after the apply, want 1", got)
+	}
+	wantBody(t, url+"/a", "a1")
+	wantBody(t, url+"/b", "b2")
+	for path, want := range map[string]string{"/a": "cache lookup: hit", "/a/new": "cache lookup: miss"} {
+		got := explain(n, n.ListenAddress(), path).GetPolicies()
+		if !slices.ContainsFunc(got, func(line string) bool { return strings.HasPrefix(line, want) }) {
+			t.Errorf("explain %s: got %q, want %q", path, got, want)
+		}
+	}
+}
+
+func TestSplitPartsHaveSeparateCaches(t *testing.T) {
+	n := newNode(t, Options{})
+	b := splitBuild(countingBackend(t, "old"), countingBackend(t, "canary"))
+	b.Routes["/"].Cache = cacheForAnHour()
+	apply(t, n, 1, b)
+	c, got := client(t, nil), map[string]int{}
+	for range 40 {
+		body, err := fetch(c, "http://"+n.ListenAddress()+"/")
+		if err != nil {
+			t.Fatal(err)
+		}
+		got[body]++
+	}
+	if got["old1"] != 30 || got["canary1"] != 10 {
+		t.Errorf("got %v, want each part's first response 30 and 10 times", got)
+	}
+}
