@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/pyserve/pyserve/node/filter"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -83,7 +84,9 @@ func hasDirective(h *http1.Head, directive string) bool {
 // covers reports whether bodies of a media type are compressed.
 func (p *Policy) covers(kind []byte) bool {
 	kind, _, _ = bytes.Cut(kind, []byte(";"))
-	kind = bytes.ToLower(bytes.TrimSpace(kind))
+	if kind = bytes.TrimSpace(kind); bytes.ContainsFunc(kind, unicode.IsUpper) {
+		kind = bytes.ToLower(kind)
+	}
 	// These protocols compress each message.
 	if bytes.HasPrefix(kind, []byte("application/grpc")) || bytes.HasPrefix(kind, []byte("application/connect+")) {
 		return false

@@ -148,7 +148,9 @@ func TestStaleIfError(t *testing.T) {
 			default:
 				panic(http.ErrAbortHandler)
 			}
-		}, func(s *Site, _ *Settings) { s.Route.Cache.StaleIfError = Seconds(time.Hour) })
+		}, func(s *Site, _ *Settings) {
+			s.Route.Cache.StaleIfError, s.Route.Timeouts = Seconds(time.Hour), &resourcev1.Timeouts{ResponseHeader: Seconds(Timeout)}
+		})
 		f.want("1", "/")
 		w := Connect(t, f.Proxy)
 		for _, status := range []int{503, 504, 502} {

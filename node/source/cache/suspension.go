@@ -50,5 +50,12 @@ func (s *suspension) beat(now time.Time) {
 
 // hides reports whether a response must not be used. After a pause, requests may run before the next beat.
 func (s *suspension) hides(received, now time.Time) bool {
-	return s.paused(now) || now.UnixNano() < s.until.Load() && received.UnixNano() <= s.since.Load()
+	if s.paused(now) {
+		return true
+	}
+	if now.UnixNano() >= s.until.Load() {
+		return false
+	}
+	since := s.since.Load()
+	return received.UnixNano() <= since && since-now.UnixNano() < int64(maxPause) // unless the clock was set back
 }
