@@ -90,6 +90,10 @@ e2e: ## run all end-to-end tests, bypassing the test cache
 soak: ## run mixed traffic with failures and applies for SOAK (5m), then an overload in 512 MiB
 	SOAK=$(SOAK) go test -count=1 -v -timeout 0 -run '^TestSoak' ./e2e
 
+.PHONY: teams-chaos
+teams-chaos: ## have ten teams apply 100 times each while the leader is killed
+	PYSERVE_TEAMS_CHAOS=1 go test -count=1 -v -timeout 30m -run '^TestTeamsApplyWhileTheLeaderIsKilled$$' ./e2e
+
 .PHONY: convert-differential
 convert-differential: ## compare RUNS (2000) converted configs per dialect with nginx, HAProxy, Caddy and Traefik
 	CONVERT_CONFIGS=$(RUNS) go test -count=1 -v -timeout 1h -run TestDifferential ./e2e/convert
