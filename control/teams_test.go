@@ -85,6 +85,21 @@ func TestOwnersApplyAndRollBackIndependently(t *testing.T) {
 	}
 }
 
+func TestRestoreReturnsToTheTeamsOfTheBackup(t *testing.T) {
+	t.Parallel()
+	from := start(t, optionsFor(t.TempDir()))
+	to := start(t, replacementFor(t, from))
+	createTeams(t, from, "shop")
+	mustApply(t, from, teamDocument("shop", "v1", ""))
+	if err := to.Teams.Create(t.Context(), "admin", "successor", teams.Grant{Hosts: []string{"shop.test"}}); err != nil {
+		t.Fatal(err)
+	}
+	restoreInto(t, from, to)
+	if got, err := to.Teams.Summaries(); len(got) != 1 || got[0].GetName() != "shop" || got[0].GetRoutes() != 1 {
+		t.Errorf("got %v, %v, want only team shop, with its route", got, err)
+	}
+}
+
 func TestGrantAlwaysCoversTheActiveRoutes(t *testing.T) {
 	t.Parallel()
 	c := start(t, optionsFor(t.TempDir()))

@@ -20,6 +20,8 @@ func TestPathsAreGuarded(t *testing.T) {
 		"pyservectl get", "pyservectl get backends", "pyservectl get certificates", "pyservectl get controls",
 		"pyservectl get listeners", "pyservectl get nodes", "pyservectl get routes", "pyservectl help", "pyservectl maintenance",
 		"pyservectl maintenance end", "pyservectl node revoke", "pyservectl rollback", "pyservectl token revoke",
+		"--hosts", "--paths", "--backends", "pyservectl get teams",
+		"pyservectl team create", "pyservectl team update", "pyservectl team delete",
 		"pyservectl why",
 	)
 }

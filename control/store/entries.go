@@ -122,15 +122,17 @@ func (s *state) setRemovals(kind string, now Removals) {
 	s.entryRemovals = next
 }
 
-// addEntries copies the entries of s into next, overwriting duplicate keys.
+// addEntries copies the entries of s into next, overwriting duplicate keys. next keeps its own teams, because
+// the routes of its revisions were checked against those grants.
 func (s *state) addEntries(next *state) {
 	if s.entryChanges == 0 && next.entryChanges == 0 {
 		return // a nonzero counter would make the snapshot unreadable by 0.1.0
 	}
 	next.entryChanges = max(s.entryChanges, next.entryChanges) + 1
-	out := slices.Clone(s.kept)
+	current := s.kept.without([]string{TeamPrefix})
+	out := slices.Clone(current)
 	for _, e := range next.kept {
-		if _, known := s.kept.find(e.Key); !known {
+		if _, known := current.find(e.Key); !known {
 			e.Changed = next.entryChanges
 			out = append(out, e)
 		}

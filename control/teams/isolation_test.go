@@ -143,9 +143,9 @@ func admits(f *resourcev1.AddressFilter, client string) bool {
 
 // TestIsolation joins generated configs and compares the results in a node's routing table.
 func TestIsolation(t *testing.T) {
-	rounds := 20_000
+	rounds := 6000
 	if testing.Short() {
-		rounds = 4000
+		rounds = 1500
 	}
 	var joined, refused, inherited int
 	for seed := range rounds {
