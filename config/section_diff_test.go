@@ -35,7 +35,7 @@ func TestDiffNamesEachKeyOfHealthCheckAndTLS(t *testing.T) {
 	}
 	checks := map[string]string{
 		"type": "http|websocket", "path": "/a|/b", "interval": "5s|6s", "timeout": "1s|2s", "healthy_threshold": "1|2",
-		"unhealthy_threshold": "1|2", "expected_status": "200|204", "expected_body": "a|b",
+		"unhealthy_threshold": "1|2", "expected_status": "200|204", "expected_body": "a|b", "port": "1|2",
 	}
 	for _, k := range healthCheckSection.Keys {
 		more := "type: http"

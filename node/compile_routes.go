@@ -147,10 +147,8 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 	members := c.scratch.members[:0]
 	to.backends = make([]*upstream.Backend, 0, len(p.GetBackends()))
 	for _, b := range p.GetBackends() {
-		spec := upstream.Spec{
-			Host: b.GetHost(), Port: b.GetPort(), Socket: b.GetSocket(),
-			Check: p.GetHealthCheck(), HTTP2: cmp.Or(b.GetHttp2(), p.GetHttp2()),
-		}
+		spec := specOf(b)
+		spec.Check, spec.HTTP2 = p.GetHealthCheck(), cmp.Or(b.GetHttp2(), p.GetHttp2())
 		if b.GetTls() {
 			if spec.TLS = p.GetTls(); spec.TLS == nil {
 				spec.TLS = &resourcev1.BackendTls{}
@@ -162,7 +160,7 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 			continue
 		}
 		to.backends = append(to.backends, backend)
-		members = append(members, upstream.Member{Backend: backend, Weight: b.GetWeight()})
+		members = append(members, upstream.Member{Backend: backend, Weight: b.GetWeight(), Backup: b.GetBackup()})
 	}
 	c.scratch.members = members
 	return members, nil

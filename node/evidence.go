@@ -20,8 +20,8 @@ import (
 // maxEvidence is the maximum number of backends per result, and of routes per backend.
 const maxEvidence = 100
 
-// Evidence explains the health state of the live backends at a host:port. Backends with the same address but
-// different health checks or TLS settings have separate entries.
+// Evidence explains the health state of the live backends or endpoints with an address. There is an entry for each
+// endpoint, unhealthy ones first, and for each health check and TLS setting.
 func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	out := &fleetv1.Verdicts{}
 	live := n.live.Load()
@@ -32,14 +32,25 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	for _, r := range live.routes {
 		for _, p := range r.EachPool {
 			for _, m := range p.Members() {
-				if b := m.Backend; strings.EqualFold(b.Address(), address) && !slices.Contains(routes[b], r.Name()) {
-					routes[b] = append(routes[b], r.Name())
+				for _, b := range serversAt(m.Backend, address) {
+					if names := routes[b]; len(names) < maxEvidence && !slices.Contains(names, r.Name()) {
+						routes[b] = append(names, r.Name())
+					}
 				}
 			}
 		}
 	}
+	states := make(map[*upstream.Backend]int) // constant while sorting
+	for b := range routes {
+		if b.Configured() != b && b.Verdict().State == upstream.Unhealthy {
+			states[b] = -1
+		}
+	}
 	backends := slices.SortedFunc(maps.Keys(routes), func(a, b *upstream.Backend) int {
-		return cmp.Or(slices.Compare(routes[a], routes[b]), cmp.Compare(describeCheck(a), describeCheck(b)))
+		if c := cmp.Or(cmp.Compare(states[a], states[b]), slices.Compare(routes[a], routes[b]), cmp.Compare(a.Endpoint(), b.Endpoint())); c != 0 {
+			return c
+		}
+		return cmp.Compare(describeCheck(a), describeCheck(b))
 	})
 	now := time.Now()
 	for _, b := range backends[:min(len(backends), maxEvidence)] {
@@ -51,10 +62,27 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 			e.DecidedBy = "operator"
 		}
 		e.Status.Address, e.Check = b.Address(), text(describeCheck(b))
+		if b.Configured() != b {
+			e.Endpoint = b.Endpoint()
+		}
 		e.Routes = slices.Sorted(slices.Values(routes[b]))[:min(len(routes[b]), maxEvidence)]
 		out.Evidence = append(out.Evidence, e)
 	}
 	return out
+}
+
+// serversAt returns b or its endpoints if address is b's, and otherwise any endpoint of b with that address.
+func serversAt(b *upstream.Backend, address string) []*upstream.Backend {
+	switch named := strings.EqualFold(b.Address(), address); {
+	case named && len(b.Endpoints()) > 0:
+		return b.Endpoints()
+	case named:
+		return []*upstream.Backend{b}
+	}
+	if e := b.EndpointAt(strings.ToLower(address)); e != nil {
+		return []*upstream.Backend{e}
+	}
+	return nil
 }
 
 func evidenceMessage(e health.Evidence, now time.Time) *fleetv1.Evidence {

@@ -58,7 +58,7 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 			a.Forward.Headers = append(a.Forward.Headers, text(field))
 		}
 	}
-	eachStatus(e.Route, func(s BackendStatus) bool {
+	eachStatus(e.Route, func(s BackendStatus, _ []EndpointStatus) bool {
 		if a.BackendCount++; a.BackendCount <= maxExplainedBackends {
 			a.Backends = append(a.Backends, s.Message())
 		}

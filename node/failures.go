@@ -41,7 +41,8 @@ func failedRequest(r *failurelog.Request) *fleetv1.FailedRequest {
 	}
 	for _, a := range r.Attempts {
 		m.Attempts = append(m.Attempts, &fleetv1.FailedAttempt{
-			Backend: a.Backend, Took: durationpb.New(a.Took), Status: uint32(a.Status), Error: a.Error,
+			Endpoint: a.Endpoint,
+			Backend:  a.Backend, Took: durationpb.New(a.Took), Status: uint32(a.Status), Error: a.Error,
 		})
 	}
 	return m

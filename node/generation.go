@@ -239,8 +239,8 @@ func (g *Generation) keepsTunnel(owner any) bool {
 	}
 	for _, p := range r.EachPool {
 		if slices.ContainsFunc(p.Members(), func(m upstream.Member) bool {
-			return m.Backend == t.Backend || m.Backend.Address() == t.Backend.Address() &&
-				sameTLS(m.Backend.Spec().TLS, t.Backend.Spec().TLS)
+			return (m.Backend == t.Backend.Configured() || m.Backend.Address() == t.Backend.Address() &&
+				sameTLS(m.Backend.Spec().TLS, t.Backend.Spec().TLS)) && p.KeepsTunnel(m.Backend, t.Backend.Endpoint())
 		}) {
 			return true
 		}

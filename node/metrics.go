@@ -145,6 +145,12 @@ var metrics = []metric{
 
 	{"backend_up", gauge, []string{"route", "backend"},
 		"1 if the backend is healthy or its health is unknown. 0 if it is unhealthy, ejected or draining.", backendUp},
+	{"backend_endpoints", gauge, []string{"route", "backend", "state"},
+		"Endpoints of a host name, SRV name or service.", endpointCounts},
+	{"endpoint_up", gauge, []string{"route", "backend", "endpoint"},
+		"1 if the endpoint is healthy or its health is unknown. Absent for backends with over 100 endpoints.", endpointUp},
+	{"endpoint_requests_total", counter, []string{"backend", "endpoint"},
+		"Requests sent to the endpoint. Absent for backends with over 100 endpoints.", endpointRequests},
 	{"route_fails_open", gauge, []string{"route"},
 		"1 if one of the route's pools has too few healthy backends and also uses unhealthy ones. " +
 			"Absent for single-backend routes.",

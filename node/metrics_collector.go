@@ -12,7 +12,6 @@ import (
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/health"
 	"github.com/pyserve/pyserve/node/upstream/outlier"
-	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
 // snapshot holds values shared by several metrics, read once per scrape.
@@ -91,13 +90,8 @@ func (g *Generation) countersByAddress() map[string]upstream.Counters {
 			continue
 		}
 		seen[b] = true
-		sum, c := sums[b.Address()], b.Counters()
-		sum.Open += c.Open
-		sum.Idle += c.Idle
-		sum.Opened += c.Opened
-		sum.Reused += c.Reused
-		sum.Requests += c.Requests
-		sum.ConnectFailures += c.ConnectFailures
+		sum := sums[b.Address()]
+		sum.Add(b.Counters())
 		sums[b.Address()] = sum
 	}
 	return sums
@@ -110,7 +104,7 @@ func backendUp(s *snapshot, add addSeries) {
 	up := make(map[key]bool)
 	for b := range s.node.EachBackend() {
 		k := key{b.Route, b.Address}
-		up[k] = up[k] || b.State == fleetv1.BackendState_BACKEND_STATE_HEALTHY || b.State == fleetv1.BackendState_BACKEND_STATE_UNKNOWN
+		up[k] = up[k] || isUp(b.State)
 	}
 	for k, is := range up {
 		add(oneIf(is), k.route, k.address)
@@ -118,11 +112,11 @@ func backendUp(s *snapshot, add addSeries) {
 }
 
 // failsOpen reports whether any of the route's pools is failing open, and whether any could. Failing open
-// requires at least two backends.
+// requires at least two backends or endpoints.
 func failsOpen(r *proxy.Route) (open, possible bool) {
 	for _, p := range r.EachPool {
 		open = open || p.FailsOpen()
-		possible = possible || len(p.Members()) > 1
+		possible = possible || len(p.Members()) > 1 || len(p.Members()) == 1 && len(p.Members()[0].Backend.Endpoints()) > 1
 	}
 	return open, possible
 }

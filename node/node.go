@@ -181,7 +181,8 @@ func New(o Options) (*Node, error) {
 	n.registry = upstream.NewRegistry(upstream.Options{
 		Logger: logger, Added: n.prober.Watch, Removed: n.prober.Unwatch, Failed: n.prober.Failed, Served: n.prober.Served,
 		Changed: n.verdictChanged, MaxConns: listener.DefaultMaxConnections(listener.MaxOpenFiles()),
-		CloseIdleServices: n.auth.CloseIdle,
+		CloseIdleServices: n.auth.CloseIdle, Draining: n.tunnels.Recheck,
+		EndpointsChanged: func() { n.outliers.signal(); n.signal() },
 	})
 	n.auth.UseDialer(n.registry.DialService)
 	n.traces.UseDialer(n.registry.DialService)

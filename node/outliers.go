@@ -39,6 +39,8 @@ type detectedPool struct {
 	pool     *upstream.Pool
 	policy   *resourcev1.OutlierDetection
 	backends map[outlier.ID]*upstream.Backend
+	version  uint64 // the pool's EndpointsVersion that backends reflects
+	updated  time.Time
 }
 
 // poolBackend identifies a backend within a pool. Remote ejections are per pool, because a backend may be
@@ -79,20 +81,22 @@ func (o *outliers) serve(g *Generation) {
 	}
 	for name, p := range g.outlierPools {
 		if old := o.detectors[name]; old == nil || old.pool != p.Pool {
-			o.detect(name, old, p)
+			o.detect(name, old, p.Pool, p.outliers)
 		}
 	}
 	o.signal()
 }
 
 // detect attaches the previous pool's detector to p, or creates one. The caller holds mu.
-func (o *outliers) detect(name string, old *detectedPool, p *pool) {
-	next := &detectedPool{pool: p.Pool, policy: p.outliers, backends: make(map[outlier.ID]*upstream.Backend)}
+func (o *outliers) detect(name string, old *detectedPool, p *upstream.Pool, policy *resourcev1.OutlierDetection) {
+	next := &detectedPool{
+		pool: p, policy: policy, backends: make(map[outlier.ID]*upstream.Backend), version: p.EndpointsVersion(), updated: time.Now(),
+	}
 	ids := make([]outlier.ID, 0, len(p.Members()))
-	for _, m := range p.Members() {
-		id := outlier.ID(m.Backend.Identity())
+	for b := range p.Endpoints {
+		id := outlier.ID(b.Identity())
 		ids = append(ids, id)
-		next.backends[id] = m.Backend
+		next.backends[id] = b
 	}
 	if old != nil {
 		next.detector = old.detector
@@ -135,7 +139,8 @@ func (o *outliers) ejected(name string, g *detectedPool, b *upstream.Backend) {
 	if !ejected {
 		return // already expired
 	}
-	o.logger.Info("backend is ejected", "pool", name, "backend", b.Address(), "reason", e.Reason, "until", e.Until)
+	o.logger.Info("backend is ejected", "pool", name, "backend", b.Address(), "endpoint", b.Endpoint(),
+		"reason", e.Reason, "until", e.Until)
 	if e.Publishable && b.Spec().Socket == "" {
 		o.prober.PublishEjection(poolBackend{name, b.Identity()}.key(), e.Reason, time.Until(e.Until))
 	}
@@ -181,7 +186,11 @@ func (o *outliers) run(stop <-chan struct{}) {
 	}
 }
 
-// update applies new ejections and expires old ones. It returns the next expiry, or the zero Time.
+// detectPause is the minimum time between updates of a detector's endpoints, per endpoint.
+const detectPause = 100 * time.Microsecond
+
+// update follows changed endpoints, applies new ejections and expires old ones. It returns when to run again, or the
+// zero Time.
 func (o *outliers) update() (next time.Time) {
 	o.remoteMu.Lock()
 	remote, ejectedFrom := o.remote, o.ejectedFrom
@@ -199,6 +208,13 @@ func (o *outliers) update() (next time.Time) {
 	}
 	now := time.Now()
 	for name, g := range o.detectors {
+		if g.version != g.pool.EndpointsVersion() {
+			if at := g.updated.Add(time.Duration(len(g.backends)) * detectPause); !at.After(now) {
+				o.detect(name, g, g.pool, g.policy)
+			} else if next.IsZero() || at.Before(next) {
+				next = at
+			}
+		}
 		if g.detector.Expire(now) {
 			o.logger.Info("backends are no longer ejected", "pool", name)
 			g.pool.Refresh()
@@ -224,7 +240,7 @@ func (o *outliers) applyRemote(a poolBackend) {
 	}
 	g.pool.Refresh()
 	o.logger.Info("backend is ejected", "pool", a.pool, "backend", g.backends[a.backend].Address(),
-		"reason", "other nodes have ejected it", "nodes", nodes, "until", until)
+		"endpoint", g.backends[a.backend].Endpoint(), "reason", "other nodes have ejected it", "nodes", nodes, "until", until)
 	o.changed()
 }
 

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -77,6 +78,8 @@ type BackendStatus struct {
 	// FailOpen is set if the backend is unhealthy but receives requests because its pool has too few healthy
 	// backends.
 	FailOpen bool
+	// HasEndpoints is set for a host name, SRV name or service.
+	HasEndpoints bool
 }
 
 // Message returns the status as reported to the control node.
@@ -88,11 +91,26 @@ func (s BackendStatus) Message() *fleetv1.BackendStatus {
 	return m
 }
 
+// endpointBuffers holds *[]EndpointStatus values, since a backend may have thousands of endpoints.
+var endpointBuffers = sync.Pool{New: func() any { return new([]EndpointStatus) }}
+
 // EachBackend yields the status of every backend of every live route, sorted by route and address. It runs
 // after every apply and health change, possibly on hundreds of thousands of backends, so it builds no list
 // and pauses periodically.
 func (n *Node) EachBackend() iter.Seq[BackendStatus] {
 	return func(yield func(BackendStatus) bool) {
+		for s := range n.EachBackendWithEndpoints() {
+			if !yield(s) {
+				return
+			}
+		}
+	}
+}
+
+// EachBackendWithEndpoints is like EachBackend, but also yields each backend's endpoints, sorted by key. The slice is
+// valid until the next iteration.
+func (n *Node) EachBackendWithEndpoints() iter.Seq2[BackendStatus, []EndpointStatus] {
+	return func(yield func(BackendStatus, []EndpointStatus) bool) {
 		g := n.live.Load()
 		if g == nil {
 			return
@@ -110,49 +128,79 @@ func (n *Node) EachBackend() iter.Seq[BackendStatus] {
 // Backends returns all backend statuses as protobuf messages; see EachBackend.
 func (n *Node) Backends() []*fleetv1.BackendStatus {
 	var all []*fleetv1.BackendStatus
-	for s := range n.EachBackend() {
-		all = append(all, s.Message())
+	for s, endpoints := range n.EachBackendWithEndpoints() {
+		m := s.Message()
+		for _, e := range endpoints {
+			m.Endpoints = append(m.Endpoints, e.Message())
+		}
+		all = append(all, m)
 	}
 	return all
 }
 
 // eachStatus yields one route's statuses and reports whether iteration should continue. A backend listed
 // twice in a pool is yielded once.
-func eachStatus(r *proxy.Route, yield func(BackendStatus) bool) bool {
-	var split []BackendStatus
+func eachStatus(r *proxy.Route, yield func(BackendStatus, []EndpointStatus) bool) bool {
+	type row struct {
+		address string
+		pool    *upstream.Pool
+		member  upstream.Member
+	}
+	var split []row
 	for part, p := range r.EachPool {
 		members := p.Members()
 		if len(members) > 1 {
 			members = merged(members)
 		}
 		for _, m := range members {
-			s := statusOf(r, p, m)
+			address := m.Backend.Address()
+			if source := m.Backend.Spec().Source; part > 0 && source != nil {
+				address = cmp.Or(source.Key, address) // parts may differ only in their Consul tags
+			}
 			if part > 0 {
-				split = append(split, s)
-			} else if !yield(s) {
+				split = append(split, row{address, p, m})
+			} else if !yieldStatus(r, address, p, m, yield) {
 				return false
 			}
 		}
 	}
-	slices.SortStableFunc(split, func(a, b BackendStatus) int { return strings.Compare(a.Address, b.Address) })
+	slices.SortStableFunc(split, func(a, b row) int { return strings.Compare(a.address, b.address) })
 	for _, s := range split {
-		if !yield(s) {
+		if !yieldStatus(r, s.address, s.pool, s.member, yield) {
 			return false
 		}
 	}
 	return true
 }
 
-func statusOf(r *proxy.Route, p *upstream.Pool, m upstream.Member) BackendStatus {
-	v := m.Backend.Verdict()
-	s := BackendStatus{Route: r.Name(), Address: m.Backend.Address(), State: stateOf(v.State), Reason: v.Reason, Since: v.Since}
-	if e, ejected := p.Ejection(m.Backend); ejected && v.State != upstream.Unhealthy {
+func yieldStatus(
+	r *proxy.Route, address string, p *upstream.Pool, m upstream.Member, yield func(BackendStatus, []EndpointStatus) bool,
+) bool {
+	s := serverStatus(p, m.Backend, m.Weight)
+	s.Route, s.Address, s.HasEndpoints = r.Name(), address, m.Backend.HasEndpoints()
+	var endpoints []EndpointStatus
+	if s.HasEndpoints {
+		buffer := endpointBuffers.Get().(*[]EndpointStatus)
+		defer endpointBuffers.Put(buffer)
+		*buffer = appendEndpoints((*buffer)[:0], p, m)
+		endpoints = *buffer
+		s.summarize(endpoints)
+	}
+	s.FailOpen = s.State == fleetv1.BackendState_BACKEND_STATE_UNHEALTHY && p.FailsOpen() &&
+		(len(endpoints) > 0 || m.Backend.Spec().Source == nil)
+	return yield(s, endpoints)
+}
+
+// serverStatus returns the state, reason and time of a backend or endpoint, given the backend's weight.
+func serverStatus(p *upstream.Pool, b *upstream.Backend, weight uint32) BackendStatus {
+	v := b.Verdict()
+	s := BackendStatus{State: stateOf(v.State), Reason: v.Reason, Since: v.Since}
+	if e, ejected := p.Ejection(b); ejected && v.State != upstream.Unhealthy {
 		s.State, s.Reason, s.Since = fleetv1.BackendState_BACKEND_STATE_EJECTED, e.Reason, e.Since
 	}
-	s.FailOpen = v.State == upstream.Unhealthy && m.Weight > 0 && m.Backend.Drained() == nil && p.FailsOpen()
-	if d := m.Backend.Drained(); d != nil {
+	if d := b.Drained(); d != nil {
 		s.State, s.Reason, s.Since = fleetv1.BackendState_BACKEND_STATE_DRAINING, d.Reason, d.Since
-	} else if m.Weight == 0 {
+	} else if weight == 0 {
 		s.State = fleetv1.BackendState_BACKEND_STATE_DRAINING
 	}
 	return s

@@ -41,26 +41,49 @@ func (n *Node) sample(routes int, by meter.Selection) *fleetv1.Sample {
 // busiestBackends returns the backends with the most attempts, and the number of backends with at least one
 // attempt. Backends that share an address are combined.
 func (g *Generation) busiestBackends(most int) (busiest []*fleetv1.BackendCounts, used *uint32) {
-	seen, sums := make(map[*upstream.Backend]bool), make(map[string]*meter.Counts)
+	seen := make(map[*upstream.Backend]bool)
+	sums, endpoints := make(countsByAddress), make(map[string]countsByAddress)
 	for b := range g.backends() {
-		if seen[b] || !b.Attempts.Used() {
+		if seen[b] || !b.Attempts.Used() && !b.HasEndpoints() {
 			continue
 		}
 		seen[b] = true
-		sum := sums[b.Address()]
-		if sum == nil {
-			sum = new(meter.Counts)
-			sums[b.Address()] = sum
+		sums.add(b.Address(), b)
+		for _, e := range b.Endpoints() {
+			if !e.Attempts.Used() {
+				continue
+			}
+			if endpoints[b.Address()] == nil {
+				endpoints[b.Address()] = make(countsByAddress)
+			}
+			endpoints[b.Address()].add(e.Endpoint(), e)
 		}
-		b.Attempts.AddTo(sum)
 	}
+	busiest = sums.busiest(most)
+	for _, b := range busiest { // endpoints share a second allowance
+		b.Endpoints = endpoints[b.GetAddress()].busiest(min(most, maxEndpointSeries))
+		most -= len(b.Endpoints)
+	}
+	return busiest, proto.Uint32(uint32(len(sums)))
+}
+
+type countsByAddress map[string]*meter.Counts
+
+func (sums countsByAddress) add(address string, b *upstream.Backend) {
+	sum := cmp.Or(sums[address], new(meter.Counts))
+	if b.AddAttempts(sum); sum.Requests > 0 {
+		sums[address] = sum
+	}
+}
+
+func (sums countsByAddress) busiest(most int) (busiest []*fleetv1.BackendCounts) {
 	addresses := slices.SortedFunc(maps.Keys(sums), func(a, b string) int {
 		return cmp.Or(cmp.Compare(sums[b].Requests, sums[a].Requests), cmp.Compare(a, b))
 	})
 	for _, address := range addresses[:min(len(addresses), most)] {
 		busiest = append(busiest, &fleetv1.BackendCounts{Address: text(address), Counts: counts(sums[address])})
 	}
-	return busiest, proto.Uint32(uint32(len(addresses)))
+	return busiest
 }
 
 func counts(c *meter.Counts) *fleetv1.Counts {

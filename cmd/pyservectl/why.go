@@ -4,12 +4,12 @@ import (
 	"context"
 	"net"
 	"strconv"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	"github.com/pyserve/pyserve/config/model"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -23,7 +23,7 @@ cause and the relevant setting. The ID appears in the proxy's error responses, i
 in the access log. Each node keeps its last 1,000 failed requests, without header values, queries or
 bodies.
 
-With BACKEND, the HOST:PORT shown by "get backends", show one node's view of the backend's health:
+With BACKEND, a backend or endpoint from "get backends", show one node's view of the backend's health:
 when it last changed, which nodes probe it, what each last reported and which reports counted. A
 backend with several health checks is shown once per check.
 
@@ -51,5 +51,5 @@ Exit code 1 means that no node knows the request, or that no route has this back
 func isBackend(argument string) bool {
 	_, port, err := net.SplitHostPort(argument)
 	_, errPort := strconv.ParseUint(port, 10, 16)
-	return err == nil && errPort == nil || strings.HasPrefix(argument, "unix:")
+	return err == nil && errPort == nil || model.IsBackendName(argument)
 }

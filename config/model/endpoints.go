@@ -3,6 +3,7 @@ package model
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -56,4 +57,19 @@ func CheckServiceName(name string) error {
 			name, punctuation)
 	}
 	return nil
+}
+
+// ReportedAddress returns the address under which nodes report a backend in the given part of a route. In a split it
+// includes the DiscoveryKey's tags or port, since parts may differ in nothing else.
+func ReportedAddress(b *resourcev1.Backend, part int) string {
+	if key := DiscoveryKey(b); key != "" && part > 0 {
+		return key
+	}
+	return BackendAddress(b)
+}
+
+// IsBackendName reports whether address has the form that BackendAddress gives a socket, SRV name or service.
+func IsBackendName(address string) bool {
+	kind, name, _ := strings.Cut(address, ":")
+	return name != "" && slices.Contains([]string{"unix", "srv", "consul", "kubernetes", "service"}, kind)
 }

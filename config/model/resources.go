@@ -166,7 +166,7 @@ func (r *Resources) PoolsOf(route *resourcev1.Route) iter.Seq2[int, *resourcev1.
 func (r *Resources) BackendOf(route *resourcev1.Route, address string) (weight, part uint32) {
 	for number, pool := range r.PoolsOf(route) {
 		for _, b := range pool.GetBackends() {
-			if BackendAddress(b) == address {
+			if ReportedAddress(b, number) == address {
 				weight, part = weight+b.GetWeight(), uint32(number)
 			}
 		}

@@ -114,11 +114,10 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 		if row.GetRoute() == "" { // drained, but not in the config
 			continue
 		}
-		if row.GetAddress() == address {
+		works[row.GetRoute()] = works[row.GetRoute()] || row.GetWeight() > 0 && keepsWorking(row, isDrained, address)
+		if row.GetAddress() == address ||
+			slices.ContainsFunc(row.GetEndpoints(), func(e *operatorv1.EndpointSummary) bool { return e.GetAddress() == address }) {
 			routes[row.GetRoute()] = true
-		} else if row.GetWeight() > 0 && (row.GetState() == "healthy" || row.GetState() == "unknown") &&
-			!isDrained(row.GetAddress()) {
-			works[row.GetRoute()] = true
 		}
 	}
 	if len(routes) == 0 {
@@ -134,10 +133,21 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 	return nil
 }
 
-// normalizeAddress lowercases a backend's host name to match its form in resources. Socket paths are
-// unchanged.
+// keepsWorking reports whether a backend would still accept requests if address were drained.
+func keepsWorking(row *operatorv1.BackendSummary, isDrained func(address string) bool, address string) bool {
+	works := func(own, state string) bool {
+		return own != address && !isDrained(own) && (state == "healthy" || state == "unknown")
+	}
+	return works(row.GetAddress(), row.GetState()) && (len(row.GetEndpoints()) == 0 ||
+		slices.ContainsFunc(row.GetEndpoints(), func(e *operatorv1.EndpointSummary) bool {
+			return works(e.GetAddress(), e.GetState()) && !e.GetPending()
+		}))
+}
+
+// normalizeAddress lowercases a backend's host name to match its form in resources. Socket paths and
+// service names are unchanged.
 func normalizeAddress(address string) string {
-	if strings.HasPrefix(address, "unix:") {
+	if model.IsBackendName(address) {
 		return address
 	}
 	return strings.ToLower(address)

@@ -51,7 +51,9 @@ func (s *Backends) List() ([]*operatorv1.BackendSummary, error) {
 				row := &operatorv1.BackendSummary{
 					Route: name, Part: uint32(part), Address: model.BackendAddress(b), Weight: b.GetWeight(), State: "unknown",
 				}
-				summarize(row, verdicts[fleet.BackendKey{Route: name, Address: row.Address}])
+				key := fleet.BackendKey{Route: name, Address: model.ReportedAddress(b, part)}
+				summarize(row, verdicts[key])
+				row.Endpoints = summarizeEndpoints(verdicts[key])
 				out = append(out, row)
 			}
 		}
@@ -69,6 +71,9 @@ func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*oper
 	configured := make(map[string]bool, len(rows))
 	for _, row := range rows {
 		configured[row.GetAddress()] = true
+		for _, e := range row.GetEndpoints() {
+			configured[e.GetAddress()] = true
+		}
 	}
 	for _, e := range entries {
 		m := &fleetv1.DrainedBackend{}
@@ -150,7 +155,7 @@ func summarize(row *operatorv1.BackendSummary, verdicts []fleet.Verdict) {
 		row.FailOpen = row.FailOpen || v.Status.GetFailOpen()
 	}
 	most := 0
-	for _, state := range []string{"unhealthy", "ejected", "draining", "unknown", "healthy"} {
+	for _, state := range worstFirst {
 		if same := byState[state]; len(same) > most {
 			most = len(same)
 			row.State, row.Reason, row.Since = state, same[0].Status.GetReason(), same[0].Status.GetSince()
@@ -161,6 +166,12 @@ func summarize(row *operatorv1.BackendSummary, verdicts []fleet.Verdict) {
 	}
 	row.Nodes = map[string]string{}
 	for _, v := range verdicts {
-		row.Nodes[v.Node] = strings.TrimSuffix(backendStates[v.Status.GetState()]+": "+v.Status.GetReason(), ": ")
+		row.Nodes[v.Node] = stateWithReason(v.Status.GetState(), v.Status.GetReason())
 	}
+}
+
+var worstFirst = []string{"unhealthy", "ejected", "draining", "unknown", "healthy"}
+
+func stateWithReason(state fleetv1.BackendState, reason string) string {
+	return strings.TrimSuffix(backendStates[state]+": "+reason, ": ")
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -66,8 +67,8 @@ func (q *Queries) ExplainBackend(
 	ctx context.Context, m *operatorv1.ExplainBackendRequest,
 ) (*operatorv1.ExplainBackendResponse, error) {
 	_, _, err := net.SplitHostPort(m.GetAddress())
-	if err != nil && !strings.HasPrefix(m.GetAddress(), "unix:/") || len(m.GetAddress()) > maxBackendAddress {
-		return nil, fmt.Errorf("%w: a backend must be host:port or unix:/path, as shown by get backends", nodes.ErrInvalidQuery)
+	if err != nil && !model.IsBackendName(m.GetAddress()) || len(m.GetAddress()) > maxBackendAddress {
+		return nil, fmt.Errorf("%w: a backend must be host:port or an address shown by get backends", nodes.ErrInvalidQuery)
 	}
 	name, result, err := q.send(ctx, m.GetNode(), &fleetv1.NodeCommand{Backend: m.GetAddress()})
 	if err != nil {

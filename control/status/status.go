@@ -86,7 +86,7 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 		if partial && row.State == "disconnected" {
 			row.Note = "not connected to this control node; only the leader sees all nodes"
 		}
-		m.Nodes = append(m.Nodes, row)
+		m.Nodes, m.StaleNames = append(m.Nodes, row), append(m.StaleNames, staleNames(node)...)
 		serves := active != nil && (row.State == "ready" || row.State == "draining") && node.Serves(active.Release)
 		if row.State == "left" || node.Status.GetStopping() && !serves {
 			continue

@@ -114,6 +114,7 @@ type Agent struct {
 	// releaseKeysUnused is set if gossip rejected the trusted release keys.
 	releaseKeysUnused bool
 	issued            issuedState
+	answers           answerStore // used only by keepAnswers after Boot
 	// identityUnsaved is set while the identity on disk is stale.
 	identityUnsaved bool
 	// unregistered is set if the control node no longer accepts the node's identity; revoked is set if that
@@ -220,6 +221,7 @@ func (a *Agent) reportRefusals(release *fleetv1.Release, what string, refusals [
 func (a *Agent) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	watching.Go(func() { a.disk.trial.watch(ctx) })
+	watching.Go(func() { a.keepAnswers(ctx.Done()) })
 	if a.options.Peers != nil {
 		watching.Go(func() { a.followPeers(ctx) })
 	}

@@ -99,6 +99,7 @@ const degradedLogInterval = 10 * time.Minute
 func (a *Agent) RunDegraded(ctx context.Context, why error) {
 	var watching sync.WaitGroup
 	watching.Go(func() { a.disk.trial.watch(ctx) })
+	watching.Go(func() { a.keepAnswers(ctx.Done()) })
 	defer watching.Wait()
 	again := time.NewTicker(degradedLogInterval)
 	defer again.Stop()

@@ -76,6 +76,7 @@ func (a *Agent) Boot() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.loadIssued()
+	a.restoreAnswers()
 	a.boot()
 }
 

@@ -32,14 +32,15 @@ type session struct {
 	cancel     context.CancelFunc // cancels the stream
 	group      sync.WaitGroup
 
-	welcomed    time.Time // when the node was accepted, or zero
-	offer       *offer
-	issued      map[string][]byte // issued entries being received, or nil
-	prepared    *prepared
-	reported    map[backendKey]node.BackendStatus // backends as last reported, or nil
-	failOpen    []string                          // status note about fail-open routes, or nil
-	authority   []byte                            // the CA that should issue the certificate; nil means any
-	nextRenewal time.Time                         // earliest retry after a failed renewal
+	welcomed          time.Time // when the node was accepted, or zero
+	offer             *offer
+	issued            map[string][]byte // issued entries being received, or nil
+	prepared          *prepared
+	reported          map[backendKey]node.BackendStatus // backends as last reported, or nil
+	reportedEndpoints map[backendKey][]node.EndpointStatus
+	failOpen          []string  // status note about fail-open routes, or nil
+	authority         []byte    // the CA that should issue the certificate; nil means any
+	nextRenewal       time.Time // earliest retry after a failed renewal
 }
 
 type backendKey struct{ route, address string }
@@ -144,7 +145,7 @@ func (s *session) run(ctx context.Context) error {
 			}
 		case <-changed:
 			act = func() error { return s.sendStatus(true) }
-			changed, pause = nil, time.After(changePause)
+			changed, pause = nil, time.After(s.reportPause())
 		case <-pause:
 			changed, pause = s.agent.options.Node.Changed(), nil
 			continue

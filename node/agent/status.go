@@ -26,6 +26,7 @@ func (s *session) sendStatus(scan bool) error {
 		Refusals: s.agent.refusals, PublicAddresses: s.agent.options.PublicAddresses, AdminPort: s.agent.options.AdminPort,
 		Notes: append(s.agent.notes(), s.failOpen...), BackendsFull: s.reported == nil,
 		Authority: s.agent.identity.Load().authority(), Issued: s.agent.issued.version, Listeners: n.Listeners(),
+		StaleNames: node.StaleNames(n.DNS()),
 	}
 	if !s.agent.identityUnsaved {
 		m.GossipKeys = s.agent.gossipKeysDigest
@@ -39,7 +40,7 @@ func (s *session) sendStatus(scan bool) error {
 	if !scan && s.reported != nil {
 		return s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}})
 	}
-	return s.sendBackends(m, n.EachBackend())
+	return s.sendBackends(m, n.EachBackendWithEndpoints())
 }
 
 // maxNamedRoutes limits the number of routes listed in a note.
@@ -69,34 +70,36 @@ const maxStatusBytes = 1 << 20
 
 // sendBackends sends m with the backends that changed since the last report, split over several messages if
 // necessary. If any backend was removed, it sends the full list.
-func (s *session) sendBackends(m *fleetv1.Status, backends iter.Seq[node.BackendStatus]) error {
+func (s *session) sendBackends(m *fleetv1.Status, backends iter.Seq2[node.BackendStatus, []node.EndpointStatus]) error {
 	if s.reported == nil || !s.reportedExist(backends) {
 		s.reported, m.BackendsFull = make(map[backendKey]node.BackendStatus), true
+		s.reportedEndpoints = make(map[backendKey][]node.EndpointStatus)
 	}
 	rest := proto.CloneOf(m) // template for continuation messages
 	rest.BackendsFull = false
 	size := 0
-	for backend := range backends {
+	for backend, endpoints := range backends {
 		key := backendKey{backend.Route, backend.Address}
-		if known, ok := s.reported[key]; ok && known == backend {
-			continue
-		}
-		s.reported[key] = backend
-		b := backend.Message()
-		b.Reason = sanitize(b.GetReason())
-		if size += proto.Size(b) + 8; size > maxStatusBytes && len(m.GetBackends()) > 0 {
-			if err := s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}}); err != nil {
-				return err
+		changes := s.endpointChanges(key, endpoints)
+		known, ok := s.reported[key]
+		for due := !ok || known != backend; due || len(changes) > 0; due = false {
+			s.reported[key] = backend
+			b, n := backend.Message(), min(len(changes), endpointsPerRow)
+			b.Reason, b.Endpoints, changes = sanitize(b.GetReason()), changes[:n], changes[n:]
+			if size += proto.Size(b) + 8; size > maxStatusBytes && len(m.GetBackends()) > 0 {
+				if err := s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}}); err != nil {
+					return err
+				}
+				m, size = proto.CloneOf(rest), proto.Size(b)+8
 			}
-			m, size = proto.CloneOf(rest), proto.Size(b)+8
+			m.Backends = append(m.Backends, b)
 		}
-		m.Backends = append(m.Backends, b)
 	}
 	return s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}})
 }
 
 // reportedExist reports whether every reported backend still exists.
-func (s *session) reportedExist(backends iter.Seq[node.BackendStatus]) bool {
+func (s *session) reportedExist(backends iter.Seq2[node.BackendStatus, []node.EndpointStatus]) bool {
 	here := 0
 	for backend := range backends {
 		if _, ok := s.reported[backendKey{backend.Route, backend.Address}]; ok {

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"testing"
@@ -30,7 +31,7 @@ func TestStatusCarriesOnlyBackendsThatChanged(t *testing.T) {
 	report := func(full bool, of []node.BackendStatus) (got []*fleetv1.Status) {
 		t.Helper()
 		sent.sent = nil
-		if err := c.sendBackends(&fleetv1.Status{Listen: "x", BackendsFull: full}, slices.Values(of)); err != nil {
+		if err := c.sendBackends(&fleetv1.Status{Listen: "x", BackendsFull: full}, withoutEndpoints(of)); err != nil {
 			t.Fatal(err)
 		}
 		for _, m := range sent.sent {
@@ -105,5 +106,15 @@ func TestScanAfterAnApplyIsNotRepeated(t *testing.T) {
 	s := &session{agent: r.Agent, stream: &recorder{}}
 	if err := s.sendStatus(true); err != nil || len(r.node.Changed()) != 0 {
 		t.Errorf("the change is still signalled after it was reported: %v", err)
+	}
+}
+
+func withoutEndpoints(backends []node.BackendStatus) iter.Seq2[node.BackendStatus, []node.EndpointStatus] {
+	return func(yield func(node.BackendStatus, []node.EndpointStatus) bool) {
+		for _, b := range backends {
+			if !yield(b, nil) {
+				return
+			}
+		}
 	}
 }

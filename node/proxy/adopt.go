@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"net"
 	"net/netip"
 	"time"
@@ -24,6 +25,7 @@ type TunnelRecord struct {
 	Key       string        `json:"key"`                // the route's model.MatchKey
 	Listener  string        `json:"listener,omitempty"` // empty for the main listener
 	Backend   string        `json:"backend"`            // host:port
+	Endpoint  string        `json:"endpoint,omitempty"`
 	WebSocket bool          `json:"websocket"`
 	State     tunnel.State  `json:"state"`
 	Origin    *TunnelOrigin `json:"origin,omitempty"`
@@ -34,7 +36,7 @@ func NewTunnelRecord(s tunnel.Suspended) TunnelRecord {
 	owner := s.Owner.(TunnelOwner)
 	r := TunnelRecord{Route: owner.Route, Key: owner.Key, Listener: owner.Listener, WebSocket: s.WebSocket, State: s.State}
 	if owner.Backend != nil {
-		r.Backend = owner.Backend.Address()
+		r.Backend, r.Endpoint = owner.Backend.Address(), owner.Backend.Endpoint()
 	}
 	if owner.Origin != nil {
 		origin := *owner.Origin
@@ -56,6 +58,7 @@ func (p *Proxy) Adopt(r TunnelRecord, route *Route, client, backend *net.TCPConn
 	pool, at := route.plainBackend(r.Backend)
 	var permit upstream.Permit
 	if at != nil {
+		at = cmp.Or(at.EndpointAt(r.Endpoint), at)
 		owner.Backend, t.Backend = at, at.Adopt(backend)
 		if pool.HasCircuitBreaker() {
 			permit, _ = pool.AcquireFor(at) // an open tunnel may exceed the limit

@@ -37,7 +37,7 @@ func (rec *recorder) logAccess(took time.Duration, grpcStatus int) {
 		Class: string(rec.result.class), Retries: max(rec.backend.attempt.number-1, 0), Part: rec.backend.selection.Part(),
 	}
 	if rec.backend.attempt.backend != nil {
-		rec.entry.Backend = rec.backend.attempt.backend.Address()
+		rec.entry.Backend, rec.entry.Endpoint = rec.backend.attempt.backend.Address(), rec.backend.attempt.backend.Endpoint()
 	}
 	if grpcStatus >= 0 {
 		rec.entry.GRPCStatus = model.GRPCStatuses[grpcStatus]
@@ -90,7 +90,7 @@ func (rec *recorder) logFailure(f *Failure, level slog.Level) {
 		about = append(about, "withheld", withheld)
 	}
 	if rec.backend.attempt.backend != nil {
-		about = append(about, "backend", rec.backend.attempt.backend.Address())
+		about = append(about, "backend", rec.backend.attempt.backend.Address(), "endpoint", rec.backend.attempt.backend.Endpoint())
 	}
 	if f.Err != nil {
 		about = append(about, "error", errorText(f.Err))

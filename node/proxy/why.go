@@ -28,6 +28,9 @@ func (p *Proxy) LatestFailures(n int) (ofClients, others []*failurelog.Request) 
 // recordAttempt counts and records a failed or discarded attempt, and ends its span.
 func (fw *forwarder) recordAttempt(b *upstream.Backend, f *Failure) {
 	one := failurelog.Attempt{Backend: b.Address(), Took: fw.attemptTook(time.Since(fw.result.begun))}
+	if b.Configured() != b {
+		one.Endpoint = b.Endpoint()
+	}
 	if f == nil {
 		one.Status = fw.response.Status
 		b.Attempts.Ended(fw.shard, statusToCount(one.Status, fw.grpcStatus()), one.Took)
@@ -75,8 +78,12 @@ func (rec *recorder) recordFailure(f *Failure) {
 // recordBackendError records a request that received an error response from the backend.
 func (rec *recorder) recordBackendError() {
 	one := rec.newRecord()
-	one.Message = fmt.Sprintf("The backend %s itself responded with %d.", rec.backend.attempt.backend.Address(),
-		rec.result.status)
+	b := rec.backend.attempt.backend
+	name := b.Address()
+	if b.Configured() != b {
+		name += " (" + b.Endpoint() + ")"
+	}
+	one.Message = fmt.Sprintf("The backend %s itself responded with %d.", name, rec.result.status)
 	rec.recent.Add(one, false)
 }
 

@@ -8,12 +8,16 @@ import (
 	"syscall"
 )
 
-// Identity returns a digest of the backend's address, TLS settings and health check. It is the same on every node.
+// Identity returns a digest of the backend's address, endpoint, TLS settings and health check. It is the same on
+// every node.
 func (b *Backend) Identity() (id [16]byte) {
 	h := sha256.New()
 	h.Write(b.id.tls[:])
 	h.Write(b.id.check[:])
 	h.Write([]byte(b.id.address))
+	if b.endpoint != nil {
+		h.Write([]byte("\x00" + b.endpoint.address))
+	}
 	copy(id[:], h.Sum(nil))
 	return id
 }
@@ -38,11 +42,21 @@ func (b *Backend) Avoided() bool { return b.avoided.Load() }
 
 // memberPools returns the pools that contain the backend. The caller holds mu.
 func (b *Backend) memberPools() []*Pool {
+	if b.endpoint != nil {
+		return b.endpoint.parent.lockedPools()
+	}
 	pools := make([]*Pool, 0, len(b.pools))
 	for p := range b.pools {
 		pools = append(pools, p)
 	}
 	return pools
+}
+
+// lockedPools is like memberPools but acquires mu.
+func (b *Backend) lockedPools() []*Pool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.memberPools()
 }
 
 // IsLocal reports whether a request error has a local cause, either client cancellation or resource

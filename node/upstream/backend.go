@@ -5,8 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
-	"net/netip"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,16 +15,17 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Backend is an upstream server with its health verdict, counters and connections. It is safe for concurrent
-// use. Backends are compared by pointer.
+// Backend is an upstream server with its health verdict, counters and connections, or a name for several. It is
+// safe for concurrent use. Backends are compared by pointer.
 type Backend struct {
 	registry  *Registry
 	id        identity
 	spec      Spec
 	address   string
 	authority string
-	tls       *tls.Config // nil without TLS
-	name      *hostname   // nil for an IP address or Unix socket
+	tls       *tls.Config  // nil without TLS
+	set       *endpointSet // nil unless the backend has endpoints
+	endpoint  *endpoint    // nil unless it is one
 
 	refs int // guarded by Registry.mu
 
@@ -49,7 +48,8 @@ type Backend struct {
 	began      atomic.Pointer[time.Time] // when slow start began, or nil
 
 	// mu guards pools. It also ensures that verdict and avoided change atomically with the snapshot of pools
-	// to rebuild. No pool lock is acquired while it is held.
+	// to rebuild. No pool lock is acquired while it is held. An endpoint uses its parent's pools, and its mu
+	// precedes the parent's.
 	mu    sync.Mutex
 	pools map[*Pool]struct{}
 }
@@ -57,25 +57,21 @@ type Backend struct {
 func newBackend(r *Registry, id identity, s Spec) *Backend {
 	b := &Backend{
 		registry: r, id: id, spec: s, address: id.address,
-		pools: make(map[*Pool]struct{}), awaiting: make(chan struct{}, 1),
+		awaiting: make(chan struct{}, 1),
+	}
+	if s.Source != nil {
+		b.address = s.Source.Address
 	}
 	defaultPort := ":80"
 	if s.TLS != nil {
 		defaultPort = ":443"
 	}
 	b.authority = strings.TrimSuffix(b.address, defaultPort)
-	if s.Socket != "" {
+	if s.Port == 0 {
 		b.authority = s.Host
 	}
 	b.conns.capacity, b.conns.clock = r.options.MaxIdleConns, r.sweeper
 	b.verdict.Store(&Verdict{Since: time.Now()})
-	if _, err := netip.ParseAddr(s.Host); err != nil && s.Socket == "" {
-		b.name = &hostname{
-			host: s.Host, port: strconv.FormatUint(uint64(s.Port), 10),
-			resolver: r.options.Resolver, lenient: r.options.lenient, slots: r.lookups,
-			random: r.options.Random, logger: r.options.Logger.With("backend", b.address), changed: b.conns.renew,
-		}
-	}
 	return b
 }
 
@@ -83,7 +79,7 @@ func newBackend(r *Registry, id identity, s Spec) *Backend {
 // and closes its idle connections. In-flight requests continue.
 func (b *Backend) Release() { b.registry.release(b) }
 
-// Address returns host:port, with IPv6 addresses in brackets, or "unix:" followed by the socket path.
+// Address returns the configured name, as [model.BackendAddress] formats it. Endpoints share their backend's.
 func (b *Backend) Address() string { return b.address }
 
 // Authority returns the Host header value: host:port, omitting the scheme's default port (RFC 9110 section
@@ -93,8 +89,30 @@ func (b *Backend) Authority() string { return b.authority }
 // Spec returns the backend's Spec, with the host canonicalized.
 func (b *Backend) Spec() Spec { return b.spec }
 
-// Counters returns the backend's counters. The snapshot is not atomic.
+// Counters returns the backend's counters, including all current and former endpoints. The snapshot is not atomic.
 func (b *Backend) Counters() Counters {
+	if b.set != nil {
+		return b.set.totals().counters
+	}
+	return b.ownCounters()
+}
+
+// AddAttempts adds Attempts to sum, including all current and former endpoints.
+func (b *Backend) AddAttempts(sum *meter.Counts) {
+	if b.set == nil {
+		b.Attempts.AddTo(sum)
+		return
+	}
+	all := b.set.totals().attempts
+	sum.Requests += all.Requests
+	sum.Errors += all.Errors
+	sum.ClientErrors += all.ClientErrors
+	for i, n := range all.Buckets {
+		sum.Buckets[i] += n
+	}
+}
+
+func (b *Backend) ownCounters() Counters {
 	c := Counters{Failures: b.failures.Load(), Requests: b.requests.Load(), ConnectFailures: b.connectFailures.Load()}
 	b.conns.count(&c)
 	c.Idle += b.shared.idle()
@@ -124,7 +142,8 @@ func (b *Backend) SetVerdict(v Verdict) {
 	b.mu.Lock()
 	old := b.verdict.Swap(&v)
 	var concerned []*Pool
-	if (old.State != Unhealthy) != (v.State != Unhealthy) {
+	proven := b.endpoint != nil && b.endpoint.unproven && old.State == Unknown
+	if (old.State != Unhealthy) != (v.State != Unhealthy) || proven {
 		concerned = b.memberPools()
 	}
 	if old.State == Unhealthy && v.State != Unhealthy && !b.usedByFailOpenPool() {
@@ -140,9 +159,20 @@ func (b *Backend) SetVerdict(v Verdict) {
 	}
 }
 
+// beginSlowStart starts the ramp-up of a new backend, unless the node is starting too.
+func (b *Backend) beginSlowStart() {
+	if b.registry.serving.Load() {
+		now := time.Now()
+		b.began.Store(&now)
+	}
+}
+
 func (b *Backend) join(p *Pool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if b.pools == nil {
+		b.pools = make(map[*Pool]struct{})
+	}
 	b.pools[p] = struct{}{}
 }
 
@@ -154,17 +184,19 @@ func (b *Backend) leave(p *Pool) {
 
 // Dial opens a connection for a probe, including any TLS handshake and certificate verification. The caller
 // closes it. A deadline on ctx overrides Options.ConnectTimeout. Errors are of type *DialError.
-//
-// Dial does not resolve host names. It tries the addresses from the last lookup in rotating order, and waits
-// only for the first lookup.
 func (b *Backend) Dial(ctx context.Context) (net.Conn, error) {
-	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls) })
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls, 0) })
 }
 
-// DialHTTP2 is like Dial but offers only "h2" in ALPN. It does not check the negotiated protocol, since a
+// DialCheck is like Dial but connects to the health check's port, if it has one.
+func (b *Backend) DialCheck(ctx context.Context) (net.Conn, error) {
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls, b.spec.Check.GetPort()) })
+}
+
+// DialHTTP2 is like DialCheck but offers only "h2" in ALPN. It does not check the negotiated protocol, since a
 // server without ALPN may still speak HTTP/2.
 func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
-	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, offerHTTP2.in(b.tls)) })
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, offerHTTP2.in(b.tls), b.spec.Check.GetPort()) })
 }
 
 // dialAs dials with a different TLS server name. If the handshake fails, it retries with the configured name:
@@ -172,25 +204,25 @@ func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
 func (b *Backend) dialAs(ctx context.Context, as Identity) (net.Conn, error) {
 	own := as.offer.in(b.tls)
 	if b.tls == nil || len(as.Name) == 0 {
-		return b.dial(ctx, own)
+		return b.dial(ctx, own, 0)
 	}
-	conn, err := b.dial(ctx, as.offer.in(tlsConfigAs(b.tls, as)))
+	conn, err := b.dial(ctx, as.offer.in(tlsConfigAs(b.tls, as)), 0)
 	if failed, ok := errors.AsType[*DialError](err); ok && failed.handshake && ctx.Err() == nil {
-		return b.dial(ctx, own)
+		return b.dial(ctx, own, 0)
 	}
 	return conn, err
 }
 
-// dial opens a connection, with TLS unless config is nil.
-func (b *Backend) dial(ctx context.Context, config *tls.Config) (net.Conn, error) {
+// dial opens a connection, with TLS unless config is nil. A non-zero port replaces the backend's.
+func (b *Backend) dial(ctx context.Context, config *tls.Config, port uint32) (net.Conn, error) {
 	if _, given := ctx.Deadline(); !given {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, b.registry.options.ConnectTimeout)
 		defer cancel()
 	}
-	conn, err := b.connect(ctx)
+	conn, err := b.connect(ctx, port)
 	if err != nil {
-		return nil, &DialError{Address: b.address, Err: err}
+		return nil, &DialError{Address: b.Endpoint(), Err: err}
 	}
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		conn = socket.New(tcp)
@@ -201,23 +233,7 @@ func (b *Backend) dial(ctx context.Context, config *tls.Config) (net.Conn, error
 	secured := tls.Client(conn, config)
 	if err := secured.HandshakeContext(ctx); err != nil {
 		conn.Close()
-		return nil, &DialError{Address: b.address, Err: err, handshake: true}
+		return nil, &DialError{Address: b.Endpoint(), Err: err, handshake: true}
 	}
 	return secured, nil
-}
-
-// connect opens the underlying TCP or Unix connection.
-func (b *Backend) connect(ctx context.Context) (net.Conn, error) {
-	dial := b.registry.options.DialContext
-	switch {
-	case b.spec.Socket != "":
-		return dial(ctx, "unix", b.spec.Socket)
-	case b.name == nil:
-		return dial(ctx, "tcp", b.address)
-	}
-	addresses, err := b.name.addresses(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return dialAny(ctx, dial, addresses, b.name.turn.Add(1))
 }

@@ -160,7 +160,7 @@ func (p *Pool) selectWithRoom(hash uint64, tried []*Backend) *Backend {
 		switch since := b.releases - b.saturated.releases; {
 		case since == 0:
 			return nil
-		case since == 1 && slices.Contains(t.backends, b.lastReleased):
+		case since == 1 && b.lastReleased.endpoint == nil && slices.Contains(t.backends, b.lastReleased):
 			if b.atMaxConnections(b.lastReleased) {
 				b.saturated.releases = b.releases
 				return nil

@@ -240,7 +240,7 @@ func TestSaturatedPoolFindsFreeBackends(t *testing.T) {
 		r := rand.New(rand.NewPCG(3, 4))
 		_, backends := poolOf(t, 1, 1, 1, 1, 1)
 		pools := []*Pool{poolWithBreaker(t, breakerWith(2, 0, 0), policy, backends)}
-		pools = append(pools, NewPool([]Member{{backends[1], 2}, {backends[4], 1}}, PoolOptions{CircuitBreaker: breakerWith(2, 0, 0), Before: pools[0]}))
+		pools = append(pools, NewPool([]Member{{Backend: backends[1], Weight: 2}, {Backend: backends[4], Weight: 1}}, PoolOptions{CircuitBreaker: breakerWith(2, 0, 0), Before: pools[0]}))
 		t.Cleanup(pools[1].Close)
 		var places []Permit
 		for range 3000 {
@@ -293,7 +293,7 @@ func TestBackendsOfOneAddressShareItsLimit(t *testing.T) {
 	old := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
 	other := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1, Check: &resourcev1.HealthCheck{}})
 	before := poolWithBreaker(t, breakerWith(1, 0, 0), roundRobin, []*Backend{old})
-	next := NewPool([]Member{{other, 1}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 0), Before: before})
+	next := NewPool([]Member{{Backend: other, Weight: 1}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 0), Before: before})
 	defer next.Close()
 	held := mustAcquire(t, before, 0)
 	wantFull(t, next)

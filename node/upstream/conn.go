@@ -26,7 +26,6 @@ type Conn struct {
 	plain   *socket.Conn // nil unless plain TCP
 	secured bool
 	kernel  socketState
-	epoch   uint64 // address epoch at dial time
 
 	// Guarded by backend.conns.mu.
 	older, newer *Conn // idle list links
@@ -52,8 +51,6 @@ func (b *Backend) Open(ctx context.Context) (*Conn, error) { return b.OpenAs(ctx
 
 // OpenAs is like Open with a different TLS identity.
 func (b *Backend) OpenAs(ctx context.Context, as Identity) (*Conn, error) {
-	// Read the epoch first, so that the connection is not reused if the addresses change during the dial.
-	epoch := b.conns.currentEpoch()
 	b.conns.dialStarted()
 	conn, err := b.dialWithin(ctx, as)
 	if err != nil {
@@ -61,12 +58,12 @@ func (b *Backend) OpenAs(ctx context.Context, as Identity) (*Conn, error) {
 		b.openFailed(err)
 		return nil, err
 	}
-	return b.own(conn, as, epoch), nil
+	return b.own(conn, as), nil
 }
 
 // own registers conn as an exclusive connection.
-func (b *Backend) own(conn net.Conn, as Identity, epoch uint64) *Conn {
-	c := newConn(b, conn, epoch)
+func (b *Backend) own(conn net.Conn, as Identity) *Conn {
+	c := newConn(b, conn)
 	c.name, c.accepted = string(as.Name), as.Accepted
 	b.conns.add()
 	return c
@@ -83,8 +80,8 @@ func (b *Backend) openFailed(err error) {
 	}
 }
 
-func newConn(b *Backend, conn net.Conn, epoch uint64) *Conn {
-	c := &Conn{Conn: conn, backend: b, epoch: epoch}
+func newConn(b *Backend, conn net.Conn) *Conn {
+	c := &Conn{Conn: conn, backend: b}
 	below := c.NetConn()
 	if c.secured = below != nil; !c.secured {
 		below = conn
@@ -103,12 +100,11 @@ func newConn(b *Backend, conn net.Conn, epoch uint64) *Conn {
 
 // Adopt registers a plain connection opened by another process, regardless of limits.
 func (b *Backend) Adopt(tcp *net.TCPConn) *Conn {
-	epoch := b.conns.currentEpoch()
 	b.registry.open.Add(1)
 	b.open.Add(1)
 	b.conns.dialStarted()
 	b.conns.add()
-	return newConn(b, socket.New(tcp), epoch)
+	return newConn(b, socket.New(tcp))
 }
 
 // Take returns the most recently used idle connection, or nil. That connection is the most likely to be open,
@@ -131,7 +127,7 @@ const (
 	HTTP11
 )
 
-// Version returns the highest version seen since the last address change or failed dial.
+// Version returns the highest version seen since the last failed dial.
 func (b *Backend) Version() Version { return Version(b.conns.version.Load()) }
 
 // RecordVersion records a response with version HTTP/1.minor.
@@ -197,7 +193,7 @@ func (c *Conn) Alive() bool {
 }
 
 // Keep returns the connection to the idle list. The response must be fully read and no deadline may be set.
-// Keep closes the connection instead if the backend was released or its addresses changed, and closes the
+// Keep closes the connection instead if the backend was released, and closes the
 // oldest idle connection at Options.MaxIdleConns. It does nothing if c is already closed or idle.
 //
 // idle is the idle timeout; zero means Options.IdleTimeout.
@@ -219,8 +215,8 @@ func (c *Conn) Keep(idle time.Duration) {
 }
 
 // Hold reserves the connection for the caller until Resume, without counting it as in use. If Keep would
-// close it, Hold does so and returns false. A held connection is closed when its backend is released or
-// changes addresses, and at Options.MaxConns if the backend has no idle connection to close.
+// close it, Hold does so and returns false. A held connection is closed when its backend is released,
+// and at Options.MaxConns if the backend has no idle connection to close.
 func (c *Conn) Hold() bool {
 	if c.stream != nil || c.secured && c.hasUnreadData() || !c.backend.conns.hold(c) {
 		c.Close()

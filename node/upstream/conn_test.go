@@ -207,47 +207,6 @@ func TestConnectionOutlivesTheGenerationThatOpenedIt(t *testing.T) {
 	c.Close()
 }
 
-func TestChangedAddressesCloseOldConnections(t *testing.T) {
-	inFakeTime(t, newFakeResolver("10.0.0.1"), func(t *testing.T, n *namedBackend) {
-		idle, busy := open(t, n.Backend), open(t, n.Backend)
-		idle.Keep(0)
-		n.set(nil, "10.0.0.2")
-		pass(40 * time.Second)
-		if got := n.connections(); !maps.Equal(got, map[string]int{"10.0.0.1:80": 1}) || n.Take(0) != nil {
-			t.Errorf("connections %v, want the busy one alone", got)
-		}
-		if got := get(t, busy, "/"); got != "10.0.0.1:80" {
-			t.Errorf("the busy connection returned %q", got)
-		}
-		busy.Keep(0)
-		fresh := open(t, n.Backend)
-		fresh.Keep(0)
-		synctest.Wait()
-		if got := n.connections(); !maps.Equal(got, map[string]int{"10.0.0.2:80": 1}) || n.Take(0) != fresh {
-			t.Errorf("connections %v, want one to the new address", got)
-		}
-		fresh.Close()
-		synctest.Wait()
-	})
-}
-
-func TestConnectionOpenedWhileTheAddressesChangeIsNotKept(t *testing.T) {
-	inFakeTime(t, newFakeResolver("10.0.0.1"), func(t *testing.T, n *namedBackend) {
-		dial := n.registry.options.DialContext
-		n.registry.options.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			n.set(nil, "10.0.0.2")
-			pass(4 * time.Second)
-			n.conns.renew()
-			return dial(ctx, network, address)
-		}
-		open(t, n.Backend).Keep(0)
-		if n.Take(0) != nil {
-			t.Error("a connection to an old address was kept")
-		}
-		synctest.Wait()
-	})
-}
-
 // Apache counts down the remaining requests. Node.js repeats the total.
 func TestConnectionIsNotUsedForMoreRequestsThanAnnounced(t *testing.T) {
 	for _, c := range []struct {

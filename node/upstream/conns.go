@@ -21,9 +21,8 @@ type conns struct {
 	// closing a connection, which may block with TLS.
 	mu             sync.Mutex
 	newest, oldest *Conn
-	epoch          uint64 // incremented when the addresses change
-	ended          bool   // the backend was released
-	open, idle     int    // open includes idle
+	ended          bool // the backend was released
+	open, idle     int  // open includes idle
 	opened, reused uint64
 	held           map[*Conn]struct{} // connections between Hold and Resume; allocated lazily
 
@@ -38,12 +37,6 @@ func (s *conns) dialStarted() { s.busy.Add(1) }
 
 // dialFailed undoes dialStarted.
 func (s *conns) dialFailed() { s.busy.Add(-1) }
-
-func (s *conns) currentEpoch() uint64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.epoch
-}
 
 // add counts an opened connection, after dialStarted.
 func (s *conns) add() {
@@ -98,7 +91,7 @@ func (s *conns) remove(c *Conn) bool {
 func (s *conns) hold(c *Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.closed || s.ended || c.epoch != s.epoch {
+	if c.closed || s.ended {
 		return false
 	}
 	if s.held == nil {
@@ -114,7 +107,7 @@ func (s *conns) hold(c *Conn) bool {
 func (s *conns) resume(c *Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, held := s.held[c]; !held || c.closed || s.ended || c.epoch != s.epoch {
+	if _, held := s.held[c]; !held || c.closed || s.ended {
 		return false
 	}
 	delete(s.held, c)
@@ -178,7 +171,7 @@ func (s *conns) keep(c *Conn, idle int64) (surplus *Conn) {
 	switch {
 	case c.closed || c.idle:
 		return nil
-	case s.ended || c.epoch != s.epoch:
+	case s.ended:
 		return c
 	case s.idle == s.capacity:
 		surplus = s.oldest
@@ -251,16 +244,6 @@ func (s *conns) closeOldest() bool {
 	}
 	c.Close()
 	return true
-}
-
-// renew closes idle and held connections, and prevents active ones from being reused.
-func (s *conns) renew() {
-	s.mu.Lock()
-	s.epoch++
-	s.version.Store(uint32(UnknownVersion))
-	old := s.detachAll()
-	s.mu.Unlock()
-	closeAll(old)
 }
 
 // end closes idle and held connections and permanently disables reuse.

@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -203,13 +204,6 @@ func TestIdleConnectionsMatchTheModel(t *testing.T) {
 				b.conns.expire(limit, r.sweeper.now.Load())
 				idle = slices.DeleteFunc(idle, func(c *Conn) bool { return ages[c] <= limit })
 			},
-			"addresses change": func(*rapid.T) {
-				b.conns.renew()
-				for _, c := range busy {
-					stale[c] = true
-				}
-				idle = nil
-			},
 			"": func(rt *rapid.T) {
 				if got := b.Counters(); got.Idle != len(idle) || got.Open != len(idle)+len(busy) {
 					rt.Fatalf("%d idle of %d, want %d of %d", got.Idle, got.Open, len(idle), len(idle)+len(busy))
@@ -252,7 +246,7 @@ func TestConnectionHasOneUserAtATime(t *testing.T) {
 				c.Keep(0)
 				watcher.Wait()
 				if n%50 == 0 {
-					b.conns.renew()
+					b.conns.expire(math.MaxInt64, math.MaxInt64)
 				}
 				if got := b.Counters(); got.Idle > 3 || got.Open < got.Idle {
 					t.Errorf("%d idle of %d", got.Idle, got.Open)

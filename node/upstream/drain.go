@@ -8,18 +8,24 @@ type Drain struct {
 	Since  time.Time
 }
 
-// SetDrained replaces the set of drained addresses. Drained backends get no new requests, except from clients
-// with a sticky cookie, even if the pool has no alternative. The set also applies to backends acquired later.
+// SetDrained replaces the set of drained backend and endpoint addresses. They get no new requests, except from
+// clients with a sticky cookie, even if the pool has no alternative. The set also applies to backends acquired later.
 func (r *Registry) SetDrained(drained map[string]Drain) {
 	var changed []*Backend
 	r.mu.Lock()
 	r.drained = drained
-	for _, b := range r.backends {
+	update := func(b *Backend) {
 		before := b.drain.Load()
 		b.setDrain(drained)
 		if now := b.drain.Load(); (before == nil) != (now == nil) || now != nil && *before != *now {
 			changed = append(changed, b)
 		}
+	}
+	for _, b := range r.backends {
+		update(b)
+	}
+	for b := range r.endpoints {
+		update(b)
 	}
 	r.mu.Unlock()
 	for _, b := range changed {
@@ -30,6 +36,8 @@ func (r *Registry) SetDrained(drained map[string]Drain) {
 // setDrain updates b's drain record. The caller holds Registry.mu.
 func (b *Backend) setDrain(drained map[string]Drain) {
 	if d, ok := drained[b.address]; ok {
+		b.drain.Store(&d)
+	} else if d, ok := drained[b.Endpoint()]; ok {
 		b.drain.Store(&d)
 	} else {
 		b.drain.Store(nil)
@@ -53,6 +61,3 @@ func (b *Backend) drainChanged() {
 
 // Drained returns the backend's drain record, or nil.
 func (b *Backend) Drained() *Drain { return b.drain.Load() }
-
-// inRotation reports whether the member gets new requests when healthy.
-func (m Member) inRotation() bool { return m.Weight > 0 && m.Backend.drain.Load() == nil }

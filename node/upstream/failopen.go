@@ -2,20 +2,25 @@ package upstream
 
 import "slices"
 
-// mustFailOpen reports whether the healthy share of members is below PoolOptions.PanicPercent. A request that
-// might succeed is better than a certain 503: the check may be wrong, or the backend may have recovered.
-func (p *Pool) mustFailOpen() bool {
-	total, healthy := 0, 0
-	for _, m := range p.members {
-		if !m.inRotation() {
-			continue
-		}
-		total++
-		if m.Backend.acceptsTraffic() {
-			healthy++
+// mustFailOpen reports whether the healthy share of candidates is below PoolOptions.PanicPercent, in the first tier
+// that has a healthy one. A request that might succeed is better than a certain 503: the check may be wrong, or the
+// backend may have recovered.
+func (p *Pool) mustFailOpen(all []candidate) bool {
+	var total, healthy [tiers]uint64
+	for _, c := range all {
+		if c.inRotation {
+			total[c.tier]++
+			if c.healthy {
+				healthy[c.tier]++
+			}
 		}
 	}
-	return uint64(healthy)*100 < uint64(total)*uint64(p.options.PanicPercent)
+	for i, n := range healthy {
+		if n > 0 {
+			return n*100 < total[i]*uint64(p.options.PanicPercent)
+		}
+	}
+	return p.options.PanicPercent > 0 && total != [tiers]uint64{}
 }
 
 // reportServed reports a successful request to an unhealthy backend, at most once a second.
@@ -33,7 +38,7 @@ func (p *Pool) FailsOpen() bool {
 
 // usedByFailOpenPool reports whether a fail-open pool uses the backend. The caller holds mu.
 func (b *Backend) usedByFailOpenPool() bool {
-	for p := range b.pools {
+	for _, p := range b.memberPools() {
 		if t := p.eligible.Load(); t != nil && t.failOpen && slices.Contains(t.backends, b) {
 			return true
 		}
@@ -43,12 +48,5 @@ func (b *Backend) usedByFailOpenPool() bool {
 
 // FailsOpen reports whether any of the backend's pools is failing open.
 func (b *Backend) FailsOpen() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for p := range b.pools {
-		if p.FailsOpen() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(b.lockedPools(), (*Pool).FailsOpen)
 }

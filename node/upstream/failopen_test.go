@@ -142,7 +142,7 @@ func TestUnhealthyBackendIsUsedIfHealthyOnesAreUnreachable(t *testing.T) {
 		r := newRegistry(t, Options{})
 		healthy, other := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1}), acquire(t, r, Spec{Host: "10.0.0.1", Port: 2})
 		other.SetVerdict(Verdict{State: Unhealthy})
-		p := NewPool([]Member{{healthy, 1}, {other, 1}}, PoolOptions{PanicPercent: panics})
+		p := NewPool([]Member{{Backend: healthy, Weight: 1}, {Backend: other, Weight: 1}}, PoolOptions{PanicPercent: panics})
 		t.Cleanup(p.Close)
 		healthy.Avoid(true)
 		want := healthy

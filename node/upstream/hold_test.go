@@ -2,21 +2,10 @@ package upstream
 
 import "testing"
 
-func TestHeldConnectionEndsWithItsAddressAndItsBackend(t *testing.T) {
+func TestHeldConnectionEndsWithItsBackend(t *testing.T) {
 	r := newRegistry(t, Options{DialContext: pipeDialer(t)})
 	b := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
 	held, used := open(t, b), open(t, b)
-	if !held.Hold() {
-		t.Fatal("an open connection cannot be held")
-	}
-	b.conns.renew()
-	if used.Hold() || !isClosed(used) {
-		t.Error("a connection to an old address is used again")
-	}
-	if held.Resume() || !isClosed(held) {
-		t.Error("a held connection to an old address is used again")
-	}
-	held, used = open(t, b), open(t, b)
 	if !held.Hold() {
 		t.Fatal("an open connection cannot be held")
 	}

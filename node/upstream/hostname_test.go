@@ -18,6 +18,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/upstream/dns"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -37,7 +38,7 @@ func TestOnlyTheFirstUseWaitsForALookup(t *testing.T) {
 		if took := n.reach(t); took != 2*time.Second {
 			t.Errorf("the first dial took %v, want the 2s of the lookup", took)
 		}
-		pass(resolveInterval + resolveInterval/10) // the next lookup is running or has just finished
+		pass(dns.MaxInterval) // the next lookup is running or has just finished
 		if took := n.reach(t); took != 0 {
 			t.Errorf("a later dial took %v", took)
 		}
@@ -54,8 +55,8 @@ func TestRequestsDoNotLookUpNames(t *testing.T) {
 			t.Errorf("%d lookups for 200 uses, want 1", got)
 		}
 		pass(10*time.Minute + time.Second)
-		if got := len(n.lookups()); got != 21 {
-			t.Errorf("%d lookups in ten minutes, want one at the beginning and one every 30s", got)
+		if got := len(n.lookups()); got != 22 {
+			t.Errorf("%d lookups in ten minutes, want one at the beginning and one every 28.5s", got)
 		}
 	})
 }
@@ -96,8 +97,8 @@ func TestChangedAddressesAreUsed(t *testing.T) {
 			t.Fatalf("response from %s", got)
 		}
 		// A second connection is in use during the change.
-		pass(29500 * time.Millisecond)
-		held := open(t, n.Backend)
+		pass(28 * time.Second)
+		held := open(t, n.AnyEndpoint())
 		fmt.Fprint(held, "GET /slow HTTP/1.1\r\nHost: x\r\n\r\n")
 		response, err := http.ReadResponse(bufio.NewReader(held), nil)
 		if err != nil {
@@ -128,13 +129,12 @@ func TestChangedAddressesAreUsed(t *testing.T) {
 
 func TestShuffledAddressesAreNotAChange(t *testing.T) {
 	inFakeTime(t, newFakeResolver("10.0.0.1", "2001:db8::1", "10.0.0.2"), func(t *testing.T, n *namedBackend) {
-		n.request(t)
+		before := n.Endpoints()
 		n.dialled()
 		n.fakeResolver.set(nil, "10.0.0.2", "::ffff:10.0.0.1", "2001:db8::1", "10.0.0.2")
 		pass(40 * time.Second)
-		n.request(t)
-		if got := n.dialled(); len(got) != 0 {
-			t.Errorf("dialled %v although a connection was open", got)
+		if got := n.dialled(); len(got) != 0 || len(before) != 3 || !slices.Equal(n.Endpoints(), before) {
+			t.Errorf("dialled %v; %d endpoints before and %d after, want the same three", got, len(before), len(n.Endpoints()))
 		}
 	})
 }
@@ -222,25 +222,6 @@ func TestFailedLookupIsRetriedWithBackoff(t *testing.T) {
 	})
 }
 
-func TestPausesStayWithinTheirBounds(t *testing.T) {
-	for _, c := range []struct {
-		failures    int
-		least, most time.Duration
-	}{
-		{0, 27 * time.Second, 33 * time.Second},
-		{1, 500 * time.Millisecond, time.Second},
-		{3, 2 * time.Second, 4 * time.Second},
-		{6, 15 * time.Second, 30 * time.Second},
-		{1 << 40, 15 * time.Second, 30 * time.Second},
-	} {
-		least := &hostname{failures: c.failures, random: func(int64) int64 { return 0 }}
-		most := &hostname{failures: c.failures, random: func(n int64) int64 { return n - 1 }}
-		if least.pause() != c.least || most.pause() != c.most {
-			t.Errorf("after %d failures: %v to %v, want %v to %v", c.failures, least.pause(), most.pause(), c.least, c.most)
-		}
-	}
-}
-
 func TestLastReleaseEndsTheLookups(t *testing.T) {
 	inFakeTime(t, newFakeResolver(), func(t *testing.T, n *namedBackend) {
 		n.fakeResolver.set(errServers)
@@ -276,12 +257,12 @@ func TestManyNamesAreNotAllLookedUpAtOnce(t *testing.T) {
 		names := newFakeResolver("10.0.0.1").after(time.Second)
 		r := NewRegistry(Options{Resolver: names})
 		defer r.Close()
-		for i := range 3 * maxLookups {
+		for i := range 3 * dns.MaxLookups {
 			acquire(t, r, Spec{Host: fmt.Sprint("h", i), Port: 80})
 		}
 		pass(4 * time.Second)
-		if got := len(names.lookups()); got != 3*maxLookups || names.most != maxLookups {
-			t.Errorf("%d lookups, %d at once; want %d, %d", got, names.most, 3*maxLookups, maxLookups)
+		if got := len(names.lookups()); got != 3*dns.MaxLookups || names.most != dns.MaxLookups {
+			t.Errorf("%d lookups, %d at once; want %d, %d", got, names.most, 3*dns.MaxLookups, dns.MaxLookups)
 		}
 	})
 }
@@ -328,21 +309,17 @@ func TestTLSVerifiesTheNameNotTheAddress(t *testing.T) {
 	}
 }
 
-func TestResolveErrorMessages(t *testing.T) {
-	for _, c := range []struct {
-		err  error
-		want string
-	}{
-		{errGone, "no such host"},
-		{errNoAddress, "no such host"},
-		{&net.DNSError{Err: "i/o timeout", Server: "10.0.0.53:53", IsTimeout: true}, "lookup timed out"},
-		{context.DeadlineExceeded, "lookup timed out"},
-		{errServers, "server misbehaving"},
-		{errors.New("odd"), "odd"},
-	} {
-		err := &ResolveError{Host: "api.internal", Err: c.err}
-		if got := err.Error(); got != "cannot resolve api.internal: "+c.want || !errors.Is(err, c.err) {
-			t.Errorf("%v: %q", c.err, got)
+func TestNewNameIsFoundWithinASecondOfARequest(t *testing.T) {
+	inFakeTime(t, newFakeResolver(), func(t *testing.T, n *namedBackend) {
+		pass(10 * time.Minute) // lookups are half a minute apart
+		n.fakeResolver.set(nil, "10.0.0.1")
+		n.Dial(t.Context())
+		pass(time.Second)
+		if got := n.request(t); got != "10.0.0.1:80" {
+			t.Errorf("got %s", got)
 		}
-	}
+		if looked := len(n.lookups()); looked > 40 {
+			t.Errorf("%d lookups", looked)
+		}
+	})
 }

@@ -18,12 +18,15 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/upstream/dns"
 )
 
 // fakeResolver returns configurable results for every name.
 type fakeResolver struct {
 	mu      sync.Mutex
 	found   []netip.Addr
+	records []dns.Record
+	ttl     time.Duration
 	err     error
 	delay   time.Duration
 	times   []time.Time
@@ -32,7 +35,7 @@ type fakeResolver struct {
 }
 
 func newFakeResolver(found ...string) *fakeResolver {
-	n := &fakeResolver{}
+	n := &fakeResolver{ttl: time.Hour}
 	n.set(nil, found...)
 	return n
 }
@@ -54,7 +57,25 @@ func (n *fakeResolver) set(err error, found ...string) {
 	}
 }
 
-func (n *fakeResolver) LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error) {
+func (n *fakeResolver) setTTL(ttl time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.ttl = ttl
+}
+
+func (n *fakeResolver) setSRV(err error, records ...dns.Record) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.err, n.records = err, records
+}
+
+func (n *fakeResolver) LookupSRV(context.Context, string) ([]dns.Record, time.Duration, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Clone(n.records), n.ttl, n.err
+}
+
+func (n *fakeResolver) LookupHost(ctx context.Context, _ string) ([]netip.Addr, time.Duration, error) {
 	n.mu.Lock()
 	n.times = append(n.times, time.Now())
 	n.pending++
@@ -71,12 +92,9 @@ func (n *fakeResolver) LookupNetIP(ctx context.Context, network, host string) ([
 	defer n.mu.Unlock()
 	n.pending--
 	if err := ctx.Err(); err != nil {
-		return nil, err
+		return nil, 0, err
 	}
-	if network != "ip" {
-		return nil, &net.DNSError{Err: "unexpected network " + network, Name: host}
-	}
-	return slices.Clone(n.found), n.err
+	return slices.Clone(n.found), n.ttl, n.err
 }
 
 // lookups returns the times of all lookups.
@@ -205,7 +223,7 @@ func inFakeTime(t *testing.T, resolver *fakeResolver, story func(t *testing.T, n
 // request returns the address that responded.
 func (n *namedBackend) request(t *testing.T) string {
 	t.Helper()
-	return request(t, n.Backend, "/")
+	return request(t, n.AnyEndpoint(), "/")
 }
 
 // reach opens and closes a connection.

@@ -15,16 +15,17 @@ type outliers struct {
 }
 
 // DetectOutliers makes the pool skip backends ejected by d, unless fewer than panicPercent of its members
-// would remain. d must already contain the members, keyed by Identity. onEjection is called on the goroutine
+// would remain. d must already contain Endpoints, keyed by Identity; call DetectOutliers again when they
+// change. onEjection is called on the goroutine
 // of the request that caused an ejection, and must not block.
 func (p *Pool) DetectOutliers(d *outlier.Detector, panicPercent uint32, onEjection func(*Backend)) {
 	g := &outliers{
 		detector: d, records: make(map[*Backend]*outlier.Record, len(p.members)),
 		panicPercent: panicPercent, onEjection: onEjection,
 	}
-	for _, m := range p.members {
-		if r := d.Record(m.Backend.Identity()); r != nil {
-			g.records[m.Backend] = r
+	for b := range p.Endpoints {
+		if r := d.Record(b.Identity()); r != nil {
+			g.records[b] = r
 		}
 	}
 	p.outliers.Store(g)
@@ -63,21 +64,21 @@ func (p *Pool) Ejection(b *Backend) (e outlier.Ejection, ok bool) {
 
 // ejectedMembers returns the ejected members, including those of weight 0. It returns nil if too few backends
 // would remain.
-func (p *Pool) ejectedMembers(failOpen bool) map[*Backend]bool {
+func (p *Pool) ejectedMembers(all []candidate, failOpen bool) map[*Backend]bool {
 	g := p.outliers.Load()
 	if g == nil {
 		return nil
 	}
 	ejected := make(map[*Backend]bool)
 	total, left := 0, 0
-	for _, m := range p.members {
+	for _, m := range all {
 		_, isEjected := p.Ejection(m.Backend)
 		if isEjected {
 			ejected[m.Backend] = true
 		}
-		if m.inRotation() {
+		if m.inRotation {
 			total++
-			if (failOpen || m.Backend.acceptsTraffic()) && !isEjected {
+			if (failOpen || m.healthy) && !isEjected {
 				left++
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/upstream/balance"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -14,8 +15,11 @@ import (
 // Member is a backend with its weight in a pool.
 type Member struct {
 	Backend *Backend
-	// Weight is relative to the other members. Zero means no new requests.
+	// Weight is relative to the other members, and divided among the backend's eligible endpoints. Zero means no new
+	// requests.
 	Weight uint32
+	// Backup members get requests only while no other endpoint is usable.
+	Backup bool
 }
 
 // PoolOptions configure a pool. The zero value is round robin.
@@ -49,8 +53,9 @@ type Pool struct {
 	outliers atomic.Pointer[outliers] // nil without outlier detection
 	breaker  *breaker                 // nil without limits
 
-	// rebuilding serializes rebuilds, so that the last one sees all verdicts. It is acquired with no other
-	// lock held.
+	later *throttle // runs rebuildNow; nil unless a member has endpoints
+
+	// rebuilding serializes rebuilds, so that the last one sees all verdicts.
 	rebuilding sync.Mutex
 }
 
@@ -68,6 +73,9 @@ func NewPool(members []Member, o PoolOptions) *Pool {
 	}
 	if policy.NewTable != nil {
 		p.useTable(policy.NewTable)
+	}
+	if slices.ContainsFunc(members, func(m Member) bool { return m.Backend.set != nil }) {
+		p.later = &throttle{run: p.rebuildNow}
 	}
 	// Join first, so that no verdict change is missed.
 	for _, m := range p.members {
@@ -104,6 +112,9 @@ func (p *Pool) Close() {
 	for _, m := range p.members {
 		m.Backend.leave(p)
 	}
+	if p.later != nil {
+		p.later.stop()
+	}
 }
 
 // Members returns the members passed to NewPool. The slice must not be modified.
@@ -136,58 +147,81 @@ func (p *Pool) HasEligible() bool { return len(p.eligible.Load().backends) > 0 }
 // open.
 func (p *Pool) HasHealthy() bool { return p.eligible.Load().healthy }
 
-// AcceptsReturning reports whether member b accepts its sticky clients. This includes members of weight 0,
-// and avoided or ejected members that the pool uses for lack of alternatives.
+// AcceptsReturning reports whether b, a member or endpoint, accepts its sticky clients. This includes members of
+// weight 0, and avoided or ejected members that the pool uses for lack of alternatives.
 func (p *Pool) AcceptsReturning(b *Backend) bool {
 	t := p.eligible.Load()
 	unresponsive := t.unresponsiveEjection(b)
-	return (t.failOpen || b.acceptsTraffic()) && (t.usesAvoided || !b.Avoided()) && !t.ejected[b] &&
+	switch b.listedAs() {
+	case model.EndpointPending, endpointRemoved:
+		return false
+	case model.EndpointMissing:
+		if !b.acceptsTraffic() {
+			return false
+		}
+	}
+	return (t.failOpen || b.acceptsTraffic()) && (t.usesAvoided || !b.Avoided()) && !t.excluded[b] &&
 		(unresponsive == nil || !unresponsive.failed)
 }
 
-// rebuild determines the eligible members from the current verdicts.
+// rebuild updates the eligible backends after a change of health. With many endpoints, it does so in the background.
 func (p *Pool) rebuild() {
+	if t := p.eligible.Load(); t != nil && t.large {
+		p.later.schedule(0)
+		return
+	}
+	p.rebuildNow()
+}
+
+// rebuildNow determines the eligible backends from the current endpoints and verdicts.
+func (p *Pool) rebuildNow() {
 	p.rebuilding.Lock()
 	defer p.rebuilding.Unlock()
-	next := &eligible{failOpen: p.mustFailOpen()}
-	weights := p.addEligible(next)
+	var lists []*endpointList
+	if p.later != nil {
+		lists = make([]*endpointList, len(p.members))
+		for i, m := range p.members {
+			if set := m.Backend.set; set != nil {
+				lists[i] = set.list.Load()
+			}
+		}
+	}
+	var room [2][4]candidate // most pools need no more
+	all := p.appendCandidates(room[0][:0], lists)
+	next := &eligible{failOpen: p.mustFailOpen(all), large: p.later != nil && len(all) > maxImmediate}
+	usable := p.appendUsable(slices.Grow(room[1][:0], len(all)), next, all)
 	// If no healthy member is reachable, an unhealthy one may have recovered.
-	if len(weights) == 0 && !next.failOpen && p.options.PanicPercent > 0 {
+	if len(usable) == 0 && !next.failOpen && p.options.PanicPercent > 0 {
 		next.failOpen = true
-		weights = p.addEligible(next)
+		usable = p.appendUsable(usable, next, all)
 	}
-	if len(weights) == 0 {
-		next.failOpen, next.usesAvoided = p.mustFailOpen(), true
-		weights = p.addEligible(next)
+	if len(usable) == 0 {
+		next.failOpen, next.usesAvoided = p.mustFailOpen(all), true
+		usable = p.appendUsable(usable, next, all)
 	}
-	next.healthy = slices.ContainsFunc(next.backends, func(b *Backend) bool { return b.acceptsTraffic() && !b.Avoided() })
-	p.prepare(next, weights)
+	chosen := next.preferred(usable)
+	next.backends = make([]*Backend, len(chosen))
+	for i, c := range chosen {
+		next.backends[i] = c.Backend
+		next.healthy = next.healthy || c.healthy && !c.Avoided()
+	}
+	p.prepare(next, chosen, lists)
 	p.eligible.Store(next)
 	if p.breaker != nil {
 		p.breaker.lockAndGrantWaiting() // another backend may have capacity
 	}
 }
 
-// addEligible adds the eligible members to t and returns their weights.
-func (p *Pool) addEligible(t *eligible) (weights []uint32) {
-	t.ejected = p.ejectedMembers(t.failOpen)
-	for _, m := range p.members {
-		if m.inRotation() && (t.failOpen || m.Backend.acceptsTraffic()) &&
-			(t.usesAvoided || !m.Backend.Avoided()) && !t.ejected[m.Backend] {
-			t.backends = append(t.backends, m.Backend)
-			weights = append(weights, m.Weight)
+// appendUsable appends the candidates that could get requests to an empty slice, and records the ejections in t.
+func (p *Pool) appendUsable(usable []candidate, t *eligible, all []candidate) []candidate {
+	t.excluded = p.ejectedMembers(all, t.failOpen)
+	for _, c := range all {
+		if c.inRotation && (t.failOpen || c.healthy) && (t.usesAvoided || !c.Avoided()) && !t.excluded[c.Backend] {
+			usable = append(usable, c)
 		}
 	}
-	if t.unresponsive = p.unresponsive(t.backends); len(t.unresponsive) == 0 {
-		return weights
+	if t.unresponsive = p.unresponsive(usable); len(t.unresponsive) == 0 {
+		return usable
 	}
-	n := 0
-	for i, b := range t.backends {
-		if t.unresponsiveEjection(b) == nil {
-			t.backends[n], weights[n] = b, weights[i]
-			n++
-		}
-	}
-	t.backends = t.backends[:n]
-	return weights[:n]
+	return slices.DeleteFunc(usable, func(c candidate) bool { return t.unresponsiveEjection(c.Backend) != nil })
 }

@@ -181,7 +181,7 @@ func TestFullPoolDoesNotBlockOtherGenerations(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
 		old := poolWithBreaker(t, breakerWith(1, 0, 9), roundRobin, backends[:1])
-		next := NewPool([]Member{{backends[1], 1}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 9), Before: old})
+		next := NewPool([]Member{{Backend: backends[1], Weight: 1}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 9), Before: old})
 		defer next.Close()
 		mustAcquire(t, old, 0)
 		there := mustAcquire(t, next, 0)
@@ -204,7 +204,7 @@ func TestFullPoolDoesNotBlockOtherGenerations(t *testing.T) {
 func TestAcquireForDoesNotWaitBehindOthers(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
-		p := NewPool([]Member{{backends[0], 1}, {backends[1], 0}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 1)})
+		p := NewPool([]Member{{Backend: backends[0], Weight: 1}, {Backend: backends[1], Weight: 0}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 1)})
 		defer p.Close()
 		held := mustAcquire(t, p, 0)
 		var waiting sync.WaitGroup

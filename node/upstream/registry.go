@@ -1,35 +1,46 @@
 package upstream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/pyserve/pyserve/node/upstream/dns"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // ErrClosed is returned by Acquire after Registry.Close.
 var ErrClosed = errors.New("backend registry is closed")
 
-// Options configure a Registry. The zero value is valid. All hooks are optional and are called with no lock
-// held.
+// Options configure a Registry. The zero value is valid. All hooks are optional and must not call Acquire,
+// Release, SetEndpoints or Counters.
 type Options struct {
 	// Logger is optional.
 	Logger *slog.Logger
 	// Added is called on a backend's first Acquire, and Removed on its last Release, when no pool contains
-	// it. Health checks use these hooks.
+	// it. Health checks use these hooks. For a backend with endpoints, they are called with each endpoint instead,
+	// and with a host name itself while it has none.
 	Added, Removed func(*Backend)
 	// Changed is called synchronously after a backend's verdict, drain or ejection state has changed and its
 	// pools are updated.
 	Changed func(*Backend)
+	// EndpointsChanged is called after a change to endpoints, DNS answers or the requests of draining endpoints.
+	EndpointsChanged func()
+	// Draining is called about once a second while removed or terminating endpoints have requests or tunnels; see
+	// Pool.KeepsTunnel. over is from SetDrainTime, or zero.
+	Draining func(over time.Duration)
 	// Failed is called synchronously with a *DialError when Open fails for a non-local reason.
 	Failed func(*Backend, error)
 	// Served is called after a successful request to an unhealthy backend in a fail-open pool, at most about
@@ -52,13 +63,14 @@ type Options struct {
 	// DialService.
 	CloseIdleServices func()
 	// Resolver resolves host names in the background. If nil, the pure Go resolver is used.
-	Resolver Resolver
-	lenient  Resolver // optional fallback if Resolver keeps failing
-	// Random returns a number in [0, n), for n > 0, to jitter lookups and rotate addresses. It is called
+	Resolver dns.Resolver
+	lenient  dns.Resolver // optional fallback if Resolver keeps failing
+	// Random returns a number in [0, n), for n > 0, to jitter lookups. It is called
 	// concurrently. If nil, math/rand/v2 is used.
 	Random func(n int64) int64
 	// DialContext opens the underlying connection: "tcp" with an IP address and port, or "unix" with a path.
-	// DialService also passes host names. It must respect ctx. If nil, a net.Dialer is used.
+	// DialService and discovered endpoints may also pass host names.
+	// It must respect ctx. If nil, a net.Dialer is used.
 	DialContext func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
@@ -74,6 +86,12 @@ func (o Options) withDefaults() Options {
 	if o.Failed == nil {
 		o.Failed = func(*Backend, error) {}
 	}
+	if o.EndpointsChanged == nil {
+		o.EndpointsChanged = func() {}
+	}
+	if o.Draining == nil {
+		o.Draining = func(time.Duration) {}
+	}
 	if o.CloseIdleServices == nil {
 		o.CloseIdleServices = func() {}
 	}
@@ -87,7 +105,7 @@ func (o Options) withDefaults() Options {
 		o.MaxIdleConns = 4096
 	}
 	if o.Resolver == nil {
-		o.Resolver, o.lenient = systemResolver(true), systemResolver(false)
+		o.Resolver, o.lenient = dns.System{Strict: true}, dns.System{}
 	}
 	if o.Random == nil {
 		o.Random = rand.Int64N
@@ -101,7 +119,8 @@ func (o Options) withDefaults() Options {
 // Registry holds the backends of all generations. It is safe for concurrent use.
 type Registry struct {
 	options Options
-	lookups chan struct{} // semaphore of size maxLookups
+	dns     dns.Options
+	answers atomic.Uint64 // see AnswersVersion
 	sweeper *sweeper
 	serving atomic.Bool
 	open    atomic.Int64 // connections from Open, including pending dials
@@ -116,6 +135,10 @@ type Registry struct {
 	// hooks.
 	mu          sync.Mutex
 	backends    map[identity]*Backend
+	named       int // the number of backends with an endpointSet
+	endpoints   map[*Backend]struct{}
+	feeds       map[string]*feed // keyed by identity.address
+	restored    map[string]*dns.Answer
 	services    map[string]*service // keyed by address
 	tlsSettings map[digest]*tlsTemplate
 	drained     map[string]Drain // keyed by address; see SetDrained
@@ -124,7 +147,7 @@ type Registry struct {
 
 // identity is a Spec in comparable form.
 type identity struct {
-	address    string
+	address    string // or the Source.Key
 	tls, check digest
 	http2      resourcev1.Http2
 }
@@ -133,8 +156,12 @@ type identity struct {
 func NewRegistry(o Options) *Registry {
 	o = o.withDefaults()
 	return &Registry{
-		options:     o,
-		lookups:     make(chan struct{}, maxLookups),
+		options: o,
+		dns: dns.Options{
+			Resolver: o.Resolver, Lenient: o.lenient, Slots: make(chan struct{}, dns.MaxLookups), Random: o.Random, Dial: o.DialContext,
+		},
+		endpoints:   make(map[*Backend]struct{}),
+		feeds:       make(map[string]*feed),
 		sweeper:     newSweeper(o.IdleTimeout),
 		backends:    make(map[identity]*Backend),
 		services:    make(map[string]*service),
@@ -142,11 +169,14 @@ func NewRegistry(o Options) *Registry {
 	}
 }
 
-// appendBackends appends all backends to the slice.
+// appendBackends appends all backends and endpoints to the slice.
 func (r *Registry) appendBackends(to []*Backend) []*Backend {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, b := range r.backends {
+		to = append(to, b)
+	}
+	for b := range r.endpoints {
 		to = append(to, b)
 	}
 	return to
@@ -162,6 +192,9 @@ func (r *Registry) Acquire(s Spec) (*Backend, error) {
 	case s.Socket != "":
 		s.Host, s.Port = "localhost", 0 // used for the Host header and TLS
 		id.address = "unix:" + s.Socket
+	case s.Source != nil:
+		s.Host, s.Port = cmp.Or(serviceDomain(s.Source.SRV), s.Host), 0
+		id.address = cmp.Or(s.Source.Key, s.Source.Address)
 	case s.Host == "":
 		return nil, &SpecError{Field: "host", Reason: "is empty"}
 	case s.Port == 0 || s.Port > 65535:
@@ -175,7 +208,11 @@ func (r *Registry) Acquire(s Spec) (*Backend, error) {
 	}
 	if fresh {
 		r.options.Logger.Debug("backend added", "backend", b.address)
-		r.options.Added(b)
+		if b.set != nil {
+			b.set.feed.attach(b)
+		} else {
+			r.options.Added(b)
+		}
 	}
 	return b, nil
 }
@@ -203,20 +240,44 @@ func (r *Registry) findOrAdd(id identity, s Spec) (b *Backend, fresh bool, err e
 		}
 		b.tls = m.configFor(s.Host)
 	}
-	if r.serving.Load() {
-		now := time.Now()
-		b.began.Store(&now)
-	}
+	b.beginSlowStart()
 	b.setDrain(r.drained)
 	b.refs = 1
 	r.backends[id] = b
-	r.several.Store(len(r.backends) > 1)
-	r.sweeper.start(r.appendBackends)
-	if b.name != nil {
-		b.name.start()
+	if q := queryOf(s); q.Name != "" || s.Source != nil {
+		b.set = &endpointSet{parent: b, feed: r.feedFor(id.address, q)}
+		b.set.list.Store(noEndpoints)
+		r.named++
 	}
+	r.countServers()
+	r.sweeper.start(r.appendBackends)
 	return b, true, nil
 }
+
+// queryOf returns the DNS query for a backend's endpoints, or zero if it needs none.
+func queryOf(s Spec) dns.Query {
+	if s.Source != nil {
+		return dns.Query{Name: s.Source.SRV}
+	}
+	if _, err := netip.ParseAddr(s.Host); err != nil && s.Port != 0 {
+		return dns.Query{Name: s.Host, Port: uint16(s.Port)}
+	}
+	return dns.Query{}
+}
+
+// serviceDomain strips the service and protocol labels from an SRV name. The rest identifies the server (RFC 9525),
+// unlike the targets, which come from unauthenticated DNS.
+func serviceDomain(name string) string {
+	for range 2 {
+		if _, rest, _ := strings.Cut(name, "."); strings.HasPrefix(name, "_") && rest != "" {
+			name = rest
+		}
+	}
+	return strings.TrimSuffix(name, ".")
+}
+
+// countServers updates several. The caller holds mu.
+func (r *Registry) countServers() { r.several.Store(len(r.backends)-r.named+len(r.endpoints) > 1) }
 
 // acquireTLS returns the parsed TLS settings. The caller holds mu. Parsing under the lock is acceptable: it
 // happens once per distinct setting, and requests do not take this lock.
@@ -255,7 +316,10 @@ func (r *Registry) release(b *Backend) {
 // remove unregisters b. The caller holds mu.
 func (r *Registry) remove(b *Backend) {
 	delete(r.backends, b.id)
-	r.several.Store(len(r.backends) > 1)
+	if b.set != nil {
+		r.named--
+	}
+	r.countServers()
 	if m, ok := r.tlsSettings[b.id.tls]; ok {
 		if m.refs--; m.refs == 0 {
 			delete(r.tlsSettings, b.id.tls)
@@ -265,13 +329,14 @@ func (r *Registry) remove(b *Backend) {
 
 // shutDown calls Options.Removed, stops lookups and closes idle connections. In-flight requests continue.
 func (r *Registry) shutDown(b *Backend) {
-	r.options.Removed(b)
-	if b.name != nil {
-		b.name.stop()
+	if b.set != nil {
+		b.set.feed.detach(b)
+	} else {
+		r.options.Removed(b)
 	}
 	b.conns.end()
 	b.shared.end()
-	r.options.Logger.Debug("backend removed", "backend", b.address)
+	r.options.Logger.Debug("backend removed", "backend", b.address, "endpoint", b.Endpoint())
 }
 
 // Close removes all remaining backends and waits for the registry's goroutines. After that, Release does
@@ -288,6 +353,15 @@ func (r *Registry) Close() {
 	for _, b := range held {
 		r.shutDown(b)
 		b.shared.close()
+		for _, e := range slices.Concat(b.Endpoints(), b.RemovedEndpoints()) {
+			e.shared.close()
+		}
+	}
+	r.mu.Lock()
+	kept := slices.Collect(maps.Values(r.feeds)) // by SetEndpoints
+	r.mu.Unlock()
+	for _, f := range kept {
+		f.later.stop()
 	}
 	r.sweeper.stop()
 }

@@ -15,26 +15,51 @@ type eligible struct {
 	byMember     []*Backend        // for hash policies, indexed like Pool.members; nil if ineligible
 	slowStart    *slowStart        // nil if no backend is ramping up
 	shares       *balance.Weighted // non-nil only with slowStart
-	ejected      map[*Backend]bool // members ejected by outlier detection
+	hashed       []hashedEndpoints // parallel to byMember; nil unless a member has endpoints
+	standby      []*Backend        // usable but not preferred, best first; for retries
+	excluded     map[*Backend]bool // ejected by outlier detection, or on standby
 	unresponsive []*ejection       // ejections of unresponsive members
 	usesAvoided  bool              // backends includes avoided members, for lack of others
 	failOpen     bool              // verdicts are ignored
 	healthy      bool              // backends includes a healthy, reachable member
+	large        bool              // rebuilds are coalesced
 	fallbacks    atomic.Uint64     // number of fallback selections
 }
 
+// hashedEndpoints holds a member's endpoints for a hash policy.
+type hashedEndpoints struct {
+	list     *endpointList // nil if the member stands for itself
+	eligible []bool        // parallel to list.backends
+}
+
+func (t *eligible) exclude(b *Backend) {
+	if t.excluded == nil {
+		t.excluded = make(map[*Backend]bool)
+	}
+	t.excluded[b] = true
+}
+
 // prepare initializes the policy state.
-func (p *Pool) prepare(t *eligible, weights []uint32) {
+func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
 	if p.table != nil {
 		t.byMember = make([]*Backend, len(p.members))
-		rest := t.backends // in member order
-		for i, m := range p.members {
-			if len(rest) > 0 && rest[0] == m.Backend {
-				t.byMember[i], rest = m.Backend, rest[1:]
+		if lists != nil {
+			t.hashed = make([]hashedEndpoints, len(p.members))
+		}
+		for i, l := range lists {
+			if l != nil && len(l.backends) > 0 {
+				t.hashed[i] = hashedEndpoints{l, make([]bool, len(l.backends))}
+				l.table() // build it here rather than in a request
+			}
+		}
+		for _, c := range chosen {
+			if t.byMember[c.member] = c.Configured(); c.endpoint != nil {
+				t.hashed[c.member].eligible[c.index] = true
 			}
 		}
 		return // no slow start, which would move every backend's clients
 	}
+	weights := p.weightsOf(chosen)
 	var previous balance.Selector
 	if before := p.eligible.Load(); before != nil {
 		previous = before.selector
@@ -114,6 +139,9 @@ func (p *Pool) fallback(t *eligible, hash uint64, tried []*Backend, bounds *brea
 			spare = b
 		}
 	}
+	if spare == nil && len(tried) > 0 {
+		return t.standbyFor(tried, bounds)
+	}
 	if spare != nil && len(tried) == 0 {
 		for range fullDraws {
 			if b := t.backends[t.shares.Pick(p.options.Random())]; bounds == nil || !bounds.atMaxConnections(b) {
@@ -127,9 +155,41 @@ func (p *Pool) fallback(t *eligible, hash uint64, tried []*Backend, bounds *brea
 // next returns the policy's n-th choice, or nil if that member is ineligible.
 func (p *Pool) next(t *eligible, hash uint64, n int) *Backend {
 	if t.byMember != nil {
-		return t.byMember[p.table().At(balance.Rehash(hash, n))]
+		hash = balance.Rehash(hash, n)
+		i := p.table().At(hash)
+		if t.hashed == nil || t.hashed[i].list == nil {
+			return t.byMember[i]
+		}
+		if h, j := &t.hashed[i], t.hashed[i].list.table().At(hash); h.eligible[j] {
+			return h.list.backends[j]
+		}
+		return nil
 	}
 	return t.backends[t.selector.Next()]
+}
+
+// home returns the backend that hash selects if all are eligible.
+func (p *Pool) home(t *eligible, hash uint64) *Backend {
+	i := p.table().At(hash)
+	if t.hashed == nil || t.hashed[i].list == nil {
+		return p.members[i].Backend
+	}
+	list := t.hashed[i].list
+	return list.backends[list.table().At(hash)]
+}
+
+// standbyFor returns a standby backend for a request that has failed on every eligible one, or nil. Without a health
+// check, nothing else would ever select a backup.
+func (t *eligible) standbyFor(tried []*Backend, bounds *breaker) *Backend {
+	if slices.ContainsFunc(t.backends, func(b *Backend) bool { return !slices.Contains(tried, b) }) {
+		return nil // the others are merely full
+	}
+	for _, b := range t.standby {
+		if !slices.Contains(tried, b) && (bounds == nil || !bounds.atMaxConnections(b)) {
+			return b
+		}
+	}
+	return nil
 }
 
 // InFlight implements balance.Load.

@@ -280,7 +280,7 @@ func TestAddedBackendHasASlowStart(t *testing.T) {
 	first := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
 	r.StartServing()
 	second := acquire(t, r, Spec{Host: "10.0.0.2", Port: 1})
-	p := NewPool([]Member{{first, 1}, {second, 1}}, PoolOptions{SlowStart: time.Hour})
+	p := NewPool([]Member{{Backend: first, Weight: 1}, {Backend: second, Weight: 1}}, PoolOptions{SlowStart: time.Hour})
 	defer p.Close()
 	if got := share(p, []*Backend{first, second}, 1000); got[0] < 900 {
 		t.Errorf("shares %v, want nearly all for the old backend", got)
@@ -387,7 +387,7 @@ func TestClientsStayWithBackendsThatHaveNoAlternative(t *testing.T) {
 func TestTableOfASmallPoolIsBuiltByItsFirstRequest(t *testing.T) {
 	for _, policy := range []resourcev1.BalancingPolicy{ringHash, maglev} {
 		_, backends := poolOf(t, 1, 1)
-		members := []Member{{backends[0], 1}, {backends[1], 1}}
+		members := []Member{{Backend: backends[0], Weight: 1}, {Backend: backends[1], Weight: 1}}
 		allocated := func(f func()) uint64 {
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
@@ -421,7 +421,7 @@ func TestFinishedSlowStartCostsNothing(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		drawn := 0
 		_, backends := poolOf(t, 1, 1)
-		p := NewPool([]Member{{backends[0], 1}, {backends[1], 1}}, PoolOptions{SlowStart: time.Minute, Random: func() uint64 {
+		p := NewPool([]Member{{Backend: backends[0], Weight: 1}, {Backend: backends[1], Weight: 1}}, PoolOptions{SlowStart: time.Minute, Random: func() uint64 {
 			drawn++
 			return 0
 		}})

@@ -51,7 +51,7 @@ func (b *Backend) dialProbe(dial func() (net.Conn, error)) (net.Conn, error) {
 	if free == nil {
 		r.makeRoom()
 		if free = r.reserveFor(&r.probes); free == nil {
-			return nil, &DialError{Address: b.address, Err: syscall.EMFILE}
+			return nil, &DialError{Address: b.Endpoint(), Err: syscall.EMFILE}
 		}
 	}
 	conn, err := dial()

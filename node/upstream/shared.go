@@ -33,7 +33,6 @@ type sharedKey struct{ name, accepted string }
 type sharedConn struct {
 	*http2.Client
 	key       sharedKey
-	epoch     uint64       // address epoch at dial time
 	keepAlive atomic.Int64 // idle timeout from the last request; 0 for the registry's
 }
 
@@ -53,9 +52,8 @@ func (b *Backend) TakeStream(maxIdle time.Duration, as Identity) *Conn {
 	if !s.used.Load() {
 		return nil
 	}
-	epoch := b.conns.currentEpoch()
 	s.mu.Lock()
-	c := s.reserve(b, as, epoch, maxIdle)
+	c := s.reserve(b, as, maxIdle)
 	s.mu.Unlock()
 	if c != nil {
 		b.conns.countReused()
@@ -88,14 +86,13 @@ func (b *Backend) openShared(ctx context.Context, as Identity) (c *Conn, err err
 		}
 	}()
 	for {
-		epoch := b.conns.currentEpoch()
-		c, dial, first := b.shared.join(b, as, epoch)
+		c, dial, first := b.shared.join(b, as)
 		switch {
 		case c != nil:
 			b.conns.countReused()
 			return c, nil
 		case first:
-			c, err := b.dialShared(ctx, as, epoch)
+			c, err := b.dialShared(ctx, as)
 			if !ended(ctx) {
 				dial.err = err
 			}
@@ -108,16 +105,16 @@ func (b *Backend) openShared(ctx context.Context, as Identity) (c *Conn, err err
 				return nil, dial.err
 			}
 		case <-ctx.Done():
-			return nil, &DialError{Address: b.address, Err: ctx.Err()}
+			return nil, &DialError{Address: b.Endpoint(), Err: ctx.Err()}
 		}
 	}
 }
 
 // join returns a stream or a dial to wait for. If first is set, the caller must perform the dial.
-func (s *sharedConns) join(b *Backend, as Identity, epoch uint64) (c *Conn, dial *sharedDial, first bool) {
+func (s *sharedConns) join(b *Backend, as Identity) (c *Conn, dial *sharedDial, first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c := s.reserve(b, as, epoch, 0); c != nil {
+	if c := s.reserve(b, as, 0); c != nil {
 		return c, nil, false
 	}
 	key, own := sharedKey{string(as.Name), as.Accepted}, s.http1 && as.offer == offerBoth
@@ -152,13 +149,13 @@ func (s *sharedConns) dialEnded(as Identity, dial *sharedDial) {
 }
 
 // reserve returns a stream on an existing connection, or nil. The caller holds mu.
-func (s *sharedConns) reserve(b *Backend, as Identity, epoch uint64, maxIdle time.Duration) *Conn {
+func (s *sharedConns) reserve(b *Backend, as Identity, maxIdle time.Duration) *Conn {
 	if len(s.list) == 0 {
 		return nil
 	}
 	stream := b.spareStream()
 	for _, c := range s.list {
-		if c.epoch != epoch || c.key.name != string(as.Name) || c.key.accepted != as.Accepted || c.retireIfIdle(maxIdle) {
+		if c.key.name != string(as.Name) || c.key.accepted != as.Accepted || c.retireIfIdle(maxIdle) {
 			continue
 		}
 		if c.Open(stream.stream) == nil {
@@ -192,7 +189,7 @@ func ended(ctx context.Context) bool {
 
 // dialShared opens a connection and reserves its first stream. If ALPN selects HTTP/1.1, it returns an
 // exclusive connection instead.
-func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*Conn, error) {
+func (b *Backend) dialShared(ctx context.Context, as Identity) (*Conn, error) {
 	conn, err := b.dialWithin(ctx, as)
 	if err != nil {
 		b.openFailed(err)
@@ -205,13 +202,13 @@ func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*C
 		s.http1 = selected != protocolHTTP2
 		s.mu.Unlock()
 		if selected != protocolHTTP2 {
-			return b.own(conn, as, epoch), nil
+			return b.own(conn, as), nil
 		}
 	}
 	b.conns.addShared()
 	c := &sharedConn{
 		Client: http2.NewClient(&countedConn{Conn: conn, backend: b}, b.tls != nil),
-		key:    sharedKey{string(as.Name), as.Accepted}, epoch: epoch,
+		key:    sharedKey{string(as.Name), as.Accepted},
 	}
 	c.ShareLimit(&s.limit)
 	stream := b.spareStream()
@@ -230,7 +227,7 @@ func (b *Backend) dialShared(ctx context.Context, as Identity, epoch uint64) (*C
 		c.Retire()
 	}
 	if err != nil {
-		err = &DialError{Address: b.address, Err: fmt.Errorf("HTTP/2 handshake: %w", err)}
+		err = &DialError{Address: b.Endpoint(), Err: fmt.Errorf("HTTP/2 handshake: %w", err)}
 		if !errors.Is(err, http2.ErrDeclined) {
 			b.openFailed(err)
 		}
@@ -255,21 +252,21 @@ func (c *countedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// expireShared retires connections that have been idle since limit on the registry's clock, have exceeded
-// their route's idle timeout, or use outdated addresses. It reports whether any were idle.
+// expireShared retires connections that have been idle since limit on the registry's clock or have exceeded
+// their route's idle timeout. It reports whether any were idle.
 func (b *Backend) expireShared(limit int64) (idle bool) {
 	s := &b.shared
 	if !s.used.Load() {
 		return false
 	}
-	since, epoch := b.conns.clock.begin.Add(time.Duration(limit)), b.conns.currentEpoch()
+	since := b.conns.clock.begin.Add(time.Duration(limit))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.list = slices.DeleteFunc(s.list, func(c *sharedConn) bool {
 		keepAlive := time.Duration(c.keepAlive.Load())
 		open, began := c.Streams()
 		expired := open == 0 && (began.Before(since) || keepAlive != 0 && time.Since(began) >= keepAlive)
-		if !c.Retired() && (c.epoch != epoch || expired) {
+		if !c.Retired() && expired {
 			c.Retire()
 			idle = idle || open == 0
 		}

@@ -64,7 +64,7 @@ func (b *Backend) Responded() {
 	s.missing.Store(0)
 	s.failed.Store(0)
 	if s.ejection.Swap(nil) != nil {
-		b.registry.options.Logger.Info("backend is responding again", "backend", b.address)
+		b.registry.options.Logger.Info("backend is responding again", "backend", b.address, "endpoint", b.Endpoint())
 		b.ejectionChanged()
 	}
 }
@@ -104,7 +104,7 @@ func (b *Backend) NoResponse(waited time.Duration, failed bool) {
 	}
 	if s.ejection.CompareAndSwap(old, e) {
 		b.registry.options.Logger.Warn("backend is not responding; using other backends",
-			"backend", b.address, "reason", e.reason())
+			"backend", b.address, "endpoint", b.Endpoint(), "reason", e.reason())
 		b.ejectionChanged()
 	}
 }
@@ -113,14 +113,17 @@ func (b *Backend) NoResponse(waited time.Duration, failed bool) {
 // are failing, that backend must have responded since the given time; otherwise the resource is slow or all
 // backends are hung.
 func (b *Backend) replaceable(failing bool, since time.Duration) bool {
-	b.mu.Lock()
-	pools := b.memberPools()
-	b.mu.Unlock()
-	return slices.ContainsFunc(pools, func(p *Pool) bool {
-		return p.outliers.Load() == nil && (failing || p.table == nil) && slices.ContainsFunc(p.members, func(m Member) bool {
-			return m.Backend != b && (failing || m.Backend.respondedSince(since))
-		})
-	})
+	for _, p := range b.lockedPools() {
+		if p.outliers.Load() != nil || !failing && p.table != nil {
+			continue
+		}
+		for other := range p.Endpoints {
+			if other != b && (failing || other.respondedSince(since)) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // allowTrial periodically allows one request to try an ejected backend.
@@ -153,13 +156,14 @@ func (b *Backend) ejectionChanged() {
 // unresponsive returns the ejections that the pool applies, oldest first. They cover at most half of the
 // candidates, and never all. The limit is rounded up; otherwise, with two of three backends hung, half the
 // requests would still hang. Pools with outlier detection apply none.
-func (p *Pool) unresponsive(candidates []*Backend) (silent []*ejection) {
-	isEjected := func(b *Backend) bool { return b.responses.ejection.Load() != nil }
+func (p *Pool) unresponsive(candidates []candidate) (silent []*ejection) {
+	isEjected := func(b candidate) bool { return b.responses.ejection.Load() != nil }
 	if p.outliers.Load() != nil || !slices.ContainsFunc(candidates, isEjected) {
 		return nil
 	}
 	distinct := make(map[*Backend]bool) // a config may list a backend twice
-	for _, b := range candidates {
+	for _, c := range candidates {
+		b := c.Backend
 		if e := b.responses.ejection.Load(); !distinct[b] && e != nil && (e.failed || p.table == nil) {
 			silent = append(silent, e)
 		}
@@ -185,7 +189,7 @@ func (p *Pool) trial(t *eligible, hash uint64, bounds *breaker) *Backend {
 	for _, e := range t.unresponsive {
 		b := e.backend
 		if b.responses.trial.Load() && (bounds == nil || !bounds.atMaxConnections(b)) &&
-			(p.table == nil || p.members[p.table().At(hash)].Backend == b) && b.responses.trial.Swap(false) {
+			(p.table == nil || p.home(t, hash) == b) && b.responses.trial.Swap(false) {
 			return b
 		}
 	}

@@ -2,9 +2,9 @@
 // select among them. The registry outlives generations, so an unchanged backend keeps its verdict and
 // connections across an apply. Package health probes backends through the registry's hooks.
 //
-// Host names are resolved in the background about every 30 seconds. Requests and probes use the last result
-// and wait only for the first. The last addresses stay in use if a lookup fails, and for ten minutes if the
-// name no longer exists. Connections are not reused after the addresses change.
+// An IP address or Unix socket is one Backend. A host name, SRV name or service is a Backend with endpoints, each
+// of which is a Backend too, with its own verdict and connections. Endpoints change between generations, through
+// package dns or Registry.SetEndpoints. Pools select endpoints, and requests never wait for a change.
 //
 // Idle connections are reused most recent first, so that surplus ones time out.
 //
@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pyserve/pyserve/node/upstream/dns"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -30,12 +31,25 @@ type Spec struct {
 	// Socket is a Unix socket path, used instead of Host and Port. It denotes a different server on each
 	// node.
 	Socket string
+	// Source, if non-nil, supplies the endpoints instead of Host and Port. Host is then used only for the Host
+	// header and TLS.
+	Source *Source
 	// TLS enables TLS if non-nil. An empty message trusts the system CAs.
 	TLS *resourcev1.BackendTls
 	// Check is the optional health check. This package uses it only as part of the identity.
 	Check *resourcev1.HealthCheck
 	// HTTP2 is the HTTP/2 mode. The caller chooses between Open and OpenStream for each request.
 	HTTP2 resourcev1.Http2
+}
+
+// Source describes a backend whose endpoints are discovered. Exactly one of SRV and Key is set.
+type Source struct {
+	// Address names the backend in status and logs.
+	Address string
+	// SRV is the name of the SRV records. It determines Spec.Host.
+	SRV string
+	// Key is the argument of Registry.SetEndpoints.
+	Key string
 }
 
 // Identity is the TLS server name for a connection. The zero value selects the configured name:
@@ -68,10 +82,13 @@ type SpecError struct {
 
 func (e *SpecError) Error() string { return e.Field + ": " + e.Reason }
 
+// ResolveError means that a backend's host name has no known addresses.
+type ResolveError = dns.Error
+
 // DialError means that name lookup, connect or the TLS handshake failed. Nothing was sent, so any request may
 // be retried.
 type DialError struct {
-	// Address is the backend's address, which must not be shown to clients.
+	// Address is the endpoint's address, which must not be shown to clients.
 	Address string
 	Err     error
 
@@ -135,4 +152,15 @@ type Counters struct {
 	Open int
 	// Idle is the number of idle connections.
 	Idle int
+}
+
+// Add adds other to c.
+func (c *Counters) Add(other Counters) {
+	c.Requests += other.Requests
+	c.Failures += other.Failures
+	c.Opened += other.Opened
+	c.Reused += other.Reused
+	c.ConnectFailures += other.ConnectFailures
+	c.Open += other.Open
+	c.Idle += other.Idle
 }

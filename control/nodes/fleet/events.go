@@ -84,22 +84,28 @@ type transitions struct {
 func (s *session) transitions(m *fleetv1.Status) transitions {
 	t := transitions{routes: map[transition][]string{}}
 	for _, b := range m.GetBackends() {
-		t.add(s.backends[BackendKey{b.GetRoute(), b.GetAddress()}], b)
+		key := BackendKey{b.GetRoute(), b.GetAddress()}
+		if before := s.backends[key].GetState(); !t.add(before, b) {
+			t.addEndpoints(s.endpoints[key], before == fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, b)
+		}
 	}
 	return t
 }
 
-// add compares a backend's new status with its previous status, which may be nil.
-func (t *transitions) add(before, now *fleetv1.BackendStatus) {
+// add compares a backend's new status with its previous state, and reports whether it went down or up.
+func (t *transitions) add(before fleetv1.BackendState, now *fleetv1.BackendStatus) bool {
 	const unhealthy, healthy = fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, fleetv1.BackendState_BACKEND_STATE_HEALTHY
 	one := transition{now.GetAddress(), clip(now.GetReason()), now.GetState() == unhealthy}
-	if one.down == (before.GetState() == unhealthy) || !one.down && now.GetState() != healthy {
-		return
+	if one.down == (before == unhealthy) || !one.down && now.GetState() != healthy {
+		return false
 	}
 	if t.routes[one] == nil {
 		t.order = append(t.order, one)
 	}
-	t.routes[one] = append(t.routes[one], now.GetRoute())
+	if routes := t.routes[one]; len(routes) == 0 || routes[len(routes)-1] != now.GetRoute() { // rows may repeat
+		t.routes[one] = append(routes, now.GetRoute())
+	}
+	return true
 }
 
 // journalTransitions records the transitions. The caller must hold mu.

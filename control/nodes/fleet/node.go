@@ -183,7 +183,7 @@ func (f *Fleet) Verdicts() map[BackendKey][]Verdict {
 	out := map[BackendKey][]Verdict{}
 	for _, name := range slices.Sorted(maps.Keys(f.sessions)) {
 		for key, status := range f.sessions[name].backends {
-			out[key] = append(out[key], Verdict{name, status})
+			out[key] = append(out[key], Verdict{name, f.sessions[name].withEndpoints(key, status)})
 		}
 	}
 	return out

@@ -36,8 +36,9 @@ type session struct {
 	sentControls []string // control node endpoints last sent
 	lastReceived time.Time
 	backends     map[BackendKey]*fleetv1.BackendStatus
-	sentCAHash   []byte   // CA hash last sent
-	sentKeys     [][]byte // gossip keys last sent
+	endpoints    map[BackendKey]map[string]*fleetv1.EndpointStatus // by address; counted in backendBytes
+	sentCAHash   []byte                                            // CA hash last sent
+	sentKeys     [][]byte                                          // gossip keys last sent
 	// issued is the version the node will have once it receives all messages sent so far. It is nil if the
 	// node does not support issued certificates.
 	issued *issuedState

@@ -33,6 +33,7 @@ func (s *session) updateStatus(m *fleetv1.Status) (changed bool) {
 	s.node.Refusals = boundRefusals(m.GetRefusals())
 	if m.GetBackendsFull() {
 		clear(s.backends)
+		clear(s.endpoints)
 		s.backendBytes = 0
 	}
 	for _, b := range m.GetBackends() {
@@ -52,6 +53,7 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	m.ProtoReflect().SetUnknown(nil)
 	m.Listen, m.GossipAddress = clip(m.GetListen()), clip(m.GetGossipAddress())
 	m.Listeners = boundListeners(m.GetListeners())
+	m.StaleNames = boundStaleNames(m.GetStaleNames())
 	m.Issued = boundIssued(m.GetIssued())
 	m.PublicAddresses = boundTexts(m.GetPublicAddresses(), maxAddresses)
 	m.Notes = boundTexts(m.GetNotes(), maxNotes)
@@ -80,13 +82,15 @@ func (s *session) reportNotes(before, now []string) (log func()) {
 
 func (s *session) setBackend(b *fleetv1.BackendStatus) {
 	key := BackendKey{b.GetRoute(), b.GetAddress()}
-	b.Reason = clip(b.GetReason())
+	endpoints := b.GetEndpoints()
+	b.Reason, b.Endpoints = clip(b.GetReason()), nil
 	old, known := s.backends[key]
 	size := s.backendBytes + proto.Size(b) - proto.Size(old)
 	if !known && len(s.backends) >= maxBackends || size > maxBackendBytes {
 		return
 	}
 	s.backends[key], s.backendBytes = b, size
+	s.setEndpoints(key, endpoints)
 }
 
 // boundRelease returns r, or nil if it is too large to be valid. Followers forward it to the leader, where an

@@ -111,7 +111,10 @@ func (s *Service) status() *operatorv1.GetStatusResponse {
 	release := s.options.Node.Applied()
 	m := &operatorv1.GetStatusResponse{Revision: release.GetRevision(), Digest: hex.EncodeToString(release.GetDigest())}
 	m.Nodes = append(m.Nodes, s.ownStatus(release))
-	m.Converged = release != nil
+	m.Converged, m.StaleNames = release != nil, node.StaleNames(s.options.Node.DNS())
+	for _, name := range m.StaleNames {
+		name.Node = s.options.Name
+	}
 	for _, member := range s.options.Members() {
 		if !member.Node || member.Name == s.options.Name {
 			continue
@@ -218,7 +221,7 @@ func (s *Service) ListBackends(_ *operatorv1.ListBackendsRequest,
 			weight, of := r.BackendOf(r.Routes[b.GetRoute()], b.GetAddress())
 			m.Backends = append(m.Backends, &operatorv1.BackendSummary{
 				Route: b.GetRoute(), Address: b.GetAddress(), Weight: weight, Part: of, State: stateName(b.GetState()),
-				Reason: b.GetReason(), Since: b.GetSince(), FailOpen: b.GetFailOpen(),
+				Reason: b.GetReason(), Since: b.GetSince(), FailOpen: b.GetFailOpen(), Endpoints: endpointSummaries(b),
 			})
 		}
 		if err := stream.Send(m); err != nil {
@@ -226,6 +229,17 @@ func (s *Service) ListBackends(_ *operatorv1.ListBackendsRequest,
 		}
 	}
 	return nil
+}
+
+func endpointSummaries(b *fleetv1.BackendStatus) (all []*operatorv1.EndpointSummary) {
+	for _, e := range b.GetEndpoints() {
+		all = append(all, &operatorv1.EndpointSummary{
+			Address: e.GetAddress(), State: stateName(e.GetState()), Reason: e.GetReason(), Since: e.GetSince(), NodeCount: 1,
+			InFlight: e.GetInFlight(), Pending: e.GetPending(),
+		})
+	}
+	slices.SortFunc(all, func(a, b *operatorv1.EndpointSummary) int { return strings.Compare(a.GetAddress(), b.GetAddress()) })
+	return all
 }
 
 // ListCertificates returns the certificates that this node serves.

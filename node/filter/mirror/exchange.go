@@ -35,11 +35,12 @@ const (
 func (t *Target) exchange(lifetime context.Context, c Copy) error {
 	ctx, cancel := context.WithTimeout(lifetime, timeout)
 	defer cancel()
-	conn, err := t.connect(ctx, c)
+	b := t.backend.AnyEndpoint()
+	conn, err := connect(ctx, b, c)
 	if err != nil {
 		return err
 	}
-	t.backend.CountRequest()
+	b.CountRequest()
 	interrupted := context.AfterFunc(ctx, func() { conn.Close() })
 	reusable, err := drop(conn, c)
 	if !interrupted() || !reusable {
@@ -48,27 +49,27 @@ func (t *Target) exchange(lifetime context.Context, c Copy) error {
 		conn.Keep(0)
 	}
 	if err != nil {
-		t.backend.CountFailure()
+		b.CountFailure()
 	}
 	return err
 }
 
 // connect reuses an idle connection or opens a new one.
-func (t *Target) connect(ctx context.Context, c Copy) (*upstream.Conn, error) {
+func connect(ctx context.Context, b *upstream.Backend, c Copy) (*upstream.Conn, error) {
 	if c.HTTP2 {
-		conn, err := t.backend.OpenStream(ctx, upstream.Identity{})
+		conn, err := b.OpenStream(ctx, upstream.Identity{})
 		if err == nil && c.Translate != nil {
 			conn.Conn = c.Translate(conn.Conn)
 		}
 		return conn, err
 	}
-	for conn := t.backend.Take(0); conn != nil; conn = t.backend.Take(0) {
+	for conn := b.Take(0); conn != nil; conn = b.Take(0) {
 		if conn.Alive() {
 			return conn, nil
 		}
 		conn.Close()
 	}
-	return t.backend.Open(ctx)
+	return b.Open(ctx)
 }
 
 // drop sends a copy and discards the response. It reports whether the connection can be reused. An error means that

@@ -1,6 +1,9 @@
 package tunnel
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // Retain closes the tunnels for whose owner keep returns false, gradually over Options.Spread. New tunnels
 // with such an owner are closed immediately. A later call replaces keep and spares any remaining tunnels that
@@ -9,19 +12,32 @@ import "time"
 func (s *Set) Retain(keep func(owner any) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed {
+	s.keep = keep
+	s.closeUnowned(s.spread)
+}
+
+// Recheck is like Retain with the same function, for when its results have changed. It closes the tunnels over the
+// given duration, or over Options.Spread if that is zero.
+func (s *Set) Recheck(over time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closeUnowned(cmp.Or(over, s.spread))
+}
+
+// closeUnowned requires mu.
+func (s *Set) closeUnowned(over time.Duration) {
+	if s.closed || s.keep == nil {
 		return
 	}
-	s.keep = keep
 	var unowned []liveTunnel
 	for l := range s.live {
-		if info := l.info(); !info.ending && !info.unowned && !keep(info.owner) {
+		if info := l.info(); !info.ending && !info.unowned && !s.keep(info.owner) {
 			info.unowned = true
 			unowned = append(unowned, l)
 		}
 	}
 	if len(unowned) > 0 {
-		s.sweeps.Go(func() { s.closeGradually(unowned, s.spread, capacityLimiter{}, nil) })
+		s.sweeps.Go(func() { s.closeGradually(unowned, over, capacityLimiter{}, nil) })
 	}
 }
 

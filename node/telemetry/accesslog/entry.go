@@ -44,6 +44,8 @@ type Entry struct {
 	TraceID []byte
 	// Cache is the cache result, such as "hit", or empty if the request did not reach a cache.
 	Cache string
+	// Endpoint is the address at which Backend was contacted.
+	Endpoint string
 	// Part is the 1-based traffic split part that served the request, or 0 without a split.
 	Part int
 }
@@ -51,7 +53,7 @@ type Entry struct {
 // A record is a queued entry: 8-byte numbers, the client address, and length-prefixed values.
 const (
 	recordNumbers = 9
-	recordValues  = 16
+	recordValues  = 17
 	recordFixed   = recordNumbers*8 + 1 + 16 + recordValues*2
 
 	// truncatedFlag is set in the length of a truncated value. No valid length reaches this bit.
@@ -72,7 +74,7 @@ func (e *Entry) size(limit int) int {
 		min(len(e.Method), limit) + min(len(e.Host), limit) + min(len(e.Target), limit) + min(len(e.Proto), limit) +
 		min(len(e.Route), limit) + min(len(e.Backend), limit) + min(len(e.RequestID), limit) +
 		min(len(e.UserAgent), limit) + min(len(e.Referer), limit) + min(len(e.Class), limit) + min(len(e.User), limit) +
-		min(len(e.GRPCStatus), limit) + min(len(e.Listener), limit) + min(len(e.TraceID), limit)
+		min(len(e.GRPCStatus), limit) + min(len(e.Listener), limit) + min(len(e.TraceID), limit) + min(len(e.Endpoint), limit)
 }
 
 // encode appends e to b, truncating values longer than limit. The field order must match decode.
@@ -91,6 +93,7 @@ func (e *Entry) encode(b []byte, limit int) []byte {
 	b = appendValue(b, e.Proto, limit)
 	b = appendValue(b, e.Route, limit)
 	b = appendValue(b, e.Backend, limit)
+	b = appendValue(b, e.Endpoint, limit)
 	b = appendValue(b, e.RequestID, limit)
 	b = appendValue(b, e.UserAgent, limit)
 	b = appendValue(b, e.Referer, limit)
@@ -151,6 +154,7 @@ type record struct {
 	zone                      value
 	method, host, target      value
 	proto                     value
+	endpoint                  value
 	route, backend, id        value
 	userAgent, referer, class value
 	cache                     value
@@ -174,8 +178,8 @@ func (r *record) decode(b []byte) {
 	r.client = decodeAddress(b[0], [16]byte(b[1:17]))
 	b = b[17:]
 	for _, v := range [recordValues]*value{
-		&r.zone, &r.method, &r.host, &r.target, &r.proto, &r.route, &r.backend, &r.id, &r.userAgent, &r.referer, &r.class, &r.user,
-		&r.grpcStatus, &r.listener, &r.cache, &r.traceID,
+		&r.zone, &r.method, &r.host, &r.target, &r.proto, &r.route, &r.backend, &r.endpoint, &r.id,
+		&r.userAgent, &r.referer, &r.class, &r.user, &r.grpcStatus, &r.listener, &r.cache, &r.traceID,
 	} {
 		length := binary.LittleEndian.Uint16(b)
 		end := 2 + int(length&^truncatedFlag)

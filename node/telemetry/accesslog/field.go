@@ -40,7 +40,7 @@ var fields = []field{
 	{name: "upstream_took", about: "seconds until the backend started responding, over all attempts",
 		append: func(dst []byte, r *record) []byte { return appendSeconds(dst, r.upstreamTook) }},
 	text("route", "the route's name; `none` without a route", func(r *record) *value { return &r.route }),
-	text("backend", "host:port of the last backend; empty if the node itself responded", func(r *record) *value { return &r.backend }),
+	text("backend", "the last backend, as configured; empty if the node itself responded", func(r *record) *value { return &r.backend }),
 	text("request_id", "`X-Request-ID`, which error pages show and `pyservectl why` finds", func(r *record) *value { return &r.id }),
 	text("user_agent", "", func(r *record) *value { return &r.userAgent }),
 	text("referer", "", func(r *record) *value { return &r.referer }),
@@ -54,6 +54,7 @@ var fields = []field{
 	text("trace_id", "the ID of the [trace](../guides/tracing.md); empty if `server.tracing` is off", func(r *record) *value { return &r.traceID }),
 	text("cache", "`hit`, `stale`, `revalidated`, `miss` or `bypass`; empty if the route has no cache",
 		func(r *record) *value { return &r.cache }),
+	text("endpoint", "the address of the last backend's endpoint", func(r *record) *value { return &r.endpoint }),
 }
 
 // ParseFields validates field names for Options.Fields.

@@ -96,6 +96,9 @@ func (f *formatter) appendText(dst []byte, r *record) []byte {
 	if len(r.cache.bytes) > 0 {
 		dst = appendText(append(dst, ` cache=`...), r.cache, &unescapedInWord)
 	}
+	if len(r.endpoint.bytes) > 0 && string(r.endpoint.bytes) != string(r.backend.bytes) {
+		dst = appendText(append(dst, ` endpoint=`...), r.endpoint, &unescapedInWord)
+	}
 	return append(dst, '\n')
 }
 

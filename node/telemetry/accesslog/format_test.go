@@ -180,6 +180,7 @@ type jsonEntry struct {
 	Listener     string      `json:"listener"`
 	TraceID      string      `json:"trace_id"`
 	Cache        string      `json:"cache"`
+	Endpoint     string      `json:"endpoint"`
 }
 
 // textLine matches a line of the Text format. Quoted values contain only escapes and bytes that need none.

@@ -20,10 +20,11 @@ type Request struct {
 
 // Attempt is an attempt that failed or whose response was discarded.
 type Attempt struct {
-	Backend string
-	Took    time.Duration
-	Status  int // 0 if there was no response
-	Error   string
+	Backend  string
+	Endpoint string // empty unless the backend has endpoints
+	Took     time.Duration
+	Status   int // 0 if there was no response
+	Error    string
 }
 
 // recentSize is the capacity of each ring. A full ring uses at most a few MB.

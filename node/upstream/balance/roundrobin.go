@@ -1,6 +1,9 @@
 package balance
 
-import "sync/atomic"
+import (
+	"slices"
+	"sync/atomic"
+)
 
 const (
 	// maxSlots limits the length of a schedule to 256 KiB of memory. Larger weights are scaled down.
@@ -127,6 +130,12 @@ func spread(slots []uint64) []uint32 {
 		n += s
 	}
 	schedule := make([]uint32, 0, n)
+	if !slices.ContainsFunc(slots, func(s uint64) bool { return s != 1 }) { // fast path: equal weights
+		for i := range slots {
+			schedule = append(schedule, uint32(i))
+		}
+		return schedule
+	}
 	// Each index waits for the slot in which its next window opens. Waiting indices are chained through link:
 	// opens[t] is 1 + the first index waiting for slot t, or 0.
 	opens, link := make([]uint32, n), make([]uint32, len(slots))

@@ -335,7 +335,7 @@ func (p *Prober) distrusts(now time.Time) bool {
 	addresses := make(map[string]bool)
 	reported, alive := 0, 0
 	for w := range p.failing {
-		addresses[w.backend.Address()] = true
+		addresses[w.backend.Endpoint()] = true
 		voted, healthy := false, false
 		for _, v := range p.table.Votes(w.key) {
 			if v.Origin != p.self && p.members.Has(v.Origin) && now.Before(v.FreshUntil()) {

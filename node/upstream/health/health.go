@@ -13,6 +13,7 @@ package health
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"strings"
@@ -89,6 +90,9 @@ func Kind(c *resourcev1.HealthCheck) string {
 	kind := strings.ToLower(strings.TrimPrefix(c.GetType().String(), "HEALTH_CHECK_TYPE_"))
 	if c.GetPath() != "" && c.GetType() != resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP {
 		kind += " " + c.GetPath()
+	}
+	if c.GetPort() != 0 {
+		kind += fmt.Sprint(" on port ", c.GetPort())
 	}
 	return kind
 }
@@ -169,7 +173,8 @@ func (p *Prober) Failed(b *upstream.Backend, err error) {
 	}
 	p.mu.Unlock()
 	p.counts.connectFailures.Add(1)
-	p.logger.Log(p.ctx, level, "avoiding backend: a request could not connect", "backend", b.Address(), "reason", reason)
+	p.logger.Log(p.ctx, level, "avoiding backend: a request could not connect",
+		"backend", b.Address(), "endpoint", b.Endpoint(), "reason", reason)
 	w.applyAvoid(p)
 	w.wakeUp()
 }
@@ -201,13 +206,19 @@ func (p *Prober) jitter(interval time.Duration) time.Duration {
 }
 
 func (p *Prober) logVerdict(b *upstream.Backend, before, v upstream.Verdict, source Source) {
-	check := Kind(b.Spec().Check)
+	about := []any{"backend", b.Address(), "check", Kind(b.Spec().Check)}
+	isEndpoint := b.Configured() != b
+	if isEndpoint {
+		about = append(about, "endpoint", b.Endpoint())
+	}
 	switch {
 	case v.State == before.State:
-		p.logger.Debug("backend is unhealthy for a different reason", "backend", b.Address(), "check", check, "reason", v.Reason)
+		p.logger.Debug("backend is unhealthy for a different reason", append(about, "reason", v.Reason)...)
 	case v.State == upstream.Unhealthy:
-		p.logger.Warn("backend is unhealthy", "backend", b.Address(), "check", check, "reason", v.Reason, "by", source.String())
+		p.logger.Warn("backend is unhealthy", append(about, "reason", v.Reason, "by", source.String())...)
+	case isEndpoint && before.State == upstream.Unknown: // endpoints come and go all the time
+		p.logger.Debug("backend is healthy", append(about, "by", source.String())...)
 	default:
-		p.logger.Info("backend is healthy", "backend", b.Address(), "check", check, "by", source.String())
+		p.logger.Info("backend is healthy", append(about, "by", source.String())...)
 	}
 }

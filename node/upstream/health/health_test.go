@@ -21,6 +21,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/dns"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -394,12 +395,16 @@ func TestClosedProberWatchesNothing(t *testing.T) {
 // slowResolver responds "no such host" after a delay.
 type slowResolver time.Duration
 
-func (s slowResolver) LookupNetIP(ctx context.Context, _, host string) ([]netip.Addr, error) {
+func (s slowResolver) LookupSRV(context.Context, string) ([]dns.Record, time.Duration, error) {
+	return nil, 0, nil
+}
+
+func (s slowResolver) LookupHost(ctx context.Context, host string) ([]netip.Addr, time.Duration, error) {
 	select {
 	case <-time.After(time.Duration(s)):
-		return nil, &net.DNSError{Err: "no such host", Name: host, Server: "10.0.0.53:53", IsNotFound: true}
+		return nil, 0, &net.DNSError{Err: "no such host", Name: host, Server: "10.0.0.53:53", IsNotFound: true}
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return nil, 0, ctx.Err()
 	}
 }
 

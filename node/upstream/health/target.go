@@ -76,7 +76,8 @@ func (t *target) probeOnce(ctx context.Context) (reason string, local bool) {
 	return t.run(ctx, t.probe)
 }
 
-// connectOnce is like probeOnce but only connects. It is for a backend in use despite a failing check.
+// connectOnce is like probeOnce but only connects. It is for a backend in use despite a failing check, or whose check
+// uses another port.
 func (t *target) connectOnce(ctx context.Context) (reason string, local bool) {
 	return t.run(ctx, func(ctx context.Context) error {
 		conn, err := t.backend.Dial(ctx)
@@ -112,7 +113,7 @@ func (t *target) run(ctx context.Context, probe func(context.Context) error) (re
 // connect opens a connection and, for an HTTP check, sends the request. With TLS 1.3, a backend rejects a
 // client certificate only after the handshake. An HTTP check detects that; a TCP check does not.
 func (t *target) connect(ctx context.Context) error {
-	conn, err := t.backend.Dial(ctx)
+	conn, err := t.backend.DialCheck(ctx)
 	if err != nil {
 		return err
 	}

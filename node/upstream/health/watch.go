@@ -194,7 +194,8 @@ func (t *watchLoop) probe(ctx context.Context, p *Prober) bool {
 	}
 	p.counts.countProbe(regular)
 	try := t.target.probeOnce
-	if !regular && t.usedUnhealthy() {
+	otherPort := t.target.check.GetPort() != 0 // passing the check does not show that requests can connect
+	if !regular && (otherPort || t.usedUnhealthy()) {
 		try = t.target.connectOnce
 	}
 	reason, local := try(ctx)
@@ -217,7 +218,7 @@ func (t *watchLoop) probe(ctx context.Context, p *Prober) bool {
 		p.recordResult(t.watch, reason == "")
 		t.scheduleRecheck(p, reason == "", now)
 	}
-	t.updateConnectFailure(p, failure, reason == "", now)
+	t.updateConnectFailure(p, failure, reason == "" && !(regular && otherPort), now)
 	return true
 }
 

@@ -40,7 +40,7 @@ func newWebSocketProbe(b *upstream.Backend, c *resourcev1.HealthCheck, timeout t
 }
 
 func (w *webSocketProbe) probe(ctx context.Context) error {
-	conn, err := w.backend.Dial(ctx)
+	conn, err := w.backend.DialCheck(ctx)
 	if err != nil {
 		return err
 	}

@@ -58,7 +58,8 @@ func (p *Policy) Bounded() bool {
 // PoolOf returns the route's pool that contains b and accepts its sticky clients, or nil.
 func (p *Policy) PoolOf(b *upstream.Backend) *upstream.Pool {
 	for _, pool := range p.EachPool {
-		if slices.ContainsFunc(pool.Members(), func(m upstream.Member) bool { return m.Backend == b }) && pool.AcceptsReturning(b) {
+		if slices.ContainsFunc(pool.Members(), func(m upstream.Member) bool { return m.Backend == b.Configured() }) &&
+			pool.AcceptsReturning(b) {
 			return pool
 		}
 	}

@@ -33,6 +33,8 @@ type Selection struct {
 	// returns is set if the client's sticky backend is full. The client keeps its cookie, whichever backend
 	// responds.
 	returns bool
+	// block is scratch space for the cookie cipher, whose arguments escape.
+	block token
 }
 
 // Target is the pool and split part that a backend was selected from.

@@ -2,11 +2,14 @@ package selection
 
 import (
 	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
 	"crypto/hkdf"
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"strconv"
@@ -30,13 +33,23 @@ func NewCookies() *Cookies {
 	key := make([]byte, sha256.Size)
 	rand.Read(key) // never fails
 	c := &Cookies{}
-	c.keys.Store(&keys{list: [][]byte{key}})
+	local := &keys{}
+	local.add(key)
+	c.keys.Store(local)
 	return c
 }
 
 // keys holds the token keys. The first signs new tokens; all are accepted.
 type keys struct {
-	list [][]byte
+	list    [][]byte
+	ciphers []cipher.Block // parallel to list
+}
+
+func (k *keys) add(key []byte) {
+	h := hmac.New(sha256.New, key)
+	h.Write([]byte("\x00endpoints"))      // not a valid backend address
+	block, _ := aes.NewCipher(h.Sum(nil)) // the key size is valid
+	k.list, k.ciphers = append(k.list, key), append(k.ciphers, block)
 }
 
 // SetSecrets derives the keys from cluster-wide secrets. New cookies use the first, and all are accepted. It
@@ -51,7 +64,7 @@ func (c *Cookies) SetSecrets(shared [][]byte) error {
 		if err != nil {
 			return fmt.Errorf("derive sticky cookie key: %w", err)
 		}
-		derived.list = append(derived.list, key)
+		derived.add(key)
 	}
 	if !slices.EqualFunc(c.keys.Load().list, derived.list, bytes.Equal) { // new keys invalidate every route's token cache
 		c.keys.Store(derived)
@@ -100,6 +113,10 @@ func newSticky(s *resourcev1.Sticky, pools ...*upstream.Pool) *sticky {
 // token is a cookie value: a truncated HMAC of the backend's address, opaque and unforgeable without the key.
 // It omits the route, so that it works across routes to the same backends, such as a page and its WebSocket,
 // and survives renames.
+//
+// An endpoint's token is its backend's key and its own, encrypted as one AES block, so that nothing is recomputed
+// when endpoints change. The sole address of a host name keeps the name's token, which nodes of 0.2.0 understand
+// and which survives a change of address.
 type token [sha256.Size / 2]byte
 
 var tokenLength = base64.RawURLEncoding.EncodedLen(len(token{}))
@@ -109,6 +126,7 @@ type tokens struct {
 	keys      *keys // keys used to compute the tokens
 	ofBackend map[*upstream.Backend]token
 	homes     map[token]home
+	named     map[uint64][]home // backends with endpoints, by Key
 }
 
 // home is a client's sticky backend.
@@ -134,6 +152,7 @@ func (s *sticky) tokensOf(k *keys) *tokens {
 				token := token(h.Sum(nil)[:len(token{})])
 				if i == 0 {
 					t.ofBackend[m.Backend] = token
+					t.addNamed(pool, m.Backend)
 				}
 				if _, exists := t.homes[token]; !exists { // an address in two pools belongs to the first
 					t.homes[token] = home{pool: pool, backend: m.Backend, outdated: i > 0}
@@ -143,6 +162,54 @@ func (s *sticky) tokensOf(k *keys) *tokens {
 	}
 	s.tokens.Store(t)
 	return t
+}
+
+func (t *tokens) addNamed(pool *upstream.Pool, b *upstream.Backend) {
+	if !b.HasEndpoints() {
+		return
+	}
+	if t.named == nil {
+		t.named = make(map[uint64][]home)
+	}
+	t.named[b.Key()] = append(t.named[b.Key()], home{pool: pool, backend: b})
+}
+
+// usesNameToken reports whether b gets the token of its configured address.
+func usesNameToken(b *upstream.Backend) bool {
+	return b.Spec().Port != 0 && len(b.Configured().Endpoints()) <= 1
+}
+
+// find returns the backend or endpoint that a token names.
+func (t *tokens) find(value token, scratch *token) (home, bool) {
+	if own, ok := t.homes[value]; ok {
+		if len(own.backend.Endpoints()) == 0 {
+			return own, true
+		}
+		own.backend = own.pool.OldestEndpoint(own.backend)
+		own.outdated = own.outdated || own.backend != nil && !usesNameToken(own.backend)
+		return own, own.backend != nil
+	}
+	for i, c := range t.keys.ciphers {
+		*scratch = value
+		c.Decrypt(scratch[:], scratch[:])
+		for _, own := range t.named[binary.BigEndian.Uint64(scratch[:8])] {
+			if b := own.backend.EndpointByKey(binary.BigEndian.Uint64(scratch[8:])); b != nil {
+				return home{pool: own.pool, backend: b, outdated: i > 0}, true
+			}
+		}
+	}
+	return home{}, false
+}
+
+// of returns the token of a backend or endpoint.
+func (t *tokens) of(b *upstream.Backend, scratch *token) token {
+	if b == b.Configured() || usesNameToken(b) {
+		return t.ofBackend[b.Configured()]
+	}
+	binary.BigEndian.PutUint64(scratch[:8], b.Configured().Key())
+	binary.BigEndian.PutUint64(scratch[8:], b.Key())
+	t.keys.ciphers[0].Encrypt(scratch[:], scratch[:])
+	return *scratch
 }
 
 // home returns the backend named by the client's cookie. It reports false if the cookie is missing or
@@ -160,7 +227,7 @@ func (s *Selection) home(c *Cookies) (home, bool) {
 	if _, err := base64.RawURLEncoding.Decode(t[:], value); err != nil {
 		return home{}, false
 	}
-	own, ok := sticky.tokensOf(c.keys.Load()).homes[t]
+	own, ok := sticky.tokensOf(c.keys.Load()).find(t, &s.block)
 	return own, ok && own.pool.AcceptsReturning(own.backend) && !s.policy.split.healthyElsewhere(own.pool)
 }
 
@@ -179,7 +246,7 @@ func (s *Selection) AppendCookie(out, fields []byte, b *upstream.Backend, secure
 		return out
 	}
 	c.sent.Add(1)
-	token := sticky.tokensOf(c.keys.Load()).ofBackend[b]
+	token := sticky.tokensOf(c.keys.Load()).of(b, &s.block)
 	out = append(out, "Set-Cookie: "...)
 	out = append(out, sticky.name...)
 	out = append(out, '=')

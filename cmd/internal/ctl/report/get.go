@@ -119,7 +119,8 @@ type Backend struct {
 	Weight  uint32            `json:"weight"`
 	Nodes   map[string]string `json:"nodes,omitempty"`
 	// FailOpen is set if the backend is unhealthy but still used, because too few backends are healthy.
-	FailOpen bool `json:"fail_open"`
+	FailOpen  bool       `json:"fail_open"`
+	Endpoints []Endpoint `json:"endpoints"`
 
 	since time.Time
 }
@@ -150,26 +151,35 @@ func ListBackends(ctx context.Context, c *client.Conn) ([]Backend, error) {
 				row.since = b.GetSince().AsTime()
 				row.Since = row.since.Format(time.RFC3339)
 			}
+			row.Endpoints = endpointsOf(b, row)
 			backends = append(backends, row)
 		}
 	})
 	return backends, err
 }
 
-func GetBackends(ctx context.Context, _ output.Format, c *client.Conn, names []string) (output.View, error) {
+func GetBackends(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {
 	backends, err := ListBackends(ctx, c)
 	if err != nil {
 		return output.View{}, err
 	}
-	backends, err = selectByName("backend", backends, names, func(b Backend, name string) bool { return b.Address == name })
-	const head = "ROUTE ADDRESS WEIGHT STATE AGE REASON"
-	return output.List("backends", backends, func(b Backend) string { return b.Address }, head, func(b Backend) []string {
-		route := cmp.Or(b.Route, "-") // a drained backend that is no longer in the config
-		if b.Part > 0 {
-			route = fmt.Sprintf("%s (part %d)", route, b.Part)
-		}
-		return []string{route, b.Address, fmt.Sprint(b.Weight), b.State, output.Age(b.since), b.reasonColumn()}
-	}), err
+	backends, err = selectByName("backend", backends, names, Backend.has)
+	return output.View{
+		Value: map[string]any{"backends": backends},
+		Names: output.NamesOf(backends, func(b Backend) string { return b.Address }),
+		Table: func(out io.Writer) error {
+			var rows [][]string
+			for _, b := range backends {
+				route := cmp.Or(b.Route, "-") // a drained backend that is no longer in the config
+				if b.Part > 0 {
+					route = fmt.Sprintf("%s (part %d)", route, b.Part)
+				}
+				rows = append(rows, []string{route, b.Address, fmt.Sprint(b.Weight), b.State, output.Age(b.since), b.reasonColumn()})
+				rows = append(rows, b.endpointRows(f.Wide())...)
+			}
+			return output.Table(out, strings.Fields("ROUTE ADDRESS WEIGHT STATE AGE REASON"), rows)
+		},
+	}, err
 }
 
 func GetNodes(ctx context.Context, f output.Format, c *client.Conn, names []string, all bool) (output.View, error) {

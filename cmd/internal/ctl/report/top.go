@@ -55,6 +55,13 @@ type topRoute struct {
 type TopBackend struct {
 	Backend string `json:"backend"`
 	BackendRates
+	Endpoints []TopEndpoint `json:"endpoints,omitempty"`
+}
+
+// TopEndpoint holds the rates of one endpoint of a host name, SRV name or service.
+type TopEndpoint struct {
+	Endpoint string `json:"endpoint"`
+	BackendRates
 }
 
 type BackendRates struct {
@@ -148,10 +155,14 @@ func trafficTables(out io.Writer, t Top, table tableFunc) error {
 		return err
 	}
 	rows = nil
+	add := func(name string, r BackendRates) {
+		rows = append(rows, []string{name, number(r.Requests), number(r.Errors), number(r.Refused), milliseconds(r.P50), milliseconds(r.P99)})
+	}
 	for _, b := range t.Backends {
-		rows = append(rows, []string{
-			b.Backend, number(b.Requests), number(b.Errors), number(b.Refused), milliseconds(b.P50), milliseconds(b.P99),
-		})
+		add(b.Backend, b.BackendRates)
+		for _, e := range b.Endpoints {
+			add("  "+e.Endpoint, e.BackendRates)
+		}
 	}
 	return printSection(out, table, []string{"BACKEND", "REQ/S", "5XX/S", "4XX/S", "P50", "P99"}, rows)
 }

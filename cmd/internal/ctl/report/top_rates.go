@@ -53,6 +53,7 @@ func SamplesByNode(m *operatorv1.ListSamplesResponse) map[string]*operatorv1.Nod
 func TopOf(before, after map[string]*operatorv1.NodeSample, limit int) Top {
 	out := Top{Nodes: []topNode{}, Routes: []topRoute{}, Backends: []TopBackend{}}
 	routes, backends := map[string]*rateSum{}, map[string]*rateSum{}
+	endpoints := map[string]map[string]*rateSum{} // by backend
 	for name, now := range after {
 		row := topNode{Name: name, Note: now.GetFailure(), noSample: now.GetSample() == nil}
 		if sample := now.GetSample(); sample != nil {
@@ -69,6 +70,7 @@ func TopOf(before, after map[string]*operatorv1.NodeSample, limit int) Top {
 				out.Seconds = max(out.Seconds, seconds)
 				addRates(routes, routesIn(was), routesIn(sample), sample.GetBounds(), seconds)
 				addRates(backends, backendsIn(was), backendsIn(sample), sample.GetBounds(), seconds)
+				addEndpointRates(endpoints, was, sample, seconds)
 			}
 		}
 		out.Nodes = append(out.Nodes, row)
@@ -76,9 +78,11 @@ func TopOf(before, after map[string]*operatorv1.NodeSample, limit int) Top {
 	slices.SortFunc(out.Nodes, func(a, b topNode) int { return cmp.Compare(a.Name, b.Name) })
 	eachBusiest(routes, limit, func(name string, r topRates) { out.Routes = append(out.Routes, topRoute{name, r}) })
 	eachBusiest(backends, limit, func(address string, r topRates) {
-		out.Backends = append(out.Backends, TopBackend{
-			address, BackendRates{r.Requests, r.Errors, r.Refused, r.P50, r.P95, r.P99},
+		b := TopBackend{Backend: address, BackendRates: r.ofBackend()}
+		eachBusiest(endpoints[address], limit, func(endpoint string, r topRates) {
+			b.Endpoints = append(b.Endpoints, TopEndpoint{endpoint, r.ofBackend()})
 		})
+		out.Backends = append(out.Backends, b)
 	})
 	return out
 }
@@ -120,6 +124,25 @@ func backendsIn(s *fleetv1.Sample) sampled {
 		out.counts[b.GetAddress()] = b.GetCounts()
 	}
 	return out
+}
+
+func (r topRates) ofBackend() BackendRates {
+	return BackendRates{r.Requests, r.Errors, r.Refused, r.P50, r.P95, r.P99}
+}
+
+// addEndpointRates adds the rates of the endpoints that are in both of a node's samples.
+func addEndpointRates(sums map[string]map[string]*rateSum, was, now *fleetv1.Sample, seconds float64) {
+	endpointsIn := func(b *fleetv1.BackendCounts) sampled { return backendsIn(&fleetv1.Sample{Backends: b.GetEndpoints()}) }
+	before := map[string]*fleetv1.BackendCounts{}
+	for _, b := range was.GetBackends() {
+		before[b.GetAddress()] = b
+	}
+	for _, b := range now.GetBackends() {
+		if sums[b.GetAddress()] == nil {
+			sums[b.GetAddress()] = map[string]*rateSum{}
+		}
+		addRates(sums[b.GetAddress()], endpointsIn(before[b.GetAddress()]), endpointsIn(b), now.GetBounds(), seconds)
+	}
 }
 
 // addRates adds one node's rates to sums. It skips entries that were truncated from the first sample.

@@ -26,6 +26,7 @@ type whyOutput struct {
 
 type whyBackend struct {
 	Address   string   `json:"address"`
+	Endpoint  string   `json:"endpoint"`
 	Routes    []string `json:"routes"`
 	Check     string   `json:"check"`
 	State     string   `json:"state"`
@@ -88,8 +89,9 @@ func whyOf(m *operatorv1.ExplainBackendResponse) whyOutput {
 	for _, e := range m.GetBackends() {
 		b := whyBackend{
 			Address: e.GetStatus().GetAddress(), Routes: append([]string{}, e.GetRoutes()...), Check: e.GetCheck(),
-			State:  stateName(e.GetStatus().GetState()),
-			Reason: e.GetStatus().GetReason(), Since: output.RFC3339(e.GetStatus().GetSince()),
+			Endpoint: cmp.Or(e.GetEndpoint(), e.GetStatus().GetAddress()),
+			State:    stateName(e.GetStatus().GetState()),
+			Reason:   e.GetStatus().GetReason(), Since: output.RFC3339(e.GetStatus().GetSince()),
 			DecidedBy: e.GetDecidedBy(), Members: e.GetMembers(),
 			Probers: append([]string{}, e.GetProbers()...), Role: e.GetRole(), Refused: e.GetRefused(), Votes: []whyVote{},
 		}
@@ -135,6 +137,9 @@ func whyText(out io.Writer, w whyOutput) error {
 func printWhyBackend(out io.Writer, w whyOutput, b whyBackend) error {
 	line := output.FieldPrinter(out)
 	line("backend", b.Address)
+	if b.Endpoint != b.Address {
+		line("endpoint", b.Endpoint)
+	}
 	line("routes", strings.Join(b.Routes, ", "))
 	line("check", b.Check)
 	line("state", strings.TrimSuffix(b.State+": "+b.Reason, ": "))
@@ -205,10 +210,11 @@ type FailedRequest struct {
 }
 
 type failedAttempt struct {
-	Backend string `json:"backend"`
-	Took    string `json:"took"`
-	Status  uint32 `json:"status"`
-	Error   string `json:"error"`
+	Backend  string `json:"backend"`
+	Endpoint string `json:"endpoint"`
+	Took     string `json:"took"`
+	Status   uint32 `json:"status"`
+	Error    string `json:"error"`
 }
 
 // WhyRequest prints why the request with the given ID failed.
@@ -239,7 +245,8 @@ func FailedRequestOf(node string, m *fleetv1.FailedRequest) FailedRequest {
 	}
 	for _, a := range m.GetAttempts() {
 		f.Attempts = append(f.Attempts, failedAttempt{
-			a.GetBackend(), shortDuration(a.GetTook().AsDuration()), a.GetStatus(), a.GetError(),
+			a.GetBackend(), cmp.Or(a.GetEndpoint(), a.GetBackend()), shortDuration(a.GetTook().AsDuration()),
+			a.GetStatus(), a.GetError(),
 		})
 	}
 	return f
@@ -274,7 +281,11 @@ func (f FailedRequest) print(out io.Writer) error {
 	}
 	var rows [][]string
 	for _, a := range f.Attempts {
-		rows = append(rows, []string{a.Backend, a.Took, cmp.Or(a.Error, strconv.Itoa(int(a.Status)))})
+		tried := a.Backend
+		if a.Endpoint != a.Backend {
+			tried += " (" + a.Endpoint + ")"
+		}
+		rows = append(rows, []string{tried, a.Took, cmp.Or(a.Error, strconv.Itoa(int(a.Status)))})
 	}
 	fmt.Fprintln(out)
 	return output.Table(out, []string{"TRIED", "TOOK", "RESULT"}, rows)

@@ -3450,8 +3450,10 @@ type StaleName struct {
 	// As in BackendStatus.
 	Backend string `protobuf:"bytes,1,opt,name=backend,proto3" json:"backend,omitempty"`
 	// When the last answer was received.
-	Resolved      *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=resolved,proto3" json:"resolved,omitempty"`
-	Error         string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	Resolved *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=resolved,proto3" json:"resolved,omitempty"`
+	Error    string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	// Empty in a node's Status.
+	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3503,6 +3505,13 @@ func (x *StaleName) GetResolved() *timestamppb.Timestamp {
 func (x *StaleName) GetError() string {
 	if x != nil {
 		return x.Error
+	}
+	return ""
+}
+
+func (x *StaleName) GetNode() string {
+	if x != nil {
+		return x.Node
 	}
 	return ""
 }
@@ -5461,11 +5470,12 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1b\n" +
 	"\tin_flight\x18\x05 \x01(\rR\binFlight\x12\x18\n" +
 	"\apending\x18\x06 \x01(\bR\apending\x12\x12\n" +
-	"\x04gone\x18\a \x01(\bR\x04gone\"s\n" +
+	"\x04gone\x18\a \x01(\bR\x04gone\"\x87\x01\n" +
 	"\tStaleName\x12\x18\n" +
 	"\abackend\x18\x01 \x01(\tR\abackend\x126\n" +
 	"\bresolved\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bresolved\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\x9f\x03\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\x9f\x03\n" +
 	"\bQuestion\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
 	"\x05drain\x18\x04 \x01(\v2\x17.pyserve.fleet.v1.DrainR\x05drain\x120\n" +

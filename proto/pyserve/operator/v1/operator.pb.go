@@ -2196,8 +2196,10 @@ func (x *GetStatusRequest) GetAll() bool {
 }
 
 type GetStatusResponse struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Revision uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The DNS names whose lookups fail, for each connected node.
+	StaleNames []*v1.StaleName `protobuf:"bytes,400,rep,name=stale_names,json=staleNames,proto3" json:"stale_names,omitempty"`
+	Revision   uint64          `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Hexadecimal SHA-256; empty before the first apply.
 	Digest    string        `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
 	Converged bool          `protobuf:"varint,3,opt,name=converged,proto3" json:"converged,omitempty"`
@@ -2242,6 +2244,13 @@ func (x *GetStatusResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use GetStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetStatusResponse) Descriptor() ([]byte, []int) {
 	return file_pyserve_operator_v1_operator_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *GetStatusResponse) GetStaleNames() []*v1.StaleName {
+	if x != nil {
+		return x.StaleNames
+	}
+	return nil
 }
 
 func (x *GetStatusResponse) GetRevision() uint64 {
@@ -6095,8 +6104,10 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x17\n" +
 	"\x15RenameClusterResponse\"$\n" +
 	"\x10GetStatusRequest\x12\x10\n" +
-	"\x03all\x18d \x01(\bR\x03all\"\xbe\x02\n" +
-	"\x11GetStatusResponse\x12\x1a\n" +
+	"\x03all\x18d \x01(\bR\x03all\"\xfd\x02\n" +
+	"\x11GetStatusResponse\x12=\n" +
+	"\vstale_names\x18\x90\x03 \x03(\v2\x1b.pyserve.fleet.v1.StaleNameR\n" +
+	"staleNames\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1c\n" +
 	"\tconverged\x18\x03 \x01(\bR\tconverged\x125\n" +
@@ -6559,32 +6570,33 @@ var file_pyserve_operator_v1_operator_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),       // 98: google.protobuf.Duration
 	(*v1.Replay)(nil),                 // 99: pyserve.fleet.v1.Replay
 	(*timestamppb.Timestamp)(nil),     // 100: google.protobuf.Timestamp
-	(*StaleSource)(nil),               // 101: pyserve.operator.v1.StaleSource
-	(*v1.ListenerStatus)(nil),         // 102: pyserve.fleet.v1.ListenerStatus
-	(*v1.FailedRequest)(nil),          // 103: pyserve.fleet.v1.FailedRequest
-	(*v1.Sample)(nil),                 // 104: pyserve.fleet.v1.Sample
-	(*v1.Evidence)(nil),               // 105: pyserve.fleet.v1.Evidence
-	(*v1.Maintenance)(nil),            // 106: pyserve.fleet.v1.Maintenance
-	(*GetTrafficRequest)(nil),         // 107: pyserve.operator.v1.GetTrafficRequest
-	(*GetTrafficHistoryRequest)(nil),  // 108: pyserve.operator.v1.GetTrafficHistoryRequest
-	(*GetRoutePoliciesRequest)(nil),   // 109: pyserve.operator.v1.GetRoutePoliciesRequest
-	(*ListServicesRequest)(nil),       // 110: pyserve.operator.v1.ListServicesRequest
-	(*AddMembersRequest)(nil),         // 111: pyserve.operator.v1.AddMembersRequest
-	(*RemoveMembersRequest)(nil),      // 112: pyserve.operator.v1.RemoveMembersRequest
-	(*ReplaceMembersRequest)(nil),     // 113: pyserve.operator.v1.ReplaceMembersRequest
-	(*PurgeRequest)(nil),              // 114: pyserve.operator.v1.PurgeRequest
-	(*CreateTeamRequest)(nil),         // 115: pyserve.operator.v1.CreateTeamRequest
-	(*UpdateTeamRequest)(nil),         // 116: pyserve.operator.v1.UpdateTeamRequest
-	(*DeleteTeamRequest)(nil),         // 117: pyserve.operator.v1.DeleteTeamRequest
-	(*ListTeamsRequest)(nil),          // 118: pyserve.operator.v1.ListTeamsRequest
-	(*GetTrafficResponse)(nil),        // 119: pyserve.operator.v1.GetTrafficResponse
-	(*GetTrafficHistoryResponse)(nil), // 120: pyserve.operator.v1.GetTrafficHistoryResponse
-	(*GetRoutePoliciesResponse)(nil),  // 121: pyserve.operator.v1.GetRoutePoliciesResponse
-	(*ListServicesResponse)(nil),      // 122: pyserve.operator.v1.ListServicesResponse
-	(*CreateTeamResponse)(nil),        // 123: pyserve.operator.v1.CreateTeamResponse
-	(*UpdateTeamResponse)(nil),        // 124: pyserve.operator.v1.UpdateTeamResponse
-	(*DeleteTeamResponse)(nil),        // 125: pyserve.operator.v1.DeleteTeamResponse
-	(*ListTeamsResponse)(nil),         // 126: pyserve.operator.v1.ListTeamsResponse
+	(*v1.StaleName)(nil),              // 101: pyserve.fleet.v1.StaleName
+	(*StaleSource)(nil),               // 102: pyserve.operator.v1.StaleSource
+	(*v1.ListenerStatus)(nil),         // 103: pyserve.fleet.v1.ListenerStatus
+	(*v1.FailedRequest)(nil),          // 104: pyserve.fleet.v1.FailedRequest
+	(*v1.Sample)(nil),                 // 105: pyserve.fleet.v1.Sample
+	(*v1.Evidence)(nil),               // 106: pyserve.fleet.v1.Evidence
+	(*v1.Maintenance)(nil),            // 107: pyserve.fleet.v1.Maintenance
+	(*GetTrafficRequest)(nil),         // 108: pyserve.operator.v1.GetTrafficRequest
+	(*GetTrafficHistoryRequest)(nil),  // 109: pyserve.operator.v1.GetTrafficHistoryRequest
+	(*GetRoutePoliciesRequest)(nil),   // 110: pyserve.operator.v1.GetRoutePoliciesRequest
+	(*ListServicesRequest)(nil),       // 111: pyserve.operator.v1.ListServicesRequest
+	(*AddMembersRequest)(nil),         // 112: pyserve.operator.v1.AddMembersRequest
+	(*RemoveMembersRequest)(nil),      // 113: pyserve.operator.v1.RemoveMembersRequest
+	(*ReplaceMembersRequest)(nil),     // 114: pyserve.operator.v1.ReplaceMembersRequest
+	(*PurgeRequest)(nil),              // 115: pyserve.operator.v1.PurgeRequest
+	(*CreateTeamRequest)(nil),         // 116: pyserve.operator.v1.CreateTeamRequest
+	(*UpdateTeamRequest)(nil),         // 117: pyserve.operator.v1.UpdateTeamRequest
+	(*DeleteTeamRequest)(nil),         // 118: pyserve.operator.v1.DeleteTeamRequest
+	(*ListTeamsRequest)(nil),          // 119: pyserve.operator.v1.ListTeamsRequest
+	(*GetTrafficResponse)(nil),        // 120: pyserve.operator.v1.GetTrafficResponse
+	(*GetTrafficHistoryResponse)(nil), // 121: pyserve.operator.v1.GetTrafficHistoryResponse
+	(*GetRoutePoliciesResponse)(nil),  // 122: pyserve.operator.v1.GetRoutePoliciesResponse
+	(*ListServicesResponse)(nil),      // 123: pyserve.operator.v1.ListServicesResponse
+	(*CreateTeamResponse)(nil),        // 124: pyserve.operator.v1.CreateTeamResponse
+	(*UpdateTeamResponse)(nil),        // 125: pyserve.operator.v1.UpdateTeamResponse
+	(*DeleteTeamResponse)(nil),        // 126: pyserve.operator.v1.DeleteTeamResponse
+	(*ListTeamsResponse)(nil),         // 127: pyserve.operator.v1.ListTeamsResponse
 }
 var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	98,  // 0: pyserve.operator.v1.ApplyOptions.timeout:type_name -> google.protobuf.Duration
@@ -6616,142 +6628,143 @@ var file_pyserve_operator_v1_operator_proto_depIdxs = []int32{
 	100, // 26: pyserve.operator.v1.ApplyProgress.ended:type_name -> google.protobuf.Timestamp
 	20,  // 27: pyserve.operator.v1.ApplyProgress.nodes:type_name -> pyserve.operator.v1.NodeProgress
 	21,  // 28: pyserve.operator.v1.ApplyProgress.result:type_name -> pyserve.operator.v1.ApplyResult
-	35,  // 29: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
-	101, // 30: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
-	100, // 31: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	102, // 32: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	40,  // 33: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
-	43,  // 34: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
-	100, // 35: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
-	96,  // 36: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
-	44,  // 37: pyserve.operator.v1.BackendSummary.endpoints:type_name -> pyserve.operator.v1.EndpointSummary
-	100, // 38: pyserve.operator.v1.EndpointSummary.since:type_name -> google.protobuf.Timestamp
-	97,  // 39: pyserve.operator.v1.EndpointSummary.nodes:type_name -> pyserve.operator.v1.EndpointSummary.NodesEntry
-	49,  // 40: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
-	100, // 41: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
-	52,  // 42: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
-	58,  // 43: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
-	57,  // 44: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
-	58,  // 45: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
-	100, // 46: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
-	6,   // 47: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
-	62,  // 48: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
-	63,  // 49: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
-	66,  // 50: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
-	66,  // 51: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
-	103, // 52: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
-	69,  // 53: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
-	104, // 54: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
-	98,  // 55: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
-	98,  // 56: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
-	105, // 57: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
-	80,  // 58: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
-	100, // 59: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
-	85,  // 60: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	85,  // 61: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	85,  // 62: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	85,  // 63: pyserve.operator.v1.PurgeResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	98,  // 64: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
-	85,  // 65: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	100, // 66: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
-	85,  // 67: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
-	106, // 68: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
-	103, // 69: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
-	12,  // 70: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
-	22,  // 71: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
-	29,  // 72: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
-	31,  // 73: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
-	33,  // 74: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	33,  // 75: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
-	36,  // 76: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
-	38,  // 77: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
-	41,  // 78: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
-	45,  // 79: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
-	47,  // 80: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
-	50,  // 81: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
-	53,  // 82: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
-	55,  // 83: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
-	24,  // 84: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
-	26,  // 85: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
-	59,  // 86: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
-	60,  // 87: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
-	74,  // 88: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
-	94,  // 89: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
-	64,  // 90: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
-	67,  // 91: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
-	107, // 92: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
-	108, // 93: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
-	109, // 94: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
-	70,  // 95: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
-	72,  // 96: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
-	81,  // 97: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
-	83,  // 98: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
-	110, // 99: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
-	111, // 100: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
-	112, // 101: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
-	113, // 102: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
-	88,  // 103: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
-	90,  // 104: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
-	114, // 105: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
-	92,  // 106: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
-	76,  // 107: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
-	115, // 108: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
-	116, // 109: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
-	117, // 110: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
-	118, // 111: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
-	8,   // 112: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
-	10,  // 113: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
-	78,  // 114: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
-	13,  // 115: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
-	23,  // 116: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
-	30,  // 117: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
-	32,  // 118: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
-	34,  // 119: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	34,  // 120: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
-	37,  // 121: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
-	39,  // 122: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
-	42,  // 123: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
-	46,  // 124: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
-	48,  // 125: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
-	51,  // 126: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
-	54,  // 127: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
-	56,  // 128: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
-	25,  // 129: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
-	27,  // 130: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
-	13,  // 131: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
-	61,  // 132: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
-	75,  // 133: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
-	95,  // 134: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
-	65,  // 135: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
-	68,  // 136: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
-	119, // 137: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
-	120, // 138: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
-	121, // 139: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
-	71,  // 140: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
-	73,  // 141: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
-	82,  // 142: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
-	84,  // 143: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
-	122, // 144: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
-	86,  // 145: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 146: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	86,  // 147: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
-	89,  // 148: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
-	91,  // 149: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
-	87,  // 150: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
-	93,  // 151: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
-	77,  // 152: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
-	123, // 153: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
-	124, // 154: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
-	125, // 155: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
-	126, // 156: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
-	9,   // 157: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
-	11,  // 158: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
-	79,  // 159: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
-	115, // [115:160] is the sub-list for method output_type
-	70,  // [70:115] is the sub-list for method input_type
-	70,  // [70:70] is the sub-list for extension type_name
-	70,  // [70:70] is the sub-list for extension extendee
-	0,   // [0:70] is the sub-list for field type_name
+	101, // 29: pyserve.operator.v1.GetStatusResponse.stale_names:type_name -> pyserve.fleet.v1.StaleName
+	35,  // 30: pyserve.operator.v1.GetStatusResponse.nodes:type_name -> pyserve.operator.v1.NodeStatus
+	102, // 31: pyserve.operator.v1.GetStatusResponse.stale_sources:type_name -> pyserve.operator.v1.StaleSource
+	100, // 32: pyserve.operator.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	103, // 33: pyserve.operator.v1.NodeStatus.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	40,  // 34: pyserve.operator.v1.ListRoutesResponse.routes:type_name -> pyserve.operator.v1.RouteSummary
+	43,  // 35: pyserve.operator.v1.ListBackendsResponse.backends:type_name -> pyserve.operator.v1.BackendSummary
+	100, // 36: pyserve.operator.v1.BackendSummary.since:type_name -> google.protobuf.Timestamp
+	96,  // 37: pyserve.operator.v1.BackendSummary.nodes:type_name -> pyserve.operator.v1.BackendSummary.NodesEntry
+	44,  // 38: pyserve.operator.v1.BackendSummary.endpoints:type_name -> pyserve.operator.v1.EndpointSummary
+	100, // 39: pyserve.operator.v1.EndpointSummary.since:type_name -> google.protobuf.Timestamp
+	97,  // 40: pyserve.operator.v1.EndpointSummary.nodes:type_name -> pyserve.operator.v1.EndpointSummary.NodesEntry
+	49,  // 41: pyserve.operator.v1.ListCertificatesResponse.certificates:type_name -> pyserve.operator.v1.CertificateSummary
+	100, // 42: pyserve.operator.v1.CertificateSummary.expires:type_name -> google.protobuf.Timestamp
+	52,  // 43: pyserve.operator.v1.ListControlsResponse.controls:type_name -> pyserve.operator.v1.ControlSummary
+	58,  // 44: pyserve.operator.v1.ListRevisionsResponse.revisions:type_name -> pyserve.operator.v1.RevisionSummary
+	57,  // 45: pyserve.operator.v1.ListRevisionsResponse.rolled_back:type_name -> pyserve.operator.v1.RolledBackRevision
+	58,  // 46: pyserve.operator.v1.RolledBackRevision.revision:type_name -> pyserve.operator.v1.RevisionSummary
+	100, // 47: pyserve.operator.v1.RevisionSummary.created:type_name -> google.protobuf.Timestamp
+	6,   // 48: pyserve.operator.v1.RollbackRequest.options:type_name -> pyserve.operator.v1.ApplyOptions
+	62,  // 49: pyserve.operator.v1.ExplainResponse.forward:type_name -> pyserve.operator.v1.ExplainedForward
+	63,  // 50: pyserve.operator.v1.ExplainResponse.backends:type_name -> pyserve.operator.v1.ExplainedBackend
+	66,  // 51: pyserve.operator.v1.ListFailuresResponse.failed:type_name -> pyserve.operator.v1.ListedFailure
+	66,  // 52: pyserve.operator.v1.ListFailuresResponse.refused:type_name -> pyserve.operator.v1.ListedFailure
+	104, // 53: pyserve.operator.v1.ListedFailure.request:type_name -> pyserve.fleet.v1.FailedRequest
+	69,  // 54: pyserve.operator.v1.ListSamplesResponse.nodes:type_name -> pyserve.operator.v1.NodeSample
+	105, // 55: pyserve.operator.v1.NodeSample.sample:type_name -> pyserve.fleet.v1.Sample
+	98,  // 56: pyserve.operator.v1.DrainRequest.deadline:type_name -> google.protobuf.Duration
+	98,  // 57: pyserve.operator.v1.DrainRequest.patience:type_name -> google.protobuf.Duration
+	106, // 58: pyserve.operator.v1.ExplainBackendResponse.backends:type_name -> pyserve.fleet.v1.Evidence
+	80,  // 59: pyserve.operator.v1.WatchEventsResponse.events:type_name -> pyserve.operator.v1.Event
+	100, // 60: pyserve.operator.v1.Event.time:type_name -> google.protobuf.Timestamp
+	85,  // 61: pyserve.operator.v1.DrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	85,  // 62: pyserve.operator.v1.UndrainBackendResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	85,  // 63: pyserve.operator.v1.ChangeMembersResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	85,  // 64: pyserve.operator.v1.PurgeResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	98,  // 65: pyserve.operator.v1.BeginMaintenanceRequest.lasts:type_name -> google.protobuf.Duration
+	85,  // 66: pyserve.operator.v1.BeginMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	100, // 67: pyserve.operator.v1.BeginMaintenanceResponse.until:type_name -> google.protobuf.Timestamp
+	85,  // 68: pyserve.operator.v1.EndMaintenanceResponse.delivery:type_name -> pyserve.operator.v1.Delivery
+	107, // 69: pyserve.operator.v1.ListMaintenanceResponse.routes:type_name -> pyserve.fleet.v1.Maintenance
+	104, // 70: pyserve.operator.v1.ExplainFailureResponse.request:type_name -> pyserve.fleet.v1.FailedRequest
+	12,  // 71: pyserve.operator.v1.Operator.Apply:input_type -> pyserve.operator.v1.ApplyRequest
+	22,  // 72: pyserve.operator.v1.Operator.Diff:input_type -> pyserve.operator.v1.DiffRequest
+	29,  // 73: pyserve.operator.v1.Operator.GetCluster:input_type -> pyserve.operator.v1.GetClusterRequest
+	31,  // 74: pyserve.operator.v1.Operator.RenameCluster:input_type -> pyserve.operator.v1.RenameClusterRequest
+	33,  // 75: pyserve.operator.v1.Operator.GetStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	33,  // 76: pyserve.operator.v1.Operator.WatchStatus:input_type -> pyserve.operator.v1.GetStatusRequest
+	36,  // 77: pyserve.operator.v1.Operator.GetConfig:input_type -> pyserve.operator.v1.GetConfigRequest
+	38,  // 78: pyserve.operator.v1.Operator.ListRoutes:input_type -> pyserve.operator.v1.ListRoutesRequest
+	41,  // 79: pyserve.operator.v1.Operator.ListBackends:input_type -> pyserve.operator.v1.ListBackendsRequest
+	45,  // 80: pyserve.operator.v1.Operator.ListCertificates:input_type -> pyserve.operator.v1.ListCertificatesRequest
+	47,  // 81: pyserve.operator.v1.Operator.RenewCertificate:input_type -> pyserve.operator.v1.RenewCertificateRequest
+	50,  // 82: pyserve.operator.v1.Operator.ListControls:input_type -> pyserve.operator.v1.ListControlsRequest
+	53,  // 83: pyserve.operator.v1.Operator.RemoveControl:input_type -> pyserve.operator.v1.RemoveControlRequest
+	55,  // 84: pyserve.operator.v1.Operator.ListRevisions:input_type -> pyserve.operator.v1.ListRevisionsRequest
+	24,  // 85: pyserve.operator.v1.Operator.DiffRevisions:input_type -> pyserve.operator.v1.DiffRevisionsRequest
+	26,  // 86: pyserve.operator.v1.Operator.GetApply:input_type -> pyserve.operator.v1.GetApplyRequest
+	59,  // 87: pyserve.operator.v1.Operator.Rollback:input_type -> pyserve.operator.v1.RollbackRequest
+	60,  // 88: pyserve.operator.v1.Operator.Explain:input_type -> pyserve.operator.v1.ExplainRequest
+	74,  // 89: pyserve.operator.v1.Operator.ExplainBackend:input_type -> pyserve.operator.v1.ExplainBackendRequest
+	94,  // 90: pyserve.operator.v1.Operator.ExplainFailure:input_type -> pyserve.operator.v1.ExplainFailureRequest
+	64,  // 91: pyserve.operator.v1.Operator.ListFailures:input_type -> pyserve.operator.v1.ListFailuresRequest
+	67,  // 92: pyserve.operator.v1.Operator.ListSamples:input_type -> pyserve.operator.v1.ListSamplesRequest
+	108, // 93: pyserve.operator.v1.Operator.GetTraffic:input_type -> pyserve.operator.v1.GetTrafficRequest
+	109, // 94: pyserve.operator.v1.Operator.GetTrafficHistory:input_type -> pyserve.operator.v1.GetTrafficHistoryRequest
+	110, // 95: pyserve.operator.v1.Operator.GetRoutePolicies:input_type -> pyserve.operator.v1.GetRoutePoliciesRequest
+	70,  // 96: pyserve.operator.v1.Operator.Drain:input_type -> pyserve.operator.v1.DrainRequest
+	72,  // 97: pyserve.operator.v1.Operator.Undrain:input_type -> pyserve.operator.v1.UndrainRequest
+	81,  // 98: pyserve.operator.v1.Operator.DrainBackend:input_type -> pyserve.operator.v1.DrainBackendRequest
+	83,  // 99: pyserve.operator.v1.Operator.UndrainBackend:input_type -> pyserve.operator.v1.UndrainBackendRequest
+	111, // 100: pyserve.operator.v1.Operator.ListServices:input_type -> pyserve.operator.v1.ListServicesRequest
+	112, // 101: pyserve.operator.v1.Operator.AddMembers:input_type -> pyserve.operator.v1.AddMembersRequest
+	113, // 102: pyserve.operator.v1.Operator.RemoveMembers:input_type -> pyserve.operator.v1.RemoveMembersRequest
+	114, // 103: pyserve.operator.v1.Operator.ReplaceMembers:input_type -> pyserve.operator.v1.ReplaceMembersRequest
+	88,  // 104: pyserve.operator.v1.Operator.BeginMaintenance:input_type -> pyserve.operator.v1.BeginMaintenanceRequest
+	90,  // 105: pyserve.operator.v1.Operator.EndMaintenance:input_type -> pyserve.operator.v1.EndMaintenanceRequest
+	115, // 106: pyserve.operator.v1.Operator.Purge:input_type -> pyserve.operator.v1.PurgeRequest
+	92,  // 107: pyserve.operator.v1.Operator.ListMaintenance:input_type -> pyserve.operator.v1.ListMaintenanceRequest
+	76,  // 108: pyserve.operator.v1.Operator.FindFiles:input_type -> pyserve.operator.v1.FindFilesRequest
+	116, // 109: pyserve.operator.v1.Operator.CreateTeam:input_type -> pyserve.operator.v1.CreateTeamRequest
+	117, // 110: pyserve.operator.v1.Operator.UpdateTeam:input_type -> pyserve.operator.v1.UpdateTeamRequest
+	118, // 111: pyserve.operator.v1.Operator.DeleteTeam:input_type -> pyserve.operator.v1.DeleteTeamRequest
+	119, // 112: pyserve.operator.v1.Operator.ListTeams:input_type -> pyserve.operator.v1.ListTeamsRequest
+	8,   // 113: pyserve.operator.v1.Operator.GetRollout:input_type -> pyserve.operator.v1.GetRolloutRequest
+	10,  // 114: pyserve.operator.v1.Operator.ChangeRollout:input_type -> pyserve.operator.v1.ChangeRolloutRequest
+	78,  // 115: pyserve.operator.v1.Operator.WatchEvents:input_type -> pyserve.operator.v1.WatchEventsRequest
+	13,  // 116: pyserve.operator.v1.Operator.Apply:output_type -> pyserve.operator.v1.ApplyEvent
+	23,  // 117: pyserve.operator.v1.Operator.Diff:output_type -> pyserve.operator.v1.DiffResponse
+	30,  // 118: pyserve.operator.v1.Operator.GetCluster:output_type -> pyserve.operator.v1.GetClusterResponse
+	32,  // 119: pyserve.operator.v1.Operator.RenameCluster:output_type -> pyserve.operator.v1.RenameClusterResponse
+	34,  // 120: pyserve.operator.v1.Operator.GetStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	34,  // 121: pyserve.operator.v1.Operator.WatchStatus:output_type -> pyserve.operator.v1.GetStatusResponse
+	37,  // 122: pyserve.operator.v1.Operator.GetConfig:output_type -> pyserve.operator.v1.GetConfigResponse
+	39,  // 123: pyserve.operator.v1.Operator.ListRoutes:output_type -> pyserve.operator.v1.ListRoutesResponse
+	42,  // 124: pyserve.operator.v1.Operator.ListBackends:output_type -> pyserve.operator.v1.ListBackendsResponse
+	46,  // 125: pyserve.operator.v1.Operator.ListCertificates:output_type -> pyserve.operator.v1.ListCertificatesResponse
+	48,  // 126: pyserve.operator.v1.Operator.RenewCertificate:output_type -> pyserve.operator.v1.RenewCertificateResponse
+	51,  // 127: pyserve.operator.v1.Operator.ListControls:output_type -> pyserve.operator.v1.ListControlsResponse
+	54,  // 128: pyserve.operator.v1.Operator.RemoveControl:output_type -> pyserve.operator.v1.RemoveControlResponse
+	56,  // 129: pyserve.operator.v1.Operator.ListRevisions:output_type -> pyserve.operator.v1.ListRevisionsResponse
+	25,  // 130: pyserve.operator.v1.Operator.DiffRevisions:output_type -> pyserve.operator.v1.DiffRevisionsResponse
+	27,  // 131: pyserve.operator.v1.Operator.GetApply:output_type -> pyserve.operator.v1.GetApplyResponse
+	13,  // 132: pyserve.operator.v1.Operator.Rollback:output_type -> pyserve.operator.v1.ApplyEvent
+	61,  // 133: pyserve.operator.v1.Operator.Explain:output_type -> pyserve.operator.v1.ExplainResponse
+	75,  // 134: pyserve.operator.v1.Operator.ExplainBackend:output_type -> pyserve.operator.v1.ExplainBackendResponse
+	95,  // 135: pyserve.operator.v1.Operator.ExplainFailure:output_type -> pyserve.operator.v1.ExplainFailureResponse
+	65,  // 136: pyserve.operator.v1.Operator.ListFailures:output_type -> pyserve.operator.v1.ListFailuresResponse
+	68,  // 137: pyserve.operator.v1.Operator.ListSamples:output_type -> pyserve.operator.v1.ListSamplesResponse
+	120, // 138: pyserve.operator.v1.Operator.GetTraffic:output_type -> pyserve.operator.v1.GetTrafficResponse
+	121, // 139: pyserve.operator.v1.Operator.GetTrafficHistory:output_type -> pyserve.operator.v1.GetTrafficHistoryResponse
+	122, // 140: pyserve.operator.v1.Operator.GetRoutePolicies:output_type -> pyserve.operator.v1.GetRoutePoliciesResponse
+	71,  // 141: pyserve.operator.v1.Operator.Drain:output_type -> pyserve.operator.v1.DrainEvent
+	73,  // 142: pyserve.operator.v1.Operator.Undrain:output_type -> pyserve.operator.v1.UndrainResponse
+	82,  // 143: pyserve.operator.v1.Operator.DrainBackend:output_type -> pyserve.operator.v1.DrainBackendResponse
+	84,  // 144: pyserve.operator.v1.Operator.UndrainBackend:output_type -> pyserve.operator.v1.UndrainBackendResponse
+	123, // 145: pyserve.operator.v1.Operator.ListServices:output_type -> pyserve.operator.v1.ListServicesResponse
+	86,  // 146: pyserve.operator.v1.Operator.AddMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 147: pyserve.operator.v1.Operator.RemoveMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	86,  // 148: pyserve.operator.v1.Operator.ReplaceMembers:output_type -> pyserve.operator.v1.ChangeMembersResponse
+	89,  // 149: pyserve.operator.v1.Operator.BeginMaintenance:output_type -> pyserve.operator.v1.BeginMaintenanceResponse
+	91,  // 150: pyserve.operator.v1.Operator.EndMaintenance:output_type -> pyserve.operator.v1.EndMaintenanceResponse
+	87,  // 151: pyserve.operator.v1.Operator.Purge:output_type -> pyserve.operator.v1.PurgeResponse
+	93,  // 152: pyserve.operator.v1.Operator.ListMaintenance:output_type -> pyserve.operator.v1.ListMaintenanceResponse
+	77,  // 153: pyserve.operator.v1.Operator.FindFiles:output_type -> pyserve.operator.v1.FindFilesResponse
+	124, // 154: pyserve.operator.v1.Operator.CreateTeam:output_type -> pyserve.operator.v1.CreateTeamResponse
+	125, // 155: pyserve.operator.v1.Operator.UpdateTeam:output_type -> pyserve.operator.v1.UpdateTeamResponse
+	126, // 156: pyserve.operator.v1.Operator.DeleteTeam:output_type -> pyserve.operator.v1.DeleteTeamResponse
+	127, // 157: pyserve.operator.v1.Operator.ListTeams:output_type -> pyserve.operator.v1.ListTeamsResponse
+	9,   // 158: pyserve.operator.v1.Operator.GetRollout:output_type -> pyserve.operator.v1.GetRolloutResponse
+	11,  // 159: pyserve.operator.v1.Operator.ChangeRollout:output_type -> pyserve.operator.v1.ChangeRolloutResponse
+	79,  // 160: pyserve.operator.v1.Operator.WatchEvents:output_type -> pyserve.operator.v1.WatchEventsResponse
+	116, // [116:161] is the sub-list for method output_type
+	71,  // [71:116] is the sub-list for method input_type
+	71,  // [71:71] is the sub-list for extension type_name
+	71,  // [71:71] is the sub-list for extension extendee
+	0,   // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_operator_v1_operator_proto_init() }

@@ -1,14 +1,14 @@
-package upstream
+package dns
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"golang.org/x/net/dns/dnsmessage"
 )
@@ -47,9 +47,7 @@ func nameServer(t *testing.T, current *atomic.Pointer[dnsZone]) func(strict bool
 	}()
 	t.Cleanup(func() { conn.Close(); <-done })
 	return func(strict bool) Resolver {
-		return families{&net.Resolver{PreferGo: true, StrictErrors: strict, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return (&net.Dialer{}).DialContext(ctx, network, conn.LocalAddr().String())
-		}}}
+		return System{Strict: strict, server: conn.LocalAddr().String()}
 	}
 }
 
@@ -105,33 +103,34 @@ func TestAddressesOutliveFailuresOfANameServer(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			var current atomic.Pointer[dnsZone]
 			resolver := nameServer(t, &current)
-			n := &hostname{
-				host: "api.internal", port: "80", resolver: resolver(true), lenient: resolver(false),
-				slots: make(chan struct{}, 1), logger: slog.New(slog.DiscardHandler), resolved: make(chan struct{}),
-			}
+			w := newWatcher(Query{"api.internal", 80}, testOptions(resolver(true), resolver(false)), slog.New(slog.DiscardHandler),
+				func(*Answer) {})
 			for _, z := range c.zones {
 				current.Store(&z)
-				found, err := n.lookup(t.Context())
-				n.update(found, err, time.Now())
+				w.step(t.Context(), false)
 			}
-			if got := n.current.Load(); !slices.Equal(got.dial, c.want) {
-				t.Errorf("%v, %v; want %v", got.dial, got.err, c.want)
+			if got := w.Current(); !slices.Equal(shown(got.Records), slices.Sorted(slices.Values(c.want))) {
+				t.Errorf("%v, %v; want %v", shown(got.Records), got.Err, c.want)
 			}
 		})
 	}
 }
 
-func TestNewNameIsFoundWithinASecondOfARequest(t *testing.T) {
-	inFakeTime(t, newFakeResolver(), func(t *testing.T, n *namedBackend) {
-		pass(10 * time.Minute) // lookups are half a minute apart
-		n.fakeResolver.set(nil, "10.0.0.1")
-		n.Dial(t.Context())
-		pass(resolveBackoff)
-		if got := n.request(t); got != "10.0.0.1:80" {
-			t.Errorf("got %s", got)
+func TestErrorMessages(t *testing.T) {
+	for _, c := range []struct {
+		err  error
+		want string
+	}{
+		{&net.DNSError{Err: "no such host", IsNotFound: true}, "no such host"},
+		{errNoAddress, "no such host"},
+		{&net.DNSError{Err: "i/o timeout", Server: "10.0.0.53:53", IsTimeout: true}, "lookup timed out"},
+		{context.DeadlineExceeded, "lookup timed out"},
+		{&net.DNSError{Err: "server misbehaving"}, "server misbehaving"},
+		{errors.New("odd"), "odd"},
+	} {
+		err := &Error{Host: "api.internal", Err: c.err}
+		if got := err.Error(); got != "cannot resolve api.internal: "+c.want || !errors.Is(err, c.err) {
+			t.Errorf("%v: %q", c.err, got)
 		}
-		if looked := len(n.lookups()); looked > 40 {
-			t.Errorf("%d lookups", looked)
-		}
-	})
+	}
 }

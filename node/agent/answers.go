@@ -1,0 +1,103 @@
+package agent
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/config/datafile"
+	"github.com/pyserve/pyserve/node/upstream/dns"
+)
+
+const (
+	answersName   = "dns.json"
+	answersFormat = 1
+	// Changed answers are saved at most every answersPause. Unchanged ones are saved every answersRefresh, which bounds
+	// the error of their age after a restart.
+	answersPause, answersRefresh = time.Second, 10 * time.Minute
+)
+
+// answersFile holds the last DNS answers for backends, for a node that restarts while DNS is unreachable.
+type answersFile struct {
+	Format  int                    `json:"format"`
+	Answers map[string]*dns.Answer `json:"answers"`
+}
+
+// answerStore saves a node's DNS answers. It is used by one goroutine.
+type answerStore struct {
+	path    string
+	version uint64
+	saved   time.Time
+	exists  bool // the file has been written
+	failed  bool
+	foreign bool // the file has a newer format and must be kept
+}
+
+// restoreAnswers passes the saved answers to the node. It must precede the first generation.
+func (a *Agent) restoreAnswers() {
+	a.answers.path = filepath.Join(a.options.DataDir, answersName)
+	var file answersFile
+	data, err := os.ReadFile(a.answers.path)
+	if err == nil {
+		err = json.Unmarshal(data, &file)
+	}
+	if a.answers.foreign = file.Format > answersFormat; a.answers.foreign {
+		err = fmt.Errorf("format %d is from a newer version", file.Format)
+	}
+	if err != nil {
+		if !errors.Is(err, fs.ErrNotExist) {
+			a.options.Logger.Warn("ignoring the saved DNS answers", "file", a.answers.path, "error", err)
+		}
+		return
+	}
+	a.answers.exists = true
+	a.options.Node.DNS().RestoreAnswers(file.Answers)
+}
+
+// keepAnswers saves the DNS answers until stop is closed, whether or not a control node is reachable.
+func (a *Agent) keepAnswers(stop <-chan struct{}) {
+	ticker := time.NewTicker(answersPause)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-stop:
+			return
+		case <-ticker.C:
+			a.saveAnswers()
+		}
+	}
+}
+
+func (a *Agent) saveAnswers() {
+	s, n := &a.answers, a.options.Node
+	version := n.DNS().AnswersVersion()
+	if s.path == "" || s.foreign || n.Applied() == nil || n.Stopping() ||
+		version == s.version && !s.failed && time.Since(s.saved) < answersRefresh {
+		return
+	}
+	answers := n.DNS().Answers()
+	if slices.Contains(slices.Collect(maps.Values(answers)), nil) && s.exists {
+		return // a first lookup is running, and the file may hold the name's only answer
+	}
+	maps.DeleteFunc(answers, func(address string, a *dns.Answer) bool {
+		return a == nil || len(a.Records) == 0 || strings.HasPrefix(address, "localhost:")
+	})
+	if s.version, s.saved = version, time.Now(); len(answers) == 0 && !s.exists {
+		return
+	}
+	data, err := json.Marshal(answersFile{answersFormat, answers})
+	if err == nil {
+		err = datafile.WriteFile(s.path, data)
+	}
+	if err != nil && !s.failed {
+		a.options.Logger.Warn("cannot save the DNS answers; retrying", "error", err)
+	}
+	s.exists, s.failed = true, err != nil
+}

@@ -1,0 +1,205 @@
+package upstream
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"github.com/pyserve/pyserve/config/model"
+)
+
+// candidate is a static member or an endpoint of a member, as of one rebuild.
+type candidate struct {
+	*Backend
+	member, index int32  // positions in Pool.members and in the member's endpoints
+	weight        uint32 // relative to the member's other endpoints
+	rank          uint32 // order of preference among the member's endpoints, lowest first
+	tier          tier
+	inRotation    bool // it gets new requests when healthy
+	healthy       bool // its verdict allows requests
+}
+
+// tier orders a pool's candidates. Requests go to the first tier with a usable one.
+type tier uint8
+
+const (
+	tierTerminating tier = 1
+	tierBackup      tier = 2
+	tiers                = 4 // with both flags
+)
+
+// rankUnproven follows all SRV priorities.
+const rankUnproven = 1 << 16
+
+// appendCandidates appends the pool's candidates in member order. lists holds the members' endpoints, or is nil.
+func (p *Pool) appendCandidates(all []candidate, lists []*endpointList) []candidate {
+	for i, m := range p.members {
+		c := candidate{member: int32(i), weight: 1}
+		if m.Backup {
+			c.tier = tierBackup
+		}
+		// A host name without addresses stands for itself: requests wait for its first lookup, or fail with its error.
+		if set := m.Backend.set; set == nil || len(lists[i].backends) == 0 && set.feed.isHost() {
+			c.Backend, c.inRotation, c.healthy = m.Backend, m.Weight > 0 && m.Backend.Drained() == nil, m.Backend.acceptsTraffic()
+			all = append(all, c)
+			continue
+		}
+		all = slices.Grow(all, len(lists[i].backends))
+		for j, b := range lists[i].backends {
+			c, e, state, health := c, b.endpoint, b.listedAs(), b.verdict.Load().State
+			c.Backend, c.index, c.weight, c.rank, c.healthy = b, int32(j), e.weight.Load(), e.priority.Load(), health != Unhealthy
+			c.inRotation = m.Weight > 0 && b.Drained() == nil && state != model.EndpointPending &&
+				(state != model.EndpointMissing || c.healthy)
+			if state == model.EndpointTerminating {
+				c.tier |= tierTerminating
+			}
+			if e.unproven && health == Unknown {
+				c.rank += rankUnproven
+			}
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+// preferred returns the usable candidates that get requests: those in the best tier with the best rank of their
+// member. It records the others in t, and overwrites usable.
+func (t *eligible) preferred(usable []candidate) []candidate {
+	if !slices.ContainsFunc(usable, func(c candidate) bool { return c.tier != usable[0].tier || c.rank != usable[0].rank }) {
+		return usable
+	}
+	best := slices.MinFunc(usable, func(a, b candidate) int {
+		return cmp.Or(healthyFirst(a, b), cmp.Compare(a.tier, b.tier))
+	}).tier
+	var standby []candidate
+	chosen := usable[:0]
+	for rest := usable; len(rest) > 0; {
+		own := rest[:memberRun(rest)]
+		rest = rest[len(own):]
+		var first *candidate
+		for i, c := range own {
+			if c.tier == best && (first == nil || cmp.Or(healthyFirst(c, *first), cmp.Compare(c.rank, first.rank)) < 0) {
+				first = &own[i]
+			}
+		}
+		var rank uint32
+		if first != nil {
+			rank = first.rank
+		}
+		for _, c := range own {
+			if c.tier == best && c.rank == rank {
+				chosen = append(chosen, c)
+				continue
+			}
+			standby = append(standby, c)
+			if c.tier != best || c.rank%rankUnproven > rank { // another node may have seen an unproven endpoint pass
+				t.exclude(c.Backend)
+			}
+		}
+	}
+	slices.SortStableFunc(standby, func(a, b candidate) int { return cmp.Or(cmp.Compare(a.tier, b.tier), cmp.Compare(a.rank, b.rank)) })
+	for _, c := range standby {
+		t.standby = append(t.standby, c.Backend)
+	}
+	return chosen
+}
+
+// healthyFirst orders candidates by verdict. They differ only in a pool that fails open.
+func healthyFirst(a, b candidate) int {
+	switch {
+	case a.healthy == b.healthy:
+		return 0
+	case a.healthy:
+		return -1
+	}
+	return 1
+}
+
+// memberRun returns the number of leading candidates that belong to the same member.
+func memberRun(all []candidate) int {
+	n := 1
+	for n < len(all) && all[n].member == all[0].member {
+		n++
+	}
+	return n
+}
+
+// weightScale is divisible by 1 to 16, so that small sets divide a weight exactly.
+const weightScale = 720720
+
+// weightsOf divides each member's weight among its chosen endpoints.
+func (p *Pool) weightsOf(chosen []candidate) []uint32 {
+	weights := make([]uint32, 0, len(chosen))
+	for rest := chosen; len(rest) > 0; {
+		own := rest[:memberRun(rest)]
+		rest = rest[len(own):]
+		total, sum := p.members[own[0].member].Weight, 0.0
+		for _, c := range own {
+			sum += float64(c.weight)
+		}
+		for _, c := range own {
+			switch {
+			case p.later == nil:
+				weights = append(weights, total)
+			case len(own) == len(chosen):
+				weights = append(weights, c.weight)
+			default:
+				share := math.Round(float64(total) * weightScale * float64(c.weight) / sum)
+				weights = append(weights, uint32(min(max(share, 1), math.MaxUint32)))
+			}
+		}
+	}
+	return weights
+}
+
+// Endpoints yields the static members and the current endpoints of the other members.
+func (p *Pool) Endpoints(yield func(*Backend) bool) {
+	for _, m := range p.members {
+		if m.Backend.set == nil && !yield(m.Backend) {
+			return
+		}
+		for _, b := range m.Backend.Endpoints() {
+			if !yield(b) {
+				return
+			}
+		}
+	}
+}
+
+// EndpointsVersion returns a number that changes with the result of Endpoints.
+func (p *Pool) EndpointsVersion() (version uint64) {
+	for _, m := range p.members {
+		if m.Backend.set != nil {
+			version += m.Backend.set.list.Load().version
+		}
+	}
+	return version
+}
+
+// OldestEndpoint returns one of the member's longest-standing endpoints that accept sticky clients, or nil. It serves
+// clients whose cookie dates from when the member had a single address.
+func (p *Pool) OldestEndpoint(member *Backend) (oldest *Backend) {
+	var ties uint64
+	for _, b := range member.Endpoints() {
+		if !p.AcceptsReturning(b) || oldest != nil && b.endpoint.joined > oldest.endpoint.joined {
+			continue
+		}
+		if ties++; oldest != nil && b.endpoint.joined < oldest.endpoint.joined {
+			ties = 1
+		}
+		if ties == 1 || p.options.Random()%ties == 0 {
+			oldest = b
+		}
+	}
+	return oldest
+}
+
+// KeepsTunnel reports whether a tunnel to the member's endpoint at address may stay open. Tunnels to a host name
+// always may, since a DNS answer often lists only some of the servers.
+func (p *Pool) KeepsTunnel(member *Backend, address string) bool {
+	if member.set == nil || member.set.feed.isHost() {
+		return true
+	}
+	b := member.EndpointAt(address)
+	return b != nil && (b.listedAs() != model.EndpointTerminating || p.AcceptsReturning(b))
+}

@@ -1,0 +1,179 @@
+// Package dns follows the addresses of backends' host names and SRV names. It decides when to look a name up and
+// which answer to use after a failure. Package upstream turns the answers into endpoints.
+package dns
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Record is one address of a name. Only SRV records have a target, weight and priority.
+type Record struct {
+	Address  netip.AddrPort `json:"address"`
+	Target   string         `json:"target,omitempty"`
+	Weight   uint16         `json:"weight,omitempty"`
+	Priority uint16         `json:"priority,omitempty"`
+}
+
+// Resolver looks up names. If a name has no records, it returns an empty result or a *net.DNSError with IsNotFound.
+// The TTL is zero if unknown. It must respect ctx and be safe for concurrent use.
+type Resolver interface {
+	// LookupHost returns a host's addresses. Addresses together with an error mean that one address family failed.
+	LookupHost(ctx context.Context, host string) (found []netip.Addr, ttl time.Duration, err error)
+	// LookupSRV returns a record for each address of each target. A target whose lookup failed has a record with an
+	// invalid IP address.
+	LookupSRV(ctx context.Context, name string) (found []Record, ttl time.Duration, err error)
+}
+
+// System is the pure Go resolver, with /etc/hosts and search domains. The cgo resolver exposes no TTLs, and holds a
+// thread per lookup even after cancellation.
+type System struct {
+	// Strict aborts a lookup if a search domain fails, because the name may denote a different host in the next one.
+	Strict bool
+
+	server string // replaces the configured name servers in tests
+}
+
+// resolver returns a resolver whose responses are recorded in seen. It uses only TCP if network is "tcp".
+func (s System) resolver(seen *responses, network string) *net.Resolver {
+	dial := func(ctx context.Context, wanted, server string) (net.Conn, error) {
+		if network != "" {
+			wanted = network
+		}
+		if s.server != "" {
+			server = s.server
+		}
+		conn, err := (&net.Dialer{}).DialContext(ctx, wanted, server)
+		if err != nil {
+			return nil, err
+		}
+		return seen.tap(conn), nil
+	}
+	return &net.Resolver{PreferGo: true, StrictErrors: s.Strict, Dial: dial}
+}
+
+// LookupHost looks up IPv4 and IPv6 addresses separately, because net.Resolver hides the failure of one family and
+// returns an incomplete result.
+func (s System) LookupHost(ctx context.Context, host string) ([]netip.Addr, time.Duration, error) {
+	var (
+		seen  responses
+		v6    []netip.Addr
+		err6  error
+		group sync.WaitGroup
+	)
+	r := s.resolver(&seen, "")
+	group.Go(func() { v6, err6 = r.LookupNetIP(ctx, "ip6", host) })
+	found, err := r.LookupNetIP(ctx, "ip4", host)
+	group.Wait()
+	found = append(found, v6...)
+	if err == nil || notFound(err) {
+		err = err6
+	}
+	if notFound(err) && len(found) > 0 {
+		err = nil // the name has only one address family
+	}
+	return found, seen.lowestTTL(), err
+}
+
+// maxTargetLookups limits the concurrent lookups of one SRV name's targets.
+const maxTargetLookups = 8
+
+// LookupSRV queries over TCP, because Consul truncates UDP responses without setting the TC bit.
+func (s System) LookupSRV(ctx context.Context, name string) ([]Record, time.Duration, error) {
+	var seen responses
+	_, targets, err := s.resolver(&seen, "tcp").LookupSRV(ctx, "", "", name)
+	if len(targets) == 0 { // otherwise an error only reports that invalid names were dropped
+		return nil, 0, err
+	}
+	if len(targets) == 1 && targets[0].Target == "." {
+		return nil, seen.lowestTTL(), errUnavailable
+	}
+	var (
+		mu    sync.Mutex // guards found and ttl
+		found []Record
+		ttl   = seen.lowestTTL()
+		group sync.WaitGroup
+		slots = make(chan struct{}, maxTargetLookups)
+	)
+	for _, t := range slices.DeleteFunc(targets, func(t *net.SRV) bool { return t.Target == "." || t.Port == 0 }) {
+		slots <- struct{}{}
+		group.Go(func() {
+			defer func() { <-slots }()
+			target := strings.ToLower(t.Target)
+			addresses, own := s.addressesOf(ctx, target, &seen)
+			mu.Lock()
+			defer mu.Unlock()
+			if own > 0 {
+				ttl = min(ttl, own)
+			}
+			for _, a := range addresses {
+				found = append(found, Record{netip.AddrPortFrom(a.Unmap(), t.Port), target, t.Weight, t.Priority})
+			}
+		})
+	}
+	group.Wait()
+	return found, ttl, nil
+}
+
+// addressesOf returns the addresses of an SRV target, from the response's additional section if possible (RFC 2782).
+// It returns one invalid address if the lookup fails.
+func (s System) addressesOf(ctx context.Context, target string, seen *responses) ([]netip.Addr, time.Duration) {
+	if known := seen.additional(target); len(known) > 0 {
+		return known, 0
+	}
+	found, ttl, err := s.LookupHost(ctx, target)
+	if len(found) == 0 && err != nil && !notFound(err) {
+		return []netip.Addr{{}}, 0
+	}
+	return found, ttl
+}
+
+var (
+	errNoAddress = errors.New("DNS response contains no address")
+	// errUnavailable is the result of an SRV record with the target "." (RFC 2782).
+	errUnavailable = errors.New("the service is marked as unavailable")
+	errTargets     = errors.New("the lookup of its targets failed")
+)
+
+// notFound reports whether err means that there is no address, as opposed to a failed lookup.
+func notFound(err error) bool {
+	var dns *net.DNSError
+	var address *net.AddrError // the hosts file has only addresses of the other family
+	return errors.Is(err, errNoAddress) || errors.As(err, &dns) && dns.IsNotFound || errors.As(err, &address)
+}
+
+// Error means that a name could not be resolved.
+type Error struct {
+	Host string
+	Err  error
+}
+
+// Error omits the name server and query, to keep the message short and stable.
+func (e *Error) Error() string { return fmt.Sprintf("cannot resolve %s: %s", e.Host, e.cause()) }
+
+func (e *Error) cause() string {
+	var dns *net.DNSError
+	var timeout net.Error
+	switch {
+	case notFound(e.Err):
+		return "no such host"
+	case errors.As(e.Err, &timeout) && timeout.Timeout():
+		return "lookup timed out"
+	case errors.As(e.Err, &dns) && strings.HasSuffix(dns.Err, "connection refused"): // the text has a varying port
+		return "the name server refused the connection"
+	case errors.As(e.Err, &dns):
+		return dns.Err
+	default:
+		return e.Err.Error()
+	}
+}
+
+// Unwrap returns the resolver or context error.
+func (e *Error) Unwrap() error { return e.Err }

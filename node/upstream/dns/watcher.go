@@ -1,0 +1,375 @@
+package dns
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+)
+
+const (
+	// MinInterval and MaxInterval bound the time between lookups, which is otherwise the TTL.
+	MinInterval, MaxInterval = 2 * time.Second, 30 * time.Second
+	// MaxLookups is the capacity of Options.Slots. Each lookup needs two sockets, and a generation may add a thousand
+	// names.
+	MaxLookups = 64
+	// firstBackoff is the maximum delay after the first failed lookup. It doubles with each failure, up to the last
+	// interval.
+	firstBackoff = time.Second
+	// lookupTimeout allows for one retransmission, which the resolver sends after five seconds.
+	lookupTimeout = 10 * time.Second
+	// keepGone is the grace period for the last known addresses after NXDOMAIN or an empty answer. Records are
+	// sometimes deleted by mistake, but a released address may be reassigned. After other lookup failures, addresses
+	// are kept indefinitely.
+	keepGone = 10 * time.Minute
+	// lenientAfter is the number of consecutive failures before a name with known addresses falls back to the lenient
+	// resolver. Some systems have a search domain that never responds.
+	lenientAfter = 6
+	// rotatingAfter is the number of consecutive answers with replaced addresses after which a name counts as rotating,
+	// as a CDN's does. It is then looked up every MaxInterval, since each new address costs probes and connections.
+	rotatingAfter = 5
+	// restoreAfter is how long the first lookup may take before the answer from before a restart is used.
+	restoreAfter = 500 * time.Millisecond
+)
+
+// Options are shared by the watchers of a node. Only Lenient is optional.
+type Options struct {
+	Resolver Resolver
+	// Lenient is the fallback if Resolver keeps failing.
+	Lenient Resolver
+	// Slots is a semaphore for lookups.
+	Slots chan struct{}
+	// Random returns a number in [0, n). It is called concurrently.
+	Random func(n int64) int64
+	// Dial tests address families.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// Query is a host name and port, or an SRV name if Port is 0.
+type Query struct {
+	Name string
+	Port uint16
+}
+
+// Answer is the immutable state of a name.
+type Answer struct {
+	// Records is sorted by address.
+	Records []Record `json:"records"`
+	// Resolved is the time of the last successful lookup.
+	Resolved time.Time `json:"resolved"`
+	// Err is set if the last lookup failed. Any records are from an earlier one.
+	Err *Error `json:"-"`
+}
+
+// Gone reports whether the name server has responded that the name has no records.
+func (a *Answer) Gone() bool { return a.Err != nil && notFound(a.Err) }
+
+// Watcher looks up a name in the background until Stop.
+type Watcher struct {
+	query   Query
+	options *Options
+	logger  *slog.Logger
+	changed func(*Answer)
+
+	current  atomic.Pointer[Answer] // nil until the first lookup finishes
+	resolved chan struct{}          // closed when current is set for the first time
+	refresh  chan struct{}          // capacity 1
+	cancel   context.CancelFunc
+	done     chan struct{} // closed when the goroutine exits
+
+	// Used only by the goroutine.
+	found        []Record      // the last records, of both families
+	foundAt      time.Time     // when a lookup last returned records
+	interval     time.Duration // the last TTL, within bounds
+	failures     int           // consecutive lookups that failed completely or for one family
+	replacements int           // consecutive answers that both added and removed addresses
+	goneSince    time.Time     // time of the first NXDOMAIN, or zero if the name exists
+	families     families
+}
+
+// Watch starts a Watcher. It calls changed from its goroutine when the records change, or lookups start or stop
+// failing. last is the answer from before a restart, or nil.
+func Watch(q Query, o *Options, last *Answer, logger *slog.Logger, changed func(*Answer)) *Watcher {
+	w := newWatcher(q, o, logger, changed)
+	if last != nil && len(last.Records) > 0 {
+		w.found, w.foundAt, w.goneSince, w.interval = sorted(slices.Clone(last.Records)), last.Resolved, last.Resolved, MinInterval
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	w.cancel = cancel
+	go w.run(ctx)
+	return w
+}
+
+func newWatcher(q Query, o *Options, logger *slog.Logger, changed func(*Answer)) *Watcher {
+	w := &Watcher{
+		query: q, options: o, logger: logger, changed: changed, interval: MaxInterval,
+		resolved: make(chan struct{}), done: make(chan struct{}), refresh: make(chan struct{}, 1),
+	}
+	if q.Port == 0 {
+		w.interval = MinInterval // without endpoints there are no dials that would call Refresh
+	}
+	return w
+}
+
+// Stop stops the lookups and waits for the goroutine.
+func (w *Watcher) Stop() {
+	w.cancel()
+	<-w.done
+}
+
+// Current returns the current answer, or nil before the first.
+func (w *Watcher) Current() *Answer { return w.current.Load() }
+
+// Refresh requests an early lookup, because a dial has failed. It does not block.
+func (w *Watcher) Refresh() {
+	select {
+	case w.refresh <- struct{}{}:
+	default:
+	}
+}
+
+var errStopped = errors.New("backend was released before its name was resolved")
+
+// Await returns at least one record or an *Error. It blocks only for the first lookup.
+func (w *Watcher) Await(ctx context.Context) ([]Record, error) {
+	if w.current.Load() == nil {
+		select {
+		case <-w.resolved:
+		case <-w.done:
+			return nil, &Error{Host: w.query.Name, Err: errStopped}
+		case <-ctx.Done():
+			return nil, &Error{Host: w.query.Name, Err: ctx.Err()}
+		}
+	}
+	a := w.current.Load()
+	if len(a.Records) == 0 {
+		return nil, a.Err
+	}
+	return a.Records, nil
+}
+
+func (w *Watcher) run(ctx context.Context) {
+	defer close(w.done)
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	var looked time.Time
+	for dialFailed := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-timer.C:
+		case <-w.refresh:
+			dialFailed = true
+			least := MinInterval
+			if len(w.found) == 0 {
+				least = firstBackoff // the backend may have just started
+			}
+			if wait := time.Until(looked.Add(least)); wait > 0 {
+				timer.Reset(wait)
+				continue
+			}
+		}
+		w.step(ctx, dialFailed)
+		looked, dialFailed = time.Now(), false
+		timer.Reset(w.pause())
+	}
+}
+
+// step runs one lookup and publishes its result.
+func (w *Watcher) step(ctx context.Context, dialFailed bool) {
+	stop := w.restoreIfSlow()
+	found, err := w.lookup(ctx)
+	stop()
+	if ctx.Err() != nil {
+		return
+	}
+	if len(found) == 0 {
+		w.publish(w.afterFailure(&Error{Host: w.query.Name, Err: err}))
+		return
+	}
+	w.accept(found, err)
+	w.publish(&Answer{Records: w.families.filter(ctx, w.options, w.found, dialFailed), Resolved: w.foundAt})
+}
+
+// restoreIfSlow publishes the answer from before a restart after restoreAfter, unless stop is called first.
+func (w *Watcher) restoreIfSlow() (stop func()) {
+	if w.current.Load() != nil || len(w.found) == 0 {
+		return func() {}
+	}
+	restored, published := &Answer{Records: w.found, Resolved: w.foundAt}, make(chan struct{})
+	timer := time.AfterFunc(restoreAfter, func() {
+		defer close(published)
+		w.publish(restored)
+	})
+	return func() {
+		if !timer.Stop() {
+			<-published
+		}
+	}
+}
+
+// lookup returns at least one record or an error. With an error, it may return the addresses of one family.
+func (w *Watcher) lookup(ctx context.Context) ([]Record, error) {
+	select {
+	case w.options.Slots <- struct{}{}:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	defer func() { <-w.options.Slots }()
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	found, ttl, err := w.ask(ctx, w.options.Resolver)
+	if err != nil && len(found) == 0 && !notFound(err) && w.options.Lenient != nil && (w.found == nil || w.failures >= lenientAfter) {
+		found, ttl, err = w.ask(ctx, w.options.Lenient)
+	}
+	if len(found) > 0 {
+		w.interval = min(max(ttl, MinInterval), MaxInterval)
+	} else if err == nil {
+		err = errNoAddress
+	}
+	return found, err
+}
+
+func (w *Watcher) ask(ctx context.Context, r Resolver) (found []Record, ttl time.Duration, err error) {
+	if w.query.Port != 0 {
+		addresses, ttl, err := r.LookupHost(ctx, w.query.Name)
+		for _, a := range addresses { // net.Resolver returns IPv4 addresses in IPv6 form
+			found = append(found, Record{Address: netip.AddrPortFrom(a.Unmap(), w.query.Port)})
+		}
+		return found, ttl, err
+	}
+	records, ttl, err := r.LookupSRV(ctx, w.query.Name)
+	for _, record := range records {
+		if record.Address.IsValid() {
+			found = append(found, record)
+			continue
+		}
+		for _, last := range w.found { // the target's lookup failed
+			if last.Target == record.Target {
+				record.Address = netip.AddrPortFrom(last.Address.Addr(), record.Address.Port())
+				found = append(found, record)
+			}
+		}
+	}
+	if len(found) == 0 && len(records) > 0 {
+		err = errTargets
+	}
+	return found, ttl, err
+}
+
+// accept stores the records of a lookup. err is the failure of one address family, if any.
+func (w *Watcher) accept(found []Record, err error) {
+	var kept []Record // a host's address family disappears only if two lookups agree
+	if w.query.Port != 0 && (err != nil || w.failures == 0) {
+		var present families
+		for _, r := range found {
+			present[familyOf(r)] = true
+		}
+		kept = slices.DeleteFunc(slices.Clone(w.found), func(r Record) bool { return present[familyOf(r)] })
+	}
+	found = sorted(append(found, kept...))
+	if err != nil || len(kept) > 0 {
+		if w.failures++; w.failures == 1 {
+			w.logger.Warn("backend's host name resolved for only one address family", "error", err, "addresses", shown(found))
+		}
+	} else if w.failures > 0 {
+		w.logger.Info("backend's host name resolves again", "addresses", shown(found))
+		w.failures = 0
+	}
+	added, removed := countAbsent(found, w.found), countAbsent(w.found, found)
+	if w.replacements++; added == 0 || removed == 0 {
+		w.replacements = 0
+	}
+	switch {
+	case w.replacements == rotatingAfter:
+		w.logger.Info("backend's addresses change with every lookup; looking them up less often", "interval", MaxInterval)
+	case w.replacements < rotatingAfter && w.found != nil && added+removed > 0:
+		w.logger.Info("backend's addresses have changed", "added", added, "removed", removed, "addresses", shown(found))
+	}
+	w.found, w.foundAt, w.goneSince = found, time.Now(), time.Time{}
+}
+
+// afterFailure returns the answer after a failed lookup. Only the first failure is logged.
+func (w *Watcher) afterFailure(err *Error) *Answer {
+	w.failures++
+	if notFound(err) && w.goneSince.IsZero() {
+		w.goneSince = time.Now()
+	}
+	had := len(w.found) > 0
+	switch {
+	case had && (notFound(err) && time.Since(w.goneSince) >= keepGone || errors.Is(err, errUnavailable)):
+		w.logger.Warn("backend's host name no longer exists; dropping its last addresses", "error", err, "resolved", w.foundAt)
+		w.found = nil
+	case w.failures > 1:
+	case had:
+		w.logger.Warn("cannot resolve backend's host name; its last addresses stay in use", "error", err, "addresses", shown(w.found))
+	default:
+		w.logger.Warn("cannot resolve backend's host name", "error", err)
+	}
+	a := &Answer{Records: w.found, Resolved: w.foundAt, Err: err}
+	if before := w.current.Load(); before != nil && w.found != nil {
+		a.Records = before.Records // without an unused family
+	}
+	return a
+}
+
+func (w *Watcher) publish(a *Answer) {
+	before := w.current.Swap(a)
+	if before == nil || !slices.Equal(before.Records, a.Records) || (before.Err == nil) != (a.Err == nil) || before.Gone() != a.Gone() {
+		w.changed(a)
+	}
+	if before == nil {
+		close(w.resolved)
+	}
+}
+
+// pause returns the time to the next lookup. Jitter only shortens it, so that no answer outlives its TTL.
+func (w *Watcher) pause() time.Duration {
+	most := w.interval
+	if w.replacements >= rotatingAfter {
+		most = MaxInterval
+	}
+	jitter := most / 10
+	if w.failures > 0 {
+		most = min(firstBackoff<<min(w.failures-1, 5), most) // cap the shift to avoid overflow
+		jitter = most / 2
+	}
+	return most - jitter + time.Duration(w.options.Random(int64(jitter)+1))
+}
+
+func compareAddresses(a, b Record) int { return a.Address.Compare(b.Address) }
+
+// sorted sorts records, which name servers shuffle, and keeps the best record of each address.
+func sorted(records []Record) []Record {
+	slices.SortFunc(records, func(a, b Record) int {
+		return cmp.Or(compareAddresses(a, b), cmp.Compare(a.Priority, b.Priority), cmp.Compare(b.Weight, a.Weight),
+			cmp.Compare(a.Target, b.Target))
+	})
+	records = slices.CompactFunc(records, func(a, b Record) bool { return a.Address == b.Address })
+	return records[:min(len(records), model.MaxEndpoints)]
+}
+
+// countAbsent returns the number of records whose address is not in others, which must be sorted.
+func countAbsent(records, others []Record) (n int) {
+	for _, r := range records {
+		if _, ok := slices.BinarySearchFunc(others, r, compareAddresses); !ok {
+			n++
+		}
+	}
+	return n
+}
+
+// shown returns the first addresses, for the log.
+func shown(records []Record) (addresses []string) {
+	for _, r := range records[:min(len(records), 16)] {
+		addresses = append(addresses, r.Address.String())
+	}
+	return addresses
+}

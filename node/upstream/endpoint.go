@@ -1,0 +1,364 @@
+package upstream
+
+import (
+	"cmp"
+	"crypto/tls"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/upstream/balance"
+)
+
+// endpoint holds the additional state of a Backend that is one address of another.
+type endpoint struct {
+	parent  *Backend
+	address string
+	key     uint64 // hash of address
+	joined  uint64 // the endpointSet.version that added it
+	// unproven is set if the endpoint joined a running set. It waits for its first check while another is healthy.
+	unproven bool
+
+	weight, priority, state atomic.Uint32
+
+	// Guarded by feed.mu.
+	listed  uint64 // the last endpointSet.version that contained it
+	removed time.Time
+}
+
+// endpointRemoved extends model.EndpointState with the state of an endpoint that its source no longer lists.
+const endpointRemoved model.EndpointState = 255
+
+// endpointSet holds the endpoints of a host name, SRV name or service.
+type endpointSet struct {
+	parent *Backend
+	feed   *feed
+	list   atomic.Pointer[endpointList]
+
+	// Guarded by feed.mu.
+	version uint64
+	watched bool    // the parent is health checked in place of its endpoints
+	former  *totals // of forgotten endpoints; nil if there are none
+}
+
+type totals struct {
+	counters Counters
+	attempts meter.Counts
+}
+
+// endpointList is an immutable snapshot of an endpointSet.
+type endpointList struct {
+	backends []*Backend // sorted by key
+	keys     []uint64   // parallel to backends
+	draining []*Backend // terminating endpoints, and removed ones that may have requests
+	table    func() *balance.Rendezvous
+	version  uint64 // the endpointSet.version that created it
+}
+
+var noEndpoints = &endpointList{}
+
+func (l *endpointList) find(key uint64) *Backend {
+	if i, ok := slices.BinarySearch(l.keys, key); ok {
+		return l.backends[i]
+	}
+	return nil
+}
+
+func (l *endpointList) newTable() *balance.Rendezvous {
+	members := make([]balance.Member, len(l.backends))
+	for i, b := range l.backends {
+		members[i] = balance.Member{Key: l.keys[i], Weight: b.endpoint.weight.Load()}
+	}
+	return balance.NewRendezvous(members)
+}
+
+// apply updates the endpoints and the pools that use them. It and the following methods require feed.mu.
+func (s *endpointSet) apply(l *listing) {
+	old := s.list.Load()
+	s.version++
+	var added []*Backend
+	kept, changed := 0, false
+	for i, listed := range l.endpoints {
+		key := balance.Hash([]byte(listed.Address))
+		b := old.find(key)
+		if b == nil {
+			b = s.newEndpoint(listed.Address, key)
+			added = append(added, b)
+		} else if b.endpoint.listed != s.version {
+			kept++
+		}
+		var priority uint16
+		if l.priorities != nil {
+			priority = l.priorities[i]
+		}
+		changed = b.setListed(listed, priority, s.version) || changed
+	}
+	if len(l.endpoints) == 0 {
+		s.setEmpty(l.reason)
+	}
+	if !changed && kept == len(old.backends) {
+		return
+	}
+	slices.SortFunc(added, func(a, b *Backend) int { return cmp.Compare(a.endpoint.key, b.endpoint.key) })
+	added = slices.CompactFunc(added, func(a, b *Backend) bool { return a.endpoint.key == b.endpoint.key })
+	for _, b := range added {
+		// If most endpoints are replaced at once, the first new one to pass its check would get all requests.
+		b.endpoint.unproven = kept > 0 && 2*kept >= len(old.backends)
+		if len(old.backends) == 0 {
+			b.began.Store(s.parent.began.Load())
+		}
+	}
+	r := s.parent.registry
+	r.addEndpoints(added)
+	next, removed := s.merge(old, added, kept)
+	s.list.Store(next)
+	for _, p := range s.parent.lockedPools() {
+		p.rebuildNow()
+	}
+	r.removeEndpoints(removed)
+	s.watch(len(next.backends) == 0 && s.feed.isHost())
+}
+
+// merge returns the list with the added endpoints and without those that are no longer listed.
+func (s *endpointSet) merge(old *endpointList, added []*Backend, kept int) (next *endpointList, removed []*Backend) {
+	size := kept + len(added)
+	next = &endpointList{backends: make([]*Backend, 0, size), keys: make([]uint64, 0, size), version: s.version}
+	next.table = sync.OnceValue(next.newTable)
+	add := func(b *Backend) {
+		next.backends, next.keys = append(next.backends, b), append(next.keys, b.endpoint.key)
+		if b.listedAs() == model.EndpointTerminating {
+			next.draining = append(next.draining, b)
+		}
+	}
+	for _, b := range old.backends {
+		e := b.endpoint
+		for ; len(added) > 0 && added[0].endpoint.key < e.key; added = added[1:] {
+			add(added[0])
+		}
+		if e.listed == s.version {
+			add(b)
+			continue
+		}
+		e.state.Store(uint32(endpointRemoved))
+		e.removed = time.Now()
+		removed = append(removed, b)
+	}
+	for _, b := range added {
+		add(b)
+	}
+	for _, b := range old.draining {
+		if b.listedAs() == endpointRemoved && old.find(b.endpoint.key) != b { // the others are in removed
+			next.draining = append(next.draining, b)
+		}
+	}
+	next.draining = append(next.draining, removed...)
+	return next, removed
+}
+
+// setEmpty reports a set without endpoints. A host name is left to its health check, which fails with the DNS error.
+func (s *endpointSet) setEmpty(reason string) {
+	if s.feed.isHost() {
+		s.watch(true)
+		return
+	}
+	v := Verdict{State: Unhealthy, Reason: cmp.Or(reason, "no endpoints"), Since: time.Now()}
+	if reason == "" && s.feed.query.Name != "" {
+		v = Verdict{Since: v.Since} // the first lookup is running
+	}
+	if old := s.parent.Verdict(); old.State != v.State || old.Reason != v.Reason || len(s.parent.Endpoints()) > 0 {
+		s.parent.SetVerdict(v)
+	}
+}
+
+// watch starts or stops the health check of the parent.
+func (s *endpointSet) watch(on bool) {
+	if s.watched == on {
+		return
+	}
+	if s.watched = on; on {
+		s.parent.registry.options.Added(s.parent)
+	} else {
+		s.parent.registry.options.Removed(s.parent)
+	}
+}
+
+// forgetIdle forgets removed endpoints without requests, and reports whether there were any. It waits for minPause,
+// since a request that has just selected an endpoint is not yet in flight.
+func (s *endpointSet) forgetIdle() bool {
+	old, now := s.list.Load(), time.Now()
+	draining := slices.DeleteFunc(slices.Clone(old.draining), func(b *Backend) bool {
+		if b.listedAs() != endpointRemoved || now.Sub(b.endpoint.removed) < minPause || b.InFlight() > 0 {
+			return false
+		}
+		if s.former == nil {
+			s.former = new(totals)
+		}
+		s.former.add(b)
+		s.former.counters.Open, s.former.counters.Idle = 0, 0
+		return true
+	})
+	if len(draining) == len(old.draining) {
+		return false
+	}
+	next := *old
+	next.draining = draining
+	s.list.Store(&next)
+	return true
+}
+
+func (t *totals) add(b *Backend) {
+	t.counters.Add(b.ownCounters())
+	b.Attempts.AddTo(&t.attempts)
+}
+
+// totals sums all current and former endpoints, so that counters never decrease. It acquires feed.mu.
+func (s *endpointSet) totals() (sum totals) {
+	s.feed.mu.Lock()
+	defer s.feed.mu.Unlock()
+	if s.former != nil {
+		sum = *s.former
+	}
+	sum.add(s.parent)
+	for _, b := range s.parent.Endpoints() {
+		sum.add(b)
+	}
+	for _, b := range s.parent.RemovedEndpoints() {
+		sum.add(b)
+	}
+	return sum
+}
+
+func (s *endpointSet) newEndpoint(address string, key uint64) *Backend {
+	parent := s.parent
+	b := newBackend(parent.registry, parent.id, parent.spec)
+	b.endpoint = &endpoint{parent: parent, address: address, key: key, joined: s.version}
+	if parent.tls != nil {
+		b.tls = parent.tls.Clone()
+		b.tls.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	}
+	b.beginSlowStart()
+	return b
+}
+
+// setListed stores what the source reports about an endpoint, and reports whether that has changed.
+func (b *Backend) setListed(listed model.Endpoint, priority uint16, version uint64) (changed bool) {
+	e, weight := b.endpoint, max(listed.Weight, 1)
+	e.listed = version
+	if e.weight.Load() == weight && e.priority.Load() == uint32(priority) && b.listedAs() == listed.State {
+		return false
+	}
+	if b.listedAs() == model.EndpointPending && listed.State == model.EndpointActive {
+		b.beginSlowStart()
+	}
+	e.weight.Store(weight)
+	e.priority.Store(uint32(priority))
+	e.state.Store(uint32(listed.State))
+	return true
+}
+
+func (r *Registry) addEndpoints(added []*Backend) {
+	r.mu.Lock()
+	for _, b := range added {
+		r.endpoints[b] = struct{}{}
+		b.setDrain(r.drained)
+	}
+	r.countServers()
+	r.mu.Unlock()
+	for _, b := range added {
+		r.options.Added(b)
+	}
+}
+
+func (r *Registry) removeEndpoints(removed []*Backend) {
+	r.mu.Lock()
+	for _, b := range removed {
+		delete(r.endpoints, b)
+	}
+	r.countServers()
+	r.mu.Unlock()
+	for _, b := range removed {
+		r.shutDown(b)
+	}
+}
+
+// listedAs returns an endpoint's state at its source. Other backends are always active.
+func (b *Backend) listedAs() model.EndpointState {
+	if b.endpoint == nil {
+		return model.EndpointActive
+	}
+	return model.EndpointState(b.endpoint.state.Load())
+}
+
+// Listed returns an endpoint's state at its source. ok is false if the source has removed it.
+func (b *Backend) Listed() (state model.EndpointState, ok bool) {
+	state = b.listedAs()
+	return state, state != endpointRemoved
+}
+
+// Endpoint returns the address that b connects to. It equals Address unless b is an endpoint of another backend.
+func (b *Backend) Endpoint() string {
+	if b.endpoint != nil {
+		return b.endpoint.address
+	}
+	return b.address
+}
+
+// Configured returns the backend that b is an endpoint of, or else b.
+func (b *Backend) Configured() *Backend {
+	if b.endpoint != nil {
+		return b.endpoint.parent
+	}
+	return b
+}
+
+// HasEndpoints reports whether b is a host name, SRV name or service, even if it currently has no endpoints.
+func (b *Backend) HasEndpoints() bool { return b.set != nil }
+
+// Endpoints returns b's current endpoints, sorted by Key. The slice must not be modified.
+func (b *Backend) Endpoints() []*Backend {
+	if b.set == nil {
+		return nil
+	}
+	return b.set.list.Load().backends
+}
+
+// RemovedEndpoints returns b's removed endpoints that may still have requests or tunnels.
+func (b *Backend) RemovedEndpoints() []*Backend {
+	if b.set == nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(b.set.list.Load().draining), func(e *Backend) bool { return e.listedAs() != endpointRemoved })
+}
+
+// Key returns the hash of Endpoint, which is the same on every node.
+func (b *Backend) Key() uint64 {
+	if b.endpoint != nil {
+		return b.endpoint.key
+	}
+	return balance.Hash([]byte(b.address))
+}
+
+// EndpointByKey returns the current endpoint of b with the given Key, or nil.
+func (b *Backend) EndpointByKey(key uint64) *Backend {
+	if b.set == nil {
+		return nil
+	}
+	return b.set.list.Load().find(key)
+}
+
+// EndpointAt returns the current endpoint of b with the given address, or nil.
+func (b *Backend) EndpointAt(address string) *Backend {
+	return b.EndpointByKey(balance.Hash([]byte(address)))
+}
+
+// AnyEndpoint returns a random endpoint of b, or b if it has none. It is for backends outside pools.
+func (b *Backend) AnyEndpoint() *Backend {
+	if all := b.Endpoints(); len(all) > 0 {
+		return all[rand.IntN(len(all))]
+	}
+	return b
+}

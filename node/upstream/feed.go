@@ -1,0 +1,246 @@
+package upstream
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/upstream/dns"
+)
+
+// feed distributes the endpoint list of one name or service to the backends that use it. There are several if routes
+// differ in their health checks or TLS settings.
+type feed struct {
+	registry *Registry
+	key      string
+	query    dns.Query    // zero for a list from SetEndpoints
+	watcher  *dns.Watcher // nil for a list from SetEndpoints
+	later    throttle     // runs update
+
+	// Guarded by Registry.mu.
+	refs int
+	kept bool // SetEndpoints holds one of the references
+
+	// mu guards the fields below and the marked fields of endpointSet. It is held while hooks are called and pools are
+	// rebuilt, and precedes all other locks.
+	mu       sync.Mutex
+	backends []*Backend
+	list     listing
+	size     int           // length of the last applied list
+	dirty    bool          // list has not been applied
+	inFlight int           // requests of draining endpoints at the last update
+	drainFor time.Duration // see SetDrainTime
+	drained  time.Time     // when Options.Draining was last called
+}
+
+// listing is what a source has reported.
+type listing struct {
+	endpoints  []model.Endpoint
+	priorities []uint16 // parallel to endpoints; nil except for SRV records
+	reason     string   // why there are no endpoints, if known
+}
+
+// isHost reports whether the feed follows a host name.
+func (f *feed) isHost() bool { return f.query.Port != 0 }
+
+// feedFor returns a new reference to a feed. The caller holds mu.
+func (r *Registry) feedFor(key string, q dns.Query) *feed {
+	f := r.feeds[key]
+	if f == nil {
+		f = &feed{registry: r, key: key, query: q}
+		f.later.run = f.update
+		r.feeds[key] = f
+		if q.Name != "" {
+			f.watcher = dns.Watch(q, &r.dns, r.restored[key], r.options.Logger.With("backend", key), f.setAnswer)
+			delete(r.restored, key)
+		}
+	}
+	f.refs++
+	return f
+}
+
+func (f *feed) release() {
+	r := f.registry
+	r.mu.Lock()
+	f.refs--
+	last := f.refs == 0
+	if last {
+		delete(r.feeds, f.key)
+	}
+	r.mu.Unlock()
+	if !last {
+		return
+	}
+	if f.watcher != nil {
+		f.watcher.Stop()
+		r.answers.Add(1)
+	}
+	f.later.stop()
+}
+
+// SetEndpoints replaces the endpoints of the backends whose Source.Key is key, including future ones. Endpoints
+// that stay keep their state. A nil list forgets the key. The list is retained and must not be modified. Up to 256
+// endpoints are in use when SetEndpoints returns, and more within about half a second.
+func (r *Registry) SetEndpoints(key string, endpoints []model.Endpoint) {
+	r.mu.Lock()
+	if r.closed {
+		r.mu.Unlock()
+		return
+	}
+	f := r.feedFor(key, dns.Query{})
+	if keep := endpoints != nil; keep && !f.kept {
+		f.refs++
+	} else if !keep && f.kept {
+		f.refs--
+	}
+	f.kept = endpoints != nil
+	r.mu.Unlock()
+	defer f.release()
+	f.set(listing{endpoints: endpoints[:min(len(endpoints), model.MaxEndpoints)]})
+}
+
+// SetDrainTime sets the duration that Options.Draining receives for the endpoints that key's list loses next.
+func (r *Registry) SetDrainTime(key string, d time.Duration) {
+	r.mu.Lock()
+	f := r.feeds[key]
+	r.mu.Unlock()
+	if f != nil {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.drainFor = d
+	}
+}
+
+// BackendsOf returns the backends whose Source.Key is key.
+func (r *Registry) BackendsOf(key string) []*Backend {
+	r.mu.Lock()
+	f := r.feeds[key]
+	r.mu.Unlock()
+	if f == nil {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.backends)
+}
+
+// setAnswer converts a DNS answer to a listing.
+func (f *feed) setAnswer(a *dns.Answer) {
+	var l listing
+	if a.Err != nil {
+		l.reason = a.Err.Error()
+	}
+	type target struct {
+		name string
+		port uint16
+	}
+	addresses := make(map[target]uint32)
+	for _, r := range a.Records {
+		addresses[target{r.Target, r.Address.Port()}]++
+	}
+	for _, r := range a.Records {
+		e := model.Endpoint{Address: r.Address.String()}
+		if !f.isHost() {
+			// Weight 0 gets a very small share next to other weights (RFC 2782). A target's addresses share its weight.
+			e.Weight = max(100*uint32(r.Weight), 1) * 60 / addresses[target{r.Target, r.Address.Port()}]
+			if a.Gone() {
+				e.State = model.EndpointMissing
+			}
+			l.priorities = append(l.priorities, r.Priority)
+		}
+		l.endpoints = append(l.endpoints, e)
+	}
+	f.set(l)
+	f.registry.answers.Add(1)
+	f.registry.options.EndpointsChanged()
+}
+
+func (f *feed) set(l listing) {
+	f.mu.Lock()
+	f.list, f.dirty = l, true
+	large := f.size > maxImmediate && len(l.endpoints) > maxImmediate
+	f.mu.Unlock()
+	if large {
+		f.later.schedule(0)
+	} else {
+		f.update()
+	}
+}
+
+// update applies a new list, and follows draining endpoints until they are idle.
+func (f *feed) update() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	changed, draining, inFlight := f.dirty, 0, 0
+	for _, b := range f.backends {
+		if f.dirty {
+			b.set.apply(&f.list)
+		}
+		changed = b.set.forgetIdle() || changed
+		for _, e := range b.set.list.Load().draining {
+			draining++
+			inFlight += e.InFlight()
+		}
+	}
+	f.dirty, f.size = false, len(f.list.endpoints)
+	if inFlight > 0 && !f.isHost() && time.Since(f.drained) >= time.Second { // the hook visits every tunnel
+		f.drained = time.Now()
+		f.registry.options.Draining(f.drainFor)
+	}
+	if changed || inFlight != f.inFlight {
+		f.registry.options.EndpointsChanged()
+	}
+	if f.inFlight = inFlight; draining > 0 {
+		f.later.schedule(minPause)
+	} else if !f.drained.IsZero() {
+		f.drained, f.drainFor = time.Time{}, 0
+	}
+}
+
+// attach gives a new backend the current endpoints.
+func (f *feed) attach(b *Backend) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.backends = append(f.backends, b)
+	b.set.apply(&f.list)
+	if len(b.set.list.Load().draining) > 0 {
+		f.later.schedule(minPause)
+	}
+}
+
+// detach shuts down a released backend's endpoints and drops its reference. In-flight requests of an old generation
+// may still select them.
+func (f *feed) detach(b *Backend) {
+	f.mu.Lock()
+	f.backends = slices.DeleteFunc(f.backends, func(other *Backend) bool { return other == b })
+	b.set.watch(false)
+	f.registry.removeEndpoints(b.Endpoints())
+	f.mu.Unlock()
+	f.release()
+}
+
+// Answers returns the DNS answers by backend address. An answer is nil during the first lookup.
+func (r *Registry) Answers() map[string]*dns.Answer {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	answers := make(map[string]*dns.Answer)
+	for key, f := range r.feeds {
+		if f.watcher != nil {
+			answers[key] = f.watcher.Current()
+		}
+	}
+	return answers
+}
+
+// AnswersVersion returns a number that changes with the records or errors of Answers.
+func (r *Registry) AnswersVersion() uint64 { return r.answers.Load() }
+
+// RestoreAnswers supplies the result of Answers from before a restart. Backends acquired later use it if their first
+// lookup fails or is slow.
+func (r *Registry) RestoreAnswers(answers map[string]*dns.Answer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.restored = maps.Clone(answers)
+}

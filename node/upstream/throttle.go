@@ -1,0 +1,72 @@
+package upstream
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// maxImmediate is the most endpoints for which a change is applied synchronously. Changes to larger sets are
+	// coalesced, since each takes linear time.
+	maxImmediate = 256
+	// After a run, a throttle pauses for pauseFactor times its duration, within these bounds.
+	minPause, maxPause = 100 * time.Millisecond, 400 * time.Millisecond
+	pauseFactor        = 50
+)
+
+// throttle coalesces requests to run a function in the background.
+type throttle struct {
+	run     func()
+	running sync.WaitGroup
+
+	mu        sync.Mutex // guards the fields below; a leaf lock
+	timer     *time.Timer
+	scheduled bool // a run is pending or in progress
+	again     bool // schedule was called since the last run began
+	stopped   bool
+	next      time.Time // the earliest start of the next run
+}
+
+// schedule ensures that a run starts after the call, at the earliest after delay unless one is already pending.
+func (t *throttle) schedule(delay time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.again = true
+	if !t.scheduled {
+		t.start(delay)
+	}
+}
+
+// start requires mu.
+func (t *throttle) start(delay time.Duration) {
+	if t.scheduled = !t.stopped; t.scheduled {
+		t.running.Add(1)
+		t.timer = time.AfterFunc(max(delay, time.Until(t.next)), t.fire)
+	}
+}
+
+func (t *throttle) fire() {
+	defer t.running.Done()
+	t.mu.Lock()
+	t.again = false
+	t.mu.Unlock()
+	begin := time.Now()
+	t.run()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.scheduled, t.next = false, time.Now().Add(min(max(pauseFactor*time.Since(begin), minPause), maxPause))
+	if t.again {
+		t.start(0)
+	}
+}
+
+// stop cancels future runs and waits for the current one.
+func (t *throttle) stop() {
+	t.mu.Lock()
+	t.stopped = true
+	if t.timer != nil && t.timer.Stop() {
+		t.running.Done()
+	}
+	t.mu.Unlock()
+	t.running.Wait()
+}
