@@ -30,6 +30,9 @@ type controlOptions struct {
 	dnsHook, dashboard                                                     string
 	forgetAfter                                                            time.Duration
 	sources                                                                sourceOptions
+
+	// localDashboard makes the open dashboard show everything, but only for loopback Host headers.
+	localDashboard bool
 }
 
 func newControlCommand(log *logging.Options) *cobra.Command {

@@ -23,7 +23,6 @@ import (
 	"github.com/pyserve/pyserve/control/certs/dnsrecords"
 	"github.com/pyserve/pyserve/control/replication/raftnet"
 	"github.com/pyserve/pyserve/control/store"
-	"github.com/pyserve/pyserve/control/web"
 )
 
 // controlProcess is a running control node and its servers.
@@ -87,9 +86,9 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 		return nil, err
 	}
 	registry.MustRegister(p.control.Collector(), newGossipMetrics(gossip.cluster.Load))
-	pages := admin.Pages{Metrics: admin.MetricsHandler(registry, nil), Ready: p.readiness, Dashboard: web.Login(), Pprof: o.pprof}
-	if o.dashboard == dashboardOpen {
-		pages.Dashboard = web.Handler(p.control, logger)
+	pages := admin.Pages{Metrics: admin.MetricsHandler(registry, nil), Ready: p.readiness, Pprof: o.pprof}
+	if pages.Dashboard, err = p.startDashboard(o, peers, logger); err != nil {
+		return nil, err
 	}
 	p.undo.Add(admin.Start(adminListener, pages, logger).Stop)
 	// Added last so that it runs first, while the control node is still serving.

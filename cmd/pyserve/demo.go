@@ -6,9 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -92,4 +95,37 @@ func demoEcho(upgrader *websocket.Upgrader, w http.ResponseWriter, r *http.Reque
 			return
 		}
 	}
+}
+
+// startDemoTraffic sends about ten requests per second through the nodes, so that the dashboard has something to show.
+// It stops when another config is applied, whose backends may be real.
+func (u *up) startDemoTraffic() {
+	ctx, cancel := context.WithCancel(context.Background())
+	client := &http.Client{Transport: &http.Transport{}, Timeout: 5 * time.Second}
+	paths := []string{"/api/users", "/api/orders", "/api/products", "/"}
+	revision := u.control.control.Status.Nodes().GetRevision()
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer client.CloseIdleConnections()
+		for ctx.Err() == nil && u.control.control.Status.Nodes().GetRevision() == revision {
+			address := u.nodes[rand.N(len(u.nodes))].node.ListenAddress()
+			// Failures are left to the dashboard.
+			if r, err := http.NewRequestWithContext(ctx, "GET", "http://"+address+paths[rand.N(len(paths))], nil); err == nil {
+				r.Header.Set("User-Agent", "pyserve-demo")
+				if response, err := client.Do(r); err == nil {
+					io.Copy(io.Discard, response.Body)
+					response.Body.Close()
+				}
+			}
+			select {
+			case <-time.After(rand.N(200 * time.Millisecond)):
+			case <-ctx.Done():
+			}
+		}
+	})
+	u.undo.Add(func(context.Context) error {
+		cancel()
+		running.Wait()
+		return nil
+	})
 }

@@ -19,8 +19,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
+	"github.com/pyserve/pyserve/cmd/internal/dashboard"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/source"
 	"github.com/pyserve/pyserve/control"
@@ -31,6 +33,7 @@ type upOptions struct {
 	nodes, port  int
 	dataDir      string
 	config       configSource
+	browser      bool
 	dataDirNamed bool
 }
 
@@ -40,7 +43,8 @@ func newUpCommand(log *logging.Options) *cobra.Command {
 		Use:   "up [CONFIG]",
 		Short: "Run a test cluster on this machine",
 		Long: `Run a test cluster on this machine, with one control node and several nodes. Without CONFIG, it also
-starts two demo backends and applies a config for them. Press Ctrl-C to stop everything.
+starts two demo backends, applies a config for them and sends a little traffic until you apply
+another config. Press Ctrl-C to stop everything.
 
 The default data directory, ./data, is deleted on exit. A directory given with --data-dir is kept
 and can be reused.`,
@@ -59,6 +63,7 @@ and can be reused.`,
 				o.config.main = args[0]
 			}
 			o.dataDirNamed = cmd.Flags().Changed("data-dir")
+			o.browser = o.browser && output.IsTerminal(cmd.OutOrStdout())
 			out := logging.NewQueue(cmd.OutOrStdout()) // may be the same pipe as the log
 			defer out.Flush("")
 			return runUp(cmd.Context(), o, out, logger)
@@ -67,6 +72,7 @@ and can be reused.`,
 	f := cmd.Flags()
 	f.IntVar(&o.nodes, "nodes", 3, "number of nodes")
 	f.StringVar(&o.dataDir, "data-dir", "./data", "directory for the cluster's state")
+	f.BoolVar(&o.browser, "browser", true, "open the dashboard in your browser, if the output is a terminal")
 	f.IntVar(&o.port, "port", 8080,
 		"port of the first node, incremented for each additional node; 0 picks free ports for everything")
 	o.config.registerVariables(cmd.Flags())
@@ -79,7 +85,13 @@ func runUp(ctx context.Context, o upOptions, out io.Writer, logger *slog.Logger)
 	u := &up{options: o, out: out, logger: logger}
 	err := u.start(ctx)
 	if err == nil {
+		if u.demo {
+			u.startDemoTraffic()
+		}
 		u.printInstructions()
+		if o.browser {
+			dashboard.OpenBrowser("http://" + u.control.adminAddress + "/")
+		}
 		<-ctx.Done()
 		fmt.Fprintln(out, "\nStopping.")
 	}
@@ -199,8 +211,8 @@ func (u *up) claimDataDir() error {
 
 func (u *up) startControl(ctx context.Context) (err error) {
 	o := controlOptions{
-		dashboard: dashboardOpen, // loopback only
-		dataDir:   filepath.Join(u.options.dataDir, "control"), name: "control",
+		dashboard: dashboardOpen, localDashboard: true,
+		dataDir: filepath.Join(u.options.dataDir, "control"), name: "control",
 		listen: u.address(7400), admin: u.address(7401), gossip: u.address(7402),
 	}
 	if u.control, err = startControl(ctx, o, u.logger.With("process", "control")); err != nil {

@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
-	"github.com/pyserve/pyserve/cmd/internal/ctl/dashboard"
+	"github.com/pyserve/pyserve/cmd/internal/dashboard"
 )
 
 func newDashboardCommand(s *settings) *cobra.Command {
@@ -14,8 +14,8 @@ func newDashboardCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "dashboard",
 		Short: "Open a live dashboard in the browser",
-		Long: `Open a live dashboard in the browser. It shows traffic, errors and latency per node, route and
-backend, as well as backend health, certificates, revisions and events.
+		Long: `Open a live dashboard in the browser. It shows the cluster's problems, the last day of traffic,
+and pages for routes, backends, nodes, certificates, revisions, failed requests and events.
 
 The page is served only on 127.0.0.1 and requires the key in the printed URL. Its data is fetched
 from a control node using your context.`,

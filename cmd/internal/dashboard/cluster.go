@@ -1,0 +1,66 @@
+package dashboard
+
+import (
+	"context"
+
+	"github.com/pyserve/pyserve/cmd/internal/ctl/report"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// cluster is the input of the verdict. Feeds replace its fields and never modify their contents.
+type cluster struct {
+	status   report.Status
+	checked  report.Status // only Problems and Notes
+	traffic  *operatorv1.GetTrafficResponse
+	backends []*operatorv1.BackendSummary
+	controls []*operatorv1.ControlSummary
+	rollout  *operatorv1.RolloutStatus
+	failed   []report.FailedRequest
+	routes   *operatorv1.ListRoutesResponse
+	routesOf uint64 // the revision of routes
+
+	results map[string]error // of each feed's last poll
+	verdict *verdict         // nil until complete
+}
+
+func (c *cluster) record(feed string, err error) {
+	if c.results == nil {
+		c.results = map[string]error{}
+	}
+	c.results[feed] = err
+}
+
+// complete reports whether enough is known for a verdict. An earlier one could be green by mistake.
+func (c *cluster) complete() bool {
+	for _, feed := range []string{"status", "problems", "traffic", "backends", "routes", "controls"} {
+		if _, polled := c.results[feed]; !polled {
+			return false
+		}
+	}
+	return true
+}
+
+// summary is the content of the overview for clients without JavaScript, such as curl.
+type summary struct {
+	Verdict  *verdict
+	Status   report.Status
+	Routes   []*operatorv1.RouteSummary
+	Backends []*operatorv1.BackendSummary
+	Omitted  int // routes and backends
+}
+
+// summary returns nil if there is no current verdict before ctx is done.
+func (h *hub) summary(ctx context.Context) (s *summary) {
+	h.await(ctx, func() bool {
+		if c := &h.cluster; c.verdict != nil && h.session != nil {
+			routes := c.routes.GetRoutes()
+			s = &summary{
+				Verdict: c.verdict, Status: c.status,
+				Routes: routes[:min(len(routes), summaryRows)], Backends: c.backends[:min(len(c.backends), summaryRows)],
+			}
+			s.Omitted = len(routes) - len(s.Routes) + len(c.backends) - len(s.Backends)
+		}
+		return s != nil
+	})
+	return s
+}

@@ -1,0 +1,65 @@
+// Lookups and health, derived from the feeds.
+
+import { feeds } from './live.js';
+
+export const levels = ['bad', 'warn', 'info', 'idle', 'ok'];
+
+const stateLevels = {
+  ok: ['healthy', 'ready', 'valid', 'alive', 'done', 'applied', 'serving', 'active'],
+  info: ['draining', 'joining', 'pending', 'running', 'offered', 'prepared'],
+  warn: ['expiring', 'suspect', 'paused', 'rolled_back', 'aborted', 'incomplete', 'skipped', 'away', 'timed out'],
+  bad: ['unhealthy', 'ejected', 'disconnected', 'rejected', 'expired', 'failed', 'dead', 'refused', 'unreachable'],
+};
+
+// healthOf returns the {level, label} of a state that the API reports.
+export const healthOf = state => ({
+  level: Object.keys(stateLevels).find(level => stateLevels[level].includes(state)) ?? 'idle', label: state.replace('_', ' '),
+});
+
+export const severity = health => levels.indexOf(health.level);
+
+// own looks up a name that users choose, such as "constructor".
+export const own = (object, name) => object && Object.hasOwn(object, name) ? object[name] : undefined;
+
+// derived caches a function of one feed until that feed changes.
+function derived(feed, compute) {
+  let input, output = compute({});
+  return () => {
+    if (input !== feeds[feed]) output = compute(input = feeds[feed]);
+    return output;
+  };
+}
+
+// The backends feed has one row per route and backend.
+export const backendsByRoute = derived('backends', ({ backends = [] }) => Map.groupBy(backends, row => row.route));
+export const backendsByAddress = derived('backends', ({ backends = [] }) => Map.groupBy(backends, row => row.address));
+export const routesByName = derived('routes', ({ routes = [] }) => new Map(routes.map(route => [route.name, route])));
+
+export const routeHealth = name => own(feeds.verdict?.routes, name) ?? (feeds.verdict ? { level: 'ok', label: 'ok' } : healthOf('unknown'));
+
+export const backendHealth = row => own(feeds.verdict?.backends, row.address) ?? healthOf(row.state);
+
+// endpointsOf returns a backend's endpoints. An IP address is its own endpoint.
+export function endpointsOf(row) {
+  const only = row.endpoints?.length === 1 && row.endpoints[0].address === row.address;
+  if (!row.endpoints?.length || only) return [{ ...row, health: backendHealth(row), rates: backendRates(row.address) }];
+  return row.endpoints.map(e => ({ ...e, health: healthOf(e.state), rates: own(feeds.traffic?.endpoints, e.address) }));
+}
+
+const idle = { requests: 0, errors: 0 };
+
+// These return undefined if the traffic is unknown.
+export const routeRates = name => own(feeds.traffic?.routes, name) ?? (feeds.traffic?.all_routes ? idle : undefined);
+export const backendRates = address => own(feeds.traffic?.backends, address) ?? (feeds.traffic?.all_backends ? idle : undefined);
+export const nodeRates = name => own(feeds.traffic?.nodes, name);
+
+// rankedRoutes returns the routes with the worst health first, and then the busiest. Rates are compared by order of
+// magnitude, so that rows do not trade places with every update.
+export function rankedRoutes() {
+  const magnitude = n => n ? Math.floor(Math.log10(n)) : -99;
+  return feeds.routes?.routes.map(route => [route, severity(routeHealth(route.name)), magnitude(routeRates(route.name)?.requests)])
+    .sort((a, b) => a[1] - b[1] || b[2] - a[2]).map(([route]) => route);
+}
+
+export const worstFirst = (rows, health) =>
+  rows?.map(row => [row, severity(health(row))]).sort((a, b) => a[1] - b[1]).map(([row]) => row);
