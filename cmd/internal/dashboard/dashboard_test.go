@@ -131,7 +131,7 @@ func TestPathsAndMethods(t *testing.T) {
 }
 
 func TestAssetsAreSelfContained(t *testing.T) {
-	external := regexp.MustCompile(`(from|import|url\(|src=|href=) *['"(]?(https?:)?//`)
+	external := regexp.MustCompile(`((from|import|src=|href=)[ (]*['"]|url\(['"]?)(https?:)?//`)
 	fs.WalkDir(static, ".", func(name string, entry fs.DirEntry, _ error) error {
 		if data, _ := static.ReadFile(name); !entry.IsDir() {
 			if w := request(New(Options{}), "GET", strings.TrimPrefix(name, "static")); w.Header().Get("Content-Type") == "" {
