@@ -53,11 +53,13 @@ export const routeRates = name => own(feeds.traffic?.routes, name) ?? (feeds.tra
 export const backendRates = address => own(feeds.traffic?.backends, address) ?? (feeds.traffic?.all_backends ? idle : undefined);
 export const nodeRates = name => own(feeds.traffic?.nodes, name);
 
-// rankedRoutes returns the routes with the worst health first, and then the busiest. Rates are compared by order of
-// magnitude, so that rows do not trade places with every update.
+let ranking = { time: 0 };
+
+// rankedRoutes returns the routes with the worst health first, and then the busiest. It ranks by the rates of up to ten
+// seconds ago, so that rows do not trade places with every update.
 export function rankedRoutes() {
-  const magnitude = n => n ? Math.floor(Math.log10(n)) : -99;
-  return feeds.routes?.routes.map(route => [route, severity(routeHealth(route.name)), magnitude(routeRates(route.name)?.requests)])
+  if (!ranking.rates || Date.now() - ranking.time > 10_000) ranking = { time: Date.now(), rates: feeds.traffic?.total && feeds.traffic.routes };
+  return feeds.routes?.routes.map(route => [route, severity(routeHealth(route.name)), own(ranking.rates, route.name)?.requests ?? 0])
     .sort((a, b) => a[1] - b[1] || b[2] - a[2]).map(([route]) => route);
 }
 

@@ -23,8 +23,10 @@ function subjectOf({ kind, subject }) {
 
 const noEvents = () => empty('events', 'No events yet', 'Applies, node changes and health changes appear here.');
 
+// eventFeed shows the latest event of each kind and subject, since every node reports the same change of health.
 export function eventFeed(events, most) {
-  return !events ? loading() : events.length === 0 ? noEvents() : h('ul.feed', events.slice(0, most).map(e => {
+  const latest = [...Map.groupBy(events ?? [], e => `${e.kind} ${e.subject}`).values()].map(([e]) => e);
+  return !events ? loading() : events.length === 0 ? noEvents() : h('ul.feed', latest.slice(0, most).map(e => {
     const { level, label } = healthOfEvent(e);
     return h('li', h(`span.status.${level}`, icon(level)), h('div', subjectOf(e), h('small', `${label}: ${e.message}`)), time(e.time));
   }));

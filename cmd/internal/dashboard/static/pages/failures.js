@@ -8,10 +8,16 @@ import { problemsAt } from './problems.js';
 
 const code = f => h(f.status >= 400 && f.status < 500 ? 'span.code.warn' : 'span.code.bad', f.status || 'none');
 
+const byCause = failures => [...Map.groupBy(failures, f => `${f.route} ${f.status} ${f.reason}`).values()];
+
+// causes summarizes a list that is too long to read.
+const causes = (failures = []) => failures.length > 5 && card({ title: 'Causes', note: `of the last ${failures.length}` },
+  h('ul.feed', byCause(failures).sort((a, b) => b.length - a.length).slice(0, 4).map(group => h('li', code(group[0]),
+    h('div', routeLink(group[0].route), h('small', `${group[0].reason} ${group[0].error}`)), h('span.tally', `${group.length} ×`)))));
+
 // failureFeed shows the latest failure of each route and cause.
 export function failureFeed(failures, most) {
-  const causes = [...Map.groupBy(failures, f => `${f.route} ${f.status} ${f.reason}`).values()];
-  return h('ul.feed', causes.slice(0, most).map(([f]) => h('li', code(f),
+  return h('ul.feed', byCause(failures).slice(0, most).map(([f]) => h('li', code(f),
     h('div', h('a.name', { href: url('failures', { q: f.route }) }, `${f.method} ${f.path}`), h('small', `${f.reason} ${f.error}`)), time(f.time))));
 }
 
@@ -54,6 +60,7 @@ export function failuresPage() {
       header({ title, about: 'The latest failures on all nodes, with their causes. Select a request for details.' },
         h('button.button', { onclick: pause }, held ? 'Resume' : 'Pause')),
       problemsAt('failures'),
+      h('div.stack', causes((held ?? feeds.failures)?.[kind])),
       render({
         rows: (held ?? feeds.failures)?.[kind], details: f => expanded?.id === id(f) && details(f),
         tools: segments('Kind', [['Failures', 'failed'], ['Client errors', 'refused']]

@@ -75,7 +75,12 @@ function draw(columns, focused, onFocus) {
     return h(`a.box.${box.health.level}${faded(box)}`, { href: box.href, title: box.title, onmouseenter: enter, onfocus: enter, onmouseleave: leave, onblur: leave },
       icon(box.health.level), h('span', h('b', box.title), h('small', [box.health.label, box.note].filter(Boolean).join(' · '))));
   };
-  return h('div.scroll', h('div.map', { id: 'map' }, columns.map((column, i) => [
+  // Narrow screens show a tree instead, with each route under its first listener.
+  const branch = (boxes, i) => h(i > 0 ? 'ul' : 'ul.tree', boxes.map(box => {
+    const children = columns[i + 1]?.filter(child => i > 0 ? child.parents.has(box) : [...child.parents][0] === box) ?? [];
+    return h('li', boxView(box, i), children.length > 0 && branch(children, i + 1));
+  }));
+  return h('div.scroll', branch(columns[0], 0), h('div.map', { id: 'map' }, columns.map((column, i) => [
     i > 0 && h('div.gutter', edges(column)),
     h('div.lane', h('h2', ['Listeners', 'Routes', 'Backends', 'Endpoints'][i]), column.map(box => boxView(box, i))),
   ])));

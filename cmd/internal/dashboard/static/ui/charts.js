@@ -79,7 +79,7 @@ class Chart {
     const { panel } = this;
     const axis = { stroke: () => color('muted'), font, ticks: { show: false }, gap: 6 };
     return {
-      width, height, padding: [16, 14, 0, 0], legend: { show: false },
+      width, height, padding: [16, 20, 0, 0], legend: { show: false },
       cursor: { y: false, drag: { x: false }, sync: { key: 'traffic' }, points: { size: 7 } },
       scales: { y: { range: (_, low, high) => [0, Math.max(high * 1.12, panel.floor)] } },
       axes: [
@@ -164,7 +164,7 @@ export function traffic(subject, signal) {
         const notice = error ? 'History is unavailable' : shown.rates?.every(r => !r) && 'No data in this range';
         return h('section.card.chart', { 'aria-label': title },
           h('div.chart-header', h('h2', title), h('div.legend', series.map(key))),
-          h('p.figure', h('b', headline(current)), current && h('span.dim', unit.call ? unit(current) : unit)),
+          h('p.figure', h('b', headline(current)), headline(current) !== format.missing && h('span.dim', unit.call ? unit(current) : unit)),
           keep(chart.element), notice && h('p.notice', notice));
       }));
     },
