@@ -54,6 +54,12 @@ func (d dashboardTab) open(path string) {
 	d.holds("!window.previous")
 }
 
+// visit goes to a page as a link or the back button does, which is much faster than open.
+func (d dashboardTab) visit(path string) {
+	d.t.Helper()
+	d.evaluate(fmt.Sprintf(`history.pushState(null, "", %q); dispatchEvent(new Event("popstate"))`, d.base+path))
+}
+
 // holds waits until a JavaScript expression is true.
 func (d dashboardTab) holds(expression string) {
 	d.t.Helper()
@@ -137,9 +143,11 @@ func TestDashboardInABrowser(t *testing.T) {
 		fmt.Sprintf("    - {path: '%s', match: regex, backends: [%s]}\n", hostile, good.address())
 	c.apply(document, "-m", markup+"\u202e").must(t, 0)
 	server, address := openDashboard(t, c.dir, "--context", c.admin())
+	d := showDashboard(b, address)
+	checkDashboardRollout(c, d, document) // before there is traffic, which would end its first wave
 	node := "http://" + c.node("n1").listen
 	trickle(t, node+"/good/x", "http://"+c.node("n2").listen+"/good/x")
-	d := showDashboard(b, address)
+	d.click(".sidebar a", "Overview")
 	d.holds(hasTraffic)
 
 	// Every page has its own URL, shows hostile text as text, and fits a phone.
@@ -161,12 +169,12 @@ func TestDashboardInABrowser(t *testing.T) {
 		{"certificates", "No certificates"},
 		{"revisions", "active", markup + `\u202e`},
 		{"revision?number=1", "created", "/broken", markup},
-		{"failures", "/broken/<svg/onload=alert(1)>", "The backend could not be reached.", "connection refused"},
+		{"failures", "/broken/%3Csvg/onload=alert(1)%3E", "The backend could not be reached.", "connection refused"},
 		{"events", "revision applied", "node connected"},
 		{"map?url=/good/x", "Listeners", good.address(), markup, "GET /x"},
 		{"route?name=" + url.QueryEscape(markup), markup, "This route does not exist"},
 	} {
-		d.open(page[0])
+		d.visit(page[0])
 		d.shows("main", page[1:]...)
 		if got := d.evaluate("document.querySelectorAll('main img, [onload], [onerror]').length"); got != "0" {
 			t.Errorf("/%s: text became %s elements", page[0], got)
@@ -177,11 +185,11 @@ func TestDashboardInABrowser(t *testing.T) {
 
 	// The keyboard leads to a route, and the search survives going back.
 	d.press("g", "r", "/", "e", "v", "i", "l")
-	d.shows("main", "1 of 3 routes")
+	d.shows("main", "1 of 4 routes")
 	d.click("tbody a", markup)
 	d.shows("#match", hostile)
 	d.evaluate("history.back()")
-	d.shows("main", "1 of 3 routes")
+	d.shows("main", "1 of 4 routes")
 
 	// After a reload under load, the first figure is a rate and the history is there.
 	d.open("")
@@ -191,8 +199,6 @@ func TestDashboardInABrowser(t *testing.T) {
 	}
 	d.holds(`/peak of [1-9]/.test(document.querySelector(".plot").ariaLabel)`)
 	d.checkErrors()
-
-	checkDashboardRollout(c, d, document)
 
 	// An outage of the control node is obvious, and so is one of the dashboard's server.
 	d.click(".sidebar a", "Overview")
@@ -207,7 +213,6 @@ func TestDashboardInABrowser(t *testing.T) {
 }
 
 func checkDashboardRollout(c *cluster, d dashboardTab, document string) {
-	// A wave without traffic on the changed route would end early, so the rollout is paused as soon as it runs.
 	document += "    - {path: /new, respond: {status: 200}}\n  rollout: {strategy: waves, waves: [1, 100%], max_wait: 10m}\n"
 	c.apply(document, "--detach").must(c.t, 0)
 	c.ctl("rollout", "pause").must(c.t, 0)
@@ -253,7 +258,7 @@ func TestDashboardAtTheAdminAddress(t *testing.T) {
 	d.press("/", "r", "4", "7", "1", "1")
 	d.shows("main", "1 of 10,000 routes", "127.0.0.1:14711")
 	for _, page := range []string{"failures", "revision?number=1", "map"} {
-		d.open(page)
+		d.visit(page)
 		d.shows("main", "This page needs no login")
 	}
 	d.checkErrors()

@@ -68,6 +68,10 @@ var teamAccess = map[string]teamRule{
 	operatorv1.Operator_GetApply_FullMethodName:         filtered(ownApply),
 	operatorv1.Operator_GetRollout_FullMethodName:       filtered(ownRollout),
 
+	operatorv1.Operator_GetTraffic_FullMethodName:        filtered(ownTraffic),
+	operatorv1.Operator_GetTrafficHistory_FullMethodName: confined,
+	operatorv1.Operator_GetRoutePolicies_FullMethodName:  confined,
+
 	operatorv1.Operator_RenewCertificate_FullMethodName: denied, // all owners share the ACME account's rate limits
 
 	operatorv1.Operator_ListServices_FullMethodName:   denied,

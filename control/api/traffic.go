@@ -2,8 +2,11 @@ package api
 
 import (
 	"context"
+	"fmt"
+	"maps"
 	"time"
 
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -12,14 +15,30 @@ func (o *operator) GetTraffic(context.Context, *operatorv1.GetTrafficRequest) (*
 }
 
 func (o *operator) GetTrafficHistory(
-	_ context.Context, request *operatorv1.GetTrafficHistoryRequest,
+	ctx context.Context, request *operatorv1.GetTrafficHistoryRequest,
 ) (*operatorv1.GetTrafficHistoryResponse, error) {
-	return o.control.Traffic.History(time.Now(), request), nil
+	m := o.control.Traffic.History(time.Now(), request)
+	if team := teamOf(ctx); team != "" {
+		if route := request.GetRoute(); request.GetBackend() != "" || route != "" && !teams.Owns(team, route) {
+			m.Points = nil
+		}
+	}
+	return m, nil
 }
 
 func (o *operator) GetRoutePolicies(
-	_ context.Context, request *operatorv1.GetRoutePoliciesRequest,
+	ctx context.Context, request *operatorv1.GetRoutePoliciesRequest,
 ) (*operatorv1.GetRoutePoliciesResponse, error) {
+	if team := teamOf(ctx); team != "" && !teams.Owns(team, request.GetRoute()) {
+		return nil, fmt.Errorf("route %.200q is %w", request.GetRoute(), teams.ErrOutsideGrant)
+	}
 	policies, err := o.control.Revisions.Policies(request.GetRoute())
 	return &operatorv1.GetRoutePoliciesResponse{Policies: policies}, err
+}
+
+// ownTraffic keeps what ownSamples keeps.
+func ownTraffic(t teams.Team, m *operatorv1.GetTrafficResponse) error {
+	maps.DeleteFunc(m.Routes, func(name string, _ *operatorv1.Rates) bool { return !teams.Owns(t.Name, name) })
+	m.Backends, m.Endpoints, m.AllBackends = nil, nil, false
+	return nil
 }

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pyserve/pyserve/config/diff"
 	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // ErrUnknownRoute is returned for a route that is not in the active config.
@@ -24,6 +26,17 @@ func (r *Revisions) Policies(name string) (lines []string, err error) {
 	for _, pool := range resources.PoolsOf(route) {
 		lines = model.PoliciesOf(route, pool)
 		break
+	}
+	// PoliciesOf omits the options whose effect explain shows.
+	alone := *resources
+	alone.Routes = map[string]*resourcev1.Route{name: route}
+	for _, change := range diff.Resources(nil, &alone) {
+		for _, line := range change.Details {
+			key, _, _ := strings.Cut(line, ": ")
+			if change.Kind == model.KindRoute && (key == "request_headers" || key == "health_check" || key == "tls") {
+				lines = append(lines, line)
+			}
+		}
 	}
 	for i, line := range lines {
 		lines[i] = strings.ToValidUTF8(resources.Secrets.RedactPolicy(line), "\uFFFD")

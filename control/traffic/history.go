@@ -16,6 +16,9 @@ const maxSeries = 500
 // evictAfter is the number of steps without requests after which a series can be replaced.
 const evictAfter = 30
 
+// minOpenSeconds is the time that the open step must cover to be shown. Less would be mostly noise.
+const minOpenSeconds = 4
+
 type point struct {
 	time uint32 // start of the step, in Unix seconds
 	rates
@@ -147,10 +150,11 @@ func (h *history) points(now time.Time, s subject, bounds []float64) (out []*ope
 			add(step.time, rates{})
 		}
 	}
-	switch {
+	switch all := h.open.tallies[subject{}]; {
+	case all == nil, all.seconds < minOpenSeconds && len(out) > 0:
 	case h.open.tallies[s] != nil:
 		add(h.start, h.open.rates(s, bounds))
-	case s.kind >= routeKind && len(h.open.tallies) > 0 && !h.open.partial[s.kind]:
+	case s.kind >= routeKind && !h.open.partial[s.kind]:
 		add(h.start, rates{})
 	}
 	return out

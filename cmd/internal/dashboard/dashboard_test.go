@@ -130,6 +130,17 @@ func TestPathsAndMethods(t *testing.T) {
 	})
 }
 
+func TestEveryPageOfTheAppIsServed(t *testing.T) {
+	app, _ := static.ReadFile("static/app.js")
+	found := regexp.MustCompile(`(\w+): \w+Page\b`).FindAllSubmatch(app, -1)
+	if want := len(strings.Fields(pages)) - 1; len(found) != want {
+		t.Errorf("app.js has %d pages besides the overview, want %d", len(found), want)
+	}
+	for _, page := range found {
+		checkBody(t, New(Options{}), "/"+string(page[1]), "app.js")
+	}
+}
+
 func TestAssetsAreSelfContained(t *testing.T) {
 	external := regexp.MustCompile(`((from|import|src=|href=)[ (]*['"]|url\(['"]?)(https?:)?//`)
 	fs.WalkDir(static, ".", func(name string, entry fs.DirEntry, _ error) error {
