@@ -149,7 +149,7 @@ var conditionSection = section[matchDecoder, condition]{
 
 // condition reads an exact value, or the long form of a condition.
 func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
-	if v.Node.Tag == syntax.BoolTag {
+	if r.IsBoolForText(v) {
 		r.Errorf(v, "%s is not text: write %q, in quotes", v.Node.Value, v.Node.Value)
 		return false
 	}

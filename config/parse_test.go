@@ -142,7 +142,7 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 		{"serevr: {}", "1: serevr: unknown key: did you mean server?"},
 		{"Server: {}", "1: Server: unknown key: did you mean server?"},
 		{"frobnicate: {}", "1: this is not a PyServe configuration: write a server section"},
-		{"server: {}\nfrobnicate: {}", "2: frobnicate: unknown key: write server, ssl or extensions"},
+		{"server: {}\nfrobnicate: {}", "2: frobnicate: unknown key: write cluster, include, variables, server, ssl or extensions"},
 		{"loging: {}", "1: loging: unknown key: did you mean logging?"},
 		{"reverse_proxy: []", "1: reverse_proxy: does not belong here: write it below server"},
 		{"server: {ssl: {}}", "1: server.ssl: does not belong here: move it to the top level, next to server"},

@@ -171,7 +171,7 @@ func TestExamplesOfTheManualAreAccepted(t *testing.T) {
 	files["./routing.yaml"] = []byte("type: routing\nconfig: {regex_locations: {/a: {return: 200 OK}}}")
 	maps.Copy(files, accessFiles())
 	files["error.html"], files["not-found.html"] = []byte("<p>{reason}</p>"), []byte("<p>{reason}</p>")
-	for _, name := range []string{"./api-token", "./api-key", "./zone", "./zone-key", "./check.txt"} {
+	for _, name := range []string{"./api-token", "./api-key", "./zone", "./zone-key", "./check.txt", envPrefix + "CHECK_TEXT"} {
 		files[name] = []byte("secret\n")
 	}
 	files["./tsig.key"], files["./tsig-secret"], files["./eab.key"] = []byte(tsigKeygen), []byte(tsigSecret), []byte(macKey)

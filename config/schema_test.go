@@ -171,11 +171,16 @@ func TestEverySupportedKeyHasAnExample(t *testing.T) {
 	}
 	missing := make(map[string]bool)
 	properties(schema, "", func(path string) {
-		if !strings.HasSuffix(path, ".literal") || strings.HasSuffix(path, "body.literal") { // the same in every template
+		isCommon := strings.HasSuffix(path, ".literal") || strings.HasSuffix(path, ".env") // the same wherever they apply
+		if !isCommon || strings.Contains(path, "respond.body.") {
 			missing[path] = true
 		}
 	})
-	for _, example := range docstest.Configs(t) {
+	withIncludes, err := os.ReadFile("../examples/repository/cluster.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, example := range append(docstest.Configs(t), string(withIncludes)) {
 		used(schema, plain(t, example), "", func(path string) { delete(missing, path) })
 	}
 	for _, path := range slices.Sorted(maps.Keys(missing)) {

@@ -46,7 +46,7 @@ func TestRoles(t *testing.T) {
 			r.expect(t, 2, "has the role "+role, "needs the role "+test.role, "pyservectl context create")
 		}
 	}
-	c.ctl("context", "create", "x", "--role", "king").expect(t, 2, "viewer, editor, operator, admin")
+	c.ctl("context", "create", "x", "--role", "king").expect(t, 2, "viewer, planner, editor, operator, admin")
 	// Redirecting a context to a file restricts the file's permissions to its owner.
 	path := filepath.Join(c.dir, "loose.yaml")
 	shell := fmt.Sprintf("umask 022; %s --context %s context create y --role viewer > %s", programs.pyservectl, c.admin(), path)

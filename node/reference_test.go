@@ -29,6 +29,7 @@ func TestExamplesOfTheManualAreServed(t *testing.T) {
 		"./eab.key":   []byte("c2VjcmV0LXNlY3JldC1zZWNyZXQtc2VjcmV0LTEyMzQ"),
 		"./tsig.key":  []byte(`key "edge" { algorithm hmac-sha256; secret "YSBzZWNyZXQgb2YgdGhlIHJpZ2h0IGxlbmd0aCBmb3IgYSBrZXk="; };`), "./tsig-secret": []byte("YSBzZWNyZXQgb2YgdGhlIHJpZ2h0IGxlbmd0aCBmb3IgYSBrZXk="),
 	}
+	files["\x00env:CHECK_TEXT"] = []byte("f")
 	files["not-found.html"], files["error.html"] = []byte("<p>{status}"), []byte("<p>{reason}")
 	n := newNode(t, Options{Listen: "127.0.0.1:0", OwnPort: func(string) string { return "127.0.0.1:0" }})
 	for i, example := range docstest.Configs(t) {

@@ -71,6 +71,12 @@ func (r *Reader) Text(v Value, form string) (string, bool) {
 	return "", false
 }
 
+// IsBoolForText reports whether v, which must be text, is a boolean.
+func (r *Reader) IsBoolForText(v Value) bool {
+	r.observe(v, AsText)
+	return v.Node.Tag == BoolTag
+}
+
 // WrongValue reports a value of the wrong type, followed by advice.
 func (r *Reader) WrongValue(v Value, advice string) {
 	r.Errorf(v, "%s", WrongValueMessage(v.Node, advice))

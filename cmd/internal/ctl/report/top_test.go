@@ -148,3 +148,29 @@ func TestTopNodeWithoutSample(t *testing.T) {
 		t.Errorf("printed\n%s", &out)
 	}
 }
+
+func TestTopScreenFits(t *testing.T) {
+	long := strings.Repeat("long-", 30)
+	rates := topRates{Requests: 123456, Errors: 1234, Refused: 1234, Received: 999e6, Sent: 999e6, P50: 999, P99: 12000}
+	top := Top{
+		Nodes: []topNode{
+			{Name: long + "n1", InFlight: 12345, Connections: 123456, WebSockets: 12345, topRates: rates},
+			{Name: "n2", Note: long, noSample: true},
+		},
+		Routes: []topRoute{{long + "r1", rates}}, Backends: []TopBackend{{Backend: long + "b1"}},
+	}
+	var out strings.Builder
+	if err := PrintTopScreen("table", &out, top, 80); err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.SplitSeq(out.String(), "\n") {
+		if n := len([]rune(line)); n > 80 {
+			t.Errorf("got %d columns, want at most 80: %s", n, line)
+		}
+	}
+	for _, want := range []string{"n1 ", "r1 ", "b1 ", "123456", "n2: long-"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("got\n%swant %q", &out, want)
+		}
+	}
+}

@@ -1,0 +1,19 @@
+# pyservectl apply teams/shop --team shop --var-file environments/staging.env
+cluster: ${CLUSTER}
+variables:
+  CLUSTER:
+  DOMAIN:
+  SHOP_HOST:
+server:
+  reverse_proxy:
+    - name: shop
+      hosts: ["shop.${DOMAIN}"]
+      host: ${SHOP_HOST}
+      port: 3000
+    - name: shop-api
+      hosts: ["shop.${DOMAIN}"]
+      path: /api
+      host: ${SHOP_HOST}
+      port: 3001
+      request_headers:
+        set: {Authorization: {env: SHOP_API_TOKEN}}
