@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/config/visible"
 )
 
 func TestAddressKeysOfOtherProxies(t *testing.T) {
@@ -41,7 +40,7 @@ func TestKeysForAnchors(t *testing.T) {
 	wantProblems(t, ".common: &c {port: 1}\nserver: {reverse_proxy: [*c]}", nil, "1: \".common\": unknown key: write x-common for a section that only holds an anchor")
 	wantProblems(t, "x-a: &a {port: 1}\nx-b: &b {host: b}\n"+routeEntry("<<: *a\n<<: *b"), nil,
 		`6: server.reverse_proxy[0]: duplicate "<<", first on line 5: use a single key with a list, such as <<: [*a, *b]`)
-	wantProblems(t, "server: {x-a: 1}", nil, "1: server.x-a: unknown key: write "+visible.OneOf(keysOf(&serverSection)))
+	wantProblems(t, "server: {x-a: 1}", nil, "1: server.x-a: "+nearestServerKeys("x-a"))
 }
 
 func TestKeysOfOtherProxies(t *testing.T) {

@@ -137,6 +137,10 @@ func TestUnusedSections(t *testing.T) {
 	)
 }
 
+func nearestServerKeys(name string) string {
+	return "unknown key: the nearest keys are " + strings.Join(visible.Closest(name, keysOf(&serverSection), 3), ", ")
+}
+
 func TestUnknownAndMisplacedKeys(t *testing.T) {
 	for _, test := range []struct{ document, want string }{
 		{"serevr: {}", "1: serevr: unknown key: did you mean server?"},
@@ -148,8 +152,10 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 		{"server: {ssl: {}}", "1: server.ssl: does not belong here: move it to the top level, next to server"},
 		{"server: {prot: 1}", "1: server.prot: unknown key: did you mean port?"},
 		{"server: {trusted-proxies: []}", "1: server.trusted-proxies: unknown key: did you mean trusted_proxies?"},
-		{"server: {'a b': 1}", `1: server."a b": unknown key: write ` + visible.OneOf(keysOf(&serverSection))},
-		{"server: {'': 1}", `1: server."": unknown key: write ` + visible.OneOf(keysOf(&serverSection))},
+		{"server: {'a b': 1}", `1: server."a b": ` + nearestServerKeys("a b")},
+		{"server: {'': 1}", `1: server."": ` + nearestServerKeys("")},
+		{routeEntry("extra_response_header_list: 1"), "3: server.reverse_proxy[0].extra_response_header_list: " +
+			"unknown key: the nearest keys are response_headers, request_headers, security_headers"},
 		{"ssl: {certfile: x}", "1: ssl.certfile: unknown key: did you mean cert_file?"},
 		{routeEntry("helth_check: {}"), "3: server.reverse_proxy[0].helth_check: unknown key: did you mean health_check?"},
 		{routeEntry("timeout: 5s"), "3: server.reverse_proxy[0].timeout: unknown key: did you mean timeouts?"},

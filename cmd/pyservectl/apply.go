@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -168,7 +169,14 @@ func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags *apply
 	routes := 0
 	err := s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 		stream, err := c.ListRoutes(ctx, &operatorv1.ListRoutesRequest{})
-		err = client.ReceiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) { routes += len(m.GetRoutes()) })
+		byOwner := map[string]int{}
+		err = client.ReceiveAll(stream, err, func(m *operatorv1.ListRoutesResponse) {
+			for _, route := range m.GetRoutes() {
+				byOwner[route.GetTeam()]++
+				routes++
+			}
+		})
+		routes = cmp.Or(byOwner[""], routes) // a team sees only its own routes, and others cannot remove them
 		if err != nil || routes == 0 {
 			return err
 		}

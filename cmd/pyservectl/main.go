@@ -122,6 +122,7 @@ Exit codes:
 		newAuthorityCommand(s), newGossipCommand(s), newReleaseCommand(s), newSealCommand(s), manual.NewCommand())
 	root.AddCommand(newTeamCommand(s))
 	s.registerTeamFlags(root, "")
+	groupCommands(root)
 	arguments.Check(root)
 	paths.Guard(root)
 	return root
