@@ -165,6 +165,13 @@ func TestProblemsNameTheirFileAndLine(t *testing.T) {
 			[]string{`r/b:7: server.reverse_proxy[1].port: "high" is not valid here`},
 		},
 		"syntax": {tree{"m": a + "include: [b]", "b": "server:\n\tport: 1"}, []string{"b:2: "}},
+		"stray character next to a variable": {
+			tree{"m": "variables: {A: 1}\nserver:\n  host:\u00a0a\n  port: ${A}\n"}, []string{"m:3: unexpected no-break space"},
+		},
+		"unquoted variable": {
+			tree{"m": "variables: {A: 1}\nserver:\n  port: ${A}\n  trusted_proxies: [${A}]"},
+			[]string{`m:4: "${A}" is an unfilled placeholder`},
+		},
 		"setting twice": {
 			tree{"m": "include: [b]\n" + a + "  port: 1", "b": "#\nserver:\n  port: 1"},
 			[]string{"b:3: server.port: is also set at m:5"},

@@ -250,6 +250,8 @@ func (r *repairer) odd() {
 	r.start = false
 }
 
+var variable = regexp.MustCompile(`^\$\{[A-Z][A-Z0-9_]*\}$`)
+
 // placeholder replaces a template or shell placeholder and reports whether it found one.
 func (r *repairer) placeholder() bool {
 	rest := r.rest()
@@ -262,7 +264,11 @@ func (r *repairer) placeholder() bool {
 	if r.start && r.content == r.at-r.began && len(bytes.TrimSpace(rest[len(found):lineLength(rest)])) == 0 {
 		with = "#"
 	}
-	r.replace(len(found), with, Unfilled(string(found)))
+	if r.flow == 0 && with != "#" && !r.template && variable.Match(found) {
+		r.keep(len(found)) // valid YAML, and probably a declared variable
+	} else {
+		r.replace(len(found), with, Unfilled(string(found)))
+	}
 	r.start = false
 	return true
 }
