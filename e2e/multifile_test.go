@@ -55,7 +55,7 @@ func TestPullRequestJob(t *testing.T) {
 	run([]string{planner[0], "API_TOKEN=" + secret + "2"}, plan...).expect(t, 3, "route /api changed")
 
 	stored := c.ctl("get", "config").must(t, 0).stdout
-	printed.WriteString(stored + c.ctl("explain", "/api").must(t, 0, "(secret)").stdout)
+	printed.WriteString(stored + c.ctl("explain", "/api", "-o", "json").must(t, 0, "(secret)").stdout)
 	c.ctlReading(stored, "apply", "-").expect(t, 0, "unchanged", "uses its stored value")
 
 	c.ctl("cluster", "rename", "production").must(t, 0)
