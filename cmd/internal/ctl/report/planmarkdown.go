@@ -16,13 +16,13 @@ const Markdown output.Format = "markdown"
 // maxBlockBytes limits each of the three code blocks, so that a plan fits GitHub's limit of 65,536 characters.
 const maxBlockBytes = 18_000
 
-// printMarkdown prints the plan. All text from the config or the cluster is in code blocks, where it cannot
+// printMarkdown prints the plan. All text from the config or the cluster is formatted as code, where it cannot
 // mention users, load images or imitate the verdict.
 func (v *PlanView) printMarkdown(r *operatorv1.ApplyResult) error {
 	var b, problems, changes, effects bytes.Buffer
-	title := "PyServe plan"
+	title := "PyServe plan of " + codeSpan(v.file)
 	if name := v.result.Cluster; name != "" {
-		title += " for `" + strings.ReplaceAll(output.Printable(name), "`", "'") + "`"
+		title += " for " + codeSpan(name)
 	}
 	fmt.Fprintf(&b, "### %s\n\n%s\n", title, v.verdict(r))
 	PrintProblems(&problems, v.file, v.result.Problems)
@@ -39,6 +39,10 @@ func (v *PlanView) printMarkdown(r *operatorv1.ApplyResult) error {
 	writeCodeBlock(&b, "text", effects.String())
 	_, err := v.out.Write(b.Bytes())
 	return err
+}
+
+func codeSpan(text string) string {
+	return "`" + strings.ReplaceAll(output.Printable(text), "`", "'") + "`"
 }
 
 // verdict summarizes the plan in one line. r is nil if the config is invalid.
