@@ -86,6 +86,10 @@ jitter: ## run the short tests of TESTS="-run RE ./node" COUNT times with random
 e2e: ## run all end-to-end tests, bypassing the test cache
 	$(GOTEST) $(PARALLEL) -timeout 30m -count=1 ./e2e
 
+.PHONY: test-docker
+test-docker: ## containers on two real Docker hosts in network namespaces; needs root, dockerd and a static busybox
+	REAL_DOCKER=1 go test -count=1 -v -run '^TestRealDocker$$' ./e2e
+
 .PHONY: soak
 soak: ## run mixed traffic with failures and applies for SOAK (5m), then an overload in 512 MiB
 	SOAK=$(SOAK) go test -count=1 -v -timeout 0 -run '^TestSoak' ./e2e

@@ -3,15 +3,18 @@ package control
 import (
 	"time"
 
-	"github.com/pyserve/pyserve/control/status"
-
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/certs"
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/discovery"
+	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/status"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/traffic"
 )
@@ -51,7 +54,8 @@ func (c *Control) assemble(started time.Time) {
 	c.Queries = status.NewQueries(c.fleet, c.Commands, c.Revisions, c.Waves.Tracker)
 	c.Status = status.New(status.Options{
 		Name: o.Name, Store: c.store, Fleet: c.fleet, Leadership: c.Leadership, Announcer: c.announcer, Presence: c.presence,
-		Revisions: c.Revisions, Waves: c.Waves, Members: o.Members, Controls: o.Controls, Notes: c.certNotes,
+		Revisions: c.Revisions, Waves: c.Waves, Members: o.Members, Controls: o.Controls,
+		Notes: func() []string { return append(c.certNotes(), c.Catalog.Notes()...) }, StaleSources: c.Catalog.Stale,
 		ClusterName: c.ClusterName.Get,
 	})
 }
@@ -89,7 +93,26 @@ func (c *Control) assembleDeploy() {
 		o.prepareWaves(c, &wo)
 	}
 	c.Waves = waves.NewRunner(tracker, wo)
+	c.assembleCatalog(tracker)
+	do.PrepareEndpoints = c.Catalog.Prepare
 	c.Rollouts = deploy.NewRollouts(do, c.activator, c.Waves)
+}
+
+func (c *Control) assembleCatalog(tracker *waves.Tracker) {
+	o := c.options
+	c.Catalog = catalog.New(catalog.Options{
+		Store: c.store, Fleet: c.fleet, Presence: c.presence, CA: c.ca, Journal: c.Journal, Logger: o.Logger, Now: o.Now,
+		Sources: discovery.Sources{Consul: o.Consul, Kubernetes: o.Kubernetes},
+		Active:  func() (*model.Resources, error) { return c.Revisions.Resources(c.store.Active()) },
+		Candidate: func() *bundle.Bundle {
+			if r := tracker.Running(); r != nil {
+				if target, _, err := tracker.Content(r); err == nil { // FollowStore logs the error
+					return target.Bundle
+				}
+			}
+			return nil
+		},
+	})
 }
 
 func (c *Control) assembleAccess() {

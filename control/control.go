@@ -34,6 +34,7 @@ import (
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/discovery"
+	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -138,6 +139,7 @@ type Control struct {
 	OutOfService *deploy.OutOfService // backend drains and route maintenance
 	Purges       *deploy.Purges
 	Issued       *nodes.Delivery  // sends ACME certificates, challenges, drains and maintenance to nodes
+	Catalog      *catalog.Catalog // services and discovered endpoints
 	Certificates *certs.Inventory // lists the served certificates
 	Issuer       *certs.Issuer    // obtains and renews ACME certificates
 	Queries      *status.Queries  // explain, counters
@@ -216,6 +218,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	if err := errors.Join(c.CARotation.Apply(), c.GossipKeys.Apply(), c.ReleaseKeys.Apply()); err != nil {
 		return errors.Join(err, c.store.Close())
 	}
+	c.Catalog.FollowStore()
 	c.activator.FollowStore()
 	c.Waves.FollowStore()
 	c.Issued.FollowStore()
@@ -232,6 +235,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.loops.Go(func() { c.SealKeys.Run(loops) })
 	c.loops.Go(func() { c.dnsPublisher.Run(loops) })
 	c.loops.Go(func() { c.Certificates.Run(loops) })
+	c.loops.Go(func() { c.Catalog.Run(loops) })
 	c.loops.Go(func() { c.Issuer.Run(loops) })
 	defer func() {
 		if err != nil {
@@ -268,6 +272,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 		c.ClusterName.StoreInitial(ctx)
 		c.GossipKeys.ApplyOrLog()
 		c.ReleaseKeys.ApplyOrLog()
+		c.Catalog.FollowStore() // signs the lists with a new release key
 		if now := c.Leadership.Endpoints(); !slices.Equal(endpoints, now) {
 			endpoints = now
 			c.fleet.SetControls(now)
@@ -280,6 +285,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 		select {
 		case <-changed:
 			changed = c.store.Changed()
+			c.Catalog.FollowStore()
 			c.activator.FollowStore()
 			c.Waves.FollowStore()
 			c.Issued.FollowStore()

@@ -20,7 +20,7 @@ func TestPathsAreGuarded(t *testing.T) {
 	argumentstest.CheckPaths(t, newRoot, paths,
 		"--log-format", "--log-level", "--name", "--listen", "--admin", "--dashboard", "--gossip", "--raft", "--join",
 		"--advertise", "--advertise-gossip", "--advertise-raft", "--control", "--public-address", "--access-log-format",
-		"--access-log-fields", "--var", "--cluster-name", "--max-memory", "--consul", "pyserve help",
+		"--access-log-fields", "--var", "--cluster-name", "--max-memory", "--consul", "--docker", "pyserve help",
 	)
 }
 

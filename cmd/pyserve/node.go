@@ -34,6 +34,8 @@ type nodeOptions struct {
 	publicAddresses                                 []string
 	ephemeral, pprof                                bool
 	handoverTimeout                                 time.Duration
+	docker                                          string
+	sources                                         sourceOptions // only with config
 	// ownPort returns the address of an additional listener missing from --listen. Only pyserve up sets it.
 	ownPort func(listener string) string
 	// token is the join token from the environment or from pyserve up.
@@ -89,6 +91,9 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 			if o.config.isSet() {
 				return runStandalone(cmd.Context(), o, logger)
 			}
+			if o.sources != (sourceOptions{}) {
+				return errors.New("--consul and --kubernetes require --config; in a cluster, pass them to pyserve control")
+			}
 			return runNode(cmd.Context(), o, logger)
 		},
 	}
@@ -121,6 +126,9 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 			"closes them immediately")
 	f.StringVar(&o.maxMemory, "max-memory", "",
 		"memory budget for traffic, such as 1GiB (default: 5/8 of the container's limit or of the machine's memory)")
+	f.StringVar(&o.docker, "docker", "", "Docker socket, such as unix:///var/run/docker.sock; "+
+		"containers labeled pyserve.service=NAME become members of that service")
+	o.sources.addFlags(f)
 	f.StringVar(&o.config.main, "config", "",
 		"run standalone from this config file or directory, without a control node or gossip")
 	f.StringArrayVarP(&o.config.paths, "filename", "f", nil, "like --config, but can be repeated to join several files")

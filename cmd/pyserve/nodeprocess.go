@@ -22,6 +22,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon/upgrade"
 	"github.com/pyserve/pyserve/node"
 	"github.com/pyserve/pyserve/node/agent"
+	"github.com/pyserve/pyserve/node/agent/docker"
 	"github.com/pyserve/pyserve/node/agent/inspect"
 	"github.com/pyserve/pyserve/node/agent/peer"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
@@ -59,7 +60,8 @@ func (p *nodeProcess) drain(logger *slog.Logger) func(context.Context) error {
 // nodeProcess is a running node and its servers.
 type nodeProcess struct {
 	node         *node.Node
-	accessLog    *accesslog.Log // nil if disabled
+	accessLog    *accesslog.Log  // nil if disabled
+	docker       *docker.Watcher // nil if disabled
 	undo         daemon.Cleanups
 	stopWatchdog func(context.Context) error
 	// copied is set while another process uses the node's identity.
@@ -179,7 +181,7 @@ func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership,
 			}
 		},
 		Gossip: m.address, OnIdentity: m.updateIdentity, Peers: m.servingPeers, Logger: logger,
-		ControlAlive: m.controlAlive,
+		ControlAlive: m.controlAlive, Docker: p.docker,
 	})
 }
 
@@ -219,7 +221,7 @@ func checkWritable(dataDir *agent.DataDir, path string, logger *slog.Logger) err
 func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, logger *slog.Logger) *peer.Server {
 	operators := inspect.New(inspect.Options{
 		Name: name, Version: version, Node: p.node, Serving: a.Served, Gossip: m.address, Members: m.members,
-		Controls: a.Controls, Connected: a.Control,
+		Controls: a.Controls, Connected: a.Control, StaleEndpoints: a.StaleEndpoints,
 		Sample: func(ctx context.Context, member inspect.Member, routes uint32) (*fleetv1.Sample, error) {
 			return peer.Sample(ctx, a.PeerIdentity(), peer.Node{Name: member.Name, Address: member.Address}, routes)
 		},
@@ -242,6 +244,12 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 		return err
 	}
 	p.undo.Add(daemon.RunInBackground(func(ctx context.Context) { memory.TuneGC(ctx, memoryBudget) }))
+	if o.docker != "" {
+		if p.docker, err = docker.New(o.docker, m == nil, logger); err != nil {
+			return fmt.Errorf("--docker: %w", err)
+		}
+		p.undo.Add(daemon.RunInBackground(p.docker.Run))
+	}
 	p.stopWatchdog = systemd.StartWatchdog(o.predecessor != nil, registry, logger)
 	p.undo.Add(p.stopWatchdog)
 	adminListener, err := o.predecessor.ListenAdmin(o.admin)

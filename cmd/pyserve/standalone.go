@@ -12,7 +12,6 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/node"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -25,9 +24,15 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 	registry := admin.NewRegistry()
 	p := &nodeProcess{}
 	err := p.openNode(o, registry, nil, logger)
+	var local *localDiscovery
 	if err == nil {
+		local, err = newLocalDiscovery(p.node, o.sources, p.docker, logger)
+	}
+	if err == nil {
+		local.upgrading = o.predecessor != nil
+		p.undo.Add(daemon.RunInBackground(local.run))
 		p.undo.Add(p.drain(logger))
-		err = serveFile(p.node, o.config, firstRevision, logger)
+		err = serveFile(ctx, local, o.config, firstRevision, logger)
 	}
 	if err == nil {
 		err = o.predecessor.TakeOver(p.node)
@@ -35,7 +40,7 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 	}
 	upgrader := p.newUpgrader(ctx, o, logger)
 	signals.accessLog, signals.upgrade = p.accessLog, upgrader.Start
-	signals.reload = upgrader.WrapReload(reloader(ctx, p.node, o.config, logger))
+	signals.reload = upgrader.WrapReload(reloader(ctx, local, o.config, logger))
 	defer daemon.RunInBackground(signals.run)(ctx)
 	if err == nil {
 		systemd.NotifyReady(logger)
@@ -46,7 +51,7 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 
 // reloader returns a function that reloads the file. An invalid file changes nothing. Once ctx is done, the
 // function does nothing.
-func reloader(ctx context.Context, n *node.Node, file configSource, logger *slog.Logger) func() {
+func reloader(ctx context.Context, local *localDiscovery, file configSource, logger *slog.Logger) func() {
 	revision := uint64(firstRevision)
 	return func() {
 		if ctx.Err() != nil {
@@ -54,7 +59,7 @@ func reloader(ctx context.Context, n *node.Node, file configSource, logger *slog
 			return
 		}
 		revision++
-		if err := serveFile(n, file, revision, logger); err != nil {
+		if err := serveFile(ctx, local, file, revision, logger); err != nil {
 			logger.Error("config rejected; keeping the current config", "error", err)
 			systemd.NotifyStatus("The last reload failed, see the log. Serving the previous config.", logger)
 			return
@@ -91,7 +96,7 @@ func loadFile(file configSource, starting bool, logger *slog.Logger) (*model.Res
 const singleMachineACME = "to get certificates on a single machine, run `pyserve control`, " +
 	"`pyserve node --token-file data/control/join-token` and `pyservectl apply FILE`"
 
-func serveFile(n *node.Node, file configSource, revision uint64, logger *slog.Logger) error {
+func serveFile(ctx context.Context, local *localDiscovery, file configSource, revision uint64, logger *slog.Logger) error {
 	resources, err := loadFile(file, revision == firstRevision, logger)
 	if err != nil {
 		return err
@@ -108,11 +113,9 @@ func serveFile(n *node.Node, file configSource, revision uint64, logger *slog.Lo
 		return err
 	}
 	digest := b.Digest()
-	generation, err := n.Prepare(&fleetv1.Release{Revision: revision, Digest: digest[:]}, b)
-	if err != nil {
+	if err := local.apply(ctx, &fleetv1.Release{Revision: revision, Digest: digest[:]}, b); err != nil {
 		return err
 	}
-	n.Apply(generation)
-	logger.Info("serving", "file", file.String(), "listen", n.ListenAddress(), "digest", digest.Short())
+	logger.Info("serving", "file", file.String(), "listen", local.node.ListenAddress(), "digest", digest.Short())
 	return nil
 }

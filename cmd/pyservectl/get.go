@@ -20,7 +20,7 @@ type getter func(ctx context.Context, f output.Format, c *client.Conn, names []s
 
 func newGetCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "get config|routes|backends|certificates|nodes|controls|listeners|teams",
+		Use:   "get config|routes|backends|services|certificates|nodes|controls|listeners|teams",
 		Short: "Show the active config and its objects",
 		Example: `  pyservectl get config > running.yaml
   pyservectl get backends -w
@@ -28,7 +28,7 @@ func newGetCommand(s *settings) *cobra.Command {
   pyservectl get routes -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			return errors.New("get requires a subcommand: config, routes, backends, certificates, nodes, controls or listeners")
+			return errors.New("get requires a subcommand: config, routes, backends, services, certificates, nodes, controls or listeners")
 		},
 	}
 	cmd.AddCommand(newGetConfigCommand(s))
@@ -43,6 +43,7 @@ func newGetCommand(s *settings) *cobra.Command {
 	}{
 		{"routes", "route", "Show the active routes", report.GetRoutes, routeNames},
 		{"backends", "backend", "Show the backends and their health", report.GetBackends, backendAddresses},
+		{"services", "service", "Show the services and their members", report.GetServices, serviceNames},
 		{"certificates", "certificate", "Show the certificates that nodes serve", report.GetCertificates, certificateNames},
 		{"nodes", "node", "Show the nodes", nodes, nodeNames},
 		{"controls", "control", "Show the control nodes", report.GetControls, controlNames},

@@ -5,12 +5,19 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // MaxEndpoints is the maximum number of endpoints of one backend.
 const MaxEndpoints = 10_000
+
+// MaxContainers is the maximum number of labeled Docker containers on one host.
+const MaxContainers = 1000
+
+// EmptySourceGrace is the grace period for the endpoints of a source that suddenly reports none.
+const EmptySourceGrace = 30 * time.Second
 
 // Endpoint is one address of a backend, as reported by a discovery source.
 type Endpoint struct {

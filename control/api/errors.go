@@ -12,6 +12,7 @@ import (
 	"github.com/pyserve/pyserve/control/certs/acme"
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/deploy/waves"
+	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
@@ -77,6 +78,9 @@ var statusCodes = []struct {
 	{acme.ErrNotManaged, codes.NotFound},
 	{store.ErrTooOld, codes.FailedPrecondition},
 	{nodes.ErrDrainRefused, codes.FailedPrecondition},
+	{catalog.ErrLimit, codes.FailedPrecondition},
+	{catalog.ErrNoMember, codes.NotFound},
+	{catalog.ErrNotReplaced, codes.FailedPrecondition},
 	{deploy.ErrLastBackend, codes.FailedPrecondition},
 	{deploy.ErrNotInConfiguration, codes.NotFound},
 	{deploy.ErrInService, codes.NotFound},

@@ -7,9 +7,11 @@
 package deploy
 
 import (
+	"context"
 	"log/slog"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes"
@@ -29,6 +31,8 @@ type Options struct {
 	Journal    *journal.Journal
 	Logger     *slog.Logger
 	Now        func() time.Time
+	// PrepareEndpoints delivers the endpoint lists that a revision needs. Only Rollouts uses it.
+	PrepareEndpoints func(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string, refusal string, err error)
 
 	ClusterName *ClusterName
 	// OwnAddresses returns the addresses that this control node listens on.

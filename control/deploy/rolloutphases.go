@@ -34,6 +34,17 @@ func (r *Rollouts) rollOut(
 	if err := r.outOfService.warnOfRemovedRoutes(next.resources, emit); err != nil {
 		return nil, err
 	}
+	warnings, refusal, err := r.prepareEndpoints(ctx, next.resources, o.GetDryRun())
+	if err != nil {
+		return nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	for _, warning := range warnings {
+		problem := problemMessage(config.Problem{Warning: true, Message: warning})
+		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problem}})
+	}
+	if refusal != "" {
+		return r.refused(visible.Text(refusal)), nil
+	}
 	settings, err := r.wavesFor(ctx, next, o)
 	if err != nil {
 		return nil, err

@@ -42,7 +42,8 @@ type Rollouts struct {
 	waves      *waves.Runner
 	logger     *slog.Logger
 
-	outOfService *OutOfService
+	outOfService     *OutOfService
+	prepareEndpoints func(context.Context, *model.Resources, bool) (warnings []string, refusal string, err error)
 }
 
 // NewRollouts returns a Rollouts.
@@ -50,7 +51,7 @@ func NewRollouts(o Options, a *Activator, w *waves.Runner) *Rollouts {
 	return &Rollouts{
 		store: o.Store, fleet: o.Fleet, ca: o.CA, leadership: o.Leadership, presence: o.Presence, lock: o.Lock,
 		revisions: a.revisions, epochs: a.epochs, outOfService: a.outOfService, activator: a, waves: w,
-		progress: &applyProgress{now: o.Now}, logger: o.Logger,
+		progress: &applyProgress{now: o.Now}, logger: o.Logger, prepareEndpoints: o.PrepareEndpoints,
 	}
 }
 

@@ -48,6 +48,10 @@ const (
 	BackendDrained     Kind = "backend-drained"      // a backend that an operator has taken out of rotation
 	BackendUndrained   Kind = "backend-undrained"    // a backend that is back in rotation
 	Purged             Kind = "purged"               // cached responses that an operator removed
+	ServiceChanged     Kind = "service-changed"      // a service whose members changed
+	DiscoveryStale     Kind = "discovery-stale"      // a backend whose endpoint list cannot be updated
+	DiscoveryRecovered Kind = "discovery-recovered"  // a backend whose endpoint list is current again
+	DiscoveryEmpty     Kind = "discovery-empty"      // a backend whose source suddenly reports no endpoints
 	MaintenanceBegun   Kind = "maintenance-begun"    // a route that entered maintenance
 	MaintenanceEnded   Kind = "maintenance-ended"    // a route whose maintenance was ended early
 	TeamCreated        Kind = "team-created"         // a team

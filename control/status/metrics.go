@@ -1,6 +1,8 @@
 package status
 
 import (
+	"time"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pyserve/pyserve/control/deploy/waves"
@@ -17,6 +19,7 @@ type collector struct {
 	nodes     *prometheus.Desc
 	rollout   *prometheus.Desc
 	wave      *prometheus.Desc
+	stale     *prometheus.Desc
 }
 
 // Collector returns a collector for this control node's metrics.
@@ -36,6 +39,8 @@ func (s *Status) Collector() prometheus.Collector {
 		rollout: prometheus.NewDesc("pyserve_control_rollout",
 			"1 for the state of the latest wave rollout, 0 for the other states. Only the leader reports it.",
 			[]string{"state"}, nil),
+		stale: prometheus.NewDesc("pyserve_control_discovery_stale_seconds",
+			"Age of the oldest endpoint list that cannot be updated, or 0 if all are current. Only the leader reports it.", nil, nil),
 		wave: prometheus.NewDesc("pyserve_control_rollout_wave",
 			"The current wave of the running rollout, or 0 if there is none. Only the leader reports it.", nil, nil),
 	}
@@ -51,6 +56,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.nodes
 	ch <- c.rollout
 	ch <- c.wave
+	ch <- c.stale
 }
 
 // Collect implements [prometheus.Collector].
@@ -84,6 +90,11 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		wave = latest.GetWave()
 	}
 	gauge(c.wave, float64(wave))
+	var age time.Duration
+	for _, source := range status.GetStaleSources() {
+		age = max(age, time.Since(source.GetSince().AsTime()))
+	}
+	gauge(c.stale, age.Seconds())
 }
 
 func asFloat(b bool) float64 {

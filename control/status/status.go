@@ -42,6 +42,8 @@ type Options struct {
 	ClusterName func() string
 	// Notes returns additional warnings, such as those about certificates.
 	Notes func() []string
+	// StaleSources returns the endpoint sources that cannot be read.
+	StaleSources func() []*operatorv1.StaleSource
 }
 
 // Status reports the state of the nodes and the control nodes.
@@ -66,6 +68,7 @@ func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 		m.Notes = append(m.Notes, note)
 	}
 	m.Notes = append(m.Notes, s.options.Notes()...)
+	m.StaleSources = s.options.StaleSources()
 	m.ClusterVersion = s.options.Store.Replica.ClusterVersion()
 	if note := s.versionNote(); note != "" {
 		m.Notes = append(m.Notes, note)

@@ -63,12 +63,18 @@ const (
 
 // omittedPrefixes lists the key prefixes excluded from backups. By the time of a restore, the ACME server has
 // forgotten orders and challenges and would count requests for them as failures. A backup must not revive a
-// rotated key, and lacks a rollout's staged content.
-var omittedPrefixes = []string{"challenge/", "acme/order/", "key/", rolloutPrefix}
+// rotated key, and lacks a rollout's staged content. Discovered endpoints would be out of date.
+var omittedPrefixes = []string{"challenge/", "acme/order/", "key/", rolloutPrefix, DiscoveredPrefix}
 
-// outOfServicePrefixes lists the key prefixes for backend drains and maintenance mode. They are restored only
-// if the store was lost; otherwise their absence means that an operator has ended them.
-var outOfServicePrefixes = []string{"drained/", "maintenance/"}
+// outOfServicePrefixes lists the key prefixes for backend drains, maintenance mode and services. They are
+// restored only if the store was lost; otherwise their absence means that an operator has ended them.
+var outOfServicePrefixes = []string{"drained/", "maintenance/", ServicePrefix}
+
+// Key prefixes for endpoint lists: the members of services, and the lists from Consul and Kubernetes.
+const (
+	ServicePrefix    = "service/"
+	DiscoveredPrefix = "discovered/"
+)
 
 // rolloutPrefix is the key prefix for wave rollouts.
 const rolloutPrefix = "rollout/"
@@ -208,7 +214,7 @@ func entryDigest(value []byte) []byte {
 // [ErrConflict] unless the current value is previous (nil for a new entry). It returns [ErrTooOld] if any
 // control node lacks support for entries.
 //
-// Backups omit keys that start with "challenge/", "acme/order/", "key/" or "rollout/".
+// Backups omit keys that start with "challenge/", "acme/order/", "key/", "rollout/" or "discovered/".
 func (s *Store) PutEntry(ctx context.Context, key string, value, previous []byte) error {
 	m := &storev1.PutEntry{Entry: Entry{Key: key, Value: value}.toProto(), Replaces: entryDigest(previous)}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_PutEntry{PutEntry: m}}); err != nil {

@@ -27,6 +27,9 @@ const TeamPrefix = "team/"
 // team's forwarded call as an unrestricted one.
 const teamsVersion = 9
 
+// endpointsVersion is the first version whose control nodes deliver endpoint lists.
+const endpointsVersion = 9
+
 // versions maps each action to the command version it requires. Raise highest for a new action, or for a new
 // field that older control nodes must not ignore.
 type versions struct {
@@ -64,6 +67,9 @@ func (v versions) of(c *storev1.Command) uint32 {
 	}
 	if strings.HasPrefix(c.GetPutEntry().GetEntry().GetKey(), TeamPrefix) {
 		return teamsVersion
+	}
+	if kind := kindOf(c.GetPutEntry().GetEntry().GetKey()) + "/"; kind == ServicePrefix || kind == DiscoveredPrefix {
+		return endpointsVersion
 	}
 	if skipsNumbers(c) {
 		return gapsVersion

@@ -32,7 +32,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/endpointlist"
 	"github.com/pyserve/pyserve/node"
+	"github.com/pyserve/pyserve/node/agent/docker"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -74,6 +76,8 @@ type Options struct {
 	PublicAddresses []string
 	// AdminPort is the port of the node's admin address, which teams must not use as a backend.
 	AdminPort uint32
+	// Docker optionally supplies the containers to report. The agent then refuses a bundle that uses its socket.
+	Docker *docker.Watcher
 	// Token is an optional join token, used to enroll again after an ephemeral node was unregistered, or
 	// after a control node lost its data and created a new cluster.
 	Token string
@@ -84,7 +88,8 @@ type Options struct {
 }
 
 // Agent connects a node to the control plane. A single goroutine calls Boot, then Run or RunDegraded. Other
-// goroutines may call only Stopping, Control, Controls, Served, BundleForPeers, PeerIdentity and PeerFetches.
+// goroutines may call only Stopping, Control, Controls, Served, BundleForPeers, PeerIdentity, PeerFetches and
+// StaleEndpoints.
 type Agent struct {
 	options   Options
 	identity  atomic.Pointer[Identity]
@@ -115,6 +120,7 @@ type Agent struct {
 	releaseKeysUnused bool
 	issued            issuedState
 	answers           answerStore // used only by keepAnswers after Boot
+	endpoints         endpointState
 	// identityUnsaved is set while the identity on disk is stale.
 	identityUnsaved bool
 	// unregistered is set if the control node no longer accepts the node's identity; revoked is set if that
@@ -151,6 +157,8 @@ func New(o Options) (*Agent, error) {
 	rand.Read(boot)
 	a := &Agent{options: o, bootID: cmp.Or(o.BootID, hex.EncodeToString(boot)), loggedErrors: map[string]string{}}
 	a.issued.version = &fleetv1.IssuedVersion{}
+	a.endpoints.lists, a.endpoints.version = map[string]*endpointlist.List{}, &fleetv1.EndpointVersion{}
+	a.endpoints.file.path = filepath.Join(o.DataDir, endpointFileName)
 	a.disk = diskState{directory: directory, stage: directory.Stage, trial: openTrial(directory, o.Now, o.Logger)}
 	if mark := a.disk.trial.mark; mark != nil {
 		a.disk.epoch = mark.Release.GetEpoch() // a trial mark implies that the release was served
@@ -227,7 +235,7 @@ func (a *Agent) Run(ctx context.Context) {
 	}
 	defer watching.Wait()
 	defer func() {
-		_ = a.locked(func() error { a.saveIssued(true); return nil }) // a successor has saved its own copy
+		_ = a.locked(func() error { a.saveIssued(true); a.saveEndpoints(true); return nil }) // a successor has saved its own copy
 	}()
 	var round controlRound
 	for ctx.Err() == nil {
@@ -272,6 +280,7 @@ func (a *Agent) Run(ctx context.Context) {
 		}
 		a.retrySave()
 		a.saveIssued(false)
+		a.saveEndpoints(false)
 		a.mu.Unlock()
 		a.suspendIfIsolated()
 		if a.pause.wait(ctx) != nil {
@@ -386,6 +395,11 @@ func plainError(err error) error {
 
 // compile prepares a bundle for the node. The refusals are nil on success.
 func (a *Agent) compile(release *fleetv1.Release, b *bundle.Bundle) (*node.Generation, []*fleetv1.Refusal) {
+	if d := a.options.Docker; d != nil {
+		if err := d.CheckBundle(b); err != nil {
+			return nil, refusal("--docker", err)
+		}
+	}
 	generation, err := a.options.Node.Prepare(release, b)
 	if err == nil {
 		return generation, nil

@@ -64,6 +64,7 @@ func (a *Agent) serve(c *candidate) bool {
 		a.disk.trial.begin(c.release, c.staged, c.tries)
 	}
 	a.options.Node.Apply(c.generation)
+	a.saveEndpoints(true) // before the bundle that may need them
 	if a.options.Node.Applied() != c.release {
 		a.disk.trial.withdraw(c.release)
 		c.staged.Discard()

@@ -77,6 +77,7 @@ func (a *Agent) Boot() {
 	defer a.mu.Unlock()
 	a.loadIssued()
 	a.restoreAnswers()
+	a.loadEndpoints()
 	a.boot()
 }
 
@@ -182,6 +183,7 @@ func (a *Agent) notes() []string {
 			u.release.GetRevision(), m.describeStored(u.release), u.reason))
 	}
 	notes = append(notes, a.issuedNotes()...)
+	notes = append(notes, a.endpoints.file.notes()...)
 	if a.foreign {
 		notes = append(notes, "serves the last configuration of its previous cluster")
 	}

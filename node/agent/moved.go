@@ -61,6 +61,7 @@ func (a *Agent) joinCluster(ctx context.Context, control *established, err error
 	if fresh.ClusterID != old.ClusterID {
 		a.foreign, a.disk.epoch = true, 0
 		a.issued.version = &fleetv1.IssuedVersion{} // the old cluster's entries stay in use until replaced
+		a.endpoints.version = &fleetv1.EndpointVersion{}
 	}
 	a.options.Logger.Info("joined this control node's cluster with the join token; "+
 		"serving the last configuration until the control node sends a new revision",

@@ -257,7 +257,11 @@ func (f *peerFollower) serve(fetched *peer.Fetched) bool {
 	if !a.controlAway() || a.checkReleaseLocked(fetched.Release) != nil {
 		return false
 	}
-	ready, refusals := a.prepare(fetched.Release, fetched.Bundle, false)
+	var ready *candidate
+	refusals := a.checkLists(fetched.Bundle)
+	if refusals == nil {
+		ready, refusals = a.prepare(fetched.Release, fetched.Bundle, false)
+	}
 	if refusals != nil {
 		a.peers.add("refused")
 		f.rejected, f.retryAt = fetched.Release, a.options.Now().Add(rejectedTime)

@@ -50,6 +50,11 @@ func (a *Agent) Freeze(ctx context.Context) error {
 		return fmt.Errorf("issued certificates are not saved on disk, and the new process would start with older ones: %w",
 			a.issued.saveFailed)
 	}
+	if a.saveEndpoints(true); a.endpoints.file.unsaved && keepsFile(a.endpoints.file.err) == nil {
+		defer a.mu.Unlock()
+		return fmt.Errorf("endpoint lists are not saved on disk, and the new process would start with older ones: %w",
+			a.endpoints.file.err)
+	}
 	a.disk.trial.pause() // starting the successor is not a crash
 	return nil
 }

@@ -141,8 +141,13 @@ func (s *session) run(ctx context.Context) error {
 				s.retrySaveIdentity()
 				s.agent.retrySave()
 				s.agent.saveIssued(false)
+				if !s.welcomed.IsZero() {
+					s.agent.confirmEndpoints()
+				}
 				return s.sendStatus(false)
 			}
+		case <-s.agent.options.Docker.Changed():
+			act = func() error { return s.sendStatus(false) }
 		case <-changed:
 			act = func() error { return s.sendStatus(true) }
 			changed, pause = nil, time.After(s.reportPause())
@@ -173,7 +178,7 @@ func (s *session) hello() error {
 		Options:   model.NewerOptions(),
 		Ephemeral: s.agent.options.Ephemeral, ReleaseKeys: s.agent.identity.Load().releaseKeysDigest(),
 		Copied: s.agent.copied,
-		Issued: s.agent.issued.version,
+		Issued: s.agent.issued.version, Endpoints: s.agent.endpoints.known(),
 	}}})
 }
 
@@ -243,6 +248,8 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 		return s.changeReleaseKeys(m.ReleaseKeys)
 	case *fleetv1.ToNode_Issued:
 		return s.addIssued(m.Issued)
+	case *fleetv1.ToNode_Endpoints:
+		return s.updateEndpoints(m.Endpoints)
 	case *fleetv1.ToNode_Abort:
 		if nonce := m.Abort.GetNonce(); s.offer != nil && s.offer.head.GetNonce() == nonce ||
 			s.prepared != nil && s.prepared.nonce == nonce {

@@ -95,6 +95,8 @@ type Fleet struct {
 	sealDigest []byte         // nil until SetSealDigest
 	// releaseKeys holds the public keys that verify releases. It is empty until SetReleaseKeys.
 	releaseKeys [][]byte
+	// endpointLists is nil until SetEndpointLists.
+	endpointLists *endpointLists
 }
 
 // maxDeltaBases is the number of past bundles kept as delta bases.

@@ -42,6 +42,8 @@ type session struct {
 	// issued is the version the node will have once it receives all messages sent so far. It is nil if the
 	// node does not support issued certificates.
 	issued *issuedState
+	// endpointLists is the equivalent for endpoint lists.
+	endpointLists *endpointLists
 
 	sentReleaseKeys   [][]byte // release keys last sent
 	learnsReleaseKeys bool     // the node supports release key updates
@@ -159,6 +161,7 @@ func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*s
 
 		learnsReleaseKeys: len(hello.GetReleaseKeys()) > 0,
 	}
+	s.initEndpointLists(hello.GetEndpoints())
 	s.retryDelay = f.options.RefusedRetryDelay
 	if s.missedReleaseKey() {
 		s.retryDelay = min(s.retryDelay, renewalTime)
@@ -281,6 +284,9 @@ func (s *session) next() func() error {
 		return s.controlsUpdate(s.sentControls)
 	}
 	if update := s.issuedUpdate(); update != nil { // must precede the bundle, which makes a new node ready
+		return update
+	}
+	if update := s.endpointListsUpdate(); update != nil { // must precede the bundle that uses the lists
 		return update
 	}
 	if s.node.Status.GetStopping() {

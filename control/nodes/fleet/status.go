@@ -54,6 +54,7 @@ func boundStatus(m *fleetv1.Status) *fleetv1.Status {
 	m.Listen, m.GossipAddress = clip(m.GetListen()), clip(m.GetGossipAddress())
 	m.Listeners = boundListeners(m.GetListeners())
 	m.StaleNames = boundStaleNames(m.GetStaleNames())
+	boundDiscovery(m)
 	m.Issued = boundIssued(m.GetIssued())
 	m.PublicAddresses = boundTexts(m.GetPublicAddresses(), maxAddresses)
 	m.Notes = boundTexts(m.GetNotes(), maxNotes)

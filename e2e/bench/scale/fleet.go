@@ -26,6 +26,8 @@ type lightFleet struct {
 	addresses []string // control node addresses
 	bundles   *bundleCache
 	nodes     []*lightNode
+	// onEndpoints is called with each node's endpoint list updates. If it is nil, the nodes ask for none.
+	onEndpoints func(*fleetv1.EndpointUpdate)
 
 	received  counter
 	connected atomic.Int64 // number of nodes that have received a Welcome

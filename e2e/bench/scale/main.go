@@ -65,7 +65,7 @@ func parseFlags(args []string) (options, error) {
 	nodes := f.String("nodes", "3,100,1000", "numbers of nodes, a comma-separated `list`")
 	routes := f.String("routes", "10,10000,100000", "numbers of routes, a comma-separated `list`")
 	rounds := f.Int("rounds", 30, "number of rounds per measurement; at most 5 for restarts and 8 for swaps")
-	churn := f.Duration("churn", 10*time.Minute, "duration of the churn scenario")
+	churn := f.Duration("churn", 10*time.Minute, "duration of the churn scenario, and up to 1m of the endpoints scenario")
 	only := f.String("only", "", "run only the scenarios that match this `regex`: "+strings.Join(scenarioNames(), ", "))
 	short := f.Bool("short", false, "a quick run: -nodes 3,100 -routes 10,10000 -rounds 5")
 	file := f.String("json", "", "write every measurement to this `file`")
@@ -144,6 +144,7 @@ var scenarios = []struct {
 	{"failover", (*bench).measureFailovers},
 	{"outage", (*bench).measureOutages},
 	{"leave", (*bench).measureLeave},
+	{"endpoints", (*bench).measureEndpoints},
 	{"churn", (*bench).measureChurn},
 }
 

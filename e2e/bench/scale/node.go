@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -157,6 +158,7 @@ type session struct {
 	welcomed bool
 	offer    *offer
 	ready    *prepared
+	lists    *fleetv1.EndpointVersion
 }
 
 // offer is a bundle that is being received.
@@ -193,6 +195,9 @@ func (c *session) run() error {
 	release, _ := c.node.serving()
 	hello := fleettest.Hello(c.node.name, release)
 	hello.GetHello().BootId, hello.GetHello().Stored = c.node.boot, release
+	if c.node.fleet.onEndpoints != nil {
+		hello.GetHello().Endpoints = &fleetv1.KnownEndpoints{}
+	}
 	if err := c.stream.Send(hello); err != nil {
 		return c.failure(err)
 	}
@@ -245,6 +250,9 @@ func (c *session) handle(m *fleetv1.ToNode) error {
 		if c.ready != nil && c.ready.nonce == m.Commit.GetNonce() {
 			return c.commit()
 		}
+	case *fleetv1.ToNode_Endpoints:
+		c.node.fleet.onEndpoints(m.Endpoints)
+		c.lists = cmp.Or(m.Endpoints.GetVersion(), c.lists)
 	case *fleetv1.ToNode_Abort:
 		c.offer, c.ready = nil, nil
 	case *fleetv1.ToNode_Redirect:
@@ -310,7 +318,7 @@ func (c *session) commit() error {
 
 func (c *session) status() error {
 	release, _ := c.node.serving()
-	m := &fleetv1.Status{Applied: release, GossipAddress: "127.0.0.1:7946"}
+	m := &fleetv1.Status{Applied: release, GossipAddress: "127.0.0.1:7946", EndpointLists: c.lists}
 	if release != nil {
 		m.Listen = "127.0.0.1:8000"
 	}

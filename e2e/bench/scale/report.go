@@ -15,15 +15,16 @@ import (
 type report struct {
 	harness.Machine
 	// The fraction of CPU capacity used by unrelated programs.
-	Others     float64     `json:"others"`
-	Applies    []applies   `json:"applies,omitempty"`
-	ApplyPeak  int64       `json:"apply_peak,omitempty"` // control node peak memory, in bytes
-	Reconnects *reconnects `json:"reconnects,omitempty"`
-	Swaps      *swaps      `json:"swaps,omitempty"`
-	Failovers  *failovers  `json:"failovers,omitempty"`
-	Outages    *outages    `json:"outages,omitempty"`
-	Leaves     *leaves     `json:"leaves,omitempty"`
-	Churns     *churns     `json:"churns,omitempty"`
+	Others     float64         `json:"others"`
+	Applies    []applies       `json:"applies,omitempty"`
+	ApplyPeak  int64           `json:"apply_peak,omitempty"` // control node peak memory, in bytes
+	Reconnects *reconnects     `json:"reconnects,omitempty"`
+	Swaps      *swaps          `json:"swaps,omitempty"`
+	Failovers  *failovers      `json:"failovers,omitempty"`
+	Outages    *outages        `json:"outages,omitempty"`
+	Leaves     *leaves         `json:"leaves,omitempty"`
+	Endpoints  []endpointChurn `json:"endpoints,omitempty"`
+	Churns     *churns         `json:"churns,omitempty"`
 }
 
 // The targets that the tables check.
@@ -96,6 +97,9 @@ func (r *report) writeTables(w io.Writer) error {
 	}
 	if r.Leaves != nil {
 		r.Leaves.table(&b)
+	}
+	if len(r.Endpoints) > 0 {
+		endpointTable(&b, r.Endpoints)
 	}
 	if r.Churns != nil {
 		r.Churns.table(&b)

@@ -62,6 +62,8 @@ type Options struct {
 	// control node, or "".
 	Controls  func() []string
 	Connected func() string
+	// StaleEndpoints optionally returns the endpoint lists that are not current, and since when.
+	StaleEndpoints func() (keys []string, since time.Time)
 	// Sample fetches another node's counters. Required.
 	Sample func(ctx context.Context, m Member, routes uint32) (*fleetv1.Sample, error)
 }
@@ -114,6 +116,13 @@ func (s *Service) status() *operatorv1.GetStatusResponse {
 	m.Converged, m.StaleNames = release != nil, node.StaleNames(s.options.Node.DNS())
 	for _, name := range m.StaleNames {
 		name.Node = s.options.Name
+	}
+	if s.options.StaleEndpoints != nil {
+		keys, since := s.options.StaleEndpoints()
+		for _, key := range keys {
+			m.StaleSources = append(m.StaleSources,
+				&operatorv1.StaleSource{Subject: key, Reason: "no control node is reachable", Since: timestamppb.New(since)})
+		}
 	}
 	for _, member := range s.options.Members() {
 		if !member.Node || member.Name == s.options.Name {

@@ -55,8 +55,9 @@ type listenerAddress struct {
 func StatusOf(m *operatorv1.GetStatusResponse) Status {
 	out := Status{
 		Revision: m.GetRevision(), Digest: m.GetDigest(), Converged: m.GetConverged(), Nodes: []nodeStatus{},
-		Notes: slices.Clone(m.GetNotes()), ClusterVersion: m.GetClusterVersion(), Problems: staleNameProblems(m.GetStaleNames()),
-		Cluster: m.GetCluster(),
+		Notes: slices.Clone(m.GetNotes()), ClusterVersion: m.GetClusterVersion(),
+		Problems: append(staleProblems(m.GetStaleSources()), staleNameProblems(m.GetStaleNames())...),
+		Cluster:  m.GetCluster(),
 	}
 	for _, n := range m.GetNodes() {
 		row := nodeStatus{

@@ -1,0 +1,177 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/nodes/fleettest"
+	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/e2e/testenv"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// fakeSource reports the same state to all watches.
+type fakeSource struct {
+	mu        sync.Mutex
+	endpoints []model.Endpoint
+	err       error
+	watches   map[context.Context]func([]model.Endpoint, error)
+}
+
+func (s *fakeSource) Watch(ctx context.Context, _ *resourcev1.Backend, update func([]model.Endpoint, error)) {
+	s.mu.Lock()
+	if s.watches == nil {
+		s.watches = map[context.Context]func([]model.Endpoint, error){}
+	}
+	s.watches[ctx] = update
+	update(s.endpoints, s.err)
+	s.mu.Unlock()
+	<-ctx.Done()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.watches, ctx)
+}
+
+func (s *fakeSource) set(err error, addresses ...string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.endpoints, s.err = nil, err
+	for _, address := range addresses {
+		s.endpoints = append(s.endpoints, model.Endpoint{Address: address})
+	}
+	for _, update := range s.watches {
+		update(s.endpoints, s.err)
+	}
+}
+
+func (s *fakeSource) watching() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.watches)
+}
+
+func routeTo(backend string) Document {
+	return Document{Data: []byte("server: {reverse_proxy: [{path: /, backends: [" + backend + "]}]}")}
+}
+
+// withClock makes the clock of o advance by the returned offset.
+func withClock(o *Options) *atomic.Int64 {
+	ahead := &atomic.Int64{}
+	o.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+	return ahead
+}
+
+func membersOf(t *testing.T, c *Control) string {
+	t.Helper()
+	services, err := c.Catalog.Services()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var words []string
+	for _, s := range services {
+		for _, m := range s.GetMembers() {
+			words = append(words, s.GetName()+"="+m.GetAddress())
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+func addMember(t *testing.T, c *Control, service, address string, ttl time.Duration) {
+	t.Helper()
+	m := &operatorv1.AddMembersRequest{Service: service, Addresses: []string{address}, Ttl: durationpb.New(ttl)}
+	if _, err := c.Catalog.Add(t.Context(), m, "admin"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestApplyNeedsItsSources(t *testing.T) {
+	o, consul := optionsFor(t.TempDir()), &fakeSource{}
+	o.Consul = consul
+	ahead := withClock(&o)
+	c := start(t, o)
+	join(t, c, &fleettest.Node{Name: "n1"})
+	mustApply(t, c, routeTo("10.0.0.1:80"))
+	stored := func() int { return len(c.store.Entries(store.DiscoveredPrefix)) }
+
+	result, _ := apply(t, c, routeTo("{kubernetes: shop/api}"), nil)
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 1, "requires --kubernetes")
+	consul.set(errors.New("connection refused"))
+	result, _ = apply(t, c, routeTo("{consul: api}"), nil)
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 1, "consul:api: connection refused")
+	consul.set(nil, "10.0.0.2:80")
+	result, _ = apply(t, c, routeTo("{consul: api}"), &operatorv1.ApplyOptions{DryRun: true})
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, 1, "")
+	if got := stored(); got != 0 {
+		t.Fatalf("%d lists are stored before an apply, want 0", got)
+	}
+
+	mustApply(t, c, routeTo("{consul: api}"))
+	if got := stored(); got != 1 {
+		t.Fatalf("%d lists are stored when the apply returns, want 1", got)
+	}
+	consul.set(errors.New("no leader"))
+	testenv.Eventually(t, "the list is stale", func() bool {
+		stale := c.Status.Nodes().GetStaleSources()
+		return len(stale) == 1 && stale[0].GetSubject() == "consul:api" && stale[0].GetReason() == "no leader"
+	})
+	mustApply(t, c, routeTo("10.0.0.1:80"))
+	testenv.Eventually(t, "the watch ends and the list is removed", func() bool {
+		ahead.Add(int64(10 * time.Minute))
+		return consul.watching() == 0 && stored() == 0 && len(c.Catalog.Stale()) == 0
+	})
+}
+
+func TestChurnIsCoalesced(t *testing.T) {
+	o, consul := optionsFor(t.TempDir()), &fakeSource{}
+	o.Consul = consul
+	c := start(t, o)
+	join(t, c, &fleettest.Node{Name: "n1"})
+	mustApply(t, c, routeTo("{consul: api}"))
+	before, began := c.store.EntrySet().Changes, time.Now()
+	for i := 0; c.store.EntrySet().Changes < before+5; i++ {
+		consul.set(nil, fmt.Sprintf("host%d:80", i))
+	}
+	if took, want := time.Since(began), 150*time.Millisecond; took < want {
+		t.Errorf("5 writes took %v, want at least %v", took, want)
+	}
+}
+
+func TestMembersExpire(t *testing.T) {
+	o := optionsFor(t.TempDir())
+	ahead := withClock(&o)
+	c := start(t, o)
+	for _, address := range []string{"expires:1", "renewed:1", "permanent:1"} {
+		addMember(t, c, "api", address, time.Hour)
+	}
+	ahead.Add(int64(40 * time.Minute))
+	addMember(t, c, "api", "renewed:1", time.Hour)
+	addMember(t, c, "api", "permanent:1", 0)
+	ahead.Add(int64(40 * time.Minute))
+	testenv.Eventually(t, "one member expires", func() bool { return membersOf(t, c) == "api=permanent:1 api=renewed:1" })
+}
+
+func TestBackupsContainServices(t *testing.T) {
+	old := start(t, optionsFor(t.TempDir()))
+	addMember(t, old, "team/api", "10.0.0.1:80", 0)
+	join(t, old, &fleettest.Node{Name: "n1"})
+	mustApply(t, old, document(1))
+	if err := old.store.AppendAudit(t.Context(), audit.Entry{Actor: "admin", Method: "AddMembers", Time: time.Now()}); err != nil {
+		t.Fatal(err)
+	}
+	replacement := start(t, replacementFor(t, old))
+	restoreInto(t, old, replacement)
+	if got, want := membersOf(t, replacement), "team/api=10.0.0.1:80"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,115 @@
+// Package catalog keeps a cluster's endpoint lists. The leader gathers them from Consul, Kubernetes, the nodes' Docker
+// reports and `pyservectl service`, and stores them. Every control node signs the stored lists and passes them to its
+// nodes.
+//
+// Call [New], then [Catalog.FollowStore] after each store change, and [Catalog.Run] in a goroutine.
+package catalog
+
+import (
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/discovery"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/nodes"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/store"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Options configure a Catalog. All are required.
+type Options struct {
+	Store    *store.Store
+	Fleet    *fleet.Fleet
+	Presence *nodes.Presence
+	CA       *identity.CA
+	Sources  discovery.Sources
+	// Active returns the resources of the active revision.
+	Active func() (*model.Resources, error)
+	// Candidate returns the bundle of the running wave rollout, or nil.
+	Candidate func() *bundle.Bundle
+	Journal   *journal.Journal
+	Logger    *slog.Logger
+	Now       func() time.Time
+}
+
+// Catalog is safe for concurrent use.
+type Catalog struct {
+	Options
+	records   *records
+	published *snapshot // used only by FollowStore
+
+	usedMu sync.Mutex // guards used
+	used   usedBackends
+
+	mu sync.Mutex // guards the fields below; never held during I/O
+	// lastUsed is when each list was last needed, by key.
+	lastUsed map[string]time.Time
+	// failures holds the lists that the leader cannot read or store, by key.
+	failures map[string]failure
+	// replacing holds the services with a replacement in progress.
+	replacing map[string]bool
+	// leaderSeen is when the cluster last had a leader.
+	leaderSeen time.Time
+}
+
+// failure is the reason why a list is not current, and the time since when it has not been.
+type failure struct {
+	reason string
+	since  time.Time
+}
+
+// New returns a Catalog.
+func New(o Options) *Catalog {
+	return &Catalog{
+		Options: o, records: &records{store: o.Store, key: o.CA.ReleaseKey, logger: o.Logger},
+		lastUsed: map[string]time.Time{}, failures: map[string]failure{}, replacing: map[string]bool{}, leaderSeen: o.Now(),
+	}
+}
+
+// FollowStore passes the stored lists to the fleet. Call it after a change of the release key too, and before the
+// fleet learns of a new revision. It must not be called concurrently.
+func (c *Catalog) FollowStore() {
+	s := c.records.current()
+	if s == c.published {
+		return
+	}
+	c.published = s
+	lists := make(map[string]*endpointlist.List, len(s.byKey))
+	for key, r := range s.byKey {
+		lists[key] = r.signed
+	}
+	c.Fleet.SetEndpointLists(s.version, lists)
+}
+
+// backends maps list keys to backends.
+type backends = map[string]*resourcev1.Backend
+
+// usedBackends caches the backends of the bundles that nodes serve.
+type usedBackends struct {
+	active, candidate *bundle.Bundle
+	byKey             backends
+}
+
+// inUse returns the backends of the active and the rolling-out revision that need a list. The caller must not modify
+// the map.
+func (c *Catalog) inUse() backends {
+	candidate := c.Candidate() // first, so that a rollout that ends in between is seen as active
+	var active *bundle.Bundle
+	if revision := c.Store.Active(); revision != nil {
+		active = revision.Bundle
+	}
+	c.usedMu.Lock()
+	defer c.usedMu.Unlock()
+	if c.used.active != active || c.used.candidate != candidate {
+		c.used = usedBackends{active, candidate, endpointlist.Backends(active)}
+		maps.Copy(c.used.byKey, endpointlist.Backends(candidate))
+	}
+	return c.used.byKey
+}

@@ -1,0 +1,168 @@
+package catalog
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// serviceWrites returns the changes that expired members and the nodes' containers require. A service in use always has
+// a list, since nodes keep one that the control plane lacks.
+func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
+	reported, silent := containers(l.Presence.Nodes())
+	keys := map[string]bool{}
+	for key := range reported {
+		keys[key] = true
+	}
+	for key := range s.byKey {
+		keys[key] = isService(key)
+	}
+	for key := range used {
+		keys[key] = isService(key)
+	}
+	now := l.Now()
+	for key, service := range keys {
+		if !service {
+			continue
+		}
+		edit := func(old *storev1.MemberList) (*storev1.MemberList, error) {
+			members := slices.DeleteFunc(slices.Clone(old.GetMembers()), func(m *storev1.Member) bool {
+				return m.GetNode() != "" && !silent[m.GetNode()] || m.GetExpires() != nil && !m.GetExpires().AsTime().After(now)
+			})
+			members = append(members, reported[key]...)
+			slices.SortFunc(members, compareMembers)
+			if old != nil && slices.EqualFunc(old.GetMembers(), members, func(a, b *storev1.Member) bool {
+				return compareMembers(a, b) == 0 && a.GetState() == b.GetState()
+			}) {
+				return old, nil
+			}
+			return &storev1.MemberList{Members: members}, nil
+		}
+		var old *storev1.MemberList
+		if r := s.byKey[key]; r != nil {
+			old = r.list
+		}
+		if next, _ := edit(old); next != old {
+			writes = append(writes, &write{key: key, edit: edit})
+		}
+	}
+	return writes
+}
+
+// containers returns the acceptable containers by list key, and the nodes whose containers are unknown for now. The
+// stored members of such nodes stay, because containers outlive a node's process.
+func containers(nodes []fleet.Node) (members map[string][]*storev1.Member, silent map[string]bool) {
+	members, silent = map[string][]*storev1.Member{}, map[string]bool{}
+	for _, node := range nodes {
+		report := node.Status.GetDocker()
+		if !node.Connected || report != nil && !report.GetListed() {
+			silent[node.Name] = true
+			continue
+		}
+		for _, c := range report.GetContainers() {
+			if address, err := containerAddress(node.Host, c); err == nil {
+				key := endpointlist.ServicePrefix + c.GetService()
+				members[key] = append(members[key],
+					&storev1.Member{Address: address, State: c.GetState(), Node: node.Name, Container: c.GetName()})
+			}
+		}
+	}
+	return members, silent
+}
+
+// containerAddress returns the address at which the cluster reaches a container. It must be on the node's host, which is
+// the source address of the node's connection. Otherwise one compromised node could send all traffic anywhere.
+func containerAddress(nodeHost string, c *fleetv1.Container) (string, error) {
+	if c.GetProblem() != "" {
+		return "", errors.New(c.GetProblem())
+	}
+	if err := endpointlist.CheckService(c.GetService()); err != nil {
+		return "", err
+	}
+	if c.GetState() > uint32(model.EndpointMissing) {
+		return "", fmt.Errorf("unknown state %d", c.GetState())
+	}
+	host, port, err := net.SplitHostPort(c.GetAddress())
+	if err != nil {
+		return "", err
+	}
+	if nodeHost == "localhost" {
+		nodeHost = "127.0.0.1"
+	}
+	own, _ := netip.ParseAddr(nodeHost)
+	ip, _ := netip.ParseAddr(host)
+	switch {
+	case host == "":
+		host = nodeHost
+	case ip.IsValid() && ip.Unmap() == own.Unmap(), ip.IsLoopback() && own.IsLoopback():
+	default:
+		return "", fmt.Errorf("%s is not the node's address; publish the port on %s or on all addresses", host, nodeHost)
+	}
+	return endpointlist.ParseAddress(net.JoinHostPort(host, port))
+}
+
+// maxNotes limits the notes about ignored containers.
+const maxNotes = 10
+
+// Notes describes the labeled containers that are not members of their service.
+func (c *Catalog) Notes() (notes []string) {
+	ignored := 0
+	for _, node := range c.Fleet.Nodes() {
+		if !node.Connected {
+			continue
+		}
+		for _, container := range node.Status.GetDocker().GetContainers() {
+			if _, err := containerAddress(node.Host, container); err != nil {
+				if ignored++; ignored <= maxNotes {
+					notes = append(notes, fmt.Sprintf("container %s on node %s is ignored: %v", container.GetName(), node.Name, err))
+				}
+			}
+		}
+	}
+	if ignored > maxNotes {
+		notes = append(notes, fmt.Sprintf("%d more containers are ignored", ignored-maxNotes))
+	}
+	return notes
+}
+
+// describeChange summarizes the differences between two lists of members, or returns "".
+func describeChange(before, after []*storev1.Member) string {
+	delta := (&endpointlist.List{Endpoints: endpointsOf(after)}).Message(&endpointlist.List{Endpoints: endpointsOf(before)})
+	byVerb := map[string][]string{"removed": delta.GetRemoved()}
+	for _, e := range delta.GetEndpoints() {
+		verb := "added"
+		if state := model.EndpointState(e.GetState()); state != model.EndpointActive {
+			verb = stateName(state)
+		}
+		byVerb[verb] = append(byVerb[verb], e.GetAddress())
+	}
+	var parts []string
+	for _, verb := range []string{"added", "pending", "terminating", "missing", "removed"} {
+		if addresses := byVerb[verb]; len(addresses) > 0 {
+			parts = append(parts, verb+" "+abbreviate(addresses))
+		}
+	}
+	return strings.Join(parts, "; ")
+}
+
+// abbreviate joins the first few items.
+func abbreviate(items []string) string {
+	const shown = 5
+	if len(items) <= shown {
+		return strings.Join(items, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(items[:shown], ", "), len(items)-shown)
+}
+
+func stateName(state model.EndpointState) string {
+	return [...]string{"active", "pending", "terminating", "missing", "unknown"}[min(state, model.EndpointMissing+1)]
+}

@@ -1,0 +1,282 @@
+package catalog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/control/discovery"
+	"github.com/pyserve/pyserve/control/journal"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+const (
+	// tickInterval is the resolution of TTLs, and the polling interval for leadership changes.
+	tickInterval = 500 * time.Millisecond
+	// passInterval is the minimum time between passes over the lists. Changes in between are coalesced.
+	passInterval = 50 * time.Millisecond
+	// listWriteRate limits the bytes per second that one list adds to the Raft log. 10,000 IPv4 endpoints take about 30 KB.
+	listWriteRate = 128 << 10
+	// concurrentWrites lets Raft batch the writes of one pass.
+	concurrentWrites = 16
+	// retention is the time an unused list is kept. It covers nodes that switch to the next revision late.
+	retention = 5 * time.Minute
+)
+
+// Run keeps the stored lists current whenever this control node is the leader, until ctx is done.
+func (c *Catalog) Run(ctx context.Context) {
+	ticker := time.NewTicker(tickInterval)
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		changed := c.Store.Changed()
+		if c.Store.IsLeader() {
+			c.lead(ctx, ticker.C)
+		}
+		if _, ok := c.Store.Replica.Leader(); ok {
+			c.sawLeader()
+		}
+		select {
+		case <-changed:
+		case <-ticker.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (c *Catalog) sawLeader() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.leaderSeen = c.Now()
+}
+
+// leader is the state of one term of leadership. One goroutine drives it.
+type leader struct {
+	*Catalog
+	watcher *discovery.Watcher
+	// stored is the watcher's version of each list in the store, by key.
+	stored map[string]uint64
+	// notBefore is the earliest time for the next write of each list, by key.
+	notBefore map[string]time.Time
+}
+
+// write is a pending change of one list.
+type write struct {
+	key     string
+	version uint64 // of the watcher's list, or zero
+	edit    func(*storev1.MemberList) (*storev1.MemberList, error)
+	size    int
+	err     error
+}
+
+func (c *Catalog) lead(ctx context.Context, tick <-chan time.Time) {
+	l := &leader{c, discovery.NewWatcher(c.Sources, c.Logger), map[string]uint64{}, map[string]time.Time{}}
+	defer l.watcher.Stop()
+	nodesChanged, stop := c.Fleet.Watch()
+	defer stop()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		clear(c.failures)
+		clear(c.lastUsed)
+	}()
+	for c.Store.IsLeader() {
+		storeChanged := c.Store.Changed()
+		c.sawLeader()
+		deferred := l.pass(ctx)
+		if sleep(ctx, passInterval) != nil {
+			return
+		}
+		if deferred {
+			continue
+		}
+		select {
+		case <-l.watcher.Changed():
+		case <-nodesChanged:
+		case <-storeChanged:
+		case <-tick:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// pass stores the lists that have changed. It reports whether the rate limit has deferred any.
+func (l *leader) pass(ctx context.Context) (deferred bool) {
+	used, s := l.inUse(), l.records.current()
+	l.watcher.Set(used, func(key string) discovery.List { return s.byKey[key].watchState() })
+	lists := l.watcher.Lists()
+	maps.DeleteFunc(l.stored, func(key string, _ uint64) bool { return lists[key].Version == 0 })
+	failures := map[string]failure{}
+	var writes []*write
+	for key, list := range lists {
+		if list.Err != nil {
+			failures[key] = failure{visible.Short(list.Err.Error(), maxReason), list.Since}
+		}
+		// Without a list, store nothing: nodes may have one that predates a restore.
+		if list.Version != l.stored[key] && list.Endpoints != nil {
+			writes = append(writes, &write{key: key, version: list.Version, edit: replaceWith(list)})
+		}
+	}
+	writes = append(writes, l.serviceWrites(s, used)...)
+	writes = append(writes, l.unusedLists(s, used)...)
+
+	now := time.Now()
+	maps.DeleteFunc(l.notBefore, func(_ string, at time.Time) bool { return !at.After(now) })
+	due := slices.DeleteFunc(slices.Clone(writes), func(w *write) bool { return !l.notBefore[w.key].IsZero() })
+	forEach(due, concurrentWrites, func(w *write) { w.size, w.err = l.records.update(ctx, w.key, w.edit) })
+	for _, w := range due {
+		if w.err != nil {
+			l.notBefore[w.key] = now.Add(time.Second)
+			failures[w.key] = failure{"cannot store the list: " + w.err.Error(), l.Now()}
+			continue
+		}
+		l.notBefore[w.key] = now.Add(time.Duration(w.size) * time.Second / listWriteRate)
+		l.stored[w.key] = w.version
+	}
+	if ctx.Err() == nil && l.Store.IsLeader() {
+		l.setFailures(failures, writes, due)
+		l.journalChanges(s, due)
+	}
+	return len(due) < len(writes)
+}
+
+// forEach calls do for each item, up to limit at a time, and waits for all.
+func forEach[T any](items []T, limit int, do func(T)) {
+	var group sync.WaitGroup
+	slots := make(chan struct{}, limit)
+	for _, item := range items {
+		slots <- struct{}{}
+		group.Go(func() {
+			defer func() { <-slots }()
+			do(item)
+		})
+	}
+	group.Wait()
+}
+
+// maxReason limits a source's error message, in bytes.
+const maxReason = 500
+
+// watchState returns the state that a watch resumes from. r may be nil.
+func (r *record) watchState() (list discovery.List) {
+	if r == nil {
+		return list
+	}
+	list.Endpoints = r.signed.Endpoints
+	if reason := r.list.GetError(); reason != "" {
+		list.Err, list.Since = errors.New(reason), r.list.GetErrorSince().AsTime()
+	}
+	return list
+}
+
+// replaceWith returns the edit that stores a watched list. Of consecutive errors it stores only the first, so that the
+// next leader knows the list's age.
+func replaceWith(list discovery.List) func(*storev1.MemberList) (*storev1.MemberList, error) {
+	return func(old *storev1.MemberList) (*storev1.MemberList, error) {
+		if old != nil && (old.GetError() != "") == (list.Err != nil) &&
+			slices.EqualFunc(old.GetMembers(), list.Endpoints, func(m *storev1.Member, e model.Endpoint) bool {
+				return m.GetAddress() == e.Address && m.GetWeight() == e.Weight && m.GetState() == uint32(e.State)
+			}) {
+			return old, nil
+		}
+		next := &storev1.MemberList{Members: make([]*storev1.Member, len(list.Endpoints))}
+		for i, e := range list.Endpoints {
+			next.Members[i] = &storev1.Member{Address: e.Address, Weight: e.Weight, State: uint32(e.State)}
+		}
+		if list.Err != nil {
+			next.Error, next.ErrorSince = visible.Short(list.Err.Error(), maxReason), timestamppb.New(list.Since)
+		}
+		return next, nil
+	}
+}
+
+// unusedLists returns the removals of lists that no revision has used for a while. A service stays while it has members.
+func (l *leader) unusedLists(s *snapshot, used backends) (writes []*write) {
+	now := l.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	maps.DeleteFunc(l.lastUsed, func(key string, _ time.Time) bool { return s.byKey[key] == nil })
+	for key, r := range s.byKey {
+		if used[key] != nil || l.lastUsed[key].IsZero() || isService(key) && len(r.members()) > 0 {
+			l.lastUsed[key] = now
+		} else if now.Sub(l.lastUsed[key]) > retention {
+			writes = append(writes, &write{key: key, edit: func(old *storev1.MemberList) (*storev1.MemberList, error) {
+				if old != r.list {
+					return old, nil
+				}
+				return nil, nil
+			}})
+		}
+	}
+	return writes
+}
+
+func isService(key string) bool { return strings.HasPrefix(key, endpointlist.ServicePrefix) }
+
+// setFailures replaces the known failures, and journals those that began or ended.
+func (l *leader) setFailures(next map[string]failure, writes, due []*write) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, w := range writes {
+		if old, ok := l.failures[w.key]; ok && next[w.key].reason == "" && !slices.Contains(due, w) {
+			next[w.key] = old // it has not been retried yet
+		}
+	}
+	for key, f := range next {
+		if old, ok := l.failures[key]; ok {
+			next[key] = failure{f.reason, old.since}
+		} else {
+			l.Journal.Add(journal.DiscoveryStale, key, f.reason)
+		}
+	}
+	for key := range l.failures {
+		if _, ok := next[key]; !ok {
+			l.Journal.Add(journal.DiscoveryRecovered, key, "the list is no longer stale")
+		}
+	}
+	l.failures = next
+}
+
+// journalChanges adds an event for each change of a service. Of other lists, which can change constantly, it records
+// only that the source has lost all endpoints.
+func (l *leader) journalChanges(before *snapshot, writes []*write) {
+	after := l.records.current()
+	for _, w := range writes {
+		old, next := before.byKey[w.key], after.byKey[w.key]
+		switch {
+		case w.size == 0 || next == nil:
+		case isService(w.key):
+			if text := describeChange(old.members(), next.members()); text != "" {
+				l.Journal.Add(journal.ServiceChanged, w.key, text)
+			}
+		case isMissing(next) && !isMissing(old):
+			l.Journal.Add(journal.DiscoveryEmpty, w.key,
+				fmt.Sprintf("the source reports no endpoints; keeping the healthy ones for %s", model.EmptySourceGrace))
+		}
+	}
+}
+
+func isMissing(r *record) bool {
+	return len(r.members()) > 0 && r.members()[0].GetState() == uint32(model.EndpointMissing)
+}

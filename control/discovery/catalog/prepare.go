@@ -1,0 +1,163 @@
+package catalog
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/discovery"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Prepare delivers the lists that the next revision needs, so that its first request finds them. A dry run stores
+// nothing. Prepare returns warnings, and a refusal if a source is not configured, or if it is unreachable and an active
+// route would be left without endpoints.
+func (c *Catalog) Prepare(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string, refusal string, err error) {
+	needed := backends{}
+	for _, pool := range next.Pools {
+		for _, b := range pool.GetBackends() {
+			if key := model.DiscoveryKey(b); key != "" {
+				needed[key] = b
+			}
+		}
+	}
+	if len(needed) == 0 {
+		return nil, "", nil
+	}
+	used, s := c.inUse(), c.records.current()
+	added := backends{}
+	for _, key := range slices.Sorted(maps.Keys(needed)) {
+		if used[key] != nil {
+			continue
+		}
+		if isService(key) {
+			if len(s.byKey[key].members()) == 0 {
+				warnings = append(warnings, key+" has no members yet; add them with pyservectl service add, or with Docker labels")
+			}
+		} else if _, err := c.Sources.For(needed[key]); err != nil {
+			return nil, fmt.Sprintf("backend %s %v on the control nodes", key, err), nil
+		}
+		added[key] = needed[key]
+	}
+	if len(added) == 0 {
+		return nil, "", nil
+	}
+	lists, err := c.readOnce(ctx, added, s)
+	if err != nil {
+		return nil, "", err
+	}
+	for _, key := range slices.Sorted(maps.Keys(lists)) {
+		if list := lists[key]; list.Err != nil {
+			warnings = append(warnings, fmt.Sprintf("cannot discover the endpoints of %s: %v", key, list.Err))
+		} else if len(list.Endpoints) == 0 {
+			warnings = append(warnings, key+" has no endpoints")
+		}
+	}
+	if refusal = c.checkRoutes(next, lists); refusal != "" || dryRun {
+		return warnings, refusal, nil
+	}
+	return warnings, "", c.deliverFirst(ctx, added, lists)
+}
+
+// readOnce returns the current lists of backends that the leader does not watch yet. If a source is unreachable, the
+// result has the stored list, if any.
+func (c *Catalog) readOnce(ctx context.Context, added backends, s *snapshot) (map[string]discovery.List, error) {
+	w := discovery.NewWatcher(c.Sources, c.Logger)
+	defer w.Stop()
+	w.Set(added, nil)
+	if err := w.Await(ctx); err != nil {
+		return nil, err
+	}
+	lists := w.Lists()
+	for key, list := range lists {
+		if list.Endpoints == nil {
+			list.Endpoints = s.byKey[key].watchState().Endpoints
+			lists[key] = list
+		}
+	}
+	return lists, nil
+}
+
+// checkRoutes returns a refusal if all backends of a route in the active revision are about to be unreadable sources.
+func (c *Catalog) checkRoutes(next *model.Resources, lists map[string]discovery.List) string {
+	active, err := c.Active()
+	if err != nil {
+		return "" // a downgraded control node must be able to replace the revision
+	}
+	for _, name := range slices.Sorted(maps.Keys(next.Routes)) {
+		unreadable, others := "", false
+		for _, pool := range next.PoolsOf(next.Routes[name]) {
+			for _, b := range pool.GetBackends() {
+				key := model.DiscoveryKey(b)
+				if list, ok := lists[key]; ok && list.Endpoints == nil {
+					unreadable = key
+				} else {
+					others = true
+				}
+			}
+		}
+		if active.Routes[name] != nil && unreadable != "" && !others {
+			return fmt.Sprintf("route %s would have no endpoints: %s: %v", name, unreadable, lists[unreadable].Err)
+		}
+	}
+	return ""
+}
+
+// deliverFirst stores new lists and waits until the nodes have them.
+func (c *Catalog) deliverFirst(ctx context.Context, added backends, lists map[string]discovery.List) error {
+	c.mu.Lock()
+	for key := range added {
+		c.lastUsed[key] = c.Now()
+	}
+	c.mu.Unlock()
+	var writes []*write
+	for key, list := range lists {
+		if list.Endpoints != nil {
+			writes = append(writes, &write{key: key, edit: replaceWith(list)})
+		}
+	}
+	forEach(writes, concurrentWrites, func(w *write) { _, w.err = c.records.update(unaudited(), w.key, w.edit) })
+	for _, w := range writes {
+		if w.err != nil {
+			return fmt.Errorf("store the endpoints of %s: %w", w.key, w.err)
+		}
+	}
+	c.awaitNodes(ctx) // a node that is too slow also fails to prepare
+	return nil
+}
+
+// unaudited returns the context for a write that does not complete an operator's call, and therefore must not carry its
+// audit entry. The store applies its own timeout.
+func unaudited() context.Context { return context.Background() }
+
+// deliveryTimeout is the maximum time a call waits for the nodes, which usually respond within milliseconds.
+const deliveryTimeout = 10 * time.Second
+
+// awaitNodes waits until the connected nodes use the lists that are stored now.
+func (c *Catalog) awaitNodes(ctx context.Context) *operatorv1.Delivery {
+	s := c.records.current()
+	var delivery *operatorv1.Delivery
+	_ = c.Presence.Await(ctx, deliveryTimeout, func() bool { // the result shows who is missing
+		delivery = &operatorv1.Delivery{}
+		nodes := c.Fleet.Nodes()
+		for _, node := range nodes {
+			switch has := node.Status.GetEndpointLists(); {
+			case !node.Connected, has == nil: // older nodes refuse a config that needs lists
+			case fleet.CompareVersions(has, s.version) >= 0 || len(s.byKey) == 0:
+				delivery.Nodes++
+			default:
+				delivery.Waiting = append(delivery.Waiting, node.Name)
+			}
+		}
+		if len(delivery.GetWaiting()) == 0 {
+			return false
+		}
+		time.Sleep(time.Duration(len(nodes)) * 10 * time.Microsecond) // avoids a scan for each node's report
+		return true
+	})
+	return delivery
+}

@@ -1,0 +1,237 @@
+package catalog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// ErrNotReplaced is returned if the new members stay unhealthy, or another replacement is in progress.
+var ErrNotReplaced = errors.New("nothing was changed")
+
+const (
+	maxWait = 24 * time.Hour
+	// pendingMargin extends the lifetime of pending members beyond the wait. They expire if the leader fails.
+	pendingMargin = time.Minute
+	// pollInterval is the pause between two rounds of queries to the nodes.
+	pollInterval = 50 * time.Millisecond
+	queryTimeout = 5 * time.Second
+	// concurrentQueries stays below the limit on pending commands per follower.
+	concurrentQueries = 16
+)
+
+// Replace replaces the members of a service that were added by commands, without a failed request. The new members are
+// pending, that is checked but unused, until every node finds them healthy. One write then switches all nodes, and
+// Replace waits for the old members to finish their requests. It may return [ErrNotReplaced].
+func (c *Catalog) Replace(
+	ctx context.Context, m *operatorv1.ReplaceMembersRequest, author string,
+) (*operatorv1.ChangeMembersResponse, error) {
+	ch, err := parseChange(ctx, m.GetService(), m.GetAddresses(), m.GetTtl())
+	if err != nil {
+		return nil, err
+	}
+	wait, drain := m.GetWait().AsDuration(), m.GetDrain().AsDuration()
+	if wait < 0 || wait > maxWait || drain < 0 || drain > maxWait {
+		return nil, fmt.Errorf("%w: the wait and drain times must be 0 to %s", store.ErrInvalid, maxWait)
+	}
+	removed, err := c.switchMembers(ctx, ch, wait, drain, author)
+	if err != nil {
+		return nil, err
+	}
+	response := c.confirm(ctx, ch.key)
+	response.Removed = removed
+	if len(removed) > 0 {
+		response.Open, err = c.awaitDrained(ctx, &fleetv1.EndpointQuery{Key: ch.key, Addresses: removed}, drain)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the members were replaced, but the old ones may still have requests: %w", err)
+	}
+	return response, nil
+}
+
+// switchMembers activates the new members once they are healthy, and returns the addresses that it removed.
+func (c *Catalog) switchMembers(
+	ctx context.Context, ch change, wait, drain time.Duration, author string,
+) (removed []string, err error) {
+	if !c.setReplacing(ch.key, true) {
+		return nil, fmt.Errorf("another replacement of %s is in progress: %w", ch.key, ErrNotReplaced)
+	}
+	defer c.setReplacing(ch.key, false)
+	if err := c.Presence.AwaitNodes(ctx); err != nil {
+		return nil, err
+	}
+	err = c.editMembers(unaudited(), ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
+		return ch.stage(members, c.Now().Add(wait+pendingMargin)), nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := c.awaitHealthy(ctx, ch, wait); err != nil {
+		if undo := c.editMembers(unaudited(), ch.key, author, withoutPending); undo != nil {
+			c.Logger.Warn("cannot remove the pending members; they expire by themselves", "service", ch.key, "error", undo)
+		}
+		return nil, err
+	}
+	isOld := func(m *storev1.Member) bool { return m.GetNode() == "" && !ch.names(m) }
+	oldAddresses := func(members []*storev1.Member) (addresses []string) {
+		for _, m := range members {
+			if isOld(m) {
+				addresses = append(addresses, m.GetAddress())
+			}
+		}
+		return addresses
+	}
+	if old := oldAddresses(c.records.current().byKey[ch.key].members()); len(old) > 0 {
+		// The last tunnel must close before the drain times out. A node that misses this uses its default period.
+		c.queryNodes(ctx, &fleetv1.EndpointQuery{Key: ch.key, Addresses: old, Drain: durationpb.New(drain * 4 / 5)})
+	}
+	err = c.editMembers(context.WithoutCancel(ctx), ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
+		removed = oldAddresses(members)
+		return slices.DeleteFunc(ch.activate(members, c.Now()), isOld), nil
+	})
+	return removed, err
+}
+
+// setReplacing reports whether it changed the state.
+func (c *Catalog) setReplacing(key string, replacing bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	was := c.replacing[key]
+	if replacing {
+		c.replacing[key] = true
+	} else {
+		delete(c.replacing, key)
+	}
+	return was != replacing
+}
+
+// stage returns the members with the missing addresses added as pending.
+func (ch change) stage(members []*storev1.Member, expires time.Time) []*storev1.Member {
+	kept, _ := withoutPending(members) // left behind by a previous leader
+	staged := slices.Clone(kept)
+	for _, address := range ch.addresses {
+		m := &storev1.Member{Address: address, State: uint32(model.EndpointPending), Expires: timestamppb.New(expires)}
+		if _, found := slices.BinarySearchFunc(kept, m, compareMembers); !found {
+			staged = append(staged, m)
+		}
+	}
+	return staged
+}
+
+func withoutPending(members []*storev1.Member) ([]*storev1.Member, error) {
+	return slices.DeleteFunc(slices.Clone(members), func(m *storev1.Member) bool {
+		return m.GetNode() == "" && m.GetState() == uint32(model.EndpointPending)
+	}), nil
+}
+
+// awaitHealthy waits until the addresses pass their health checks on all nodes at once.
+func (c *Catalog) awaitHealthy(ctx context.Context, ch change, wait time.Duration) error {
+	deadline := time.Now().Add(wait)
+	for {
+		obstacle := c.healthObstacle(ctx, ch)
+		switch {
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case !c.Store.IsLeader():
+			return replication.ErrNotLeader
+		case obstacle == "":
+			return nil
+		case !time.Now().Before(deadline):
+			return fmt.Errorf("the new members were not healthy within %s (%s): %w", wait, obstacle, ErrNotReplaced)
+		}
+		if err := c.pause(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// healthObstacle returns one reason why the addresses must not get requests yet, or "".
+func (c *Catalog) healthObstacle(ctx context.Context, ch change) string {
+	if c.inUse()[ch.key] == nil {
+		return ""
+	}
+	results := c.queryNodes(ctx, &fleetv1.EndpointQuery{Key: ch.key, Addresses: ch.addresses})
+	if len(results) == 0 {
+		return "no node is connected"
+	}
+	for _, node := range slices.Sorted(maps.Keys(results)) {
+		r := results[node]
+		if r.err != nil {
+			return r.err.Error()
+		}
+		if unready := r.progress.GetUnready(); len(unready) > 0 {
+			address := slices.Min(slices.Collect(maps.Keys(unready)))
+			return visible.Short(fmt.Sprintf("%s on node %s: %s", address, node, unready[address]), maxReason)
+		}
+	}
+	return ""
+}
+
+// awaitDrained waits up to timeout until the endpoints are idle. It returns their remaining requests and tunnels.
+func (c *Catalog) awaitDrained(ctx context.Context, query *fleetv1.EndpointQuery, timeout time.Duration) (open uint64, err error) {
+	deadline := time.Now().Add(timeout)
+	for {
+		open, complete := uint64(0), true
+		for _, r := range c.queryNodes(ctx, query) {
+			open, complete = open+r.progress.GetOpen(), complete && r.err == nil
+		}
+		if !c.Store.IsLeader() { // the followers' nodes are missing from the results
+			return open, replication.ErrNotLeader
+		}
+		if open == 0 && complete || !time.Now().Before(deadline) {
+			return open, nil
+		}
+		if err := c.pause(ctx); err != nil {
+			return open, err
+		}
+	}
+}
+
+// pause waits between two rounds of queries, longer in a large cluster.
+func (c *Catalog) pause(ctx context.Context) error {
+	select {
+	case <-c.Fleet.Closed():
+		return fleet.ErrClosed
+	default:
+		return sleep(ctx, pollInterval+time.Duration(len(c.Fleet.Nodes()))*time.Millisecond)
+	}
+}
+
+type queryResult struct {
+	progress *fleetv1.EndpointProgress
+	err      error
+}
+
+// queryNodes sends a query to every connected node that serves a config, and returns the results by node.
+func (c *Catalog) queryNodes(ctx context.Context, query *fleetv1.EndpointQuery) map[string]queryResult {
+	var mu sync.Mutex
+	results := map[string]queryResult{}
+	nodes := slices.DeleteFunc(c.Fleet.Nodes(), func(n fleet.Node) bool {
+		return !n.Connected || n.Applied == nil || n.Status.GetEndpointLists() == nil
+	})
+	forEach(nodes, concurrentQueries, func(n fleet.Node) {
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+		defer cancel()
+		result, err := c.Fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{EndpointQuery: query})
+		mu.Lock()
+		defer mu.Unlock()
+		results[n.Name] = queryResult{result.GetEndpointProgress(), err}
+	})
+	return results
+}

@@ -1,0 +1,228 @@
+package catalog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/journal"
+	"github.com/pyserve/pyserve/control/store"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
+)
+
+// ErrNoMember is returned for the removal of an address that no command has added.
+var ErrNoMember = errors.New("nothing was changed")
+
+const (
+	minTTL = time.Second
+	// maxRoutes limits the routes listed for a service.
+	maxRoutes = 100
+)
+
+// change is a validated request to change a service's members.
+type change struct {
+	key       string
+	addresses []string // canonical, sorted, without duplicates
+	ttl       time.Duration
+}
+
+func parseChange(ctx context.Context, service string, addresses []string, ttl *durationpb.Duration) (change, error) {
+	audit.Describe(ctx, "service %.200q", service)
+	ch := change{key: endpointlist.ServicePrefix + service, ttl: ttl.AsDuration()}
+	if err := endpointlist.CheckService(service); err != nil {
+		return ch, fmt.Errorf("%w: %w", store.ErrInvalid, err)
+	}
+	if len(addresses) == 0 || len(addresses) > model.MaxEndpoints {
+		return ch, fmt.Errorf("%w: got %d addresses, want 1 to %d", store.ErrInvalid, len(addresses), model.MaxEndpoints)
+	}
+	if ch.ttl != 0 && ch.ttl < minTTL {
+		return ch, fmt.Errorf("%w: the TTL must be at least %s", store.ErrInvalid, minTTL)
+	}
+	for _, address := range addresses {
+		address, err := endpointlist.ParseAddress(address)
+		if err != nil {
+			return ch, fmt.Errorf("%w: %w", store.ErrInvalid, err)
+		}
+		ch.addresses = append(ch.addresses, address)
+	}
+	slices.Sort(ch.addresses)
+	ch.addresses = slices.Compact(ch.addresses)
+	audit.Describe(ctx, "service %s: %s", service, abbreviate(ch.addresses))
+	return ch, nil
+}
+
+// names reports whether m was added by a command and is one of the addresses.
+func (ch change) names(m *storev1.Member) bool {
+	_, found := slices.BinarySearch(ch.addresses, m.GetAddress())
+	return found && m.GetNode() == ""
+}
+
+// activate returns the members with all of the addresses active.
+func (ch change) activate(members []*storev1.Member, now time.Time) []*storev1.Member {
+	members = slices.DeleteFunc(slices.Clone(members), ch.names)
+	for _, address := range ch.addresses {
+		m := &storev1.Member{Address: address}
+		if ch.ttl > 0 {
+			m.Expires = timestamppb.New(now.Add(ch.ttl))
+		}
+		members = append(members, m)
+	}
+	return members
+}
+
+// Add adds members to a service. Adding a member again replaces its TTL.
+func (c *Catalog) Add(ctx context.Context, m *operatorv1.AddMembersRequest, author string) (*operatorv1.ChangeMembersResponse, error) {
+	ch, err := parseChange(ctx, m.GetService(), m.GetAddresses(), m.GetTtl())
+	if err != nil {
+		return nil, err
+	}
+	renewed := 0
+	for _, member := range c.records.current().byKey[ch.key].members() {
+		if ch.names(member) && member.GetState() == uint32(model.EndpointActive) && (member.GetExpires() != nil) == (ch.ttl > 0) {
+			renewed++
+		}
+	}
+	writing := ctx
+	if renewed == len(ch.addresses) { // heartbeats would displace all other audit entries
+		audit.Skip(ctx)
+		writing = unaudited()
+	}
+	err = c.editMembers(writing, ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
+		return ch.activate(members, c.Now()), nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c.confirm(ctx, ch.key), nil
+}
+
+// Remove removes members from a service. They finish their requests. It may return [ErrNoMember].
+func (c *Catalog) Remove(
+	ctx context.Context, m *operatorv1.RemoveMembersRequest, author string,
+) (*operatorv1.ChangeMembersResponse, error) {
+	ch, err := parseChange(ctx, m.GetService(), m.GetAddresses(), nil)
+	if err != nil {
+		return nil, err
+	}
+	remaining := 0
+	err = c.editMembers(ctx, ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
+		for _, address := range ch.addresses {
+			at, found := slices.BinarySearchFunc(members, &storev1.Member{Address: address}, compareMembers)
+			if !found && at < len(members) && members[at].GetAddress() == address {
+				return nil, fmt.Errorf("%s is container %s on node %s; stop the container instead: %w",
+					address, members[at].GetContainer(), members[at].GetNode(), ErrNoMember)
+			}
+			if !found {
+				return nil, fmt.Errorf("%s is not a member of service %s: %w", address, m.GetService(), ErrNoMember)
+			}
+		}
+		members = slices.DeleteFunc(slices.Clone(members), ch.names)
+		remaining = len(members)
+		return members, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	response := c.confirm(ctx, ch.key)
+	response.Removed = ch.addresses
+	if remaining == 0 && c.inUse()[ch.key] != nil {
+		response.Warnings = append(response.Warnings, fmt.Sprintf("service %s has no members left", m.GetService()))
+	}
+	return response, nil
+}
+
+// editMembers stores the members that edit returns, and journals the change. edit must not modify its argument.
+func (c *Catalog) editMembers(ctx context.Context, key, author string, edit func([]*storev1.Member) ([]*storev1.Member, error)) error {
+	var before, after []*storev1.Member
+	_, err := c.records.update(ctx, key, func(old *storev1.MemberList) (_ *storev1.MemberList, err error) {
+		before = old.GetMembers()
+		after, err = edit(before)
+		return &storev1.MemberList{Members: after}, err
+	})
+	if err != nil {
+		return err
+	}
+	if text := describeChange(before, after); text != "" {
+		c.Journal.Add(journal.ServiceChanged, key, "by "+author+": "+text)
+	}
+	return nil
+}
+
+// confirm waits until the nodes have a stored change.
+func (c *Catalog) confirm(ctx context.Context, key string) *operatorv1.ChangeMembersResponse {
+	_ = c.Presence.AwaitNodes(ctx) // after an election; the change is stored in any case
+	response := &operatorv1.ChangeMembersResponse{Delivery: c.awaitNodes(ctx)}
+	if c.inUse()[key] == nil {
+		response.Warnings = append(response.Warnings, "no route uses "+key+" yet")
+	}
+	if names := c.Presence.DisconnectedNodes(); len(names) > 0 {
+		response.Warnings = append(response.Warnings,
+			"disconnected nodes keep the previous members until they reconnect: "+abbreviate(names))
+	}
+	return response
+}
+
+// Services returns the services that have members or that an active route uses, sorted by name.
+func (c *Catalog) Services() ([]*operatorv1.ServiceSummary, error) {
+	active, err := c.Active()
+	if err != nil {
+		return nil, err
+	}
+	byName := map[string]*operatorv1.ServiceSummary{}
+	service := func(name string) *operatorv1.ServiceSummary {
+		if byName[name] == nil {
+			byName[name] = &operatorv1.ServiceSummary{Name: name}
+		}
+		return byName[name]
+	}
+	for key := range c.inUse() {
+		if name, ok := strings.CutPrefix(key, endpointlist.ServicePrefix); ok {
+			service(name)
+		}
+	}
+	for _, route := range slices.Sorted(maps.Keys(active.Routes)) {
+		for _, pool := range active.PoolsOf(active.Routes[route]) {
+			for _, b := range pool.GetBackends() {
+				if b.GetService() == "" {
+					continue
+				}
+				if s := service(b.GetService()); len(s.GetRoutes()) < maxRoutes && !slices.Contains(s.GetRoutes(), route) {
+					s.Routes = append(s.Routes, route)
+				}
+			}
+		}
+	}
+	for key, r := range c.records.current().byKey {
+		if name, ok := strings.CutPrefix(key, endpointlist.ServicePrefix); ok {
+			for _, m := range r.members() {
+				s := service(name)
+				s.Members = append(s.Members, summarize(m))
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Values(byName), func(a, b *operatorv1.ServiceSummary) int {
+		return strings.Compare(a.GetName(), b.GetName())
+	}), nil
+}
+
+func summarize(m *storev1.Member) *operatorv1.ServiceMember {
+	source := "command"
+	if m.GetNode() != "" {
+		source = "docker"
+	}
+	return &operatorv1.ServiceMember{
+		Address: m.GetAddress(), Source: source, State: stateName(model.EndpointState(m.GetState())),
+		Node: m.GetNode(), Container: m.GetContainer(), Expires: m.GetExpires(),
+	}
+}

@@ -1,0 +1,224 @@
+package discovery
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/config/model"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// firstResponseTimeout is the time after which a source that has not responded counts as unreachable.
+const firstResponseTimeout = 5 * time.Second
+
+// List is the state of a watched backend.
+type List struct {
+	// Endpoints is the last valid list, sorted by address, or nil if there has been none. It must not be modified.
+	Endpoints []model.Endpoint
+	// Err is the reason why the list is not current, and Since is the time of the first of consecutive errors.
+	Err   error
+	Since time.Time
+	// Version increases with each change. It is zero until the source has responded or timed out.
+	Version uint64
+}
+
+// Watcher runs one watch for each backend in a set. It is safe for concurrent use.
+type Watcher struct {
+	sources Sources
+	logger  *slog.Logger
+	changed chan struct{} // capacity 1
+	group   sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below, and the lists of all watches
+	watches map[string]*watch
+	version uint64
+}
+
+type watch struct {
+	list      List
+	cancel    context.CancelFunc
+	responded chan struct{} // closed once list.Version is set or the watch has ended
+	grace     *time.Timer   // non-nil while the list consists of missing endpoints
+}
+
+// NewWatcher returns a Watcher without watches. Call [Watcher.Stop] when done.
+func NewWatcher(sources Sources, logger *slog.Logger) *Watcher {
+	return &Watcher{sources: sources, logger: logger, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
+}
+
+// Set replaces the watched backends, which are keyed by [model.DiscoveryKey]. It ignores `service` backends. If previous
+// is not nil, it returns the state that a new watch starts from.
+func (w *Watcher) Set(backends map[string]*resourcev1.Backend, previous func(key string) List) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for key, old := range w.watches {
+		if backends[key] == nil {
+			old.cancel()
+			old.stopGrace()
+			if old.list.Version == 0 {
+				close(old.responded)
+			}
+			delete(w.watches, key)
+		}
+	}
+	for key, backend := range backends {
+		if w.watches[key] != nil || backend.GetService() != "" {
+			continue
+		}
+		ctx, cancel := context.WithCancel(context.Background())
+		next := &watch{cancel: cancel, responded: make(chan struct{})}
+		if previous != nil {
+			next.list = previous(key)
+		}
+		w.watches[key] = next
+		w.group.Go(func() { w.run(ctx, key, backend, next) })
+	}
+}
+
+// Stop ends all watches and waits for them.
+func (w *Watcher) Stop() {
+	w.Set(nil, nil)
+	w.group.Wait()
+}
+
+// Changed returns a channel that is signaled after a list has changed. Signals are coalesced.
+func (w *Watcher) Changed() <-chan struct{} { return w.changed }
+
+// Lists returns the state of each watch, by key.
+func (w *Watcher) Lists() map[string]List {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	lists := make(map[string]List, len(w.watches))
+	for key, watch := range w.watches {
+		lists[key] = watch.list
+	}
+	return lists
+}
+
+// Await waits until each source has responded or timed out, which takes a few seconds at most.
+func (w *Watcher) Await(ctx context.Context) error {
+	w.mu.Lock()
+	watches := maps.Clone(w.watches)
+	w.mu.Unlock()
+	for _, watch := range watches {
+		select {
+		case <-watch.responded:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+func (w *Watcher) run(ctx context.Context, key string, backend *resourcev1.Backend, watch *watch) {
+	source, err := w.sources.For(backend)
+	if err != nil {
+		w.change(key, watch, func() bool { return watch.fail(err) })
+		return
+	}
+	timeout := time.AfterFunc(firstResponseTimeout, func() {
+		w.change(key, watch, func() bool {
+			return watch.list.Version == 0 && watch.fail(fmt.Errorf("no response within %s", firstResponseTimeout))
+		})
+	})
+	defer timeout.Stop()
+	source.Watch(ctx, backend, func(endpoints []model.Endpoint, err error) {
+		if err == nil {
+			endpoints = endpointlist.Normalize(append([]model.Endpoint{}, endpoints...))
+			if len(endpoints) > model.MaxEndpoints {
+				err = fmt.Errorf("%d endpoints exceed the limit of %d", len(endpoints), model.MaxEndpoints)
+			}
+		}
+		w.change(key, watch, func() bool {
+			if err != nil {
+				return watch.fail(err)
+			}
+			return w.accept(key, watch, endpoints)
+		})
+	})
+}
+
+// change calls edit with mu held, unless the watch has ended. edit reports whether it changed the list.
+func (w *Watcher) change(key string, watch *watch, edit func() bool) {
+	w.mu.Lock()
+	before := watch.list
+	if w.watches[key] != watch || !edit() && before.Version > 0 {
+		w.mu.Unlock()
+		return
+	}
+	if before.Version == 0 {
+		close(watch.responded)
+	}
+	w.version++
+	watch.list.Version = w.version
+	after := watch.list
+	w.mu.Unlock()
+	select {
+	case w.changed <- struct{}{}:
+	default:
+	}
+	switch {
+	case before.Err == nil && after.Err != nil:
+		w.logger.Warn("cannot discover endpoints; keeping the last list", "backend", key, "error", after.Err)
+	case before.Err != nil && after.Err == nil:
+		w.logger.Info("endpoint discovery has recovered", "backend", key, "endpoints", len(after.Endpoints))
+	}
+}
+
+// fail records an error and reports whether it is a new one.
+func (watch *watch) fail(err error) bool {
+	old := watch.list.Err
+	if old == nil {
+		watch.list.Since = time.Now()
+	}
+	watch.list.Err = err
+	watch.stopGrace() // the source must confirm again that it has no endpoints
+	return old == nil || old.Error() != err.Error()
+}
+
+// accept records a list from the source and reports whether the state changed. The caller holds mu.
+func (w *Watcher) accept(key string, watch *watch, endpoints []model.Endpoint) bool {
+	before := watch.list
+	if len(endpoints) > 0 {
+		watch.stopGrace()
+	} else if endpoints = missing(before.Endpoints); len(endpoints) > 0 && watch.grace == nil {
+		var timer *time.Timer
+		timer = time.AfterFunc(model.EmptySourceGrace, func() {
+			w.change(key, watch, func() bool {
+				if watch.grace != timer {
+					return false
+				}
+				watch.list.Endpoints, watch.grace = []model.Endpoint{}, nil
+				return true
+			})
+		})
+		watch.grace = timer
+	}
+	watch.list = List{Endpoints: endpoints, Version: before.Version}
+	return before.Err != nil || before.Endpoints == nil || !slices.Equal(before.Endpoints, endpoints)
+}
+
+// missing returns the endpoints that outlive an empty response. The source has announced the end of terminating ones.
+func missing(endpoints []model.Endpoint) []model.Endpoint {
+	kept := []model.Endpoint{}
+	for _, e := range endpoints {
+		if e.State == model.EndpointActive || e.State == model.EndpointMissing {
+			e.State = model.EndpointMissing
+			kept = append(kept, e)
+		}
+	}
+	return kept
+}
+
+func (watch *watch) stopGrace() {
+	if watch.grace != nil {
+		watch.grace.Stop()
+		watch.grace = nil
+	}
+}

@@ -1,0 +1,226 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/e2e/bench/harness"
+	"github.com/pyserve/pyserve/e2e/proc"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// endpointChurn holds the measurements for one size of a Consul service.
+type endpointChurn struct {
+	Nodes     int `json:"nodes"`
+	Endpoints int `json:"endpoints"`
+	PerSecond int `json:"changes_per_second"`
+	// Delays holds the time from each change in the source until the last node had received it, in ascending order.
+	Delays []time.Duration `json:"delays"`
+	// The shares of one core that a real node and the control node used, and the node's share without changes.
+	NodeCPU    float64 `json:"node_cpu"`
+	QuietCPU   float64 `json:"quiet_cpu"`
+	ControlCPU float64 `json:"control_cpu"`
+	// Memory is the node's memory after the first and the second half of the run.
+	Memory [2]int64 `json:"memory"`
+	// Requests through the node without and with changes.
+	Quiet    latencies `json:"quiet"`
+	Churning latencies `json:"churning"`
+}
+
+const (
+	endpointNodes  = 100
+	endpointTarget = time.Second // p99
+	// maxEndpointChurn caps -churn for this scenario.
+	maxEndpointChurn = time.Minute
+)
+
+// fakeConsul serves one service. Its instances are the numbers first to first+size-1, so a change replaces the oldest.
+type fakeConsul struct {
+	size, port int
+
+	mu      sync.Mutex // guards the fields below
+	first   int
+	changed chan struct{}
+	// pending holds the changes that some node has not received, by the new address.
+	pending map[string]*pendingChange
+	delays  []time.Duration
+}
+
+type pendingChange struct {
+	at      time.Time
+	waiting int // nodes
+}
+
+func instanceHost(n int) string { return fmt.Sprintf("127.%d.%d.%d", 1+n>>16&0x7f, n>>8&0xff, n&0xff) }
+
+// ServeHTTP implements a blocking query.
+func (f *fakeConsul) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	f.mu.Lock()
+	first, changed := f.first, f.changed
+	f.mu.Unlock()
+	if r.FormValue("index") == strconv.Itoa(first+1) {
+		select {
+		case <-changed:
+			f.ServeHTTP(w, r)
+		case <-r.Context().Done():
+		}
+		return
+	}
+	body := []byte("[")
+	for n := first; n < first+f.size; n++ {
+		body = fmt.Appendf(body, `{"Service":{"Address":%q,"Port":%d}},`, instanceHost(n), f.port)
+	}
+	body[len(body)-1] = ']'
+	w.Header().Set("X-Consul-Index", strconv.Itoa(first+1))
+	w.Write(body)
+}
+
+func (f *fakeConsul) change(nodes int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.pending[fmt.Sprintf("%s:%d", instanceHost(f.first+f.size), f.port)] = &pendingChange{time.Now(), nodes}
+	f.first++
+	close(f.changed)
+	f.changed = make(chan struct{})
+}
+
+// received records an update that a light node has received.
+func (f *fakeConsul) received(m *fleetv1.EndpointUpdate) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, list := range m.GetLists() {
+		for _, e := range list.GetEndpoints() {
+			if p := f.pending[e.GetAddress()]; p != nil {
+				if p.waiting--; p.waiting == 0 {
+					f.delays = append(f.delays, time.Since(p.at))
+					delete(f.pending, e.GetAddress())
+				}
+			}
+		}
+	}
+}
+
+func (f *fakeConsul) delivered() (bool, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.pending) == 0, nil
+}
+
+// measureEndpoints changes a small and a large service continuously.
+func (b *bench) measureEndpoints(ctx context.Context, r *report) error {
+	nodes := min(slices.Max(b.options.nodes), endpointNodes)
+	for _, e := range []endpointChurn{{Endpoints: 100, PerSecond: 5}, {Endpoints: model.MaxEndpoints, PerSecond: 100}} {
+		e.Nodes = nodes
+		if err := b.measureEndpointChurn(ctx, &e); err != nil {
+			return fmt.Errorf("%d endpoints: %w", e.Endpoints, err)
+		}
+		r.Endpoints = append(r.Endpoints, e)
+	}
+	return nil
+}
+
+func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) error {
+	backend, err := b.startBackend()
+	if err != nil {
+		return err
+	}
+	defer backend.close()
+	source := &fakeConsul{size: e.Endpoints, port: backend.port, changed: make(chan struct{}), pending: map[string]*pendingChange{}}
+	consul, err := b.startServer(source)
+	if err != nil {
+		return err
+	}
+	defer consul.close()
+	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints), "env", fmt.Sprint("PYSERVE_CONSUL=http://127.0.0.1:", consul.port))
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	c.fleet.onEndpoints = source.received
+	// Nothing listens at the instances' addresses, so they are unchecked backups in the pool that serves the load.
+	const document = "server: {reverse_proxy: [{path: /, health_check: {type: none}, " +
+		"backends: ['127.0.0.1:%d', {consul: api, backup: true}]}]}"
+	if err := c.grow(ctx, e.Nodes); err != nil {
+		return err
+	}
+	if err := c.settle(ctx, fmt.Appendf(nil, document, backend.port)); err != nil {
+		return err
+	}
+	node, err := c.startRealNode(ctx, "real")
+	if err != nil {
+		return err
+	}
+	defer node.process.Kill()
+	if err := awaitReady(ctx, node.process, node.admin); err != nil {
+		return err
+	}
+	return e.run(ctx, c, node, source, min(b.options.churn, maxEndpointChurn))
+}
+
+// run measures a quiet period and then one with changes, both under load.
+func (e *endpointChurn) run(ctx context.Context, c *cluster, node *realNode, source *fakeConsul, lasts time.Duration) error {
+	var usage [2]float64 // of the node and the control node
+	period := func(d time.Duration, change func()) error {
+		began, pids := time.Now(), [2]int{node.process.PID(), c.control.PID()}
+		var before [2]time.Duration
+		for i, pid := range pids {
+			before[i], _ = proc.CPU(pid) // an error recurs below
+		}
+		every := time.Second / time.Duration(e.PerSecond)
+		for next := began; next.Sub(began) < d; next = next.Add(every) {
+			change()
+			if err := harness.Sleep(ctx, time.Until(next.Add(every))); err != nil {
+				return err
+			}
+		}
+		for i, pid := range pids {
+			after, err := proc.CPU(pid)
+			if err != nil {
+				return err
+			}
+			usage[i] = (after - before[i]).Seconds() / time.Since(began).Seconds()
+		}
+		return nil
+	}
+	requests, began := startLoad("http://"+node.listen+"/"), time.Now()
+	err := period(lasts/3, func() {})
+	e.QuietCPU = usage[0]
+	middle := time.Now()
+	for half := 0; half < len(e.Memory) && err == nil; half++ {
+		if err = period(lasts/2, func() { source.change(e.Nodes) }); err == nil {
+			e.NodeCPU, e.ControlCPU = e.NodeCPU+usage[0]/2, e.ControlCPU+usage[1]/2
+			e.Memory[half], err = proc.Memory(node.process.PID())
+		}
+	}
+	samples, loadErr := requests.stop()
+	if err = cmp.Or(err, loadErr); err != nil {
+		return err
+	}
+	e.Quiet.add(samples, began, middle)
+	e.Churning.add(samples, middle, time.Now())
+	if err := poll(ctx, 10*time.Millisecond, source.delivered); err != nil {
+		return fmt.Errorf("wait for the last change: %w", err)
+	}
+	e.Delays = slices.Sorted(slices.Values(source.delays))
+	return nil
+}
+
+func endpointTable(b *bytes.Buffer, rows []endpointChurn) {
+	fmt.Fprintf(b, "\nA Consul service changes while %d nodes are connected, and one more serves %d requests per second:\n\n"+
+		"| endpoints | changes/s | to the last node, p50 / p99 ms | | node CPU, quiet / changing | node memory, half / end | "+
+		"request p99 ms, quiet / changing | control CPU |\n|---:|---:|---:|---|---:|---:|---:|---:|\n", rows[0].Nodes, loadRate)
+	for _, e := range rows {
+		p99 := harness.Quantile(e.Delays, 0.99)
+		fmt.Fprintf(b, "| %d | %d | %s / %s | %s | %.1f / %.1f %% | %s / %s | %s / %s | %.0f %% |\n",
+			e.Endpoints, e.PerSecond, ms(harness.Quantile(e.Delays, 0.5)), ms(p99), harness.Met(p99 <= endpointTarget),
+			100*e.QuietCPU, 100*e.NodeCPU, size(e.Memory[0]), size(e.Memory[1]), ms(e.Quiet.P99), ms(e.Churning.P99), 100*e.ControlCPU)
+	}
+}

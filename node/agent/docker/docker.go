@@ -1,0 +1,279 @@
+// Package docker follows the containers of the local Docker daemon that have the label pyserve.service. It finds their
+// addresses and states; the control plane, or a standalone node, makes them members of services. Labels never create
+// routes.
+//
+// Call [New], then [Watcher.Run] in a goroutine.
+package docker
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pyserve/pyserve/config/endpointlist"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/visible"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+const (
+	retryDelay = time.Second
+	// resyncInterval is the interval between full listings, which detect a hung daemon and lost events.
+	resyncInterval = 15 * time.Second
+	// maxText limits the strings in a report, in bytes.
+	maxText = 300
+)
+
+// Watcher follows one daemon. Its methods other than Run are safe for concurrent use.
+type Watcher struct {
+	socket     string
+	standalone bool
+	logger     *slog.Logger
+	client     *client
+	report     atomic.Pointer[fleetv1.DockerReport]
+	changed    chan struct{} // capacity 1
+
+	// Owned by Run.
+	members map[string]*member // by container ID
+	listed  bool
+}
+
+// member is a container that is, or recently was, ready for requests.
+type member struct {
+	*container
+	stopping     bool
+	missingSince time.Time // zero unless it vanished together with all others
+}
+
+// New returns a Watcher for a unix:// address. A standalone node shares its containers with no other host.
+func New(address string, standalone bool, logger *slog.Logger) (*Watcher, error) {
+	socket, err := socketPath(address)
+	if err != nil {
+		return nil, err
+	}
+	w := &Watcher{
+		socket: socket, standalone: standalone, logger: logger, client: newClient(socket),
+		changed: make(chan struct{}, 1), members: map[string]*member{},
+	}
+	w.report.Store(&fleetv1.DockerReport{})
+	return w, nil
+}
+
+// Report returns the containers, or nil if w is nil. The caller must not modify the result.
+func (w *Watcher) Report() *fleetv1.DockerReport {
+	if w == nil {
+		return nil
+	}
+	return w.report.Load()
+}
+
+// Changed returns a channel that is signaled after the report has changed, or nil if w is nil. Signals are coalesced.
+func (w *Watcher) Changed() <-chan struct{} {
+	if w == nil {
+		return nil
+	}
+	return w.changed
+}
+
+// Run follows the daemon until ctx is done. While the daemon is unreachable, the report keeps the last containers.
+func (w *Watcher) Run(ctx context.Context) {
+	defer w.client.transport.CloseIdleConnections()
+	for {
+		err := w.follow(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		w.publish(err)
+		select {
+		case <-time.After(retryDelay):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// follow lists the containers and applies events until an error occurs.
+func (w *Watcher) follow(ctx context.Context) error {
+	var reader sync.WaitGroup
+	defer reader.Wait()
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	if err := w.client.negotiate(ctx); err != nil {
+		return err
+	}
+	stream, err := w.client.events(ctx) // before the listing, so that no change is missed
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	events := make(chan event)
+	reader.Go(func() { stop(readEvents(ctx, stream, events)) })
+	resync := time.NewTicker(resyncInterval)
+	defer resync.Stop()
+	for err = w.resync(ctx); err == nil; {
+		w.publish(nil)
+		select {
+		case e := <-events:
+			err = w.apply(ctx, e)
+		case <-resync.C:
+			err = w.resync(ctx)
+		case <-ctx.Done():
+			err = context.Cause(ctx)
+		}
+	}
+	return err
+}
+
+func readEvents(ctx context.Context, stream io.Reader, events chan<- event) error {
+	decoder := json.NewDecoder(stream)
+	for {
+		var e event
+		if err := decoder.Decode(&e); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+			return errors.New("the daemon closed the event stream")
+		} else if err != nil {
+			return fmt.Errorf("read events: %w", err)
+		}
+		if strings.HasPrefix(e.Action, "exec_") { // three for each health check
+			continue
+		}
+		select {
+		case events <- e:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// resync replaces the members with the daemon's list. If that is suddenly empty, without events that explain it, the
+// members stay for a grace period.
+func (w *Watcher) resync(ctx context.Context) error {
+	ids, err := w.client.list(ctx)
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if err := w.refresh(ctx, id); err != nil {
+			return err
+		}
+	}
+	slices.Sort(ids)
+	maps.DeleteFunc(w.members, func(id string, m *member) bool {
+		if _, running := slices.BinarySearch(ids, id); running {
+			return false
+		}
+		if m.missingSince.IsZero() {
+			m.missingSince = time.Now()
+		}
+		return len(ids) > 0 || m.stopping || time.Since(m.missingSince) >= model.EmptySourceGrace
+	})
+	w.listed = true
+	return nil
+}
+
+// apply handles an event. A container starts to drain at its stop signal: by the die event, its requests have failed.
+func (w *Watcher) apply(ctx context.Context, e event) error {
+	id := e.Actor.ID
+	switch m := w.members[id]; {
+	case id == "":
+	case e.Action == "kill":
+		if m != nil && m.stopsAt(e.Actor.Attributes["signal"]) {
+			m.stopping = true
+		}
+	case e.Action == "die", e.Action == "destroy":
+		delete(w.members, id)
+	default:
+		if m != nil && e.Action == "start" {
+			m.stopping = false
+		}
+		return w.refresh(ctx, id)
+	}
+	return nil
+}
+
+func (w *Watcher) refresh(ctx context.Context, id string) error {
+	c, err := w.client.inspect(ctx, id)
+	switch old := w.members[id]; {
+	case err != nil:
+		return err
+	case !c.isMember():
+		delete(w.members, id)
+	case old == nil || !old.stopping || old.State.StartedAt != c.State.StartedAt:
+		w.members[id] = &member{container: c}
+	}
+	return nil
+}
+
+// publish updates the report and logs what is new in it.
+func (w *Watcher) publish(failure error) {
+	old, next := w.report.Load(), &fleetv1.DockerReport{Listed: w.listed}
+	for _, m := range w.members {
+		next.Containers = append(next.Containers, w.describe(m))
+	}
+	slices.SortFunc(next.GetContainers(), func(a, b *fleetv1.Container) int {
+		return cmp.Or(strings.Compare(a.GetService(), b.GetService()), strings.Compare(a.GetName(), b.GetName()))
+	})
+	if n := len(next.GetContainers()); n > model.MaxContainers {
+		failure, next.Containers = fmt.Errorf("%d containers exceed the limit of %d", n, model.MaxContainers), old.GetContainers()
+		next.Listed = old.GetListed()
+	}
+	if failure != nil {
+		next.Error, next.ErrorSince = visible.Short(failure.Error(), maxText), cmp.Or(old.GetErrorSince(), timestamppb.Now())
+	}
+	if proto.Equal(old, next) {
+		return
+	}
+	w.report.Store(next)
+	select {
+	case w.changed <- struct{}{}:
+	default:
+	}
+	w.logChanges(old, next)
+}
+
+func (w *Watcher) describe(m *member) *fleetv1.Container {
+	service := m.Config.Labels[serviceLabel]
+	c := &fleetv1.Container{Name: visible.Short(strings.TrimPrefix(m.Name, "/"), maxText), Service: visible.Short(service, maxText)}
+	address, err := m.address(w.standalone)
+	if err = cmp.Or(endpointlist.CheckService(service), err); err != nil {
+		c.Problem = visible.Short(err.Error(), maxText)
+		return c
+	}
+	c.Address = visible.Short(address, maxText)
+	if m.stopping {
+		c.State = uint32(model.EndpointTerminating)
+	} else if !m.missingSince.IsZero() {
+		c.State = uint32(model.EndpointMissing)
+	}
+	return c
+}
+
+func (w *Watcher) logChanges(old, next *fleetv1.DockerReport) {
+	switch {
+	case next.GetError() != "" && old.GetError() == "":
+		w.logger.Warn("cannot read from Docker; keeping the last containers and retrying", "socket", w.socket, "error", next.GetError())
+	case next.GetError() == "" && (old.GetError() != "" || !old.GetListed()):
+		w.logger.Info("connected to Docker", "socket", w.socket, "api", w.client.prefix[2:], "containers", len(next.GetContainers()))
+	}
+	known := map[string]string{}
+	for _, c := range old.GetContainers() {
+		known[c.GetName()] = c.GetProblem()
+	}
+	for _, c := range next.GetContainers() {
+		if c.GetProblem() != "" && c.GetProblem() != known[c.GetName()] {
+			w.logger.Warn("ignoring a container", "container", c.GetName(), "reason", c.GetProblem())
+		}
+	}
+}

@@ -1,0 +1,154 @@
+package agent
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/endpointlist"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// endpointState holds the endpoint lists from the control plane.
+type endpointState struct {
+	lists   map[string]*endpointlist.List
+	version *fleetv1.EndpointVersion
+	file    endpointFile
+	// current is when the lists were last known to be current, in Unix nanoseconds. It is read without Agent.mu.
+	current atomic.Int64
+}
+
+// loadEndpoints activates the lists on disk, before a control node is reached.
+func (a *Agent) loadEndpoints() {
+	state := &a.endpoints
+	m, modified, err := state.file.read()
+	if err != nil {
+		a.options.Logger.Error("cannot use the endpoint lists on disk; waiting for a control node", "reason", err)
+	}
+	if m == nil {
+		return
+	}
+	state.current.Store(modified.UnixNano())
+	keys := a.identity.Load().diskKeys()
+	if earlier, err := loadReleaseKey(a.options.DataDir, earlierKeyFile); err == nil {
+		keys = append(keys, earlier)
+	}
+	for _, stored := range m.GetLists() {
+		list, err := endpointlist.Apply(keys, nil, stored)
+		if err != nil {
+			a.options.Logger.Error("cannot use an endpoint list on disk; waiting for a control node", "reason", err)
+			continue
+		}
+		state.lists[list.Key] = list
+		a.options.Node.SetEndpoints(list.Key, list.Endpoints)
+	}
+	if m.GetVersion() != nil && len(state.lists) == len(m.GetLists()) {
+		state.version = m.GetVersion()
+	}
+}
+
+// known describes the lists for Hello.
+func (e *endpointState) known() *fleetv1.KnownEndpoints {
+	m := &fleetv1.KnownEndpoints{Version: e.version, Signatures: make(map[string][]byte, len(e.lists))}
+	for key, list := range e.lists {
+		m.Signatures[key] = list.Signature
+	}
+	return m
+}
+
+// updateEndpoints handles one part of an update. An invalid list ends the stream, so that the next one starts from the
+// lists that the node really has.
+func (s *session) updateEndpoints(m *fleetv1.EndpointUpdate) error {
+	a, state := s.agent, &s.agent.endpoints
+	// An apply or a service command may be waiting. Mere churn is confirmed by the next periodic Status.
+	awaited := len(m.GetLists()) == 0
+	for _, change := range m.GetLists() {
+		old := state.lists[change.GetKey()]
+		list, err := endpointlist.Apply(a.identity.Load().ReleaseKeys(), old, change)
+		if err != nil {
+			return err
+		}
+		awaited = awaited || !change.GetDelta() || strings.HasPrefix(list.Key, endpointlist.ServicePrefix)
+		state.lists[list.Key], state.file.unsaved = list, true
+		a.options.Node.SetEndpoints(list.Key, list.Endpoints)
+	}
+	if len(m.GetRemoved()) > 0 {
+		used := endpointlist.Backends(a.appliedBundle) // the node may have been skipped, or the store lost
+		for _, key := range m.GetRemoved() {
+			if used[key] == nil {
+				delete(state.lists, key)
+				state.file.unsaved = true
+				a.options.Node.SetEndpoints(key, nil)
+			}
+		}
+	}
+	if m.GetVersion() == nil {
+		return nil
+	}
+	state.version = m.GetVersion()
+	if !awaited {
+		return nil
+	}
+	if state.file.size < smallEndpointFile {
+		a.saveEndpoints(true)
+	}
+	return s.sendStatus(false)
+}
+
+// saveEndpoints writes the file if it is out of date. Unless now is set, it limits the rate of writes.
+func (a *Agent) saveEndpoints(now bool) {
+	state := &a.endpoints
+	if !state.file.unsaved || !now && !state.file.due(a.options.Now()) {
+		return
+	}
+	m := &fleetv1.EndpointUpdate{Version: state.version}
+	for _, key := range slices.Sorted(maps.Keys(state.lists)) {
+		m.Lists = append(m.Lists, state.lists[key].Message(nil))
+	}
+	before := state.file.err
+	if state.file.write(m, a.options.Now()); state.file.err != nil && before == nil {
+		a.options.Logger.Error("cannot save the endpoint lists; serving them from memory and retrying", "error", state.file.err)
+	}
+}
+
+// confirmEndpoints records that the lists are current. It is called periodically while the node is connected.
+func (a *Agent) confirmEndpoints() {
+	now := a.options.Now()
+	a.endpoints.current.Store(now.UnixNano())
+	if a.saveEndpoints(false); len(a.endpoints.lists) > 0 {
+		a.endpoints.file.touch(now)
+	}
+}
+
+// StaleEndpoints returns the keys of the lists in use while no control node is connected, and the time when they were
+// last current. It is safe for concurrent use.
+func (a *Agent) StaleEndpoints() (keys []string, since time.Time) {
+	if a.connected.Load() {
+		return nil, since
+	}
+	since = a.started
+	if current := a.endpoints.current.Load(); current != 0 {
+		since = time.Unix(0, current)
+	}
+	_, b := a.Served()
+	return slices.Sorted(maps.Keys(endpointlist.Backends(b))), since
+}
+
+// checkLists returns a refusal if a peer's bundle needs a list that the node lacks. Only control nodes supply lists, so
+// its routes would respond 503 where the active bundle works.
+func (a *Agent) checkLists(b *bundle.Bundle) []*fleetv1.Refusal {
+	if a.appliedBundle == nil {
+		return nil
+	}
+	used := endpointlist.Backends(a.appliedBundle)
+	for _, key := range slices.Sorted(maps.Keys(endpointlist.Backends(b))) {
+		if a.endpoints.lists[key] == nil && used[key] == nil {
+			return refusal("", fmt.Errorf("the endpoints of %s are unknown until a control node is reachable", key))
+		}
+	}
+	return nil
+}
