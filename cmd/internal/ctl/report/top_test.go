@@ -3,7 +3,7 @@ package report
 import (
 	"bytes"
 	"math"
-	"slices"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -82,7 +82,7 @@ func TestTopRatesOfBackends(t *testing.T) {
 	}
 	top := TopOf(before, after, 10).Backends
 	want := []TopBackend{{Backend: "a:1", BackendRates: BackendRates{Requests: 30, Errors: 15}}, {Backend: "b:1", BackendRates: BackendRates{Requests: 2, Errors: 1}}}
-	if !slices.Equal(top, want) {
+	if !reflect.DeepEqual(top, want) {
 		t.Errorf("got %+v, want %+v", top, want)
 	}
 	backends := []Backend{{Address: "c:1", State: "healthy"}, {Address: "a:1", State: "unhealthy"}}
