@@ -108,10 +108,10 @@ func TestStreamStaysWithItsBackend(t *testing.T) {
 // TestStreamDoesNotWaitForHTTP1 sends a concurrent gRPC call to a backend that prefers HTTP/1.1.
 func TestStreamDoesNotWaitForHTTP1(t *testing.T) {
 	s := sharedConns{http1: true}
-	if _, _, first := s.join(nil, Identity{offer: offerBoth}, 0); !first {
+	if _, _, first := s.join(nil, Identity{offer: offerBoth}); !first {
 		t.Error("a request waits for a connection, and there is none")
 	}
-	if _, _, first := s.join(nil, Identity{offer: offerHTTP2}, 0); !first {
+	if _, _, first := s.join(nil, Identity{offer: offerHTTP2}); !first {
 		t.Error("a call waits for a connection over HTTP/1.1")
 	}
 }

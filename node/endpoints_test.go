@@ -1,0 +1,144 @@
+package node
+
+import (
+	"crypto/hkdf"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/nodetest"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// serviceRoute returns a config whose route /api uses the service api.
+func serviceRoute() *nodetest.Build {
+	b := nodetest.NewBuild().Route("/api", 1)
+	b.Pools["/api"].Backends = []*resourcev1.Backend{{Service: "api", Weight: 1}}
+	return b
+}
+
+func loopbackEndpoints(ports ...uint32) []model.Endpoint {
+	list := []model.Endpoint{}
+	for _, port := range ports {
+		list = append(list, model.Endpoint{Address: fmt.Sprint("127.0.0.1:", port)})
+	}
+	return list
+}
+
+// getAPI requests /api with a cookie, and returns the response and any new cookie.
+func getAPI(t *testing.T, n *Node, cookie string) (status int, body, newCookie string) {
+	t.Helper()
+	r, _ := http.NewRequest(http.MethodGet, "http://"+n.ListenAddress()+"/api", nil)
+	r.Header.Set("Cookie", cookie)
+	response, err := client(t, nil).Do(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	data, _ := io.ReadAll(response.Body)
+	newCookie, _, _ = strings.Cut(response.Header.Get("Set-Cookie"), ";")
+	return response.StatusCode, string(data), newCookie
+}
+
+func TestEmptyServiceResponds503(t *testing.T) {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Host) }))
+	defer s.Close()
+	n := newNode(t, Options{})
+	n.SetEndpoints("service:api", []model.Endpoint{{Address: s.Listener.Addr().String()}})
+	apply(t, n, 1, serviceRoute().Route("/", textBackend(t, "other")))
+	if _, host, _ := getAPI(t, n, ""); host != "api" {
+		t.Errorf("the backend got Host %q, want api", host)
+	}
+	n.SetEndpoints("service:api", loopbackEndpoints())
+	if status, _, _ := getAPI(t, n, ""); status != http.StatusServiceUnavailable {
+		t.Errorf("status %d, want 503", status)
+	}
+}
+
+func TestStickyClientKeepsItsEndpoint(t *testing.T) {
+	n, b := newNode(t, Options{}), serviceRoute()
+	b.Routes["/api"].Sticky = &resourcev1.Sticky{Cookie: "s"}
+	apply(t, n, 1, b)
+	first, second := textBackend(t, "first"), textBackend(t, "second")
+	n.SetEndpoints("service:api", loopbackEndpoints(first))
+	_, _, cookie := getAPI(t, n, "")
+	n.SetEndpoints("service:api", loopbackEndpoints(second, first))
+	for range 4 {
+		if _, body, again := getAPI(t, n, cookie); body != "first" || again != "" {
+			t.Fatalf("response from %s with cookie %q, want first without one", body, again)
+		}
+	}
+	n.SetEndpoints("service:api", loopbackEndpoints(second))
+	if _, body, again := getAPI(t, n, cookie); body != "second" || again == "" {
+		t.Errorf("response from %s with cookie %q, want second with a new one", body, again)
+	}
+}
+
+// Release 0.2.0 derives the cookie from the configured address, whatever is behind it.
+func TestCookieOfAHostNameIsUnchanged(t *testing.T) {
+	port := textBackend(t, "named")
+	n, b := newNode(t, Options{}), nodetest.NewBuild().Route("/api", port)
+	b.Routes["/api"].Sticky, b.Pools["/api"].Backends[0].Host = &resourcev1.Sticky{Cookie: "s"}, "localhost"
+	n.SetSharedSecrets([][]byte{[]byte("secret")})
+	apply(t, n, 1, b)
+	testenv.Eventually(t, "localhost is resolved", func() bool { return len(n.Backends()[0].GetEndpoints()) > 0 })
+	key, _ := hkdf.Key(sha256.New, []byte("secret"), nil, "pyserve sticky cookies", sha256.Size)
+	mac := hmac.New(sha256.New, key)
+	fmt.Fprint(mac, "localhost:", port)
+	released := "s=" + base64.RawURLEncoding.EncodeToString(mac.Sum(nil)[:16])
+	if _, _, got := getAPI(t, n, ""); got != released {
+		t.Errorf("cookie %q, want %q", got, released)
+	}
+	if _, _, got := getAPI(t, n, released); got != "" {
+		t.Errorf("the cookie was replaced by %q", got)
+	}
+}
+
+func TestRemovedEndpointLosesItsTunnels(t *testing.T) {
+	n := newNode(t, Options{TunnelRemovalTime: time.Millisecond})
+	apply(t, n, 1, serviceRoute())
+	old, _ := echoBackend(t)
+	next, _ := echoBackend(t)
+	n.SetEndpoints("service:api", loopbackEndpoints(old))
+	c := dialWebSocket(t, n, "/api")
+	n.SetEndpoints("service:api", loopbackEndpoints(old, next))
+	wantEcho(t, c)
+	query := &fleetv1.EndpointQuery{Key: "service:api", Addresses: []string{loopbackEndpoints(old)[0].Address}}
+	if got := n.EndpointProgress(query).GetOpen(); got != 1 {
+		t.Errorf("%d open, want the tunnel", got)
+	}
+	n.SetEndpoints("service:api", loopbackEndpoints(next))
+	wantGoingAway(t, c)
+	c.Close()
+	testenv.Eventually(t, "the endpoint is forgotten", func() bool { return len(n.Backends()[0].GetEndpoints()) == 1 })
+}
+
+func TestFailingEndpointIsEjected(t *testing.T) {
+	n, b := newNode(t, Options{}), serviceRoute()
+	hour := durationpb.New(time.Hour)
+	b.Pools["/api"].OutlierDetection = &resourcev1.OutlierDetection{
+		ConsecutiveFailures: 2, Interval: hour, BaseEjectionTime: hour, MaxEjectionTime: hour, MaxEjectionPercent: 50,
+	}
+	apply(t, n, 1, b)
+	list := loopbackEndpoints(newStatusBackend(t, 503).port, newStatusBackend(t, 200).port)
+	n.SetEndpoints("service:api", list)
+	testenv.Eventually(t, "the endpoint is ejected", func() bool {
+		getAPI(t, n, "")
+		return n.Backends()[0].GetReason() == "1 of 2 endpoints failing"
+	})
+	if got := n.Evidence(list[0].Address).GetEvidence(); len(got) != 1 || got[0].GetEndpoint() != list[0].Address {
+		t.Errorf("evidence %v, want one entry for %s", got, list[0].Address)
+	}
+}
