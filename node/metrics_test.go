@@ -28,6 +28,8 @@ func TestEveryMetricIsReported(t *testing.T) {
 	build.Pools["/pool"].CircuitBreaker = &resourcev1.CircuitBreaker{MaxRequests: 1}
 	build.Routes["/pool"].RateLimit = clusterRateLimitBuild(1, a.port).Routes["/"].RateLimit
 	build.Routes["/pool"].Mirror = &resourcev1.Mirror{Host: "127.0.0.1", Port: b.port, Percent: 1}
+	build.Pools["/pool"].Backends = append(build.Pools["/pool"].Backends, &resourcev1.Backend{Service: "api", Weight: 1})
+	n.SetEndpoints("service:api", loopbackEndpoints(a.port))
 	pair := certtest.New(t).Issue(t, "a.example")
 	apply(t, n, 1, traced(build.Serve(pair.ChainPEM, pair.KeyPEM), nodetest.NewCollector(t)))
 	families, err := registry.Gather()

@@ -63,6 +63,9 @@ func (a *Agent) restoreAnswers() {
 
 // keepAnswers saves the DNS answers until stop is closed, whether or not a control node is reachable.
 func (a *Agent) keepAnswers(stop <-chan struct{}) {
+	if a.answers.path == "" { // Boot was not called
+		return
+	}
 	ticker := time.NewTicker(answersPause)
 	defer ticker.Stop()
 	for {
@@ -78,7 +81,7 @@ func (a *Agent) keepAnswers(stop <-chan struct{}) {
 func (a *Agent) saveAnswers() {
 	s, n := &a.answers, a.options.Node
 	version := n.DNS().AnswersVersion()
-	if s.path == "" || s.foreign || n.Applied() == nil || n.Stopping() ||
+	if s.foreign || n.Applied() == nil || n.Stopping() ||
 		version == s.version && !s.failed && time.Since(s.saved) < answersRefresh {
 		return
 	}

@@ -30,6 +30,7 @@ type feed struct {
 	list     listing
 	size     int           // length of the last applied list
 	dirty    bool          // list has not been applied
+	draining bool          // some endpoints were draining at the last update
 	inFlight int           // requests of draining endpoints at the last update
 	drainFor time.Duration // see SetDrainTime
 	drained  time.Time     // when Options.Draining was last called
@@ -194,9 +195,10 @@ func (f *feed) update() {
 	}
 	if f.inFlight = inFlight; draining > 0 {
 		f.later.schedule(minPause)
-	} else if !f.drained.IsZero() {
+	} else if f.draining {
 		f.drained, f.drainFor = time.Time{}, 0
 	}
+	f.draining = draining > 0
 }
 
 // attach gives a new backend the current endpoints.

@@ -200,8 +200,8 @@ func TestUnusableSpecsAreRefusedByField(t *testing.T) {
 func TestCloseRemovesAllBackends(t *testing.T) {
 	removed := 0
 	r := NewRegistry(Options{Removed: func(*Backend) { removed++ }, Resolver: newFakeResolver("127.0.0.1")})
-	a := acquire(t, r, Spec{Host: "a", Port: 1})
-	acquire(t, r, Spec{Host: "b", Port: 1})
+	a := acquire(t, r, Spec{Host: "10.0.0.1", Port: 1})
+	acquire(t, r, Spec{Host: "10.0.0.2", Port: 1})
 	r.Close()
 	r.Close()
 	a.Release()
