@@ -26,7 +26,7 @@ func TestJSONFormat(t *testing.T) {
 	want := `{"time":"2026-11-23T19:01:43.123456Z","client":"192.0.2.7","method":"GET","host":"example.com","target":"/a?b=1",` +
 		`"proto":"HTTP/1.1","status":200,"received":3,"sent":512,"took":0.001234,"upstream_took":0.001100,"route":"/a",` +
 		`"backend":"10.0.0.1:3000","request_id":"0f1e2d3c","user_agent":"curl/8.9","referer":"https://example.com/","class":"",` +
-		`"retries":1,"part":2,"user":"ann","grpc_status":"UNAVAILABLE","listener":"main","trace_id":"4bf92f3577b34da6a3ce929d0e0e4736"}` + "\n"
+		`"retries":1,"part":2,"user":"ann","grpc_status":"UNAVAILABLE","listener":"main","trace_id":"4bf92f3577b34da6a3ce929d0e0e4736","cache":"","endpoint":""}` + "\n"
 	if got := line(&e, JSON, 100); got != want {
 		t.Errorf("\n%swant\n%s", got, want)
 	}
