@@ -76,12 +76,12 @@ func TestStickyClientKeepsItsEndpoint(t *testing.T) {
 	_, _, cookie := getAPI(t, n, "")
 	n.SetEndpoints("service:api", loopbackEndpoints(second, first))
 	for range 4 {
-		if _, body, again := getAPI(t, n, cookie); body != "first" || again != "" {
+		if _, body, again := getAPI(t, n, cookie); body != "first /" || again != "" {
 			t.Fatalf("response from %s with cookie %q, want first without one", body, again)
 		}
 	}
 	n.SetEndpoints("service:api", loopbackEndpoints(second))
-	if _, body, again := getAPI(t, n, cookie); body != "second" || again == "" {
+	if _, body, again := getAPI(t, n, cookie); body != "second /" || again == "" {
 		t.Errorf("response from %s with cookie %q, want second with a new one", body, again)
 	}
 }
