@@ -211,7 +211,7 @@ func TestDockerStandalone(t *testing.T) {
 	n := &standalone{file: filepath.Join(t.TempDir(), "config.yaml"), admin: local(freePort(t)), listen: local(freePort(t))}
 	n.write(t, serviceConfig)
 	args := []string{"node", "--config", n.file, "--admin", n.admin, "--listen", n.listen}
-	runToEnd(t, command{name: "without", program: programs.pyserve, args: args}, "").expect(t, 1, "requires --docker")
+	runToEnd(t, command{name: "without", program: programs.pyserve, args: args}, "").expect(t, 2, "requires --docker")
 	n.process = launch(t, command{name: "alone", program: programs.pyserve, args: append(args, "--docker", docker.URL())})
 	n.logs(t, "serving")
 	get(t, newClient(t, nil, false), "http://"+n.listen+"/").received(t)

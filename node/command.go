@@ -27,6 +27,8 @@ func (n *Node) Execute(command *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		return &fleetv1.NodeResult{Id: command.GetId(), Failure: record}
 	case command.GetLatestFailures() != 0:
 		return &fleetv1.NodeResult{Id: command.GetId(), Failure: n.latestFailures(int(command.GetLatestFailures()))}
+	case command.GetEndpointQuery() != nil:
+		return &fleetv1.NodeResult{Id: command.GetId(), EndpointProgress: n.EndpointProgress(command.GetEndpointQuery())}
 	case command.GetBackend() != "":
 		return &fleetv1.NodeResult{Id: command.GetId(), Verdicts: n.Evidence(command.GetBackend()), Revision: n.Applied().GetRevision()}
 	}

@@ -229,6 +229,9 @@ func (c *Catalog) queryNodes(ctx context.Context, query *fleetv1.EndpointQuery) 
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
 		result, err := c.Fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{EndpointQuery: query})
+		if err == nil && result.GetEndpointProgress() == nil {
+			err = fmt.Errorf("node %s did not report on the endpoints: %s", n.Name, result.GetReason())
+		}
 		mu.Lock()
 		defer mu.Unlock()
 		results[n.Name] = queryResult{result.GetEndpointProgress(), err}
