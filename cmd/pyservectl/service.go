@@ -38,7 +38,7 @@ across applies and restarts, and the config is unchanged. Adding a member again 
 Exit code 1 means that not every connected node has confirmed the change yet.`,
 		Example: `  pyservectl service add api 10.0.0.3:8000 10.0.0.4:8000
   pyservectl service add api 10.0.0.5:8000 --ttl 30s`,
-		Args: memberArgs,
+		Args: cobra.MinimumNArgs(2), PreRunE: checkMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request := &operatorv1.AddMembersRequest{Service: args[0], Addresses: args[1:], Ttl: durationpb.New(ttl)}
 			return s.changeMembers(cmd, args, 0, func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
@@ -59,7 +59,7 @@ func newServiceRemoveCommand(s *settings) *cobra.Command {
 Exit code 1 means that an address is not a member, or that not every connected node has confirmed
 the change yet.`,
 		Example: `  pyservectl service remove api 10.0.0.3:8000`,
-		Args:    memberArgs,
+		Args:    cobra.MinimumNArgs(2), PreRunE: checkMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return s.changeMembers(cmd, args, 0, func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
 				return c.RemoveMembers(ctx, &operatorv1.RemoveMembersRequest{Service: args[0], Addresses: args[1:]})
@@ -83,7 +83,7 @@ Exit code 1 means that the new members stayed unhealthy and nothing was changed,
 connected node has confirmed the switch. Keep the old members running in either case.`,
 		Example: `  pyservectl service replace api 10.0.0.3:8001 && systemctl stop api-blue
   pyservectl service replace api 10.0.0.3:8001 10.0.0.4:8001 --wait 5m --drain 2m`,
-		Args: memberArgs,
+		Args: cobra.MinimumNArgs(2), PreRunE: checkMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if wait < 0 || drain < 0 {
 				return fmt.Errorf("--wait and --drain must not be negative: %s", min(wait, drain))
@@ -104,12 +104,9 @@ connected node has confirmed the switch. Keep the old members running in either 
 	return cmd
 }
 
-// memberArgs validates NAME HOST:PORT... and makes the addresses canonical.
-func memberArgs(cmd *cobra.Command, args []string) (err error) {
-	if err := cobra.MinimumNArgs(2)(cmd, args); err != nil {
-		return err
-	}
-	err = endpointlist.CheckService(args[0])
+// checkMembers validates NAME HOST:PORT... and makes the addresses canonical.
+func checkMembers(_ *cobra.Command, args []string) error {
+	err := endpointlist.CheckService(args[0])
 	for i := 1; i < len(args) && err == nil; i++ {
 		args[i], err = endpointlist.ParseAddress(args[i])
 	}
