@@ -17,7 +17,7 @@ type cluster struct {
 	rollout  *operatorv1.RolloutStatus
 	failed   []report.FailedRequest
 	routes   *operatorv1.ListRoutesResponse
-	routesOf uint64 // the revision of routes
+	routesOf string // the revision and digest of routes
 
 	results map[string]error // of each feed's last poll
 	verdict *verdict         // nil until complete

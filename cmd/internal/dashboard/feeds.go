@@ -3,6 +3,7 @@ package dashboard
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -97,12 +98,9 @@ func keepDissenters(nodes map[string]string, state string) {
 
 // loadRoutes lists the routes once per revision.
 func loadRoutes(ctx context.Context, s *session) (any, func(*cluster), error) {
-	var revision uint64
-	var current bool
-	s.view(func(c *cluster) {
-		revision, current = c.status.Revision, c.routesOf == c.status.Revision && c.routes != nil
-	})
-	if current {
+	var revision, listed string
+	s.view(func(c *cluster) { revision, listed = fmt.Sprint(c.status.Revision, " ", c.status.Digest), c.routesOf })
+	if revision == listed {
 		return nil, nil, nil
 	}
 	stream, err := s.ListRoutes(ctx, &operatorv1.ListRoutesRequest{})
