@@ -15,7 +15,7 @@ import (
 )
 
 // The default leaves room for an overloaded machine.
-var incidentLimit = flag.Duration("incident-limit", patience, "time in which the dashboard must name an incident; the target is 5s")
+var incidentLimit = flag.Duration("incident-limit", patience, "time limit for naming an incident; the target is 5s")
 
 // TestDashboardNamesIncidents stages five incidents while the overview is open.
 func TestDashboardNamesIncidents(t *testing.T) {

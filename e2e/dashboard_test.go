@@ -14,7 +14,9 @@ import (
 // openDashboard starts `pyservectl dashboard` in a directory and returns the address that it printed.
 func openDashboard(t *testing.T, dir string, args ...string) (p *process, address string) {
 	t.Helper()
-	p = launch(t, command{name: "dashboard", program: programs.pyservectl, args: append(args, "dashboard", "--browser=false"), dir: dir})
+	p = launch(t, command{
+		name: "dashboard", program: programs.pyservectl, args: append(args, "dashboard", "--browser=false"), dir: dir,
+	})
 	eventually(t, "it prints its address", func() string {
 		if !strings.Contains(p.stdout.String(), "Ctrl-C") {
 			return "it has printed " + p.stdout.String()
@@ -43,7 +45,8 @@ func showDashboard(b *browser, address string) dashboardTab {
 }
 
 func (d dashboardTab) resize(width int) {
-	d.call("Emulation.setDeviceMetricsOverride", map[string]any{"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false}, nil)
+	d.call("Emulation.setDeviceMetricsOverride",
+		map[string]any{"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false}, nil)
 }
 
 // open loads a page as if its URL had been typed.
@@ -171,7 +174,7 @@ func TestDashboardInABrowser(t *testing.T) {
 		{"revision?number=1", "created", "/broken", markup},
 		{"failures", "/broken/%3Csvg/onload=alert(1)%3E", "The backend could not be reached.", "connection refused"},
 		{"events", "revision applied", "node connected"},
-		{"map?url=/good/x", "Listeners", good.address(), markup, "GET /x"},
+		{"map?url=/good/x", "2 nodes", good.address(), markup, "GET /x"},
 		{"route?name=" + url.QueryEscape(markup), markup, "This route does not exist"},
 	} {
 		d.visit(page[0])
@@ -182,6 +185,8 @@ func TestDashboardInABrowser(t *testing.T) {
 		d.holds("document.documentElement.scrollWidth <= 390")
 	}
 	d.resize(1280)
+	d.visit("map")
+	d.shows("#map", "Listeners", "/good", good.address(), markup)
 
 	// The keyboard leads to a route, and the search survives going back.
 	d.press("g", "r", "/", "e", "v", "i", "l")

@@ -73,7 +73,8 @@ func TestTeamSeesOnlyItsOwnTraffic(t *testing.T) {
 			t.Errorf("history of %v: got %v, %v, want %d points", request, got, err, want)
 		}
 	}
-	if _, err := o.GetRoutePolicies(ctx, &operatorv1.GetRoutePoliciesRequest{Route: "/admin"}); !errors.Is(err, teams.ErrOutsideGrant) {
+	_, err := o.GetRoutePolicies(ctx, &operatorv1.GetRoutePoliciesRequest{Route: "/admin"})
+	if !errors.Is(err, teams.ErrOutsideGrant) {
 		t.Errorf("policies of another owner's route: got %v, want %v", err, teams.ErrOutsideGrant)
 	}
 }

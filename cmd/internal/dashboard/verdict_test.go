@@ -49,7 +49,8 @@ func TestVerdict(t *testing.T) {
 			"bad 50% of all requests are failing failures 1 ",
 		},
 		{
-			"one backend down", messages{backends(&backend{Address: "a:1", State: "healthy"}, &backend{Address: "b:1", State: "unhealthy"})},
+			"one backend down",
+			messages{backends(&backend{Address: "a:1", State: "healthy"}, &backend{Address: "b:1", State: "unhealthy"})},
 			"warn Endpoint b:1 is unhealthy backend?address=b%3A1 1 degraded",
 		},
 		{
@@ -77,7 +78,8 @@ func TestVerdict(t *testing.T) {
 			"warn 100% of attempts to backend a:1 are failing backend?address=a%3A1 1 degraded",
 		},
 		{
-			"a disconnected node", messages{&operatorv1.GetStatusResponse{Nodes: []*operatorv1.NodeStatus{{Name: "n2", State: "disconnected"}}}},
+			"a disconnected node",
+			messages{&operatorv1.GetStatusResponse{Nodes: []*operatorv1.NodeStatus{{Name: "n2", State: "disconnected"}}}},
 			"warn Node n2 is disconnected node?name=n2 1 ",
 		},
 		{

@@ -32,11 +32,17 @@ const sections = [
 
 const hrefOf = section => `./${Object.keys(section.pages)[0]}`;
 
-const sidebar = h('aside.sidebar'), banner = h('div', { id: 'lost', role: 'alert' }), main = h('main', { tabindex: -1 });
-document.body.append(h('button.skip.button', { onclick: () => main.focus() }, 'Skip to content'), sidebar, h('div.content', banner, main));
+const sidebar = h('aside.sidebar'),
+  banner = h('div', { id: 'lost', role: 'alert' }),
+  main = h('main', { tabindex: -1 });
+document.body.append(
+  h('button.skip.button', { onclick: () => main.focus() }, 'Skip to content'),
+  sidebar,
+  h('div.content', banner, main),
+);
 
 const prefersDark = matchMedia('(prefers-color-scheme: dark)');
-const systemTheme = () => prefersDark.matches ? 'dark' : 'light';
+const systemTheme = () => (prefersDark.matches ? 'dark' : 'light');
 
 function applyTheme() {
   document.documentElement.dataset.theme = localStorage.getItem('theme') ?? systemTheme();
@@ -52,25 +58,59 @@ function toggleTheme() {
 
 // alertOf counts the problems whose cause is on one of a section's pages. The overview counts all.
 function alertOf(section) {
-  const problems = (feeds.verdict?.problems ?? [])
-    .filter(p => p.level !== 'info' && ('' in section.pages || p.link.split('?')[0] in section.pages));
+  const problems = (feeds.verdict?.problems ?? []).filter(
+    p => p.level !== 'info' && ('' in section.pages || p.link.split('?')[0] in section.pages),
+  );
   return problems.length > 0 && h(`span.count.${problems[0].level}`, problems.length, h('span.hidden', ' problems'));
 }
 
 function renderFrame(current) {
-  const live = link.lost ? { level: 'bad', label: 'Offline' } : link.updated ? { level: 'ok', label: 'Live' } : { level: 'idle', label: 'Connecting' };
-  patch(sidebar,
-    h('a.brand', { href: './' }, h('img', { src: 'icon.svg', alt: '', width: 26, height: 26 }),
-      h('span', h('b', 'PyServe'), h('small', { id: 'cluster' }, feeds.status?.cluster))),
-    h('nav', { 'aria-label': 'Pages' }, sections.map(section => [
-      section.group && h('p.group', section.group),
-      h('a', { href: hrefOf(section), title: `Shortcut: g, ${section.key}`, 'aria-current': section === current && 'page' },
-        icon(section.icon), section.title, alertOf(section)),
-    ])),
-    h('footer', h('span', { title: feeds.connection?.control }, status(live)),
-      h('button.button.square', { onclick: toggleTheme, 'aria-label': 'Switch between light and dark' }, icon('theme'))));
-  patch(banner, link.lost && [icon('bad'), h('p', h('b', 'Connection lost. '),
-    link.updated && `Showing data from ${format.clock(link.updated)}. `, 'Reconnecting…', h('small', link.lost))]);
+  const live = link.lost
+    ? { level: 'bad', label: 'Offline' }
+    : link.updated
+      ? { level: 'ok', label: 'Live' }
+      : { level: 'idle', label: 'Connecting' };
+  patch(
+    sidebar,
+    h(
+      'a.brand',
+      { href: './' },
+      h('img', { src: 'icon.svg', alt: '', width: 26, height: 26 }),
+      h('span', h('b', 'PyServe'), h('small', { id: 'cluster' }, feeds.status?.cluster)),
+    ),
+    h(
+      'nav',
+      { 'aria-label': 'Pages' },
+      sections.map(section => [
+        section.group && h('p.group', section.group),
+        h(
+          'a',
+          { href: hrefOf(section), title: `Shortcut: g, ${section.key}`, 'aria-current': section === current && 'page' },
+          icon(section.icon),
+          section.title,
+          alertOf(section),
+        ),
+      ]),
+    ),
+    h(
+      'footer',
+      h('span', { title: feeds.connection?.control }, status(live)),
+      h('button.button.square', { onclick: toggleTheme, 'aria-label': 'Switch between light and dark' }, icon('theme')),
+    ),
+  );
+  patch(
+    banner,
+    link.lost && [
+      icon('bad'),
+      h(
+        'p',
+        h('b', 'Connection lost. '),
+        link.updated && `Showing data from ${format.clock(link.updated)}. `,
+        'Reconnecting…',
+        h('small', link.lost),
+      ),
+    ],
+  );
   main.classList.toggle('stale', Boolean(link.lost));
 }
 
@@ -81,7 +121,9 @@ function render() {
   renderFrame(section);
   patch(main, renderPage());
   const alarm = link.lost ? 'Offline' : { bad: 'Problem', warn: 'Warning' }[feeds.verdict?.level];
-  document.title = visible([alarm, main.querySelector('h1')?.textContent, feeds.status?.cluster, 'PyServe'].filter(Boolean).join(' · '));
+  document.title = visible(
+    [alarm, main.querySelector('h1')?.textContent, feeds.status?.cluster, 'PyServe'].filter(Boolean).join(' · '),
+  );
 }
 
 function openPage() {
@@ -91,7 +133,8 @@ function openPage() {
   renderPage = section.pages[pageName()](visit.signal);
   main.replaceChildren();
   render();
-  const nav = sidebar.querySelector('nav'), current = nav.querySelector('[aria-current]');
+  const nav = sidebar.querySelector('nav'),
+    current = nav.querySelector('[aria-current]');
   nav.scrollLeft = current.offsetLeft - (nav.clientWidth - current.offsetWidth) / 2;
 }
 

@@ -1,7 +1,20 @@
 // The connection to the server: a stream of feeds, and queries for the data of single pages.
 
-const names = ['connection', 'verdict', 'status', 'traffic', 'routes', 'backends', 'controls', 'certificates', 'revisions',
-  'rollout', 'apply', 'events', 'failures'];
+const names = [
+  'connection',
+  'verdict',
+  'status',
+  'traffic',
+  'routes',
+  'backends',
+  'controls',
+  'certificates',
+  'revisions',
+  'rollout',
+  'apply',
+  'events',
+  'failures',
+];
 
 // The server sends a ping every two seconds.
 const silenceLimit = 6000;
@@ -40,7 +53,10 @@ export function connect() {
   source = new EventSource('api/stream');
   source.onerror = fail;
   expectMessage();
-  for (const name of names) source.addEventListener(name, event => { feeds[name] = JSON.parse(event.data); });
+  for (const name of names)
+    source.addEventListener(name, event => {
+      feeds[name] = JSON.parse(event.data);
+    });
   source.addEventListener('ping', () => {
     expectMessage();
     link.lost = feeds.connection?.error ?? '';
@@ -50,7 +66,7 @@ export function connect() {
 }
 
 // Browsers allow six connections per server, so hidden tabs give theirs up.
-document.addEventListener('visibilitychange', () => document.hidden ? disconnect() : connect());
+document.addEventListener('visibilitychange', () => (document.hidden ? disconnect() : connect()));
 
 // query returns a function for use while rendering. It returns {value} or {error} for a URL, or {} while that is loading.
 // It loads again when the URL or version changes, and otherwise every maxAge milliseconds.

@@ -7,9 +7,13 @@ import { list } from '../ui/table.js';
 import { problemsAt } from './problems.js';
 
 function healthOfEvent({ kind }) {
-  const level = /-(down|failed|refused|disconnected|gone|copied)$/.test(kind) ? 'bad'
-    : /-(trouble|ending|incomplete|back|stale)$|^rollout-ended$/.test(kind) ? 'warn'
-      : /-(up|applied|issued|connected)$/.test(kind) ? 'ok' : 'idle';
+  const level = /-(down|failed|refused|disconnected|gone|copied)$/.test(kind)
+    ? 'bad'
+    : /-(trouble|ending|incomplete|back|stale)$|^rollout-ended$/.test(kind)
+      ? 'warn'
+      : /-(up|applied|issued|connected)$/.test(kind)
+        ? 'ok'
+        : 'idle';
   return { level, label: kind.replaceAll('-', ' ') };
 }
 
@@ -26,10 +30,22 @@ const noEvents = () => empty('events', 'No events yet', 'Applies, node changes a
 // eventFeed shows the latest event of each kind and subject, since every node reports the same change of health.
 export function eventFeed(events, most) {
   const latest = [...Map.groupBy(events ?? [], e => `${e.kind} ${e.subject}`).values()].map(([e]) => e);
-  return !events ? loading() : events.length === 0 ? noEvents() : h('ul.feed', latest.slice(0, most).map(e => {
-    const { level, label } = healthOfEvent(e);
-    return h('li', h(`span.status.${level}`, icon(level)), h('div', subjectOf(e), h('small', `${label}: ${e.message}`)), time(e.time));
-  }));
+  return !events
+    ? loading()
+    : events.length === 0
+      ? noEvents()
+      : h(
+          'ul.feed',
+          latest.slice(0, most).map(e => {
+            const { level, label } = healthOfEvent(e);
+            return h(
+              'li',
+              h(`span.status.${level}`, icon(level)),
+              h('div', subjectOf(e), h('small', `${label}: ${e.message}`)),
+              time(e.time),
+            );
+          }),
+        );
 }
 
 export function eventsPage() {
@@ -38,11 +54,17 @@ export function eventsPage() {
     header({ title: 'Events', about: 'What the control node has seen since it started, newest first.' }),
     problemsAt('events'),
     render({
-      rows: feeds.events, none: noEvents(),
+      rows: feeds.events,
+      none: noEvents(),
       columns: [
         { title: 'Time', type: 'soft', sort: e => e.sequence, cell: e => time(e.time) },
         { title: 'Kind', type: 'wide', sort: e => e.kind, cell: e => status(healthOfEvent(e)) },
-        { title: 'Subject', type: 'grow', sort: e => e.subject, cell: e => [subjectOf(e), h('span.narrow', status(healthOfEvent(e))), h('small', e.message)] },
+        {
+          title: 'Subject',
+          type: 'grow',
+          sort: e => e.subject,
+          cell: e => [subjectOf(e), h('span.narrow', status(healthOfEvent(e))), h('small', e.message)],
+        },
       ],
     }),
   ];

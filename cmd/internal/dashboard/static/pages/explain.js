@@ -11,7 +11,13 @@ const explanation = e => [
     ['Reason', e.reason],
     ['Response', e.status > 0 && `${e.status} from the proxy`],
     ['Forwarded as', e.forward && h('pre', [`${e.forward.method} ${e.forward.path}`, ...e.forward.headers].join('\n'))],
-    ['Backends', e.backends.length > 0 && e.backends.slice(0, 20).map(b => h('div', backendLink(b.address), ' ', status(healthOf(b.state)), dim(` ${b.reason}`)))],
+    [
+      'Backends',
+      e.backends.length > 0 &&
+        e.backends
+          .slice(0, 20)
+          .map(b => h('div', backendLink(b.address), ' ', status(healthOf(b.state)), dim(` ${b.reason}`))),
+    ],
     ['Evaluated by', [nodeLink(e.node), `, revision ${e.revision}`]],
   ]),
   e.policies.length > 0 && policyList(e.policies),
@@ -21,11 +27,21 @@ const explanation = e => [
 export function explainBox(signal) {
   const explain = query(signal);
   let submitted = 0;
-  const method = h('select', { 'aria-label': 'Method' }, ['GET', 'HEAD', 'POST', 'PUT', 'PATCH', 'DELETE', 'OPTIONS']
-    .map(name => h('option', { selected: name === parameter('method') }, name)));
+  const method = h(
+    'select',
+    { 'aria-label': 'Method' },
+    ['GET', 'HEAD', 'POST', 'PUT', 'PATCH', 'DELETE', 'OPTIONS'].map(name =>
+      h('option', { selected: name === parameter('method') }, name),
+    ),
+  );
   const input = h('input', {
-    id: 'explain-url', value: parameter('url'), placeholder: 'https://example.com/api/users', 'aria-label': 'URL to explain',
-    autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false',
+    id: 'explain-url',
+    value: parameter('url'),
+    placeholder: 'https://example.com/api/users',
+    'aria-label': 'URL to explain',
+    autocomplete: 'off',
+    autocapitalize: 'off',
+    spellcheck: 'false',
   });
   const form = h('form.toolbar.explain', method, input, h('button.button.primary', 'Explain'));
   form.onsubmit = event => {
@@ -34,12 +50,21 @@ export function explainBox(signal) {
     setParameters({ url: input.value.trim(), method: method.value });
   };
   return () => {
-    if (restricted) return { view: h('p.dim', 'To explain a request, run ', h('code', 'pyservectl dashboard'), '. This page needs no login.') };
+    if (restricted)
+      return {
+        view: h('p.dim', 'To explain a request, run ', h('code', 'pyservectl dashboard'), '. This page needs no login.'),
+      };
     const target = parameter('url').replace(/^(?!\/|https?:\/\/)(?=.)/i, 'http://');
-    const { value, error } = target ? explain(url('api/explain', { url: target, method: method.value }), `${submitted} ${feeds.status?.revision}`) : {};
+    const { value, error } = target
+      ? explain(url('api/explain', { url: target, method: method.value }), `${submitted} ${feeds.status?.revision}`)
+      : {};
     return {
       route: value?.route,
-      view: card({ id: 'explain' }, keep(form), h('div', { 'aria-live': 'polite' }, error ? h('p.toolbar.error', error) : value && explanation(value))),
+      view: card(
+        { id: 'explain' },
+        keep(form),
+        h('div', { 'aria-live': 'polite' }, error ? h('p.toolbar.error', error) : value && explanation(value)),
+      ),
     };
   };
 }

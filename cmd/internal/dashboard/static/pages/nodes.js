@@ -13,15 +13,25 @@ import { problemsAt } from './problems.js';
 const parent = { title: 'Nodes', href: 'nodes' };
 
 const loadOf = node => own(feeds.traffic?.load, node.name);
-const revisionOf = node => node.revision ? revisionLink(node.revision) : format.missing;
+const revisionOf = node => (node.revision ? revisionLink(node.revision) : format.missing);
 
-const controls = () => !feeds.controls ? loading() : table([
-  { title: 'Name', type: 'grow', cell: c => [h('span.name', c.name), c.role === 'leader' && tag('leader')] },
-  { title: 'State', cell: c => status(c.reachable ? { level: 'ok', label: c.voter ? 'reachable' : 'catching up' } : healthOf('unreachable')) },
-  { title: 'Address', type: 'wide soft', cell: c => c.address },
-  { title: 'Version', type: 'wide soft', cell: c => c.version },
-  { title: 'Log lag', type: 'number', cell: c => c.reachable ? format.count(Number(c.lag)) : format.missing },
-], feeds.controls.controls);
+const controls = () =>
+  !feeds.controls
+    ? loading()
+    : table(
+        [
+          { title: 'Name', type: 'grow', cell: c => [h('span.name', c.name), c.role === 'leader' && tag('leader')] },
+          {
+            title: 'State',
+            cell: c =>
+              status(c.reachable ? { level: 'ok', label: c.voter ? 'reachable' : 'catching up' } : healthOf('unreachable')),
+          },
+          { title: 'Address', type: 'wide soft', cell: c => c.address },
+          { title: 'Version', type: 'wide soft', cell: c => c.version },
+          { title: 'Log lag', type: 'number', cell: c => (c.reachable ? format.count(Number(c.lag)) : format.missing) },
+        ],
+        feeds.controls.controls,
+      );
 
 export function nodesPage() {
   const render = list('node', n => `${n.name} ${n.state} ${n.listen} ${n.version} ${n.note}`);
@@ -30,14 +40,25 @@ export function nodesPage() {
     problemsAt('nodes'),
     render({
       rows: worstFirst(feeds.status?.nodes, n => healthOf(n.state)),
-      none: empty('nodes', 'No node has enrolled yet', 'Start one with ', h('code', 'pyserve node --token-file join-token'), '.'),
+      none: empty(
+        'nodes',
+        'No node has enrolled yet',
+        'Start one with ',
+        h('code', 'pyserve node --token-file join-token'),
+        '.',
+      ),
       columns: [
         { title: 'Node', type: 'grow', sort: n => n.name, cell: n => [nodeLink(n.name), n.note && h('small', n.note)] },
         { title: 'State', sort: n => severity(healthOf(n.state)), cell: n => status(healthOf(n.state)) },
         { title: 'Revision', type: 'wide soft', sort: n => n.revision, cell: revisionOf },
         { title: 'Address', type: 'wide soft', sort: n => n.listen, cell: n => n.listen },
         { title: 'Version', type: 'wide soft', sort: n => n.version, cell: n => n.version },
-        { title: 'Connections', type: 'number wide', sort: n => loadOf(n)?.connections, cell: n => format.count(loadOf(n)?.connections) },
+        {
+          title: 'Connections',
+          type: 'number wide',
+          sort: n => loadOf(n)?.connections,
+          cell: n => format.count(loadOf(n)?.connections),
+        },
         ...rateColumns(n => nodeRates(n.name)),
       ],
     }),
@@ -46,7 +67,8 @@ export function nodesPage() {
 }
 
 export function nodePage(signal) {
-  const name = parameter('name'), charts = traffic({ node: name }, signal);
+  const name = parameter('name'),
+    charts = traffic({ node: name }, signal);
   return () => {
     if (!feeds.status) return loading();
     const node = feeds.status.nodes.find(n => n.name === name);
@@ -56,18 +78,36 @@ export function nodePage(signal) {
       header({ title: name, parent, badge: status(healthOf(node.state)) }, charts.selector()),
       problemsAt('node', name),
       charts.render(nodeRates(name)),
-      h('div.columns.even',
-        card({ title: 'Details' }, facts([
-          ['Revision', revisionOf(node)],
-          ['Listeners', node.listeners.length > 0 && node.listeners.map(l => h('div', l.listen, tag(l.name), l.tls && tag('TLS')))],
-          ['Gossip', node.gossip && status(healthOf(node.gossip))],
-          ['State changed', time(node.since)],
-          ['Version', node.version],
-          ['Open now', load && `${format.plural(load.connections, 'connection')}, ${format.plural(load.in_flight, 'request')}, `
-            + format.plural(load.websockets, 'WebSocket')],
-          ['Note', node.note],
-        ])),
-        card({ title: 'Events' }, eventFeed(feeds.events?.filter(e => e.subject === name), 5))),
+      h(
+        'div.columns.even',
+        card(
+          { title: 'Details' },
+          facts([
+            ['Revision', revisionOf(node)],
+            [
+              'Listeners',
+              node.listeners.length > 0 && node.listeners.map(l => h('div', l.listen, tag(l.name), l.tls && tag('TLS'))),
+            ],
+            ['Gossip', node.gossip && status(healthOf(node.gossip))],
+            ['State changed', time(node.since)],
+            ['Version', node.version],
+            [
+              'Open now',
+              load &&
+                `${format.plural(load.connections, 'connection')}, ${format.plural(load.in_flight, 'request')}, ` +
+                  format.plural(load.websockets, 'WebSocket'),
+            ],
+            ['Note', node.note],
+          ]),
+        ),
+        card(
+          { title: 'Events' },
+          eventFeed(
+            feeds.events?.filter(e => e.subject === name),
+            5,
+          ),
+        ),
+      ),
       !restricted && failuresCard(f => f.node === name, name),
     ];
   };

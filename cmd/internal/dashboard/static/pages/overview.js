@@ -1,5 +1,14 @@
 import { feeds, link, restricted } from '../live.js';
-import { backendsByAddress, endpointsOf, healthOf, own, rankedRoutes, routeHealth, routeRates, worstFirst } from '../model.js';
+import {
+  backendsByAddress,
+  endpointsOf,
+  healthOf,
+  own,
+  rankedRoutes,
+  routeHealth,
+  routeRates,
+  worstFirst,
+} from '../model.js';
 import { parameter, withParameters } from '../router.js';
 import { traffic } from '../ui/charts.js';
 import { h } from '../ui/dom.js';
@@ -13,71 +22,158 @@ import { noRoutes } from './routes.js';
 
 const listedProblems = 4;
 
-const problemRow = p => h(`a.problem.${p.level}`, { href: p.link }, icon(p.level), h('span', h('b', p.title), dim(p.detail)), icon('next'));
+const problemRow = p =>
+  h(`a.problem.${p.level}`, { href: p.link }, icon(p.level), h('span', h('b', p.title), dim(p.detail)), icon('next'));
 
 function verdictBox(level, title, detail, href, ...rest) {
-  return h(`section.verdict.${level}`, { id: 'verdict', 'aria-label': 'Health' },
-    h(href ? 'a.headline' : 'div.headline', { href }, h('span.emblem', icon(level)),
-      h('div', h('h2', { 'aria-live': 'polite' }, title), h('p', detail)), href && h('span.more', h('span', 'Inspect'), icon('next'))),
-    rest);
+  return h(
+    `section.verdict.${level}`,
+    { id: 'verdict', 'aria-label': 'Health' },
+    h(
+      href ? 'a.headline' : 'div.headline',
+      { href },
+      h('span.emblem', icon(level)),
+      h('div', h('h2', { 'aria-live': 'polite' }, title), h('p', detail)),
+      href && h('span.more', h('span', 'Inspect'), icon('next')),
+    ),
+    rest,
+  );
 }
 
 function verdict() {
-  if (link.lost) return verdictBox('idle', 'The state of the cluster is unknown', 'Nodes keep serving while no control node is reachable.');
-  if (!feeds.verdict) return verdictBox('idle', 'Checking the cluster…', 'Reading nodes, routes, certificates and traffic.');
-  const { level, headline, problems: [first, ...rest], more } = feeds.verdict;
+  if (link.lost)
+    return verdictBox(
+      'idle',
+      'The state of the cluster is unknown',
+      'Nodes keep serving while no control node is reachable.',
+    );
+  if (!feeds.verdict)
+    return verdictBox('idle', 'Checking the cluster…', 'Reading nodes, routes, certificates and traffic.');
+  const {
+    level,
+    headline,
+    problems: [first, ...rest],
+    more,
+  } = feeds.verdict;
   if (!first) {
-    return verdictBox(level, headline, feeds.traffic?.total?.requests
-      ? 'Requests are succeeding, and no node, endpoint or certificate needs attention.'
-      : 'No node, endpoint or certificate needs attention. There were no requests in the last few seconds.');
+    return verdictBox(
+      level,
+      headline,
+      feeds.traffic?.total?.requests
+        ? 'Requests are succeeding, and no node, endpoint or certificate needs attention.'
+        : 'No node, endpoint or certificate needs attention. There were no requests in the last few seconds.',
+    );
   }
-  const all = parameter('problems') === 'all', shown = all ? rest : rest.slice(0, listedProblems);
+  const all = parameter('problems') === 'all',
+    shown = all ? rest : rest.slice(0, listedProblems);
   const unlisted = rest.length - shown.length + more;
-  return verdictBox(level, headline, first.detail, first.link, shown.map(problemRow), unlisted > 0 && (all
-    ? h('p.problem.dim', `and ${format.count(unlisted)} more`)
-    : h('a.problem.dim', { href: withParameters({ problems: 'all' }), 'data-replace': true }, `Show ${format.count(unlisted)} more`)));
+  return verdictBox(
+    level,
+    headline,
+    first.detail,
+    first.link,
+    shown.map(problemRow),
+    unlisted > 0 &&
+      (all
+        ? h('p.problem.dim', `and ${format.count(unlisted)} more`)
+        : h(
+            'a.problem.dim',
+            { href: withParameters({ problems: 'all' }), 'data-replace': true },
+            `Show ${format.count(unlisted)} more`,
+          )),
+  );
 }
 
 // tile counts the items of one kind, and those among them that need attention.
 function tile(title, href, healths, fine) {
-  const troubled = worstFirst(healths?.filter(({ level }) => level === 'bad' || level === 'warn'), health => health);
+  const troubled = worstFirst(
+    healths?.filter(({ level }) => level === 'bad' || level === 'warn'),
+    health => health,
+  );
   const same = troubled?.every(health => health.label === troubled[0].label);
-  const note = !healths || link.lost ? dim('unknown') : healths.length === 0 ? dim('none') : troubled.length === 0 ? fine(healths)
-    : status({ level: troubled[0].level, label: `${format.count(troubled.length)} ${same ? troubled[0].label : 'in trouble'}` });
+  const note =
+    !healths || link.lost
+      ? dim('unknown')
+      : healths.length === 0
+        ? dim('none')
+        : troubled.length === 0
+          ? fine(healths)
+          : status({
+              level: troubled[0].level,
+              label: `${format.count(troubled.length)} ${same ? troubled[0].label : 'in trouble'}`,
+            });
   return h('a.tile', { href }, h('h2', title), h('b', format.count(healths?.length)), note);
 }
 
 // mostly describes items without problems, such as "3 ready".
 const mostly = label => healths => {
   const n = healths.filter(health => health.level === 'ok').length;
-  return n > 0 ? status({ level: 'ok', label: `${n === healths.length ? 'all' : format.count(n)} ${label}` }) : status(healths[0]);
+  return n > 0
+    ? status({ level: 'ok', label: `${n === healths.length ? 'all' : format.count(n)} ${label}` })
+    : status(healths[0]);
 };
 
 function tiles() {
-  const endpoints = new Map([...backendsByAddress().values()].flatMap(([row]) => endpointsOf(row)).map(e => [e.address, e.health]));
+  const endpoints = new Map(
+    [...backendsByAddress().values()].flatMap(([row]) => endpointsOf(row)).map(e => [e.address, e.health]),
+  );
   const active = feeds.revisions?.revisions.find(r => r.active);
-  return h('div.tiles.card',
-    tile('Nodes', 'nodes', feeds.status?.nodes.filter(n => n.state !== 'left').map(n => healthOf(n.state)), mostly('ready')),
-    tile('Routes', 'routes', feeds.routes?.routes.map(r => routeHealth(r.name)), mostly('ok')),
+  return h(
+    'div.tiles.card',
+    tile(
+      'Nodes',
+      'nodes',
+      feeds.status?.nodes.filter(n => n.state !== 'left').map(n => healthOf(n.state)),
+      mostly('ready'),
+    ),
+    tile(
+      'Routes',
+      'routes',
+      feeds.routes?.routes.map(r => routeHealth(r.name)),
+      mostly('ok'),
+    ),
     tile('Endpoints', 'backends', feeds.backends && [...endpoints.values()], mostly('healthy')),
-    tile('Certificates', 'certificates', feeds.certificates?.map(c => healthOf(c.state)), mostly('valid')),
-    h('a.tile', { href: 'revisions' }, h('h2', 'Revision'), h('b', active ? `#${active.revision}` : format.missing), dim(active ? time(active.created) : 'none')));
+    tile(
+      'Certificates',
+      'certificates',
+      feeds.certificates?.map(c => healthOf(c.state)),
+      mostly('valid'),
+    ),
+    h(
+      'a.tile',
+      { href: 'revisions' },
+      h('h2', 'Revision'),
+      h('b', active ? `#${active.revision}` : format.missing),
+      dim(active ? time(active.created) : 'none'),
+    ),
+  );
 }
 
 function topRoutes() {
   const routes = rankedRoutes();
-  return !routes ? loading() : routes.length === 0 ? noRoutes() : table([
-    { title: 'Route', type: 'grow', cell: r => routeLink(r.name) },
-    { title: 'Health', cell: r => status(routeHealth(r.name)) },
-    ...rateColumns(r => routeRates(r.name)),
-  ], routes.slice(0, 7));
+  return !routes
+    ? loading()
+    : routes.length === 0
+      ? noRoutes()
+      : table(
+          [
+            { title: 'Route', type: 'grow', cell: r => routeLink(r.name) },
+            { title: 'Health', cell: r => status(routeHealth(r.name)) },
+            ...rateColumns(r => routeRates(r.name)),
+          ],
+          routes.slice(0, 7),
+        );
 }
 
 // partialData warns that the rates lack some nodes.
 function partialData() {
   const nodes = feeds.status?.nodes.filter(n => n.state !== 'left') ?? [];
   const reporting = nodes.filter(n => own(feeds.traffic?.nodes, n.name)).length;
-  return reporting > 0 && reporting < nodes.length && status({ level: 'warn', label: `Traffic of ${reporting} of ${nodes.length} nodes` });
+  return (
+    reporting > 0 &&
+    reporting < nodes.length &&
+    status({ level: 'warn', label: `Traffic of ${reporting} of ${nodes.length} nodes` })
+  );
 }
 
 export function overviewPage(signal) {
@@ -89,11 +185,15 @@ export function overviewPage(signal) {
       verdict(),
       charts.render(feeds.traffic?.total),
       tiles(),
-      h('div.columns',
+      h(
+        'div.columns',
         card({ title: 'Top routes', more: 'routes' }, topRoutes()),
-        h('div.stack',
+        h(
+          'div.stack',
           failed.length > 0 && card({ title: 'Recent failures', more: 'failures' }, failureFeed(failed, 2)),
-          card({ title: 'Events', more: 'events' }, eventFeed(feeds.events, failed.length > 0 ? 3 : 5)))),
+          card({ title: 'Events', more: 'events' }, eventFeed(feeds.events, failed.length > 0 ? 3 : 5)),
+        ),
+      ),
     ];
   };
 }

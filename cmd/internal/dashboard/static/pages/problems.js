@@ -9,5 +9,8 @@ export function problemsAt(page, subject) {
     const [path, search] = p.link.split('?');
     return path === page && (subject === undefined || [...new URLSearchParams(search).values()].includes(subject));
   });
-  return h('div.callouts', here.slice(0, 3).map(p => h(`p.callout.${p.level}`, icon(p.level), h('span', h('b', p.title), dim(p.detail)))));
+  return h(
+    'div.callouts',
+    here.slice(0, 3).map(p => h(`p.callout.${p.level}`, icon(p.level), h('span', h('b', p.title), dim(p.detail)))),
+  );
 }

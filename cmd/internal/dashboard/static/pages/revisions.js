@@ -3,8 +3,24 @@ import { healthOf } from '../model.js';
 import { parameter, setParameters } from '../router.js';
 import { h } from '../ui/dom.js';
 import * as format from '../ui/format.js';
-import { card, dim, empty, facts, header, loading, nodeLink, notFound, omitted, result, revisionLink, some, status, tag, time, url }
-  from '../ui/parts.js';
+import {
+  card,
+  dim,
+  empty,
+  facts,
+  header,
+  loading,
+  nodeLink,
+  notFound,
+  omitted,
+  result,
+  revisionLink,
+  some,
+  status,
+  tag,
+  time,
+  url,
+} from '../ui/parts.js';
 import { list } from '../ui/table.js';
 
 const parent = { title: 'Revisions', href: 'revisions' };
@@ -12,49 +28,77 @@ const parent = { title: 'Revisions', href: 'revisions' };
 const allRevisions = () =>
   feeds.revisions && [...feeds.revisions.revisions, ...feeds.revisions.rolled_back].sort((a, b) => b.revision - a.revision);
 
-const stateOf = r => r.state ? status(healthOf(r.state)) : r.active ? status(healthOf('active')) : dim('superseded');
+const stateOf = r => (r.state ? status(healthOf(r.state)) : r.active ? status(healthOf('active')) : dim('superseded'));
 
-const progress = (done, all, label) => [h('progress', { value: done, max: all || 1, 'aria-label': label }), `${done} of ${format.plural(all, 'node')}`];
+const progress = (done, all, label) => [
+  h('progress', { value: done, max: all || 1, 'aria-label': label }),
+  `${done} of ${format.plural(all, 'node')}`,
+];
 
 // rollout shows a rollout in waves until a later revision replaces it.
 function rollout() {
   const r = feeds.rollout;
-  return r?.state && Number(r.revision) >= feeds.status?.revision && card({ title: `Rollout of revision ${r.revision}`, id: 'rollout' }, facts([
-    ['State', status(healthOf(r.state))],
-    ['Wave', r.wave > 0 && `${r.wave} of ${r.waves}`],
-    ['Progress', progress(r.new, r.new + r.old, 'Nodes with the new revision')],
-    ['Details', r.reason],
-  ]));
+  return (
+    r?.state &&
+    Number(r.revision) >= feeds.status?.revision &&
+    card(
+      { title: `Rollout of revision ${r.revision}`, id: 'rollout' },
+      facts([
+        ['State', status(healthOf(r.state))],
+        ['Wave', r.wave > 0 && `${r.wave} of ${r.waves}`],
+        ['Progress', progress(r.new, r.new + r.old, 'Nodes with the new revision')],
+        ['Details', r.reason],
+      ]),
+    )
+  );
 }
 
 // apply shows an apply that is running or did not succeed.
 function apply() {
   const a = feeds.apply;
-  if (!a || a.dry_run || ['applied', 'unchanged', 'detached'].includes(a.outcome) || Number(feeds.rollout?.revision) === a.revision) return;
-  const waiting = a.nodes.filter(n => n.phase !== 'serving'), all = Object.values(a.phases).reduce((sum, n) => sum + n, 0);
-  return card({ title: a.ended ? 'Last apply' : `Applying revision ${a.revision}`, id: 'apply' }, facts([
-    ['State', status(healthOf(a.ended ? a.outcome || 'failed' : 'running'))],
-    ['Started', [time(a.began), ` by ${a.author}`]],
-    ['Progress', all > 0 && progress(a.phases.serving ?? 0, all, 'Nodes that serve the revision')],
-    ['Reason', a.reason],
-    ['Nodes', waiting.length > 0 && some(waiting, n => [nodeLink(n.name), ` ${n.phase}`, n.note && ` (${n.note})`], 10)],
-  ]));
+  if (
+    !a ||
+    a.dry_run ||
+    ['applied', 'unchanged', 'detached'].includes(a.outcome) ||
+    Number(feeds.rollout?.revision) === a.revision
+  )
+    return;
+  const waiting = a.nodes.filter(n => n.phase !== 'serving'),
+    all = Object.values(a.phases).reduce((sum, n) => sum + n, 0);
+  return card(
+    { title: a.ended ? 'Last apply' : `Applying revision ${a.revision}`, id: 'apply' },
+    facts([
+      ['State', status(healthOf(a.ended ? a.outcome || 'failed' : 'running'))],
+      ['Started', [time(a.began), ` by ${a.author}`]],
+      ['Progress', all > 0 && progress(a.phases.serving ?? 0, all, 'Nodes that serve the revision')],
+      ['Reason', a.reason],
+      ['Nodes', waiting.length > 0 && some(waiting, n => [nodeLink(n.name), ` ${n.phase}`, n.note && ` (${n.note})`], 10)],
+    ]),
+  );
 }
 
 export function revisionsPage() {
-  const render = list('revision', r => `#${r.revision} ${r.author} ${r.message} ${r.digest} ${r.team ?? ''} ${r.state ?? ''}`);
+  const render = list(
+    'revision',
+    r => `#${r.revision} ${r.author} ${r.message} ${r.digest} ${r.team ?? ''} ${r.state ?? ''}`,
+  );
   return () => {
     const rows = allRevisions();
     return [
       header({ title: 'Revisions', about: 'Every applied config, newest first. Select one to see what it changed.' }),
       h('div.stack', rollout(), apply()),
       render({
-        rows, none: empty('revisions', 'No config has been applied yet', 'Run ', h('code', 'pyservectl apply FILE'), '.'),
+        rows,
+        none: empty('revisions', 'No config has been applied yet', 'Run ', h('code', 'pyservectl apply FILE'), '.'),
         columns: [
           { title: 'No.', sort: r => r.revision, cell: r => revisionLink(r.revision) },
           {
-            title: 'Message', type: 'grow',
-            cell: r => [h('a', { href: url('revision', { number: r.revision }) }, r.message || dim('no message')), r.reason && h('small', r.reason)],
+            title: 'Message',
+            type: 'grow',
+            cell: r => [
+              h('a', { href: url('revision', { number: r.revision }) }, r.message || dim('no message')),
+              r.reason && h('small', r.reason),
+            ],
           },
           { title: 'State', cell: stateOf },
           rows?.some(r => r.team) && { title: 'Team', type: 'wide soft', sort: r => r.team ?? '', cell: r => r.team },
@@ -71,34 +115,75 @@ const signs = { created: ['+', 'ok'], changed: ['~', 'warn'], removed: ['−', '
 
 function changeList({ changes, more }) {
   if (changes.length === 0) return empty('ok', 'No differences');
-  return [h('ul.changes', changes.map(c => h('li',
-    h('div', h(`span.code.${signs[c.action][1]}`, `${signs[c.action][0]} ${c.action}`), h('span.name', c.name), tag(c.kind)),
-    c.details.length > 0 && h('pre', c.details.join('\n'))))), more > 0 && h('p.pager.dim', `and ${format.count(more)} more`)];
+  return [
+    h(
+      'ul.changes',
+      changes.map(c =>
+        h(
+          'li',
+          h(
+            'div',
+            h(`span.code.${signs[c.action][1]}`, `${signs[c.action][0]} ${c.action}`),
+            h('span.name', c.name),
+            tag(c.kind),
+          ),
+          c.details.length > 0 && h('pre', c.details.join('\n')),
+        ),
+      ),
+    ),
+    more > 0 && h('p.pager.dim', `and ${format.count(more)} more`),
+  ];
 }
 
 export function revisionPage(signal) {
-  const number = Number(parameter('number')), changes = query(signal);
+  const number = Number(parameter('number')),
+    changes = query(signal);
   function diff(revision) {
     if (restricted) return omitted('Diffs are');
     if (!revision.whole) return empty('revisions', 'This config is not stored', 'Only the history entry is kept.');
     const others = feeds.revisions.revisions.filter(r => r.whole && r !== revision).map(r => r.revision);
-    const from = Number(parameter('from') || (others.includes(revision.parent) ? revision.parent : others.find(n => n < number) ?? 0));
+    const from = Number(
+      parameter('from') || (others.includes(revision.parent) ? revision.parent : (others.find(n => n < number) ?? 0)),
+    );
     return [
-      h('div.toolbar', h('label', dim('Compared with '), h('select', { onchange: event => setParameters({ from: event.target.value }) },
-        [...others, 0].map(n => h('option', { value: n, selected: n === from }, n ? `revision ${n}` : 'an empty config'))))),
+      h(
+        'div.toolbar',
+        h(
+          'label',
+          dim('Compared with '),
+          h(
+            'select',
+            { onchange: event => setParameters({ from: event.target.value }) },
+            [...others, 0].map(n =>
+              h('option', { value: n, selected: n === from }, n ? `revision ${n}` : 'an empty config'),
+            ),
+          ),
+        ),
+      ),
       result(changes(url('changes', { from, to: number })), changeList),
     ];
   }
   return () => {
     if (!feeds.revisions) return loading();
-    const r = allRevisions().find(r => r.revision === number), title = `Revision ${parameter('number')}`;
-    if (!r) return Number(feeds.rollout?.revision) === number ? [header({ title, parent }), rollout()] : notFound('revision', title, parent);
+    const r = allRevisions().find(r => r.revision === number),
+      title = `Revision ${parameter('number')}`;
+    if (!r)
+      return Number(feeds.rollout?.revision) === number
+        ? [header({ title, parent }), rollout()]
+        : notFound('revision', title, parent);
     return [
       header({ title, parent, badge: stateOf(r) }),
-      card({}, facts([
-        ['Message', r.message], ['Author', r.author], ['Team', r.team], ['Created', [format.dateTime(r.created), dim(' · ', time(r.created))]],
-        ['Digest', h('code', r.digest)], ['Reason', r.reason],
-      ])),
+      card(
+        {},
+        facts([
+          ['Message', r.message],
+          ['Author', r.author],
+          ['Team', r.team],
+          ['Created', [format.dateTime(r.created), dim(' · ', time(r.created))]],
+          ['Digest', h('code', r.digest)],
+          ['Reason', r.reason],
+        ]),
+      ),
       card({ title: 'Changes', id: 'changes' }, diff(r)),
     ];
   };

@@ -11,7 +11,9 @@ export const visible = text => String(text).replace(deceptive, c => `\\u${c.char
 // are event handlers. Children that are null, undefined, false or empty are skipped.
 export function h(selector, ...children) {
   const [tag, ...classes] = selector.split('.');
-  const element = svgTags.has(tag) ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
+  const element = svgTags.has(tag)
+    ? document.createElementNS('http://www.w3.org/2000/svg', tag)
+    : document.createElement(tag);
   element.classList.add(...classes.filter(Boolean));
   const attributes = children[0]?.constructor === Object ? children.shift() : {};
   for (const [name, value] of Object.entries(attributes)) {
@@ -23,7 +25,10 @@ export function h(selector, ...children) {
 }
 
 function nodes(children) {
-  return children.flat(Infinity).filter(c => c || c === 0).map(c => c instanceof Node ? c : new Text(visible(c)));
+  return children
+    .flat(Infinity)
+    .filter(c => c || c === 0)
+    .map(c => (c instanceof Node ? c : new Text(visible(c))));
 }
 
 // keep returns a placeholder for a stateful element, such as a chart or an input. patch leaves that element untouched.

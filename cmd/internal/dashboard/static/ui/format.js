@@ -6,7 +6,7 @@ const whole = new Intl.NumberFormat('en');
 const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
 const short = new Intl.NumberFormat('en', { maximumSignificantDigits: 2 });
 
-export const count = n => n == null ? missing : whole.format(n);
+export const count = n => (n == null ? missing : whole.format(n));
 
 export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? '' : 's'}`;
 
@@ -16,13 +16,13 @@ export function rate(n) {
   return n < 10 ? short.format(n) : n < 10000 ? whole.format(Math.round(n)) : compact.format(n);
 }
 
-export const latency = ms => ms == null ? missing : ms < 1000 ? `${rate(ms)} ms` : `${rate(ms / 1000)} s`;
+export const latency = ms => (ms == null ? missing : ms < 1000 ? `${rate(ms)} ms` : `${rate(ms / 1000)} s`);
 
-export const percent = ratio => ratio == null ? missing : `${rate(100 * Math.min(ratio, 1))}%`;
+export const percent = ratio => (ratio == null ? missing : `${rate(100 * Math.min(ratio, 1))}%`);
 
-export const errorRatio = r => r?.requests ? r.errors / r.requests : null;
+export const errorRatio = r => (r?.requests ? r.errors / r.requests : null);
 
-export const hitRatio = r => r?.cache_hits || r?.cache_misses ? r.cache_hits / (r.cache_hits + r.cache_misses) : null;
+export const hitRatio = r => (r?.cache_hits || r?.cache_misses ? r.cache_hits / (r.cache_hits + r.cache_misses) : null);
 
 // took converts a Go duration such as "1m2.5s" to milliseconds.
 export function took(text) {

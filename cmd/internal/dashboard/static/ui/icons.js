@@ -26,4 +26,5 @@ const paths = {
   down: 'M8 3.5v9M4.5 9L8 12.5 11.5 9',
 };
 
-export const icon = name => h(`svg.icon.icon-${name}`, { viewBox: '0 0 16 16', 'aria-hidden': 'true' }, h('path', { d: paths[name] }));
+export const icon = name =>
+  h(`svg.icon.icon-${name}`, { viewBox: '0 0 16 16', 'aria-hidden': 'true' }, h('path', { d: paths[name] }));
