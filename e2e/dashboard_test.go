@@ -96,8 +96,8 @@ func (d dashboardTab) shows(selector string, texts ...string) {
 // click clicks the first element that matches the selector and contains the text.
 func (d dashboardTab) click(selector, text string) {
 	d.t.Helper()
-	d.holds(fmt.Sprintf(`(e => (e?.click(), Boolean(e)))([...document.querySelectorAll(%q)].find(e => e.textContent.includes(%q)))`,
-		selector, text))
+	found := fmt.Sprintf(`[...document.querySelectorAll(%q)].find(e => e.textContent.includes(%q))`, selector, text)
+	d.holds(`(e => (e?.click(), Boolean(e)))(` + found + `)`)
 }
 
 func (d dashboardTab) press(keys ...string) {

@@ -167,7 +167,8 @@ func TestRestrictedOmitsSensitiveData(t *testing.T) {
 	for _, restricted := range []bool{false, true} {
 		inBubble(t, f, restricted, func(t *testing.T, d *Dashboard) {
 			for _, path := range []string{
-				"/api/stream", "/api/failures", "/api/verdict", "/", "/changes?from=1&to=2", "/api/explain?url=/", "/api/policies",
+				"/api/stream", "/api/failures", "/api/verdict", "/",
+				"/changes?from=1&to=2", "/api/explain?url=/", "/api/policies",
 			} {
 				if body := checkBody(t, d, path); strings.Contains(body, "sensitive") == restricted {
 					t.Errorf("GET %s with restricted=%v: got %s", path, restricted, body)
@@ -183,7 +184,9 @@ func TestSummaryEscapesAndLimitsText(t *testing.T) {
 	for i := range 20_000 {
 		routes.Routes = append(routes.Routes, &operatorv1.RouteSummary{Name: fmt.Sprint("/", i)})
 	}
-	nodes := &operatorv1.GetStatusResponse{Revision: 1, Nodes: []*operatorv1.NodeStatus{{Name: "n1", State: "ready", Note: hostile}}}
+	nodes := &operatorv1.GetStatusResponse{Revision: 1, Nodes: []*operatorv1.NodeStatus{
+		{Name: "n1", State: "ready", Note: hostile},
+	}}
 	inBubble(t, &fakeControl{responses: []proto.Message{routes, nodes}}, true, func(t *testing.T, d *Dashboard) {
 		body := checkBody(t, d, "/", "n1: ready", "&lt;script&gt;", `\u202e\x9b`, "and 19500 more")
 		if strings.Contains(body, "<script>") || len(body) > 100<<10 {

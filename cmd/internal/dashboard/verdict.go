@@ -152,7 +152,8 @@ func errorShare(r *operatorv1.Rates) string {
 }
 
 func describeErrors(r *operatorv1.Rates, seconds float32, noun string) string {
-	return fmt.Sprintf("%.0f of %.0f %s failed in the last %.0f s.", r.GetErrors()*seconds, r.GetRequests()*seconds, noun, seconds)
+	return fmt.Sprintf("%.0f of %.0f %s failed in the last %.0f s.",
+		r.GetErrors()*seconds, r.GetRequests()*seconds, noun, seconds)
 }
 
 // mostErrorsFirst returns the names that have errors.
@@ -187,12 +188,14 @@ func (v *verdict) addErrors(c *cluster) {
 			detail += " " + c.failed[at].Reason
 		}
 		mark(v.Routes, name, l, "failing")
-		v.add(l, "errors", fmt.Sprintf("%s of requests to %s are failing", errorShare(r), name), detail, link("route", "name", name))
+		v.add(l, "errors", fmt.Sprintf("%s of requests to %s are failing", errorShare(r), name), detail,
+			link("route", "name", name))
 	}
 	// The rest is spread over many routes, or belongs to routes that nodes did not list.
 	if l := errorLevel(rest, seconds); l != levelOK {
 		total := c.traffic.GetTotal()
-		v.add(l, "errors", errorShare(total)+" of all requests are failing", describeErrors(total, seconds, "requests"), "failures")
+		v.add(l, "errors", errorShare(total)+" of all requests are failing",
+			describeErrors(total, seconds, "requests"), "failures")
 	}
 }
 
@@ -312,7 +315,8 @@ func (v *verdict) addNodes(c *cluster) {
 	case len(c.status.Nodes) == 0:
 		v.add(levelWarn, "no_nodes", "No node has enrolled yet", "Run pyserve node --token-file join-token.", "nodes")
 	case serving == 0:
-		v.add(levelBad, "no_nodes", "No connected node is ready", "Disconnected nodes may still serve their last config.", "nodes")
+		v.add(levelBad, "no_nodes", "No connected node is ready",
+			"Disconnected nodes may still serve their last config.", "nodes")
 	case c.traffic.GetTotal() == nil:
 		v.add(levelInfo, "no_traffic_data", "Waiting for traffic data", "Failing requests cannot be detected yet.", "nodes")
 	}
@@ -330,7 +334,8 @@ func (v *verdict) addRollout(c *cluster) {
 	revision := c.rollout.GetRevision()
 	switch state := c.rollout.GetState(); {
 	case state == "running":
-		v.add(levelInfo, "rollout", fmt.Sprintf("Revision %d is rolling out", revision), report.DescribeRollout(c.rollout), "revisions")
+		v.add(levelInfo, "rollout", fmt.Sprintf("Revision %d is rolling out", revision),
+			report.DescribeRollout(c.rollout), "revisions")
 	case state == "paused":
 		v.add(levelWarn, "rollout", fmt.Sprintf("The rollout of revision %d is paused", revision),
 			report.DescribeRollout(c.rollout), "revisions")

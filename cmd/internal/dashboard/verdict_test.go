@@ -45,7 +45,8 @@ func TestVerdict(t *testing.T) {
 		{"some errors", messages{routeTraffic(100, 2)}, "warn 2% of requests to /api are failing route?name=%2Fapi 1 failing"},
 		{"many errors", messages{routeTraffic(56, 17)}, "bad 30% of requests to /api are failing route?name=%2Fapi 1 failing"},
 		{
-			"errors of unlisted routes", messages{&operatorv1.GetTrafficResponse{Total: &operatorv1.Rates{Requests: 10, Errors: 5}}},
+			"errors of unlisted routes",
+			messages{&operatorv1.GetTrafficResponse{Total: &operatorv1.Rates{Requests: 10, Errors: 5}}},
 			"bad 50% of all requests are failing failures 1 ",
 		},
 		{
@@ -54,7 +55,8 @@ func TestVerdict(t *testing.T) {
 			"warn Endpoint b:1 is unhealthy backend?address=b%3A1 1 degraded",
 		},
 		{
-			"one endpoint down", messages{backends(&backend{Address: "a:1", State: "healthy", Endpoints: []*operatorv1.EndpointSummary{
+			"one endpoint down",
+			messages{backends(&backend{Address: "a:1", State: "healthy", Endpoints: []*operatorv1.EndpointSummary{
 				{Address: "192.0.2.1:1", State: "healthy"}, {Address: "192.0.2.2:1", State: "ejected"},
 			}})},
 			"warn Endpoint 192.0.2.2:1 of a:1 is ejected backend?address=a%3A1 1 degraded",
@@ -67,7 +69,8 @@ func TestVerdict(t *testing.T) {
 			"warn Endpoint b:1 is down on n1 backend?address=b%3A1 1 degraded",
 		},
 		{
-			"a route down explains its errors", messages{routeTraffic(9, 9), backends(&backend{Address: "a:1", State: "unhealthy"})},
+			"a route down explains its errors",
+			messages{routeTraffic(9, 9), backends(&backend{Address: "a:1", State: "unhealthy"})},
 			"bad Route /api has no healthy backend route?name=%2Fapi 2 down",
 		},
 		{
@@ -83,7 +86,8 @@ func TestVerdict(t *testing.T) {
 			"warn Node n2 is disconnected node?name=n2 1 ",
 		},
 		{
-			"a rollback", messages{&operatorv1.GetRolloutResponse{Rollout: &operatorv1.RolloutStatus{Revision: 2, State: "rolled_back"}}},
+			"a rollback",
+			messages{&operatorv1.GetRolloutResponse{Rollout: &operatorv1.RolloutStatus{Revision: 2, State: "rolled_back"}}},
 			"warn Revision 2 was rolled back revisions 1 ",
 		},
 	} {

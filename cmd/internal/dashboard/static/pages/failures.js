@@ -98,7 +98,8 @@ export function failuresPage() {
   const render = list(
     'request',
     f =>
-      `${f.status} ${f.method} ${f.host}${f.path} ${f.route} ${f.node} ${f.reason} ${f.error} ${f.request_id} ${f.attempts.map(a => a.backend)}`,
+      `${f.status} ${f.method} ${f.host}${f.path} ${f.route} ${f.node} ` +
+      `${f.reason} ${f.error} ${f.request_id} ${f.attempts.map(a => a.backend)}`,
   );
   const id = f => `${f.node} ${f.request_id} ${f.time}`;
   // The list holds still while it is paused or a request is expanded.
