@@ -172,8 +172,8 @@ func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	}
 }
 
-// dashboard is the part of a Grafana dashboard that the tests read.
-type dashboard struct {
+// grafanaDashboard is the part of a Grafana dashboard that the tests read.
+type grafanaDashboard struct {
 	Templating struct {
 		List []struct{ Name, Type, Query string }
 	}
@@ -190,7 +190,7 @@ type dashboard struct {
 
 type dataSource struct{ Type, UID string }
 
-func readDashboard(t *testing.T) (d dashboard) {
+func readDashboard(t *testing.T) (d grafanaDashboard) {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join(monitoringFiles, "dashboard.json"))
 	if err == nil {

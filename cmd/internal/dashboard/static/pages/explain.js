@@ -54,7 +54,7 @@ export function explainBox(signal) {
       return {
         view: h('p.dim', 'To explain a request, run ', h('code', 'pyservectl dashboard'), '. This page needs no login.'),
       };
-    const target = parameter('url').replace(/^(?!\/|https?:\/\/)(?=.)/i, 'http://');
+    const target = parameter('url').replace(/^(?!\/|\w+:\/\/)(?=.)/i, 'http://');
     const { value, error } = target
       ? explain(url('api/explain', { url: target, method: method.value }), `${submitted} ${feeds.status?.revision}`)
       : {};

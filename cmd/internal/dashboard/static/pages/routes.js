@@ -30,7 +30,7 @@ const parent = { title: 'Routes', href: 'routes' };
 export const noRoutes = () => empty('routes', 'No routes yet', 'Add some with ', h('code', 'pyservectl apply FILE'), '.');
 
 export const routeText = r =>
-  `${r.name} ${r.path} ${r.hosts} ${r.backends} ${r.answer} ${r.team ?? ''} ${routeHealth(r.name).label}`;
+  `${r.name} ${r.match} ${r.path} ${r.hosts} ${r.backends} ${r.answer} ${r.team ?? ''} ${routeHealth(r.name).label}`;
 
 // policyList renders lines of the form "key: value".
 export const policyList = lines =>
@@ -79,6 +79,14 @@ export function routesPage() {
   };
 }
 
+const tcpFacts = route =>
+  facts([
+    ['Protocol', 'TCP'],
+    ['Listener', [route.listen, tag(route.listeners.join(', '))]],
+    ['Server names', route.hosts.length > 0 ? some(route.hosts, undefined, 20) : 'any'],
+    ['Owner', route.team],
+  ]);
+
 const matchFacts = route =>
   facts([
     ['Hosts', route.hosts.length > 0 ? some(route.hosts, undefined, 20) : 'any'],
@@ -109,7 +117,7 @@ export function routePage(signal) {
       charts.render(routeRates(name)),
       h(
         'div.columns.even',
-        card({ title: 'Match', id: 'match' }, matchFacts(route)),
+        card({ title: 'Match', id: 'match' }, route.protocol === 'tcp' ? tcpFacts(route) : matchFacts(route)),
         card(
           { title: 'Policies', id: 'policies' },
           result(policies(url('api/policies', { route: name }), feeds.routes), value =>
