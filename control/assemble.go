@@ -43,7 +43,8 @@ func (c *Control) assemble(started time.Time) {
 	c.assembleAccess()
 	c.assembleCerts()
 
-	c.Teams = deploy.NewTeams(deploy.Options{Journal: c.Journal, Now: o.Now}, c.Rollouts, teamContexts{c.Contexts})
+	c.Teams = deploy.NewTeams(deploy.Options{Journal: c.Journal, Now: o.Now}, c.Rollouts,
+		teamContexts{c.Contexts}, teamServices{c.Catalog})
 	c.Nodes = nodes.NewRegistry(no, c.ca, c.presence, c.Tokens)
 	c.Membership = replication.NewMembership(ro, c.ca, c.announcer, c.rolloutLock, c.presence, c.Tokens, c.SealKeys.CheckJoin)
 	c.Backups = &Backups{

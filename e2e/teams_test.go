@@ -93,6 +93,46 @@ func TestTeams(t *testing.T) {
 	get(t, client, "http://"+n.listen+"/", "Host", "blog.test").received(t)
 }
 
+func TestTeamsHaveTheirOwnServicesAndCaches(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "n1")
+	b, n, client := newBackend(t, "b"), c.node("n1"), newClient(t, nil, false)
+	shop, blog := c.addTeam("shop", "--backends", "127.0.0.1"), c.addTeam("blog")
+	const options = "backends: [{service: api}], cache: {default_ttl: 1h}"
+	shop("apply", c.teamFile("shop", options)).must(t, 0)
+	blog("apply", c.teamFile("blog", options)).must(t, 0)
+	fetch := func(host string) reply { return get(t, client, "http://"+n.listen+"/", "Host", host) }
+
+	shop("service", "add", "api", b.address()).must(t, 0)
+	shop("service", "add", "api", "127.0.0.2:80").expect(t, 1, "outside the team's backends")
+	shop("service", "replace", "api", n.admin).expect(t, 1, "own ports")
+	blog("service", "remove", "shop/api", b.address()).expect(t, 2, "outside the team's grant")
+	if r := blog("get", "services").must(t, 0, "api"); strings.Contains(r.stdout, b.address()) {
+		t.Errorf("get services shows another team's member:\n%s", r.stdout)
+	}
+	fetch("shop.test").received(t)
+	if got := fetch("blog.test").status; got != http.StatusServiceUnavailable {
+		t.Errorf("the other team's service of the same name: got %d, want 503", got)
+	}
+
+	cached := func() bool { return strings.Contains(fetch("shop.test").header.Get("Cache-Status"), "hit") }
+	eventually(t, "the response is cached", func() string { return map[bool]string{false: "no hit"}[cached()] })
+	for _, args := range [][]string{{"--all"}, {"http://shop.test/"}, {"--prefix", "http://shop.test/"}} {
+		if blog(append([]string{"purge"}, args...)...).must(t, 0); !cached() {
+			t.Errorf("purge %v removed another team's response", args)
+		}
+	}
+	if shop("purge", "--all").must(t, 0); cached() {
+		t.Error("purge --all kept the team's own response")
+	}
+
+	c.ctl("team", "update", "shop", "--backends", "10.0.0.0/8").expect(t, 1, "service shop/api")
+	c.ctl("team", "delete", "shop").must(t, 0)
+	if r := c.ctl("get", "services").must(t, 0, "blog/api"); strings.Contains(r.stdout, "shop") {
+		t.Errorf("the deleted team's service remains:\n%s", r.stdout)
+	}
+}
+
 // TestTeamsApplyWhileTheLeaderIsKilled has each team add one route with each apply. make teams-chaos runs it with ten
 // teams and 100 applies each.
 func TestTeamsApplyWhileTheLeaderIsKilled(t *testing.T) {

@@ -74,10 +74,10 @@ var teamAccess = map[string]teamRule{
 
 	operatorv1.Operator_RenewCertificate_FullMethodName: denied, // all owners share the ACME account's rate limits
 
-	operatorv1.Operator_ListServices_FullMethodName:   denied,
-	operatorv1.Operator_AddMembers_FullMethodName:     denied,
-	operatorv1.Operator_RemoveMembers_FullMethodName:  denied,
-	operatorv1.Operator_ReplaceMembers_FullMethodName: denied,
+	operatorv1.Operator_ListServices_FullMethodName:   filtered(ownServices),
+	operatorv1.Operator_AddMembers_FullMethodName:     confined,
+	operatorv1.Operator_RemoveMembers_FullMethodName:  confined,
+	operatorv1.Operator_ReplaceMembers_FullMethodName: confined,
 }
 
 // teamOf returns the team that a call is confined to, or "".

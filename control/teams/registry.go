@@ -59,9 +59,9 @@ func (r Registry) List() (all []Team, err error) {
 	return all, nil
 }
 
-// Owner returns the team that a route's name is reserved for, or "".
-func (r Registry) Owner(route string) string {
-	if team, _, ok := strings.Cut(route, "/"); ok && r.Store.Entry(store.TeamPrefix+team) != nil {
+// Owner returns the team that the name of a route or service is reserved for, or "".
+func (r Registry) Owner(name string) string {
+	if team, _, ok := strings.Cut(name, "/"); ok && r.Store.Entry(store.TeamPrefix+team) != nil {
 		return team
 	}
 	return ""

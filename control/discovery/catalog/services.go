@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/store"
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
@@ -154,7 +155,8 @@ func (c *Catalog) editMembers(ctx context.Context, key, author string, edit func
 		return err
 	}
 	if text := describeChange(before, after); text != "" {
-		c.Journal.Add(journal.ServiceChanged, key, "by "+author+": "+text)
+		team := teams.Registry{Store: c.Store}.Owner(strings.TrimPrefix(key, endpointlist.ServicePrefix))
+		c.Journal.AddFor(team, journal.ServiceChanged, key, "by "+author+": "+text)
 	}
 	return nil
 }

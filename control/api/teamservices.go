@@ -1,0 +1,76 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/access/audit"
+	"github.com/pyserve/pyserve/control/teams"
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// Limits of a team's services, which share the store's entries with all other owners.
+const (
+	maxTeamServices = 200
+	maxTeamMembers  = model.MaxEndpoints
+)
+
+// confineService qualifies the service name in a team's request, and checks the addresses that it adds.
+func (o *operator) confineService(ctx context.Context, service *string, added []string) error {
+	if teamOf(ctx) == "" {
+		return nil
+	}
+	t, err := o.control.Teams.Get(teamOf(ctx))
+	if err != nil {
+		return err
+	}
+	audit.Describe(ctx, "service %.200q", *service)
+	name := strings.TrimPrefix(*service, teams.Qualify(t.Name, ""))
+	if strings.Contains(name, "/") {
+		return fmt.Errorf("service %.200q is %w", name, teams.ErrOutsideGrant)
+	}
+	if *service = teams.Qualify(t.Name, name); len(added) == 0 {
+		return nil
+	}
+	cluster := o.control.Teams.Cluster()
+	for _, address := range added {
+		if err := t.CheckEndpoint(cluster, address); err != nil {
+			return fmt.Errorf("%w; %w", err, teams.ErrRefused)
+		}
+	}
+	all, err := o.control.Catalog.Services()
+	if err != nil {
+		return err
+	}
+	return checkServiceLimits(t.Name, all, *service, added)
+}
+
+func checkServiceLimits(team string, all []*operatorv1.ServiceSummary, service string, added []string) error {
+	services, members := map[string]bool{service: true}, map[[2]string]bool{}
+	for _, address := range added {
+		members[[2]string{service, address}] = true
+	}
+	for _, s := range all {
+		for _, m := range s.GetMembers() {
+			if teams.Owns(team, s.GetName()) && m.GetNode() == "" { // only commands count, not containers
+				services[s.GetName()], members[[2]string{s.GetName(), m.GetAddress()}] = true, true
+			}
+		}
+	}
+	if len(services) > maxTeamServices || len(members) > maxTeamMembers {
+		return fmt.Errorf("a team is limited to %d services and %d members; %w", maxTeamServices, maxTeamMembers, teams.ErrRefused)
+	}
+	return nil
+}
+
+// ownServices lists a team's services by the names that its config uses.
+func ownServices(t teams.Team, m *operatorv1.ListServicesResponse) error {
+	m.Services = keep(m.Services, func(s *operatorv1.ServiceSummary) (own bool) {
+		s.Name, own = strings.CutPrefix(s.GetName(), teams.Qualify(t.Name, ""))
+		s.Routes = keep(s.Routes, func(route string) bool { return teams.Owns(t.Name, route) })
+		return own
+	})
+	return nil
+}
