@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -36,7 +37,8 @@ func specOf(b *resourcev1.Backend) upstream.Spec {
 	s := upstream.Spec{Host: b.GetHost(), Port: b.GetPort(), Socket: b.GetSocket()}
 	if key := model.DiscoveryKey(b); key != "" || b.GetSrv() != "" {
 		s.Source = &upstream.Source{Address: model.BackendAddress(b), Key: key, SRV: b.GetSrv()}
-		s.Host = cmp.Or(b.GetService(), b.GetConsul().GetName())
+		name := b.GetService()[strings.IndexByte(b.GetService(), '/')+1:] // a prefix such as "shop/" is not part of the host
+		s.Host = cmp.Or(name, b.GetConsul().GetName())
 	}
 	if k := b.GetKubernetes(); k != nil {
 		s.Host = k.GetName() + "." + k.GetNamespace() + ".svc"
