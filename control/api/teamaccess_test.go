@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -98,4 +99,20 @@ func TestContextOfDeletedTeamStaysRevoked(t *testing.T) {
 		t.Errorf("the new team's context: %v", err)
 	}
 	checkCode(t, listControls(t, old), codes.Unauthenticated, "revoked")
+}
+
+func TestServiceLimitsCountOnlyTheTeamsMembers(t *testing.T) {
+	var all []*operatorv1.ServiceSummary
+	for i := range maxTeamServices {
+		members := []*operatorv1.ServiceMember{{Address: "10.0.0.1:80"}}
+		all = append(all, &operatorv1.ServiceSummary{Name: fmt.Sprint("shop/", i), Members: members})
+	}
+	for _, tc := range []struct {
+		team, service string
+		allowed       bool
+	}{{"shop", "shop/0", true}, {"shop", "shop/new", false}, {"blog", "blog/new", true}} {
+		if err := checkServiceLimits(tc.team, all, tc.service, []string{"10.0.0.2:80"}); (err == nil) != tc.allowed {
+			t.Errorf("%s: got %v, want allowed: %v", tc.service, err, tc.allowed)
+		}
+	}
 }

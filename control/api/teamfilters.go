@@ -29,7 +29,7 @@ func ownTeam(t teams.Team, m *operatorv1.ListTeamsResponse) error {
 
 // ownStatus drops the free text, which may name any owner's routes, services and certificates.
 func ownStatus(_ teams.Team, m *operatorv1.GetStatusResponse) error {
-	m.Notes, m.StaleSources = nil, nil
+	m.Notes, m.StaleSources, m.StaleNames = nil, nil, nil
 	for _, n := range m.GetNodes() {
 		n.Note = ""
 	}
