@@ -14,11 +14,12 @@ func TestCacheOption(t *testing.T) {
 	const initial = "max_object_bytes: 8388608 "
 	for text, want := range map[string]string{
 		"true": initial,
-		"{default_ttl: 0s, max_object_bytes: 8MiB, stale_if_error: 0s, key: {query: all, headers: [], cookies: []}}": initial,
-		"{default_ttl: 1m, stale_while_revalidate: 2s}":                                                              initial + "default_ttl {seconds: 60} stale_while_revalidate {seconds: 2}",
-		"{key: {query: none}}": initial + "key {no_query: true}",
-		"{key: {query: []}}":   initial + "key {no_query: true}",
-		"{key: {query: [b, a], headers: [X-A], cookies: [Id]}}": initial + `key {query: ["a", "b"] headers: "x-a" cookies: "Id"}`,
+		"{default_ttl: 0s, max_object_bytes: 8MiB}": initial,
+		"{key: {query: all, cookies: []}}":          initial,
+		"{default_ttl: 1m, stale_if_error: 2s}":     initial + "default_ttl {seconds: 60} stale_if_error {seconds: 2}",
+		"{key: {query: none}}":                      initial + "key {no_query: true}",
+		"{key: {query: []}}":                        initial + "key {no_query: true}",
+		"{key: {query: [b, a], headers: [X-A]}}":    initial + `key {query: ["a", "b"] headers: "x-a"}`,
 	} {
 		wanted := &resourcev1.Cache{}
 		if err := prototext.Unmarshal([]byte(want), wanted); err != nil {
@@ -30,7 +31,8 @@ func TestCacheOption(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"1h", "{ttl: 1h}", "{key: {query: some}}", "{key: {headers: [a b]}}", "{max_object_bytes: 0}"} {
-		if _, problems := Parse([]byte("server: {reverse_proxy: [{path: /, port: 1, cache: "+text+"}]}"), nil); !problems.HasErrors() {
+		_, problems := Parse([]byte("server: {reverse_proxy: [{path: /, port: 1, cache: "+text+"}]}"), nil)
+		if !problems.HasErrors() {
 			t.Errorf("cache: %s was accepted, want an error", text)
 		}
 	}

@@ -9,7 +9,8 @@ import (
 )
 
 func FuzzDirectives(f *testing.F) {
-	for _, seed := range []string{"max-age=1", `a="b,\"c", max-age="2"`, `x="`, "max-age=99999999999999999999999", ",,=", `\"\"\"`} {
+	for _, seed := range []string{"max-age=1", `a="b,\"c", max-age="2"`, `x="`, "max-age=99999999999999999999",
+		",,=", `\"\"\"`} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, value string) {

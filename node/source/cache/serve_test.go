@@ -136,7 +136,9 @@ func TestStaleWhileRevalidate(t *testing.T) {
 }
 
 func TestStaleIfError(t *testing.T) {
-	for control, stale := range map[string]bool{fresh: true, fresh + ", must-revalidate": false, fresh + ", stale-if-error=5": false} {
+	for control, stale := range map[string]bool{
+		fresh: true, fresh + ", must-revalidate": false, fresh + ", stale-if-error=5": false,
+	} {
 		f := start(t, func(w http.ResponseWriter, r *http.Request, n int32) {
 			switch n {
 			case 1:
@@ -149,7 +151,8 @@ func TestStaleIfError(t *testing.T) {
 				panic(http.ErrAbortHandler)
 			}
 		}, func(s *Site, _ *Settings) {
-			s.Route.Cache.StaleIfError, s.Route.Timeouts = Seconds(time.Hour), &resourcev1.Timeouts{ResponseHeader: Seconds(Timeout)}
+			s.Route.Cache.StaleIfError = Seconds(time.Hour)
+			s.Route.Timeouts = &resourcev1.Timeouts{ResponseHeader: Seconds(Timeout)}
 		})
 		f.want("1", "/")
 		w := Connect(t, f.Proxy)
