@@ -57,14 +57,14 @@ func TestSplitPartsHaveSeparateCaches(t *testing.T) {
 	b.Routes["/"].Cache = cacheForAnHour()
 	apply(t, n, 1, b)
 	c, got := client(t, nil), map[string]int{}
-	for range 40 {
+	for range 80 {
 		body, err := fetch(c, "http://"+n.ListenAddress()+"/")
 		if err != nil {
 			t.Fatal(err)
 		}
 		got[body]++
 	}
-	if got["old1"] != 30 || got["canary1"] != 10 {
-		t.Errorf("got %v, want each part's first response 30 and 10 times", got)
+	if got["old1"] != 60 || got["canary1"] != 20 {
+		t.Errorf("got %v, want each part's first response 60 and 20 times", got)
 	}
 }
