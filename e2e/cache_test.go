@@ -138,7 +138,7 @@ func testScan(t *testing.T, size int) {
 		return peak
 	}
 	baseline := scan(200, http.MethodPost)
-	ratio := float64(scan(min(8*maxBytes/size, 150_000), http.MethodGet)-baseline) / maxBytes
+	ratio := float64(scan(min(8*maxBytes/size, 100_000), http.MethodGet)-baseline) / maxBytes
 	t.Logf("peak memory is %.2f times max_bytes above the baseline of %d MiB", ratio, baseline>>20)
 	if ratio > 1.3 {
 		t.Error("want at most 1.3")

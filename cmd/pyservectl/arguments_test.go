@@ -14,6 +14,7 @@ func TestPathsAreGuarded(t *testing.T) {
 	argumentstest.CheckPaths(t, newRoot, paths,
 		"--control", "--output", "--message", "--strategy", "--skip", "--from", "--header", "--node", "--allow", "--role",
 		"--node-pattern", "--var", "pyservectl cluster rename",
+		"pyservectl purge", "--prefix", "--route", "--tag",
 		"pyservectl certificate renew", "pyservectl backend drain", "pyservectl backend undrain",
 		"pyservectl context create", "pyservectl context revoke",
 		"pyservectl get services", "pyservectl service add", "pyservectl service remove", "pyservectl service replace",
