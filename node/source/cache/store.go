@@ -83,7 +83,7 @@ func (s *Store) Stats() Stats {
 
 // Configure sets the store's size, and drops the entries of routes that are no longer served.
 func (s *Store) Configure(maxBytes int64, routes map[*Route]bool) {
-	s.maxBytes.Store(maxBytes)
+	s.maxBytes.Store(maxBytes - maxBytes/10) // evicted entries take memory until they are collected
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.removeFunc(func(e *entry) bool { return !routes[e.route] })
