@@ -30,7 +30,7 @@ func TestCacheOption(t *testing.T) {
 			t.Errorf("cache: %s: got %v, want %v", text, got, wanted)
 		}
 	}
-	for _, text := range []string{"1h", "{ttl: 1h}", "{key: {query: some}}", "{key: {headers: [a b]}}", "{max_object_bytes: 0}"} {
+	for _, text := range []string{"1h", "{ttl: 1h}", "{key: {query: some}}", "{key: {headers: [a@b]}}", "{max_object_bytes: 0}"} {
 		_, problems := Parse([]byte("server: {reverse_proxy: [{path: /, port: 1, cache: "+text+"}]}"), nil)
 		if !problems.HasErrors() {
 			t.Errorf("cache: %s was accepted, want an error", text)
