@@ -68,6 +68,8 @@ type StoredBody interface {
 	// SelectVariant switches to the named variant of the body, which t creates on first use, and returns its
 	// length. It reports false if the variant is unavailable; the body is then unchanged.
 	SelectVariant(name string, t Transformer) (length int64, ok bool)
+	// Next is like Read, but returns up to n bytes without copying them. They must not be modified.
+	Next(n int) []byte
 }
 
 // A Transformer creates a variant of a [StoredBody].

@@ -136,3 +136,19 @@ func (b *cachedBody) Fill() *Failure {
 	}
 	return nil
 }
+
+// TakeStored consumes the next part of a body that is in memory, bypassing its buffer. It returns nil for other
+// bodies, and while the buffer holds data.
+func TakeStored(body Body) []byte {
+	b, ok := body.(*cachedBody)
+	if !ok || !b.in.Empty() {
+		return nil
+	}
+	stored, ok := b.response.Reader.(filter.StoredBody)
+	if !ok {
+		return nil
+	}
+	data := stored.Next(1 << 20)
+	b.in.Body.Skip(int64(len(data)))
+	return data
+}

@@ -183,6 +183,10 @@ func (c *conn) sendMore(a *proxy.Response, how delivery) *proxy.Failure {
 	if moved, f := c.splice(a, how); moved || f != nil {
 		return f
 	}
+	if data := proxy.TakeStored(a.Body); len(data) > 0 {
+		x.CountSent(len(data))
+		return c.write(data)
+	}
 	return a.Body.Fill()
 }
 

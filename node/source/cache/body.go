@@ -101,6 +101,13 @@ func (r *reader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// Next implements [filter.StoredBody].
+func (r *reader) Next(n int) []byte {
+	next := r.rest[:min(n, len(r.rest))]
+	r.rest = r.rest[len(next):]
+	return next
+}
+
 // Close does nothing; the transaction holds the reference.
 func (r *reader) Close() error { return nil }
 
