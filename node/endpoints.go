@@ -77,7 +77,8 @@ func appendEndpoints(all []EndpointStatus, p *upstream.Pool, m upstream.Member) 
 		listed, ok := b.Listed()
 		s.Pending, s.removed = listed == model.EndpointPending, !ok
 		if !ok || listed == model.EndpointTerminating {
-			s.State, s.Reason, s.Since, s.InFlight = fleetv1.BackendState_BACKEND_STATE_DRAINING, "terminating", time.Time{}, uint32(b.InFlight())
+			s.State, s.Reason = fleetv1.BackendState_BACKEND_STATE_DRAINING, "terminating"
+			s.Since, s.InFlight = time.Time{}, uint32(b.InFlight())
 		}
 		if !ok {
 			s.Reason = "removed; finishing its requests"
@@ -89,12 +90,14 @@ func appendEndpoints(all []EndpointStatus, p *upstream.Pool, m upstream.Member) 
 	}
 	listed := len(all)
 	for _, b := range m.Backend.RemovedEndpoints() {
-		if !slices.ContainsFunc(all[listed:], func(s EndpointStatus) bool { return s.Key == b.Key() }) && m.Backend.EndpointByKey(b.Key()) == nil {
+		if m.Backend.EndpointByKey(b.Key()) == nil {
 			add(b)
 		}
 	}
 	if len(all) > listed {
+		// An endpoint is there twice if it was removed twice, or during this call.
 		slices.SortFunc(all, func(a, b EndpointStatus) int { return cmp.Compare(a.Key, b.Key) })
+		all = slices.CompactFunc(all, func(a, b EndpointStatus) bool { return a.Key == b.Key })
 	}
 	return all
 }

@@ -47,7 +47,8 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 		}
 	}
 	backends := slices.SortedFunc(maps.Keys(routes), func(a, b *upstream.Backend) int {
-		if c := cmp.Or(cmp.Compare(states[a], states[b]), slices.Compare(routes[a], routes[b]), cmp.Compare(a.Endpoint(), b.Endpoint())); c != 0 {
+		c := cmp.Or(cmp.Compare(states[a], states[b]), slices.Compare(routes[a], routes[b]), cmp.Compare(a.Endpoint(), b.Endpoint()))
+		if c != 0 {
 			return c
 		}
 		return cmp.Compare(describeCheck(a), describeCheck(b))

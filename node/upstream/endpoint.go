@@ -280,9 +280,16 @@ func (r *Registry) removeEndpoints(removed []*Backend) {
 	}
 	r.countServers()
 	r.mu.Unlock()
-	for _, b := range removed {
-		r.shutDown(b)
+	// Each shutdown waits for a health check's goroutine, which takes long on a busy node.
+	var group sync.WaitGroup
+	for part := range slices.Chunk(removed, len(removed)/maxImmediate+1) {
+		group.Go(func() {
+			for _, b := range part {
+				r.shutDown(b)
+			}
+		})
 	}
+	group.Wait()
 }
 
 // listedAs returns an endpoint's state at its source. Other backends are always active.

@@ -167,7 +167,8 @@ func TestRemovedEndpointFinishesItsRequests(t *testing.T) {
 		busy.Keep(0)
 		pass(time.Second)
 		if !isClosed(busy) || len(s.service.RemovedEndpoints()) != 0 || !slices.Equal(drains, []time.Duration{time.Minute}) {
-			t.Errorf("closed: %t, %d removed endpoints, drains %v; want true, 0, [1m]", isClosed(busy), len(s.service.RemovedEndpoints()), drains)
+			t.Errorf("closed: %t, %d removed endpoints, drains %v; want true, 0, [1m]",
+				isClosed(busy), len(s.service.RemovedEndpoints()), drains)
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
@@ -19,6 +20,9 @@ type feed struct {
 	watcher  *dns.Watcher // nil for a list from SetEndpoints
 	later    throttle     // runs update
 
+	pending atomic.Pointer[listing] // not yet applied
+	large   atomic.Bool             // the applied list exceeds maxImmediate
+
 	// Guarded by Registry.mu.
 	refs int
 	kept bool // SetEndpoints holds one of the references
@@ -28,8 +32,6 @@ type feed struct {
 	mu       sync.Mutex
 	backends []*Backend
 	list     listing
-	size     int           // length of the last applied list
-	dirty    bool          // list has not been applied
 	draining bool          // some endpoints were draining at the last update
 	inFlight int           // requests of draining endpoints at the last update
 	drainFor time.Duration // see SetDrainTime
@@ -159,11 +161,8 @@ func (f *feed) setAnswer(a *dns.Answer) {
 }
 
 func (f *feed) set(l listing) {
-	f.mu.Lock()
-	f.list, f.dirty = l, true
-	large := f.size > maxImmediate && len(l.endpoints) > maxImmediate
-	f.mu.Unlock()
-	if large {
+	f.pending.Store(&l)
+	if f.large.Load() && len(l.endpoints) > maxImmediate {
 		f.later.schedule(0)
 	} else {
 		f.update()
@@ -174,9 +173,14 @@ func (f *feed) set(l listing) {
 func (f *feed) update() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	changed, draining, inFlight := f.dirty, 0, 0
+	next := f.pending.Swap(nil)
+	if next != nil {
+		f.list = *next
+		f.large.Store(len(next.endpoints) > maxImmediate)
+	}
+	changed, draining, inFlight := next != nil, 0, 0
 	for _, b := range f.backends {
-		if f.dirty {
+		if next != nil {
 			b.set.apply(&f.list)
 		}
 		changed = b.set.forgetIdle() || changed
@@ -185,7 +189,6 @@ func (f *feed) update() {
 			inFlight += e.InFlight()
 		}
 	}
-	f.dirty, f.size = false, len(f.list.endpoints)
 	if inFlight > 0 && !f.isHost() && time.Since(f.drained) >= time.Second { // the hook visits every tunnel
 		f.drained = time.Now()
 		f.registry.options.Draining(f.drainFor)
