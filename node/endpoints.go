@@ -104,8 +104,9 @@ func appendEndpoints(all []EndpointStatus, p *upstream.Pool, m upstream.Member) 
 
 // statesByUse orders states from the most to the least usable.
 var statesByUse = []fleetv1.BackendState{
-	fleetv1.BackendState_BACKEND_STATE_HEALTHY, fleetv1.BackendState_BACKEND_STATE_UNKNOWN, fleetv1.BackendState_BACKEND_STATE_EJECTED,
-	fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, fleetv1.BackendState_BACKEND_STATE_DRAINING,
+	fleetv1.BackendState_BACKEND_STATE_HEALTHY, fleetv1.BackendState_BACKEND_STATE_UNKNOWN,
+	fleetv1.BackendState_BACKEND_STATE_EJECTED, fleetv1.BackendState_BACKEND_STATE_UNHEALTHY,
+	fleetv1.BackendState_BACKEND_STATE_DRAINING,
 }
 
 // summarize gives a backend the state of its most usable endpoint. It leaves s alone if there is none.

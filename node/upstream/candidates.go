@@ -97,7 +97,9 @@ func (t *eligible) preferred(usable []candidate) []candidate {
 			}
 		}
 	}
-	slices.SortStableFunc(standby, func(a, b candidate) int { return cmp.Or(cmp.Compare(a.tier, b.tier), cmp.Compare(a.rank, b.rank)) })
+	slices.SortStableFunc(standby, func(a, b candidate) int {
+		return cmp.Or(cmp.Compare(a.tier, b.tier), cmp.Compare(a.rank, b.rank))
+	})
 	for _, c := range standby {
 		t.standby = append(t.standby, c.Backend)
 	}

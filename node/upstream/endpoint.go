@@ -338,7 +338,8 @@ func (b *Backend) RemovedEndpoints() []*Backend {
 	if b.set == nil {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(b.set.list.Load().draining), func(e *Backend) bool { return e.listedAs() != endpointRemoved })
+	draining := slices.Clone(b.set.list.Load().draining)
+	return slices.DeleteFunc(draining, func(e *Backend) bool { return e.listedAs() != endpointRemoved })
 }
 
 // Key returns the hash of Endpoint, which is the same on every node.

@@ -99,7 +99,8 @@ func TestRefreshKeepsHealthAndCounters(t *testing.T) {
 func TestEndpointStates(t *testing.T) {
 	withService(t, PoolOptions{PanicPercent: 1}, nil, func(t *testing.T, s servicePool) {
 		s.set([]model.Endpoint{
-			{Address: "active:1"}, {Address: "pending:1", State: model.EndpointPending}, {Address: "old:1", State: model.EndpointTerminating},
+			{Address: "active:1"}, {Address: "pending:1", State: model.EndpointPending},
+			{Address: "old:1", State: model.EndpointTerminating},
 		})
 		wantSelections(t, s.Pool, map[string]int{"active:1": 4})
 		if s.AcceptsReturning(s.service.EndpointAt("pending:1")) || s.KeepsTunnel(s.service, "old:1") {
@@ -204,7 +205,8 @@ func TestHashedClientsStayWhenEndpointsChange(t *testing.T) {
 				shares[before[h]]++
 			}
 			if counts := slices.Collect(maps.Values(shares)); len(counts) != size || slices.Min(counts) < 55 || slices.Max(counts) > 145 {
-				t.Errorf("%d of %d endpoints have %d to %d clients, want about 100", len(counts), size, slices.Min(counts), slices.Max(counts))
+				t.Errorf("%d of %d endpoints have %d to %d clients, want about 100",
+					len(counts), size, slices.Min(counts), slices.Max(counts))
 			}
 			s.set(numbered(0, size+1))
 			pass(time.Second)
@@ -261,7 +263,9 @@ func wantAddresses(t *testing.T, b *Backend, want ...string) {
 }
 
 func TestTTLIsFollowedWithinBounds(t *testing.T) {
-	for ttl, want := range map[time.Duration]time.Duration{0: 2 * time.Second, 10 * time.Second: 10 * time.Second, time.Hour: 30 * time.Second} {
+	for ttl, want := range map[time.Duration]time.Duration{
+		0: 2 * time.Second, 10 * time.Second: 10 * time.Second, time.Hour: 30 * time.Second,
+	} {
 		resolver := newFakeResolver("10.0.0.1")
 		resolver.setTTL(ttl)
 		inFakeTime(t, resolver, func(t *testing.T, n *namedBackend) {
@@ -368,7 +372,8 @@ func TestRestoredAnswerIsUsedWhileDNSIsUnreachable(t *testing.T) {
 
 func TestCheckPortIsUsedOnlyByChecks(t *testing.T) {
 	network := newFakeNetwork()
-	b := acquire(t, newRegistry(t, Options{DialContext: network.dial}), Spec{Host: "::1", Port: 80, Check: &resourcev1.HealthCheck{Port: 8008}})
+	b := acquire(t, newRegistry(t, Options{DialContext: network.dial}),
+		Spec{Host: "::1", Port: 80, Check: &resourcev1.HealthCheck{Port: 8008}})
 	check, err := b.DialCheck(t.Context())
 	if err != nil {
 		t.Fatal(err)

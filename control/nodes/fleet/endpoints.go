@@ -68,7 +68,8 @@ func (t *transitions) addEndpoints(before map[string]*fleetv1.EndpointStatus, wa
 		if e.GetReason() != "" {
 			reason = e.GetReason() + "; " + reason
 		}
-		t.add(old.GetState(), &fleetv1.BackendStatus{Route: now.GetRoute(), Address: clip(e.GetAddress()), State: e.GetState(), Reason: reason})
+		t.add(old.GetState(),
+			&fleetv1.BackendStatus{Route: now.GetRoute(), Address: clip(e.GetAddress()), State: e.GetState(), Reason: reason})
 	}
 }
 

@@ -14,8 +14,10 @@ func TestEndpointsAreUpdatedIncrementally(t *testing.T) {
 		defer s.setBackend(b)
 		return s.transitions(&fleetv1.Status{Backends: []*fleetv1.BackendStatus{b}}).order
 	}
-	report(healthy, &fleetv1.EndpointStatus{Address: "a:80", State: healthy}, &fleetv1.EndpointStatus{Address: "b:80", State: healthy})
-	if got := report(healthy, &fleetv1.EndpointStatus{Address: "b:80", State: unhealthy}); len(got) != 1 || got[0].address != "b:80" {
+	report(healthy, &fleetv1.EndpointStatus{Address: "a:80", State: healthy},
+		&fleetv1.EndpointStatus{Address: "b:80", State: healthy})
+	got := report(healthy, &fleetv1.EndpointStatus{Address: "b:80", State: unhealthy})
+	if len(got) != 1 || got[0].address != "b:80" {
 		t.Errorf("events %v, want one for b:80", got)
 	}
 	if got := report(unhealthy, &fleetv1.EndpointStatus{Address: "a:80", Gone: true}); len(got) != 1 || got[0].address != "api:80" {

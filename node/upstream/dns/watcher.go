@@ -226,7 +226,8 @@ func (w *Watcher) lookup(ctx context.Context) ([]Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	found, ttl, err := w.ask(ctx, w.options.Resolver)
-	if err != nil && len(found) == 0 && !notFound(err) && w.options.Lenient != nil && (w.found == nil || w.failures >= lenientAfter) {
+	if err != nil && len(found) == 0 && !notFound(err) && w.options.Lenient != nil &&
+		(w.found == nil || w.failures >= lenientAfter) {
 		found, ttl, err = w.ask(ctx, w.options.Lenient)
 	}
 	if len(found) > 0 {
@@ -322,7 +323,8 @@ func (w *Watcher) afterFailure(err *Error) *Answer {
 
 func (w *Watcher) publish(a *Answer) {
 	before := w.current.Swap(a)
-	if before == nil || !slices.Equal(before.Records, a.Records) || (before.Err == nil) != (a.Err == nil) || before.Gone() != a.Gone() {
+	if before == nil || !slices.Equal(before.Records, a.Records) ||
+		(before.Err == nil) != (a.Err == nil) || before.Gone() != a.Gone() {
 		w.changed(a)
 	}
 	if before == nil {

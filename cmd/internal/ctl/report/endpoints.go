@@ -67,7 +67,8 @@ func (b Backend) endpointRows(wide bool) (rows [][]string) {
 	for _, e := range b.Endpoints {
 		nodes = max(nodes, e.nodeCount)
 	}
-	sorted := slices.SortedStableFunc(slices.Values(b.Endpoints), func(a, b Endpoint) int { return severity(a.State) - severity(b.State) })
+	sorted := slices.SortedStableFunc(slices.Values(b.Endpoints),
+		func(a, b Endpoint) int { return severity(a.State) - severity(b.State) })
 	for i, e := range sorted {
 		if i == maxEndpointRows && !wide {
 			return append(rows, []string{"", fmt.Sprintf("  %d more (-o wide)", len(sorted)-i), "", "", "", ""})
