@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -63,7 +65,9 @@ func TestTeamCallsOnlyAllowedMethods(t *testing.T) {
 			continue
 		}
 		err := call(t, conn, m)
-		if got := status.Code(err) != codes.PermissionDenied; got != teamAccess[m.name].allowed || status.Code(err) == codes.Internal {
+		// A method that ran may still refuse the object that the empty request names.
+		ran := status.Code(err) != codes.PermissionDenied || strings.Contains(err.Error(), teams.ErrOutsideGrant.Error())
+		if ran != teamAccess[m.name].allowed || status.Code(err) == codes.Internal {
 			t.Errorf("%s: got %v, want allowed: %v", m.name, err, teamAccess[m.name].allowed)
 		}
 	}

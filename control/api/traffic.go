@@ -6,7 +6,6 @@ import (
 	"maps"
 	"time"
 
-	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -31,7 +30,7 @@ func (o *operator) GetRoutePolicies(
 	ctx context.Context, request *operatorv1.GetRoutePoliciesRequest,
 ) (*operatorv1.GetRoutePoliciesResponse, error) {
 	if team := teamOf(ctx); team != "" && !teams.Owns(team, request.GetRoute()) {
-		return nil, fmt.Errorf("route %.200q %w", request.GetRoute(), deploy.ErrUnknownRoute)
+		return nil, fmt.Errorf("route %.200q is %w", request.GetRoute(), teams.ErrOutsideGrant)
 	}
 	policies, err := o.control.Revisions.Policies(request.GetRoute())
 	return &operatorv1.GetRoutePoliciesResponse{Policies: policies}, err
