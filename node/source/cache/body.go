@@ -3,6 +3,7 @@ package cache
 import (
 	"bytes"
 	"io"
+	"math/bits"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -64,6 +65,27 @@ func (b *body) allocate(n int) ([]byte, bool) {
 func (b *body) free(data []byte) {
 	b.store.charge(-int64(cap(data)))
 	b.charged.Add(-int64(cap(data)))
+}
+
+// allocateScratch is like allocate, but reuses buffers. Growing a body of unknown length would otherwise leave
+// several times its size as garbage.
+func (b *body) allocateScratch(n int) ([]byte, bool) {
+	idle, ok := b.store.scratch[bits.Len(uint(n))].Get().(*[]byte)
+	if !ok || cap(*idle) < n {
+		return b.allocate(n)
+	}
+	if !b.store.reserve(int64(cap(*idle))) {
+		return nil, false
+	}
+	b.charged.Add(int64(cap(*idle)))
+	return (*idle)[:0], true
+}
+
+// freeScratch recycles a result of allocateScratch.
+func (b *body) freeScratch(data []byte) {
+	if b.free(data); cap(data) > 0 {
+		b.store.scratch[bits.Len(uint(cap(data)))].Put(&data)
+	}
 }
 
 func (b *body) variant(name string, t filter.Transformer) ([]byte, bool) {

@@ -3,6 +3,7 @@ package cache
 import (
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"time"
 )
@@ -42,8 +43,8 @@ func (f *fill) run() {
 	for {
 		var err error
 		if data, err = f.readMore(data); err == io.EOF {
-			f.body.data = f.trim(data)
-			data = f.body.data
+			data = f.trim(data)
+			f.body.data = data
 		}
 		if err != nil {
 			f.end(err)
@@ -63,12 +64,11 @@ func (f *fill) readMore(data []byte) ([]byte, error) {
 		return data, io.EOF
 	}
 	if len(data) == cap(data) {
-		larger, ok := f.body.allocate(int(min(max(2*int64(len(data)), firstCapacity), f.limit+1)))
+		larger, ok := f.body.allocateScratch(int(min(max(2*int64(len(data)), firstCapacity), f.limit+1)))
 		if !ok {
 			return data, errNoRoom
 		}
-		f.body.free(data)
-		data, f.body.data = append(larger, data...), nil
+		data = f.move(data, larger)
 	}
 	n, err := f.from.Read(data[len(data):cap(data)])
 	switch data = data[:len(data)+n]; {
@@ -82,16 +82,25 @@ func (f *fill) readMore(data []byte) ([]byte, error) {
 	return data, err
 }
 
-// trim releases the spare capacity of a body whose length was unknown.
+// trim moves a body whose length was unknown out of its scratch buffer.
 func (f *fill) trim(data []byte) []byte {
-	if f.length >= 0 || cap(data)-len(data) <= len(data)/8 {
+	if f.length >= 0 {
 		return data
 	}
-	f.body.free(data)
-	exact := append([]byte(nil), data...)
+	exact := slices.Grow([]byte(nil), len(data))
 	f.body.store.charge(int64(cap(exact)))
 	f.body.charged.Add(int64(cap(exact)))
-	return exact
+	return f.move(data, exact)
+}
+
+// move copies data to an empty slice, and recycles its buffer once the client can no longer be reading it.
+func (f *fill) move(data, to []byte) []byte {
+	to = append(to, data...)
+	f.mu.Lock()
+	f.arrived = to[:len(f.arrived)]
+	f.mu.Unlock()
+	f.body.freeScratch(data)
+	return to
 }
 
 // start runs the fill in the background until Close. Waiting requests are released after maxFillWait.
@@ -110,11 +119,10 @@ func (f *fill) Read(p []byte) (int, error) {
 	for f.offset == len(f.arrived) && f.err == nil {
 		f.progress.Wait()
 	}
-	rest, err := f.arrived[f.offset:], f.err
+	n, err := copy(p, f.arrived[f.offset:]), f.err
 	f.mu.Unlock()
 	switch {
-	case len(rest) > 0:
-		n := copy(p, rest)
+	case n > 0 || len(p) == 0:
 		f.offset += n
 		return n, nil
 	case err == errNoRoom:

@@ -50,6 +50,7 @@ type Store struct {
 	// used includes bodies that are still being filled, or are evicted but still being sent.
 	used      atomic.Int64
 	evictions atomic.Uint64
+	scratch   [32]sync.Pool // pools of *[]byte, by the bit length of their capacity
 	suspension
 
 	mu                   sync.RWMutex // guards the fields below
