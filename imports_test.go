@@ -37,8 +37,9 @@ var importRules = []struct {
 // modelUsers are the data plane and the packages that it imports. Of config/, they may import only modelPackages, which
 // do not depend on the YAML parser. Test support is exempt.
 const (
-	modelPackages = "config/model config/bundle config/credentials config/datafile config/endpointlist config/ipset config/visible"
-	modelUsers    = "node config/diff " + modelPackages
+	modelPackages = "config/model config/bundle config/credentials config/datafile config/endpointlist config/ipset " +
+		"config/site config/visible"
+	modelUsers = "node config/diff " + modelPackages
 )
 
 // libraryUsers confines a library to the folders that wrap it.

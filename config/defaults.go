@@ -50,14 +50,14 @@ func fromDefaults(p place) bool {
 	return p.Step != nil && p.Step.Parent != nil && p.Step.Parent.Key == "defaults"
 }
 
-// inherit copies the options that the route leaves unset from server.defaults. A route with redirect or
-// respond inherits only the options that need no backend.
+// inherit copies the options that the route leaves unset from server.defaults. A route without a
+// backend inherits only the options that apply to it.
 func (g *routeGroup) inherit(r *reader, defaults *entry) {
 	g.ownPolicies()
 	isRegex, ownHost, toBackend := g.first.match.Value == "regex", setsHost(g.requestHeaders.Value), !g.directResponse().IsSet()
 	for i := range routeOptions {
 		o := &routeOptions[i]
-		if own := o.value(g.policies); !own.IsSet() && (toBackend || o.withoutBackend) {
+		if own := o.value(g.policies); !own.IsSet() && o.appliesTo(g.policies) {
 			own.Assign(o.value(defaults.policies))
 		}
 	}

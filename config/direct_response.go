@@ -143,8 +143,10 @@ func (r responseDecoder) body(v value) (string, bool) {
 	return r.Text(v, `a string such as "ok"`)
 }
 
-// respondsDirectly reports whether the entry uses redirect or respond instead of a backend.
-func (e *entry) respondsDirectly() bool { return e.redirect.IsSet() || e.respond.IsSet() }
+// respondsDirectly reports whether the entry uses redirect, respond or files instead of a backend.
+func (e *entry) respondsDirectly() bool {
+	return e.redirect.IsSet() || e.respond.IsSet() || e.files.IsSet()
+}
 
 // checkDirectResponse rejects backends in an entry with redirect or respond, and warns about options that
 // require a backend.
@@ -156,6 +158,11 @@ func (r *reader) checkDirectResponse(e *entry) {
 	if e.redirect.IsSet() && e.respond.IsSet() {
 		r.Errorf(at, "cannot be combined with redirect: delete one of them")
 	}
+	if e.files.IsSet() && at.IsSet() {
+		r.Errorf(e.files.At, "cannot be combined with %s: delete one of them", name)
+	} else if e.files.IsSet() {
+		name = "files"
+	}
 	for _, at := range e.backendKeys() {
 		if at.IsSet() {
 			r.Errorf(at, "cannot be combined with %s, which needs no backend: delete one of them", name)
@@ -163,7 +170,7 @@ func (r *reader) checkDirectResponse(e *entry) {
 	}
 	for i := range routeOptions {
 		o := &routeOptions[i]
-		if own := o.value(e.policies); own.IsSet() && !o.withoutBackend {
+		if own := o.value(e.policies); own.IsSet() && !o.appliesTo(e.policies) {
 			r.Warnf(own, "is not used: %s needs no backend", name)
 		}
 	}

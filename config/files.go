@@ -61,6 +61,9 @@ type Files func(name string) ([]byte, error)
 // only to validate the rest of the config.
 var ErrStored = errors.New("only the control node has the file")
 
+// ErrNotSent means that a control node has no file of that name.
+var ErrNotSent = errors.New("the file was not sent with the config, and the control node has no file of that name")
+
 // fileCache ensures that each file is read and parsed once, and its problems reported once, regardless of how
 // many routes reference it.
 type fileCache struct {

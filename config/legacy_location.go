@@ -47,6 +47,8 @@ func (l *location) entry(r *reader) *entry {
 		l.applyReturn(r, e)
 	case l.ProxyPass.IsSet():
 		l.applyProxyPass(r, e)
+	case l.ServesFiles():
+		l.applyRoot(r, e)
 	default:
 		// Without this route, the requests would fall through to another location.
 		r.Warnf(l.At, "has neither proxy_pass nor return: its requests get 404 unless a route of server.reverse_proxy matches")
@@ -64,6 +66,9 @@ func (l *location) entry(r *reader) *entry {
 func (l *location) warnUnused(r *reader, e *entry) {
 	if l.Timeout.IsSet() && l.Return.IsSet() {
 		r.Warnf(l.Timeout.At, "is not used: return needs no backend")
+	}
+	if l.Root.IsSet() && !l.ServesFiles() {
+		r.Warnf(l.Root.At, "is not used: the location has proxy_pass or return")
 	}
 	if l.Body.IsSet() && !e.respond.IsSet() {
 		r.Warnf(l.Body.At, "is not used: only return without a redirect has a body")

@@ -117,9 +117,9 @@ func (s *locationSet) addMoved(routes *routeSet, moved []*routeGroup) {
 	}
 }
 
-// isFallback reports whether an entry matches every path, or has neither a backend nor a response.
+// isFallback reports whether an entry matches every path, or has neither a backend nor a fixed response.
 func (e *entry) isFallback() bool {
-	return e.path.Value == "^/" && e.match.Value == "regex" || e.isUnserved
+	return e.path.Value == "^/" && e.match.Value == "regex" || e.isUnserved || e.files.IsSet()
 }
 
 // routePaths is the sorted list of exact and prefix paths of routes without hosts. Nodes match these before

@@ -60,7 +60,7 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 		case to != "" && !served(to):
 			entries[one.Path].isDeadEnd = true
 			s.r.Warnf(one.At, "redirects to %s, which no route matches: "+
-				"nodes do not serve files, so write a route to a server that does", to)
+				"write a route, or set server.serve_static: true to publish static_dir", to)
 		case to == one.Path || to != "" && next[to] == one.Path:
 			s.r.Warnf(one.At, "redirects back to %s in an endless loop: use a different target", one.Path)
 		}

@@ -112,7 +112,7 @@ func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 			parent = s.matching(l.Path)
 		}
 		if parent == nil {
-			s.r.Warnf(l.At, "no route matches this path, and nodes do not serve files: authenticated requests get 404")
+			s.r.Warnf(l.At, "no route matches this path, and server.serve_static is off: authenticated requests get 404")
 			e := newPathEntry(l.At, "exact", l.Path)
 			e.isUnserved = true
 			e.respond, e.auth = syntax.OptionAt(&resourcev1.Respond{Status: 404}, l.At), auth

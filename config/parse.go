@@ -92,7 +92,7 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	if r.rejectForeignConfig(top) {
 		return nil, r.Problems()
 	}
-	r.scheme = schemeOf(top)
+	r.scheme, r.legacy.ServeStatic = schemeOf(top), servesStatic(top)
 	resources := r.document(top)
 	if r.NeedsWhole() {
 		return parseInPieces(0, document, r.files.get, now, tolerate...)
@@ -174,7 +174,8 @@ var documentSection = section[*reader, documentSettings]{
 			Read: func(r *reader, v value, d *documentSettings) {
 				r.legacy.Extensions(v, &d.locations.all, &d.security.Security)
 			}},
-		{Name: "http", Use: syntax.Unused, Note: notUsed + ": nodes serve no files"},
+		{Name: "http", Use: syntax.Unused, Note: unusedHTTP,
+			Read: func(*reader, value, *documentSettings) {}}, // read after server; see readHTTP
 		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
 			Read: func(r *reader, v value, d *documentSettings) { r.legacy.PasswordLocations(v, &d.server.passwords) }},
 		{Name: "logging", Use: syntax.Unused, Note: notUsed + ": use --log-format and --log-level on the nodes"},
@@ -274,7 +275,16 @@ var serverSection = section[*reader, serverSettings]{
 		{Name: "default_root", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
 		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.PasswordLocations(v, &s.passwords) }},
-		{Name: "static_dir", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
+		{Name: "serve_static", Form: "true or false", Default: "false",
+			Doc:  "publishes the Python server's `static_dir` and `root` directories, for requests that no other route takes",
+			Read: func(r *reader, v value, _ *serverSettings) { r.static.enabled.Take(v, r.Bool) }},
+		{Name: "static_dir", Form: "text", Default: defaultStaticDir,
+			Doc: "with `serve_static`: a directory that is served at `/` and `/static/`; also read from `http.static_dir`",
+			Read: func(r *reader, v value, _ *serverSettings) {
+				if r.legacy.ReadsStatic(v) {
+					r.static.dir.Take(v, r.AsFilePath("a directory"))
+				}
+			}},
 		{Name: "templates_dir", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
 		{Name: "ssl", Use: syntax.Misplaced, Note: "move it to the top level, next to server"},
 	},
@@ -312,9 +322,12 @@ func (r *reader) document(top value) *model.Resources {
 	}
 	for name, node := range syntax.Pairs(top.Node) {
 		if name.Value == "http" {
-			r.legacy.RejectRestrictions(top.Child(name.Value, node))
+			http := top.Child(name.Value, node)
+			r.static.readHTTP(r, syntax.PlaceOf(name, http.Step), http)
+			r.legacy.RejectRestrictions(http)
 		}
 	}
+	r.static.resolve(r)
 	out := &model.Resources{
 		Listener: &resourcev1.Listener{
 			Host: d.server.host.Value, // empty means all addresses
@@ -364,7 +377,9 @@ func (r *reader) document(top value) *model.Resources {
 	routes.warnLoops(out.Listeners())
 	redirects := append(d.redirects, d.server.redirects...)
 	d.locations.redirects = len(redirects) > 0
+	fallback := d.locations.takeDefault()
 	d.locations.addTo(routes)
+	r.static.addFallback(routes, fallback)
 	routes.redirect(redirects, &d.locations)
 	d.security.narrow(routes)
 	routes.protect(d.server.passwords)
@@ -395,7 +410,7 @@ func (r *reader) rejectEmpty(top value) {
 		func(k key[*reader, documentSettings]) bool { return k.Use == syntax.Supported && top.Has(k.Name) }):
 		cause, advice = "this is not a PyServe configuration", "write a server section"
 	case legacy.ServesFiles(top):
-		advice = "write a route to a web server, because nodes do not serve files"
+		advice = "set server.serve_static: true to publish its files"
 	}
 	if r.Tolerates(AllowEmpty) || r.Tolerates(AcceptedBefore) {
 		r.Warnf(top, "%s: %s", cause, advice)

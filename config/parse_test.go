@@ -129,10 +129,10 @@ func TestUnusedSections(t *testing.T) {
 	const setting = "warning: the cluster does not use this setting of PyServe"
 	wantProblems(t, string(document), nil,
 		"1: version: warning: the cluster does not use the version",
-		"3: http: "+section+": nodes serve no files",
+		"3: http: "+section+", except for static_dir with server.serve_static: true",
 		"10: server.backlog: "+setting,
 		"11: server.default_root: "+setting,
-		`13: server.redirect_instructions[0]."/start": warning: redirects to /index.html, which no route matches: nodes do not serve files, so write a route to a server that does`,
+		`13: server.redirect_instructions[0]."/start": warning: redirects to /index.html, which no route matches: write a route, or set server.serve_static: true to publish static_dir`,
 		"23: logging: "+section+": use --log-format and --log-level on the nodes",
 	)
 }
@@ -225,7 +225,7 @@ func TestYAML11Booleans(t *testing.T) {
 func TestConfigWithoutRoutes(t *testing.T) {
 	const traefik = "http:\n  routers:\n    api: {rule: \"PathPrefix(`/api`)\", service: api}\n"
 	const none = "the config has no route, so every request would get 404: "
-	const empty, files = none + "write a route", none + "write a route to a web server, because nodes do not serve files"
+	const empty, files = none + "write a route", none + "set server.serve_static: true to publish its files"
 	const foreign = "this is not a PyServe configuration: write a server section"
 	for document, message := range map[string]string{
 		"server:\n": empty, "server: {}\n": empty, "server:\n  reverse_proxy:\n": empty, "server:\n  reverse_proxy: []\n": empty, "server: {}\nssl:\n": empty,

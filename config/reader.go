@@ -27,6 +27,8 @@ func newReader(files Files, now time.Time, tolerate ...Tolerance) *reader {
 type reader struct {
 	*fileReader
 	legacy *legacy.Decoder
+	// static holds the Python server's static_dir.
+	static staticSettings
 	// scheme is the URL scheme that clients use, http or https.
 	scheme string
 	// defaultGuards are the restrictions that routes inherit from server.defaults.

@@ -116,6 +116,7 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"circuit_breaker": table(t, circuitBreakerSection),
 		"buffering":       table(t, bufferingSection),
 		"fault":           table(t, faultSection),
+		"files":           table(t, filesSection),
 		"mirror":          table(t, mirrorSection),
 		"rate_limit":      table(t, rateLimitSection),
 		"rewrite":         table(t, rewriteSection),
@@ -170,6 +171,9 @@ func TestExamplesOfTheManualAreAccepted(t *testing.T) {
 	files["./ssl/shop.pem"], files["./ssl/shop-key.pem"] = newAuthority(t).pairFor("shop.example.com")
 	files["./routing.yaml"] = []byte("type: routing\nconfig: {regex_locations: {/a: {return: 200 OK}}}")
 	maps.Copy(files, accessFiles())
+	for _, dir := range []string{"./dist", "./static"} {
+		files[dir+siteSuffix] = []byte(strings.Repeat("0", 64))
+	}
 	files["error.html"], files["not-found.html"] = []byte("<p>{reason}</p>"), []byte("<p>{reason}</p>")
 	for _, name := range []string{"./api-token", "./api-key", "./zone", "./zone-key", "./check.txt", envPrefix + "CHECK_TEXT"} {
 		files[name] = []byte("secret\n")

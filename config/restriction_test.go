@@ -159,7 +159,7 @@ func TestMissingRestrictionsArePerRoute(t *testing.T) {
 
 // Messages from package legacy.
 const (
-	noFiles        = "nodes do not serve files: write proxy_pass with the address of a web server"
+	noFiles        = "is not used: set server.serve_static: true to publish these files"
 	noAddressRules = "the cluster does not use this setting: write ip: {allow: […], deny: […]} below server.defaults, or in its routes, and delete this"
 	noCSRFCheck    = "nodes do not validate CSRF tokens: validate them in the application, and delete this"
 	noSuchRule     = "nodes do not support this access rule: restrict access on the backend, and delete this"

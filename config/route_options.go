@@ -45,6 +45,7 @@ type policies struct {
 	cache           option[*resourcev1.Cache]
 	errorPages      option[*resourcev1.ErrorPages]
 	securityHeaders option[bool]
+	files           option[*resourcev1.Files]
 	fault           option[*resourcev1.Fault]
 }
 
@@ -78,6 +79,8 @@ type routeOption struct {
 
 	// withoutBackend is set if the option also applies to routes that redirect or respond.
 	withoutBackend bool
+	// withFiles is set if the option also applies to routes that serve files.
+	withFiles bool
 	// perRoute is set if the option is not allowed in server.defaults.
 	perRoute bool
 	// emptyAgrees is set if an empty value never conflicts with another entry of the same route.
@@ -87,8 +90,9 @@ type routeOption struct {
 // routeOptions lists the options in the order of the reference documentation.
 var routeOptions = []routeOption{
 	{name: "strip_path", form: "true or false", initial: "true", about: "`/api/x` is forwarded as `/x`; false for match regex",
-		value: func(p *policies) syntax.Setting { return &p.stripPath },
-		read:  func(r *reader, v value, e *entry) { e.stripPath.Take(v, r.Bool) }},
+		value:     func(p *policies) syntax.Setting { return &p.stripPath },
+		read:      func(r *reader, v value, e *entry) { e.stripPath.Take(v, r.Bool) },
+		withFiles: true},
 	{name: "preserve_host", form: "true or false", initial: "false",
 		about: "forwards the client's `Host` instead of the backend's address",
 		value: func(p *policies) syntax.Setting { return &p.preserveHost },
@@ -133,7 +137,8 @@ var routeOptions = []routeOption{
 			e.rewrite.TakeUnlessOff(r, v, nil, func(v value) (*resourcev1.Rewrite, bool) {
 				return rewriteDecoder{r.fileReader}.decode(v, e)
 			})
-		}},
+		},
+		withFiles: true},
 	{name: "request_headers", form: "section", about: "edits the request headers sent to the backend",
 		value: func(p *policies) syntax.Setting { return &p.requestHeaders },
 		read: func(r *reader, v value, e *entry) {
@@ -159,6 +164,10 @@ var routeOptions = []routeOption{
 	{name: "respond", form: "section", about: "sends a fixed response instead of using a backend",
 		value:          func(p *policies) syntax.Setting { return &p.respond },
 		read:           func(r *reader, v value, e *entry) { e.respond.Take(v, responseDecoder{r.fileReader}.respond) },
+		withoutBackend: true, perRoute: true},
+	{name: "files", form: "section", about: "serves static files instead of using a backend",
+		value:          func(p *policies) syntax.Setting { return &p.files },
+		read:           func(r *reader, v value, e *entry) { e.files.Take(v, filesDecoder{r.fileReader}.decode) },
 		withoutBackend: true, perRoute: true},
 	{name: "retries", form: "section",
 		about: "the retry policy; by default a request is retried once if the connection failed and it is safe to repeat",
@@ -235,7 +244,8 @@ var routeOptions = []routeOption{
 		value: func(p *policies) syntax.Setting { return &p.compression },
 		read: func(r *reader, v value, e *entry) {
 			e.compression.TakeUnlessOff(r, v, nil, compressionDecoder{r.Reader}.decode)
-		}},
+		},
+		withFiles: true},
 	{name: "cache", form: "section, or true", about: "stores responses in each node's memory; disabled by default",
 		value: func(p *policies) syntax.Setting { return &p.cache },
 		read: func(r *reader, v value, e *entry) {
@@ -260,6 +270,11 @@ var routeOptions = []routeOption{
 			e.fault.TakeUnlessOff(r, v, nil, faultDecoder{r.Reader}.decode)
 		},
 		withoutBackend: true},
+}
+
+// appliesTo reports whether the option has an effect on a route with these policies.
+func (o *routeOption) appliesTo(p *policies) bool {
+	return o.withoutBackend || !p.redirect.IsSet() && !p.respond.IsSet() && (o.withFiles || !p.files.IsSet())
 }
 
 // maxBodyLimit is the upper bound of max_body_bytes, 1 TiB.

@@ -26,6 +26,7 @@ var optionExamples = map[string]string{
 	"response_headers":  "{remove: [Server]}",
 	"redirect":          "{to: /b}",
 	"respond":           "{body: ok}",
+	"files":             "{node_dir: /srv}",
 	"retries":           "{attempts: 1}",
 	"sticky":            "{}",
 	"health_check":      "{type: http}",

@@ -284,11 +284,14 @@ func (g *routeGroup) warnShared(r *reader) {
 	}
 }
 
-// directResponse returns the position of the route's redirect or respond key. It is unset if the route has
-// backends.
+// directResponse returns the position of the route's redirect, respond or files key. It is unset if the
+// route has backends.
 func (g *routeGroup) directResponse() place {
 	if g.redirect.IsSet() {
 		return g.redirect.At
+	}
+	if g.files.IsSet() {
+		return g.files.At
 	}
 	return g.respond.At
 }
@@ -353,6 +356,9 @@ func (g *routeGroup) route() *resourcev1.Route {
 		StripPrefix: g.first.stripPrefix,
 
 		RespondVariables: g.first.bodyHasVariables,
+	}
+	if g.files.IsSet() && match == resourcev1.PathMatch_PATH_MATCH_EXACT {
+		route.StripPath = false // the path names the file
 	}
 	g.policies.store(route.ProtoReflect(), routeFields)
 	return route

@@ -71,6 +71,9 @@ func (f storedFiles) addAll(names, made *model.Resources, routes map[string]*res
 		f.add(a.GetChainPem(), b.GetChainPem())
 		f.add(a.GetKeyPem(), b.GetKeyPem())
 		f.addNodeFiles(route, same, made)
+		for i, name := range model.SitesOf(route) {
+			f.add([]byte(name), []byte(model.SitesOf(same)[i]))
+		}
 		f.addPages(route.GetErrorPages().GetPages(), same.GetErrorPages().GetPages(), made)
 		eachSecret(route, same, func(_, name, content string) {
 			if name = fileMarker + name; len(content) > len(f[name]) { // prefer a body: header values are trimmed

@@ -1,9 +1,9 @@
 package control
 
 import (
+	"path/filepath"
 	"time"
 
-	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/certs"
@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/control/discovery/catalog"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/sites"
 	"github.com/pyserve/pyserve/control/status"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/traffic"
@@ -50,7 +51,7 @@ func (c *Control) assemble(started time.Time) {
 	c.Backups = &Backups{
 		store: c.store, ca: c.ca, leadership: c.Leadership, epochs: c.epochs, nodes: c.Nodes,
 		outOfService: c.OutOfService, caRotation: c.CARotation, admin: c.admin, lock: c.rolloutLock,
-		dataDir: o.DataDir, logger: o.Logger,
+		sites: c.Sites, dataDir: o.DataDir, logger: o.Logger,
 	}
 	c.Queries = status.NewQueries(c.fleet, c.Commands, c.Revisions, c.Waves.Tracker)
 	c.Status = status.New(status.Options{
@@ -80,6 +81,8 @@ func (c *Control) assembleDeploy() {
 	c.ClusterName = deploy.NewClusterName(do, o.ClusterName)
 	do.ClusterName = c.ClusterName
 	tracker := waves.NewTracker(c.store, c.fleet, c.ca, o.Logger)
+	c.Sites = c.newSites(tracker)
+	do.Sites = c.Sites
 	c.epochs = deploy.NewEpochs(do)
 	c.Revisions = deploy.NewRevisions(do)
 	c.Backends = status.NewBackends(c.store, c.fleet, c.Revisions, o.Replication.Peers, o.Logger)
@@ -103,16 +106,18 @@ func (c *Control) assembleCatalog(tracker *waves.Tracker) {
 	o := c.options
 	c.Catalog = catalog.New(catalog.Options{
 		Store: c.store, Fleet: c.fleet, Presence: c.presence, CA: c.ca, Journal: c.Journal, Logger: o.Logger, Now: o.Now,
-		Sources: discovery.Sources{Consul: o.Consul, Kubernetes: o.Kubernetes},
-		Active:  func() (*model.Resources, error) { return c.Revisions.Resources(c.store.Active()) },
-		Candidate: func() *bundle.Bundle {
-			if r := tracker.Running(); r != nil {
-				if target, _, err := tracker.Content(r); err == nil { // FollowStore logs the error
-					return target.Bundle
-				}
-			}
-			return nil
-		},
+		Sources:   discovery.Sources{Consul: o.Consul, Kubernetes: o.Kubernetes},
+		Active:    func() (*model.Resources, error) { return c.Revisions.Resources(c.store.Active()) },
+		Candidate: tracker.StagedBundle,
+	})
+}
+
+func (c *Control) newSites(tracker *waves.Tracker) *sites.Manager {
+	o := c.options
+	peers, _ := o.Replication.Peers.(sites.Peers)
+	return sites.New(sites.Options{
+		Name: o.Name, Dir: filepath.Join(o.DataDir, "sites"), MaxBytes: o.MaxSiteBytes, Store: c.store, Peers: peers,
+		Staged: tracker.StagedBundle, Logger: o.Logger, Now: o.Now,
 	})
 }
 

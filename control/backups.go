@@ -2,6 +2,7 @@ package control
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -21,11 +22,12 @@ import (
 	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/sites"
 	"github.com/pyserve/pyserve/control/store"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// MaxBackupBytes is the maximum size of a backup.
+// MaxBackupBytes is the maximum size of a backup, without its sites.
 const MaxBackupBytes = 2 << 30
 
 // maxListedNames is the maximum number of nodes or tokens in each list of a restore plan.
@@ -42,6 +44,7 @@ type Backups struct {
 	caRotation   *access.CARotation
 	admin        *access.AdminContext
 	lock         *replication.Lock
+	sites        *sites.Manager
 	dataDir      string
 	logger       *slog.Logger
 }
@@ -53,12 +56,21 @@ func (b *Backups) Write(ctx context.Context, to io.Writer) error {
 			return err
 		}
 	}
-	info, err := b.store.Backup(b.ca.ClusterID(), to)
+	info, err := b.write(ctx, to)
 	if err != nil {
 		return err
 	}
 	audit.Describe(ctx, "revision %d, %d nodes", info.Revision, info.Nodes)
 	return nil
+}
+
+func (b *Backups) write(ctx context.Context, to io.Writer) (store.BackupInfo, error) {
+	if !b.sites.InBackup() { // earlier releases can restore it
+		return b.store.Backup(b.ca.ClusterID(), to)
+	}
+	return store.Attachments{Store: b.store}.Backup(b.ca.ClusterID(), to, func(w io.Writer) error {
+		return b.sites.WriteArchive(ctx, w)
+	})
 }
 
 // TempFile creates a file in the data directory to receive a backup. It is deleted on close.
@@ -67,7 +79,7 @@ func (b *Backups) TempFile() (*os.File, error) { return store.UnlinkedFile(b.dat
 // Read reads a backup and returns a restore plan, without changing anything. sealKey holds the contents of
 // the backup's seal.key; if it is empty, the current key is used.
 func (b *Backups) Read(
-	ctx context.Context, from io.ReadSeeker, size int64, sealKey []byte,
+	ctx context.Context, from io.ReaderAt, size int64, sealKey []byte,
 ) (*store.Restoration, *operatorv1.RestorePlan, error) {
 	var keys []byte
 	if len(sealKey) > 0 {
@@ -77,10 +89,7 @@ func (b *Backups) Read(
 		}
 		keys = slices.Concat(parsed...)
 	}
-	if _, err := from.Seek(0, io.SeekStart); err != nil {
-		return nil, nil, fmt.Errorf("read the backup: %w", err)
-	}
-	r, err := b.store.ReadBackup(b.ca.ClusterID(), from, size, keys)
+	r, err := store.Attachments{Store: b.store}.ReadBackup(b.ca.ClusterID(), from, size, keys, b.sites.ReadArchive)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -166,6 +175,13 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	}
 	defer release()
 	defer b.nodes.Freeze()()
+	if restored := r.Bundle(); restored != nil {
+		for _, id := range restored.Sites() {
+			if err := cmp.Or(b.sites.Obtain(ctx, id), b.sites.Replicate(ctx, id)); err != nil {
+				return nil, fmt.Errorf("nothing was changed: %w", err)
+			}
+		}
+	}
 	warnings := b.warnings(r)
 	r.UseCAs = r.HistoryLost && b.hasNewerCA(r)
 	renamed, err := b.outOfService.CloseSuccessorsIn(ctx, r.Bundle())

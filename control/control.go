@@ -39,6 +39,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/sites"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/traffic"
 )
@@ -96,6 +97,8 @@ type Options struct {
 	// ForgetAfter is the time after which a disconnected node is dropped from the status. Zero means one
 	// hour.
 	ForgetAfter time.Duration
+	// MaxSiteBytes limits the disk space of uploaded sites. Zero means [sites.DefaultMaxBytes].
+	MaxSiteBytes int64
 	// Logger is required.
 	Logger *slog.Logger
 	// Now is the clock. If nil, time.Now is used.
@@ -130,6 +133,7 @@ type Control struct {
 	Waves     *waves.Runner     // wave rollouts
 	Revisions *deploy.Revisions // history, config files, diff
 	Backups   *Backups
+	Sites     *sites.Manager // files of uploaded sites
 
 	ClusterName *deploy.ClusterName
 	Teams       *deploy.Teams
@@ -228,6 +232,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.loops.Go(func() { c.Revisions.CheckRestrictions(o.Logger) })
 	c.loops.Go(func() { c.Replicas.RunLeader(loops) })
 	c.loops.Go(func() { c.Waves.Run(loops) })
+	c.loops.Go(func() { c.Sites.Run(loops) })
 	c.loops.Go(func() { c.Nodes.RunDepartures(loops) })
 	c.loops.Go(func() { c.Nodes.RunAbsences(loops) })
 	c.loops.Go(func() { c.GossipKeys.Run(loops) })

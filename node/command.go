@@ -10,6 +10,9 @@ func (n *Node) Execute(command *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	switch {
 	case command.GetDrain() != nil:
 		return n.drainCommand(command)
+	case command.GetAnnounceSites() != nil:
+		n.announceSites(command.GetAnnounceSites())
+		return &fleetv1.NodeResult{Id: command.GetId()}
 	case command.GetTake() != nil:
 		by := meter.Busiest
 		if command.GetTake().GetRecent() {

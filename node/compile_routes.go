@@ -202,6 +202,9 @@ func (c *compiler) buildRoutes(removed removedPools) {
 		if r != nil && r.Bounded() {
 			c.g.withBreaker = append(c.g.withBreaker, r)
 		}
+		if r != nil && r.Files() != nil {
+			c.g.withFiles = append(c.g.withFiles, r)
+		}
 		if r != nil && r.Mirror() != nil {
 			r.Mirror().Acquire()
 			c.g.mirrored = append(c.g.mirrored, r)
@@ -254,6 +257,9 @@ func (c *compiler) newRoute(name string, r *resourcev1.Route, pool *upstream.Poo
 		if shared.ErrorPages, err = errorpage.New(r.GetErrorPages(), c.text); err != nil {
 			return nil, err
 		}
+	}
+	if shared.Files, err = c.files.Compile(r); err != nil {
+		return nil, err
 	}
 	if m := r.GetMirror(); m != nil {
 		b, err := c.registry.Acquire(upstream.Spec{Host: m.GetHost(), Port: m.GetPort()})

@@ -34,6 +34,7 @@ type Generation struct {
 	routes []*proxy.Route
 	// Routes with a rate limit, a circuit breaker and a mirror, respectively.
 	rateLimited, withBreaker, mirrored []*proxy.Route
+	withFiles                          []*proxy.Route // routes that serve files
 	// outlierPools holds the pools with outlier detection, by name. It may be nil.
 	outlierPools map[string]*pool
 	// certificates is in bundle order and indexed by byName. Unchanged entries are shared with the previous

@@ -27,6 +27,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
+	"github.com/pyserve/pyserve/node/source/files"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
@@ -55,6 +56,8 @@ type Options struct {
 	OwnPort func(listener string) string
 	// Memory is the memory budget for traffic. Nil means no limit.
 	Memory *budget.Budget
+	// Files configures the routes that serve files.
+	Files files.Options
 	// Logger is optional.
 	Logger *slog.Logger
 	// Registerer, if non-nil, holds the node's metrics until Stop returns.
@@ -102,6 +105,7 @@ type Node struct {
 	peerCapacity func() int
 	certificates *certificates.Store
 	auth         *auth.Set
+	files        *files.Library
 	accessCache  accessCache // guarded by mu
 
 	proxyHeaders listener.HeaderCounter
@@ -168,6 +172,7 @@ func New(o Options) (*Node, error) {
 		mirrors: mirror.NewSender(), traces: tracing.NewExporter(o.Name, logger), recent: recentrequests.New(),
 		changed: make(chan struct{}, 1), stopped: make(chan struct{}), created: time.Now(),
 	}
+	n.files = files.NewLibrary(o.Files, logger)
 	n.limit = listener.NewLimit(0, n.tunnels.Len)
 	n.lifetime, n.endLifetime = context.WithCancel(context.Background())
 	n.prober = health.NewProber(health.Options{Logger: logger, Self: o.Name, Publish: o.PublishVotes})
@@ -210,6 +215,7 @@ func (n *Node) close() {
 	n.traces.Close()
 	n.registry.Close()
 	n.auth.Close()
+	n.files.Close()
 	splice.CloseIdle() // process-wide; other nodes in the process reopen pipes as needed
 	n.meter.Unregister()
 	if n.collector != nil {
@@ -306,6 +312,7 @@ func (n *Node) serve(g *Generation) {
 	n.quotas.setGeneration(g)
 	n.sharer.Use(g.clusterLimits())
 	n.applyTracing(g, n.live.Load())
+	g.activateSites(n.live.Load())
 	old := n.live.Swap(g)
 	n.flags.warnUnused(n.logger, g, old)
 	n.activated.warnUnused(n.logger, g, old)

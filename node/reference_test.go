@@ -7,9 +7,11 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pyserve/pyserve/cluster/sitestore"
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/site"
 	"github.com/pyserve/pyserve/e2e/docstest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 )
@@ -31,9 +33,21 @@ func TestExamplesOfTheManualAreServed(t *testing.T) {
 	}
 	files["\x00env:CHECK_TEXT"] = []byte("f")
 	files["not-found.html"], files["error.html"] = []byte("<p>{status}"), []byte("<p>{reason}")
-	n := newNode(t, Options{Listen: "127.0.0.1:0", OwnPort: func(string) string { return "127.0.0.1:0" }})
+	options := Options{Listen: "127.0.0.1:0", OwnPort: func(string) string { return "127.0.0.1:0" }}
+	options.Files.Store, options.Files.Allowed = sitestore.New(t.TempDir()), []string{"/srv"}
+	dist, err := site.Scan(t.TempDir())
+	if err == nil {
+		err = options.Files.Store.Import(dist)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := newNode(t, options)
 	for i, example := range docstest.Configs(t) {
 		resources, problems := config.Parse([]byte(example), func(name string) ([]byte, error) {
+			if _, ok := config.SiteDir(name); ok {
+				return []byte(dist.Manifest.ID()), nil
+			}
 			if data, ok := files[name]; ok {
 				return data, nil
 			}

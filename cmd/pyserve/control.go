@@ -28,6 +28,7 @@ type controlOptions struct {
 	bootstrapExpect                                                        int
 	forceSingle, pprof                                                     bool
 	dnsHook, dashboard                                                     string
+	maxSiteStorage                                                         string
 	forgetAfter                                                            time.Duration
 	sources                                                                sourceOptions
 
@@ -105,6 +106,8 @@ replicated to it is lost. Never restart the other control nodes with their old d
 	f.StringVar(&o.joinTokenFile, "join-token-file", "",
 		"file containing a pre-shared join token, for the first start; generate it with: openssl rand -hex 32")
 	f.StringVar(&o.controlTokenFile, "control-token-file", "", "file containing a pre-shared control token, for the first start")
+	f.StringVar(&o.maxSiteStorage, "max-site-storage", "10GiB",
+		"disk space for uploaded sites; the sites of the oldest revisions are deleted first")
 	f.DurationVar(&o.forgetAfter, "forget-after", time.Hour,
 		"time after which a disconnected node is dropped from status and convergence checks; it can still reconnect")
 	f.StringVar(&o.dnsHook, "dns-hook", "", "program that updates DNS records if the config sets hook: true; "+

@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
+	"github.com/pyserve/pyserve/cmd/internal/daemon/memory"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/api"
@@ -133,10 +134,14 @@ func (p *controlProcess) openControl(
 	if err != nil {
 		return err
 	}
+	maxSiteBytes, ok := memory.ParseSize(o.maxSiteStorage)
+	if o.maxSiteStorage != "" && (!ok || maxSiteBytes < 1<<20) {
+		return fmt.Errorf("invalid --max-site-storage %q: must be at least 1MiB, with the unit MiB or GiB", o.maxSiteStorage)
+	}
 	p.control, err = control.New(control.Options{
 		DataDir: o.dataDir, Name: o.name, Endpoint: p.endpoint, Version: version, Logger: logger,
 		ClusterName: o.clusterName,
-		ForgetAfter: o.forgetAfter, PresharedToken: o.presharedToken, DNSHook: hook,
+		ForgetAfter: o.forgetAfter, PresharedToken: o.presharedToken, DNSHook: hook, MaxSiteBytes: maxSiteBytes,
 		Consul: sources.Consul, Kubernetes: sources.Kubernetes,
 		Addresses:     []string{o.listen, o.gossip, o.raft, p.adminAddress},
 		Members:       func() []control.Member { return gossip.members(cluster.RoleNode) },

@@ -31,6 +31,7 @@ type nodeOptions struct {
 	accessLogFields                                 []string
 	accessLogMaxSize, accessLogKeep                 uint
 	maxMemory                                       string
+	allowFiles                                      []string
 	publicAddresses                                 []string
 	ephemeral, pprof                                bool
 	handoverTimeout                                 time.Duration
@@ -129,6 +130,7 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 	f.StringVar(&o.docker, "docker", "", "Docker socket, such as unix:///var/run/docker.sock; "+
 		"containers labeled pyserve.service=NAME become members of that service")
 	o.sources.addFlags(f)
+	f.StringSliceVar(&o.allowFiles, "allow-files", nil, allowFilesUsage)
 	f.StringVar(&o.config.main, "config", "",
 		"run standalone from this config file or directory, without a control node or gossip")
 	f.StringArrayVarP(&o.config.paths, "filename", "f", nil, "like --config, but can be repeated to join several files")

@@ -15,6 +15,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pyserve/pyserve/cluster/sitestore"
 	"github.com/pyserve/pyserve/cmd/internal/daemon"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/admin"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/memory"
@@ -60,7 +61,8 @@ func (p *nodeProcess) drain(logger *slog.Logger) func(context.Context) error {
 // nodeProcess is a running node and its servers.
 type nodeProcess struct {
 	node         *node.Node
-	accessLog    *accesslog.Log  // nil if disabled
+	accessLog    *accesslog.Log // nil if disabled
+	sites        *sitestore.Store
 	docker       *docker.Watcher // nil if disabled
 	undo         daemon.Cleanups
 	stopWatchdog func(context.Context) error
@@ -172,7 +174,7 @@ func startNode(ctx context.Context, o nodeOptions, logger *slog.Logger) (_ *node
 func (p *nodeProcess) newAgent(o nodeOptions, id *agent.Identity, m *membership, logger *slog.Logger) (*agent.Agent, error) {
 	return agent.New(agent.Options{
 		Node: p.node, Identity: id, Controls: o.controls, GossipControls: m.controls, DataDir: o.dataDir,
-		Version: version, BootID: o.predecessor.BootID(), AdminPort: p.adminPort,
+		Version: version, BootID: o.predecessor.BootID(), AdminPort: p.adminPort, Sites: p.sites,
 		Ephemeral: o.ephemeral, PublicAddresses: o.publicAddresses, Token: o.reenrollToken(logger),
 		OnCopied: func(copied bool) {
 			p.copied.Store(copied)
@@ -230,7 +232,7 @@ func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, log
 	p.undo.Add(m.quotas.Stop)
 	server := peer.NewServer(peer.ServerOptions{
 		Identity: a.PeerIdentity, Bundle: a.BundleForPeers, Operators: operators, AllocateQuota: p.node.AllocateQuota,
-		Logger: logger,
+		Sites: p.sites, Logger: logger,
 	})
 	p.undo.Add(server.Stop)
 	m.acceptTLS = server.Serve
@@ -272,9 +274,13 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	if err != nil {
 		return err
 	}
+	files, err := p.filesOptions(o)
+	if err != nil {
+		return err
+	}
 	p.node, err = node.New(node.Options{
 		Name: o.name, Listen: main, ListenAt: further, OwnPort: o.ownPort, Logger: logger, Registerer: registry,
-		AccessLog: p.accessLog, Memory: memoryBudget,
+		AccessLog: p.accessLog, Memory: memoryBudget, Files: files,
 		PublishVotes: m.publishVotes, PeerCapacity: m.peerCapacity, RequestQuota: m.requestQuota,
 		Inherited: inherited, InheritedHTTP3: o.predecessor.HTTP3Sockets(), Activated: o.activated,
 	})

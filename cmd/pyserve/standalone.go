@@ -12,6 +12,7 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/source"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -32,7 +33,7 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 		local.upgrading = o.predecessor != nil
 		p.undo.Add(daemon.RunInBackground(local.run))
 		p.undo.Add(p.drain(logger))
-		err = serveFile(ctx, local, o.config, firstRevision, logger)
+		err = p.serveFile(ctx, local, o.config, firstRevision, logger)
 	}
 	if err == nil {
 		err = o.predecessor.TakeOver(p.node)
@@ -40,9 +41,10 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 	}
 	upgrader := p.newUpgrader(ctx, o, logger)
 	signals.accessLog, signals.upgrade = p.accessLog, upgrader.Start
-	signals.reload = upgrader.WrapReload(reloader(ctx, local, o.config, logger))
+	signals.reload = upgrader.WrapReload(p.reloader(ctx, local, o.config, logger))
 	defer daemon.RunInBackground(signals.run)(ctx)
 	if err == nil {
+		p.collectSites(logger) // not earlier: a predecessor may still need its files
 		systemd.NotifyReady(logger)
 		upgrader.Wait()
 	}
@@ -51,7 +53,7 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 
 // reloader returns a function that reloads the file. An invalid file changes nothing. Once ctx is done, the
 // function does nothing.
-func reloader(ctx context.Context, local *localDiscovery, file configSource, logger *slog.Logger) func() {
+func (p *nodeProcess) reloader(ctx context.Context, local *localDiscovery, file configSource, logger *slog.Logger) func() {
 	revision := uint64(firstRevision)
 	return func() {
 		if ctx.Err() != nil {
@@ -59,7 +61,8 @@ func reloader(ctx context.Context, local *localDiscovery, file configSource, log
 			return
 		}
 		revision++
-		if err := serveFile(ctx, local, file, revision, logger); err != nil {
+		defer p.collectSites(logger)
+		if err := p.serveFile(ctx, local, file, revision, logger); err != nil {
 			logger.Error("config rejected; keeping the current config", "error", err)
 			systemd.NotifyStatus("The last reload failed, see the log. Serving the previous config.", logger)
 			return
@@ -68,13 +71,9 @@ func reloader(ctx context.Context, local *localDiscovery, file configSource, log
 	}
 }
 
-// loadFile parses a config file and logs its warnings. A starting node has no previous config to keep, so
+// parseFile parses a config file and logs its warnings. A starting node has no previous config to keep, so
 // it falls back to the more lenient rules of 0.1.0.
-func loadFile(file configSource, starting bool, logger *slog.Logger) (*model.Resources, error) {
-	c, err := file.load()
-	if err != nil {
-		return nil, err
-	}
+func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Resources, error) {
 	resources, problems := c.Parse(c.ReadFile)
 	if resources == nil && starting {
 		if tolerated, warnings := c.Parse(c.ReadFile, config.AcceptedBefore); tolerated != nil {
@@ -96,8 +95,14 @@ func loadFile(file configSource, starting bool, logger *slog.Logger) (*model.Res
 const singleMachineACME = "to get certificates on a single machine, run `pyserve control`, " +
 	"`pyserve node --token-file data/control/join-token` and `pyservectl apply FILE`"
 
-func serveFile(ctx context.Context, local *localDiscovery, file configSource, revision uint64, logger *slog.Logger) error {
-	resources, err := loadFile(file, revision == firstRevision, logger)
+func (p *nodeProcess) serveFile(
+	ctx context.Context, local *localDiscovery, file configSource, revision uint64, logger *slog.Logger,
+) error {
+	c, err := file.load()
+	if err != nil {
+		return err
+	}
+	resources, err := parseFile(c, revision == firstRevision, logger)
 	if err != nil {
 		return err
 	}
@@ -110,6 +115,9 @@ func serveFile(ctx context.Context, local *localDiscovery, file configSource, re
 	}
 	b, err := bundle.Encode(resources)
 	if err != nil {
+		return err
+	}
+	if err := importSites(p.sites, c.Sites); err != nil {
 		return err
 	}
 	digest := b.Digest()

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pyserve/pyserve/config/model"
 )
 
 func writeRoutes(t *testing.T, routes string) string {
@@ -53,4 +55,12 @@ func TestCompatibilityModeIsStartupOnly(t *testing.T) {
 	if _, err := loadFile(configSource{main: file}, false, logger); err == nil {
 		t.Error("a reload accepts the file")
 	}
+}
+
+func loadFile(file configSource, starting bool, logger *slog.Logger) (*model.Resources, error) {
+	c, err := file.load()
+	if err != nil {
+		return nil, err
+	}
+	return parseFile(c, starting, logger)
 }

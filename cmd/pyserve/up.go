@@ -30,6 +30,7 @@ import (
 )
 
 type upOptions struct {
+	allowFiles   []string
 	nodes, port  int
 	dataDir      string
 	config       configSource
@@ -75,6 +76,7 @@ and can be reused.`,
 	f.BoolVar(&o.browser, "browser", true, "open the dashboard in your browser, if the output is a terminal")
 	f.IntVar(&o.port, "port", 8080,
 		"port of the first node, incremented for each additional node; 0 picks free ports for everything")
+	f.StringSliceVar(&o.allowFiles, "allow-files", nil, allowFilesUsage)
 	o.config.registerVariables(cmd.Flags())
 	return cmd
 }
@@ -151,6 +153,13 @@ func (u *up) start(ctx context.Context) error {
 	if err := u.waitForNodes(ctx); err != nil {
 		return err
 	}
+	if u.source != nil {
+		for name, dir := range u.source.Sites.All {
+			if err := u.control.control.Sites.Import(dir); err != nil {
+				return fmt.Errorf("store %s: %w", name, err)
+			}
+		}
+	}
 	return u.apply(ctx, control.Document{Data: document, Files: files})
 }
 
@@ -162,7 +171,14 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 	if u.source, err = u.options.config.load(); err != nil {
 		return nil, nil, err
 	}
-	document, read := u.source.Data, u.source.ReadFile
+	files = map[string][]byte{}
+	read := func(name string) ([]byte, error) {
+		data, err := u.source.ReadFile(name)
+		if err == nil {
+			files[name] = data
+		}
+		return data, err
+	}
 	// Report errors before anything starts.
 	resources, problems := u.source.Parse(read)
 	if resources == nil {
@@ -171,13 +187,7 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 	for _, p := range u.source.Problems {
 		u.warn(p)
 	}
-	files = map[string][]byte{}
-	for _, name := range config.NamedFiles(document) {
-		if files[name], err = read(name); err != nil {
-			return nil, nil, err
-		}
-	}
-	return document, files, nil
+	return u.source.Data, files, nil
 }
 
 // dataDirMarker marks data directories created by pyserve up, so that it never uses a real control node's
@@ -239,7 +249,8 @@ func (u *up) startNode(ctx context.Context, i int) error {
 	o := nodeOptions{
 		controls: []string{u.control.endpoint}, token: token, name: name, dataDir: filepath.Join(u.options.dataDir, name),
 		listen: u.address(u.options.port + i), admin: u.address(7410 + i), gossip: u.address(7946 + i),
-		ownPort: func(listener string) string { return u.listenerAddress(listener, i) },
+		allowFiles: u.options.allowFiles,
+		ownPort:    func(listener string) string { return u.listenerAddress(listener, i) },
 	}
 	p, err := startNode(ctx, o, u.logger.With("process", name))
 	if err != nil {

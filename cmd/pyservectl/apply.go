@@ -132,6 +132,9 @@ func timeoutError(cmd *cobra.Command, ctx context.Context, err error) error {
 }
 
 func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) error {
+	if err := s.uploadSites(cmd, d); err != nil {
+		return err
+	}
 	ctx, unlimited, cancel := s.withRolloutTimeout(cmd.Context())
 	defer cancel()
 	requests := d.requests(s.applyOptions(flags))

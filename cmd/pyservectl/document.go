@@ -255,7 +255,7 @@ func sendDiff(ctx context.Context, c *client.Conn, d *document, revision uint64)
 	if err != nil {
 		return nil, client.RPCError(err)
 	}
-	for _, part := range d.parts() {
+	for _, part := range d.withManifests().parts() {
 		if err := stream.Send(&operatorv1.DiffRequest{Part: part, Revision: revision}); err != nil && !errors.Is(err, io.EOF) {
 			return nil, client.RPCError(err)
 		}

@@ -60,6 +60,9 @@ refused. With --detailed-exitcode: 0 no changes, 1 refused, 2 could not run, 3 c
 
 // plan is a dry run of apply that also compares recent requests.
 func (s *settings) plan(cmd *cobra.Command, d *document, v *report.PlanView) error {
+	if err := s.uploadSites(cmd, d); err != nil {
+		return err
+	}
 	ctx, _, cancel := s.withRolloutTimeout(cmd.Context())
 	defer cancel()
 	options := s.applyOptions(applyFlags{dryRun: true, allowEmpty: true})

@@ -3,6 +3,7 @@ package convert
 import (
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"strings"
 
@@ -44,7 +45,7 @@ var dialects = map[Format]func(File, Included) (*model.Config, error){
 }
 
 // Convert converts a config. It returns an error if the syntax is invalid or the file configures no reverse
-// proxy.
+// proxy. Static directories are uploaded if they exist on this machine, and otherwise read from the nodes' disks.
 func Convert(format Format, file File, included Included) (*Result, error) {
 	file.Text = strings.TrimPrefix(strings.ReplaceAll(file.Text, "\r\n", "\n"), "\uFEFF")
 	read, ok := dialects[format]
@@ -55,6 +56,10 @@ func Convert(format Format, file File, included Included) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.LocateFiles(func(dir string) bool {
+		info, err := os.Stat(dir)
+		return err == nil && info.IsDir()
+	})
 	return c.Emit(file.Name, string(format))
 }
 

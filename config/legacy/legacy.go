@@ -43,6 +43,8 @@ func (r *Decoder) IsActive(v syntax.Value) bool {
 type Decoder struct {
 	*syntax.Reader
 	Shared Shared
+	// ServeStatic is server.serve_static.
+	ServeStatic bool
 }
 
 // Shared provides the file access and option parsers that these sections share with the rest of the config.

@@ -21,9 +21,14 @@ type Location struct {
 	Body                      syntax.Option[string]
 	Headers                   []headerLine
 	Timeout                   syntax.Option[time.Duration]
+
+	// These are set only with server.serve_static.
+	Root, IndexFile syntax.Option[string]
+	SPAFallback     syntax.Option[bool]
+	ExcludePatterns []string
 }
 
-const noFiles = "nodes do not serve files: write proxy_pass with the address of a web server"
+const noFiles = "write root and index_file, or a route with files"
 
 // LocationSection declares the keys of a location.
 var LocationSection = syntax.Section[*Decoder, Location]{
@@ -51,10 +56,7 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 			}},
 		{Name: "timeout", Form: "number of seconds", Doc: "the response header timeout and idle timeout",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Timeout.Take(v, r.seconds) }},
-		{Name: "root", Use: syntax.Unused, Note: noFiles},
-		{Name: "index_file", Use: syntax.Unused, Note: noFiles},
-		{Name: "spa_fallback", Use: syntax.Unused, Note: noFiles},
-		{Name: "exclude_patterns", Use: syntax.Unused, Note: noFiles},
+		rootKey, indexFileKey, spaFallbackKey, excludePatternsKey,
 		{Name: "vibe_serving", Use: syntax.Unused,
 			Note: "nodes do not generate pages: write proxy_pass with the address of a server that does"},
 		{Name: "auth", Use: syntax.Misplaced, Note: NoAuthentication},

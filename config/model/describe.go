@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pyserve/pyserve/config/site"
 	"github.com/pyserve/pyserve/config/visible"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -74,6 +75,9 @@ func valueText(f protoreflect.FieldDescriptor, v protoreflect.Value) string {
 		if strings.HasSuffix(string(f.Name()), "_file") {
 			return "SHA-256 " + v.String()[:min(8, len(v.String()))] // long enough to show a change
 		}
+		if f.Parent().Name() == "Files" && strings.HasSuffix(string(f.Name()), "site") {
+			return cmp.Or(site.ID(v.String()).Short(), "none")
+		}
 		return strconv.Quote(v.String())
 	case protoreflect.EnumKind:
 		return FormatEnum(f.Enum(), v.Enum())
@@ -95,10 +99,10 @@ func FormatEnum(e protoreflect.EnumDescriptor, n protoreflect.EnumNumber) string
 // PoliciesOf describes the options of a route and one of its pools for explain, one line each, as in
 // "retries: attempts 2, connect_failure true". Timeouts and retries are always included.
 func PoliciesOf(route *resourcev1.Route, pool *resourcev1.Pool) []string {
-	hasBackend := route.GetRedirect() == nil && route.GetRespond() == nil
+	hasBackend := route.GetRedirect() == nil && route.GetRespond() == nil && route.GetFiles() == nil
 	var limits, others []string
 	for _, o := range RouteOptions {
-		if o.implicit || o.NeedsBackend && !hasBackend {
+		if o.implicit || o.NeedsBackend && !hasBackend && !(o.withFiles && route.GetFiles() != nil) {
 			continue
 		}
 		lines := &others

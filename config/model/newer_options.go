@@ -49,6 +49,13 @@ var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.KubernetesService.port":      keyOfMessage,
 	"pyserve.resource.v1.KubernetesService.name":      keyOfMessage,
 
+	"pyserve.resource.v1.Files.site":               "dir",
+	"pyserve.resource.v1.Files.static_site":        "dir",
+	"pyserve.resource.v1.Files.fallback":           "spa",
+	"pyserve.resource.v1.Files.no_fallback":        "spa",
+	"pyserve.resource.v1.CacheControlRule.pattern": keyOfMessage,
+	"pyserve.resource.v1.CacheControlRule.value":   keyOfMessage,
+
 	// These have user-defined keys.
 	"pyserve.resource.v1.ClaimMatch.name":    "name",
 	"pyserve.resource.v1.ClaimMatch.values":  "values",

@@ -22,6 +22,7 @@ type Option struct {
 
 	fieldName protoreflect.Name // field name, if it differs from Name
 	index     int               // field index in the Go struct
+	withFiles bool              // the option applies to files despite NeedsBackend
 	isLimit   bool              // explain lists the option first
 	implicit  bool              // explain shows the option's effect instead of its value
 }
@@ -49,7 +50,7 @@ var listedOptions = []Option{
 	{Name: "auth", isLimit: true},
 	{Name: "max_body_bytes", isLimit: true},
 	{Name: "rewrite_redirects", NeedsBackend: true, fieldName: "keep_backend_urls"},
-	{Name: "rewrite", NeedsBackend: true},
+	{Name: "rewrite", NeedsBackend: true, withFiles: true},
 	{Name: "request_headers", implicit: true},
 	{Name: "response_headers"},
 	{Name: "redirect", implicit: true},
@@ -62,7 +63,7 @@ var listedOptions = []Option{
 	{Name: "buffering", NeedsBackend: true},
 	{Name: "mirror", NeedsBackend: true},
 	{Name: "cors"},
-	{Name: "compression", NeedsBackend: true},
+	{Name: "compression", NeedsBackend: true, withFiles: true},
 	{Name: "cache", NeedsBackend: true},
 }
 

@@ -50,13 +50,17 @@ func (r *Resources) defaultListeners() []string {
 	return names
 }
 
-// responseText describes a route's redirect or fixed response, or returns "".
+// responseText describes a route's redirect, fixed response or files, or returns "".
 func responseText(route *resourcev1.Route) string {
 	switch {
 	case route.GetRedirect() != nil:
 		return fmt.Sprintf("redirect %d %s", route.Redirect.Status, route.Redirect.To)
 	case route.GetRespond() != nil:
 		return fmt.Sprintf("respond %d", route.Respond.Status)
+	case route.GetFiles().GetNodeDir() != "":
+		return "files " + route.Files.NodeDir
+	case route.GetFiles() != nil:
+		return "files " + AppendSites(nil, route)[0].Short()
 	}
 	return ""
 }

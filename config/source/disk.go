@@ -13,7 +13,8 @@ import (
 
 // disk finds and reads files within the limits of a [Trust] level.
 type disk struct {
-	root string // the only readable directory, without symbolic links; empty if there is no limit
+	root string               // the only readable directory, without symbolic links; empty if there is no limit
+	seen func(content []byte) // if non-nil, receives each config file and variable file
 }
 
 func newDisk(trust Trust) (disk, error) {
@@ -21,7 +22,7 @@ func newDisk(trust Trust) (disk, error) {
 		return disk{}, nil
 	}
 	root, err := realPath(".")
-	return disk{root}, err
+	return disk{root: root}, err
 }
 
 // realPath returns the absolute path of an existing file, without symbolic links.
@@ -67,7 +68,11 @@ func (d disk) read(path string, limit int) ([]byte, error) {
 	if err := d.check(path); err != nil {
 		return nil, err
 	}
-	return readAtMost(path, limit)
+	data, err := readAtMost(path, limit)
+	if err == nil && d.seen != nil {
+		d.seen(data)
+	}
+	return data, err
 }
 
 func readAtMost(path string, limit int) ([]byte, error) {

@@ -122,6 +122,7 @@ func (l *loader) read(path string) (f *file, err error) {
 	if l.isStdin(path) {
 		f.name = "standard input"
 		f.data, err = io.ReadAll(io.LimitReader(l.options.Stdin, MaxBytes+1))
+		l.config.Sites.AddConfig(f.data)
 	} else {
 		f.data, err = l.config.disk.read(path, MaxBytes+1)
 	}

@@ -54,6 +54,8 @@ type Config struct {
 	Data []byte
 	// Problems holds the errors and warnings of loading and joining.
 	Problems []Problem
+	// Sites holds the directories that [Config.ReadFile] has scanned.
+	Sites *config.Sites
 
 	dir     string // relative paths in Data start here
 	disk    disk
@@ -72,6 +74,8 @@ func Load(paths []string, o Options) (*Config, error) {
 	if c.disk, err = newDisk(o.Trust); err != nil {
 		return nil, err
 	}
+	c.Sites = config.NewSites(c.Path)
+	c.disk.seen = c.Sites.AddConfig
 	l := newLoader(c, o)
 	if err := l.variables.assign(o, c.disk); err != nil {
 		return nil, err
@@ -102,6 +106,11 @@ func (c *Config) Parse(files config.Files, tolerate ...config.Tolerance) (*model
 	for _, p := range found {
 		problems = append(problems, c.Locate(p))
 	}
+	if resources != nil {
+		if err := c.Sites.Check(resources); err != nil {
+			return nil, append(problems, c.Locate(config.Problem{Line: 1, Message: err.Error()}))
+		}
+	}
 	return resources, problems
 }
 
@@ -114,8 +123,10 @@ func (c *Config) Path(name string) (string, error) {
 	return name, c.disk.check(path)
 }
 
-// ReadFile implements [config.Files] for Data, including its {env: NAME} secrets.
-func (c *Config) ReadFile(name string) ([]byte, error) {
+// ReadFile implements [config.Files] for Data, including its {env: NAME} secrets and its sites.
+func (c *Config) ReadFile(name string) ([]byte, error) { return c.Sites.Read(name, c.readFile) }
+
+func (c *Config) readFile(name string) ([]byte, error) {
 	if variable, ok := config.EnvSecret(name); ok {
 		if value := c.getenv(variable); value != "" && config.CheckEnvName(variable) == nil {
 			return []byte(value), nil

@@ -45,7 +45,7 @@ func (a *accessServer) Restore(stream grpc.BidiStreamingServer[operatorv1.Restor
 		return err
 	}
 	defer file.Close()
-	size, sealKey, err := receiveBackup(stream, file)
+	size, sealKey, err := receiveBackup(stream, file, control.MaxBackupBytes+a.control.Sites.MaxBytes())
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (a *accessServer) Restore(stream grpc.BidiStreamingServer[operatorv1.Restor
 }
 
 func receiveBackup(
-	stream grpc.BidiStreamingServer[operatorv1.RestoreRequest, operatorv1.RestoreResponse], file *os.File,
+	stream grpc.BidiStreamingServer[operatorv1.RestoreRequest, operatorv1.RestoreResponse], file *os.File, limit int64,
 ) (size int64, sealKey []byte, err error) {
 	for {
 		m, err := stream.Recv()
@@ -86,8 +86,8 @@ func receiveBackup(
 		if part == nil {
 			return 0, nil, fmt.Errorf("the backup must come first: %w", errMalformed)
 		}
-		if size += int64(len(part.GetData())); size > control.MaxBackupBytes {
-			return 0, nil, fmt.Errorf("backup exceeds %d MiB: %w", control.MaxBackupBytes>>20, errTooLarge)
+		if size += int64(len(part.GetData())); size > limit {
+			return 0, nil, fmt.Errorf("backup exceeds %d MiB: %w", limit>>20, errTooLarge)
 		}
 		if _, err := file.Write(part.GetData()); err != nil {
 			return 0, nil, fmt.Errorf("write the backup to disk: %w", err)

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cluster/sitestore"
 	"github.com/pyserve/pyserve/control/access"
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/certs/acme"
@@ -16,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/sites"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/teams"
 )
@@ -96,6 +98,10 @@ var statusCodes = []struct {
 	{fleet.ErrNotConnected, codes.NotFound},
 	{fleet.ErrDisconnected, codes.Aborted},
 	{fleet.ErrBusy, codes.ResourceExhausted},
+	{sites.ErrFull, codes.ResourceExhausted},
+	{sites.ErrInvalid, codes.InvalidArgument},
+	{sitestore.ErrNotFound, codes.NotFound},
+	{sitestore.ErrCorrupt, codes.DataLoss},
 	{errTooLarge, codes.ResourceExhausted},
 	{errSlowCaller, codes.DeadlineExceeded},
 	{errMalformed, codes.InvalidArgument},

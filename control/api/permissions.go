@@ -5,6 +5,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
+	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
 // anonymous is the role of a caller without a certificate.
@@ -22,6 +23,11 @@ var permissions = map[string]identity.Role{
 	replicav1.Replica_Write_FullMethodName:        identity.RoleControl,
 	replicav1.Replica_Announce_FullMethodName:     identity.RoleControl,
 	replicav1.Replica_ListVerdicts_FullMethodName: identity.RoleControl,
+
+	sitev1.Sites_Upload_FullMethodName:    identity.RolePlanner, // an upload publishes nothing
+	sitev1.Sites_Fetch_FullMethodName:     identity.RoleNode,
+	sitev1.Sites_Copy_FullMethodName:      identity.RoleControl,
+	sitev1.Sites_Replicate_FullMethodName: identity.RoleControl,
 
 	fleetv1.Fleet_Connect_FullMethodName: identity.RoleNode,
 	fleetv1.Fleet_Renew_FullMethodName:   identity.RoleNode,

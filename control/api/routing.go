@@ -10,6 +10,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
+	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
 // server selects the control node that serves a call. The zero value is invalid, so that a test can detect
@@ -30,6 +31,11 @@ var servedBy = map[string]server{
 	fleetv1.Enrollment_Enroll_FullMethodName:     leaderOnly,
 	fleetv1.Enrollment_Join_FullMethodName:       leaderOnly,
 	fleetv1.Enrollment_ProveToken_FullMethodName: local, // the proof is bound to this connection
+
+	sitev1.Sites_Upload_FullMethodName:    leaderOnly,
+	sitev1.Sites_Fetch_FullMethodName:     local,
+	sitev1.Sites_Copy_FullMethodName:      local,
+	sitev1.Sites_Replicate_FullMethodName: local,
 
 	fleetv1.Fleet_Connect_FullMethodName: local,
 	// Any control node can renew a certificate, so that certificates do not expire in a leaderless cluster.

@@ -17,6 +17,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
+	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
 // Per-stream and per-connection receive windows, in bytes. A 10 MiB config takes one second at a 100 ms
@@ -63,6 +64,7 @@ func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *
 	operatorv1.RegisterOperatorServer(s, &operator{control: c})
 	operatorv1.RegisterAccessServer(s, &accessServer{control: c})
 	replicav1.RegisterReplicaServer(s, &replica{control: c})
+	sitev1.RegisterSitesServer(s, &siteService{control: c})
 	return s
 }
 

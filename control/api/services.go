@@ -76,6 +76,11 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 		return err
 	}
 	document.Team = teamOf(stream.Context())
+	release, err := o.control.Sites.Claim(document.Team, document.Files)
+	if err != nil {
+		return err
+	}
+	defer release()
 	audit.Describe(stream.Context(), "a document of %d bytes", len(document.Data))
 	return streamRollout(stream, options, func(emit func(*operatorv1.ApplyEvent)) (*operatorv1.ApplyResult, error) {
 		return o.control.Rollouts.Apply(stream.Context(), caller(stream.Context()).Name, document, options, emit)
@@ -130,6 +135,11 @@ func (o *operator) Diff(stream grpc.ClientStreamingServer[operatorv1.DiffRequest
 		return err
 	}
 	document.Team = teamOf(stream.Context())
+	release, err := o.control.Sites.Claim(document.Team, document.Files)
+	if err != nil {
+		return err
+	}
+	defer release()
 	response, err := o.control.Revisions.Diff(document, revision)
 	if err != nil {
 		return err

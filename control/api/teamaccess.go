@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/control/access/identity"
 	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
 // teamRule says how a method treats a call for a team. The zero value denies it.
@@ -50,6 +51,7 @@ var teamAccess = map[string]teamRule{
 	operatorv1.Operator_FindFiles_FullMethodName:     confined,
 	operatorv1.Operator_ListRevisions_FullMethodName: confined,
 	operatorv1.Operator_DiffRevisions_FullMethodName: confined,
+	sitev1.Sites_Upload_FullMethodName:               confined,
 	operatorv1.Operator_Purge_FullMethodName:         confined,
 
 	operatorv1.Operator_ListTeams_FullMethodName:        filtered(ownTeam),

@@ -17,6 +17,7 @@ import (
 	"github.com/pyserve/pyserve/control/nodes"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 	"github.com/pyserve/pyserve/control/replication"
+	"github.com/pyserve/pyserve/control/sites"
 	"github.com/pyserve/pyserve/control/store"
 )
 
@@ -29,6 +30,7 @@ type Options struct {
 	Lock       *replication.Lock
 	Presence   *nodes.Presence
 	Journal    *journal.Journal
+	Sites      *sites.Manager
 	Logger     *slog.Logger
 	Now        func() time.Time
 	// PrepareEndpoints delivers the endpoint lists that a revision needs. Only Rollouts uses it.

@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -118,7 +117,7 @@ func (o Owner) changes(old *store.Snapshot, next *model.Resources) ([]*operatorv
 	if err != nil {
 		return nil, err
 	}
-	return changesBetween(current, next), nil
+	return changesBetween(current, next, o.revisions.sites), nil
 }
 
 // StoredFiles returns the subset of names that refer to the owner's stored files. It never returns file contents.
@@ -163,7 +162,7 @@ func withStored(uploaded map[string][]byte, stored func() map[string][]byte) con
 		if data, ok := held()[name]; ok {
 			return data, config.ErrStored
 		}
-		return nil, errors.New("the file was not sent with the config, and the control node has no file of that name")
+		return nil, config.ErrNotSent
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/visible"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/sites"
 	"github.com/pyserve/pyserve/control/store"
 	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -26,6 +27,7 @@ var ErrNoRevision = errors.New("pyservectl history lists all revisions")
 type Revisions struct {
 	store     *store.Store
 	secrets   *controlSecrets
+	sites     *sites.Manager
 	cluster   *ClusterName
 	teams     teams.Registry
 	addresses func() *teams.Cluster
@@ -39,7 +41,7 @@ type Revisions struct {
 func NewRevisions(o Options) *Revisions {
 	return &Revisions{
 		store: o.Store, secrets: &controlSecrets{store: o.Store, logger: o.Logger}, teams: teams.Registry{Store: o.Store},
-		addresses: func() *teams.Cluster { return clusterAddresses(o) }, cluster: o.ClusterName,
+		addresses: func() *teams.Cluster { return clusterAddresses(o) }, cluster: o.ClusterName, sites: o.Sites,
 	}
 }
 
@@ -228,7 +230,7 @@ func (r *Revisions) Compare(from, to uint64) ([]*operatorv1.Change, error) {
 	if err != nil {
 		return nil, err
 	}
-	return changesBetween(before, resources), nil
+	return changesBetween(before, resources, r.sites), nil
 }
 
 // pair returns two revisions. old is nil if from is 0.
@@ -304,9 +306,11 @@ func (r *Revisions) secretsOf(number uint64) (model.Secrets, error) {
 	return resources.Secrets, nil
 }
 
-func changesBetween(current, next *model.Resources) []*operatorv1.Change {
+func changesBetween(current, next *model.Resources, stored *sites.Manager) []*operatorv1.Change {
 	var out []*operatorv1.Change
-	for _, change := range diff.Resources(current, next) {
+	changes := diff.Resources(current, next)
+	diff.AddFiles(changes, current, next, stored.Manifest)
+	for _, change := range changes {
 		out = append(out, &operatorv1.Change{
 			Action: changeActions[change.Action], Kind: string(change.Kind), Name: change.Name, Details: change.Details,
 		})

@@ -24,6 +24,10 @@ func (r *Rollouts) rollOut(
 	ctx context.Context, next nextRevision, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (result *operatorv1.ApplyResult, err error) {
 	next.message = visible.Text(next.message) // older control nodes and clients display it unescaped
+	sites := newSiteRollout(r.revisions.sites, r.fleet, r.store.Active(), next.bundle)
+	if err := sites.secure(ctx, o.GetDryRun()); err != nil {
+		return r.refused(err.Error()), nil
+	}
 	changes, err := r.emitChanges(next, emit)
 	if err != nil {
 		return nil, err
@@ -91,8 +95,10 @@ func (r *Rollouts) rollOut(
 	if o.GetDryRun() {
 		return r.endDryRun(ctx, plan, target, next.resources, o, emit)
 	}
+	withdrawSites := sites.announce(ctx, plan.In(rollout.Prepared))
 	if settings != nil {
 		if err := r.startWaves(ctx, target, next, settings, o.GetSkip()); err != nil {
+			withdrawSites()
 			return nil, err
 		}
 		return nil, errInWaves
@@ -102,6 +108,7 @@ func (r *Rollouts) rollOut(
 	}
 	if conflict, err := r.activator.commitToStore(ctx, target, next); conflict || err != nil {
 		r.fleet.Withdraw(target)
+		withdrawSites()
 		if conflict {
 			return r.refused("another revision was stored in the meantime"), nil
 		}

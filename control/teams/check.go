@@ -127,6 +127,9 @@ func (g Grant) checkRoute(c *Cluster, route *resourcev1.Route) (errs []error) {
 			errs = append(errs, fmt.Errorf("%s: %w", key, err))
 		}
 	}
+	if dir := route.GetFiles().GetNodeDir(); dir != "" { // sites.Manager.Claim confines uploaded sites
+		add("files.node_dir", g.checkAllowed("dir", dir))
+	}
 	if m := route.GetMirror(); m != nil {
 		add("mirror", g.CheckAddress(c, m.GetHost(), m.GetPort()))
 	}

@@ -25,7 +25,7 @@ var fieldTable = map[protoreflect.Name]fieldClasses{
 		local: "strip_path preserve_host timeouts methods headers query rate_limit max_body_bytes request_headers " +
 			"response_headers redirect respond retries split sticky forward_path keep_backend_urls rewrite " +
 			"respond_variables strip_prefix grpc_web buffering cors compression error_pages security_headers fault cache",
-		checked: "path match hosts pool order priority auth ip mirror",
+		checked: "path match hosts pool order priority auth ip mirror files",
 		denied:  "listeners",
 	},
 	"Part":             {local: "weight", checked: "pool"},
@@ -58,6 +58,8 @@ var fieldTable = map[protoreflect.Name]fieldClasses{
 	"ErrorPage":        {local: "first last type text"},
 	"Cache":            {local: "default_ttl max_object_bytes stale_while_revalidate stale_if_error key"}, // keyed by route name
 	"CacheKey":         {local: "query no_query headers cookies"},
+	"Files":            {local: "index spa cache_control keep_previous fallback no_fallback", checked: "site static_site node_dir"},
+	"CacheControlRule": {local: "pattern value"},
 	"Duration":         {local: "seconds nanos"},
 
 	"Pool": {

@@ -31,6 +31,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cluster/sitestore"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/endpointlist"
 	"github.com/pyserve/pyserve/node"
@@ -54,6 +55,8 @@ type Options struct {
 	ControlAlive func() bool
 	// DataDir holds the identity and the bundles. Required.
 	DataDir string
+	// Sites is the node's site store. If nil, no sites are fetched.
+	Sites *sitestore.Store
 	// Version is reported to the control node.
 	Version string
 	// BootID is the ID of the process being replaced; see [Agent.Replace]. If empty, a new ID is generated.
@@ -97,6 +100,7 @@ type Agent struct {
 	pause     backoff
 	served    atomic.Pointer[servedBundle]
 	peers     peerCounts
+	sites     siteKeeper
 	connected atomic.Bool            // whether disconnectedSince is zero
 	control   atomic.Pointer[string] // address of the connected control node, or nil
 
@@ -156,6 +160,7 @@ func New(o Options) (*Agent, error) {
 	boot := make([]byte, 8)
 	rand.Read(boot)
 	a := &Agent{options: o, bootID: cmp.Or(o.BootID, hex.EncodeToString(boot)), loggedErrors: map[string]string{}}
+	a.sites.store, a.sites.collect = o.Sites, make(chan struct{}, 1)
 	a.issued.version = &fleetv1.IssuedVersion{}
 	a.endpoints.lists, a.endpoints.version = map[string]*endpointlist.List{}, &fleetv1.EndpointVersion{}
 	a.endpoints.file.path = filepath.Join(o.DataDir, endpointFileName)
@@ -232,6 +237,9 @@ func (a *Agent) Run(ctx context.Context) {
 	watching.Go(func() { a.keepAnswers(ctx.Done()) })
 	if a.options.Peers != nil {
 		watching.Go(func() { a.followPeers(ctx) })
+	}
+	if a.options.Sites != nil {
+		watching.Go(func() { a.collectSites(ctx) })
 	}
 	defer watching.Wait()
 	defer func() {

@@ -77,6 +77,7 @@ func (a *Agent) serve(c *candidate) bool {
 	} else {
 		a.saveRollback(c, replaced)
 	}
+	a.sites.requestCollection()
 	a.options.Logger.Info("serving a new revision", "revision", c.release.GetRevision(), "digest", c.bundle.Digest().Short())
 	return true
 }

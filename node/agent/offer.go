@@ -51,6 +51,7 @@ type prepared struct {
 // discard drops the current offer and the prepared candidate.
 func (s *session) discard() {
 	s.offer = nil
+	s.stopDownload()
 	if s.prepared == nil {
 		return
 	}
@@ -98,6 +99,23 @@ func (s *session) prepare(o *offer) error {
 	case err != nil: // a full bundle would have the same problem
 		return s.refuse(nonce, release, refusal("", err))
 	}
+	ids := b.Sites()
+	if len(ids) == 0 {
+		s.agent.sites.wanted.Store(nil)
+		return s.prepareBundle(o, b)
+	}
+	s.startDownload(nonce, ids, func(err error) error {
+		if err != nil {
+			return s.refuse(nonce, release, refusal("files.dir", err))
+		}
+		return s.prepareBundle(o, b)
+	})
+	return nil
+}
+
+// prepareBundle prepares an offer's bundle, whose sites are in the store.
+func (s *session) prepareBundle(o *offer, b *bundle.Bundle) error {
+	nonce, release := o.head.GetNonce(), o.head.GetRelease()
 	ready, refusals := s.agent.prepare(release, b, o.head.GetRollback())
 	if refusals != nil && s.agent.options.Node.Stopping() {
 		// The refusal is caused only by the shutdown, so report the shutdown first. Older control nodes infer

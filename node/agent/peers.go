@@ -210,6 +210,10 @@ func (f *peerFollower) fetch(ctx context.Context, nodes []peer.Node) bool {
 	if err != nil {
 		return false // f.failed has already logged each peer's error
 	}
+	if err := a.fetchSitesFromPeer(ctx, fetched, nodes); err != nil {
+		a.options.Logger.Warn("cannot fetch the files of a peer's revision; retrying", "peer", fetched.From, "error", err)
+		return false
+	}
 	return f.serve(fetched)
 }
 

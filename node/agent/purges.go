@@ -21,6 +21,7 @@ func (a *Agent) usePurges(before map[string][]byte) error {
 	err := decodeIssued(added, purgePrefix, func(m *fleetv1.Purge) {
 		purges, last = append(purges, m), max(last, m.GetSequence())
 	})
+	a.options.Node.PurgeSites(purges)
 	if err != nil || last != a.issued.lastPurge+uint64(len(purges)) {
 		purges = []*fleetv1.Purge{{}}
 	}

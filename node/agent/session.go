@@ -35,6 +35,7 @@ type session struct {
 	welcomed          time.Time // when the node was accepted, or zero
 	offer             *offer
 	issued            map[string][]byte // issued entries being received, or nil
+	download          *download         // nil unless sites are being fetched
 	prepared          *prepared
 	reported          map[backendKey]node.BackendStatus // backends as last reported, or nil
 	reportedEndpoints map[backendKey][]node.EndpointStatus
@@ -148,6 +149,8 @@ func (s *session) run(ctx context.Context) error {
 			}
 		case <-s.agent.options.Docker.Changed():
 			act = func() error { return s.sendStatus(false) }
+		case <-s.download.finished():
+			act, s.download = s.download.then, nil
 		case <-changed:
 			act = func() error { return s.sendStatus(true) }
 			changed, pause = nil, time.After(s.reportPause())
@@ -252,7 +255,7 @@ func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 		return s.updateEndpoints(m.Endpoints)
 	case *fleetv1.ToNode_Abort:
 		if nonce := m.Abort.GetNonce(); s.offer != nil && s.offer.head.GetNonce() == nonce ||
-			s.prepared != nil && s.prepared.nonce == nonce {
+			s.prepared != nil && s.prepared.nonce == nonce || s.download != nil && s.download.nonce == nonce {
 			s.discard()
 		}
 		return nil
@@ -309,6 +312,7 @@ func (s *session) welcome(ctx context.Context, m *fleetv1.Welcome) error {
 		s.saveIdentity(&id)
 	}
 	s.activate(&id)
+	s.repairSites()
 	return s.sendStatus(true)
 }
 

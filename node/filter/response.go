@@ -1,6 +1,9 @@
 package filter
 
-import "io"
+import (
+	"io"
+	"os"
+)
 
 // Kind classifies a response.
 type Kind uint8
@@ -39,6 +42,13 @@ type Response struct {
 	Err     error
 	// Setting is the config key reported by `pyservectl why`. The default is the filter's key.
 	Setting string
+}
+
+// A FileReader is a [Response.Reader] of known length that never waits for the network.
+type FileReader interface {
+	// File returns the file and offset at which the body starts, for sendfile. The file is nil if the body is in
+	// memory. hot reports whether the file is small and probably in the page cache.
+	File() (f *os.File, offset int64, hot bool)
 }
 
 // Respond returns a response with an empty header. It replaces the request's previous response.

@@ -28,6 +28,7 @@ type Body interface {
 type readerBody struct {
 	reader io.Reader
 	in     *http1.ResponseBuffer
+	reason [32]byte // backs Response.Reason
 }
 
 func (b *readerBody) Buffer() *http1.ResponseBuffer { return b.in }
@@ -146,7 +147,7 @@ func (x *Exchange) stream(r *filter.Response, out *Response) *Failure {
 		if out.Framing = http1.UntilClose; out.Body.Buffer().Body.Done() && b.Trailer().Len() == 0 {
 			out.Framing, r.Header.Buf = http1.Length, http1.AppendContentLength(r.Header.Buf, b.out.Body.Left())
 		}
-		out.Body = b
+		out.Body, out.File = b, FileSection{}
 	}
 	out.Status, out.Header = r.Status, r.Header.Buf
 	return x.downstream.SendResponse(out)

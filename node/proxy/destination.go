@@ -119,6 +119,8 @@ func (r *Route) admits(k *recentrequests.Key, old *Route) Effect {
 func (r *Route) effectAfter(old *Route) Effect {
 	fixed := r.fixedStatus != 0
 	switch {
+	case r.files != nil && old != nil && old.files != nil && r.key == old.key:
+		return Unchanged // diff lists the changed files
 	case fixed && old != nil && reflect.DeepEqual(r.filters.sources, old.filters.sources):
 		return Unchanged
 	case r.redirects:

@@ -13,10 +13,11 @@ import (
 // with its buffers.
 type Exchange struct {
 	request
-	backend  forwarder
-	record   recorder
-	origin   origin
-	streamed Response // stored here to avoid an allocation when passed to a front end
+	backend    forwarder
+	record     recorder
+	origin     origin
+	streamed   Response   // stored here to avoid an allocation when passed to a front end
+	sourceBody readerBody // likewise
 }
 
 // NewExchange returns an exchange that is not attached to a connection.
@@ -44,6 +45,7 @@ func (x *Exchange) Detach() bool {
 		return false
 	}
 	x.clientConn, x.requestState, x.streamed = clientConn{}, requestState{}, Response{}
+	x.sourceBody.reader = nil
 	x.backend.reset()
 	return true
 }

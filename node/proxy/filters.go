@@ -138,6 +138,9 @@ func compileChain(spec *routeSpec) (c chain, err error) {
 			c.sources = append(c.sources, s)
 		}
 	}
+	if s := spec.route.files; s != nil { // prebuilt, because it needs the node's sites
+		c.sources = append(c.sources, s)
+	}
 	return c, nil
 }
 

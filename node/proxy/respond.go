@@ -112,13 +112,17 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 		return f
 	}
 	if r.Streamed {
-		body := &readerBody{reader: r.Reader, in: &x.backend.in}
+		body := &x.sourceBody
+		*body = readerBody{reader: r.Reader, in: &x.backend.in}
 		body.in.Reset()
-		x.streamed = Response{Reason: []byte(http.StatusText(r.Status)), Dated: r.Header.Has("date"), Body: body}
+		x.streamed = Response{Reason: append(body.reason[:0], http.StatusText(r.Status)...), Dated: r.Header.Has("date"), Body: body}
 		if x.Request.Method == http1.HEAD {
 			body.in.Expect(0)
 		} else {
 			x.streamed.Framing = body.in.Expect(r.Length)
+		}
+		if f := x.prepareFile(r, &x.streamed); f != nil {
+			return f
 		}
 		return x.stream(r, &x.streamed)
 	}
@@ -146,6 +150,8 @@ type Response struct {
 	// Framing describes the bytes in the body's buffer. With http1.Length, Header includes Content-Length.
 	Framing http1.Framing
 	Body    Body
+	// File, if set, is an alternative source for all of Body, whose buffer is then empty.
+	File FileSection
 	// Upstream is the backend's parsed head, or nil if the response comes from a source.
 	Upstream *http1.Response
 }

@@ -50,7 +50,7 @@ func (tr *translator) appendResponseHeader(out []byte, a *http1.Response, b *ups
 // isOtherRoute reports whether a path on the request's host belongs to another route with backends.
 func (tr *translator) isOtherRoute(path []byte) bool {
 	return tr.table.Routes.Claims(tr.ctx.Target.Host, path, &tr.Request,
-		func(r *Route) bool { return r != tr.route && r.fixedStatus == 0 })
+		func(r *Route) bool { return r != tr.route && r.fixedStatus == 0 && r.files == nil })
 }
 
 // publicURLs returns the mapping between b's URLs and the client's.

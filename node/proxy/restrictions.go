@@ -74,10 +74,14 @@ func (x *Exchange) checkSpelling(host, path []byte) *Failure {
 // otherReading returns a route with different restrictions that matches another interpretation of the path,
 // or nil. method is the method that a preflight announces.
 func (t *Table) otherReading(found *Route, host, path []byte, r route.Request, method []byte) (*Route, error) {
-	if !isAmbiguous(path) {
-		return nil, nil
+	var readings [4][]byte
+	if isAmbiguous(path) {
+		readings = [4][]byte{withoutParameters(path), plainPath(path, false), plainPath(path, true)}
 	}
-	for _, reading := range [...][]byte{withoutParameters(path), plainPath(path, false), plainPath(path, true)} {
+	if found.files != nil {
+		readings[3] = fileReading(path)
+	}
+	for _, reading := range readings {
 		if reading == nil {
 			continue
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/rewrite"
 	"github.com/pyserve/pyserve/node/proxy/retry"
 	"github.com/pyserve/pyserve/node/source/cache"
+	"github.com/pyserve/pyserve/node/source/files"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 	"github.com/pyserve/pyserve/node/upstream"
@@ -56,6 +57,7 @@ type Route struct {
 	cache      *cache.Route
 	cors       *cors.Policy
 	errorPages *errorpage.Set
+	files      *files.Source
 
 	counted sync.Once
 	counts  *meter.Route
@@ -68,6 +70,7 @@ type Resources struct {
 	Access
 	Mirror     *mirror.Target
 	ErrorPages *errorpage.Set
+	Files      *files.Source
 }
 
 // NewRoute compiles a route, except for its match conditions. The caller must close the pool. For a route
@@ -96,6 +99,7 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Reso
 		buffering:   int64(min(r.GetBuffering().GetMaxBytes(), maxBuffered)),
 		fixedStatus: int(cmp.Or(r.GetRespond().GetStatus(), r.GetRedirect().GetStatus())), redirects: r.GetRedirect() != nil,
 		grpcWeb: r.GetGrpcWeb(), access: shared.Access, mirror: shared.Mirror, errorPages: shared.ErrorPages,
+		files: shared.Files,
 	}
 	var err error
 	if compiled.rules, err = rewrite.New(r); err != nil {

@@ -19,7 +19,7 @@ func (r *reader) middleware(s *step, when *model.Cond, req *request) []model.Rul
 	}
 	rule := model.Rule{At: s.Source, When: when, With: &model.Options{}}
 	switch s.Name {
-	case "tracing", "map", "vars", "fs", "root", "log_append", "skip_log", "log_skip", "log_name", "push":
+	case "tracing", "map", "vars", "fs", "log_append", "skip_log", "log_skip", "log_name", "push":
 		return nil
 	case "templates", "intercept":
 		r.Listf(s.Source, "%s is not converted", s.Name)

@@ -80,8 +80,8 @@ func (r *reader) step(d *model.Directive, matchers map[string]*model.Directive, 
 		return s
 	}
 	switch named := r.namedRoutes[s.Arg(0)]; {
-	case d.Name == "rewrite":
-		s.group = "rewrite"
+	case d.Name == "rewrite", d.Name == "root":
+		s.group = d.Name
 	case d.Name == "invoke" && named != nil:
 		s.steps = append([]*step{}, r.steps(named.Block, map[string]*model.Directive{}, true, depth+1)...)
 	case model.OneOf(d.Name, "handle handle_path route"):

@@ -19,6 +19,8 @@ type request struct {
 	path pathedit.Path
 	// lost closes the route after an unconverted rewrite.
 	lost   *model.Rule
+	root   string   // the directory of file_server
+	tried  *step    // a try_files that file_server may convert
 	edited []string // names of edited request headers
 	// immediate and deferred hold response edits, in reverse order of application.
 	immediate, deferred []model.Rule
@@ -71,6 +73,10 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 		if r.budget--; r.budget < 0 {
 			return append(rules, r.Close(s.Source, "the site has too many combinations of blocks and rewrites"))
 		}
+		if tried := req.tried; tried != nil && !keepsTried(s) {
+			req.tried = nil
+			_, req = r.rewrite(tried, req)
+		}
 		when, next, changed := r.match(s.matcher, req), at, req
 		if isNever(when) {
 			continue
@@ -90,7 +96,13 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 		case "route":
 			parent := next
 			next = cursor{rest: s.steps, parent: &parent}
+		case "root":
+			changed.root = s.Arg(0)
 		case "rewrite", "uri", "try_files":
+			if _, ok := singlePageIndex(s); ok && s.Name == "try_files" {
+				changed.tried = s
+				break
+			}
 			var applies *model.Cond
 			if applies, changed = r.rewrite(s, req); !s.implied {
 				when = model.And(when, applies)
@@ -161,6 +173,8 @@ func (r *reader) respond(s *step, req request) []model.Rule {
 			return []model.Rule{*req.lost, {At: s.Source, Do: action}}
 		}
 		action.Rewrite = req.path.Rewrite()
+	case "file_server":
+		return r.fileServer(s, req)
 	case "redir":
 		if rules, ok := r.redirect(s, req); ok {
 			return rules

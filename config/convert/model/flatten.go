@@ -255,11 +255,11 @@ func byClient(clients *addressSet, in, out outcome) outcome {
 	if at.File == "" {
 		at = out.at
 	}
-	if out.action.Backends == nil && in.action.Backends != nil {
+	if !out.action.usesPath() && in.action.usesPath() {
 		in, out, clients = out, in, clients.complement()
 	}
 	out.why = findingf(at, "routes cannot be selected by the client's address: one route serves all clients or responds 403")
-	if in.action.Backends != nil && in.action.Auth == nil {
+	if in.action.usesPath() && in.action.Auth == nil {
 		return keep(out, in, out.denied.union(in.denied.intersect(clients)))
 	}
 	return keep(out, in, out.denied.union(clients))

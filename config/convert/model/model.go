@@ -57,9 +57,10 @@ type Rule struct {
 	Block []Rule
 }
 
-// Action is the outcome of a request. Exactly one of Backends, Redirect and Respond is set.
+// Action is the outcome of a request. Exactly one of Backends, Files, Redirect and Respond is set.
 type Action struct {
 	Backends []Backend
+	Files    *Files
 	Redirect *Redirect
 	Respond  *Respond
 	Options
@@ -90,7 +91,7 @@ type Respond struct {
 }
 
 // Status returns an action that responds with a status and no body. Use 501 for features that need a web
-// server behind the route, such as static files: it is the only error status that does not count as a denial.
+// server behind the route, such as PHP: it is the only error status that does not count as a denial.
 func Status(status int) *Action { return &Action{Respond: &Respond{Status: status}} }
 
 func (a *Action) status() int {

@@ -88,7 +88,7 @@ const ambiguousPath = `%0[0A]|(//|%2F).*(;|%3B|%5C)|(;|%3B|%5C).*(//|%2F)`
 func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 	var forwards []*route
 	for _, r := range routes {
-		if r.action.Backends != nil {
+		if r.action.usesPath() {
 			forwards = append(forwards, r)
 		}
 	}

@@ -42,6 +42,7 @@ type routeSection struct {
 	Port      int       `yaml:"port,omitempty"`
 	SSL       bool      `yaml:"ssl,omitempty"`
 	Backends  []Backend `yaml:"backends,omitempty"`
+	Files     *Files    `yaml:"files,omitempty"`
 	Redirect  any       `yaml:"redirect,omitempty"`
 	Respond   any       `yaml:"respond,omitempty"`
 	Options   Map       `yaml:",inline"`
@@ -83,7 +84,7 @@ func (r *route) section() *routeSection {
 	if r.ip != nil {
 		s.Options["ip"] = r.ip
 	}
-	if r.action.Backends == nil || s.Match == "regex" || s.Path == "/" && s.Match == "" {
+	if !r.action.usesPath() || s.Match == "regex" || s.Path == "/" && s.Match == "" {
 		return s
 	}
 	rewrite := r.action.Rewrite
@@ -126,6 +127,8 @@ func (o *outcome) section() *routeSection {
 	case a.Backends != nil:
 		s.Backends = a.Backends
 		return s
+	case a.Files != nil:
+		s.Files = a.Files
 	case a.Redirect != nil:
 		to := a.Redirect.To
 		if a.Redirect.Groups != nil {
@@ -146,7 +149,9 @@ func (o *outcome) section() *routeSection {
 		}
 		s.Respond = respond
 	}
-	maps.DeleteFunc(s.Options, func(key string, _ any) bool { return !slices.Contains(withoutBackend, key) })
+	maps.DeleteFunc(s.Options, func(key string, _ any) bool {
+		return !slices.Contains(withoutBackend, key) && (a.Files == nil || !slices.Contains(withFiles, key))
+	})
 	return s
 }
 

@@ -30,7 +30,7 @@ func (s *server) moveToDefaults() {
 		users, agree := 0, true
 		for _, r := range s.Routes {
 			own, has := r.Options[key]
-			forwards := r.Redirect == nil && r.Respond == nil
+			forwards := r.Redirect == nil && r.Respond == nil && (r.Files == nil || slices.Contains(withFiles, key))
 			if has {
 				users++
 			}

@@ -94,7 +94,7 @@ func (r request) handler() []model.Rule {
 		all := r.server.scope.own("location")
 		i := slices.IndexFunc(all, func(d *directive) bool { return d.Arg(0) == name })
 		if i >= 0 && strings.HasPrefix(name, "@") {
-			r.Listf(try.Source, "%s: nodes do not serve files, so all requests go to %s", try, name)
+			r.Listf(try.Source, "%s: a route cannot have both files and a backend, so all requests go to %s", try, name)
 			r.scope = r.server.scope
 			return r.enter(locationOf(all[i])).handle()
 		}
@@ -102,7 +102,12 @@ func (r request) handler() []model.Rule {
 	if try == nil && r.own(applications) == nil && r.scope.find("root alias") == nil {
 		return r.do(model.Status(http.StatusNotFound))
 	}
-	r.Listf(r.block.Source, "%s: nodes serve no files or application protocols: put a web server behind this route", r.block)
+	if r.own(applications) == nil && r.scope.find("root alias") != nil {
+		if a := r.files(try); a != nil {
+			return r.do(a)
+		}
+	}
+	r.Listf(r.block.Source, "%s: not converted: set the route's files, or put a web server behind it", r.block)
 	return r.do(model.Status(http.StatusNotImplemented))
 }
 

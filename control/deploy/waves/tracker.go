@@ -127,6 +127,16 @@ func (t *Tracker) Content(r *storev1.Rollout) (*fleet.Target, []byte, error) {
 	return s.target, s.document, nil
 }
 
+// StagedBundle returns the bundle of the running rollout, or nil.
+func (t *Tracker) StagedBundle() *bundle.Bundle {
+	if r := t.Running(); r != nil {
+		if target, _, err := t.Content(r); err == nil { // FollowStore logs the error
+			return target.Bundle
+		}
+	}
+	return nil
+}
+
 // settled reports whether a rollout needs no further work.
 func (t *Tracker) settled(r *storev1.Rollout) bool {
 	if t.unrecorded.Load() != nil {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -73,7 +74,8 @@ func (b *bench) try(ctx context.Context, p peer, s scenario, length time.Duratio
 	}
 	defer os.RemoveAll(dir)
 	for name, content := range s.files {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+		file := filepath.Join(dir, name)
+		if err := cmp.Or(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(content), 0o600)); err != nil {
 			return result{}, err
 		}
 	}
@@ -84,7 +86,7 @@ func (b *bench) try(ctx context.Context, p peer, s scenario, length time.Duratio
 	argv, err := p.command(setup{
 		Dir: dir, Listen: listen, Backend: b.address, Workers: runtime.NumCPU(), Root: os.Geteuid() == 0,
 		TLS: s.tls, HTTP3: s.http3, GRPC: s.grpc, Routes: s.routes, Policies: s.policies, Gzip: s.gzip, Option: s.option, AccessLog: s.accessLog,
-		More: furtherBackends(b.address, s.backends), certificate: b.certificate, Cache: s.cache,
+		More: furtherBackends(b.address, s.backends), certificate: b.certificate, Cache: s.cache, Site: s.workload == "file",
 	})
 	if err != nil {
 		return result{}, fmt.Errorf("configure %s: %w", p.name, err)

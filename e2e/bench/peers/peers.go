@@ -64,6 +64,8 @@ type setup struct {
 	Cache bool
 	// A PyServe route option, in YAML.
 	Option string
+	// Serve siteDir at /site.
+	Site bool
 	// Whether PyServe writes an access log.
 	AccessLog bool
 	// Addresses of additional backends.
@@ -233,6 +235,9 @@ func pyserve(name, path, version string) peer {
 	return peer{name: name, version: version, command: func(s setup) ([]string, error) {
 		file, err := s.configure("pyserve.yaml")
 		argv := []string{path, "node", "--name", "bench", "--config", file, "--listen", s.Listen, "--admin", "127.0.0.1:0"}
+		if s.Site { // the process is killed, so it cannot remove a temporary directory
+			argv = append(argv, "--data-dir", filepath.Join(s.Dir, "data"))
+		}
 		if s.AccessLog {
 			argv = append(argv, "--access-log", filepath.Join(s.Dir, "access.log"))
 		}

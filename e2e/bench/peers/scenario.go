@@ -130,6 +130,7 @@ func scenarios() []scenario {
 			{name: "idle-http2", about: "an idle HTTP/2 connection over TLS", tls: true, http2: true, exchange: small, workers: 32, open: openHTTP2},
 		},
 		cacheScenarios(),
+		fileScenarios(),
 		pyserveScenarios(small),
 	)
 }

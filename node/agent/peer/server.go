@@ -17,10 +17,12 @@ import (
 	grpcpeer "google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/pyserve/pyserve/cluster/sitestore"
 	"github.com/pyserve/pyserve/config/bundle"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
+	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
 const (
@@ -51,6 +53,8 @@ type ServerOptions struct {
 	Identity func() Identity
 	// Bundle returns the bundle that peers may fetch, or nil. Required.
 	Bundle func() (*fleetv1.Release, *bundle.Bundle)
+	// Sites holds the bundle's sites. If nil, they cannot be fetched.
+	Sites *sitestore.Store
 	// Operators handles operator calls. If nil, they are rejected.
 	Operators operatorv1.OperatorServer
 	// AllocateQuota handles a quota request, and returns an error if it is invalid. If nil, Lend is
@@ -106,6 +110,9 @@ func NewServer(o ServerOptions) *Server {
 		),
 	}
 	peerv1.RegisterPeerServer(s.grpc, s)
+	if o.Sites != nil {
+		sitev1.RegisterSitesServer(s.grpc, siteServer{server: s})
+	}
 	if o.Operators != nil {
 		operatorv1.RegisterOperatorServer(s.grpc, o.Operators)
 	}
@@ -128,7 +135,7 @@ func authorize(ctx context.Context, cluster, method string) error {
 	switch {
 	case role != roleNode && method == peerv1.Peer_Lend_FullMethodName:
 	case member && (strings.HasPrefix(method, "/"+peerv1.Peer_ServiceDesc.ServiceName+"/") ||
-		method == operatorv1.Operator_ListSamples_FullMethodName):
+		method == operatorv1.Operator_ListSamples_FullMethodName || method == sitev1.Sites_Fetch_FullMethodName):
 		return nil
 	case !member && strings.HasPrefix(method, "/"+operatorv1.Operator_ServiceDesc.ServiceName+"/"):
 		return nil

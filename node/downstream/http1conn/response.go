@@ -55,7 +55,12 @@ func (c *conn) SendResponse(a *proxy.Response) *proxy.Failure {
 	defer func() { // runs even after a panic, so that a partial body never looks complete
 		c.broken = endless && !whole && x.Responded()
 	}()
-	f := c.sendFirst(a, how)
+	var f *proxy.Failure
+	if a.File.File != nil && c.tcp != nil {
+		f = c.sendFile(a)
+	} else {
+		f = c.sendFirst(a, how)
+	}
 	for f == nil && !a.Body.Buffer().Body.Done() {
 		f = c.sendMore(a, how)
 	}

@@ -32,6 +32,7 @@ import (
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/route"
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
+	"github.com/pyserve/pyserve/node/source/files"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/socket"
@@ -48,6 +49,8 @@ type Site struct {
 	// ErrorPages and MirrorPort are the route's custom error pages and the port of its mirror, if set.
 	ErrorPages *errorpage.Set
 	MirrorPort uint32
+	// FileSource is the compiled files option, if the route has one.
+	FileSource *files.Source
 }
 
 // access returns the site's access control settings.
@@ -227,7 +230,7 @@ func newTable(t testing.TB, s Settings, sites []Site) (*proxy.Table, []*upstream
 			members = append(members, upstream.Member{Backend: b, Weight: 1})
 			all = append(all, b)
 		}
-		shared := proxy.Resources{Access: one.access(t), ErrorPages: one.ErrorPages}
+		shared := proxy.Resources{Access: one.access(t), ErrorPages: one.ErrorPages, Files: one.FileSource}
 		if one.MirrorPort != 0 {
 			b, err := registry.Acquire(upstream.Spec{Host: "127.0.0.1", Port: one.MirrorPort})
 			if err != nil {

@@ -18,6 +18,11 @@ func Write(fd uintptr, b []byte) (int, syscall.Errno) {
 	return call(unix.SYS_SENDTO, fd, b, unix.MSG_NOSIGNAL)
 }
 
+// writeMore is like Write, but lets b share a segment with the next write.
+func writeMore(fd uintptr, b []byte) (int, syscall.Errno) {
+	return call(unix.SYS_SENDTO, fd, b, unix.MSG_NOSIGNAL|unix.MSG_MORE)
+}
+
 // call invokes recvfrom or sendto. read and write are equivalent for sockets, but cost 0.1 µs more in file
 // bookkeeping.
 func call(trap, fd uintptr, b []byte, flags uintptr) (int, syscall.Errno) {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/dialer"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
 // Conn is a connection to a control node or, for read-only commands, to a node.
@@ -34,6 +35,9 @@ func NewConn(conn *grpc.ClientConn, address string) *Conn {
 
 // Access returns a client of the Access service on the same connection.
 func (c *Conn) Access() operatorv1.AccessClient { return operatorv1.NewAccessClient(c.conn) }
+
+// Sites returns a client of the Sites service on the same connection.
+func (c *Conn) Sites() sitev1.SitesClient { return sitev1.NewSitesClient(c.conn) }
 
 // Close closes the connection.
 func (c *Conn) Close() { c.conn.Close() }

@@ -37,7 +37,7 @@ func NewBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, 
 		// The rest is for the config, idle connections, garbage and the kernel's socket buffers.
 		return budget.New(max(available/8*5, minBudget), budget.DefaultCap), nil
 	}
-	limit, ok := parseSize(flag)
+	limit, ok := ParseSize(flag)
 	switch {
 	case !ok:
 		return nil, fmt.Errorf("--max-memory %q is invalid: use an integer with the unit MiB or GiB, such as 512MiB", flag)
@@ -52,8 +52,8 @@ func NewBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, 
 
 var sizePattern = regexp.MustCompile(`(?i)^([0-9]+) *(?:b|([kmgt])ib?)?$`)
 
-// parseSize parses a number of bytes. Like the config file, it rejects the ambiguous units MB and GB.
-func parseSize(text string) (int64, bool) {
+// ParseSize parses a number of bytes. Like the config file, it rejects the ambiguous units MB and GB.
+func ParseSize(text string) (int64, bool) {
 	m := sizePattern.FindStringSubmatch(text)
 	if m == nil {
 		return 0, false

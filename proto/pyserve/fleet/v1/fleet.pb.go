@@ -266,7 +266,7 @@ func (x Drain_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Drain_What.Descriptor instead.
 func (Drain_What) EnumDescriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58, 0}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{59, 0}
 }
 
 type EnrollRequest struct {
@@ -3538,7 +3538,8 @@ type Question struct {
 	// Requests up to this many recent failures of each kind.
 	LatestFailures uint32 `protobuf:"varint,230,opt,name=latest_failures,json=latestFailures,proto3" json:"latest_failures,omitempty"`
 	// Requests a comparison of the active bundle with this prepared one, using the sample of recent requests.
-	Replay        *Release `protobuf:"bytes,240,opt,name=replay,proto3" json:"replay,omitempty"`
+	Replay        *Release          `protobuf:"bytes,240,opt,name=replay,proto3" json:"replay,omitempty"`
+	AnnounceSites *SiteAnnouncement `protobuf:"bytes,480,opt,name=announce_sites,json=announceSites,proto3" json:"announce_sites,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3650,6 +3651,60 @@ func (x *Question) GetReplay() *Release {
 	return nil
 }
 
+func (x *Question) GetAnnounceSites() *SiteAnnouncement {
+	if x != nil {
+		return x.AnnounceSites
+	}
+	return nil
+}
+
+// SiteAnnouncement tells a node that the bundle it has prepared is about to be rolled out. The node then also serves the
+// files that exist only in that bundle's sites. It is never sent for a dry run or a refused apply.
+type SiteAnnouncement struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The bundle's digest. Empty withdraws the previous announcement.
+	Digest        []byte `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SiteAnnouncement) Reset() {
+	*x = SiteAnnouncement{}
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SiteAnnouncement) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SiteAnnouncement) ProtoMessage() {}
+
+func (x *SiteAnnouncement) ProtoReflect() protoreflect.Message {
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SiteAnnouncement.ProtoReflect.Descriptor instead.
+func (*SiteAnnouncement) Descriptor() ([]byte, []int) {
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *SiteAnnouncement) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
 // Answer is the result of a Question, evaluated with the node's live generation.
 type Answer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3692,7 +3747,7 @@ type Answer struct {
 
 func (x *Answer) Reset() {
 	*x = Answer{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3704,7 +3759,7 @@ func (x *Answer) String() string {
 func (*Answer) ProtoMessage() {}
 
 func (x *Answer) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[44]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3717,7 +3772,7 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Answer.ProtoReflect.Descriptor instead.
 func (*Answer) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{44}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Answer) GetId() uint64 {
@@ -3862,7 +3917,7 @@ type Replay struct {
 
 func (x *Replay) Reset() {
 	*x = Replay{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3874,7 +3929,7 @@ func (x *Replay) String() string {
 func (*Replay) ProtoMessage() {}
 
 func (x *Replay) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[45]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3887,7 +3942,7 @@ func (x *Replay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replay.ProtoReflect.Descriptor instead.
 func (*Replay) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{45}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Replay) GetSampled() uint64 {
@@ -3966,7 +4021,7 @@ type MovedRequests struct {
 
 func (x *MovedRequests) Reset() {
 	*x = MovedRequests{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3978,7 +4033,7 @@ func (x *MovedRequests) String() string {
 func (*MovedRequests) ProtoMessage() {}
 
 func (x *MovedRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[46]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3991,7 +4046,7 @@ func (x *MovedRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedRequests.ProtoReflect.Descriptor instead.
 func (*MovedRequests) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{46}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *MovedRequests) GetMethod() string {
@@ -4064,7 +4119,7 @@ type FailureRecord struct {
 
 func (x *FailureRecord) Reset() {
 	*x = FailureRecord{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4076,7 +4131,7 @@ func (x *FailureRecord) String() string {
 func (*FailureRecord) ProtoMessage() {}
 
 func (x *FailureRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[47]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4089,7 +4144,7 @@ func (x *FailureRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureRecord.ProtoReflect.Descriptor instead.
 func (*FailureRecord) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{47}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FailureRecord) GetRequest() *FailedRequest {
@@ -4145,7 +4200,7 @@ type FailedRequest struct {
 
 func (x *FailedRequest) Reset() {
 	*x = FailedRequest{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4157,7 +4212,7 @@ func (x *FailedRequest) String() string {
 func (*FailedRequest) ProtoMessage() {}
 
 func (x *FailedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[48]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4170,7 +4225,7 @@ func (x *FailedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedRequest.ProtoReflect.Descriptor instead.
 func (*FailedRequest) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{48}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FailedRequest) GetRequestId() string {
@@ -4286,7 +4341,7 @@ type FailedAttempt struct {
 
 func (x *FailedAttempt) Reset() {
 	*x = FailedAttempt{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4298,7 +4353,7 @@ func (x *FailedAttempt) String() string {
 func (*FailedAttempt) ProtoMessage() {}
 
 func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[49]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4311,7 +4366,7 @@ func (x *FailedAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedAttempt.ProtoReflect.Descriptor instead.
 func (*FailedAttempt) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{49}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *FailedAttempt) GetBackend() string {
@@ -4360,7 +4415,7 @@ type Verdicts struct {
 
 func (x *Verdicts) Reset() {
 	*x = Verdicts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4372,7 +4427,7 @@ func (x *Verdicts) String() string {
 func (*Verdicts) ProtoMessage() {}
 
 func (x *Verdicts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[50]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4385,7 +4440,7 @@ func (x *Verdicts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdicts.ProtoReflect.Descriptor instead.
 func (*Verdicts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{50}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Verdicts) GetEvidence() []*Evidence {
@@ -4427,7 +4482,7 @@ type Evidence struct {
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4439,7 +4494,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[51]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4452,7 +4507,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{51}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Evidence) GetStatus() *BackendStatus {
@@ -4557,7 +4612,7 @@ type Vote struct {
 
 func (x *Vote) Reset() {
 	*x = Vote{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4569,7 +4624,7 @@ func (x *Vote) String() string {
 func (*Vote) ProtoMessage() {}
 
 func (x *Vote) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[52]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4582,7 +4637,7 @@ func (x *Vote) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Vote.ProtoReflect.Descriptor instead.
 func (*Vote) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{52}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Vote) GetNode() string {
@@ -4641,7 +4696,7 @@ type TakeSample struct {
 
 func (x *TakeSample) Reset() {
 	*x = TakeSample{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4653,7 +4708,7 @@ func (x *TakeSample) String() string {
 func (*TakeSample) ProtoMessage() {}
 
 func (x *TakeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[53]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4666,7 +4721,7 @@ func (x *TakeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeSample.ProtoReflect.Descriptor instead.
 func (*TakeSample) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{53}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *TakeSample) GetRoutes() uint32 {
@@ -4711,7 +4766,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4723,7 +4778,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[54]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4736,7 +4791,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{54}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Sample) GetAt() *durationpb.Duration {
@@ -4826,7 +4881,7 @@ type RouteCounts struct {
 
 func (x *RouteCounts) Reset() {
 	*x = RouteCounts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4838,7 +4893,7 @@ func (x *RouteCounts) String() string {
 func (*RouteCounts) ProtoMessage() {}
 
 func (x *RouteCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[55]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4851,7 +4906,7 @@ func (x *RouteCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteCounts.ProtoReflect.Descriptor instead.
 func (*RouteCounts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{55}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RouteCounts) GetRoute() string {
@@ -4882,7 +4937,7 @@ type BackendCounts struct {
 
 func (x *BackendCounts) Reset() {
 	*x = BackendCounts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4894,7 +4949,7 @@ func (x *BackendCounts) String() string {
 func (*BackendCounts) ProtoMessage() {}
 
 func (x *BackendCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[56]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4907,7 +4962,7 @@ func (x *BackendCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackendCounts.ProtoReflect.Descriptor instead.
 func (*BackendCounts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{56}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *BackendCounts) GetAddress() string {
@@ -4959,7 +5014,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4971,7 +5026,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[57]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4984,7 +5039,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{57}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Counts) GetRequests() uint64 {
@@ -5069,7 +5124,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5081,7 +5136,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[58]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5094,7 +5149,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{58}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Drain) GetWhat() Drain_What {
@@ -5125,7 +5180,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5137,7 +5192,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[59]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5150,7 +5205,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{59}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Load) GetRequests() uint64 {
@@ -5188,7 +5243,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5200,7 +5255,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[60]
+	mi := &file_pyserve_fleet_v1_fleet_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5213,7 +5268,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{60}
+	return file_pyserve_fleet_v1_fleet_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Forward) GetMethod() string {
@@ -5475,7 +5530,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\abackend\x18\x01 \x01(\tR\abackend\x126\n" +
 	"\bresolved\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bresolved\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\"\x9f\x03\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\xeb\x03\n" +
 	"\bQuestion\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
 	"\x05drain\x18\x04 \x01(\v2\x17.pyserve.fleet.v1.DrainR\x05drain\x120\n" +
@@ -5487,7 +5542,10 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x04port\x18\xa0\x01 \x01(\rR\x04port\x12&\n" +
 	"\x0efailed_request\x18\xd2\x01 \x01(\tR\rfailedRequest\x12(\n" +
 	"\x0flatest_failures\x18\xe6\x01 \x01(\rR\x0elatestFailures\x122\n" +
-	"\x06replay\x18\xf0\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\x06replay\"\xb5\x05\n" +
+	"\x06replay\x18\xf0\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\x06replay\x12J\n" +
+	"\x0eannounce_sites\x18\xe0\x03 \x01(\v2\".pyserve.fleet.v1.SiteAnnouncementR\rannounceSites\"*\n" +
+	"\x10SiteAnnouncement\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\fR\x06digest\"\xb5\x05\n" +
 	"\x06Answer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05route\x18\x02 \x01(\tR\x05route\x123\n" +
@@ -5677,7 +5735,7 @@ func file_pyserve_fleet_v1_fleet_proto_rawDescGZIP() []byte {
 }
 
 var file_pyserve_fleet_v1_fleet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_pyserve_fleet_v1_fleet_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(BootstrapState)(0),           // 0: pyserve.fleet.v1.BootstrapState
 	(BackendState)(0),             // 1: pyserve.fleet.v1.BackendState
@@ -5727,142 +5785,144 @@ var file_pyserve_fleet_v1_fleet_proto_goTypes = []any{
 	(*EndpointStatus)(nil),        // 45: pyserve.fleet.v1.EndpointStatus
 	(*StaleName)(nil),             // 46: pyserve.fleet.v1.StaleName
 	(*Question)(nil),              // 47: pyserve.fleet.v1.Question
-	(*Answer)(nil),                // 48: pyserve.fleet.v1.Answer
-	(*Replay)(nil),                // 49: pyserve.fleet.v1.Replay
-	(*MovedRequests)(nil),         // 50: pyserve.fleet.v1.MovedRequests
-	(*FailureRecord)(nil),         // 51: pyserve.fleet.v1.FailureRecord
-	(*FailedRequest)(nil),         // 52: pyserve.fleet.v1.FailedRequest
-	(*FailedAttempt)(nil),         // 53: pyserve.fleet.v1.FailedAttempt
-	(*Verdicts)(nil),              // 54: pyserve.fleet.v1.Verdicts
-	(*Evidence)(nil),              // 55: pyserve.fleet.v1.Evidence
-	(*Vote)(nil),                  // 56: pyserve.fleet.v1.Vote
-	(*TakeSample)(nil),            // 57: pyserve.fleet.v1.TakeSample
-	(*Sample)(nil),                // 58: pyserve.fleet.v1.Sample
-	(*RouteCounts)(nil),           // 59: pyserve.fleet.v1.RouteCounts
-	(*BackendCounts)(nil),         // 60: pyserve.fleet.v1.BackendCounts
-	(*Counts)(nil),                // 61: pyserve.fleet.v1.Counts
-	(*Drain)(nil),                 // 62: pyserve.fleet.v1.Drain
-	(*Load)(nil),                  // 63: pyserve.fleet.v1.Load
-	(*Forward)(nil),               // 64: pyserve.fleet.v1.Forward
-	(*EndpointUpdate)(nil),        // 65: pyserve.fleet.v1.EndpointUpdate
-	(*timestamppb.Timestamp)(nil), // 66: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 67: google.protobuf.Duration
-	(*KnownEndpoints)(nil),        // 68: pyserve.fleet.v1.KnownEndpoints
-	(*EndpointVersion)(nil),       // 69: pyserve.fleet.v1.EndpointVersion
-	(*DockerReport)(nil),          // 70: pyserve.fleet.v1.DockerReport
-	(*EndpointQuery)(nil),         // 71: pyserve.fleet.v1.EndpointQuery
-	(*EndpointProgress)(nil),      // 72: pyserve.fleet.v1.EndpointProgress
+	(*SiteAnnouncement)(nil),      // 48: pyserve.fleet.v1.SiteAnnouncement
+	(*Answer)(nil),                // 49: pyserve.fleet.v1.Answer
+	(*Replay)(nil),                // 50: pyserve.fleet.v1.Replay
+	(*MovedRequests)(nil),         // 51: pyserve.fleet.v1.MovedRequests
+	(*FailureRecord)(nil),         // 52: pyserve.fleet.v1.FailureRecord
+	(*FailedRequest)(nil),         // 53: pyserve.fleet.v1.FailedRequest
+	(*FailedAttempt)(nil),         // 54: pyserve.fleet.v1.FailedAttempt
+	(*Verdicts)(nil),              // 55: pyserve.fleet.v1.Verdicts
+	(*Evidence)(nil),              // 56: pyserve.fleet.v1.Evidence
+	(*Vote)(nil),                  // 57: pyserve.fleet.v1.Vote
+	(*TakeSample)(nil),            // 58: pyserve.fleet.v1.TakeSample
+	(*Sample)(nil),                // 59: pyserve.fleet.v1.Sample
+	(*RouteCounts)(nil),           // 60: pyserve.fleet.v1.RouteCounts
+	(*BackendCounts)(nil),         // 61: pyserve.fleet.v1.BackendCounts
+	(*Counts)(nil),                // 62: pyserve.fleet.v1.Counts
+	(*Drain)(nil),                 // 63: pyserve.fleet.v1.Drain
+	(*Load)(nil),                  // 64: pyserve.fleet.v1.Load
+	(*Forward)(nil),               // 65: pyserve.fleet.v1.Forward
+	(*EndpointUpdate)(nil),        // 66: pyserve.fleet.v1.EndpointUpdate
+	(*timestamppb.Timestamp)(nil), // 67: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 68: google.protobuf.Duration
+	(*KnownEndpoints)(nil),        // 69: pyserve.fleet.v1.KnownEndpoints
+	(*EndpointVersion)(nil),       // 70: pyserve.fleet.v1.EndpointVersion
+	(*DockerReport)(nil),          // 71: pyserve.fleet.v1.DockerReport
+	(*EndpointQuery)(nil),         // 72: pyserve.fleet.v1.EndpointQuery
+	(*EndpointProgress)(nil),      // 73: pyserve.fleet.v1.EndpointProgress
 }
 var file_pyserve_fleet_v1_fleet_proto_depIdxs = []int32{
-	13, // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
-	10, // 1: pyserve.fleet.v1.JoinResponse.identity:type_name -> pyserve.fleet.v1.SecretFile
-	0,  // 2: pyserve.fleet.v1.ProveTokenResponse.state:type_name -> pyserve.fleet.v1.BootstrapState
-	13, // 3: pyserve.fleet.v1.RenewResponse.identity:type_name -> pyserve.fleet.v1.Identity
-	24, // 4: pyserve.fleet.v1.FromNode.hello:type_name -> pyserve.fleet.v1.Hello
-	35, // 5: pyserve.fleet.v1.FromNode.prepared:type_name -> pyserve.fleet.v1.Prepared
-	39, // 6: pyserve.fleet.v1.FromNode.committed:type_name -> pyserve.fleet.v1.Committed
-	40, // 7: pyserve.fleet.v1.FromNode.need_full:type_name -> pyserve.fleet.v1.NeedFull
-	42, // 8: pyserve.fleet.v1.FromNode.status:type_name -> pyserve.fleet.v1.Status
-	41, // 9: pyserve.fleet.v1.FromNode.leaving:type_name -> pyserve.fleet.v1.Leaving
-	48, // 10: pyserve.fleet.v1.FromNode.answer:type_name -> pyserve.fleet.v1.Answer
-	25, // 11: pyserve.fleet.v1.ToNode.welcome:type_name -> pyserve.fleet.v1.Welcome
-	31, // 12: pyserve.fleet.v1.ToNode.offer:type_name -> pyserve.fleet.v1.Offer
-	32, // 13: pyserve.fleet.v1.ToNode.offer_part:type_name -> pyserve.fleet.v1.OfferPart
-	37, // 14: pyserve.fleet.v1.ToNode.commit:type_name -> pyserve.fleet.v1.Commit
-	38, // 15: pyserve.fleet.v1.ToNode.abort:type_name -> pyserve.fleet.v1.Abort
-	47, // 16: pyserve.fleet.v1.ToNode.question:type_name -> pyserve.fleet.v1.Question
-	29, // 17: pyserve.fleet.v1.ToNode.authority:type_name -> pyserve.fleet.v1.AuthorityInUse
-	27, // 18: pyserve.fleet.v1.ToNode.gossip_keys:type_name -> pyserve.fleet.v1.GossipKeys
-	28, // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
-	26, // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
-	23, // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
-	65, // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
-	16, // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
-	17, // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
-	18, // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
-	66, // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
-	66, // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
-	66, // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
-	67, // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
-	30, // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
-	30, // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
-	68, // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
-	18, // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	18, // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	30, // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
-	33, // 36: pyserve.fleet.v1.OfferPart.removed:type_name -> pyserve.fleet.v1.ResourceKey
-	34, // 37: pyserve.fleet.v1.OfferPart.upserted:type_name -> pyserve.fleet.v1.Resource
-	36, // 38: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
-	30, // 39: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
-	30, // 40: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
-	44, // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	36, // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
-	18, // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
-	69, // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
-	70, // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
-	43, // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
-	46, // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
-	1,  // 48: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	66, // 49: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
-	45, // 50: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
-	1,  // 51: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
-	66, // 52: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
-	66, // 53: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
-	62, // 54: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
-	57, // 55: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
-	71, // 56: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
-	30, // 57: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
-	64, // 58: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
-	44, // 59: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
-	63, // 60: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
-	58, // 61: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
-	54, // 62: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
-	72, // 63: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
-	51, // 64: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
-	49, // 65: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
-	67, // 66: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
-	50, // 67: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
-	50, // 68: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
-	2,  // 69: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
-	52, // 70: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
-	52, // 71: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
-	52, // 72: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
-	66, // 73: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
-	67, // 74: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
-	53, // 75: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
-	67, // 76: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
-	55, // 77: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
-	44, // 78: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
-	44, // 79: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
-	56, // 80: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
-	66, // 81: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
-	66, // 82: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
-	67, // 83: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
-	67, // 84: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
-	63, // 85: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
-	61, // 86: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
-	59, // 87: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
-	60, // 88: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
-	61, // 89: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	61, // 90: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
-	60, // 91: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
-	3,  // 92: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
-	67, // 93: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
-	4,  // 94: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
-	6,  // 95: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
-	8,  // 96: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
-	14, // 97: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
-	11, // 98: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
-	5,  // 99: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
-	7,  // 100: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
-	9,  // 101: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
-	15, // 102: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
-	12, // 103: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
-	99, // [99:104] is the sub-list for method output_type
-	94, // [94:99] is the sub-list for method input_type
-	94, // [94:94] is the sub-list for extension type_name
-	94, // [94:94] is the sub-list for extension extendee
-	0,  // [0:94] is the sub-list for field type_name
+	13,  // 0: pyserve.fleet.v1.EnrollResponse.identity:type_name -> pyserve.fleet.v1.Identity
+	10,  // 1: pyserve.fleet.v1.JoinResponse.identity:type_name -> pyserve.fleet.v1.SecretFile
+	0,   // 2: pyserve.fleet.v1.ProveTokenResponse.state:type_name -> pyserve.fleet.v1.BootstrapState
+	13,  // 3: pyserve.fleet.v1.RenewResponse.identity:type_name -> pyserve.fleet.v1.Identity
+	24,  // 4: pyserve.fleet.v1.FromNode.hello:type_name -> pyserve.fleet.v1.Hello
+	35,  // 5: pyserve.fleet.v1.FromNode.prepared:type_name -> pyserve.fleet.v1.Prepared
+	39,  // 6: pyserve.fleet.v1.FromNode.committed:type_name -> pyserve.fleet.v1.Committed
+	40,  // 7: pyserve.fleet.v1.FromNode.need_full:type_name -> pyserve.fleet.v1.NeedFull
+	42,  // 8: pyserve.fleet.v1.FromNode.status:type_name -> pyserve.fleet.v1.Status
+	41,  // 9: pyserve.fleet.v1.FromNode.leaving:type_name -> pyserve.fleet.v1.Leaving
+	49,  // 10: pyserve.fleet.v1.FromNode.answer:type_name -> pyserve.fleet.v1.Answer
+	25,  // 11: pyserve.fleet.v1.ToNode.welcome:type_name -> pyserve.fleet.v1.Welcome
+	31,  // 12: pyserve.fleet.v1.ToNode.offer:type_name -> pyserve.fleet.v1.Offer
+	32,  // 13: pyserve.fleet.v1.ToNode.offer_part:type_name -> pyserve.fleet.v1.OfferPart
+	37,  // 14: pyserve.fleet.v1.ToNode.commit:type_name -> pyserve.fleet.v1.Commit
+	38,  // 15: pyserve.fleet.v1.ToNode.abort:type_name -> pyserve.fleet.v1.Abort
+	47,  // 16: pyserve.fleet.v1.ToNode.question:type_name -> pyserve.fleet.v1.Question
+	29,  // 17: pyserve.fleet.v1.ToNode.authority:type_name -> pyserve.fleet.v1.AuthorityInUse
+	27,  // 18: pyserve.fleet.v1.ToNode.gossip_keys:type_name -> pyserve.fleet.v1.GossipKeys
+	28,  // 19: pyserve.fleet.v1.ToNode.release_keys:type_name -> pyserve.fleet.v1.ReleaseKeys
+	26,  // 20: pyserve.fleet.v1.ToNode.controls:type_name -> pyserve.fleet.v1.Controls
+	23,  // 21: pyserve.fleet.v1.ToNode.redirect:type_name -> pyserve.fleet.v1.Redirect
+	66,  // 22: pyserve.fleet.v1.ToNode.endpoints:type_name -> pyserve.fleet.v1.EndpointUpdate
+	16,  // 23: pyserve.fleet.v1.ToNode.issued:type_name -> pyserve.fleet.v1.Issued
+	17,  // 24: pyserve.fleet.v1.Issued.stored:type_name -> pyserve.fleet.v1.IssuedEntry
+	18,  // 25: pyserve.fleet.v1.Issued.version:type_name -> pyserve.fleet.v1.IssuedVersion
+	67,  // 26: pyserve.fleet.v1.DrainedBackend.since:type_name -> google.protobuf.Timestamp
+	67,  // 27: pyserve.fleet.v1.Maintenance.since:type_name -> google.protobuf.Timestamp
+	67,  // 28: pyserve.fleet.v1.Maintenance.until:type_name -> google.protobuf.Timestamp
+	68,  // 29: pyserve.fleet.v1.Redirect.spread:type_name -> google.protobuf.Duration
+	30,  // 30: pyserve.fleet.v1.Hello.applied:type_name -> pyserve.fleet.v1.Release
+	30,  // 31: pyserve.fleet.v1.Hello.stored:type_name -> pyserve.fleet.v1.Release
+	69,  // 32: pyserve.fleet.v1.Hello.endpoints:type_name -> pyserve.fleet.v1.KnownEndpoints
+	18,  // 33: pyserve.fleet.v1.Hello.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	18,  // 34: pyserve.fleet.v1.Welcome.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	30,  // 35: pyserve.fleet.v1.Offer.release:type_name -> pyserve.fleet.v1.Release
+	33,  // 36: pyserve.fleet.v1.OfferPart.removed:type_name -> pyserve.fleet.v1.ResourceKey
+	34,  // 37: pyserve.fleet.v1.OfferPart.upserted:type_name -> pyserve.fleet.v1.Resource
+	36,  // 38: pyserve.fleet.v1.Prepared.refusals:type_name -> pyserve.fleet.v1.Refusal
+	30,  // 39: pyserve.fleet.v1.Committed.applied:type_name -> pyserve.fleet.v1.Release
+	30,  // 40: pyserve.fleet.v1.Status.applied:type_name -> pyserve.fleet.v1.Release
+	44,  // 41: pyserve.fleet.v1.Status.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	36,  // 42: pyserve.fleet.v1.Status.refusals:type_name -> pyserve.fleet.v1.Refusal
+	18,  // 43: pyserve.fleet.v1.Status.issued:type_name -> pyserve.fleet.v1.IssuedVersion
+	70,  // 44: pyserve.fleet.v1.Status.endpoint_lists:type_name -> pyserve.fleet.v1.EndpointVersion
+	71,  // 45: pyserve.fleet.v1.Status.docker:type_name -> pyserve.fleet.v1.DockerReport
+	43,  // 46: pyserve.fleet.v1.Status.listeners:type_name -> pyserve.fleet.v1.ListenerStatus
+	46,  // 47: pyserve.fleet.v1.Status.stale_names:type_name -> pyserve.fleet.v1.StaleName
+	1,   // 48: pyserve.fleet.v1.BackendStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	67,  // 49: pyserve.fleet.v1.BackendStatus.since:type_name -> google.protobuf.Timestamp
+	45,  // 50: pyserve.fleet.v1.BackendStatus.endpoints:type_name -> pyserve.fleet.v1.EndpointStatus
+	1,   // 51: pyserve.fleet.v1.EndpointStatus.state:type_name -> pyserve.fleet.v1.BackendState
+	67,  // 52: pyserve.fleet.v1.EndpointStatus.since:type_name -> google.protobuf.Timestamp
+	67,  // 53: pyserve.fleet.v1.StaleName.resolved:type_name -> google.protobuf.Timestamp
+	63,  // 54: pyserve.fleet.v1.Question.drain:type_name -> pyserve.fleet.v1.Drain
+	58,  // 55: pyserve.fleet.v1.Question.take:type_name -> pyserve.fleet.v1.TakeSample
+	72,  // 56: pyserve.fleet.v1.Question.endpoint_query:type_name -> pyserve.fleet.v1.EndpointQuery
+	30,  // 57: pyserve.fleet.v1.Question.replay:type_name -> pyserve.fleet.v1.Release
+	48,  // 58: pyserve.fleet.v1.Question.announce_sites:type_name -> pyserve.fleet.v1.SiteAnnouncement
+	65,  // 59: pyserve.fleet.v1.Answer.forward:type_name -> pyserve.fleet.v1.Forward
+	44,  // 60: pyserve.fleet.v1.Answer.backends:type_name -> pyserve.fleet.v1.BackendStatus
+	64,  // 61: pyserve.fleet.v1.Answer.load:type_name -> pyserve.fleet.v1.Load
+	59,  // 62: pyserve.fleet.v1.Answer.sample:type_name -> pyserve.fleet.v1.Sample
+	55,  // 63: pyserve.fleet.v1.Answer.verdicts:type_name -> pyserve.fleet.v1.Verdicts
+	73,  // 64: pyserve.fleet.v1.Answer.endpoint_progress:type_name -> pyserve.fleet.v1.EndpointProgress
+	52,  // 65: pyserve.fleet.v1.Answer.failure:type_name -> pyserve.fleet.v1.FailureRecord
+	50,  // 66: pyserve.fleet.v1.Answer.replay:type_name -> pyserve.fleet.v1.Replay
+	68,  // 67: pyserve.fleet.v1.Replay.span:type_name -> google.protobuf.Duration
+	51,  // 68: pyserve.fleet.v1.Replay.moved:type_name -> pyserve.fleet.v1.MovedRequests
+	51,  // 69: pyserve.fleet.v1.Replay.rest:type_name -> pyserve.fleet.v1.MovedRequests
+	2,   // 70: pyserve.fleet.v1.MovedRequests.effect:type_name -> pyserve.fleet.v1.ReplayEffect
+	53,  // 71: pyserve.fleet.v1.FailureRecord.request:type_name -> pyserve.fleet.v1.FailedRequest
+	53,  // 72: pyserve.fleet.v1.FailureRecord.failed:type_name -> pyserve.fleet.v1.FailedRequest
+	53,  // 73: pyserve.fleet.v1.FailureRecord.refused:type_name -> pyserve.fleet.v1.FailedRequest
+	67,  // 74: pyserve.fleet.v1.FailedRequest.begun:type_name -> google.protobuf.Timestamp
+	68,  // 75: pyserve.fleet.v1.FailedRequest.took:type_name -> google.protobuf.Duration
+	54,  // 76: pyserve.fleet.v1.FailedRequest.attempts:type_name -> pyserve.fleet.v1.FailedAttempt
+	68,  // 77: pyserve.fleet.v1.FailedAttempt.took:type_name -> google.protobuf.Duration
+	56,  // 78: pyserve.fleet.v1.Verdicts.evidence:type_name -> pyserve.fleet.v1.Evidence
+	44,  // 79: pyserve.fleet.v1.Evidence.status:type_name -> pyserve.fleet.v1.BackendStatus
+	44,  // 80: pyserve.fleet.v1.Evidence.own:type_name -> pyserve.fleet.v1.BackendStatus
+	57,  // 81: pyserve.fleet.v1.Evidence.votes:type_name -> pyserve.fleet.v1.Vote
+	67,  // 82: pyserve.fleet.v1.Evidence.refused_since:type_name -> google.protobuf.Timestamp
+	67,  // 83: pyserve.fleet.v1.Vote.since:type_name -> google.protobuf.Timestamp
+	68,  // 84: pyserve.fleet.v1.Vote.age:type_name -> google.protobuf.Duration
+	68,  // 85: pyserve.fleet.v1.Sample.at:type_name -> google.protobuf.Duration
+	64,  // 86: pyserve.fleet.v1.Sample.load:type_name -> pyserve.fleet.v1.Load
+	62,  // 87: pyserve.fleet.v1.Sample.all:type_name -> pyserve.fleet.v1.Counts
+	60,  // 88: pyserve.fleet.v1.Sample.routes:type_name -> pyserve.fleet.v1.RouteCounts
+	61,  // 89: pyserve.fleet.v1.Sample.backends:type_name -> pyserve.fleet.v1.BackendCounts
+	62,  // 90: pyserve.fleet.v1.RouteCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	62,  // 91: pyserve.fleet.v1.BackendCounts.counts:type_name -> pyserve.fleet.v1.Counts
+	61,  // 92: pyserve.fleet.v1.BackendCounts.endpoints:type_name -> pyserve.fleet.v1.BackendCounts
+	3,   // 93: pyserve.fleet.v1.Drain.what:type_name -> pyserve.fleet.v1.Drain.What
+	68,  // 94: pyserve.fleet.v1.Drain.over:type_name -> google.protobuf.Duration
+	4,   // 95: pyserve.fleet.v1.Enrollment.Enroll:input_type -> pyserve.fleet.v1.EnrollRequest
+	6,   // 96: pyserve.fleet.v1.Enrollment.Join:input_type -> pyserve.fleet.v1.JoinRequest
+	8,   // 97: pyserve.fleet.v1.Enrollment.ProveToken:input_type -> pyserve.fleet.v1.ProveTokenRequest
+	14,  // 98: pyserve.fleet.v1.Fleet.Connect:input_type -> pyserve.fleet.v1.FromNode
+	11,  // 99: pyserve.fleet.v1.Fleet.Renew:input_type -> pyserve.fleet.v1.RenewRequest
+	5,   // 100: pyserve.fleet.v1.Enrollment.Enroll:output_type -> pyserve.fleet.v1.EnrollResponse
+	7,   // 101: pyserve.fleet.v1.Enrollment.Join:output_type -> pyserve.fleet.v1.JoinResponse
+	9,   // 102: pyserve.fleet.v1.Enrollment.ProveToken:output_type -> pyserve.fleet.v1.ProveTokenResponse
+	15,  // 103: pyserve.fleet.v1.Fleet.Connect:output_type -> pyserve.fleet.v1.ToNode
+	12,  // 104: pyserve.fleet.v1.Fleet.Renew:output_type -> pyserve.fleet.v1.RenewResponse
+	100, // [100:105] is the sub-list for method output_type
+	95,  // [95:100] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_fleet_v1_fleet_proto_init() }
@@ -5895,15 +5955,15 @@ func file_pyserve_fleet_v1_fleet_proto_init() {
 		(*ToNode_Endpoints)(nil),
 		(*ToNode_Issued)(nil),
 	}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[54].OneofWrappers = []any{}
-	file_pyserve_fleet_v1_fleet_proto_msgTypes[57].OneofWrappers = []any{}
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[55].OneofWrappers = []any{}
+	file_pyserve_fleet_v1_fleet_proto_msgTypes[58].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pyserve_fleet_v1_fleet_proto_rawDesc), len(file_pyserve_fleet_v1_fleet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1125,6 +1125,8 @@ type Route struct {
 	// A proxy-generated response to every request, instead of a pool.
 	Redirect *Redirect `protobuf:"bytes,16,opt,name=redirect,proto3" json:"redirect,omitempty"`
 	Respond  *Respond  `protobuf:"bytes,17,opt,name=respond,proto3" json:"respond,omitempty"`
+	// Files instead of a pool.
+	Files *Files `protobuf:"bytes,480,opt,name=files,proto3" json:"files,omitempty"`
 	// If unset, a request is retried once if it is safe to repeat and no response was received.
 	Retries *Retries `protobuf:"bytes,18,opt,name=retries,proto3" json:"retries,omitempty"`
 	// Several pools, each with a share of the requests, instead of one pool.
@@ -1318,6 +1320,13 @@ func (x *Route) GetRedirect() *Redirect {
 func (x *Route) GetRespond() *Respond {
 	if x != nil {
 		return x.Respond
+	}
+	return nil
+}
+
+func (x *Route) GetFiles() *Files {
+	if x != nil {
+		return x.Files
 	}
 	return nil
 }
@@ -4314,7 +4323,7 @@ var File_pyserve_resource_v1_resource_proto protoreflect.FileDescriptor
 
 const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a#pyserve/resource/v1/responses.proto\"\xb0\x06\n" +
+	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a\x1fpyserve/resource/v1/files.proto\x1a#pyserve/resource/v1/responses.proto\"\xb0\x06\n" +
 	"\bListener\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12'\n" +
@@ -4369,7 +4378,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\akey_pem\x18\x02 \x01(\fR\x06keyPem\x12\x1e\n" +
 	"\n" +
 	"additional\x18\x03 \x01(\bR\n" +
-	"additional\"\xef\r\n" +
+	"additional\"\xa2\x0e\n" +
 	"\x05Route\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x124\n" +
 	"\x05match\x18\x02 \x01(\x0e2\x1e.pyserve.resource.v1.PathMatchR\x05match\x12\x14\n" +
@@ -4390,7 +4399,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x0frequest_headers\x18\x0e \x01(\v2\x1f.pyserve.resource.v1.FieldEditsR\x0erequestHeaders\x12J\n" +
 	"\x10response_headers\x18\x0f \x01(\v2\x1f.pyserve.resource.v1.FieldEditsR\x0fresponseHeaders\x129\n" +
 	"\bredirect\x18\x10 \x01(\v2\x1d.pyserve.resource.v1.RedirectR\bredirect\x126\n" +
-	"\arespond\x18\x11 \x01(\v2\x1c.pyserve.resource.v1.RespondR\arespond\x126\n" +
+	"\arespond\x18\x11 \x01(\v2\x1c.pyserve.resource.v1.RespondR\arespond\x121\n" +
+	"\x05files\x18\xe0\x03 \x01(\v2\x1a.pyserve.resource.v1.FilesR\x05files\x126\n" +
 	"\aretries\x18\x12 \x01(\v2\x1c.pyserve.resource.v1.RetriesR\aretries\x12/\n" +
 	"\x05split\x18\x13 \x03(\v2\x19.pyserve.resource.v1.PartR\x05split\x123\n" +
 	"\x06sticky\x18\x14 \x01(\v2\x1b.pyserve.resource.v1.StickyR\x06sticky\x12!\n" +
@@ -4750,10 +4760,11 @@ var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(*durationpb.Duration)(nil), // 54: google.protobuf.Duration
 	(*CacheLimits)(nil),         // 55: pyserve.resource.v1.CacheLimits
 	(*ErrorPage)(nil),           // 56: pyserve.resource.v1.ErrorPage
-	(*Cors)(nil),                // 57: pyserve.resource.v1.Cors
-	(*Compression)(nil),         // 58: pyserve.resource.v1.Compression
-	(*Cache)(nil),               // 59: pyserve.resource.v1.Cache
-	(*ErrorPages)(nil),          // 60: pyserve.resource.v1.ErrorPages
+	(*Files)(nil),               // 57: pyserve.resource.v1.Files
+	(*Cors)(nil),                // 58: pyserve.resource.v1.Cors
+	(*Compression)(nil),         // 59: pyserve.resource.v1.Compression
+	(*Cache)(nil),               // 60: pyserve.resource.v1.Cache
+	(*ErrorPages)(nil),          // 61: pyserve.resource.v1.ErrorPages
 }
 var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	13, // 0: pyserve.resource.v1.Listener.timeouts:type_name -> pyserve.resource.v1.ClientTimeouts
@@ -4778,74 +4789,75 @@ var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	30, // 19: pyserve.resource.v1.Route.response_headers:type_name -> pyserve.resource.v1.FieldEdits
 	34, // 20: pyserve.resource.v1.Route.redirect:type_name -> pyserve.resource.v1.Redirect
 	35, // 21: pyserve.resource.v1.Route.respond:type_name -> pyserve.resource.v1.Respond
-	36, // 22: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
-	37, // 23: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
-	38, // 24: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
-	19, // 25: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
-	26, // 26: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
-	32, // 27: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
-	17, // 28: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
-	18, // 29: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
-	57, // 30: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
-	58, // 31: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
-	59, // 32: pyserve.resource.v1.Route.cache:type_name -> pyserve.resource.v1.Cache
-	60, // 33: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
-	16, // 34: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
-	54, // 35: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
-	20, // 36: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
-	21, // 37: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
-	22, // 38: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
-	25, // 39: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
-	23, // 40: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
-	24, // 41: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	54, // 42: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
-	2,  // 43: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
-	3,  // 44: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
-	29, // 45: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
-	29, // 46: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
-	31, // 47: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
-	33, // 48: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
-	29, // 49: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
-	54, // 50: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
-	54, // 51: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
-	4,  // 52: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
-	54, // 53: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
-	54, // 54: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
-	54, // 55: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
-	54, // 56: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
-	54, // 57: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
-	54, // 58: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
-	44, // 59: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
-	48, // 60: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
-	47, // 61: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
-	41, // 62: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
-	54, // 63: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
-	42, // 64: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
-	43, // 65: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
-	5,  // 66: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
-	6,  // 67: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
-	7,  // 68: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
-	54, // 69: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
-	54, // 70: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
-	54, // 71: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
-	54, // 72: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
-	3,  // 73: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
-	5,  // 74: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
-	45, // 75: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
-	46, // 76: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
-	8,  // 77: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
-	54, // 78: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	54, // 79: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	49, // 80: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
-	54, // 81: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
-	53, // 82: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	54, // 83: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
-	53, // 84: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	85, // [85:85] is the sub-list for method output_type
-	85, // [85:85] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	57, // 22: pyserve.resource.v1.Route.files:type_name -> pyserve.resource.v1.Files
+	36, // 23: pyserve.resource.v1.Route.retries:type_name -> pyserve.resource.v1.Retries
+	37, // 24: pyserve.resource.v1.Route.split:type_name -> pyserve.resource.v1.Part
+	38, // 25: pyserve.resource.v1.Route.sticky:type_name -> pyserve.resource.v1.Sticky
+	19, // 26: pyserve.resource.v1.Route.auth:type_name -> pyserve.resource.v1.Auth
+	26, // 27: pyserve.resource.v1.Route.ip:type_name -> pyserve.resource.v1.AddressFilter
+	32, // 28: pyserve.resource.v1.Route.rewrite:type_name -> pyserve.resource.v1.Rewrite
+	17, // 29: pyserve.resource.v1.Route.mirror:type_name -> pyserve.resource.v1.Mirror
+	18, // 30: pyserve.resource.v1.Route.buffering:type_name -> pyserve.resource.v1.Buffering
+	58, // 31: pyserve.resource.v1.Route.cors:type_name -> pyserve.resource.v1.Cors
+	59, // 32: pyserve.resource.v1.Route.compression:type_name -> pyserve.resource.v1.Compression
+	60, // 33: pyserve.resource.v1.Route.cache:type_name -> pyserve.resource.v1.Cache
+	61, // 34: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
+	16, // 35: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
+	54, // 36: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
+	20, // 37: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
+	21, // 38: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
+	22, // 39: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
+	25, // 40: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
+	23, // 41: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
+	24, // 42: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
+	54, // 43: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
+	2,  // 44: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
+	3,  // 45: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
+	29, // 46: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
+	29, // 47: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
+	31, // 48: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
+	33, // 49: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
+	29, // 50: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
+	54, // 51: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
+	54, // 52: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
+	4,  // 53: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
+	54, // 54: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
+	54, // 55: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
+	54, // 56: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
+	54, // 57: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
+	54, // 58: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
+	54, // 59: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
+	44, // 60: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
+	48, // 61: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
+	47, // 62: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
+	41, // 63: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
+	54, // 64: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
+	42, // 65: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
+	43, // 66: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
+	5,  // 67: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
+	6,  // 68: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
+	7,  // 69: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
+	54, // 70: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
+	54, // 71: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
+	54, // 72: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
+	54, // 73: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
+	3,  // 74: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
+	5,  // 75: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
+	45, // 76: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
+	46, // 77: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
+	8,  // 78: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
+	54, // 79: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	54, // 80: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	49, // 81: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
+	54, // 82: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
+	53, // 83: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	54, // 84: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
+	53, // 85: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	86, // [86:86] is the sub-list for method output_type
+	86, // [86:86] is the sub-list for method input_type
+	86, // [86:86] is the sub-list for extension type_name
+	86, // [86:86] is the sub-list for extension extendee
+	0,  // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_resource_v1_resource_proto_init() }
@@ -4854,6 +4866,7 @@ func file_pyserve_resource_v1_resource_proto_init() {
 		return
 	}
 	file_pyserve_resource_v1_cache_proto_init()
+	file_pyserve_resource_v1_files_proto_init()
 	file_pyserve_resource_v1_responses_proto_init()
 	file_pyserve_resource_v1_resource_proto_msgTypes[10].OneofWrappers = []any{
 		(*Auth_Basic)(nil),

@@ -1,0 +1,83 @@
+package sitestore
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/pyserve/pyserve/config/site"
+)
+
+// Collect deletes all sites but those in keep and those that are held, and all files that no remaining site uses. keep is
+// called while no transfer can start or end. It may call [Store.Manifest].
+func (s *Store) Collect(keep func() []site.ID) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	kept, used := keep(), map[string]bool{}
+	mark := func(m *site.Manifest) {
+		for _, f := range m.Files {
+			used[f.Sum.String()] = true
+		}
+	}
+	for m := range s.receiving {
+		kept = append(kept, m.ID())
+		mark(m)
+	}
+	stored, err := s.Sites()
+	if err != nil {
+		return err
+	}
+	for _, id := range stored {
+		if !slices.Contains(kept, id) {
+			if err := os.Remove(filepath.Join(s.manifests, string(id))); err != nil {
+				return err
+			}
+			continue
+		}
+		m, err := s.Manifest(id)
+		if err == nil {
+			mark(m)
+		} else if !errors.Is(err, ErrNotFound) {
+			return err
+		}
+	}
+	objects, err := list(s.objects)
+	if err != nil {
+		return err
+	}
+	for _, name := range objects {
+		if !used[name] {
+			if err := os.Remove(filepath.Join(s.objects, name)); err != nil {
+				return err
+			}
+		}
+	}
+	if len(s.receiving) > 0 {
+		return nil
+	}
+	return os.RemoveAll(s.incoming) // left by a crash
+}
+
+// blockBytes is the assumed allocation unit of the file system.
+const blockBytes = 4 << 10
+
+// Usage adds up the disk space of several sites, counting shared files once. The zero value is ready to use.
+type Usage struct {
+	Bytes int64
+	seen  map[site.Sum]bool
+}
+
+// Add adds a site.
+func (u *Usage) Add(m *site.Manifest) {
+	if u.seen == nil {
+		u.seen = map[site.Sum]bool{}
+	}
+	for _, f := range m.Files {
+		u.Bytes += int64(len(f.Path)) + 80 // its line in the manifest
+		if !u.seen[f.Sum] {
+			u.seen[f.Sum] = true
+			u.Bytes += (f.Size + blockBytes - 1) / blockBytes * blockBytes
+		}
+	}
+}

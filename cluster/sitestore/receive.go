@@ -1,0 +1,176 @@
+package sitestore
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/pyserve/pyserve/config/datafile"
+	"github.com/pyserve/pyserve/config/site"
+)
+
+// Received files are synced in batches. An interrupted transfer resumes after the last complete batch.
+const (
+	batchFiles = 2000
+	batchBytes = 64 << 20
+)
+
+// Hold protects the files of a manifest from [Store.Collect] until release is called. Call it before [Store.Missing].
+func (s *Store) Hold(m *site.Manifest) (release func()) {
+	own := new(*m) // a key of its own, since callers may share m
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.receiving[own] = struct{}{}
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.receiving, own)
+	}
+}
+
+// Receive reads the content of the selected files and then stores the site. The store must have the other files, and the
+// caller must hold the manifest.
+func (s *Store) Receive(m *site.Manifest, files site.Selection, content io.Reader) error {
+	for _, dir := range []string{s.objects, s.manifests, s.incoming} {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return diskError(err)
+		}
+	}
+	if count, size := m.Count(files); count > 0 && !hasSpace(s.incoming, size+int64(count)*blockBytes/2) {
+		return fmt.Errorf("store the site's files (%d MiB): %w", size>>20+1, syscall.ENOSPC)
+	}
+	dir, err := os.MkdirTemp(s.incoming, "")
+	if err != nil {
+		return diskError(err)
+	}
+	defer os.RemoveAll(dir)
+	var batch []string
+	size, buf := int64(0), make([]byte, 256<<10)
+	for f := range m.Selected(files) {
+		name := filepath.Join(dir, f.Sum.String())
+		if err := writeVerified(name, content, f, buf); err != nil {
+			return diskError(err)
+		}
+		if batch, size = append(batch, name), size+f.Size; len(batch) == batchFiles || size >= batchBytes {
+			if err := commit(batch, s.objects); err != nil {
+				return diskError(err)
+			}
+			batch, size = batch[:0], 0
+		}
+	}
+	if err := commit(batch, s.objects); err != nil {
+		return diskError(err)
+	}
+	id := m.ID()
+	if _, err := s.Manifest(id); err == nil {
+		return nil
+	}
+	name := filepath.Join(dir, string(id))
+	if err := os.WriteFile(name, m.Encode(), 0o600); err != nil {
+		return diskError(err)
+	}
+	return diskError(commit([]string{name}, s.manifests))
+}
+
+func writeVerified(name string, content io.Reader, f site.File, buf []byte) error {
+	to, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(copyVerified(to, content, f, buf), to.Close())
+}
+
+// commit makes files durable and moves them to dir.
+func commit(names []string, dir string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	if err := syncFiles(names); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := os.Rename(name, filepath.Join(dir, filepath.Base(name))); err != nil {
+			return err
+		}
+	}
+	return datafile.SyncDirectory(dir)
+}
+
+func syncEach(names []string) error {
+	for _, name := range names {
+		f, err := os.OpenFile(name, os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		if err := cmp.Or(f.Sync(), f.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// diskError omits the temporary name from a file system error.
+func diskError(err error) error {
+	if e, ok := errors.AsType[*fs.PathError](err); ok {
+		return fmt.Errorf("store the site's files: %w", e.Err)
+	}
+	return err
+}
+
+// A Sender writes what [Store.Send] of another store would write.
+type Sender func(to io.Writer, id site.ID, files site.Selection) error
+
+// Pull completes a site with what it lacks from another store.
+func (s *Store) Pull(id site.ID, from Sender) error {
+	m, err := s.Manifest(id)
+	stored := err == nil
+	if !stored {
+		var data manifestBuffer
+		if err := from(&data, id, nil); err != nil {
+			return err
+		}
+		if m, err = decode(id, data); err != nil {
+			return err
+		}
+	}
+	return s.add(m, stored, func(to io.Writer, files site.Selection) error { return from(to, id, files) })
+}
+
+// Import adds a local directory.
+func (s *Store) Import(d *site.Dir) error { return s.add(d.Manifest, false, d.Send) }
+
+func (s *Store) add(m *site.Manifest, stored bool, send func(io.Writer, site.Selection) error) error {
+	defer s.Hold(m)()
+	missing := s.Missing(m)
+	count, _ := m.Count(missing)
+	if count == 0 && stored && s.Contains(m.ID()) {
+		return nil
+	}
+	r, w := io.Pipe()
+	sending := make(chan struct{})
+	go func() {
+		defer close(sending)
+		if count > 0 {
+			w.CloseWithError(send(w, missing))
+		}
+	}()
+	err := s.Receive(m, missing, r)
+	r.Close()
+	<-sending
+	return err
+}
+
+type manifestBuffer []byte
+
+func (b *manifestBuffer) Write(p []byte) (int, error) {
+	if len(*b)+len(p) > site.MaxManifestBytes {
+		return 0, errors.New("the manifest is too large")
+	}
+	*b = append(*b, p...)
+	return len(p), nil
+}

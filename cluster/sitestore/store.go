@@ -1,0 +1,194 @@
+// Package sitestore stores the files of sites by content hash, on control nodes and on nodes. It verifies everything
+// that it receives against a site's ID, so senders need not be trusted. Callers decide which sites to keep.
+//
+// A store has these directories below a directory for its format version:
+//
+//	objects/SUM    the content of a file
+//	manifests/ID   a site, written after all of its objects are durable
+//	incoming/      files that are being received
+//
+// Files reach their names by a rename after a sync, so a crash or a full disk leaves only garbage in incoming.
+package sitestore
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"github.com/pyserve/pyserve/config/site"
+)
+
+// ErrNotFound is returned for a site that the store does not have.
+var ErrNotFound = errors.New("site not found")
+
+// Store is a directory of sites. It is safe for concurrent use.
+type Store struct {
+	objects, manifests, incoming string
+
+	mu        sync.Mutex // guards receiving, and is held during a collection
+	receiving map[*site.Manifest]struct{}
+}
+
+// New returns the store in dir. It creates nothing until the first site arrives.
+func New(dir string) *Store {
+	dir = filepath.Join(dir, "v1")
+	return &Store{
+		objects: filepath.Join(dir, "objects"), manifests: filepath.Join(dir, "manifests"),
+		incoming: filepath.Join(dir, "incoming"), receiving: map[*site.Manifest]struct{}{},
+	}
+}
+
+// Used reports whether the store has ever received anything.
+func (s *Store) Used() bool {
+	_, err := os.Stat(s.objects)
+	return err == nil
+}
+
+// Sites returns the IDs of the stored sites.
+func (s *Store) Sites() (ids []site.ID, err error) {
+	names, err := list(s.manifests)
+	for _, name := range names {
+		if id := site.ID(name); id.Valid() {
+			ids = append(ids, id)
+		}
+	}
+	return ids, err
+}
+
+func list(dir string) ([]string, error) {
+	f, err := os.Open(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return f.Readdirnames(-1)
+}
+
+// Manifest returns a site's manifest. The error is [ErrNotFound] if the manifest is missing or corrupt.
+func (s *Store) Manifest(id site.ID) (*site.Manifest, error) {
+	if !id.Valid() {
+		return nil, fmt.Errorf("%w: invalid ID", ErrNotFound)
+	}
+	data, err := os.ReadFile(filepath.Join(s.manifests, string(id)))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("%w: %s", ErrNotFound, id.Short())
+	}
+	if err != nil {
+		return nil, err
+	}
+	m, err := decode(id, data)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s: %w", ErrNotFound, id.Short(), err)
+	}
+	return m, nil
+}
+
+func decode(id site.ID, data []byte) (*site.Manifest, error) {
+	m, err := site.Decode(data)
+	if err == nil && m.ID() != id {
+		return nil, errors.New("the manifest does not match its ID")
+	}
+	return m, err
+}
+
+// Contains reports whether the store has a site's manifest. It does not check the files.
+func (s *Store) Contains(id site.ID) bool {
+	if !id.Valid() {
+		return false
+	}
+	_, err := os.Stat(filepath.Join(s.manifests, string(id)))
+	return err == nil
+}
+
+// Owner returns the owner of a stored site, without reading its whole manifest.
+func (s *Store) Owner(id site.ID) string {
+	f, err := os.Open(filepath.Join(s.manifests, string(id)))
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	head := make([]byte, 512)
+	n, _ := io.ReadFull(f, head)
+	return site.OwnerOf(head[:n])
+}
+
+// Has reports whether the store has a file's content.
+func (s *Store) Has(f site.File) bool {
+	info, err := os.Stat(s.object(f.Sum))
+	return err == nil && info.Size() == f.Size
+}
+
+// Missing returns the files of a manifest that the store lacks.
+func (s *Store) Missing(m *site.Manifest) site.Selection {
+	return m.Select(func(f site.File) bool { return !s.Has(f) })
+}
+
+// Complete reports whether the store has a site and all of its files.
+func (s *Store) Complete(id site.ID) bool {
+	m, err := s.Manifest(id)
+	if err != nil {
+		return false
+	}
+	defer s.Hold(m)() // waits for a running collection
+	missing, _ := m.Count(s.Missing(m))
+	return missing == 0 && s.Contains(id)
+}
+
+func (s *Store) object(sum site.Sum) string { return filepath.Join(s.objects, sum.String()) }
+
+// Open opens a file's content.
+func (s *Store) Open(sum site.Sum) (*os.File, error) { return os.Open(s.object(sum)) }
+
+// Send writes the content of the selected files of a site, or its manifest if the selection is empty. It deletes a file
+// that turns out to be corrupt, so that the file is received again.
+func (s *Store) Send(to io.Writer, id site.ID, files site.Selection) error {
+	m, err := s.Manifest(id)
+	if err != nil {
+		return err
+	}
+	if len(files) == 0 {
+		_, err := to.Write(m.Encode())
+		return err
+	}
+	buf := make([]byte, 64<<10)
+	for f := range m.Selected(files) {
+		from, err := s.Open(f.Sum)
+		if err != nil {
+			return fmt.Errorf("read %q: %w", f.Path, err)
+		}
+		err = copyVerified(to, from, f, buf)
+		from.Close()
+		if errors.Is(err, ErrCorrupt) || errors.Is(err, io.ErrUnexpectedEOF) {
+			return errors.Join(err, os.Remove(s.object(f.Sum)))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ErrCorrupt is returned for content that does not match its hash.
+var ErrCorrupt = errors.New("content does not match its hash")
+
+func copyVerified(to io.Writer, from io.Reader, f site.File, buf []byte) error {
+	h := sha256.New()
+	n, err := io.CopyBuffer(io.MultiWriter(h, to), io.LimitReader(from, f.Size), buf)
+	switch {
+	case err != nil:
+		return err
+	case n < f.Size:
+		return fmt.Errorf("%q: %w", f.Path, io.ErrUnexpectedEOF)
+	case site.Sum(h.Sum(nil)) != f.Sum:
+		return fmt.Errorf("%q: %w", f.Path, ErrCorrupt)
+	}
+	return nil
+}

@@ -1,0 +1,112 @@
+package sitestore
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/pyserve/pyserve/config/site"
+)
+
+// put stores a site with one file for each content.
+func put(t *testing.T, s *Store, contents ...string) *site.Manifest {
+	t.Helper()
+	m, byPath := &site.Manifest{}, map[string]string{}
+	for i, content := range contents {
+		f := site.File{Path: fmt.Sprintf("%05d", i), Size: int64(len(content)), Sum: sha256.Sum256([]byte(content))}
+		m.Files, byPath[f.Path] = append(m.Files, f), content
+	}
+	err := s.add(m, false, func(to io.Writer, files site.Selection) error {
+		for f := range m.Selected(files) {
+			io.WriteString(to, byPath[f.Path])
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+func TestPullTransfersOnlyMissingFiles(t *testing.T) {
+	from, to := New(t.TempDir()), New(t.TempDir())
+	put(t, to, "shared")
+	m := put(t, from, "shared", "new", "new", "")
+	var sent strings.Builder
+	for range 2 {
+		err := to.Pull(m.ID(), func(w io.Writer, id site.ID, files site.Selection) error {
+			if files != nil {
+				w = io.MultiWriter(w, &sent)
+			}
+			return from.Send(w, id, files)
+		})
+		if err != nil || !to.Complete(m.ID()) || sent.String() != "new" {
+			t.Fatalf("got error %v, complete %v, content %q; want only \"new\"", err, to.Complete(m.ID()), sent.String())
+		}
+	}
+}
+
+func TestPullRejectsWrongData(t *testing.T) {
+	from := New(t.TempDir())
+	m, other := put(t, from, "content"), put(t, from, "other")
+	withContent := func(content string) Sender {
+		return func(w io.Writer, id site.ID, files site.Selection) error {
+			if files == nil {
+				return from.Send(w, id, nil)
+			}
+			_, err := io.WriteString(w, content)
+			return err
+		}
+	}
+	for name, sender := range map[string]Sender{
+		"another manifest": func(w io.Writer, _ site.ID, files site.Selection) error { return from.Send(w, other.ID(), files) },
+		"wrong content":    withContent("CONTENT"),
+		"short content":    withContent("con"),
+	} {
+		to := New(t.TempDir())
+		if err := to.Pull(m.ID(), sender); err == nil || to.Contains(m.ID()) || to.Has(m.Files[0]) {
+			t.Errorf("%s: got error %v, site stored %v, file stored %v", name, err, to.Contains(m.ID()), to.Has(m.Files[0]))
+		}
+	}
+}
+
+func TestSendDeletesCorruptFile(t *testing.T) {
+	s := New(t.TempDir())
+	m := put(t, s, "content")
+	if err := os.WriteFile(s.object(m.Files[0].Sum), []byte("CONTENT"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Send(io.Discard, m.ID(), site.Selection{1}); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("got %v, want ErrCorrupt", err)
+	}
+	if s.Complete(m.ID()) {
+		t.Error("the site still counts as complete")
+	}
+}
+
+func TestCollect(t *testing.T) {
+	s := New(t.TempDir())
+	kept, held, unused := put(t, s, "shared", "kept"), put(t, s, "held"), put(t, s, "shared", "unused")
+	collect := func() {
+		t.Helper()
+		if err := s.Collect(func() []site.ID { return []site.ID{kept.ID()} }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	release := s.Hold(held)
+	collect()
+	if !s.Complete(kept.ID()) || !s.Complete(held.ID()) {
+		t.Error("a kept or held site was damaged")
+	}
+	if s.Contains(unused.ID()) || s.Has(unused.Files[1]) {
+		t.Error("the unused site remains")
+	}
+	release()
+	if collect(); s.Has(held.Files[0]) {
+		t.Error("the released site remains")
+	}
+}

@@ -1,0 +1,141 @@
+// Package upload sends the sites of a config to a control node, and reports the progress.
+package upload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pyserve/pyserve/cluster/sitestore"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
+	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/config/site"
+	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
+)
+
+// ErrRefused is wrapped by errors for a site that the control node cannot store.
+var ErrRefused = errors.New("nothing was changed")
+
+// Site uploads the files of a directory that the control node lacks. timeout applies to each step instead of the whole
+// upload, which can take any time.
+func Site(ctx context.Context, c sitev1.SitesClient, name string, d *site.Dir, timeout time.Duration, out io.Writer) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timer := time.AfterFunc(timeout, func() { cancel(fmt.Errorf("no progress for %s (--timeout)", timeout)) })
+	defer timer.Stop()
+	p := &progress{out: out, name: output.Printable(name), terminal: output.IsTerminal(out), shown: time.Now()}
+	err := send(ctx, c, d, p, func() { timer.Reset(timeout) })
+	p.clear()
+	switch code := status.Code(err); {
+	case err == nil:
+		p.finish(len(d.Manifest.Files))
+		return nil
+	case ctx.Err() != nil:
+		err = context.Cause(ctx)
+	case code == codes.Unimplemented:
+		return fmt.Errorf("`files` requires version 0.3.0 on every control node; %w", ErrRefused)
+	case code == codes.ResourceExhausted:
+		return fmt.Errorf("upload %s: %w; %w", p.name, client.RPCError(err), ErrRefused)
+	}
+	return fmt.Errorf("upload %s: %w", p.name, client.RPCError(err))
+}
+
+func send(ctx context.Context, c sitev1.SitesClient, d *site.Dir, p *progress, alive func()) error {
+	stream, err := c.Upload(ctx)
+	if err != nil {
+		return err
+	}
+	// After io.EOF from Send, Recv returns the reason.
+	failure := func(err error) error {
+		if errors.Is(err, io.EOF) {
+			_, err = stream.Recv()
+		}
+		return err
+	}
+	manifest := d.Manifest.Encode()
+	if err := stream.Send(&sitev1.UploadRequest{ManifestBytes: uint32(len(manifest))}); err != nil {
+		return failure(err)
+	}
+	w := sitestore.NewPartWriter(func(data []byte) error {
+		alive()
+		p.add(len(data))
+		return stream.Send(&sitev1.UploadRequest{Data: data})
+	})
+	w.Write(manifest) // Flush returns the error
+	if err := w.Flush(); err != nil {
+		return failure(err)
+	}
+	response, err := stream.Recv()
+	if err != nil {
+		return err
+	}
+	p.begin(d.Manifest.Count(response.GetMissing()))
+	if err := d.Send(w, response.GetMissing()); err != nil {
+		return failure(err)
+	}
+	if err := errors.Join(w.Flush(), stream.CloseSend()); err != nil {
+		return failure(err)
+	}
+	if _, err := stream.Recv(); !errors.Is(err, io.EOF) {
+		return err
+	}
+	return nil
+}
+
+// progress redraws one line on a terminal, and prints an occasional line elsewhere.
+type progress struct {
+	out         io.Writer
+	name        string
+	terminal    bool
+	files       int
+	sent, total int64
+	shown       time.Time
+	drawn       bool
+}
+
+func (p *progress) begin(files int, size int64) { p.files, p.total, p.sent = files, size, 0 }
+
+func (p *progress) add(n int) {
+	interval := 5 * time.Second
+	if p.terminal {
+		interval = 100 * time.Millisecond
+	}
+	if p.sent += int64(n); p.total == 0 || time.Since(p.shown) < interval {
+		return
+	}
+	p.clear()
+	fmt.Fprintf(p.out, "uploading %s: %s of %s (%d%%)", p.name, size(p.sent), size(p.total), 100*p.sent/p.total)
+	if p.shown, p.drawn = time.Now(), p.terminal; !p.terminal {
+		fmt.Fprintln(p.out)
+	}
+}
+
+func (p *progress) clear() {
+	if p.drawn {
+		fmt.Fprint(p.out, "\r\x1b[K")
+		p.drawn = false
+	}
+}
+
+func (p *progress) finish(all int) {
+	if p.files == 0 {
+		fmt.Fprintf(p.out, "%s: %s, already stored\n", p.name, output.Count(all, "file"))
+		return
+	}
+	fmt.Fprintf(p.out, "%s: uploaded %d of %s, %s\n", p.name, p.files, output.Count(all, "file"), size(p.total))
+}
+
+func size(n int64) string {
+	switch {
+	case n >= 1<<20:
+		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
+	case n >= 1<<10:
+		return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
+	}
+	return fmt.Sprintf("%d B", n)
+}

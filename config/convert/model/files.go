@@ -1,0 +1,45 @@
+package model
+
+import "path"
+
+// Files is a route's files section. Dialects set Dir; see [Config.LocateFiles].
+type Files struct {
+	Dir     string `yaml:"dir,omitempty"`
+	NodeDir string `yaml:"node_dir,omitempty"`
+	Index   string `yaml:"index,omitempty"`
+	SPA     bool   `yaml:"spa,omitempty"`
+}
+
+// SetIndex sets the index file. It reports false if the name is not that of a static page.
+func (f *Files) SetIndex(name string) bool {
+	if f.Index = name; name == "index.html" {
+		f.Index = ""
+	}
+	return path.Base(name) == name && OneOf(path.Ext(name), ".html .htm .xhtml .txt .xml .json")
+}
+
+// withFiles lists the options that apply to files, besides those in withoutBackend.
+var withFiles = []string{"strip_path", "rewrite", "compression"}
+
+// usesPath reports whether the action passes the request's path to a backend or a directory.
+func (a *Action) usesPath() bool { return a.Backends != nil || a.Files != nil }
+
+// LocateFiles changes dir to node_dir for each absolute directory that does not exist locally, and thus cannot be uploaded.
+func (c *Config) LocateFiles(exists func(dir string) bool) { c.locateFiles(c.Rules, exists) }
+
+func (c *Config) locateFiles(rules []Rule, exists func(dir string) bool) {
+	for _, r := range rules {
+		c.locateFiles(r.Block, exists)
+		if r.Do == nil || r.Do.Files == nil {
+			continue
+		}
+		f := r.Do.Files
+		if path.IsAbs(f.Dir) && !exists(f.Dir) {
+			f.Dir, f.NodeDir = "", f.Dir
+		}
+		if f.NodeDir != "" {
+			c.Listf(r.At, "%s is read from each node's disk: start the nodes with --allow-files, "+
+				"or upload it with files.dir", f.NodeDir)
+		}
+	}
+}

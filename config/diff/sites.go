@@ -1,0 +1,82 @@
+package diff
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/site"
+	"github.com/pyserve/pyserve/config/visible"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// maxListedFiles limits the files listed per site and kind of change.
+const maxListedFiles = 100
+
+// AddFiles adds the added, changed and removed files of each route's sites to the result of [Resources]. manifest returns
+// nil for a site that is not available.
+func AddFiles(changes []Change, old, new *model.Resources, manifest func(site.ID) *site.Manifest) {
+	var before map[string]*resourcev1.Route
+	described := map[[2]site.ID][]string{}
+	for i := range changes {
+		c := &changes[i]
+		route := new.Routes[c.Name]
+		if c.Kind != model.KindRoute || c.Action == Removed || route.GetFiles() == nil {
+			continue
+		}
+		if before == nil {
+			before = model.RoutesByKey(old.Routes)
+		}
+		from := model.SitesOf(before[model.RouteKey(route)])
+		for slot, to := range model.SitesOf(route) {
+			pair := [2]site.ID{from[slot], to}
+			if to == "" || to == from[slot] || slot > 0 && to == model.SitesOf(route)[0] {
+				continue
+			}
+			if described[pair] == nil {
+				a := &site.Manifest{}
+				if from[slot] != "" {
+					a = manifest(from[slot])
+				}
+				described[pair] = fileDetails(a, manifest(to))
+			}
+			c.Details = append(c.Details, described[pair]...)
+		}
+	}
+}
+
+func fileDetails(a, b *site.Manifest) []string {
+	if a == nil || b == nil {
+		return []string{"files: cannot list the changes, because a site is no longer stored"}
+	}
+	old := make(map[string]site.Sum, len(a.Files))
+	for _, f := range a.Files {
+		old[f.Path] = f.Sum
+	}
+	var added, changed, removed []string
+	for _, f := range b.Files {
+		if sum, ok := old[f.Path]; !ok {
+			added = append(added, f.Path)
+		} else if sum != f.Sum {
+			changed = append(changed, f.Path)
+		}
+		delete(old, f.Path)
+	}
+	for _, f := range a.Files {
+		if _, ok := old[f.Path]; ok {
+			removed = append(removed, f.Path)
+		}
+	}
+	summary := fmt.Sprintf("files: %d added, %d changed, %d removed", len(added), len(changed), len(removed))
+	return slices.Concat([]string{summary}, listFiles("+", added), listFiles("~", changed), listFiles("-", removed))
+}
+
+func listFiles(sign string, paths []string) (lines []string) {
+	for i, path := range paths {
+		if i == maxListedFiles {
+			return append(lines, fmt.Sprintf("files: %s and %d more", sign, len(paths)-i))
+		}
+		lines = append(lines, "files: "+sign+" "+visible.Text(path))
+	}
+	return lines
+}

@@ -1,0 +1,23 @@
+package model
+
+import (
+	"slices"
+
+	"github.com/pyserve/pyserve/config/site"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// SitesOf returns the uploaded sites of a route: its own, and the Python server's static_dir. Unused slots are empty.
+func SitesOf(route *resourcev1.Route) [2]site.ID {
+	return [2]site.ID{site.ID(route.GetFiles().GetSite()), site.ID(route.GetFiles().GetStaticSite())}
+}
+
+// AppendSites appends the sites of a route that ids does not contain yet.
+func AppendSites(ids []site.ID, route *resourcev1.Route) []site.ID {
+	for _, id := range SitesOf(route) {
+		if id != "" && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}

@@ -1,0 +1,156 @@
+package config
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	website "github.com/pyserve/pyserve/config/site"
+)
+
+// siteSuffix turns a directory into a name for [Files], whose content is the [site.ID] of that directory. File names in a
+// config cannot contain NUL.
+const siteSuffix = "/\x00site"
+
+// SiteDir returns the directory that a name passed to [Files] refers to, or false if the name is that of a file.
+func SiteDir(name string) (dir string, ok bool) { return strings.CutSuffix(name, siteSuffix) }
+
+// Sites scans the local directories that a config publishes.
+type Sites struct {
+	locate  func(name string) (string, error)
+	dirs    map[string]*website.Dir // by name in the config
+	configs map[website.Sum]bool
+	files   map[string][]byte // the referenced files
+}
+
+// NewSites returns a Sites. locate returns the path of a name in the config.
+func NewSites(locate func(name string) (string, error)) *Sites {
+	return &Sites{
+		locate: locate, dirs: map[string]*website.Dir{}, configs: map[website.Sum]bool{}, files: map[string][]byte{},
+	}
+}
+
+// AddConfig records the content of one of the config's own files, as it is on disk.
+func (s *Sites) AddConfig(content []byte) { s.configs[sha256.Sum256(content)] = true }
+
+// Read implements [Files] for directories, and passes other names to files.
+func (s *Sites) Read(name string, files Files) ([]byte, error) {
+	dir, ok := SiteDir(name)
+	if !ok {
+		data, err := files(name)
+		s.files[name] = data
+		return data, err
+	}
+	if s.dirs[dir] == nil {
+		location, err := s.locate(dir)
+		if err != nil {
+			return nil, err
+		}
+		scanned, err := website.Scan(location)
+		if err != nil {
+			return nil, err
+		}
+		s.dirs[dir] = scanned
+	}
+	return []byte(s.dirs[dir].Manifest.ID()), nil
+}
+
+// All yields the scanned directories by their names in the config, in sorted order.
+func (s *Sites) All(yield func(name string, d *website.Dir) bool) {
+	for _, name := range slices.Sorted(maps.Keys(s.dirs)) {
+		if !yield(name, s.dirs[name]) {
+			return
+		}
+	}
+}
+
+// Manifest returns the encoded manifest for a name that was passed to [Files], or nil if it is not a scanned directory.
+func (s *Sites) Manifest(name string) []byte {
+	if dir, ok := SiteDir(name); ok && s.dirs[dir] != nil {
+		return s.dirs[dir].Manifest.Encode()
+	}
+	return nil
+}
+
+// maxContextBytes is the size up to which a file is checked for being a context.
+const maxContextBytes = 32 << 10
+
+// contextKey matches the private key of a context file.
+var contextKey = regexp.MustCompile(`(?m)^\s*"?key"?:[\s|"'-]*BEGIN [A-Z ]*PRIVATE KEY-----`)
+
+// Check returns an error if a site contains the config, one of its secret files or a context. It compares contents, so it
+// also finds copies and links. parsed is the result of parsing the config with [Sites.Read].
+func (s *Sites) Check(parsed *model.Resources) error {
+	if len(s.dirs) == 0 {
+		return nil
+	}
+	secrets := map[website.Sum]bool{}
+	for name, data := range s.files {
+		if !isPublic(name, data, parsed) {
+			secrets[sha256.Sum256(data)] = true
+		}
+	}
+	for name, d := range s.All {
+		for _, f := range d.Manifest.Files {
+			what := ""
+			switch {
+			case f.Size == 0:
+			case s.configs[f.Sum]:
+				what = "the config"
+			case secrets[f.Sum]:
+				what = "a secret file of the config"
+			case f.Size > 512 && f.Size <= maxContextBytes && !isAsset(f.Path):
+				text, err := d.Read(f)
+				if err != nil {
+					return fmt.Errorf("cannot publish %s: %w", quote(name), err)
+				}
+				if text = string(Text([]byte(text))); strings.Contains(text, "endpoints") && contextKey.MatchString(text) {
+					what = "a context"
+				}
+			}
+			if what != "" {
+				return fmt.Errorf("cannot publish %s: %s is %s; move it out of the directory", quote(name), quote(f.Path), what)
+			}
+		}
+	}
+	return nil
+}
+
+// isAsset reports whether a file is part of a web page, judging by its name.
+func isAsset(name string) bool {
+	return slices.Contains([]string{".html", ".htm", ".css", ".js", ".mjs", ".map", ".svg", ".png", ".jpg", ".webp", ".woff2",
+		".br", ".gz", ".zst"}, strings.ToLower(path.Ext(name)))
+}
+
+// privateJWK matches the private members of a JSON Web Key (RFC 7518 section 6).
+var privateJWK = regexp.MustCompile(`"[dk]"\s*:`)
+
+// isPublic reports whether a referenced file may also be part of a site: a page, a response body, a certificate or a public
+// key.
+func isPublic(name string, data []byte, parsed *model.Resources) bool {
+	switch {
+	case bytes.Contains(data, []byte("PRIVATE KEY")):
+		return false
+	case isAsset(name), bytes.Contains(data, []byte("-----BEGIN ")):
+		return true
+	case bytes.Contains(data, []byte(`"kty"`)):
+		return !privateJWK.Match(data)
+	}
+	for _, page := range parsed.Texts {
+		if bytes.Equal(page.GetContent(), Text(data)) {
+			return true
+		}
+	}
+	for _, route := range parsed.Routes {
+		if route.GetRespond().GetBody() == string(data) {
+			return true
+		}
+	}
+	return false
+}

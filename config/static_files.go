@@ -1,0 +1,148 @@
+package config
+
+import (
+	"errors"
+	"io/fs"
+	"path"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	website "github.com/pyserve/pyserve/config/site"
+	"github.com/pyserve/pyserve/config/syntax"
+	"github.com/pyserve/pyserve/config/visible"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+const (
+	defaultIndex        = "index.html"
+	defaultKeepPrevious = time.Hour
+	maxKeepPrevious     = 7 * 24 * time.Hour
+	maxCacheRules       = 64
+)
+
+// filesSettings is the files section as written.
+type filesSettings struct {
+	dir, nodeDir, index option[string]
+	spa                 option[bool]
+	cacheControl        option[[]*resourcev1.CacheControlRule]
+	keepPrevious        option[time.Duration]
+}
+
+type filesDecoder struct{ *fileReader }
+
+var filesSection = section[filesDecoder, filesSettings]{
+	Form: "a mapping such as {dir: ./dist}",
+	Keys: []key[filesDecoder, filesSettings]{
+		{Name: "dir", Form: "directory", Doc: "the site; relative to the config file, and uploaded with it",
+			Read: func(r filesDecoder, v value, s *filesSettings) { s.dir.Take(v, r.AsFilePath("a directory")) }},
+		{Name: "node_dir", Form: "absolute path",
+			Doc:  "instead of `dir`: a directory on each node, below that node's `--allow-files`",
+			Read: func(r filesDecoder, v value, s *filesSettings) { s.nodeDir.Take(v, r.nodeDir) }},
+		{Name: "index", Form: "file name", Default: defaultIndex, Doc: "the file that is served for a directory",
+			Read: func(r filesDecoder, v value, s *filesSettings) { s.index.Take(v, r.index) }},
+		{Name: "spa", Form: "true or false", Default: "false",
+			Doc:  "serves the top-level index for page navigations to missing files; other requests get 404",
+			Read: func(r filesDecoder, v value, s *filesSettings) { s.spa.Take(v, r.Bool) }},
+		{Name: "cache_control", Form: "mapping of patterns to text",
+			Doc: "`Cache-Control` by file path, such as `{/assets/*: max-age=3600}`; the first match wins, " +
+				"and `*` also matches slashes; HTML without a match gets `no-cache`",
+			Read: func(r filesDecoder, v value, s *filesSettings) { s.cacheControl.Take(v, r.cacheControl) }},
+		{Name: "keep_previous", Form: "duration, 0s to 168h", Default: "1h",
+			Doc: "how long files that exist only in the previous or the upcoming version of `dir` are served",
+			Read: func(r filesDecoder, v value, s *filesSettings) {
+				s.keepPrevious.Take(v, r.AsDuration(0, maxKeepPrevious))
+			}},
+	},
+}
+
+func (r filesDecoder) decode(v value) (*resourcev1.Files, bool) {
+	before := r.ErrorCount()
+	var s filesSettings
+	if !filesSection.ReadValid(r, v, &s) {
+		return nil, false
+	}
+	out := &resourcev1.Files{
+		NodeDir: s.nodeDir.Value, Index: s.index.Or(defaultIndex), Spa: s.spa.Value, CacheControl: s.cacheControl.Value,
+	}
+	switch {
+	case s.dir.IsSet() && s.nodeDir.IsSet():
+		r.Errorf(s.nodeDir.At, "cannot be combined with dir: delete one of them")
+	case s.dir.IsSet():
+		out.Site = r.site(s.dir)
+		if keep := s.keepPrevious.Or(defaultKeepPrevious); keep > 0 {
+			out.KeepPrevious = durationpb.New(keep)
+		}
+	case !s.nodeDir.IsSet():
+		r.Errorf(v, "has no directory: set dir or node_dir")
+	case s.keepPrevious.IsSet():
+		r.Warnf(s.keepPrevious.At, "is not used: node_dir has no revisions")
+	}
+	return out, r.ErrorCount() == before
+}
+
+func (r filesDecoder) nodeDir(v value) (string, bool) {
+	dir, ok := r.Text(v, `an absolute path such as "/srv/media"`)
+	if ok && (!path.IsAbs(dir) || len(dir) > 4096 || !visible.Is(dir)) {
+		r.Errorf(v, "invalid directory %s: must be an absolute path; use dir to upload a directory", quote(dir))
+		return "", false
+	}
+	return path.Clean(dir), ok
+}
+
+func (r filesDecoder) index(v value) (string, bool) {
+	name, ok := r.Text(v, `a file name such as "index.html"`)
+	if ok && (!website.ValidPath(name) || strings.Contains(name, "/")) {
+		r.Errorf(v, "invalid file name %s: must not contain a slash or start with a dot", quote(name))
+		return "", false
+	}
+	return name, ok
+}
+
+func (r filesDecoder) cacheControl(v value) (rules []*resourcev1.CacheControlRule, ok bool) {
+	if r.RecordsShape(v, func() shape {
+		return shape{"type": []string{"object", "null"}, "additionalProperties": syntax.TextShape}
+	}) {
+		return nil, false
+	}
+	before := r.ErrorCount()
+	r.EachPair(v, `a mapping such as {"/assets/*": "max-age=31536000, immutable"}`, func(pattern string, child value) {
+		text, ok := r.Text(child, `a header value such as "max-age=3600"`)
+		switch text = strings.TrimSpace(text); {
+		case !ok:
+		case !strings.HasPrefix(pattern, "/") && !strings.HasPrefix(pattern, "*"), len(pattern) > website.MaxPathBytes:
+			r.Errorf(child, `invalid pattern %s: must start with "/" or "*"`, quote(pattern))
+		case strings.Contains(pattern, "{"):
+			r.Errorf(child, `invalid pattern %s: "*" is the only wildcard; write one pattern per alternative`, quote(pattern))
+		case text == "", len(text) > maxHeaderValueBytes, !visible.Is(text), strings.ContainsAny(text, "\r\n"):
+			r.Errorf(child, "invalid Cache-Control value %s", quote(text))
+		case len(rules) == maxCacheRules:
+			r.Errorf(child, "a route can have at most %d patterns", maxCacheRules)
+		default:
+			rules = append(rules, &resourcev1.CacheControlRule{Pattern: pattern, Value: text})
+		}
+	})
+	return rules, r.ErrorCount() == before
+}
+
+// site returns the ID of the site in a directory. If the site is unavailable, it returns the name that was passed to
+// [Files]; see [ErrStored].
+func (r *fileReader) site(dir option[string]) string {
+	name := dir.Value + siteSuffix
+	id, err := r.files.get(name)
+	switch unreadable, _ := errors.AsType[*fs.PathError](err); {
+	case errors.Is(err, ErrStored):
+		r.Warnf(dir.At, "%s was not found: the control node uses its stored copy", quote(dir.Value))
+		if id == nil {
+			return name
+		}
+	case unreadable != nil:
+		r.Errorf(dir.At, "%s cannot be read: %s", quote(dir.Value), unreadable.Err)
+	case err != nil:
+		r.Errorf(dir.At, "cannot publish %s: %s", quote(dir.Value), err)
+	case !website.ID(id).Valid():
+		r.Errorf(dir.At, "cannot publish %s: invalid site ID", quote(dir.Value))
+	}
+	return string(id)
+}

@@ -1,0 +1,83 @@
+package deploy
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pyserve/pyserve/config/bundle"
+	"github.com/pyserve/pyserve/config/site"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
+	"github.com/pyserve/pyserve/control/sites"
+	"github.com/pyserve/pyserve/control/store"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+const (
+	announceTimeout = 10 * time.Second
+	// maxAnnouncements limits the concurrent announcements to half of what a follower accepts.
+	maxAnnouncements = 32
+)
+
+// siteRollout performs the steps of a rollout that concern its sites.
+type siteRollout struct {
+	manager *sites.Manager
+	fleet   *fleet.Fleet
+	target  *bundle.Bundle
+	all     []site.ID
+	added   []site.ID // not in the active revision
+}
+
+func newSiteRollout(m *sites.Manager, f *fleet.Fleet, active *store.Snapshot, target *bundle.Bundle) siteRollout {
+	s := siteRollout{manager: m, fleet: f, target: target, all: target.Sites()}
+	if s.added = s.all; len(s.all) > 0 && active != nil {
+		before := active.Bundle.Sites()
+		s.added = slices.DeleteFunc(slices.Clone(s.all), func(id site.ID) bool { return slices.Contains(before, id) })
+	}
+	return s
+}
+
+// secure makes the new sites available to nodes and, unless it is a dry run, durable.
+func (s siteRollout) secure(ctx context.Context, dryRun bool) error {
+	for _, id := range s.added {
+		if err := s.manager.Obtain(ctx, id); err != nil {
+			return fmt.Errorf("the files of a site are no longer stored; apply the config with its directory (%w)", err)
+		}
+		if dryRun {
+			continue
+		}
+		if err := s.manager.Replicate(ctx, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// announce makes the prepared nodes serve the new files before any node commits. Otherwise a browser could get the new HTML
+// from one node, and 404 for its assets from the next. withdraw undoes it.
+func (s siteRollout) announce(ctx context.Context, nodes []string) (withdraw func()) {
+	if len(s.all) == 0 {
+		return func() {}
+	}
+	digest := s.target.Digest()
+	s.send(ctx, nodes, digest[:])
+	return func() { s.send(context.WithoutCancel(ctx), nodes, nil) }
+}
+
+func (s siteRollout) send(ctx context.Context, nodes []string, digest []byte) {
+	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
+	defer cancel()
+	var sending sync.WaitGroup
+	slots := make(chan struct{}, maxAnnouncements)
+	for _, name := range nodes {
+		slots <- struct{}{}
+		sending.Go(func() {
+			defer func() { <-slots }()
+			// A node that does not respond is reported by the commit phase.
+			_, _ = s.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{AnnounceSites: &fleetv1.SiteAnnouncement{Digest: digest}})
+		})
+	}
+	sending.Wait()
+}

@@ -1,0 +1,100 @@
+package sites
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/pyserve/pyserve/cluster/sitestore"
+	"github.com/pyserve/pyserve/config/site"
+)
+
+// backupHistoryBytes limits what the sites of past revisions add to a backup.
+const backupHistoryBytes = 1 << 30
+
+// An archive is a series of sites. Each consists of the manifest's 4-byte length, the manifest, and the content of the files
+// that no earlier site has. The enclosing backup carries the format version.
+
+// InBackup reports whether backups need an archive.
+func (m *Manager) InBackup() bool {
+	ids, _ := m.files.Sites()
+	return len(m.required()) > 0 || len(ids) > 0 && len(m.history.sites()) > 0
+}
+
+// WriteArchive writes the active sites, and those of the most recent revisions.
+func (m *Manager) WriteArchive(ctx context.Context, to io.Writer) error {
+	ids := m.required()
+	var usage sitestore.Usage
+	for _, id := range ids {
+		if err := m.Obtain(ctx, id); err != nil {
+			return fmt.Errorf("back up the active sites: %w", err)
+		}
+		if list := m.Manifest(id); list != nil {
+			usage.Add(list)
+		}
+	}
+	required := len(ids)
+	ids, _ = m.extend(ids, usage, usage.Bytes+backupHistoryBytes)
+	written := map[site.Sum]bool{}
+	for i, id := range ids {
+		if i >= required && !m.files.Complete(id) {
+			continue
+		}
+		if err := m.writeSite(to, id, written); err != nil {
+			return fmt.Errorf("back up site %s: %w", id.Short(), err)
+		}
+	}
+	return nil
+}
+
+func (m *Manager) writeSite(to io.Writer, id site.ID, written map[site.Sum]bool) error {
+	list, err := m.files.Manifest(id)
+	if err != nil {
+		return err
+	}
+	defer m.files.Hold(list)()
+	encoded := list.Encode()
+	if _, err := to.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(encoded))), encoded...)); err != nil {
+		return err
+	}
+	if len(list.Files) == 0 {
+		return nil
+	}
+	return m.files.Send(to, id, selectNew(list, written))
+}
+
+// selectNew returns the files that are not in seen, and adds them.
+func selectNew(list *site.Manifest, seen map[site.Sum]bool) site.Selection {
+	return list.Select(func(f site.File) bool {
+		known := seen[f.Sum]
+		seen[f.Sum] = true
+		return !known
+	})
+}
+
+// ReadArchive stores the sites of an archive. They are collected again unless a restored revision uses them.
+func (m *Manager) ReadArchive(from io.Reader) error {
+	r, read := bufio.NewReader(from), map[site.Sum]bool{}
+	for {
+		var length uint32
+		if err := binary.Read(r, binary.BigEndian, &length); errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		encoded, err := io.ReadAll(io.LimitReader(r, int64(min(length, site.MaxManifestBytes+1))))
+		if err != nil {
+			return err
+		}
+		list, err := site.Decode(encoded)
+		if err != nil {
+			return err
+		}
+		if err := m.receive(list, r, func() (site.Selection, error) { return selectNew(list, read), nil }); err != nil {
+			return err
+		}
+	}
+}

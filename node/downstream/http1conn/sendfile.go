@@ -1,0 +1,34 @@
+package http1conn
+
+import (
+	"errors"
+	"io"
+
+	"github.com/pyserve/pyserve/node/proxy"
+)
+
+// sendFile sends the head and then the body from its file, without copying through user space. If the system cannot do so,
+// the whole body remains unsent.
+func (c *conn) sendFile(a *proxy.Response) *proxy.Failure {
+	x, body, head := c.x, &a.Body.Buffer().Body, c.in.out
+	x.BeginResponse(a.Status)
+	for offset := a.File.Offset; ; head = nil {
+		n, err := c.tcp.SendFile(head, a.File.File, offset, body.Left(), a.File.Hot)
+		switch {
+		case errors.Is(err, errors.ErrUnsupported) && offset == a.File.Offset:
+			return nil
+		case err == io.EOF:
+			return a.Body.Failure(io.ErrUnexpectedEOF)
+		case err != nil:
+			return x.WriteFailure(err)
+		}
+		x.CountSent(int(n))
+		if body.Skip(n); body.Done() {
+			return nil
+		}
+		offset += n
+		if f := x.ArmBody(); f != nil {
+			return f
+		}
+	}
+}

@@ -1,0 +1,98 @@
+package proxy
+
+import (
+	"bytes"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/source/files"
+	"github.com/pyserve/pyserve/node/wire/http1"
+)
+
+// FileSection is the position of a response body in a file.
+type FileSection struct {
+	File   *os.File // nil if the body is not a file
+	Offset int64
+	Hot    bool // see [filter.FileReader]
+}
+
+// prepareFile reads a short body into the buffer, so that it is sent with the head. It offers a long one to the front end
+// as a file.
+func (x *Exchange) prepareFile(r *filter.Response, out *Response) *Failure {
+	reader, ok := r.Reader.(filter.FileReader)
+	if !ok || out.Framing == http1.None || r.Length == 0 || x.Watch == nil { // Explain has no Watch
+		return nil
+	}
+	if r.Length > int64(len(out.Body.Buffer().Free())) {
+		if f := x.claimRequest(false); f != nil { // slow downloads can accumulate
+			return f
+		}
+	}
+	if file, offset, hot := reader.File(); file != nil && r.Length > maxCopiedFile {
+		out.File = FileSection{file, offset, hot}
+		return nil
+	}
+	return out.Body.Fill()
+}
+
+// maxCopiedFile is the size up to which a read and one write cost less than a write and sendfile.
+const maxCopiedFile = 16 << 10
+
+// Files returns the route's file source, or nil.
+func (r *Route) Files() *files.Source { return r.files }
+
+// Restricts reports whether the route rejects some clients.
+func (r *Route) Restricts() bool { return r.restricts() }
+
+// RestrictedAlike reports whether other has every kind of restriction that r has, on the same listeners.
+func (r *Route) RestrictedAlike(other *Route) bool {
+	return slices.Equal(r.listeners, other.listeners) && (other.refuses() || !r.refuses() &&
+		(r.access.Auth == nil || other.access.Auth != nil) && (r.access.Addresses == nil || other.access.Addresses != nil))
+}
+
+// MayShareHost reports whether both routes may match the same host.
+func (r *Route) MayShareHost(other *Route) bool {
+	if r.hosts == "" || other.hosts == "" {
+		return true
+	}
+	covers := func(pattern, host string) bool {
+		domain, wildcard := strings.CutPrefix(pattern, "*")
+		return pattern == host || wildcard && strings.HasSuffix(host, domain)
+	}
+	for a := range strings.SplitSeq(r.hosts, ",") {
+		for b := range strings.SplitSeq(other.hosts, ",") {
+			if covers(a, b) || covers(b, a) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// fileReading returns a path as a file source reads it, or nil if it has no escapes. Routing keeps "%40" and "@" apart, but
+// they name the same file.
+func fileReading(path []byte) []byte {
+	if bytes.IndexByte(path, '%') < 0 {
+		return nil
+	}
+	decoded, err := url.PathUnescape(string(path))
+	if err != nil {
+		return nil
+	}
+	var out []byte
+	for _, c := range []byte(decoded) {
+		if c <= ' ' || c >= 0x7F || c == '%' || c == '?' || c == '#' {
+			out = append(out, '%', upperHex[c>>4], upperHex[c&15])
+		} else if c != '/' || !bytes.HasSuffix(out, rootPath) {
+			out = append(out, c)
+		}
+	}
+	out, _ = route.NormalizePath(nil, out)
+	return out
+}
+
+const upperHex = "0123456789ABCDEF"

@@ -1,0 +1,97 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/site"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/source/files"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+)
+
+// fileSources returns the sources of the file routes that satisfy match. A nil match selects all, and g may be nil.
+func (g *Generation) fileSources(match func(*proxy.Route) bool) (sources []*files.Source) {
+	if g == nil {
+		return nil
+	}
+	for _, r := range g.withFiles {
+		if match == nil || match(r) {
+			sources = append(sources, r.Files())
+		}
+	}
+	return sources
+}
+
+// lacksRestrictionsOf returns a test for the routes whose hosts have an access restriction in other, which may be nil, but not
+// in g. Such a route of g must not serve the files of other: a route is often opened or removed together with the files
+// that it protected.
+func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) bool {
+	var lacking []*proxy.Route
+	if other != nil && len(g.withFiles) > 0 {
+		restricted := map[string][]*proxy.Route{}
+		for _, r := range g.routes {
+			if r.Restricts() {
+				restricted[r.Key()] = append(restricted[r.Key()], r)
+			}
+		}
+		for _, r := range other.routes {
+			if r.Restricts() && !slices.ContainsFunc(restricted[r.Key()], r.RestrictedAlike) {
+				lacking = append(lacking, r)
+			}
+		}
+	}
+	return func(r *proxy.Route) bool { return slices.ContainsFunc(lacking, r.MayShareHost) }
+}
+
+// activateSites runs before g replaces old, which may be nil.
+func (g *Generation) activateSites(old *Generation) {
+	g.node.files.Activate(g.fileSources(nil), g.fileSources(g.lacksRestrictionsOf(old)))
+}
+
+// announceSites starts serving the files that exist only in the prepared generation, or stops doing so if the announcement
+// has no digest.
+func (n *Node) announceSites(m *fleetv1.SiteAnnouncement) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	live, next := n.live.Load(), n.prepared
+	if live == nil || next == nil || !bytes.Equal(next.release.GetDigest(), m.GetDigest()) {
+		n.files.Announce(nil)
+		return
+	}
+	exposed := live.lacksRestrictionsOf(next)
+	n.files.Announce(next.fileSources(func(r *proxy.Route) bool { return !exposed(r) }))
+}
+
+// PurgeSites stops serving the previous and upcoming files of the routes that a purge concerns. It skips the purges that it
+// has applied before a restart, and purges all routes if some are missing.
+func (n *Node) PurgeSites(purges []*fleetv1.Purge) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if len(purges) == 0 {
+		return
+	}
+	purges = slices.SortedFunc(slices.Values(purges), func(a, b *fleetv1.Purge) int {
+		return cmp.Compare(a.GetSequence(), b.GetSequence())
+	})
+	done, latest := n.files.LastPurge(), purges[len(purges)-1].GetSequence()
+	if latest < done { // the sequence has restarted
+		done = 0
+	}
+	missed := purges[0].GetSequence() > done+1
+	n.files.Forget(n.live.Load().fileSources(func(r *proxy.Route) bool {
+		return missed || slices.ContainsFunc(purges, func(p *fleetv1.Purge) bool {
+			return p.GetSequence() > done && model.PurgeCovers(p, r.Name()) && r.Files().ConcernedBy(p)
+		})
+	}))
+	n.files.SetLastPurge(latest)
+}
+
+// SitesInUse returns the sites that the node serves or has prepared.
+func (n *Node) SitesInUse() []site.ID {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.files.InUse(slices.Concat(n.live.Load().fileSources(nil), n.prepared.fileSources(nil)))
+}

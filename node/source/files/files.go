@@ -1,0 +1,234 @@
+// Package files implements the files option. It serves the sites of a revision from the node's site store, and
+// directories of the node's own disk. It does not fetch sites; package agent does before a revision is compiled.
+package files
+
+import (
+	"bytes"
+	"net/http"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pyserve/pyserve/config/site"
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/wire/http1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Source serves the files of one route.
+type Source struct {
+	library  *Library
+	settings *resourcev1.Files
+	exact    bool          // the route matches one path, so a redirect would leave it
+	keep     time.Duration // see Files.keep_previous
+	hosts    []string      // the route's host patterns
+	prefix   string        // the public path of the root, with a trailing slash; empty if paths are rewritten
+	mounts   []mount       // in search order
+}
+
+// mount is a set of files below the route.
+type mount struct {
+	volume
+	// key identifies the mount across revisions, and id is its site. Both are empty for node_dir.
+	key string
+	id  site.ID
+	// alias is an optional prefix of request paths.
+	alias string
+}
+
+// A volume is an uploaded site or a directory.
+type volume interface {
+	// open sets q.file to the regular file q.name, and reports whether it exists.
+	open(q *request) (bool, error)
+}
+
+// file describes the file selected for a request.
+type file struct {
+	size     int64
+	sum      site.Sum  // the entity tag's source
+	modified time.Time // zero for an uploaded site
+	siblings codings   // the precompressed siblings that exist
+	disk     *os.File  // nil for an uploaded site
+	version  version   // set with disk
+}
+
+// request is the per-request state.
+type request struct {
+	path []byte // decoded, without a leading slash
+	name []byte // the file's path in its volume
+	root *os.Root
+	file file
+	body body
+}
+
+func (q *request) Reset() {
+	q.closeFile()
+	if q.root != nil {
+		q.root.Close()
+	}
+	if q.body.object != nil {
+		q.body.object.release()
+	}
+	*q = request{path: q.path[:0], name: q.name[:0]}
+}
+
+func (q *request) closeFile() {
+	if q.file.disk != nil {
+		q.file.disk.Close()
+	}
+	q.file = file{}
+}
+
+// Serve implements [source.Source].
+func (s *Source) Serve(c *filter.Context) *filter.Response {
+	target := c.Target.Rewritten
+	if target == nil {
+		target = c.Target.Routed[c.Target.Stripped:]
+	}
+	q := filter.State[request](c)
+	var valid bool
+	if q.path, valid = appendDecoded(q.path, target); !valid {
+		return notFound(c)
+	}
+	v, isDir, err := s.find(q)
+	fallback := false
+	if v == nil && err == nil {
+		v, err = s.findFallback(c, q)
+		fallback = true
+	}
+	switch method := c.Request.Method; {
+	case err != nil:
+		return readError(c, err)
+	case v == nil:
+		return notFound(c)
+	case method != http1.GET && method != http1.HEAD:
+		r := c.Reject(http.StatusMethodNotAllowed, "Files support only GET and HEAD.", nil)
+		r.Header.Add("Allow", "GET, HEAD")
+		return r
+	case isDir && !s.exact && !bytes.HasSuffix(c.Target.Path, slash) && !bytes.HasSuffix(target, slash):
+		return redirectToDirectory(c)
+	}
+	r := s.respond(c, q, v)
+	if fallback && s.settings.GetSpa() {
+		r.Header.Add("Vary", "Accept, Sec-Fetch-Mode")
+	}
+	return r
+}
+
+var slash = []byte("/")
+
+func notFound(c *filter.Context) *filter.Response {
+	return c.Reject(http.StatusNotFound, "The file was not found.", nil)
+}
+
+func readError(c *filter.Context, err error) *filter.Response {
+	if os.IsPermission(err) {
+		return c.Reject(http.StatusForbidden, "The file cannot be read.", err)
+	}
+	return c.Reject(http.StatusInternalServerError, "The file cannot be read.", err)
+}
+
+// appendDecoded decodes a normalized path and drops its empty segments. It reports false if no file can have that path.
+// An encoded slash is not a separator: routing did not treat it as one.
+func appendDecoded(out, target []byte) (_ []byte, valid bool) {
+	for segment := range bytes.SplitSeq(target, slash) {
+		if len(segment) == 0 {
+			continue
+		}
+		start := len(out)
+		if bytes.IndexByte(segment, '%') < 0 {
+			out = append(out, segment...)
+		} else if text, err := url.PathUnescape(string(segment)); err == nil && !strings.ContainsAny(text, "/\x00") {
+			out = append(out, text...)
+		} else {
+			return out, false
+		}
+		if len(out) > site.MaxPathBytes || out[start] == '.' && site.Hidden(string(out[start:])) {
+			return out[:0], false
+		}
+		out = append(out, '/')
+	}
+	if len(out) > 0 && !bytes.HasSuffix(target, slash) {
+		out = out[:len(out)-1]
+	}
+	return out, true
+}
+
+// find searches the current files, and then those of the previous and the upcoming revision. isDir reports whether the
+// path names a directory, whose index was opened. The volume is nil if there is no such file.
+func (s *Source) find(q *request) (_ volume, isDir bool, err error) {
+	for _, m := range s.mounts {
+		if found, isDir, err := s.findIn(m.volume, m.alias, q); found || err != nil {
+			return m.volume, isDir, err
+		}
+	}
+	for _, m := range s.mounts {
+		for _, t := range s.library.history.neighbors(m.key, s.keep) {
+			if t == nil {
+				continue
+			}
+			if found, isDir, _ := s.findIn(t, m.alias, q); found {
+				return t, isDir, nil
+			}
+		}
+	}
+	return nil, false, nil
+}
+
+func (s *Source) findIn(v volume, alias string, q *request) (found, isDir bool, err error) {
+	q.name = append(q.name[:0], bytes.TrimPrefix(q.path, []byte(alias))...)
+	if len(q.name) > 0 && !bytes.HasSuffix(q.name, slash) {
+		if found, err := v.open(q); found || err != nil {
+			return found, false, err
+		}
+		q.name = append(q.name, '/')
+	}
+	q.name = append(q.name, s.settings.GetIndex()...)
+	found, err = v.open(q)
+	return found, true, err
+}
+
+// findFallback opens the file that replaces a missing one, if any.
+func (s *Source) findFallback(c *filter.Context, q *request) (volume, error) {
+	name := s.settings.GetFallback()
+	switch {
+	case s.settings.GetSpa() && isNavigation(c.Request, q.path):
+		name = s.settings.GetIndex()
+	case name == "", slices.ContainsFunc(s.settings.GetNoFallback(), func(prefix string) bool {
+		return bytes.HasPrefix(c.Target.Path, []byte(prefix))
+	}):
+		return nil, nil
+	}
+	q.name = append(q.name[:0], name...)
+	v := s.mounts[0].volume
+	if found, err := v.open(q); !found {
+		return nil, err
+	}
+	return v, nil
+}
+
+// isNavigation reports whether a browser wants to display the response as a page. Browsers send Sec-Fetch-Mode only over
+// HTTPS and to localhost, and crawlers do not send it.
+func isNavigation(r *http1.Request, path []byte) bool {
+	if r.Method != http1.GET && r.Method != http1.HEAD {
+		return false
+	}
+	if string(r.EndToEnd("sec-fetch-mode")) == "navigate" {
+		return true
+	}
+	kind := mediaType(path)
+	return bytes.Contains(r.Get(http1.Accept), []byte("text/html")) && (kind == unknownType || kind == htmlType)
+}
+
+// redirectToDirectory adds the trailing slash that relative links in an index need.
+func redirectToDirectory(c *filter.Context) *filter.Response {
+	r := c.Respond(http.StatusMovedPermanently, nil)
+	location := slices.Concat(slash, bytes.TrimLeft(c.Target.Path, "/"), slash) // "//" would start a host name
+	if query, ok := c.Request.Query(); ok {
+		location = append(append(location, '?'), query...)
+	}
+	r.Header.AddBytes("Location", location)
+	return r
+}

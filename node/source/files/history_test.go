@@ -1,0 +1,60 @@
+package files_test
+
+import (
+	"path/filepath"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/cluster/sitestore"
+	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/source/files"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+func TestNeighborsExpire(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		o := files.Options{Store: sitestore.New(t.TempDir()), HistoryFile: filepath.Join(t.TempDir(), "history.json")}
+		l := newLibrary(t, o)
+		version := func(path, file string) []*files.Source {
+			id := upload(t, o.Store, map[string]string{"index.html": "home", file: "x"})
+			return []*files.Source{route(t, l, path, &resourcev1.Files{Site: id, KeepPrevious: durationpb.New(time.Hour)}).FileSource}
+		}
+		activate := func(sources []*files.Source, want int) []*files.Source {
+			t.Helper()
+			l.Activate(sources, nil)
+			if got := len(l.InUse(sources)); got != want {
+				t.Errorf("got %d sites in use, want %d", got, want)
+			}
+			return sources
+		}
+		activate(version("/app", "1.js"), 1)
+		activate(version("/app", "2.js"), 2)
+		time.Sleep(59 * time.Minute)
+		l = newLibrary(t, o) // a restart
+		current := activate(version("/app", "2.js"), 2)
+		for _, c := range []struct {
+			purge *fleetv1.Purge
+			want  bool
+		}{
+			{&fleetv1.Purge{}, true},
+			{&fleetv1.Purge{Urls: []string{"https://a/app/1.js"}}, true},
+			{&fleetv1.Purge{Prefixes: []string{"https://a"}}, true},
+			{&fleetv1.Purge{Urls: []string{"/app/index.html"}, Prefixes: []string{"/api/"}}, false},
+			{&fleetv1.Purge{Tags: []string{"a"}}, false},
+		} {
+			if got := current[0].ConcernedBy(c.purge); got != c.want {
+				t.Errorf("ConcernedBy(%v) = %v, want %v", c.purge, got, c.want)
+			}
+		}
+		l.Announce(version("/app", "3.js"))
+		activate(current, 3)
+		time.Sleep(time.Minute)
+		activate(current, 2)
+		l.Announce(nil)
+		activate(current, 1)
+		activate(version("/other", "4.js"), 1)
+	})
+}

@@ -1,0 +1,117 @@
+package files
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"weak"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pyserve/pyserve/cluster/sitestore"
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/site"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Options configure a [Library]. The zero value rejects every route with files.
+type Options struct {
+	// Store holds the uploaded sites.
+	Store *sitestore.Store
+	// HistoryFile, if set, keeps the previous and upcoming sites across restarts.
+	HistoryFile string
+	// Allowed lists the absolute paths below which node_dir may point.
+	Allowed []string
+}
+
+// Library holds what a node's file routes share. It is safe for concurrent use.
+type Library struct {
+	allowed     []string
+	trees       trees
+	objects     objects
+	digests     digests
+	history     history
+	negotiators negotiators
+}
+
+// NewLibrary returns a Library. Call Close when done.
+func NewLibrary(o Options, logger *slog.Logger) *Library {
+	l := &Library{
+		allowed: o.Allowed, trees: trees{store: o.Store, loaded: map[site.ID]weak.Pointer[tree]{}},
+		objects: objects{store: o.Store}, digests: digests{known: map[version]*digest{}}, negotiators: newNegotiators(),
+	}
+	l.objects.reset()
+	l.history.open(o.HistoryFile, &l.trees, logger)
+	return l
+}
+
+// Close closes the cached files.
+func (l *Library) Close() { l.objects.reset() }
+
+// Compile returns a route's source, or nil if the route serves no files. Its sites must be in the store.
+func (l *Library) Compile(route *resourcev1.Route) (*Source, error) {
+	settings := route.GetFiles()
+	if settings == nil {
+		return nil, nil
+	}
+	s := &Source{
+		library: l, settings: proto.CloneOf(settings), keep: settings.GetKeepPrevious().AsDuration(),
+		exact: route.GetMatch() == resourcev1.PathMatch_PATH_MATCH_EXACT,
+	}
+	s.hosts, s.prefix = slices.Clone(route.GetHosts()), publicPrefix(route)
+	if path := settings.GetNodeDir(); path != "" {
+		d, err := newDirectory(path, l.allowed)
+		if err != nil {
+			return nil, fmt.Errorf("files.node_dir: %w", err)
+		}
+		s.mounts = []mount{{volume: d}}
+		return s, nil
+	}
+	if l.trees.store == nil {
+		return nil, errors.New("files.dir: this node has no site store")
+	}
+	for _, m := range []mount{{id: site.ID(settings.GetSite())}, {id: site.ID(settings.GetStaticSite()), alias: "static/"}} {
+		if m.id == "" {
+			continue
+		}
+		t, err := l.trees.load(m.id)
+		if err != nil {
+			return nil, fmt.Errorf("files.dir: %w", err)
+		}
+		// The key is hashed because conditions may contain secrets.
+		m.volume, m.key = t, site.Sum(sha256.Sum256([]byte(m.alias+"\n"+model.RouteKey(route)))).String()
+		s.mounts = append(s.mounts, m)
+	}
+	if s.mounts == nil {
+		return nil, errors.New("files: no directory")
+	}
+	return s, nil
+}
+
+// Activate records the sources of the revision that is about to be served. The sites that they replace become the previous
+// sites, except for the sources that are also in withoutHistory.
+func (l *Library) Activate(sources, withoutHistory []*Source) {
+	if l.history.activate(sources, withoutHistory) {
+		l.objects.reset()
+	}
+}
+
+// Announce makes the sites of sources the upcoming sites of the same routes, replacing any others.
+func (l *Library) Announce(sources []*Source) { l.history.announce(sources) }
+
+// Forget stops serving the previous and upcoming sites of sources.
+func (l *Library) Forget(sources []*Source) { l.history.forget(sources) }
+
+// InUse returns the sites that sources serve, including their previous and upcoming sites.
+func (l *Library) InUse(sources []*Source) (ids []site.ID) {
+	for _, s := range sources {
+		for _, m := range s.mounts {
+			if m.id != "" {
+				ids = append(append(ids, m.id), l.history.inUse(m.key, s.keep)...)
+			}
+		}
+	}
+	return ids
+}

@@ -1,0 +1,122 @@
+package files
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"sync"
+	"sync/atomic"
+
+	"github.com/pyserve/pyserve/cluster/sitestore"
+	"github.com/pyserve/pyserve/config/site"
+)
+
+const (
+	// maxInMemory is the size up to which a file is sent from memory, in one write with the response head.
+	maxInMemory = 16 << 10
+	// maxCachedBytes and maxOpenFiles bound the cache. objectOverhead is the memory of an entry without its data.
+	maxCachedBytes = 16 << 20
+	maxOpenFiles   = 128
+	objectOverhead = 160
+)
+
+// object is the content of a stored file, in memory or as an open file.
+type object struct {
+	data   []byte
+	file   *os.File
+	refs   atomic.Int32 // the cache and the requests; used only with file
+	reused atomic.Bool  // file has been served before
+}
+
+func (o *object) release() {
+	if o.file != nil && o.refs.Add(-1) == 0 {
+		o.file.Close()
+	}
+}
+
+// objects caches the store's files. They are immutable, so entries need no validation. Eviction is random, which keeps a
+// hit free of bookkeeping; a miss costs only an open.
+type objects struct {
+	store *sitestore.Store
+
+	mu           sync.RWMutex // guards the fields below
+	small, large map[site.Sum]*object
+	bytes        int // memory used by small
+}
+
+// acquire returns a file's content. The caller must release it.
+func (c *objects) acquire(sum site.Sum, size int64) (*object, error) {
+	c.mu.RLock()
+	var o *object
+	if size <= maxInMemory {
+		o = c.small[sum]
+	} else if o = c.large[sum]; o != nil {
+		o.refs.Add(1)
+		o.reused.Store(true)
+	}
+	c.mu.RUnlock()
+	if o != nil {
+		return o, nil
+	}
+	f, err := c.store.Open(sum)
+	if err != nil {
+		return nil, fmt.Errorf("open a site file: %w", err)
+	}
+	if size > maxInMemory {
+		return c.addLarge(sum, f), nil
+	}
+	defer f.Close()
+	o = &object{data: make([]byte, size)}
+	if _, err := io.ReadFull(f, o.data); err != nil {
+		return nil, fmt.Errorf("read %s: %w", f.Name(), err)
+	}
+	c.addSmall(sum, o)
+	return o, nil
+}
+
+func (c *objects) addSmall(sum site.Sum, o *object) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.small[sum] != nil {
+		return
+	}
+	c.bytes += len(o.data) + objectOverhead
+	for key, old := range c.small {
+		if c.bytes <= maxCachedBytes {
+			break
+		}
+		delete(c.small, key)
+		c.bytes -= len(old.data) + objectOverhead
+	}
+	c.small[sum] = o
+}
+
+func (c *objects) addLarge(sum site.Sum, f *os.File) *object {
+	o := &object{file: f}
+	o.refs.Store(1)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.large[sum] != nil {
+		return o
+	}
+	for key, old := range c.large {
+		if len(c.large) < maxOpenFiles {
+			break
+		}
+		delete(c.large, key)
+		old.release()
+	}
+	o.refs.Add(1)
+	c.large[sum] = o
+	return o
+}
+
+// reset empties the cache. Open files would keep deleted content on disk.
+func (c *objects) reset() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, o := range c.large {
+		o.release()
+	}
+	c.small, c.large, c.bytes = map[site.Sum]*object{}, map[site.Sum]*object{}, 0
+}

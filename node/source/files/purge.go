@@ -1,0 +1,86 @@
+package files
+
+import (
+	"cmp"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/pyserve/pyserve/config/model"
+	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// publicPrefix returns the path at which a route serves its root, or "" if that is unknown.
+func publicPrefix(route *resourcev1.Route) string {
+	switch {
+	case route.GetRewrite() != nil, route.GetFiles().GetStaticSite() != "":
+		return ""
+	case !route.GetStripPath():
+		return "/"
+	}
+	return strings.TrimSuffix(cmp.Or(route.GetStripPrefix(), route.GetPath()), "/") + "/"
+}
+
+// ConcernedBy reports whether a purge ends the serving of the previous and upcoming files. A purge of URLs must name one of
+// those files, so that purging an API's responses does not break pages.
+func (s *Source) ConcernedBy(p *fleetv1.Purge) bool {
+	if len(p.GetUrls())+len(p.GetPrefixes()) == 0 {
+		return len(p.GetTags()) == 0
+	}
+	names := func(match func(public, purged string) bool) func(string) bool {
+		return func(text string) bool {
+			u, err := model.ParsePurgeURL(text)
+			return err == nil && s.servesHost(u) && (s.prefix == "" || s.hasLeftover(func(public string) bool {
+				return match(public, cmp.Or(u.Path, "/"))
+			}))
+		}
+	}
+	index := s.settings.GetIndex()
+	isFile := func(public, purged string) bool {
+		return public == purged || public == strings.TrimSuffix(purged, "/")+"/"+index
+	}
+	return slices.ContainsFunc(p.GetUrls(), names(isFile)) || slices.ContainsFunc(p.GetPrefixes(), names(strings.HasPrefix))
+}
+
+func (s *Source) servesHost(u *url.URL) bool {
+	host := strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
+	return host == "" || len(s.hosts) == 0 || slices.ContainsFunc(s.hosts, func(pattern string) bool {
+		return matches(pattern, []byte(host))
+	})
+}
+
+// hasLeftover reports whether the public path of a file that the current site lacks satisfies match.
+func (s *Source) hasLeftover(match func(public string) bool) bool {
+	for _, m := range uploaded([]*Source{s}) {
+		for _, t := range s.library.history.neighbors(m.key, s.keep) {
+			if t == nil {
+				continue
+			}
+			for name := range t.files {
+				if _, current := m.volume.(*tree).files[name]; !current && match(s.prefix+name) {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// LastPurge returns the sequence number passed to SetLastPurge, possibly by an earlier process.
+func (l *Library) LastPurge() uint64 {
+	l.history.mu.Lock()
+	defer l.history.mu.Unlock()
+	return l.history.lastPurge
+}
+
+// SetLastPurge records that the purges up to a sequence number have been applied.
+func (l *Library) SetLastPurge(sequence uint64) {
+	h := &l.history
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	changed := h.lastPurge != sequence
+	if h.lastPurge = sequence; changed && len(*h.records.Load()) > 0 {
+		h.save()
+	}
+}

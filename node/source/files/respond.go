@@ -1,0 +1,190 @@
+package files
+
+import (
+	"bytes"
+	"encoding/hex"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/pyserve/pyserve/node/filter"
+	"github.com/pyserve/pyserve/node/filter/compression"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// precompressed lists the suffixes of sibling files, in order of preference.
+var precompressed = [...]struct {
+	suffix string
+	coding compression.Coding
+}{
+	{".br", resourcev1.Coding_CODING_BR}, {".zst", resourcev1.Coding_CODING_ZSTD}, {".gz", resourcev1.Coding_CODING_GZIP},
+}
+
+// codings is a set of indexes into precompressed, one bit each.
+type codings uint8
+
+// negotiators selects a content coding for each set of siblings.
+type negotiators [1 << len(precompressed)]*compression.Policy
+
+func newNegotiators() (all negotiators) {
+	for set := range all {
+		offered := &resourcev1.Compression{}
+		for i, p := range precompressed {
+			if set&(1<<i) != 0 {
+				offered.Algorithms = append(offered.Algorithms, p.coding)
+			}
+		}
+		all[set] = compression.New(offered)
+	}
+	return all
+}
+
+// openSibling replaces q.file with the precompressed sibling that the client prefers, and returns its coding, or 0.
+func (s *Source) openSibling(c *filter.Context, q *request, v volume) (compression.Coding, error) {
+	coding := s.library.negotiators[q.file.siblings].Select(c.Request)
+	for _, p := range precompressed {
+		if p.coding != coding {
+			continue
+		}
+		q.name = append(q.name, p.suffix...)
+		found, err := v.open(q)
+		if q.name = q.name[:len(q.name)-len(p.suffix)]; found {
+			return coding, nil
+		}
+		return 0, err
+	}
+	return 0, nil
+}
+
+// respond serves q.file.
+func (s *Source) respond(c *filter.Context, q *request, v volume) *filter.Response {
+	ranges, varies := c.Request.EndToEnd("range"), q.file.siblings != 0
+	var coding compression.Coding
+	if varies && ranges == nil { // clients expect offsets into the uncompressed file
+		var err error
+		if coding, err = s.openSibling(c, q, v); err != nil {
+			return readError(c, err)
+		}
+	}
+	if q.file.disk != nil {
+		if err := s.library.digests.fill(&q.file); err != nil {
+			return readError(c, err)
+		}
+	}
+	var space [2*tagBytes + 2]byte
+	tag := append(hex.AppendEncode(append(space[:0], '"'), q.file.sum[:tagBytes]), '"')
+	kind := mediaType(q.name)
+	var r *filter.Response
+	switch status := checkPreconditions(c.Request, tag, q.file.modified); status {
+	case http.StatusPreconditionFailed:
+		return c.Reject(status, "The file does not meet the request's precondition.", nil)
+	case http.StatusNotModified:
+		r = c.Stream(status, nil, 0) // streamed, so that the compression filter restores its tag
+	default:
+		if err := s.openBody(q); err != nil {
+			return readError(c, err)
+		}
+		if ranges != nil && ifRangeHolds(c.Request, tag, q.file.modified) {
+			r = respondRanges(c, &q.body, ranges, kind)
+		}
+		if r == nil {
+			r = c.Stream(http.StatusOK, &q.body, q.file.size)
+			r.Header.Add("Content-Type", kind)
+			r.Header.Add("Accept-Ranges", "bytes")
+		}
+		if r.Kind == filter.Error {
+			return r
+		}
+		if coding != 0 {
+			r.Header.Add("Content-Encoding", compression.Name(coding))
+		}
+	}
+	h := &r.Header
+	h.AddBytes("ETag", tag)
+	if !q.file.modified.IsZero() {
+		h.Buf = append(q.file.modified.UTC().AppendFormat(append(h.Buf, "Last-Modified: "...), http.TimeFormat), "\r\n"...)
+	}
+	if value := s.cacheControl(q.name, kind); value != "" {
+		h.Add("Cache-Control", value)
+	}
+	if varies {
+		h.Add("Vary", "Accept-Encoding")
+	}
+	return r
+}
+
+// tagBytes is the length of the hash prefix in an entity tag.
+const tagBytes = 16
+
+func (s *Source) cacheControl(name []byte, kind string) string {
+	for _, rule := range s.settings.GetCacheControl() {
+		if matches(strings.TrimPrefix(rule.GetPattern(), "/"), name) {
+			return rule.GetValue()
+		}
+	}
+	if kind == htmlType {
+		return "no-cache"
+	}
+	return ""
+}
+
+// matches reports whether a pattern, in which "*" stands for any text, matches all of name.
+func matches(pattern string, name []byte) bool {
+	literal, pattern, more := strings.Cut(pattern, "*")
+	name, ok := bytes.CutPrefix(name, []byte(literal))
+	if !ok || !more {
+		return ok && len(name) == 0
+	}
+	for {
+		if literal, pattern, more = strings.Cut(pattern, "*"); !more {
+			return bytes.HasSuffix(name, []byte(literal))
+		}
+		if _, name, ok = bytes.Cut(name, []byte(literal)); !ok {
+			return false
+		}
+	}
+}
+
+func (s *Source) openBody(q *request) (err error) {
+	q.body = body{file: q.file.disk, end: q.file.size}
+	if q.file.disk != nil {
+		return nil
+	}
+	if q.body.object, err = s.library.objects.acquire(q.file.sum, q.file.size); err == nil {
+		q.body.file, q.body.data = q.body.object.file, q.body.object.data
+	}
+	return err
+}
+
+// body is a section of a file. It implements [filter.FileReader].
+type body struct {
+	file        *os.File // nil if the content is in data
+	data        []byte
+	offset, end int64
+	object      *object // the owner of file or data, or nil for node_dir
+}
+
+func (b *body) Read(p []byte) (n int, err error) {
+	if b.offset >= b.end {
+		return 0, io.EOF
+	}
+	if p = p[:min(int64(len(p)), b.end-b.offset)]; b.file == nil {
+		n = copy(p, b.data[b.offset:])
+	} else if n, err = b.file.ReadAt(p, b.offset); err == io.EOF {
+		err = io.ErrUnexpectedEOF // the file was truncated
+	}
+	b.offset += int64(n)
+	return n, err
+}
+
+// maxHotFile is the size up to which a file that is already open counts as cached. If it is not, reading it stalls a
+// processor for one short disk access.
+const maxHotFile = 256 << 10
+
+func (b *body) File() (_ *os.File, offset int64, hot bool) {
+	return b.file, b.offset, b.object != nil && b.object.reused.Load() && b.end <= maxHotFile
+}
+
+// Close does nothing: the request's state owns the file.
+func (b *body) Close() error { return nil }

@@ -1,0 +1,76 @@
+package socket
+
+import (
+	"errors"
+	"io"
+	"os"
+	"runtime"
+	"sync"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// fileTransfer holds the arguments and results of a SendFile callback.
+type fileTransfer struct {
+	callback      func(fd uintptr) (done bool)
+	head          []byte
+	file          int
+	offset, limit int64
+	hot           bool
+	n             int
+	errno         syscall.Errno
+}
+
+var fileTransfers = sync.Pool{New: func() any {
+	t := new(fileTransfer)
+	t.callback = t.try
+	return t
+}}
+
+// SendFile writes all of head, followed by 1 to limit bytes of f from offset, and returns the number of file bytes. It
+// does not change f's position. The error is io.EOF at the end of the file. It is [errors.ErrUnsupported] if only head
+// was written because the file must be copied instead.
+//
+// Set hot if reading the file will not block. The call then bypasses the scheduler, like the other socket calls.
+func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, hot bool) (int64, error) {
+	t := fileTransfers.Get().(*fileTransfer)
+	defer fileTransfers.Put(t)
+	t.head, t.file, t.offset, t.limit, t.hot = head, int(f.Fd()), offset, min(limit, 1<<30), hot
+	err := c.writeFunc(t.callback)
+	runtime.KeepAlive(f)
+	t.head = nil
+	switch errno := t.errno; {
+	case err != nil:
+		return 0, err
+	case errno == unix.EINVAL, errno == unix.ENOSYS, errno == unix.EOPNOTSUPP:
+		return 0, errors.ErrUnsupported
+	case errno != 0:
+		return 0, c.opError("sendfile", errno)
+	case t.n == 0:
+		return 0, io.EOF
+	}
+	return int64(t.n), nil
+}
+
+func (t *fileTransfer) try(fd uintptr) (done bool) {
+	for len(t.head) > 0 {
+		if t.n, t.errno = writeMore(fd, t.head); t.errno != 0 {
+			return t.errno != unix.EAGAIN
+		}
+		t.head = t.head[t.n:]
+	}
+	for t.errno = unix.EINTR; t.errno == unix.EINTR; {
+		if t.hot && unsafe.Sizeof(fd) == 8 { // on 32-bit systems, SYS_SENDFILE takes a 32-bit offset
+			n, _, errno := syscall.RawSyscall6(unix.SYS_SENDFILE, fd, uintptr(t.file), uintptr(unsafe.Pointer(&t.offset)),
+				uintptr(t.limit), 0, 0)
+			t.n, t.errno = int(n), errno
+			continue
+		}
+		n, err := unix.Sendfile(int(fd), t.file, &t.offset, int(t.limit))
+		t.n = n
+		t.errno, _ = err.(syscall.Errno)
+	}
+	return t.errno != unix.EAGAIN
+}
