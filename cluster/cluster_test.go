@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -339,6 +340,9 @@ func TestStartWithoutSeedsFindsRememberedPeers(t *testing.T) {
 		stop(t, b)
 		again := w.start(3, remember)
 		awaitView(t, 2*time.Second, again, "n1 alive, n3 alive")
+		if got := again.RememberedNodes(); !slices.Contains(got, "n1") {
+			t.Errorf("RememberedNodes() = %q, want n1 among them", got)
+		}
 		if info, err := os.Stat(file); err != nil || info.Mode() != 0o600 {
 			t.Errorf("the file: %v, %v", info.Mode(), err)
 		}

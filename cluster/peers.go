@@ -230,3 +230,15 @@ func writePeers(path string, peers []peer) error {
 	}
 	return datafile.WriteFile(path, data)
 }
+
+// RememberedNodes returns the names of the nodes that were seen, also before a restart, and are not known to have left.
+func (c *Cluster) RememberedNodes() (names []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for wire := range c.peers.peers {
+		if role, name, err := state.ParseWireName(wire); err == nil && role == RoleNode {
+			names = append(names, name)
+		}
+	}
+	return names
+}

@@ -135,7 +135,7 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 		c.Update(facts)
 		m.quotas.SetNodes(m.otherNodes(c))
 		m.node.SetMembers(m.nodeNames(c))
-		m.node.SetLimitMembers(limitMembers(c.Members(), time.Since(started)))
+		m.node.SetLimitMembers(limitMembers(c.Members(), c.RememberedNodes, time.Since(started)))
 		m.spareCapacity.Store(int64(capacityPerDrainingNode(c.Members(), m.options.name)))
 		select {
 		case <-ticker.C:
@@ -146,12 +146,16 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 	}
 }
 
-// aloneAfter is how long a node that has found no other member waits before it assumes that it is the only node.
+// aloneAfter is how long a node that has found no other member waits before it uses a share of a limit.
 const aloneAfter = 5 * time.Second
 
-// limitMembers returns the nodes that share concurrency limits.
-func limitMembers(members []cluster.Member, uptime time.Duration) concurrency.Members {
-	out := concurrency.Members{Complete: len(members) > 1 || uptime >= aloneAfter}
+// limitMembers returns the nodes that share concurrency limits. A node that has found no other member may have
+// restarted behind a partition, so the nodes that it remembers count as failed.
+func limitMembers(members []cluster.Member, remembered func() []string, uptime time.Duration) concurrency.Members {
+	if len(members) <= 1 {
+		return concurrency.Members{Failed: remembered(), Complete: uptime >= aloneAfter}
+	}
+	out := concurrency.Members{Complete: true}
 	for _, member := range members {
 		switch {
 		case member.Role != cluster.RoleNode:

@@ -186,20 +186,26 @@ func (w *watcher) follow(ctx context.Context, succeeded func()) error {
 
 // publish reports the current endpoints.
 func (w *watcher) publish(ctx context.Context) error {
-	endpoints, err := endpointsOf(w.slices, w.service.GetPort())
-	if number, notNumber := strconv.Atoi(w.service.GetPort()); err != nil && notNumber == nil {
-		// Slices contain only target ports. The number may be the Service's port, as in an Ingress.
-		if lookupErr := w.lookUpPortName(ctx, number); lookupErr != nil {
-			return fmt.Errorf("%v; read the Service: %v", err, withStatusMessage(lookupErr))
-		}
-		if w.portName != nil {
-			endpoints, err = endpointsOf(w.slices, *w.portName)
+	// Slices contain only target ports. A number may be the Service's port instead, as in an Ingress.
+	if number, err := strconv.Atoi(w.service.GetPort()); err == nil && w.someSliceLacksPort() {
+		if err := w.lookUpPortName(ctx, number); err != nil {
+			return fmt.Errorf("the pods have no port %d; read the Service: %v", number, withStatusMessage(err))
 		}
 	}
+	endpoints, err := endpointsOf(w.slices, w.service.GetPort(), w.portName)
 	if err == nil {
 		w.update(endpoints, nil)
 	}
 	return err
+}
+
+func (w *watcher) someSliceLacksPort() bool {
+	for _, s := range w.slices {
+		if len(s.Endpoints) > 0 && s.selectPort(w.service.GetPort()) == 0 {
+			return true
+		}
+	}
+	return false
 }
 
 func (w *watcher) lookUpPortName(ctx context.Context, number int) error {

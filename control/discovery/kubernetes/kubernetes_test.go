@@ -94,10 +94,11 @@ func TestForbiddenShowsTheServersMessage(t *testing.T) {
 func TestServicePortNumber(t *testing.T) {
 	watch(t, "80", func(s *httpapitest.Script) {
 		s.Expect()
-		s.Respond(200, page("10", "", sliceJSON("a", "3", "10.0.0.1")))
+		old := strings.Replace(sliceJSON("b", "4", "10.0.0.2"), "8080", "80", 1) // before containerPort changed
+		s.Respond(200, page("10", "", sliceJSON("a", "3", "10.0.0.1"), old))
 		s.Expect("/api/v1/namespaces/shop/services/api")
 		s.Respond(200, `{"spec": {"ports": [{"name": "dns", "port": 80, "protocol": "UDP"}, {"name": "http", "port": 80}]}}`)
-		s.WantUpdate("10.0.0.1:8080")
+		s.WantUpdate("10.0.0.1:8080 10.0.0.2:80")
 	})
 }
 
@@ -139,7 +140,7 @@ func TestEndpointsOf(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got := httpapitest.Format(endpointsOf(all, c.port)); got != c.want {
+		if got := httpapitest.Format(endpointsOf(all, c.port, nil)); got != c.want {
 			t.Errorf("endpointsOf(%s, %q) = %q, want %q", c.slices, c.port, got, c.want)
 		}
 	}

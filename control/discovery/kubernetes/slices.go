@@ -64,8 +64,9 @@ func (s *slice) selectPort(want string) uint16 {
 	return 0
 }
 
-// endpointsOf merges a Service's slices. It fails if there are endpoints, but none has the port.
-func endpointsOf(all map[string]*slice, want string) ([]model.Endpoint, error) {
+// endpointsOf merges a Service's slices. portName, if set, selects the port of slices that do not have want. It fails
+// if there are endpoints, but none has the port.
+func endpointsOf(all map[string]*slice, want string, portName *string) ([]model.Endpoint, error) {
 	// A dual-stack Service lists every pod once per family.
 	family := "IPv6"
 	for _, s := range all {
@@ -81,6 +82,9 @@ func endpointsOf(all map[string]*slice, want string) ([]model.Endpoint, error) {
 		}
 		populated = true
 		number := s.selectPort(want)
+		if number == 0 && portName != nil {
+			number = s.selectPort(*portName)
+		}
 		if number == 0 {
 			for _, p := range s.Ports {
 				offered[strings.TrimSpace(fmt.Sprintf("%s %d/%s", p.Name, p.Port, p.Protocol))] = true
