@@ -2,9 +2,11 @@ package control
 
 import (
 	"fmt"
-	"log/slog"
 	"strings"
 	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/control/deploy/waves/evidence"
 	"github.com/pyserve/pyserve/control/teams"
@@ -24,7 +26,7 @@ func createTeams(t testing.TB, c *Control, names ...string) {
 
 // teamDocument returns a team's config with one route, named after version.
 func teamDocument(team, version, options string) Document {
-	text := fmt.Sprintf("server:\n  reverse_proxy:\n    - {name: %s, hosts: [%s.test], host: 10.0.0.1, %s}\n", version, team, options)
+	text := fmt.Sprintf("server: {reverse_proxy: [{name: %s, hosts: [%s.test], host: 10.0.0.1, %s}]}", version, team, options)
 	return Document{Team: team, Data: []byte(text)}
 }
 
@@ -134,6 +136,12 @@ func TestTeamUsesOnlyItsOwnStoredFiles(t *testing.T) {
 	first.Files = map[string][]byte{"key": []byte("s3cret")}
 	mustApply(t, c, first)
 	mustApply(t, c, teamDocument("shop", "v2", secret))
+	for route, want := range map[string]string{"shop/v2": "/?a=(secret)", "blog/v1": "/?a=s3cret"} { // a guess is not confirmed
+		m := &operatorv1.ExplainResponse{Revision: 2, Route: route, Forward: &operatorv1.ExplainedForward{Path: "/?a=s3cret"}}
+		if c.Revisions.HideSecrets(m); m.GetForward().GetPath() != want {
+			t.Errorf("explain for %s: got %q, want %q", route, m.GetForward().GetPath(), want)
+		}
+	}
 	for _, team := range []string{"blog", ""} {
 		d := teamDocument("blog", "v1", secret)
 		d.Team = team
@@ -157,16 +165,46 @@ func TestClusterChangeBehindATeamsRouteIsStored(t *testing.T) {
 	checkRouteNames(t, c, "second")
 }
 
+func TestRollbackDoesNotRestoreAReservedName(t *testing.T) {
+	t.Parallel()
+	c := start(t, optionsFor(t.TempDir()))
+	mustApply(t, c, Document{Data: teamDocument("other", "shop/x", "").Data})
+	mustApply(t, c, document(1))
+	createTeams(t, c, "shop")
+	checkOutcome(t, rollBackTeam(t, c, "", 0), refused, 2, "errors")
+}
+
+func TestMaintenanceCoversThePartsOfATeamsRoute(t *testing.T) {
+	t.Parallel()
+	c := start(t, optionsFor(t.TempDir()))
+	createTeams(t, c, "shop")
+	mustApply(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /admin, host: a, ip: {allow: [10.0.0.0/8]}}]}")})
+	mustApply(t, c, teamDocument("shop", "web", ""))
+	request := &operatorv1.BeginMaintenanceRequest{Route: "shop/web", Lasts: durationpb.New(time.Hour)}
+	if _, err := c.OutOfService.BeginMaintenance(t.Context(), request, "admin"); err != nil {
+		t.Fatal(err)
+	}
+	if got := c.OutOfService.InMaintenance(); len(got) != 2 {
+		t.Errorf("got %v, want the route and its part", got)
+	}
+	_, err := c.OutOfService.EndMaintenance(t.Context(), "shop/web", "admin")
+	if got := c.OutOfService.InMaintenance(); err != nil || len(got) != 0 {
+		t.Errorf("got %v, %v, want no route", got, err)
+	}
+}
+
 func TestTeamWaitsForAnotherTeamsWaves(t *testing.T) {
 	t.Parallel()
 	verdict := verdictOf(evidence.NotWorse, "")
 	good := verdict.Swap(&evidence.Result{})
 	c, _ := fourNodes(t, t.TempDir(), verdict)
 	createTeams(t, c, "shop", "blog")
-	result, _ := apply(t, c, teamDocument("shop", "v1", ""), &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true})
+	detach := &operatorv1.ApplyOptions{Strategy: inWaves.GetStrategy(), Detach: true}
+	result, _ := apply(t, c, teamDocument("shop", "v1", ""), detach)
 	checkOutcome(t, result, detached, 1, "")
 	_, err := c.Waves.ChangeFor(t.Context(), "blog", operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, nil)
 	errorIs(t, err, teams.ErrOutsideGrant)
+	checkOutcome(t, rollBackTeam(t, c, "", 0), refused, 1, "rollout abort")
 
 	result, err = c.Rollouts.Apply(t.Context(), "bob", teamDocument("blog", "v1", ""), inWaves, func(e *operatorv1.ApplyEvent) {
 		if e.GetWaitingFor() == 2 {
@@ -200,7 +238,7 @@ func BenchmarkTeamApply(b *testing.B) {
 	}
 	for _, mode := range []string{"whole", "team"} {
 		b.Run(mode, func(b *testing.B) {
-			c, err := New(Options{DataDir: b.TempDir(), Name: "c1", Endpoint: "127.0.0.1:7400", Logger: slog.New(slog.DiscardHandler)})
+			c, err := New(optionsFor(b.TempDir()))
 			if err == nil {
 				err = c.Start(b.Context())
 			}

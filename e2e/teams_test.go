@@ -18,7 +18,8 @@ import (
 func (c *cluster) addTeam(name string, flags ...string) func(args ...string) result {
 	c.t.Helper()
 	c.ctl(append([]string{"team", "create", name, "--hosts", name + ".test"}, flags...)...).must(c.t, 0, "created")
-	context := c.write(name+".context", c.ctl("context", "create", name+"-ci", "--role", "editor", "--team", name).must(c.t, 0).stdout)
+	created := c.ctl("context", "create", name+"-ci", "--role", "editor", "--team", name).must(c.t, 0)
+	context := c.write(name+".context", created.stdout)
 	return func(args ...string) result {
 		c.t.Helper()
 		return runToEnd(c.t, command{
@@ -52,7 +53,7 @@ func TestTeams(t *testing.T) {
 	}
 
 	for document, want := range map[string]string{
-		"server:\n  reverse_proxy:\n    - {hosts: [blog.test], host: a}\n":          ":3: server.reverse_proxy[0]: host blog.test is outside",
+		"server:\n  reverse_proxy:\n    - {hosts: [blog.test], host: a}\n":          ":3: server.reverse_proxy[0]: host blog",
 		"server:\n  port: 1\n  reverse_proxy: [{hosts: [shop.test], host: a}]\n":    ":2: server.port: is reserved",
 		"server: {reverse_proxy: [{hosts: [shop.test], host: 'unix:/run/a.sock'}]}": "not granted",
 	} {

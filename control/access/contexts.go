@@ -191,6 +191,17 @@ func (c *Contexts) RevokeTeam(ctx context.Context, team string) error {
 	return nil
 }
 
+// RevokeFormerTeam is like RevokeTeam, but does nothing if the team has no valid context. A restore can leave such
+// contexts behind without their team.
+func (c *Contexts) RevokeFormerTeam(ctx context.Context, team string) error {
+	for _, issued := range c.List() {
+		if _, of := identity.SplitRole(issued.Role); of != "" && of == team && !issued.Revoked {
+			return c.RevokeTeam(ctx, team)
+		}
+	}
+	return nil
+}
+
 // RevokedNames returns the sorted names that are revoked and have no context in [Contexts.List].
 func (c *Contexts) RevokedNames() []string {
 	listed := map[string]bool{}

@@ -84,7 +84,8 @@ func TestMemberCannotSelectAnotherTeam(t *testing.T) {
 	s.member(t, "blog", identity.RoleViewer)
 	c := operatorv1.NewOperatorClient(s.member(t, "shop", identity.RoleEditor))
 	for team, want := range map[string]codes.Code{"shop": codes.OK, "blog": codes.PermissionDenied, "": codes.InvalidArgument} {
-		m, err := c.ListTeams(metadata.AppendToOutgoingContext(deadline(t), operatorv1.TeamKey, team), &operatorv1.ListTeamsRequest{})
+		ctx := metadata.AppendToOutgoingContext(deadline(t), operatorv1.TeamKey, team)
+		m, err := c.ListTeams(ctx, &operatorv1.ListTeamsRequest{})
 		if status.Code(err) != want || err == nil && (len(m.GetTeams()) != 1 || m.GetTeams()[0].GetName() != "shop") {
 			t.Errorf("team %q: got %v, %v, want %v and only its own team", team, m, err, want)
 		}
@@ -102,6 +103,17 @@ func TestContextOfDeletedTeamStaysRevoked(t *testing.T) {
 	if err := listControls(t, s.member(t, "shop", identity.RoleEditor)); err != nil {
 		t.Errorf("the new team's context: %v", err)
 	}
+	checkCode(t, listControls(t, old), codes.Unauthenticated, "revoked")
+}
+
+func TestContextOfLostTeamDoesNotWorkForANewOne(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	old := s.member(t, "shop", identity.RoleEditor)
+	if err := s.control.Teams.Remove(deadline(t), "shop"); err != nil { // as a restore does
+		t.Fatal(err)
+	}
+	s.member(t, "shop", identity.RoleEditor)
 	checkCode(t, listControls(t, old), codes.Unauthenticated, "revoked")
 }
 

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/pyserve/pyserve/control/access/audit"
@@ -15,6 +16,11 @@ func grantOf(m *operatorv1.Grant) teams.Grant {
 
 func (o *operator) CreateTeam(ctx context.Context, m *operatorv1.CreateTeamRequest) (*operatorv1.CreateTeamResponse, error) {
 	audit.Describe(ctx, "team %.80s", m.GetName())
+	if _, err := o.control.Teams.Get(m.GetName()); errors.Is(err, teams.ErrNotFound) {
+		if err := o.control.Contexts.RevokeFormerTeam(audit.WithoutNote(ctx), m.GetName()); err != nil {
+			return nil, err
+		}
+	}
 	if err := o.control.Teams.Create(ctx, caller(ctx).Name, m.GetName(), grantOf(m.GetGrant())); err != nil {
 		return nil, err
 	}

@@ -60,7 +60,8 @@ func checkServiceLimits(team string, all []*operatorv1.ServiceSummary, service s
 		}
 	}
 	if len(services) > maxTeamServices || len(members) > maxTeamMembers {
-		return fmt.Errorf("a team is limited to %d services and %d members; %w", maxTeamServices, maxTeamMembers, teams.ErrRefused)
+		return fmt.Errorf("a team is limited to %d services and %d members; %w",
+			maxTeamServices, maxTeamMembers, teams.ErrRefused)
 	}
 	return nil
 }

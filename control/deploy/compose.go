@@ -61,15 +61,9 @@ func (r *Revisions) join(own *teams.Config, files config.Files) (teams.State, *m
 }
 
 // check returns the errors in a config that concern teams.
-func (r *Revisions) check(own *teams.Config) (problems []teams.Problem, err error) {
+func (r *Revisions) check(own *teams.Config) ([]teams.Problem, error) {
 	if own.Team == "" {
-		for name := range own.Resources.Routes {
-			if team := r.teams.Owner(name); team != "" {
-				message := fmt.Sprintf("names that start with %q are reserved for team %s", team+"/", team)
-				problems = append(problems, teams.Problem{Route: name, Message: message})
-			}
-		}
-		return problems, nil
+		return r.reservedNames(own.Resources), nil
 	}
 	if note := r.RestrictionNote(); note != "" {
 		return []teams.Problem{{Message: "an admin must fix the cluster's config first: " + note}}, nil
@@ -79,6 +73,17 @@ func (r *Revisions) check(own *teams.Config) (problems []teams.Problem, err erro
 		return nil, err
 	}
 	return teams.Check(own, t.Grant, r.addresses()), nil
+}
+
+// reservedNames returns an error for each route in the cluster's config whose name belongs to a team.
+func (r *Revisions) reservedNames(cluster *model.Resources) (problems []teams.Problem) {
+	for name := range cluster.Routes {
+		if team := r.teams.Owner(name); team != "" {
+			message := fmt.Sprintf("names that start with %q are reserved for team %s", team+"/", team)
+			problems = append(problems, teams.Problem{Route: name, Message: message})
+		}
+	}
+	return problems
 }
 
 // locate adds their position in own to the problems that concern its routes, and limits their number.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/access/audit"
 	"github.com/pyserve/pyserve/control/deploy/waves"
 	"github.com/pyserve/pyserve/control/journal"
 	"github.com/pyserve/pyserve/control/nodes/fleet"
@@ -193,6 +194,12 @@ func (o *OutOfService) BeginMaintenance(
 	}
 	now := o.now()
 	until := timestamppb.New(now.Add(lasts))
+	for _, part := range o.revisions.partsOf(m.GetRoute()) {
+		closed := &fleetv1.Maintenance{Route: part, Author: author, Since: timestamppb.New(now), Until: until, Allow: allow}
+		if err := o.put(audit.WithoutNote(ctx), MaintenancePrefix+part, closed); err != nil {
+			return nil, err
+		}
+	}
 	delivery, err := o.deliver(ctx, MaintenancePrefix+m.GetRoute(), &fleetv1.Maintenance{
 		Route: m.GetRoute(), Author: author, Since: timestamppb.New(now), Until: until, Allow: allow,
 	})
@@ -236,6 +243,11 @@ func (o *OutOfService) EndMaintenance(ctx context.Context, route, author string)
 	}
 	if err := o.removeCopies(ctx, route); err != nil {
 		return nil, err
+	}
+	for _, part := range o.revisions.partsOf(route) {
+		if err := o.put(audit.WithoutNote(ctx), MaintenancePrefix+part, nil); err != nil {
+			return nil, err
+		}
 	}
 	delivery, err := o.deliver(ctx, MaintenancePrefix+route, nil)
 	if err == nil {

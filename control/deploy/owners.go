@@ -184,3 +184,15 @@ func (r *Revisions) parse(d Document, tolerate ...config.Tolerance) (*teams.Conf
 	}
 	return teams.NewConfig(d.Team, d.Data, resources), problems
 }
+
+// partsOf returns the active routes that were derived from a team's route. Commands that name the route apply to them too.
+func (r *Revisions) partsOf(route string) []string {
+	if r.teams.Owner(route) == "" {
+		return nil
+	}
+	active, err := r.Resources(r.store.Active())
+	if err != nil {
+		return nil // other users of the active revision report the error
+	}
+	return teams.PartsOf(active, route)
+}

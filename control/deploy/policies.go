@@ -15,10 +15,11 @@ var ErrUnknownRoute = errors.New("is not in the active config")
 
 // Policies describes the options of an active route, with secrets redacted. For a split, it describes the first part.
 func (r *Revisions) Policies(name string) (lines []string, err error) {
-	resources, err := r.Resources(r.store.Active())
+	decoded, err := r.decode(r.store.Active())
 	if err != nil {
 		return nil, err
 	}
+	resources := decoded.resources
 	route := resources.Routes[name]
 	if route == nil {
 		return nil, fmt.Errorf("route %.200q %w", name, ErrUnknownRoute)
@@ -29,6 +30,7 @@ func (r *Revisions) Policies(name string) (lines []string, err error) {
 	}
 	// PoliciesOf omits the options whose effect explain shows.
 	alone := *resources
+	alone.Secrets = decoded.state.Resources(decoded.state.Owner(name)).Secrets
 	alone.Routes = map[string]*resourcev1.Route{name: route}
 	for _, change := range diff.Resources(nil, &alone) {
 		for _, line := range change.Details {
@@ -39,7 +41,7 @@ func (r *Revisions) Policies(name string) (lines []string, err error) {
 		}
 	}
 	for i, line := range lines {
-		lines[i] = strings.ToValidUTF8(resources.Secrets.RedactPolicy(line), "\uFFFD")
+		lines[i] = strings.ToValidUTF8(alone.Secrets.RedactPolicy(line), "\uFFFD")
 	}
 	return lines, nil
 }

@@ -47,14 +47,16 @@ func (p *Purges) Purge(
 	if err := checkPurge(m); err != nil {
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
+	routes := slices.Clone(m.GetRoutes())
 	for _, route := range m.GetRoutes() {
+		routes = append(routes, o.revisions.partsOf(route)...)
 		if !strings.HasPrefix(route, routePrefix) || !hasRoute(o.store.Active(), route) {
 			return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", route,
 				ErrNotInConfiguration)
 		}
 	}
 	key, err := p.append(ctx, &fleetv1.Purge{
-		Urls: m.GetUrls(), Prefixes: m.GetPrefixes(), Tags: m.GetTags(), Routes: m.GetRoutes(), RoutePrefix: routePrefix,
+		Urls: m.GetUrls(), Prefixes: m.GetPrefixes(), Tags: m.GetTags(), Routes: routes, RoutePrefix: routePrefix,
 	})
 	if err != nil {
 		return nil, err

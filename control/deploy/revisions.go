@@ -268,7 +268,7 @@ func (r *Revisions) addsSecrets(next *model.Resources) bool {
 
 // HideSecrets redacts secrets from a node's explain response. Nodes do not know which values are secret.
 func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
-	secrets, err := r.secretsOf(m.GetRevision())
+	secrets, err := r.secretsOf(m.GetRevision(), m.GetRoute())
 	if err != nil { // the revision is lost or pruned, so any value may be secret
 		m.Policies = nil
 		if m.Forward != nil {
@@ -288,7 +288,8 @@ func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 	}
 }
 
-func (r *Revisions) secretsOf(number uint64) (model.Secrets, error) {
+// secretsOf returns the secrets of a route's owner. Redacting those of other owners would confirm guesses of them.
+func (r *Revisions) secretsOf(number uint64, route string) (model.Secrets, error) {
 	revision := r.store.Active()
 	if number == 0 {
 		return nil, nil
@@ -299,11 +300,11 @@ func (r *Revisions) secretsOf(number uint64) (model.Secrets, error) {
 			return nil, err
 		}
 	}
-	resources, err := r.Resources(revision)
+	decoded, err := r.decode(revision)
 	if err != nil {
 		return nil, err
 	}
-	return resources.Secrets, nil
+	return decoded.state.Resources(decoded.state.Owner(route)).Secrets, nil
 }
 
 func changesBetween(current, next *model.Resources, stored *sites.Manager) []*operatorv1.Change {

@@ -122,7 +122,8 @@ func (r *Rollouts) apply(
 	if active := r.store.Active(); active != nil {
 		// Always replace a revision that lacks its access restrictions, even if the digest is unchanged.
 		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) &&
-			!r.revisions.changesRemovalLimit(resources) && r.revisions.RestrictionNote() == "" && !r.revisions.changesUnserved(next) {
+			!r.revisions.changesRemovalLimit(resources) && r.revisions.RestrictionNote() == "" &&
+			!r.revisions.changesUnserved(next) {
 			if !o.GetDryRun() {
 				if err := r.revisions.secrets.keep(ctx, resources.ControlSecrets); err != nil {
 					return nil, err
@@ -179,7 +180,7 @@ func (r *Rollouts) RollbackFor(
 ) (*operatorv1.ApplyResult, error) {
 	endsWaves := func() bool {
 		running := r.waves.Running()
-		return running != nil && (team == "" || team == running.GetRevision().GetTeam()) &&
+		return running != nil && team == running.GetRevision().GetTeam() &&
 			!o.GetDryRun() && (number == 0 || number == r.revisions.activeNumber())
 	}
 	if r.waves.AbortsWithoutLeader() && endsWaves() && r.unmetExpectation(team, o) == "" { // the lock requires a leader
@@ -256,7 +257,7 @@ func (r *Rollouts) RollbackFor(
 		message = fmt.Sprintf("rollback to revision %d", old.Number)
 	}
 	next := nextRevision{team: team, author: author, message: message, rollback: true, request: request}
-	if shared || decoded.state.HasTeams() {
+	if shared || decoded.state.HasTeams() || len(r.revisions.reservedNames(decoded.resources)) > 0 {
 		return r.rollBackOwner(ctx, old, next, o, emit)
 	}
 	next.resources, next.bundle, next.document = decoded.resources, old.Bundle, old.Document

@@ -20,16 +20,17 @@ import (
 
 // The generated routes and requests share a small vocabulary, so that they often compete.
 var (
-	someHosts    = []string{"a.test", "b.test", "x.a.test", "*.a.test", "*.x.a.test", "*.test", "xa.test"}
-	somePaths    = []string{"/", "/s", "/s/t", "/s/t/u", "/st", "/v"}
-	someRegexes  = []string{`^/s/t`, `^/s`, `u$`, `^/v|^/s`, `^/s/.*u`, `(?i)^/S`}
-	someGuards   = []string{jwt("one"), jwt("two"), "ip: {allow: [10.0.0.0/8]}", "ip: {allow: [10.1.0.0/16, 11.0.0.0/8]}", denyOne}
+	someHosts   = []string{"a.test", "b.test", "x.a.test", "*.a.test", "*.x.a.test", "*.test", "xa.test"}
+	somePaths   = []string{"/", "/s", "/s/t", "/s/t/u", "/st", "/v"}
+	someRegexes = []string{`^/s/t`, `^/s`, `u$`, `^/v|^/s`, `^/s/.*u`, `(?i)^/S`}
+	someGuards  = []string{
+		jwt("one"), jwt("two"), "ip: {allow: [10.0.0.0/8]}", "ip: {allow: [10.1.0.0/16, 11.0.0.0/8]}",
+		"ip: {deny: [10.1.2.3]}",
+	}
 	requestHosts = []string{"a.test", "b.test", "x.a.test", "y.a.test", "z.x.a.test", "xa.test", "c.test", "other"}
 	requestPaths = []string{"/", "/s", "/s/", "/s/t", "/s/tu", "/s/t/u", "/s/t/u/w", "/st", "/v", "/v/u", "/S"}
 	clients      = []string{"10.0.0.1", "10.1.0.1", "10.1.2.3", "11.0.0.1", "12.0.0.1"}
 )
-
-const denyOne = "ip: {deny: [10.1.2.3]}"
 
 func jwt(name string) string {
 	return fmt.Sprintf("auth: {jwt: {issuer: %s, audience: a, jwks_url: 'https://%[1]s.example/keys'}}", name)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -146,7 +147,7 @@ func (j *joiner) protect(c *Config, rules []*rule) []*rule {
 
 // derive adds a route for the part of a team's route that needs another guard than the rest.
 func (j *joiner) derive(c *Config, t *rule) {
-	name := fmt.Sprintf("%s [%s]", t.name, model.RuleText([]string{t.host}, t.match, t.path, ""))
+	name := partName(t.name, []string{t.host}, t.match, t.path)
 	if j.out.Routes[name] != nil {
 		j.errorf(t.name, "the name %q is needed for a part of this route", name)
 		return
@@ -161,6 +162,21 @@ func (j *joiner) derive(c *Config, t *rule) {
 		j.out.Pools[own], *pool = c.Resources.Pools[*pool], own
 	}
 	j.out.Routes[name] = route
+}
+
+func partName(route string, hosts []string, match resourcev1.PathMatch, path string) string {
+	return fmt.Sprintf("%s [%s]", route, model.RuleText(hosts, match, path, ""))
+}
+
+// PartsOf returns the sorted names of the routes that Join has derived from a team's route.
+func PartsOf(joined *model.Resources, route string) (names []string) {
+	for name, r := range joined.Routes {
+		if strings.HasPrefix(name, route) && name == partName(route, r.GetHosts(), r.GetMatch(), r.GetPath()) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // guarded returns a copy of t's route with t's guard. A route has one auth and one ip option, so the cluster's may

@@ -30,7 +30,8 @@ const regexOrderOffset = 1 << 20
 // use, and qualifies the names of routes, pools and services.
 func NewConfig(team string, document []byte, parsed *model.Resources) *Config {
 	r := &model.Resources{
-		Routes: make(map[string]*resourcev1.Route, len(parsed.Routes)), Pools: make(map[string]*resourcev1.Pool, len(parsed.Pools)),
+		Routes:  make(map[string]*resourcev1.Route, len(parsed.Routes)),
+		Pools:   make(map[string]*resourcev1.Pool, len(parsed.Pools)),
 		Secrets: parsed.Secrets, Guards: model.Guards{Cluster: parsed.Guards.Cluster, ClusterLine: parsed.Guards.ClusterLine},
 	}
 	for name, route := range parsed.Routes {

@@ -82,7 +82,9 @@ func TestCheck(t *testing.T) {
 	open := Grant{Hosts: []string{"*.shop.test", "shop.test"}}
 	paths := Grant{Hosts: open.Hosts, Paths: []string{"/shop"}}
 	limited := Grant{Hosts: open.Hosts, Backends: []string{"*.shop.internal", "10.1.0.0/16"}}
-	allowed := Grant{Hosts: open.Hosts, Allow: []string{"consul:shop-*", "kubernetes:shop/*", "srv:_a._tcp.test", "unix:/run/shop"}}
+	allowed := Grant{
+		Hosts: open.Hosts, Allow: []string{"consul:shop-*", "kubernetes:shop/*", "srv:_a._tcp.test", "unix:/run/shop"},
+	}
 	const own, backend = "hosts: [shop.test], ", "hosts: [shop.test], host: 10.1.0.1, "
 	for _, tc := range []struct {
 		grant       Grant
@@ -232,7 +234,8 @@ func TestJoin(t *testing.T) {
 func TestOwnersKeepTheirFiles(t *testing.T) {
 	const header = ", request_headers: {set: {X-Key: {file: %s}}}"
 	s := State{
-		"":     mustConfig(t, "", "defaults: {ip: {allow_file: office.txt}}, "+routes("host: a, ip: off, path: /a"+fmt.Sprintf(header, "cluster.txt"))),
+		"": mustConfig(t, "", "defaults: {ip: {allow_file: office.txt}}, "+
+			routes("host: a, ip: off, path: /a"+fmt.Sprintf(header, "cluster.txt"))),
 		"shop": mustConfig(t, "shop", routes("hosts: [shop.test], host: b"+fmt.Sprintf(header, "shop.txt"))),
 	}
 	joined, problems := s.Join("shop")

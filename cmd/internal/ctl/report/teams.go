@@ -32,8 +32,8 @@ func GetTeams(ctx context.Context, f output.Format, c *client.Conn, names []stri
 	for _, t := range m.GetTeams() {
 		g := t.GetGrant()
 		teams = append(teams, teamOutput{
-			t.GetName(), g.GetHosts(), output.OrEmpty(g.GetPaths()), output.OrEmpty(g.GetBackends()), output.OrEmpty(g.GetAllow()),
-			t.GetRoutes(), t.GetCreated().AsTime().Format(time.RFC3339),
+			t.GetName(), g.GetHosts(), output.OrEmpty(g.GetPaths()), output.OrEmpty(g.GetBackends()),
+			output.OrEmpty(g.GetAllow()), t.GetRoutes(), t.GetCreated().AsTime().Format(time.RFC3339),
 		})
 	}
 	teams, err = selectByName("team", teams, names, func(t teamOutput, name string) bool { return t.Name == name })
