@@ -171,7 +171,7 @@ rollouts: ## measure rollouts on 20 nodes into bin/rollouts.md; flags: ROLLOUTS=
 .PHONY: bench-control
 bench-control: ## benchmark a control node with 1,000 nodes into bin/scale.md; flags: SCALE="-short"
 	@mkdir -p bin
-	go run ./e2e/bench/scale -only 'apply|reconnect|swap|failover' -markdown bin/scale.md $(SCALE)
+	go run ./e2e/bench/scale -only 'apply|reconnect|swap|failover|endpoints' -markdown bin/scale.md $(SCALE)
 
 .PHONY: churn
 churn: ## measure node churn during applies into bin/churn.md; flags: CHURN="-churn 1m"

@@ -166,7 +166,8 @@ func TestBackupsContainServices(t *testing.T) {
 	addMember(t, old, "team/api", "10.0.0.1:80", 0)
 	join(t, old, &fleettest.Node{Name: "n1"})
 	mustApply(t, old, document(1))
-	if err := old.store.AppendAudit(t.Context(), audit.Entry{Actor: "admin", Method: "AddMembers", Time: time.Now()}); err != nil {
+	if err := old.store.AppendAudit(t.Context(),
+		audit.Entry{Actor: "admin", Method: "AddMembers", Time: time.Now()}); err != nil {
 		t.Fatal(err)
 	}
 	replacement := start(t, replacementFor(t, old))

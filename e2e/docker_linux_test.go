@@ -31,9 +31,10 @@ func (l *lab) startDocker(machine string) *dockerHost {
 	h := &dockerHost{lab: l, machine: machine, dir: dir}
 	script := `mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /etc/docker && mount -t tmpfs tmpfs /opt &&
 		exec dockerd -H "$0" --data-root "$1/data" --storage-driver vfs --iptables=false --ip-masq=false`
-	h.process = launch(l.t, command{name: "dockerd-" + machine, program: "nsenter", env: []string{"PATH=" + os.Getenv("PATH")}, args: []string{
-		"--net=/run/netns/" + l.machines[machine].namespace, "unshare", "--mount", "sh", "-c", script, h.url(), dir,
-	}})
+	h.process = launch(l.t, command{name: "dockerd-" + machine, program: "nsenter",
+		env: []string{"PATH=" + os.Getenv("PATH")}, args: []string{
+			"--net=/run/netns/" + l.machines[machine].namespace, "unshare", "--mount", "sh", "-c", script, h.url(), dir,
+		}})
 	l.t.Cleanup(func() { h.shutDown() })
 	eventually(l.t, "dockerd starts", func() string { return h.docker("version").problem(0, nil) })
 	busybox := testenv.Tool(l.t, "busybox") // must be linked statically
@@ -62,7 +63,8 @@ func (h *dockerHost) docker(args ...string) result {
 func (h *dockerHost) run(name string, port int) string {
 	h.lab.t.Helper()
 	h.docker("run", "--detach", "--name", name, "--label", "pyserve.service=api", "--publish", fmt.Sprint(port, ":80"),
-		"--stop-signal", "SIGUSR1", "--health-cmd", "/busybox test -f /www/healthz", "--health-interval", "300ms", "--health-retries", "100",
+		"--stop-signal", "SIGUSR1", "--health-cmd", "/busybox test -f /www/healthz", "--health-interval", "300ms",
+		"--health-retries", "100",
 		"app", "/busybox", "sh", "-c", `trap '' HUP; trap '/busybox sleep 2; exit' USR1
 			/busybox mkdir /www /bin; /busybox ln -s /busybox /bin/sh; /busybox sleep 1
 			echo > /www/index.html; /busybox httpd -p 80 -h /www; echo > /www/healthz
@@ -80,7 +82,8 @@ func TestRealDocker(t *testing.T) {
 	hosts := []*dockerHost{l.startDocker("n1"), l.startDocker("n2")}
 	l.pyserve("control", "control")
 	eventually(t, "control is ready", func() string { return needs200(l.statusLine("control", "127.0.0.1:7401", "/readyz")) })
-	join := []string{"--control", l.machines["control"].address + ":7400", "--token-file", filepath.Join(l.dir, "control", "join-token")}
+	join := []string{"--control", l.machines["control"].address + ":7400", "--token-file",
+		filepath.Join(l.dir, "control", "join-token")}
 	l.pyserve("node", "n3", join...)
 	members := make([]string, len(hosts))
 	for i, h := range hosts {

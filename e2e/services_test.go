@@ -109,7 +109,8 @@ func TestServiceReplace(t *testing.T) {
 			t.Fatalf("%s has served no request", name)
 		}
 	}
-	c.ctl("service", "replace", "api", local(freePort(t)), "--wait", "1s").must(t, 1, "not healthy within 1s", "nothing was changed")
+	c.ctl("service", "replace", "api", local(freePort(t)), "--wait", "1s").must(t, 1, "not healthy within 1s",
+		"nothing was changed")
 	hasMembers(t, c.ctl, address+"/command")
 	traffic.finish(t)
 	t.Logf("%d requests during %d deploys", traffic.good.Load(), deploys)
@@ -153,7 +154,8 @@ func TestServiceReplaceDrains(t *testing.T) {
 
 func container(b *backend) dockertest.Container {
 	return dockertest.Container{
-		Labels: map[string]string{"pyserve.service": "api"}, Ports: map[string][]string{"80/tcp": {fmt.Sprint("0.0.0.0:", b.port)}},
+		Labels: map[string]string{"pyserve.service": "api"},
+		Ports:  map[string][]string{"80/tcp": {fmt.Sprint("0.0.0.0:", b.port)}},
 	}
 }
 

@@ -28,7 +28,8 @@ func newGetCommand(s *settings) *cobra.Command {
   pyservectl get routes -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			return errors.New("get requires a subcommand: config, routes, backends, services, certificates, nodes, controls or listeners")
+			return errors.New("get requires a subcommand: " +
+				"config, routes, backends, services, certificates, nodes, controls or listeners")
 		},
 	}
 	cmd.AddCommand(newGetConfigCommand(s))

@@ -41,9 +41,10 @@ Exit code 1 means that not every connected node has confirmed the change yet.`,
 		Args: cobra.MinimumNArgs(2), PreRunE: checkMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request := &operatorv1.AddMembersRequest{Service: args[0], Addresses: args[1:], Ttl: durationpb.New(ttl)}
-			return s.changeMembers(cmd, args, 0, func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
+			call := func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
 				return c.AddMembers(ctx, request)
-			})
+			}
+			return s.changeMembers(cmd, args, 0, call)
 		},
 	}
 	cmd.Flags().DurationVar(&ttl, "ttl", 0, ttlUsage)
@@ -61,9 +62,10 @@ the change yet.`,
 		Example: `  pyservectl service remove api 10.0.0.3:8000`,
 		Args:    cobra.MinimumNArgs(2), PreRunE: checkMembers,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return s.changeMembers(cmd, args, 0, func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
+			call := func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
 				return c.RemoveMembers(ctx, &operatorv1.RemoveMembersRequest{Service: args[0], Addresses: args[1:]})
-			})
+			}
+			return s.changeMembers(cmd, args, 0, call)
 		},
 	}
 }
@@ -89,7 +91,8 @@ connected node has confirmed the switch. Keep the old members running in either 
 				return fmt.Errorf("--wait and --drain must not be negative: %s", min(wait, drain))
 			}
 			request := &operatorv1.ReplaceMembersRequest{
-				Service: args[0], Addresses: args[1:], Ttl: durationpb.New(ttl), Wait: durationpb.New(wait), Drain: durationpb.New(drain),
+				Service: args[0], Addresses: args[1:], Ttl: durationpb.New(ttl), Wait: durationpb.New(wait),
+				Drain: durationpb.New(drain),
 			}
 			replace := func(ctx context.Context, c *client.Conn) (*operatorv1.ChangeMembersResponse, error) {
 				return c.ReplaceMembers(ctx, request)

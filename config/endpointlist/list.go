@@ -66,7 +66,8 @@ func (l *List) Message(base *List) *fleetv1.EndpointList {
 			old = old[1:]
 		}
 		if !unchanged {
-			m.Endpoints = append(m.Endpoints, &fleetv1.ListedEndpoint{Address: e.Address, Weight: e.Weight, State: uint32(e.State)})
+			m.Endpoints = append(m.Endpoints,
+				&fleetv1.ListedEndpoint{Address: e.Address, Weight: e.Weight, State: uint32(e.State)})
 		}
 	}
 	for _, e := range old {
@@ -97,7 +98,8 @@ func merge(old []model.Endpoint, changed []*fleetv1.ListedEndpoint, removed []st
 	out := make([]model.Endpoint, 0, max(len(old)-len(removed), 0)+len(changed))
 	takeChanged := func() {
 		c := changed[0]
-		out = append(out, model.Endpoint{Address: c.GetAddress(), Weight: c.GetWeight(), State: model.EndpointState(c.GetState())})
+		out = append(out, model.Endpoint{Address: c.GetAddress(), Weight: c.GetWeight(),
+			State: model.EndpointState(c.GetState())})
 		changed = changed[1:]
 	}
 	for _, e := range old {

@@ -28,7 +28,8 @@ func TestDeltasReproduceRandomLists(t *testing.T) {
 		var endpoints []model.Endpoint
 		for range random.IntN(12) {
 			endpoints = append(endpoints, model.Endpoint{
-				Address: fmt.Sprintf("10.0.0.%d:80", random.IntN(12)), Weight: random.Uint32N(2), State: model.EndpointState(random.IntN(2)),
+				Address: fmt.Sprintf("10.0.0.%d:80", random.IntN(12)), Weight: random.Uint32N(2),
+				State: model.EndpointState(random.IntN(2)),
 			})
 		}
 		want := Sign(private, "k", Normalize(endpoints))
@@ -67,8 +68,9 @@ func TestApplyRejectsUnsignedChanges(t *testing.T) {
 
 func FuzzParseAddress(f *testing.F) {
 	for address, want := range map[string]string{
-		"10.0.0.1:080": "10.0.0.1:80", "[::FFFF:10.0.0.1]:1": "10.0.0.1:1", "[2001:DB8:0::1]:1": "[2001:db8::1]:1", "Web_1.a:1": "web_1.a:1",
-		"": "", "a": "", ":1": "", "a:0": "", "a:65536": "", "http://a:1": "", "0.0.0.0:1": "", "10.0.0.256:1": "", "a b:1": "",
+		"10.0.0.1:080": "10.0.0.1:80", "[::FFFF:10.0.0.1]:1": "10.0.0.1:1", "[2001:DB8:0::1]:1": "[2001:db8::1]:1",
+		"Web_1.a:1": "web_1.a:1",
+		"":          "", "a": "", ":1": "", "a:0": "", "a:65536": "", "http://a:1": "", "0.0.0.0:1": "", "10.0.0.256:1": "", "a b:1": "",
 		"unix:/run/a.sock": "", "[fe80::1%eth0]:1": "", "::1:80": "",
 	} {
 		if got, _ := ParseAddress(address); got != want {
@@ -86,7 +88,8 @@ func FuzzParseAddress(f *testing.F) {
 
 func TestBackends(t *testing.T) {
 	for backend, want := range map[string][]string{
-		"10.0.0.1:80": nil, "{service: a}": {"service:a"}, "{consul: a, tags: [b]}": {"consul:a?tag=b"}, "{kubernetes: a/b}": {"kubernetes:a/b"},
+		"10.0.0.1:80": nil, "{service: a}": {"service:a"}, "{consul: a, tags: [b]}": {"consul:a?tag=b"},
+		"{kubernetes: a/b}": {"kubernetes:a/b"},
 	} {
 		resources, problems := config.Parse([]byte("server: {reverse_proxy: [{path: /, backends: ["+backend+"]}]}"), nil)
 		if resources == nil {

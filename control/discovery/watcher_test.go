@@ -94,12 +94,13 @@ func TestGracePeriod(t *testing.T) {
 }
 
 func TestSilentSourceResumesFromPreviousList(t *testing.T) {
-	withWatcher(t, List{Endpoints: []model.Endpoint{{Address: "a"}}}, func(t *testing.T, w *Watcher, s *manualSource, check func(string)) {
-		if err := w.Await(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		check("a/0 no response within 5s")
-		s.update(nil, nil)
-		check("a/3")
-	})
+	withWatcher(t, List{Endpoints: []model.Endpoint{{Address: "a"}}},
+		func(t *testing.T, w *Watcher, s *manualSource, check func(string)) {
+			if err := w.Await(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			check("a/0 no response within 5s")
+			s.update(nil, nil)
+			check("a/3")
+		})
 }

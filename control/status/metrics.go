@@ -40,7 +40,8 @@ func (s *Status) Collector() prometheus.Collector {
 			"1 for the state of the latest wave rollout, 0 for the other states. Only the leader reports it.",
 			[]string{"state"}, nil),
 		stale: prometheus.NewDesc("pyserve_control_discovery_stale_seconds",
-			"Age of the oldest endpoint list that cannot be updated, or 0 if all are current. Only the leader reports it.", nil, nil),
+			"Age of the oldest endpoint list that cannot be updated, or 0 if all are current. Only the leader reports it.",
+			nil, nil),
 		wave: prometheus.NewDesc("pyserve_control_rollout_wave",
 			"The current wave of the running rollout, or 0 if there is none. Only the leader reports it.", nil, nil),
 	}

@@ -18,7 +18,8 @@ import (
 
 func serviceBundle(t *testing.T, name string) *bundle.Bundle {
 	t.Helper()
-	document := "server: {host: 127.0.0.1, reverse_proxy: [{path: /, backends: [{service: " + name + "}], health_check: {type: none}}]}"
+	document := "server: {host: 127.0.0.1, reverse_proxy: [{path: /, backends: [{service: " + name +
+		"}], health_check: {type: none}}]}"
 	resources, problems := config.Parse([]byte(document), nil)
 	if resources == nil {
 		t.Fatal(problems)
@@ -33,7 +34,8 @@ func serviceBundle(t *testing.T, name string) *bundle.Bundle {
 func listUpdate(key ed25519.PrivateKey, number uint64, services ...string) *fleetv1.ToNode {
 	m := &fleetv1.EndpointUpdate{Version: &fleetv1.EndpointVersion{Epoch: 1, Number: number}}
 	for _, name := range services {
-		m.Lists = append(m.Lists, endpointlist.Sign(key, "service:"+name, []model.Endpoint{{Address: name + ".test:1"}}).Message(nil))
+		m.Lists = append(m.Lists, endpointlist.Sign(key, "service:"+name,
+			[]model.Endpoint{{Address: name + ".test:1"}}).Message(nil))
 	}
 	return &fleetv1.ToNode{Message: &fleetv1.ToNode_Endpoints{Endpoints: m}}
 }

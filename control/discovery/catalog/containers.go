@@ -123,7 +123,8 @@ func (c *Catalog) Notes() (notes []string) {
 		for _, container := range node.Status.GetDocker().GetContainers() {
 			if _, err := containerAddress(node.Host, container); err != nil {
 				if ignored++; ignored <= maxNotes {
-					notes = append(notes, fmt.Sprintf("container %s on node %s is ignored: %v", container.GetName(), node.Name, err))
+					notes = append(notes,
+						fmt.Sprintf("container %s on node %s is ignored: %v", container.GetName(), node.Name, err))
 				}
 			}
 		}

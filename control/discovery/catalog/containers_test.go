@@ -37,7 +37,8 @@ func TestLargestListFitsInAnEntry(t *testing.T) {
 	list := &storev1.MemberList{}
 	for range model.MaxEndpoints { // IPv6 addresses with a random interface ID compress worst
 		id := random.Uint64()
-		address := fmt.Sprintf("[2001:db8:0:%x:%x:%x:%x:%x]:8080", random.IntN(256), id>>48, id>>32&0xffff, id>>16&0xffff, id&0xffff)
+		address := fmt.Sprintf("[2001:db8:0:%x:%x:%x:%x:%x]:8080", random.IntN(256), id>>48, id>>32&0xffff, id>>16&0xffff,
+			id&0xffff)
 		list.Members = append(list.Members, &storev1.Member{Address: address})
 	}
 	value, err := encode(list)

@@ -16,7 +16,9 @@ import (
 // Prepare delivers the lists that the next revision needs, so that its first request finds them. A dry run stores
 // nothing. Prepare returns warnings, and a refusal if a source is not configured, or if it is unreachable and an active
 // route would be left without endpoints.
-func (c *Catalog) Prepare(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string, refusal string, err error) {
+func (c *Catalog) Prepare(
+	ctx context.Context, next *model.Resources, dryRun bool,
+) (warnings []string, refusal string, err error) {
 	needed := backends{}
 	for _, pool := range next.Pools {
 		for _, b := range pool.GetBackends() {
@@ -36,7 +38,8 @@ func (c *Catalog) Prepare(ctx context.Context, next *model.Resources, dryRun boo
 		}
 		if isService(key) {
 			if len(s.byKey[key].members()) == 0 {
-				warnings = append(warnings, key+" has no members yet; add them with pyservectl service add, or with Docker labels")
+				warnings = append(warnings,
+					key+" has no members yet; add them with pyservectl service add, or with Docker labels")
 			}
 		} else if _, err := c.Sources.For(needed[key]); err != nil {
 			return nil, fmt.Sprintf("backend %s %v on the control nodes", key, err), nil

@@ -184,7 +184,9 @@ func (c *Catalog) healthObstacle(ctx context.Context, ch change) string {
 }
 
 // awaitDrained waits up to timeout until the endpoints are idle. It returns their remaining requests and tunnels.
-func (c *Catalog) awaitDrained(ctx context.Context, query *fleetv1.EndpointQuery, timeout time.Duration) (open uint64, err error) {
+func (c *Catalog) awaitDrained(
+	ctx context.Context, query *fleetv1.EndpointQuery, timeout time.Duration,
+) (open uint64, err error) {
 	deadline := time.Now().Add(timeout)
 	for {
 		open, complete := uint64(0), true

@@ -83,7 +83,9 @@ func (ch change) activate(members []*storev1.Member, now time.Time) []*storev1.M
 }
 
 // Add adds members to a service. Adding a member again replaces its TTL.
-func (c *Catalog) Add(ctx context.Context, m *operatorv1.AddMembersRequest, author string) (*operatorv1.ChangeMembersResponse, error) {
+func (c *Catalog) Add(
+	ctx context.Context, m *operatorv1.AddMembersRequest, author string,
+) (*operatorv1.ChangeMembersResponse, error) {
 	ch, err := parseChange(ctx, m.GetService(), m.GetAddresses(), m.GetTtl())
 	if err != nil {
 		return nil, err
@@ -144,7 +146,9 @@ func (c *Catalog) Remove(
 }
 
 // editMembers stores the members that edit returns, and journals the change. edit must not modify its argument.
-func (c *Catalog) editMembers(ctx context.Context, key, author string, edit func([]*storev1.Member) ([]*storev1.Member, error)) error {
+func (c *Catalog) editMembers(
+	ctx context.Context, key, author string, edit func([]*storev1.Member) ([]*storev1.Member, error),
+) error {
 	var before, after []*storev1.Member
 	_, err := c.records.update(ctx, key, func(old *storev1.MemberList) (_ *storev1.MemberList, err error) {
 		before = old.GetMembers()

@@ -47,7 +47,8 @@ func TestEndpointListsTravelAsDeltas(t *testing.T) {
 			m := c.Receive().GetEndpoints()
 			got := []string{fmt.Sprint(m.GetVersion().GetNumber(), m.GetRemoved())}
 			for _, l := range m.GetLists() {
-				got = append(got, fmt.Sprintf("%s delta=%v +%d -%d", l.GetKey(), l.GetDelta(), len(l.GetEndpoints()), len(l.GetRemoved())))
+				got = append(got, fmt.Sprintf("%s delta=%v +%d -%d", l.GetKey(), l.GetDelta(), len(l.GetEndpoints()),
+					len(l.GetRemoved())))
 			}
 			if got := strings.Join(got, " "); got != want {
 				t.Errorf("got %q, want %q", got, want)

@@ -133,13 +133,15 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 		return err
 	}
 	defer backend.close()
-	source := &fakeConsul{size: e.Endpoints, port: backend.port, changed: make(chan struct{}), pending: map[string]*pendingChange{}}
+	source := &fakeConsul{size: e.Endpoints, port: backend.port, changed: make(chan struct{}),
+		pending: map[string]*pendingChange{}}
 	consul, err := b.startServer(source)
 	if err != nil {
 		return err
 	}
 	defer consul.close()
-	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints), "env", fmt.Sprint("PYSERVE_CONSUL=http://127.0.0.1:", consul.port))
+	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints), "env",
+		fmt.Sprint("PYSERVE_CONSUL=http://127.0.0.1:", consul.port))
 	if err != nil {
 		return err
 	}
@@ -221,6 +223,7 @@ func endpointTable(b *bytes.Buffer, rows []endpointChurn) {
 		p99 := harness.Quantile(e.Delays, 0.99)
 		fmt.Fprintf(b, "| %d | %d | %s / %s | %s | %.1f / %.1f %% | %s / %s | %s / %s | %.0f %% |\n",
 			e.Endpoints, e.PerSecond, ms(harness.Quantile(e.Delays, 0.5)), ms(p99), harness.Met(p99 <= endpointTarget),
-			100*e.QuietCPU, 100*e.NodeCPU, size(e.Memory[0]), size(e.Memory[1]), ms(e.Quiet.P99), ms(e.Churning.P99), 100*e.ControlCPU)
+			100*e.QuietCPU, 100*e.NodeCPU, size(e.Memory[0]), size(e.Memory[1]), ms(e.Quiet.P99), ms(e.Churning.P99),
+			100*e.ControlCPU)
 	}
 }

@@ -106,7 +106,8 @@ func (c *container) port() (string, error) {
 		return strconv.FormatUint(port, 10), nil
 	}
 	var published, exposed []string
-	for _, name := range slices.Concat(slices.Collect(maps.Keys(c.NetworkSettings.Ports)), slices.Collect(maps.Keys(c.Config.ExposedPorts))) {
+	for _, name := range slices.Concat(slices.Collect(maps.Keys(c.NetworkSettings.Ports)),
+		slices.Collect(maps.Keys(c.Config.ExposedPorts))) {
 		if port, ok := strings.CutSuffix(name, "/tcp"); ok {
 			if exposed = append(exposed, port); len(c.NetworkSettings.Ports[name]) > 0 {
 				published = append(published, port)
@@ -140,5 +141,6 @@ func signalNumber(signal string) string {
 // stopsAt reports whether the signal of a kill event ends the container. Docker emits the same event for a reload.
 func (c *container) stopsAt(signal string) bool {
 	number := signalNumber(signal)
-	return number == linuxSignals["KILL"] || number == linuxSignals["TERM"] || number != "" && number == signalNumber(c.Config.StopSignal)
+	return number == linuxSignals["KILL"] || number == linuxSignals["TERM"] ||
+		number != "" && number == signalNumber(c.Config.StopSignal)
 }

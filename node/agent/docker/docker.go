@@ -245,7 +245,8 @@ func (w *Watcher) publish(failure error) {
 
 func (w *Watcher) describe(m *member) *fleetv1.Container {
 	service := m.Config.Labels[serviceLabel]
-	c := &fleetv1.Container{Name: visible.Short(strings.TrimPrefix(m.Name, "/"), maxText), Service: visible.Short(service, maxText)}
+	c := &fleetv1.Container{Name: visible.Short(strings.TrimPrefix(m.Name, "/"), maxText),
+		Service: visible.Short(service, maxText)}
 	address, err := m.address(w.standalone)
 	if err = cmp.Or(endpointlist.CheckService(service), err); err != nil {
 		c.Problem = visible.Short(err.Error(), maxText)
@@ -263,9 +264,11 @@ func (w *Watcher) describe(m *member) *fleetv1.Container {
 func (w *Watcher) logChanges(old, next *fleetv1.DockerReport) {
 	switch {
 	case next.GetError() != "" && old.GetError() == "":
-		w.logger.Warn("cannot read from Docker; keeping the last containers and retrying", "socket", w.socket, "error", next.GetError())
+		w.logger.Warn("cannot read from Docker; keeping the last containers and retrying", "socket", w.socket, "error",
+			next.GetError())
 	case next.GetError() == "" && (old.GetError() != "" || !old.GetListed()):
-		w.logger.Info("connected to Docker", "socket", w.socket, "api", w.client.prefix[2:], "containers", len(next.GetContainers()))
+		w.logger.Info("connected to Docker", "socket", w.socket, "api", w.client.prefix[2:], "containers",
+			len(next.GetContainers()))
 	}
 	known := map[string]string{}
 	for _, c := range old.GetContainers() {

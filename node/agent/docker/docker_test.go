@@ -207,7 +207,8 @@ func TestSameSocket(t *testing.T) {
 		}
 	}
 	paths := map[string]bool{
-		"run/docker.sock": true, "run//./docker.sock": true, "alias": true, "deep/../docker.sock": true, "run/app.sock": false, "loop": false,
+		"run/docker.sock": true, "run//./docker.sock": true, "alias": true, "deep/../docker.sock": true,
+		"run/app.sock": false, "loop": false,
 	}
 	check := func() {
 		t.Helper()

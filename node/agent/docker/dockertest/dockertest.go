@@ -47,7 +47,8 @@ func Start(t testing.TB, version string) *Daemon {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &Daemon{Socket: filepath.Join(dir, "docker.sock"), t: t, containers: map[string]Container{}, streams: map[chan []byte]bool{}}
+	d := &Daemon{Socket: filepath.Join(dir, "docker.sock"), t: t, containers: map[string]Container{},
+		streams: map[chan []byte]bool{}}
 	t.Cleanup(func() {
 		d.Stop()
 		os.RemoveAll(dir)
