@@ -25,9 +25,14 @@ const maxRoutes = 25,
 // graph returns the columns of boxes for some routes. A box lists its parents in the previous column.
 function graph(routes) {
   const columns = [new Map(), new Map(), new Map(), new Map()];
+  const freeRow = [0, 0, 0, 0];
   const add = (column, key, parent, describe) => {
-    if (!columns[column].has(key))
-      columns[column].set(key, { title: key, row: columns[column].size, parents: new Set(), ...describe() });
+    if (!columns[column].has(key)) {
+      // A box is level with its first parent if there is room, and below the children of the boxes above it.
+      const row = Math.max(parent?.row ?? 0, ...(column > 0 ? freeRow.slice(column) : [freeRow[0]]));
+      freeRow[column] = row + 1;
+      columns[column].set(key, { title: key, row, parents: new Set(), ...describe() });
+    }
     const box = columns[column].get(key);
     if (parent) box.parents.add(parent);
     return box;
@@ -89,8 +94,10 @@ function related(columns, box) {
   return all;
 }
 
+const spacers = length => Array.from({ length }, () => h('div.spacer'));
+
 function draw(columns, focused, onFocus) {
-  const rows = Math.max(...columns.map(column => column.length));
+  const rows = Math.max(...columns.map(column => column.at(-1).row + 1));
   const target = columns[focused?.column]?.find(box => box.title === focused.title),
     lit = target && related(columns, target);
   const faded = (...boxes) => (lit && !boxes.every(box => lit.has(box)) ? '.faded' : '');
@@ -137,7 +144,7 @@ function draw(columns, focused, onFocus) {
         h(
           'div.lane',
           h('h2', ['Listeners', 'Routes', 'Backends', 'Endpoints'][i]),
-          column.map(box => boxView(box, i)),
+          column.map((box, at) => [spacers(box.row - (column[at - 1]?.row ?? -1) - 1), boxView(box, i)]),
         ),
       ]),
     ),

@@ -81,7 +81,7 @@ export function routesPage() {
 
 const tcpFacts = route =>
   facts([
-    ['Protocol', 'TCP'],
+    ['Protocol', ['TCP', dim(' · each connection counts as one request')]],
     ['Listener', [route.listen, tag(route.listeners.join(', '))]],
     ['Server names', route.hosts.length > 0 ? some(route.hosts, undefined, 20) : 'any'],
     ['Owner', route.team],
