@@ -70,7 +70,7 @@ func TestDashboardNamesIncidents(t *testing.T) {
 	}
 
 	doomed.kill()
-	names("dead endpoint", local(doomedPort), "/pair")
+	names("dead endpoint", "Endpoint "+local(doomedPort)+" is un", "/pair")
 	c.mustApply(strings.Replace(document, ", "+local(doomedPort), "", 1))
 
 	failing.Store(true)

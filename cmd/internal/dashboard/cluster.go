@@ -19,6 +19,8 @@ type cluster struct {
 	routes   *operatorv1.ListRoutesResponse
 	routesOf string // the revision and digest of routes
 
+	unreachable []unreachable
+
 	results map[string]error // of each feed's last poll
 	verdict *verdict         // nil until complete
 }

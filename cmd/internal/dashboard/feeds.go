@@ -33,6 +33,7 @@ var feeds = []feed{
 	{name: "status", interval: time.Second, load: loadStatus},
 	{name: "problems", interval: time.Second / 2, load: loadProblems, internal: true},
 	{name: "traffic", interval: time.Second / 2, load: loadTraffic},
+	{name: "unreachable", interval: time.Second / 2, load: loadUnreachable, internal: true},
 	{name: "backends", interval: time.Second, load: loadBackends},
 	{name: "routes", interval: time.Second, load: loadRoutes},
 	{name: "controls", interval: time.Second, load: loadControls},

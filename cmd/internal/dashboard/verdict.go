@@ -228,19 +228,19 @@ func outage(e endpoint) (state, reason string) {
 
 func (v *verdict) addEndpoints(c *cluster) {
 	reported := map[string]bool{}
-	check := func(backend string, e endpoint) {
-		state, reason := outage(e)
-		if state == "" {
-			return
-		}
+	add := func(backend, name, state, reason string) {
 		mark(v.Backends, backend, levelWarn, "degraded")
-		name := e.GetAddress()
 		if name != backend {
 			name += " of " + backend
 		}
 		if !reported[name] {
 			reported[name] = true
 			v.add(levelWarn, "endpoint", "Endpoint "+name+" is "+state, reason, link("backend", "address", backend))
+		}
+	}
+	check := func(backend string, e endpoint) {
+		if state, reason := outage(e); state != "" {
+			add(backend, e.GetAddress(), state, reason)
 		}
 	}
 	for _, b := range c.backends {
@@ -253,6 +253,12 @@ func (v *verdict) addEndpoints(c *cluster) {
 		for _, e := range b.Endpoints {
 			check(b.Address, e)
 		}
+	}
+	for _, u := range c.unreachable {
+		if u.endpoint == u.backend {
+			mark(v.Backends, u.backend, levelBad, "unreachable")
+		}
+		add(u.backend, u.endpoint, "unreachable", u.reason)
 	}
 }
 

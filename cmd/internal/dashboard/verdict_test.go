@@ -74,6 +74,15 @@ func TestVerdict(t *testing.T) {
 			"bad Route /api has no healthy backend route?name=%2Fapi 2 down",
 		},
 		{
+			"a dead endpoint before its health check fails",
+			messages{
+				backends(&backend{Address: "a:1", State: "healthy"}),
+				&operatorv1.GetTrafficResponse{Backends: map[string]*operatorv1.Rates{"a:1": {Requests: 50, Errors: 0.1}}},
+				&operatorv1.ExplainBackendResponse{Backends: []*fleetv1.Evidence{{Refused: "connection refused"}}},
+			},
+			"warn Endpoint a:1 is unreachable backend?address=a%3A1 1 degraded",
+		},
+		{
 			"failures hidden by retries", messages{
 				backends(&backend{Address: "a:1", State: "unknown"}),
 				&operatorv1.GetTrafficResponse{Backends: map[string]*operatorv1.Rates{"a:1": {Requests: 0.1, Errors: 0.1}}},

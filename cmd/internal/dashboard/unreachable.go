@@ -1,0 +1,51 @@
+package dashboard
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
+)
+
+// maxSuspects limits the backends that one poll asks about.
+const maxSuspects = 10
+
+// unreachable is an endpoint that a node avoids because it cannot connect to it.
+type unreachable struct{ backend, endpoint, reason string }
+
+// loadUnreachable asks the busiest node about backends with failed attempts. A node avoids a dead endpoint after one
+// failed connection, so its counters barely change, and by default its health check takes 15 s to notice.
+func loadUnreachable(ctx context.Context, s *session) (any, func(*cluster), error) {
+	var suspects []string
+	var node string
+	s.view(func(c *cluster) {
+		for _, u := range c.unreachable {
+			suspects = append(suspects, u.backend)
+		}
+		suspects = slices.Compact(suspects)
+		for _, address := range mostErrorsFirst(c.traffic.GetBackends()) {
+			if len(suspects) < maxSuspects && !slices.Contains(suspects, address) {
+				suspects = append(suspects, address)
+			}
+		}
+		nodes := c.traffic.GetNodes()
+		for name, r := range nodes {
+			if r.GetRequests() > nodes[node].GetRequests() {
+				node = name
+			}
+		}
+	})
+	var found []unreachable
+	for _, address := range suspects {
+		// An error means that the backend or the node is gone, which other feeds report.
+		m, _ := s.ExplainBackend(ctx, &operatorv1.ExplainBackendRequest{Address: address, Node: node})
+		for _, e := range m.GetBackends() {
+			if e.GetRefused() != "" {
+				reason := "node " + m.GetNode() + ": " + e.GetRefused()
+				found = append(found, unreachable{address, cmp.Or(e.GetEndpoint(), address), reason})
+			}
+		}
+	}
+	return nil, func(c *cluster) { c.unreachable = found }, nil
+}
