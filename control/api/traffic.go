@@ -6,6 +6,7 @@ import (
 	"maps"
 	"time"
 
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/teams"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -30,7 +31,7 @@ func (o *operator) GetRoutePolicies(
 	ctx context.Context, request *operatorv1.GetRoutePoliciesRequest,
 ) (*operatorv1.GetRoutePoliciesResponse, error) {
 	if team := teamOf(ctx); team != "" && !teams.Owns(team, request.GetRoute()) {
-		return nil, fmt.Errorf("route %.200q is %w", request.GetRoute(), teams.ErrOutsideGrant)
+		return nil, fmt.Errorf("route %.200q %w of team %s", request.GetRoute(), deploy.ErrUnknownRoute, team)
 	}
 	policies, err := o.control.Revisions.Policies(request.GetRoute())
 	return &operatorv1.GetRoutePoliciesResponse{Policies: policies}, err

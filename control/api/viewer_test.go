@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/control"
 	"github.com/pyserve/pyserve/control/access/identity"
+	"github.com/pyserve/pyserve/control/deploy"
 	"github.com/pyserve/pyserve/control/teams"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
@@ -74,7 +75,7 @@ func TestTeamSeesOnlyItsOwnTraffic(t *testing.T) {
 		}
 	}
 	_, err := o.GetRoutePolicies(ctx, &operatorv1.GetRoutePoliciesRequest{Route: "/admin"})
-	if !errors.Is(err, teams.ErrOutsideGrant) {
-		t.Errorf("policies of another owner's route: got %v, want %v", err, teams.ErrOutsideGrant)
+	if !errors.Is(err, deploy.ErrUnknownRoute) {
+		t.Errorf("policies of another owner's route: got %v, want %v", err, deploy.ErrUnknownRoute)
 	}
 }
