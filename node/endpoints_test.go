@@ -18,6 +18,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -140,5 +141,20 @@ func TestFailingEndpointIsEjected(t *testing.T) {
 	})
 	if got := n.Evidence(list[0].Address).GetEvidence(); len(got) != 1 || got[0].GetEndpoint() != list[0].Address {
 		t.Errorf("evidence %v, want one entry for %s", got, list[0].Address)
+	}
+}
+
+func TestFailedConnectTriesTheOtherEndpoints(t *testing.T) {
+	ports := []uint32{textBackend(t, "live")}
+	for range 5 {
+		ports = append(ports, proxytest.ClosedPort(t))
+	}
+	n := newNode(t, Options{})
+	apply(t, n, 1, serviceRoute())
+	n.SetEndpoints("service:api", loopbackEndpoints(ports...))
+	for range 6 {
+		if status, _, _ := getAPI(t, n, ""); status != http.StatusOK {
+			t.Fatalf("status %d, want 200", status)
+		}
 	}
 }

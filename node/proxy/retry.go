@@ -31,6 +31,15 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 		d.failover = false
 		return fw.selection.Retry(true)
 	}
+	if fw.mayRedial(f) {
+		if next := fw.selection.Retry(false); next != nil {
+			if !fw.prepareRetry(f) {
+				return nil
+			}
+			fw.attempt.declines.attempts++ // not counted as a retry
+			return next
+		}
+	}
 	p := fw.route.retries
 	if f == nil && p == nil || f != nil && !mayFailOver(f) || !p.Allows(fw.attemptResult(f)) || !fw.canRepeat(f) {
 		return nil
@@ -48,6 +57,19 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 		return nil
 	}
 	return next
+}
+
+// maxRedials limits the failed connects after which a request tries another endpoint without a retry.
+const maxRedials = 8
+
+// mayRedial reports whether f is a failed connect to one of several endpoints. Trying the other addresses of a name
+// is part of connecting, so the retry policy does not apply.
+func (fw *forwarder) mayRedial(f *Failure) bool {
+	if f == nil || !f.unsent || !mayFailOver(f) {
+		return false
+	}
+	_, dial := errors.AsType[*upstream.DialError](f.Err)
+	return dial && fw.attempt.number < min(len(fw.attempt.backend.Configured().Endpoints()), maxRedials+1) && fw.canRepeat(f)
 }
 
 // mayFailOver reports whether another backend might succeed after f. Among local resource shortages, only

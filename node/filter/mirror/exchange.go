@@ -37,6 +37,12 @@ func (t *Target) exchange(lifetime context.Context, c Copy) error {
 	defer cancel()
 	b := t.backend.AnyEndpoint()
 	conn, err := connect(ctx, b, c)
+	for _, other := range t.backend.Endpoints() { // a mirror has no health check
+		if err != nil && ctx.Err() == nil && other != b {
+			b = other
+			conn, err = connect(ctx, b, c)
+		}
+	}
 	if err != nil {
 		return err
 	}

@@ -89,7 +89,7 @@ type Watcher struct {
 	foundAt      time.Time     // when a lookup last returned records
 	interval     time.Duration // the last TTL, within bounds
 	failures     int           // consecutive lookups that failed completely or for one family
-	replacements int           // consecutive answers that both added and removed addresses
+	replacements int           // consecutive answers that replaced most addresses
 	goneSince    time.Time     // time of the first NXDOMAIN, or zero if the name exists
 	families     families
 }
@@ -99,7 +99,7 @@ type Watcher struct {
 func Watch(q Query, o *Options, last *Answer, logger *slog.Logger, changed func(*Answer)) *Watcher {
 	w := newWatcher(q, o, logger, changed)
 	if last != nil && len(last.Records) > 0 {
-		w.found, w.foundAt, w.goneSince, w.interval = sorted(slices.Clone(last.Records)), last.Resolved, last.Resolved, MinInterval
+		w.found, w.foundAt, w.interval = sorted(slices.Clone(last.Records)), last.Resolved, MinInterval
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	w.cancel = cancel
@@ -285,7 +285,7 @@ func (w *Watcher) accept(found []Record, err error) {
 		w.failures = 0
 	}
 	added, removed := countAbsent(found, w.found), countAbsent(w.found, found)
-	if w.replacements++; added == 0 || removed == 0 {
+	if w.replacements++; added == 0 || 2*removed <= len(w.found) { // a rolling update replaces few at a time
 		w.replacements = 0
 	}
 	switch {
