@@ -36,7 +36,7 @@ func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
 		}
 		edit := func(old *storev1.MemberList) (*storev1.MemberList, error) {
 			members := slices.DeleteFunc(slices.Clone(old.GetMembers()), func(m *storev1.Member) bool {
-				return m.GetNode() != "" && !silent[m.GetNode()] || m.GetExpires() != nil && !m.GetExpires().AsTime().After(now)
+				return m.GetNode() != "" && !silent[m.GetNode()] || l.term.expired(m, now)
 			})
 			members = append(members, reported[key]...)
 			slices.SortFunc(members, compareMembers)

@@ -67,6 +67,7 @@ type leader struct {
 	stored map[string]uint64
 	// notBefore is the earliest time for the next write of each list, by key.
 	notBefore map[string]time.Time
+	term      term
 }
 
 // write is a pending change of one list.
@@ -79,7 +80,10 @@ type write struct {
 }
 
 func (c *Catalog) lead(ctx context.Context, tick <-chan time.Time) {
-	l := &leader{c, discovery.NewWatcher(c.Sources, c.Logger), map[string]uint64{}, map[string]time.Time{}}
+	l := &leader{
+		c, discovery.NewWatcher(c.Sources, c.Logger), map[string]uint64{}, map[string]time.Time{},
+		newTerm(c.Now(), c.records.current()),
+	}
 	defer l.watcher.Stop()
 	nodesChanged, stop := c.Fleet.Watch()
 	defer stop()
