@@ -161,6 +161,33 @@ func TestMembersExpire(t *testing.T) {
 	testenv.Eventually(t, "one member expires", func() bool { return membersOf(t, c) == "api=permanent:1 api=renewed:1" })
 }
 
+func TestMembersDoNotExpireDuringAReplacement(t *testing.T) {
+	o := optionsFor(t.TempDir())
+	ahead := withClock(&o)
+	c := start(t, o)
+	join(t, c, &fleettest.Node{Name: "n1"}) // never confirms that a member is healthy
+	mustApply(t, c, routeTo("{service: api}"))
+	addMember(t, c, "api", "kept:1", time.Hour)
+	addMember(t, c, "other", "expires:1", 2*time.Hour)
+	ctx, cancel := context.WithCancel(t.Context())
+	var replacing sync.WaitGroup
+	defer replacing.Wait()
+	defer cancel()
+	replacing.Go(func() {
+		m := &operatorv1.ReplaceMembersRequest{
+			Service: "api", Addresses: []string{"kept:1", "new:1"}, Wait: durationpb.New(5 * time.Hour),
+		}
+		if _, err := c.Catalog.Replace(ctx, m, "admin"); !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v, want %v", err, context.Canceled)
+		}
+	})
+	testenv.Eventually(t, "the new member is pending", func() bool { return strings.Contains(membersOf(t, c), "new:1") })
+	ahead.Add(int64(3 * time.Hour))
+	testenv.Eventually(t, "only the other service's member expires", func() bool {
+		return membersOf(t, c) == "api=kept:1 api=new:1"
+	})
+}
+
 func TestBackupsContainServices(t *testing.T) {
 	old := start(t, optionsFor(t.TempDir()))
 	addMember(t, old, "team/api", "10.0.0.1:80", 0)

@@ -43,6 +43,7 @@ type Options struct {
 type Catalog struct {
 	Options
 	records   *records
+	hosts     hostCache
 	published *snapshot // used only by FollowStore
 
 	usedMu sync.Mutex // guards used

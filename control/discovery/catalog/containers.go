@@ -3,6 +3,7 @@ package catalog
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -18,7 +19,7 @@ import (
 // serviceWrites returns the changes that expired members and the nodes' containers require. A service in use always has
 // a list, since nodes keep one that the control plane lacks.
 func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
-	reported, silent := containers(l.Presence.Nodes())
+	reported, silent := containers(dockerHosts(l.Presence.RegisteredNodes(), l.Presence.Forgotten), l.hosts.lookup)
 	keys := map[string]bool{}
 	for key := range reported {
 		keys[key] = true
@@ -30,13 +31,16 @@ func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
 		keys[key] = isService(key)
 	}
 	now := l.Now()
+	l.mu.Lock()
+	replacing := maps.Clone(l.replacing) // a replacement may wait for longer than the TTL of a member that it keeps
+	l.mu.Unlock()
 	for key, service := range keys {
 		if !service {
 			continue
 		}
 		edit := func(old *storev1.MemberList) (*storev1.MemberList, error) {
 			members := slices.DeleteFunc(slices.Clone(old.GetMembers()), func(m *storev1.Member) bool {
-				return m.GetNode() != "" && !silent[m.GetNode()] || l.term.expired(m, now)
+				return m.GetNode() != "" && !silent[m.GetNode()] || !replacing[key] && l.term.expired(m, now)
 			})
 			members = append(members, reported[key]...)
 			slices.SortFunc(members, compareMembers)
@@ -58,9 +62,15 @@ func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
 	return writes
 }
 
+// dockerHosts returns the nodes whose containers count: all but those that shut down long ago. A node that is merely cut off
+// from the control nodes may have healthy containers for any length of time.
+func dockerHosts(registered []fleet.Node, forgotten func(fleet.Node) bool) []fleet.Node {
+	return slices.DeleteFunc(registered, func(n fleet.Node) bool { return n.Left && forgotten(n) })
+}
+
 // containers returns the acceptable containers by list key, and the nodes whose containers are unknown for now. The
 // stored members of such nodes stay, because containers outlive a node's process.
-func containers(nodes []fleet.Node) (members map[string][]*storev1.Member, silent map[string]bool) {
+func containers(nodes []fleet.Node, lookup lookupFunc) (members map[string][]*storev1.Member, silent map[string]bool) {
 	members, silent = map[string][]*storev1.Member{}, map[string]bool{}
 	for _, node := range nodes {
 		report := node.Status.GetDocker()
@@ -69,7 +79,7 @@ func containers(nodes []fleet.Node) (members map[string][]*storev1.Member, silen
 			continue
 		}
 		for _, c := range report.GetContainers() {
-			if address, err := containerAddress(node.Host, c); err == nil {
+			if address, err := containerAddress(node.Host, c, lookup); err == nil {
 				key := endpointlist.ServicePrefix + c.GetService()
 				members[key] = append(members[key],
 					&storev1.Member{Address: address, State: c.GetState(), Node: node.Name, Container: c.GetName()})
@@ -81,7 +91,7 @@ func containers(nodes []fleet.Node) (members map[string][]*storev1.Member, silen
 
 // containerAddress returns the address at which the cluster reaches a container. It must be on the node's host, which is
 // the source address of the node's connection. Otherwise one compromised node could send all traffic anywhere.
-func containerAddress(nodeHost string, c *fleetv1.Container) (string, error) {
+func containerAddress(nodeHost string, c *fleetv1.Container, lookup lookupFunc) (string, error) {
 	if c.GetProblem() != "" {
 		return "", errors.New(c.GetProblem())
 	}
@@ -104,6 +114,7 @@ func containerAddress(nodeHost string, c *fleetv1.Container) (string, error) {
 	case host == "":
 		host = nodeHost
 	case ip.IsValid() && ip.Unmap() == own.Unmap(), ip.IsLoopback() && own.IsLoopback():
+	case !own.IsValid() && ip.IsValid() && !ip.IsLoopback() && slices.Contains(lookup(nodeHost), ip.Unmap()):
 	default:
 		return "", fmt.Errorf("%s is not the node's address; publish the port on %s or on all addresses", host, nodeHost)
 	}
@@ -121,7 +132,7 @@ func (c *Catalog) Notes() (notes []string) {
 			continue
 		}
 		for _, container := range node.Status.GetDocker().GetContainers() {
-			if _, err := containerAddress(node.Host, container); err != nil {
+			if _, err := containerAddress(node.Host, container, c.hosts.lookup); err != nil {
 				if ignored++; ignored <= maxNotes {
 					notes = append(notes,
 						fmt.Sprintf("container %s on node %s is ignored: %v", container.GetName(), node.Name, err))

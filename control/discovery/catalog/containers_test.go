@@ -4,14 +4,19 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
 	"testing"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/control/nodes/fleet"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
 func TestContainersMustBeOnTheNodesHost(t *testing.T) {
+	lookup := func(string) []netip.Addr {
+		return []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("127.0.1.1")}
+	}
 	for _, c := range []struct{ host, address, want string }{
 		{"10.0.0.1", ":80", "10.0.0.1:80"},
 		{"10.0.0.1", "10.0.0.1:80", "10.0.0.1:80"},
@@ -23,12 +28,23 @@ func TestContainersMustBeOnTheNodesHost(t *testing.T) {
 		{"10.0.0.1", "other.internal:80", ""},
 		{"control.internal", "other.internal:80", ""},
 		{"127.0.0.1", "172.17.0.2:80", ""},
+		{"control.internal", "10.0.0.1:80", "10.0.0.1:80"},
+		{"control.internal", "10.0.0.2:80", ""},
+		{"control.internal", "127.0.1.1:80", ""},
 		{"10.0.0.1", ":0", ""},
 		{"", ":80", ""},
 	} {
-		if got, err := containerAddress(c.host, &fleetv1.Container{Service: "api", Address: c.address}); got != c.want {
+		if got, err := containerAddress(c.host, &fleetv1.Container{Service: "api", Address: c.address}, lookup); got != c.want {
 			t.Errorf("%q on %q: got %q, %v, want %q", c.address, c.host, got, err, c.want)
 		}
+	}
+}
+
+func TestContainersOfAbsentNodes(t *testing.T) {
+	nodes := []fleet.Node{{Name: "cut off"}, {Name: "restarting", Left: true}, {Name: "retired", Left: true}}
+	_, kept := containers(dockerHosts(nodes, func(n fleet.Node) bool { return n.Name != "restarting" }), nil)
+	if len(kept) != 2 || kept["retired"] {
+		t.Errorf("containers are kept for %v, want all but the retired node", kept)
 	}
 }
 

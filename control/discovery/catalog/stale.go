@@ -44,7 +44,7 @@ func (c *Catalog) staleContainers(add func(subject, reason string, since time.Ti
 			}
 		}
 	}
-	for _, node := range c.Presence.Nodes() {
+	for _, node := range dockerHosts(c.Presence.RegisteredNodes(), c.Presence.Forgotten) {
 		switch report := node.Status.GetDocker(); {
 		case node.Connected && report.GetError() != "":
 			add("docker:"+node.Name, report.GetError(), report.GetErrorSince().AsTime())
