@@ -35,7 +35,8 @@ func TestSecretInPlaceOfAPathIsNotShown(t *testing.T) {
 		dnsDocument("{names: [a.example.com], rfc2136: {server: ns.example.com, zone: example.com, key: k, secret_file: VALUE}}"),
 		"server: {tracing: {endpoint: 'https://a.example', ca_file: VALUE, headers: {X-A: {file: VALUE}}}}",
 		"extensions: [{type: routing, source: VALUE}]",
-		"server: {serve_static: true}\nextensions: [{type: routing, config: {regex_locations: {/: {root: a, index_file: VALUE}}}}]",
+		"server: {serve_static: true}\n" +
+			"extensions: [{type: routing, config: {regex_locations: {/: {root: a, index_file: VALUE}}}}]",
 		routeEntry("{ssl: true, port: 443, tls: {ca_file: VALUE, cert_file: VALUE, key_file: VALUE}}"),
 		routeEntry("auth: {basic: {users_file: VALUE}}"),
 		routeEntry("auth: {api_key: {keys_file: VALUE}}"),

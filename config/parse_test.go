@@ -132,7 +132,8 @@ func TestUnusedSections(t *testing.T) {
 		"3: http: "+section+", except for static_dir with server.serve_static: true",
 		"10: server.backlog: "+setting,
 		"11: server.default_root: "+setting,
-		`13: server.redirect_instructions[0]."/start": warning: redirects to /index.html, which no route matches: write a route, or set server.serve_static: true to publish static_dir`,
+		`13: server.redirect_instructions[0]."/start": warning: redirects to /index.html, which no route matches: `+
+			`write a route, or set server.serve_static: true to publish static_dir`,
 		"23: logging: "+section+": use --log-format and --log-level on the nodes",
 	)
 }

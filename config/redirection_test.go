@@ -68,7 +68,8 @@ func TestRedirectInstructionProblems(t *testing.T) {
 
 func TestRedirectTargetsWithoutRoute(t *testing.T) {
 	const at = `2: server.redirect_instructions[0]."/a": `
-	const nowhere = at + "warning: redirects to /b, which no route matches: write a route, or set server.serve_static: true to publish static_dir"
+	const nowhere = at + "warning: redirects to /b, which no route matches: " +
+		"write a route, or set server.serve_static: true to publish static_dir"
 	for _, c := range []struct{ to, rest, want string }{
 		{"/b", "", nowhere},
 		{"/b?x=1#y", "  reverse_proxy: [{path: /bc}]\n", nowhere},

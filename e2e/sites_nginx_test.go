@@ -51,7 +51,8 @@ func differentialRequests() (all []string) {
 		"|If-Range: DATE", "|If-Range: BEFORE", "|If-Range: LATER", `|If-None-Match: "a"|If-Modified-Since: DATE`,
 	}
 	ranges := []string{"", "|Range: items=0-1", "|Range: BYTES=0-1", "|Range: bytes=0-1, 4-5"}
-	for spec := range strings.FieldsSeq("0- 0-0 2-5 9- 10- 5-99 5-2 -3 -0 -99 - x 1-x 0-1,4-5 0-1,99- 0-,0- 4-5,0-1 20000-70000 1-2,") {
+	for spec := range strings.FieldsSeq(`0- 0-0 2-5 9- 10- 5-99 5-2 -3 -0 -99 - x 1-x 0-1,4-5 0-1,99- 0-,0- 4-5,0-1
+		20000-70000 1-2,`) {
 		ranges = append(ranges, "|Range: bytes="+spec)
 	}
 	for _, r := range ranges {
@@ -111,9 +112,9 @@ func TestFilesAgreeWithNginx(t *testing.T) {
 	t.Parallel()
 	program, dir, nginx := testenv.Tool(t, "nginx"), t.TempDir(), local(freePort(t))
 	root := filepath.Join(dir, "root")
-	writeFiles(t, root, "index.html", "home", "docs/index.html", "docs", "docs/a.txt", "0123456789", "bare/a.txt", "a", "x.txt", "x",
-		"a b+%.txt", "odd", "é.txt", "accent", ".env", "hidden", ".well-known/a.txt", "known", "empty.txt", "",
-		"large.txt", noise(1, 100<<10))
+	writeFiles(t, root, "index.html", "home", "docs/index.html", "docs", "docs/a.txt", "0123456789", "bare/a.txt", "a",
+		"x.txt", "x", "a b+%.txt", "odd", "é.txt", "accent", ".env", "hidden", ".well-known/a.txt", "known",
+		"empty.txt", "", "large.txt", noise(1, 100<<10))
 	info, err := os.Stat(filepath.Join(root, "docs/a.txt"))
 	if err != nil {
 		t.Fatal(err)

@@ -375,8 +375,9 @@ extensions:
         __default__: {spa_fallback: true, root: DIR/dist, index_file: app.html, exclude_patterns: [/api/]}
 `, "DIR", dir))
 	for path, want := range map[string]string{
-		"/main.js": "200 main", "/app.js": "200 static", "/static/app.js": "200 static", "/missing.js": "404", "/about": "200 about",
-		"/": "200 app", "/orders/7": "200 app", "/api/x": "404", "/v1": "200 route", "/secret.txt": "401",
+		"/main.js": "200 main", "/app.js": "200 static", "/static/app.js": "200 static", "/missing.js": "404",
+		"/about": "200 about",
+		"/":      "200 app", "/orders/7": "200 app", "/api/x": "404", "/v1": "200 route", "/secret.txt": "401",
 	} {
 		if r := get(t, client, "http://"+a.listen+path); !strings.HasPrefix(fmt.Sprint(r.status, " ", r.body), want) {
 			t.Errorf("%s: got %d %q, want %s", path, r.status, r.body, want)
@@ -398,7 +399,8 @@ func TestTeamUploadsItsOwnFiles(t *testing.T) {
 	c.apply(own, "--team", "shop").must(t, 0, "uploaded 2 of 3 files")
 	c.apply(strings.Replace(own, "dir: ./dist", "node_dir: /srv", 1), "--team", "shop").expect(t, 1, "not granted")
 	c.servesSite(1)
-	if got := get(t, newClient(t, nil, false), "http://"+c.node("n1").listen+"/", "Host", "shop.example.com").body; got != script(2) {
+	got := get(t, newClient(t, nil, false), "http://"+c.node("n1").listen+"/", "Host", "shop.example.com").body
+	if got != script(2) {
 		t.Errorf("the team's index: got %q, want version 2", got)
 	}
 }

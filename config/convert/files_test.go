@@ -15,7 +15,8 @@ func TestStaticFiles(t *testing.T) {
 		want   []string
 	}{
 		{convert.Nginx, nginx("root dist; location / { try_files $uri $uri/ /index.html; }"), []string{"{dir: dist, spa: true}"}},
-		{convert.Nginx, nginx("root /no/such; index home.htm;"), []string{"{node_dir: /no/such, index: home.htm}", "--allow-files"}},
+		{convert.Nginx, nginx("root /no/such; index home.htm;"),
+			[]string{"{node_dir: /no/such, index: home.htm}", "--allow-files"}},
 		{convert.Nginx, nginx("location /img/ { root data; try_files $uri =404; }"), []string{"{dir: data/img}", "^/img/"}},
 		{convert.Nginx, nginx("location /s/ { alias www/; deny 10.0.0.1; }"), []string{"{dir: www}", "10.0.0.1"}},
 		{convert.Nginx, nginx("location = /a.ico { alias /srv/b.ico; }"), []string{"{node_dir: /srv}", "to: /b.ico"}},

@@ -19,11 +19,13 @@ func TestSiteMustNotContainSecrets(t *testing.T) {
 		want   string   // empty if the config is valid
 	}{
 		{config: "server: {reverse_proxy: [{path: /, files: {dir: .}}]}", want: `"main.yaml" is the config`},
-		{"include: [dist/more.yaml]\n" + files + "]}", []string{"dist/more.yaml", "server: {port: 1}"}, `"more.yaml" is the config`},
+		{"include: [dist/more.yaml]\n" + files + "]}", []string{"dist/more.yaml", "server: {port: 1}"},
+			`"more.yaml" is the config`},
 		{files + "{path: /a, request_headers: {set: {X-Key: {file: token}}}}]}", []string{"token", "abc", "dist/copy.txt", "abc"},
 			`"copy.txt" is a secret file`},
 		{files + "]}", []string{"dist/ci", context + strings.Repeat("A", 600)}, `"ci" is a context`},
-		{files + "{path: /a, error_pages: {404: dist/index.html}, respond: {body: {file: dist/a.txt}}}]}", []string{"dist/a.txt", "a"}, ""},
+		{files + "{path: /a, error_pages: {404: dist/index.html}, respond: {body: {file: dist/a.txt}}}]}",
+			[]string{"dist/a.txt", "a"}, ""},
 		{"server: {reverse_proxy: [{path: /, files: {dir: missing}}]}", nil, `"missing" cannot be read: no such file`},
 		{"server: {serve_static: true, reverse_proxy: [{path: /a}]}", nil, ""}, // the default static_dir may be missing
 		{"server: {serve_static: true, static_dir: dist}", nil, ""},
@@ -33,7 +35,8 @@ func TestSiteMustNotContainSecrets(t *testing.T) {
 		all := append(c.more, "main.yaml", c.config, "dist/index.html", "<p>home")
 		for i := 0; i < len(all); i += 2 {
 			path := filepath.Join(dir, all[i])
-			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(all[i+1]), 0o600)); err != nil {
+			err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(all[i+1]), 0o600))
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

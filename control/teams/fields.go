@@ -58,7 +58,9 @@ var fieldTable = map[protoreflect.Name]fieldClasses{
 	"ErrorPage":        {local: "first last type text"},
 	"Cache":            {local: "default_ttl max_object_bytes stale_while_revalidate stale_if_error key"}, // keyed by route name
 	"CacheKey":         {local: "query no_query headers cookies"},
-	"Files":            {local: "index spa cache_control keep_previous fallback no_fallback", checked: "site static_site node_dir"},
+	"Files": {
+		local: "index spa cache_control keep_previous fallback no_fallback", checked: "site static_site node_dir",
+	},
 	"CacheControlRule": {local: "pattern value"},
 	"Duration":         {local: "seconds nanos"},
 

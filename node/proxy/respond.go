@@ -115,7 +115,9 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 		body := &x.sourceBody
 		*body = readerBody{reader: r.Reader, in: &x.backend.in}
 		body.in.Reset()
-		x.streamed = Response{Reason: append(body.reason[:0], http.StatusText(r.Status)...), Dated: r.Header.Has("date"), Body: body}
+		x.streamed = Response{
+			Reason: append(body.reason[:0], http.StatusText(r.Status)...), Dated: r.Header.Has("date"), Body: body,
+		}
 		if x.Request.Method == http1.HEAD {
 			body.in.Expect(0)
 		} else {

@@ -105,7 +105,9 @@ func TestServe(t *testing.T) {
 		denied := proxytest.To("/@private")
 		denied.Route.Respond = &resourcev1.Respond{Status: 403}
 		p := proxytest.Start(t, denied, at("/spa", &resourcev1.Files{Spa: true}), at("/", &resourcev1.Files{
-			CacheControl: []*resourcev1.CacheControlRule{{Pattern: "/assets/*", Value: "immutable"}, {Pattern: "*.css", Value: "no"}},
+			CacheControl: []*resourcev1.CacheControlRule{
+				{Pattern: "/assets/*", Value: "immutable"}, {Pattern: "*.css", Value: "no"},
+			},
 		}))
 		const page = "Accept: text/html,*/*"
 		for _, c := range [][3]string{

@@ -111,14 +111,20 @@ func (h *history) activate(sources, withoutHistory []*Source) (changed bool) {
 		clear(all)
 		for s, m := range uploaded(sources) {
 			r := before[m.key]
-			if r.Current != m.id && r.tree != nil {
+			if r.Current != m.id {
+				// Requests on the replaced generation must still find the new site, if they could before.
+				if r.Previous.Site == m.id && r.Upcoming.Site != m.id {
+					r.Upcoming = r.Previous
+				} else if r.Upcoming.Site != m.id {
+					r.Upcoming = neighbor{}
+				}
 				r.Previous = neighbor{r.Current, time.Now(), r.tree}
 			}
 			// An expired site must not return when keep_previous is raised.
 			if r.Previous.served(s.keep) == nil {
 				r.Previous = neighbor{}
 			}
-			if r.Upcoming.served(s.keep) == nil || r.Current != m.id {
+			if r.Upcoming.served(s.keep) == nil {
 				r.Upcoming = neighbor{}
 			}
 			r.Current, r.tree = m.id, m.volume.(*tree)

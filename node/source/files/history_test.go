@@ -9,6 +9,7 @@ import (
 
 	"github.com/pyserve/pyserve/cluster/sitestore"
 	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/source/files"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -20,7 +21,8 @@ func TestNeighborsExpire(t *testing.T) {
 		l := newLibrary(t, o)
 		version := func(path, file string) []*files.Source {
 			id := upload(t, o.Store, map[string]string{"index.html": "home", file: "x"})
-			return []*files.Source{route(t, l, path, &resourcev1.Files{Site: id, KeepPrevious: durationpb.New(time.Hour)}).FileSource}
+			settings := &resourcev1.Files{Site: id, KeepPrevious: durationpb.New(time.Hour)}
+			return []*files.Source{route(t, l, path, settings).FileSource}
 		}
 		activate := func(sources []*files.Source, want int) []*files.Source {
 			t.Helper()
@@ -57,4 +59,25 @@ func TestNeighborsExpire(t *testing.T) {
 		activate(current, 1)
 		activate(version("/other", "4.js"), 1)
 	})
+}
+
+// TestReplacedSourceServesItsSuccessor covers the requests that are still on the old generation during a switch.
+func TestReplacedSourceServesItsSuccessor(t *testing.T) {
+	store := sitestore.New(t.TempDir())
+	l := newLibrary(t, files.Options{Store: store})
+	version := func(file string) ([]*files.Source, *proxytest.Proxy) {
+		id := upload(t, store, map[string]string{file: "x"})
+		s := route(t, l, "/", &resourcev1.Files{Site: id, KeepPrevious: durationpb.New(time.Hour)})
+		return []*files.Source{s.FileSource}, proxytest.Start(t, s)
+	}
+	one, first := version("1.js")
+	two, second := version("2.js")
+	l.Activate(one, nil)
+	expect(t, first, "GET /2.js", "", " 404 ")
+	l.Announce(two)
+	l.Activate(two, nil)
+	expect(t, first, "GET /2.js", "", " 200 ")
+	l.Activate(one, nil) // a rollout is rolled back without an announcement
+	expect(t, second, "GET /1.js", "", " 200 ")
+	expect(t, first, "GET /2.js", "", " 200 ")
 }
