@@ -404,3 +404,23 @@ func TestTeamUploadsItsOwnFiles(t *testing.T) {
 		t.Errorf("the team's index: got %q, want version 2", got)
 	}
 }
+
+// TestRestartPublishesNoProtectedFile removes a restriction together with a file while the node is down.
+func TestRestartPublishesNoProtectedFile(t *testing.T) {
+	t.Parallel()
+	dir, listen, admin := t.TempDir(), local(freePort(t)), local(freePort(t))
+	run := func(version int, config string, want int) {
+		buildSite(t, dir, version)
+		writeFiles(t, dir, "config.yaml", config)
+		p := launch(t, command{name: "alone", program: programs.pyserve, dir: dir, args: []string{
+			"node", "--config", "config.yaml", "--data-dir", "data", "--admin", admin, "--listen", listen,
+		}})
+		defer p.kill()
+		p.logs(t, "msg=serving")
+		if got := probe(listen, script(1)); got != want {
+			t.Errorf("version %d: got %d for the first script, want %d", version, got, want)
+		}
+	}
+	run(1, strings.Replace(siteConfig, "files:", "ip: {deny: [127.0.0.0/8]}, files:", 1), http.StatusForbidden)
+	run(2, siteConfig, http.StatusNotFound)
+}

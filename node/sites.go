@@ -48,7 +48,13 @@ func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) b
 
 // activateSites runs before g replaces old, which may be nil.
 func (g *Generation) activateSites(old *Generation) {
-	g.node.files.Activate(g.fileSources(nil), g.fileSources(g.lacksRestrictionsOf(old)))
+	library, digest := g.node.files, g.bundle.Digest().String()
+	withoutHistory := g.lacksRestrictionsOf(old)
+	if old == nil && library.Digest() != digest { // an earlier process served another config, whose restrictions are unknown
+		withoutHistory = nil
+	}
+	library.Activate(g.fileSources(nil), g.fileSources(withoutHistory))
+	library.SetDigest(digest)
 }
 
 // announceSites starts serving the files that exist only in the prepared generation, or stops doing so if the announcement

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/pyserve/pyserve/config/site"
 )
@@ -23,6 +24,11 @@ func (s *Store) Collect(keep func() []site.ID) error {
 	for m := range s.receiving {
 		kept = append(kept, m.ID())
 		mark(m)
+	}
+	if time.Now().After(s.resumeBy) {
+		s.interrupted = nil
+	} else if s.interrupted != nil {
+		mark(s.interrupted)
 	}
 	stored, err := s.Sites()
 	if err != nil {

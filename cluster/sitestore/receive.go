@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"github.com/pyserve/pyserve/config/datafile"
 	"github.com/pyserve/pyserve/config/site"
@@ -36,6 +37,21 @@ func (s *Store) Hold(m *site.Manifest) (release func()) {
 // Receive reads the content of the selected files and then stores the site. The store must have the other files, and the
 // caller must hold the manifest.
 func (s *Store) Receive(m *site.Manifest, files site.Selection, content io.Reader) error {
+	err := s.receive(m, files, content)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		s.interrupted = nil
+	} else if err != nil {
+		s.interrupted, s.resumeBy = m, time.Now().Add(resumeTime)
+	}
+	return err
+}
+
+// resumeTime is how long the files of an interrupted transfer are kept.
+const resumeTime = time.Hour
+
+func (s *Store) receive(m *site.Manifest, files site.Selection, content io.Reader) error {
 	for _, dir := range []string{s.objects, s.manifests, s.incoming} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return diskError(err)

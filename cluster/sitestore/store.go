@@ -19,6 +19,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"github.com/pyserve/pyserve/config/site"
 )
@@ -30,8 +31,11 @@ var ErrNotFound = errors.New("site not found")
 type Store struct {
 	objects, manifests, incoming string
 
-	mu        sync.Mutex // guards receiving, and is held during a collection
+	mu        sync.Mutex // guards the fields below, and is held during a collection
 	receiving map[*site.Manifest]struct{}
+	// interrupted is the site of the last failed transfer, whose files are kept until resumeBy.
+	interrupted *site.Manifest
+	resumeBy    time.Time
 }
 
 // New returns the store in dir. It creates nothing until the first site arrives.

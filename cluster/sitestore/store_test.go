@@ -110,3 +110,15 @@ func TestCollect(t *testing.T) {
 		t.Error("the released site remains")
 	}
 }
+
+func TestCollectKeepsInterruptedTransfer(t *testing.T) {
+	s := New(t.TempDir())
+	arrived := put(t, s, "first").Files[0]
+	m := put(t, New(t.TempDir()), "first", "second")
+	if err := s.Receive(m, s.Missing(m), strings.NewReader("sec")); !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Fatalf("got %v, want an unexpected EOF", err)
+	}
+	if err := s.Collect(func() []site.ID { return nil }); err != nil || !s.Has(arrived) {
+		t.Errorf("got error %v, file kept %v; want the file kept", err, s.Has(arrived))
+	}
+}

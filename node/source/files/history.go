@@ -22,6 +22,7 @@ type history struct {
 	logger *slog.Logger
 
 	mu        sync.Mutex              // serializes updates
+	digest    string                  // of the active bundle; guarded by mu
 	lastPurge uint64                  // guarded by mu
 	records   atomic.Pointer[records] // immutable
 }
@@ -58,6 +59,7 @@ type historyFile struct {
 	Version   int     `json:"version"`
 	Routes    records `json:"routes"`
 	LastPurge uint64  `json:"last_purge"`
+	Digest    string  `json:"digest"`
 }
 
 func (h *history) open(file string, trees *trees, logger *slog.Logger) {
@@ -78,7 +80,7 @@ func (h *history) open(file string, trees *trees, logger *slog.Logger) {
 		logger.Warn("cannot read the site history; files of the previous revision are not served", "file", file, "error", err)
 		return
 	}
-	h.lastPurge = saved.LastPurge
+	h.lastPurge, h.digest = saved.LastPurge, saved.Digest
 	all := records{}
 	for key, r := range saved.Routes { // a site that is missing has expired and was collected
 		r.tree, _ = trees.load(r.Current)
@@ -193,7 +195,7 @@ func (h *history) save() {
 	if h.file == "" {
 		return
 	}
-	data, err := json.Marshal(historyFile{historyVersion, *h.records.Load(), h.lastPurge})
+	data, err := json.Marshal(historyFile{historyVersion, *h.records.Load(), h.lastPurge, h.digest})
 	if err == nil {
 		err = datafile.WriteFile(h.file, data)
 	}

@@ -98,6 +98,24 @@ func (l *Library) Activate(sources, withoutHistory []*Source) {
 	}
 }
 
+// Digest returns the value passed to SetDigest, possibly by an earlier process.
+func (l *Library) Digest() string {
+	l.history.mu.Lock()
+	defer l.history.mu.Unlock()
+	return l.history.digest
+}
+
+// SetDigest records the bundle whose sources were activated.
+func (l *Library) SetDigest(digest string) {
+	h := &l.history
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	changed := h.digest != digest
+	if h.digest = digest; changed && len(*h.records.Load()) > 0 {
+		h.save()
+	}
+}
+
 // Announce makes the sites of sources the upcoming sites of the same routes, replacing any others.
 func (l *Library) Announce(sources []*Source) { l.history.announce(sources) }
 
