@@ -25,7 +25,9 @@ func TestEveryMetricIsReported(t *testing.T) {
 	n := newNode(t, Options{Registerer: registry, AccessLog: log, Memory: budget.New(1<<30, budget.DefaultCap)})
 	a, b := newStatusBackend(t, http.StatusOK), newStatusBackend(t, http.StatusOK)
 	build := splitBuild(a.port, b.port).Route("/pool", a.port, b.port)
-	build.Pools["/pool"].CircuitBreaker = &resourcev1.CircuitBreaker{MaxRequests: 1}
+	build.Pools["/pool"].CircuitBreaker = &resourcev1.CircuitBreaker{
+		MaxRequests: 1, Scope: resourcev1.RateScope_RATE_SCOPE_CLUSTER,
+	}
 	build.Routes["/pool"].RateLimit = clusterRateLimitBuild(1, a.port).Routes["/"].RateLimit
 	build.Routes["/pool"].Mirror = &resourcev1.Mirror{Host: "127.0.0.1", Port: b.port, Percent: 1}
 	build.Pools["/pool"].Backends = append(build.Pools["/pool"].Backends, &resourcev1.Backend{Service: "api", Weight: 1})
