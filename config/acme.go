@@ -296,7 +296,7 @@ func (r acmeDecoder) checkACME(s *sslSettings, out *model.Resources) {
 		}
 		return
 	}
-	listeners := slices.Collect(maps.Values(out.Listeners()))
+	listeners := slices.Collect(maps.Values(httpListeners(out)))
 	hasPlainHTTP := slices.ContainsFunc(listeners, func(l *resourcev1.Listener) bool { return !model.HasTLS(l) })
 	if out.ACME.GetChallenge() == model.ChallengeHTTP && !hasPlainHTTP {
 		r.Warnf(at, "http-01 needs a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01")

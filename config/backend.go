@@ -110,3 +110,9 @@ func (r backendDecoder) backendHost(v value) (string, bool) {
 	}
 	return r.Host(v, syntax.Address.Backend)
 }
+
+func (r backendDecoder) proxyProtocol(v value) (resourcev1.ProxyProtocol, bool) {
+	versions := []string{"off", "v1", "v2"} // in the order of the enum
+	word, ok := r.Choice(v, versions)
+	return resourcev1.ProxyProtocol(max(0, slices.Index(versions, word))), ok
+}

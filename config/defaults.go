@@ -40,9 +40,14 @@ func (r *reader) defaults(v value) (*entry, bool) {
 func defaultsShape() shape {
 	options := make(map[string]shape)
 	for _, k := range optionKeys(false) {
-		options[k.Name] = shape{"$ref": "#/properties/server/properties/reverse_proxy/items/properties/" + k.Name}
+		options[k.Name] = optionShape(k.Name)
 	}
 	return shape{"type": []string{"object", "null"}, "additionalProperties": false, "properties": options}
+}
+
+// optionShape references the schema of a route option.
+func optionShape(name string) shape {
+	return shape{"$ref": "#/properties/server/properties/reverse_proxy/items/properties/" + name}
 }
 
 // fromDefaults reports whether an option was inherited from server.defaults.

@@ -94,7 +94,7 @@ func (s *sslSettings) secure(out *model.Resources) {
 		if s.minVersion.Value != "1.2" {
 			l.MinVersion = s.minVersion.Value
 		}
-		if s.hsts.Value > 0 {
+		if s.hsts.Value > 0 && !l.Tcp {
 			l.Hsts = durationpb.New(s.hsts.Value)
 		}
 		out.ACME = s.acme.Value

@@ -185,6 +185,7 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 		}
 		further[l.name.Value] = resource
 	}
+	r.addTCPListeners(s, &ports, further, certificate)
 	if len(further) > 0 {
 		out.FurtherListeners = further
 	}

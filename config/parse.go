@@ -186,6 +186,7 @@ var documentSection = section[*reader, documentSettings]{
 			Read: func(r *reader, v value, d *documentSettings) { r.legacy.Security(v, &d.security.Security) }},
 		{Name: "version", Use: syntax.Unused, Note: "the cluster does not use the version"},
 		{Name: "reverse_proxy", Use: syntax.Misplaced, Note: "write it below server"},
+		{Name: "tcp", Use: syntax.Misplaced, Note: "write it below server"},
 		{Name: "trusted_proxies", Use: syntax.Misplaced, Note: "write it below server"},
 		{Name: "host", Use: syntax.Misplaced, Note: "write it below server"},
 		{Name: "port", Use: syntax.Misplaced, Note: "write it below server"},
@@ -210,6 +211,7 @@ type serverSettings struct {
 	rollout        option[rolloutSettings]
 	defaults       option[*entry]
 	routes         option[*routeSet]
+	tcp            tcpRoutes
 	redirects      []legacy.Redirect
 	passwords      []legacy.PasswordLocation
 }
@@ -265,6 +267,9 @@ var serverSection = section[*reader, serverSettings]{
 			Read: func(r *reader, v value, s *serverSettings) { s.defaults.Take(v, r.defaults) }},
 		{Name: "reverse_proxy", Form: "list of routes", Default: "[]", Doc: "the routes, which map requests to backends",
 			Read: func(r *reader, v value, s *serverSettings) { s.routes.Take(v, r.routes) }},
+		{Name: "tcp", Form: "list of TCP routes", Default: "[]",
+			Doc:  "forwards connections by port or TLS server name; see [TCP routes](tcp.md)",
+			Read: func(r *reader, v value, s *serverSettings) { s.tcp = tcpDecoder{r}.routes(v) }},
 		{Name: "redirect_instructions", Form: "list of paths and URLs", Default: "[]",
 			Doc: "the Python server's redirects: " +
 				"requests for the exact path get a 302 redirect, unless a route or location matches",
@@ -357,7 +362,8 @@ func (r *reader) document(top value) *model.Resources {
 	}
 	var certificates []filePair
 	if d.ssl.IsSet() {
-		usedByOther := slices.ContainsFunc(d.server.listeners.Value, func(l listenerSettings) bool { return l.ssl.Value })
+		usedByOther := slices.ContainsFunc(d.server.listeners.Value, func(l listenerSettings) bool { return l.ssl.Value }) ||
+			d.server.tcp.terminateTLS()
 		certificates = sslDecoder{r.fileReader}.addCertificates(d.ssl.At, &d.ssl.Value, usedByOther, out)
 	}
 	listenerDecoder{r.Reader}.checkHTTP3(d.server.http3, d.server.proxyProtocol, out.Listener.Certificate != "",
@@ -372,9 +378,9 @@ func (r *reader) document(top value) *model.Resources {
 		routes = newRouteSet(r)
 	}
 	routes.defaults = d.server.defaults.Value
-	routes.checkListeners(out.Listeners())
+	routes.checkListeners(httpListeners(out))
 	routes.checkUnreached()
-	routes.warnLoops(out.Listeners())
+	routes.warnLoops(httpListeners(out))
 	redirects := append(d.redirects, d.server.redirects...)
 	d.locations.redirects = len(redirects) > 0
 	fallback := d.locations.takeDefault()
@@ -387,8 +393,9 @@ func (r *reader) document(top value) *model.Resources {
 	isUseful := func(g *routeGroup) bool {
 		return !g.first.isUnserved && !(g.first.isDeadEnd && legacy.ServesFiles(top))
 	}
-	hasRoute := slices.ContainsFunc(routes.groups, isUseful)
+	hasRoute := slices.ContainsFunc(routes.groups, isUseful) || len(d.server.tcp) > 0
 	routes.resources(out)
+	tcpDecoder{r}.addRoutes(&d.server, certificates, out)
 	r.addFiles(out)
 	acmeDecoder{r.fileReader}.checkACME(&d.ssl.Value, out)
 	sslDecoder{r.fileReader}.warnHostsWithoutCertificate(d.ssl.At, certificates, out)

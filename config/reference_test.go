@@ -91,6 +91,8 @@ func TestReferenceIsWhatTheSectionsDeclare(t *testing.T) {
 		"client_auth":     table(t, clientAuthSection),
 		"client_timeouts": table(t, clientTimeoutsSection),
 		"listener":        table(t, listenersSection),
+		"tcp":             table(t, tcpSection),
+		"tcp_timeouts":    table(t, tcpTimeoutsSection),
 		"acme":            table(t, acmeSection),
 		"acme_fallback":   table(t, fallbackCASection),
 		"acme_dns":        table(t, acmeDNSSection),

@@ -47,6 +47,7 @@ type policies struct {
 	securityHeaders option[bool]
 	files           option[*resourcev1.Files]
 	fault           option[*resourcev1.Fault]
+	proxyProtocol   option[resourcev1.ProxyProtocol]
 }
 
 // noPolicies is shared by all entries without options, which saves memory in large configs. Call
@@ -218,6 +219,12 @@ var routeOptions = []routeOption{
 			"`true` for all requests except WebSockets, using prior knowledge without TLS",
 		value: func(p *policies) syntax.Setting { return &p.http2 },
 		read:  func(r *reader, v value, e *entry) { e.http2.Take(v, backendDecoder{r.Reader}.http2) }},
+	{name: "send_proxy_protocol", form: "off, v1 or v2", initial: "off",
+		about: "starts each backend connection with a PROXY protocol header that carries the client's address",
+		value: func(p *policies) syntax.Setting { return &p.proxyProtocol },
+		read: func(r *reader, v value, e *entry) {
+			e.proxyProtocol.TakeUnlessOff(r, v, 0, backendDecoder{r.Reader}.proxyProtocol)
+		}},
 	{name: "grpc_web", form: "true or false", initial: "false",
 		about: "translates gRPC-Web and Connect calls from browsers for gRPC backends",
 		value: func(p *policies) syntax.Setting { return &p.grpcWeb },

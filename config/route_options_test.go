@@ -46,6 +46,8 @@ var optionExamples = map[string]string{
 	"error_pages":       "{502: error.html}",
 	"security_headers":  "true",
 	"fault":             "{delay: 200ms, abort: 503, percent: 10}",
+
+	"send_proxy_protocol": "v2",
 }
 
 func TestEveryRouteOptionIsParsedStoredAndDescribed(t *testing.T) {

@@ -36,6 +36,7 @@ type compiler struct {
 	listeners []*resourcev1.Listener
 	// namesListeners is set if any route is restricted to specific listeners.
 	namesListeners bool
+	tcpNames       map[string]bool // the names of the TCP routes and their pools
 	refusals       Refusals
 	scratch        scratch
 	pace           bundle.Pace
@@ -79,7 +80,9 @@ func (c *compiler) build() {
 	c.readTracing()
 	c.readCertificates()
 	c.buildServices()
+	c.tcpNames = c.tcpPools()
 	c.buildRoutes(c.buildPools())
+	c.buildTCPRoutes()
 	if len(c.refusals) == 0 {
 		c.bindPorts() // last, because it has external effects
 	}

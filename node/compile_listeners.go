@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/listener"
 	"github.com/pyserve/pyserve/node/filter/errorpage"
 	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/tcp"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -87,6 +88,9 @@ func (c *compiler) buildServices() {
 			s.proxyProtocol = trusted
 		}
 		s.tls = c.secure(c.listeners[i], s.table)
+		if c.listeners[i].GetTcp() {
+			s.tcp = &tcp.Table{}
+		}
 	}
 }
 
@@ -132,7 +136,9 @@ func (c *compiler) httpsRedirect(l *resourcev1.Listener) *proxy.HTTPSRedirect {
 	if port == 0 {
 		port = main.port.Socket().Addr().(*net.TCPAddr).Port
 	}
-	return &proxy.HTTPSRedirect{Port: port, Covers: func(host []byte) bool { return main.tls != nil && main.tls.Covers(string(host)) }}
+	return &proxy.HTTPSRedirect{Port: port, Covers: func(host []byte) bool {
+		return main.tls != nil && main.tls.Covers(string(host)) || main.tcp != nil && main.tcp.Claims(host)
+	}}
 }
 
 // addressOf returns a listener's host:port. Options override the resource.
@@ -157,7 +163,7 @@ func (c *compiler) bind(s *service, address string) {
 	}
 	p.server = connserver.New(c.proxy, p)
 	bound, err := listener.Bind(ctx, address, listener.Options{
-		Socket: socket, Hold: hold,
+		Socket: socket, Hold: hold, Forwarder: c.forwarder(p),
 		ConnServer: p.server, TLS: p.tls, CloseAfterResponse: c.Draining, Limit: c.limit,
 		TrustedProxies: &listener.TrustedProxies{Networks: p.proxyProtocolNetworks, Headers: &c.proxyHeaders},
 		Logger:         c.logger, SharePortWith: c.replacedSocket(address),
@@ -199,6 +205,8 @@ func (c *compiler) bindField(name string, err error) string {
 	switch {
 	case c.flags.address(name) != "":
 		return flagListen
+	case c.tcpNames[name]:
+		return fieldTCP
 	case name == model.PlainListenerName && !badHost:
 		return fieldPlainPort
 	case name != model.ListenerName && name != model.PlainListenerName:

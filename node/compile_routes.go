@@ -26,6 +26,7 @@ type pool struct {
 	uses     atomic.Int32                 // number of generations that use the pool
 	outliers *resourcev1.OutlierDetection // nil if disabled
 	options  upstream.PoolOptions
+	tcp      bool // the pool belongs to a TCP route
 
 	limitedBackends []string // configured addresses, if the circuit breaker has cluster scope
 	clusterLimits   []concurrency.Limit
@@ -76,7 +77,7 @@ func (c *compiler) buildPools() removedPools {
 	kept := make([]bool, c.previous.section(model.KindPool).Len())
 	for i, at := range section.Unchanged(c.previous.section(model.KindPool)) {
 		c.pace.Step()
-		if at < 0 {
+		if at < 0 || c.previous.pools[at].tcp != c.tcpNames[section.At(i).Name] {
 			c.addPool(section.At(i))
 			continue
 		}
@@ -96,7 +97,7 @@ func (c *compiler) buildPools() removedPools {
 
 // addPool builds a pool. Invalid backends are reported and skipped.
 func (c *compiler) addPool(resource bundle.Resource) {
-	p := &pool{}
+	p := &pool{tcp: c.tcpNames[resource.Name]}
 	p.uses.Store(1)
 	c.g.pools = append(c.g.pools, p) // append first, so that the backends are released even after a panic
 	members, err := c.members(p, resource)
@@ -129,7 +130,9 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 		return nil, err
 	}
 	to.options.SlowStart = p.GetSlowStart().AsDuration()
-	to.options.PanicPercent = model.PanicPercentOf(p.GetLoadBalancing())
+	if !to.tcp { // failing open would send database writes to a replica
+		to.options.PanicPercent = model.PanicPercentOf(p.GetLoadBalancing())
+	}
 	if l := p.GetLoadBalancing(); l.GetPolicy() > resourcev1.BalancingPolicy_BALANCING_POLICY_ROUND_ROBIN {
 		to.options.Balancing = proto.CloneOf(l)
 	}
@@ -149,6 +152,7 @@ func (c *compiler) members(to *pool, resource bundle.Resource) ([]upstream.Membe
 	for _, b := range p.GetBackends() {
 		spec := specOf(b)
 		spec.Check, spec.HTTP2 = p.GetHealthCheck(), cmp.Or(b.GetHttp2(), p.GetHttp2())
+		spec.ProxyProtocol, spec.TCP = p.GetSendProxyProtocol(), to.tcp
 		if b.GetTls() {
 			if spec.TLS = p.GetTls(); spec.TLS == nil {
 				spec.TLS = &resourcev1.BackendTls{}
@@ -249,6 +253,9 @@ func (c *compiler) buildRoute(resource bundle.Resource) (built rule, ok bool) {
 }
 
 func (c *compiler) newRoute(name string, r *resourcev1.Route, pool *upstream.Pool) (_ *proxy.Route, err error) {
+	if r.GetTcp() != nil {
+		return placeholderRoute(name, r, pool)
+	}
 	var shared proxy.Resources
 	if shared.Access, err = proxy.NewAccess(r, c.policy, c.addressList); err != nil {
 		return nil, err

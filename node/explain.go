@@ -25,6 +25,9 @@ const maxExplainedBackends = 1000
 func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	client, listener := &port{}, "" // placeholder without routes
 	if live := n.live.Load(); live != nil {
+		if a := n.explainTCP(live, q); a != nil {
+			return a
+		}
 		s := live.serviceFor(q.GetPort(), q.GetTls())
 		if s.tls != nil && !q.GetTls() && s.hasPort(q.GetPort()) {
 			return &fleetv1.NodeResult{
@@ -58,13 +61,18 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 			a.Forward.Headers = append(a.Forward.Headers, text(field))
 		}
 	}
-	eachStatus(e.Route, func(s BackendStatus, _ []EndpointStatus) bool {
+	addBackends(a, e.Route)
+	return a
+}
+
+// addBackends lists a route's backends in a.
+func addBackends(a *fleetv1.NodeResult, r *proxy.Route) {
+	eachStatus(r, func(s BackendStatus, _ []EndpointStatus) bool {
 		if a.BackendCount++; a.BackendCount <= maxExplainedBackends {
 			a.Backends = append(a.Backends, s.Message())
 		}
 		return true
 	})
-	return a
 }
 
 // serviceFor returns the listener for a URL's port, or the main listener for 0. If no listener has the port,

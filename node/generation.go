@@ -15,6 +15,7 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/certificates"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/route"
+	"github.com/pyserve/pyserve/node/proxy/tcp"
 	"github.com/pyserve/pyserve/node/upstream"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -35,6 +36,9 @@ type Generation struct {
 	// Routes with a rate limit, a circuit breaker and a mirror, respectively.
 	rateLimited, withBreaker, mirrored []*proxy.Route
 	withFiles                          []*proxy.Route // routes that serve files
+	// tcp holds the TCP routes by name. Each also has a placeholder in routes.
+	tcp             map[string]*tcp.Route
+	closesUnhealthy bool // a TCP route has on_unhealthy: close
 	// outlierPools holds the pools with outlier detection, by name. It may be nil.
 	outlierPools map[string]*pool
 	// certificates is in bundle order and indexed by byName. Unchanged entries are shared with the previous
@@ -233,6 +237,10 @@ func (g *Generation) keepsTunnel(owner any) bool {
 	}
 	if t.Backend == nil {
 		return false // adopted tunnel whose backend is unknown to this process
+	}
+	if model.IsTCPKey(t.Key) {
+		r := g.tcp[t.Route]
+		return r != nil && r.Keeps(t)
 	}
 	r := g.routeFor(t)
 	if r == nil {

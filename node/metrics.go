@@ -68,8 +68,16 @@ var metrics = []metric{
 	{"cache_evictions_total", counter, nil, "Entries removed from the cache to make room.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Evictions)) }},
 
-	{"tunnels", gauge, nil, "Open upgraded connections, mostly WebSockets.",
+	{"tunnels", gauge, nil, "Open WebSockets, other upgraded connections, and connections of TCP routes.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.tunnels.Len())) }},
+	{"tcp_connections", gauge, []string{"route"}, "Open connections of a TCP route.",
+		func(s *snapshot, add addSeries) {
+			if live := s.node.live.Load(); live != nil {
+				for name, r := range live.tcp {
+					add(float64(r.Connections()), name)
+				}
+			}
+		}},
 	{"tunnel_bytes_total", counter, []string{"direction"}, "Bytes forwarded by tunnels.",
 		func(s *snapshot, add addSeries) {
 			add(float64(s.tunnels.ToBackend.Bytes), "to_backend")

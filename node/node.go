@@ -26,6 +26,7 @@ import (
 	"github.com/pyserve/pyserve/node/filter/auth"
 	"github.com/pyserve/pyserve/node/filter/mirror"
 	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/tcp"
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
 	"github.com/pyserve/pyserve/node/source/files"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
@@ -98,6 +99,7 @@ type Node struct {
 	sharer       *concurrency.Sharer
 	tunnels      *tunnel.Set
 	proxy        *proxy.Proxy
+	tcp          *tcp.Server
 	mirrors      *mirror.Sender
 	traces       *tracing.Exporter
 	recent       *recentrequests.Sample
@@ -129,6 +131,7 @@ type Node struct {
 	draining      atomic.Bool                // set by Drain, cleared by Undrain
 	drainingSince time.Time                  // guarded by mu; constant once stopping
 	changed       chan struct{}              // returned by Changed; capacity 1
+	tcpChanged    chan struct{}              // see recheckTCP; capacity 1
 
 	generations  sync.WaitGroup // generations whose backends are not released yet
 	oldListeners sync.WaitGroup // replaced listeners that are still draining
@@ -170,7 +173,7 @@ func New(o Options) (*Node, error) {
 		certificates: certificates.NewStore(), auth: auth.NewSet(logger), accessCache: newAccessCache(),
 		tunnels: tunnel.NewSet(tunnel.Options{Spread: o.TunnelRemovalTime}),
 		mirrors: mirror.NewSender(), traces: tracing.NewExporter(o.Name, logger), recent: recentrequests.New(),
-		changed: make(chan struct{}, 1), stopped: make(chan struct{}), created: time.Now(),
+		tcpChanged: make(chan struct{}, 1), changed: make(chan struct{}, 1), stopped: make(chan struct{}), created: time.Now(),
 	}
 	n.files = files.NewLibrary(o.Files, logger)
 	n.limit = listener.NewLimit(0, n.tunnels.Len)
@@ -187,7 +190,7 @@ func New(o Options) (*Node, error) {
 		Logger: logger, Added: n.prober.Watch, Removed: n.prober.Unwatch, Failed: n.prober.Failed, Served: n.prober.Served,
 		Changed: n.verdictChanged, MaxConns: listener.DefaultMaxConnections(listener.MaxOpenFiles()),
 		CloseIdleServices: n.auth.CloseIdle, Draining: n.tunnels.Recheck,
-		EndpointsChanged: func() { n.outliers.signal(); n.signal() },
+		EndpointsChanged: func() { n.outliers.signal(); n.recheckTCP(); n.signal() },
 	})
 	n.auth.UseDialer(n.registry.DialService)
 	n.traces.UseDialer(n.registry.DialService)
@@ -202,6 +205,8 @@ func New(o Options) (*Node, error) {
 		n.close()
 		return nil, err
 	}
+	n.tcp = &tcp.Server{Proxy: n.proxy, Tunnels: n.tunnels, AccessLog: o.AccessLog}
+	n.background.Go(n.closeUnhealthy)
 	n.background.Go(func() { n.proxy.Cache().Run(n.lifetime.Done()) })
 	return n, nil
 }
@@ -336,6 +341,7 @@ func (n *Node) serve(g *Generation) {
 	}
 	g.configureCache()
 	n.tunnels.Retain(g.keepsTunnel)
+	n.recheckTCP()
 	n.logger.Info("applied", "revision", g.release.GetRevision(), "routes", len(g.routes))
 	n.signal()
 }

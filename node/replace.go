@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/downstream/listener"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/tunnel"
@@ -139,6 +140,9 @@ func (n *Node) Replace(successor func(tunnel.Suspended) bool) {
 
 // Adopt resumes a tunnel from another process; see [proxy.Proxy.Adopt].
 func (n *Node) Adopt(r proxy.TunnelRecord, client, backend *net.TCPConn) error {
+	if model.IsTCPKey(r.Key) {
+		return n.tcp.Adopt(r, n.live.Load().tcpRoute(r.Route), client, backend)
+	}
 	var route *proxy.Route
 	if live := n.live.Load(); live != nil {
 		route = live.routeFor(proxy.TunnelOwner{Route: r.Route, Key: r.Key, Listener: r.Listener})

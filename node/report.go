@@ -67,7 +67,12 @@ func (n *Node) signal() {
 }
 
 // verdictChanged signals a health change. Package health has already logged it.
-func (n *Node) verdictChanged(*upstream.Backend) { n.signal() }
+func (n *Node) verdictChanged(b *upstream.Backend) {
+	if b.Spec().TCP && b.Verdict().State == upstream.Unhealthy {
+		n.recheckTCP()
+	}
+	n.signal()
+}
 
 // BackendStatus is the state of a backend in a route.
 type BackendStatus struct {

@@ -42,7 +42,11 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 			}
 			live.cutRequests()
 		}
-		n.prober.Close() // no more backends will be selected
+		if live != nil && live.closesUnhealthy {
+			n.prober.SetMembers(nil) // the remaining connections need verdicts, but votes now go to the new process
+		} else {
+			n.prober.Close() // no more backends will be selected
+		}
 	})
 	if kept := n.tunnels.Len(); kept > 0 {
 		n.logger.Info("waiting for the remaining tunnels, which cannot be handed over", "tunnels", kept, "handover_timeout", keep)

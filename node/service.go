@@ -10,6 +10,7 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 	"github.com/pyserve/pyserve/node/downstream/listener"
 	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/tcp"
 	"github.com/pyserve/pyserve/node/telemetry/recentrequests"
 )
 
@@ -30,6 +31,7 @@ type service struct {
 	name       string // resource name
 	number     uint32 // configured port
 	table      *proxy.Table
+	tcp        *tcp.Table // nil without TCP routes
 	routes     routeSet
 	sampled    *recentrequests.SampledFields // headers and parameters used by route conditions
 	tls        *certificates.Selector        // nil for plain HTTP

@@ -23,12 +23,14 @@ live config without contacting a backend.
 
 METHOD defaults to GET. URL is the public URL, such as https://host/path; its scheme and port select
 the listener. A bare path means a request to the main listener without a host. Set X-Forwarded-For
-to simulate a client address, and Content-Length to simulate a body size.
+to simulate a client address, and Content-Length to simulate a body size. For TCP routes, use
+tcp://HOST:PORT, where HOST is the TLS server name, if any.
 
 Exit code 1 means that no route matches; the reason then names the closest route.`,
 		Example: `  pyservectl explain http://shop.example.com/api/users?x=1
   pyservectl explain POST /api/users -H 'Host: shop.example.com'
   pyservectl explain GET /admin -H 'X-Forwarded-For: 192.0.2.7'
+  pyservectl explain tcp://db.example.com:5432
   pyservectl explain GET https://shop.example.com/ --node n1 -o json`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {

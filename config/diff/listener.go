@@ -23,9 +23,6 @@ func shownListeners(r *model.Resources) map[string]*resourcev1.Listener {
 
 func listenerDetails(a, b *resourcev1.Listener) []string {
 	first := a == nil
-	address := func(l *resourcev1.Listener) string {
-		return model.BackendAddress(&resourcev1.Backend{Host: cmp.Or(l.GetHost(), "*"), Port: l.GetPort()})
-	}
 	onOff := func(l *resourcev1.Listener) string {
 		if !model.HasTLS(l) {
 			return "off"
@@ -36,7 +33,8 @@ func listenerDetails(a, b *resourcev1.Listener) []string {
 		return model.FormatErrorPages(&resourcev1.ErrorPages{Pages: l.GetErrorPages()})
 	}
 	return slices.Concat(
-		detail(first, "host/port", address(a), address(b)),
+		detail(first, "host/port", model.ListenAddress(a), model.ListenAddress(b)),
+		detailUnless(false, first, "tcp", a.GetTcp(), b.GetTcp()),
 		detailUnless("off", first, "ssl", onOff(a), onOff(b)),
 		listenerTLSDetails(first, a, b),
 		detailUnless(false, first, "proxy_protocol", a.GetProxyProtocol(), b.GetProxyProtocol()),

@@ -54,6 +54,9 @@ func diffRoutes(old, new *model.Resources) []Change {
 }
 
 func routeDetails(a, b *resourcev1.Route) (details []string) {
+	if b.GetTcp() != nil {
+		return tcpDetails(a, b)
+	}
 	for i := range model.RouteOptions {
 		o := &model.RouteOptions[i]
 		if compare := routeComparers[o.Name]; compare != nil {

@@ -88,6 +88,9 @@ func (r *Resources) SecureHosts(extra ...string) []string {
 	hosts, listeners := slices.Clone(extra), r.Listeners()
 	isSecure := func(name string) bool { return HasTLS(listeners[name]) }
 	for _, route := range r.Routes {
+		if route.GetTcp().GetSsl() {
+			hosts = append(hosts, route.Tcp.GetSni()...)
+		}
 		if len(route.GetListeners()) == 0 || slices.ContainsFunc(route.GetListeners(), isSecure) {
 			hosts = append(hosts, route.GetHosts()...)
 		}

@@ -49,6 +49,7 @@ func FormatMessage(m protoreflect.Message) string {
 var unset = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.LoadBalancing.panic_percent": strconv.Itoa(DefaultPanicPercent),
 	"pyserve.resource.v1.Sticky.same_site":            "lax",
+	"pyserve.resource.v1.Pool.send_proxy_protocol":    "off",
 	"pyserve.resource.v1.Pool.http2":                  "auto",
 }
 
@@ -101,8 +102,11 @@ func FormatEnum(e protoreflect.EnumDescriptor, n protoreflect.EnumNumber) string
 func PoliciesOf(route *resourcev1.Route, pool *resourcev1.Pool) []string {
 	hasBackend := route.GetRedirect() == nil && route.GetRespond() == nil && route.GetFiles() == nil
 	var limits, others []string
+	if route.GetTcp() != nil {
+		limits = tcpPolicies(route)
+	}
 	for _, o := range RouteOptions {
-		if o.implicit || o.NeedsBackend && !hasBackend && !(o.withFiles && route.GetFiles() != nil) {
+		if route.GetTcp() != nil || o.implicit || o.NeedsBackend && !hasBackend && !(o.withFiles && route.GetFiles() != nil) {
 			continue
 		}
 		lines := &others

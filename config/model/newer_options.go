@@ -69,6 +69,9 @@ var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.Acme.resolver":               "dns.resolver",
 	"pyserve.resource.v1.Tracing.ca_pem":              "ca_file",
 
+	"pyserve.resource.v1.Route.tcp":                "server.tcp",
+	"pyserve.resource.v1.TcpRoute.close_unhealthy": "on_unhealthy",
+
 	"pyserve.resource.v1.CacheKey.no_query": "query: none",
 
 	"pyserve.resource.v1.ErrorPages.pages": keyOfMessage,

@@ -37,7 +37,7 @@ var (
 // matchFields are the fields that select requests and backends, or that the parser derives from other options.
 var matchFields = []protoreflect.Name{
 	"path", "match", "hosts", "listeners", "methods", "headers", "query", "priority", "order",
-	"pool", "split", "backends", "forward_path", "strip_prefix", "respond_variables",
+	"pool", "split", "backends", "forward_path", "strip_prefix", "respond_variables", "tcp",
 }
 
 // listedOptions come first in diffs and explanations. Other options follow in field order.

@@ -10,11 +10,17 @@ import (
 // RouteKey returns a string that identifies what a route matches and is unique within a config. It may
 // contain secrets, so use it only for comparisons.
 func RouteKey(r *resourcev1.Route) string {
+	if r.GetTcp() != nil {
+		return TCPKey(r.GetPool())
+	}
 	return RuleText(r.GetHosts(), r.GetMatch(), r.GetPath(), WithListeners(ConditionsOf(r).String(), r.GetListeners()))
 }
 
 // MatchKey is [RouteKey] without the listeners, so it is not unique across listeners.
 func MatchKey(r *resourcev1.Route) string {
+	if r.GetTcp() != nil {
+		return TCPKey(r.GetPool())
+	}
 	return RuleText(r.GetHosts(), r.GetMatch(), r.GetPath(), ConditionsOf(r).String())
 }
 

@@ -18,7 +18,7 @@ var pathMatches = map[resourcev1.PathMatch]string{
 // RouteSummaries returns the routes for the operator API, sorted by name.
 func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 	out := make([]*operatorv1.RouteSummary, 0, len(r.Routes))
-	defaults := r.defaultListeners()
+	defaults, listeners := r.defaultListeners(), r.Listeners()
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
 		route := r.Routes[name]
 		row := &operatorv1.RouteSummary{
@@ -28,6 +28,10 @@ func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 		}
 		if row.Listeners = route.GetListeners(); len(row.Listeners) == 0 {
 			row.Listeners = defaults
+		}
+		if tcp := route.GetTcp(); tcp != nil {
+			row.Protocol, row.Match, row.Hosts = "tcp", "tcp", tcp.GetSni()
+			row.Listen = ListenAddress(listeners[row.Listeners[0]])
 		}
 		for _, pool := range r.PoolsOf(route) {
 			for _, b := range pool.GetBackends() {

@@ -78,6 +78,9 @@ func routeNamesByKey(r *model.Resources) map[string]string {
 // overlaps reports whether route b can be a's successor, which requires the same path and a common host. A
 // catch-all route is never the successor of a single site's route, because that would close every site.
 func overlaps(a, b *resourcev1.Route) bool {
+	if a.GetTcp() != nil {
+		return false // identified by its name
+	}
 	if a.GetPath() != b.GetPath() {
 		return false
 	}

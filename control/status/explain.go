@@ -119,8 +119,13 @@ func (q *Queries) servingNode() string {
 // request's framing, and leaves other validation to the node.
 func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) {
 	scheme, host, target := splitURL(m.GetUrl())
-	if scheme != "http" && scheme != "https" {
-		return nil, fmt.Errorf("%w: %s:// is not supported: use http:// or https://", nodes.ErrInvalidQuery, scheme)
+	tcp := scheme == "tcp" || scheme == "tls"
+	if scheme != "http" && scheme != "https" && !tcp {
+		return nil, fmt.Errorf("%w: %s:// is not supported: use http:// or https://, or tcp:// for a TCP route",
+			nodes.ErrInvalidQuery, scheme)
+	}
+	if _, _, err := net.SplitHostPort(host); err != nil && tcp {
+		return nil, fmt.Errorf("%w: missing port: use %s://HOST:PORT", nodes.ErrInvalidQuery, scheme)
 	}
 	var fields []string
 	for _, line := range m.GetHeaders() {
@@ -146,7 +151,7 @@ func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) 
 		return nil, fmt.Errorf("%w: headers are longer than the %d bytes that nodes accept", nodes.ErrInvalidQuery, maxRequestHead)
 	}
 	head := []byte(strings.Join(lines, "\r\n") + "\r\n\r\n")
-	return &fleetv1.NodeCommand{Head: head, Tls: scheme == "https", Port: portOf(m.GetUrl())}, nil
+	return &fleetv1.NodeCommand{Head: head, Tls: scheme == "https", Tcp: tcp, Port: portOf(m.GetUrl())}, nil
 }
 
 // splitURL splits a URL without decoding or normalizing it, unlike net/url. The scheme defaults to http. "*"

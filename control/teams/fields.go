@@ -26,7 +26,7 @@ var fieldTable = map[protoreflect.Name]fieldClasses{
 			"response_headers redirect respond retries split sticky forward_path keep_backend_urls rewrite " +
 			"respond_variables strip_prefix grpc_web buffering cors compression error_pages security_headers fault cache",
 		checked: "path match hosts pool order priority auth ip mirror files",
-		denied:  "listeners",
+		denied:  "listeners tcp",
 	},
 	"Part":             {local: "weight", checked: "pool"},
 	"Mirror":           {local: "percent", checked: "host port"},
@@ -65,7 +65,7 @@ var fieldTable = map[protoreflect.Name]fieldClasses{
 	"Duration":         {local: "seconds nanos"},
 
 	"Pool": {
-		local:   "tls load_balancing slow_start outlier_detection circuit_breaker http2",
+		local:   "tls load_balancing slow_start outlier_detection circuit_breaker http2 send_proxy_protocol",
 		checked: "backends health_check",
 	},
 	"Backend":           {local: "weight tls http2 backup", checked: "host port socket srv consul kubernetes service"},

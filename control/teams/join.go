@@ -24,7 +24,7 @@ func (s State) Join(changed string) (*model.Resources, []Problem) {
 	if !s.HasTeams() {
 		return cluster.Resources, nil
 	}
-	j := &joiner{out: copyOf(cluster.Resources), cluster: indexCluster(cluster), changed: changed}
+	j := &joiner{out: copyOf(cluster.Resources), cluster: indexCluster(cluster), tcp: cluster.Resources.TCPClaims(), changed: changed}
 	for name := range cluster.Resources.Routes {
 		if team := s.Owner(name); team != "" {
 			j.errorf(name, "names that start with %q are reserved for team %s", team+"/", team)
@@ -64,6 +64,7 @@ func cloned[M ~map[string]V, V any](m M) M {
 type joiner struct {
 	out      *model.Resources
 	cluster  *clusterRules
+	tcp      model.TCPClaims
 	changed  string
 	problems []Problem
 }
@@ -86,6 +87,7 @@ func (j *joiner) add(c *Config) {
 	maps.Copy(j.out.Files, r.Files)
 	maps.Copy(j.out.Texts, r.Texts)
 	maps.Copy(j.out.Secrets, r.Secrets)
+	j.warnOfTCPRoutes(r)
 	if !j.cluster.guarded && !j.cluster.namesHosts {
 		return
 	}
@@ -95,6 +97,24 @@ func (j *joiner) add(c *Config) {
 	}
 	for _, t := range rules {
 		j.replace(t)
+	}
+}
+
+// warnOfTCPRoutes warns about a team's hosts whose connections go to one of the cluster's TCP routes.
+func (j *joiner) warnOfTCPRoutes(r *model.Resources) {
+	if len(j.tcp) == 0 {
+		return
+	}
+	all, shared := j.out.Listeners(), slices.Sorted(maps.Keys(j.cluster.listeners))
+	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
+		for _, host := range r.Routes[name].GetHosts() {
+			for _, l := range shared {
+				if tcp := j.tcp.Route(l, host); tcp != "" && (model.HasTLS(all[l]) || j.tcp.Route(l, "") != "") {
+					j.warnf(name, "the cluster's TCP route %q takes the connections for %s on the listener %s",
+						tcp, host, model.ShownListener(l))
+				}
+			}
+		}
 	}
 }
 

@@ -43,6 +43,9 @@ func rulesOf(routes map[string]*resourcev1.Route) []*rule {
 	rules := make([]*rule, 0, len(routes))
 	for _, name := range slices.Sorted(maps.Keys(routes)) {
 		route := routes[name]
+		if route.GetTcp() != nil {
+			continue
+		}
 		conditions := model.ConditionsOf(route)
 		conditions.Priority = 0
 		stem := route.GetPath()

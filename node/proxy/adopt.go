@@ -12,10 +12,11 @@ import (
 
 // TunnelOrigin describes the request that opened a tunnel.
 type TunnelOrigin struct {
-	RequestID string        `json:"request_id"`
-	Client    netip.Addr    `json:"client"`
-	Began     time.Time     `json:"began"`
-	Before    tunnel.Totals `json:"before"` // traffic in earlier processes
+	RequestID  string        `json:"request_id"`
+	Client     netip.Addr    `json:"client"`
+	ServerName string        `json:"server_name,omitempty"` // of a TCP route's connection
+	Began      time.Time     `json:"began"`
+	Before     tunnel.Totals `json:"before"` // traffic in earlier processes
 }
 
 // TunnelRecord describes a tunnel to the process that takes it over. The format must stay compatible across

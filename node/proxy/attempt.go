@@ -183,6 +183,7 @@ func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 		return f
 	}
 	as, protocol := fw.translate.tlsIdentity(b), fw.protocol(b)
+	as.ProxyHeader = fw.proxyHeader(b)
 	if protocol != upstream.HTTP1 {
 		if c := b.TakeStream(fw.route.keepAlive, as); c != nil {
 			return fw.use(c)
@@ -431,6 +432,9 @@ func (fw *forwarder) readResponse() *Failure {
 // decideReuse decides whether and for how long the connection can be reused after this response.
 func (fw *forwarder) decideReuse() {
 	fw.attempt.keepAlive = fw.route.keepAlive
+	if fw.attempt.keepAlive == 0 && fw.attempt.backend.ProxyProtocol() != 0 {
+		fw.attempt.keepAlive = clientKeepAlive
+	}
 	if fw.response.Has(http1.KeepAlive) {
 		idle, more := fw.backendKeepAlive()
 		if idle > 0 && (fw.attempt.keepAlive == 0 && idle < time.Minute || idle < fw.attempt.keepAlive) {

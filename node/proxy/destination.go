@@ -39,6 +39,9 @@ type Destination struct {
 
 // Destination routes a sampled request. k.Compare must have been called with the parameters in t.Sampled.
 func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
+	if t.Forwarded != nil && t.Forwarded(k.Host) {
+		return d
+	}
 	method := k.Announced
 	if len(method) == 0 {
 		method = nil

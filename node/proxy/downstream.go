@@ -60,6 +60,7 @@ type Downstream interface {
 // Connection holds the state shared by all requests on a client connection.
 type Connection struct {
 	Client forwarded.Client // only Peer, Secure and Subject are set
+	Addrs  Addrs
 	Logins *Logins
 	Source Source            // the listener's table source
 	Clock  *deadline.Sweeper // watches the connection or stream

@@ -35,6 +35,7 @@ func (p *Proxy) NewExchange() *Exchange {
 func (x *Exchange) Attach(c *Connection, w *deadline.Watch, by Downstream, shard uint32) {
 	x.clientConn = clientConn{
 		Watch: w, clock: c.Clock, tables: c.Source, downstream: by, logins: c.Logins, client: c.Client, shard: shard,
+		addrs: c.Addrs,
 	}
 }
 

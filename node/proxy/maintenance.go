@@ -51,3 +51,13 @@ func (x *Exchange) checkMaintenance() *Failure {
 	f.setting = "none: pyservectl maintenance end " + x.route.name + " opens the route"
 	return f
 }
+
+// InMaintenance reports whether the named route is closed to a client.
+func (p *Proxy) InMaintenance(route string, client netip.Addr) bool {
+	routes := p.maintenance.Load()
+	if routes == nil {
+		return false
+	}
+	m := (*routes)[route]
+	return time.Now().Before(m.Until) && !slices.ContainsFunc(m.Allow, func(n netip.Prefix) bool { return n.Contains(client) })
+}

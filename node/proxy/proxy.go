@@ -34,6 +34,8 @@ type Table struct {
 	Trusted []netip.Prefix
 	// HTTPS, if not nil, redirects requests to HTTPS.
 	HTTPS *HTTPSRedirect
+	// Forwarded, if not nil, reports whether a TCP route takes the TLS connections for a host.
+	Forwarded func(host []byte) bool
 	// SubjectHeader, if set, names the header for the client certificate's subject. Clients cannot spoof it.
 	SubjectHeader string
 	// HSTS, if set, is the Strict-Transport-Security line for HTTPS responses that lack it.

@@ -33,6 +33,7 @@ type clientConn struct {
 	tables     Source
 	downstream Downstream
 	logins     *Logins
+	addrs      Addrs // nil without a client connection
 	client     forwarded.Client
 	shard      uint32 // metrics shard
 }

@@ -70,6 +70,11 @@ func (x *Exchange) lookUp() *Failure {
 		return refused(http.StatusLoopDetected, "Proxy loop detected.", errors.New("loop"))
 	}
 	host := route.CanonicalHost(x.hostBuffer, r.Authority())
+	if x.table.Forwarded != nil && x.table.Forwarded(host) { // RFC 9110 section 15.5.20
+		f := refused(http.StatusMisdirectedRequest, "This host needs a connection of its own.", nil)
+		f.setting = "server.tcp: a route's sni matches this host"
+		return f
+	}
 	found, compared, ok, err := x.table.findByPath(host, path, &x.Request, cors.Announced(&x.Request))
 	x.ctx.Target.Matched = compared
 	x.ctx.Target.Host, x.lookedUp = host, err == nil

@@ -1,14 +1,17 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"strings"
 	"time"
 
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/failurelog"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/selection"
 	"github.com/pyserve/pyserve/node/wire/http1"
@@ -23,6 +26,25 @@ func (p *Proxy) Failed(requestID string) *failurelog.Request { return p.recent.F
 // LatestFailures returns the most recent failed requests: up to n caused by clients and up to n others.
 func (p *Proxy) LatestFailures(n int) (ofClients, others []*failurelog.Request) {
 	return p.recent.Latest(n)
+}
+
+// ConnectionFailed counts, logs and records a connection that a TCP route did not forward.
+func (p *Proxy) ConnectionFailed(counts *meter.Route, one *failurelog.Request) {
+	class, level := Class(one.Class), slog.LevelWarn
+	counts.Failed(0, class.index())
+	one.Error = recorded(one.Error)
+	p.recent.Add(one, class == ClassClient)
+	var withheld uint64
+	admitted := true
+	if class == ClassClient {
+		level = slog.LevelDebug
+	} else {
+		withheld, admitted = p.failures.Admit(failurelog.Kind{Route: one.Route, Class: one.Class}, level, time.Now())
+	}
+	if admitted {
+		p.Logger.Log(context.Background(), level, "connection failed", "class", one.Class, "route", one.Route, "client", one.Client,
+			"request_id", one.ID, "sentence", one.Message, "error", one.Error, "withheld", withheld)
+	}
 }
 
 // recordAttempt counts and records a failed or discarded attempt, and ends its span.

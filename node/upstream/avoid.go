@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"net"
 	"syscall"
 )
@@ -17,6 +18,9 @@ func (b *Backend) Identity() (id [16]byte) {
 	h.Write([]byte(b.id.address))
 	if b.endpoint != nil {
 		h.Write([]byte("\x00" + b.endpoint.address))
+	}
+	if b.id.tcp || b.id.proxyProtocol != 0 { // other identities must match those of earlier releases
+		fmt.Fprint(h, "\x00", b.id.tcp, int32(b.id.proxyProtocol))
 	}
 	copy(id[:], h.Sum(nil))
 	return id

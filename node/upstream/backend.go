@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
 	"net"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream/balance"
+	"github.com/pyserve/pyserve/node/wire/proxyproto"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
@@ -89,6 +91,9 @@ func (b *Backend) Authority() string { return b.authority }
 // Spec returns the backend's Spec, with the host canonicalized.
 func (b *Backend) Spec() Spec { return b.spec }
 
+// ProxyProtocol returns the PROXY protocol version of the backend's connections, or 0.
+func (b *Backend) ProxyProtocol() int { return int(b.spec.ProxyProtocol) }
+
 // Counters returns the backend's counters, including all current and former endpoints. The snapshot is not atomic.
 func (b *Backend) Counters() Counters {
 	if b.set != nil {
@@ -134,7 +139,16 @@ func (b *Backend) CountFailure() { b.failures.Add(1) }
 func (b *Backend) Verdict() Verdict { return *b.verdict.Load() }
 
 // acceptsTraffic reports whether the verdict allows requests.
-func (b *Backend) acceptsTraffic() bool { return b.verdict.Load().State != Unhealthy }
+func (b *Backend) acceptsTraffic() bool { return b.accepts(b.verdict.Load().State) }
+
+// accepts reports whether a state allows requests. A TCP backend that has not been checked could be a database
+// replica, as could any address of a host name that has not been resolved.
+func (b *Backend) accepts(s State) bool {
+	if b.id.tcp {
+		return s == Healthy && b.set == nil
+	}
+	return s != Unhealthy
+}
 
 // SetVerdict replaces the verdict, updates the backend's pools, and calls Options.Changed if the state or
 // reason changed. The caller preserves Since if only the reason changes.
@@ -143,7 +157,7 @@ func (b *Backend) SetVerdict(v Verdict) {
 	old := b.verdict.Swap(&v)
 	var concerned []*Pool
 	proven := b.endpoint != nil && b.endpoint.unproven && old.State == Unknown
-	if (old.State != Unhealthy) != (v.State != Unhealthy) || proven {
+	if b.accepts(old.State) != b.accepts(v.State) || proven {
 		concerned = b.memberPools()
 	}
 	if old.State == Unhealthy && v.State != Unhealthy && !b.usedByFailOpenPool() {
@@ -185,18 +199,18 @@ func (b *Backend) leave(p *Pool) {
 // Dial opens a connection for a probe, including any TLS handshake and certificate verification. The caller
 // closes it. A deadline on ctx overrides Options.ConnectTimeout. Errors are of type *DialError.
 func (b *Backend) Dial(ctx context.Context) (net.Conn, error) {
-	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls, 0) })
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls, 0, "") })
 }
 
 // DialCheck is like Dial but connects to the health check's port, if it has one.
 func (b *Backend) DialCheck(ctx context.Context) (net.Conn, error) {
-	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls, b.spec.Check.GetPort()) })
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls, b.spec.Check.GetPort(), "") })
 }
 
 // DialHTTP2 is like DialCheck but offers only "h2" in ALPN. It does not check the negotiated protocol, since a
 // server without ALPN may still speak HTTP/2.
 func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
-	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, offerHTTP2.in(b.tls), b.spec.Check.GetPort()) })
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, offerHTTP2.in(b.tls), b.spec.Check.GetPort(), "") })
 }
 
 // dialAs dials with a different TLS server name. If the handshake fails, it retries with the configured name:
@@ -204,17 +218,18 @@ func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
 func (b *Backend) dialAs(ctx context.Context, as Identity) (net.Conn, error) {
 	own := as.offer.in(b.tls)
 	if b.tls == nil || len(as.Name) == 0 {
-		return b.dial(ctx, own, 0)
+		return b.dial(ctx, own, 0, as.ProxyHeader)
 	}
-	conn, err := b.dial(ctx, as.offer.in(tlsConfigAs(b.tls, as)), 0)
+	conn, err := b.dial(ctx, as.offer.in(tlsConfigAs(b.tls, as)), 0, as.ProxyHeader)
 	if failed, ok := errors.AsType[*DialError](err); ok && failed.handshake && ctx.Err() == nil {
-		return b.dial(ctx, own, 0)
+		return b.dial(ctx, own, 0, as.ProxyHeader)
 	}
 	return conn, err
 }
 
-// dial opens a connection, with TLS unless config is nil. A non-zero port replaces the backend's.
-func (b *Backend) dial(ctx context.Context, config *tls.Config, port uint32) (net.Conn, error) {
+// dial opens a connection, with TLS unless config is nil. A non-zero port replaces the backend's. header is
+// an Identity.ProxyHeader, which is not sent to another port.
+func (b *Backend) dial(ctx context.Context, config *tls.Config, port uint32, header string) (net.Conn, error) {
 	if _, given := ctx.Deadline(); !given {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, b.registry.options.ConnectTimeout)
@@ -226,6 +241,15 @@ func (b *Backend) dial(ctx context.Context, config *tls.Config, port uint32) (ne
 	}
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		conn = socket.New(tcp)
+	}
+	if v := b.spec.ProxyProtocol; v != 0 && (port == 0 || port == b.spec.Port) {
+		if header == "" {
+			header = string(proxyproto.Header{}.Append(nil, int(v)))
+		}
+		if _, err := io.WriteString(conn, header); err != nil { // does not block: the send buffer is empty
+			conn.Close()
+			return nil, &DialError{Address: b.Endpoint(), Err: err}
+		}
 	}
 	if config == nil {
 		return conn, nil

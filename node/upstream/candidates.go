@@ -47,7 +47,7 @@ func (p *Pool) appendCandidates(all []candidate, lists []*endpointList) []candid
 		all = slices.Grow(all, len(lists[i].backends))
 		for j, b := range lists[i].backends {
 			c, e, state, health := c, b.endpoint, b.listedAs(), b.verdict.Load().State
-			c.Backend, c.index, c.weight, c.rank, c.healthy = b, int32(j), e.weight.Load(), e.priority.Load(), health != Unhealthy
+			c.Backend, c.index, c.weight, c.rank, c.healthy = b, int32(j), e.weight.Load(), e.priority.Load(), b.accepts(health)
 			c.inRotation = m.Weight > 0 && b.Drained() == nil && state != model.EndpointPending &&
 				(state != model.EndpointMissing || c.healthy)
 			if state == model.EndpointTerminating {

@@ -37,7 +37,7 @@ type Conn struct {
 	// read it without locking.
 	reused bool
 
-	name, accepted string // TLS identity used for the dial
+	name, accepted, proxyHeader string // the Identity used for the dial
 
 	requestsLeft int // remaining requests allowed by the backend, or 0 if unknown
 
@@ -64,7 +64,7 @@ func (b *Backend) OpenAs(ctx context.Context, as Identity) (*Conn, error) {
 // own registers conn as an exclusive connection.
 func (b *Backend) own(conn net.Conn, as Identity) *Conn {
 	c := newConn(b, conn)
-	c.name, c.accepted = string(as.Name), as.Accepted
+	c.name, c.accepted, c.proxyHeader = string(as.Name), as.Accepted, as.ProxyHeader
 	b.conns.add()
 	return c
 }

@@ -154,7 +154,8 @@ func (s *conns) take(maxIdle int64, as Identity) *Conn {
 		if maxIdle != 0 && now-c.since > maxIdle {
 			return nil // the others are older
 		}
-		if (c.until == 0 || now < c.until) && c.name == string(as.Name) && c.accepted == as.Accepted {
+		if (c.until == 0 || now < c.until) && c.name == string(as.Name) && c.accepted == as.Accepted &&
+			c.proxyHeader == as.ProxyHeader {
 			s.unlink(c)
 			s.reused++
 			return c

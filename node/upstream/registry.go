@@ -147,9 +147,11 @@ type Registry struct {
 
 // identity is a Spec in comparable form.
 type identity struct {
-	address    string // or the Source.Key
-	tls, check digest
-	http2      resourcev1.Http2
+	address       string // or the Source.Key
+	tls, check    digest
+	http2         resourcev1.Http2
+	proxyProtocol resourcev1.ProxyProtocol
+	tcp           bool
 }
 
 // NewRegistry returns an empty registry. The caller closes it.
@@ -187,7 +189,7 @@ func (r *Registry) appendBackends(to []*Backend) []*Backend {
 // which must not be modified. The error is a *SpecError or ErrClosed.
 func (r *Registry) Acquire(s Spec) (*Backend, error) {
 	s.Host = canonicalHost(s.Host)
-	id := identity{tls: digestOf(s.TLS), check: digestOf(s.Check), http2: s.HTTP2}
+	id := identity{tls: digestOf(s.TLS), check: digestOf(s.Check), http2: s.HTTP2, proxyProtocol: s.ProxyProtocol, tcp: s.TCP}
 	switch {
 	case s.Socket != "":
 		s.Host, s.Port = "localhost", 0 // used for the Host header and TLS
@@ -238,7 +240,9 @@ func (r *Registry) findOrAdd(id identity, s Spec) (b *Backend, fresh bool, err e
 		if err != nil {
 			return nil, false, err
 		}
-		b.tls = m.configFor(s.Host)
+		if b.tls = m.configFor(s.Host); s.TCP {
+			b.tls.NextProtos = nil
+		}
 	}
 	b.beginSlowStart()
 	b.setDrain(r.drained)

@@ -28,7 +28,7 @@ type sharedConns struct {
 }
 
 // sharedKey is an [Identity] in comparable form: requests for different server names do not share a connection.
-type sharedKey struct{ name, accepted string }
+type sharedKey struct{ name, accepted, proxyHeader string }
 
 type sharedConn struct {
 	*http2.Client
@@ -117,7 +117,7 @@ func (s *sharedConns) join(b *Backend, as Identity) (c *Conn, dial *sharedDial, 
 	if c := s.reserve(b, as, 0); c != nil {
 		return c, nil, false
 	}
-	key, own := sharedKey{string(as.Name), as.Accepted}, s.http1 && as.offer == offerBoth
+	key, own := sharedKey{string(as.Name), as.Accepted, as.ProxyHeader}, s.http1 && as.offer == offerBoth
 	dial = s.dialing[key]
 	if dial == nil || s.isFull(dial) || own {
 		dial, first = &sharedDial{offer: as.offer, done: make(chan struct{})}, true
@@ -142,7 +142,7 @@ func (s *sharedConns) isFull(dial *sharedDial) bool {
 func (s *sharedConns) dialEnded(as Identity, dial *sharedDial) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if key := (sharedKey{string(as.Name), as.Accepted}); s.dialing[key] == dial {
+	if key := (sharedKey{string(as.Name), as.Accepted, as.ProxyHeader}); s.dialing[key] == dial {
 		delete(s.dialing, key)
 	}
 	close(dial.done)
@@ -155,7 +155,8 @@ func (s *sharedConns) reserve(b *Backend, as Identity, maxIdle time.Duration) *C
 	}
 	stream := b.spareStream()
 	for _, c := range s.list {
-		if c.key.name != string(as.Name) || c.key.accepted != as.Accepted || c.retireIfIdle(maxIdle) {
+		if c.key.name != string(as.Name) || c.key.accepted != as.Accepted || c.key.proxyHeader != as.ProxyHeader ||
+			c.retireIfIdle(maxIdle) {
 			continue
 		}
 		if c.Open(stream.stream) == nil {
@@ -208,7 +209,7 @@ func (b *Backend) dialShared(ctx context.Context, as Identity) (*Conn, error) {
 	b.conns.addShared()
 	c := &sharedConn{
 		Client: http2.NewClient(&countedConn{Conn: conn, backend: b}, b.tls != nil),
-		key:    sharedKey{string(as.Name), as.Accepted},
+		key:    sharedKey{string(as.Name), as.Accepted, as.ProxyHeader},
 	}
 	c.ShareLimit(&s.limit)
 	stream := b.spareStream()

@@ -40,6 +40,11 @@ type Spec struct {
 	Check *resourcev1.HealthCheck
 	// HTTP2 is the HTTP/2 mode. The caller chooses between Open and OpenStream for each request.
 	HTTP2 resourcev1.Http2
+	// ProxyProtocol, if set, starts every connection with a PROXY protocol header; see Identity.ProxyHeader.
+	ProxyProtocol resourcev1.ProxyProtocol
+	// TCP marks a backend of a TCP route. It gets no connection before its first passing check, and is offered no
+	// protocol in ALPN.
+	TCP bool
 }
 
 // Source describes a backend whose endpoints are discovered. Exactly one of SRV and Key is set.
@@ -52,13 +57,16 @@ type Source struct {
 	Key string
 }
 
-// Identity is the TLS server name for a connection. The zero value selects the configured name:
+// Identity is the TLS server name and the client of a connection. The zero value selects the configured name:
 // BackendTls.server_name or the host.
 type Identity struct {
 	// Name is the SNI name, normalized as by route.CanonicalHost. It is not retained.
 	Name []byte
 	// Accepted is a comma-separated list of additional names that the certificate may match.
 	Accepted string
+	// ProxyHeader describes the client to a backend with Spec.ProxyProtocol. The connection is reused only for the
+	// same header. If it is empty, the header marks the connection as the proxy's own.
+	ProxyHeader string
 
 	offer offer
 }
@@ -104,7 +112,8 @@ func (e *DialError) Unwrap() error { return e.Err }
 type State uint8
 
 const (
-	// Unknown backends receive requests, so that a new config works before its first probes finish.
+	// Unknown backends receive requests, so that a new config works before its first probes finish, except
+	// with Spec.TCP.
 	Unknown State = iota
 	// Healthy backends receive requests.
 	Healthy

@@ -169,3 +169,25 @@ func withALPNFallback(c *tls.Config, offered []string) *tls.Config {
 	c.NextProtos = nil
 	return c
 }
+
+// postgresProtocol is the ALPN protocol that PostgreSQL clients require with sslnegotiation=direct.
+const postgresProtocol = "postgresql"
+
+// TCPConfig is like Config, for TCP routes. It does not negotiate an HTTP version, which the backend might not speak.
+func (s *Selector) TCPConfig() *tls.Config {
+	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if config := s.store.Challenges.Config(hello); config != nil {
+			return config, nil
+		}
+		now := time.Now()
+		c := s.find(hello, now)
+		if c == nil {
+			return nil, errNoCertificate
+		}
+		config := s.serve(c, now).Clone()
+		if config.NextProtos = nil; slices.Contains(hello.SupportedProtos, postgresProtocol) {
+			config.NextProtos = []string{postgresProtocol}
+		}
+		return config, nil
+	}}
+}

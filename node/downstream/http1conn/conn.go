@@ -56,7 +56,9 @@ const idleBufferSize = 512
 
 func newConn(s *Server, nc net.Conn, tcp *socket.Conn, client netip.Addr, stale func() bool) *conn {
 	c := &conn{server: s, nc: nc, socket: tcp, stale: stale, number: s.numbers.Add(1)}
-	c.common = proxy.Connection{Client: forwarded.Client{Peer: client}, Logins: &c.logins, Source: s.Source, Clock: s.Sweeper}
+	c.common = proxy.Connection{
+		Client: forwarded.Client{Peer: client}, Addrs: nc, Logins: &c.logins, Source: s.Source, Clock: s.Sweeper,
+	}
 	c.ClientConn = nc
 	if tcp != nil {
 		c.Socket, _ = tcp.SyscallConn() // if closed, the first read reports it

@@ -74,6 +74,9 @@ type Options struct {
 	// TrustedProxies, if non-nil, identifies the peers that must send a PROXY protocol header before any
 	// other data, including TLS. Other clients are served without a header.
 	TrustedProxies *TrustedProxies
+	// Forwarder, if non-nil, is called concurrently for each connection. A non-nil result is offered the connection
+	// before TLS and HTTP.
+	Forwarder func() Forwarder
 	// Logger is optional.
 	Logger *slog.Logger
 	// HandshakeTimeout is the timeout for the TLS handshake and, separately, for the PROXY protocol header.
@@ -127,6 +130,7 @@ type Listener struct {
 	acceptTCP        func() (*socket.Conn, error) // socket.Accept; replaced in tests
 	server           ConnServer
 	tls              func() *tls.Config
+	forwarder        func() Forwarder // may be nil
 	logger           *slog.Logger
 	handshakeTimeout time.Duration
 
@@ -188,6 +192,7 @@ func newListener(socket *socket.Listener, o Options) *Listener {
 		acceptTCP:        socket.Accept,
 		server:           o.ConnServer,
 		tls:              o.TLS,
+		forwarder:        o.Forwarder,
 		closeAfterNext:   o.CloseAfterResponse,
 		logger:           o.Logger,
 		proxies:          o.TrustedProxies,

@@ -33,39 +33,38 @@ type HeaderCounter struct {
 // header.
 func (c *HeaderCounter) Counts() (read, refused uint64) { return c.read.Load(), c.refused.Load() }
 
-// clientAddr returns the client address from the PROXY protocol header, or an invalid address if the remote
-// address should be used. ok is false if a trusted proxy sent no valid header; the real client is then
-// unknown, so the connection must not be served.
-func (l *Listener) clientAddr(tcp *socket.Conn) (client netip.Addr, ok bool) {
+// proxyHeader returns the PROXY protocol header, or zero if the connection's addresses should be used. ok is false
+// if a trusted proxy sent no valid header; the real client is then unknown, so the connection must not be served.
+func (l *Listener) proxyHeader(tcp *socket.Conn) (_ proxyproto.Header, ok bool) {
 	if l.proxies == nil {
-		return netip.Addr{}, true
+		return proxyproto.Header{}, true
 	}
 	networks := l.proxies.Networks()
 	if len(networks) == 0 {
-		return netip.Addr{}, true
+		return proxyproto.Header{}, true
 	}
 	peer := remoteAddr(tcp)
 	if !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(peer) }) {
-		return netip.Addr{}, true
+		return proxyproto.Header{}, true
 	}
 	header, err := l.readHeader(tcp)
 	if err == nil {
 		l.proxies.Headers.read.Add(1)
-		return header.Source.Addr(), true
+		return header, true
 	}
 	defer tcp.Close() // close after counting, so that tests can rely on the count
 	switch {
 	case errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
-		return netip.Addr{}, false // the proxy's connect-only health check
+		return proxyproto.Header{}, false // the proxy's connect-only health check
 	case errors.Is(err, net.ErrClosed):
-		return netip.Addr{}, false // closed by Drain
+		return proxyproto.Header{}, false // closed by Drain
 	}
 	l.proxies.Headers.refused.Add(1)
 	if times, due := l.headerLog.allow(time.Now()); due {
 		l.logger.Warn("closed a connection from a trusted proxy: it must begin with a PROXY protocol header",
 			"listen", l.Address(), "proxy", peer, "error", err, "times", times)
 	}
-	return netip.Addr{}, false
+	return proxyproto.Header{}, false
 }
 
 // readHeader reads the header within the handshake timeout.

@@ -2,6 +2,7 @@ package listener
 
 import (
 	"crypto/tls"
+	"net/netip"
 	"runtime/debug"
 	"time"
 
@@ -63,7 +64,7 @@ func (l *Listener) serveUntilIdle(a *acceptedConn) (idle bool) {
 	if a.resume != nil {
 		return a.resume()
 	}
-	client, ok := l.clientAddr(a.tcp)
+	client, ok := l.begin(a.tcp)
 	switch {
 	case !ok:
 		return false
@@ -74,6 +75,13 @@ func (l *Listener) serveUntilIdle(a *acceptedConn) (idle bool) {
 	}
 	a.resume = l.server.Serve(a.tcp, a.tcp, client, l.mustClosePlain)
 	return a.resume != nil
+}
+
+// begin reads any PROXY protocol header and returns its client address, which is invalid if there is none. ok is false
+// if the connection was closed or forwarded.
+func (l *Listener) begin(tcp *socket.Conn) (client netip.Addr, ok bool) {
+	header, ok := l.proxyHeader(tcp)
+	return header.Source.Addr(), ok && !l.forward(tcp, header)
 }
 
 // recoverPanic confines a panic to its connection. It must be deferred directly.

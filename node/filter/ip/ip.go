@@ -4,6 +4,7 @@ package ip
 import (
 	"errors"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -58,13 +59,20 @@ var (
 
 // FilterRequest rejects clients that are denied or not allowed.
 func (f *Filter) FilterRequest(c *filter.Context) *filter.Response {
-	const message = "Access from your IP address is not allowed."
-	contains := func(s *ipset.Set) bool { return s.Contains(c.Client.RealIP) }
+	if err := f.Check(c.Client.RealIP); err != nil {
+		return c.Reject(http.StatusForbidden, "Access from your IP address is not allowed.", err)
+	}
+	return nil
+}
+
+// Check returns an error if client is denied or not allowed.
+func (f *Filter) Check(client netip.Addr) error {
+	contains := func(s *ipset.Set) bool { return s.Contains(client) }
 	switch {
 	case slices.ContainsFunc(f.deny, contains):
-		return c.Reject(http.StatusForbidden, message, errDenied)
+		return errDenied
 	case f.allow != nil && !slices.ContainsFunc(f.allow, contains):
-		return c.Reject(http.StatusForbidden, message, errNotAllowed)
+		return errNotAllowed
 	}
 	return nil
 }

@@ -24,6 +24,19 @@ func (s *Set) Recheck(over time.Duration) {
 	s.closeUnowned(cmp.Or(over, s.spread))
 }
 
+// CloseIf immediately closes the tunnels for whose owner match returns true. match is called like Retain's keep.
+func (s *Set) CloseIf(match func(owner any) bool) (closed int) {
+	var matched []liveTunnel
+	s.mu.Lock()
+	for l := range s.live {
+		if info := l.info(); !info.ending && match(info.owner) {
+			matched = append(matched, l)
+		}
+	}
+	s.mu.Unlock()
+	return s.closeSome(matched)
+}
+
 // closeUnowned requires mu.
 func (s *Set) closeUnowned(over time.Duration) {
 	if s.closed || s.keep == nil {

@@ -69,6 +69,15 @@ func (r *Route) Ended(shard uint32, status int, took time.Duration, received, se
 	c := r.shardCounters(shard)
 	c.requests[codeClass(status)].Add(1)
 	c.addDuration(max(took, 0))
+	c.addBytes(received, sent)
+}
+
+// Transferred counts the bytes of a TCP connection, for which Ended was called when it was established.
+func (r *Route) Transferred(shard uint32, received, sent int64) {
+	r.shardCounters(shard).addBytes(received, sent)
+}
+
+func (c *shardCounters) addBytes(received, sent int64) {
 	// Atomic adds are most of the cost of counting, and most requests have no body.
 	if received > 0 {
 		c.received.Add(uint64(received))

@@ -256,6 +256,13 @@ func (p *Prober) failingCount() int {
 	return len(p.failing)
 }
 
+// watchCount returns the number of watched backends.
+func (p *Prober) watchCount() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.watches)
+}
+
 // takeServed reports whether Served was called for w, and clears the flag.
 func (p *Prober) takeServed(w *watch) bool {
 	p.mu.Lock()

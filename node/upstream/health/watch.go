@@ -293,7 +293,11 @@ func (t *watchLoop) startOrStop(p *Prober, probing bool, now time.Time) {
 	case probing && t.thresholds == nil:
 		t.thresholds, t.hasResult = newThresholds(t.target.check, t.state.verdict), false
 		t.thresholds.wasHealthy = t.thresholds.wasHealthy || t.wasHealthy
-		t.nextProbe = now.Add(p.random(min(t.interval, firstProbe)))
+		spread := min(t.interval, firstProbe)
+		if t.backend.Spec().TCP { // clients are waiting for the first verdict
+			spread = min(spread, time.Duration(1+p.watchCount())*time.Millisecond)
+		}
+		t.nextProbe = now.Add(p.random(spread))
 	case !probing && t.thresholds != nil:
 		t.thresholds, t.hasResult, t.nextProbe = nil, false, time.Time{}
 		p.stopProbing(t.watch)

@@ -24,6 +24,9 @@ func validRequestID(id []byte) bool {
 	return true
 }
 
+// NewRequestID returns a random request ID.
+func NewRequestID() string { return string(appendRequestID(make([]byte, 0, 32))) }
+
 // appendRequestID appends 128 random bits in hex. IDs must be unique but not secret, so math/rand suffices.
 func appendRequestID(dst []byte) []byte {
 	for range 2 {

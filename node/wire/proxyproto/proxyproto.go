@@ -1,4 +1,4 @@
-// Package proxyproto parses PROXY protocol headers, versions 1 and 2. A proxy sends the header at the start
+// Package proxyproto reads and writes PROXY protocol headers, versions 1 and 2. A proxy sends one at the start
 // of a connection to report the client's address
 // (https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt).
 //

@@ -79,6 +79,9 @@ type routeOutput struct {
 	Conditions []string `json:"conditions"`
 	// Team is empty for a route of the cluster's config.
 	Team string `json:"team"`
+	// Protocol is "http" or "tcp". Listen is the configured address of a TCP route.
+	Protocol string `json:"protocol"`
+	Listen   string `json:"listen"`
 }
 
 func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {
@@ -89,7 +92,7 @@ func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []str
 			routes = append(routes, routeOutput{
 				r.GetName(), r.GetPath(), r.GetMatch(), output.OrEmpty(r.GetHosts()), r.GetStripPath(),
 				r.GetPreserveHost(), output.OrEmpty(r.GetBackends()),
-				r.GetAnswer(), output.OrEmpty(r.GetConditions()), r.GetTeam(),
+				r.GetAnswer(), output.OrEmpty(r.GetConditions()), r.GetTeam(), cmp.Or(r.GetProtocol(), "http"), r.GetListen(),
 			})
 		}
 	})
@@ -103,7 +106,7 @@ func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []str
 		teamColumn(routes, func(r routeOutput) string { return r.Team })
 	return output.List("routes", routes, func(r routeOutput) string { return r.Name }, head, func(r routeOutput) []string {
 		return []string{
-			r.Name, r.Path, r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), output.YesNo(r.StripPath),
+			r.Name, cmp.Or(r.Path, r.Listen), r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), output.YesNo(r.StripPath),
 			output.YesNo(r.PreserveHost), cmp.Or(r.Response, output.JoinList(r.Backends, f.Wide())), r.Team,
 		}
 	}), err

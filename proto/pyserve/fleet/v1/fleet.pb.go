@@ -3538,7 +3538,9 @@ type Question struct {
 	// Requests up to this many recent failures of each kind.
 	LatestFailures uint32 `protobuf:"varint,230,opt,name=latest_failures,json=latestFailures,proto3" json:"latest_failures,omitempty"`
 	// Requests a comparison of the active bundle with this prepared one, using the sample of recent requests.
-	Replay        *Release          `protobuf:"bytes,240,opt,name=replay,proto3" json:"replay,omitempty"`
+	Replay *Release `protobuf:"bytes,240,opt,name=replay,proto3" json:"replay,omitempty"`
+	// With head: explain a connection to port, with the Host header as its TLS server name, instead of a request.
+	Tcp           bool              `protobuf:"varint,560,opt,name=tcp,proto3" json:"tcp,omitempty"`
 	AnnounceSites *SiteAnnouncement `protobuf:"bytes,480,opt,name=announce_sites,json=announceSites,proto3" json:"announce_sites,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3649,6 +3651,13 @@ func (x *Question) GetReplay() *Release {
 		return x.Replay
 	}
 	return nil
+}
+
+func (x *Question) GetTcp() bool {
+	if x != nil {
+		return x.Tcp
+	}
+	return false
 }
 
 func (x *Question) GetAnnounceSites() *SiteAnnouncement {
@@ -5530,7 +5539,7 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\abackend\x18\x01 \x01(\tR\abackend\x126\n" +
 	"\bresolved\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bresolved\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\"\xeb\x03\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\xfe\x03\n" +
 	"\bQuestion\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
 	"\x05drain\x18\x04 \x01(\v2\x17.pyserve.fleet.v1.DrainR\x05drain\x120\n" +
@@ -5542,7 +5551,8 @@ const file_pyserve_fleet_v1_fleet_proto_rawDesc = "" +
 	"\x04port\x18\xa0\x01 \x01(\rR\x04port\x12&\n" +
 	"\x0efailed_request\x18\xd2\x01 \x01(\tR\rfailedRequest\x12(\n" +
 	"\x0flatest_failures\x18\xe6\x01 \x01(\rR\x0elatestFailures\x122\n" +
-	"\x06replay\x18\xf0\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\x06replay\x12J\n" +
+	"\x06replay\x18\xf0\x01 \x01(\v2\x19.pyserve.fleet.v1.ReleaseR\x06replay\x12\x11\n" +
+	"\x03tcp\x18\xb0\x04 \x01(\bR\x03tcp\x12J\n" +
 	"\x0eannounce_sites\x18\xe0\x03 \x01(\v2\".pyserve.fleet.v1.SiteAnnouncementR\rannounceSites\"*\n" +
 	"\x10SiteAnnouncement\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\"\xb5\x05\n" +

@@ -2631,6 +2631,10 @@ type RouteSummary struct {
 	Answer string `protobuf:"bytes,8,opt,name=answer,proto3" json:"answer,omitempty"`
 	// Conditions besides host and path, such as "GET,POST", "x-version=\"2\"" and "?beta=\"1\"".
 	Conditions []string `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// "tcp" for a TCP route, whose hosts are TLS server names and whose match is "tcp". Empty for an HTTP route.
+	Protocol string `protobuf:"bytes,560,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// For a TCP route: its listener's configured address, such as "*:5432".
+	Listen string `protobuf:"bytes,561,opt,name=listen,proto3" json:"listen,omitempty"`
 	// The owner. Empty for a route of the cluster's config.
 	Team          string `protobuf:"bytes,540,opt,name=team,proto3" json:"team,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2735,6 +2739,20 @@ func (x *RouteSummary) GetConditions() []string {
 		return x.Conditions
 	}
 	return nil
+}
+
+func (x *RouteSummary) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *RouteSummary) GetListen() string {
+	if x != nil {
+		return x.Listen
+	}
+	return ""
 }
 
 func (x *RouteSummary) GetTeam() string {
@@ -6136,7 +6154,7 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x04data\x18\x03 \x01(\fR\x04data\"\x13\n" +
 	"\x11ListRoutesRequest\"O\n" +
 	"\x12ListRoutesResponse\x129\n" +
-	"\x06routes\x18\x01 \x03(\v2!.pyserve.operator.v1.RouteSummaryR\x06routes\"\xae\x02\n" +
+	"\x06routes\x18\x01 \x03(\v2!.pyserve.operator.v1.RouteSummaryR\x06routes\"\xe4\x02\n" +
 	"\fRouteSummary\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -6150,7 +6168,9 @@ const file_pyserve_operator_v1_operator_proto_rawDesc = "" +
 	"\x06answer\x18\b \x01(\tR\x06answer\x12\x1e\n" +
 	"\n" +
 	"conditions\x18\t \x03(\tR\n" +
-	"conditions\x12\x13\n" +
+	"conditions\x12\x1b\n" +
+	"\bprotocol\x18\xb0\x04 \x01(\tR\bprotocol\x12\x17\n" +
+	"\x06listen\x18\xb1\x04 \x01(\tR\x06listen\x12\x13\n" +
 	"\x04team\x18\x9c\x04 \x01(\tR\x04team\"\x15\n" +
 	"\x13ListBackendsRequest\"W\n" +
 	"\x14ListBackendsResponse\x12?\n" +

@@ -575,7 +575,9 @@ type Listener struct {
 	// Main listener only. If unset, the defaults apply.
 	Cache *CacheLimits `protobuf:"bytes,500,opt,name=cache,proto3" json:"cache,omitempty"`
 	// Main listener only: error pages for unrouted requests on all listeners.
-	ErrorPages    []*ErrorPage `protobuf:"bytes,310,rep,name=error_pages,json=errorPages,proto3" json:"error_pages,omitempty"`
+	ErrorPages []*ErrorPage `protobuf:"bytes,310,rep,name=error_pages,json=errorPages,proto3" json:"error_pages,omitempty"`
+	// The listener serves only TCP routes, and is named after one of them. It also sets additional.
+	Tcp           bool `protobuf:"varint,560,opt,name=tcp,proto3" json:"tcp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -741,6 +743,13 @@ func (x *Listener) GetErrorPages() []*ErrorPage {
 		return x.ErrorPages
 	}
 	return nil
+}
+
+func (x *Listener) GetTcp() bool {
+	if x != nil {
+		return x.Tcp
+	}
+	return false
 }
 
 // Tracing configures sampling and the OpenTelemetry collector.
@@ -1170,7 +1179,9 @@ type Route struct {
 	// Among matching routes, the highest priority wins. The other rules decide between equals.
 	Priority int32 `protobuf:"zigzag32,54,opt,name=priority,proto3" json:"priority,omitempty"`
 	// Unset: no faults are injected.
-	Fault         *Fault `protobuf:"bytes,63,opt,name=fault,proto3" json:"fault,omitempty"`
+	Fault *Fault `protobuf:"bytes,63,opt,name=fault,proto3" json:"fault,omitempty"`
+	// Set for a route of server.tcp.
+	Tcp           *TcpRoute `protobuf:"bytes,560,opt,name=tcp,proto3" json:"tcp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1474,6 +1485,13 @@ func (x *Route) GetPriority() int32 {
 func (x *Route) GetFault() *Fault {
 	if x != nil {
 		return x.Fault
+	}
+	return nil
+}
+
+func (x *Route) GetTcp() *TcpRoute {
+	if x != nil {
+		return x.Tcp
 	}
 	return nil
 }
@@ -3171,9 +3189,10 @@ type Pool struct {
 	// If unset, there are no limits.
 	CircuitBreaker *CircuitBreaker `protobuf:"bytes,7,opt,name=circuit_breaker,json=circuitBreaker,proto3" json:"circuit_breaker,omitempty"`
 	// The default for backends that do not set it.
-	Http2         Http2 `protobuf:"varint,8,opt,name=http2,proto3,enum=pyserve.resource.v1.Http2" json:"http2,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Http2             Http2         `protobuf:"varint,8,opt,name=http2,proto3,enum=pyserve.resource.v1.Http2" json:"http2,omitempty"`
+	SendProxyProtocol ProxyProtocol `protobuf:"varint,560,opt,name=send_proxy_protocol,json=sendProxyProtocol,proto3,enum=pyserve.resource.v1.ProxyProtocol" json:"send_proxy_protocol,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Pool) Reset() {
@@ -3260,6 +3279,13 @@ func (x *Pool) GetHttp2() Http2 {
 		return x.Http2
 	}
 	return Http2_HTTP2_UNSPECIFIED
+}
+
+func (x *Pool) GetSendProxyProtocol() ProxyProtocol {
+	if x != nil {
+		return x.SendProxyProtocol
+	}
+	return ProxyProtocol_PROXY_PROTOCOL_UNSPECIFIED
 }
 
 // LoadBalancing defines how a pool selects backends.
@@ -4323,7 +4349,7 @@ var File_pyserve_resource_v1_resource_proto protoreflect.FileDescriptor
 
 const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a\x1fpyserve/resource/v1/files.proto\x1a#pyserve/resource/v1/responses.proto\"\xb0\x06\n" +
+	"\"pyserve/resource/v1/resource.proto\x12\x13pyserve.resource.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fpyserve/resource/v1/cache.proto\x1a\x1fpyserve/resource/v1/files.proto\x1a#pyserve/resource/v1/responses.proto\x1a\x1dpyserve/resource/v1/tcp.proto\"\xc3\x06\n" +
 	"\bListener\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12'\n" +
@@ -4351,7 +4377,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\x11no_request_sample\x18\xf0\x01 \x01(\bR\x0fnoRequestSample\x127\n" +
 	"\x05cache\x18\xf4\x03 \x01(\v2 .pyserve.resource.v1.CacheLimitsR\x05cache\x12@\n" +
 	"\verror_pages\x18\xb6\x02 \x03(\v2\x1e.pyserve.resource.v1.ErrorPageR\n" +
-	"errorPages\"\xeb\x01\n" +
+	"errorPages\x12\x11\n" +
+	"\x03tcp\x18\xb0\x04 \x01(\bR\x03tcp\"\xeb\x01\n" +
 	"\aTracing\x12\x1a\n" +
 	"\bendpoint\x18\x01 \x01(\tR\bendpoint\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x124\n" +
@@ -4378,7 +4405,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\akey_pem\x18\x02 \x01(\fR\x06keyPem\x12\x1e\n" +
 	"\n" +
 	"additional\x18\x03 \x01(\bR\n" +
-	"additional\"\xa2\x0e\n" +
+	"additional\"\xd4\x0e\n" +
 	"\x05Route\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x124\n" +
 	"\x05match\x18\x02 \x01(\x0e2\x1e.pyserve.resource.v1.PathMatchR\x05match\x12\x14\n" +
@@ -4422,7 +4449,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"errorPages\x12)\n" +
 	"\x10security_headers\x185 \x01(\bR\x0fsecurityHeaders\x12\x1a\n" +
 	"\bpriority\x186 \x01(\x11R\bpriority\x120\n" +
-	"\x05fault\x18? \x01(\v2\x1a.pyserve.resource.v1.FaultR\x05fault\"h\n" +
+	"\x05fault\x18? \x01(\v2\x1a.pyserve.resource.v1.FaultR\x05fault\x120\n" +
+	"\x03tcp\x18\xb0\x04 \x01(\v2\x1d.pyserve.resource.v1.TcpRouteR\x03tcp\"h\n" +
 	"\x05Fault\x12/\n" +
 	"\x05delay\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x14\n" +
 	"\x05abort\x18\x02 \x01(\rR\x05abort\x12\x18\n" +
@@ -4539,7 +4567,7 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"\arequest\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\arequest\x12@\n" +
 	"\x0ewebsocket_idle\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\rwebsocketIdle\x128\n" +
 	"\n" +
-	"keep_alive\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\tkeepAlive\"\x91\x04\n" +
+	"keep_alive\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\tkeepAlive\"\xe6\x04\n" +
 	"\x04Pool\x128\n" +
 	"\bbackends\x18\x01 \x03(\v2\x1c.pyserve.resource.v1.BackendR\bbackends\x12C\n" +
 	"\fhealth_check\x18\x02 \x01(\v2 .pyserve.resource.v1.HealthCheckR\vhealthCheck\x121\n" +
@@ -4549,7 +4577,8 @@ const file_pyserve_resource_v1_resource_proto_rawDesc = "" +
 	"slow_start\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\tslowStart\x12R\n" +
 	"\x11outlier_detection\x18\x06 \x01(\v2%.pyserve.resource.v1.OutlierDetectionR\x10outlierDetection\x12L\n" +
 	"\x0fcircuit_breaker\x18\a \x01(\v2#.pyserve.resource.v1.CircuitBreakerR\x0ecircuitBreaker\x120\n" +
-	"\x05http2\x18\b \x01(\x0e2\x1a.pyserve.resource.v1.Http2R\x05http2\"\xdc\x01\n" +
+	"\x05http2\x18\b \x01(\x0e2\x1a.pyserve.resource.v1.Http2R\x05http2\x12S\n" +
+	"\x13send_proxy_protocol\x18\xb0\x04 \x01(\x0e2\".pyserve.resource.v1.ProxyProtocolR\x11sendProxyProtocol\"\xdc\x01\n" +
 	"\rLoadBalancing\x12<\n" +
 	"\x06policy\x18\x01 \x01(\x0e2$.pyserve.resource.v1.BalancingPolicyR\x06policy\x124\n" +
 	"\ahash_on\x18\x02 \x01(\x0e2\x1b.pyserve.resource.v1.HashOnR\x06hashOn\x12\x1b\n" +
@@ -4765,6 +4794,8 @@ var file_pyserve_resource_v1_resource_proto_goTypes = []any{
 	(*Compression)(nil),         // 59: pyserve.resource.v1.Compression
 	(*Cache)(nil),               // 60: pyserve.resource.v1.Cache
 	(*ErrorPages)(nil),          // 61: pyserve.resource.v1.ErrorPages
+	(*TcpRoute)(nil),            // 62: pyserve.resource.v1.TcpRoute
+	(ProxyProtocol)(0),          // 63: pyserve.resource.v1.ProxyProtocol
 }
 var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	13, // 0: pyserve.resource.v1.Listener.timeouts:type_name -> pyserve.resource.v1.ClientTimeouts
@@ -4803,61 +4834,63 @@ var file_pyserve_resource_v1_resource_proto_depIdxs = []int32{
 	60, // 33: pyserve.resource.v1.Route.cache:type_name -> pyserve.resource.v1.Cache
 	61, // 34: pyserve.resource.v1.Route.error_pages:type_name -> pyserve.resource.v1.ErrorPages
 	16, // 35: pyserve.resource.v1.Route.fault:type_name -> pyserve.resource.v1.Fault
-	54, // 36: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
-	20, // 37: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
-	21, // 38: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
-	22, // 39: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
-	25, // 40: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
-	23, // 41: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
-	24, // 42: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
-	54, // 43: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
-	2,  // 44: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
-	3,  // 45: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
-	29, // 46: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
-	29, // 47: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
-	31, // 48: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
-	33, // 49: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
-	29, // 50: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
-	54, // 51: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
-	54, // 52: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
-	4,  // 53: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
-	54, // 54: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
-	54, // 55: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
-	54, // 56: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
-	54, // 57: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
-	54, // 58: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
-	54, // 59: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
-	44, // 60: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
-	48, // 61: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
-	47, // 62: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
-	41, // 63: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
-	54, // 64: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
-	42, // 65: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
-	43, // 66: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
-	5,  // 67: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
-	6,  // 68: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
-	7,  // 69: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
-	54, // 70: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
-	54, // 71: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
-	54, // 72: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
-	54, // 73: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
-	3,  // 74: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
-	5,  // 75: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
-	45, // 76: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
-	46, // 77: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
-	8,  // 78: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
-	54, // 79: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
-	54, // 80: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
-	49, // 81: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
-	54, // 82: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
-	53, // 83: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	54, // 84: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
-	53, // 85: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
-	86, // [86:86] is the sub-list for method output_type
-	86, // [86:86] is the sub-list for method input_type
-	86, // [86:86] is the sub-list for extension type_name
-	86, // [86:86] is the sub-list for extension extendee
-	0,  // [0:86] is the sub-list for field type_name
+	62, // 36: pyserve.resource.v1.Route.tcp:type_name -> pyserve.resource.v1.TcpRoute
+	54, // 37: pyserve.resource.v1.Fault.delay:type_name -> google.protobuf.Duration
+	20, // 38: pyserve.resource.v1.Auth.basic:type_name -> pyserve.resource.v1.BasicAuth
+	21, // 39: pyserve.resource.v1.Auth.forward:type_name -> pyserve.resource.v1.ForwardAuth
+	22, // 40: pyserve.resource.v1.Auth.jwt:type_name -> pyserve.resource.v1.JwtAuth
+	25, // 41: pyserve.resource.v1.Auth.api_key:type_name -> pyserve.resource.v1.ApiKeyAuth
+	23, // 42: pyserve.resource.v1.JwtAuth.claims:type_name -> pyserve.resource.v1.ClaimMatch
+	24, // 43: pyserve.resource.v1.JwtAuth.claim_headers:type_name -> pyserve.resource.v1.ClaimHeader
+	54, // 44: pyserve.resource.v1.RateLimit.per:type_name -> google.protobuf.Duration
+	2,  // 45: pyserve.resource.v1.RateLimit.key:type_name -> pyserve.resource.v1.RateKey
+	3,  // 46: pyserve.resource.v1.RateLimit.scope:type_name -> pyserve.resource.v1.RateScope
+	29, // 47: pyserve.resource.v1.FieldEdits.set:type_name -> pyserve.resource.v1.Field
+	29, // 48: pyserve.resource.v1.FieldEdits.add:type_name -> pyserve.resource.v1.Field
+	31, // 49: pyserve.resource.v1.FieldEdits.replace:type_name -> pyserve.resource.v1.FieldReplacement
+	33, // 50: pyserve.resource.v1.Rewrite.query:type_name -> pyserve.resource.v1.QueryEdits
+	29, // 51: pyserve.resource.v1.QueryEdits.set:type_name -> pyserve.resource.v1.Field
+	54, // 52: pyserve.resource.v1.Retries.per_try_timeout:type_name -> google.protobuf.Duration
+	54, // 53: pyserve.resource.v1.Sticky.ttl:type_name -> google.protobuf.Duration
+	4,  // 54: pyserve.resource.v1.Sticky.same_site:type_name -> pyserve.resource.v1.SameSite
+	54, // 55: pyserve.resource.v1.Timeouts.connect:type_name -> google.protobuf.Duration
+	54, // 56: pyserve.resource.v1.Timeouts.response_header:type_name -> google.protobuf.Duration
+	54, // 57: pyserve.resource.v1.Timeouts.idle:type_name -> google.protobuf.Duration
+	54, // 58: pyserve.resource.v1.Timeouts.request:type_name -> google.protobuf.Duration
+	54, // 59: pyserve.resource.v1.Timeouts.websocket_idle:type_name -> google.protobuf.Duration
+	54, // 60: pyserve.resource.v1.Timeouts.keep_alive:type_name -> google.protobuf.Duration
+	44, // 61: pyserve.resource.v1.Pool.backends:type_name -> pyserve.resource.v1.Backend
+	48, // 62: pyserve.resource.v1.Pool.health_check:type_name -> pyserve.resource.v1.HealthCheck
+	47, // 63: pyserve.resource.v1.Pool.tls:type_name -> pyserve.resource.v1.BackendTls
+	41, // 64: pyserve.resource.v1.Pool.load_balancing:type_name -> pyserve.resource.v1.LoadBalancing
+	54, // 65: pyserve.resource.v1.Pool.slow_start:type_name -> google.protobuf.Duration
+	42, // 66: pyserve.resource.v1.Pool.outlier_detection:type_name -> pyserve.resource.v1.OutlierDetection
+	43, // 67: pyserve.resource.v1.Pool.circuit_breaker:type_name -> pyserve.resource.v1.CircuitBreaker
+	5,  // 68: pyserve.resource.v1.Pool.http2:type_name -> pyserve.resource.v1.Http2
+	63, // 69: pyserve.resource.v1.Pool.send_proxy_protocol:type_name -> pyserve.resource.v1.ProxyProtocol
+	6,  // 70: pyserve.resource.v1.LoadBalancing.policy:type_name -> pyserve.resource.v1.BalancingPolicy
+	7,  // 71: pyserve.resource.v1.LoadBalancing.hash_on:type_name -> pyserve.resource.v1.HashOn
+	54, // 72: pyserve.resource.v1.OutlierDetection.base_ejection_time:type_name -> google.protobuf.Duration
+	54, // 73: pyserve.resource.v1.OutlierDetection.interval:type_name -> google.protobuf.Duration
+	54, // 74: pyserve.resource.v1.OutlierDetection.max_ejection_time:type_name -> google.protobuf.Duration
+	54, // 75: pyserve.resource.v1.CircuitBreaker.pending_timeout:type_name -> google.protobuf.Duration
+	3,  // 76: pyserve.resource.v1.CircuitBreaker.scope:type_name -> pyserve.resource.v1.RateScope
+	5,  // 77: pyserve.resource.v1.Backend.http2:type_name -> pyserve.resource.v1.Http2
+	45, // 78: pyserve.resource.v1.Backend.consul:type_name -> pyserve.resource.v1.ConsulService
+	46, // 79: pyserve.resource.v1.Backend.kubernetes:type_name -> pyserve.resource.v1.KubernetesService
+	8,  // 80: pyserve.resource.v1.HealthCheck.type:type_name -> pyserve.resource.v1.HealthCheckType
+	54, // 81: pyserve.resource.v1.HealthCheck.interval:type_name -> google.protobuf.Duration
+	54, // 82: pyserve.resource.v1.HealthCheck.timeout:type_name -> google.protobuf.Duration
+	49, // 83: pyserve.resource.v1.HealthCheck.expected_statuses:type_name -> pyserve.resource.v1.StatusRange
+	54, // 84: pyserve.resource.v1.DnsRecords.ttl:type_name -> google.protobuf.Duration
+	53, // 85: pyserve.resource.v1.DnsRecords.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	54, // 86: pyserve.resource.v1.Rollout.max_wait:type_name -> google.protobuf.Duration
+	53, // 87: pyserve.resource.v1.DnsProvider.rfc2136:type_name -> pyserve.resource.v1.DnsUpdate
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_pyserve_resource_v1_resource_proto_init() }
@@ -4868,6 +4901,7 @@ func file_pyserve_resource_v1_resource_proto_init() {
 	file_pyserve_resource_v1_cache_proto_init()
 	file_pyserve_resource_v1_files_proto_init()
 	file_pyserve_resource_v1_responses_proto_init()
+	file_pyserve_resource_v1_tcp_proto_init()
 	file_pyserve_resource_v1_resource_proto_msgTypes[10].OneofWrappers = []any{
 		(*Auth_Basic)(nil),
 		(*Auth_Forward)(nil),

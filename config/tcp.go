@@ -1,0 +1,264 @@
+package config
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/config/syntax"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// maxTCPRoutes limits server.tcp. Each route may open a port on every node.
+const maxTCPRoutes = 1000
+
+// tcpRoute is an item of server.tcp as written. entry holds its backends and the options that HTTP routes have too.
+type tcpRoute struct {
+	entry
+	name, listener, onUnhealthy option[string]
+	listen                      option[listenAddress]
+	sni                         option[[]string]
+	ssl, acceptsProxy           option[bool]
+	tcpTimeouts                 option[*resourcev1.TcpTimeouts]
+}
+
+type tcpRoutes []*tcpRoute
+
+// terminateTLS reports whether any route needs the certificates.
+func (all tcpRoutes) terminateTLS() bool {
+	return slices.ContainsFunc(all, func(t *tcpRoute) bool { return t.ssl.Value })
+}
+
+// listenAddress is the value of listen. host is empty for a bare port.
+type listenAddress struct {
+	host string
+	port uint32
+}
+
+type tcpDecoder struct{ *reader }
+
+var tcpSection = section[tcpDecoder, tcpRoute]{
+	Form: "a mapping such as {name: postgres, listen: 5432, backends: [10.0.0.1:5432]}",
+	Keys: []key[tcpDecoder, tcpRoute]{
+		{Name: "name", Form: "text", Doc: "identifies the route in commands, metrics and logs, and its port in `--listen`",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.name.Take(v, r.name) }},
+		{Name: "listen", Form: "PORT or HOST:PORT",
+			Doc:  "the address that every node listens on; a bare port binds `server.host`. Routes with `sni` can share one",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.listen.Take(v, r.listen) }},
+		{Name: "listener", Form: "name", Doc: "instead of `listen`: shares the port of `main` or of an entry in `server.listeners`",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.listener.Take(v, listenerDecoder{r.Reader}.listenerName) }},
+		{Name: "sni", Form: "list of hosts",
+			Doc:  "matches only TLS connections for these server names; `\"*.example.com\"` matches any subdomain",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.sni.Take(v, r.serverNames) }},
+		{Name: "ssl", Form: "true or false", Default: "false",
+			Doc:  "terminates the client's TLS with the settings in the `ssl` section; TLS to a backend is that backend's `ssl`",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.ssl.Take(v, r.Bool) }},
+		{Name: "proxy_protocol", Form: "true or false",
+			Doc:  "with `listen`: expects a PROXY protocol header from trusted proxies; the default is `server.proxy_protocol`",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.acceptsProxy.Take(v, r.Bool) }},
+		{Name: "backends", Form: "list of backends", Doc: "as in an HTTP route, but a host needs a port",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.backends.Take(v, backendDecoder{r.Reader}.backends) }},
+		{Name: "on_unhealthy", Form: "keep or close", Default: "keep",
+			Doc:  "what happens to the open connections of an endpoint that fails its health check",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.onUnhealthy.Take(v, r.AsChoice("keep", "close")) }},
+		{Name: "timeouts", Form: "section", Doc: "the connect and idle timeouts",
+			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.tcpTimeouts.TakeUnlessOff(r, v, nil, r.timeouts) }},
+		sharedOption("health_check", ""),
+		sharedOption("send_proxy_protocol", ""),
+		sharedOption("ip", ""),
+		sharedOption("tls", ""),
+		sharedOption("load_balancing", "how backends are selected; only the client address can be hashed"),
+		sharedOption("slow_start", ""),
+		sharedOption("outlier_detection", "ejects endpoints that do not accept connections"),
+		sharedOption("circuit_breaker", "limits concurrent connections; the default is no limit"),
+		{Name: "host", Use: syntax.Misplaced, Note: "write listen for the nodes' address, and backends for the servers"},
+		{Name: "port", Use: syntax.Misplaced, Note: "write listen for the nodes' port, and backends for the servers"},
+		{Name: "hosts", Use: syntax.Misplaced, Note: "write sni"},
+	},
+}
+
+// sharedOption returns the key of an option of HTTP routes. A non-empty doc replaces its description.
+func sharedOption(name, doc string) key[tcpDecoder, tcpRoute] {
+	o := routeOptions[slices.IndexFunc(routeOptions, func(o routeOption) bool { return o.name == name })]
+	if doc == "" {
+		doc = o.about
+	}
+	return key[tcpDecoder, tcpRoute]{Name: name, Form: o.form, Default: o.initial, Doc: doc,
+		Read: func(r tcpDecoder, v value, t *tcpRoute) {
+			if r.RecordsShape(v, func() shape { return optionShape(name) }) {
+				return
+			}
+			t.ownPolicies()
+			o.read(r.reader, v, &t.entry)
+		}}
+}
+
+var tcpTimeoutsSection = section[timeoutsDecoder, model.TCPTimeouts]{
+	Form: "a mapping such as {connect: 5s, idle: 1h}",
+	Keys: []key[timeoutsDecoder, model.TCPTimeouts]{
+		{Name: "connect", Form: "duration, 1ms to 10m", Default: "5s",
+			Doc:  "the timeout for each attempt to connect, including a TLS handshake with the backend",
+			Read: func(r timeoutsDecoder, v value, t *model.TCPTimeouts) { r.connectTimeout(v, &t.Connect) }},
+		{Name: "idle", Form: "duration, 1ms to 8784h, or 0s", Default: "0s",
+			Doc:  "how long a connection may be idle in both directions; 0s means no limit",
+			Read: func(r timeoutsDecoder, v value, t *model.TCPTimeouts) { r.timeLimit(v, &t.Idle) }},
+	},
+}
+
+// timeouts returns nil if all timeouts have their defaults.
+func (r tcpDecoder) timeouts(v value) (*resourcev1.TcpTimeouts, bool) {
+	defaults := model.TCPTimeoutsOf(nil)
+	t, out := defaults, &resourcev1.TcpTimeouts{}
+	if ok := tcpTimeoutsSection.ReadValid(timeoutsDecoder{r.Reader}, v, &t); !ok || t == defaults {
+		return nil, ok
+	}
+	if t.Connect != defaults.Connect {
+		out.Connect = durationpb.New(t.Connect)
+	}
+	if t.Idle > 0 {
+		out.Idle = durationpb.New(t.Idle)
+	}
+	return out, true
+}
+
+func (r tcpDecoder) name(v value) (string, bool) {
+	name, ok := listenerDecoder{r.Reader}.newListenerName(v)
+	if name == "none" {
+		r.Errorf(v, `"none" is reserved for unmatched requests: use a different name`)
+		return "", false
+	}
+	return name, ok
+}
+
+func (r tcpDecoder) listen(v value) (at listenAddress, ok bool) {
+	const form = `PORT or HOST:PORT, such as 5432, 10.0.0.1:5432 or "[::1]:5432"`
+	if r.RecordsShape(v, func() shape { return shape{"type": []string{"integer", "string"}} }) {
+		return at, false
+	}
+	text, ok := r.Text(v, form)
+	if !ok {
+		return at, false
+	}
+	host, port := "", text
+	if colon := strings.LastIndexByte(text, ':'); colon >= 0 {
+		host, port = text[:colon], text[colon+1:]
+	}
+	number, err := strconv.ParseUint(port, 10, 16)
+	if err != nil || number == 0 || strings.Contains(host, ":") && host[0] != '[' {
+		r.Errorf(v, "invalid address %s: write %s, with a port from 1 to 65535", quote(text), form)
+		return at, false
+	}
+	if at.port = uint32(number); host == "*" {
+		r.Errorf(v, `"*" is not an address: write %d for server.host, or 0.0.0.0:%[1]d for all IPv4 addresses`, number)
+		return at, false
+	}
+	if host != "" {
+		if at.host, err = syntax.ParseHost(host, syntax.Address.HostOnly); err != nil {
+			r.Errorf(v, "%s", err)
+		}
+	}
+	return at, err == nil
+}
+
+func (r tcpDecoder) serverNames(v value) ([]string, bool) {
+	names, ok := matchDecoder{r.Reader}.hostPatterns(v)
+	for _, name := range names {
+		if strings.Trim(name, "0123456789.") == "" || strings.Contains(name, ":") {
+			r.Errorf(v, "%s is an IP address, which clients do not send as a server name: write a host name", quote(name))
+			return nil, false
+		}
+	}
+	return names, ok
+}
+
+// routes reads server.tcp, and returns the routes that are valid in isolation.
+func (r tcpDecoder) routes(v value) (all tcpRoutes) {
+	r.List(v, `a list in which each route begins with "- "`, func(item value) {
+		t := &tcpRoute{entry: *newEntry(item.Where())}
+		switch {
+		case syntax.IsNull(item.Node):
+			r.WrongValue(item, "write "+tcpSection.Form)
+		case !tcpSection.ReadValid(r, item, t) || !r.check(t):
+		case len(all) == maxTCPRoutes:
+			r.Errorf(item, "too many TCP routes: the limit is %d", maxTCPRoutes)
+		default:
+			all = append(all, t)
+		}
+	})
+	return all
+}
+
+// check reports missing keys, and options that cannot apply to connections.
+func (r tcpDecoder) check(t *tcpRoute) bool {
+	before := r.ErrorCount()
+	if !t.name.IsSet() {
+		r.Errorf(t.at, "the route has no name: add one, such as name: postgres")
+	}
+	switch {
+	case !t.listen.IsSet() && !t.listener.IsSet():
+		r.Errorf(t.at, "the route has no port: add listen, such as listen: 5432, or listener and sni")
+	case t.listen.IsSet() && t.listener.IsSet():
+		r.Errorf(t.listener.At, "cannot be combined with listen: delete one of them")
+	case t.listener.IsSet() && t.acceptsProxy.IsSet():
+		r.Errorf(t.acceptsProxy.At, "cannot be combined with listener: set it for the listener")
+	}
+	if !t.backends.IsSet() {
+		r.Errorf(t.at, "the route has no backends: add some, such as backends: [10.0.0.1:5432]")
+	}
+	for _, b := range t.backends.Value {
+		if _, socket := syntax.SocketPath(b.host.Value); socket && b.port.IsSet() {
+			r.Errorf(b.port.At, "a Unix socket has no port: delete port")
+		} else if !socket && b.source == nil && !b.port.IsSet() {
+			r.Errorf(b.at, "the backend has no port: add one")
+		}
+		if b.http2.IsSet() {
+			r.Errorf(b.http2.At, "applies only to HTTP routes: delete it")
+		}
+	}
+	if l := t.balancing.Value; l.GetHashOn() > resourcev1.HashOn_HASH_ON_CLIENT_IP {
+		r.Errorf(t.balancing.At, "a TCP route can hash only the client address: delete hash")
+	} else if l.GetPanicPercent() > 0 {
+		r.Errorf(t.balancing.At, "TCP routes never use unhealthy backends: delete panic_percent")
+	}
+	if t.onUnhealthy.Value == "close" && t.check.Value.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
+		r.Warnf(t.onUnhealthy.At, "has no effect without a health check")
+	}
+	if t.tls.IsSet() && !slices.ContainsFunc(t.backends.Value, func(b backend) bool { return b.ssl.Value }) {
+		r.Warnf(t.tls.At, "is not used: no backend of this route has ssl: true")
+	}
+	return r.ErrorCount() == before
+}
+
+// addRoutes adds the TCP routes and their pools to out, which has its listeners and HTTP routes.
+func (r tcpDecoder) addRoutes(s *serverSettings, certificates []filePair, out *model.Resources) {
+	check, size := model.DefaultHealthCheck(), 0
+	for _, t := range s.tcp {
+		name := t.name.Value
+		if out.Routes[name] != nil {
+			r.Errorf(t.name.At, "another route already has the name %s: use a different name", quote(name))
+			continue
+		}
+		out.Routes[name] = &resourcev1.Route{
+			Listeners: []string{t.listener.Value}, Pool: name, Ip: t.ip.Value,
+			Tcp: &resourcev1.TcpRoute{
+				Sni: t.sni.Value, Ssl: t.ssl.Value, Timeouts: t.tcpTimeouts.Value, CloseUnhealthy: t.onUnhealthy.Value == "close",
+			},
+		}
+		group := routeGroup{name: name, first: &t.entry, policies: t.policies, backends: t.backends.Value}
+		out.Pools[name] = group.pool(r.reader, check)
+		if size += proto.Size(out.Routes[name]) + proto.Size(out.Pools[name]); size > maxResourceBytes {
+			r.Errorf(t.at, "the resources so far exceed %d MiB: use fewer aliases, or smaller files", maxResourceBytes>>20)
+			return
+		}
+		if d := s.defaults.Value; d != nil && d.ip.Value != nil && !t.ip.IsSet() {
+			r.Warnf(t.at, "ip in server.defaults does not apply to TCP routes: set ip here, or ip: off to admit every client")
+		}
+	}
+	if len(s.tcp) > 0 && r.ErrorCount() == 0 {
+		r.checkSharedPorts(s.tcp, certificates, out)
+	}
+}

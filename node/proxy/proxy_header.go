@@ -1,0 +1,35 @@
+package proxy
+
+import (
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/proxyproto"
+)
+
+// Addrs provides the addresses of a client connection.
+type Addrs interface {
+	LocalAddr() net.Addr
+	RemoteAddr() net.Addr
+}
+
+// clientKeepAlive is the default idle timeout of a backend connection that only one client can use.
+const clientKeepAlive = 2 * time.Second
+
+// proxyHeader returns the PROXY protocol header for a connection to b, or "". The source port is 0 if the client's
+// address comes from another proxy.
+func (req *request) proxyHeader(b *upstream.Backend) string {
+	version := b.ProxyProtocol()
+	if version == 0 || req.addrs == nil {
+		return ""
+	}
+	h := proxyproto.Header{
+		Source: proxyproto.AddrPort(req.addrs.RemoteAddr()), Destination: proxyproto.AddrPort(req.addrs.LocalAddr()),
+	}
+	if h.Source.Addr() != req.client.RealIP {
+		h.Source = netip.AddrPortFrom(req.client.RealIP, 0)
+	}
+	return string(h.Append(nil, version))
+}

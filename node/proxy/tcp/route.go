@@ -1,0 +1,174 @@
+// Package tcp forwards the connections of TCP routes. It picks a route by port or TLS server name, optionally
+// terminates TLS, and connects to an endpoint. Package listener accepts the connections, package upstream decides
+// which endpoints are healthy, and package tunnel copies the data.
+package tcp
+
+import (
+	"crypto/tls"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/filter/ip"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/telemetry/meter"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/upstream/selection"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+// Route is a compiled TCP route.
+type Route struct {
+	name, key      string
+	listener       string
+	sni            []string
+	pool           *upstream.Pool
+	policy         selection.Policy
+	addresses      *ip.Filter  // nil if every client is admitted
+	tls            *tls.Config // nil unless the route terminates TLS
+	timeouts       model.TCPTimeouts
+	closeUnhealthy bool
+	stats          *stats
+}
+
+// stats holds the counters that a route shares with its earlier revisions, whose connections may still be open.
+type stats struct {
+	name   string
+	open   atomic.Int64
+	once   sync.Once
+	counts *meter.Route
+}
+
+func (s *stats) meter(set *meter.Set) *meter.Route {
+	s.once.Do(func() { s.counts = set.Route(s.name) })
+	return s.counts
+}
+
+// NewRoute compiles a route. The pool's backends must have Spec.TCP. addresses may be nil, and so may config unless
+// the route terminates TLS. before is the route's previous revision, or nil.
+func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, addresses *ip.Filter, config *tls.Config, before *Route) *Route {
+	compiled := &Route{
+		name: name, key: model.TCPKey(name), listener: r.GetListeners()[0], sni: r.GetTcp().GetSni(),
+		pool: pool, policy: selection.New(nil, pool), addresses: addresses, tls: config,
+		timeouts: model.TCPTimeoutsOf(r.GetTcp()), closeUnhealthy: r.GetTcp().GetCloseUnhealthy(), stats: &stats{name: name},
+	}
+	if before != nil {
+		compiled.stats = before.stats
+	}
+	return compiled
+}
+
+// Name returns the route's name.
+func (r *Route) Name() string { return r.name }
+
+// Connections returns the number of open connections.
+func (r *Route) Connections() int { return int(r.stats.open.Load()) }
+
+// TerminatesTLS reports whether the route terminates the client's TLS.
+func (r *Route) TerminatesTLS() bool { return r.tls != nil }
+
+// HasEndpoint reports whether any endpoint can take a connection.
+func (r *Route) HasEndpoint() bool { return r.pool.HasEligible() }
+
+// ClosesUnhealthy reports whether the route has on_unhealthy: close.
+func (r *Route) ClosesUnhealthy() bool { return r.closeUnhealthy }
+
+// member returns the route's backend with the given configured address, or nil.
+func (r *Route) member(address string) *upstream.Backend {
+	members := r.pool.Members()
+	if i := slices.IndexFunc(members, func(m upstream.Member) bool { return m.Backend.Address() == address }); i >= 0 {
+		return members[i].Backend
+	}
+	return nil
+}
+
+// Keeps reports whether a connection that any revision of the route has opened may stay open.
+func (r *Route) Keeps(owner proxy.TunnelOwner) bool {
+	b := owner.Backend
+	if b == nil {
+		return false
+	}
+	member := r.member(b.Address())
+	return member != nil && r.pool.KeepsTunnel(member, b.Endpoint()) && !r.MustClose(owner)
+}
+
+// MustClose reports whether on_unhealthy: close applies to a connection. It uses this revision's health check, and
+// includes endpoints that are no longer listed, since nothing would notice their demotion.
+func (r *Route) MustClose(owner proxy.TunnelOwner) bool {
+	if !r.closeUnhealthy || owner.Backend == nil {
+		return false
+	}
+	b := r.member(owner.Backend.Address())
+	if b != nil && len(b.Endpoints()) > 0 {
+		b = b.EndpointAt(owner.Backend.Endpoint())
+	}
+	return b == nil || b.Verdict().State == upstream.Unhealthy
+}
+
+// firstVerdictTime is the time after an endpoint's creation during which clients wait for its first check. Without
+// it, a restart or a change to the health check would reject the next clients.
+const firstVerdictTime = time.Second
+
+// awaitsVerdict reports whether the first lookup or check of a new backend or endpoint is still running.
+func (r *Route) awaitsVerdict() bool {
+	pending := func(b *upstream.Backend) bool {
+		v := b.Verdict() // a healthy one may not have reached the pool yet
+		return v.State != upstream.Unhealthy && time.Since(v.Since) < firstVerdictTime
+	}
+	return slices.ContainsFunc(r.pool.Members(), func(m upstream.Member) bool {
+		if endpoints := m.Backend.Endpoints(); len(endpoints) > 0 {
+			return slices.ContainsFunc(endpoints, pending)
+		}
+		return pending(m.Backend)
+	})
+}
+
+// Table holds the TCP routes of one listener. It is immutable once connections use it.
+type Table struct {
+	// ServesHTTP is set if the listener serves the connections that match no route. Otherwise they are closed.
+	ServesHTTP bool
+
+	bySNI    map[string]*Route
+	fallback *Route // the route without sni, or nil
+}
+
+// Add adds a route.
+func (t *Table) Add(r *Route) {
+	if len(r.sni) == 0 {
+		t.fallback = r
+	} else if t.bySNI == nil {
+		t.bySNI = make(map[string]*Route)
+	}
+	for _, name := range r.sni {
+		t.bySNI[name] = r
+	}
+}
+
+// Find returns the route for a lower-case server name and the matching entry of its sni, or nil. The name is empty
+// for a client that sends none.
+func (t *Table) Find(serverName string) (r *Route, pattern string) {
+	if serverName != "" {
+		for pattern := range model.HostPatterns(serverName) {
+			if r := t.bySNI[pattern]; r != nil {
+				return r, pattern
+			}
+		}
+	}
+	return t.fallback, ""
+}
+
+// Claims reports whether a route takes the TLS connections for host.
+func (t *Table) Claims(host []byte) bool {
+	if t.fallback != nil || t.bySNI[string(host)] != nil {
+		return true
+	}
+	var room [256]byte                                           // keeps the request path free of allocations
+	for i := max(0, len(host)-len(room)+1); i < len(host); i++ { // no pattern is longer
+		if host[i] == '.' && t.bySNI[string(append(append(room[:0], '*'), host[i:]...))] != nil {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,135 @@
+package node
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/downstream/listener"
+	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/tcp"
+	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/proxyproto"
+	"github.com/pyserve/pyserve/node/wire/socket"
+	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
+)
+
+const fieldTCP = "server.tcp"
+
+// placeholderRoute returns the proxy.Route of a TCP route, which gives it the same status, metrics and commands as an
+// HTTP route. It names no existing listener, so no routing table contains it.
+func placeholderRoute(name string, r *resourcev1.Route, pool *upstream.Pool) (*proxy.Route, error) {
+	none := []string{model.TCPKey("")}
+	return proxy.NewRoute(name, &resourcev1.Route{Tcp: r.GetTcp(), Pool: name, Listeners: none}, pool, proxy.Resources{})
+}
+
+// tcpPools returns the names of the pools of TCP routes. It decodes only new and changed routes.
+func (c *compiler) tcpPools() map[string]bool {
+	section, names := c.g.section(model.KindRoute), map[string]bool{}
+	for i, at := range section.Unchanged(c.previous.section(model.KindRoute)) {
+		c.pace.Step()
+		if at >= 0 && model.IsTCPKey(c.previous.routes[at].Key()) || at < 0 && model.IsTCPRoute(section.At(i).Body) {
+			names[section.At(i).Name] = true
+		}
+	}
+	return names
+}
+
+// buildTCPRoutes compiles the TCP routes and adds them to their listeners.
+func (c *compiler) buildTCPRoutes() {
+	c.g.tcp = make(map[string]*tcp.Route, len(c.tcpNames))
+	for name := range c.tcpNames {
+		if err := c.buildTCPRoute(name); err != nil {
+			c.refusals.addf(fieldTCP, "route %s: %v", name, err)
+		}
+	}
+}
+
+func (c *compiler) buildTCPRoute(name string) error {
+	r, p := &resourcev1.Route{}, c.g.pool(name)
+	if !c.g.decode(model.KindRoute, name, r) || len(r.GetListeners()) != 1 || r.GetPool() != name || p == nil {
+		return errors.New("malformed resource")
+	}
+	s := c.g.service(r.GetListeners()[0])
+	if s == nil || r.GetTcp().GetSsl() && s.tls == nil {
+		return fmt.Errorf("the bundle has no suitable listener %q", r.GetListeners()[0])
+	}
+	access, err := proxy.NewAccess(r, c.policy, c.addressList)
+	if err != nil {
+		return err
+	}
+	var config *tls.Config
+	if r.GetTcp().GetSsl() {
+		config = s.tls.TCPConfig()
+	}
+	route := tcp.NewRoute(name, r, p.Pool, access.Addresses, config, c.previous.tcpRoute(name))
+	c.g.tcp[name], c.g.closesUnhealthy = route, c.g.closesUnhealthy || route.ClosesUnhealthy()
+	if s.tcp == nil {
+		s.tcp = &tcp.Table{ServesHTTP: true}
+	}
+	if s.tcp.Add(route); s.tls != nil {
+		s.table.Forwarded = s.tcp.Claims
+	}
+	return nil
+}
+
+// tcpRoute returns the named TCP route, or nil. g may be nil.
+func (g *Generation) tcpRoute(name string) *tcp.Route {
+	if g == nil {
+		return nil
+	}
+	return g.tcp[name]
+}
+
+// forwarder returns the listener.Options.Forwarder of a port.
+func (n *Node) forwarder(p *port) func() listener.Forwarder {
+	table := func() *tcp.Table {
+		if s := p.serving.Load(); s != nil {
+			return s.tcp
+		}
+		return nil
+	}
+	forward := func(conn *socket.Conn, header proxyproto.Header, timeout time.Duration) bool {
+		return n.tcp.Serve(n.lifetime, table, conn, header, timeout)
+	}
+	return func() listener.Forwarder {
+		if table() == nil {
+			return nil
+		}
+		return forward
+	}
+}
+
+// recheckTCP schedules closeUnhealthy. It does not block, so hooks may call it.
+func (n *Node) recheckTCP() {
+	select {
+	case n.tcpChanged <- struct{}{}:
+	default:
+	}
+}
+
+// closeUnhealthy implements on_unhealthy: close until the node stops. Generation.keepsTunnel covers the connections
+// that start after a verdict.
+func (n *Node) closeUnhealthy() {
+	for {
+		select {
+		case <-n.lifetime.Done():
+			return
+		case <-n.tcpChanged:
+		}
+		g := n.live.Load()
+		if g == nil || !g.closesUnhealthy {
+			continue
+		}
+		closed := n.tunnels.CloseIf(func(owner any) bool {
+			t, _ := owner.(proxy.TunnelOwner)
+			r := g.tcp[t.Route]
+			return r != nil && model.IsTCPKey(t.Key) && r.MustClose(t)
+		})
+		if closed > 0 {
+			n.logger.Info("closed TCP connections to unhealthy or removed endpoints", "connections", closed)
+		}
+	}
+}
