@@ -30,7 +30,7 @@ func check(ctx context.Context, s scenario, address string, roots *x509.CertPool
 		transport.Protocols.SetUnencryptedHTTP2(true)
 	}
 	defer transport.CloseIdleConnections()
-	if err := s.checkResponse(ctx, transport, address); err != nil {
+	if err := s.checkResponse(ctx, transport, address); err != nil || s.tcp {
 		return err
 	}
 	seen, err := s.roundTrip(ctx, transport, exchange{method: http.MethodGet, path: seenPath, header: s.header})

@@ -62,6 +62,8 @@ type setup struct {
 	Gzip bool
 	// Cache responses. PyServe uses Option instead.
 	Cache bool
+	// Forward TCP instead of HTTP.
+	TCP bool
 	// A PyServe route option, in YAML.
 	Option string
 	// Serve siteDir at /site.
@@ -98,6 +100,7 @@ var configs embed.FS
 
 // configure executes the template for a file and writes the result to the proxy's directory.
 func (s setup) configure(name string) (file string, err error) {
+	name = s.configName(name)
 	t, err := template.ParseFS(configs, "configs/"+name+".tmpl")
 	if err != nil {
 		return "", err

@@ -52,6 +52,8 @@ type scenario struct {
 	gzip bool
 	// Whether the proxy serves the response from its cache.
 	cache bool
+	// Whether the proxy forwards TCP instead of HTTP.
+	tcp bool
 	// The proxies to measure. Empty means all.
 	only []string
 	// The optional baseline scenario, which should cost the same.
@@ -131,6 +133,7 @@ func scenarios() []scenario {
 		},
 		cacheScenarios(),
 		fileScenarios(),
+		tcpScenarios(small, closing),
 		pyserveScenarios(small),
 	)
 }
