@@ -70,10 +70,10 @@ var marks = []struct {
 	line   *regexp.Regexp
 }{
 	{HAProxy, regexp.MustCompile(`(?m)^(frontend|backend|listen|defaults|global)([ \t][^{;:\n]*)?$`)},
-	{Nginx, regexp.MustCompile(`(?m)^\s*((server|http|events|upstream\s+\S+|location\s[^{]+)\s*\{|` +
+	{Nginx, regexp.MustCompile(`(?m)^\s*((server|http|stream|events|upstream\s+\S+|location\s[^{]+)\s*\{|` +
 		`(proxy_pass|server_name|listen|include|worker_processes)\s[^;{}]*;)`)},
 	{Traefik, regexp.MustCompile(`(?m)^\s*(\[?(http|tcp|udp)\.(routers|services|middlewares)\b|` +
-		`(http|"http"|tls|entryPoints|routers|services):\s*(#.*)?$)`)},
+		`(http|"http"|tcp|tls|entryPoints|routers|services):\s*(#.*)?$)`)},
 	{Caddy, regexp.MustCompile(`(?m)^(\S[^{}]*\{\s*$|\s*(reverse_proxy|redir|respond|file_server)\b)`)},
 }
 

@@ -78,7 +78,7 @@ func (p *proxy) named(rule *directive, name string) *model.Cond {
 	switch {
 	case lines != nil:
 		return model.Or(lines...)
-	case predefined[name] != "":
+	case predefined[name] != "" && !(p.front.tcp && name == "HTTP"):
 		return p.test(rule, strings.Fields(predefined[name]))
 	}
 	return p.Unknown(rule.Source, "the ACL %s is not supported", name)
@@ -148,6 +148,10 @@ func (p *proxy) test(d *directive, words []string) *model.Cond {
 		return !strings.HasPrefix(s, "/") || strings.Contains(s, "?")
 	})
 	switch {
+	case p.front.tcp && !model.OneOf(t.fetch, "src dst_port always_true always_false"):
+		if cond := t.serverName(); cond != nil {
+			return cond
+		}
 	case isHeader && p.changed[t.argument] || isPath && p.changed[pathKey]:
 		return p.Unknown(d.Source, "%s is tested after a rule has changed it, but routes see the original request", name)
 	case isHeader && t.argument == "host":

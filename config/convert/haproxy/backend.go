@@ -15,22 +15,9 @@ import (
 // forward returns the rules that send a request to the section's servers.
 func (p *proxy) forward(frontend *proxy) []model.Rule {
 	s, a := p.section, &model.Action{}
-	var defaults []string
-	checked := false
-	for _, d := range s.lines {
-		switch {
-		case d.Name == "default-server":
-			defaults = append(defaults, d.Args...)
-		case d.Name == "server":
-			options := slices.Concat(defaults, d.Args[min(2, len(d.Args)):])
-			checked = checked || slices.Contains(options, "check")
-			if problem := p.server(d, options, a); problem != "" {
-				return p.close(d, problem)
-			}
-		}
-		if p.uncertain[d] && model.OneOf(d.Name, "server default-server") {
-			return p.close(d, dependsOnEnvironment)
-		}
+	options, d, problem := p.servers(a)
+	if problem != "" {
+		return p.close(d, problem)
 	}
 	if a.Backends == nil {
 		return []model.Rule{{At: s.Source, Do: model.Status(http.StatusServiceUnavailable)}}
@@ -47,14 +34,36 @@ func (p *proxy) forward(frontend *proxy) []model.Rule {
 	}
 	p.balance(a)
 	p.timeouts(a)
-	if checked {
-		p.healthCheck(a)
+	if slices.Contains(options, "check") {
+		p.healthCheck(a, options)
 	}
 	rules := frontend.responseRules("http-response")
 	if frontend != p {
 		rules = append(rules, p.responseRules("http-response")...)
 	}
 	return append(rules, model.Rule{At: s.Source, Do: a})
+}
+
+// servers adds the section's servers to the action, and returns the options of all of them. If one cannot be
+// converted, it returns the line and the reason.
+func (p *proxy) servers(a *model.Action) (all []string, _ *directive, problem string) {
+	var defaults []string
+	for _, d := range p.section.lines {
+		switch {
+		case d.Name == "default-server":
+			defaults = append(defaults, d.Args...)
+		case d.Name == "server":
+			options := slices.Concat(defaults, d.Args[min(2, len(d.Args)):])
+			all = append(all, options...)
+			if problem := p.server(d, options, a); problem != "" {
+				return nil, d, problem
+			}
+		}
+		if p.uncertain[d] && model.OneOf(d.Name, "server default-server") {
+			return nil, d, dependsOnEnvironment
+		}
+	}
+	return all, nil, ""
 }
 
 // server adds a server to the action. It returns the reason if the backend cannot be converted.
@@ -79,11 +88,22 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 			return "the server needs a fixed host and port"
 		}
 	}
-	if has("backup") {
-		p.Listf(d.Source, "server %s: omitted: backup servers are not supported", d.Arg(0))
-		return ""
+	b.Backup = has("backup")
+	var version any
+	if has("send-proxy") {
+		version = "v1"
+	} else if slices.ContainsFunc([]string{"send-proxy-v2", "send-proxy-v2-ssl", "send-proxy-v2-ssl-cn"}, has) {
+		version = "v2"
 	}
-	for _, name := range []string{"maxconn", "send-proxy", "send-proxy-v2", "sni", "source", "crl-file", "port", "addr"} {
+	if a.Backends != nil && a.Other["send_proxy_protocol"] != version {
+		return "all servers of a route need the same send-proxy option"
+	} else if version != nil {
+		a.Set("send_proxy_protocol", version)
+	}
+	if has("maxconn") && !p.front.tcp {
+		p.Listf(d.Source, "server %s: maxconn is not converted", d.Arg(0))
+	}
+	for _, name := range []string{"send-proxy-v2-ssl", "send-proxy-v2-ssl-cn", "sni", "source", "crl-file", "addr", "agent-check"} {
 		if has(name) {
 			p.Listf(d.Source, "server %s: %s is not converted", d.Arg(0), name)
 		}
@@ -179,13 +199,26 @@ func duration(text string) string {
 	return text + "ms"
 }
 
-// healthCheck converts option httpchk. Without it, both proxies use TCP checks.
-func (p *proxy) healthCheck(a *model.Action) {
+// healthCheck converts option httpchk and the servers' check port. Without the option, both proxies use TCP checks.
+func (p *proxy) healthCheck(a *model.Action, options []string) {
+	check := model.Map{}
+	if connect := p.section.last("http-check", "connect"); connect != nil {
+		options = slices.Concat(options, connect.Args)
+	}
+	if port, err := strconv.Atoi(after(options, "port")); err == nil {
+		check["port"] = port
+		a.Set("health_check", check)
+		for i, word := range options[1:] {
+			if options[i] == "port" && word != after(options, "port") {
+				p.Listf(p.section.Source, "%s: a route has one health check port, so %d is used", p.section, port)
+			}
+		}
+	}
 	d := p.section.last("option", "httpchk")
 	if d == nil {
 		return
 	}
-	check := model.Map{"type": "http"}
+	check["type"] = "http"
 	if i := slices.IndexFunc(d.Args, func(word string) bool { return strings.HasPrefix(word, "/") }); i >= 0 {
 		check["path"] = d.Args[i]
 	}

@@ -31,6 +31,7 @@ type section struct {
 	lines   []*directive
 	sockets []model.Socket
 	binds   map[*directive][]model.Socket
+	tcp     bool // a frontend in mode tcp
 }
 
 // all returns the lines that start with the given words.
@@ -85,7 +86,9 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 		c.bind(s)
 	}
 	for _, s := range frontends {
-		if s.sockets != nil {
+		if s.tcp {
+			c.tcpFrontend(s)
+		} else if s.sockets != nil {
 			c.Rules = append(c.Rules, model.Rule{At: s.Source, When: c.On(s.Source, s.sockets...), Block: c.frontend(s)})
 		}
 	}
@@ -131,8 +134,10 @@ func (c *converter) bind(s *section) {
 		return
 	case mode == "" && len(s.lines) == len(s.Block):
 		c.Listf(s.Source, "%s: no mode and no defaults: assuming mode http", s)
+	case mode == "" || mode == "tcp":
+		s.tcp = true
 	case mode != "http":
-		c.Listf(s.Source, "%s: omitted: nodes proxy HTTP only", s)
+		c.Listf(s.Source, "%s: omitted: mode %s is not supported", s, mode)
 		return
 	}
 	s.binds = map[*directive][]model.Socket{}
@@ -155,7 +160,11 @@ func (c *converter) bind(s *section) {
 			if model.OneOf(host, "* 0.0.0.0 ::") {
 				socket.Host = ""
 			}
-			c.Listen(socket, options)
+			if s.tcp {
+				c.AddTCP(socket, options)
+			} else {
+				c.Listen(socket, options)
+			}
 			s.binds[d] = append(s.binds[d], socket)
 			if !slices.Contains(s.sockets, socket) {
 				s.sockets = append(s.sockets, socket)

@@ -26,6 +26,7 @@ const (
 	opNot
 	opAnd
 	opOr
+	opTLS // only in a TCPRule
 )
 
 // Never returns a condition that never holds.

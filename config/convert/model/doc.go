@@ -24,6 +24,8 @@
 // Conditions always see the request as the client sent it. If the original tests a path or header that an earlier
 // rule has changed, the dialect must translate the condition back or make it unknown.
 //
+// TCP ports have a simpler list of rules; see [Config.AddTCP].
+//
 // # Failing closed
 //
 // Anything that is not exact must be listed, which makes the command exit 1:

@@ -36,7 +36,8 @@ type server struct {
 	TrustedProxies []string        `yaml:"trusted_proxies,omitempty"`
 	Listeners      []listener      `yaml:"listeners,omitempty"`
 	Defaults       Map             `yaml:"defaults,omitempty"`
-	Routes         []*routeSection `yaml:"reverse_proxy"`
+	TCP            []*tcpSection   `yaml:"tcp,omitempty"`
+	Routes         []*routeSection `yaml:"reverse_proxy"` // must be last
 
 	tls bool // whether the main listener uses TLS
 }
@@ -45,10 +46,15 @@ type server struct {
 func (c *Config) Emit(file, format string) (*Result, error) {
 	doc := document{Server: server{TrustedProxies: c.TrustedProxies}}
 	names := c.addListeners(&doc.Server, file)
-	if doc.Server.tls {
+	doc.Server.TCP = c.tcpRoutes(&doc.Server, names)
+	if doc.Server.tls || slices.ContainsFunc(doc.Server.TCP, func(s *tcpSection) bool { return s.SSL }) {
 		doc.SSL = c.sslSection(file)
+		doc.SSL.Enabled = doc.Server.tls
 	}
-	routes := c.routes(file)
+	var routes []*route
+	if len(c.sockets) > 0 || len(c.tcp) == 0 {
+		routes = c.routes(file)
+	}
 	for _, r := range routes {
 		s := r.section()
 		for _, socket := range r.sockets {
@@ -62,6 +68,7 @@ func (c *Config) Emit(file, format string) (*Result, error) {
 		doc.Server.Routes = append(doc.Server.Routes, s)
 	}
 	doc.Server.moveToDefaults()
+	c.validateTCP(&doc)
 	slices.SortStableFunc(c.findings, func(a, b Finding) int { return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line) })
 	head, comments := c.comments(routes)
 	title := fmt.Sprintf("Written by pyservectl convert from %s (%s).", baseName(file), format)
@@ -80,7 +87,7 @@ func (c *Config) Emit(file, format string) (*Result, error) {
 		}
 	}
 	lines := slices.CompactFunc(slices.Clone(c.findings), func(a, b Finding) bool { return a.File == b.File && a.Line == b.Line })
-	return &Result{text, c.findings, len(routes), c.Settings, min(len(lines), c.Settings)}, nil
+	return &Result{text, c.findings, len(routes) + len(doc.Server.TCP), c.Settings, min(len(lines), c.Settings)}, nil
 }
 
 // routes returns the validated and prioritized routes in evaluation order.

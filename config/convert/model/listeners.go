@@ -124,7 +124,7 @@ type sslSection struct {
 }
 
 func (c *Config) sslSection(file string) *sslSection {
-	s := &sslSection{Enabled: true, MinVersion: c.SSL.MinVersion, ClientAuth: c.SSL.ClientAuth}
+	s := &sslSection{MinVersion: c.SSL.MinVersion, ClientAuth: c.SSL.ClientAuth}
 	all := c.SSL.Certificates
 	if c.SSL.ACME != nil {
 		s.ACME = &c.SSL.ACME

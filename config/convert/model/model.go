@@ -43,6 +43,7 @@ type Config struct {
 	Settings int
 
 	sockets  map[Socket]SocketOptions
+	tcp      []*tcpPort
 	findings []Finding
 	listed   map[Finding]bool
 }
@@ -72,6 +73,7 @@ type Backend struct {
 	Port   int    `yaml:"port,omitempty"`
 	SSL    bool   `yaml:"ssl,omitempty"`
 	Weight *int   `yaml:"weight,omitempty"`
+	Backup bool   `yaml:"backup,omitempty"`
 }
 
 // Redirect is a route's redirect. As in a config, the request's query is appended unless To contains "?" or

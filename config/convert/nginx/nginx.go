@@ -60,18 +60,21 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 	c.Settings, c.Decodes = model.Count(top), true
 	start := model.Source{File: file.Name, Line: 1}
 	http := &scope{block: top}
+	streams := http.own("stream")
 	if d := first(http.own("http")); d != nil {
 		c.unsupported(top) // nothing outside the http block affects requests
 		http = &scope{block: d.Block}
+	} else if streams == nil && slices.ContainsFunc(http.own("server"), isStreamServer) {
+		streams, http = []*directive{{Block: top}}, &scope{}
 	} else if http.own("server") == nil && http.own("location") != nil {
 		c.Listf(start, "the locations have no server block: they apply to all hosts on port 80")
 		http = &scope{block: []*directive{{Source: start, Name: "server", Block: top}}}
 	}
 	c.collect(http)
-	if len(c.servers) == 0 && len(c.upstreams) == 0 {
+	if len(c.servers) == 0 && len(c.upstreams) == 0 && streams == nil {
 		return nil, errors.New(file.Name + " has no server block")
 	}
-	if len(c.servers) == 0 {
+	if len(c.servers) == 0 && streams == nil {
 		c.Listf(start, "no server block: convert the file that includes this one")
 	}
 	c.trustProxies(http)
@@ -80,6 +83,9 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 		s.rules = slices.Concat(c.tls(s), c.unsupported(s.Block), r.script(s.Block, request.locations))
 	}
 	c.Rules = append(c.unsupported(http.block), c.selectServer()...)
+	for _, d := range streams {
+		c.stream(d)
+	}
 	return &c.Config, nil
 }
 
@@ -119,18 +125,9 @@ func (c *converter) listen(s *server) {
 		listens = []*directive{{Source: s.Source, Name: "listen", Args: []string{"80"}}}
 	}
 	for _, d := range listens {
-		address := d.Arg(0)
-		if strings.Trim(address, "0123456789") == "" {
-			address = "*:" + address
-		}
-		host, port, ok := splitAddress(address, 80)
-		if !ok || strings.HasPrefix(address, "unix:") {
-			c.Listf(d.Source, "%s: nodes listen on TCP ports only", d)
+		at, ok := c.listenAddress(d)
+		if !ok {
 			continue
-		}
-		at := endpoint{model.Socket{Host: host, Port: port}, strings.Contains(host, ":")}
-		if model.OneOf(host, "* 0.0.0.0 ::") {
-			at.Host = ""
 		}
 		c.Listen(at.Socket, model.SocketOptions{
 			TLS: d.Has("ssl") || d.Has("quic") || s.scope.value("ssl") == "on", HTTP3: d.Has("quic"),
@@ -143,6 +140,24 @@ func (c *converter) listen(s *server) {
 			c.defaults[at] = s
 		}
 	}
+}
+
+// listenAddress parses a listen directive, or lists it.
+func (c *converter) listenAddress(d *directive) (at endpoint, ok bool) {
+	address := d.Arg(0)
+	if strings.Trim(address, "0123456789") == "" {
+		address = "*:" + address
+	}
+	host, port, ok := splitAddress(address, 80)
+	if !ok || strings.HasPrefix(address, "unix:") || d.Has("udp") {
+		c.Listf(d.Source, "%s: nodes listen on single TCP ports only", d)
+		return at, false
+	}
+	at = endpoint{model.Socket{Host: host, Port: port}, strings.Contains(host, ":")}
+	if model.OneOf(host, "* 0.0.0.0 ::") {
+		at.Host = ""
+	}
+	return at, true
 }
 
 // splitAddress splits HOST[:PORT], using port as the default.

@@ -175,10 +175,11 @@ func headerName(variable string) string {
 
 func (r request) upstreamServer(d *directive, useTLS bool) (model.Backend, bool) {
 	b, ok := backendAt(d.Arg(0), useTLS, false)
-	if !ok || d.Has("backup") {
-		r.Listf(d.Source, "%s: omitted: only primary servers with a fixed address are converted", d)
+	if !ok {
+		r.Listf(d.Source, "%s: omitted: only servers with a fixed address are converted", d)
 		return b, false
 	}
+	b.Backup = d.Has("backup")
 	if weight, err := strconv.Atoi(parameter(d, "weight")); err == nil && weight != 1 {
 		b.Weight = &weight
 	}
@@ -186,7 +187,7 @@ func (r request) upstreamServer(d *directive, useTLS bool) (model.Backend, bool)
 		b.Weight = new(int)
 	}
 	for _, option := range d.Args[1:] {
-		if name, _, _ := strings.Cut(option, "="); !model.OneOf(name, "weight down max_fails fail_timeout resolve") {
+		if name, _, _ := strings.Cut(option, "="); !model.OneOf(name, "weight down backup max_fails fail_timeout resolve") {
 			r.Listf(d.Source, "%s: %s is not converted", d, name)
 		}
 	}

@@ -50,7 +50,7 @@ func (r *reader) compose(services *node) (*node, error) {
 			r.container(root, service, labels)
 		}
 		if someEnabled = someEnabled || labels.isTrue("enable"); labels.get("enable") == nil {
-			routers := labels.get("http", "routers").all()
+			routers := slices.Concat(labels.get("http", "routers").all(), labels.get("tcp", "routers").all())
 			implicit = append(implicit, &node{name: service.name, line: service.line, children: routers})
 		}
 	}
@@ -103,17 +103,21 @@ func readStatic(root, service *node) {
 
 // container adds the labels of one service to root.
 func (r *reader) container(root, service, labels *node) {
-	for _, protocol := range []string{"tcp", "udp"} {
-		if n := labels.get(protocol); n != nil {
-			root.children = append(root.children, n)
-		}
+	if n := labels.get("udp"); n != nil {
+		root.children = append(root.children, n)
 	}
-	implicit := slices.DeleteFunc(slices.Clone(labels.get("http", "routers").all()),
+	r.containerServices(root, service, labels, "http")
+	r.containerServices(root, service, labels, "tcp")
+}
+
+// containerServices adds a service's labels for one protocol to root.
+func (r *reader) containerServices(root, service, labels *node, protocol string) {
+	implicit := slices.DeleteFunc(slices.Clone(labels.get(protocol, "routers").all()),
 		func(n *node) bool { return n.get("service") != nil })
-	if labels.get("http", "services") == nil && len(implicit) > 0 {
-		labels.ensure(service.line, "http", "services", service.name)
+	if labels.get(protocol, "services") == nil && len(implicit) > 0 {
+		labels.ensure(service.line, protocol, "services", service.name)
 	}
-	balancers := labels.get("http", "services").all()
+	balancers := labels.get(protocol, "services").all()
 	for _, router := range implicit {
 		if len(balancers) == 1 {
 			router.ensure(router.line, "service").text = balancers[0].name
@@ -127,10 +131,13 @@ func (r *reader) container(root, service, labels *node) {
 			r.listf(service, "the port of %s is not in this file; 80 is assumed", service.name)
 		}
 		url := cmp.Or(server.value("url"), fmt.Sprintf("%s://%s:%s", cmp.Or(server.value("scheme"), "http"), service.name, port))
-		servers := root.ensure(service.line, "http", "services", b.name, "loadBalancer", "servers")
+		servers := root.ensure(service.line, protocol, "services", b.name, "loadBalancer", "servers")
 		item := &node{line: service.line,
 			children: slices.DeleteFunc(server.children, func(n *node) bool { return n.key() == "url" })}
 		item.ensure(service.line, "url").text = url
+		if protocol == "tcp" {
+			item.ensure(service.line, "address").text = service.name + ":" + port
+		}
 		servers.children = append(servers.children, item)
 		if !r.usesContainerNames {
 			r.usesContainerNames = true
@@ -138,8 +145,8 @@ func (r *reader) container(root, service, labels *node) {
 				"or use published ports", service.name)
 		}
 	}
-	if http := labels.get("http"); http != nil {
-		r.merge(root, http)
+	if own := labels.get(protocol); own != nil {
+		r.merge(root, own)
 	}
 }
 

@@ -40,8 +40,9 @@ func parseAddress(text string) (model.Socket, bool) {
 	return socket, err == nil && port > 0 && (host == "" || ipErr == nil)
 }
 
-// addEntryPoints declares the entry points that serve a router or a redirection.
-func (r *reader) addEntryPoints(routers []*node) {
+// addEntryPoints declares the entry points that serve an HTTP router or a redirection. It returns them
+// together with those that serve only TCP routers.
+func (r *reader) addEntryPoints(routers, tcpRouters []*node) (all []*entryPoint) {
 	static := r.root.get("entryPoints")
 	add := func(name string, at *node) {
 		if r.entryPoint(name) != nil {
@@ -64,19 +65,27 @@ func (r *reader) addEntryPoints(routers []*node) {
 			add(e.name, e)
 		}
 	}
-	for _, router := range routers {
+	for _, router := range slices.Concat(routers, tcpRouters) {
 		for _, name := range router.list("entryPoints") {
 			add(name, router.get("entryPoints"))
 		}
 	}
 	complete := static.find(func(e *node) bool { return e.get("address") != nil }) != nil
-	for _, router := range routers {
+	for _, router := range slices.Concat(routers, tcpRouters) {
 		name := map[bool]string{false: "web", true: "websecure"}[router.enabled("tls")]
 		taken := slices.ContainsFunc(r.entryPoints, func(e *entryPoint) bool { return e.socket.Port == conventionalPorts[name] })
 		if router.list("entryPoints") == nil && !complete && !taken {
 			add(name, router)
 		}
 	}
+	all = slices.Clone(r.entryPoints)
+	r.entryPoints = slices.DeleteFunc(r.entryPoints, func(e *entryPoint) bool {
+		isDefault := func(router *node) bool { return router.list("entryPoints") == nil }
+		takesAll := func(router *node) bool { return e.isNamedBy(router) && !router.enabled("tls") }
+		return !slices.ContainsFunc(routers, e.isNamedBy) && e.options.get("http") == nil && (routers == nil ||
+			slices.ContainsFunc(tcpRouters, takesAll) ||
+			slices.ContainsFunc(tcpRouters, e.isNamedBy) && !slices.ContainsFunc(routers, isDefault))
+	})
 	for _, e := range r.entryPoints {
 		users := slices.DeleteFunc(slices.Clone(routers), func(router *node) bool { return !e.isNamedBy(router) })
 		onlyTLS := len(users) > 0 && !slices.ContainsFunc(users, func(router *node) bool { return !router.enabled("tls") })
@@ -88,6 +97,7 @@ func (r *reader) addEntryPoints(routers []*node) {
 			}
 		}
 	}
+	return all
 }
 
 func (e *entryPoint) isNamedBy(router *node) bool {

@@ -17,12 +17,13 @@ type ruleParser struct {
 	tokens  []string
 	negated bool // whether the rule has a negation, which excludes requests even without access rules
 	failed  bool
+	tcp     bool // the rule belongs to a TCP router
 }
 
 var ruleToken = regexp.MustCompile("(?s)&&|\\|\\||[A-Za-z]+|`[^`]*`|\"(?:[^\"\\\\]|\\\\.)*\"|\\S")
 
-func (r *reader) parseRule(rule *node) *model.Cond {
-	p := &ruleParser{reader: r, at: r.at(rule), tokens: ruleToken.FindAllString(rule.text, -1)}
+func (r *reader) parseRule(rule *node, tcp bool) *model.Cond {
+	p := &ruleParser{reader: r, tcp: tcp, at: r.at(rule), tokens: ruleToken.FindAllString(rule.text, -1)}
 	p.negated = slices.Contains(p.tokens, "!")
 	c := p.or(0)
 	if p.failed || len(p.tokens) > 0 {
@@ -84,6 +85,9 @@ func (p *ruleParser) operand(depth int) *model.Cond {
 		return nil
 	}
 	name = strings.ToLower(name)
+	if p.tcp {
+		return p.tcpMatcher(name, args)
+	}
 	if strings.HasPrefix(name, "header") || strings.HasPrefix(name, "query") {
 		return p.valueMatcher(name, args)
 	}

@@ -38,7 +38,7 @@ type reader struct {
 	budget int
 }
 
-var tomlTable = regexp.MustCompile(`(?m)^\s*\[http[.\]]`)
+var tomlTable = regexp.MustCompile(`(?m)^\s*\[(http|tcp)[.\]]`)
 
 // Read translates a YAML file.
 func Read(file model.File, _ model.Included) (*model.Config, error) {
@@ -65,19 +65,21 @@ func Read(file model.File, _ model.Included) (*model.Config, error) {
 		r.listTemplates(r.root)
 	}
 	routers := r.root.get("http", "routers").all()
-	if len(routers) == 0 {
+	tcpRouters := r.root.get("tcp", "routers").all()
+	if len(routers)+len(tcpRouters) == 0 {
 		return nil, errors.New(file.Name +
 			" has no routers: convert the dynamic configuration, or the Compose file with the labels")
 	}
 	r.Settings = r.root.leaves()
 	for _, section := range r.root.all() {
-		if model.OneOf(section.key(), "tcp udp") {
-			r.listf(section, "%s is not converted: nodes proxy HTTP only", section.name)
+		if section.key() == "udp" {
+			r.listf(section, "%s is not converted: nodes do not proxy UDP", section.name)
 		}
 	}
 	r.addCertificates()
-	r.addEntryPoints(routers)
+	all := r.addEntryPoints(routers, tcpRouters)
 	r.addRouters(routers)
+	r.addTCPRouters(all, tcpRouters)
 	return r.Config, nil
 }
 
@@ -147,7 +149,7 @@ func (r *reader) routerGuards(router *node) bool {
 }
 
 func (r *reader) routerCondition(router, rule *node) *model.Cond {
-	when := model.And(r.parseRule(rule), r.exposed[router.name])
+	when := model.And(r.parseRule(rule, false), r.exposed[router.name])
 	if other := router.otherThan("rule rulesyntax service middlewares entrypoints tls priority observability"); other != nil {
 		return model.And(when, r.Unknown(r.at(other), "the router option %s is not converted", other.name))
 	}
@@ -187,6 +189,11 @@ func (r *reader) routerTLS(router *node, e *entryPoint) []model.Rule {
 	if tls == nil {
 		tls = e.options.get("http", "tls")
 	}
+	return r.tlsOptions(tls)
+}
+
+// tlsOptions implements routerTLS for a tls section, which may be nil.
+func (r *reader) tlsOptions(tls *node) []model.Rule {
 	if resolver := tls.value("certResolver"); resolver != "" {
 		if r.SSL.ACME == nil {
 			r.SSL.ACME = model.Map{}
