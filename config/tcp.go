@@ -61,7 +61,11 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 			Doc:  "with `listen`: expects a PROXY protocol header from trusted proxies; the default is `server.proxy_protocol`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.acceptsProxy.Take(v, r.Bool) }},
 		{Name: "backends", Form: "list of backends", Doc: "as in an HTTP route, but a host needs a port",
-			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.backends.Take(v, backendDecoder{r.Reader}.backends) }},
+			Read: func(r tcpDecoder, v value, t *tcpRoute) {
+				if !r.RecordsShape(v, func() shape { return optionShape("backends") }) {
+					t.backends.Take(v, backendDecoder{r.Reader}.backends)
+				}
+			}},
 		{Name: "on_unhealthy", Form: "keep or close", Default: "keep",
 			Doc:  "what happens to the open connections of an endpoint that fails its health check",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.onUnhealthy.Take(v, r.AsChoice("keep", "close")) }},

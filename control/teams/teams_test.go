@@ -209,6 +209,8 @@ func TestJoin(t *testing.T) {
 		"other auth":  {routes("host: a, " + jwt("one")), routes(shop + ", " + jwt("two")), "", "auth conflicts"},
 		"protected path": {routes("name: admin, path: /admin, host: a" + office), routes(shop),
 			"admin: /admin 10.0.0.0/8; shop/web: shop.test /; shop/web [shop.test /admin]: shop.test /admin / 10.0.0.0/8", ""},
+		"passthrough": {"port: 1, tcp: [{name: all, listener: main, backends: [a:1]" + office + "}]", routes(shop),
+			"all: 10.0.0.0/8; shop/web: shop.test /", `TCP route "all" takes the connections for shop.test`},
 		"protected regex": {routes("match: regex, path: php$, host: a" + office), routes(shop), "", "without its auth or ip"},
 		"reserved name":   {routes("name: shop/x, host: a"), routes(shop), "", "reserved"},
 	} {
