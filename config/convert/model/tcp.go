@@ -89,6 +89,10 @@ func (c *Cond) holdsFor(s Socket, name string) (may, must *addressSet) {
 	return allAddresses, nil
 }
 
+func (c *Cond) testsTLS() bool {
+	return c != nil && (c.op == opTLS || slices.ContainsFunc(c.args, (*Cond).testsTLS))
+}
+
 // addServerNames adds the names that c tests.
 func (c *Cond) addServerNames(to map[string]bool) {
 	if c == nil {
@@ -138,6 +142,9 @@ func (c *Config) decide(p *tcpPort, name string) *tcpSection {
 		case r.Do == nil:
 			denied = denied.union(may)
 		case must == nil: // an unknown condition only selects a backend, and has been listed
+			if may != nil && r.When.testsTLS() {
+				c.Listf(r.At, "skipped for clients without a known server name: a TCP route cannot test whether they speak TLS")
+			}
 		default:
 			if must != allAddresses && slices.ContainsFunc(p.rules, func(other TCPRule) bool { return other.Do != nil && other.Do != r.Do }) {
 				c.Listf(r.At, "a TCP route cannot select backends by the client's address: other clients are denied")
