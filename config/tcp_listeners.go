@@ -40,7 +40,8 @@ func (r listenerDecoder) addTCPListeners(
 		acceptsProxy := t.acceptsProxy.Or(s.proxyProtocol.Value)
 		if names[at] == "" {
 			l := &resourcev1.Listener{
-				Host: at.host, Port: at.port, ProxyProtocol: acceptsProxy, Tcp: true, Additional: &resourcev1.AdditionalListener{},
+				Host: at.host, Port: at.port, ProxyProtocol: acceptsProxy, Tcp: true,
+				Additional: &resourcev1.AdditionalListener{},
 			}
 			names[at], further[t.name.Value] = t.name.Value, l
 			ports.add(t.name.Value, syntax.OptionAt(at.port, t.listen.At), l)

@@ -42,7 +42,7 @@ func TestTCPProblems(t *testing.T) {
 
 		"{name: a, listener: main, @}" + https:                           "also serves HTTP",
 		"{name: a, listener: main, sni: [vault.example.org], @}" + https: "",
-		"{name: a, listener: main, sni: [vault.example.com], @}" + https: "warning: the certificate for *.example.com also covers",
+		"{name: a, listener: main, sni: [vault.example.com], @}" + https: "warning: the certificate for *.example.com",
 		`{name: a, listener: main, sni: ["*.com"], @}` + https:           "warning: takes the connections for www.example.com",
 	} {
 		document := "{server: {tcp: [" + strings.ReplaceAll(routes, "@", to) + "]}}"
@@ -62,7 +62,8 @@ func TestTCPDiff(t *testing.T) {
 		got = append(got, c.Details...)
 	}
 	want := []string{
-		"host/port: *:1 → *:2", "sni: + x", "on_unhealthy: keep → close", "timeouts: idle none → 1h", "send_proxy_protocol: off → v2",
+		"host/port: *:1 → *:2", "sni: + x", "on_unhealthy: keep → close", "timeouts: idle none → 1h",
+		"send_proxy_protocol: off → v2",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

@@ -50,7 +50,8 @@ func newTCPNode(t *testing.T, o Options) *tcpNode {
 func (n *tcpNode) applyf(format string, args ...any) {
 	n.t.Helper()
 	files := map[string][]byte{"cert": n.pair.ChainPEM, "key": n.pair.KeyPEM, "ca": n.authority.PEM}
-	resources, problems := config.Parse(fmt.Appendf(nil, format, args...), func(name string) ([]byte, error) { return files[name], nil })
+	read := func(name string) ([]byte, error) { return files[name], nil }
+	resources, problems := config.Parse(fmt.Appendf(nil, format, args...), read)
 	if resources == nil {
 		n.t.Fatal(problems)
 	}
@@ -119,7 +120,8 @@ func TestTCPForwardsAndRecords(t *testing.T) {
 	}
 	metrics := prometheus.NewRegistry()
 	n := newTCPNode(t, Options{AccessLog: accessLog, Registerer: metrics})
-	n.applyf("server: {tcp: [{name: db, listen: 1, health_check: off, backends: [%s, {host: 127.0.0.1, port: %s, backup: true}]}]}",
+	n.applyf("server: {tcp: [{name: db, listen: 1, health_check: off, "+
+		"backends: [%s, {host: 127.0.0.1, port: %s, backup: true}]}]}",
 		porttest.Closed(t), strings.TrimPrefix(greeter(t, "hello", nil), "127.0.0.1:"))
 	c := n.dial("db")
 	wantLine(t, c, "", "hello") // the server speaks first, after a retry
@@ -135,7 +137,8 @@ func TestTCPForwardsAndRecords(t *testing.T) {
 		t.Errorf("sample: %v, want 1 request, 5 bytes received and 15 sent", got)
 	}
 	accessLog.Close(context.Background())
-	if got, want := strings.ReplaceAll(log.String(), `"`, ""), "proto=TCP route=db status=200 received=5 sent=15 retries=1\n"; got != want {
+	const want = "proto=TCP route=db status=200 received=5 sent=15 retries=1\n"
+	if got := strings.ReplaceAll(log.String(), `"`, ""); got != want {
 		t.Errorf("access log: %q, want %q", got, want)
 	}
 }

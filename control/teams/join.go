@@ -24,7 +24,8 @@ func (s State) Join(changed string) (*model.Resources, []Problem) {
 	if !s.HasTeams() {
 		return cluster.Resources, nil
 	}
-	j := &joiner{out: copyOf(cluster.Resources), cluster: indexCluster(cluster), tcp: cluster.Resources.TCPClaims(), changed: changed}
+	j := &joiner{out: copyOf(cluster.Resources), cluster: indexCluster(cluster), changed: changed}
+	j.tcp = cluster.Resources.TCPClaims()
 	for name := range cluster.Resources.Routes {
 		if team := s.Owner(name); team != "" {
 			j.errorf(name, "names that start with %q are reserved for team %s", team+"/", team)

@@ -42,8 +42,8 @@ func (p *Proxy) ConnectionFailed(counts *meter.Route, one *failurelog.Request) {
 		withheld, admitted = p.failures.Admit(failurelog.Kind{Route: one.Route, Class: one.Class}, level, time.Now())
 	}
 	if admitted {
-		p.Logger.Log(context.Background(), level, "connection failed", "class", one.Class, "route", one.Route, "client", one.Client,
-			"request_id", one.ID, "sentence", one.Message, "error", one.Error, "withheld", withheld)
+		p.Logger.Log(context.Background(), level, "connection failed", "class", one.Class, "route", one.Route,
+			"client", one.Client, "request_id", one.ID, "sentence", one.Message, "error", one.Error, "withheld", withheld)
 	}
 }
 

@@ -103,7 +103,7 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 	if has("maxconn") && !p.front.tcp {
 		p.Listf(d.Source, "server %s: maxconn is not converted", d.Arg(0))
 	}
-	for _, name := range []string{"send-proxy-v2-ssl", "send-proxy-v2-ssl-cn", "sni", "source", "crl-file", "addr", "agent-check"} {
+	for _, name := range strings.Fields("send-proxy-v2-ssl send-proxy-v2-ssl-cn sni source crl-file addr agent-check") {
 		if has(name) {
 			p.Listf(d.Source, "server %s: %s is not converted", d.Arg(0), name)
 		}

@@ -68,7 +68,8 @@ func (c *Cond) holdsFor(s Socket, name string) (may, must *addressSet) {
 		}
 	case opRegion:
 		covers := func(host string) bool { return name != "" && hostCovers(host, name) }
-		if r := c.region; r.hosts != nil && !slices.ContainsFunc(r.hosts, covers) || r.sockets != nil && !slices.Contains(r.sockets, s) {
+		if r := c.region; r.hosts != nil && !slices.ContainsFunc(r.hosts, covers) ||
+			r.sockets != nil && !slices.Contains(r.sockets, s) {
 			return nil, nil
 		}
 		return allAddresses, allAddresses
@@ -146,7 +147,8 @@ func (c *Config) decide(p *tcpPort, name string) *tcpSection {
 				c.Listf(r.At, "skipped for clients without a known server name: a TCP route cannot test whether they speak TLS")
 			}
 		default:
-			if must != allAddresses && slices.ContainsFunc(p.rules, func(other TCPRule) bool { return other.Do != nil && other.Do != r.Do }) {
+			goesElsewhere := func(other TCPRule) bool { return other.Do != nil && other.Do != r.Do }
+			if must != allAddresses && slices.ContainsFunc(p.rules, goesElsewhere) {
 				c.Listf(r.At, "a TCP route cannot select backends by the client's address: other clients are denied")
 			}
 			s := &tcpSection{Name: r.Name, SSL: r.TLS, Backends: r.Do.Backends, Options: maps.Clone(r.Do.Other), at: r.At}
@@ -218,7 +220,8 @@ func (c *Config) tcpRoutes(s *server, listeners map[Socket]string) (all []*tcpSe
 		}
 		if p.ProxyProtocol && len(s.TrustedProxies) == 0 {
 			s.TrustedProxies = []string{"127.0.0.1"}
-			c.Listf(p.rules[0].At, "port %d expects the PROXY protocol: replace 127.0.0.1 in server.trusted_proxies with the senders", p.Port)
+			c.Listf(p.rules[0].At,
+				"port %d expects the PROXY protocol: replace 127.0.0.1 in server.trusted_proxies with the senders", p.Port)
 		}
 		for _, r := range c.sections(p) {
 			base := cmp.Or(invalidInName.ReplaceAllString(r.Name[:min(len(r.Name), 50)], "-"), fmt.Sprint("tcp-", p.Port))

@@ -7,7 +7,8 @@ import (
 )
 
 // converted lists the directives that this package handles.
-const converted = `http stream server location upstream listen server_name proxy_pass grpc_pass return rewrite if set break try_files
+const converted = `stream
+	http server location upstream listen server_name proxy_pass grpc_pass return rewrite if set break try_files
 	internal limit_except proxy_set_header grpc_set_header add_header proxy_hide_header proxy_redirect default_type
 	proxy_connect_timeout proxy_read_timeout proxy_send_timeout grpc_connect_timeout grpc_read_timeout grpc_send_timeout
 	client_max_body_size gzip auth_basic auth_basic_user_file auth_request allow deny satisfy limit_req limit_req_zone

@@ -79,14 +79,16 @@ func (r request) streamRules() (rules []model.TCPRule) {
 		}
 	}
 	for _, d := range r.scope.all("set_real_ip_from") {
-		if network, err := model.ParseNetwork(d.Arg(0)); err != nil || len(r.servers) > 0 && !slices.Contains(r.TrustedProxies, network.String()) {
+		network, err := model.ParseNetwork(d.Arg(0))
+		if err != nil || len(r.servers) > 0 && !slices.Contains(r.TrustedProxies, network.String()) {
 			r.Listf(d.Source, "%s: add it to server.trusted_proxies, which also applies to HTTP", d)
 		} else if !slices.Contains(r.TrustedProxies, network.String()) {
 			r.TrustedProxies = append(r.TrustedProxies, network.String())
 		}
 	}
 	if slices.ContainsFunc(r.scope.own("listen"), func(d *directive) bool { return d.Has("ssl") }) {
-		if file, key := r.scope.value("ssl_certificate"), r.scope.value("ssl_certificate_key"); isFileName(file) && isFileName(key) {
+		file, key := r.scope.value("ssl_certificate"), r.scope.value("ssl_certificate_key")
+		if isFileName(file) && isFileName(key) {
 			r.SSL.AddCertificate(file, key)
 		}
 		if d := r.scope.find("ssl_protocols"); d != nil && len(d.Args) == 1 && d.Arg(0) == "TLSv1.3" && r.SSL.MinVersion == "" {

@@ -22,7 +22,8 @@ func (r *reader) addTCPRouters(entryPoints []*entryPoint, routers []*node) {
 		}
 		return len(router.value("rule"))
 	}
-	routers = slices.SortedStableFunc(slices.Values(routers), func(a, b *node) int { return cmp.Compare(priority(b), priority(a)) })
+	routers = slices.Clone(routers)
+	slices.SortStableFunc(routers, func(a, b *node) int { return cmp.Compare(priority(b), priority(a)) })
 	hasDefaults := slices.ContainsFunc(entryPoints, func(e *entryPoint) bool { return e.options.isTrue("asDefault") })
 	for _, router := range routers {
 		rules := r.tcpRules(router)

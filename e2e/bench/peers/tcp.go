@@ -4,8 +4,10 @@ package main
 func tcpScenarios(small, closing exchange) []scenario {
 	all := []scenario{
 		{name: "tcp-small", about: "TCP route: echo of 128 bytes", exchange: message(128), workers: 64, work: echoes},
-		{name: "tcp-bulk", about: "TCP route: 1 MiB per response", exchange: get(bodyPath(1<<20), pattern(1<<20)), workers: 32, work: keepAlive},
-		{name: "tcp-connection", about: "TCP route: a new connection for each exchange", exchange: closing, workers: 16, work: newConnection},
+		{name: "tcp-bulk", about: "TCP route: 1 MiB per response",
+			exchange: get(bodyPath(1<<20), pattern(1<<20)), workers: 32, work: keepAlive},
+		{name: "tcp-connection", about: "TCP route: a new connection for each exchange",
+			exchange: closing, workers: 16, work: newConnection},
 		{name: "idle-tcp", about: "an idle connection of a TCP route", exchange: small, workers: 32, open: openKeepAlive},
 	}
 	for i := range all {

@@ -48,7 +48,9 @@ func (s *stats) meter(set *meter.Set) *meter.Route {
 
 // NewRoute compiles a route. The pool's backends must have Spec.TCP. addresses may be nil, and so may config unless
 // the route terminates TLS. before is the route's previous revision, or nil.
-func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, addresses *ip.Filter, config *tls.Config, before *Route) *Route {
+func NewRoute(
+	name string, r *resourcev1.Route, pool *upstream.Pool, addresses *ip.Filter, config *tls.Config, before *Route,
+) *Route {
 	compiled := &Route{
 		name: name, key: model.TCPKey(name), listener: r.GetListeners()[0], sni: r.GetTcp().GetSni(),
 		pool: pool, policy: selection.New(nil, pool), addresses: addresses, tls: config,

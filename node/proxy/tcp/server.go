@@ -203,7 +203,8 @@ func (c *conn) connect(ctx context.Context) (*upstream.Conn, *failure) {
 			b = c.selection.Retry(false)
 		}
 		if b == nil {
-			return nil, &failure{http.StatusBadGateway, proxy.ClassUpstreamBefore, "No endpoint accepted the connection.", "", err}
+			const message = "No endpoint accepted the connection."
+			return nil, &failure{http.StatusBadGateway, proxy.ClassUpstreamBefore, message, "", err}
 		}
 		c.route.stats.meter(c.Proxy.Meter).Retried(0)
 	}

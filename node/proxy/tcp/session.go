@@ -107,7 +107,8 @@ func unavailable(err error) *failure {
 		return &failure{http.StatusServiceUnavailable, proxy.ClassUpstreamBefore, "No endpoint is healthy.",
 			"health_check, if the backends work: see pyservectl get backends", nil}
 	}
-	return &failure{http.StatusServiceUnavailable, proxy.ClassUpstreamBefore, "Too many connections are open.", "circuit_breaker", err}
+	return &failure{http.StatusServiceUnavailable, proxy.ClassUpstreamBefore, "Too many connections are open.",
+		"circuit_breaker", err}
 }
 
 func (c *conn) origin() *proxy.TunnelOrigin {

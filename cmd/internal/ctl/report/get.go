@@ -106,8 +106,8 @@ func GetRoutes(ctx context.Context, f output.Format, c *client.Conn, names []str
 		teamColumn(routes, func(r routeOutput) string { return r.Team })
 	return output.List("routes", routes, func(r routeOutput) string { return r.Name }, head, func(r routeOutput) []string {
 		return []string{
-			r.Name, cmp.Or(r.Path, r.Listen), r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "), output.YesNo(r.StripPath),
-			output.YesNo(r.PreserveHost), cmp.Or(r.Response, output.JoinList(r.Backends, f.Wide())), r.Team,
+			r.Name, cmp.Or(r.Path, r.Listen), r.Match, strings.Join(r.Hosts, ","), strings.Join(r.Conditions, " "),
+			output.YesNo(r.StripPath), output.YesNo(r.PreserveHost), cmp.Or(r.Response, output.JoinList(r.Backends, f.Wide())), r.Team,
 		}
 	}), err
 }
