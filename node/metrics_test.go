@@ -31,6 +31,10 @@ func TestEveryMetricIsReported(t *testing.T) {
 	build.Routes["/pool"].RateLimit = clusterRateLimitBuild(1, a.port).Routes["/"].RateLimit
 	build.Routes["/pool"].Mirror = &resourcev1.Mirror{Host: "127.0.0.1", Port: b.port, Percent: 1}
 	build.Pools["/pool"].Backends = append(build.Pools["/pool"].Backends, &resourcev1.Backend{Service: "api", Weight: 1})
+	build.Pools["db"] = &resourcev1.Pool{}
+	build.Routes["db"] = &resourcev1.Route{
+		Pool: "db", Listeners: []string{"default"}, Tcp: &resourcev1.TcpRoute{Sni: []string{"db"}},
+	}
 	n.SetEndpoints("service:api", loopbackEndpoints(a.port))
 	pair := certtest.New(t).Issue(t, "a.example")
 	apply(t, n, 1, traced(build.Serve(pair.ChainPEM, pair.KeyPEM), nodetest.NewCollector(t)))
