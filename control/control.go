@@ -233,6 +233,7 @@ func (c *Control) Start(ctx context.Context) (err error) {
 	c.loops.Go(func() { c.Replicas.RunLeader(loops) })
 	c.loops.Go(func() { c.Waves.Run(loops) })
 	c.loops.Go(func() { c.Sites.Run(loops) })
+	c.loops.Go(func() { c.Rollouts.RenewSites(loops) })
 	c.loops.Go(func() { c.Nodes.RunDepartures(loops) })
 	c.loops.Go(func() { c.Nodes.RunAbsences(loops) })
 	c.loops.Go(func() { c.GossipKeys.Run(loops) })

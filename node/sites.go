@@ -58,17 +58,20 @@ func (g *Generation) activateSites(old *Generation) {
 }
 
 // announceSites starts serving the files that exist only in the prepared generation, or stops doing so if the announcement
-// has no digest.
+// has no digest. An announcement of any other bundle is a renewal during a rollout in waves.
 func (n *Node) announceSites(m *fleetv1.SiteAnnouncement) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	live, next := n.live.Load(), n.prepared
-	if live == nil || next == nil || !bytes.Equal(next.release.GetDigest(), m.GetDigest()) {
+	switch {
+	case live == nil || len(m.GetDigest()) == 0:
 		n.files.Announce(nil)
-		return
+	case next == nil || !bytes.Equal(next.release.GetDigest(), m.GetDigest()):
+		n.files.Renew(live.fileSources(nil))
+	default:
+		exposed := live.lacksRestrictionsOf(next)
+		n.files.Announce(next.fileSources(func(r *proxy.Route) bool { return !exposed(r) }))
 	}
-	exposed := live.lacksRestrictionsOf(next)
-	n.files.Announce(next.fileSources(func(r *proxy.Route) bool { return !exposed(r) }))
 }
 
 // PurgeSites stops serving the previous and upcoming files of the routes that a purge concerns. It skips the purges that it

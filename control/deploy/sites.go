@@ -17,6 +17,7 @@ import (
 
 const (
 	announceTimeout = 10 * time.Second
+	renewInterval   = 10 * time.Second
 	// maxAnnouncements limits the concurrent announcements to half of what a follower accepts.
 	maxAnnouncements = 32
 )
@@ -64,6 +65,32 @@ func (s siteRollout) announce(ctx context.Context, nodes []string) (withdraw fun
 	digest := s.target.Digest()
 	s.send(ctx, nodes, digest[:])
 	return func() { s.send(context.WithoutCancel(ctx), nodes, nil) }
+}
+
+// RenewSites repeats the announcement of a rollout in waves until ctx is done, so that each side keeps serving the other's
+// files however long the rollout takes.
+func (r *Rollouts) RenewSites(ctx context.Context) {
+	ticker := time.NewTicker(renewInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		staged := r.waves.StagedBundle()
+		if staged == nil || !r.leadership.DirectsNodes() || len(staged.Sites()) == 0 {
+			continue
+		}
+		var nodes []string
+		for _, node := range r.fleet.Nodes() {
+			if node.Connected {
+				nodes = append(nodes, node.Name)
+			}
+		}
+		digest := staged.Digest()
+		siteRollout{fleet: r.fleet}.send(ctx, nodes, digest[:])
+	}
 }
 
 func (s siteRollout) send(ctx context.Context, nodes []string, digest []byte) {

@@ -151,6 +151,22 @@ func (h *history) announce(sources []*Source) {
 	})
 }
 
+func (h *history) renew(sources []*Source) {
+	h.update(func(all records) {
+		for s, m := range uploaded(sources) {
+			r := all[m.key]
+			if r.Upcoming.served(s.keep) == nil {
+				continue
+			}
+			r.Upcoming.Since = time.Now()
+			if r.Upcoming.Site == r.Current && r.Previous.served(s.keep) != nil {
+				r.Previous.Since = r.Upcoming.Since
+			}
+			all[m.key] = r
+		}
+	})
+}
+
 func (h *history) forget(sources []*Source) {
 	h.update(func(all records) { all.forget(sources) })
 }

@@ -81,3 +81,34 @@ func TestReplacedSourceServesItsSuccessor(t *testing.T) {
 	expect(t, second, "GET /1.js", "", " 200 ")
 	expect(t, first, "GET /2.js", "", " 200 ")
 }
+
+func TestRenewDuringRollout(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
+		store := sitestore.New(t.TempDir())
+		l := newLibrary(t, files.Options{Store: store})
+		version := func(file string) []*files.Source {
+			settings := &resourcev1.Files{
+				Site: upload(t, store, map[string]string{file: "x"}), KeepPrevious: durationpb.New(time.Hour),
+			}
+			return []*files.Source{route(t, l, "/", settings).FileSource}
+		}
+		one, two := version("1.js"), version("2.js")
+		pause := func(live []*files.Source, other string, want bool) {
+			t.Helper()
+			for range 4 {
+				time.Sleep(30 * time.Minute)
+				l.Renew(live)
+			}
+			if got := live[0].ConcernedBy(&fleetv1.Purge{Urls: []string{other}}); got != want {
+				t.Errorf("%s is served after two hours: got %v, want %v", other, got, want)
+			}
+		}
+		l.Activate(one, nil)
+		l.Announce(two)
+		pause(one, "/2.js", true)
+		l.Activate(two, nil)
+		pause(two, "/1.js", true)
+		l.Forget(two)
+		pause(two, "/1.js", false)
+	})
+}

@@ -119,6 +119,10 @@ func (l *Library) SetDigest(digest string) {
 // Announce makes the sites of sources the upcoming sites of the same routes, replacing any others.
 func (l *Library) Announce(sources []*Source) { l.history.announce(sources) }
 
+// Renew restarts keep_previous for the other side of an announced change: the upcoming site, or the previous site once the
+// upcoming one is served. Sites that have expired or were forgotten do not return.
+func (l *Library) Renew(sources []*Source) { l.history.renew(sources) }
+
 // Forget stops serving the previous and upcoming sites of sources.
 func (l *Library) Forget(sources []*Source) { l.history.forget(sources) }
 
