@@ -113,8 +113,8 @@ h2spec: ## run the HTTP/2 conformance tests; part of test-long
 	go test -count=1 -v -run TestSpecification ./node/downstream/http2conn
 
 .PHONY: bench-cache
-bench-cache: ## the cache at scale: 1,000 concurrent misses, a purge of 100 nodes, memory under a scan; Linux only
-	PYSERVE_CACHE_SCALE=1 go test -count=1 -v -run TestCacheAtScale ./e2e
+bench-cache: ## the cache at scale: 1,000 concurrent misses, a purge of 100 nodes, memory under a scan; one part: PART=misses, scan or purge
+	PYSERVE_CACHE_SCALE=1 go test -count=1 -v -run 'TestCacheAtScale/$(PART)' ./e2e
 .PHONY: cache-tests
 cache-tests: build ## the public HTTP cache tests against a node; needs Node.js, and installs them from npm into bin/cache-tests
 	npm install --prefix bin/cache-tests --no-audit --no-fund --ignore-scripts http-cache-tests@0.4.5

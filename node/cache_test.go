@@ -1,6 +1,7 @@
 package node
 
 import (
+	"crypto/tls"
 	"fmt"
 	"net/http"
 	"slices"
@@ -12,6 +13,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -66,5 +69,40 @@ func TestSplitPartsHaveSeparateCaches(t *testing.T) {
 	}
 	if got["old1"] != 60 || got["canary1"] != 20 {
 		t.Errorf("got %v, want each part's first response 60 and 20 times", got)
+	}
+}
+
+func TestCacheServesAllProtocols(t *testing.T) {
+	n, ca := newNode(t, Options{}), certtest.New(t)
+	var requests atomic.Int32
+	body := proxytest.Incompressible(1, 300_000)
+	backend := proxytest.Backend(t, func(w http.ResponseWriter, _ *http.Request) {
+		requests.Add(1)
+		fmt.Fprint(w, body)
+	})
+	b := secured(t, nodetest.NewBuild().Route("/", portOf(backend)), ca, 0)
+	b.Routes["/"].Cache, b.Listener.Http3, b.Listener.Port = cacheForAnHour(), true, uint32(porttest.Free(t))
+	apply(t, n, 1, b)
+	config := &tls.Config{RootCAs: ca.Pool(), ServerName: "a.example"}
+	clients := map[string]*http.Client{
+		"HTTP/1.1": clientOver(t, "http/1.1", config.Clone()), "HTTP/2.0": clientOver(t, "h2", config.Clone()),
+		"HTTP/3.0": clientOfHTTP3(t, config.Clone()),
+	}
+	for first, filler := range clients {
+		url := "https://" + n.ListenAddress() + "/" + first
+		if _, got := proxytest.Get(t, filler, url); got != body {
+			t.Errorf("miss over %s: got %d bytes, want %d", first, len(got), len(body))
+		}
+		for protocol, c := range clients {
+			if r, got := proxytest.Get(t, c, url); r.Proto != protocol || got != body {
+				t.Errorf("hit over %s: got %d bytes over %s, want %d", protocol, len(got), r.Proto, len(body))
+			}
+			if _, got := proxytest.Get(t, c, url, "Range", "bytes=10-19"); got != body[10:20] {
+				t.Errorf("range over %s: got %.20q, want %q", protocol, got, body[10:20])
+			}
+		}
+	}
+	if got := int(requests.Load()); got != len(clients) {
+		t.Errorf("got %d backend requests, want %d", got, len(clients))
 	}
 }

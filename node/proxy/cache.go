@@ -17,6 +17,9 @@ import (
 // fillGrace is the time allowed for the cache to read the rest of a body after the client's response has ended.
 const fillGrace = 10 * time.Second
 
+// maxCopiedBody is the size in bytes up to which copying a stored body is cheaper than a second system call.
+const maxCopiedBody = 32 << 10
+
 func compileCache(spec *routeSpec) (filter.Filter, error) {
 	if spec.resource.GetCache() == nil {
 		return nil, nil
@@ -93,7 +96,9 @@ func (x *Exchange) sendCached(r *filter.Response) *Failure {
 	if r.Length >= 0 && !r.Header.Has("content-length") {
 		r.Header.Buf = http1.AppendContentLength(r.Header.Buf, r.Length)
 	}
-	if x.streamed.Framing = b.in.Expect(r.Length); complete && r.Length > 0 { // one write for the head and the body
+	// The head and the start of the body share a write, unless the front end can use TakeStored instead.
+	direct := r.Length > maxCopiedBody && !x.client.Secure && x.downstream.Version() < "2.0"
+	if x.streamed.Framing = b.in.Expect(r.Length); complete && r.Length > 0 && !direct {
 		if f := b.Fill(); f != nil {
 			return f
 		}
@@ -137,18 +142,22 @@ func (b *cachedBody) Fill() *Failure {
 	return nil
 }
 
-// TakeStored consumes the next part of a body that is in memory, bypassing its buffer. It returns nil for other
-// bodies, and while the buffer holds data.
-func TakeStored(body Body) []byte {
+// HasStored reports whether the next part of a body is in the cache rather than in its buffer.
+func HasStored(body Body) bool {
 	b, ok := body.(*cachedBody)
-	if !ok || !b.in.Empty() {
+	if ok {
+		_, ok = b.response.Reader.(filter.StoredBody)
+	}
+	return ok && b.in.Empty() && !b.in.Body.Done()
+}
+
+// TakeStored consumes the next part of a body without copying it. It returns nil unless [HasStored] is true.
+func TakeStored(body Body) []byte {
+	if !HasStored(body) {
 		return nil
 	}
-	stored, ok := b.response.Reader.(filter.StoredBody)
-	if !ok {
-		return nil
-	}
-	data := stored.Next(1 << 20)
+	b := body.(*cachedBody)
+	data := b.response.Reader.(filter.StoredBody).Next(1 << 20)
 	b.in.Body.Skip(int64(len(data)))
 	return data
 }

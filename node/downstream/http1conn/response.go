@@ -56,9 +56,12 @@ func (c *conn) SendResponse(a *proxy.Response) *proxy.Failure {
 		c.broken = endless && !whole && x.Responded()
 	}()
 	var f *proxy.Failure
-	if a.File.File != nil && c.tcp != nil {
+	switch {
+	case a.File.File != nil && c.tcp != nil:
 		f = c.sendFile(a)
-	} else {
+	case how == deliverData && c.tcp != nil && proxy.HasStored(a.Body):
+		f = c.sendStored(a)
+	default:
 		f = c.sendFirst(a, how)
 	}
 	for f == nil && !a.Body.Buffer().Body.Done() {
@@ -163,6 +166,17 @@ func (c *conn) sendFirst(a *proxy.Response, how delivery) *proxy.Failure {
 	}
 	c.in.out = out
 	return c.write(out)
+}
+
+// sendStored is like sendFirst for a body in the cache, which it does not copy.
+func (c *conn) sendStored(a *proxy.Response) *proxy.Failure {
+	c.x.BeginResponse(a.Status)
+	if _, err := c.tcp.WriteMore(c.in.out); err != nil {
+		return c.x.WriteFailure(err)
+	}
+	data := proxy.TakeStored(a.Body)
+	c.x.CountSent(len(data))
+	return c.write(data)
 }
 
 // sendMore sends part of the body or reads more. Data is sent immediately, so event streams and long polls

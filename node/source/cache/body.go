@@ -3,10 +3,8 @@ package cache
 import (
 	"bytes"
 	"io"
-	"math/bits"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/pyserve/pyserve/node/filter"
 )
@@ -14,10 +12,12 @@ import (
 // A body is the data of a response. It is charged to the store for as long as an entry or a request refers to
 // it, so slow clients cannot hold memory beyond the store's limit.
 type body struct {
-	store   *Store
-	refs    atomic.Int32
-	charged atomic.Int64
-	data    []byte // constant once the body is complete
+	store *Store
+	data  []byte // constant once the body is complete
+
+	usage             sync.Mutex // guards the three fields below
+	entries, requests int32      // references
+	charged           int64
 
 	mu       sync.Mutex // guards variants, and is held while one is created
 	variants []variant
@@ -29,63 +29,63 @@ type variant struct {
 	data []byte
 }
 
-// newBody returns an empty body with one reference.
-func newBody(s *Store) *body {
-	b := &body{store: s}
-	b.refs.Store(1)
-	return b
-}
+// newBody returns an empty body that the calling request must release.
+func newBody(s *Store) *body { return &body{store: s, requests: 1} }
 
-// retain adds a reference. b may be nil.
-func (b *body) retain() {
-	if b != nil {
-		b.refs.Add(1)
+// retain adds a request's reference. b may be nil.
+func (b *body) retain() { b.refer(0, 1) }
+
+// release drops a request's reference. b may be nil.
+func (b *body) release() { b.refer(0, -1) }
+
+// refer changes the reference counts. b may be nil.
+func (b *body) refer(entries, requests int32) {
+	if b == nil {
+		return
+	}
+	b.usage.Lock()
+	defer b.usage.Unlock()
+	wasHeld := b.requests > 0
+	b.entries += entries
+	b.requests += requests
+	if wasHeld != (b.requests > 0) {
+		b.store.held.Add(int64(requests) * b.charged)
+	}
+	if b.entries+b.requests == 0 {
+		b.store.charge(-b.charged)
 	}
 }
 
-// release drops a reference. b may be nil.
-func (b *body) release() {
-	if b != nil && b.refs.Add(-1) == 0 {
-		b.store.charge(-b.charged.Load())
+// reserve charges n bytes to the body if the store has room. The caller holds a request's reference.
+func (b *body) reserve(n int) bool {
+	ok := b.store.reserve(int64(n))
+	if ok {
+		b.account(int64(n))
 	}
+	return ok
 }
 
-// allocate returns an empty slice with a capacity of at least n, which is charged to the body.
-func (b *body) allocate(n int) ([]byte, bool) {
-	if !b.store.reserve(int64(n)) {
-		return nil, false
-	}
-	data := slices.Grow([]byte(nil), n)
-	b.store.charge(int64(cap(data) - n)) // the allocator's rounding
-	b.charged.Add(int64(cap(data)))
-	return data, true
+// charge is like reserve, but evicts nothing. n may be negative.
+func (b *body) charge(n int) {
+	b.store.charge(int64(n))
+	b.account(int64(n))
 }
 
-// free returns the charge for a result of allocate.
-func (b *body) free(data []byte) {
-	b.store.charge(-int64(cap(data)))
-	b.charged.Add(-int64(cap(data)))
+func (b *body) account(n int64) {
+	b.usage.Lock()
+	defer b.usage.Unlock()
+	b.charged += n
+	b.store.held.Add(n)
 }
 
-// allocateScratch is like allocate, but reuses buffers. Growing a body of unknown length would otherwise leave
-// several times its size as garbage.
-func (b *body) allocateScratch(n int) ([]byte, bool) {
-	idle, ok := b.store.scratch[bits.Len(uint(n))].Get().(*[]byte)
-	if !ok || cap(*idle) < n {
-		return b.allocate(n)
+// allocate makes data n bytes long if the store has room.
+func (b *body) allocate(n int) bool {
+	if !b.reserve(n) {
+		return false
 	}
-	if !b.store.reserve(int64(cap(*idle))) {
-		return nil, false
-	}
-	b.charged.Add(int64(cap(*idle)))
-	return (*idle)[:0], true
-}
-
-// freeScratch recycles a result of allocateScratch.
-func (b *body) freeScratch(data []byte) {
-	if b.free(data); cap(data) > 0 {
-		b.store.scratch[bits.Len(uint(cap(data)))].Put(&data)
-	}
+	b.data = slices.Grow([]byte(nil), n)[:n]
+	b.charge(cap(b.data) - n) // the allocator's rounding
+	return true
 }
 
 func (b *body) variant(name string, t filter.Transformer) ([]byte, bool) {
@@ -97,15 +97,13 @@ func (b *body) variant(name string, t filter.Transformer) ([]byte, bool) {
 		}
 	}
 	var out bytes.Buffer
-	if !t.Transform(&out, b.data) {
+	if !t.Transform(&out, b.data) || !b.reserve(out.Len()) {
 		return nil, false
 	}
-	data, ok := b.allocate(out.Len())
-	if ok {
-		data = append(data, out.Bytes()...)
-		b.variants = append(b.variants, variant{name, data})
-	}
-	return data, ok
+	data := bytes.Clone(out.Bytes())
+	b.charge(cap(data) - len(data))
+	b.variants = append(b.variants, variant{name, data})
+	return data, true
 }
 
 // reader reads a complete body, or a range of it.

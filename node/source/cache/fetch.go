@@ -113,6 +113,11 @@ func (t *transaction) newEntry(status int, h *filter.Header, requested time.Time
 	if !ok || f.audience < t.audience || t.origin.Personal() || !t.selectVariant(vary) {
 		return nil, nil
 	}
+	// A client may have chosen the ID, so a header with that value could be an echo or "X-Frame-Options: DENY".
+	// It is unsafe both to store it and to omit it.
+	if c := t.c; c.Client.Trusted && c.Request.Has(http1.XRequestID) && echoes(h, c.Client.RequestID) {
+		return nil, nil
+	}
 	e = t.entryAt(t.key)
 	e.freshness, e.status, e.tags = f, status, tagsOf(h)
 	e.header = storedHeader(h, t.c.Client.RequestID, t.now)
@@ -135,18 +140,17 @@ func (t *transaction) maxObject() int64 { return min(t.route.maxObject, t.store.
 // startFill stores the body of r in e, and makes r read it from there. It reports false if there is no room.
 func (t *transaction) startFill(r *filter.Response, marker, e *entry) bool {
 	limit := t.maxObject()
-	if r.Length > limit {
+	if r.Length > limit || !t.store.admits(r.Length) {
 		return false
 	}
 	e.body = newBody(t.store)
 	t.fetched = e.body
-	var ok bool
-	if e.body.data, ok = e.body.allocate(int(max(r.Length, 0))); !ok {
+	if r.Length > 0 && !e.body.allocate(int(r.Length)) {
 		return false
 	}
 	from, buffered := t.origin.Body()
 	store, pending, waiting, uncacheable := t.store, t.pending, t.flight, t.uncacheableMarker()
-	f := &fill{from: from, body: e.body, length: r.Length, limit: limit, end: func(err error) {
+	f := &fill{from: from, body: e.body, length: r.Length, limit: limit, waiting: waiting, end: func(err error) {
 		switch {
 		case err == errNoRoom:
 			store.put(uncacheable)
@@ -157,7 +161,7 @@ func (t *transaction) startFill(r *filter.Response, marker, e *entry) bool {
 		waiting.finish(retry)
 	}}
 	if t.stored = true; !buffered && !t.detached {
-		f.start(waiting)
+		f.start()
 		r.Reader = f
 		return true
 	}

@@ -9,11 +9,14 @@ import (
 )
 
 const (
-	// firstCapacity is the initial size of a body of unknown length.
-	firstCapacity = 16 << 10
+	// segmentSize is the unit in which a body of unknown length grows. Segments are reused, whereas a growing
+	// slice would leave several times the body's size as garbage.
+	segmentSize = 16 << 10
 	// maxFillWait limits the time for which other requests wait for a body, which may be an endless stream.
 	maxFillWait = 10 * time.Second
 )
+
+type segment [segmentSize]byte
 
 // errNoRoom means that a body exceeds the route's limit or does not fit into the store.
 var errNoRoom = errors.New("response too large to cache")
@@ -21,36 +24,45 @@ var errNoRoom = errors.New("response too large to cache")
 // A fill copies a backend's body into the store. It reads at the backend's pace, so that a slow first client
 // does not delay the requests that wait for the response. That client reads what has arrived.
 type fill struct {
-	from   io.Reader
-	body   *body
-	length int64 // -1 if unknown
-	limit  int64
+	from    io.Reader
+	body    *body
+	length  int64 // -1 if unknown
+	limit   int64
+	waiting *flight // may be nil
 	// end is called before the last bytes become readable, so that the client's next request finds the response.
 	end func(error)
 
 	running sync.WaitGroup
 	offset  int // the client's position
 
-	mu       sync.Mutex // guards the fields below
+	mu       sync.Mutex // guards the fields below, and body.data
 	progress sync.Cond
-	arrived  []byte
+	segments []*segment // hold a body of unknown length until it is complete
+	arrived  int
 	err      error // io.EOF once the body is complete
 }
 
-// run copies the body. For a known length, body.data must have that capacity.
+// start runs the fill in the background until Close.
+func (f *fill) start() {
+	f.progress.L = &f.mu
+	f.running.Go(f.run)
+}
+
+// run copies the body. For a known length, body.data must have that length. Waiting requests are released after
+// maxFillWait.
 func (f *fill) run() {
-	data := f.body.data
-	for {
+	timer := time.AfterFunc(maxFillWait, func() { f.waiting.finish(pass) })
+	defer timer.Stop()
+	for size := 0; ; {
 		var err error
-		if data, err = f.readMore(data); err == io.EOF {
-			data = f.trim(data)
-			f.body.data = data
+		if size, err = f.readMore(size); err == io.EOF && f.length < 0 {
+			f.join(size)
 		}
 		if err != nil {
 			f.end(err)
 		}
 		f.mu.Lock()
-		f.arrived, f.err = data, err
+		f.arrived, f.err = size, err
 		f.mu.Unlock()
 		f.progress.Signal()
 		if err != nil {
@@ -59,78 +71,97 @@ func (f *fill) run() {
 	}
 }
 
-func (f *fill) readMore(data []byte) ([]byte, error) {
-	if int64(len(data)) == f.length {
-		return data, io.EOF
+// readMore reads the bytes that follow the first size, and returns the new size.
+func (f *fill) readMore(size int) (int, error) {
+	if int64(size) == f.length {
+		return size, io.EOF
 	}
-	if len(data) == cap(data) {
-		larger, ok := f.body.allocateScratch(int(min(max(2*int64(len(data)), firstCapacity), f.limit+1)))
-		if !ok {
-			return data, errNoRoom
-		}
-		data = f.move(data, larger)
+	if f.length < 0 && size == len(f.segments)*segmentSize && !f.grow(size) {
+		return size, errNoRoom
 	}
-	n, err := f.from.Read(data[len(data):cap(data)])
-	switch data = data[:len(data)+n]; {
-	case int64(len(data)) > f.limit:
+	n, err := f.from.Read(f.at(size))
+	switch size += n; {
+	case int64(size) > f.limit:
 		err = errNoRoom
-	case int64(len(data)) == f.length:
+	case int64(size) == f.length:
 		err = io.EOF
 	case err == io.EOF && f.length >= 0:
 		err = io.ErrUnexpectedEOF
 	}
-	return data, err
+	return size, err
 }
 
-// trim moves a body whose length was unknown out of its scratch buffer.
-func (f *fill) trim(data []byte) []byte {
-	if f.length >= 0 {
-		return data
+// at returns the contiguous memory from an offset in the body.
+func (f *fill) at(offset int) []byte {
+	if f.segments == nil {
+		return f.body.data[offset:]
 	}
-	exact := slices.Grow([]byte(nil), len(data))
-	f.body.store.charge(int64(cap(exact)))
-	f.body.charged.Add(int64(cap(exact)))
-	return f.move(data, exact)
+	return f.segments[offset/segmentSize][offset%segmentSize:]
 }
 
-// move copies data to an empty slice, and recycles its buffer once the client can no longer be reading it.
-func (f *fill) move(data, to []byte) []byte {
-	to = append(to, data...)
+// grow adds a segment to a body of the given size, if the store has room.
+func (f *fill) grow(size int) bool {
+	store := f.body.store
+	if !store.admits(int64(size)) || !f.body.reserve(segmentSize) {
+		return false
+	}
+	s, ok := store.segments.Get().(*segment)
+	if !ok {
+		s = new(segment)
+	}
 	f.mu.Lock()
-	f.arrived = to[:len(f.arrived)]
-	f.mu.Unlock()
-	f.body.freeScratch(data)
-	return to
+	defer f.mu.Unlock()
+	f.segments = append(f.segments, s)
+	return true
 }
 
-// start runs the fill in the background until Close. Waiting requests are released after maxFillWait.
-func (f *fill) start(waiting *flight) {
-	f.progress.L = &f.mu
-	f.running.Go(func() {
-		timer := time.AfterFunc(maxFillWait, func() { waiting.finish(pass) })
-		defer timer.Stop()
-		f.run()
-	})
+// join moves a complete body from its segments to body.data.
+func (f *fill) join(size int) {
+	data := slices.Grow([]byte(nil), size)
+	for _, s := range f.segments {
+		data = append(data, s[:min(segmentSize, size-len(data))]...)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.body.data = data
+	f.freeSegments()
+	f.body.charge(cap(data))
+}
+
+// freeSegments requires mu.
+func (f *fill) freeSegments() {
+	for _, s := range f.segments {
+		f.body.store.segments.Put(s)
+	}
+	f.body.charge(-len(f.segments) * segmentSize)
+	f.segments = nil
 }
 
 // Read returns the bytes that have arrived. If the body turns out to be too large, it continues with the backend.
 func (f *fill) Read(p []byte) (int, error) {
-	f.mu.Lock()
-	for f.offset == len(f.arrived) && f.err == nil {
-		f.progress.Wait()
-	}
-	n, err := copy(p, f.arrived[f.offset:]), f.err
-	f.mu.Unlock()
-	switch {
-	case n > 0 || len(p) == 0:
-		f.offset += n
-		return n, nil
-	case err == errNoRoom:
-		f.body.free(f.arrived) // the stream may last for hours
-		f.arrived, f.offset = nil, 0
+	n, err := f.readArrived(p)
+	if err == errNoRoom {
 		return f.from.Read(p)
 	}
-	return 0, err
+	return n, err
+}
+
+func (f *fill) readArrived(p []byte) (n int, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for f.offset == f.arrived && f.err == nil {
+		f.progress.Wait()
+	}
+	for p = p[:min(len(p), f.arrived-f.offset)]; n < len(p); {
+		n += copy(p[n:], f.at(f.offset+n))
+	}
+	if f.offset += n; n > 0 || f.offset < f.arrived {
+		return n, nil
+	}
+	if f.err == errNoRoom && f.segments != nil {
+		f.freeSegments() // the stream may last for hours
+	}
+	return 0, f.err
 }
 
 // Close waits until the fill has stopped reading from the backend.

@@ -26,6 +26,16 @@ func hasPrefix(name []byte, lower string) bool {
 	return len(name) >= len(lower) && http1.EqualFold(name[:len(lower)], lower)
 }
 
+// echoes reports whether a header that is normally stored has the given value.
+func echoes(h *filter.Header, requestID []byte) bool {
+	for name, value := range h.All {
+		if bytes.Equal(bytes.TrimSpace(value), requestID) && !isPerRequest(name) {
+			return true
+		}
+	}
+	return false
+}
+
 // storedHeader returns the lines to store, with a Date. requestID finds echoes under other names.
 func storedHeader(h *filter.Header, requestID []byte, received time.Time) []byte {
 	const dateLine = len("Date: " + http.TimeFormat + "\r\n")

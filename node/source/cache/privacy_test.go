@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -173,4 +174,48 @@ func TestCookieInA304ReachesOnlyItsClient(t *testing.T) {
 	f.want("1", "/")
 	wantHeader(t, f.want("1", "/", "Cache-Control: no-cache"), "Set-Cookie", "s=a")
 	wantHeader(t, f.want("3", "/"), "Set-Cookie", "")
+}
+
+func TestReceivedRequestIDCannotRemoveHeaders(t *testing.T) {
+	f := start(t, func(w http.ResponseWriter, r *http.Request, n int32) {
+		numbered(fresh, "X-Frame-Options: DENY", "X-Request-ID: "+r.Header.Get("X-Request-ID"))(w, r, n)
+	}, func(_ *Site, s *Settings) { s.Trusted = []string{"127.0.0.1/32"} })
+	wantHeader(t, f.want("1", "/", "X-Request-ID: DENY"), "X-Frame-Options", "DENY")
+	f.want("2", "/", "X-Request-ID: a")
+	hit := f.want("2", "/")
+	wantHeader(t, hit, "X-Frame-Options", "DENY")
+	wantHeader(t, hit, "X-Request-ID", "")
+}
+
+// After the handshake, requests on an NTLM connection have no Authorization header.
+func TestConnectionLoginIsNotStored(t *testing.T) {
+	for _, scheme := range []string{"NTLM", "Negotiate"} {
+		var users sync.Map // by connection
+		f := start(t, func(w http.ResponseWriter, r *http.Request, _ int32) {
+			if _, name, ok := strings.Cut(r.Header.Get("Authorization"), " "); ok {
+				users.Store(r.RemoteAddr, name)
+			}
+			w.Header().Set("Cache-Control", "public, max-age=600")
+			user, ok := users.Load(r.RemoteAddr)
+			if !ok {
+				w.Header().Set("WWW-Authenticate", scheme)
+				w.WriteHeader(http.StatusUnauthorized)
+				user = "nobody"
+			}
+			fmt.Fprint(w, user)
+		}, nil)
+		alice, bob := Connect(t, f.Proxy), Connect(t, f.Proxy)
+		alice.Send("GET /login HTTP/1.1\r\nHost: x\r\nAuthorization: " + scheme + " alice\r\n\r\n")
+		alice.Want("GET", 200, "alice")
+		for _, path := range []string{"/login", "/page"} {
+			request := "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n"
+			alice.Send(request)
+			alice.Want("GET", 200, "alice")
+			bob.Send(request)
+			bob.Want("GET", 401, "nobody")
+		}
+		if n := f.store().Stats().Responses; n != 0 {
+			t.Errorf("%s: got %d stored responses, want none", scheme, n)
+		}
+	}
 }

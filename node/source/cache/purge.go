@@ -33,8 +33,6 @@ func (s *Store) Purge(purges ...*fleetv1.Purge) {
 	for _, m := range purges {
 		all = append(all, compilePurge(m))
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.removeFunc(func(e *entry) bool {
 		return slices.ContainsFunc(all, func(p *purge) bool { return p.selects(e) })
 	})

@@ -471,3 +471,15 @@ func TestHitAllocatesNothing(t *testing.T) {
 		t.Errorf("got %v allocations per hit and %d backend requests, want 0 and 1", allocations, f.requests.Load())
 	}
 }
+
+func TestLargeHit(t *testing.T) {
+	body := Incompressible(4, 3<<20)
+	f := start(t, func(w http.ResponseWriter, _ *http.Request, _ int32) {
+		addLines(w.Header(), []string{fresh})
+		io.WriteString(w, body)
+	}, nil)
+	f.want(body, "/")
+	Do(t, f.client, f.request(http.MethodHead, "/"))
+	f.want(body[5:100_001], "/", "Range: bytes=5-100000")
+	wantHeader(t, f.want(body, "/"), "Cache-Status", "pyserve; hit")
+}

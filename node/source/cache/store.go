@@ -14,6 +14,13 @@ import (
 // structs, their map slots, and rounding to the allocator's size classes.
 const entryOverhead = 640
 
+// smallBody is the size in bytes up to which a body usually fits into the client's socket buffer or flow-control
+// window, so that a slow client does not hold it.
+const smallBody = 64 << 10
+
+// scanBatch is the number of entries that a scan visits before it lets other requests use the store.
+const scanBatch = 128
+
 // slot identifies an entry.
 type slot struct {
 	route *Route
@@ -49,8 +56,9 @@ type Store struct {
 	maxBytes atomic.Int64
 	// used includes bodies that are still being filled, or are evicted but still being sent.
 	used      atomic.Int64
+	held      atomic.Int64 // the part of used that requests refer to, which eviction cannot free
 	evictions atomic.Uint64
-	scratch   [32]sync.Pool // pools of *[]byte, by the bit length of their capacity
+	segments  sync.Pool // of *segment
 	suspension
 
 	mu                   sync.RWMutex // guards the fields below
@@ -85,10 +93,8 @@ func (s *Store) Stats() Stats {
 // Configure sets the store's size, and drops the entries of routes that are no longer served.
 func (s *Store) Configure(maxBytes int64, routes map[*Route]bool) {
 	s.maxBytes.Store(maxBytes - maxBytes/10) // evicted entries take memory until they are collected
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.removeFunc(func(e *entry) bool { return !routes[e.route] })
-	s.makeRoom(0)
+	s.reserve(0)
 }
 
 // Run evicts entries when the memory budget runs short, and detects pauses of the process, until done is closed.
@@ -114,6 +120,10 @@ func (s *Store) charge(n int64) {
 	s.memory.AddCached(n)
 }
 
+// admits reports whether a body of the given size may be filled. Large bodies are refused while requests hold more
+// than half of the store, so that slow clients cannot displace all other responses.
+func (s *Store) admits(size int64) bool { return size <= smallBody || s.held.Load() <= s.limit()/2 }
+
 // reserve charges n bytes, evicting entries if necessary. It reports false if they do not fit.
 func (s *Store) reserve(n int64) bool {
 	s.mu.Lock()
@@ -125,7 +135,7 @@ func (s *Store) reserve(n int64) bool {
 // ones and spares those that were used since its last pass, so a scan of unique URLs mostly evicts itself.
 func (s *Store) makeRoom(n int64) bool {
 	limit := s.limit()
-	if n > limit {
+	if n > 0 && s.held.Load()+n > limit { // eviction would not help
 		return false
 	}
 	for s.used.Load()+n > limit {
@@ -177,7 +187,7 @@ func (s *Store) commit(pending, marker, e *entry) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	purged := !pending.indexed || slices.ContainsFunc(pending.purges, func(p *purge) bool { return p.matchesTags(e.tags) })
-	s.remove(pending)
+	defer s.remove(pending) // last, so that the URL never leaves s.urls; see removeFunc
 	if purged {
 		return false
 	}
@@ -221,6 +231,29 @@ func (s *Store) invalidate(url []byte) {
 	}
 }
 
+// removeFunc removes the stored and pending entries that satisfy del, which is called with mu held. It releases mu
+// between batches. A response that was stored or pending at the start is still visited, because its URL stays in
+// s.urls, and iteration produces every key that is not deleted.
+func (s *Store) removeFunc(del func(*entry) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	visited := 0
+	for _, e := range s.urls {
+		for ; e != nil; visited++ {
+			next := e.next
+			if del(e) {
+				s.remove(e)
+			}
+			e = next
+		}
+		if visited >= scanBatch {
+			s.mu.Unlock() // admits all waiting readers
+			visited = 0
+			s.mu.Lock()
+		}
+	}
+}
+
 // The methods below require mu.
 
 func (s *Store) insert(e *entry) bool {
@@ -234,7 +267,7 @@ func (s *Store) insert(e *entry) bool {
 	if !s.makeRoom(e.size) {
 		return false
 	}
-	if e.body.retain(); e.body != nil {
+	if e.body.refer(1, 0); e.body != nil {
 		s.responses++
 	}
 	s.entries[e.slot] = e
@@ -293,20 +326,7 @@ func (s *Store) dequeue(e *entry) {
 	e.newer, e.older = nil, nil
 	delete(s.entries, e.slot)
 	s.charge(-e.size)
-	if e.body.release(); e.body != nil {
+	if e.body.refer(-1, 0); e.body != nil {
 		s.responses--
-	}
-}
-
-// removeFunc removes the stored and pending entries that satisfy del.
-func (s *Store) removeFunc(del func(*entry) bool) {
-	for _, e := range s.urls {
-		for e != nil {
-			next := e.next
-			if del(e) {
-				s.remove(e)
-			}
-			e = next
-		}
 	}
 }

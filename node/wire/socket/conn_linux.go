@@ -44,6 +44,7 @@ type operation struct {
 	errno    syscall.Errno
 
 	stage operationStage
+	more  bool // set by WriteMore
 
 	// Used only by RoundTrip.
 	request []byte
@@ -138,12 +139,17 @@ func (c *Conn) opError(op string, errno syscall.Errno) error {
 }
 
 // Write implements [io.Writer]. It blocks until all of b is written or an error occurs.
-func (c *Conn) Write(b []byte) (int, error) {
+func (c *Conn) Write(b []byte) (int, error) { return c.write(b, false) }
+
+// WriteMore is like Write, but lets b share a packet with the next write, which must follow immediately.
+func (c *Conn) WriteMore(b []byte) (int, error) { return c.write(b, true) }
+
+func (c *Conn) write(b []byte, more bool) (int, error) {
 	if len(b) == 0 {
 		return 0, nil
 	}
 	o := &c.writes
-	o.buf, o.n = b, 0
+	o.buf, o.n, o.more = b, 0, more
 	err := c.writeFunc(o.callback)
 	o.buf = nil
 	if err == nil && o.errno != 0 {
@@ -167,10 +173,14 @@ func (c *Conn) onReadable(fd uintptr) (done bool) {
 func (c *Conn) onWritable(fd uintptr) (done bool) {
 	o := &c.writes
 	for o.n < len(o.buf) {
-		n, errno := Write(fd, o.buf[o.n:])
-		o.n += n
-		if o.errno = errno; errno != 0 {
-			return errno != syscall.EAGAIN
+		var n int
+		if o.more {
+			n, o.errno = writeMore(fd, o.buf[o.n:])
+		} else {
+			n, o.errno = Write(fd, o.buf[o.n:])
+		}
+		if o.n += n; o.errno != 0 {
+			return o.errno != syscall.EAGAIN
 		}
 	}
 	return true

@@ -46,3 +46,6 @@ func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, e
 func (c *Conn) ReadAtLeast(b []byte, least int) (int, error) {
 	return io.ReadAtLeast(c.TCPConn, b, least)
 }
+
+// WriteMore is the same as Write.
+func (c *Conn) WriteMore(b []byte) (int, error) { return c.Write(b) }

@@ -25,6 +25,8 @@ const (
 	minBudget = 16 << 20
 	// assumedMemory is the memory size assumed on systems without /proc/meminfo.
 	assumedMemory = 8 << 30
+	// minHeap is the runtime's smallest heap goal.
+	minHeap = 4 << 20
 )
 
 // NewBudget returns the memory budget for a --max-memory value; "" selects the default.
@@ -84,18 +86,26 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 	defer ticker.Stop()
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	percent, tunes := 100, os.Getenv("GOGC") == ""
+	collected := nextCollection()
+	other := int64(minHeap) // live data besides the cache
 	var peak int64
 	var busy time.Time // when usage was last near its peak
 	for {
+		var fresh bool
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
+		case <-collected: // a cache can fill within one interval
+			collected, fresh = nextCollection(), true
 		}
 		used, _ := b.Usage()
 		metrics.Read(live)
-		heap := int64(live[0].Value.Uint64())
-		if p := min(gcPercent(used, heap), cacheGCPercent(b.Cached(), heap)); tunes && p != percent {
+		heap, cached := int64(live[0].Value.Uint64()), b.Cached()
+		if fresh {
+			other = estimateOther(other, heap-cached)
+		}
+		if p := min(gcPercent(used, heap), cacheGCPercent(cached, other)); tunes && p != percent {
 			percent = p
 			debug.SetGCPercent(p)
 		}
@@ -121,8 +131,19 @@ func gcPercent(used budget.Amounts, live int64) int {
 
 // cacheGCPercent returns the GOGC that lets garbage grow to a tenth of the cache, plus the size of the other
 // live data. Otherwise a full cache would take twice its configured size.
-func cacheGCPercent(cached, live int64) int {
-	const minHeap = 4 << 20 // the runtime's smallest heap goal
-	other := max(live-cached, minHeap)
+func cacheGCPercent(cached, other int64) int {
 	return int(100 * (other + cached/10) / (other + cached))
+}
+
+// estimateOther updates the estimate of the live data besides the cache. It rises slowly, because a sample
+// includes the responses that were evicted during the collection.
+func estimateOther(previous, sample int64) int64 {
+	return max(min(sample, previous+previous/8), minHeap)
+}
+
+// nextCollection returns a channel that is closed after the next garbage collection.
+func nextCollection() <-chan struct{} {
+	done := make(chan struct{})
+	runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, done) // a pointer avoids the tiny allocator
+	return done
 }

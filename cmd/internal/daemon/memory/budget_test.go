@@ -54,3 +54,17 @@ func TestGCPercentFallsOnlyForLargeBuffers(t *testing.T) {
 		}
 	}
 }
+
+func TestGCPercentOfAFullCache(t *testing.T) {
+	const cached = 100 << 20
+	other := estimateOther(minHeap, 40<<20) // one collection with many evictions
+	if got := cacheGCPercent(cached, other); got != 13 {
+		t.Errorf("after one large sample: got %d, want 13", got)
+	}
+	for range 20 {
+		other = estimateOther(other, 40<<20)
+	}
+	if full, empty := cacheGCPercent(cached, other), cacheGCPercent(0, other); full != 35 || empty != 100 {
+		t.Errorf("with 40 MiB of other data: got %d, and %d without a cache; want 35 and 100", full, empty)
+	}
+}
