@@ -146,11 +146,12 @@ func testScan(t *testing.T, size int) {
 }
 
 func testPurgeOfManyNodes(t *testing.T) {
-	var names []string
-	for i := range 100 {
-		names = append(names, fmt.Sprint("n", i))
+	o, c, client := newCachedOrigin(t), newCluster(t), newClient(t, nil, false)
+	for i := range 100 { // one at a time, or they starve the control node, which shares their CPUs
+		n := c.addNode(fmt.Sprint("n", i))
+		c.start(n)
+		c.connected(n.name)
 	}
-	o, c, client := newCachedOrigin(t), newCluster(t, names...), newClient(t, nil, false)
 	c.mustApply(o.config(1 << 20))
 	var took []time.Duration
 	for range 11 {
