@@ -74,7 +74,7 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 				s.unhealthy.Take(v, r.AsUint32(1, maxThreshold))
 			}},
 		{Name: "expected_status", Form: "statuses and ranges", Default: `"200-399"`,
-			Doc:  "such as 200, 2xx, \"200,204\" or \"200-299,404\"; only with type http",
+			Doc:  "the expected statuses, such as 200, 2xx, \"200,204\" or \"200-299,404\"; requires type http",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.statuses.Take(v, r.statuses) }},
 		{Name: "expected_body", Form: "text, at most 1 KiB",
 			Doc:  "text that the first 64 KiB of the response body must contain, case-sensitive; only with type http",

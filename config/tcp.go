@@ -109,7 +109,7 @@ var tcpTimeoutsSection = section[timeoutsDecoder, model.TCPTimeouts]{
 			Doc:  "the timeout for each attempt to connect, including a TLS handshake with the backend",
 			Read: func(r timeoutsDecoder, v value, t *model.TCPTimeouts) { r.connectTimeout(v, &t.Connect) }},
 		{Name: "idle", Form: "duration, 1ms to 8784h, or 0s", Default: "0s",
-			Doc:  "how long a connection may be idle in both directions; 0s means no limit",
+			Doc:  "the timeout for connections that are idle in both directions; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.TCPTimeouts) { r.timeLimit(v, &t.Idle) }},
 	},
 }

@@ -29,7 +29,7 @@ type socketTransport struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	mux    *connMux
-	// stopped stops mux, and running waits for it.
+	// stopped is closed to stop mux, and running tracks its goroutine.
 	stopped chan struct{}
 	running sync.WaitGroup
 	once    sync.Once

@@ -117,8 +117,8 @@ func (b *Bundle) has(key Key) bool {
 	return ok
 }
 
-// merge returns b with upserted applied and the sorted keys in removed deleted. It does not rehash unchanged
-// bodies.
+// merge returns the result of applying upserted to b and deleting the keys in removed, which must be sorted.
+// It does not rehash unchanged bodies.
 func (b *Bundle) merge(upserted *Bundle, removed []Key) (*Bundle, error) {
 	most := len(b.resources) + len(upserted.resources)
 	m := &Bundle{resources: make([]Resource, 0, most), sums: make([]Sum, 0, most)}

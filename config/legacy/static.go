@@ -5,7 +5,7 @@ import "github.com/pyserve/pyserve/config/syntax"
 // NotServed is the warning for a key that needs server.serve_static.
 const NotServed = "is not used: set server.serve_static: true to publish these files"
 
-// ReadsStatic reports whether a key that publishes files must be read, and warns if it is ignored.
+// ReadsStatic reports whether the static file setting v should be decoded. It warns if the setting is ignored.
 func (r *Decoder) ReadsStatic(v syntax.Value) bool {
 	if r.RecordsShape(v, func() syntax.Shape { return syntax.Shape{} }) { // any value is valid while it is ignored
 		return false

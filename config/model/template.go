@@ -39,8 +39,8 @@ var VariableNames = map[string]Variable{
 	"scheme": VariableScheme, "method": VariableMethod, "request_id": VariableRequestID,
 }
 
-// IsReserved reports whether a capture group may not use the variable's name. Groups shadow the variables
-// added after 0.1.0.
+// IsReserved reports whether v's name is unavailable to capture groups. Variables added after 0.1.0 are not
+// reserved; a group with the same name shadows them.
 func (v Variable) IsReserved() bool { return v < VariableGroup }
 
 // TemplatePart is either literal text or a variable.

@@ -46,7 +46,7 @@ type Conn struct {
 	streamClosed atomic.Bool
 }
 
-// Open opens a connection for a request. It fails like Dial.
+// Open opens a connection for a request. It returns the same errors as Dial.
 func (b *Backend) Open(ctx context.Context) (*Conn, error) { return b.OpenAs(ctx, Identity{}) }
 
 // OpenAs is like Open with a different TLS identity.

@@ -123,7 +123,7 @@ func (f *flattener) bounded(c *Cond, then, otherwise *entry) (*entry, bool) {
 	return list, f.work >= 0 && list.length <= max(f.maxEntries, then.length, otherwise.length+c.weight())
 }
 
-// body returns the list for the requests that meet the rule's condition.
+// body returns the entries that apply to requests matching r's condition.
 func (f *flattener) body(r *Rule, rest *entry) *entry {
 	switch {
 	case r.Do != nil:

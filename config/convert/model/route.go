@@ -22,7 +22,7 @@ type route struct {
 	priority int
 	// widened is set if the path was extended with a match that an earlier route already handles.
 	widened bool
-	// ip is shared by routes with the same clients. It is set after validation, because block lists are long.
+	// ip is shared by routes with identical address rules. It is set after validation, since blocklists can be long.
 	ip      *ipSection
 	comment string
 	hidden  []*route // routes hidden by this closed route

@@ -118,7 +118,7 @@ func (c *client) inspect(ctx context.Context, id string) (*container, error) {
 	return found, err
 }
 
-// event is a change of a container.
+// event describes a container state change.
 type event struct {
 	Action string
 	Actor  struct {

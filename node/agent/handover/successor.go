@@ -56,8 +56,8 @@ type Parent int
 const (
 	// ThisProcess starts a child, whose exit status is available.
 	ThisProcess Parent = iota
-	// ParentOfThis starts a sibling, for use under systemd. If the main process is not a child of systemd,
-	// systemd kills it without a drain and may miss a crash.
+	// ParentOfThis starts the successor as a sibling process, for use under systemd. If the main process is not its
+	// child, systemd kills it without a drain and may miss a crash.
 	ParentOfThis
 )
 

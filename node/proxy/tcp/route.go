@@ -46,8 +46,8 @@ func (s *stats) meter(set *meter.Set) *meter.Route {
 	return s.counts
 }
 
-// NewRoute compiles a route. The pool's backends must have Spec.TCP. addresses may be nil, and so may config unless
-// the route terminates TLS. before is the route's previous revision, or nil.
+// NewRoute compiles a route. The pool's backends must have Spec.TCP set. addresses may be nil. config is required
+// only if the route terminates TLS. before is the route's previous revision, or nil.
 func NewRoute(
 	name string, r *resourcev1.Route, pool *upstream.Pool, addresses *ip.Filter, config *tls.Config, before *Route,
 ) *Route {

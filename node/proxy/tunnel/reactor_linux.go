@@ -183,7 +183,7 @@ func (r *reactor) round() bool {
 	return more
 }
 
-// serveQueue performs one read for up to maxEvents queued sockets.
+// serveQueue reads once from each of up to maxEvents queued sockets.
 func (r *reactor) serveQueue() {
 	if r.served == len(r.current) {
 		r.current, r.queue, r.served = r.queue, r.current[:0], 0

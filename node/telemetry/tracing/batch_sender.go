@@ -100,7 +100,7 @@ func (s *batchSender) handleFailure(err error) {
 	s.log(logDropped, err.Error())
 }
 
-// log writes a warning at most once per logInterval. A continuously recurring reason is logged only once.
+// log writes a warning at most once per logInterval. Consecutive repeats of a reason are suppressed.
 func (s *batchSender) log(message, reason string) {
 	now, state := time.Now(), s.logged[message]
 	recurring := reason == state.reason && now.Sub(state.seen) < logInterval

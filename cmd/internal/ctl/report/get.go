@@ -77,7 +77,7 @@ type routeOutput struct {
 	Response string `json:"answer"`
 	// Conditions are the route's match conditions other than host and path.
 	Conditions []string `json:"conditions"`
-	// Team is empty for a route of the cluster's config.
+	// Team is empty for routes defined in the cluster's config.
 	Team string `json:"team"`
 	// Protocol is "http" or "tcp". Listen is the configured address of a TCP route.
 	Protocol string `json:"protocol"`
