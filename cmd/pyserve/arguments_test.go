@@ -20,7 +20,8 @@ func TestPathsAreGuarded(t *testing.T) {
 	argumentstest.CheckPaths(t, newRoot, paths,
 		"--log-format", "--log-level", "--name", "--listen", "--admin", "--dashboard", "--gossip", "--raft", "--join",
 		"--advertise", "--advertise-gossip", "--advertise-raft", "--control", "--public-address", "--access-log-format",
-		"--access-log-fields", "--var", "--cluster-name", "--max-memory", "--consul", "--docker", "pyserve help",
+		"--access-log-fields", "--var", "--cluster-name", "--max-memory", "--max-site-storage",
+		"--consul", "--docker", "pyserve help",
 	)
 }
 

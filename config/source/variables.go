@@ -129,7 +129,8 @@ func (v *variables) undeclared(name string) string {
 }
 
 var (
-	credentialName  = regexp.MustCompile(`TOKEN|SECRET|PASSW|CREDENTIAL|(?:^|_)(?:KEY|APIKEY|PASS|PAT|AUTH|JWT)$`)
+	credentialName = regexp.MustCompile(
+		`TOKEN|SECRET|PASSW|CREDENTIAL|(?:API|ACCESS|PRIVATE)_?KEY|AUTH_CONFIG|_PWD$|(?:^|_)(?:KEY|PASS|PAT|AUTH|JWT)$`)
 	credentialValue = regexp.MustCompile(`://[^/\s@]*:[^/\s]*@|PRIVATE KEY-----`)
 )
 

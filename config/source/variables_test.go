@@ -151,6 +151,7 @@ func TestConfigCannotRevealCredentials(t *testing.T) {
 	const secret = "hunter2"
 	env := map[string]string{
 		"PYSERVE_CONTEXT_DATA": secret, "GITHUB_TOKEN": secret, "DATABASE_URL": "db://u:" + secret + "@h", "OTHER": secret,
+		"API_KEY_PROD": secret, "MYSQL_PWD": secret, "DOCKER_AUTH_CONFIG": secret,
 	}
 	body := func(value string) string { return "server: {reverse_proxy: [{respond: {body: " + value + "}}]}" }
 	route := func(option string) string { return "server: {reverse_proxy: [{port: 1, " + option + "}]}" }
@@ -174,6 +175,9 @@ func TestConfigCannotRevealCredentials(t *testing.T) {
 		{Trusted, route("auth: {jwt: {jwks_file: ../context.yaml, issuer: a, audience: b}}")},
 		{Trusted, route("ssl: true, tls: {ca_file: ../context.yaml}")},
 		{Published, "variables: {GITHUB_TOKEN: }\n" + route("host: '${GITHUB_TOKEN}'")},
+		{Published, "variables: {API_KEY_PROD: }\ninclude: ['${API_KEY_PROD}']"},
+		{Published, "variables: {MYSQL_PWD: }\ninclude: ['${MYSQL_PWD}']"},
+		{Published, "variables: {DOCKER_AUTH_CONFIG: }\ninclude: ['${DOCKER_AUTH_CONFIG}']"},
 		{Published, "variables: {GITHUB_TOKEN: x}\ninclude: ['${GITHUB_TOKEN}']"},
 		{Published, "variables: {DATABASE_URL: }\n" + body("'${DATABASE_URL}'")},
 		{Untrusted, "variables: {OTHER: }\n" + body("'${OTHER}'")},
