@@ -143,6 +143,17 @@ func (r backendDecoder) backend(v value) (b backend, ok bool) {
 	return b, backendSection.ReadValid(r, v, &b) && r.checkSource(&b)
 }
 
+// discoveredName matches the value of a discovery key, but not an address with a port or a URL.
+var discoveredName = regexp.MustCompile(`^[\w./-]{1,253}$`)
+
+// discoveryAdvice returns the backend for a discovery key that was written in the wrong place, or "".
+func discoveryAdvice(key, name string) string {
+	if !slices.Contains([]string{"service", "srv", "consul", "kubernetes"}, key) || !discoveredName.MatchString(name) {
+		return ""
+	}
+	return "{" + key + ": " + name + "}"
+}
+
 // shortForm reads "HOST:PORT", "http://HOST[:PORT]", "https://HOST[:PORT]" or "unix:PATH".
 func (r backendDecoder) shortForm(v value, b *backend) bool {
 	if r.RecordsShape(v, func() shape { return shape{"type": "string", "pattern": ":"} }) {
@@ -157,11 +168,15 @@ func (r backendDecoder) shortForm(v value, b *backend) bool {
 	scheme, rest, isURL := strings.Cut(text, "://")
 	scheme = strings.ToLower(scheme)
 	a, ok := syntax.SplitAddress(text)
+	kind, name, _ := strings.Cut(text, ":")
+	discovered := discoveryAdvice(kind, name)
 	switch {
 	case strings.Contains(text, "@"): // do not print a password
 		r.Errorf(v, "a backend address cannot contain credentials: set an Authorization header with request_headers")
 	case isURL && scheme != "http" && scheme != "https":
 		r.Errorf(v, "%s has an unsupported scheme: write %s, with http:// or https:// if needed", quote(text), quote(rest))
+	case !ok && discovered != "":
+		r.Errorf(v, "%s is not a backend address: write %s", quote(text), discovered)
 	case !ok || !isURL && a.Port == "":
 		r.Errorf(v, `%s is not a backend address: write HOST:PORT with a port from 1 to 65535, such as 10.0.0.1:8000 or "[::1]:8000"`,
 			quote(text))

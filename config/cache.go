@@ -81,6 +81,12 @@ var cacheLimitsSection = section[cacheDecoder, resourcev1.CacheLimits]{
 func (r cacheDecoder) decode(v value) (*resourcev1.Cache, bool) {
 	before := r.ErrorCount()
 	c := &resourcev1.Cache{MaxObjectBytes: defaultMaxObjectBytes}
+	if !r.Recording() && v.Node.Kind == yaml.ScalarNode {
+		if d, err := time.ParseDuration(v.Node.Value); err == nil && d > 0 {
+			r.WrongValue(v, "write true, or {default_ttl: "+v.Node.Value+"}")
+			return nil, false
+		}
+	}
 	if v.Node.Kind == yaml.ScalarNode && !syntax.IsNull(v.Node) || r.Recording() {
 		r.Bool(v)
 	}

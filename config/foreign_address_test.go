@@ -1,6 +1,8 @@
 package config
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -62,4 +64,19 @@ func TestKeysOfOtherProxies(t *testing.T) {
 	wantProblems(t, "server:\nroutes: []\nssl: {certificate: a.pem, private_key: a.key}", nil,
 		"2: routes: unknown key: write server: {reverse_proxy: []}",
 		"3: ssl.certificate: unknown key: write cert_file", "3: ssl.private_key: unknown key: write key_file")
+}
+
+func TestAdviceForMisplacedOptions(t *testing.T) {
+	for written, want := range map[string]string{
+		"service: api":              "service: unknown key: write backends: [{service: api}]",
+		"kubernetes: shop/api":      "kubernetes: unknown key: write backends: [{kubernetes: shop/api}]",
+		"service: 'api:3000'":       `service: unknown key: write host and port: "host: api, port: 3000"`,
+		"backends: ['service:api']": `backends[0]: "service:api" is not a backend address: write {service: api}`,
+		"cache: 5m":                 `cache: "5m" is not valid here: write true, or {default_ttl: 5m}`,
+	} {
+		_, problems := Parse([]byte("server: {reverse_proxy: [{path: /, "+written+"}]}"), nil)
+		if got := fmt.Sprint(problems); !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", written, got, want)
+		}
+	}
 }

@@ -103,7 +103,15 @@ var entrySection = section[*reader, entry]{
 	Form: "a mapping such as {path: /api, host: localhost, port: 3000}",
 	Keys: slices.Concat(destinationKeys, optionKeys(false), optionKeys(true), formerKeys),
 
-	Advise: syntax.AddressAdvice,
+	Advise: routeAdvice,
+}
+
+// routeAdvice returns the message for an unknown key of a route that names a backend, or "".
+func routeAdvice(key string, v value) string {
+	if advice := discoveryAdvice(key, v.Node.Value); advice != "" {
+		return "unknown key: write backends: [" + advice + "]"
+	}
+	return syntax.AddressAdvice(key, v)
 }
 
 // destinationKeys declares a route's match conditions and backends.

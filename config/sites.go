@@ -122,6 +122,25 @@ func (s *Sites) Check(parsed *model.Resources) error {
 	return nil
 }
 
+// Warnings describes the sites that lack the index that spa needs, which usually means that dir is wrong.
+func (s *Sites) Warnings(parsed *model.Resources) (warnings []string) {
+	indexes := map[website.ID][]string{}
+	for _, route := range parsed.Routes {
+		f := route.GetFiles()
+		if id := website.ID(f.GetSite()); f.GetSpa() && !slices.Contains(indexes[id], f.Index) {
+			indexes[id] = append(indexes[id], f.Index)
+		}
+	}
+	for name, d := range s.All {
+		for _, index := range slices.Sorted(slices.Values(indexes[d.Manifest.ID()])) {
+			if !slices.ContainsFunc(d.Manifest.Files, func(f website.File) bool { return f.Path == index }) {
+				warnings = append(warnings, fmt.Sprintf("%s has no %s, which spa needs", quote(name), index))
+			}
+		}
+	}
+	return warnings
+}
+
 // isAsset reports whether a file is part of a web page, judging by its name.
 func isAsset(name string) bool {
 	return slices.Contains([]string{".html", ".htm", ".css", ".js", ".mjs", ".map", ".svg", ".png", ".jpg", ".webp", ".woff2",

@@ -71,6 +71,7 @@ func TestPurge(t *testing.T) {
 			t.Errorf("purge %s: got versions %s, want %s", step.args, got, step.want)
 		}
 	}
+	c.ctl("purge", "/images/*").expect(t, 0, "not a wildcard")
 	c.ctl("purge").expect(t, 2, "is required")
 	c.ctl("purge", "--all", "/a").expect(t, 2, "cannot be combined")
 	c.ctl("purge", "example.com/a").expect(t, 2, "must start with")

@@ -74,6 +74,26 @@ func (c *cluster) servesSite(version int, others ...int) {
 	}
 }
 
+func TestSiteMistakes(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "n1")
+	buildSite(t, c.dir, 1)
+	const config = "cluster: production\nserver: {reverse_proxy: [{path: /, files: {dir: ./dist, spa: true}}]}\n"
+	file := c.write("site.yaml", config)
+	c.ctl("plan", file).expect(t, 1, "this cluster has no name")
+	c.ctl("apply", file).expect(t, 1, "this cluster has no name")
+	c.ctl("cluster", "rename", "production").must(t, 0, "cluster renamed to production")
+	c.ctl("apply", file).expect(t, 0, "uploaded 3 of 3 files") // the refused commands uploaded nothing
+	c.ctl("explain", "http://a/orders/7").expect(t, 0, "404", "only to page navigations")
+
+	if err := os.Remove(filepath.Join(c.dir, "dist", "index.html")); err != nil {
+		t.Fatal(err)
+	}
+	for _, command := range []string{"validate", "apply"} {
+		c.ctl(command, file).expect(t, 0, `warning: "./dist" has no index.html`)
+	}
+}
+
 func TestSiteLifecycle(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")

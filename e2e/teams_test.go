@@ -111,6 +111,8 @@ func TestTeamsHaveTheirOwnServicesAndCaches(t *testing.T) {
 	if r := blog("get", "services").must(t, 0, "api"); strings.Contains(r.stdout, b.address()) {
 		t.Errorf("get services shows another team's member:\n%s", r.stdout)
 	}
+	shop("why", "service:api").expect(t, 0, b.address())
+	shop("service", "list").expect(t, 2, "use pyservectl get services")
 	fetch("shop.test").received(t)
 	if got := fetch("blog.test").status; got != http.StatusServiceUnavailable {
 		t.Errorf("the other team's service of the same name: got %d, want 503", got)

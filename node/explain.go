@@ -48,6 +48,10 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		return a
 	}
 	a.Route, a.Part = e.Route.Name(), uint32(e.Part)
+	if r := new(resourcev1.Route); e.Status == http.StatusNotFound &&
+		n.live.Load().decode(model.KindRoute, a.Route, r) && r.GetFiles().GetSpa() {
+		a.Reason += "; spa applies only to page navigations, which send 'Accept: text/html'"
+	}
 	if len(e.Admission) > 1 {
 		a.Policies = append(a.Policies, "order: "+strings.Join(e.Admission, ", "))
 	}

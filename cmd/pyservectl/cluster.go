@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -30,18 +31,30 @@ is refused by every cluster with another name or none. Contexts and tokens remai
 				if _, err := c.RenameCluster(ctx, &operatorv1.RenameClusterRequest{Name: args[0]}); err != nil {
 					return client.RPCError(err)
 				}
-				return s.printDone(cmd, "cluster", args[0], "renamed")
+				if s.output.Structured() || s.output == "name" {
+					return s.printDone(cmd, "cluster", args[0], "renamed")
+				}
+				_, err := fmt.Fprintln(cmd.OutOrStdout(), "cluster renamed to", args[0])
+				return err
 			})
 		},
 	})
 }
 
-// showCluster passes the cluster's name to a view. Control nodes before 0.3.0 have no name.
-func showCluster(ctx context.Context, c *client.Conn, v *report.ApplyView) error {
+// clusterName returns the cluster's name, or "". Control nodes before 0.3.0 have no name.
+func clusterName(ctx context.Context, c *client.Conn) (string, error) {
 	m, err := c.GetCluster(ctx, &operatorv1.GetClusterRequest{})
 	if err != nil && status.Code(err) != codes.Unimplemented {
-		return client.RPCError(err)
+		return "", client.RPCError(err)
 	}
-	v.SetCluster(m.GetName())
-	return nil
+	return m.GetName(), nil
+}
+
+// showCluster passes the cluster's name to a view.
+func showCluster(ctx context.Context, c *client.Conn, v *report.ApplyView) error {
+	name, err := clusterName(ctx, c)
+	if err == nil {
+		v.SetCluster(name)
+	}
+	return err
 }

@@ -28,6 +28,8 @@ type document struct {
 	files  map[string][]byte
 	// readErrors holds the error for each unreadable file.
 	readErrors map[string]error
+	// cluster is the name of the cluster that the config is for, or "". It is set by check.
+	cluster string
 
 	usesStdin, untrusted bool
 }
@@ -64,6 +66,9 @@ func (d *document) file(name string) ([]byte, error) {
 // check parses the config offline and reads the files it references.
 func (d *document) check(tolerate ...config.Tolerance) (*model.Resources, []report.Problem) {
 	resources, problems := d.source.Parse(d.file, tolerate...)
+	if resources != nil {
+		d.cluster = resources.Guards.Cluster
+	}
 	return resources, report.LocalProblems(problems...)
 }
 

@@ -48,6 +48,9 @@ Exit code 1 means that a route does not exist, or that not every connected node 
 				if _, err := model.ParsePurgeURL(text); err != nil {
 					return fmt.Errorf("invalid URL %.300q: %w", text, err)
 				}
+				if strings.Contains(text, "*") {
+					fmt.Fprintf(cmd.ErrOrStderr(), "warning: * is not a wildcard in %.300q; use --prefix\n", text)
+				}
 			}
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				for _, route := range routes {

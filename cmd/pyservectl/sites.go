@@ -24,11 +24,17 @@ func (d *document) withManifests() *document {
 	return &described
 }
 
-// uploadSites uploads the directories that a config publishes. It precedes every Apply call.
+// uploadSites uploads the directories that a config publishes. It precedes every Apply call. A cluster that the
+// config is not for gets no files, and refuses that call.
 func (s *settings) uploadSites(cmd *cobra.Command, d *document) error {
 	for name, dir := range d.source.Sites.All {
 		connecting, cancel := s.dialer.WithTimeout(cmd.Context())
 		err := s.dialer.Retry(connecting, cmd.ErrOrStderr(), func(c *client.Conn) error {
+			if d.cluster != "" {
+				if name, err := clusterName(connecting, c); err != nil || name != d.cluster {
+					return err
+				}
+			}
 			return upload.Site(cmd.Context(), c.Sites(), name, dir, s.dialer.Timeout, cmd.ErrOrStderr())
 		})
 		cancel()

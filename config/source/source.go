@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/pyserve/pyserve/config"
@@ -109,6 +110,12 @@ func (c *Config) Parse(files config.Files, tolerate ...config.Tolerance) (*model
 	if resources != nil {
 		if err := c.Sites.Check(resources); err != nil {
 			return nil, append(problems, c.Locate(config.Problem{Line: 1, Message: err.Error()}))
+		}
+		// A control node parses Data again, but cannot repeat these warnings.
+		for _, message := range c.Sites.Warnings(resources) {
+			if p := c.Locate(config.Problem{Line: 1, Warning: true, Message: message}); !slices.Contains(c.Problems, p) {
+				c.Problems, problems = append(c.Problems, p), append(problems, p)
+			}
 		}
 	}
 	return resources, problems

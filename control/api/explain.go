@@ -2,7 +2,9 @@ package api
 
 import (
 	"context"
+	"strings"
 
+	"github.com/pyserve/pyserve/config/endpointlist"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
@@ -13,6 +15,10 @@ func (o *operator) Explain(ctx context.Context, request *operatorv1.ExplainReque
 func (o *operator) ExplainBackend(
 	ctx context.Context, request *operatorv1.ExplainBackendRequest,
 ) (*operatorv1.ExplainBackendResponse, error) {
+	name, isService := strings.CutPrefix(request.GetAddress(), endpointlist.ServicePrefix)
+	if team := teamOf(ctx); team != "" && isService && !strings.Contains(name, "/") {
+		request.Address = endpointlist.ServicePrefix + team + "/" + name
+	}
 	return o.control.Queries.ExplainBackend(ctx, request)
 }
 

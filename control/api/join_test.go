@@ -60,6 +60,14 @@ func TestFailedJoinIsRetriedWithSingleUseToken(t *testing.T) {
 	}
 }
 
+func TestRemovingOneOfTwoControlsWarnsOfQuorumLoss(t *testing.T) {
+	t.Parallel()
+	c1 := newMember(t, "c1", nil)
+	newMember(t, "c2", c1)
+	_, err := c1.operators(t).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c1"})
+	checkCode(t, err, codes.AlreadyExists, "is running: stop it first; the other control node then lacks a majority")
+}
+
 func TestStoppedControlIsRemoved(t *testing.T) {
 	t.Parallel()
 	c1, c2, c3 := newCluster(t)

@@ -139,8 +139,15 @@ func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 // [ErrControlNotFound], [ErrControlRunning] or [ErrNotLeader].
 func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, err error) {
 	audit.Describe(ctx, "control %.80q", name)
-	if err := m.checkNameFree(ctx, name); err != nil {
-		return nil, fmt.Errorf("%w: stop it first and, if it is the leader, wait for a new leader", err)
+	switch err := m.checkNameFree(ctx, name); {
+	case errors.Is(err, ErrControlRunning):
+		advice := "stop it first and, if it is the leader, wait for a new leader"
+		if len(m.store.Replica.Servers()) == 2 {
+			advice = "stop it first; the other control node then lacks a majority, so restart it with --force-single"
+		}
+		return nil, fmt.Errorf("%q: %w: %s", name, ErrControlRunning, advice)
+	case err != nil:
+		return nil, err
 	}
 	if slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == name }) {
 		// Revoke first, so that a partial failure leaves no valid certificate.

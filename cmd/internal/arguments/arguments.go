@@ -69,6 +69,11 @@ func explain(cmd *cobra.Command) {
 }
 
 func unknownSubcommand(cmd *cobra.Command, name string) error {
+	if name == "list" || name == "ls" {
+		if get, rest, err := cmd.Root().Find([]string{"get", cmd.Name() + "s"}); err == nil && len(rest) == 0 {
+			return fmt.Errorf("%s has no subcommand %q; use %s", cmd.Name(), name, get.CommandPath())
+		}
+	}
 	if similar := cmd.SuggestionsFor(name); len(similar) > 0 {
 		return fmt.Errorf("%s has no subcommand %q; did you mean %s?", cmd.Name(), name, similar[0])
 	}

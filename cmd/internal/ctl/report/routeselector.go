@@ -27,6 +27,9 @@ func SelectRoutes(ctx context.Context, c operatorv1.OperatorClient, target strin
 	if slices.ContainsFunc(routes, func(r *operatorv1.RouteSummary) bool { return r.GetName() == target }) {
 		return []string{target}, nil
 	}
+	if name := teamRoute(routes, target); name != "" {
+		return []string{name}, nil
+	}
 	host, path, ok := splitTarget(target)
 	if !ok {
 		return nil, noRouteError(target)
@@ -47,6 +50,21 @@ func SelectRoutes(ctx context.Context, c operatorv1.OperatorClient, target strin
 		return nil, noRouteError(target)
 	}
 	return selectServingRoute(ctx, c, routes, target, host, path)
+}
+
+// teamRoute returns the full name of the route that a team's config calls name, or "". It applies only if all routes
+// belong to one team, as they do in a team's listing.
+func teamRoute(routes []*operatorv1.RouteSummary, name string) string {
+	found := ""
+	for _, r := range routes {
+		if r.GetTeam() == "" || r.GetTeam() != routes[0].GetTeam() {
+			return ""
+		}
+		if r.GetName() == r.GetTeam()+"/"+name {
+			found = r.GetName()
+		}
+	}
+	return found
 }
 
 // selectServingRoute asks a node which route serves a URL or path, because only nodes implement the

@@ -52,3 +52,14 @@ func TestSelectRoutes(t *testing.T) {
 		}
 	}
 }
+
+func TestSelectRoutesByNameInTeamConfig(t *testing.T) {
+	routes := []*operatorv1.RouteSummary{{Name: "shop/api", Team: "shop"}, {Name: "blog/api", Team: "blog"}}
+	names, err := SelectRoutes(t.Context(), &listingServer{routes: routes[:1]}, "api")
+	if strings.Join(names, " ") != "shop/api" {
+		t.Errorf("one team: got %q, %v; want shop/api", names, err)
+	}
+	if names, err := SelectRoutes(t.Context(), &listingServer{routes: routes}, "api"); err == nil {
+		t.Errorf("two teams: got %q, want an error", names)
+	}
+}
