@@ -116,16 +116,14 @@ func connectTo(t *testing.T, address, name string, config *tls.Config) (c *lineC
 	return c
 }
 
-// newTCPCluster starts three nodes, and returns their addresses for each of the named TCP routes.
-func newTCPCluster(t *testing.T, routes ...string) (*cluster, map[string][]string) {
-	c, addresses := newCluster(t), map[string][]string{}
-	for _, name := range []string{"n1", "n2", "n3"} {
-		var flags []string
-		for _, route := range routes {
-			addresses[route] = append(addresses[route], local(freePort(t)))
-			flags = append(flags, "--listen", route+"="+addresses[route][len(c.nodes)])
-		}
-		c.start(c.addNode(name, flags...))
+// newTCPCluster starts three nodes, and returns their addresses for the named TCP route.
+func newTCPCluster(t *testing.T, route string) (c *cluster, addresses []string) {
+	c = newCluster(t)
+	for i, name := range []string{"n1", "n2", "n3"} {
+		addresses = append(addresses, local(freePort(t)))
+		n := c.addNode(name)
+		n.listen += "," + route + "=" + addresses[i]
+		c.start(n)
 	}
 	for _, n := range c.nodes {
 		c.connected(n.name)
@@ -147,7 +145,7 @@ func TestTCPSwitchover(t *testing.T) {
 	c.mustApply(fmt.Sprintf("server: {tcp: [{name: db, listen: 5432, backends: [%s, %s], on_unhealthy: close, health_check: "+
 		primaryCheck+"}]}", a, b, checkPort))
 	var open []*lineConn
-	for _, address := range addresses["db"] {
+	for _, address := range addresses {
 		open = append(open, connectTo(t, address, "a", nil))
 	}
 	c.ctl("get", "routes", "-o", "json").expect(t, 0, `"protocol": "tcp"`, `"listen": "*:5432"`)
@@ -159,12 +157,16 @@ func TestTCPSwitchover(t *testing.T) {
 		if got := conn.exchange(""); got != "closed" {
 			t.Errorf("node %d, connection to the old primary: %s, want closed", i+1, got)
 		}
-		if got := dialLines(t, addresses["db"][i], nil).exchange(""); got != "closed" {
-			t.Errorf("node %d, without a primary: %s, want closed", i+1, got)
-		}
+		testenv.Eventually(t, "connections are closed while there is no primary", func() bool {
+			got := dialLines(t, addresses[i], nil).exchange("")
+			if got == "b" {
+				t.Fatalf("node %d forwards to the replica", i+1)
+			}
+			return got == "closed"
+		})
 	}
 	primary.Store(2)
-	for _, address := range addresses["db"] {
+	for _, address := range addresses {
 		connectTo(t, address, "b", nil)
 	}
 	c.ctl("why", a).expect(t, 0, "status 503")

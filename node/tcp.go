@@ -83,6 +83,16 @@ func (g *Generation) tcpRoute(name string) *tcp.Route {
 	return g.tcp[name]
 }
 
+// IsTCPListener reports whether the named listener serves only TCP routes.
+func (n *Node) IsTCPListener(name string) bool {
+	g := n.live.Load()
+	if g == nil {
+		return false
+	}
+	s := g.service(name)
+	return s != nil && s.tcp != nil && !s.tcp.ServesHTTP
+}
+
 // forwarder returns the listener.Options.Forwarder of a port.
 func (n *Node) forwarder(p *port) func() listener.Forwarder {
 	table := func() *tcp.Table {

@@ -354,7 +354,9 @@ func (u *up) printInstructions() {
 	for i, p := range u.nodes {
 		for at, l := range p.node.Listeners() {
 			scheme, name := "http", ""
-			if l.GetTls() {
+			if p.node.IsTCPListener(l.GetName()) {
+				scheme = "tcp"
+			} else if l.GetTls() {
 				scheme = "https"
 			}
 			if at > 0 {

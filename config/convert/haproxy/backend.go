@@ -202,17 +202,21 @@ func duration(text string) string {
 // healthCheck converts option httpchk and the servers' check port. Without the option, both proxies use TCP checks.
 func (p *proxy) healthCheck(a *model.Action, options []string) {
 	check := model.Map{}
-	if connect := p.section.last("http-check", "connect"); connect != nil {
-		options = slices.Concat(options, connect.Args)
-	}
-	if port, err := strconv.Atoi(after(options, "port")); err == nil {
-		check["port"] = port
-		a.Set("health_check", check)
-		for i, word := range options[1:] {
-			if options[i] == "port" && word != after(options, "port") {
-				p.Listf(p.section.Source, "%s: a route has one health check port, so %d is used", p.section, port)
-			}
+	var ports []string
+	for i, word := range options[1:] {
+		if options[i] == "port" {
+			ports = append(ports, word)
 		}
+	}
+	isShared := len(ports) >= len(a.Backends) && len(slices.Compact(ports)) == 1
+	if connect := p.section.last("http-check", "connect"); connect != nil && connect.Has("port") {
+		ports, isShared = []string{after(connect.Args, "port")}, true
+	}
+	if isShared {
+		check["port"], _ = strconv.Atoi(ports[0]) // validation reports 0
+		a.Set("health_check", check)
+	} else if ports != nil {
+		p.Listf(p.section.Source, "%s: port is not converted: all servers of a route need the same check port", p.section)
 	}
 	d := p.section.last("option", "httpchk")
 	if d == nil {

@@ -118,7 +118,7 @@ func (s setup) configure(name string) (file string, err error) {
 func findPeers(ctx context.Context, dir string, names *regexp.Regexp) (found []peer, missing []string, err error) {
 	if names.MatchString(nginxPeer) {
 		if path, err := lookPath("nginx"); err != nil {
-			missing = append(missing, "skipping nginx: not found in PATH (apt-get install nginx)")
+			missing = append(missing, "skipping nginx: not found in PATH (apt-get install nginx libnginx-mod-stream)")
 		} else {
 			found = append(found, nginx(path, firstLine(ctx, path, "-v")))
 		}
