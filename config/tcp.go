@@ -230,7 +230,7 @@ func (r tcpDecoder) check(t *tcpRoute) bool {
 		r.Errorf(t.balancing.At, "TCP routes never use unhealthy backends: delete panic_percent")
 	}
 	if t.onUnhealthy.Value == "close" && t.check.Value.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
-		r.Warnf(t.onUnhealthy.At, "has no effect without a health check")
+		r.Warnf(t.onUnhealthy.At, "without a health check, it applies only to endpoints that are no longer listed")
 	}
 	if t.tls.IsSet() && !slices.ContainsFunc(t.backends.Value, func(b backend) bool { return b.ssl.Value }) {
 		r.Warnf(t.tls.At, "is not used: no backend of this route has ssl: true")

@@ -25,6 +25,10 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 	defer close(n.stopped)
 	live := n.live.Load()
 	drain := live.clientTimeouts().Drain
+	needsVerdicts := live != nil && live.closesUnhealthy
+	if needsVerdicts {
+		n.prober.SetMembers(nil) // votes now go to the new process, so probe alone
+	}
 	// The ports drain without a deadline, because HTTP/2 and HTTP/3 connections must outlive the tunnels in
 	// their streams.
 	ports := n.startPortDrain(n.lifetime, live)
@@ -42,9 +46,7 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 			}
 			live.cutRequests()
 		}
-		if live != nil && live.closesUnhealthy {
-			n.prober.SetMembers(nil) // the remaining connections need verdicts, but votes now go to the new process
-		} else {
+		if !needsVerdicts {
 			n.prober.Close() // no more backends will be selected
 		}
 	})

@@ -124,6 +124,15 @@ func (p *proxy) tcpForward() (rules []model.TCPRule) {
 	if a.Backends == nil {
 		return []model.TCPRule{{At: s.Source}}
 	}
+	if len(a.Backends) > 1 && (slices.Contains(options, "track") || slices.Contains(options, "agent-check")) {
+		rules = p.closeTCP(s.directive, "track or agent-check may select the primary: use an HTTP health_check")
+	}
+	isBackup := func(b model.Backend) bool { return b.Backup }
+	if i := slices.IndexFunc(a.Backends, isBackup) + 1; i > 0 && slices.ContainsFunc(a.Backends[i:], isBackup) &&
+		s.last("option", "allbackups") == nil {
+		a.Backends = append(a.Backends[:i], slices.DeleteFunc(a.Backends[i:], isBackup)...)
+		p.Listf(s.Source, "%s: only the first backup server is converted, because nodes would use all of them at once", s)
+	}
 	delete(a.Other, "http2")
 	p.balance(a)
 	delete(a.Other, "sticky")
@@ -140,7 +149,7 @@ func (p *proxy) tcpForward() (rules []model.TCPRule) {
 		a.Set("circuit_breaker", model.Map{"max_connections": limit, "max_pending": 1000}) // HAProxy queues the excess
 	}
 	if slices.Contains(options, "check") {
-		rules = p.tcpHealthCheck(a, options)
+		rules = append(rules, p.tcpHealthCheck(a, options)...)
 	} else {
 		a.Set("health_check", false)
 	}

@@ -80,7 +80,7 @@ func (s *Server) Serve(
 	if c.route, _ = t.Find(c.serverName); c.route == nil && t.ServesHTTP {
 		return false
 	}
-	if f := c.forward(ctx, timeout); f != nil {
+	if f := c.forward(ctx, table, timeout); f != nil {
 		c.recordFailure(f)
 		tcp.Close()
 	}
@@ -103,7 +103,7 @@ func (c *conn) readServerName(timeout time.Duration, t *Table) error {
 }
 
 // forward starts the tunnel. If it fails, the caller closes the connection.
-func (c *conn) forward(ctx context.Context, timeout time.Duration) *failure {
+func (c *conn) forward(ctx context.Context, table func() *Table, timeout time.Duration) *failure {
 	r := c.route
 	if r == nil {
 		return &failure{http.StatusNotFound, proxy.ClassClient, "No TCP route matches the server name.", "server.tcp: sni", nil}
@@ -121,7 +121,10 @@ func (c *conn) forward(ctx context.Context, timeout time.Duration) *failure {
 		if err != nil {
 			return &failure{http.StatusBadRequest, proxy.ClassClient, "The TLS handshake with the client failed.", "", err}
 		}
-		client = secured
+		if f := c.refreshRoute(table()); f != nil {
+			return f
+		}
+		client, r = secured, c.route
 	}
 	c.selection.Begin(&r.policy, nil, nil, c.client())
 	defer c.selection.End()
@@ -143,6 +146,20 @@ func (c *conn) forward(ctx context.Context, timeout time.Duration) *failure {
 	}
 	s.start(tunnel.Tunnel{Client: client, Backend: backend, Idle: idle})
 	return nil
+}
+
+// refreshRoute looks up the route again after the handshake. An apply in the meantime may have replaced its pool,
+// whose verdicts would then be stale. t may be nil.
+func (c *conn) refreshRoute(t *Table) *failure {
+	var r *Route
+	if t != nil {
+		r, _ = t.Find(c.serverName)
+	}
+	if r == nil || r.name != c.route.name || r.tls == nil {
+		return &failure{http.StatusNotFound, proxy.ClassClient, "The route changed during the TLS handshake.", "", nil}
+	}
+	c.route = r
+	return c.admit(r, c.client())
 }
 
 // admit applies the route's ip option and maintenance.

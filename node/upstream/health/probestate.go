@@ -77,6 +77,7 @@ type probeState struct {
 	overlapUntil  time.Time // when to stop probing after reassignment
 	standingIn    bool      // this node replaces a silent prober
 	onDuty        bool
+	eager         bool // probe until there is a verdict, whatever the rank, because clients are waiting for it
 }
 
 // alone reports whether there are too few nodes for a quorum.
@@ -88,6 +89,7 @@ func (s *probeState) step(in inputs) (probing bool, until time.Time) {
 	s.trackQuorum(in)
 	probing, until = s.updateDuty(in)
 	s.decide(in)
+	probing = probing || s.eager && s.verdict.State == upstream.Unknown
 	if !in.count.Until.IsZero() && (until.IsZero() || in.count.Until.Before(until)) {
 		until = in.count.Until
 	}

@@ -150,6 +150,7 @@ func (t *watchLoop) probeAfterSuccess(p *Prober, now time.Time) {
 // immediately.
 func (w *watch) run(ctx context.Context, p *Prober) {
 	t := watchLoop{watch: w, target: newTarget(w.backend), state: probeState{interval: w.interval, verdict: w.backend.Verdict()}}
+	t.state.eager = w.backend.Spec().TCP
 	defer t.target.close()
 	defer p.stopProbing(w)
 	timer := time.NewTimer(0)
