@@ -39,7 +39,7 @@ func (l *Listener) accept() {
 			l.openConns.Add(1)
 			l.limit.open.Add(1)
 			l.conns.Add(1)
-			l.dispatch(acceptedConn{tcp: tcp, config: l.tls()})
+			l.dispatch(acceptedConn{tcp: tcp, config: l.tls(), eager: l.forwarder != nil && l.forwarder() != nil})
 			continue
 		}
 		if !l.backOff(err, pause, &failed) {

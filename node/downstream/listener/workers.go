@@ -14,6 +14,7 @@ type acceptedConn struct {
 	config *tls.Config        // nil for plain HTTP
 	resume func() (idle bool) // returned by ConnServer.Serve; nil if never parked
 	http2  bool               // resume will serve HTTP/2 and has not been called yet
+	eager  bool               // do not wait for the client's data, because a TCP backend may speak first
 }
 
 // workerIdleTimeout is the idle time after which a worker exits. The actual wait is up to twice as long.
