@@ -66,7 +66,7 @@ func TestInvalidConfigsAreRejected(t *testing.T) {
 		})
 	}
 	t.Run("unreadable", func(t *testing.T) {
-		for _, path := range []string{filepath.Join(c.dir, "nowhere.yaml"), c.dir} {
+		for _, path := range []string{filepath.Join(c.dir, "nowhere.yaml"), t.TempDir()} {
 			for _, command := range []string{"validate", "apply", "diff"} {
 				c.ctl(command, path).expect(t, 2, "cannot read the configuration", path)
 			}

@@ -3,10 +3,44 @@ package main
 import (
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/pyserve/pyserve/config/model"
 )
+
+// listenFlag is the value of a node's --listen. Repeating it adds listeners; the last address of a listener applies.
+type listenFlag struct {
+	list       *string
+	overridden bool
+}
+
+func (f *listenFlag) Type() string     { return "string" }
+func (f *listenFlag) String() string   { return *f.list }
+func (f *listenFlag) Overridden() bool { return f.overridden }
+
+func (f *listenFlag) Set(text string) error {
+	var items []string
+	added := strings.Split(text, ",")
+	for item := range strings.SplitSeq(*f.list, ",") {
+		switch {
+		case item == "":
+		case text == "" || slices.ContainsFunc(added, func(a string) bool { return listenerOf(a) == listenerOf(item) }):
+			f.overridden = true
+		default:
+			items = append(items, item)
+		}
+	}
+	*f.list = strings.Join(append(items, text), ",")
+	return nil
+}
+
+func listenerOf(item string) string {
+	if name, _, named := strings.Cut(strings.TrimSpace(item), "="); named {
+		return name
+	}
+	return model.MainListener
+}
 
 // parseListen parses --listen, a comma-separated list of HOST:PORT for the main listener and NAME=HOST:PORT
 // for additional listeners.

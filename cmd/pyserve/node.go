@@ -103,8 +103,8 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 	f.StringVar(&o.tokenFile, "token-file", "", "file containing the join token, for the first start")
 	f.StringVar(&o.name, "name", defaultName(), "name of this node, unique in the cluster")
 	f.StringVar(&o.dataDir, "data-dir", "", "directory for the node's identity and last config (default ./data/NAME)")
-	f.StringVar(&o.listen, "listen", "", "listen address, overriding server.host and server.port; append "+
-		"comma-separated NAME=HOST:PORT for additional listeners")
+	f.Var(&listenFlag{list: &o.listen}, "listen", "listen address, overriding server.host and server.port; "+
+		"NAME=HOST:PORT for another listener or a TCP route; repeatable or comma-separated")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7410", "HTTP address for metrics and health")
 	f.BoolVar(&o.pprof, "pprof", false, pprofUsage)
 	f.StringVar(&o.gossip, "gossip", "127.0.0.1:7946", "gossip address, UDP and TCP")

@@ -9,7 +9,7 @@ import (
 // value applies.
 func Repeated(cmd *cobra.Command) (names []string) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		if v, ok := f.Value.(*countedValue); ok && v.count > 1 {
+		if v, ok := f.Value.(*countedValue); ok && v.overridden() {
 			names = append(names, "--"+f.Name)
 		}
 	})
@@ -25,6 +25,14 @@ type countedValue struct {
 func (v *countedValue) Set(text string) error {
 	v.count++
 	return v.Value.Set(text)
+}
+
+// overridden reports whether a value was discarded. A flag that merges its values tells by its Overridden method.
+func (v *countedValue) overridden() bool {
+	if merging, ok := v.Value.(interface{ Overridden() bool }); ok {
+		return merging.Overridden()
+	}
+	return v.count > 1
 }
 
 func unwrap(v pflag.Value) pflag.Value {
