@@ -131,7 +131,9 @@ func TestAuthorizationByRole(t *testing.T) {
 
 func TestOperatorRolesMatchThoseOfCertificates(t *testing.T) {
 	var all []string
-	for _, role := range []identity.Role{identity.RoleViewer, identity.RoleEditor, identity.RoleOperator, identity.RoleAdmin} {
+	for _, role := range []identity.Role{
+		identity.RoleViewer, identity.RolePlanner, identity.RoleEditor, identity.RoleOperator, identity.RoleAdmin,
+	} {
 		all = append(all, role.String())
 	}
 	if !slices.Equal(operatorRoles, all) || roleNode != identity.RoleNode.String() || roleControl != identity.RoleControl.String() {
