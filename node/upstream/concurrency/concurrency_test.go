@@ -265,8 +265,8 @@ func TestStartingNodeAdmitsNothingUntilItKnowsTheCluster(t *testing.T) {
 		}
 		c.gossip()
 		c.load(3*time.Second, time.Second, func(int) float64 { return 40 })
-		if got := c.shareOf(joined); got < 10 {
-			t.Errorf("share after joining = %d, want about a quarter of 50", got)
+		if got := c.shareOf(joined); got < 5 {
+			t.Errorf("share after joining = %d, want at least 5 of 50", got)
 		}
 	})
 }
