@@ -76,7 +76,7 @@ func TestDiffOfListenerAndCertificate(t *testing.T) {
 	files := sslFiles(t)
 	plain := mustParse(t, "server: {trusted_proxies: [10.0.0.0/8], reverse_proxy: [{}]}", nil)
 	secure := mustParse(t, strings.Replace(sslDocument, "server: {", "server: {port: 8080, trusted_proxies: [10.1.0.0/16], ", 1), files)
-	want := `changed listener main
+	want := `changed listener default
   host/port: *:8000 → *:8080
   ssl: off → on
   trusted_proxies: + 10.1.0.0/16
@@ -97,7 +97,7 @@ created certificate default
 func TestDiffOfClientTimeouts(t *testing.T) {
 	usual := mustParse(t, "server: {timeouts: {drain: 20s}, reverse_proxy: [{}]}", nil)
 	own := mustParse(t, "server: {timeouts: {drain: 1m, shutdown_delay: 0s}, reverse_proxy: [{}]}", nil)
-	want := "changed listener main\n  timeouts: drain 20s → 1m\n  timeouts: shutdown_delay 5s → 0s"
+	want := "changed listener default\n  timeouts: drain 20s → 1m\n  timeouts: shutdown_delay 5s → 0s"
 	if got := changesText(diff.Resources(usual, own)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
@@ -105,11 +105,11 @@ func TestDiffOfClientTimeouts(t *testing.T) {
 
 func TestDiffAgainstEmpty(t *testing.T) {
 	r := mustParse(t, "server: {reverse_proxy: [{path: /b}, {path: /a}]}", nil)
-	want := "created listener main\n  host/port: *:8000\ncreated route /a\n  backends: + localhost:80\ncreated route /b\n  backends: + localhost:80"
+	want := "created listener default\n  host/port: *:8000\ncreated route /a\n  backends: + localhost:80\ncreated route /b\n  backends: + localhost:80"
 	if got := changesText(diff.Resources(nil, r)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
-	want = "removed listener main\nremoved route /a\nremoved route /b"
+	want = "removed listener default\nremoved route /a\nremoved route /b"
 	if got := changesText(diff.Resources(r, nil)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}

@@ -46,7 +46,7 @@ func TestApplyReachesEveryNode(t *testing.T) {
 	result, s := apply(t, c, document(1, 2), &operatorv1.ApplyOptions{Message: "first"})
 	checkOutcome(t, result, appliedOutcome, 1, "")
 	checkRevision(t, c, 1, nodes...)
-	if got := s.of("created"); !slices.Equal(got, []string{"listener main", "route /p1", "route /p2"}) {
+	if got := s.of("created"); !slices.Equal(got, []string{"listener default", "route /p1", "route /p2"}) {
 		t.Errorf("created %v", got)
 	}
 	for _, n := range nodes {

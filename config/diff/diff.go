@@ -46,7 +46,7 @@ func Resources(old, new *model.Resources) []Change {
 		new = &model.Resources{}
 	}
 	return slices.Concat(
-		diffKind(model.KindListener, shownListeners(old), shownListeners(new), listenerDetails),
+		diffKind(model.KindListener, old.Listeners(), new.Listeners(), listenerDetails),
 		diffKind(model.KindCertificate, old.Certificates, new.Certificates, certificateDetails),
 		diffKind(model.KindACME, one(model.ACMEName, old.ACME), one(model.ACMEName, new.ACME), acmeDetails),
 		diffKind(model.KindDNS, one(model.DNSName, old.DNS), one(model.DNSName, new.DNS), dnsDetails),

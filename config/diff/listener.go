@@ -12,15 +12,6 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// shownListeners returns the listeners by their user-facing names.
-func shownListeners(r *model.Resources) map[string]*resourcev1.Listener {
-	shown := map[string]*resourcev1.Listener{}
-	for name, l := range r.Listeners() {
-		shown[model.ShownListener(name)] = l
-	}
-	return shown
-}
-
 func listenerDetails(a, b *resourcev1.Listener) []string {
 	first := a == nil
 	onOff := func(l *resourcev1.Listener) string {

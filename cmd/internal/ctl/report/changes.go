@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pyserve/pyserve/cmd/internal/ctl/output"
+	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/config/source"
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
@@ -35,7 +36,11 @@ func ChangeOf(m *operatorv1.Change) Change {
 func (c Change) print(to io.Writer, p output.Painter) {
 	sign, color := map[string]string{"created": "+", "changed": "~", "removed": "-"}[c.Action],
 		map[string]string{"created": output.Green, "changed": output.Yellow, "removed": output.Red}[c.Action]
-	fmt.Fprintf(to, "%s %s %s %s\n", p.Paint(color, sign), c.Kind, output.Printable(c.Name), c.Action)
+	name := c.Name
+	if c.Kind == string(model.KindListener) {
+		name = model.ShownListener(name) // JSON keeps the released name
+	}
+	fmt.Fprintf(to, "%s %s %s %s\n", p.Paint(color, sign), c.Kind, output.Printable(name), c.Action)
 	for _, detail := range c.Details {
 		fmt.Fprintf(to, "    %s\n", output.Printable(detail))
 	}

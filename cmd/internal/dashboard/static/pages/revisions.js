@@ -124,7 +124,7 @@ function changeList({ changes, more }) {
           h(
             'div',
             h(`span.code.${signs[c.action][1]}`, `${signs[c.action][0]} ${c.action}`),
-            h('span.name', c.name),
+            h('span.name', c.kind === 'listener' && c.name === 'default' ? 'main' : c.name),
             tag(c.kind),
           ),
           c.details.length > 0 && h('pre', c.details.join('\n')),
