@@ -304,6 +304,9 @@ func RPCError(err error) error {
 		if s.Code() == codes.PermissionDenied && strings.Contains(s.Message(), "needs the role") {
 			return errors.New(s.Message() + "; an admin can create a context with that role: pyservectl context create")
 		}
+		if s.Code() == codes.Unimplemented && strings.Contains(s.Message(), " for service ") { // gRPC's own text
+			return errors.New("the control node does not support this command and needs an upgrade: " + s.Message())
+		}
 		return errors.New(s.Message())
 	}
 	return err

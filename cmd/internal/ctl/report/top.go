@@ -156,7 +156,9 @@ func trafficTables(out io.Writer, t Top, table tableFunc) error {
 	}
 	rows = nil
 	add := func(name string, r BackendRates) {
-		rows = append(rows, []string{name, number(r.Requests), number(r.Errors), number(r.Refused), milliseconds(r.P50), milliseconds(r.P99)})
+		rows = append(rows, []string{
+			name, number(r.Requests), number(r.Errors), number(r.Refused), milliseconds(r.P50), milliseconds(r.P99),
+		})
 	}
 	for _, b := range t.Backends {
 		add(b.Backend, b.BackendRates)
