@@ -97,16 +97,17 @@ func TestWatcherIsClosedOnLeaderChange(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := c1.control.HandOver(deadline(t)); err != nil {
-		t.Fatal(err)
-	}
+	testenv.Eventually(t, "another control can write", func() bool {
+		// Repeated, because on a busy machine c1 can win the election that follows.
+		if err := c1.control.HandOver(deadline(t)); err != nil {
+			t.Log(err)
+		}
+		return c2.control.Leadership.IsLeader() || c3.control.Leadership.IsLeader()
+	})
 	for _, stream := range []grpc.ServerStreamingClient[operatorv1.WatchEventsResponse]{direct, forwarded} {
 		_, err := gather(t, stream, nil)
 		checkCode(t, err, codes.Unavailable, "not the leader")
 	}
-	testenv.Eventually(t, "another control can write", func() bool {
-		return c2.control.Leadership.IsLeader() || c3.control.Leadership.IsLeader()
-	})
 }
 
 func TestNodeEnrollsThroughAFollower(t *testing.T) {
