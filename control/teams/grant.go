@@ -140,7 +140,7 @@ func normalizeAllowed(item string) (string, error) {
 		}
 		return item, nil
 	}
-	return "", errors.New("must start with unix:, dir:, srv:, consul: or kubernetes:")
+	return "", errors.New(`must start with "unix:", "dir:", "srv:", "consul:" or "kubernetes:"`)
 }
 
 // Covers reports whether g contains a canonical host or wildcard and a normalized path.
