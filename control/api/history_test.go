@@ -75,7 +75,7 @@ func TestHistoryAndRollbackOverTheWire(t *testing.T) {
 	for _, compared := range []struct {
 		from, to uint64
 		want     string
-	}{{1, 2, "removed /one, created /two"}, {1, 3, ""}, {0, 2, "created main, created /two"}} {
+	}{{1, 2, "removed /one, created /two"}, {1, 3, ""}, {0, 2, "created default, created /two"}} {
 		m, err := c.DiffRevisions(deadline(t), &operatorv1.DiffRevisionsRequest{From: compared.from, To: compared.to})
 		var got []string
 		for _, change := range m.GetChanges() {
