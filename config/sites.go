@@ -18,7 +18,7 @@ import (
 // config cannot contain NUL.
 const siteSuffix = "/\x00site"
 
-// SiteDir returns the directory that a name passed to [Files] refers to, or false if the name is that of a file.
+// SiteDir returns the directory that a name passed to [Files] refers to, or false if it refers to a file.
 func SiteDir(name string) (dir string, ok bool) { return strings.CutSuffix(name, siteSuffix) }
 
 // Sites scans the local directories that a config publishes.

@@ -37,7 +37,7 @@ type Options struct {
 type Trust uint8
 
 const (
-	// Trusted configs can read any file, and any environment variable except those of PyServe.
+	// Trusted configs can read any file, and any environment variable except PYSERVE_*.
 	Trusted Trust = iota
 	// Published is for output that others will read. Variables, whose values are shown, cannot take what looks
 	// like a credential from the environment.

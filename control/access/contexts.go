@@ -209,7 +209,7 @@ func (c *Contexts) RevokedNames() []string {
 		listed[issued.Name] = true
 	}
 	var names []string
-	for _, r := range c.store.Revocations() { // those of control nodes and teams have invalid names
+	for _, r := range c.store.Revocations() { // control node and team revocations have invalid names
 		if !listed[r.Name] && identity.CheckName(r.Name) == nil && c.now().Before(r.Ends) {
 			names = append(names, r.Name)
 		}

@@ -288,7 +288,7 @@ func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 	}
 }
 
-// secretsOf returns the secrets of a route's owner. Redacting those of other owners would confirm guesses of them.
+// secretsOf returns the secrets of a route's owner. Redacting other owners' secrets would confirm guesses.
 func (r *Revisions) secretsOf(number uint64, route string) (model.Secrets, error) {
 	revision := r.store.Active()
 	if number == 0 {

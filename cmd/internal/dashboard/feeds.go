@@ -18,7 +18,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// feed is a part of the cluster's state that is polled. Its JSON is that of the corresponding pyservectl command or
+// feed is a part of the cluster's state that is polled. Its JSON matches the corresponding pyservectl command or
 // API message, so new fields reach the page without changes here.
 type feed struct {
 	name      string

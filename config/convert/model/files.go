@@ -10,7 +10,7 @@ type Files struct {
 	SPA     bool   `yaml:"spa,omitempty"`
 }
 
-// SetIndex sets the index file. It reports false if the name is not that of a static page.
+// SetIndex sets the index file. It reports false if the name is not a static page.
 func (f *Files) SetIndex(name string) bool {
 	if f.Index = name; name == "index.html" {
 		f.Index = ""

@@ -14,7 +14,7 @@ import (
 // endpointLists is a snapshot of all endpoint lists: the desired state, or what a connecting node has.
 type endpointLists struct {
 	version *fleetv1.EndpointVersion
-	// lists holds the lists by key. Those of a connecting node have only a signature.
+	// lists holds the lists by key. A connecting node's lists have only a signature.
 	lists map[string]*endpointlist.List
 
 	mu sync.Mutex // guards messages
