@@ -211,12 +211,18 @@ func TestWriteFailuresAreCountedAndReported(t *testing.T) {
 func TestFullQueueIsReported(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		var reports bytes.Buffer
-		o := small(&disk{})
+		d := &disk{hangs: make(chan struct{})}
+		o := small(d)
 		o.Logger = slog.New(slog.NewTextHandler(&reports, nil))
 		l := newLog(t, o)
+		// Block the writer, or it could report the first drops while more follow.
+		logTarget(l, "/first")
+		time.Sleep(time.Second)
+		synctest.Wait()
 		for range 100 {
-			logTarget(l, "/") // the writer does not run in between
+			logTarget(l, "/")
 		}
+		close(d.hangs)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		want := fmt.Sprintf("queue_full=%d write_failed=0", l.Dropped())
