@@ -313,7 +313,7 @@ func (fw *forwarder) sendRequest() *Failure {
 	return fw.writeThenRead(fw.out, complete)
 }
 
-// sendAtOnce sends the whole request over a reused connection, in one write.
+// sendAtOnce sends the whole request over a reused connection, in a single write.
 func (fw *forwarder) sendAtOnce() *Failure {
 	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, fw.within(fw.responseHeaderTimeout())) {
 		return fw.attemptFailure(context.Canceled, false)
@@ -368,7 +368,7 @@ func (fw *forwarder) writeFailed(err error) *Failure {
 	if f := fw.upload.interruption(err); f != nil {
 		return f
 	}
-	fw.upload.outcome = uploadOutcome{backend: fmt.Errorf("send the request: %w", err)}
+	fw.upload.outcome = uploadOutcome{backend: fmt.Errorf("send request: %w", err)}
 	return fw.readResponse()
 }
 
@@ -456,7 +456,7 @@ func (fw *forwarder) readFailed(err error, began bool) *Failure {
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF
 	}
-	return fw.attemptFailure(fmt.Errorf("read the response: %w", err), began)
+	return fw.attemptFailure(fmt.Errorf("read response: %w", err), began)
 }
 
 // forwardInterim forwards a 1xx response (RFC 9110 section 15.2), except to HTTP/1.0 clients.
@@ -474,7 +474,7 @@ func (fw *forwarder) forwardInterim() *Failure {
 		if f := fw.upload.interruption(err); f != nil {
 			return f
 		}
-		return &Failure{Class: ClassClient, Err: fmt.Errorf("forward a 1xx response: %w", err)}
+		return &Failure{Class: ClassClient, Err: fmt.Errorf("forward 1xx response: %w", err)}
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func (b *readerBody) Fill() *Failure {
 }
 
 func (b *readerBody) Failure(err error) *Failure {
-	return internalError(fmt.Errorf("read the response body: %w", err))
+	return internalError(fmt.Errorf("read response body: %w", err))
 }
 
 // filteredBody is a body that passes through body filters. It is pull-based: the source is read only after

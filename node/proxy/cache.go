@@ -58,8 +58,8 @@ func (x *Exchange) serveCached() *Failure {
 	return x.sendCached(r)
 }
 
-// sendCached sends a response whose body comes from the cache. It needs a buffer of its own, because the
-// forwarder's may still be receiving the backend's response.
+// sendCached sends a response whose body comes from the cache. It needs a separate buffer, because the
+// forwarder's buffer may still be receiving the backend's response.
 func (x *Exchange) sendCached(r *filter.Response) *Failure {
 	fw := &x.backend
 	_, complete := r.Reader.(filter.StoredBody)

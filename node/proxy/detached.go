@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// maxDetached limits the requests that run without a client.
+	// maxDetached limits the number of requests running without a client.
 	maxDetached = 256
-	// detachedTimeout applies to routes without timeouts.request, since no client can give up.
+	// detachedTimeout applies to routes without timeouts.request, since there is no client to cancel the request.
 	detachedTimeout = 2 * time.Minute
 )
 
-// detachedSet tracks the requests that run without a client. Each has a sweeper of its own, because it may
-// outlive its listener.
+// detachedSet tracks the requests that run without a client. Each has its own sweeper, because it may outlive
+// its listener.
 type detachedSet struct {
 	running sync.WaitGroup
 	mu      sync.Mutex // guards the fields below

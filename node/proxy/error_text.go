@@ -33,9 +33,9 @@ func socketCause(op *net.OpError) string {
 	case op.Timeout():
 		return timedOut
 	case errors.Is(op, net.ErrClosed):
-		return "this node has closed the connection"
+		return "connection closed by this node"
 	case errors.Is(op, syscall.ECONNRESET), errors.Is(op, syscall.EPIPE):
-		return "the peer has closed the connection"
+		return "connection closed by peer"
 	}
 	return op.Err.Error()
 }

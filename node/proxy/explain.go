@@ -38,7 +38,7 @@ type Explanation struct {
 	Open []string
 	// Method, Target and Authority describe the request that Backend would receive.
 	Method, Target, Authority string
-	// StrangeHost is Authority if it differs from the Origin of a same-site WebSocket.
+	// StrangeHost is set to Authority if it differs from the Origin of a same-site WebSocket.
 	StrangeHost string
 	// Part is the number of the split part that would receive the request, or 0.
 	Part int
@@ -48,8 +48,8 @@ type Explanation struct {
 	Cache string
 	// Own reports whether one of the route's sources responds.
 	Own bool
-	// Backend is the address of the next backend to be selected; with some policies it is only one candidate. Stuck
-	// reports whether a sticky cookie selects it.
+	// Backend is the address of the next backend to be selected; with some policies it is only one of the
+	// candidates. Stuck reports whether a sticky cookie selects it.
 	Backend string
 	Stuck   bool
 }
@@ -149,7 +149,7 @@ func parseExplained(r *http1.Request, head []byte) *Failure {
 	return nil
 }
 
-// refused records f, which may be nil.
+// refused records f in the explanation. f may be nil.
 func (e *Explanation) refused(f *Failure) {
 	if f != nil {
 		e.Status, e.Message, e.Err = f.Status, f.Message, f.Err

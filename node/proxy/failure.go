@@ -185,7 +185,7 @@ func isTimeout(err error) bool {
 // clientError wraps an error reading the request body.
 type clientError struct{ err error }
 
-func (e *clientError) Error() string { return "read the request body: " + e.err.Error() }
+func (e *clientError) Error() string { return "read request body: " + e.err.Error() }
 
 func (e *clientError) Unwrap() error { return e.err }
 

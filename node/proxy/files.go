@@ -73,8 +73,8 @@ func (r *Route) MayShareHost(other *Route) bool {
 	return false
 }
 
-// fileReading returns a path as a file source reads it, or nil if it has no escapes. Routing keeps "%40" and "@" apart, but
-// they name the same file.
+// fileReading returns a path as a file source interprets it, or nil if it has no escapes. Routing distinguishes
+// "%40" from "@", but they name the same file.
 func fileReading(path []byte) []byte {
 	if bytes.IndexByte(path, '%') < 0 {
 		return nil

@@ -63,7 +63,7 @@ func (fw *forwarder) forward() *Failure {
 		return f
 	}
 	if d := fw.route.timeouts.Request; d > 0 {
-		fw.RequestEnd.Store(min(fw.RequestEnd.Load(), fw.clock.After(d))) // it may have waited for the cache
+		fw.RequestEnd.Store(min(fw.RequestEnd.Load(), fw.clock.After(d))) // the request may have waited for the cache
 	}
 	if d := fw.grpcTimeout(); d > 0 {
 		fw.RequestEnd.Store(min(fw.RequestEnd.Load(), fw.clock.After(d)))
@@ -161,7 +161,7 @@ func (fw *forwarder) bodyFailure(err error) *Failure {
 	}
 	if f == nil {
 		f = &Failure{Class: ClassUpstreamAfter,
-			Err: fmt.Errorf("read the response of %s: %w", fw.attempt.conn.Backend().Address(), err)}
+			Err: fmt.Errorf("read response from %s: %w", fw.attempt.conn.Backend().Address(), err)}
 	}
 	if f.Class == ClassUpstreamBefore && fw.result.headSent {
 		f.Class = ClassUpstreamAfter

@@ -32,7 +32,7 @@ func (u *upload) write(wire []byte, done bool) error {
 	u.kept.keep(wire, done)
 	if len(wire) > 0 && u.to.unsent == nil {
 		if _, err := u.to.conn.Write(wire); err != nil {
-			u.to.unsent = fmt.Errorf("send the request body: %w", err)
+			u.to.unsent = fmt.Errorf("send request body: %w", err)
 		}
 	}
 	u.to.ended = done || u.to.unsent != nil && !u.kept.on // see send
@@ -99,7 +99,7 @@ func (u *upload) continueAt(conn *upstream.Conn) bool {
 	}
 	u.to.conn, u.to.unsent = conn, nil
 	if _, err := conn.Write(u.kept.wire); err != nil {
-		u.to.unsent = fmt.Errorf("send the request body: %w", err)
+		u.to.unsent = fmt.Errorf("send request body: %w", err)
 	}
 	return true
 }

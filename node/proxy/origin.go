@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-var errFetch = errors.New("no response from a backend")
+var errFetch = errors.New("no response from backend")
 
 // origin implements [source.Origin] with an exchange's forwarder.
 type origin struct {

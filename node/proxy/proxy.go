@@ -34,7 +34,7 @@ type Table struct {
 	Trusted []netip.Prefix
 	// HTTPS, if not nil, redirects requests to HTTPS.
 	HTTPS *HTTPSRedirect
-	// Forwarded, if not nil, reports whether a TCP route takes the TLS connections for a host.
+	// Forwarded, if not nil, reports whether a TCP route handles the TLS connections for a host.
 	Forwarded func(host []byte) bool
 	// SubjectHeader, if set, names the header for the client certificate's subject. Clients cannot spoof it.
 	SubjectHeader string
@@ -110,7 +110,7 @@ type Proxy struct {
 	Meter       *meter.Set
 	accessLog   *accesslog.Log
 	Logger      *slog.Logger
-	headTimeout atomic.Int64 // this and idleTimeout are in nanoseconds
+	headTimeout atomic.Int64 // nanoseconds, as is idleTimeout
 	idleTimeout atomic.Int64
 	unrouted    *meter.Route
 	sample      *recentrequests.Sample
@@ -139,9 +139,9 @@ const (
 func New(o Options) (*Proxy, error) {
 	switch {
 	case o.Tunnels == nil:
-		return nil, errors.New("proxy: Options.Tunnels is missing")
+		return nil, errors.New("proxy: Options.Tunnels is required")
 	case o.Meter == nil:
-		return nil, errors.New("proxy: Options.Meter is missing")
+		return nil, errors.New("proxy: Options.Meter is required")
 	}
 	p := &Proxy{
 		tunnels: o.Tunnels, Meter: o.Meter, accessLog: o.AccessLog, Logger: o.Logger,

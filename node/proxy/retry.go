@@ -59,7 +59,7 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	return next
 }
 
-// maxRedials limits the failed connects after which a request tries another endpoint without a retry.
+// maxRedials limits the failed connects per request that fall through to another endpoint without using a retry.
 const maxRedials = 8
 
 // mayRedial reports whether f is a failed connect to one of several endpoints. Trying the other addresses of a name
@@ -136,7 +136,7 @@ type replayBody struct {
 	whole  atomic.Bool // wire is the whole body
 }
 
-// buffered reports whether the whole body was read before the first attempt, see bufferBody.
+// buffered reports whether the whole body was read before the first attempt; see bufferBody.
 func (k *replayBody) buffered() bool { return k.whole.Load() && !k.on }
 
 // keep appends part of the body. It stops buffering if the body is too large.

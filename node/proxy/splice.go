@@ -51,7 +51,7 @@ func (u *upload) spliceMore(m *splice.Mover, body *http1.Body) (more bool, out u
 	u.noteProgress(n, body.Done())
 	if _, err := m.DrainAll(u.arm); err != nil {
 		u.disarm()
-		return false, uploadOutcome{backend: fmt.Errorf("send the request body: %w", err)}
+		return false, uploadOutcome{backend: fmt.Errorf("send request body: %w", err)}
 	}
 	return true, out
 }

@@ -194,7 +194,7 @@ func (fw *forwarder) deliverRest() {
 			fw.attempt.conn.SetReadDeadline(time.Now().Add(RestInterval)) // fails only on a closed connection
 			if _, err := fw.attempt.conn.Read(fw.out[:1]); !isTimeout(err) {
 				fw.downstream.FlushHeld(true)
-				return // the backend has closed the connection, or sent more than its response
+				return // closed the connection or sent data after its response
 			}
 			fw.downstream.FlushHeld(false)
 		}

@@ -11,8 +11,8 @@ import (
 )
 
 // maxUnsizedCall is the maximum size in bytes of a unary Connect message without Content-Length on an
-// unbuffered route. Such a message must be buffered, because gRPC sends the length first. The value matches
-// the default limit of gRPC servers.
+// unbuffered route. Such a message must be buffered, because gRPC sends the length first. The value matches the
+// default limit of gRPC servers.
 const maxUnsizedCall = 4 << 20
 
 // checkWebCall rejects requests that a grpc_web route cannot translate.

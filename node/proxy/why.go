@@ -23,7 +23,7 @@ const maxRecorded = 500
 // Failed returns the latest failed request with this ID, or nil if this node has no record of it.
 func (p *Proxy) Failed(requestID string) *failurelog.Request { return p.recent.Find(requestID) }
 
-// LatestFailures returns the most recent failed requests: up to n caused by clients and up to n others.
+// LatestFailures returns the most recent failed requests: up to n client failures and up to n other failures.
 func (p *Proxy) LatestFailures(n int) (ofClients, others []*failurelog.Request) {
 	return p.recent.Latest(n)
 }

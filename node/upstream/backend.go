@@ -17,8 +17,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// Backend is an upstream server with its health verdict, counters and connections, or a name for several. It is
-// safe for concurrent use. Backends are compared by pointer.
+// Backend is an upstream server with its health verdict, counters and connections, or a name that resolves to
+// several servers. It is safe for concurrent use. Backends are compared by pointer.
 type Backend struct {
 	registry  *Registry
 	id        identity
@@ -27,7 +27,7 @@ type Backend struct {
 	authority string
 	tls       *tls.Config  // nil without TLS
 	set       *endpointSet // nil unless the backend has endpoints
-	endpoint  *endpoint    // nil unless it is one
+	endpoint  *endpoint    // nil unless the backend is itself an endpoint
 
 	refs int // guarded by Registry.mu
 
@@ -141,8 +141,8 @@ func (b *Backend) Verdict() Verdict { return *b.verdict.Load() }
 // acceptsTraffic reports whether the verdict allows requests.
 func (b *Backend) acceptsTraffic() bool { return b.accepts(b.verdict.Load().State) }
 
-// accepts reports whether a state allows requests. A TCP backend that has not been checked could be a database
-// replica, as could any address of a host name that has not been resolved.
+// accepts reports whether a state allows requests. A TCP backend must pass its check first, because it could
+// be a database replica. A TCP backend's host name never qualifies, only its endpoints.
 func (b *Backend) accepts(s State) bool {
 	if b.id.tcp {
 		return s == Healthy && b.set == nil

@@ -26,7 +26,7 @@ type breaker struct {
 // limits are concurrency limits. Zero means unlimited.
 type limits struct {
 	requests, connections int
-	cluster               bool // load.shares apply instead of the numbers
+	cluster               bool // use load.shares instead of these limits
 }
 
 // load counts in-flight and queued requests. It is inherited by the next pool of the same name.
@@ -104,8 +104,8 @@ type Permit struct {
 // Backend returns the permit's backend, or nil for the zero Permit.
 func (p Permit) Backend() *Backend { return p.backend }
 
-// Acquire selects a backend like Select and returns a permit for it, without blocking. beside is the
-// request's current permit, if any; if it is from the same pool, the new permit counts only toward the
+// Acquire selects a backend like Select and returns a permit for it, without blocking. The beside argument is
+// the request's current permit, if any; if it is from the same pool, the new permit counts only toward the
 // per-backend limit. full reports whether backends are eligible but at their limits. The caller must release
 // the permit.
 func (p *Pool) Acquire(hash uint64, tried []*Backend, beside Permit) (permit Permit, full bool) {
@@ -138,7 +138,7 @@ func (p *Pool) CountRefused() {
 	b.refused++
 }
 
-// tryAcquire implements Acquire. It and the following functions require mu.
+// tryAcquire implements Acquire. It and the functions below must be called with mu held.
 func (p *Pool) tryAcquire(hash uint64, tried []*Backend, beside Permit) (permit Permit, full bool) {
 	b := p.breaker
 	if beside.load != b.load && b.atMaxRequests() {

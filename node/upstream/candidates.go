@@ -15,20 +15,20 @@ type candidate struct {
 	weight        uint32 // relative to the member's other endpoints
 	rank          uint32 // order of preference among the member's endpoints, lowest first
 	tier          tier
-	inRotation    bool // it gets new requests when healthy
-	healthy       bool // its verdict allows requests
+	inRotation    bool // gets new requests when healthy
+	healthy       bool // the verdict allows requests
 }
 
-// tier orders a pool's candidates. Requests go to the first tier with a usable one.
+// tier orders a pool's candidates. Requests go to the first tier with a usable candidate.
 type tier uint8
 
 const (
 	tierTerminating tier = 1
 	tierBackup      tier = 2
-	tiers                = 4 // with both flags
+	tiers                = 4 // number of combinations of the two flags
 )
 
-// rankUnproven follows all SRV priorities.
+// rankUnproven sorts after all SRV priorities.
 const rankUnproven = 1 << 16
 
 // appendCandidates appends the pool's candidates in member order. lists holds the members' endpoints, or is nil.
@@ -38,7 +38,8 @@ func (p *Pool) appendCandidates(all []candidate, lists []*endpointList) []candid
 		if m.Backup {
 			c.tier = tierBackup
 		}
-		// A host name without addresses stands for itself: requests wait for its first lookup, or fail with its error.
+		// A host name without addresses is its own candidate: requests wait for its first lookup, or fail with
+		// its error.
 		if set := m.Backend.set; set == nil || len(lists[i].backends) == 0 && set.feed.isHost() {
 			c.Backend, c.inRotation, c.healthy = m.Backend, m.Weight > 0 && m.Backend.Drained() == nil, m.Backend.acceptsTraffic()
 			all = append(all, c)
@@ -62,8 +63,8 @@ func (p *Pool) appendCandidates(all []candidate, lists []*endpointList) []candid
 	return all
 }
 
-// preferred returns the usable candidates that get requests: those in the best tier with the best rank of their
-// member. It records the others in t, and overwrites usable.
+// preferred returns the usable candidates that get requests: each member's best-ranked candidates in the best
+// tier. It records the others in t, and overwrites usable.
 func (t *eligible) preferred(usable []candidate) []candidate {
 	if !slices.ContainsFunc(usable, func(c candidate) bool { return c.tier != usable[0].tier || c.rank != usable[0].rank }) {
 		return usable
@@ -168,7 +169,7 @@ func (p *Pool) Endpoints(yield func(*Backend) bool) {
 	}
 }
 
-// EndpointsVersion returns a number that changes with the result of Endpoints.
+// EndpointsVersion returns a number that changes whenever the result of Endpoints does.
 func (p *Pool) EndpointsVersion() (version uint64) {
 	for _, m := range p.members {
 		if m.Backend.set != nil {

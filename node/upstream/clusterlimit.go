@@ -10,8 +10,8 @@ import (
 // allBackends is the key of max_requests in load.shares. The other keys are backend addresses.
 const allBackends = ""
 
-// ClusterLimits returns the pool's limits if its circuit breaker has cluster scope. The pool admits no request until
-// they are given a share. backends lists the addresses of the configured backends.
+// ClusterLimits returns the pool's limits if its circuit breaker has cluster scope. The pool admits no request
+// until the limits are assigned a share. backends lists the addresses of the configured backends.
 func (p *Pool) ClusterLimits(name string, backends []string) (all []concurrency.Limit) {
 	b := p.breaker
 	if b == nil || !b.ownLimits.cluster {
@@ -31,7 +31,7 @@ func (p *Pool) ClusterLimits(name string, backends []string) (all []concurrency.
 	return all
 }
 
-// clusterLimit returns one of n limits that the pool's queued and rejected requests are attributed to equally.
+// clusterLimit returns one of n limits, among which the pool's queued and rejected requests are divided equally.
 func (l *load) clusterLimit(name, key string, limit, n int) concurrency.Limit {
 	usage := func() concurrency.Usage {
 		l.mu.Lock()
@@ -60,7 +60,7 @@ func (l *load) clusterLimit(name, key string, limit, n int) concurrency.Limit {
 	return concurrency.Limit{Name: name, Max: limit, Usage: usage, SetShare: setShare}
 }
 
-// dropRemovedShares forgets the shares of backends that b's pool no longer has. The caller holds mu.
+// dropRemovedShares deletes the shares of backends removed from b's pool. The caller holds mu.
 func (b *breaker) dropRemovedShares() {
 	maps.DeleteFunc(b.shares, func(key string, _ int) bool {
 		return key != allBackends && !slices.Contains(b.backends, key)

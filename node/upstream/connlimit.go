@@ -100,7 +100,7 @@ func (r *Registry) makeRoom() {
 	if now < next || !r.nextScan.CompareAndSwap(next, now+int64(retryOpen)) {
 		return
 	}
-	// Limit this to once a second, or a hung backend would force a healthy service to reconnect for every
+	// Scan at most once a second; otherwise a hung backend would force a healthy service to reconnect for every
 	// request.
 	if next := r.nextServiceScan.Load(); now >= next && r.nextServiceScan.CompareAndSwap(next, now+int64(time.Second)) {
 		r.options.CloseIdleServices()

@@ -20,7 +20,7 @@ func (b *Backend) connect(ctx context.Context, port uint32) (conn net.Conn, err 
 		conn, err = b.registry.options.DialContext(ctx, "tcp", withPort(b.Endpoint(), port))
 	}
 	if set := b.Configured().set; err != nil && set != nil && set.feed.watcher != nil && !errors.Is(err, context.Canceled) {
-		set.feed.watcher.Refresh() // the server may have moved
+		set.feed.watcher.Refresh() // the address may have changed
 	}
 	return conn, err
 }

@@ -20,7 +20,8 @@ type endpoint struct {
 	address string
 	key     uint64 // hash of address
 	joined  uint64 // the endpointSet.version that added it
-	// unproven is set if the endpoint joined a running set. It waits for its first check while another is healthy.
+	// unproven is set if the endpoint joined a running set. It gets no requests before its first check as long
+	// as another endpoint is healthy.
 	unproven bool
 
 	weight, priority, state atomic.Uint32
@@ -42,7 +43,7 @@ type endpointSet struct {
 	// Guarded by feed.mu.
 	version uint64
 	watched bool    // the parent is health checked in place of its endpoints
-	former  *totals // of forgotten endpoints; nil if there are none
+	former  *totals // totals of discarded endpoints, or nil
 }
 
 type totals struct {
@@ -280,7 +281,7 @@ func (r *Registry) removeEndpoints(removed []*Backend) {
 	}
 	r.countServers()
 	r.mu.Unlock()
-	// Each shutdown waits for a health check's goroutine, which takes long on a busy node.
+	// Each shutdown waits for a health check's goroutine, which is slow on a busy node.
 	var group sync.WaitGroup
 	for part := range slices.Chunk(removed, len(removed)/maxImmediate+1) {
 		group.Go(func() {

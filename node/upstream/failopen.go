@@ -2,9 +2,9 @@ package upstream
 
 import "slices"
 
-// mustFailOpen reports whether the healthy share of candidates is below PoolOptions.PanicPercent, in the first tier
-// that has a healthy one. A request that might succeed is better than a certain 503: the check may be wrong, or the
-// backend may have recovered.
+// mustFailOpen reports whether the percentage of healthy candidates is below PoolOptions.PanicPercent in the
+// first tier that has any. A request that might succeed is better than a certain 503: the check may be wrong,
+// or the backend may have recovered.
 func (p *Pool) mustFailOpen(all []candidate) bool {
 	var total, healthy [tiers]uint64
 	for _, c := range all {

@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/dns"
 )
 
-// feed distributes the endpoint list of one name or service to the backends that use it. There are several if routes
-// differ in their health checks or TLS settings.
+// feed distributes the endpoint list of one name or service to the backends that use it. Several backends share
+// a feed if routes differ in their health checks or TLS settings.
 type feed struct {
 	registry *Registry
 	key      string
@@ -42,10 +42,10 @@ type feed struct {
 type listing struct {
 	endpoints  []model.Endpoint
 	priorities []uint16 // parallel to endpoints; nil except for SRV records
-	reason     string   // why there are no endpoints, if known
+	reason     string   // why the list is empty, if known
 }
 
-// isHost reports whether the feed follows a host name.
+// isHost reports whether the feed tracks a host name.
 func (f *feed) isHost() bool { return f.query.Port != 0 }
 
 // feedFor returns a new reference to a feed. The caller holds mu.
@@ -83,9 +83,9 @@ func (f *feed) release() {
 	f.later.stop()
 }
 
-// SetEndpoints replaces the endpoints of the backends whose Source.Key is key, including future ones. Endpoints
-// that stay keep their state. A nil list forgets the key. The list is retained and must not be modified. Up to 256
-// endpoints are in use when SetEndpoints returns, and more within about half a second.
+// SetEndpoints replaces the endpoints of the backends whose Source.Key is key, including future ones. Remaining
+// endpoints keep their state. A nil list forgets the key. The list is retained and must not be modified. A list
+// of up to 256 endpoints takes effect before SetEndpoints returns, and a larger one within about half a second.
 func (r *Registry) SetEndpoints(key string, endpoints []model.Endpoint) {
 	r.mu.Lock()
 	if r.closed {
@@ -104,7 +104,7 @@ func (r *Registry) SetEndpoints(key string, endpoints []model.Endpoint) {
 	f.set(listing{endpoints: endpoints[:min(len(endpoints), model.MaxEndpoints)]})
 }
 
-// SetDrainTime sets the duration that Options.Draining receives for the endpoints that key's list loses next.
+// SetDrainTime sets the duration passed to Options.Draining for the endpoints next removed from key's list.
 func (r *Registry) SetDrainTime(key string, d time.Duration) {
 	r.mu.Lock()
 	f := r.feeds[key]
@@ -146,7 +146,8 @@ func (f *feed) setAnswer(a *dns.Answer) {
 	for _, r := range a.Records {
 		e := model.Endpoint{Address: r.Address.String()}
 		if !f.isHost() {
-			// Weight 0 gets a very small share next to other weights (RFC 2782). A target's addresses share its weight.
+			// Weight 0 gets a very small share if other weights are non-zero (RFC 2782). A target's addresses
+			// share its weight.
 			e.Weight = max(100*uint32(r.Weight), 1) * 60 / addresses[target{r.Target, r.Address.Port()}]
 			if a.Gone() {
 				e.State = model.EndpointMissing
@@ -169,7 +170,7 @@ func (f *feed) set(l listing) {
 	}
 }
 
-// update applies a new list, and follows draining endpoints until they are idle.
+// update applies a new list, and tracks draining endpoints until they are idle.
 func (f *feed) update() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -239,7 +240,7 @@ func (r *Registry) Answers() map[string]*dns.Answer {
 	return answers
 }
 
-// AnswersVersion returns a number that changes with the records or errors of Answers.
+// AnswersVersion returns a number that changes whenever the records or errors in Answers do.
 func (r *Registry) AnswersVersion() uint64 { return r.answers.Load() }
 
 // RestoreAnswers supplies the result of Answers from before a restart. Backends acquired later use it if their first

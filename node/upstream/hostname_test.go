@@ -121,7 +121,7 @@ func TestChangedAddressesAreUsed(t *testing.T) {
 		if got := n.connections(); !maps.Equal(got, map[string]int{"10.0.0.2:80": 1}) {
 			t.Errorf("open after the end of the response: %v", got)
 		}
-		if n.journal.count("addresses have changed") != 1 {
+		if n.journal.count("addresses changed") != 1 {
 			t.Errorf("the log contains %q", n.journal)
 		}
 	})
@@ -149,7 +149,7 @@ func TestFailedLookupKeepsTheAddresses(t *testing.T) {
 		}
 		n.fakeResolver.set(nil, "10.0.0.1")
 		pass(time.Minute)
-		if n.journal.count("its last addresses stay in use") != 1 || n.journal.count("resolves again") != 1 || n.journal.count("level=") != 2 {
+		if n.journal.count("using last known addresses") != 1 || n.journal.count("resolves again") != 1 || n.journal.count("level=") != 2 {
 			t.Errorf("the log contains:\n%s", n.journal)
 		}
 	})

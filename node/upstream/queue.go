@@ -12,7 +12,7 @@ var (
 	// ErrFull means that both the pool and its queue are full.
 	ErrFull = errors.New("circuit breaker: limit reached")
 	// ErrPendingTimeout means that a request timed out waiting for a permit.
-	ErrPendingTimeout = errors.New("circuit breaker: timeout while waiting for a permit")
+	ErrPendingTimeout = errors.New("circuit breaker: timeout waiting for a permit")
 )
 
 // Waiter is a request queued for a permit. Wait must be called.

@@ -135,7 +135,7 @@ type Registry struct {
 	// hooks.
 	mu          sync.Mutex
 	backends    map[identity]*Backend
-	named       int // the number of backends with an endpointSet
+	named       int // number of backends with an endpointSet
 	endpoints   map[*Backend]struct{}
 	feeds       map[string]*feed // keyed by identity.address
 	restored    map[string]*dns.Answer
@@ -147,7 +147,7 @@ type Registry struct {
 
 // identity is a Spec in comparable form.
 type identity struct {
-	address       string // or the Source.Key
+	address       string // the address or Source.Key
 	tls, check    digest
 	http2         resourcev1.Http2
 	proxyProtocol resourcev1.ProxyProtocol
@@ -362,7 +362,7 @@ func (r *Registry) Close() {
 		}
 	}
 	r.mu.Lock()
-	kept := slices.Collect(maps.Values(r.feeds)) // by SetEndpoints
+	kept := slices.Collect(maps.Values(r.feeds)) // retained by SetEndpoints
 	r.mu.Unlock()
 	for _, f := range kept {
 		f.later.stop()

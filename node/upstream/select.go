@@ -19,7 +19,7 @@ type eligible struct {
 	standby      []*Backend        // usable but not preferred, best first; for retries
 	excluded     map[*Backend]bool // ejected by outlier detection, or on standby
 	unresponsive []*ejection       // ejections of unresponsive members
-	usesAvoided  bool              // backends includes avoided members, for lack of others
+	usesAvoided  bool              // backends includes avoided members as a last resort
 	failOpen     bool              // verdicts are ignored
 	healthy      bool              // backends includes a healthy, reachable member
 	large        bool              // rebuilds are coalesced
@@ -28,7 +28,7 @@ type eligible struct {
 
 // hashedEndpoints holds a member's endpoints for a hash policy.
 type hashedEndpoints struct {
-	list     *endpointList // nil if the member stands for itself
+	list     *endpointList // nil if the member has no endpoints
 	eligible []bool        // parallel to list.backends
 }
 
@@ -49,7 +49,7 @@ func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
 		for i, l := range lists {
 			if l != nil && len(l.backends) > 0 {
 				t.hashed[i] = hashedEndpoints{l, make([]bool, len(l.backends))}
-				l.table() // build it here rather than in a request
+				l.table() // build it now, off the request path
 			}
 		}
 		for _, c := range chosen {
@@ -57,7 +57,7 @@ func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
 				t.hashed[c.member].eligible[c.index] = true
 			}
 		}
-		return // no slow start, which would move every backend's clients
+		return // no slow start: it would remap clients of every backend
 	}
 	weights := p.weightsOf(chosen)
 	var previous balance.Selector

@@ -44,8 +44,8 @@ type sharedDial struct {
 	err      error // valid after done; nil on success or if the dialing request was canceled
 }
 
-// TakeStream returns a stream on an existing HTTP/2 connection, or nil if none has capacity. The caller
-// writes and reads HTTP/1.1. Connections idle for longer than maxIdle are closed; zero means
+// TakeStream returns a stream on an existing HTTP/2 connection, or nil if none has capacity. The caller reads
+// and writes HTTP/1.1 messages on it. Connections idle for longer than maxIdle are closed; zero means
 // Options.IdleTimeout, and a negative value disables reuse of idle connections.
 func (b *Backend) TakeStream(maxIdle time.Duration, as Identity) *Conn {
 	s := &b.shared

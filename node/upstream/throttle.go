@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	// maxImmediate is the most endpoints for which a change is applied synchronously. Changes to larger sets are
-	// coalesced, since each takes linear time.
+	// maxImmediate is the maximum number of endpoints for which a change is applied synchronously. Changes to
+	// larger sets are coalesced, since each takes linear time.
 	maxImmediate = 256
 	// After a run, a throttle pauses for pauseFactor times its duration, within these bounds.
 	minPause, maxPause = 100 * time.Millisecond, 400 * time.Millisecond
@@ -27,7 +27,8 @@ type throttle struct {
 	next      time.Time // the earliest start of the next run
 }
 
-// schedule ensures that a run starts after the call, at the earliest after delay unless one is already pending.
+// schedule ensures that a run starts after the call. Unless a run is already pending, it starts no sooner than
+// delay.
 func (t *throttle) schedule(delay time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -37,7 +38,7 @@ func (t *throttle) schedule(delay time.Duration) {
 	}
 }
 
-// start requires mu.
+// start must be called with mu held.
 func (t *throttle) start(delay time.Duration) {
 	if t.scheduled = !t.stopped; t.scheduled {
 		t.running.Add(1)

@@ -142,7 +142,7 @@ func (o offer) in(config *tls.Config) *tls.Config {
 // verifyNames verifies a chain like crypto/tls, but accepts any of several names.
 func verifyNames(chain []*x509.Certificate, roots *x509.CertPool, names []string) error {
 	if len(chain) == 0 {
-		return errors.New("the backend sent no certificate")
+		return errors.New("backend sent no certificate")
 	}
 	options := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool()}
 	for _, c := range chain[1:] {

@@ -57,8 +57,8 @@ type Source struct {
 	Key string
 }
 
-// Identity is the TLS server name and the client of a connection. The zero value selects the configured name:
-// BackendTls.server_name or the host.
+// Identity identifies the TLS server name and client that a connection is opened for. The zero value selects
+// the configured name: BackendTls.server_name or the host.
 type Identity struct {
 	// Name is the SNI name, normalized as by route.CanonicalHost. It is not retained.
 	Name []byte

@@ -7,7 +7,7 @@ import (
 )
 
 // ErrAboveRoot is returned by NormalizePath for a path with too many ".." segments.
-var ErrAboveRoot = errors.New("the path climbs above the root")
+var ErrAboveRoot = errors.New("path climbs above the root")
 
 // NormalizePath normalizes raw, a request path without its query, for both matching and forwarding (RFC 3986
 // section 6.2.2):
@@ -32,7 +32,7 @@ func NormalizePath(dst, raw []byte) (path []byte, err error) {
 		return append(dst[:0], '/'), nil
 	}
 	if raw[0] != '/' {
-		return nil, errors.New("the path does not begin with a slash")
+		return nil, errors.New("path does not begin with a slash")
 	}
 	for i := 0; i < len(raw); {
 		n := normalAt(raw, i)
@@ -119,7 +119,7 @@ func appendNormal(out, rest []byte) ([]byte, int, error) {
 	c := rest[0]
 	if c == '%' {
 		if len(rest) < 3 || !isHex(rest[1]) || !isHex(rest[2]) {
-			return nil, 0, errors.New("the path contains an invalid percent-encoding")
+			return nil, 0, errors.New("invalid percent-encoding in path")
 		}
 		decoded := unhex(rest[1])<<4 | unhex(rest[2])
 		if unreserved(decoded) {
@@ -131,9 +131,9 @@ func appendNormal(out, rest []byte) ([]byte, int, error) {
 	case pathByte(c):
 		return append(out, c), 1, nil
 	case c <= ' ' || c == 0x7F:
-		return nil, 0, fmt.Errorf("the path contains the character 0x%02X, which must be percent-encoded", c)
+		return nil, 0, fmt.Errorf("character 0x%02X in path must be percent-encoded", c)
 	case c == '?' || c == '#':
-		return nil, 0, fmt.Errorf("the path contains a %q, which must be percent-encoded", c)
+		return nil, 0, fmt.Errorf("character %q in path must be percent-encoded", c)
 	}
 	return appendEncoded(out, c), 1, nil
 }

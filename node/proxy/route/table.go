@@ -232,7 +232,7 @@ func pathProblem(path string, prefix bool) string {
 	case string(normal) != path:
 		return fmt.Sprintf("%q is not normalized; use %q", path, normal)
 	case prefix && path != "/" && strings.HasSuffix(path, "/"):
-		return fmt.Sprintf("the prefix %q ends in a slash", path)
+		return fmt.Sprintf("prefix %q ends in a slash", path)
 	}
 	return ""
 }

@@ -26,7 +26,7 @@ type Route struct {
 	sni            []string
 	pool           *upstream.Pool
 	policy         selection.Policy
-	addresses      *ip.Filter  // nil if every client is admitted
+	addresses      *ip.Filter  // nil admits all clients
 	tls            *tls.Config // nil unless the route terminates TLS
 	timeouts       model.TCPTimeouts
 	closeUnhealthy bool
@@ -71,7 +71,7 @@ func (r *Route) Connections() int { return int(r.stats.open.Load()) }
 // TerminatesTLS reports whether the route terminates the client's TLS.
 func (r *Route) TerminatesTLS() bool { return r.tls != nil }
 
-// HasEndpoint reports whether any endpoint can take a connection.
+// HasEndpoint reports whether any endpoint can accept a connection.
 func (r *Route) HasEndpoint() bool { return r.pool.HasEligible() }
 
 // ClosesUnhealthy reports whether the route has on_unhealthy: close.
@@ -86,7 +86,7 @@ func (r *Route) member(address string) *upstream.Backend {
 	return nil
 }
 
-// Keeps reports whether a connection that any revision of the route has opened may stay open.
+// Keeps reports whether a connection opened by any revision of the route may stay open.
 func (r *Route) Keeps(owner proxy.TunnelOwner) bool {
 	b := owner.Backend
 	if b == nil {
@@ -116,7 +116,7 @@ const firstVerdictTime = time.Second
 // awaitsVerdict reports whether the first lookup or check of a new backend or endpoint is still running.
 func (r *Route) awaitsVerdict() bool {
 	pending := func(b *upstream.Backend) bool {
-		v := b.Verdict() // a healthy one may not have reached the pool yet
+		v := b.Verdict() // a healthy backend may not be eligible in the pool yet
 		return v.State != upstream.Unhealthy && time.Since(v.Since) < firstVerdictTime
 	}
 	return slices.ContainsFunc(r.pool.Members(), func(m upstream.Member) bool {
@@ -148,8 +148,8 @@ func (t *Table) Add(r *Route) {
 	}
 }
 
-// Find returns the route for a lower-case server name and the matching entry of its sni, or nil. The name is empty
-// for a client that sends none.
+// Find returns the route for a lower-case server name, or nil, and the sni pattern that matched. serverName is
+// empty if the client sent none.
 func (t *Table) Find(serverName string) (r *Route, pattern string) {
 	if serverName != "" {
 		for pattern := range model.HostPatterns(serverName) {
@@ -161,13 +161,13 @@ func (t *Table) Find(serverName string) (r *Route, pattern string) {
 	return t.fallback, ""
 }
 
-// Claims reports whether a route takes the TLS connections for host.
+// Claims reports whether a route handles the TLS connections for host.
 func (t *Table) Claims(host []byte) bool {
 	if t.fallback != nil || t.bySNI[string(host)] != nil {
 		return true
 	}
 	var room [256]byte                                           // keeps the request path free of allocations
-	for i := max(0, len(host)-len(room)+1); i < len(host); i++ { // no pattern is longer
+	for i := max(0, len(host)-len(room)+1); i < len(host); i++ { // longer suffixes cannot match a pattern
 		if host[i] == '.' && t.bySNI[string(append(append(room[:0], '*'), host[i:]...))] != nil {
 			return true
 		}

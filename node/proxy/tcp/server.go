@@ -25,13 +25,13 @@ import (
 )
 
 const (
-	// maxAttempts limits the endpoints that one connection tries.
+	// maxAttempts limits the number of endpoints tried per connection.
 	maxAttempts = 10
 	// verdictPoll is the interval at which a client checks whether an endpoint has passed its first check.
 	verdictPoll = 5 * time.Millisecond
 )
 
-var errDemoted = errors.New("the endpoint became unhealthy while connecting")
+var errDemoted = errors.New("endpoint became unhealthy while connecting")
 
 // Server forwards the TCP connections of all listeners. It is safe for concurrent use.
 type Server struct {
@@ -51,7 +51,7 @@ type conn struct {
 	route      *Route
 	begun      time.Time
 	selection  selection.Selection
-	backend    *upstream.Backend // of the last attempt
+	backend    *upstream.Backend // backend of the last attempt
 	attempts   []failurelog.Attempt
 }
 
@@ -89,7 +89,8 @@ func (s *Server) Serve(
 
 func (c *conn) client() netip.Addr { return c.header.Source.Addr() }
 
-// readServerName waits for the ClientHello. A client that stays silent has no server name, if anything serves that.
+// readServerName waits for the ClientHello. A silent client is treated as having no server name if the listener
+// can serve such clients.
 func (c *conn) readServerName(timeout time.Duration, t *Table) error {
 	if err := c.tcp.SetReadDeadline(c.begun.Add(timeout)); err != nil {
 		return err
@@ -115,7 +116,7 @@ func (c *conn) forward(ctx context.Context, table func() *Table, timeout time.Du
 	if r.tls != nil {
 		secured, err := c.handshake(timeout)
 		if err == io.EOF || err == nil && secured.ConnectionState().NegotiatedProtocol == challenge.Protocol {
-			c.tcp.Close() // a load balancer's check, or an ACME validation
+			c.tcp.Close() // a load balancer health check or an ACME validation
 			return nil
 		}
 		if err != nil {
@@ -176,7 +177,7 @@ func (s *Server) admit(r *Route, client netip.Addr) *failure {
 	return nil
 }
 
-// Rejects returns the status and the reason with which a client's connection would be closed, or 0. If client is
+// Rejects returns the status and reason for which a client's connection would be rejected, or 0. If client is
 // invalid, the ip option is ignored.
 func (s *Server) Rejects(r *Route, client netip.Addr) (status int, reason string) {
 	f := s.admit(r, client)

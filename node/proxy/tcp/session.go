@@ -17,7 +17,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/forwarded"
 )
 
-// protocol is the protocol of a connection in the access log, and its method in `pyservectl why`.
+// protocol is shown as the protocol in the access log and as the method in `pyservectl why`.
 const protocol = "TCP"
 
 // session is an established connection. It does not refer to its route, since it may outlive many revisions.
@@ -58,7 +58,7 @@ func (s *session) ended(sum tunnel.Summary) {
 	s.server.AccessLog.Log(&e)
 }
 
-// entryOf returns the start of an access log entry. o.Origin must be set.
+// entryOf returns a partially filled access log entry. o.Origin must be set.
 func entryOf(o proxy.TunnelOwner) accesslog.Entry {
 	e := accesslog.Entry{
 		Time: o.Origin.Began, Took: time.Since(o.Origin.Began), Client: o.Origin.Client, RequestID: []byte(o.Origin.RequestID),

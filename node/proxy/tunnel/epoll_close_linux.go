@@ -99,7 +99,7 @@ func (e *epollTunnel) closeIfReset() bool {
 			continue
 		}
 		if fault := e.socketError(d); fault != 0 {
-			e.close(fmt.Errorf("read from the %s: %w", d.from(), fault))
+			e.close(fmt.Errorf("read from %s: %w", d.from(), fault))
 			return true
 		}
 	}

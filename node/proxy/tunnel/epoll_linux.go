@@ -142,7 +142,7 @@ func (e *epollTunnel) handleWriteError(d direction) {
 		return // the close timeouts apply
 	}
 	if fault := e.socketError(d); fault != 0 {
-		e.close(fmt.Errorf("write to the %s: %w", d.from(), fault))
+		e.close(fmt.Errorf("write to %s: %w", d.from(), fault))
 	}
 }
 
@@ -168,7 +168,7 @@ func (e *epollTunnel) advance(d direction) {
 		h.readable, h.readToEnd = false, false
 		return
 	case errno != 0:
-		e.failDirection(d, fmt.Errorf("read from the %s: %w", d.from(), os.NewSyscallError("read", errno)))
+		e.failDirection(d, fmt.Errorf("read from %s: %w", d.from(), os.NewSyscallError("read", errno)))
 		return
 	case n == 0:
 		e.handleEOF(d)
@@ -289,7 +289,7 @@ func (e *epollTunnel) write(d direction, b []byte) (n int, errno syscall.Errno) 
 }
 
 func (e *epollTunnel) writeFailure(d direction, errno syscall.Errno) error {
-	return fmt.Errorf("write to the %s: %w", d.to(), os.NewSyscallError("write", errno))
+	return fmt.Errorf("write to %s: %w", d.to(), os.NewSyscallError("write", errno))
 }
 
 // handleEOF propagates the source's EOF.
@@ -301,7 +301,7 @@ func (e *epollTunnel) handleEOF(d direction) {
 	}
 	h.endedWithoutClose = true
 	if err := unix.Shutdown(int(e.halves[d.opposite()].fd), unix.SHUT_WR); err != nil {
-		e.close(fmt.Errorf("half-close connection to the %s: %w", d.to(), os.NewSyscallError("shutdown", err)))
+		e.close(fmt.Errorf("half-close connection to %s: %w", d.to(), os.NewSyscallError("shutdown", err)))
 		return
 	}
 	e.endDirection(d)

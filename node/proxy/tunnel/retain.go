@@ -37,7 +37,7 @@ func (s *Set) CloseIf(match func(owner any) bool) (closed int) {
 	return s.closeSome(matched)
 }
 
-// closeUnowned requires mu.
+// closeUnowned must be called with mu held.
 func (s *Set) closeUnowned(over time.Duration) {
 	if s.closed || s.keep == nil {
 		return

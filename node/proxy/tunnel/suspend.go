@@ -6,7 +6,7 @@ import "time"
 // may be added but not changed.
 type State struct {
 	Idle      time.Duration  `json:"idle"`  // idle timeout; negative disables it
-	Quiet     time.Duration  `json:"quiet"` // the time since the last transfer
+	Quiet     time.Duration  `json:"quiet"` // time since the last transfer
 	ToBackend DirectionState `json:"to_backend"`
 	ToClient  DirectionState `json:"to_client"`
 }

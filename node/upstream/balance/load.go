@@ -25,8 +25,8 @@ func newLeastRequest(c Candidates, _ Selector) Selector {
 }
 
 // Next returns the first candidate, unless the second would have a lower weighted load even after taking this
-// request. Comparing only current load would favor low weights: a backend of weight 1 next to one of weight
-// 1000 should be idle most of the time.
+// request. Comparing only current load would favor low weights: with weights of 1 and 1000, the lighter backend
+// should be idle most of the time.
 func (s *leastRequest) Next() int {
 	i, j := s.shares.Two(s.Random(), s.Random())
 	if i == j || lessLoaded(float64(s.Load.InFlight(i)), s.Weights[i], float64(s.Load.InFlight(j)+1), s.Weights[j]) {

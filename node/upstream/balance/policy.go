@@ -36,7 +36,7 @@ var policies = map[resourcev1.BalancingPolicy]Policy{
 func PolicyOf(policy resourcev1.BalancingPolicy) (Policy, error) {
 	p, ok := policies[policy]
 	if !ok {
-		return Policy{}, fmt.Errorf("this node does not support policy %s", policy)
+		return Policy{}, fmt.Errorf("policy %s is not supported by this node", policy)
 	}
 	return p, nil
 }

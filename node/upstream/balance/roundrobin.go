@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// maxSlots limits the length of a schedule to 256 KiB of memory. Larger weights are scaled down.
+	// maxSlots limits a schedule to 256 KiB. Larger weights are scaled down.
 	maxSlots = 1 << 16
 	// slotsPerWeight limits the schedule of a small pool, so that memory use depends on the number of
 	// backends rather than their weights. Weights up to 1000 stay exact for up to 64 backends.
@@ -103,7 +103,7 @@ func scale(slots []uint64, sum, limit uint64) {
 		if s == 0 {
 			continue
 		}
-		// No overflow: s is below 2^32, and so is limit unless there are that many weights.
+		// No overflow: s is below 2^32, and so is limit for any realistic number of weights.
 		carried += s * limit
 		slots[i] = max(1, carried/sum)
 		carried %= sum

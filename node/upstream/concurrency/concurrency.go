@@ -1,8 +1,9 @@
 // Package concurrency divides the limits of circuit breakers with cluster scope among the nodes.
 //
 // Each node admits requests against a local share. It reports its share, requests in flight and demand to the
-// coordinator, the first reachable node by name, which responds with a new share. A slot moves to another node only
-// after its holder has reported it free. A share does not expire, so losing the coordinator rejects no requests.
+// coordinator, the first reachable node by name, which responds with a new share. A slot moves to another node
+// only after its holder has reported it free. A share does not expire, so no requests are rejected if the
+// coordinator fails.
 package concurrency
 
 import (
@@ -35,11 +36,11 @@ type Limit struct {
 	SetShare func(int)
 }
 
-// Call sends a report to another node's [Sharer.Receive]. The response is nil from a node of an older version.
+// Call sends a report to another node's [Sharer.Receive]. The response is nil if that node runs an older version.
 type Call func(ctx context.Context, node string, m *peerv1.SlotReport) (*peerv1.SlotGrants, error)
 
-// Sharer obtains this node's shares, and coordinates the other nodes when it is their turn. It is safe for concurrent
-// use.
+// Sharer obtains this node's shares, and coordinates the other nodes while this node is the coordinator. It is
+// safe for concurrent use.
 type Sharer struct {
 	self    string
 	process uint64
@@ -50,7 +51,7 @@ type Sharer struct {
 	// mu guards the fields below. Limit's functions are called with mu held.
 	mu          sync.Mutex
 	live        []Limit
-	shares      map[uint64]*share // of the live and the prepared limits
+	shares      map[uint64]*share // for live and prepared limits
 	view        view
 	unreachable map[string]time.Time // time of the last failed call
 	calling     map[string]bool      // nodes with a call in flight
@@ -67,7 +68,8 @@ type share struct {
 	granted chan struct{} // closed when slots first becomes positive
 }
 
-// NewSharer returns a Sharer for the named node. If call is nil, the node is alone and gets every limit in full.
+// NewSharer returns a Sharer for the named node. If call is nil, the node is standalone and gets every limit in
+// full.
 func NewSharer(self string, call Call) *Sharer {
 	s := &Sharer{
 		self: self, process: rand.Uint64(), call: call, wake: make(chan struct{}, 1),
@@ -114,8 +116,8 @@ func (s *Sharer) Use(limits []Limit) {
 	s.setLimits(limits)
 }
 
-// setLimits keeps the shares of known limits and returns the granted channels of the others. Of limits with the same
-// name, the first is used. The caller holds mu.
+// setLimits keeps the shares of known limits and returns the granted channels of new ones. If names collide,
+// the first limit wins. The caller holds mu.
 func (s *Sharer) setLimits(limits []Limit) (added []chan struct{}) {
 	next := make(map[uint64]*share, len(limits))
 	for _, l := range limits {

@@ -11,7 +11,7 @@ const (
 	negligible = 0.05
 )
 
-// Usage is a sample of a limit's use on this node.
+// Usage is a sample of a limit's usage on this node.
 type Usage struct {
 	InFlight, Pending int
 	// Admitted and Rejected are running totals.
@@ -45,7 +45,8 @@ func (d *demand) sample(u Usage) (average, peak uint32) {
 	}
 	d.peak = max(d.peak*peakDecay, float64(u.InFlight+u.Pending)+math.Ceil(rejected*max(duration, negligible)))
 	mean := d.inFlight + d.pending + d.rejected*duration
-	// Round down, except near the next number: a slot that is idle most of the time is better used by a busy node.
+	// Round down, unless close to the next integer: a slot that is idle most of the time is better used by a
+	// busy node.
 	return slots(max(min(mean, 1), math.Floor(mean+0.2))), slots(d.peak)
 }
 

@@ -10,9 +10,10 @@ import (
 )
 
 const (
-	// silenceTimeout is how long after its last message, plus one interval, a node counts as silent.
+	// silenceTimeout is the time without a message, in addition to one interval, after which a node counts as
+	// silent.
 	silenceTimeout = time.Second
-	// gracePeriod is how long a silent node is assumed to use everything that it may hold. An isolated node uses this
+	// gracePeriod is how long a silent node is assumed to use all slots it may hold. An isolated node uses this
 	// time to shrink to an equal share.
 	gracePeriod = 10 * time.Second
 	// reservation is how long an equal share stays reserved for a failed node, which may be behind a partition.
@@ -22,8 +23,8 @@ const (
 // ledger is the coordinator's record of the slots that each node holds. It is discarded when another node becomes the
 // coordinator. It is not safe for concurrent use.
 type ledger struct {
-	heard   map[string]time.Time // last message of each node whose holdings are known
-	unknown map[string]time.Time // when the ledger first missed each of the other nodes
+	heard   map[string]time.Time // last message time, for nodes with known holdings
+	unknown map[string]time.Time // when each remaining node was first found missing
 	reports map[process]*report
 	targets map[uint64]*targets // by limit
 	census  census
@@ -53,9 +54,9 @@ type targets struct {
 	holders int
 }
 
-// census says how much of each limit the coordinator may hand out.
+// census determines how much of each limit the coordinator may allocate.
 type census struct {
-	heard, nodes int // an equal share is reserved for every node that is not heard
+	heard, nodes int // an equal share is reserved for every node not heard from
 	certainty    certainty
 }
 
@@ -193,7 +194,7 @@ func (l *ledger) allowed(limit uint64, own *holding, v *view, now time.Time) int
 	if t := l.targets[limit]; t == nil || t.holders != len(holders) || now.Sub(t.at) >= v.interval() {
 		slices.SortFunc(holders, func(a, b holder) int { return cmp.Compare(a.id, b.id) })
 		holdings := make([]*holding, len(holders))
-		for i, h := range holders { // rotate, so that the remainder moves on every second
+		for i, h := range holders { // rotate the remainder every second
 			holdings[(i+int(now.Unix()%int64(len(holders))))%len(holders)] = h.holding
 		}
 		divide(capacity, holdings)

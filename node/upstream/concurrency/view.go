@@ -11,14 +11,14 @@ type Members struct {
 	Live []string
 	// Failed lists the nodes that disappeared without leaving. They may still be serving behind a partition.
 	Failed []string
-	// Complete is false while a starting node has not yet learned who else is there.
+	// Complete is false while a starting node has not yet learned about its peers.
 	Complete bool
 }
 
 // view is the node's current Members.
 type view struct {
 	live     []string             // sorted, including this node
-	failed   map[string]time.Time // when each was first listed
+	failed   map[string]time.Time // when each node was first listed
 	complete bool
 }
 

@@ -9,15 +9,16 @@ import (
 )
 
 const (
-	// familySamples is the number of addresses that a test of one address family tries.
+	// familySamples is the number of addresses tried when testing an address family.
 	familySamples = 3
 	// familyDelay is how long a test waits for one family after the other has connected (RFC 8305 section 5).
 	familyDelay   = 250 * time.Millisecond
 	familyTimeout = time.Second
 )
 
-// families records which address families of a name have accepted a connection, indexed by familyOf. A server that
-// listens on one family only, or a node without an IPv6 route, would otherwise look half broken.
+// families records which address families of a name have accepted a connection, indexed by familyOf. A server
+// that listens on one family only, or a node without an IPv6 route, would otherwise have half of its endpoints
+// fail.
 type families [2]bool
 
 func familyOf(r Record) int {
@@ -27,8 +28,8 @@ func familyOf(r Record) int {
 	return 1
 }
 
-// filter omits the records of a family that has never accepted a connection while the other has. If retest is set
-// and neither family accepts connections now, both start over, since the server may return on the other one.
+// filter omits the records of a family that has never accepted a connection while the other has. If retest is
+// set and neither family accepts connections now, both are reset, since the server may come back on either.
 func (f *families) filter(ctx context.Context, o *Options, records []Record, retest bool) []Record {
 	var byFamily [2][]Record
 	for _, r := range records {

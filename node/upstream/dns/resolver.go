@@ -1,4 +1,4 @@
-// Package dns follows the addresses of backends' host names and SRV names. It decides when to look a name up and
+// Package dns tracks the addresses of backend host names and SRV names. It decides when to look up a name and
 // which answer to use after a failure. Package upstream turns the answers into endpoints.
 package dns
 
@@ -25,15 +25,15 @@ type Record struct {
 // Resolver looks up names. If a name has no records, it returns an empty result or a *net.DNSError with IsNotFound.
 // The TTL is zero if unknown. It must respect ctx and be safe for concurrent use.
 type Resolver interface {
-	// LookupHost returns a host's addresses. Addresses together with an error mean that one address family failed.
+	// LookupHost returns a host's addresses. If one address family fails, it returns both addresses and an error.
 	LookupHost(ctx context.Context, host string) (found []netip.Addr, ttl time.Duration, err error)
 	// LookupSRV returns a record for each address of each target. A target whose lookup failed has a record with an
 	// invalid IP address.
 	LookupSRV(ctx context.Context, name string) (found []Record, ttl time.Duration, err error)
 }
 
-// System is the pure Go resolver, with /etc/hosts and search domains. The cgo resolver exposes no TTLs, and holds a
-// thread per lookup even after cancellation.
+// System is the pure Go resolver, including /etc/hosts and search domains. The cgo resolver exposes no TTLs,
+// and holds a thread per lookup even after cancellation.
 type System struct {
 	// Strict aborts a lookup if a search domain fails, because the name may denote a different host in the next one.
 	Strict bool
@@ -136,10 +136,10 @@ func (s System) addressesOf(ctx context.Context, target string, seen *responses)
 }
 
 var (
-	errNoAddress = errors.New("DNS response contains no address")
+	errNoAddress = errors.New("no address in DNS response")
 	// errUnavailable is the result of an SRV record with the target "." (RFC 2782).
-	errUnavailable = errors.New("the service is marked as unavailable")
-	errTargets     = errors.New("the lookup of its targets failed")
+	errUnavailable = errors.New("service marked unavailable")
+	errTargets     = errors.New("target lookup failed")
 )
 
 // notFound reports whether err means that there is no address, as opposed to a failed lookup.
@@ -166,8 +166,8 @@ func (e *Error) cause() string {
 		return "no such host"
 	case errors.As(e.Err, &timeout) && timeout.Timeout():
 		return "lookup timed out"
-	case errors.As(e.Err, &dns) && strings.HasSuffix(dns.Err, "connection refused"): // the text has a varying port
-		return "the name server refused the connection"
+	case errors.As(e.Err, &dns) && strings.HasSuffix(dns.Err, "connection refused"): // the message contains an ephemeral port
+		return "connection refused by name server"
 	case errors.As(e.Err, &dns):
 		return dns.Err
 	default:

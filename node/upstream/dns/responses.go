@@ -70,7 +70,7 @@ func (r *responses) lower(seconds uint32) {
 	}
 }
 
-// tap returns a connection that adds the responses read from conn.
+// tap returns a connection that records the responses read from conn.
 func (r *responses) tap(conn net.Conn) net.Conn {
 	if udp, ok := conn.(*net.UDPConn); ok { // net.Resolver selects the framing by net.PacketConn
 		return packetTap{udp, r}

@@ -20,8 +20,8 @@ const (
 	// MaxLookups is the capacity of Options.Slots. Each lookup needs two sockets, and a generation may add a thousand
 	// names.
 	MaxLookups = 64
-	// firstBackoff is the maximum delay after the first failed lookup. It doubles with each failure, up to the last
-	// interval.
+	// firstBackoff is the maximum delay after the first failed lookup. It doubles with each failure, up to the
+	// last lookup interval.
 	firstBackoff = time.Second
 	// lookupTimeout allows for one retransmission, which the resolver sends after five seconds.
 	lookupTimeout = 10 * time.Second
@@ -113,7 +113,7 @@ func newWatcher(q Query, o *Options, logger *slog.Logger, changed func(*Answer))
 		resolved: make(chan struct{}), done: make(chan struct{}), refresh: make(chan struct{}, 1),
 	}
 	if q.Port == 0 {
-		w.interval = MinInterval // without endpoints there are no dials that would call Refresh
+		w.interval = MinInterval // without endpoints, no dial would trigger Refresh
 	}
 	return w
 }
@@ -278,10 +278,10 @@ func (w *Watcher) accept(found []Record, err error) {
 	found = sorted(append(found, kept...))
 	if err != nil || len(kept) > 0 {
 		if w.failures++; w.failures == 1 {
-			w.logger.Warn("backend's host name resolved for only one address family", "error", err, "addresses", shown(found))
+			w.logger.Warn("backend host name resolved for only one address family", "error", err, "addresses", shown(found))
 		}
 	} else if w.failures > 0 {
-		w.logger.Info("backend's host name resolves again", "addresses", shown(found))
+		w.logger.Info("backend host name resolves again", "addresses", shown(found))
 		w.failures = 0
 	}
 	added, removed := countAbsent(found, w.found), countAbsent(w.found, found)
@@ -290,9 +290,9 @@ func (w *Watcher) accept(found []Record, err error) {
 	}
 	switch {
 	case w.replacements == rotatingAfter:
-		w.logger.Info("backend's addresses change with every lookup; looking them up less often", "interval", MaxInterval)
+		w.logger.Info("backend addresses change with every lookup; reducing lookup rate", "interval", MaxInterval)
 	case w.replacements < rotatingAfter && w.found != nil && added+removed > 0:
-		w.logger.Info("backend's addresses have changed", "added", added, "removed", removed, "addresses", shown(found))
+		w.logger.Info("backend addresses changed", "added", added, "removed", removed, "addresses", shown(found))
 	}
 	w.found, w.foundAt, w.goneSince = found, time.Now(), time.Time{}
 }
@@ -306,17 +306,17 @@ func (w *Watcher) afterFailure(err *Error) *Answer {
 	had := len(w.found) > 0
 	switch {
 	case had && (notFound(err) && time.Since(w.goneSince) >= keepGone || errors.Is(err, errUnavailable)):
-		w.logger.Warn("backend's host name no longer exists; dropping its last addresses", "error", err, "resolved", w.foundAt)
+		w.logger.Warn("backend host name no longer exists; dropping last known addresses", "error", err, "resolved", w.foundAt)
 		w.found = nil
 	case w.failures > 1:
 	case had:
-		w.logger.Warn("cannot resolve backend's host name; its last addresses stay in use", "error", err, "addresses", shown(w.found))
+		w.logger.Warn("cannot resolve backend host name; using last known addresses", "error", err, "addresses", shown(w.found))
 	default:
-		w.logger.Warn("cannot resolve backend's host name", "error", err)
+		w.logger.Warn("cannot resolve backend host name", "error", err)
 	}
 	a := &Answer{Records: w.found, Resolved: w.foundAt, Err: err}
 	if before := w.current.Load(); before != nil && w.found != nil {
-		a.Records = before.Records // without an unused family
+		a.Records = before.Records // excludes an unused address family
 	}
 	return a
 }
@@ -332,7 +332,7 @@ func (w *Watcher) publish(a *Answer) {
 	}
 }
 
-// pause returns the time to the next lookup. Jitter only shortens it, so that no answer outlives its TTL.
+// pause returns the delay until the next lookup. Jitter only shortens it, so that no answer outlives its TTL.
 func (w *Watcher) pause() time.Duration {
 	most := w.interval
 	if w.replacements >= rotatingAfter {
@@ -368,7 +368,7 @@ func countAbsent(records, others []Record) (n int) {
 	return n
 }
 
-// shown returns the first addresses, for the log.
+// shown returns the first few addresses for logging.
 func shown(records []Record) (addresses []string) {
 	for _, r := range records[:min(len(records), 16)] {
 		addresses = append(addresses, r.Address.String())

@@ -139,7 +139,7 @@ func (p *Prober) Receive(m Received) error {
 }
 
 var (
-	errClockAhead     = errors.New("the sender's clock is more than a day ahead")
+	errClockAhead     = errors.New("sender's clock is more than a day ahead")
 	errTooManyUnknown = errors.New("too many votes on unknown checks")
 )
 
@@ -320,7 +320,7 @@ func (p *Prober) updateDistrust(now time.Time) {
 	}
 	p.distrust = distrusts
 	if distrusts {
-		p.logger.Warn("all local health probes fail while other nodes' succeed; this node's votes no longer count")
+		p.logger.Warn("all local health probes are failing while peers' probes succeed; withdrawing this node's votes")
 	} else {
 		p.logger.Info("this node's votes count again")
 	}

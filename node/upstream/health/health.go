@@ -216,7 +216,7 @@ func (p *Prober) logVerdict(b *upstream.Backend, before, v upstream.Verdict, sou
 		p.logger.Debug("backend is unhealthy for a different reason", append(about, "reason", v.Reason)...)
 	case v.State == upstream.Unhealthy:
 		p.logger.Warn("backend is unhealthy", append(about, "reason", v.Reason, "by", source.String())...)
-	case isEndpoint && before.State == upstream.Unknown: // endpoints come and go all the time
+	case isEndpoint && before.State == upstream.Unknown: // endpoint churn is routine
 		p.logger.Debug("backend is healthy", append(about, "by", source.String())...)
 	default:
 		p.logger.Info("backend is healthy", append(about, "by", source.String())...)

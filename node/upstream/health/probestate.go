@@ -77,7 +77,7 @@ type probeState struct {
 	overlapUntil  time.Time // when to stop probing after reassignment
 	standingIn    bool      // this node replaces a silent prober
 	onDuty        bool
-	eager         bool // probe until there is a verdict, whatever the rank, because clients are waiting for it
+	eager         bool // clients are waiting: probe regardless of rank until there is a verdict
 }
 
 // alone reports whether there are too few nodes for a quorum.

@@ -136,7 +136,7 @@ func (t *target) exchange(conn net.Conn) error {
 	status, body, err := readHead(bufio.NewReader(limited))
 	if err != nil {
 		if limited.N == 0 {
-			return fmt.Errorf("the response head is larger than %d KiB", maxHead>>10)
+			return fmt.Errorf("response head exceeds %d KiB", maxHead>>10)
 		}
 		return err
 	}
@@ -196,7 +196,7 @@ func readHead(in *bufio.Reader) (status int, body io.ReadCloser, err error) {
 			return resp.StatusCode, resp.Body, nil
 		}
 	}
-	return 0, nil, errors.New("only interim responses")
+	return 0, nil, errors.New("too many interim responses")
 }
 
 func (t *target) expects(status int) bool {

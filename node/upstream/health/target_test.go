@@ -197,14 +197,14 @@ func TestHTTPProbeOfUnusualResponses(t *testing.T) {
 	const ok = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 	for name, c := range map[string]struct{ response, want string }{
 		"interim responses first": {"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + ok, ""},
-		"only interim responses":  {strings.Repeat("HTTP/1.1 102 Processing\r\n\r\n", 20), "only interim responses"},
+		"only interim responses":  {strings.Repeat("HTTP/1.1 102 Processing\r\n\r\n", 20), "too many interim responses"},
 		"body cut short":          {"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf", ""},
 		"HTTP/1.0":                {"HTTP/1.0 200 OK\r\n\r\nbody", ""},
 		"nothing":                 {"", "connection closed without a response"},
 		"half a head":             {"HTTP/1.1 200 OK\r\nA: b", "connection closed without a response"},
 		"another protocol":        {"SSH-2.0-OpenSSH_9.6\r\n", "the response is not HTTP"},
 		"bad status":              {"HTTP/1.1 abc\r\n\r\n", "the response is not HTTP"},
-		"endless head":            {"HTTP/1.1 200 OK\r\nA: " + strings.Repeat("a", 100<<10), "the response head is larger than 64 KiB"},
+		"endless head":            {"HTTP/1.1 200 OK\r\nA: " + strings.Repeat("a", 100<<10), "response head exceeds 64 KiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := try(t, listen(t, responds(c.response)), httpCheck("/"), nil); got != c.want {

@@ -126,7 +126,7 @@ func TestWebSocketProbeOfUnusualBackends(t *testing.T) {
 		"another upgrade":     {listen(t, responds("HTTP/1.1 101 Switching Protocols\r\nUpgrade: foo\r\nConnection: Upgrade\r\n\r\n")), "invalid response to the WebSocket handshake"},
 		"another protocol":    {listen(t, responds("SSH-2.0-OpenSSH_9.6\r\n")), "the response is not HTTP"},
 		"nothing":             {listen(t, responds("")), "connection closed without a response"},
-		"endless head":        {listen(t, responds("HTTP/1.1 101 Switching Protocols\r\nA: "+strings.Repeat("a", 100<<10))), "the response head is larger than 64 KiB"},
+		"endless head":        {listen(t, responds("HTTP/1.1 101 Switching Protocols\r\nA: "+strings.Repeat("a", 100<<10))), "response head exceeds 64 KiB"},
 		"hangs up":            {listen(t, upgrades(func(c net.Conn, in *bufio.Reader) { c.(*net.TCPConn).CloseWrite(); io.Copy(io.Discard, in) })), "connection closed before the pong"},
 		"closes":              {listen(t, upgrades(frames("\x88\x02\x03\xf3"))), "closed with 1011 before the pong"},
 		"wrong pong":          {listen(t, upgrades(frames("\x8a\x01x\x88\x02\x03\xe8"))), "closed with 1000 before the pong"},

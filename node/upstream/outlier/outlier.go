@@ -171,7 +171,7 @@ func (d *Detector) observeFailure(r *Record, o Outcome, now time.Time) bool {
 	case p.FailurePercent > 0 && total >= p.MinimumRequests && uint64(failed)*100 >= uint64(total)*uint64(p.FailurePercent):
 		reason = fmt.Sprintf("%d of %d requests failed", min(failed, total), total)
 	case o == ErrorResponse && now.Before(r.suspectUntil):
-		reason = "a failure, after another node ejected the backend"
+		reason = "failed after ejection by another node"
 	default:
 		return false
 	}

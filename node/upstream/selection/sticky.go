@@ -114,9 +114,9 @@ func newSticky(s *resourcev1.Sticky, pools ...*upstream.Pool) *sticky {
 // It omits the route, so that it works across routes to the same backends, such as a page and its WebSocket,
 // and survives renames.
 //
-// An endpoint's token is its backend's key and its own, encrypted as one AES block, so that nothing is recomputed
-// when endpoints change. The sole address of a host name keeps the name's token, which nodes of 0.2.0 understand
-// and which survives a change of address.
+// An endpoint's token consists of its backend's key and its own key, encrypted as one AES block, so that
+// nothing is recomputed when endpoints change. The sole address of a host name keeps the name's token, which
+// 0.2.0 nodes understand and which survives a change of address.
 type token [sha256.Size / 2]byte
 
 var tokenLength = base64.RawURLEncoding.EncodedLen(len(token{}))

@@ -21,14 +21,14 @@ var (
 	ErrRetired = errors.New("connection no longer accepts streams")
 	// ErrUnprocessed is wrapped by errors that guarantee the server did not process the request (RFC 9113
 	// section 8.7).
-	ErrUnprocessed = errors.New("the server did not process the request")
+	ErrUnprocessed = errors.New("server did not process the request")
 	// ErrDeclined means that the server sent REFUSED_STREAM or a graceful GOAWAY, and may accept the request
 	// later or on another connection. It wraps [ErrUnprocessed].
 	ErrDeclined = fmt.Errorf("%w", ErrUnprocessed)
 	// ErrNeedsHTTP1 means that the server sent HTTP_1_1_REQUIRED. It wraps [ErrUnprocessed].
-	ErrNeedsHTTP1 = fmt.Errorf("the server requires HTTP/1.1: %w", ErrUnprocessed)
+	ErrNeedsHTTP1 = fmt.Errorf("server requires HTTP/1.1: %w", ErrUnprocessed)
 	// ErrNotHTTP2 means that the server responded with another protocol.
-	ErrNotHTTP2 = errors.New("the server does not speak HTTP/2")
+	ErrNotHTTP2 = errors.New("server does not speak HTTP/2")
 	// ErrHeaderTooLarge means that the request was not sent because its headers exceed the server's limit.
 	ErrHeaderTooLarge = errors.New("request headers exceed the server's limit")
 	// ErrClosed means that Close was called.
@@ -43,7 +43,7 @@ type ResetError struct{ Code ErrorCode }
 
 func (e *ResetError) Error() string { return "stream reset by peer: " + e.Code.String() }
 
-// Unwrap returns [ErrDeclined] or [ErrNeedsHTTP1] if the server has refused the stream.
+// Unwrap returns [ErrDeclined] or [ErrNeedsHTTP1] if the server refused the stream.
 func (e *ResetError) Unwrap() error { return refusal(e.Code) }
 
 // refusal returns the error for a code that guarantees the request was not processed, or nil for any other

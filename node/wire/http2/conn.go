@@ -84,7 +84,7 @@ func (c *Conn) writeHead(p []byte) (int, error) {
 		if err == http1.HeadTooLong || err == http1.TooManyFields { // the limits include headers added by the node
 			err = ErrHeaderTooLarge
 		}
-		err = fmt.Errorf("translate the request to HTTP/2: %w", err)
+		err = fmt.Errorf("translate request to HTTP/2: %w", err)
 		c.stream.Fail(err)
 		return 0, err
 	case n == 0:
@@ -250,7 +250,7 @@ func (c *Conn) readHead(wait bool) error {
 			c.out, err = http1.AppendField(c.out, name, trim(value))
 		}
 		if err != nil {
-			c.out, c.failed = c.out[:0], fmt.Errorf("translate the response from HTTP/2: %w", err)
+			c.out, c.failed = c.out[:0], fmt.Errorf("translate response from HTTP/2: %w", err)
 			return c.failed
 		}
 	}
@@ -335,7 +335,7 @@ func (c *Conn) endChunks() (err error) {
 				continue // as HTTP/1.1 trailers, they would make the whole response invalid
 			}
 			if c.out, err = http1.AppendField(c.out, name, trim(value)); err != nil {
-				c.out, c.failed = c.out[:0], fmt.Errorf("translate the trailers from HTTP/2: %w", err)
+				c.out, c.failed = c.out[:0], fmt.Errorf("translate trailers from HTTP/2: %w", err)
 				return c.failed
 			}
 		}

@@ -111,7 +111,7 @@ func (c *endpoint) handleSettings(h frameHeader, payload []byte) error {
 			}
 		case settingInitialWindowSize:
 			if value > maxWindow {
-				return &connectionError{FlowControlError, "SETTINGS_INITIAL_WINDOW_SIZE is too large"}
+				return &connectionError{FlowControlError, "SETTINGS_INITIAL_WINDOW_SIZE too large"}
 			}
 			window = int64(value)
 		}
@@ -163,7 +163,7 @@ func (c *endpoint) handleGoAway(h frameHeader, payload []byte) error {
 	case h.stream != 0:
 		return protocolError("GOAWAY on a non-zero stream")
 	case len(payload) < 8:
-		return &connectionError{FrameSizeError, "GOAWAY is too short"}
+		return &connectionError{FrameSizeError, "GOAWAY too short"}
 	}
 	if c.server != nil {
 		c.server.goAway() // some clients wait for the server to close

@@ -212,7 +212,7 @@ func (c *endpoint) handleHeaders(h frameHeader, payload []byte) error {
 		s.selfDependent = false
 		if h.has(flagPriority) {
 			if len(payload) < prioritySize {
-				return &connectionError{FrameSizeError, "HEADERS is too short"}
+				return &connectionError{FrameSizeError, "HEADERS too short"}
 			}
 			s.selfDependent = dependency(payload) == h.stream
 			payload = payload[prioritySize:]

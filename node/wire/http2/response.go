@@ -25,13 +25,13 @@ func (s *Stream) receiveSection(in *section) {
 		s.abort(ProtocolError, err)
 		return
 	case status < 200 && in.end:
-		s.abort(ProtocolError, errors.New("the response ended with a 1xx status"))
+		s.abort(ProtocolError, errors.New("response ended with a 1xx status"))
 		return
 	case len(s.heads) >= maxInterims:
 		s.abort(EnhanceYourCalm, errors.New("too many 1xx responses"))
 		return
 	case s.final && (!in.end || s.ended):
-		s.abort(ProtocolError, errors.New("unexpected header section in the response body"))
+		s.abort(ProtocolError, errors.New("unexpected header section in response body"))
 		return
 	case s.final:
 		s.trailer = in.fields
