@@ -38,14 +38,16 @@ func TestClientsAreFilteredByAddress(t *testing.T) {
 	s.Files = map[string]string{"more": "2001:db8::/32", "bad": "192.0.2.66\n198.51.100.0/24"}
 	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, s)
 	for address, status := range map[string]int{
-		"192.0.2.1": 200, "192.0.2.66": 403, "198.51.100.1": 403, "203.0.113.1": 403, "2001:db8::1": 200, "::ffff:192.0.2.1": 200, "::ffff:192.0.2.66": 403,
+		"192.0.2.1": 200, "192.0.2.66": 403, "198.51.100.1": 403, "203.0.113.1": 403,
+		"2001:db8::1": 200, "::ffff:192.0.2.1": 200, "::ffff:192.0.2.66": 403,
 		"192.0.2.1, 192.0.2.66": 403, // only the address that the trusted proxy has seen counts
 	} {
 		got := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: "+address+"\r\n\r\n")
 		if !strings.HasPrefix(got, fmt.Sprintf("HTTP/1.1 %d ", status)) {
 			t.Errorf("%s: %s, want %d", address, Lines(got)[0], status)
 		}
-		e := p.Proxy.Explain(p, []byte("GET / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: "+strings.TrimPrefix(address, "192.0.2.1, ")+"\r\n\r\n"), false)
+		e := p.Proxy.Explain(p,
+			[]byte("GET / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: "+strings.TrimPrefix(address, "192.0.2.1, ")+"\r\n\r\n"), false)
 		if (e.EndedBy == "ip") != (status == 403) {
 			t.Errorf("%s: explained as %+v", address, e)
 		}
@@ -100,7 +102,8 @@ func TestGRPCCallIsRejectedWithGRPCStatus(t *testing.T) {
 			kind = "application/grpc-web"
 		}
 		got := p.RoundTrip(t, "POST "+path+" HTTP/1.1\r\nHost: x\r\nContent-Type: "+kind+"\r\nConnection: close\r\n\r\n")
-		if !strings.HasPrefix(got, "HTTP/1.1 200") || !strings.Contains(strings.ToLower(got), "grpc-status: "+want+"\r\n") { // for gRPC-Web in the body
+		// gRPC-Web carries the status in the body.
+		if !strings.HasPrefix(got, "HTTP/1.1 200") || !strings.Contains(strings.ToLower(got), "grpc-status: "+want+"\r\n") {
 			t.Errorf("%s: %s, want status %s", path, got, want)
 		}
 	}
@@ -120,7 +123,9 @@ func serviceFor(t *testing.T) *resourcev1.Auth {
 		w.Header().Set("X-Forwarded-User", "ann")
 	}))
 	t.Cleanup(s.Close)
-	return &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: s.URL, ResponseHeaders: []string{"X-Forwarded-User", "X-Groups"}}}}
+	return &resourcev1.Auth{Method: &resourcev1.Auth_Forward{
+		Forward: &resourcev1.ForwardAuth{Url: s.URL, ResponseHeaders: []string{"X-Forwarded-User", "X-Groups"}},
+	}}
 }
 
 func TestAuthServiceResponseReachesTheClient(t *testing.T) {
@@ -130,7 +135,8 @@ func TestAuthServiceResponseReachesTheClient(t *testing.T) {
 	for _, method := range []string{"GET", "HEAD", "GET"} { // the connection stays open
 		w.Send(method + " / HTTP/1.1\r\nHost: x\r\n\r\n")
 		res, body, err := w.ReadResponse(method)
-		if err != nil || res.StatusCode != 302 || res.Header.Get("Location") != "/login" || !slices.Equal(res.Header["Set-Cookie"], []string{"csrf=1", "old="}) || (body == "log in") != (method == "GET") {
+		if err != nil || res.StatusCode != 302 || res.Header.Get("Location") != "/login" ||
+			!slices.Equal(res.Header["Set-Cookie"], []string{"csrf=1", "old="}) || (body == "log in") != (method == "GET") {
 			t.Errorf("%s: %v %q %v", method, res, body, err)
 		}
 	}
@@ -142,12 +148,14 @@ func TestAuthServiceHeadersCannotBeForged(t *testing.T) {
 	s.Route.Auth = serviceFor(t)
 	p := Start(t, s)
 	const forged = "x-forwarded-user: root\r\nX-Groups: admin\r\nX_Groups: admin\r\n"
-	got := p.RoundTrip(t, "POST / HTTP/1.1\r\nHost: x\r\nCookie: in=1\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n"+forged+"\r\n1\r\na\r\n0\r\n"+forged+"\r\n")
+	got := p.RoundTrip(t, "POST / HTTP/1.1\r\nHost: x\r\nCookie: in=1\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n"+
+		forged+"\r\n1\r\na\r\n0\r\n"+forged+"\r\n")
 	if cookies := Fields(got, "Set-Cookie"); !slices.Equal(cookies, []string{"in=2"}) {
 		t.Errorf("the client got %s", got)
 	}
 	r := <-b.Complete
-	if users := r.Header["X-Forwarded-User"]; !slices.Equal(users, []string{"ann"}) || r.Header["X-Groups"] != nil || r.Header["X_groups"] != nil || len(r.Trailer) != 0 {
+	if users := r.Header["X-Forwarded-User"]; !slices.Equal(users, []string{"ann"}) ||
+		r.Header["X-Groups"] != nil || r.Header["X_groups"] != nil || len(r.Trailer) != 0 {
 		t.Errorf("the backend got %v and %v", r.Header, r.Trailer)
 	}
 }
@@ -167,7 +175,9 @@ func TestAuthServiceCookieIsInEveryResponse(t *testing.T) {
 }
 
 func TestAuthServiceFailureIsRecorded(t *testing.T) {
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) }))
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusInternalServerError)
+	}))
 	t.Cleanup(s.Close)
 	site := allowing("https://a", RootSite(1))
 	site.Route.Auth = &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: s.URL}}}
@@ -206,10 +216,13 @@ func TestAuthServiceLoopTerminates(t *testing.T) {
 	}))
 	t.Cleanup(s.Close)
 	site := RootSite(1)
-	site.Route.Auth = &resourcev1.Auth{Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: s.URL, RequestHeaders: []string{"Cookie"}}}}
+	site.Route.Auth = &resourcev1.Auth{
+		Method: &resourcev1.Auth_Forward{Forward: &resourcev1.ForwardAuth{Url: s.URL, RequestHeaders: []string{"Cookie"}}},
+	}
 	p := Start(t, site)
 	proxy.Store(p)
-	if got := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 508 ") || calls.Load() > 16 {
+	if got := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 508 ") ||
+		calls.Load() > 16 {
 		t.Errorf("after %d calls: %s", calls.Load(), got)
 	}
 }

@@ -19,7 +19,8 @@ func TestPoliciesApplyInOrder(t *testing.T) {
 		t.Errorf("explained as %+v", e)
 	}
 	for _, status := range []string{"400", "400", "429"} {
-		if got := p.RoundTrip(t, "GET /a../x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+status) {
+		if got := p.RoundTrip(t,
+			"GET /a../x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+status) {
 			t.Errorf("got %q, want %s", Lines(got)[0], status)
 		}
 	}

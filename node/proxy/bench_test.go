@@ -21,11 +21,13 @@ const browserHead = "Connection: keep-alive\r\n" +
 	"sec-ch-ua: \"Chromium\";v=\"130\", \"Google Chrome\";v=\"130\", \"Not?A_Brand\";v=\"99\"\r\n" +
 	"sec-ch-ua-mobile: ?0\r\nsec-ch-ua-platform: \"Linux\"\r\nUpgrade-Insecure-Requests: 1\r\n" +
 	"User-Agent: Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/130.0.0.0 Safari/537.36\r\n" +
-	"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,image/apng,*/*;q=0.8,application/signed-exchange;v=b3;q=0.7\r\n" +
+	"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,image/apng," +
+	"*/*;q=0.8,application/signed-exchange;v=b3;q=0.7\r\n" +
 	"Sec-Fetch-Site: same-origin\r\nSec-Fetch-Mode: navigate\r\nSec-Fetch-User: ?1\r\nSec-Fetch-Dest: document\r\n" +
 	"Referer: https://www.example.com/catalogue/books?page=3&sort=price\r\n" +
 	"Accept-Encoding: gzip, deflate, br, zstd\r\nAccept-Language: en-GB,en-US;q=0.9,en;q=0.8,de;q=0.7\r\n" +
-	"Cookie: session=9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08; theme=dark; consent=analytics%3D1%26marketing%3D0; " +
+	"Cookie: session=9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08; " +
+	"theme=dark; consent=analytics%3D1%26marketing%3D0; " +
 	"_ga=GA1.1.1234567890.1730000000; _ga_ABCDEFGHIJ=GS1.1.1730000000.5.1.1730000123.0.0.0\r\n" +
 	"If-None-Match: W/\"5e8c-18f0c1d2a40\"\r\nIf-Modified-Since: Fri, 01 Nov 2024 10:00:00 GMT\r\nCache-Control: max-age=0\r\nDNT: 1\r\n"
 
@@ -50,7 +52,11 @@ var loads = []load{
 	{"chunked response", "GET /api HTTP/1.1\r\nHost: example.com\r\n\r\n", 0,
 		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n400\r\n" + strings.Repeat("x", 1024) + "\r\n0\r\n\r\n"},
 	{"small POST", "POST /api HTTP/1.1\r\nHost: example.com\r\nContent-Length: 100\r\n\r\n" + strings.Repeat("x", 100), 100, Sized("done")},
-	{"64KiB upload", "POST /api HTTP/1.1\r\nHost: example.com\r\nContent-Length: 65536\r\n\r\n" + strings.Repeat("x", 64<<10), 64 << 10, Sized("done")},
+	{
+		"64KiB upload",
+		"POST /api HTTP/1.1\r\nHost: example.com\r\nContent-Length: 65536\r\n\r\n" + strings.Repeat("x", 64<<10),
+		64 << 10, Sized("done"),
+	},
 }
 
 var headEnd = []byte("\r\n\r\n")

@@ -22,8 +22,10 @@ import (
 
 // sizes are body sizes around the limits of buffers and reads, and around those where a chunk size gets another digit.
 var sizes = []int{
-	0, 1, 2, 15, 16, 255, 256, 4095, 4096, 4097, proxy.ClientBufferSize - 1000, proxy.ClientBufferSize - 1, proxy.ClientBufferSize, proxy.ClientBufferSize + 1,
-	proxy.BackendBufferSize - proxy.Headroom - 1, proxy.BackendBufferSize - proxy.Headroom, proxy.BackendBufferSize - proxy.Headroom + 1, proxy.BackendBufferSize - 1, proxy.BackendBufferSize, proxy.BackendBufferSize + 1,
+	0, 1, 2, 15, 16, 255, 256, 4095, 4096, 4097, proxy.ClientBufferSize - 1000,
+	proxy.ClientBufferSize - 1, proxy.ClientBufferSize, proxy.ClientBufferSize + 1,
+	proxy.BackendBufferSize - proxy.Headroom - 1, proxy.BackendBufferSize - proxy.Headroom,
+	proxy.BackendBufferSize - proxy.Headroom + 1, proxy.BackendBufferSize - 1, proxy.BackendBufferSize, proxy.BackendBufferSize + 1,
 	64<<10 - 1, 64 << 10, 64<<10 + 1, 1 << 20,
 }
 
@@ -133,12 +135,14 @@ func TestForbiddenTrailersAreDropped(t *testing.T) {
 		w.ReadString(len("3\r\nabc\r\n0\r\n"))
 		trailers, _ := nodetest.ReadHead(w.In)
 		got <- trailers
-		io.WriteString(w, "HTTP/1.1 200 OK\r\nConnection: x-named\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"+dropped+"X-Kept: 2\r\n\r\n")
+		io.WriteString(w, "HTTP/1.1 200 OK\r\nConnection: x-named\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"+
+			dropped+"X-Kept: 2\r\n\r\n")
 		w.Request()
 	})
 	p := Start(t, RootSite(b.Port()))
 	w := Connect(t, p)
-	w.Send("POST / HTTP/1.1\r\nHost: x\r\nConnection: x-named\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n" + dropped + "X-Kept: 1\r\n\r\n")
+	w.Send("POST / HTTP/1.1\r\nHost: x\r\nConnection: x-named\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n" +
+		dropped + "X-Kept: 1\r\n\r\n")
 	w.Head("HTTP/1.1 200 ")
 	w.ReadString(len("3\r\nabc\r\n0\r\n"))
 	trailers, err := nodetest.ReadHead(w.In)
@@ -155,7 +159,9 @@ func TestForbiddenTrailersAreDropped(t *testing.T) {
 }
 
 func TestInvalidTrailersAreRejected(t *testing.T) {
-	for _, trailer := range []string{"Content-Length: 5", "Transfer-Encoding: chunked", "Host: y", "X: a\x00b", "X : y", " folded", "X: a\rb"} {
+	for _, trailer := range []string{
+		"Content-Length: 5", "Transfer-Encoding: chunked", "Host: y", "X: a\x00b", "X : y", " folded", "X: a\rb",
+	} {
 		b, _ := Scripted(t, func(w *Wire) {
 			if _, body, ok := w.Request(); ok {
 				t.Errorf("%q: the backend received a complete request with the body %q", trailer, body)
@@ -172,7 +178,8 @@ func TestInvalidTrailersAreRejected(t *testing.T) {
 			continue // accepted in a response
 		}
 		// The same trailer in a response.
-		p = Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"+trailer+"\r\n\r\n").Port()))
+		p = Start(t, RootSite(Answering(t,
+			"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"+trailer+"\r\n\r\n").Port()))
 		w = Connect(t, p)
 		w.Send(RawGet("/"))
 		if res, body, err := w.ReadResponse("GET"); err == nil && res.StatusCode != 502 {
@@ -188,15 +195,23 @@ func TestHTTP10KeepAlive(t *testing.T) {
 		request, response, want string
 		closes                  bool
 	}{
-		"length":                   {"", Sized("abc"), "abc", true},
-		"length, keep-alive":       {"Connection: keep-alive\r\n", Sized("abc"), "abc", false},
-		"chunks":                   {"", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1;x\r\na\r\n2\r\nbc\r\n0\r\nX-T: 1\r\n\r\n", "abc", true},
-		"chunks, keep-alive":       {"Connection: keep-alive\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n", "abc", true},
-		"until close":              {"", "HTTP/1.1 200 OK\r\n\r\nabc", "abc", true},
-		"until close, keep-alive":  {"Connection: keep-alive\r\n", "HTTP/1.1 200 OK\r\n\r\nabc", "abc", true},
-		"empty, keep-alive":        {"Connection: keep-alive\r\n", EmptyAnswer, "", false},
-		"204, keep-alive":          {"Connection: keep-alive\r\n", "HTTP/1.1 204 No Content\r\n\r\n", "", false},
-		"empty chunks, keep-alive": {"Connection: keep-alive\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "", true},
+		"length":             {"", Sized("abc"), "abc", true},
+		"length, keep-alive": {"Connection: keep-alive\r\n", Sized("abc"), "abc", false},
+		"chunks": {
+			"", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1;x\r\na\r\n2\r\nbc\r\n0\r\nX-T: 1\r\n\r\n",
+			"abc", true,
+		},
+		"chunks, keep-alive": {
+			"Connection: keep-alive\r\n",
+			"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n", "abc", true,
+		},
+		"until close":             {"", "HTTP/1.1 200 OK\r\n\r\nabc", "abc", true},
+		"until close, keep-alive": {"Connection: keep-alive\r\n", "HTTP/1.1 200 OK\r\n\r\nabc", "abc", true},
+		"empty, keep-alive":       {"Connection: keep-alive\r\n", EmptyAnswer, "", false},
+		"204, keep-alive":         {"Connection: keep-alive\r\n", "HTTP/1.1 204 No Content\r\n\r\n", "", false},
+		"empty chunks, keep-alive": {
+			"Connection: keep-alive\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "", true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := Start(t, RootSite(Answering(t, c.response).Port()))

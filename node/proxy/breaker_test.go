@@ -78,7 +78,8 @@ func TestRequestOverTheLimitGets503AtOnce(t *testing.T) {
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 	<-g.reached
 	res, body := Get(t, client(t, nil), p.URL("/2"))
-	if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get("Retry-After") != "1" || !strings.Contains(body, "Too many requests are in progress.") {
+	if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get("Retry-After") != "1" ||
+		!strings.Contains(body, "Too many requests are in progress.") {
 		t.Errorf("%s, Retry-After %q, body %q, want 503 and 1", res.Status, res.Header.Get("Retry-After"), body)
 	}
 	close(g.open)
@@ -129,12 +130,15 @@ func TestPendingRequestIsSentWhenAnotherEnds(t *testing.T) {
 
 func TestPendingRequestTimesOut(t *testing.T) {
 	g := newGate(t)
-	s := bounded(&resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 2, PendingTimeout: durationpb.New(time.Millisecond)}, RootSite(g.port))
+	s := bounded(&resourcev1.CircuitBreaker{
+		MaxRequests: 1, MaxPending: 2, PendingTimeout: durationpb.New(time.Millisecond),
+	}, RootSite(g.port))
 	p := Start(t, s)
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 	<-g.reached
 	res, body := Get(t, client(t, nil), p.URL("/2"))
-	if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get("Retry-After") != "1" || !strings.Contains(body, "timed out in the queue") {
+	if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get("Retry-After") != "1" ||
+		!strings.Contains(body, "timed out in the queue") {
 		t.Errorf("%s with the body %q, want 503 for a timeout in the queue", res.Status, body)
 	}
 	waitForOccupancy(t, p, upstream.Occupancy{Requests: 1, Expired: 1})
@@ -205,7 +209,8 @@ func TestTunnelHoldsItsPermitUntilItEnds(t *testing.T) {
 func TestRetryTakesAPermitOfItsBackend(t *testing.T) {
 	bad, _ := answers(t, 503)
 	g := newGate(t)
-	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1, MaxRequests: 2, MaxPending: 5}, again(upTo(1), RootSite(bad, g.port))))
+	p := Start(t, bounded(&resourcev1.CircuitBreaker{MaxConnections: 1, MaxRequests: 2, MaxPending: 5},
+		again(upTo(1), RootSite(bad, g.port))))
 	first := begin(t, t.Context(), client(t, nil), p.URL("/1"))
 	<-g.reached
 	if r, b := p.Occupancy(), p.Backends[0]; r.Requests != 1 || b.InFlight() != 0 {
@@ -248,7 +253,8 @@ func TestStickyClientKeepsItsCookieWhileItsBackendIsFull(t *testing.T) {
 	}
 	res, _ := Get(t, client(t, nil), p.URL("/3"), "Cookie", mine)
 	if res.StatusCode != 200 || res.Header.Get("X-Status") != "200" || res.Header.Get("Set-Cookie") != "" {
-		t.Errorf("%s with Set-Cookie %q, want a response of the other backend without a new cookie", res.Status, res.Header.Get("Set-Cookie"))
+		t.Errorf("%s with Set-Cookie %q, want a response of the other backend without a new cookie",
+			res.Status, res.Header.Get("Set-Cookie"))
 	}
 	close(g.open)
 	if res := <-busy; res.StatusCode != 200 || res.Header.Get("Set-Cookie") != "" {

@@ -96,7 +96,8 @@ func TestInvalidResponsesBecome502(t *testing.T) {
 			p := Start(t, RootSite(b.Port()))
 			w := Connect(t, p)
 			w.Send("POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
-			if res, body, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 502 || res.Close || res.Header.Get("Set-Cookie") != "" {
+			if res, body, err := w.ReadResponse("POST"); err != nil ||
+				res.StatusCode != 502 || res.Close || res.Header.Get("Set-Cookie") != "" {
 				t.Errorf("response %v with the body %q, want 502 without Connection: close; error %v", res, body, err)
 			}
 			Wait(t, "the backend's connection ends", ended)
@@ -160,26 +161,38 @@ func TestInvalidRequestsNeverReachTheBackend(t *testing.T) {
 		"9112-6.1 TE.TE comma":                             {post("Transfer-Encoding: ,chunked", chunks), 400},
 		"9112-6.1 TE.TE semicolon":                         {post("Transfer-Encoding: chunked;x", chunks), 400},
 		"9112-6.1 TE.TE twice":                             {post("Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked", chunks), 400},
-		"9112-6.1 TE.TE twice, in another case":            {post("Transfer-Encoding: chunked\r\ntransfer-encoding: identity", chunks), 400},
-		"9112-6.1 TE.TE in one list":                       {post("Transfer-Encoding: chunked, identity", chunks), 400},
-		"9112-6.1 TE.TE hidden by a CR":                    {post("X: a\rTransfer-Encoding: chunked", chunks), 400},
-		"9112-6.1 TE.TE hidden by a LF":                    {post("X: a\nTransfer-Encoding: chunked", chunks), 400},
-		"9112-6.1 TE.TE in a folded line":                  {post("X: a\r\n Transfer-Encoding: chunked", chunks), 400},
-		"9112-6.1 TE.TE folded":                            {post("Transfer-Encoding:\r\n chunked", chunks), 400},
-		"9112-6.1 TE.TE empty":                             {post("Transfer-Encoding:", chunks), 400},
-		"9112-6.1 unknown coding":                          {post("Transfer-Encoding: gzip, chunked", chunks), 501},
-		"9112-6.1 TE.TE similar to chunked":                {post("Transfer-Encoding: xchunked", chunks), 501},
-		"9112-6.1 TE.TE identity":                          {post("Transfer-Encoding: identity", chunks), 501},
-		"9112-6.1 chunks in HTTP/1.0":                      {"POST / HTTP/1.0\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400},
-		"9112-6.1 chunks in HTTP/1.0 with keep-alive":      {"POST / HTTP/1.0\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400},
-		"9110-10.1.1 unknown expectation":                  {post("Expect: y 100-continue\r\nContent-Length: 5", "abcde"), 417},
-		"9110-7.6.1 invalid connection option":             {post("Connection: close;x\r\nContent-Length: 5", "abcde"), 400},
-		"9112-3 HTTP/0.9":                                  {"GET /\r\n\r\n", 400},
-		"9110-2.5 HTTP/3":                                  {"GET / HTTP/3.0\r\nHost: x\r\n\r\n", 505},
-		"9112-3 long target":                               {"GET /" + strings.Repeat("a", http1.MaxTarget) + " HTTP/1.1\r\nHost: x\r\n\r\n", 414},
-		"9112-3 long method":                               {strings.Repeat("M", http1.MaxMethod+1) + " / HTTP/1.1\r\nHost: x\r\n\r\n", 501},
-		"6585-5 many fields":                               {"GET / HTTP/1.1\r\nHost: x\r\n" + strings.Repeat("A: b\r\n", http1.MaxFields) + "\r\n", 431},
-		"TLS":                                              {"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", 400},
+		"9112-6.1 TE.TE twice, in another case": {
+			post("Transfer-Encoding: chunked\r\ntransfer-encoding: identity", chunks), 400,
+		},
+		"9112-6.1 TE.TE in one list":        {post("Transfer-Encoding: chunked, identity", chunks), 400},
+		"9112-6.1 TE.TE hidden by a CR":     {post("X: a\rTransfer-Encoding: chunked", chunks), 400},
+		"9112-6.1 TE.TE hidden by a LF":     {post("X: a\nTransfer-Encoding: chunked", chunks), 400},
+		"9112-6.1 TE.TE in a folded line":   {post("X: a\r\n Transfer-Encoding: chunked", chunks), 400},
+		"9112-6.1 TE.TE folded":             {post("Transfer-Encoding:\r\n chunked", chunks), 400},
+		"9112-6.1 TE.TE empty":              {post("Transfer-Encoding:", chunks), 400},
+		"9112-6.1 unknown coding":           {post("Transfer-Encoding: gzip, chunked", chunks), 501},
+		"9112-6.1 TE.TE similar to chunked": {post("Transfer-Encoding: xchunked", chunks), 501},
+		"9112-6.1 TE.TE identity":           {post("Transfer-Encoding: identity", chunks), 501},
+		"9112-6.1 chunks in HTTP/1.0": {
+			"POST / HTTP/1.0\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400,
+		},
+		"9112-6.1 chunks in HTTP/1.0 with keep-alive": {
+			"POST / HTTP/1.0\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400,
+		},
+		"9110-10.1.1 unknown expectation":      {post("Expect: y 100-continue\r\nContent-Length: 5", "abcde"), 417},
+		"9110-7.6.1 invalid connection option": {post("Connection: close;x\r\nContent-Length: 5", "abcde"), 400},
+		"9112-3 HTTP/0.9":                      {"GET /\r\n\r\n", 400},
+		"9110-2.5 HTTP/3":                      {"GET / HTTP/3.0\r\nHost: x\r\n\r\n", 505},
+		"9112-3 long target": {
+			"GET /" + strings.Repeat("a", http1.MaxTarget) + " HTTP/1.1\r\nHost: x\r\n\r\n", 414,
+		},
+		"9112-3 long method": {
+			strings.Repeat("M", http1.MaxMethod+1) + " / HTTP/1.1\r\nHost: x\r\n\r\n", 501,
+		},
+		"6585-5 many fields": {
+			"GET / HTTP/1.1\r\nHost: x\r\n" + strings.Repeat("A: b\r\n", http1.MaxFields) + "\r\n", 431,
+		},
+		"TLS": {"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", 400},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := nodetest.NewRecorder(t, EmptyAnswer)
@@ -260,16 +273,29 @@ func TestErrorForInvalidHeadHasTheAcceptedType(t *testing.T) {
 		head, kind string
 		status     int
 	}{
-		"too long, JSON":             {"GET / HTTP/1.1\r\nHost: x\r\naccept: application/json\r\nX: " + strings.Repeat("x", http1.MaxHead) + "\r\n\r\n", "application/json", 431},
-		"too long, HTML":             {"\r\nGET / HTTP/1.1\r\nHost: x\r\nAccept: text/html\r\nX: " + strings.Repeat("x", http1.MaxHead) + "\r\n\r\n", "text/html; charset=utf-8", 431},
-		"too long, no Accept":        {"GET / HTTP/1.1\r\nHost: x\r\nX: " + strings.Repeat("x", http1.MaxHead) + "\r\n\r\n", "text/plain; charset=utf-8", 431},
-		"malformed":                  {"GET / HTTP/1.1\r\nHost : x\r\nAccept: application/json\r\n\r\n", "application/json", 400},
-		"Accept in the next request": {"GET / HTTP/1.1\r\nHost : x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\nAccept: application/json\r\n\r\n", "text/plain; charset=utf-8", 400},
+		"too long, JSON": {
+			"GET / HTTP/1.1\r\nHost: x\r\naccept: application/json\r\nX: " + strings.Repeat("x", http1.MaxHead) + "\r\n\r\n",
+			"application/json", 431,
+		},
+		"too long, HTML": {
+			"\r\nGET / HTTP/1.1\r\nHost: x\r\nAccept: text/html\r\nX: " + strings.Repeat("x", http1.MaxHead) + "\r\n\r\n",
+			"text/html; charset=utf-8", 431,
+		},
+		"too long, no Accept": {
+			"GET / HTTP/1.1\r\nHost: x\r\nX: " + strings.Repeat("x", http1.MaxHead) + "\r\n\r\n",
+			"text/plain; charset=utf-8", 431,
+		},
+		"malformed": {"GET / HTTP/1.1\r\nHost : x\r\nAccept: application/json\r\n\r\n", "application/json", 400},
+		"Accept in the next request": {
+			"GET / HTTP/1.1\r\nHost : x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\nAccept: application/json\r\n\r\n",
+			"text/plain; charset=utf-8", 400,
+		},
 	} {
 		w := Connect(t, p)
 		go io.WriteString(w, c.head) // the response may arrive before the whole head is sent
 		res, body, err := w.ReadResponse("GET")
-		if err != nil || res.StatusCode != c.status || res.Header.Get("Content-Type") != c.kind || !strings.Contains(body, res.Header.Get("X-Request-Id")) {
+		if err != nil || res.StatusCode != c.status || res.Header.Get("Content-Type") != c.kind ||
+			!strings.Contains(body, res.Header.Get("X-Request-Id")) {
 			t.Errorf("%s: response %v with the body %q, want %d and %s; error %v", name, res, body, c.status, c.kind, err)
 		}
 	}

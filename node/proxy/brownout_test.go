@@ -89,7 +89,8 @@ func TestRetryBudgetLimitsTheLoadOfAnOutage(t *testing.T) {
 	for _, o := range outages {
 		t.Run(o.name, func(t *testing.T) {
 			report := func(how string, failed, extra int) {
-				t.Logf("%-18s %5.1f %% of the requests fail, retries add %5.1f %% to the load", how, float64(failed)*100/requests, float64(extra)*100/requests)
+				t.Logf("%-18s %5.1f %% of the requests fail, retries add %5.1f %% to the load",
+					how, float64(failed)*100/requests, float64(extra)*100/requests)
 			}
 			failed, extra := brownOut(t, nil, requests, o.oneIn...)
 			report("no retries:", failed, extra)

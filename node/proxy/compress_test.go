@@ -82,7 +82,8 @@ func TestCompressedBodiesOfAllFramings(t *testing.T) {
 				name := size + " " + framing + " " + coding
 				check := func(res *http.Response, got string) {
 					t.Helper()
-					if h := res.Header; h.Get("Content-Encoding") != coding || h.Get("Vary") != "Accept-Encoding" || h.Get("Accept-Ranges") != "" {
+					if h := res.Header; h.Get("Content-Encoding") != coding ||
+						h.Get("Vary") != "Accept-Encoding" || h.Get("Accept-Ranges") != "" {
 						t.Errorf("%s: %v", name, h)
 					}
 					if len(got) > len(body)/2 || decode(t, coding, got) != body {
@@ -107,7 +108,8 @@ func TestCompressedBodiesOfAllFramings(t *testing.T) {
 				check(res, got)
 				check(Get(t, http2, url, "Accept-Encoding", coding))
 			}
-			if framing != "close" && connections() > 12 { // out of 24 requests: a request may arrive before the connection is back in the pool
+			// out of 24 requests: a request may arrive before the connection is back in the pool
+			if framing != "close" && connections() > 12 {
 				t.Errorf("%s %s: %d connections to the backend", size, framing, connections())
 			}
 		}
@@ -159,10 +161,14 @@ func TestResponsesThatAreNotCompressed(t *testing.T) {
 	body := lines(100)
 	json := fmt.Sprintf("%sContent-Length: %d\r\n", typeJSON, len(body))
 	for name, c := range map[string]struct{ method, fields, head, vary string }{
-		"no coding":  {"GET", "", json, "Accept-Encoding"},
-		"encoded":    {"GET", "", json + "Content-Encoding: br\r\n", ""},
-		"HEAD":       {"HEAD", "Cache-Control: no-transform\r\n", json, "Accept-Encoding"},
-		"partial":    {"GET", "Range: bytes=0-\r\n", strings.Replace(json, "200 OK", "206 Partial Content", 1) + "Content-Range: bytes 0-9/10\r\n", "Accept-Encoding"},
+		"no coding": {"GET", "", json, "Accept-Encoding"},
+		"encoded":   {"GET", "", json + "Content-Encoding: br\r\n", ""},
+		"HEAD":      {"HEAD", "Cache-Control: no-transform\r\n", json, "Accept-Encoding"},
+		"partial": {
+			"GET", "Range: bytes=0-\r\n",
+			strings.Replace(json, "200 OK", "206 Partial Content", 1) + "Content-Range: bytes 0-9/10\r\n",
+			"Accept-Encoding",
+		},
 		"image":      {"GET", "", strings.Replace(json, "application/json", "image/png", 1), ""},
 		"varies":     {"GET", "Accept-Encoding: identity\r\n", json + "Vary: Cookie, accept-encoding\r\n", "Cookie, accept-encoding"},
 		"cross-site": {"GET", "Cookie: a=b\r\nSec-Fetch-Site: cross-site\r\n", json, "Accept-Encoding"},

@@ -58,7 +58,8 @@ func TestBodySentWithoutWaitingForContinue(t *testing.T) {
 
 func TestRejectedExpectationIsForwarded(t *testing.T) {
 	for _, response := range []string{
-		"HTTP/1.1 417 Not That\r\nContent-Length: 2\r\n\r\nno", "HTTP/1.1 401 Who\r\nContent-Length: 2\r\n\r\nno", "HTTP/1.1 413 Big\r\nContent-Length: 2\r\n\r\nno",
+		"HTTP/1.1 417 Not That\r\nContent-Length: 2\r\n\r\nno",
+		"HTTP/1.1 401 Who\r\nContent-Length: 2\r\n\r\nno", "HTTP/1.1 413 Big\r\nContent-Length: 2\r\n\r\nno",
 	} {
 		rest := make(chan string, 1)
 		b, _ := Scripted(t, func(w *Wire) {

@@ -25,14 +25,17 @@ func TestPreflightIsRoutedByRequestedMethod(t *testing.T) {
 	writes.Route.RateLimit = &resourcev1.RateLimit{Requests: 1, Burst: 1, Per: Seconds(time.Hour), Key: resourcev1.RateKey_RATE_KEY_ROUTE}
 	p := Start(t, reads, writes, RootSite(own.Port()))
 	preflight := func(method, origin string) string {
-		return p.RoundTrip(t, "OPTIONS /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+origin+"\r\nAccess-Control-Request-Method: "+method+"\r\n\r\n")
+		return p.RoundTrip(t, "OPTIONS /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+
+			origin+"\r\nAccess-Control-Request-Method: "+method+"\r\n\r\n")
 	}
 	for range 3 { // preflights do not count against the rate limit
-		if head := preflight("PUT", "https://b"); !strings.HasPrefix(head, "HTTP/1.1 204 ") || !slices.Equal(Fields(head, "Access-Control-Allow-Origin"), []string{"https://b"}) {
+		if head := preflight("PUT", "https://b"); !strings.HasPrefix(head, "HTTP/1.1 204 ") ||
+			!slices.Equal(Fields(head, "Access-Control-Allow-Origin"), []string{"https://b"}) {
 			t.Errorf("the preflight for PUT got %q", head)
 		}
 	}
-	if head := preflight("PUT", "https://a"); !strings.HasPrefix(head, "HTTP/1.1 403 ") || len(Fields(head, "Access-Control-Allow-Origin")) > 0 {
+	if head := preflight("PUT", "https://a"); !strings.HasPrefix(head, "HTTP/1.1 403 ") ||
+		len(Fields(head, "Access-Control-Allow-Origin")) > 0 {
 		t.Errorf("the preflight for PUT from another origin got %q", head)
 	}
 	if own.Requests()+b.Requests() > 0 {
@@ -47,7 +50,8 @@ func TestPreflightIsRoutedByRequestedMethod(t *testing.T) {
 }
 
 func TestBackendCORSHeadersAreReplaced(t *testing.T) {
-	b := nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\naccess-control-expose-headers: x\r\nVary: Accept\r\nContent-Length: 0\r\n\r\n")
+	b := nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\n"+
+		"access-control-expose-headers: x\r\nVary: Accept\r\nContent-Length: 0\r\n\r\n")
 	p := Start(t, allowing("https://a", RootSite(b.Port())))
 	for origin, want := range map[string][]string{"https://a": {"https://a"}, "https://b": nil, "": nil} {
 		head := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nOrigin: "+origin+"\r\n\r\n")

@@ -15,7 +15,9 @@ import (
 // withPages returns s with a page for all server errors.
 func withPages(t testing.TB, backend bool, s Site) Site {
 	t.Helper()
-	pages, err := errorpage.New(&resourcev1.ErrorPages{Backend: backend, Pages: []*resourcev1.ErrorPage{{First: 500, Last: 599, Type: "text/html"}}},
+	pages, err := errorpage.New(&resourcev1.ErrorPages{
+		Backend: backend, Pages: []*resourcev1.ErrorPage{{First: 500, Last: 599, Type: "text/html"}},
+	},
 		func(string) errorpage.Text { return errorpage.Parse("<p>own {status} {request_id}</p>") })
 	if err != nil {
 		t.Fatal(err)
@@ -72,7 +74,8 @@ func TestCustomPageForFixedErrorWithoutBody(t *testing.T) {
 		w.Send("GET / HTTP/1.1\r\nHost: x\r\n\r\n")
 		res, body, err := w.ReadResponse("GET")
 		isPage := strings.HasPrefix(c.want, "<p>")
-		if err != nil || !strings.HasPrefix(body, c.want) || (body == "") != (c.want == "") || (res.Header.Get("Content-Type") == "text/html; charset=utf-8") != isPage {
+		if err != nil || !strings.HasPrefix(body, c.want) || (body == "") != (c.want == "") ||
+			(res.Header.Get("Content-Type") == "text/html; charset=utf-8") != isPage {
 			t.Errorf("%v: %v %q %v", c.respond, res, body, err)
 		}
 		if e := p.Proxy.Explain(p, []byte(RawGet("/")), false); strings.Contains(e.Message, "error page") != isPage {
@@ -105,10 +108,12 @@ func TestCustomPageForBackendErrors(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if (got == body) == replaced || strings.HasPrefix(got, "<p>own 503 ") != replaced || (res.Header.Get("ETag") == "") != replaced {
+				if (got == body) == replaced || strings.HasPrefix(got, "<p>own 503 ") != replaced ||
+					(res.Header.Get("ETag") == "") != replaced {
 					t.Errorf("%q, %d bytes: %v %.50q", kind, size, res, got)
 				}
-				if res.StatusCode != http.StatusServiceUnavailable || res.Header.Get("Retry-After") != "7" || len(res.Header.Values("Date")) != 1 {
+				if res.StatusCode != http.StatusServiceUnavailable ||
+					res.Header.Get("Retry-After") != "7" || len(res.Header.Values("Date")) != 1 {
 					t.Errorf("%q, %d bytes: %v", kind, size, res)
 				}
 			}
@@ -122,7 +127,9 @@ func TestCustomPageForBackendErrors(t *testing.T) {
 func TestBackendSecurityHeadersAreKept(t *testing.T) {
 	for fields, want := range map[string]map[string]string{
 		"": {"X-Content-Type-Options": "nosniff", "X-Frame-Options": "SAMEORIGIN", "Referrer-Policy": "strict-origin-when-cross-origin"},
-		"x-frame-options: DENY\r\nReferrer-Policy: origin\r\n":   {"X-Content-Type-Options": "nosniff", "X-Frame-Options": "DENY", "Referrer-Policy": "origin"},
+		"x-frame-options: DENY\r\nReferrer-Policy: origin\r\n": {
+			"X-Content-Type-Options": "nosniff", "X-Frame-Options": "DENY", "Referrer-Policy": "origin",
+		},
 		"Content-Security-Policy: frame-ancestors https://a\r\n": {"X-Frame-Options": ""},
 	} {
 		b, _ := Scripted(t, Serve("HTTP/1.1 200 OK\r\n"+fields+"Content-Length: 0\r\n\r\n"))

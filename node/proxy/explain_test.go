@@ -59,18 +59,32 @@ func TestExplainReturnsProxyResponses(t *testing.T) {
 		status   int
 		sentence string
 	}{
-		"GET /none HTTP/1.1\r\nHost: a\r\n\r\n":                                                               {404, "No route matches this request."},
-		"GET /../x HTTP/1.1\r\nHost: a\r\n\r\n":                                                               {400, "The path of the request is not valid."},
-		"GET /api HTTP/1.1\r\n\r\n":                                                                           {400, "The request is invalid: "},
-		"GET /a b HTTP/1.1\r\nHost: a\r\n\r\n":                                                                {400, "The request is invalid: "},
-		"GET /api HTTP/2.0\r\nHost: a\r\n\r\n":                                                                {505, "The request is invalid: "},
-		"GET /api HTTP/1.1\r\nHost: a\r\n":                                                                    {400, "The request's head does not end."},
-		"GET /api HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\n":                                              {400, "The request's head ends before its fields do."},
-		"GET /" + strings.Repeat("x", 70_000) + " HTTP/1.1\r\nHost: a\r\n":                                    {414, "The request is invalid: "},
-		"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n":                                                               {200, "The proxy itself responds."},
-		"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n":                                                           {501, "This server is not a forward proxy"},
-		"TRACE /api HTTP/1.1\r\nHost: a\r\nMax-Forwards: 0\r\n\r\n":                                           {501, "does not respond to TRACE"},
-		"GET /dead/x HTTP/1.1\r\nHost: a\r\n\r\n":                                                             {503, "No backend is healthy"},
+		"GET /none HTTP/1.1\r\nHost: a\r\n\r\n": {404,
+			"No route matches this request."},
+		"GET /../x HTTP/1.1\r\nHost: a\r\n\r\n": {
+			400, "The path of the request is not valid.",
+		},
+		"GET /api HTTP/1.1\r\n\r\n": {400,
+			"The request is invalid: "},
+		"GET /a b HTTP/1.1\r\nHost: a\r\n\r\n": {400,
+			"The request is invalid: "},
+		"GET /api HTTP/2.0\r\nHost: a\r\n\r\n": {505,
+			"The request is invalid: "},
+		"GET /api HTTP/1.1\r\nHost: a\r\n": {400,
+			"The request's head does not end."},
+		"GET /api HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\n": {
+			400, "The request's head ends before its fields do.",
+		},
+		"GET /" + strings.Repeat("x", 70_000) + " HTTP/1.1\r\nHost: a\r\n": {414,
+			"The request is invalid: "},
+		"OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n": {200,
+			"The proxy itself responds."},
+		"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n": {501,
+			"This server is not a forward proxy"},
+		"TRACE /api HTTP/1.1\r\nHost: a\r\nMax-Forwards: 0\r\n\r\n": {501,
+			"does not respond to TRACE"},
+		"GET /dead/x HTTP/1.1\r\nHost: a\r\n\r\n": {503,
+			"No backend is healthy"},
 		"GET /api HTTP/1.1\r\nHost: a\r\nVia: 1.1 pyserve" + strings.Repeat(", 1.1 pyserve", 16) + "\r\n\r\n": {508, "Proxy loop detected"},
 	} {
 		e := p.Proxy.Explain(p, []byte(request), false)
@@ -101,7 +115,10 @@ func TestExplainDoesNotAffectLoadBalancing(t *testing.T) {
 }
 
 func FuzzExplain(f *testing.F) {
-	for _, seed := range []string{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n", "PRI * HTTP/2.0\r\n\r\n", "GET /%zz HTTP/1.0\r\n\r\n", ""} {
+	for _, seed := range []string{
+		"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n", "PRI * HTTP/2.0\r\n\r\n",
+		"GET /%zz HTTP/1.0\r\n\r\n", "",
+	} {
 		f.Add([]byte(seed), true)
 	}
 	p := Start(f, To("/", 1), To("/api", 1))

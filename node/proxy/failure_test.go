@@ -108,7 +108,10 @@ func TestOnlyBackendIsRetriedOnANewConnection(t *testing.T) {
 }
 
 func TestNoRetryAfterTheFirstResponseByte(t *testing.T) {
-	for _, response := range []string{"H", "HTTP/1.1 2", "nonsense\r\n\r\n", "HTTP/1.1 103 Early Hints\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n"} {
+	for _, response := range []string{
+		"H", "HTTP/1.1 2", "nonsense\r\n\r\n", "HTTP/1.1 103 Early Hints\r\n\r\n",
+		"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
+	} {
 		bad, conns := counting(t, Once(response))
 		good, other := counting(t, Once(EmptyAnswer))
 		p := Start(t, RootSite(bad.Port(), good.Port()))
@@ -183,7 +186,8 @@ func TestSlowBackendIs504WithoutARetry(t *testing.T) {
 		t.Errorf("%s with the body %q, want 504", res.Status, body)
 	}
 	if conns.Load() != 1 || others.Load() != 0 {
-		t.Errorf("the backends got %d and %d connections, want 1 and 0: a retry would add load to a slow backend", conns.Load(), others.Load())
+		t.Errorf("the backends got %d and %d connections, want 1 and 0: a retry would add load to a slow backend",
+			conns.Load(), others.Load())
 	}
 }
 
@@ -212,7 +216,10 @@ func TestInvalidRequestBodyIsAClientFailure(t *testing.T) {
 }
 
 func TestErrorResponsesDoNotRevealTheBackend(t *testing.T) {
-	ports := []uint32{ClosedPort(t), Answering(t, "").Port(), Answering(t, "junk\r\n\r\n").Port(), Answering(t, "HTTP/1.1 999999 x\r\n\r\n").Port()}
+	ports := []uint32{
+		ClosedPort(t), Answering(t, "").Port(), Answering(t, "junk\r\n\r\n").Port(),
+		Answering(t, "HTTP/1.1 999999 x\r\n\r\n").Port(),
+	}
 	for _, port := range ports {
 		for _, accept := range []string{"*/*", "application/json", "text/html"} {
 			p := Start(t, RootSite(port))
@@ -220,7 +227,8 @@ func TestErrorResponsesDoNotRevealTheBackend(t *testing.T) {
 			if res.StatusCode != http.StatusBadGateway {
 				t.Errorf("%s, want 502", res.Status)
 			}
-			if text := body + strings.Join(res.Header["X-Request-Id"], ""); strings.Contains(text, Itoa(port)) || strings.Contains(text, "127.0.0.1") {
+			if text := body + strings.Join(res.Header["X-Request-Id"], ""); strings.Contains(text, Itoa(port)) ||
+				strings.Contains(text, "127.0.0.1") {
 				t.Errorf("the response reveals the backend's address: %q", text)
 			}
 		}
@@ -232,7 +240,10 @@ func TestErrorBodies(t *testing.T) {
 	for _, c := range []struct{ accept, kind, holds string }{
 		{"", "text/plain; charset=utf-8", "No route matches this request. (request ID)\n"},
 		{"application/json", "application/json", `{"status":404,"error":"No route matches this request.","request_id":"ID"}` + "\n"},
-		{"text/html,application/xhtml+xml,*/*;q=0.8", "text/html; charset=utf-8", "<p>No route matches this request.</p><p><small>Request ID</small></p>"},
+		{
+			"text/html,application/xhtml+xml,*/*;q=0.8", "text/html; charset=utf-8",
+			"<p>No route matches this request.</p><p><small>Request ID</small></p>",
+		},
 	} {
 		var header []string
 		if c.accept != "" {
@@ -240,7 +251,8 @@ func TestErrorBodies(t *testing.T) {
 		}
 		res, body := Get(t, client(t, nil), p.URL("/"), header...)
 		id := res.Header.Get("X-Request-Id")
-		if want := strings.ReplaceAll(c.holds, "ID", id); res.StatusCode != 404 || id == "" || res.Header.Get("Content-Type") != c.kind || !strings.Contains(body, want) {
+		if want := strings.ReplaceAll(c.holds, "ID", id); res.StatusCode != 404 || id == "" ||
+			res.Header.Get("Content-Type") != c.kind || !strings.Contains(body, want) {
 			t.Errorf("Accept %q: %s with the header %q and the body %q, want %s", c.accept, res.Status, res.Header, body, want)
 		}
 		if c.kind == "application/json" && !json.Valid([]byte(body)) {

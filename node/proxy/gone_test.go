@@ -32,8 +32,12 @@ func TestClientDisconnectClosesTheBackendConnection(t *testing.T) {
 		"in an upload":                         {false, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc", ""},
 		"in a chunked upload":                  {false, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nabc", ""},
 		"over TLS, in an upload":               {true, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc", ""},
-		"in an upload with an early response":  {false, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc", "HTTP/1.1 200 OK\r\n\r\nabc"},
-		"while the client waits for a 100":     {false, "POST / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 10\r\n\r\n", ""},
+		"in an upload with an early response": {
+			false, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nabc", "HTTP/1.1 200 OK\r\n\r\nabc",
+		},
+		"while the client waits for a 100": {
+			false, "POST / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 10\r\n\r\n", "",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			arrived, ended := make(chan struct{}), make(chan struct{})

@@ -93,7 +93,8 @@ func (fw *forwarder) checkVersion() *Failure {
 		b.Version() == upstream.HTTP11 {
 		return nil
 	}
-	f := refused(http.StatusLengthRequired, "The backend requires Content-Length and may have processed the request without its body.", errNoLength)
+	f := refused(http.StatusLengthRequired,
+		"The backend requires Content-Length and may have processed the request without its body.", errNoLength)
 	f.responded = true
 	return f
 }

@@ -90,7 +90,8 @@ func TestHTTP10BackendGetsContentLength(t *testing.T) {
 			sent := make(chan struct{})
 			go func() {
 				defer close(sent)
-				io.WriteString(w, post+"\r\n"+Chunk(strings.Repeat("x", 2*proxy.MaxMeasured))+"0\r\n\r\n") // fails if the proxy closes the connection first
+				// fails if the proxy closes the connection first
+				io.WriteString(w, post+"\r\n"+Chunk(strings.Repeat("x", 2*proxy.MaxMeasured))+"0\r\n\r\n")
 			}()
 			if res, body, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 411 {
 				t.Errorf("%v %q %v", res, body, err)

@@ -151,15 +151,19 @@ func TestResponseQueuePoisoning(t *testing.T) {
 		"9112-6.3 after a body with a length": {"GET", Sized("good"), evil},
 		"9112-6.3 after an empty body":        {"GET", Sized(""), evil},
 		"9112-7.1 after chunks":               {"GET", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\ngood\r\n0\r\n\r\n", evil},
-		"9112-7.1.2 after trailers":           {"GET", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\ngood\r\n0\r\nX-T: 1\r\n\r\n", evil},
-		"9112-6.3 a single byte":              {"GET", Sized("good"), "H"},
-		"9112-2.2 an empty line":              {"GET", Sized("good"), "\r\n"},
-		"9110-9.3.2 body after HEAD":          {"HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 61\r\n\r\n", evil},
-		"9110-9.3.2 chunks after HEAD":        {"HEAD", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", "0\r\n\r\n" + evil},
-		"9110-15.3.5 body of 204":             {"GET", "HTTP/1.1 204 No Content\r\n\r\n", evil},
-		"9110-15.3.5 declared body of 204":    {"GET", "HTTP/1.1 204 No Content\r\nContent-Length: 43\r\n\r\n", evil},
-		"9110-15.4.5 body of 304":             {"GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 43\r\n\r\n", evil},
-		"9110-15.5.9 timeout while idle":      {"GET", Sized("good"), "HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"},
+		"9112-7.1.2 after trailers": {
+			"GET", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\ngood\r\n0\r\nX-T: 1\r\n\r\n", evil,
+		},
+		"9112-6.3 a single byte":           {"GET", Sized("good"), "H"},
+		"9112-2.2 an empty line":           {"GET", Sized("good"), "\r\n"},
+		"9110-9.3.2 body after HEAD":       {"HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 61\r\n\r\n", evil},
+		"9110-9.3.2 chunks after HEAD":     {"HEAD", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", "0\r\n\r\n" + evil},
+		"9110-15.3.5 body of 204":          {"GET", "HTTP/1.1 204 No Content\r\n\r\n", evil},
+		"9110-15.3.5 declared body of 204": {"GET", "HTTP/1.1 204 No Content\r\nContent-Length: 43\r\n\r\n", evil},
+		"9110-15.4.5 body of 304":          {"GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 43\r\n\r\n", evil},
+		"9110-15.5.9 timeout while idle": {
+			"GET", Sized("good"), "HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
+		},
 	} {
 		for _, late := range []bool{false, true} {
 			if late {

@@ -46,7 +46,8 @@ func windowsServer(t testing.TB, scheme string, open *atomic.Int64) uint32 {
 				user = credentials
 			}
 			if user == "" {
-				io.WriteString(c, "HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"a, b\", "+scheme+"\r\nContent-Length: 2\r\n\r\nno")
+				io.WriteString(c, "HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"a, b\", "+
+					scheme+"\r\nContent-Length: 2\r\n\r\nno")
 				continue
 			}
 			fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(user), user)
@@ -178,7 +179,8 @@ func TestRequestWithBasicCredentialsNeedsNoLogin(t *testing.T) {
 	begun, release := make(chan struct{}), make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {
 		w.Request()
-		io.WriteString(w, "HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Negotiate\r\nWWW-Authenticate: Basic\r\nContent-Length: 0\r\n\r\n")
+		io.WriteString(w,
+			"HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Negotiate\r\nWWW-Authenticate: Basic\r\nContent-Length: 0\r\n\r\n")
 		Serve(Sized("late"))(w)
 	}, func(w *Wire) {
 		w.Request()

@@ -26,8 +26,16 @@ func TestRouteInMaintenanceRespondsWithItsEnd(t *testing.T) {
 	}{
 		{"in maintenance", proxy.Maintenance{Until: time.Now().Add(90 * time.Second)}, http.StatusServiceUnavailable},
 		{"over", proxy.Maintenance{Until: time.Now().Add(-time.Second)}, http.StatusNoContent},
-		{"open to the client", proxy.Maintenance{Until: time.Now().Add(time.Hour), Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}, http.StatusNoContent},
-		{"open to others", proxy.Maintenance{Until: time.Now().Add(time.Hour), Allow: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}, http.StatusServiceUnavailable},
+		{
+			"open to the client",
+			proxy.Maintenance{Until: time.Now().Add(time.Hour), Allow: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}},
+			http.StatusNoContent,
+		},
+		{
+			"open to others",
+			proxy.Maintenance{Until: time.Now().Add(time.Hour), Allow: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}},
+			http.StatusServiceUnavailable,
+		},
 	} {
 		p.Proxy.SetMaintenance(map[string]proxy.Maintenance{name("/shop"): c.closed})
 		response, body := Get(t, http.DefaultClient, p.URL("/shop/x"))
@@ -36,7 +44,8 @@ func TestRouteInMaintenanceRespondsWithItsEnd(t *testing.T) {
 		}
 		if c.status == http.StatusServiceUnavailable {
 			wait, err := strconv.Atoi(response.Header.Get("Retry-After"))
-			if left := time.Until(c.closed.Until).Seconds(); err != nil || float64(wait) < left || float64(wait) > left+5 || !strings.Contains(body, "in maintenance until") {
+			if left := time.Until(c.closed.Until).Seconds(); err != nil || float64(wait) < left ||
+				float64(wait) > left+5 || !strings.Contains(body, "in maintenance until") {
 				t.Errorf("%s: Retry-After is %q with %.0f s left; the body is %q", c.what, response.Header.Get("Retry-After"), left, body)
 			}
 		}

@@ -125,7 +125,8 @@ func TestBrowserCallStaysOnHTTP2(t *testing.T) {
 	site, refused := requireHTTP1(t)
 	site.Route.GrpcWeb = true
 	w := Connect(t, Start(t, site))
-	w.Send("POST /a.B/C HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc-web\r\nGrpc-Timeout: 10S\r\nContent-Length: 5\r\n\r\n\x00\x00\x00\x00\x00")
+	w.Send("POST /a.B/C HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc-web\r\n" +
+		"Grpc-Timeout: 10S\r\nContent-Length: 5\r\n\r\n\x00\x00\x00\x00\x00")
 	r, body, err := w.ReadResponse("POST")
 	if err != nil || !strings.Contains(body, "grpc-status: 14") || refused.Load() > 3 { // one retry, and a replaced connection
 		t.Errorf("%v %q %v after %d requests, want UNAVAILABLE after 3", r, body, err, refused.Load())

@@ -123,7 +123,8 @@ var differences = []difference{
 	},
 	{
 		name: "Trailer field", why: "ours forwards it unchanged; theirs writes a new one from a set of names (RFC 9110 section 6.6.2)",
-		request: chunkedPut + "Trailer: x-b , X-A\r\nTrailer: x-b\r\n\r\n0\r\nX-A: 1\r\nx-b: 2\r\n\r\n", response: datedResponse + "Content-Length: 0\r\n\r\n",
+		request:  chunkedPut + "Trailer: x-b , X-A\r\nTrailer: x-b\r\n\r\n0\r\nX-A: 1\r\nx-b: 2\r\n\r\n",
+		response: datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
 			s.all(func(m *message) {
 				var names []string
@@ -146,7 +147,9 @@ var differences = []difference{
 		normalize: func(s *parsedTrial) {
 			for _, m := range s.backend.theirs {
 				m.trailers = slices.DeleteFunc(m.trailers, func(l line) bool {
-					return slices.Contains([]string{"x-forwarded-for", "authorization", "cookie", "set-cookie", "x_real_ip"}, strings.ToLower(l.name))
+					return slices.Contains([]string{
+						"x-forwarded-for", "authorization", "cookie", "set-cookie", "x_real_ip",
+					}, strings.ToLower(l.name))
 				})
 			}
 		},
@@ -179,7 +182,8 @@ var differences = []difference{
 		why: "RFC 9110 section 10.1.1 lets a proxy send it; ours leaves it to the backend, which may reject the request. " +
 			"Theirs sends it when it first reads the body, sometimes in addition to the " +
 			"backend's own",
-		request: "POST /api HTTP/1.1\r\nHost: x\r\nX-Silent: 1\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\nabc", response: datedResponse + "Content-Length: 0\r\n\r\n",
+		request:  "POST /api HTTP/1.1\r\nHost: x\r\nX-Silent: 1\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\nabc",
+		response: datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
 			sent, number := continues(s.responses), 0 // request index
 			theirs := continues(s.client.theirs)
@@ -204,7 +208,8 @@ var differences = []difference{
 	},
 	{
 		name: "426", why: "RFC 9110 section 15.5.22: the response MUST contain Upgrade; only ours forwards it",
-		request: plainGet, response: strings.Replace(datedResponse, "200 OK", "426 Upgrade Required", 1) + "Connection: Upgrade\r\nUpgrade: x/1\r\nContent-Length: 0\r\n\r\n",
+		request: plainGet, response: strings.Replace(datedResponse, "200 OK", "426 Upgrade Required", 1) +
+			"Connection: Upgrade\r\nUpgrade: x/1\r\nContent-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
 			s.finals(func(_, _, ours, _ *message) {
 				if ours.status() == 426 {
@@ -229,9 +234,10 @@ var differences = []difference{
 		},
 	},
 	{
-		name:    "keep-alive in a later Connection field",
-		why:     "RFC 9110 section 5.3: all Connection fields form one list; theirs reads only the first",
-		request: "GET /api HTTP/1.0\r\nConnection: x\r\nConnection: keep-alive\r\n\r\n", response: datedResponse + "Content-Length: 0\r\n\r\n",
+		name:     "keep-alive in a later Connection field",
+		why:      "RFC 9110 section 5.3: all Connection fields form one list; theirs reads only the first",
+		request:  "GET /api HTTP/1.0\r\nConnection: x\r\nConnection: keep-alive\r\n\r\n",
+		response: datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
 			s.finals(func(request, _, ours, _ *message) {
 				if ours.get("Connection") == "keep-alive" && !strings.Contains(strings.ToLower(request.get("Connection")), "keep-alive") {
@@ -264,7 +270,8 @@ var differences = []difference{
 	},
 	{
 		name: "1xx to HTTP/1.0", why: "RFC 9110 section 15.2: a server MUST NOT send it; theirs does",
-		request: "GET /api HTTP/1.0\r\n\r\n", response: "HTTP/1.1 103 Early Hints\r\nX-A: 1\r\n\r\n" + datedResponse + "Content-Length: 0\r\n\r\n",
+		request:  "GET /api HTTP/1.0\r\n\r\n",
+		response: "HTTP/1.1 103 Early Hints\r\nX-A: 1\r\n\r\n" + datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
 			number := 0 // request index
 			s.client.theirs = slices.DeleteFunc(s.client.theirs, func(m *message) bool {
@@ -278,7 +285,8 @@ var differences = []difference{
 	},
 	{
 		name: "hop-by-hop fields of 1xx", why: "RFC 9110 section 7.6.1 applies to them too; theirs forwards the fields",
-		request: plainGet, response: "HTTP/1.1 103 Early Hints\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: x\r\n\r\n" + datedResponse + "Content-Length: 0\r\n\r\n",
+		request: plainGet, response: "HTTP/1.1 103 Early Hints\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: x\r\n\r\n" +
+			datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
 			s.client.each(func(m *message) {
 				if m.status() < 200 {
@@ -317,7 +325,8 @@ var differences = []difference{
 	},
 	{
 		name: "304 with type and length", why: "RFC 9110 section 15.4.5 allows the fields of the 200 response; theirs removes them",
-		request: plainGet, response: "HTTP/1.1 304 Not Modified\r\nDate: Mon, 01 Jan 2001 00:00:00 GMT\r\nContent-Type: text/plain\r\nContent-Length: 7\r\n\r\n",
+		request: plainGet, response: "HTTP/1.1 304 Not Modified\r\n" +
+			"Date: Mon, 01 Jan 2001 00:00:00 GMT\r\nContent-Type: text/plain\r\nContent-Length: 7\r\n\r\n",
 		normalize: func(s *parsedTrial) {
 			s.client.each(func(m *message) { // over HTTP/2, theirs keeps them too
 				if m.status() == 304 {

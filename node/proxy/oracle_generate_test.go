@@ -126,7 +126,8 @@ func (g *generator) chunks(body string) (chunks, announced string) {
 
 // value returns a valid header value.
 func (g *generator) value() string {
-	return g.pick("a", "1", "a b", "a\tb", "", "\"quoted, text\"", "é", "\xff\x80", "a,b, c", "a;b=c", "=?:@/", strings.Repeat("long ", 20)+"x")
+	return g.pick("a", "1", "a b", "a\tb", "", "\"quoted, text\"", "é",
+		"\xff\x80", "a,b, c", "a;b=c", "=?:@/", strings.Repeat("long ", 20)+"x")
 }
 
 // target returns a request target and a value for Host.
@@ -136,7 +137,8 @@ func (g *generator) target() (target, host string) {
 	for {
 		path = g.pick("/api", "/api", "/keep", "", "/apix", "/%61pi", "/other/../api")
 		for range g.IntN(4) {
-			path += "/" + g.pick("a", "b", "", ".", "..", "%2e", "%2E%2e", "%2F", "%2f", "c%20d", "%7Euser", "~", "é", "a|b", "x;y=z", "%c3%A9", "a:b@c",
+			path += "/" + g.pick("a", "b", "", ".", "..", "%2e", "%2E%2e", "%2F",
+				"%2f", "c%20d", "%7Euser", "~", "é", "a|b", "x;y=z", "%c3%A9", "a:b@c",
 				"%25", "%00", "\"<>^`{}", "[x]", "\\", "...", "%2", "!$&'()*+,=")
 		}
 		if strings.HasSuffix(path, "%2") {
@@ -199,10 +201,12 @@ func (g *generator) requestFields(old, kept bool) []string {
 		add(g.pick("User-Agent", "Referer"), g.value())
 	}
 	for range g.IntN(3) {
-		add("X-Forwarded-For", g.pick("1.2.3.4", "127.0.0.2, 127.0.0.3", "1.2.3.4, 127.0.0.9", "unknown", "2001:db8::1,127.0.0.1", "", "6.6.6.6, 1.2.3.4"))
+		add("X-Forwarded-For", g.pick("1.2.3.4", "127.0.0.2, 127.0.0.3",
+			"1.2.3.4, 127.0.0.9", "unknown", "2001:db8::1,127.0.0.1", "", "6.6.6.6, 1.2.3.4"))
 	}
 	for _, c := range [][]string{
-		{"X-Forwarded-Proto", "https", "http, https", ""}, {"X-Forwarded-Host", "public.example", "a.example, b.example"}, {"X-Real-IP", "6.6.6.6"},
+		{"X-Forwarded-Proto", "https", "http, https", ""},
+		{"X-Forwarded-Host", "public.example", "a.example, b.example"}, {"X-Real-IP", "6.6.6.6"},
 		{"X-Request-ID", "abc-123", "a b", ""}, {"X-Forwarded-Port", "443"}, {"X-Forwarded-Prefix", "/x"}, {"X_Forwarded_For", "6.6.6.6"},
 		{"x-real_ip", "6.6.6.6"}, {"Via", "1.0 fred", "1.1 pyserve", "HTTP/2 a (b)"}, {"Forwarded", "for=1.2.3.4"}, {"Max-Forwards", "7"},
 		{"Expect_", "x"}, {"Proxy-Authorization", "Basic eA=="}, {"Pragma", "no-cache", "x"}, {"Cache-Control", "no-cache", "max-age=0"},
@@ -217,7 +221,8 @@ func (g *generator) requestFields(old, kept bool) []string {
 // someFields returns end-to-end headers for requests and responses.
 func (g *generator) someFields() (head []string) {
 	for range g.IntN(6) {
-		name := g.pick("X-A", "X-A", "X-B", "x_under", "Cookie", "Set-Cookie", "Accept", "Content-Language", "Authorization", "ETag", "Range", "X-Hop", "!#$%&'*+-.^`|~")
+		name := g.pick("X-A", "X-A", "X-B", "x_under", "Cookie", "Set-Cookie", "Accept",
+			"Content-Language", "Authorization", "ETag", "Range", "X-Hop", "!#$%&'*+-.^`|~")
 		head = append(head, g.name(name)+":"+g.pick(" ", " ", "", "\t", "  ")+g.value()+g.pick("", "", " ", "\t"))
 	}
 	return head
@@ -226,7 +231,8 @@ func (g *generator) someFields() (head []string) {
 // options returns header names for Connection.
 func (g *generator) options() (options []string) {
 	for range g.IntN(3) {
-		options = append(options, g.pick("X-Hop", "x-hop", "X-A", "X-Forwarded-For", "X-Request-ID", "X-None", "Via", "Cookie", "Content-Length", "Host", "Keep-Alive"))
+		options = append(options, g.pick("X-Hop", "x-hop", "X-A", "X-Forwarded-For",
+			"X-Request-ID", "X-None", "Via", "Cookie", "Content-Length", "Host", "Keep-Alive"))
 	}
 	return options
 }
@@ -242,7 +248,8 @@ func (g *generator) response(method string, old, kept, continued bool) string {
 			out.WriteString(g.pick("", "Link: </a>\r\nlink: </b>\r\n", "Connection: X-Hop\r\nX-Hop: 1\r\nX-A: 2\r\n") + "\r\n")
 		}
 	}
-	status := g.pick("200 OK", "200 OK", "200 OK", "200 Fine", "200 ", "201 Created", "206 Partial Content", "302 Found", "404 Not Found", "500 Oh", "204 No Content",
+	status := g.pick("200 OK", "200 OK", "200 OK", "200 Fine", "200 ", "201 Created", "206 Partial Content",
+		"302 Found", "404 Not Found", "500 Oh", "204 No Content",
 		"304 Not Modified", "599 x", "999 y", "426 Upgrade Required", "421 Misdirected Request")
 	out.WriteString(g.pick("HTTP/1.1", "HTTP/1.1", "HTTP/1.1", "HTTP/1.0") + " " + status + "\r\n")
 	head := g.responseFields(status)
@@ -292,8 +299,10 @@ func (g *generator) responseFields(status string) []string {
 		add("Keep-Alive", "timeout=5")
 	}
 	for _, c := range [][]string{
-		{"Server", "theirs"}, {"Proxy-Authenticate", "Basic"}, {"Via", "1.0 fred"}, {"Content-Encoding", "gzip"}, {"Pragma", "no-cache"}, {"Proxy-Connection", "close"},
-		{"X-Forwarded-For", "1.2.3.4"}, {"Vary", "*"}, {"Set-Cookie", "a=1; Path=/", "b=2"}, {"Set-Cookie", "c=3"}, {"WWW-Authenticate", "Basic realm=\"x\""},
+		{"Server", "theirs"}, {"Proxy-Authenticate", "Basic"}, {"Via", "1.0 fred"},
+		{"Content-Encoding", "gzip"}, {"Pragma", "no-cache"}, {"Proxy-Connection", "close"},
+		{"X-Forwarded-For", "1.2.3.4"}, {"Vary", "*"}, {"Set-Cookie", "a=1; Path=/", "b=2"},
+		{"Set-Cookie", "c=3"}, {"WWW-Authenticate", "Basic realm=\"x\""},
 	} {
 		if g.one(6) {
 			add(c[0], c[1:]...)
@@ -301,7 +310,8 @@ func (g *generator) responseFields(status string) []string {
 	}
 	for _, name := range []string{"Location", "Content-Location"} {
 		if g.one(4) {
-			add(name, "/login", "/", "x/y", "../x", "?q", "#f", "//other/x", "https://"+g.backend+"/x", "http://"+g.backend+"/x?y#z", "HTTP://"+g.backend, "//"+g.backend+"?q",
+			add(name, "/login", "/", "x/y", "../x", "?q", "#f", "//other/x", "https://"+g.backend+"/x",
+				"http://"+g.backend+"/x?y#z", "HTTP://"+g.backend, "//"+g.backend+"?q",
 				"http://other.example/", "http://x/y", "http://Example.com/keep", "mailto:a@b", "/é%7Ez", "http://127.0.0.1/", "")
 		}
 	}

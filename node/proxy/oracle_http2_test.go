@@ -50,7 +50,8 @@ var differencesOfHTTP2 = []difference{
 		name: "framing of a body of unknown length", chance: true,
 		why: "theirs sends chunks, or no body if it is empty; ours sends the length if a short body has already arrived, " +
 			"and chunks otherwise. Without a body, theirs drops the trailers",
-		request: "OPTIONS /api HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", response: datedResponse + "Content-Length: 0\r\n\r\n",
+		request:  "OPTIONS /api HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+		response: datedResponse + "Content-Length: 0\r\n\r\n",
 		normalize: func(s *parsedTrial) {
 			s.backend.each(func(m *message) {
 				whole := strings.Join(m.body, "")
@@ -101,7 +102,8 @@ func overHTTP2Text(raw string) (string, bool) {
 	if err != nil || m[0].values("Expect") != nil { // interim responses have their own tests
 		return "", false
 	}
-	if m[0].get("Host") == "" || headerOf(m[0].trailers)["Authorization"] != nil { // HTTP/2 always has an authority; both proxies reject the trailer
+	// HTTP/2 always has an authority; both proxies reject the trailer
+	if m[0].get("Host") == "" || headerOf(m[0].trailers)["Authorization"] != nil {
 		return "", false
 	}
 	words := strings.Split(m[0].first, " ")
@@ -112,7 +114,9 @@ func overHTTP2Text(raw string) (string, bool) {
 	kept := []string{words[0] + " " + words[1] + " HTTP/1.1"}
 	for _, l := range Lines(head)[1:] {
 		name, _, _ := strings.Cut(l, ":")
-		if !slices.Contains([]string{"connection", "te", "upgrade", "http2-settings", "proxy-connection", "keep-alive"}, strings.ToLower(name)) {
+		if !slices.Contains([]string{
+			"connection", "te", "upgrade", "http2-settings", "proxy-connection", "keep-alive",
+		}, strings.ToLower(name)) {
 			kept = append(kept, l)
 		}
 	}

@@ -288,7 +288,8 @@ func (w *referenceProxy) origin(in, out *http.Request) publicName {
 	}
 	out.Header["X-Real-Ip"] = []string{nearestUntrusted(chain, peer)}
 	id := generatedID
-	if sent := said("X-Request-Id"); len(sent) > 0 && sent[0] != "" && strings.Trim(sent[0], "abcdefghijklmnopqrstuvwxyz0123456789-") == "" {
+	if sent := said("X-Request-Id"); len(sent) > 0 && sent[0] != "" &&
+		strings.Trim(sent[0], "abcdefghijklmnopqrstuvwxyz0123456789-") == "" {
 		id = sent[0]
 	}
 	out.Header["X-Request-Id"] = []string{id}
@@ -336,7 +337,8 @@ func (w *referenceProxy) publicReference(p publicName, ref string) string {
 		return ref
 	case u.Host == "" && u.Scheme == "" && strings.HasPrefix(ref, "/") && !strings.HasPrefix(ref, "//"):
 		return p.public(ref)
-	case u.Host == "", u.User != nil, u.Scheme != "" && u.Scheme != "http" && (u.Scheme != "https" || p.scheme != "https" || u.Port() == ""):
+	case u.Host == "", u.User != nil,
+		u.Scheme != "" && u.Scheme != "http" && (u.Scheme != "https" || p.scheme != "https" || u.Port() == ""):
 		return ref
 	case !sameAuthority(u.Host, w.backend) && !sameAuthority(u.Host, p.host):
 		return ref

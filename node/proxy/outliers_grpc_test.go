@@ -16,7 +16,8 @@ func TestOutcomeOfGRPCStatus(t *testing.T) {
 	failures := map[int]bool{2: true, 4: true, 13: true, 14: true, 15: true} // UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE, DATA_LOSS
 	for status := range 17 {
 		x.backend.response.Reset()
-		if _, err := x.backend.response.Parse(fmt.Appendf(nil, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\ngrpc-status: %d\r\n\r\n", status), http1.POST); err != nil {
+		if _, err := x.backend.response.Parse(fmt.Appendf(nil,
+			"HTTP/1.1 200 OK\r\nContent-Length: 0\r\ngrpc-status: %d\r\n\r\n", status), http1.POST); err != nil {
 			t.Fatal(err)
 		}
 		if got := x.backend.outcome(); (got == outlier.ErrorResponse) != failures[status] {

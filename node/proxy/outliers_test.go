@@ -12,7 +12,8 @@ import (
 func TestOutcomeOfStatus(t *testing.T) {
 	for status, want := range map[int]outlier.Outcome{
 		101: outlier.Success, 200: outlier.Success, 404: outlier.Success, 429: outlier.Success, 501: outlier.Success, 505: outlier.Success,
-		500: outlier.ErrorResponse, 502: outlier.ErrorResponse, 503: outlier.ErrorResponse, 504: outlier.ErrorResponse, 599: outlier.ErrorResponse,
+		500: outlier.ErrorResponse, 502: outlier.ErrorResponse, 503: outlier.ErrorResponse,
+		504: outlier.ErrorResponse, 599: outlier.ErrorResponse,
 	} {
 		if got := outcomeOf(status); got != want {
 			t.Errorf("%d: %v, want %v", status, got, want)

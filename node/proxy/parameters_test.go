@@ -51,7 +51,8 @@ func TestPathParametersDoNotBypassRestrictions(t *testing.T) {
 		{answersItself("/", &resourcev1.Route{Respond: &resourcev1.Respond{Status: 404}}), "200"}, // as without a route
 	} {
 		p := Start(t, c.root, To("/open", b.Port()))
-		if got := p.RoundTrip(t, "GET /open;x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+c.want+" ") {
+		if got := p.RoundTrip(t,
+			"GET /open;x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+c.want+" ") {
 			t.Errorf("%s, want %s", Lines(got)[0], c.want)
 		}
 	}
@@ -67,7 +68,9 @@ func TestPathParametersDoNotChangeRouteBehavior(t *testing.T) {
 	last := answersItself("^/", &resourcev1.Route{Order: 1, Respond: &resourcev1.Respond{Status: 404}})
 	last.Route.Match = resourcev1.PathMatch_PATH_MATCH_REGEX
 	p := Start(t, user, exact, last,
-		answersItself("/old", &resourcev1.Route{StripPath: true, Redirect: &resourcev1.Redirect{To: "https://example.com{path}", Status: 308}}))
+		answersItself("/old", &resourcev1.Route{
+			StripPath: true, Redirect: &resourcev1.Redirect{To: "https://example.com{path}", Status: 308},
+		}))
 	for path, want := range map[string]string{
 		"/u/ann;a=1": "\r\nX-User: ann\r\n",
 		"/exact;a=1": "GET /;a=1 HTTP/1.1\r\n",
@@ -95,7 +98,8 @@ func TestRouteForPathsWithParameters(t *testing.T) {
 	last.Route.Order = 1
 	p := Start(t, To("/app", b.Port()), expression("^/app;jsessionid=[^/]*$"), last)
 	for path, want := range map[string]string{"/app;jsessionid=1": "200", "/app;other=1": "401", "/other": "401"} {
-		if got := p.RoundTrip(t, "GET "+path+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+want+" ") {
+		if got := p.RoundTrip(t,
+			"GET "+path+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+want+" ") {
 			t.Errorf("%s: %s, want %s", path, Lines(got)[0], want)
 		}
 	}

@@ -21,7 +21,8 @@ func exchangeOf(t testing.TB, fields string) *Exchange {
 }
 
 func TestCountLaps(t *testing.T) {
-	x := exchangeOf(t, "Via: 1.1 pyserve, 1.0 fred\r\nVia: 2.0 pyserve (comment)\r\nVia: 1.1 pyserver\r\nvia: pyserve\r\nVia: 1.1 \t pyserve\tx\r\n")
+	x := exchangeOf(t,
+		"Via: 1.1 pyserve, 1.0 fred\r\nVia: 2.0 pyserve (comment)\r\nVia: 1.1 pyserver\r\nvia: pyserve\r\nVia: 1.1 \t pyserve\tx\r\n")
 	if n := countLaps(&x.Request); n != 3 {
 		t.Errorf("%d laps, want 3", n)
 	}
@@ -43,7 +44,8 @@ func TestIsOwnVia(t *testing.T) {
 
 func TestUpgradeDropsH2C(t *testing.T) {
 	for value, want := range map[string]string{
-		"websocket": "Upgrade: websocket\r\n\r\n", "h2c, chat/1.0": "Upgrade: chat/1.0\r\n\r\n", "a, H2C, b": "Upgrade: a, b\r\n\r\n", "h2c": "", "h2c,h2c": "",
+		"websocket": "Upgrade: websocket\r\n\r\n", "h2c, chat/1.0": "Upgrade: chat/1.0\r\n\r\n",
+		"a, H2C, b": "Upgrade: a, b\r\n\r\n", "h2c": "", "h2c,h2c": "",
 	} {
 		x := exchangeOf(t, "Connection: Upgrade\r\nUpgrade: "+value+"\r\n")
 		if got := offersUpgrade(&x.Request); got != (want != "") {
@@ -58,7 +60,9 @@ func TestUpgradeDropsH2C(t *testing.T) {
 }
 
 func TestAppendLessForwards(t *testing.T) {
-	for value, want := range map[string]string{"3": "Max-Forwards: 2\r\n", "1": "Max-Forwards: 0\r\n", "0": "", "x": "", "99999999999": ""} {
+	for value, want := range map[string]string{
+		"3": "Max-Forwards: 2\r\n", "1": "Max-Forwards: 0\r\n", "0": "", "x": "", "99999999999": "",
+	} {
 		if got := string(appendLessForwards(nil, []byte(value))); got != want {
 			t.Errorf("%q: %q", value, got)
 		}

@@ -32,7 +32,8 @@ func overTheRate(t *testing.T, scope resourcev1.RateScope) {
 	s.Route.RateLimit.Scope = scope
 	p := Start(t, s)
 	const request = "GET / HTTP/1.1\r\nHost: x\r\n\r\n"
-	answers := heads(p.RoundTrip(t, strings.Repeat(request, 3)+"GET / HTTP/1.1\r\nHost: x\r\nAccept: application/json\r\nConnection: close\r\n\r\n"))
+	answers := heads(p.RoundTrip(t,
+		strings.Repeat(request, 3)+"GET / HTTP/1.1\r\nHost: x\r\nAccept: application/json\r\nConnection: close\r\n\r\n"))
 	if len(answers) != 4 {
 		t.Fatalf("%d responses: %q", len(answers), answers)
 	}
@@ -87,7 +88,8 @@ func TestRedirectIsRateLimited(t *testing.T) {
 	s.Route.RateLimit = twoRequests(resourcev1.RateKey_RATE_KEY_ROUTE, "")
 	s.Route.Redirect = &resourcev1.Redirect{To: "/there", Status: http.StatusFound}
 	p := Start(t, s)
-	answers := heads(p.RoundTrip(t, strings.Repeat("GET / HTTP/1.1\r\nHost: x\r\n\r\n", 2)+"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
+	answers := heads(p.RoundTrip(t,
+		strings.Repeat("GET / HTTP/1.1\r\nHost: x\r\n\r\n", 2)+"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
 	if len(answers) != 3 || !strings.HasPrefix(answers[1], "HTTP/1.1 302") || !strings.HasPrefix(answers[2], "HTTP/1.1 429") ||
 		len(Fields(answers[1], "RateLimit")) != 1 {
 		t.Errorf("%q", answers)

@@ -131,7 +131,8 @@ func TestHopByHopHeadersAreNotForwarded(t *testing.T) {
 		"TE: gzip\r\nTrailer: X-T\r\nHTTP2-Settings: eA\r\nX-End: to-end\r\n\r\n")
 	head := b.Head(t)
 	for _, name := range []string{
-		"Connection", "X-Secret", "Keep-Alive", "Proxy-Connection", "Proxy-Authorization", "Upgrade", "TE", "Transfer-Encoding", "HTTP2-Settings",
+		"Connection", "X-Secret", "Keep-Alive", "Proxy-Connection",
+		"Proxy-Authorization", "Upgrade", "TE", "Transfer-Encoding", "HTTP2-Settings",
 	} {
 		if got := Fields(head, name); got != nil {
 			t.Errorf("%s was forwarded: %q", name, got)
@@ -150,7 +151,10 @@ func TestProxyAddsNoUnrequestedHeaders(t *testing.T) {
 	for _, method := range []string{"GET", "HEAD", "DELETE", "OPTIONS", "PROPFIND"} {
 		p.RoundTrip(t, method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		head := b.Head(t)
-		for _, name := range []string{"User-Agent", "Accept-Encoding", "Accept", "Content-Length", "Transfer-Encoding", "Connection", "Content-Type"} {
+		for _, name := range []string{
+			"User-Agent", "Accept-Encoding", "Accept", "Content-Length", "Transfer-Encoding", "Connection",
+			"Content-Type",
+		} {
 			if got := Fields(head, name); got != nil {
 				t.Errorf("%s: the proxy added %s: %q", method, name, got)
 			}
@@ -163,7 +167,8 @@ func TestTETrailersIsForwarded(t *testing.T) {
 	p := Start(t, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: TE, close\r\nTE: deflate;q=0.5, trailers\r\n\r\n")
 	head := b.Head(t)
-	if te, options := Fields(head, "TE"), Fields(head, "Connection"); !slices.Equal(te, []string{"trailers"}) || !slices.Equal(options, []string{"TE"}) {
+	if te, options := Fields(head, "TE"), Fields(head, "Connection"); !slices.Equal(te, []string{"trailers"}) ||
+		!slices.Equal(options, []string{"TE"}) {
 		t.Errorf("TE %q, Connection %q", te, options)
 	}
 }
@@ -186,7 +191,8 @@ func TestForwardedHeadersOfUntrustedClientAreReplaced(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := StartWith(t, Settings{Trusted: []string{"10.0.0.0/8"}}, RootSite(b.Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.2.3.4\r\nX-Forwarded-Proto: https\r\n"+
-		"X-Forwarded-Host: evil\r\nX_forwarded_FOR: 6.6.6.6\r\nX-Forwarded-Port: 1\r\nX-Forwarded-Prefix: /e\r\nX-Real-IP: 1.2.3.4\r\nX-Request-ID: mine\r\nVia: 1.0 fred\r\n\r\n")
+		"X-Forwarded-Host: evil\r\nX_forwarded_FOR: 6.6.6.6\r\nX-Forwarded-Port: 1\r\n"+
+		"X-Forwarded-Prefix: /e\r\nX-Real-IP: 1.2.3.4\r\nX-Request-ID: mine\r\nVia: 1.0 fred\r\n\r\n")
 	head := b.Head(t)
 	for name, want := range map[string]string{
 		"X-Forwarded-For": "127.0.0.1", "X-Forwarded-Proto": "http", "X-Forwarded-Host": "x", "X-Real-IP": "127.0.0.1",
@@ -248,7 +254,8 @@ func TestProxyLoopGets508(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := Start(t, RootSite(b.Port()))
 	via := strings.TrimSuffix(strings.Repeat("1.1 pyserve, ", proxy.MaxLaps), ", ")
-	if answer := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nVia: "+via+"\r\n\r\n"); !strings.HasPrefix(answer, "HTTP/1.1 508 ") {
+	if answer := p.RoundTrip(t,
+		"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nVia: "+via+"\r\n\r\n"); !strings.HasPrefix(answer, "HTTP/1.1 508 ") {
 		t.Error(answer)
 	}
 }
@@ -264,7 +271,8 @@ func TestMaxForwardsIsDecremented(t *testing.T) {
 			t.Errorf("%s: %q, want %s", c.line, got, c.want)
 		}
 	}
-	if answer := p.RoundTrip(t, "TRACE / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nMax-Forwards: 0\r\n\r\n"); !strings.HasPrefix(answer, "HTTP/1.1 501 ") {
+	if answer := p.RoundTrip(t,
+		"TRACE / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nMax-Forwards: 0\r\n\r\n"); !strings.HasPrefix(answer, "HTTP/1.1 501 ") {
 		t.Error(answer)
 	}
 }
@@ -297,8 +305,11 @@ func TestNoRouteTableIs503(t *testing.T) {
 func TestAnnouncedClientAddressIsUsed(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	ask := func(announced string, field string) string {
-		p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}, Client: netip.MustParseAddr(announced)}, RootSite(b.Port()))
-		p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 198.51.100.9\r\nX-Forwarded-Proto: https\r\nConnection: close\r\n\r\n")
+		p := StartWith(t, Settings{
+			Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}, Client: netip.MustParseAddr(announced),
+		}, RootSite(b.Port()))
+		p.RoundTrip(t,
+			"GET / HTTP/1.1\r\nHost: x\r\nX-Forwarded-For: 198.51.100.9\r\nX-Forwarded-Proto: https\r\nConnection: close\r\n\r\n")
 		return strings.Join(Fields(b.Head(t), field), "|")
 	}
 	for _, c := range []struct{ announced, field, want string }{

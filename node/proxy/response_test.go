@@ -24,9 +24,10 @@ import (
 
 func TestResponseIsForwardedUnchanged(t *testing.T) {
 	body := "\x1f\x8b not really gzip"
-	b := Answering(t, "HTTP/1.1 203 Whatever\r\nDate: Mon, 01 Jan 2001 00:00:00 GMT\r\nServer: theirs\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n"+
-		"Content-Encoding: gzip\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=1\r\n"+
-		fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body))
+	b := Answering(t,
+		"HTTP/1.1 203 Whatever\r\nDate: Mon, 01 Jan 2001 00:00:00 GMT\r\nServer: theirs\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n"+
+			"Content-Encoding: gzip\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=1\r\n"+
+			fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body))
 	p := Start(t, RootSite(b.Port()))
 	answer := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	head, got, _ := strings.Cut(answer, "\r\n\r\n")

@@ -306,7 +306,8 @@ func TestRequestTimeoutCoversAllAttempts(t *testing.T) {
 }
 
 func TestNoRetryAfterInterimResponse(t *testing.T) {
-	bad, _ := counting(t, Once("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"))
+	bad, _ := counting(t,
+		Once("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"))
 	good, _ := answers(t, 200)
 	p := Start(t, again(upTo(2), RootSite(bad.Port(), good)))
 	if res, _ := send(t, p, "GET", ""); res.StatusCode != 503 {
@@ -429,7 +430,8 @@ func TestHTTP2BodyIsReplayed(t *testing.T) {
 }
 
 func TestRouteInheritsRetryBudget(t *testing.T) {
-	before, err := proxy.NewRoute("/", &resourcev1.Route{Retries: upTo(1)}, upstream.NewPool(nil, upstream.PoolOptions{}), proxy.Resources{})
+	before, err := proxy.NewRoute("/", &resourcev1.Route{Retries: upTo(1)},
+		upstream.NewPool(nil, upstream.PoolOptions{}), proxy.Resources{})
 	if err != nil {
 		t.Fatal(err)
 	}

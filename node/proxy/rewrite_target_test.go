@@ -64,7 +64,10 @@ func TestTargetIsRewritten(t *testing.T) {
 		{"/", both, "/other", "/app/other", ""},
 		{"/", queried("debug,a b"), "/x?a=1&DEBUG&debug&debug=2&%64ebug=3&a+b=4&&c=%7e", "/x?a=1&DEBUG&c=%7e", ""},
 		{"/", queried("a"), "/x?a", "/x", ""},
-		{"/api", queried("", "lang=en & de", "from={path}?{query}", "ip={client_ip}"), "/api/x?lang=fr&a=1", "/x?a=1&lang=en%20%26%20de&from=/api/x?lang%3Dfr%26a%3D1&ip=127.0.0.1", "/api"},
+		{
+			"/api", queried("", "lang=en & de", "from={path}?{query}", "ip={client_ip}"), "/api/x?lang=fr&a=1",
+			"/x?a=1&lang=en%20%26%20de&from=/api/x?lang%3Dfr%26a%3D1&ip=127.0.0.1", "/api",
+		},
 		{"/", search, "/search/a%20b&c=d", "/search?q=a%20b%26c%3Dd", ""},
 		{"/", search, "/other?q=1", "/other?q=1", ""},
 	} {
@@ -124,7 +127,8 @@ func TestURLsOfRewrittenPaths(t *testing.T) {
 		{withTarget("/", &resourcev1.Rewrite{To: "/index.php"}, 0), "/a/index.php", "/login", "/admin", "/login", "/admin"},
 		{moved, "/api/users", "/login", "/admin", "/api/login", "/api/admin"},
 	} {
-		b, _ := Scripted(t, Serve("HTTP/1.1 302 Found\r\nContent-Length: 0\r\nLocation: "+c.location+"\r\nSet-Cookie: a=b; Path="+c.cookie+"\r\n\r\n"))
+		b, _ := Scripted(t,
+			Serve("HTTP/1.1 302 Found\r\nContent-Length: 0\r\nLocation: "+c.location+"\r\nSet-Cookie: a=b; Path="+c.cookie+"\r\n\r\n"))
 		c.site.Backends = RootSite(b.Port()).Backends
 		head := Start(t, c.site).RoundTrip(t, "GET "+c.asked+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		if got := Fields(head, "Location"); !slices.Equal(got, []string{c.wantLocation}) {
@@ -172,7 +176,9 @@ func TestHeaderSubstringsAreReplaced(t *testing.T) {
 	}
 	recorder := nodetest.NewRecorder(t, EmptyAnswer)
 	s = RootSite(recorder.Port())
-	s.Route.RequestHeaders = &resourcev1.FieldEdits{Replace: []*resourcev1.FieldReplacement{{Name: "destination", Regex: "^https://(?P<name>[^/]+)", To: "http://{name}:{client_ip}"}}}
+	s.Route.RequestHeaders = &resourcev1.FieldEdits{Replace: []*resourcev1.FieldReplacement{
+		{Name: "destination", Regex: "^https://(?P<name>[^/]+)", To: "http://{name}:{client_ip}"},
+	}}
 	for sent, want := range map[string]string{"https://a/b": "http://a:127.0.0.1/b", "/b": "/b"} {
 		Start(t, s).RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nDestination: "+sent+"\r\nConnection: close\r\n\r\n")
 		if got := Fields(recorder.Head(t), "Destination"); !slices.Equal(got, []string{want}) {
@@ -183,11 +189,19 @@ func TestHeaderSubstringsAreReplaced(t *testing.T) {
 
 func TestVariablesInBodies(t *testing.T) {
 	for _, c := range []struct{ media, body, want string }{
-		{"text/plain", "{method} {path} by {client_ip} at {scheme}://{host}: {{path}} {id} {}", "GET /a by 127.0.0.1 at http://x: {{path}} {id} {}"},
+		{
+			"text/plain", "{method} {path} by {client_ip} at {scheme}://{host}: {{path}} {id} {}",
+			"GET /a by 127.0.0.1 at http://x: {{path}} {id} {}",
+		},
 		{"application/json", `{"query": "{query}"}`, `{"query": "\"\u003cb>\u0027"}`},
 		{"text/html; charset=utf-8", "<p>{query}", "<p>&#34;&lt;b&gt;&#39;"},
 	} {
-		s := Site{Route: &resourcev1.Route{Path: "/", Match: resourcev1.PathMatch_PATH_MATCH_PREFIX, RespondVariables: true, Respond: &resourcev1.Respond{Status: 200, Body: c.body, ContentType: c.media}}}
+		s := Site{Route: &resourcev1.Route{
+			Path:             "/",
+			Match:            resourcev1.PathMatch_PATH_MATCH_PREFIX,
+			RespondVariables: true,
+			Respond:          &resourcev1.Respond{Status: 200, Body: c.body, ContentType: c.media},
+		}}
 		w := Connect(t, Start(t, s))
 		w.Send("GET /a?\"<b>' HTTP/1.1\r\nHost: x\r\n\r\n")
 		w.Want("GET", 200, c.want)

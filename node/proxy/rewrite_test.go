@@ -90,7 +90,8 @@ func TestPathRewriteDoesNotAllocate(t *testing.T) {
 
 func TestRewrittenPathTooLongGets414(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
-	w := Connect(t, StartWith(t, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}}, rewritten("^/", "/a{path}{path}", b.Port())))
+	w := Connect(t, StartWith(t, Settings{Options: proxy.Options{Logger: slog.New(slog.DiscardHandler)}},
+		rewritten("^/", "/a{path}{path}", b.Port())))
 	w.Send(RawGet("/" + strings.Repeat("x", http1.MaxTarget/2)))
 	if res, _, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 414 || b.Requests() != 0 {
 		t.Errorf("%v, %v; the backend received %d requests", res, err, b.Requests())

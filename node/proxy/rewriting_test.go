@@ -40,7 +40,8 @@ func edits(texts ...string) *resourcev1.FieldEdits {
 func TestEditedRequestHeadSentToBackend(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	s := To("/api", b.Port())
-	s.Route.RequestHeaders = edits("-cookie", "-x-request-id", "=X-Custom: {path} {query}", "=Host: in.{host}:80", "=X-Forwarded-Host: {client_ip}", "+Accept: text/{{")
+	s.Route.RequestHeaders = edits("-cookie", "-x-request-id", "=X-Custom: {path} {query}",
+		"=Host: in.{host}:80", "=X-Forwarded-Host: {client_ip}", "+Accept: text/{{")
 	p := Start(t, s)
 	p.RoundTrip(t, "GET /api/users?x=1 HTTP/1.1\r\nHost: Example.com:8080\r\nx-cUSTOM: a\r\nX-Custom:\tb \r\n"+
 		"Accept: */*\r\nCookie: k=v\r\nCookie: l=w\r\nCookies: kept\r\nConnection: close\r\n\r\n")
@@ -76,7 +77,9 @@ func TestInvalidForwardedHostIsIgnored(t *testing.T) {
 	s := RootSite(b.Port())
 	s.Route.RequestHeaders = edits("=Host: {host}")
 	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, s)
-	for sent, want := range map[string]string{"shop.example.com:81": "shop.example.com", "[::1]:81": "[::1]", "a b": "x", "a@b": "x", "a/b": "x"} {
+	for sent, want := range map[string]string{
+		"shop.example.com:81": "shop.example.com", "[::1]:81": "[::1]", "a b": "x", "a@b": "x", "a/b": "x",
+	} {
 		p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x:80\r\nX-Forwarded-Host: "+sent+"\r\nConnection: close\r\n\r\n")
 		if got := Fields(b.Head(t), "Host"); !slices.Equal(got, []string{want}) {
 			t.Errorf("%s: %q, want %s", sent, got, want)
@@ -130,7 +133,8 @@ func TestWebSocketHandshakesAreEdited(t *testing.T) {
 	s := RootSite(b.Port())
 	s.Route.ResponseHeaders = edits("-server", "=X-Own: 2")
 	w := Connect(t, Start(t, s))
-	w.Send("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
+		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 	if head := w.Head("HTTP/1.1 101 "); Fields(head, "Server") != nil || !slices.Equal(Fields(head, "X-Own"), []string{"2"}) {
 		t.Errorf("%q", head)
 	}
@@ -188,7 +192,8 @@ func TestRedirectKeepsConnectionOpen(t *testing.T) {
 	for range 2 {
 		w.Send(RawGet("/a?b"))
 		if head := w.Head("HTTP/1.1 308 Permanent Redirect\r\n"); len(Fields(head, "Date")) != 1 || len(Lines(head)) != 4 ||
-			!slices.Equal(Fields(head, "Location"), []string{"https://example.com/a?b"}) || !slices.Equal(Fields(head, "Content-Length"), []string{"0"}) {
+			!slices.Equal(Fields(head, "Location"), []string{"https://example.com/a?b"}) ||
+			!slices.Equal(Fields(head, "Content-Length"), []string{"0"}) {
 			t.Errorf("%q", head)
 		}
 	}
@@ -281,11 +286,13 @@ func TestContentLengthOverLimitIs413(t *testing.T) {
 	} {
 		w := Connect(t, p)
 		w.Send(raw)
-		if res, body, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 413 || !strings.HasPrefix(body, "The body of the request is too long. ") {
+		if res, body, err := w.ReadResponse("POST"); err != nil || res.StatusCode != 413 ||
+			!strings.HasPrefix(body, "The body of the request is too long. ") {
 			t.Errorf("%v %q, %v", res, body, err)
 		}
 	}
-	if n := Metric(t, p, "pyserve_rejected_messages_total", "side", "client", "reason", http1.BodyTooLong.String()); b.Requests() != 0 || n != 2 {
+	if n := Metric(t, p, "pyserve_rejected_messages_total",
+		"side", "client", "reason", http1.BodyTooLong.String()); b.Requests() != 0 || n != 2 {
 		t.Errorf("the backend received %d requests; %v rejections counted, want 2", b.Requests(), n)
 	}
 }

@@ -44,12 +44,15 @@ func newNamed(t *testing.T, certificates map[string]tls.Certificate, otherwise t
 
 func TestServerNameFollowsHost(t *testing.T) {
 	authority := certtest.New(t)
-	own, shop, other := authority.Issue(t, "localhost").TLS, authority.Issue(t, "www.shop.example").TLS, authority.Issue(t, "other.example").TLS
+	own, shop, other := authority.Issue(t, "localhost").TLS, authority.Issue(t,
+		"www.shop.example").TLS, authority.Issue(t, "other.example").TLS
 	for name, c := range map[string]struct {
 		change func(*resourcev1.Route, *resourcev1.BackendTls)
 		want   []string
 	}{
-		"the backend's Host": {func(r *resourcev1.Route, _ *resourcev1.BackendTls) { r.PreserveHost = false }, []string{"localhost HOST", "localhost HOST", "localhost HOST"}},
+		"the backend's Host": {func(r *resourcev1.Route, _ *resourcev1.BackendTls) {
+			r.PreserveHost = false
+		}, []string{"localhost HOST", "localhost HOST", "localhost HOST"}},
 		"the client's Host": {func(r *resourcev1.Route, _ *resourcev1.BackendTls) {
 			r.Hosts = []string{"*.shop.example", "api.example"}
 		},

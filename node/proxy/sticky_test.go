@@ -237,9 +237,10 @@ func TestHashSelectsSameBackendForSameKey(t *testing.T) {
 		"path": {resourcev1.HashOn_HASH_ON_PATH, "", func(i int, also string) (string, []string) {
 			return fmt.Sprintf("/%d?%s", i, also), nil
 		}},
-		"missing header, falls back to client_ip": {resourcev1.HashOn_HASH_ON_HEADER, "x-user", func(i int, also string) (string, []string) {
-			return "/" + also, []string{"X-Forwarded-For", fmt.Sprintf("192.0.2.%d", i)}
-		}},
+		"missing header, falls back to client_ip": {resourcev1.HashOn_HASH_ON_HEADER, "x-user",
+			func(i int, also string) (string, []string) {
+				return "/" + also, []string{"X-Forwarded-For", fmt.Sprintf("192.0.2.%d", i)}
+			}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := hashedBy(t, c.on, c.name)

@@ -25,7 +25,8 @@ func TestResponseTimeoutKeepsClientConnection(t *testing.T) {
 	w := Connect(t, p)
 	w.Send(RawGet("/") + RawGet("/"))
 	p.Expire(t, deadline.PhaseResponse)
-	if res, body, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 || res.Close || !strings.Contains(body, "did not respond in time") {
+	if res, body, err := w.ReadResponse("GET"); err != nil || res.StatusCode != 504 ||
+		res.Close || !strings.Contains(body, "did not respond in time") {
 		t.Fatal(res, body, err)
 	}
 	Wait(t, "the backend's connection ends", ended)
@@ -56,7 +57,8 @@ func TestStalledUploadIs408(t *testing.T) {
 	for name, body := range map[string]string{
 		"no body": "Content-Length: 10\r\n\r\n", "partial body": "Content-Length: 10\r\n\r\nabc",
 		"no chunk": "Transfer-Encoding: chunked\r\n\r\n", "partial chunk": "Transfer-Encoding: chunked\r\n\r\n5\r\nab",
-		"no last chunk": "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n", "partial trailer": "Transfer-Encoding: chunked\r\n\r\n0\r\nX-T: a",
+		"no last chunk":   "Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n",
+		"partial trailer": "Transfer-Encoding: chunked\r\n\r\n0\r\nX-T: a",
 	} {
 		t.Run(name, func(t *testing.T) {
 			ended := make(chan struct{})
@@ -348,7 +350,9 @@ func TestLongIdleConnectionStaysUsable(t *testing.T) {
 		w.Want("GET", 200, "GET /")
 		if i == 0 {
 			begun := p.Server.Now()
-			testenv.Eventually(t, "four deadline intervals have passed", func() bool { return p.Server.Now()-begun > int64(4*deadline.Interval) })
+			testenv.Eventually(t, "four deadline intervals have passed", func() bool {
+				return p.Server.Now()-begun > int64(4*deadline.Interval)
+			})
 		}
 	}
 }

@@ -69,7 +69,10 @@ func TestBackendCertificateIsVerified(t *testing.T) {
 	b.TLS = &tls.Config{Certificates: []tls.Certificate{authority.Issue(t, "127.0.0.1").TLS}}
 	b.StartTLS()
 	t.Cleanup(b.Close)
-	s := Site{Route: RootSite().Route, Backends: []upstream.Spec{{Host: "127.0.0.1", Port: PortOf(b), TLS: &resourcev1.BackendTls{CaPem: other.PEM}}}}
+	s := Site{
+		Route:    RootSite().Route,
+		Backends: []upstream.Spec{{Host: "127.0.0.1", Port: PortOf(b), TLS: &resourcev1.BackendTls{CaPem: other.PEM}}},
+	}
 	p := Start(t, s)
 	_, res, err := new(websocket.Dialer).DialContext(t.Context(), "ws://"+p.Address+"/", nil)
 	if err == nil || res == nil || res.StatusCode != http.StatusBadGateway {
@@ -94,13 +97,15 @@ func TestRefusedUpgradeIsForwardedUnchanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	body, _ := io.ReadAll(res.Body)
-	if res.StatusCode != 426 || string(body) != "not like this" || res.Header.Get("Upgrade") != "websocket" || res.Header.Get("Sec-Websocket-Version") != "13, 8" {
+	if res.StatusCode != 426 || string(body) != "not like this" ||
+		res.Header.Get("Upgrade") != "websocket" || res.Header.Get("Sec-Websocket-Version") != "13, 8" {
 		t.Errorf("%s %q %v", res.Status, body, res.Header)
 	}
 }
 
 func TestUpgradeRequiredResponseKeepsConnectionOptions(t *testing.T) {
-	p := Start(t, RootSite(Answering(t, "HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\nUpgrade: x/1\r\nContent-Length: 0\r\n\r\n").Port()))
+	p := Start(t, RootSite(Answering(t,
+		"HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\nUpgrade: x/1\r\nContent-Length: 0\r\n\r\n").Port()))
 	for request, want := range map[string]string{
 		RawGet("/"): "Upgrade",
 		"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n": "close, Upgrade",
@@ -117,7 +122,8 @@ func TestUpgradeRequiredResponseKeepsConnectionOptions(t *testing.T) {
 }
 
 // raw is an upgrade request for a protocol other than WebSocket.
-const raw = "GET /x HTTP/1.1\r\nHost: x\r\nConnection: keep-alive, Upgrade, X-Hop\r\nUpgrade: chat/1.0\r\nX-Hop: 1\r\nSec-WebSocket-Key: abc==\r\n\r\n"
+const raw = "GET /x HTTP/1.1\r\nHost: x\r\nConnection: keep-alive, Upgrade, X-Hop\r\n" +
+	"Upgrade: chat/1.0\r\nX-Hop: 1\r\nSec-WebSocket-Key: abc==\r\n\r\n"
 
 const switched = "HTTP/1.1 101 Let us chat\r\nConnection: Upgrade\r\nUpgrade: chat/1.0\r\nX-Own: 1\r\n\r\n"
 
@@ -152,7 +158,8 @@ func TestUpgradeTunnelSupportsHalfClose(t *testing.T) {
 	}
 	sent := <-heads
 	if !slices.Equal(Fields(sent, "Connection"), []string{"Upgrade"}) || !slices.Equal(Fields(sent, "Upgrade"), []string{"chat/1.0"}) ||
-		Fields(sent, "X-Hop") != nil || Fields(sent, "X-Forwarded-For") == nil || !slices.Equal(Fields(sent, "Sec-WebSocket-Key"), []string{"abc=="}) {
+		Fields(sent, "X-Hop") != nil || Fields(sent, "X-Forwarded-For") == nil ||
+		!slices.Equal(Fields(sent, "Sec-WebSocket-Key"), []string{"abc=="}) {
 		t.Errorf("the backend received %q", sent)
 	}
 }

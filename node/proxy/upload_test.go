@@ -44,7 +44,9 @@ func TestUploadContinuesAfterEarlyResponse(t *testing.T) {
 		"with Content-Length":        {head + "Content-Length: 6\r\n\r\nabc", "def", "abcdef"},
 		"chunked":                    {head + "Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n", "3\r\ndef\r\n0\r\n\r\n", "abcdef"},
 		"large, with Content-Length": {head + fmt.Sprintf("Content-Length: %d\r\n\r\nabc", 3+LargeSize), large, "abc" + large},
-		"large, chunked":             {head + "Transfer-Encoding: chunked\r\n\r\n" + Chunk("abc"), Chunk(large) + "0\r\n\r\n", "abc" + large},
+		"large, chunked": {
+			head + "Transfer-Encoding: chunked\r\n\r\n" + Chunk("abc"), Chunk(large) + "0\r\n\r\n", "abc" + large,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p, got := early(t)

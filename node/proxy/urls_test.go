@@ -18,27 +18,55 @@ func TestForwardedFromTrustedProxyIsUsed(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8", "10.0.0.0/8"}}, RootSite(b.Port()))
 	for sent, want := range map[string][4]string{ // X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host, X-Real-IP
-		"Forwarded: for=192.0.2.1;proto=https;host=a.example":                           {"192.0.2.1, 127.0.0.1", "https", "a.example", "192.0.2.1"},
-		"FORWARDED: Proto=https ; HOST=\"a.example:8443\" ; For=\"192.0.2.1:4711\"":     {"192.0.2.1, 127.0.0.1", "https", "a.example:8443", "192.0.2.1"},
-		"Forwarded: for=\"[2001:db8::1]:4711\"":                                         {"2001:db8::1, 127.0.0.1", "http", "x", "2001:db8::1"},
-		"Forwarded: for=\"\\[2001:db8::1]\"":                                            {"2001:db8::1, 127.0.0.1", "http", "x", "2001:db8::1"},
-		"Forwarded: for=[2001:db8::1];by=_a":                                            {"2001:db8::1, 127.0.0.1", "http", "x", "2001:db8::1"},
-		"Forwarded: for=192.0.2.1;proto=https, for=10.0.0.1;by=10.0.0.2":                {"192.0.2.1, 10.0.0.1, 127.0.0.1", "https", "x", "192.0.2.1"},
-		"Forwarded: for=192.0.2.1;proto=https\r\nForwarded: , for=10.0.0.1;proto=http,": {"192.0.2.1, 10.0.0.1, 127.0.0.1", "https", "x", "192.0.2.1"},
+		"Forwarded: for=192.0.2.1;proto=https;host=a.example": {
+			"192.0.2.1, 127.0.0.1", "https", "a.example", "192.0.2.1",
+		},
+		"FORWARDED: Proto=https ; HOST=\"a.example:8443\" ; For=\"192.0.2.1:4711\"": {
+			"192.0.2.1, 127.0.0.1", "https", "a.example:8443", "192.0.2.1",
+		},
+		"Forwarded: for=\"[2001:db8::1]:4711\"": {
+			"2001:db8::1, 127.0.0.1", "http", "x", "2001:db8::1",
+		},
+		"Forwarded: for=\"\\[2001:db8::1]\"": {
+			"2001:db8::1, 127.0.0.1", "http", "x", "2001:db8::1",
+		},
+		"Forwarded: for=[2001:db8::1];by=_a": {
+			"2001:db8::1, 127.0.0.1", "http", "x", "2001:db8::1",
+		},
+		"Forwarded: for=192.0.2.1;proto=https, for=10.0.0.1;by=10.0.0.2": {
+			"192.0.2.1, 10.0.0.1, 127.0.0.1", "https", "x", "192.0.2.1",
+		},
+		"Forwarded: for=192.0.2.1;proto=https\r\nForwarded: , for=10.0.0.1;proto=http,": {
+			"192.0.2.1, 10.0.0.1, 127.0.0.1", "https", "x", "192.0.2.1",
+		},
 		// The client sent the first element; the trusted proxy added the second.
-		"Forwarded: for=192.0.2.9;host=evil.example;proto=https, for=192.0.2.1;host=a.example": {"192.0.2.9, 192.0.2.1, 127.0.0.1", "http", "a.example", "192.0.2.1"},
-		"Forwarded: for=_hidden;proto=https":                                                   {"_hidden, 127.0.0.1", "https", "x", "127.0.0.1"},
-		"Forwarded: for=unknown, for=10.0.0.1":                                                 {"unknown, 10.0.0.1, 127.0.0.1", "http", "x", "10.0.0.1"},
-		"Forwarded: proto=https":                                                               {"127.0.0.1", "https", "x", "127.0.0.1"},
-		"Forwarded: for=192.0.2.1;ext=\"a;b,c\\\"d\";host=a":                                   {"192.0.2.1, 127.0.0.1", "http", "a", "192.0.2.1"},
-		"Forwarded: for=192.0.2.1;host=\"a/b\";proto=\"a b\"":                                  {"192.0.2.1, 127.0.0.1", "http", "x", "192.0.2.1"},
-		"Forwarded: for=\"192.0.2.1":                                                           {"127.0.0.1", "http", "x", "127.0.0.1"},
-		"Forwarded: for 192.0.2.1":                                                             {"127.0.0.1", "http", "x", "127.0.0.1"},
-		"Forwarded: for=192.0.2.1\r\nForwarded: for":                                           {"127.0.0.1", "http", "x", "127.0.0.1"},
-		"Forwarded: for=192.0.2.1;host=a\r\nX-Forwarded-For: 192.0.2.2":                        {"192.0.2.2, 127.0.0.1", "http", "x", "192.0.2.2"},
-		"Forwarded: for=192.0.2.1;host=a\r\nX-Forwarded-Proto: https":                          {"127.0.0.1", "https", "x", "127.0.0.1"},
-		"Forwarded: for=192.0.2.1\r\nConnection: Forwarded":                                    {"127.0.0.1", "http", "x", "127.0.0.1"},
-		"Forwarded: for=192.0.2.1;host=a\r\nX-Forwarded-Prefix: /outside":                      {"192.0.2.1, 127.0.0.1", "http", "a", "192.0.2.1"},
+		"Forwarded: for=192.0.2.9;host=evil.example;proto=https, for=192.0.2.1;host=a.example": {
+			"192.0.2.9, 192.0.2.1, 127.0.0.1", "http", "a.example", "192.0.2.1",
+		},
+		"Forwarded: for=_hidden;proto=https": {
+			"_hidden, 127.0.0.1", "https", "x", "127.0.0.1",
+		},
+		"Forwarded: for=unknown, for=10.0.0.1": {
+			"unknown, 10.0.0.1, 127.0.0.1", "http", "x", "10.0.0.1",
+		},
+		"Forwarded: proto=https": {"127.0.0.1", "https", "x", "127.0.0.1"},
+		"Forwarded: for=192.0.2.1;ext=\"a;b,c\\\"d\";host=a": {
+			"192.0.2.1, 127.0.0.1", "http", "a", "192.0.2.1",
+		},
+		"Forwarded: for=192.0.2.1;host=\"a/b\";proto=\"a b\"": {
+			"192.0.2.1, 127.0.0.1", "http", "x", "192.0.2.1",
+		},
+		"Forwarded: for=\"192.0.2.1":                 {"127.0.0.1", "http", "x", "127.0.0.1"},
+		"Forwarded: for 192.0.2.1":                   {"127.0.0.1", "http", "x", "127.0.0.1"},
+		"Forwarded: for=192.0.2.1\r\nForwarded: for": {"127.0.0.1", "http", "x", "127.0.0.1"},
+		"Forwarded: for=192.0.2.1;host=a\r\nX-Forwarded-For: 192.0.2.2": {
+			"192.0.2.2, 127.0.0.1", "http", "x", "192.0.2.2",
+		},
+		"Forwarded: for=192.0.2.1;host=a\r\nX-Forwarded-Proto: https": {"127.0.0.1", "https", "x", "127.0.0.1"},
+		"Forwarded: for=192.0.2.1\r\nConnection: Forwarded":           {"127.0.0.1", "http", "x", "127.0.0.1"},
+		"Forwarded: for=192.0.2.1;host=a\r\nX-Forwarded-Prefix: /outside": {
+			"192.0.2.1, 127.0.0.1", "http", "a", "192.0.2.1",
+		},
 	} {
 		p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\n"+sent+"\r\nConnection: close\r\n\r\n")
 		head := b.Head(t)
@@ -129,9 +157,11 @@ func TestDestinationWithForwardedPrefix(t *testing.T) {
 	b := nodetest.NewRecorder(t, EmptyAnswer)
 	p := StartWith(t, Settings{Trusted: []string{"127.0.0.0/8"}}, To("/dav", b.Port()), RootSite(b.Port()))
 	for _, c := range []struct{ path, sent, want string }{
-		{"/dav/a", "/outer/dav/b", "/b"}, {"/dav/a", "/dav/b", "/b"}, {"/a", "/outer/b", "/b"}, {"/a", "/b", "/b"}, {"/dav/a", "/outer/b", "/outer/b"},
+		{"/dav/a", "/outer/dav/b", "/b"}, {"/dav/a", "/dav/b", "/b"},
+		{"/a", "/outer/b", "/b"}, {"/a", "/b", "/b"}, {"/dav/a", "/outer/b", "/outer/b"},
 	} {
-		p.RoundTrip(t, "MOVE "+c.path+" HTTP/1.1\r\nHost: x\r\nX-Forwarded-Prefix: /outer\r\nDestination: "+c.sent+"\r\nConnection: close\r\n\r\n")
+		p.RoundTrip(t, "MOVE "+c.path+" HTTP/1.1\r\nHost: x\r\nX-Forwarded-Prefix: /outer\r\nDestination: "+
+			c.sent+"\r\nConnection: close\r\n\r\n")
 		if got := Fields(b.Head(t), "Destination"); !slices.Equal(got, []string{c.want}) {
 			t.Errorf("%s to %s: %q, want %s", c.path, c.sent, got, c.want)
 		}
@@ -139,7 +169,8 @@ func TestDestinationWithForwardedPrefix(t *testing.T) {
 }
 
 func TestResponseURLsAreRewritten(t *testing.T) {
-	const response = "HTTP/1.1 302 Found\r\nContent-Length: 0\r\nLocation: /x\r\nContent-Location: /y\r\nSet-Cookie: a=b; Path=/x\r\nAlt-Svc: h3=\":8443\"\r\n\r\n"
+	const response = "HTTP/1.1 302 Found\r\nContent-Length: 0\r\nLocation: /x\r\n" +
+		"Content-Location: /y\r\nSet-Cookie: a=b; Path=/x\r\nAlt-Svc: h3=\":8443\"\r\n\r\n"
 	b, _ := Scripted(t, Serve(response))
 	off := To("/off", b.Port())
 	off.Route.KeepBackendUrls = true
@@ -161,7 +192,8 @@ func TestResponseURLsAreRewritten(t *testing.T) {
 }
 
 func TestOneSetOfRateLimitHeaders(t *testing.T) {
-	const own = "RateLimit: \"x\";r=0\r\nratelimit-policy: \"x\";q=1\r\nX-RateLimit-Remaining: 0\r\nX-Rate-Limit-Reset: 5\r\nRateLimit-Reset: 5\r\nX-Rates: 1\r\nContent-Length: 0\r\n\r\n"
+	const own = "RateLimit: \"x\";r=0\r\nratelimit-policy: \"x\";q=1\r\nX-RateLimit-Remaining: 0\r\n" +
+		"X-Rate-Limit-Reset: 5\r\nRateLimit-Reset: 5\r\nX-Rates: 1\r\nContent-Length: 0\r\n\r\n"
 	for status, limited := range map[string]bool{"200 OK": true, "429 Too Many Requests": false} {
 		b, _ := Scripted(t, Serve("HTTP/1.1 "+status+"\r\n"+own))
 		s := RootSite(b.Port())
@@ -171,7 +203,8 @@ func TestOneSetOfRateLimitHeaders(t *testing.T) {
 		if limited {
 			want = []string{"\"default\";r=8;t=1"}
 		}
-		if got := Fields(head, "RateLimit"); !slices.Equal(got, want) || Fields(head, "X-Rates") == nil || (Fields(head, "X-RateLimit-Remaining") == nil) != limited ||
+		if got := Fields(head, "RateLimit"); !slices.Equal(got, want) ||
+			Fields(head, "X-Rates") == nil || (Fields(head, "X-RateLimit-Remaining") == nil) != limited ||
 			(Fields(head, "X-Rate-Limit-Reset") == nil) != limited || len(Fields(head, "RateLimit-Policy")) != 1 {
 			t.Errorf("%s:\n%s", status, head)
 		}
@@ -204,7 +237,8 @@ func TestStickyCookieAttributes(t *testing.T) {
 		s := RootSite(b.Port())
 		s.Route.Sticky = &resourcev1.Sticky{Cookie: c.name, SameSite: c.site}
 		head := Start(t, s).RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-		if got := Fields(head, "Set-Cookie"); len(got) != 1 || !strings.HasPrefix(got[0], c.name+"=") || !strings.HasSuffix(got[0], c.want) || strings.Count(got[0], ";") != strings.Count(c.want, ";") {
+		if got := Fields(head, "Set-Cookie"); len(got) != 1 || !strings.HasPrefix(got[0], c.name+"=") ||
+			!strings.HasSuffix(got[0], c.want) || strings.Count(got[0], ";") != strings.Count(c.want, ";") {
 			t.Errorf("%s, %v: %q, want %s", c.name, c.site, got, c.want)
 		}
 	}
@@ -212,8 +246,10 @@ func TestStickyCookieAttributes(t *testing.T) {
 
 func TestCacheableResponsesSetNoStickyCookie(t *testing.T) {
 	for control, given := range map[string]bool{
-		"": true, "private, max-age=60": true, "no-store": true, "no-cache, max-age=60": true, "max-age=0, must-revalidate": true, "max-age=60, s-maxage=0": true,
-		"public": false, "Public, Max-Age=60": false, "max-age=60": false, "max-age=\"60\"": false, "s-maxage=5": false, "max-age=0, s-maxage=5": false,
+		"": true, "private, max-age=60": true, "no-store": true, "no-cache, max-age=60": true,
+		"max-age=0, must-revalidate": true, "max-age=60, s-maxage=0": true,
+		"public": false, "Public, Max-Age=60": false, "max-age=60": false,
+		"max-age=\"60\"": false, "s-maxage=5": false, "max-age=0, s-maxage=5": false,
 		"must-revalidate\r\ncache-control: max-age=60": false, "x-private, max-age=60": false,
 	} {
 		b, _ := Scripted(t, Serve("HTTP/1.1 200 OK\r\nContent-Length: 0\r\nCache-Control: "+control+"\r\n\r\n"))
@@ -240,7 +276,8 @@ func TestWebSocketRefusedForForeignHostIsExplained(t *testing.T) {
 		{"/chat", "null", ""},
 		{"/kept", "http://www.example", ""},
 	} {
-		head := "GET " + c.path + " HTTP/1.1\r\nHost: www.example\r\nOrigin: " + c.origin + "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
+		head := "GET " + c.path + " HTTP/1.1\r\nHost: www.example\r\nOrigin: " +
+			c.origin + "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
 			"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
 		if e := p.Proxy.Explain(p, []byte(head), false); e.StrangeHost != c.want {
 			t.Errorf("%s from %s: %q, want %q", c.path, c.origin, e.StrangeHost, c.want)
@@ -262,7 +299,8 @@ func TestWebSocketClosedForForeignHostIsExplained(t *testing.T) {
 	p := StartWith(t, Settings{Options: proxy.Options{Logger: log.Logger()}}, To("/chat", b.Port()))
 	for _, c := range []struct{ origin, setting string }{{"other.example", ""}, {"www.example", "preserve_host"}} {
 		w := Connect(t, p)
-		w.Send("GET /chat HTTP/1.1\r\nHost: www.example\r\nOrigin: http://" + c.origin + "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
+		w.Send("GET /chat HTTP/1.1\r\nHost: www.example\r\nOrigin: http://" +
+			c.origin + "\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
 			"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
 		if r, _, err := w.ReadResponse("GET"); err != nil || r.StatusCode != 502 {
 			t.Fatalf("%s: %v %v", c.origin, r, err)

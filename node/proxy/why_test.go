@@ -44,11 +44,13 @@ func TestFailedRequestsAreExplained(t *testing.T) {
 			return f != nil
 		})
 		path, _, _ := strings.Cut(c.path, "?")
-		if f.Path != path || f.Status != c.status || len(f.Attempts) != c.attempts || !strings.Contains(f.Message, c.sentence) || !strings.HasPrefix(f.Setting, c.setting) || (c.setting == "") != (f.Setting == "") {
+		if f.Path != path || f.Status != c.status || len(f.Attempts) != c.attempts || !strings.Contains(f.Message, c.sentence) ||
+			!strings.HasPrefix(f.Setting, c.setting) || (c.setting == "") != (f.Setting == "") {
 			t.Errorf("%s: %+v", c.path, *f)
 		}
 	}
-	if ofClients, others := p.Proxy.LatestFailures(2); len(ofClients) != 1 || ofClients[0].Path != "/missing" || len(others) != 2 || others[0].Path != "/broken" {
+	if ofClients, others := p.Proxy.LatestFailures(2); len(ofClients) != 1 ||
+		ofClients[0].Path != "/missing" || len(others) != 2 || others[0].Path != "/broken" {
 		t.Errorf("the latest failures are %v and %v", ofClients, others)
 	}
 	if f := p.Proxy.Failed("another"); f != nil {

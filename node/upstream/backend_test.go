@@ -122,9 +122,15 @@ func TestTLSBackendIsVerified(t *testing.T) {
 		want string // expected response; empty if the certificate is rejected
 		err  any
 	}{
-		"by address, no SNI":    {tls: &resourcev1.BackendTls{CaPem: authority.PEM}, want: "HTTP/1.1 "},
-		"by server name":        {tls: &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "backend.example"}, want: "HTTP/1.1 backend.example"},
-		"another name":          {tls: &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "other.example"}, err: new(x509.HostnameError)},
+		"by address, no SNI": {tls: &resourcev1.BackendTls{CaPem: authority.PEM}, want: "HTTP/1.1 "},
+		"by server name": {
+			tls:  &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "backend.example"},
+			want: "HTTP/1.1 backend.example",
+		},
+		"another name": {
+			tls: &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "other.example"},
+			err: new(x509.HostnameError),
+		},
 		"another authority":     {tls: &resourcev1.BackendTls{CaPem: stranger.PEM}, err: new(x509.UnknownAuthorityError)},
 		"the system's":          {tls: &resourcev1.BackendTls{}, err: new(x509.UnknownAuthorityError)},
 		"verification left out": {tls: &resourcev1.BackendTls{InsecureSkipVerify: true}, want: "HTTP/1.1 "},
@@ -227,7 +233,9 @@ func TestTLSSessionIsResumed(t *testing.T) {
 func TestDialReturnsAReadyConnection(t *testing.T) {
 	authority := certtest.New(t)
 	pair := authority.Issue(t, "127.0.0.1")
-	secure := serveTLS(t, &tls.Config{Certificates: []tls.Certificate{pair.TLS}}, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") })
+	secure := serveTLS(t, &tls.Config{Certificates: []tls.Certificate{pair.TLS}}, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, "hello")
+	})
 	secure.TLS = &resourcev1.BackendTls{CaPem: authority.PEM}
 	_, plain := serve(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "hello") })
 	for name, spec := range map[string]Spec{"plain": plain, "TLS": secure} {

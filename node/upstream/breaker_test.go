@@ -240,7 +240,8 @@ func TestSaturatedPoolFindsFreeBackends(t *testing.T) {
 		r := rand.New(rand.NewPCG(3, 4))
 		_, backends := poolOf(t, 1, 1, 1, 1, 1)
 		pools := []*Pool{poolWithBreaker(t, breakerWith(2, 0, 0), policy, backends)}
-		pools = append(pools, NewPool([]Member{{Backend: backends[1], Weight: 2}, {Backend: backends[4], Weight: 1}}, PoolOptions{CircuitBreaker: breakerWith(2, 0, 0), Before: pools[0]}))
+		pools = append(pools, NewPool([]Member{{Backend: backends[1], Weight: 2}, {Backend: backends[4], Weight: 1}},
+			PoolOptions{CircuitBreaker: breakerWith(2, 0, 0), Before: pools[0]}))
 		t.Cleanup(pools[1].Close)
 		var places []Permit
 		for range 3000 {

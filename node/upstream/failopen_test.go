@@ -91,7 +91,10 @@ func TestFailOpenPoolDoesNotUseEjectedBackends(t *testing.T) {
 	for _, b := range backends {
 		ids = append(ids, b.Identity())
 	}
-	d.Update(outlier.Policy{Consecutive: 1, Interval: time.Minute, BaseEjection: time.Hour, MaxEjection: time.Hour, MaxEjectionPercent: 50}, ids)
+	d.Update(outlier.Policy{
+		Consecutive: 1, Interval: time.Minute, BaseEjection: time.Hour, MaxEjection: time.Hour,
+		MaxEjectionPercent: 50,
+	}, ids)
 	p.DetectOutliers(d, 0, func(*Backend) {})
 	setVerdicts(backends, 2)
 	p.Observe(backends[0], outlier.ErrorResponse)
@@ -128,7 +131,10 @@ func TestPoolWithoutHealthyBackendsDoesNotUseEjectedOnes(t *testing.T) {
 	for _, b := range backends {
 		ids = append(ids, b.Identity())
 	}
-	d.Update(outlier.Policy{Consecutive: 1, Interval: time.Minute, BaseEjection: time.Hour, MaxEjection: time.Hour, MaxEjectionPercent: 50}, ids)
+	d.Update(outlier.Policy{
+		Consecutive: 1, Interval: time.Minute, BaseEjection: time.Hour, MaxEjection: time.Hour,
+		MaxEjectionPercent: 50,
+	}, ids)
 	p.DetectOutliers(d, 0, func(*Backend) {})
 	setVerdicts(backends, 3)
 	p.Observe(backends[0], outlier.NoResponse)

@@ -207,7 +207,10 @@ func TestFailedLookupIsRetriedWithBackoff(t *testing.T) {
 		for i := range at[1:] {
 			pauses = append(pauses, at[i+1].Sub(at[i]).Round(10*time.Millisecond))
 		}
-		want := []time.Duration{750 * time.Millisecond, 1500 * time.Millisecond, 3 * time.Second, 6 * time.Second, 12 * time.Second, 22500 * time.Millisecond, 22500 * time.Millisecond}
+		want := []time.Duration{
+			750 * time.Millisecond, 1500 * time.Millisecond, 3 * time.Second, 6 * time.Second, 12 * time.Second,
+			22500 * time.Millisecond, 22500 * time.Millisecond,
+		}
 		if !slices.Equal(pauses[:len(want)], want) {
 			t.Errorf("pauses of %v, want %v", pauses, want)
 		}

@@ -204,7 +204,8 @@ func TestFullPoolDoesNotBlockOtherGenerations(t *testing.T) {
 func TestAcquireForDoesNotWaitBehindOthers(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		_, backends := poolOf(t, 1, 1)
-		p := NewPool([]Member{{Backend: backends[0], Weight: 1}, {Backend: backends[1], Weight: 0}}, PoolOptions{CircuitBreaker: breakerWith(1, 0, 1)})
+		p := NewPool([]Member{{Backend: backends[0], Weight: 1}, {Backend: backends[1], Weight: 0}},
+			PoolOptions{CircuitBreaker: breakerWith(1, 0, 1)})
 		defer p.Close()
 		held := mustAcquire(t, p, 0)
 		var waiting sync.WaitGroup

@@ -161,7 +161,8 @@ func TestAddressAndAuthority(t *testing.T) {
 		}
 		b := acquire(t, newRegistry(t, Options{}), spec)
 		if b.Address() != c.address || b.Authority() != c.authority {
-			t.Errorf("%s port %d: address %q, authority %q; want %q, %q", c.host, c.port, b.Address(), b.Authority(), c.address, c.authority)
+			t.Errorf("%s port %d: address %q, authority %q; want %q, %q",
+				c.host, c.port, b.Address(), b.Authority(), c.address, c.authority)
 		}
 	}
 }

@@ -421,10 +421,11 @@ func TestFinishedSlowStartCostsNothing(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		drawn := 0
 		_, backends := poolOf(t, 1, 1)
-		p := NewPool([]Member{{Backend: backends[0], Weight: 1}, {Backend: backends[1], Weight: 1}}, PoolOptions{SlowStart: time.Minute, Random: func() uint64 {
-			drawn++
-			return 0
-		}})
+		p := NewPool([]Member{{Backend: backends[0], Weight: 1}, {Backend: backends[1], Weight: 1}},
+			PoolOptions{SlowStart: time.Minute, Random: func() uint64 {
+				drawn++
+				return 0
+			}})
 		defer p.Close()
 		backends[0].SetVerdict(Verdict{State: Unhealthy})
 		backends[0].SetVerdict(Verdict{State: Healthy})

@@ -40,7 +40,11 @@ func TestAllows(t *testing.T) {
 				name   string
 				policy *Policy
 				want   bool
-			}{{"the default", nil, c.byDefault}, {"the policy", policy, c.policy}, {"the policy without connection failures", statuses, c.byStatuses}} {
+			}{
+				{"the default", nil, c.byDefault},
+				{"the policy", policy, c.policy},
+				{"the policy without connection failures", statuses, c.byStatuses},
+			} {
 				if got := p.policy.Allows(c.result); got != p.want {
 					t.Errorf("%s allows a retry: %t", p.name, got)
 				}

@@ -23,7 +23,14 @@ func document(routes []string) []byte {
 func tableOf(t interface{ Fatal(...any) }, resources *model.Resources) *Table[string] {
 	var rules []Rule[string]
 	for name, r := range resources.Routes {
-		rules = append(rules, Rule[string]{Path: r.Path, Match: r.Match, Hosts: r.Hosts, Order: r.Order, Conditions: model.ConditionsOf(r), Value: name})
+		rules = append(rules, Rule[string]{
+			Path:       r.Path,
+			Match:      r.Match,
+			Hosts:      r.Hosts,
+			Order:      r.Order,
+			Conditions: model.ConditionsOf(r),
+			Value:      name,
+		})
 	}
 	table, err := Compile(rules, nil)
 	if err != nil {
@@ -34,12 +41,17 @@ func tableOf(t interface{ Fatal(...any) }, resources *model.Resources) *Table[st
 
 func TestRejectedRoutesAreUnreachable(t *testing.T) {
 	paths := []string{"/", "/a", "/a/b", "/a, match: exact", "/a/b, match: exact"}
-	for _, expression := range []string{"^/", "^/a", "^/a/", "^/a(/|$)", "^/a$", "/a", "^/a/b", "b$", ".*", "^/(a|c)/", "(?i)^/A", "^/a/b?$"} {
+	for _, expression := range []string{
+		"^/", "^/a", "^/a/", "^/a(/|$)", "^/a$", "/a", "^/a/b", "b$", ".*", "^/(a|c)/", "(?i)^/A", "^/a/b?$",
+	} {
 		paths = append(paths, "'"+expression+"', match: regex")
 	}
 	hosts := []string{"", ", hosts: [a.com]", ", hosts: [a.com, b.com]", ", hosts: ['*.com']"}
 	methods := []string{"", "", ", methods: [GET]", ", methods: [POST]", ", methods: [GET, POST]", ", methods: [POST, PUT]"}
-	headers := []string{"", "", ", headers: {x: '1'}", ", headers: {x: {regex: '1'}}", ", headers: {x: {present: true}}", ", headers: {x: {present: false}, y: '1'}"}
+	headers := []string{
+		"", "", ", headers: {x: '1'}", ", headers: {x: {regex: '1'}}", ", headers: {x: {present: true}}",
+		", headers: {x: {present: false}, y: '1'}",
+	}
 	var requests []fakeRequest
 	for _, method := range []string{"GET", "POST", "PUT", "HEAD"} {
 		for _, fields := range [][][2]string{nil, {{"x", "1"}}, {{"x", "21"}}, {{"x", "3"}}, {{"y", "1"}}, {{"x", "1"}, {"y", "1"}}} {

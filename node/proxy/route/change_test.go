@@ -114,13 +114,15 @@ func mustCompile(t *rapid.T, rules []Rule[string]) *Table[string] {
 func TestChangeRejectsWhatCompileRejects(t *testing.T) {
 	table := compile(t, rule(prefix, "/a"), rule(prefix, "/b"), rule(exact, "/a", "x"))
 	for _, wrong := range []Rule[string]{
-		rule(prefix, "/a"), rule(prefix, "/c/"), rule(prefix, "/c/../d"), rule(exact, "/a", "y", "x"), rule(prefix, "/c", "*"), rule(9, "/c"),
+		rule(prefix, "/a"), rule(prefix, "/c/"), rule(prefix, "/c/../d"),
+		rule(exact, "/a", "y", "x"), rule(prefix, "/c", "*"), rule(9, "/c"),
 	} {
 		other := rule(prefix, "/other")
 		_, ok, err := table.Change([]Change[string]{{New: &other}, {New: &wrong}})
 		_, want := Compile([]Rule[string]{rule(prefix, "/a"), rule(exact, "/a", "x"), wrong}, nil)
 		var got, compiled *RuleError
-		if !ok || !errors.As(err, &got) || !errors.As(want, &compiled) || got.Index != 1 || got.Field != compiled.Field || got.Reason != compiled.Reason {
+		if !ok || !errors.As(err, &got) || !errors.As(want, &compiled) || got.Index != 1 ||
+			got.Field != compiled.Field || got.Reason != compiled.Reason {
 			t.Errorf("%+v: %v %v, Compile says %v", keyOf(wrong), ok, err, want)
 		}
 	}

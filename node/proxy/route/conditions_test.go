@@ -158,7 +158,8 @@ var someRequest = rapid.Custom(func(t *rapid.T) fakeRequest {
 		})
 	}
 	a.query = rapid.SampledFrom([]string{
-		"", "q=1", "q=2&q=1", "q", "q=", "&&q=1%202", "q=1+2", "a+b=1", "a%20b=2&q=1", "%71=%31", "q=%", "q=%3", "=1", "=", "Q=1", "q=1=2", "a b&q=1;2",
+		"", "q=1", "q=2&q=1", "q", "q=", "&&q=1%202", "q=1+2", "a+b=1", "a%20b=2&q=1",
+		"%71=%31", "q=%", "q=%3", "=1", "=", "Q=1", "q=1=2", "a b&q=1;2",
 	}).Draw(t, "query")
 	return a
 })
@@ -171,21 +172,30 @@ func TestConditions(t *testing.T) {
 		of    fakeRequest
 		want  bool
 	}{
-		"a method":                                {methods("GET", "PUT"), fakeRequest{method: "PUT"}, true},
-		"another method":                          {methods("GET"), fakeRequest{method: "HEAD"}, false},
-		"a method in another case":                {methods("GET"), fakeRequest{method: "get"}, false},
-		"a header in another case":                {headers(exactly("x-a", "1")), fakeRequest{fields: [][2]string{{"X-A", "1"}}}, true},
-		"a value in another case":                 {headers(exactly("x-a", "v")), fakeRequest{fields: [][2]string{{"X-A", "V"}}}, false},
-		"a header that is not there":              {headers(exactly("x-a", "")), fakeRequest{}, false},
-		"an empty header":                         {headers(exactly("x-a", "")), fakeRequest{fields: [][2]string{{"x-a", ""}}}, true},
-		"two lines are one value":                 {headers(exactly("x-a", "1, 2")), fakeRequest{fields: [][2]string{{"x-a", "1"}, {"y", "3"}, {"x-a", "2"}}}, true},
-		"one of two lines":                        {headers(exactly("x-a", "1")), fakeRequest{fields: [][2]string{{"x-a", "1"}, {"x-a", "1"}}}, false},
-		"an expression over two lines":            {headers(matching("x-a", "^1, 2$")), fakeRequest{fields: [][2]string{{"x-a", "1"}, {"x-a", "2"}}}, true},
-		"cookies in two lines":                    {headers(exactly("cookie", "a=1; b=2")), cookies, true},
-		"an expression for what is not there":     {headers(matching("x-a", "^$")), fakeRequest{}, false},
-		"a header that is to be there":            {headers(present("x-a", true)), fakeRequest{fields: [][2]string{{"x-a", "v"}}}, true},
-		"a header that is not to be there":        {headers(present("x-a", false)), fakeRequest{fields: [][2]string{{"x-a", "v"}}}, false},
-		"one of two conditions":                   {headers(exactly("x-a", "1"), exactly("x-b", "1")), fakeRequest{fields: [][2]string{{"x-a", "1"}}}, false},
+		"a method":                   {methods("GET", "PUT"), fakeRequest{method: "PUT"}, true},
+		"another method":             {methods("GET"), fakeRequest{method: "HEAD"}, false},
+		"a method in another case":   {methods("GET"), fakeRequest{method: "get"}, false},
+		"a header in another case":   {headers(exactly("x-a", "1")), fakeRequest{fields: [][2]string{{"X-A", "1"}}}, true},
+		"a value in another case":    {headers(exactly("x-a", "v")), fakeRequest{fields: [][2]string{{"X-A", "V"}}}, false},
+		"a header that is not there": {headers(exactly("x-a", "")), fakeRequest{}, false},
+		"an empty header":            {headers(exactly("x-a", "")), fakeRequest{fields: [][2]string{{"x-a", ""}}}, true},
+		"two lines are one value": {
+			headers(exactly("x-a", "1, 2")), fakeRequest{fields: [][2]string{{"x-a", "1"}, {"y", "3"}, {"x-a", "2"}}},
+			true,
+		},
+		"one of two lines": {
+			headers(exactly("x-a", "1")), fakeRequest{fields: [][2]string{{"x-a", "1"}, {"x-a", "1"}}}, false,
+		},
+		"an expression over two lines": {
+			headers(matching("x-a", "^1, 2$")), fakeRequest{fields: [][2]string{{"x-a", "1"}, {"x-a", "2"}}}, true,
+		},
+		"cookies in two lines":                {headers(exactly("cookie", "a=1; b=2")), cookies, true},
+		"an expression for what is not there": {headers(matching("x-a", "^$")), fakeRequest{}, false},
+		"a header that is to be there":        {headers(present("x-a", true)), fakeRequest{fields: [][2]string{{"x-a", "v"}}}, true},
+		"a header that is not to be there":    {headers(present("x-a", false)), fakeRequest{fields: [][2]string{{"x-a", "v"}}}, false},
+		"one of two conditions": {
+			headers(exactly("x-a", "1"), exactly("x-b", "1")), fakeRequest{fields: [][2]string{{"x-a", "1"}}}, false,
+		},
 		"a parameter":                             {query(exactly("q", "1")), fakeRequest{query: "p=2&q=1"}, true},
 		"a parameter in another case":             {query(exactly("q", "1")), fakeRequest{query: "Q=1"}, false},
 		"the first of two":                        {query(exactly("q", "1")), fakeRequest{query: "q=1&q=2"}, true},
@@ -277,7 +287,8 @@ func TestInvalidConditionsAreRejected(t *testing.T) {
 }
 
 func TestTraceReportsFailedConditions(t *testing.T) {
-	table := compile(t, rule(prefix, "/"), with(rule(prefix, "/a"), methods("GET", "HEAD")), with(rule(exact, "/a"), headers(exactly("x-a", "1"))),
+	table := compile(t, rule(prefix, "/"), with(rule(prefix, "/a"), methods("GET", "HEAD")),
+		with(rule(exact, "/a"), headers(exactly("x-a", "1"))),
 		with(rule(prefix, "/a"), query(present("q", true))), with(rule(expr, "^/b"), headers(matching("x-b", "^2"))))
 	steps := table.Trace(nil, []byte("/a"), fakeRequest{method: "PUT"})
 	var got []string
@@ -285,7 +296,8 @@ func TestTraceReportsFailedConditions(t *testing.T) {
 		got = append(got, m.Value+": "+m.Reason)
 	}
 	want := []string{
-		`exact /a [x-a="1"]: the header x-a has a different value`, "prefix /a [?q=present]: the query parameter q is missing", "prefix /a [GET,HEAD]: the method is not GET or HEAD",
+		`exact /a [x-a="1"]: the header x-a has a different value`,
+		"prefix /a [?q=present]: the query parameter q is missing", "prefix /a [GET,HEAD]: the method is not GET or HEAD",
 	}
 	if !slices.Equal(got, want) || !steps[0].Found || steps[0].Value != "prefix /" {
 		t.Errorf("%q, then %q", got, steps[0].Value)
@@ -294,10 +306,13 @@ func TestTraceReportsFailedConditions(t *testing.T) {
 
 func TestConditionsAllocateNothing(t *testing.T) {
 	c := model.Conditions{
-		Methods: []string{"GET"}, Headers: []*resourcev1.FieldMatch{exactly("x-a", "1"), matching("x-b", "^2")}, Query: []*resourcev1.FieldMatch{exactly("a b", "c d")},
+		Methods: []string{"GET"}, Headers: []*resourcev1.FieldMatch{exactly("x-a", "1"), matching("x-b", "^2")},
+		Query: []*resourcev1.FieldMatch{exactly("a b", "c d")},
 	}
 	table := compile(t, with(rule(prefix, "/a"), c), with(rule(prefix, "/a"), methods("PUT")), rule(prefix, "/"))
-	var r Request = &parsedRequest{fakeRequest: fakeRequest{method: "GET", fields: [][2]string{{"X-A", "1"}, {"X-B", "2"}}, query: "a+b=c%20d"}}
+	var r Request = &parsedRequest{
+		fakeRequest: fakeRequest{method: "GET", fields: [][2]string{{"X-A", "1"}, {"X-B", "2"}}, query: "a+b=c%20d"},
+	}
 	path := []byte("/a/b")
 	if got, _, _ := table.Lookup(nil, path, r); !strings.Contains(got, "GET") {
 		t.Fatal(got)
@@ -338,7 +353,9 @@ func (s *parsedRequest) Value(i int) []byte {
 func withConditions(n int) []Rule[string] {
 	rules := manyRules(n / 2)
 	for _, r := range rules[: n/2 : n/2] {
-		rules = append(rules, with(r, model.Conditions{Methods: []string{"GET", "HEAD"}, Headers: []*resourcev1.FieldMatch{exactly("x-version", "2")}}))
+		rules = append(rules, with(r, model.Conditions{
+			Methods: []string{"GET", "HEAD"}, Headers: []*resourcev1.FieldMatch{exactly("x-version", "2")},
+		}))
 	}
 	return rules
 }

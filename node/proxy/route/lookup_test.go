@@ -52,12 +52,16 @@ func TestLookupTimeIsBounded(t *testing.T) {
 		request Request
 		long    bool
 	}{
-		"8 KiB of cookies":               {byCookie, "/", cookies(whole), false},
-		"in two lines":                   {byCookie, "/", cookies(whole[:4<<10], whole[:2<<10]), false},
-		"64 KiB of cookies":              {byCookie, "/", cookies(strings.Repeat(whole, 8)), true},
-		"in many lines":                  {byCookie, "/", cookies(strings.Split(strings.Repeat(whole, 8), "aaa")...), true},
-		"a query":                        {byQuery, "/", &parsedRequest{fakeRequest: fakeRequest{query: strings.Repeat("&", 4<<10)}}, false},
-		"a long query":                   {byQuery, "/", &parsedRequest{fakeRequest: fakeRequest{query: strings.Repeat("&", 32<<10)}}, true},
+		"8 KiB of cookies":  {byCookie, "/", cookies(whole), false},
+		"in two lines":      {byCookie, "/", cookies(whole[:4<<10], whole[:2<<10]), false},
+		"64 KiB of cookies": {byCookie, "/", cookies(strings.Repeat(whole, 8)), true},
+		"in many lines":     {byCookie, "/", cookies(strings.Split(strings.Repeat(whole, 8), "aaa")...), true},
+		"a query": {
+			byQuery, "/", &parsedRequest{fakeRequest: fakeRequest{query: strings.Repeat("&", 4<<10)}}, false,
+		},
+		"a long query": {
+			byQuery, "/", &parsedRequest{fakeRequest: fakeRequest{query: strings.Repeat("&", 32<<10)}}, true,
+		},
 		"a path":                         {byPath, "/" + whole, &parsedRequest{}, false},
 		"a long path":                    {byPath, "/" + strings.Repeat(whole, 2), &parsedRequest{}, true},
 		"a path and many expressions":    {byVery, "/" + whole[:1000], &parsedRequest{}, false},
@@ -95,7 +99,8 @@ var rootPath = []byte("/")
 
 func TestExactValueOfSeveralHeaderLines(t *testing.T) {
 	for value, want := range map[string]bool{
-		"a, b, c": true, "a, b": false, "a, b, ": false, "a, b, c, ": false, "a, b, cd": false, "a,b,c": false, "a": false, "": false, "a, bb, c": false,
+		"a, b, c": true, "a, b": false, "a, b, ": false, "a, b, c, ": false,
+		"a, b, cd": false, "a,b,c": false, "a": false, "": false, "a, bb, c": false,
 	} {
 		r := fakeRequest{fields: [][2]string{{"x-a", "a"}, {"x-a", "b"}, {"x-a", "c"}}}
 		_, ok, _ := compile(t, with(rule(prefix, "/"), headers(exactly("x-a", value)))).Lookup(nil, rootPath, r)

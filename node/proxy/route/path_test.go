@@ -195,7 +195,10 @@ func referenceNormalize(raw string) (string, bool) {
 }
 
 func FuzzNormalizePath(f *testing.F) {
-	for _, seed := range []string{"", "/", "/a/b", "/a/../b", "//../x", "/%2e%2E/", "/.%2e", "/a%2Fb%5c", "/%", "/é|", "/a//./..//", "/%25%32%65", "/..;/", "/a#", "*"} {
+	for _, seed := range []string{
+		"", "/", "/a/b", "/a/../b", "//../x", "/%2e%2E/", "/.%2e", "/a%2Fb%5c", "/%", "/é|", "/a//./..//",
+		"/%25%32%65", "/..;/", "/a#", "*",
+	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, raw string) {
@@ -210,7 +213,9 @@ func FuzzNormalizePath(f *testing.F) {
 		if again, err := normalize(t, got); err != nil || again != got {
 			t.Errorf("%q becomes %q, and that becomes %q, %v", raw, got, again, err)
 		}
-		if got[0] != '/' || strings.ContainsFunc(got, func(r rune) bool { return r <= ' ' || r >= 0x7f || strings.ContainsRune("?#\\", r) }) {
+		if got[0] != '/' || strings.ContainsFunc(got, func(r rune) bool {
+			return r <= ' ' || r >= 0x7f || strings.ContainsRune("?#\\", r)
+		}) {
 			t.Errorf("%q becomes %q", raw, got)
 		}
 		for _, s := range strings.Split(got, "/") {

@@ -137,7 +137,8 @@ func TestInvalidRulesAreRejected(t *testing.T) {
 }
 
 func TestDuplicatePathIsRejectedOnlyForTheSameHostAndMatch(t *testing.T) {
-	compile(t, rule(prefix, "/a"), rule(exact, "/a"), rule(expr, "/a"), rule(prefix, "/a", "x"), rule(prefix, "/a", "*.x"), rule(prefix, "/a", "y", "z"))
+	compile(t, rule(prefix, "/a"), rule(exact, "/a"), rule(expr, "/a"),
+		rule(prefix, "/a", "x"), rule(prefix, "/a", "*.x"), rule(prefix, "/a", "y", "z"))
 	for _, pair := range [][2]Rule[string]{
 		{rule(prefix, "/"), rule(prefix, "/")},
 		{rule(expr, "a"), rule(expr, "a")},
@@ -221,7 +222,8 @@ func TestEveryRuleIsFoundAmongMany(t *testing.T) {
 // The time limit only rules out quadratic behavior: a 64 KiB lookup takes a few microseconds.
 func TestHostileInputIsCheap(t *testing.T) {
 	deep := strings.Repeat("/a", 2000)
-	table := compile(t, append(manyRules(1000), rule(prefix, "/"), rule(prefix, deep), rule(prefix, "/", "*."+strings.Repeat("h.", 100)+"x"))...)
+	table := compile(t,
+		append(manyRules(1000), rule(prefix, "/"), rule(prefix, deep), rule(prefix, "/", "*."+strings.Repeat("h.", 100)+"x"))...)
 	slashes := strings.Repeat("/", 60_000)
 	for name, c := range map[string]struct{ host, path string }{
 		"slashes":      {"", slashes},

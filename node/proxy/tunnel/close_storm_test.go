@@ -26,7 +26,10 @@ const (
 )
 
 // behaviors is weighted by repetition. Behaviors that cause timeouts are rare.
-var behaviors = [...]behavior{responds, responds, responds, responds, responds, disconnecting, disconnecting, resetting, halfClosing, stuckInFrame, readingLate}
+var behaviors = [...]behavior{
+	responds, responds, responds, responds, responds, disconnecting, disconnecting, resetting, halfClosing,
+	stuckInFrame, readingLate,
+}
 
 // peer is one side of a WebSocket.
 type peer struct {
@@ -93,7 +96,8 @@ func (g *peer) receivedCorrectly(other *peer, masked bool) bool {
 	}
 	for size := 1; size <= 8 && size <= len(g.received); size++ {
 		at := len(g.received) - size
-		if at <= len(other.toSend) && other.frameEnds[at] && bytes.HasPrefix(other.toSend, g.received[:at]) && isProxyClose(g.received[at:], masked) {
+		if at <= len(other.toSend) && other.frameEnds[at] &&
+			bytes.HasPrefix(other.toSend, g.received[:at]) && isProxyClose(g.received[at:], masked) {
 			return true
 		}
 	}
@@ -174,7 +178,8 @@ func runWebSocket(t *testing.T, s *Set, seed uint64, removed *atomic.Bool) {
 			other, passed = client, sum.ToBackend.Bytes
 		}
 		if !g.receivedCorrectly(other, other == client) {
-			t.Errorf("seed %d: of %d bytes sent, a peer with behavior %d received %d incorrectly", seed, len(other.toSend), g.behavior, len(g.received))
+			t.Errorf("seed %d: of %d bytes sent, a peer with behavior %d received %d incorrectly",
+				seed, len(other.toSend), g.behavior, len(g.received))
 		}
 		if n := uint64(len(g.received)); n > passed+8 || passed > uint64(len(other.toSend)+8) {
 			t.Errorf("seed %d: %d bytes received, %d forwarded, %d sent", seed, n, passed, len(other.toSend))

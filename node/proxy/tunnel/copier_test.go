@@ -40,7 +40,8 @@ func TestShortMessagesOverTLSAreForwardedTogether(t *testing.T) {
 	dialled, accepted := tcpPair(t)
 	cork := &corked{Conn: dialled}
 	client := tls.Client(cork, &tls.Config{RootCAs: authority.Pool(), ServerName: "127.0.0.1"})
-	near := tls.Server(socket.New(accepted.(*net.TCPConn)), &tls.Config{Certificates: []tls.Certificate{authority.Issue(t, "127.0.0.1").TLS}})
+	near := tls.Server(socket.New(accepted.(*net.TCPConn)),
+		&tls.Config{Certificates: []tls.Certificate{authority.Issue(t, "127.0.0.1").TLS}})
 	go near.Handshake()
 	if err := client.Handshake(); err != nil {
 		t.Fatal(err)

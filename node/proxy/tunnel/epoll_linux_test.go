@@ -111,7 +111,9 @@ func TestCloseWithSlowPeer(t *testing.T) {
 		sent <- err
 	}()
 	p := onlyTunnel(t, s)
-	testenv.Eventually(t, "the tunnel reaches the state", func() bool { return withLock(p, func() bool { return p.halves[toBackend].pending != nil }) })
+	testenv.Eventually(t, "the tunnel reaches the state", func() bool {
+		return withLock(p, func() bool { return p.halves[toBackend].pending != nil })
+	})
 	s.Retain(keepNone)
 	// A busy machine needs longer than frameTimeout for the message, so the close time is set in the future.
 	testenv.Eventually(t, "the tunnel reaches the state", func() bool { return withLock(p, func() bool { return p.closing }) })
@@ -317,7 +319,9 @@ func TestResetDuringBackpressure(t *testing.T) {
 			}
 			var sending sync.WaitGroup
 			sending.Go(func() { src.Write(make([]byte, 64<<20)) })
-			testenv.Eventually(t, "the tunnel reaches the state", func() bool { return withLock(p, func() bool { return p.halves[d].pending != nil }) })
+			testenv.Eventually(t, "the tunnel reaches the state", func() bool {
+				return withLock(p, func() bool { return p.halves[d].pending != nil })
+			})
 			src.(*net.TCPConn).SetLinger(0)
 			src.Close()
 			sending.Wait()

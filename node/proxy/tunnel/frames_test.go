@@ -37,8 +37,11 @@ func TestFrameTracker(t *testing.T) {
 			messages uint64
 			stage    stage
 		}{
-			"nothing":                     {nil, 0, stageFirstByte},
-			"short, long, empty":          {bytes.Join([][]byte{text, binaryFrame, frame(0x82, masked, 0), frame(0x81, masked, 126)}, nil), 4, stageFirstByte},
+			"nothing": {nil, 0, stageFirstByte},
+			"short, long, empty": {
+				bytes.Join([][]byte{text, binaryFrame, frame(0x82, masked, 0), frame(0x81, masked, 126)}, nil), 4,
+				stageFirstByte,
+			},
 			"fragments, a ping between":   {bytes.Join([][]byte{part, ping, part, rest}, nil), 1, stageFirstByte},
 			"half a head":                 {append(bytes.Clone(text), 0x81), 1, stageLength},
 			"half a length":               {binaryFrame[:4], 0, stageExtendedLength},
@@ -57,7 +60,8 @@ func TestFrameTracker(t *testing.T) {
 			f := frameTracker{masked: masked}
 			f.scan(c.stream)
 			if f.stage != c.stage || f.messages != c.messages {
-				t.Errorf("%s, masked %v: stage %d after %d messages, want %d after %d", name, masked, f.stage, f.messages, c.stage, c.messages)
+				t.Errorf("%s, masked %v: stage %d after %d messages, want %d after %d",
+					name, masked, f.stage, f.messages, c.stage, c.messages)
 			}
 		}
 	}
@@ -65,7 +69,9 @@ func TestFrameTracker(t *testing.T) {
 
 func TestNextStopsAtEndOfFrame(t *testing.T) {
 	for _, masked := range []bool{false, true} {
-		stream := bytes.Join([][]byte{frame(0x81, masked, 5), frame(0x80, masked, 0), frame(0x82, masked, 1000), frame(0x88, masked, 2)}, nil)
+		stream := bytes.Join([][]byte{
+			frame(0x81, masked, 5), frame(0x80, masked, 0), frame(0x82, masked, 1000), frame(0x88, masked, 2),
+		}, nil)
 		f := frameTracker{masked: masked}
 		var ends []int
 		for at := 0; at < len(stream); {
@@ -130,7 +136,8 @@ func whole(p []byte, masked bool) (messages uint64, closed, broken bool) {
 
 // FuzzFrames checks that splitting a stream makes no difference, and that the result matches the independent parser.
 func FuzzFrames(f *testing.F) {
-	f.Add(bytes.Join([][]byte{frame(0x81, true, 5), frame(0x89, true, 3), frame(0x82, true, 130), frame(0x88, true, 2)}, nil), true, []byte{1, 0, 3})
+	f.Add(bytes.Join([][]byte{frame(0x81, true, 5), frame(0x89, true, 3), frame(0x82, true, 130), frame(0x88, true, 2)}, nil),
+		true, []byte{1, 0, 3})
 	f.Add(bytes.Join([][]byte{frame(0x01, false, 0), frame(0x80, false, 300)}, nil), false, []byte{2})
 	f.Add([]byte{0x82, 127, 0, 0, 0, 0, 0, 0, 0, 1, 9, 0x81, 126, 0, 1, 7}, false, []byte{1})
 	f.Add([]byte("garbage"), true, []byte{0})

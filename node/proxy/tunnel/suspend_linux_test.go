@@ -113,7 +113,9 @@ func TestStateMovesWithATunnel(t *testing.T) {
 	client, near := tcpPair(t)
 	backend, far := tcpPair(t)
 	first := make(chan Summary, 1)
-	if err := before.Start(Tunnel{Client: near, Backend: far, WebSocket: true, Idle: time.Hour, Ended: func(s Summary) { first <- s }}); err != nil {
+	if err := before.Start(Tunnel{
+		Client: near, Backend: far, WebSocket: true, Idle: time.Hour, Ended: func(s Summary) { first <- s },
+	}); err != nil {
 		t.Fatal(err)
 	}
 	message := frame(0x82, true, 100)

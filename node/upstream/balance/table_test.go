@@ -135,7 +135,8 @@ func TestFewHashesMove(t *testing.T) {
 			gone[n/2].Weight = 0
 			ended := moved(all, before, kind.make(gone), func(i int) bool { return i == n/2 })
 			came := moved(all, before, kind.make(equalMembers(n+1)), func(i int) bool { return false })
-			t.Logf("%-6s %3d members: one leaves: %.2f %% of the others' hashes move; one joins: %.2f %% of all hashes move, at least %.2f %% must",
+			t.Logf("%-6s %3d members: one leaves: %.2f %% of the others' hashes move; "+
+				"one joins: %.2f %% of all hashes move, at least %.2f %% must",
 				kind.name, n, 100*ended, 100*came, 100/float64(n+1))
 			if ended > kind.moved {
 				t.Errorf("%s: %.2f %% moved between the remaining members", kind.name, 100*ended)
@@ -200,7 +201,8 @@ func TestHashesAreStableAcrossVersions(t *testing.T) {
 			at[kind.name] = append(at[kind.name], table.At(h))
 		}
 	}
-	if !slices.Equal(at["maglev"], []int{2, 0, 2, 2, 1, 1, 2, 0, 2, 0, 2, 0}) || !slices.Equal(at["ring"], []int{2, 1, 2, 2, 2, 0, 2, 0, 2, 1, 2, 1}) {
+	if !slices.Equal(at["maglev"], []int{2, 0, 2, 2, 1, 1, 2, 0, 2, 0, 2, 0}) ||
+		!slices.Equal(at["ring"], []int{2, 1, 2, 2, 2, 0, 2, 0, 2, 1, 2, 1}) {
 		t.Errorf("members %v", at)
 	}
 }

@@ -86,19 +86,24 @@ func TestAddressesOutliveFailuresOfANameServer(t *testing.T) {
 		zones []dnsZone // one per lookup
 		want  []string
 	}{
-		"A fails":                     {[]dnsZone{both, {aCode: failed, aaaa: both.aaaa}, {aCode: failed, aaaa: both.aaaa}}, all},
-		"AAAA fails":                  {[]dnsZone{both, {a: both.a, aaaaCode: failed}}, all},
-		"A is refused":                {[]dnsZone{both, {aCode: refused, aaaa: both.aaaa}}, all},
-		"both fail":                   {[]dnsZone{both, {aCode: failed, aaaaCode: failed}}, all},
-		"the name is gone":            {[]dnsZone{both, {aCode: gone, aaaaCode: gone}}, all},
-		"A is gone, AAAA fails":       {[]dnsZone{both, {aCode: gone, aaaaCode: failed}}, all},
-		"a family is gone once":       {[]dnsZone{both, {aaaa: both.aaaa}}, all},
-		"a truncated response":        {[]dnsZone{both, {a: both.a[:1], aaaa: both.aaaa, truncated: true}}, all},
-		"a family is gone":            {[]dnsZone{both, {aaaa: both.aaaa}, {aaaa: both.aaaa}}, []string{"[2001:db8::1]:80"}},
-		"an address is gone":          {[]dnsZone{both, {a: both.a[:1], aaaa: both.aaaa}}, []string{"[2001:db8::1]:80", "10.0.0.1:80"}},
-		"AAAA always fails":           {[]dnsZone{{a: both.a, aaaaCode: failed}}, []string{"10.0.0.1:80", "10.0.0.2:80"}},
-		"A changes while AAAA fails":  {[]dnsZone{{a: both.a, aaaaCode: failed}, {a: []string{"10.0.0.3"}, aaaaCode: failed}}, []string{"10.0.0.3:80"}},
-		"an address comes, AAAA fail": {[]dnsZone{both, {a: []string{"10.0.0.3"}, aaaaCode: failed}}, []string{"[2001:db8::1]:80", "10.0.0.3:80"}},
+		"A fails":               {[]dnsZone{both, {aCode: failed, aaaa: both.aaaa}, {aCode: failed, aaaa: both.aaaa}}, all},
+		"AAAA fails":            {[]dnsZone{both, {a: both.a, aaaaCode: failed}}, all},
+		"A is refused":          {[]dnsZone{both, {aCode: refused, aaaa: both.aaaa}}, all},
+		"both fail":             {[]dnsZone{both, {aCode: failed, aaaaCode: failed}}, all},
+		"the name is gone":      {[]dnsZone{both, {aCode: gone, aaaaCode: gone}}, all},
+		"A is gone, AAAA fails": {[]dnsZone{both, {aCode: gone, aaaaCode: failed}}, all},
+		"a family is gone once": {[]dnsZone{both, {aaaa: both.aaaa}}, all},
+		"a truncated response":  {[]dnsZone{both, {a: both.a[:1], aaaa: both.aaaa, truncated: true}}, all},
+		"a family is gone":      {[]dnsZone{both, {aaaa: both.aaaa}, {aaaa: both.aaaa}}, []string{"[2001:db8::1]:80"}},
+		"an address is gone":    {[]dnsZone{both, {a: both.a[:1], aaaa: both.aaaa}}, []string{"[2001:db8::1]:80", "10.0.0.1:80"}},
+		"AAAA always fails":     {[]dnsZone{{a: both.a, aaaaCode: failed}}, []string{"10.0.0.1:80", "10.0.0.2:80"}},
+		"A changes while AAAA fails": {
+			[]dnsZone{{a: both.a, aaaaCode: failed}, {a: []string{"10.0.0.3"}, aaaaCode: failed}},
+			[]string{"10.0.0.3:80"},
+		},
+		"an address comes, AAAA fail": {
+			[]dnsZone{both, {a: []string{"10.0.0.3"}, aaaaCode: failed}}, []string{"[2001:db8::1]:80", "10.0.0.3:80"},
+		},
 	} {
 		t.Run(what, func(t *testing.T) {
 			var current atomic.Pointer[dnsZone]

@@ -148,14 +148,20 @@ func TestGRPCProbeOfUnusualServers(t *testing.T) {
 	two.Start()
 	defer two.Close()
 	cases := map[string]struct{ address, want string }{
-		"no health service":   {serveGRPC(t, nil).Addr().String(), "no gRPC health service: unknown service grpc.health.v1.Health"},
-		"no permission":       {refuses(codes.PermissionDenied, "who are you?"), "gRPC status PermissionDenied: who are you?"},
-		"unavailable":         {refuses(codes.Unavailable, "warming up"), "gRPC status Unavailable: warming up"},
-		"odd words":           {refuses(codes.Internal, "a\x1bb"), "gRPC status Internal: a b"},
-		"no server":           {porttest.Closed(t).String(), "connection refused"},
-		"HTTP/1":              {web.Listener.Addr().String(), "the backend does not speak HTTP/2"},
-		"hangs up":            {listen(t, func(c net.Conn) { c.(*net.TCPConn).CloseWrite(); io.Copy(io.Discard, c) }), "connection closed without a response"},
-		"another protocol":    {listen(t, func(c net.Conn) { fmt.Fprint(c, "SSH-2.0-OpenSSH_9.6\r\n"); bufio.NewReader(c).ReadString(0) }), "the backend does not speak HTTP/2"},
+		"no health service": {serveGRPC(t, nil).Addr().String(), "no gRPC health service: unknown service grpc.health.v1.Health"},
+		"no permission":     {refuses(codes.PermissionDenied, "who are you?"), "gRPC status PermissionDenied: who are you?"},
+		"unavailable":       {refuses(codes.Unavailable, "warming up"), "gRPC status Unavailable: warming up"},
+		"odd words":         {refuses(codes.Internal, "a\x1bb"), "gRPC status Internal: a b"},
+		"no server":         {porttest.Closed(t).String(), "connection refused"},
+		"HTTP/1":            {web.Listener.Addr().String(), "the backend does not speak HTTP/2"},
+		"hangs up": {
+			listen(t, func(c net.Conn) { c.(*net.TCPConn).CloseWrite(); io.Copy(io.Discard, c) }),
+			"connection closed without a response",
+		},
+		"another protocol": {
+			listen(t, func(c net.Conn) { fmt.Fprint(c, "SSH-2.0-OpenSSH_9.6\r\n"); bufio.NewReader(c).ReadString(0) }),
+			"the backend does not speak HTTP/2",
+		},
 		"HTTP/2 without gRPC": {two.Listener.Addr().String(), "no gRPC health service: "},
 	}
 	for name, c := range cases {
@@ -201,7 +207,8 @@ func TestGRPCProbeOverTLS(t *testing.T) {
 	if seen := <-requests; !strings.HasPrefix(seen, address+" "+userAgent) {
 		t.Errorf("the server saw %q", seen)
 	}
-	if got := try(t, address, grpcCheck(""), &resourcev1.BackendTls{CaPem: stranger.PEM}); got != "certificate signed by unknown authority" {
+	if got := try(t, address, grpcCheck(""),
+		&resourcev1.BackendTls{CaPem: stranger.PEM}); got != "certificate signed by unknown authority" {
 		t.Errorf("%q", got)
 	}
 	if got := try(t, address, grpcCheck(""), nil); got == "" {
@@ -211,7 +218,8 @@ func TestGRPCProbeOverTLS(t *testing.T) {
 	one.TLS = &tls.Config{Certificates: []tls.Certificate{pair.TLS}, NextProtos: []string{"http/1.1"}}
 	one.StartTLS()
 	defer one.Close()
-	if got := try(t, one.Listener.Addr().String(), grpcCheck(""), &resourcev1.BackendTls{CaPem: authority.PEM}); got != "tls: no application protocol" {
+	if got := try(t, one.Listener.Addr().String(), grpcCheck(""),
+		&resourcev1.BackendTls{CaPem: authority.PEM}); got != "tls: no application protocol" {
 		t.Errorf("a server of HTTP/1 alone: %q", got)
 	}
 }
@@ -379,7 +387,9 @@ func TestUnwatchClosesTheGRPCConnection(t *testing.T) {
 	l := serveGRPC(t, grpchealth.NewServer(), grpc.StatsHandler(ended))
 	p := NewProber(Options{Random: func(time.Duration) time.Duration { return 0 }})
 	defer p.Close()
-	r := upstream.NewRegistry(upstream.Options{Added: p.Watch, Removed: p.Unwatch, Changed: func(*upstream.Backend) { healthy <- struct{}{} }})
+	r := upstream.NewRegistry(upstream.Options{
+		Added: p.Watch, Removed: p.Unwatch, Changed: func(*upstream.Backend) { healthy <- struct{}{} },
+	})
 	defer r.Close()
 	b, err := r.Acquire(upstream.Spec{Host: "127.0.0.1", Port: uint32(l.Addr().(*net.TCPAddr).Port), Check: grpcCheck("")})
 	if err != nil {

@@ -41,7 +41,9 @@ type fakeNetwork struct {
 // newFakeNetwork must be called inside a synctest bubble. Call close before the bubble ends.
 func newFakeNetwork(random func(time.Duration) time.Duration) *fakeNetwork {
 	w := &fakeNetwork{prober: NewProber(Options{Random: random}), dials: make(map[string][]time.Time)}
-	w.registry = upstream.NewRegistry(upstream.Options{Added: w.prober.Watch, Removed: w.prober.Unwatch, DialContext: w.dial, ConnectTimeout: time.Hour})
+	w.registry = upstream.NewRegistry(upstream.Options{
+		Added: w.prober.Watch, Removed: w.prober.Unwatch, DialContext: w.dial, ConnectTimeout: time.Hour,
+	})
 	return w
 }
 
@@ -432,7 +434,10 @@ func TestReasons(t *testing.T) {
 		err  error
 		want string
 	}{
-		{&upstream.ResolveError{Host: "x.internal", Err: &net.DNSError{Err: "no such host", Name: "x", Server: "10.0.0.53:53", IsNotFound: true}}, "cannot resolve x.internal: no such host"},
+		{&upstream.ResolveError{
+			Host: "x.internal",
+			Err:  &net.DNSError{Err: "no such host", Name: "x", Server: "10.0.0.53:53", IsNotFound: true},
+		}, "cannot resolve x.internal: no such host"},
 		{&upstream.ResolveError{Host: "x.internal", Err: context.DeadlineExceeded}, "cannot resolve x.internal: lookup timed out"},
 		{&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, "connection refused"},
 		{&net.OpError{Op: "read", Err: syscall.ECONNRESET}, "connection reset"},

@@ -223,7 +223,14 @@ func TestNodeThatReachesNothingIsSureIfOthersAreUnsure(t *testing.T) {
 			backends = append(backends, w.acquire(t, host, tcpCheck()))
 		}
 		receive := func(of *upstream.Backend, state vote.State) {
-			v := vote.Vote{Key: of.Identity(), Origin: "n1", Sequence: uint64(time.Now().UnixMicro()), State: state, Repeat: time.Hour, CastAt: time.Now()}
+			v := vote.Vote{
+				Key:      of.Identity(),
+				Origin:   "n1",
+				Sequence: uint64(time.Now().UnixMicro()),
+				State:    state,
+				Repeat:   time.Hour,
+				CastAt:   time.Now(),
+			}
 			message, _ := vote.Encode([]vote.Vote{v}, MaxMessage)
 			if err := w.prober.Receive(Received{From: "n1", Payload: message}); err != nil {
 				t.Error(err)

@@ -53,7 +53,13 @@ func TestVotesOnTooManyUnknownChecksAreRejectedAndCounted(t *testing.T) {
 		defer p.Close()
 		var votes []vote.Vote
 		for i := range 5000 {
-			votes = append(votes, vote.Vote{Key: vote.Key{byte(i), byte(i >> 8)}, Origin: "n1", State: vote.Healthy, Repeat: time.Second, CastAt: time.Now()})
+			votes = append(votes, vote.Vote{
+				Key:    vote.Key{byte(i), byte(i >> 8)},
+				Origin: "n1",
+				State:  vote.Healthy,
+				Repeat: time.Second,
+				CastAt: time.Now(),
+			})
 		}
 		message, _ := vote.Encode(votes, 1<<20)
 		if err := p.Receive(Received{From: "n1", Payload: message}); err == nil || p.Counters().Refused < 500 {
@@ -83,7 +89,8 @@ func TestNewNodeGetsTheVerdictWithTheFirstExchange(t *testing.T) {
 		}
 		synctest.Wait()
 		e := p.Evidence(b)
-		if b.Verdict().State != upstream.Unhealthy || e.Source != Majority || e.Members != 6 || len(e.Votes) != 3 || !e.Votes[0].Counted || len(e.Probers) != 3 {
+		if b.Verdict().State != upstream.Unhealthy || e.Source != Majority ||
+			e.Members != 6 || len(e.Votes) != 3 || !e.Votes[0].Counted || len(e.Probers) != 3 {
 			t.Errorf("%v: %+v", b.Verdict(), e)
 		}
 	})
@@ -145,7 +152,9 @@ func TestSyncMessagesAreSignedAndFresh(t *testing.T) {
 			var votes []vote.Vote
 			for _, k := range keys {
 				p.table.Expect(vote.Key{k})
-				votes = append(votes, vote.Vote{Key: vote.Key{k}, Sequence: uint64(time.Now().UnixMicro()), State: state, Repeat: time.Second})
+				votes = append(votes, vote.Vote{
+					Key: vote.Key{k}, Sequence: uint64(time.Now().UnixMicro()), State: state, Repeat: time.Second,
+				})
 			}
 			h.From = "n1"
 			h.Payload, _ = vote.Encode(votes, MaxMessage)

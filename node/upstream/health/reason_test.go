@@ -31,7 +31,8 @@ func TestReasonNamesMissingAuthorities(t *testing.T) {
 
 func TestReasonsForUnixSockets(t *testing.T) {
 	for errno, want := range map[syscall.Errno]string{
-		syscall.ENOENT: "the socket does not exist on this node", syscall.EACCES: "permission denied: the node's user may not open the socket or a directory above it",
+		syscall.ENOENT:       "the socket does not exist on this node",
+		syscall.EACCES:       "permission denied: the node's user may not open the socket or a directory above it",
 		syscall.ECONNREFUSED: "connection refused: nothing is listening on the socket",
 	} {
 		err := &upstream.DialError{Err: &net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", errno)}}

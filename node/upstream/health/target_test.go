@@ -224,7 +224,10 @@ func (a responseConn) Read(p []byte) (int, error)  { return a.Reader.Read(p) }
 func (a responseConn) Write(p []byte) (int, error) { return len(p), nil }
 
 func FuzzResponse(f *testing.F) {
-	for _, seed := range []string{"", "HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.1 103 x\r\n\r\nHTTP/1.1 500 y\r\n\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz", "\x16\x03\x01"} {
+	for _, seed := range []string{
+		"", "HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.1 103 x\r\n\r\nHTTP/1.1 500 y\r\n\r\n",
+		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz", "\x16\x03\x01",
+	} {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, response []byte) {
@@ -305,7 +308,10 @@ func TestTLSProbeVerifies(t *testing.T) {
 		{"good", good, trust, ""},
 		{"good by name", good, &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "backend.example"}, ""},
 		{"not verified", expired, &resourcev1.BackendTls{InsecureSkipVerify: true}, ""},
-		{"another name", good, &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "other.example"}, "certificate is not valid for other.example"},
+		{
+			"another name", good, &resourcev1.BackendTls{CaPem: authority.PEM, ServerName: "other.example"},
+			"certificate is not valid for other.example",
+		},
 		{"another authority", good, &resourcev1.BackendTls{CaPem: stranger.PEM}, "certificate signed by unknown authority"},
 		{"expired", expired, trust, "certificate expired at " + end.Format(time.RFC3339)},
 		{"no TLS", plain, trust, "the backend does not speak TLS"},
@@ -327,7 +333,9 @@ func TestFailedBackendLeavesAndReturns(t *testing.T) {
 	changed := make(chan upstream.Verdict, 10)
 	p := NewProber(Options{})
 	defer p.Close()
-	r := upstream.NewRegistry(upstream.Options{Added: p.Watch, Removed: p.Unwatch, Changed: func(b *upstream.Backend) { changed <- b.Verdict() }})
+	r := upstream.NewRegistry(upstream.Options{
+		Added: p.Watch, Removed: p.Unwatch, Changed: func(b *upstream.Backend) { changed <- b.Verdict() },
+	})
 	defer r.Close()
 	c := tcpCheck()
 	c.Interval = durationpb.New(10 * time.Millisecond)

@@ -74,7 +74,8 @@ func TestWebSocketProbeSendsTheConfiguredRequest(t *testing.T) {
 		t.Error(reason)
 	}
 	r := <-got
-	if r.RequestURI != "/" || r.Host != address || r.UserAgent() != userAgent || !websocket.IsWebSocketUpgrade(r) || r.Header.Get("Origin") != "" {
+	if r.RequestURI != "/" || r.Host != address || r.UserAgent() != userAgent ||
+		!websocket.IsWebSocketUpgrade(r) || r.Header.Get("Origin") != "" {
 		t.Errorf("the backend saw %s, Host %s, %v", r.RequestURI, r.Host, r.Header)
 	}
 }
@@ -120,20 +121,38 @@ func frames(bytes string) func(net.Conn, *bufio.Reader) {
 func TestWebSocketProbeOfUnusualBackends(t *testing.T) {
 	const pong = "\x8a\x07" + pingData
 	cases := map[string]struct{ address, want string }{
-		"no server":           {porttest.Closed(t).String(), "connection refused"},
-		"no WebSocket":        {listen(t, responds("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")), "status 404, expected 101"},
-		"redirect":            {listen(t, responds("HTTP/1.1 302 Found\r\nLocation: /\r\nContent-Length: 0\r\n\r\n")), "status 302, expected 101"},
-		"another upgrade":     {listen(t, responds("HTTP/1.1 101 Switching Protocols\r\nUpgrade: foo\r\nConnection: Upgrade\r\n\r\n")), "invalid response to the WebSocket handshake"},
-		"another protocol":    {listen(t, responds("SSH-2.0-OpenSSH_9.6\r\n")), "the response is not HTTP"},
-		"nothing":             {listen(t, responds("")), "connection closed without a response"},
-		"endless head":        {listen(t, responds("HTTP/1.1 101 Switching Protocols\r\nA: "+strings.Repeat("a", 100<<10))), "response head exceeds 64 KiB"},
-		"hangs up":            {listen(t, upgrades(func(c net.Conn, in *bufio.Reader) { c.(*net.TCPConn).CloseWrite(); io.Copy(io.Discard, in) })), "connection closed before the pong"},
-		"closes":              {listen(t, upgrades(frames("\x88\x02\x03\xf3"))), "closed with 1011 before the pong"},
-		"wrong pong":          {listen(t, upgrades(frames("\x8a\x01x\x88\x02\x03\xe8"))), "closed with 1000 before the pong"},
-		"bad frame":           {listen(t, upgrades(frames("\xff\x00"))), "websocket: "},
-		"pong, then hangs up": {listen(t, upgrades(func(c net.Conn, in *bufio.Reader) { io.CopyN(io.Discard, in, 13); io.WriteString(c, pong) })), ""},
+		"no server":    {porttest.Closed(t).String(), "connection refused"},
+		"no WebSocket": {listen(t, responds("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")), "status 404, expected 101"},
+		"redirect": {
+			listen(t, responds("HTTP/1.1 302 Found\r\nLocation: /\r\nContent-Length: 0\r\n\r\n")),
+			"status 302, expected 101",
+		},
+		"another upgrade": {
+			listen(t, responds("HTTP/1.1 101 Switching Protocols\r\nUpgrade: foo\r\nConnection: Upgrade\r\n\r\n")),
+			"invalid response to the WebSocket handshake",
+		},
+		"another protocol": {listen(t, responds("SSH-2.0-OpenSSH_9.6\r\n")), "the response is not HTTP"},
+		"nothing":          {listen(t, responds("")), "connection closed without a response"},
+		"endless head": {
+			listen(t, responds("HTTP/1.1 101 Switching Protocols\r\nA: "+strings.Repeat("a", 100<<10))),
+			"response head exceeds 64 KiB",
+		},
+		"hangs up": {
+			listen(t, upgrades(func(c net.Conn, in *bufio.Reader) { c.(*net.TCPConn).CloseWrite(); io.Copy(io.Discard, in) })),
+			"connection closed before the pong",
+		},
+		"closes":     {listen(t, upgrades(frames("\x88\x02\x03\xf3"))), "closed with 1011 before the pong"},
+		"wrong pong": {listen(t, upgrades(frames("\x8a\x01x\x88\x02\x03\xe8"))), "closed with 1000 before the pong"},
+		"bad frame":  {listen(t, upgrades(frames("\xff\x00"))), "websocket: "},
+		"pong, then hangs up": {
+			listen(t, upgrades(func(c net.Conn, in *bufio.Reader) { io.CopyN(io.Discard, in, 13); io.WriteString(c, pong) })),
+			"",
+		},
 		"pong, then nonsense": {listen(t, upgrades(frames(pong+"\xff\xff"))), ""},
-		"large messages":      {listen(t, upgrades(frames("\x82\x7f\x00\x00\x00\x00\x00\x10\x00\x00"+strings.Repeat("z", 1<<20)+pong+"\x88\x02\x03\xe8"))), ""},
+		"large messages": {
+			listen(t, upgrades(frames("\x82\x7f\x00\x00\x00\x00\x00\x10\x00\x00"+strings.Repeat("z", 1<<20)+pong+"\x88\x02\x03\xe8"))),
+			"",
+		},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {

@@ -24,8 +24,10 @@ func TestCookieIn(t *testing.T) {
 		field, want string
 		ok          bool
 	}{
-		{"a=1", "1", true}, {"b=2; a=1", "1", true}, {"b=2;a=1;a=3", "1", true}, {" a=1 ; b", "1", true}, {`a="1"`, "1", true}, {"a=", "", true},
-		{"a=b=c", "b=c", true}, {`a="`, `"`, true}, {"", "", false}, {"a", "", false}, {"aa=1", "", false}, {"A=1", "", false}, {"b=a=1", "", false}, {";;;", "", false},
+		{"a=1", "1", true}, {"b=2; a=1", "1", true}, {"b=2;a=1;a=3", "1", true},
+		{" a=1 ; b", "1", true}, {`a="1"`, "1", true}, {"a=", "", true},
+		{"a=b=c", "b=c", true}, {`a="`, `"`, true}, {"", "", false}, {"a", "", false},
+		{"aa=1", "", false}, {"A=1", "", false}, {"b=a=1", "", false}, {";;;", "", false},
 	} {
 		if got, ok := cookieIn([]byte(c.field), "a"); string(got) != c.want || ok != c.ok {
 			t.Errorf("%q: %q %t", c.field, got, ok)

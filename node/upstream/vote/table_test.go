@@ -182,7 +182,9 @@ func TestFloodOfUnknownChecksIsRefused(t *testing.T) {
 func TestMessagesReturnsThoseWithAFreshVote(t *testing.T) {
 	table := NewTable()
 	hear := func(key string, state State, signed string, age time.Duration) {
-		table.Merge([]Vote{{Key: keyOf(key), Origin: "n1", State: state, Repeat: time.Second, CastAt: epoch.Add(-age), Signed: signed}}, epoch)
+		table.Merge([]Vote{
+			{Key: keyOf(key), Origin: "n1", State: state, Repeat: time.Second, CastAt: epoch.Add(-age), Signed: signed},
+		}, epoch)
 	}
 	hear("a", Healthy, "mixed", time.Second)
 	hear("b", Unhealthy, "mixed", time.Second)
@@ -209,7 +211,8 @@ func BenchmarkMessages(b *testing.B) {
 			signed = fmt.Sprintf("%-600d", i)
 		}
 		v := Vote{
-			Key: keyOf(fmt.Sprint(i % 10_000)), Origin: fmt.Sprint("n", i/10_000), Sequence: 1, State: Healthy, Repeat: time.Hour, CastAt: epoch, Signed: signed,
+			Key: keyOf(fmt.Sprint(i % 10_000)), Origin: fmt.Sprint("n", i/10_000),
+			Sequence: 1, State: Healthy, Repeat: time.Hour, CastAt: epoch, Signed: signed,
 		}
 		table.Expect(v.Key)
 		table.Merge([]Vote{v}, epoch)

@@ -14,10 +14,13 @@ import (
 func FuzzResponseStates(f *testing.F) {
 	const request, headers, data, reset, update, finish = 0, 1, 2, 3, 4, 5
 	const whole, interim, length, trailer = 1, 2, 4, 6
-	f.Add([]byte{request, 0, whole, headers, 1, interim, headers, 1, length, data, 1, 3, data, 1, 0})         // data after a complete response
-	f.Add([]byte{request, 0, 0, headers, 1, 0, headers, 1, trailer | whole, headers, 1, trailer | whole})     // trailers, twice, before the request has ended
+	// data after a complete response
+	f.Add([]byte{request, 0, whole, headers, 1, interim, headers, 1, length, data, 1, 3, data, 1, 0})
+	// trailers, twice, before the request has ended
+	f.Add([]byte{request, 0, 0, headers, 1, 0, headers, 1, trailer | whole, headers, 1, trailer | whole})
 	f.Add([]byte{request, 0, 0, request, 0, whole, data, 3, 0, headers, 1, whole, finish, 1, 0, reset, 1, 0}) // data before the headers
-	f.Add([]byte{request, 0, 0, headers, 1, whole, reset, 1, 0, finish, 1, 0, update, 1, 0, headers, 5, 0})   // a frame for a request that was not sent
+	// a frame for a request that was not sent
+	f.Add([]byte{request, 0, 0, headers, 1, whole, reset, 1, 0, finish, 1, 0, update, 1, 0, headers, 5, 0})
 	for seed := range uint64(8) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		random := make([]byte, 3*60)

@@ -110,7 +110,8 @@ func TestRequestAndResponse(t *testing.T) {
 				body = struct{ io.Reader }{io.MultiReader(parts(test.body, size)...)}
 			}
 			response, data := exchange(t, open(t, c), test.method, test.head, body)
-			if string(data) != test.received || response.Header.Get("X-Seen") != test.seen || response.Trailer.Get("X-Sum") != fmt.Sprint(len(test.received)) {
+			if string(data) != test.received || response.Header.Get("X-Seen") != test.seen ||
+				response.Trailer.Get("X-Sum") != fmt.Sprint(len(test.received)) {
 				t.Errorf("%s: %q, %v, trailers %v; want %s", name, data, response.Header, response.Trailer, test.seen)
 			}
 			if response.StatusCode != http.StatusAccepted || len(response.Cookies()) != 2 {
@@ -145,13 +146,15 @@ func TestResponsesWithoutBody(t *testing.T) {
 		}
 	}, nil)
 	for request, want := range map[string]string{
-		"GET /204": "HTTP/1.1 204 No Content", "GET /304": "HTTP/1.1 304 Not Modified", "HEAD /length": "Content-Length: 12", "GET /empty": "Content-Length: 0",
+		"GET /204": "HTTP/1.1 204 No Content", "GET /304": "HTTP/1.1 304 Not Modified",
+		"HEAD /length": "Content-Length: 12", "GET /empty": "Content-Length: 0",
 	} {
 		conn := open(t, c)
 		io.WriteString(conn, request+" HTTP/1.1\r\nHost: a\r\n\r\n")
 		text, err := io.ReadAll(conn)
 		hints, final, ok := strings.Cut(string(text), "\r\n\r\n")
-		if err != nil || !ok || !strings.HasPrefix(hints, "HTTP/1.1 103 ") || !strings.Contains(strings.ToLower(final), strings.ToLower(want)) || strings.Contains(final, "chunked") {
+		if err != nil || !ok || !strings.HasPrefix(hints, "HTTP/1.1 103 ") ||
+			!strings.Contains(strings.ToLower(final), strings.ToLower(want)) || strings.Contains(final, "chunked") {
 			t.Errorf("%s: %v\n%s", request, err, text)
 		}
 		conn.Close()
@@ -169,7 +172,8 @@ func TestManyStreams(t *testing.T) {
 		group.Go(func() {
 			for range 3 {
 				sent := bytes.Repeat([]byte{byte(i)}, 100_000*(i%8)+i+1)
-				_, got := exchange(t, open(t, c), "POST", fmt.Sprintf("/ HTTP/1.1\r\nHost: a\r\nContent-Length: %d", len(sent)), bytes.NewReader(sent))
+				_, got := exchange(t, open(t, c),
+					"POST", fmt.Sprintf("/ HTTP/1.1\r\nHost: a\r\nContent-Length: %d", len(sent)), bytes.NewReader(sent))
 				if sha256.Sum256(got) != sha256.Sum256(sent) {
 					t.Errorf("stream %d: %d bytes came back of %d", i, len(got), len(sent))
 				}
@@ -209,7 +213,8 @@ func TestAbandonedStreams(t *testing.T) {
 	}
 	group.Wait()
 	sent := bytes.Repeat([]byte("x"), 1_000_000)
-	if _, got := exchange(t, open(t, c), "POST", "/ HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000", bytes.NewReader(sent)); !bytes.Equal(got, sent) {
+	if _, got := exchange(t, open(t, c), "POST", "/ HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000",
+		bytes.NewReader(sent)); !bytes.Equal(got, sent) {
 		t.Errorf("afterwards, %d bytes came back", len(got))
 	}
 	c.mu.Lock()
@@ -295,7 +300,11 @@ func TestInterruptedStreams(t *testing.T) {
 			}
 		}
 	})
-	testenv.Eventually(t, "the server's window is used up", func() bool { c.mu.Lock(); defer c.mu.Unlock(); return conn.stream.sendWindow == 0 || c.sendWindow == 0 })
+	testenv.Eventually(t, "the server's window is used up", func() bool {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return conn.stream.sendWindow == 0 || c.sendWindow == 0
+	})
 	conn.SetDeadline(time.Unix(1, 0))
 	waiting.Wait()
 	c.mu.Lock()

@@ -120,7 +120,13 @@ func BenchmarkDecode(b *testing.B) {
 	encoder := hpack.NewEncoder(&wire)
 	for range 2 {
 		wire.Reset()
-		for _, f := range [][2]string{{":status", "200"}, {"content-type", "application/grpc"}, {"grpc-accept-encoding", "gzip"}, {"date", "Mon, 21 Dec 2026 10:00:00 GMT"}, {"x-request-id", "0123456789abcdef"}} {
+		for _, f := range [][2]string{
+			{":status", "200"},
+			{"content-type", "application/grpc"},
+			{"grpc-accept-encoding", "gzip"},
+			{"date", "Mon, 21 Dec 2026 10:00:00 GMT"},
+			{"x-request-id", "0123456789abcdef"},
+		} {
 			encoder.WriteField(hpack.HeaderField{Name: f[0], Value: f[1]})
 		}
 	}

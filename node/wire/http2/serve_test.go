@@ -46,7 +46,8 @@ func serve(t testing.TB, handle func(*Stream)) (*Server, net.Conn) {
 		ours.Close()
 		served.Wait()
 		if s.active != 0 || len(s.streams) != 0 || s.spareWindow != spareWindow {
-			t.Errorf("%d requests and %d streams are left, and %d bytes of windows are missing", s.active, len(s.streams), spareWindow-s.spareWindow)
+			t.Errorf("%d requests and %d streams are left, and %d bytes of windows are missing",
+				s.active, len(s.streams), spareWindow-s.spareWindow)
 		}
 	})
 	return s, ours
@@ -145,7 +146,8 @@ func (p *peer) await(fits func(library.Frame) bool) library.Frame {
 func (p *peer) awaitEnd(stream uint32) bool {
 	return p.await(func(f library.Frame) bool {
 		h := f.Header()
-		return h.StreamID == stream && (h.Type == library.FrameHeaders || h.Type == library.FrameData) && h.Flags.Has(library.FlagDataEndStream)
+		return h.StreamID == stream && (h.Type == library.FrameHeaders || h.Type == library.FrameData) &&
+			h.Flags.Has(library.FlagDataEndStream)
 	}) != nil
 }
 
@@ -492,8 +494,10 @@ func FuzzClient(f *testing.F) {
 	head := appendSection(nil, []byte{0x83, 0x86, 0x84, 0x01, 1, 'a'}, 1, false) // POST http / with :authority a
 	data := append(appendFrameHeader(nil, 2, frameData, flagEndStream, 1), "ok"...)
 	for _, rest := range [][]byte{
-		append(head[:len(head):len(head)], data...), append(head[:len(head):len(head)], appendReset(nil, 1, Cancel)...), appendWindowUpdate(nil, 0, maxWindow),
-		append(appendFrameHeader(nil, 6, frameSettings, 0, 0), 0, settingInitialWindowSize, 0, 0, 0, 1), appendFrameHeader(nil, 0, frameContinuation, 4, 1),
+		append(head[:len(head):len(head)], data...),
+		append(head[:len(head):len(head)], appendReset(nil, 1, Cancel)...), appendWindowUpdate(nil, 0, maxWindow),
+		append(appendFrameHeader(nil, 6, frameSettings, 0, 0), 0, settingInitialWindowSize, 0, 0, 0, 1),
+		appendFrameHeader(nil, 0, frameContinuation, 4, 1),
 		append(appendFrameHeader(nil, 5, framePriority, 0, 1), 0, 0, 0, 1, 0), appendGoAway(nil, 0, NoError),
 	} {
 		f.Add(append(begin[:len(begin):len(begin)], rest...))

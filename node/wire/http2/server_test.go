@@ -282,7 +282,9 @@ func TestInvalidResponses(t *testing.T) {
 		send func(*scripted)
 		want error // nil matches any error
 	}{
-		"line end in a value":   {func(s *scripted) { s.fields(1, true, ":status", "200", "a", "b\r\nSet-Cookie: c") }, http1.ControlInValue},
+		"line end in a value": {func(s *scripted) {
+			s.fields(1, true, ":status", "200", "a", "b\r\nSet-Cookie: c")
+		}, http1.ControlInValue},
 		"line end in a name":    {func(s *scripted) { s.fields(1, true, ":status", "200", "a: b\r\nc", "d") }, http1.BadName},
 		"upper case":            {func(s *scripted) { s.fields(1, true, ":status", "200", "A", "b") }, http1.BadName},
 		"no status":             {func(s *scripted) { s.fields(1, true, "a", "b") }, http1.BadStatus},
@@ -357,7 +359,8 @@ func TestHeaderLargerThanServerAccepts(t *testing.T) {
 	c, _ := begin(t, library.Setting{ID: library.SettingMaxHeaderListSize, Val: 1000})
 	conn := open(t, c)
 	defer conn.Close()
-	if _, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: a\r\nX: "+strings.Repeat("y", 1000)+"\r\n\r\n"); !errors.Is(err, ErrHeaderTooLarge) {
+	if _, err := io.WriteString(conn,
+		"GET / HTTP/1.1\r\nHost: a\r\nX: "+strings.Repeat("y", 1000)+"\r\n\r\n"); !errors.Is(err, ErrHeaderTooLarge) {
 		t.Errorf("the write: %v", err)
 	}
 	if _, err := conn.readText(); !errors.Is(err, ErrHeaderTooLarge) {
@@ -537,9 +540,12 @@ func FuzzServer(f *testing.F) {
 	head := appendSection(nil, []byte{0x88}, 1, false) // :status 200
 	data := append(appendFrameHeader(nil, 2, frameData, flagEndStream, 1), "ok"...)
 	for _, rest := range [][]byte{
-		append(head[:len(head):len(head)], data...), appendReset(nil, 1, RefusedStream), appendGoAway(nil, 0, NoError), appendWindowUpdate(nil, 1, maxWindow),
-		append(appendFrameHeader(nil, 6, frameSettings, 0, 0), 0, settingInitialWindowSize, 0, 0, 0, 1), appendFrameHeader(nil, 0, frameContinuation, 4, 1),
-		append(appendFrameHeader(nil, 8, framePing, 0, 0), make([]byte, 8)...), append(appendFrameHeader(nil, 3, frameData, flagPadded, 1), 2, 0, 0),
+		append(head[:len(head):len(head)], data...), appendReset(nil, 1, RefusedStream),
+		appendGoAway(nil, 0, NoError), appendWindowUpdate(nil, 1, maxWindow),
+		append(appendFrameHeader(nil, 6, frameSettings, 0, 0), 0, settingInitialWindowSize, 0, 0, 0, 1),
+		appendFrameHeader(nil, 0, frameContinuation, 4, 1),
+		append(appendFrameHeader(nil, 8, framePing, 0, 0), make([]byte, 8)...),
+		append(appendFrameHeader(nil, 3, frameData, flagPadded, 1), 2, 0, 0),
 	} {
 		f.Add(append(settings[:len(settings):len(settings)], rest...))
 	}

@@ -81,7 +81,8 @@ type result struct {
 func newStateTest(t *testing.T) *stateTest {
 	const most = 4 // streams
 	m := &stateTest{
-		T: t, opened: make(chan *Stream, most), received: make(chan result, most), streams: map[uint32]*modelStream{}, handlers: map[uint32]*Stream{},
+		T: t, opened: make(chan *Stream, most), received: make(chan result, most),
+		streams: map[uint32]*modelStream{}, handlers: map[uint32]*Stream{},
 	}
 	ended := make(chan struct{})
 	m.end = sync.OnceFunc(func() { close(ended) })
