@@ -11,7 +11,6 @@ import (
 	"time"
 )
 
-// lookupTimeout is the DNS lookup timeout.
 const lookupTimeout = 3 * time.Second
 
 // validateHostPort returns an error if address cannot be dialed.
@@ -40,7 +39,7 @@ func validateBind(bind, advertise string) error {
 	}
 	if advertise == "" {
 		if unspecified(host) {
-			return fmt.Errorf("option Advertise: required, because other members cannot connect to Bind %q", bind)
+			return fmt.Errorf("option Advertise: required because Bind %q is not a reachable address", bind)
 		}
 		return nil
 	}
@@ -51,7 +50,7 @@ func validateBind(bind, advertise string) error {
 		advertise = advertiseHost
 	}
 	if unspecified(advertise) {
-		return fmt.Errorf("option Advertise: %q is not an address that others can connect to", advertise)
+		return fmt.Errorf("option Advertise: %q is not a reachable address", advertise)
 	}
 	return nil
 }

@@ -59,7 +59,7 @@ type Cluster struct {
 	gossip *gossip.Gossip // nil until started
 	later  string         // unresolved advertise address, while startLater runs
 	facts  Facts
-	// seeds are set by SetSeeds, in addition to Options.Seeds.
+	// seeds is set by SetSeeds and supplements Options.Seeds.
 	seeds []string
 	keys  [][]byte
 	// voucher is the current voucher, and sequence is the latest metadata's sequence number.
@@ -136,8 +136,8 @@ func (c *Cluster) Stop(ctx context.Context) error {
 }
 
 // Abandon closes the sockets without notifying the other members, so that a new process can take over. The
-// handover goes unnoticed if the new process starts on the same address within a second. Abandon therefore
-// does not wait for running calls; Stop does.
+// handover goes unnoticed if the new process starts on the same address within a second, so unlike Stop,
+// Abandon does not wait for calls in progress.
 func (c *Cluster) Abandon() error {
 	c.lifecycle.Lock()
 	defer c.lifecycle.Unlock()
@@ -159,7 +159,7 @@ func (c *Cluster) leave(ctx context.Context, facts Facts) error {
 	return c.gossip.Leave(ctx, metadata)
 }
 
-// Address returns the advertised host:port, or "" before Start. The host is a name until it can be resolved.
+// Address returns the advertised host:port, or "" before Start. The host is a name until it has been resolved.
 func (c *Cluster) Address() string {
 	c.mu.Lock()
 	g, later := c.gossip, c.later

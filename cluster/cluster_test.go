@@ -74,7 +74,7 @@ func TestForeignKeyCannotJoinAndIsLogged(t *testing.T) {
 		if view(a) != "n1 alive" || view(b) != "n2 alive" {
 			t.Errorf("they see %s and %s", view(a), view(b))
 		}
-		if got := w.log.count("cannot join 10.0.0.1:7946: the member uses a different gossip key"); got != 1 {
+		if got := w.log.count("cannot join 10.0.0.1:7946: member uses a different gossip key"); got != 1 {
 			t.Errorf("logged %d times, want once, in\n%s", got, w.log.buf.String())
 		}
 	})
@@ -88,7 +88,7 @@ func TestForeignClusterCannotJoinAndIsLogged(t *testing.T) {
 		if view(a) != "n1 alive" || view(b) != "n2 alive" {
 			t.Errorf("they see %s and %s", view(a), view(b))
 		}
-		if got := w.log.count("cannot join 10.0.0.1:7946: the connection was closed; the member may belong to another"); got != 1 {
+		if got := w.log.count("cannot join 10.0.0.1:7946: connection closed; the member may belong to another"); got != 1 {
 			t.Errorf("logged %d times, want once, in\n%s", got, w.log.buf.String())
 		}
 	})

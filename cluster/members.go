@@ -12,8 +12,8 @@ import (
 const (
 	// pruneInterval is the interval for expiring old entries from an otherwise unchanged member list.
 	pruneInterval = 30 * time.Second
-	// conflictLogInterval is the minimum time between logs of the same name conflict. maxConflicts limits the
-	// tracked conflicts.
+	// conflictLogInterval is the minimum interval between log lines for the same name conflict. maxConflicts
+	// limits the tracked conflicts.
 	conflictLogInterval = 10 * time.Minute
 	maxConflicts        = 256
 )

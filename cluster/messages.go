@@ -32,7 +32,7 @@ const (
 // ErrNotStarted means that gossip has not started yet.
 var ErrNotStarted = errors.New("cluster: not started")
 
-// Message is a message from another member, or from this one before its last restart.
+// Message is a message from another member, or from this member before its last restart.
 type Message struct {
 	From  Origin
 	Topic Topic
@@ -171,7 +171,7 @@ func (c *Cluster) verifyMessage(m state.Message, unsigned []byte) error {
 	}
 	// This member sent the message before restarting, possibly with a fast clock.
 	if !voucher.VerifySignature(c.options.Key.Public(), signed, m.Signature) {
-		return reject(forged, "the message is not signed by this member")
+		return reject(forged, "message not signed by this member")
 	}
 	c.messages.raiseSequence(m.Sequence)
 	return nil
@@ -193,8 +193,8 @@ func (c *Cluster) encodeState() []byte {
 	return exchange
 }
 
-// merge handles the messages of a full exchange. Honest members send only verified messages, so merge stops
-// at the first forgery and an attack costs only one verification.
+// merge handles the messages of a full exchange. Honest members send only verified messages, so merge stops at
+// the first forgery, which limits an attack to one signature check.
 func (c *Cluster) merge(raw []byte) {
 	received, err := state.DecodeExchange(raw)
 	if err != nil {

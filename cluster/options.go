@@ -74,7 +74,7 @@ type Options struct {
 
 const (
 	defaultRejoinInterval = 15 * time.Second
-	// goneRetention and maxGone limit the retention time and number of members that died or left.
+	// goneRetention and maxGone limit how long, and how many, departed members are retained.
 	goneRetention = time.Hour
 	maxGone       = 4096
 	// leaveTimeout is the maximum time Stop spends notifying peers.

@@ -164,7 +164,7 @@ func (c *Cluster) loadPeers() *peerList {
 		c.options.RememberFile = "" // do not overwrite a newer version's file
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		c.options.Logger.Warn("cannot read the saved peers; starting without them", "error", err)
+		c.options.Logger.Warn("cannot read saved peers; starting without them", "error", err)
 	}
 	return newPeerList()
 }
@@ -219,7 +219,7 @@ func (c *Cluster) savePeers() {
 		return
 	}
 	if err := writePeers(c.options.RememberFile, peers); err != nil {
-		c.options.Logger.Warn("cannot write the saved peers", "error", err)
+		c.options.Logger.Warn("cannot save peers", "error", err)
 	}
 }
 
@@ -231,7 +231,8 @@ func writePeers(path string, peers []peer) error {
 	return datafile.WriteFile(path, data)
 }
 
-// RememberedNodes returns the names of the nodes that were seen, also before a restart, and are not known to have left.
+// RememberedNodes returns the names of previously seen nodes that are not known to have left. The list survives
+// restarts.
 func (c *Cluster) RememberedNodes() (names []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

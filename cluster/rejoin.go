@@ -27,8 +27,8 @@ const (
 	settleWait = 2 * time.Second
 )
 
-// rejoinLoop joins missing members until ctx is done. memberlist joins only once, so after a partition that
-// outlasts its memory of dead members, the halves would never reconnect.
+// rejoinLoop joins missing members until ctx is done. memberlist joins only once and eventually forgets dead
+// members, so the two sides of a long partition would otherwise never reconnect.
 func (c *Cluster) rejoinLoop(ctx context.Context, g *gossip.Gossip, rng *rand.Rand) {
 	c.awaitSeeds(ctx)
 	failures := joinFailures{logger: c.options.Logger, last: make(map[string]joinFailure)}

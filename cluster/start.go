@@ -32,7 +32,7 @@ func (c *Cluster) Start() error {
 	if err == nil {
 		err = c.startGossip(ctx, bind, advertise)
 	} else {
-		c.options.Logger.Warn("cannot look up the address to advertise for gossip; retrying in the background",
+		c.options.Logger.Warn("cannot resolve gossip advertise address; retrying in the background",
 			"address", c.options.Advertise, "error", err)
 		c.mu.Lock()
 		if _, _, missing := net.SplitHostPort(c.options.Advertise); missing == nil {

@@ -35,7 +35,7 @@ func (d *rejection) Error() string { return d.err.Error() }
 func reject(reason, text string) error { return &rejection{reason, errors.New(text)} }
 
 // verifier checks other members' vouchers and signatures, because the shared gossip key does not prove
-// identity. Only members with a valid voucher are stored, so an attacker cannot exhaust memory.
+// identity. It stores only members with a valid voucher, so an attacker cannot exhaust memory.
 type verifier struct {
 	cluster string
 
@@ -122,7 +122,7 @@ func (v *verifier) verifyMetadata(o Origin, address netip.AddrPort, metadata []b
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.issuers != issuers { // setIssuers may have removed this voucher's issuer
-		return reject(unvouched, "the voucher verification keys changed concurrently")
+		return reject(unvouched, "voucher verification keys changed concurrently")
 	}
 	v.members[o] = next
 	return nil
@@ -136,7 +136,7 @@ func (v *verifier) verifyNewMetadata(
 		return nil, &rejection{malformed, err}
 	}
 	if len(m.Voucher) == 0 {
-		return nil, reject(unvouched, "the member has no voucher: it runs an older version or is not part of the cluster")
+		return nil, reject(unvouched, "member has no voucher: it runs an older version or is not part of the cluster")
 	}
 	next := &verifiedMember{raw: m.Voucher, metadata: metadata, address: address, sequence: m.Sequence}
 	if known != nil && bytes.Equal(known.raw, m.Voucher) {
@@ -146,12 +146,12 @@ func (v *verifier) verifyNewMetadata(
 	}
 	switch {
 	case expired(next.voucher, now):
-		return nil, reject(unvouched, "the voucher has expired")
+		return nil, reject(unvouched, "voucher has expired")
 	case known != nil && next.voucher.Expires.Before(known.voucher.Expires):
-		// The name belongs to a newer key, for example because the old one was stolen.
+		// The name is now bound to a newer key, perhaps because the old one was stolen.
 		return nil, reject(unvouched, "a newer voucher was issued for this name")
 	case !next.voucher.Verify(state.SignedMetadata(v.cluster, o, address, unsigned), m.Signature):
-		return nil, reject(forged, "the metadata signature does not match the voucher and address")
+		return nil, reject(forged, "metadata signature does not match the voucher and address")
 	}
 	return next, nil
 }
@@ -162,10 +162,10 @@ func (v *verifier) verifySignature(o Origin, message, signature []byte, now time
 	known := v.members[o]
 	v.mu.Unlock()
 	if known == nil || expired(known.voucher, now) {
-		return reject(unvouched, "no valid voucher is known for this name")
+		return reject(unvouched, "no valid voucher for this name")
 	}
 	if !known.voucher.Verify(message, signature) {
-		return reject(forged, "the signature does not match the origin's voucher")
+		return reject(forged, "signature does not match the origin's voucher")
 	}
 	return nil
 }
@@ -281,7 +281,7 @@ func validateIssuers(issuers [][]byte) error {
 	}
 	for _, key := range issuers {
 		if len(key) != ed25519.PublicKeySize {
-			return fmt.Errorf("a voucher verification key has %d bytes, want %d", len(key), ed25519.PublicKeySize)
+			return fmt.Errorf("voucher verification key has %d bytes, want %d", len(key), ed25519.PublicKeySize)
 		}
 	}
 	return nil
@@ -297,7 +297,7 @@ func (o Options) checkVoucher(issuers [][]byte, raw []byte) error {
 		return fmt.Errorf("option Key: %w", err)
 	}
 	if key != v.Key {
-		return errors.New("the voucher does not match Options.Key")
+		return errors.New("voucher does not match Options.Key")
 	}
 	return nil
 }

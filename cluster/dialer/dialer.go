@@ -1,9 +1,8 @@
-// Package dialer opens TCP connections to a list of addresses, some of which may no longer exist ("Happy
-// Eyeballs", RFC 8305). Packets to such an address are dropped, and the kernel gives up only after two
-// minutes.
+// Package dialer opens TCP connections to a list of addresses, some of which may be unreachable ("Happy
+// Eyeballs", RFC 8305). Packets to such an address are dropped, and the kernel takes two minutes to give up.
 //
-// Only the TCP handshake is raced, which costs each losing server a packet or two. Racing TLS handshakes
-// would multiply the load on the remaining servers when one with a thousand clients fails.
+// Only the TCP handshake is raced, which costs each losing server a packet or two. Racing TLS handshakes would
+// multiply the load on the remaining servers when one with a thousand clients fails.
 package dialer
 
 import (
@@ -71,7 +70,7 @@ func (c *Connection) Close() {
 	}
 }
 
-// CheckAddress returns an error that suggests a correction if a control node address is not host:port.
+// CheckAddress returns an error, with a suggested correction, if a control node address is not host:port.
 func CheckAddress(address string) error {
 	_, host, isURL := strings.Cut(address, "://")
 	if !isURL {

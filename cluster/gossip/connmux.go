@@ -39,7 +39,7 @@ func newConnMux(accepted <-chan net.Conn, handleTLS func(net.Conn)) *connMux {
 }
 
 // run routes connections until stopped is closed. Once ctx is done, it closes new connections immediately.
-// Close stopped only after the listener, which blocks until each accepted connection is received.
+// Close the listener before stopped, because the listener blocks until each accepted connection is received.
 func (m *connMux) run(ctx context.Context, stopped <-chan struct{}) {
 	defer m.detecting.Wait()
 	for {

@@ -109,7 +109,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		return nil
 	}
 	if len(n.Meta) > MaxMetadata {
-		return fmt.Errorf("metadata too large: %d bytes, limit %d", len(n.Meta), MaxMetadata)
+		return fmt.Errorf("metadata too large: %d bytes (limit %d)", len(n.Meta), MaxMetadata)
 	}
 	addr, ok := netip.AddrFromSlice(n.Addr)
 	if !ok {

@@ -29,11 +29,11 @@ import (
 const MaxMetadata = memberlist.MetaMaxSize
 
 // ErrForeignKey means that the member at an address uses a different gossip key.
-var ErrForeignKey = errors.New("the member uses a different gossip key")
+var ErrForeignKey = errors.New("member uses a different gossip key")
 
 // ErrForeignCluster means that the server closed the connection immediately, as members do for a mismatched
 // label.
-var ErrForeignCluster = errors.New("the connection was closed; the member may belong to another cluster")
+var ErrForeignCluster = errors.New("connection closed; the member may belong to another cluster")
 
 // Options configure a member.
 type Options struct {
@@ -105,8 +105,7 @@ type Gossip struct {
 	// announcing is a cancelable lock that serializes announce, because UpdateNode reads the local entry
 	// without memberlist's lock.
 	announcing chan struct{}
-	// interval is the gossip interval.
-	interval time.Duration
+	interval   time.Duration
 	// joins tracks the joins started by Leave. Shutdown waits for them.
 	joins sync.WaitGroup
 	// stopDelivery stops the delivery goroutine, and delivering waits for it.
@@ -156,7 +155,7 @@ func (g *Gossip) initMetadata(config *memberlist.Config) (err error) {
 		return err
 	}
 	if len(metadata) > MaxMetadata {
-		return fmt.Errorf("metadata too large: %d bytes, limit %d", len(metadata), MaxMetadata)
+		return fmt.Errorf("metadata too large: %d bytes (limit %d)", len(metadata), MaxMetadata)
 	}
 	g.delegate.metadata.Store(metadata)
 	return nil
@@ -198,18 +197,18 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 	defer g.keysMu.Unlock()
 	for _, key := range keys {
 		if err := g.ring.AddKey(slices.Clone(key)); err != nil {
-			return fmt.Errorf("cannot add a gossip key: %w", err)
+			return fmt.Errorf("cannot add gossip key: %w", err)
 		}
 	}
 	if err := g.ring.UseKey(keys[0]); err != nil {
-		return fmt.Errorf("cannot use the new gossip key: %w", err)
+		return fmt.Errorf("cannot use new gossip key: %w", err)
 	}
 	for _, old := range g.ring.GetKeys() {
 		if slices.ContainsFunc(keys, func(key []byte) bool { return bytes.Equal(key, old) }) {
 			continue
 		}
 		if err := g.ring.RemoveKey(old); err != nil {
-			return fmt.Errorf("cannot remove an old gossip key: %w", err)
+			return fmt.Errorf("cannot remove old gossip key: %w", err)
 		}
 	}
 	return nil
@@ -284,9 +283,9 @@ func (g *Gossip) Relay(message []byte) error {
 
 const (
 	// announceTimeout is long enough to send new metadata in a cluster of any size. The metadata is queued up
-	// to announceTries times, because memberlist's queue can lose a message queued alongside others of the
-	// same length, as when all members apply a revision (hashicorp/memberlist#322). If it is lost again, the
-	// next full exchange delivers it.
+	// to announceTries times, because memberlist's queue can drop one of several messages of equal length, as
+	// when all members apply a revision (hashicorp/memberlist#322). If every try is lost, the next full
+	// exchange delivers it.
 	announceTimeout = time.Second
 	announceTries   = 2
 )
@@ -300,13 +299,13 @@ func (g *Gossip) Announce(ctx context.Context, metadata []byte) error {
 
 func (g *Gossip) announce(ctx context.Context, metadata []byte, wait time.Duration, tries int) error {
 	if len(metadata) > MaxMetadata {
-		return fmt.Errorf("metadata too large: %d bytes, limit %d", len(metadata), MaxMetadata)
+		return fmt.Errorf("metadata too large: %d bytes (limit %d)", len(metadata), MaxMetadata)
 	}
 	select {
 	case g.announcing <- struct{}{}:
 		defer func() { <-g.announcing }()
 	case <-ctx.Done():
-		return fmt.Errorf("cannot announce the metadata: %w", context.Cause(ctx))
+		return fmt.Errorf("cannot announce metadata: %w", context.Cause(ctx))
 	}
 	g.delegate.metadata.Store(slices.Clone(metadata))
 	for range tries {

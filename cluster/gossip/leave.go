@@ -14,16 +14,16 @@ const (
 	// three rounds, versus one in 50 with none.
 	spreadRounds = 3
 	// leaveRounds is the time allowed for the leave message, in gossip intervals, before members are notified
-	// directly. It is enough unless memberlist's queue lost the message, there are ten or more members, or
-	// there is a single peer, which must be sent the message four times.
+	// directly. It suffices unless memberlist's queue lost the message, there are ten or more members, or a
+	// single peer must receive all four transmissions.
 	leaveRounds = 2
 	// maxDirectNotifications is the number of concurrent direct notifications.
 	maxDirectNotifications = 3
 )
 
-// Leave announces the final metadata and a graceful departure, and waits until some members are notified or
-// ctx is done. That takes up to five gossip intervals, or twice that during an Announce; without peers it
-// returns immediately. It must not be called after Shutdown.
+// Leave announces the final metadata and a graceful departure, and waits until some members are notified or ctx
+// is done. It takes up to five gossip intervals, or ten during an Announce, and returns immediately if there
+// are no peers. It must not be called after Shutdown.
 func (g *Gossip) Leave(ctx context.Context, metadata []byte) error {
 	err := g.announceLeaving(ctx, metadata)
 	if err == nil && g.list.Leave(leaveRounds*g.interval) != nil {

@@ -39,8 +39,8 @@ type outbox struct {
 type outgoing struct {
 	bytes []byte
 	// first and later count the sends remaining in and after the first round. memberlist sends to members in
-	// turn, so the consecutive sends of a first round reach distinct members. Random sends would reach some
-	// members five times before reaching the last.
+	// turn, so a first round's consecutive sends reach distinct members. With random targets, some members
+	// would get five copies before the last got one.
 	first, later int
 	started      bool
 }
@@ -68,8 +68,8 @@ func (o *outbox) broadcast(message []byte, members int) error {
 	return o.put(&outgoing{bytes: message, first: first, later: later})
 }
 
-// relay queues another member's message. The origin's first round reached gossipNodes members, whose first
-// rounds together cover the rest.
+// relay queues another member's message. The origin's first round reached gossipNodes members, which together
+// cover the rest in their own first rounds.
 func (o *outbox) relay(message []byte, members int) error {
 	if reachesAll(members) {
 		return o.put(&outgoing{bytes: message, later: repairSends})
@@ -88,7 +88,7 @@ func reachesAll(members int) bool { return firstRound(members) >= members-1 }
 // put queues a message. If the queue is full, it drops the most-sent message.
 func (o *outbox) put(m *outgoing) error {
 	if len(m.bytes) > MaxMessage {
-		return fmt.Errorf("message too large: %d bytes, limit %d", len(m.bytes), MaxMessage)
+		return fmt.Errorf("message too large: %d bytes (limit %d)", len(m.bytes), MaxMessage)
 	}
 	m.bytes = slices.Clone(m.bytes)
 	o.mu.Lock()

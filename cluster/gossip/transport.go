@@ -104,7 +104,7 @@ func advertise(c *memberlist.Config, t Transport, o Options) (netip.AddrPort, er
 	if !ok {
 		ip, port, err := t.FinalAdvertiseAddr("", 0)
 		if err != nil {
-			return netip.AddrPort{}, fmt.Errorf("cannot determine the address to advertise: %w", err)
+			return netip.AddrPort{}, fmt.Errorf("cannot determine advertise address: %w", err)
 		}
 		addr, _ := netip.AddrFromSlice(ip)
 		c.BindPort = port

@@ -126,8 +126,7 @@ func (n *Network) Listen(address string) (*Transport, error) {
 	return t, nil
 }
 
-// path returns the host at an address, whether it is reachable, and the latency. The host is nil if no host
-// listens there.
+// path returns the host at an address, whether it is reachable, and the latency. host is nil if nothing listens there.
 func (n *Network) path(from, to string) (host *Transport, reachable bool, latency time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/config/site"
 )
 
-// Collect deletes all sites but those in keep and those that are held, and all files that no remaining site uses. keep is
-// called while no transfer can start or end. It may call [Store.Manifest].
+// Collect deletes the sites that are neither held nor returned by keep, and all unreferenced files. No transfer
+// can start or end while keep runs. keep may call [Store.Manifest].
 func (s *Store) Collect(keep func() []site.ID) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,25 +62,25 @@ func (s *Store) Collect(keep func() []site.ID) error {
 	if len(s.receiving) > 0 {
 		return nil
 	}
-	return os.RemoveAll(s.incoming) // left by a crash
+	return os.RemoveAll(s.incoming) // leftovers from a crash
 }
 
 // blockBytes is the assumed allocation unit of the file system.
 const blockBytes = 4 << 10
 
-// Usage adds up the disk space of several sites, counting shared files once. The zero value is ready to use.
+// Usage sums the disk space of several sites, counting shared files once. The zero value is ready to use.
 type Usage struct {
 	Bytes int64
 	seen  map[site.Sum]bool
 }
 
-// Add adds a site.
+// Add adds a site's disk space to u.
 func (u *Usage) Add(m *site.Manifest) {
 	if u.seen == nil {
 		u.seen = map[site.Sum]bool{}
 	}
 	for _, f := range m.Files {
-		u.Bytes += int64(len(f.Path)) + 80 // its line in the manifest
+		u.Bytes += int64(len(f.Path)) + 80 // manifest entry
 		if !u.seen[f.Sum] {
 			u.seen[f.Sum] = true
 			u.Bytes += (f.Size + blockBytes - 1) / blockBytes * blockBytes

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxSingleSyncs is the number of files up to which each is synced by itself. syncfs is much faster for many files, but
-// also waits for the writes of other programs.
+// maxSingleSyncs is the maximum number of files synced individually. syncfs is much faster for many files, but
+// also waits for other programs' writes.
 const maxSingleSyncs = 64
 
 func syncFiles(names []string) error {
@@ -19,16 +19,16 @@ func syncFiles(names []string) error {
 		return err
 	}
 	defer f.Close()
-	if unix.Syncfs(int(f.Fd())) != nil { // unsupported, or an error that fsync attributes to a file
+	if unix.Syncfs(int(f.Fd())) != nil { // unsupported or failed; fsync identifies the failing file
 		return syncEach(names)
 	}
 	return nil
 }
 
-// maxReserve is the disk space that a transfer leaves for the data directory's other files.
+// maxReserve is the maximum disk space reserved for the data directory's other files.
 const maxReserve = 64 << 20
 
-// hasSpace reports whether size bytes fit into dir's file system, or whether that is unknown.
+// hasSpace reports whether dir's file system has room for size bytes. It returns true if free space is unknown.
 func hasSpace(dir string, size int64) bool {
 	var fs unix.Statfs_t
 	if unix.Statfs(dir, &fs) != nil || fs.Blocks == 0 {

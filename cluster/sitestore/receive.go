@@ -21,9 +21,9 @@ const (
 	batchBytes = 64 << 20
 )
 
-// Hold protects the files of a manifest from [Store.Collect] until release is called. Call it before [Store.Missing].
+// Hold protects a manifest's files from [Store.Collect] until release is called. Call it before [Store.Missing].
 func (s *Store) Hold(m *site.Manifest) (release func()) {
-	own := new(*m) // a key of its own, since callers may share m
+	own := new(*m) // unique map key, since callers may share m
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.receiving[own] = struct{}{}
@@ -34,8 +34,8 @@ func (s *Store) Hold(m *site.Manifest) (release func()) {
 	}
 }
 
-// Receive reads the content of the selected files and then stores the site. The store must have the other files, and the
-// caller must hold the manifest.
+// Receive reads the selected files from content and then stores the site. The other files must already be
+// stored, and the caller must have called [Store.Hold].
 func (s *Store) Receive(m *site.Manifest, files site.Selection, content io.Reader) error {
 	err := s.receive(m, files, content)
 	s.mu.Lock()
@@ -58,7 +58,7 @@ func (s *Store) receive(m *site.Manifest, files site.Selection, content io.Reade
 		}
 	}
 	if count, size := m.Count(files); count > 0 && !hasSpace(s.incoming, size+int64(count)*blockBytes/2) {
-		return fmt.Errorf("store the site's files (%d MiB): %w", size>>20+1, syscall.ENOSPC)
+		return fmt.Errorf("store site files (%d MiB): %w", size>>20+1, syscall.ENOSPC)
 	}
 	dir, err := os.MkdirTemp(s.incoming, "")
 	if err != nil {
@@ -130,18 +130,18 @@ func syncEach(names []string) error {
 	return nil
 }
 
-// diskError omits the temporary name from a file system error.
+// diskError strips the temporary file name from a file system error.
 func diskError(err error) error {
 	if e, ok := errors.AsType[*fs.PathError](err); ok {
-		return fmt.Errorf("store the site's files: %w", e.Err)
+		return fmt.Errorf("store site files: %w", e.Err)
 	}
 	return err
 }
 
-// A Sender writes what [Store.Send] of another store would write.
+// A Sender fetches data from another store, in the format of [Store.Send].
 type Sender func(to io.Writer, id site.ID, files site.Selection) error
 
-// Pull completes a site with what it lacks from another store.
+// Pull fetches the missing parts of a site from another store.
 func (s *Store) Pull(id site.ID, from Sender) error {
 	m, err := s.Manifest(id)
 	stored := err == nil
@@ -157,7 +157,7 @@ func (s *Store) Pull(id site.ID, from Sender) error {
 	return s.add(m, stored, func(to io.Writer, files site.Selection) error { return from(to, id, files) })
 }
 
-// Import adds a local directory.
+// Import stores a local directory as a site.
 func (s *Store) Import(d *site.Dir) error { return s.add(d.Manifest, false, d.Send) }
 
 func (s *Store) add(m *site.Manifest, stored bool, send func(io.Writer, site.Selection) error) error {
@@ -185,7 +185,7 @@ type manifestBuffer []byte
 
 func (b *manifestBuffer) Write(p []byte) (int, error) {
 	if len(*b)+len(p) > site.MaxManifestBytes {
-		return 0, errors.New("the manifest is too large")
+		return 0, errors.New("manifest too large")
 	}
 	*b = append(*b, p...)
 	return len(p), nil

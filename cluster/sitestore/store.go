@@ -1,13 +1,13 @@
-// Package sitestore stores the files of sites by content hash, on control nodes and on nodes. It verifies everything
-// that it receives against a site's ID, so senders need not be trusted. Callers decide which sites to keep.
+// Package sitestore stores site files by content hash, on control nodes and nodes. It verifies all received
+// data against the site's ID, so senders need not be trusted. Callers decide which sites to keep.
 //
-// A store has these directories below a directory for its format version:
+// The layout, under a directory named for the format version:
 //
-//	objects/SUM    the content of a file
-//	manifests/ID   a site, written after all of its objects are durable
-//	incoming/      files that are being received
+//	objects/SUM    file content
+//	manifests/ID   site manifest, written after all of its objects are durable
+//	incoming/      files being received
 //
-// Files reach their names by a rename after a sync, so a crash or a full disk leaves only garbage in incoming.
+// Files are synced and then renamed into place, so a crash or a full disk leaves garbage only in incoming.
 package sitestore
 
 import (
@@ -24,14 +24,14 @@ import (
 	"github.com/pyserve/pyserve/config/site"
 )
 
-// ErrNotFound is returned for a site that the store does not have.
+// ErrNotFound is returned if a site is not in the store.
 var ErrNotFound = errors.New("site not found")
 
 // Store is a directory of sites. It is safe for concurrent use.
 type Store struct {
 	objects, manifests, incoming string
 
-	mu        sync.Mutex // guards the fields below, and is held during a collection
+	mu        sync.Mutex // guards the fields below; held during Collect
 	receiving map[*site.Manifest]struct{}
 	// interrupted is the site of the last failed transfer, whose files are kept until resumeBy.
 	interrupted *site.Manifest
@@ -47,7 +47,7 @@ func New(dir string) *Store {
 	}
 }
 
-// Used reports whether the store has ever received anything.
+// Used reports whether the store has ever received data.
 func (s *Store) Used() bool {
 	_, err := os.Stat(s.objects)
 	return err == nil
@@ -98,7 +98,7 @@ func (s *Store) Manifest(id site.ID) (*site.Manifest, error) {
 func decode(id site.ID, data []byte) (*site.Manifest, error) {
 	m, err := site.Decode(data)
 	if err == nil && m.ID() != id {
-		return nil, errors.New("the manifest does not match its ID")
+		return nil, errors.New("manifest does not match its ID")
 	}
 	return m, err
 }
@@ -141,7 +141,7 @@ func (s *Store) Complete(id site.ID) bool {
 	if err != nil {
 		return false
 	}
-	defer s.Hold(m)() // waits for a running collection
+	defer s.Hold(m)() // waits for a running Collect
 	missing, _ := m.Count(s.Missing(m))
 	return missing == 0 && s.Contains(id)
 }
@@ -151,8 +151,8 @@ func (s *Store) object(sum site.Sum) string { return filepath.Join(s.objects, su
 // Open opens a file's content.
 func (s *Store) Open(sum site.Sum) (*os.File, error) { return os.Open(s.object(sum)) }
 
-// Send writes the content of the selected files of a site, or its manifest if the selection is empty. It deletes a file
-// that turns out to be corrupt, so that the file is received again.
+// Send writes the selected files of a site, or its manifest if the selection is empty. It deletes corrupt files
+// so that they are fetched again.
 func (s *Store) Send(to io.Writer, id site.ID, files site.Selection) error {
 	m, err := s.Manifest(id)
 	if err != nil {

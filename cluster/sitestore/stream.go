@@ -48,12 +48,13 @@ func (s *Store) Serve(m *sitev1.FetchRequest, stream grpc.ServerStreamingServer[
 // FetchCall is the Fetch or Copy method of a client.
 type FetchCall func(context.Context, *sitev1.FetchRequest, ...grpc.CallOption) (sitev1.Sites_FetchClient, error)
 
-// stallTimeout is the maximum wait for the next message. It allows a control node to copy the site from another first.
+// stallTimeout is the maximum wait for the next message. It is long because a control node may first have to
+// copy the site from a replica.
 const stallTimeout = 2 * time.Minute
 
-var errStalled = errors.New("the transfer stalled")
+var errStalled = errors.New("transfer stalled")
 
-// Remote returns the Sender behind a gRPC call.
+// Remote returns a Sender that uses a gRPC call.
 func Remote(ctx context.Context, call FetchCall) Sender {
 	return func(to io.Writer, id site.ID, files site.Selection) error {
 		ctx, cancel := context.WithCancelCause(ctx)

@@ -188,10 +188,10 @@ func appendContext(magic, cluster string) []byte {
 // voucher and the signature alias b.
 func DecodeMetadata(b []byte) (m Metadata, unsigned []byte, err error) {
 	if len(b) > MaxMetadata {
-		return Metadata{}, nil, fmt.Errorf("metadata too large: %d bytes, limit %d", len(b), MaxMetadata)
+		return Metadata{}, nil, fmt.Errorf("metadata too large: %d bytes (limit %d)", len(b), MaxMetadata)
 	}
 	if len(b) == 0 {
-		return Metadata{}, nil, errors.New("metadata is empty")
+		return Metadata{}, nil, errors.New("empty metadata")
 	}
 	if b[0] != layoutFixed && b[0] != layoutFields {
 		return Metadata{}, nil, fmt.Errorf("%w: %d", ErrLayout, b[0])

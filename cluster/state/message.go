@@ -49,7 +49,7 @@ const (
 // Check returns an error if the message exceeds a limit.
 func (m Message) Check() error {
 	if len(m.Payload) > MaxPayload {
-		return fmt.Errorf("message payload too large: %d bytes, limit %d", len(m.Payload), MaxPayload)
+		return fmt.Errorf("message payload too large: %d bytes (limit %d)", len(m.Payload), MaxPayload)
 	}
 	return nil
 }

@@ -108,7 +108,7 @@ func (r *Roster) put(changes []Change, m Member, now time.Time) []Change {
 	return append(changes, Change{Member: m, Before: old.State, Unreachable: m.State == Dead && r.returns[key].failed})
 }
 
-// settles reports whether a member is alive but still listed as dead.
+// settles reports whether a member has returned but is still listed as dead.
 func (r *Roster) settles(key Origin) bool {
 	back := r.returns[key]
 	return back.failed && !back.at.IsZero() && r.members[key].State == Dead

@@ -86,10 +86,10 @@ const maxName = 63
 // CheckName returns an error if name is invalid.
 func CheckName(name string) error {
 	if name == "" {
-		return errors.New("the name is empty")
+		return errors.New("empty name")
 	}
 	if len(name) > maxName {
-		return fmt.Errorf("name too long: %d bytes, limit %d", len(name), maxName)
+		return fmt.Errorf("name too long: %d bytes (limit %d)", len(name), maxName)
 	}
 	for i := range len(name) {
 		if !nameByte(name[i], i == 0) {
@@ -115,7 +115,7 @@ func WireName(role Role, name string) string { return role.String() + ":" + name
 func ParseWireName(wire string) (Role, string, error) {
 	prefix, name, found := strings.Cut(wire, ":")
 	if !found {
-		return 0, "", errors.New("the name has no role")
+		return 0, "", errors.New("missing role in name")
 	}
 	if err := CheckName(name); err != nil {
 		return 0, "", err

@@ -18,11 +18,11 @@ type configSource struct {
 }
 
 func (c *configSource) registerVariables(f *pflag.FlagSet) {
-	f.StringArrayVar(&c.vars, "var", nil, "value of a variable that the config declares, as NAME=VALUE; can be repeated")
-	f.StringArrayVar(&c.varFiles, "var-file", nil, "dotenv or YAML file with values of variables; can be repeated")
+	f.StringArrayVar(&c.vars, "var", nil, "value of a declared variable, as NAME=VALUE; can be repeated")
+	f.StringArrayVar(&c.varFiles, "var-file", nil, "dotenv or YAML file with variable values; can be repeated")
 }
 
-// nonEmpty drops the values that empty environment variables produce.
+// nonEmpty drops empty values, which come from empty environment variables.
 func nonEmpty(values ...string) []string {
 	return slices.DeleteFunc(slices.Clone(values), func(v string) bool { return v == "" })
 }
@@ -33,7 +33,7 @@ func (c configSource) isSet() bool { return len(c.allPaths()) > 0 }
 
 func (c configSource) String() string { return strings.Join(c.allPaths(), ", ") }
 
-// load reads the config and its variable files anew.
+// load rereads the config and its variable files.
 func (c configSource) load() (*source.Config, error) {
 	return source.Load(c.allPaths(), source.Options{
 		Vars: nonEmpty(c.vars...), VarFiles: nonEmpty(c.varFiles...), Getenv: os.Getenv,

@@ -84,7 +84,7 @@ replicated to it is lost. Never restart the other control nodes with their old d
 	f := cmd.Flags()
 	f.StringVar(&o.dataDir, "data-dir", "./data/control", "directory for persistent state")
 	f.StringVar(&o.clusterName, "cluster-name", "",
-		"name for a cluster that has none yet, such as production; see pyservectl cluster rename")
+		"initial cluster name, such as production; see pyservectl cluster rename")
 	f.StringVar(&o.name, "name", defaultName(), "name of this control node, unique in the cluster")
 	f.StringVar(&o.listen, "listen", "127.0.0.1:7400", "gRPC address for nodes and pyservectl")
 	f.StringVar(&o.admin, "admin", "127.0.0.1:7401", "HTTP address for metrics, health and the dashboard")
@@ -107,7 +107,7 @@ replicated to it is lost. Never restart the other control nodes with their old d
 		"file containing a pre-shared join token, for the first start; generate it with: openssl rand -hex 32")
 	f.StringVar(&o.controlTokenFile, "control-token-file", "", "file containing a pre-shared control token, for the first start")
 	f.StringVar(&o.maxSiteStorage, "max-site-storage", "10GiB",
-		"disk space for uploaded sites; the sites of the oldest revisions are deleted first")
+		"disk quota for uploaded sites; sites from the oldest revisions are deleted first")
 	f.DurationVar(&o.forgetAfter, "forget-after", time.Hour,
 		"time after which a disconnected node is dropped from status and convergence checks; it can still reconnect")
 	f.StringVar(&o.dnsHook, "dns-hook", "", "program that updates DNS records if the config sets hook: true; "+

@@ -38,7 +38,7 @@ func (p *controlProcess) startDashboard(o controlOptions, peers *api.Peers, logg
 	return d, nil
 }
 
-// runUntilStop runs a loop in the background until the process stops.
+// runUntilStop calls run in the background until the process stops.
 func (p *controlProcess) runUntilStop(run func(context.Context)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup

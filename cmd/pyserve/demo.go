@@ -42,7 +42,7 @@ func demoDocument(ports [2]int) []byte {
 func (u *up) startDemoBackend(name string) (port int, err error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return 0, fmt.Errorf("start a demo backend: %w", err)
+		return 0, fmt.Errorf("start demo backend: %w", err)
 	}
 	server := &http.Server{Handler: demoHandler(name), ReadHeaderTimeout: 10 * time.Second}
 	done := make(chan struct{})
@@ -109,7 +109,7 @@ func (u *up) startDemoTraffic() {
 		defer client.CloseIdleConnections()
 		for ctx.Err() == nil && u.control.control.Status.Nodes().GetRevision() == revision {
 			address := u.nodes[rand.N(len(u.nodes))].node.ListenAddress()
-			// Failures are left to the dashboard.
+			// Ignore errors; the dashboard shows them.
 			if r, err := http.NewRequestWithContext(ctx, "GET", "http://"+address+paths[rand.N(len(paths))], nil); err == nil {
 				r.Header.Set("User-Agent", "pyserve-demo")
 				if response, err := client.Do(r); err == nil {

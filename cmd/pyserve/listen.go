@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// listenFlag is the value of a node's --listen. Repeating it adds listeners; the last address of a listener applies.
+// listenFlag is the value of a node's --listen. Repeating it adds listeners; for each, the last address wins.
 type listenFlag struct {
 	list       *string
 	overridden bool

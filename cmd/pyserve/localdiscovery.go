@@ -20,7 +20,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// localDiscovery passes endpoint lists from their sources directly to a standalone node.
+// localDiscovery feeds discovered endpoint lists directly to a standalone node.
 type localDiscovery struct {
 	node    *node.Node
 	sources watch.Sources
@@ -33,7 +33,7 @@ type localDiscovery struct {
 
 	mu       sync.Mutex // guards the fields below
 	backends map[string]*resourcev1.Backend
-	passed   map[string][]model.Endpoint // the node's lists, by key
+	passed   map[string][]model.Endpoint // lists last passed to the node, by key
 }
 
 func newLocalDiscovery(n *node.Node, o sourceOptions, d *docker.Watcher, logger *slog.Logger) (*localDiscovery, error) {
@@ -47,7 +47,7 @@ func newLocalDiscovery(n *node.Node, o sourceOptions, d *docker.Watcher, logger 
 	}, nil
 }
 
-// run passes on changes until ctx is done.
+// run forwards changes until ctx is done.
 func (d *localDiscovery) run(ctx context.Context) {
 	defer d.watcher.Stop()
 	responded := sync.OnceFunc(func() { close(d.dockerResponded) })
@@ -64,8 +64,8 @@ func (d *localDiscovery) run(ctx context.Context) {
 	}
 }
 
-// apply reads the lists that b needs and then activates it. If a new source is unreachable, apply fails unless the node
-// has nothing else to serve.
+// apply fetches the endpoint lists for b and then activates b. If a new source is unreachable, apply fails
+// unless the node has nothing else to serve.
 func (d *localDiscovery) apply(ctx context.Context, release *fleetv1.Release, b *bundle.Bundle) (err error) {
 	next := endpointlist.Backends(b)
 	if err := d.check(b, next); err != nil {
@@ -137,7 +137,7 @@ func (d *localDiscovery) watch(backends map[string]*resourcev1.Backend) {
 	d.pass()
 }
 
-// pass gives the node the lists that have changed.
+// pass sends the changed lists to the node.
 func (d *localDiscovery) pass() {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -43,9 +43,8 @@ type membership struct {
 	abandoned  bool // whether a successor process has taken over the membership
 }
 
-// joinDelay is how long a node waits for a control node before joining gossip with its stored keys, which
-// may be stale and would then isolate it. The delay is short because a node without a config fetches one
-// from its peers after a second.
+// joinDelay is how long a node waits for a control node before joining gossip with its stored keys, since stale
+// keys would isolate it. It is short because a node without a config queries its peers after a second.
 const joinDelay = 500 * time.Millisecond
 
 // start joins gossip if id has keys. It fails if the gossip address cannot be bound.
@@ -119,7 +118,7 @@ func (m *membership) setVoucher(c *cluster.Cluster, id *agent.Identity) {
 	}
 }
 
-// publishFacts publishes the node's state, and passes the list of members to the node, whenever either changes.
+// publishFacts publishes the node's state and updates the node's member list whenever either changes.
 func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -146,11 +145,11 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 	}
 }
 
-// aloneAfter is how long a node that has found no other member waits before it uses a share of a limit.
+// aloneAfter is how long an isolated node waits for other members before claiming its share of a limit.
 const aloneAfter = 5 * time.Second
 
-// limitMembers returns the nodes that share concurrency limits. A node that has found no other member may have
-// restarted behind a partition, so the nodes that it remembers count as failed.
+// limitMembers returns the nodes that share concurrency limits. A node that sees no other member may have
+// restarted behind a partition, so its remembered nodes count as failed.
 func limitMembers(members []cluster.Member, remembered func() []string, uptime time.Duration) concurrency.Members {
 	if len(members) <= 1 {
 		return concurrency.Members{Failed: remembered(), Complete: uptime >= aloneAfter}
@@ -215,9 +214,9 @@ func (m *membership) servingPeers() []agent.Peer {
 	return out
 }
 
-// controls returns the addresses of the control nodes known to gossip. Control nodes cannot announce an
-// address while the cluster has a 0.1.0 member; addresses are then guessed from the gossip host and the ports
-// in --control.
+// controls returns the addresses of the control nodes known to gossip. While the cluster has a 0.1.0 member,
+// control nodes cannot announce their addresses, so these are guessed from the gossip host and the ports in
+// --control.
 func (m *membership) controls() (addresses []string) {
 	for _, member := range m.all() {
 		switch {

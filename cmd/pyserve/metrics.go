@@ -49,7 +49,7 @@ func (g *gossipMetrics) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// peerMetrics exports metrics on bundle fetches between nodes while no control node is reachable.
+// peerMetrics exports metrics for the bundle fetches that nodes make when no control node is reachable.
 type peerMetrics struct {
 	agent            *agent.Agent
 	server           *peer.Server

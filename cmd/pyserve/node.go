@@ -36,7 +36,7 @@ type nodeOptions struct {
 	ephemeral, pprof                                bool
 	handoverTimeout                                 time.Duration
 	docker                                          string
-	sources                                         sourceOptions // only with config
+	sources                                         sourceOptions // used only with --config
 	// ownPort returns the address of an additional listener missing from --listen. Only pyserve up sets it.
 	ownPort func(listener string) string
 	// token is the join token from the environment or from pyserve up.
@@ -133,7 +133,7 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 	f.StringSliceVar(&o.allowFiles, "allow-files", nil, allowFilesUsage)
 	f.StringVar(&o.config.main, "config", "",
 		"run standalone from this config file or directory, without a control node or gossip")
-	f.StringArrayVarP(&o.config.paths, "filename", "f", nil, "like --config, but can be repeated to join several files")
+	f.StringArrayVarP(&o.config.paths, "filename", "f", nil, "like --config, but can be repeated to merge files")
 	o.config.registerVariables(f)
 	return cmd
 }

@@ -83,7 +83,7 @@ func (p *nodeProcess) newUpgrader(ctx context.Context, o nodeOptions, logger *sl
 	return upgrade.New(ctx, p.handover, o.predecessor, logger)
 }
 
-// release gives up the resources that only one process can hold, after a handover.
+// release frees the resources that only one process can hold. It is called after a handover.
 func (p *nodeProcess) release(logger *slog.Logger) {
 	if err := p.stopWatchdog(context.Background()); err != nil { // it would mask a hang in the new process
 		logger.Debug("stopped the watchdog", "error", err)

@@ -13,15 +13,15 @@ import (
 	"github.com/pyserve/pyserve/node/source/files"
 )
 
-const allowFilesUsage = "comma-separated directories below which files.node_dir may serve this machine's disk (default: none)"
+const allowFilesUsage = "comma-separated local directories that files.node_dir may serve from (default: none)"
 
-// filesOptions opens the node's site store. A standalone node without --data-dir uses a temporary directory, which exists
-// only if its config has a site.
+// filesOptions opens the node's site store. A standalone node without --data-dir uses a temporary directory,
+// created only if the config has a site.
 func (p *nodeProcess) filesOptions(o nodeOptions) (files.Options, error) {
 	var options files.Options
 	for _, dir := range o.allowFiles {
 		absolute, err := filepath.Abs(dir)
-		if err != nil || dir == "" { // an empty variable must not allow the working directory
+		if err != nil || dir == "" { // an empty variable must not expose the working directory
 			return options, fmt.Errorf("--allow-files: invalid directory %q", dir)
 		}
 		options.Allowed = append(options.Allowed, absolute)
@@ -49,6 +49,6 @@ func importSites(store *sitestore.Store, sites *config.Sites) error {
 // collectSites deletes the files that a standalone node no longer serves.
 func (p *nodeProcess) collectSites(logger *slog.Logger) {
 	if err := p.sites.Collect(p.node.SitesInUse); err != nil {
-		logger.Warn("cannot delete the files of unused sites", "error", err)
+		logger.Warn("cannot delete unused site files", "error", err)
 	}
 }

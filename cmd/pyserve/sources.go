@@ -20,8 +20,8 @@ type sourceOptions struct {
 func (o *sourceOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.consul.URL, "consul", "", "URL of Consul's HTTP API, for consul backends")
 	f.StringVar(&o.consul.TokenFile, "consul-token-file", "", "file containing Consul's ACL token")
-	f.StringVar(&o.consul.CAFile, "consul-ca-file", "", "PEM file with the CA of Consul's HTTPS certificate")
-	f.StringVar(&o.kubernetes, "kubernetes", "", "in-cluster, or a kubeconfig file, for kubernetes backends")
+	f.StringVar(&o.consul.CAFile, "consul-ca-file", "", "PEM file with the CA certificate for Consul's API")
+	f.StringVar(&o.kubernetes, "kubernetes", "", "kubeconfig file or in-cluster, for kubernetes backends")
 }
 
 // open validates the flags and returns the configured sources.

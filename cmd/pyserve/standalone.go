@@ -44,7 +44,7 @@ func runStandalone(ctx context.Context, o nodeOptions, logger *slog.Logger) erro
 	signals.reload = upgrader.WrapReload(p.reloader(ctx, local, o.config, logger))
 	defer daemon.RunInBackground(signals.run)(ctx)
 	if err == nil {
-		p.collectSites(logger) // not earlier: a predecessor may still need its files
+		p.collectSites(logger) // must come after the takeover: a predecessor may still need its files
 		systemd.NotifyReady(logger)
 		upgrader.Wait()
 	}

@@ -194,9 +194,9 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 // directory.
 const dataDirMarker = "made-by-pyserve-up"
 
-// claimDataDir creates the data directory or reuses it from an earlier run. The default directory is deleted
-// on exit. If it already existed, another cluster may be using it, so it is deleted only if this run's
-// control node has started.
+// claimDataDir creates the data directory or reuses one from an earlier run. The default directory is deleted
+// on exit. A preexisting one may belong to a running cluster, so it is deleted only if this run's control node
+// started.
 func (u *up) claimDataDir() error {
 	dir := u.options.dataDir
 	entries, err := os.ReadDir(dir)

@@ -110,7 +110,7 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 }
 
 // withRolloutTimeout bounds an apply. The control node waits up to --timeout in each of two phases; the
-// extra time lets its result, which names the late nodes, arrive.
+// deadline adds a margin to receive the result, which names the late nodes.
 //
 // Calling unlimited removes the deadline, for a rollout in waves.
 func (s *settings) withRolloutTimeout(ctx context.Context) (_ context.Context, unlimited, cancel func()) {
@@ -179,7 +179,7 @@ func (s *settings) confirmRemovals(cmd *cobra.Command, d *document, flags *apply
 				routes++
 			}
 		})
-		routes = cmp.Or(byOwner[""], routes) // a team sees only its own routes, and others cannot remove them
+		routes = cmp.Or(byOwner[""], routes) // exclude teams' routes, unless the caller is a team and sees only its own
 		if err != nil || routes == 0 {
 			return err
 		}

@@ -54,10 +54,10 @@ without it. After "pyservectl seal rotate", make a new copy and keep the old cop
 // fetchBackup writes a backup to path. It replaces the file only when the backup is complete.
 func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (size int64, err error) {
 	if path == "" || path == "-" {
-		return 0, errors.New("write the backup: a file name is required; standard output is not supported")
+		return 0, errors.New("write backup: a file name is required; standard output is not supported")
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // a device such as /dev/stdout would be replaced
-		return 0, fmt.Errorf("write the backup: %s is not a regular file", path)
+		return 0, fmt.Errorf("write backup: %s is not a regular file", path)
 	}
 	stream, err := c.Backup(ctx, &operatorv1.BackupRequest{})
 	if err != nil {
@@ -71,7 +71,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 			case errors.Is(err, io.EOF) && size > 0:
 				return nil
 			case errors.Is(err, io.EOF):
-				receiveErr = errors.New("the control node sent an empty backup")
+				receiveErr = errors.New("control node sent an empty backup")
 				return receiveErr
 			case err != nil:
 				receiveErr = client.RPCError(err)
@@ -84,7 +84,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 		}
 	})
 	if err != nil {
-		return 0, cmp.Or(receiveErr, fmt.Errorf("write the backup: %w", err))
+		return 0, cmp.Or(receiveErr, fmt.Errorf("write backup: %w", err))
 	}
 	return size, nil
 }
@@ -180,7 +180,6 @@ func (s *settings) startTimer(parent context.Context) (context.Context, *pausabl
 
 func (w *pausableTimer) stop() { w.timer.Stop() }
 
-// restart resets the timer to the full timeout.
 func (w *pausableTimer) restart() { w.timer.Reset(w.limit) }
 
 type restoreCall struct {
@@ -262,7 +261,7 @@ var errNotConfirmed = errors.New("not restored: nothing was changed")
 func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []byte) error {
 	f, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("read the backup: %w", err)
+		return fmt.Errorf("read backup: %w", err)
 	}
 	defer f.Close()
 	r := bufio.NewReaderSize(f, backupPartSize)
@@ -270,7 +269,7 @@ func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []b
 	for last := false; !last; {
 		n, err := io.ReadFull(r, buffer)
 		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-			return fmt.Errorf("read the backup: %w", err)
+			return fmt.Errorf("read backup: %w", err)
 		}
 		_, end := r.Peek(1)
 		last = errors.Is(end, io.EOF)

@@ -20,7 +20,7 @@ func newClusterCommand(s *settings) *cobra.Command {
 		Use:   "rename NAME",
 		Short: "Set the cluster's name",
 		Long: `Set the cluster's name, which status, plan, apply and the dashboard show. A config with "cluster: NAME"
-is refused by every cluster with another name or none. Contexts and tokens remain valid.`,
+can be applied only to the cluster with that name. Contexts and tokens remain valid.`,
 		Example: example,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

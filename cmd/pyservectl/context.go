@@ -53,7 +53,7 @@ Each role includes the permissions of the roles listed above it:
 				}
 				made, err := request.Context(m.GetCluster(), m.GetEndpoints(), m.GetCertificate(), m.GetCaCertificates())
 				if err != nil {
-					return fmt.Errorf("the control node issued an invalid context: %w", err)
+					return fmt.Errorf("control node issued an invalid context: %w", err)
 				}
 				if team != "" && !isConfined(m.GetCertificate()) {
 					return fmt.Errorf("the control node does not support teams: upgrade it, and run pyservectl context revoke %s",

@@ -28,7 +28,7 @@ type document struct {
 	files  map[string][]byte
 	// readErrors holds the error for each unreadable file.
 	readErrors map[string]error
-	// cluster is the name of the cluster that the config is for, or "". It is set by check.
+	// cluster is the name of the config's target cluster, or "". It is set by check.
 	cluster string
 
 	usesStdin, untrusted bool
@@ -167,8 +167,8 @@ func (s *settings) loadChecked(
 	return d, nil
 }
 
-// checkWithCluster returns the problems of an invalid config, and nil for a valid one. A referenced file may be
-// missing locally if the cluster has stored it.
+// checkWithCluster returns the config's problems, or nil if it is valid. A referenced file may be missing
+// locally if the cluster has stored it.
 func (s *settings) checkWithCluster(cmd *cobra.Command, d *document, tolerate ...config.Tolerance) []report.Problem {
 	resources, problems := d.check(tolerate...)
 	if missing := d.missing(); resources == nil && len(missing) > 0 {
@@ -193,7 +193,8 @@ func (s *settings) checkWithCluster(cmd *cobra.Command, d *document, tolerate ..
 	return problems
 }
 
-// fillEnvSecrets gives each new {env: NAME} secret a placeholder, so that a pull request can be planned without it.
+// fillEnvSecrets sets a placeholder for each new {env: NAME} secret, so that plan can run on a pull request
+// without secrets.
 func (d *document) fillEnvSecrets() {
 	for _, name := range slices.Sorted(slices.Values(d.missing())) {
 		if variable, ok := config.EnvSecret(name); ok {

@@ -87,7 +87,7 @@ func (s *settings) drain(cmd *cobra.Command, request *operatorv1.DrainRequest) e
 			fmt.Fprintf(cmd.ErrOrStderr(), "pyservectl: %v\n", client.RPCError(err))
 			return report.ErrNegative
 		case errors.Is(err, io.EOF):
-			return errors.New("the control node closed the stream before the drain finished")
+			return errors.New("control node closed the stream before the drain finished")
 		case err != nil:
 			return client.RPCError(err)
 		case m.GetDone():

@@ -47,7 +47,7 @@ Exit code 1 means that no route matches; the reason then names the closest route
 	}
 	f := cmd.Flags()
 	f.StringArrayVarP(&request.Headers, "header", "H", nil, `request header, as "Name: value"; can be repeated`)
-	f.StringVar(&request.Node, "node", "", "evaluate the request on this `NODE` (default any serving node)")
+	f.StringVar(&request.Node, "node", "", "evaluate the request on this `NODE` (default: any serving node)")
 	s.completeFlag(cmd, "node", nodeNames)
 	return cmd
 }

@@ -29,7 +29,7 @@ func groupCommands(root *cobra.Command) {
 				cmd.GroupID = g.title
 			}
 		}
-		if slices.Contains(names, "help") { // cobra adds these two later
+		if slices.Contains(names, "help") { // cobra adds help and completion later
 			root.SetHelpCommandGroupID(g.title)
 			root.SetCompletionCommandGroupID(g.title)
 		}

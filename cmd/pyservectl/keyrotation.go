@@ -16,12 +16,12 @@ import (
 
 // keyTexts holds the status messages for one of the cluster's keys.
 type keyTexts struct {
-	// uses precedes the current key: "gossip is encrypted with".
+	// uses precedes the current key ID, as in "gossip is encrypted with".
 	uses string
 	// replaces follows the two key IDs in the second step. It may be empty.
 	replaces string
-	// pendingNodes, pendingControls and away precede the names of members. unfinished replaces
-	// pendingControls after the last step.
+	// pendingNodes, pendingControls and away precede lists of members. unfinished replaces pendingControls
+	// after the last step.
 	pendingNodes, pendingControls, away, unfinished string
 }
 
@@ -110,8 +110,8 @@ func callToRotate[Request any, Summary keySummary, Response interface {
 	}
 }
 
-// keyRotation returns the rotation of a key. Canceling does not wait for members to drop the new key: it is
-// unused, and the member that blocked the rotation would block the wait too.
+// keyRotation returns a key's rotation. Canceling does not wait for members to drop the new key, because the
+// key is unused and the member that blocked the rotation would also block the wait.
 func keyRotation(s *settings, texts keyTexts, rotate, get, cancel keyCall) rotation[keyOutput] {
 	return rotation[keyOutput]{
 		start: rotate, get: get, end: cancel, settled: keyOutput.settled,

@@ -55,7 +55,7 @@ func newServiceRemoveCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove NAME HOST:PORT...", ValidArgsFunction: s.completeOne(serviceNames),
 		Short: "Remove members from a service",
-		Long: `Remove members from a service. They finish their requests, and their WebSockets are closed gradually.
+		Long: `Remove members from a service. In-flight requests finish, and WebSockets are closed gradually.
 
 Exit code 1 means that an address is not a member, or that not every connected node has confirmed
 the change yet.`,
@@ -107,7 +107,7 @@ connected node has confirmed the switch. Keep the old members running in either 
 	return cmd
 }
 
-// checkMembers validates NAME HOST:PORT... and makes the addresses canonical.
+// checkMembers validates NAME HOST:PORT... and canonicalizes the addresses.
 func checkMembers(_ *cobra.Command, args []string) error {
 	err := endpointlist.CheckService(args[0])
 	for i := 1; i < len(args) && err == nil; i++ {
@@ -116,7 +116,7 @@ func checkMembers(_ *cobra.Command, args []string) error {
 	return err
 }
 
-// changeMembers makes a call that may take extra time beyond --timeout, and prints the outcome.
+// changeMembers makes a call with a deadline extended beyond --timeout, and prints the outcome.
 func (s *settings) changeMembers(
 	cmd *cobra.Command, args []string, extra time.Duration,
 	call func(context.Context, *client.Conn) (*operatorv1.ChangeMembersResponse, error),

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/upload"
 )
 
-// withManifests returns a copy of d that describes its sites by their manifests, for a call that uploads nothing.
+// withManifests returns a copy of d with sites represented by their manifests, for calls that upload nothing.
 func (d *document) withManifests() *document {
 	described := *d
 	described.files = maps.Clone(d.files)
@@ -24,8 +24,8 @@ func (d *document) withManifests() *document {
 	return &described
 }
 
-// uploadSites uploads the directories that a config publishes. It precedes every Apply call. A cluster that the
-// config is not for gets no files, and refuses that call.
+// uploadSites uploads the config's site directories. It must precede every Apply call. It uploads nothing if
+// the config names a different cluster, which will reject the Apply.
 func (s *settings) uploadSites(cmd *cobra.Command, d *document) error {
 	for name, dir := range d.source.Sites.All {
 		connecting, cancel := s.dialer.WithTimeout(cmd.Context())

@@ -12,7 +12,7 @@ import (
 
 // sourceHelp describes FILE in the help of the commands that load a config.
 const sourceHelp = `FILE is a config file, a directory of *.yaml and *.yml files, or - for standard input. Repeat -f to
-join several. Variables come from --var, then --var-file, then the environment, then their defaults.`
+merge several. Variables come from --var, then --var-file, then the environment, then their defaults.`
 
 // sourceFlags selects a command's config, given as an argument or, as in kubectl, with -f.
 type sourceFlags struct {
@@ -26,10 +26,9 @@ func (s *sourceFlags) register(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringArrayVarP(&s.files, "filename", "f", nil, "config `FILE` or directory, instead of the argument; can be repeated")
 	f.StringArrayVar(&s.vars, "var", nil, "value of a declared variable, as `NAME=VALUE`; can be repeated")
-	f.StringArrayVar(&s.varFiles, "var-file", nil, "dotenv or YAML `FILE` with values of variables; can be repeated")
+	f.StringArrayVar(&s.varFiles, "var-file", nil, "dotenv or YAML `FILE` with variable values; can be repeated")
 }
 
-// read loads the config.
 func (s *sourceFlags) read(cmd *cobra.Command, args []string) (*document, error) {
 	paths := slices.DeleteFunc(slices.Clone(s.files), func(name string) bool { return name == "" })
 	switch {

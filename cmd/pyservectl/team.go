@@ -18,7 +18,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// teamCommands have the --team flag.
+// teamCommands lists the commands that accept --team.
 var teamCommands = []string{
 	"apply", "plan", "diff", "rollback", "history", "get config", "get routes", "get backends", "get services", "events",
 	"purge", "service add", "service remove", "service replace",
@@ -28,7 +28,7 @@ var teamCommands = []string{
 func (s *settings) registerTeamFlags(cmd *cobra.Command, path string) {
 	for _, sub := range cmd.Commands() {
 		if slices.Contains(teamCommands, path+sub.Name()) {
-			sub.Flags().Var((*teamName)(&s.dialer.Team), "team", "act for this `TEAM`; a team's context does not need it")
+			sub.Flags().Var((*teamName)(&s.dialer.Team), "team", "act on behalf of this `TEAM`; implied by a team's context")
 		}
 		s.registerTeamFlags(sub, path+sub.Name()+" ")
 	}
@@ -61,7 +61,7 @@ func registerGrant(cmd *cobra.Command, g *operatorv1.Grant) {
 	f.StringSliceVar(&g.Paths, "paths", nil, "limit the team to these path prefixes of its hosts, `PREFIX[,...]`")
 	f.StringSliceVar(&g.Backends, "backends", nil, "networks and host names that the team's routes may contact, "+
 		"`CIDR[,...]` (default: any address but the cluster's own ports)")
-	f.StringSliceVar(&g.Allow, "allow", nil, "what the team may use in addition, `KIND:NAME[,...]`: "+
+	f.StringSliceVar(&g.Allow, "allow", nil, "additional resources the team may use, `KIND:NAME[,...]`: "+
 		"unix:DIR, dir:DIR, srv:NAME, consul:NAME, kubernetes:NAMESPACE/NAME; names may contain *")
 }
 
@@ -93,8 +93,8 @@ func newTeamUpdateCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "update NAME",
 		Short: "Change a team's grant",
-		Long: `Change a team's grant. Each flag replaces its list, and an empty value clears it. The other lists
-keep their values.
+		Long: `Change a team's grant. Each flag replaces its list, and an empty value clears it. Other lists are
+unchanged.
 
 Exit code 1 means that the team's routes or services would be outside the new grant, or that it
 overlaps another team's.`,
@@ -121,7 +121,7 @@ overlaps another team's.`,
 func newTeamDeleteCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete NAME",
-		Short: "Delete a team with its routes",
+		Short: "Delete a team and its routes",
 		Long: `Delete a team. A new revision removes its routes, its services are removed, and its contexts are
 revoked. A rollback does not restore them; to keep the config, run "get config --team NAME" first.`,
 		Example: `  pyservectl team delete shop`,
@@ -138,7 +138,7 @@ revoked. A rollback does not restore them; to keep the config, run "get config -
 	}
 }
 
-// changeTeam makes a call and prints what it did.
+// changeTeam makes a call and prints the result.
 func (s *settings) changeTeam(cmd *cobra.Command, name string, call func(context.Context, *client.Conn) (string, error)) error {
 	return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 		done, err := call(ctx, c)
@@ -153,7 +153,7 @@ func (s *settings) changeTeam(cmd *cobra.Command, name string, call func(context
 	})
 }
 
-// isConfined reports whether a certificate names a team. An older control node ignores the request for one.
+// isConfined reports whether a certificate names a team. Older control nodes ignore the requested team.
 func isConfined(der []byte) bool {
 	c, err := x509.ParseCertificate(der)
 	return err == nil && len(c.URIs) == 1 && strings.Contains(c.URIs[0].Path, "@")

@@ -62,7 +62,7 @@ name for any token.`,
 	f := cmd.Flags()
 	f.DurationVar(&ttl, "ttl", 24*time.Hour, "lifetime; 0 never expires")
 	f.Uint64Var(&uses, "uses", 0, "maximum number of uses; 0 is unlimited")
-	f.StringVar(&pattern, "node-pattern", "", "allowed node names, with the wildcards * and ? (default any)")
+	f.StringVar(&pattern, "node-pattern", "", "allowed node names, with the wildcards * and ? (default: any)")
 	// --control is taken by the global flag for control node addresses.
 	f.BoolVar(&forControl, "for-control", false, "create a token for control nodes instead of nodes")
 	f.BoolVar(&replace, "replace", false, "allow taking over the name of a disconnected node")

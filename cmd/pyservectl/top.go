@@ -37,7 +37,7 @@ For backends, every attempt counts as a request, including attempts retried else
 routes and backends with the most requests since node startup are considered.
 
 With -w, the tables fit the terminal: long names are shortened, ACTIVE is the number of requests in
-flight, and WS the number of WebSockets. -o wide shortens nothing.`,
+flight, and WS the number of WebSockets. -o wide disables shortening.`,
 		Example: `  pyservectl top
   pyservectl top -w --interval 5s
   pyservectl top -o json | jq '.nodes[] | {name, requests}'`,

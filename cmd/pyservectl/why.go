@@ -42,7 +42,7 @@ Exit code 1 means that no node knows the request, or that no route has this back
 			})
 		},
 	}
-	cmd.Flags().StringVar(&request.Node, "node", "", "show the view of this `NODE` (default any serving node)")
+	cmd.Flags().StringVar(&request.Node, "node", "", "show the view of this `NODE` (default: any serving node)")
 	s.completeFlag(cmd, "node", nodeNames)
 	return cmd
 }

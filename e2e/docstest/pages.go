@@ -1,4 +1,4 @@
-// Package docstest gives tests the pages and examples of the manual. Its own tests check the manual's links.
+// Package docstest provides the manual's pages and examples to tests. Its own tests check the manual's links.
 package docstest
 
 import (

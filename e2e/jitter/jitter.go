@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package jitter delays goroutines at random, as a busy machine does, so that tests that depend on scheduling fail
-// often instead of rarely. No source file imports it: run.go writes a build overlay that inserts the calls.
+// Package jitter delays goroutines at random, as a busy machine would, to expose tests that depend on
+// scheduling. No source file imports it: run.go writes a build overlay that inserts the calls.
 package jitter
 
 import (
@@ -15,19 +15,19 @@ import (
 // hits counts the calls to Point per site since the last Reset.
 var hits [1 << 16]atomic.Uint32
 
-// Point sometimes blocks for 0.5 to 16 ms. The probability falls with every call for the same site, so loops stay fast.
+// Point randomly blocks for 0.5 to 16 ms. The probability decreases with each call from a site, so loops stay fast.
 func Point(site uint16) {
 	if rand.Uint32N(max(hits[site].Add(1), 4)) != 0 {
 		return
 	}
-	// A system call takes real time in a synctest bubble too.
+	// A system call takes real time even in a synctest bubble.
 	delay := time.Duration(float64(500*time.Microsecond) * math.Exp2(5*rand.Float64()))
 	remaining := syscall.NsecToTimespec(delay.Nanoseconds())
 	for syscall.Nanosleep(&remaining, &remaining) == syscall.EINTR {
 	}
 }
 
-// Reset makes delays likely again. It is called at the start of every test.
+// Reset restores the initial delay probability. It is called at the start of every test.
 func Reset() {
 	for i := range hits {
 		if hits[i].Load() != 0 {

@@ -24,7 +24,7 @@ import (
 
 var roots = []string{"cluster", "cmd/internal/ctl", "cmd/internal/daemon", "cmd/pyserve", "cmd/pyservectl", "control", "node"}
 
-// interactions are the names of functions through which one goroutine affects or observes another.
+// interactions lists the functions through which one goroutine affects or observes another.
 var interactions = strings.Fields(`Add Broadcast Close CloseWrite CompareAndSwap Done Err Flush Info Load Lock Read RLock
 	Signal Stop Store Swap Warn Write cancel close`)
 

@@ -106,7 +106,7 @@ func (p *Process) Output() string {
 func DescriptorLimit() (uint64, error) {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		return 0, fmt.Errorf("read the file descriptor limit: %w", err)
+		return 0, fmt.Errorf("read file descriptor limit: %w", err)
 	}
 	return uint64(limit.Max), nil
 }

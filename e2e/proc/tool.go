@@ -11,7 +11,7 @@ import (
 func Tool(name string) (string, error) {
 	module, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output()
 	if err != nil {
-		return "", fmt.Errorf("find the module: %w", err)
+		return "", fmt.Errorf("find module: %w", err)
 	}
 	command := exec.Command("go", "tool", "-modfile=tools.mod", "-n", name)
 	command.Dir = strings.TrimSpace(string(module))

@@ -137,7 +137,7 @@ func Memory(root int) (int64, error) {
 func PeakMemory(pid int) (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
-		return 0, fmt.Errorf("read the peak memory: %w", err)
+		return 0, fmt.Errorf("read peak memory: %w", err)
 	}
 	return parseKilobytes(string(text), "VmHWM")
 }

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// WriteExecutable writes a program that the test is going to run. A process that a parallel test forks while the file is
-// open would inherit it, and running the program would fail with "text file busy" (go.dev/issue/22315).
+// WriteExecutable writes a program for the test to run. It prevents parallel tests from forking while the file
+// is open, which would cause "text file busy" errors (go.dev/issue/22315).
 func WriteExecutable(t testing.TB, path string, content []byte) {
 	t.Helper()
 	syscall.ForkLock.RLock()

@@ -30,7 +30,7 @@ func Poll(t testing.TB, limit, maxPause time.Duration, what string, check func()
 			return
 		}
 		if left <= 0 {
-			t.Fatalf("%s: not within %s: %s", what, limit, problem)
+			t.Fatalf("%s: timed out after %s: %s", what, limit, problem)
 		}
 		time.Sleep(min(pause, left))
 	}

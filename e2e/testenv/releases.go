@@ -32,8 +32,8 @@ func Releases(t testing.TB) []Release {
 	return releases
 }
 
-// Commit returns the commit of a release, and moves the test to the long tier. A source archive or a shallow clone
-// lacks the commit; see [Unavailable].
+// Commit returns the commit of a release and marks the test as [Long]. Source archives and shallow clones lack
+// the commit; see [Unavailable].
 func Commit(t testing.TB, version string) string {
 	t.Helper()
 	Long(t, "needs the source of release "+version)

@@ -46,7 +46,7 @@ func Unavailable(t testing.TB, format string, args ...any) {
 	t.Skip(reason)
 }
 
-// Tool returns the path of an external program, and moves the test to the long tier.
+// Tool returns the path of an external program and marks the test as [Long].
 func Tool(t testing.TB, name string) string {
 	t.Helper()
 	Long(t, "needs "+name)
@@ -57,7 +57,7 @@ func Tool(t testing.TB, name string) string {
 	return path
 }
 
-// Root skips the test unless it runs as root, and moves it to the long tier.
+// Root marks the test as [Long] and skips it unless it runs as root.
 func Root(t testing.TB, purpose string) {
 	t.Helper()
 	Long(t, "needs root "+purpose)

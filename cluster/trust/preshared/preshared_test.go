@@ -57,8 +57,8 @@ func TestParseRejectsGuessableTokens(t *testing.T) {
 		"a word":            {"my-own-secret-token", "openssl rand -hex 32"},
 		"31 bytes":          {hex.EncodeToString(randomSecret()[:31]), "31 bytes"},
 		"16 bytes, base64":  {base64.StdEncoding.EncodeToString(randomSecret()[:16]), "16 bytes"},
-		"zeros":             {strings.Repeat("0", 64), "repeats"},
-		"a repeated word":   {strings.Repeat("password", 8), "repeats"},
+		"zeros":             {strings.Repeat("0", 64), "too few distinct"},
+		"a repeated word":   {strings.Repeat("password", 8), "too few distinct"},
 		"a long passphrase": {"correct horse battery staple, and a few more words!", "openssl rand -hex 32"},
 	} {
 		if _, err := Parse(Control, tt.text); err == nil || !strings.Contains(err.Error(), tt.want) || !strings.Contains(err.Error(), advice) {

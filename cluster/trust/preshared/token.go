@@ -80,12 +80,12 @@ func ParseAny(kind Kind, text string) (Token, error) {
 	}
 	fields := strings.Split(text, ".")
 	if len(fields) != 4 || fields[0] != prefixes[kind] {
-		return Token{}, fmt.Errorf("not a complete %s token", kind)
+		return Token{}, fmt.Errorf("incomplete %s token", kind)
 	}
 	secret, err := base64.RawURLEncoding.DecodeString(fields[2])
 	t := Token{ID: fields[1], Issued: true, kind: kind, source: sha256.Sum256(secret)}
 	if err != nil || copy(t.Secret[:], secret) != minBytes {
-		return Token{}, fmt.Errorf("the %s token is malformed", kind)
+		return Token{}, fmt.Errorf("malformed %s token", kind)
 	}
 	return t, nil
 }
@@ -102,10 +102,10 @@ func Parse(kind Kind, text string) (Token, error) {
 	case err != nil:
 		return Token{}, fmt.Errorf("a pre-shared token must be random bytes in hexadecimal or base64; %s", advice)
 	case len(secret) < minBytes:
-		return Token{}, fmt.Errorf("the token has %d bytes, but a pre-shared token needs %d random bytes to be unguessable; %s",
+		return Token{}, fmt.Errorf("pre-shared token too short: %d bytes, want %d random bytes; %s",
 			len(secret), minBytes, advice)
 	case !isRandom(secret):
-		return Token{}, fmt.Errorf("the token repeats a few bytes and could be guessed; %s", advice)
+		return Token{}, fmt.Errorf("pre-shared token has too few distinct bytes and could be guessed; %s", advice)
 	}
 	t := Token{kind: kind, source: sha256.Sum256(secret)}
 	copy(t.Secret[:], derive(secret, string(kind)+" secret", len(t.Secret)))
@@ -169,7 +169,7 @@ const (
 func mac(key [32]byte, connection tls.ConnectionState, side string) ([]byte, error) {
 	binding, err := connection.ExportKeyingMaterial("EXPORTER-Channel-Binding", nil, 32) // RFC 9266, section 2
 	if err != nil {
-		return nil, fmt.Errorf("bind the token to the connection: %w", err)
+		return nil, fmt.Errorf("bind token to connection: %w", err)
 	}
 	m := hmac.New(sha256.New, key[:])
 	m.Write([]byte(side))

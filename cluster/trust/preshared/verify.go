@@ -25,8 +25,8 @@ type RefusedError struct{ Reason string }
 
 func (e *RefusedError) Error() string { return e.Reason }
 
-// Verify checks that the control node at address knows the token, and returns its self-description. dial
-// opens the TCP connection. If the token is not accepted, the error is a [*RefusedError].
+// Verify checks that the control node at address knows the token, and returns the node's description of itself.
+// dial opens the TCP connection. If the token is rejected, the error is a [*RefusedError].
 func (t Token) Verify(
 	ctx context.Context, address string, dial func(ctx context.Context, address string) (net.Conn, error),
 ) (*fleetv1.ProveTokenResponse, error) {
@@ -77,7 +77,7 @@ func call(ctx context.Context, conn net.Conn, m *fleetv1.ProveTokenRequest) (*fl
 			case c := <-unused:
 				return c, nil
 			default: // the proof is bound to the first connection
-				return nil, fmt.Errorf("the control node closed the connection")
+				return nil, fmt.Errorf("control node closed the connection")
 			}
 		}))
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 // Tolerance is the maximum tolerated clock skew.
 const Tolerance = 5 * time.Minute
 
-// VerifyAt returns the time at which to verify c: now, or the nearest valid time if the skew is tolerated.
-// The issuers' start times are tolerated in the same way.
+// VerifyAt returns the time at which to verify c: now, or the nearest valid time if the skew is tolerable. The
+// same tolerance applies to the issuers' NotBefore times.
 func VerifyAt(now time.Time, c *x509.Certificate, issuers ...*x509.Certificate) time.Time {
 	if now.After(c.NotAfter) && !now.After(c.NotAfter.Add(Tolerance)) {
 		return c.NotAfter
@@ -36,7 +36,7 @@ func VerifyAt(now time.Time, c *x509.Certificate, issuers ...*x509.Certificate) 
 // nil, time.Now is used.
 func Verify(sent []*x509.Certificate, roots *x509.CertPool, name string, usage x509.ExtKeyUsage, now func() time.Time) error {
 	if len(sent) == 0 {
-		return errors.New("the peer sent no certificate")
+		return errors.New("peer sent no certificate")
 	}
 	if now == nil {
 		now = time.Now

@@ -48,11 +48,11 @@ func KeyOf(public crypto.PublicKey) (Key, error) {
 	switch key := public.(type) {
 	case *ecdsa.PublicKey:
 		if key.Curve != elliptic.P256() {
-			return Key{}, errors.New("the key is not on the P-256 curve")
+			return Key{}, errors.New("key is not on the P-256 curve")
 		}
 		point, err := key.Bytes()
 		if err != nil {
-			return Key{}, fmt.Errorf("encode the key: %w", err)
+			return Key{}, fmt.Errorf("encode key: %w", err)
 		}
 		// Uncompressed: 4, x, y. The last bit of y selects one of the two points with this x.
 		return Key(append([]byte{2 + point[64]&1}, point[1:33]...)), nil
@@ -61,7 +61,7 @@ func KeyOf(public crypto.PublicKey) (Key, error) {
 			return Key(append([]byte{markEd25519}, key...)), nil
 		}
 	}
-	return Key{}, fmt.Errorf("the key must be ECDSA P-256 or Ed25519, got %T", public)
+	return Key{}, fmt.Errorf("unsupported key type %T: want ECDSA P-256 or Ed25519", public)
 }
 
 func (k Key) public() (crypto.PublicKey, error) {
@@ -108,17 +108,17 @@ const maxName = 255
 // ends, truncated to the second.
 func Issue(issuer ed25519.PrivateKey, cluster, holder string, key Key, ends time.Time) ([]byte, error) {
 	if n := len(cluster); n == 0 || n > maxName {
-		return nil, fmt.Errorf("the cluster name must be 1 to %d bytes, got %d", maxName, n)
+		return nil, fmt.Errorf("cluster name must be 1 to %d bytes, got %d", maxName, n)
 	}
 	if n := len(holder); n == 0 || n > maxName {
-		return nil, fmt.Errorf("the holder name must be 1 to %d bytes, got %d", maxName, n)
+		return nil, fmt.Errorf("holder name must be 1 to %d bytes, got %d", maxName, n)
 	}
 	if _, err := key.public(); err != nil {
 		return nil, err
 	}
 	seconds := ends.Unix()
 	if seconds < 0 || seconds > math.MaxUint32 {
-		return nil, fmt.Errorf("a voucher cannot expire on %s", ends.Format(time.DateOnly))
+		return nil, fmt.Errorf("voucher expiry out of range: %s", ends.Format(time.DateOnly))
 	}
 	head := append(binary.BigEndian.AppendUint32(nil, uint32(seconds)), key[:]...)
 	return append(head, ed25519.Sign(issuer, signedMessage(cluster, holder, head))...), nil
@@ -128,14 +128,14 @@ func Issue(issuer ed25519.PrivateKey, cluster, holder string, key Key, ends time
 // expiry; see [Voucher.Expired].
 func Open(issuer ed25519.PublicKey, cluster, holder string, raw []byte) (Voucher, error) {
 	if len(raw) != Size {
-		return Voucher{}, fmt.Errorf("a voucher must be %d bytes, got %d", Size, len(raw))
+		return Voucher{}, fmt.Errorf("voucher must be %d bytes, got %d", Size, len(raw))
 	}
 	if len(issuer) != ed25519.PublicKeySize {
-		return Voucher{}, fmt.Errorf("the issuer's key has %d bytes, want %d", len(issuer), ed25519.PublicKeySize)
+		return Voucher{}, fmt.Errorf("issuer key has %d bytes, want %d", len(issuer), ed25519.PublicKeySize)
 	}
 	head, signature := raw[:endSize+KeySize], raw[endSize+KeySize:]
 	if len(cluster) > maxName || len(holder) > maxName || !ed25519.Verify(issuer, signedMessage(cluster, holder, head), signature) {
-		return Voucher{}, errors.New("the voucher was not issued for this name")
+		return Voucher{}, errors.New("voucher not issued for this name")
 	}
 	v := Voucher{Key: Key(head[endSize:]), Expires: time.Unix(int64(binary.BigEndian.Uint32(head)), 0)}
 	var err error
@@ -175,11 +175,11 @@ func Sign(key crypto.Signer, message []byte) ([]byte, error) {
 	digest := sha256.Sum256(message)
 	der, err := key.Sign(rand.Reader, digest[:], crypto.SHA256)
 	if err != nil {
-		return nil, fmt.Errorf("sign with the member's key: %w", err)
+		return nil, fmt.Errorf("sign with member key: %w", err)
 	}
 	var parts struct{ R, S *big.Int }
 	if rest, err := asn1.Unmarshal(der, &parts); err != nil || len(rest) > 0 || parts.R.BitLen() > 256 || parts.S.BitLen() > 256 {
-		return nil, errors.New("sign with the member's key: not a P-256 key")
+		return nil, errors.New("sign with member key: not a P-256 key")
 	}
 	out := make([]byte, SignatureSize)
 	parts.R.FillBytes(out[:32])

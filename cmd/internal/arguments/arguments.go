@@ -1,5 +1,5 @@
-// Package arguments checks the command lines of both programs: the number of arguments, repeated flags, and
-// secrets passed instead of paths. It leaves the meaning of values to the commands.
+// Package arguments validates the command lines of both programs: argument counts, repeated flags, and secrets
+// passed instead of paths. Commands interpret the values.
 package arguments
 
 import (
@@ -84,7 +84,7 @@ func unknownSubcommand(cmd *cobra.Command, name string) error {
 // a flag.
 func hideContent(cmd *cobra.Command, err error) error {
 	if content.MatchString(err.Error()) {
-		return fmt.Errorf("an argument looks like the content of a file, so it is not shown; pass the file's name "+
+		return fmt.Errorf("an argument looks like file content and is not shown; pass the file name "+
 			"instead; usage: %s",
 			cmd.UseLine())
 	}

@@ -7,7 +7,7 @@ import (
 
 func TestHide(t *testing.T) {
 	const key = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n"
-	const hidden = "<hidden: it looks like the content of a file>"
+	const hidden = "<hidden: looks like file content>"
 	for _, tt := range []struct{ format, arg, want string }{
 		{"unknown command %q", key, "unknown command " + hidden},
 		{"no node %s", key, "no node " + hidden},

@@ -125,7 +125,7 @@ var (
 	base64Text = regexp.MustCompile(`^[a-z0-9+/]*[A-Z][A-Za-z0-9+/]*$`)
 )
 
-// isContent reports whether a value is certainly not meant as a path.
+// isContent reports whether value is clearly file content rather than a path.
 func isContent(value string) bool {
 	for name := range strings.SplitSeq(value, "/") {
 		if len(name) > maxName {
@@ -169,7 +169,7 @@ func Hide(err error, args []string) error {
 	text := err.Error()
 	for _, arg := range args {
 		if len(arg) >= minSecret && content.MatchString(arg) {
-			const hidden = "<hidden: it looks like the content of a file>"
+			const hidden = "<hidden: looks like file content>"
 			text = strings.NewReplacer(strconv.Quote(arg), hidden, arg, hidden).Replace(text)
 		}
 	}

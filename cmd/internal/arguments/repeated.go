@@ -27,7 +27,7 @@ func (v *countedValue) Set(text string) error {
 	return v.Value.Set(text)
 }
 
-// overridden reports whether a value was discarded. A flag that merges its values tells by its Overridden method.
+// overridden reports whether a value was discarded. For flags that merge values, it defers to Overridden.
 func (v *countedValue) overridden() bool {
 	if merging, ok := v.Value.(interface{ Overridden() bool }); ok {
 		return merging.Overridden()

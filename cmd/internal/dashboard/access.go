@@ -21,9 +21,9 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/ctl/client"
 )
 
-// cookiePrefix is the prefix of the session cookie, which proves that the browser opened the printed URL and so keeps
-// out other local users and other sites. The port is appended because cookies are shared across ports, and a second
-// dashboard would overwrite the first one's cookie.
+// cookiePrefix is the prefix of the session cookie's name. The cookie proves that the browser opened the
+// printed URL, which keeps out other local users and other sites. The port is appended because cookies are
+// shared across ports, so two dashboards would overwrite each other's.
 const cookiePrefix = "pyservectl-dashboard-"
 
 // Serve serves the dashboard on a loopback port until ctx is done. It prints the URL to out and, if open is set, opens
@@ -82,8 +82,8 @@ func OpenBrowser(url string) {
 	}
 }
 
-// requireKey admits browsers that have presented key. once is a single-use key for launching a browser, whose command
-// line all local users can read.
+// requireKey admits browsers that have presented key. once is a single-use key for launching a browser, because
+// all local users can read the browser's command line.
 func requireKey(next http.Handler, key, once string) http.Handler {
 	var used atomic.Bool
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -111,8 +111,7 @@ func requireKey(next http.Handler, key, once string) http.Handler {
 
 func equalKeys(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
 
-// LoopbackOnly rejects requests whose Host header is not a loopback name or address. This keeps out sites that rebind
-// their DNS name to 127.0.0.1.
+// LoopbackOnly rejects requests whose Host header is not a loopback name or address, to prevent DNS rebinding attacks.
 func LoopbackOnly(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host := (&url.URL{Host: r.Host}).Hostname()

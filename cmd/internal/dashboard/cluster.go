@@ -7,10 +7,10 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// cluster is the input of the verdict. Feeds replace its fields and never modify their contents.
+// cluster holds the state that a verdict is based on. Feeds replace its fields and never modify them in place.
 type cluster struct {
 	status   report.Status
-	checked  report.Status // only Problems and Notes
+	checked  report.Status // only Problems and Notes are set
 	traffic  *operatorv1.GetTrafficResponse
 	backends []*operatorv1.BackendSummary
 	controls []*operatorv1.ControlSummary
@@ -21,7 +21,7 @@ type cluster struct {
 
 	unreachable []unreachable
 
-	results map[string]error // of each feed's last poll
+	results map[string]error // result of each feed's last poll
 	verdict *verdict         // nil until complete
 }
 
@@ -32,7 +32,7 @@ func (c *cluster) record(feed string, err error) {
 	c.results[feed] = err
 }
 
-// complete reports whether enough is known for a verdict. An earlier one could be green by mistake.
+// complete reports whether there is enough data for a verdict. A premature verdict could be falsely healthy.
 func (c *cluster) complete() bool {
 	for _, feed := range []string{"status", "problems", "traffic", "backends", "routes", "controls"} {
 		if _, polled := c.results[feed]; !polled {
@@ -42,16 +42,16 @@ func (c *cluster) complete() bool {
 	return true
 }
 
-// summary is the content of the overview for clients without JavaScript, such as curl.
+// summary is the overview for clients without JavaScript, such as curl.
 type summary struct {
 	Verdict  *verdict
 	Status   report.Status
 	Routes   []*operatorv1.RouteSummary
 	Backends []*operatorv1.BackendSummary
-	Omitted  int // routes and backends
+	Omitted  int // number of routes and backends not shown
 }
 
-// summary returns nil if there is no current verdict before ctx is done.
+// summary waits for a current verdict. It returns nil if ctx is done first.
 func (h *hub) summary(ctx context.Context) (s *summary) {
 	h.await(ctx, func() bool {
 		if c := &h.cluster; c.verdict != nil && h.session != nil {

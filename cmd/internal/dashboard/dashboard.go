@@ -1,5 +1,5 @@
-// Package dashboard serves the read-only web interface of both binaries. It reads everything through the operator API,
-// judges the cluster's health, and streams the results to the ES modules in static, which need no build step.
+// Package dashboard serves the read-only web interface of both binaries. It polls the operator API, evaluates
+// the cluster's health, and streams the results to the ES modules in static, which need no build step.
 package dashboard
 
 import (
@@ -29,7 +29,7 @@ var pageSource string
 // proxy that adds a prefix.
 const pages = "/ /map /routes /route /backends /backend /nodes /node /certificates /revisions /revision /failures /events"
 
-// contentTypes does not depend on the system's MIME table, which may be wrong for modules.
+// contentTypes replaces the system's MIME table, which may have the wrong type for ES modules.
 var contentTypes = map[string]string{
 	".js": "text/javascript; charset=utf-8", ".css": "text/css; charset=utf-8", ".svg": "image/svg+xml",
 	".woff2": "font/woff2", ".txt": "text/plain; charset=utf-8",
@@ -43,7 +43,7 @@ type Options struct {
 	Restricted bool
 }
 
-// Dashboard is an HTTP handler without authentication. It has data only while Run is running.
+// Dashboard is an unauthenticated HTTP handler. It serves data only while Run is running.
 type Dashboard struct {
 	hub  *hub
 	mux  *http.ServeMux
@@ -83,7 +83,7 @@ func (d *Dashboard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// handler returns nil for an unknown path.
+// handler returns the handler for r, or nil if the path is unknown.
 func (d *Dashboard) handler(r *http.Request) http.HandlerFunc {
 	if slices.Contains(strings.Fields(pages), r.URL.Path) {
 		return d.servePage
@@ -101,7 +101,7 @@ func (d *Dashboard) handler(r *http.Request) http.HandlerFunc {
 	}
 }
 
-// summaryTimeout bounds the wait for the summary that the overview includes for clients without JavaScript.
+// summaryTimeout bounds the wait for the summary shown to clients without JavaScript.
 const summaryTimeout = 2 * time.Second
 
 // summaryRows is the maximum length of each list in the summary.

@@ -18,14 +18,14 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// feed is a part of the cluster's state that is polled. Its JSON matches the corresponding pyservectl command or
-// API message, so new fields reach the page without changes here.
+// feed is a polled part of the cluster's state. Its JSON matches the corresponding pyservectl command or API
+// message, so new fields reach the page automatically.
 type feed struct {
 	name      string
 	interval  time.Duration
 	sensitive bool // omitted if Options.Restricted is set
 	internal  bool // only used for the verdict
-	// load returns the value to publish and an update of the verdict's input. Either may be nil.
+	// load returns the value to publish and a function that updates the cluster state. Either may be nil.
 	load func(context.Context, *session) (value any, change func(*cluster), err error)
 }
 
@@ -53,7 +53,7 @@ const (
 	maxApplyNodes = 50
 )
 
-// message encodes a protobuf message with its field names and zero values.
+// message encodes a protobuf message as JSON, using proto field names and including zero values.
 type message struct{ proto.Message }
 
 func (m message) MarshalJSON() ([]byte, error) {
@@ -157,7 +157,7 @@ type failures struct {
 func loadFailures(ctx context.Context, s *session) (any, func(*cluster), error) {
 	var nodes int
 	s.view(func(c *cluster) { nodes = len(c.status.Nodes) })
-	// Every node responds with up to the limit.
+	// The limit applies per node.
 	f, err := listFailures(ctx, s.Conn, uint32(min(maxFailures, 10+10_000/max(nodes, 1))))
 	return f, func(c *cluster) { c.failed = f.Failed }, err
 }

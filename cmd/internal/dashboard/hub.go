@@ -17,14 +17,13 @@ import (
 const (
 	// linger is how long polling continues after the last request, so that a reload finds current data.
 	linger = 10 * time.Second
-	// pingInterval lets the page tell a quiet stream from a broken one.
+	// pingInterval is the keepalive interval. Pings let the page distinguish an idle stream from a broken one.
 	pingInterval   = 2 * time.Second
 	reconnectDelay = 250 * time.Millisecond
 	writeTimeout   = 30 * time.Second
 )
 
-// hub holds the latest JSON of each feed. All browsers share it, so the load on the cluster does not depend on their
-// number.
+// hub holds the latest JSON of each feed. All browsers share it, so additional browsers add no load on the cluster.
 type hub struct {
 	options Options
 	wake    chan struct{} // capacity 1
@@ -34,7 +33,7 @@ type hub struct {
 	session   *session // nil while disconnected
 	cluster   cluster
 	published map[string]*[]byte // replaced, never modified
-	changed   chan struct{}      // closed and replaced by each change
+	changed   chan struct{}      // closed and replaced on every change
 }
 
 // connection is the feed that describes the connection to the cluster.
@@ -47,7 +46,7 @@ func newHub(o Options) *hub {
 	return &hub{options: o, wake: make(chan struct{}, 1), published: map[string]*[]byte{}, changed: make(chan struct{})}
 }
 
-// touch starts or prolongs polling.
+// touch starts or extends polling.
 func (h *hub) touch() {
 	h.mu.Lock()
 	h.lastUsed = time.Now()
@@ -101,7 +100,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// update publishes a feed's value unless it is nil, applies change unless it is nil, and revises the verdict.
+// update publishes value and applies change, each if non-nil, and recomputes the verdict.
 func (h *hub) update(feed string, value any, change func(*cluster)) {
 	var data []byte
 	if value != nil {
@@ -157,7 +156,7 @@ func (h *hub) await(ctx context.Context, ready func() bool) bool {
 	}
 }
 
-// serveStream sends each feed as a server-sent event, at first and whenever it changes. A slow client skips values.
+// serveStream sends each feed as a server-sent event, initially and on every change. Slow clients skip values.
 func (h *hub) serveStream(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	if r.Method == http.MethodHead {

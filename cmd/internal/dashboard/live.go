@@ -39,7 +39,7 @@ type liveState struct {
 	samples map[string]*operatorv1.NodeSample
 }
 
-// serveLive serves /live, the event stream of 0.2.0, for scripts that read it. The page uses /api/stream.
+// serveLive serves /live, the 0.2.0 event stream, which is kept for scripts. The page uses /api/stream.
 func serveLive(d client.Dialer, w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	ctx, out := r.Context(), http.NewResponseController(w)
@@ -84,7 +84,7 @@ func nextLiveState(ctx context.Context, c *client.Conn, before map[string]*opera
 	}
 	state := &liveState{Time: time.Now().UTC(), Control: c.Address, Status: report.StatusOf(nodes)}
 	var failed error
-	var group sync.WaitGroup // each call waits seconds for a hung node
+	var group sync.WaitGroup // a hung node blocks each call for seconds
 	group.Go(func() { state.Status.AddProblems(ctx, c) })
 	group.Go(func() { state.failures, failed = listFailures(ctx, c, liveFailures) })
 	samples, err := c.ListSamples(ctx, &operatorv1.ListSamplesRequest{Routes: report.SampledRoutes})

@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	// statusTimeout is the time after which an unresponsive control node counts as lost.
+	// statusTimeout is how long a control node may be unresponsive before the connection is considered lost.
 	statusTimeout = 5 * time.Second
 	callTimeout   = 30 * time.Second
-	// slowCall exceeds the second that every call waits while there is no leader.
+	// slowCall exceeds the one-second delay that every call incurs when there is no leader.
 	slowCall = 1500 * time.Millisecond
 )
 
-var errDisconnected = errors.New("no connection to a control node")
+var errDisconnected = errors.New("not connected to a control node")
 
 // session is one connection to the cluster.
 type session struct {
@@ -29,8 +29,8 @@ type session struct {
 	fallback *fallback
 }
 
-// poll connects and runs all feeds. It returns nil when ctx is done or the dashboard is idle, and otherwise the reason
-// why the connection failed.
+// poll connects and runs all feeds. It returns nil when ctx is done or the dashboard is idle, and otherwise the
+// connection error.
 func (h *hub) poll(parent context.Context, fallback *fallback) error {
 	c, release, err := h.options.Connect(parent)
 	if err != nil {
@@ -63,8 +63,8 @@ func (h *hub) setSession(s *session) {
 	h.session = s
 }
 
-// follow polls a feed until ctx is done or the connection is lost. Each feed has its own loop, so that a call that waits
-// for a hung node delays nothing else.
+// follow polls a feed until ctx is done or the connection is lost. Each feed has its own loop, so that a call
+// blocked on a hung node does not delay the others.
 func (s *session) follow(ctx context.Context, f feed) error {
 	timeout := callTimeout
 	if f.name == "status" {
@@ -79,7 +79,7 @@ func (s *session) follow(ctx context.Context, f feed) error {
 		case ctx.Err() != nil:
 			return nil
 		case err != nil && f.name == "status" && time.Since(began) >= timeout:
-			return errors.New("the control node at " + s.Address + " does not respond")
+			return errors.New("the control node at " + s.Address + " is not responding")
 		case err != nil && f.name == "status", errors.As(err, new(client.ConnectionError)):
 			return err
 		case err != nil:

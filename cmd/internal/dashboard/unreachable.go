@@ -8,14 +8,15 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// maxSuspects limits the backends that one poll asks about.
+// maxSuspects limits the backends queried per poll.
 const maxSuspects = 10
 
-// unreachable is an endpoint that a node avoids because it cannot connect to it.
+// unreachable is an endpoint that a node avoids after a connection failure.
 type unreachable struct{ backend, endpoint, reason string }
 
-// loadUnreachable asks the busiest node about backends with failed attempts. A node avoids a dead endpoint after one
-// failed connection, so its counters barely change, and by default its health check takes 15 s to notice.
+// loadUnreachable queries the busiest node for backends with failed attempts. A node avoids a dead endpoint
+// after one failed connection, so the error counters barely change, and the default health check takes 15 s to
+// notice.
 func loadUnreachable(ctx context.Context, s *session) (any, func(*cluster), error) {
 	var suspects []string
 	var node string

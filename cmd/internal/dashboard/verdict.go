@@ -14,7 +14,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// level is a severity, and a CSS class.
+// level is a severity. It doubles as a CSS class.
 type level string
 
 const (
@@ -26,7 +26,7 @@ const (
 
 func (l level) rank() int { return slices.Index([]level{levelBad, levelWarn, levelInfo, levelOK}, l) }
 
-// Thresholds for failing requests within the period of the current rates.
+// Thresholds for failed requests in the current sampling period.
 const (
 	minErrors = 3
 	warnRatio = 0.01
@@ -35,13 +35,13 @@ const (
 
 const maxProblems = 50
 
-// verdict is the judgment on the whole cluster.
+// verdict is the cluster's overall health assessment.
 type verdict struct {
 	Level    level     `json:"level"`
 	Headline string    `json:"headline"`
 	Problems []problem `json:"problems"` // worst first
-	More     int       `json:"more"`     // problems that are not listed
-	// Routes and Backends hold the health of those that are not fine, by name or address.
+	More     int       `json:"more"`     // number of problems not listed
+	// Routes and Backends hold only the entries with problems, keyed by name or address.
 	Routes   map[string]health `json:"routes"`
 	Backends map[string]health `json:"backends"`
 }
@@ -59,7 +59,7 @@ type health struct {
 	Label string `json:"label"`
 }
 
-// judge adds failing requests, unhealthy backends and absent nodes to the problems of pyservectl status.
+// judge extends the problems from pyservectl status with failing requests, unhealthy backends and missing nodes.
 func judge(c *cluster) *verdict {
 	v := &verdict{Problems: []problem{}, Routes: map[string]health{}, Backends: map[string]health{}}
 	v.addChecked(c)
@@ -90,7 +90,7 @@ func (v *verdict) add(l level, kind, title, detail, link string) {
 	v.Problems = append(v.Problems, problem{l, kind, title, detail, link})
 }
 
-// mark records a subject's health unless it is already as bad.
+// mark records a subject's health unless the recorded level is at least as severe.
 func mark(all map[string]health, name string, l level, label string) {
 	if old, ok := all[name]; !ok || l.rank() < old.Level.rank() {
 		all[name] = health{l, label}
@@ -136,7 +136,7 @@ func (v *verdict) addChecked(c *cluster) {
 	}
 }
 
-// errorLevel judges the share of failed requests.
+// errorLevel returns the severity of an error rate.
 func errorLevel(r *operatorv1.Rates, seconds float32) level {
 	switch errors := r.GetErrors(); {
 	case errors*seconds < minErrors-0.5 || errors < warnRatio*r.GetRequests(): // rates are estimates
@@ -156,14 +156,14 @@ func describeErrors(r *operatorv1.Rates, seconds float32, noun string) string {
 		r.GetErrors()*seconds, r.GetRequests()*seconds, noun, seconds)
 }
 
-// mostErrorsFirst returns the names that have errors.
+// mostErrorsFirst returns the names with errors, highest error rate first.
 func mostErrorsFirst(all map[string]*operatorv1.Rates) (names []string) {
 	for name, r := range all {
 		if r.GetErrors() > 0 {
 			names = append(names, name)
 		}
 	}
-	slices.SortFunc(names, func(a, b string) int { // by order of magnitude, so that the order is steady
+	slices.SortFunc(names, func(a, b string) int { // compare orders of magnitude to keep the order stable
 		magnitude := func(name string) int { return int(math.Floor(math.Log10(float64(all[name].GetErrors())))) }
 		return cmp.Or(magnitude(b)-magnitude(a), cmp.Compare(a, b))
 	})
@@ -191,7 +191,7 @@ func (v *verdict) addErrors(c *cluster) {
 		v.add(l, "errors", fmt.Sprintf("%s of requests to %s are failing", errorShare(r), name), detail,
 			link("route", "name", name))
 	}
-	// The rest is spread over many routes, or belongs to routes that nodes did not list.
+	// The remaining errors are spread over many routes, or belong to routes that nodes did not report.
 	if l := errorLevel(rest, seconds); l != levelOK {
 		total := c.traffic.GetTotal()
 		v.add(l, "errors", errorShare(total)+" of all requests are failing",
@@ -201,7 +201,7 @@ func (v *verdict) addErrors(c *cluster) {
 
 func isDown(state string) bool { return state == "unhealthy" || state == "ejected" }
 
-// endpoint is an endpoint, or a backend that has only one.
+// endpoint is an endpoint or a single-endpoint backend.
 type endpoint interface {
 	GetAddress() string
 	GetState() string
@@ -209,7 +209,7 @@ type endpoint interface {
 	GetNodes() map[string]string
 }
 
-// outage describes why an endpoint is down, on most nodes or on some. The state is empty if it is not.
+// outage describes why an endpoint is down on some or all nodes. state is empty if the endpoint is up.
 func outage(e endpoint) (state, reason string) {
 	if isDown(e.GetState()) {
 		return e.GetState(), e.GetReason()
@@ -299,7 +299,7 @@ func (v *verdict) addNodes(c *cluster) {
 		switch n.State {
 		case "ready":
 			serving++
-			if n.Note != "" && n.Gossip != "suspect" { // gossip finds a new node after a few seconds
+			if n.Note != "" && n.Gossip != "suspect" { // gossip takes a few seconds to discover a new node
 				v.add(levelWarn, "node", "Node "+n.Name+" reports a problem", n.Note, page)
 			}
 		case "disconnected":

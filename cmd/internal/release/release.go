@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	// next is the version of the next release. The Makefile reads it, too.
+	// next is the version of the next release. The Makefile also reads it.
 	//
 	//go:embed next.txt
 	next string

@@ -12,7 +12,7 @@ import (
 // Prefix is the prefix of all PyServe environment variables.
 const Prefix = "PYSERVE_"
 
-// Misspelled is an unknown variable and the setting that it most resembles.
+// Misspelled is an unknown variable and its closest known match.
 type Misspelled struct{ Name, Similar string }
 
 // FindMisspelled returns the variables whose names resemble one of settings, which are given without
@@ -38,7 +38,7 @@ func FindMisspelled(environment, settings []string) (found []Misspelled) {
 var serviceLink = regexp.MustCompile(
 	`^PYSERVE_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)$`)
 
-// IsServiceLink reports whether a variable describes a Kubernetes service. PYSERVE_PORT does only if its
+// IsServiceLink reports whether a variable describes a Kubernetes service. PYSERVE_PORT qualifies only if its
 // value is a URL such as tcp://10.0.0.1:8080; otherwise it sets a flag.
 func IsServiceLink(name, value string) bool {
 	return serviceLink.MatchString(name) && (name != "PYSERVE_PORT" || strings.Contains(value, "://"))

@@ -73,10 +73,9 @@ func appendResponse(to, body []byte) []byte {
 	return append(append(to, "\r\n\r\n"...), body...)
 }
 
-// runBackend serves until ctx is done.
 func runBackend(ctx context.Context, args []string) error {
 	if len(args) != 1 {
-		return errors.New("backend ADDRESS")
+		return errors.New("usage: backend ADDRESS")
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

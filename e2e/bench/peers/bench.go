@@ -39,7 +39,7 @@ func newBench(ctx context.Context, dir string) (*bench, error) {
 		return nil, err
 	}
 	if b.certificate, err = newCertificate(dir); err != nil {
-		return nil, fmt.Errorf("create a certificate: %w", err)
+		return nil, fmt.Errorf("create certificate: %w", err)
 	}
 	if b.address, err = porttest.FreeAddress(); err != nil {
 		return nil, err
@@ -134,7 +134,7 @@ func (b *bench) load(ctx context.Context, j job) (r result, err error) {
 		return r, fmt.Errorf("load: %w", err)
 	}
 	if err := json.Unmarshal(out, &r); err != nil {
-		return r, fmt.Errorf("read the load generator's result: %w", err)
+		return r, fmt.Errorf("read load generator result: %w", err)
 	}
 	return r, nil
 }

@@ -84,11 +84,11 @@ func (s scenario) roundTrip(ctx context.Context, transport *http.Transport, e ex
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if err != nil {
-		return nil, fmt.Errorf("%s: read the body: %w", e.path, err)
+		return nil, fmt.Errorf("%s: read body: %w", e.path, err)
 	}
 	if response.Header.Get("Content-Encoding") == "gzip" {
 		if body, err = decompress(body); err != nil {
-			return nil, fmt.Errorf("%s: decompress the body: %w", e.path, err)
+			return nil, fmt.Errorf("%s: decompress body: %w", e.path, err)
 		}
 	}
 	if response.StatusCode != http.StatusOK || (response.ProtoMajor == 2) != s.http2 {

@@ -36,13 +36,13 @@ func (c *client) exchange(request, want []byte) (closing bool, err error) {
 	}
 	h, err := readHead(c.r)
 	if err != nil {
-		return false, fmt.Errorf("read the response: %w", err)
+		return false, fmt.Errorf("read response: %w", err)
 	}
 	if !bytes.HasPrefix(h.first, []byte("HTTP/1.1 200 ")) {
 		return false, fmt.Errorf("unexpected response %q", h.first)
 	}
 	if h.length != int64(len(want)) {
-		return false, fmt.Errorf("the response has Content-Length %d, want %d", h.length, len(want))
+		return false, fmt.Errorf("response has Content-Length %d, want %d", h.length, len(want))
 	}
 	return h.close, c.compare(want)
 }
@@ -53,7 +53,7 @@ var errWrongBody = errors.New("unexpected response body")
 func (c *client) compare(want []byte) error {
 	for len(want) > 0 {
 		if _, err := c.r.Peek(1); err != nil {
-			return fmt.Errorf("read the response body: %w", err)
+			return fmt.Errorf("read response body: %w", err)
 		}
 		chunk, err := c.r.Peek(min(c.r.Buffered(), len(want)))
 		if err != nil {

@@ -1,9 +1,9 @@
 package main
 
-// siteDir is the directory of the files scenarios, below the proxy's working directory.
+// siteDir is the static file directory, relative to the proxy's working directory.
 const siteDir = "site"
 
-// fileScenarios measure static files. PyServe serves them as an uploaded site.
+// fileScenarios measure static file serving. PyServe serves the files as an uploaded site.
 func fileScenarios() (all []scenario) {
 	for _, size := range []int{1 << 10, 100 << 10, 10 << 20} {
 		content := pattern(size)

@@ -55,7 +55,7 @@ func readFrame(r *bufio.Reader, buf []byte) (opcode byte, payload []byte, err er
 	}
 	opcode = start[0] & 0xf
 	if start[1]&0x80 == 0 {
-		return 0, nil, errors.New("the frame is not masked")
+		return 0, nil, errors.New("unmasked frame")
 	}
 	size, lengthBytes := int(start[1]&0x7f), 0
 	switch size {

@@ -10,7 +10,7 @@ import (
 	"net/http"
 )
 
-// jsonPath is the path of 16 KiB of JSON.
+// jsonPath serves 16 KiB of JSON.
 const jsonPath = "/json"
 
 // jsonBody returns an n-byte list of records that resembles an API response.
@@ -42,15 +42,15 @@ func compressed(t target, e exchange, r *recorder) error {
 		}
 		response, err := http.ReadResponse(in, nil)
 		if err != nil {
-			return fmt.Errorf("read the response: %w", err)
+			return fmt.Errorf("read response: %w", err)
 		}
 		body.Reset()
 		_, err = body.ReadFrom(response.Body)
 		switch {
 		case err != nil:
-			return fmt.Errorf("read the response body: %w", err)
+			return fmt.Errorf("read response body: %w", err)
 		case response.Header.Get("Content-Encoding") != "gzip":
-			return errors.New("the response is not compressed")
+			return errors.New("response not compressed")
 		case !bytes.Equal(known, body.Bytes()):
 			known = bytes.Clone(body.Bytes())
 			if plain, err := decompress(known); err != nil || !bytes.Equal(plain, e.want) {

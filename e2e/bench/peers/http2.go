@@ -12,8 +12,8 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// http2Client is one HTTP/2 connection with http2Streams streams, each with one exchange at a time. It reads and writes
-// frames itself: a client library would use more CPU time than the proxies.
+// http2Client is an HTTP/2 connection with http2Streams concurrent exchanges. It reads and writes frames
+// directly, because a client library would use more CPU time than the proxies.
 type http2Client struct {
 	exchange
 	scheme   string
@@ -84,7 +84,7 @@ func (c *http2Client) next() error {
 	}
 	f, err := c.framer.ReadFrame()
 	if err != nil {
-		return fmt.Errorf("read a frame: %w", err)
+		return fmt.Errorf("read frame: %w", err)
 	}
 	return c.handle(f)
 }
@@ -182,9 +182,9 @@ func (c *http2Client) handle(f http2.Frame) error {
 		}
 		return c.framer.WritePing(true, f.Data)
 	case *http2.RSTStreamFrame:
-		return fmt.Errorf("a stream was reset: %v", f.ErrCode)
+		return fmt.Errorf("stream reset: %v", f.ErrCode)
 	case *http2.GoAwayFrame:
-		return fmt.Errorf("the proxy closed the connection: %v", f.ErrCode)
+		return fmt.Errorf("proxy closed the connection: %v", f.ErrCode)
 	}
 	return nil
 }
@@ -193,7 +193,7 @@ func (c *http2Client) stream(f http2.Frame) (*http2Stream, error) {
 	if s := c.streams[f.Header().StreamID]; s != nil {
 		return s, nil
 	}
-	return nil, errors.New("received a frame for a stream that is not open")
+	return nil, errors.New("frame on unknown stream")
 }
 
 // ended records the exchange if this was its last frame, and starts the next one, if any.

@@ -50,7 +50,7 @@ func http3(t target, e exchange, r *recorder) error {
 			return err
 		}
 		if _, err := response.ReadFrom(stream); err != nil {
-			return fmt.Errorf("read the response: %w", err)
+			return fmt.Errorf("read response: %w", err)
 		}
 		if err := checkHTTP3(response, e.want); err != nil {
 			return err

@@ -32,7 +32,7 @@ type result struct {
 	// Number of exchanges with a correct response.
 	Requests int     `json:"requests,omitempty"`
 	Seconds  float64 `json:"seconds,omitempty"`
-	// CPU time of the proxy's process tree during that period.
+	// CPU time of the proxy's process tree during the measurement.
 	CPUSeconds float64 `json:"cpu_seconds,omitempty"`
 	// Context switches of the proxy's threads.
 	Switches int64 `json:"context_switches,omitempty"`
@@ -52,7 +52,7 @@ type result struct {
 
 const (
 	warmUp = 300 * time.Millisecond
-	// stalled is the benchmark's Grace and the connect timeout.
+	// stalled is used as both job.Grace and the connect timeout.
 	stalled = 5 * time.Second
 	// settle is the pause between opening the idle connections and reading the memory.
 	settle = 500 * time.Millisecond
@@ -62,7 +62,7 @@ const (
 func runLoadChild(ctx context.Context, in io.Reader, out io.Writer) error {
 	var j job
 	if err := json.NewDecoder(in).Decode(&j); err != nil {
-		return fmt.Errorf("read the job: %w", err)
+		return fmt.Errorf("read job: %w", err)
 	}
 	r, err := runLoad(ctx, j)
 	if err != nil {
@@ -113,9 +113,8 @@ func (t target) dial() (net.Conn, error) {
 	return secure, nil
 }
 
-// loadTLS makes the handshake equally expensive for every proxy. It offers a single curve, since TLS
-// libraries support different ones, and never resumes sessions, so every handshake is a full one. check has
-// already verified the certificate.
+// loadTLS makes the handshake equally expensive for every proxy: it offers a single curve, since TLS libraries
+// support different ones, and never resumes sessions. check has already verified the certificate.
 func loadTLS(http2 bool) *tls.Config {
 	c := &tls.Config{
 		ServerName: hostName, InsecureSkipVerify: true, MinVersion: tls.VersionTLS13,

@@ -77,7 +77,7 @@ func TestWrongResponsesCountAsErrors(t *testing.T) {
 		"502 Bad Gateway":          func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
 		"unexpected response body": func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.ToUpper(string(smallBody()))) },
 		"Content-Length 3":         func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "yes") },
-		"read the response: ":      func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"read response: ":          func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 	} {
 		server := httptest.NewServer(handler)
 		r := loadOn(t, plain, server.Listener.Addr().String())
@@ -91,7 +91,7 @@ func TestWrongHTTP2ResponsesCountAsErrors(t *testing.T) {
 	for want, handler := range map[string]http.HandlerFunc{
 		"want status 200 and 13 bytes": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
 		"unexpected response body":     func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "something else, and longer") },
-		"a stream was reset":           func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"stream reset":                 func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 	} {
 		server := httptest.NewUnstartedServer(handler)
 		server.EnableHTTP2 = true

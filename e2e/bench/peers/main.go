@@ -43,7 +43,6 @@ func run(ctx context.Context, args []string) error {
 	return compare(ctx, o)
 }
 
-// options are the parsed flags.
 type options struct {
 	rounds  int
 	seconds time.Duration
@@ -89,7 +88,7 @@ func parseFlags(args []string) (options, error) {
 // compare runs the benchmark. The tables go to standard output, progress and errors to standard error.
 func compare(ctx context.Context, o options) error {
 	if _, err := proc.CPU(os.Getpid()); err != nil {
-		return fmt.Errorf("this program needs Linux's /proc: %w", err)
+		return fmt.Errorf("Linux /proc required: %w", err)
 	}
 	dir, err := os.MkdirTemp("", "pyserve-peers-")
 	if err != nil {
@@ -138,7 +137,6 @@ func checkDescriptors(o options) error {
 	return harness.CheckDescriptors(needed, "select scenarios without idle connections")
 }
 
-// selected returns the scenarios whose names match.
 func (o options) selected() []scenario {
 	return slices.DeleteFunc(scenarios(), func(s scenario) bool { return !o.scenario.MatchString(s.name) })
 }

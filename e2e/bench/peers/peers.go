@@ -28,10 +28,10 @@ const (
 	varnishPeer = "varnish" // only for cache hits
 )
 
-// caddyIsMissing recommends go install, since distributions have old versions.
+// Distributions ship old versions of Caddy, so recommend go install.
 const caddyIsMissing = "skipping Caddy: not found in PATH (go install github.com/caddyserver/caddy/v2/cmd/caddy@latest)"
 
-// traefikIsMissing cannot recommend go install, which rejects Traefik's module.
+// go install rejects Traefik's module, so link to the releases.
 const traefikIsMissing = "skipping Traefik: not found in PATH (https://github.com/traefik/traefik/releases)"
 
 // peer is a proxy to measure.
@@ -75,7 +75,7 @@ type setup struct {
 	certificate
 }
 
-// furtherBackends returns n addresses on which the backend at address also listens.
+// furtherBackends returns n additional addresses of the backend at address.
 func furtherBackends(address string, n int) (all []string) {
 	_, port, _ := net.SplitHostPort(address)
 	for i := range n {

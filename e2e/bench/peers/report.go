@@ -9,7 +9,6 @@ import (
 	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
-// report is the result of a run.
 type report struct {
 	harness.Machine
 	Rounds       int            `json:"rounds"`
@@ -37,7 +36,7 @@ type scenarioNote struct {
 	Idle bool `json:"idle,omitempty"`
 	// The proxies to measure. Empty means all.
 	Only []string `json:"only,omitempty"`
-	// The baseline scenario, which should cost the same.
+	// The baseline scenario, expected to have the same cost.
 	Like string `json:"like,omitempty"`
 }
 

@@ -28,7 +28,7 @@ func measured(round int, peer string, costMicroseconds float64) measurement {
 
 func TestTables(t *testing.T) {
 	broken := measured(2, haproxyPeer, 28)
-	broken.Errors = map[string]int{"read the echo: EOF": 3}
+	broken.Errors = map[string]int{"read echo: EOF": 3}
 	manyRouted := measured(1, pyservePeer, 40)
 	manyRouted.Scenario = "routes"
 	r := &report{
@@ -63,7 +63,7 @@ func TestTables(t *testing.T) {
 		"| small | pyserve ⚠ | 39.0 | 39.0–39.0 | 0.87 | 1.50 | 2000 | 0.50 | 2.00 | 3.00 | 10.0 | 0, failed in 1 rounds |\n",
 		"measured with 2000:",
 		"| pyserve | 5.5 | 0 |\n",
-		"- ⚠ small, haproxy: read the echo: EOF\n- ⚠ small, pyserve: wrong responses: 502\n",
+		"- ⚠ small, haproxy: read echo: EOF\n- ⚠ small, pyserve: wrong responses: 502\n",
 	} {
 		checkContains(t, out.String(), want)
 	}

@@ -14,7 +14,7 @@ import (
 // buffers.
 func runReverseProxy(args []string) error {
 	if len(args) != 2 && len(args) != 4 {
-		return errors.New("reverseproxy LISTEN BACKEND [CERTIFICATE KEY]")
+		return errors.New("usage: reverseproxy LISTEN BACKEND [CERTIFICATE KEY]")
 	}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.MaxIdleConns, transport.MaxIdleConnsPerHost = 0, 1024

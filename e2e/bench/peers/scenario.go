@@ -56,7 +56,7 @@ type scenario struct {
 	tcp bool
 	// The proxies to measure. Empty means all.
 	only []string
-	// The optional baseline scenario, which should cost the same.
+	// The optional baseline scenario, expected to have the same cost.
 	like string
 	exchange
 	// Number of connections. Each carries one exchange at a time, or http2Streams exchanges over HTTP/2.

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// mark returns the warning sign for a figure with errors.
+// mark returns a warning marker if the measurement had errors.
 func (s summary) mark() string {
 	if s.errors > 0 || s.failures > 0 {
 		return " ⚠"
@@ -52,7 +52,7 @@ func (r *report) writeTables(w io.Writer) error {
 	r.beforeTable(&b)
 	r.likeTable(&b)
 	r.workTable(&b, "Each proxy in each scenario:", func(s scenarioNote) bool { return s.Rate == 0 })
-	r.workTable(&b, "At a fixed rate, which none of the proxies reaches its limit with:", func(s scenarioNote) bool { return s.Rate > 0 })
+	r.workTable(&b, "At a fixed rate, below every proxy's limit:", func(s scenarioNote) bool { return s.Rate > 0 })
 	r.idleTable(&b)
 	r.errorList(&b)
 	_, err := w.Write(b.Bytes())
@@ -71,7 +71,7 @@ func (r *report) summaryTable(b *bytes.Buffer) {
 	if len(rows) == 0 {
 		return
 	}
-	fmt.Fprintf(b, "\nCPU time of the proxy for each request, divided by that of nginx or HAProxy in the same round, whichever is lower:\n\n| workload |")
+	fmt.Fprintf(b, "\nProxy CPU time per request, relative to the lower of nginx and HAProxy in the same round:\n\n| workload |")
 	for _, p := range r.Peers {
 		fmt.Fprintf(b, " %s |", p.Name)
 	}
@@ -114,7 +114,7 @@ func (r *report) summaryRow(b *bytes.Buffer, scenarios []scenarioNote) {
 
 // beforeTable compares the two versions if -before is set.
 func (r *report) beforeTable(b *bytes.Buffer) {
-	head := "\nCPU time for each request, divided by that of the version of -before in the same round:\n\n| scenario | median | lowest–highest |\n|---|---:|---:|\n"
+	head := "\nCPU time per request, relative to the -before version in the same round:\n\n| scenario | median | lowest–highest |\n|---|---:|---:|\n"
 	for _, sc := range r.selected(false, func(scenarioNote) bool { return true }) {
 		if ratios := r.ratios(sc.Name, pyservePeer, beforePeer); len(ratios) > 0 {
 			fmt.Fprintf(b, "%s| %s | %.3f | %.3f–%.3f |\n", head, sc.Name, median(ratios), slices.Min(ratios), slices.Max(ratios))
@@ -125,7 +125,7 @@ func (r *report) beforeTable(b *bytes.Buffer) {
 
 // likeTable shows the overhead of options, routes and backends relative to a small GET.
 func (r *report) likeTable(b *bytes.Buffer) {
-	head := "\nCPU time of PyServe for each request, divided by that of a plain small GET in the same round:\n\n| with | median |\n|---|---:|\n"
+	head := "\nPyServe's CPU time per request, relative to a plain small GET in the same round:\n\n| with | median |\n|---|---:|\n"
 	for _, sc := range r.selected(false, func(s scenarioNote) bool { return s.Like != "" }) {
 		if ratio := r.scenarioRatio(pyservePeer, sc.Name, sc.Like); ratio > 0 {
 			fmt.Fprintf(b, "%s| %s | %.2f |\n", head, sc.About, ratio)
@@ -175,7 +175,7 @@ func (r *report) idleTable(b *bytes.Buffer) {
 	if len(scenarios) == 0 {
 		return
 	}
-	fmt.Fprintf(b, "\nMemory of the proxy for each 1000 idle connections, in MB, measured with %d:\n\n| proxy |", r.Idle)
+	fmt.Fprintf(b, "\nProxy memory per 1000 idle connections, in MB, measured with %d:\n\n| proxy |", r.Idle)
 	for _, sc := range scenarios {
 		fmt.Fprintf(b, " %s | errors |", sc.About)
 	}

@@ -32,7 +32,7 @@ func (c *client) upgrade(path string) error {
 	}
 	h, err := readHead(c.r)
 	if err != nil {
-		return fmt.Errorf("read the response to the upgrade: %w", err)
+		return fmt.Errorf("read upgrade response: %w", err)
 	}
 	if !bytes.HasPrefix(h.first, []byte("HTTP/1.1 101 ")) || string(h.accept) != harness.WebSocketAccept([]byte(key)) {
 		return fmt.Errorf("unexpected upgrade response %q", h.first)
@@ -47,7 +47,7 @@ func (c *client) echo(frame, want []byte) error {
 	}
 	c.scratch = append(c.scratch[:0], want...)
 	if _, err := io.ReadFull(c.r, c.scratch); err != nil {
-		return fmt.Errorf("read the echo: %w", err)
+		return fmt.Errorf("read echo: %w", err)
 	}
 	if !bytes.Equal(c.scratch, want) {
 		return errors.New("echo mismatch")

@@ -19,8 +19,8 @@ type head struct {
 	text   []byte // the whole head
 }
 
-// errFraming rejects a body without Content-Length. The benchmark sends none.
-var errFraming = errors.New("the body has a Transfer-Encoding or no Content-Length, which the benchmark does not support")
+// errFraming is returned for a body without Content-Length, which the benchmark never sends.
+var errFraming = errors.New("unsupported body framing: Transfer-Encoding or missing Content-Length")
 
 // readHead reads a head, which must fit into r's buffer.
 func readHead(r *bufio.Reader) (head, error) {

@@ -58,9 +58,9 @@ func TestFrames(t *testing.T) {
 		}
 	}
 	for name, frame := range map[string][]byte{
-		"not masked": appendFrame(nil, binaryFrame, nil, []byte("x")),
-		"too large":  appendFrame(nil, binaryFrame, []byte{1, 2, 3, 4}, make([]byte, 1<<16)),
-		"cut off":    appendFrame(nil, binaryFrame, []byte{1, 2, 3, 4}, []byte("four"))[:8],
+		"unmasked":  appendFrame(nil, binaryFrame, nil, []byte("x")),
+		"too large": appendFrame(nil, binaryFrame, []byte{1, 2, 3, 4}, make([]byte, 1<<16)),
+		"cut off":   appendFrame(nil, binaryFrame, []byte{1, 2, 3, 4}, []byte("four"))[:8],
 	} {
 		if _, _, err := readFrame(bufio.NewReader(bytes.NewReader(frame)), make([]byte, maxFrame)); err == nil {
 			t.Errorf("a frame that is %s is accepted", name)

@@ -92,7 +92,7 @@ func work(ctx context.Context, s scenario, t target, j job) (result, error) {
 	var wg sync.WaitGroup
 	for i := range recorders {
 		r := &recorder{window: w}
-		if s.rate > 0 { // the workers take turns
+		if s.rate > 0 { // stagger the workers
 			step := time.Second / time.Duration(s.rate)
 			r.every, r.due = step*time.Duration(s.workers), time.Now().Add(step*time.Duration(i))
 		}
@@ -119,8 +119,8 @@ func keepWorking(s scenario, t target, r *recorder) {
 	}
 }
 
-// measure reads the CPU times just before the window opens and closes. An exchange in flight at the start
-// counts in full and one in flight at the end does not count, which cancels out on average.
+// measure reads the CPU times just before the window opens and closes. Exchanges in flight at the start count
+// in full and those in flight at the end do not count; the two cancel out on average.
 func (w *window) measure(ctx context.Context, j job, length time.Duration) (result, error) {
 	defer w.phase.Store(over)
 	if err := harness.Sleep(ctx, warmUp); err != nil {

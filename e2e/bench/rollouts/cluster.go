@@ -78,7 +78,7 @@ func (c *cluster) rollOut(ctx context.Context, file string) (rolledBack bool, la
 		return true, last, nil
 	}
 	if err != nil {
-		return false, last, fmt.Errorf("apply %s: %w\n%s\nthe cluster's log ends with:\n%s", filepath.Base(file), err, out, c.process.Output())
+		return false, last, fmt.Errorf("apply %s: %w\n%s\ncluster log tail:\n%s", filepath.Base(file), err, out, c.process.Output())
 	}
 	return false, last, nil
 }

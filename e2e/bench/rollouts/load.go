@@ -70,7 +70,7 @@ func serve(w http.ResponseWriter, slower float64) {
 	}
 }
 
-// load sends requests to all nodes. Each client pauses at random, so a node's traffic is bursty.
+// load sends requests to all nodes. Clients pause for random intervals, so each node's traffic is bursty.
 type load struct {
 	cancel      context.CancelFunc
 	clients     sync.WaitGroup
@@ -107,7 +107,7 @@ func (l *load) send(ctx context.Context, address string, pause float64) {
 	}
 }
 
-// get reports whether a request got anything other than a good backend's response.
+// get sends a request and reports whether it failed or reached a broken backend.
 func get(client *http.Client, url string) (harmed bool) {
 	response, err := client.Get(url)
 	if err != nil {

@@ -18,7 +18,6 @@ import (
 
 func main() { harness.Main("rollouts", run) }
 
-// options are the parsed flags.
 type options struct {
 	nodes, rounds, harmless int
 	rate                    float64 // total requests per second across all nodes
@@ -71,7 +70,7 @@ func run(ctx context.Context, args []string) error {
 // cluster is a running `pyserve up` and its pyservectl.
 type cluster struct {
 	dir       string
-	programs  string // the directory of pyserve and pyservectl
+	programs  string // directory containing pyserve and pyservectl
 	process   *proc.Process
 	backends  *backends
 	addresses []string // node addresses

@@ -18,7 +18,6 @@ const (
 	warmUp     = 10 * time.Second
 )
 
-// report holds the rollout measurements.
 type report struct {
 	options  options
 	rate     float64 // measured requests per second

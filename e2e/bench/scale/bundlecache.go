@@ -29,7 +29,7 @@ type bundleKey struct {
 	head  [sha256.Size]byte // hash of the signed release
 }
 
-// cacheEntry is a bundle that is built once.
+// cacheEntry holds a bundle, built at most once.
 type cacheEntry struct {
 	key    bundleKey
 	once   sync.Once

@@ -44,15 +44,14 @@ const (
 	stopEvery = time.Second
 	// applyEvery is the pause between two applies.
 	applyEvery = 3 * time.Second
-	// vanishedFor is how long an unreachable node keeps running. It exceeds the cluster's detection time.
+	// vanishedFor is how long an unreachable node keeps running. It exceeds the failure detection time.
 	vanishedFor = 20 * time.Second
 	// churnRest is the time allowed after the last stop for status to become correct.
 	churnRest = time.Minute
 	// churnForgetAfter is the control node's --forget-after, after which non-ephemeral nodes disappear from
 	// status.
 	churnForgetAfter = 30 * time.Second
-	// churnRoutes is the number of routes.
-	churnRoutes = 10
+	churnRoutes      = 10
 )
 
 // measureChurn replaces one node per second while applying revisions.
@@ -99,7 +98,7 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 		return err
 	}
 	result.Settled = time.Since(last)
-	note("status lists the running nodes only %v after the last stop", result.Settled)
+	note("status converged %v after the last stop", result.Settled)
 	if b.options.churn >= churnRest { // skipped in a quick test
 		if err := harness.Sleep(ctx, churnRest-result.Settled); err != nil {
 			return err
@@ -113,7 +112,7 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 	return err
 }
 
-// run stops and starts nodes for the whole duration while applying revisions.
+// run stops and starts nodes while applying revisions, until the scenario ends.
 func (r *churns) run(ctx context.Context, fleet *changingFleet) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -183,8 +182,7 @@ type changingNode struct {
 	killAt time.Time
 }
 
-// add starts a new node. Of every three nodes, one is ephemeral, one restarts after stopping, and one does
-// neither.
+// add starts a new node. Nodes cycle through three kinds: ephemeral, restarting and ordinary.
 func (f *changingFleet) add() error {
 	f.started++
 	var flags []string
@@ -211,7 +209,7 @@ func (f *changingFleet) replaceOne(r *churns, i int) error {
 	f.running = f.running[1:]
 	f.leaving = append(f.leaving, n)
 	var err error
-	switch i / 3 % 3 { // every stop method for each of the three kinds
+	switch i / 3 % 3 { // pair every stop method with every kind of node
 	case 0:
 		r.Terminated++
 		err = n.process.Terminate()

@@ -128,7 +128,7 @@ func (c *cluster) grow(ctx context.Context, nodes int) error {
 // and is not measured.
 func (c *cluster) settle(ctx context.Context, document []byte) error {
 	if len(c.fleet.nodes) == 0 {
-		return errors.New("no node is enrolled")
+		return errors.New("no enrolled nodes")
 	}
 	first, others := c.fleet.nodes[0], c.fleet.nodes[1:]
 	c.fleet.each(others, (*lightNode).disconnect)
@@ -146,7 +146,7 @@ func (c *cluster) settle(ctx context.Context, document []byte) error {
 		return err == nil, err
 	})
 	if err != nil {
-		return fmt.Errorf("apply the initial config: %w", err)
+		return fmt.Errorf("apply initial config: %w", err)
 	}
 	release, bundle := first.serving()
 	for _, n := range others {

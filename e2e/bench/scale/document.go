@@ -6,7 +6,7 @@ import (
 )
 
 // document returns a config with the given number of routes. All use the backend host:port, except the middle
-// route, which the benchmark changes and which uses the port middle.
+// route, which uses port middle and is the one that the benchmark changes.
 func document(routes, middle int, host string, port int) []byte {
 	var b bytes.Buffer
 	b.WriteString("server:\n  reverse_proxy:\n")

@@ -26,7 +26,7 @@ type lightFleet struct {
 	addresses []string // control node addresses
 	bundles   *bundleCache
 	nodes     []*lightNode
-	// onEndpoints is called with each node's endpoint list updates. If it is nil, the nodes ask for none.
+	// onEndpoints is called with each node's endpoint list updates. If nil, the nodes do not subscribe.
 	onEndpoints func(*fleetv1.EndpointUpdate)
 
 	received  counter
@@ -96,7 +96,7 @@ func (f *lightFleet) busiestSecond() int {
 	return mostWithin(f.welcomes, time.Second)
 }
 
-// mostWithin returns the maximum number of times within any period of length d. times must be sorted.
+// mostWithin returns the largest number of timestamps in any window of length d. times must be sorted.
 func mostWithin(times []time.Time, d time.Duration) (most int) {
 	first := 0
 	for i, t := range times {
@@ -133,7 +133,6 @@ func (f *lightFleet) invalidBundles() error {
 	return fmt.Errorf("%d bundles failed verification; the first: %w", len(f.invalid), f.invalid[0])
 }
 
-// close closes every stream.
 func (f *lightFleet) close() { f.each(f.nodes, (*lightNode).disconnect) }
 
 func (f *lightFleet) each(nodes []*lightNode, do func(*lightNode)) {
@@ -162,7 +161,7 @@ func (f *lightFleet) awaitConnected(ctx context.Context) error {
 	if err != nil {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		return fmt.Errorf("%d of %d nodes are connected: %w; streams broke because of %v", f.connected.Load(), len(f.nodes), err, f.breaks)
+		return fmt.Errorf("%d of %d nodes are connected: %w; stream errors: %v", f.connected.Load(), len(f.nodes), err, f.breaks)
 	}
 	return nil
 }

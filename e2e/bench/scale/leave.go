@@ -39,8 +39,8 @@ const (
 	// leaveNodes is large enough for the remaining nodes to take over all WebSockets: a node uses at most three
 	// quarters of its file descriptors for tunnels.
 	leaveNodes = 3
-	// spareDescriptors are reserved for everything except open WebSockets. A WebSocket needs more of them during its
-	// handshake.
+	// spareDescriptors is reserved for everything except open WebSockets, including the extra descriptors used
+	// during handshakes.
 	spareDescriptors = 500
 	// afterApply is the time allowed for an apply's effect on WebSockets to appear.
 	afterApply = 2 * time.Second
@@ -117,7 +117,7 @@ func (b *bench) planLeave() (*leaves, error) {
 
 // socketsFor returns the number of WebSockets that fit in a descriptor limit, and how many of them must use
 // HTTP/2. A WebSocket needs two descriptors over HTTP/1.1 and one over HTTP/2, both in the node and in this
-// process, which is client and backend.
+// process, which acts as client and backend.
 func socketsFor(descriptors uint64) (all, overHTTP2 int) {
 	free := int(min(descriptors, 10*leaveSockets)) - spareDescriptors
 	all = max(0, min(leaveSockets, free))

@@ -46,7 +46,6 @@ func run(ctx context.Context, args []string) error {
 	return cmp.Or(harness.WriteMarkdown(o.markdown, r.writeTables), harness.WriteJSON(o.json, r))
 }
 
-// options are the parsed flags.
 type options struct {
 	// Numbers of nodes and routes, in ascending order.
 	nodes, routes []int
@@ -161,7 +160,7 @@ func (b *bench) measure(ctx context.Context) (*report, error) {
 	r := &report{Machine: harness.ThisMachine()}
 	before, err := proc.MachineCPU()
 	if err != nil {
-		return nil, fmt.Errorf("this program needs Linux's /proc: %w", err)
+		return nil, fmt.Errorf("Linux /proc required: %w", err)
 	}
 	// The control node and this process each need one descriptor per node.
 	if err := harness.CheckDescriptors(slices.Max(b.options.nodes)+200, "reduce -nodes"); err != nil {
@@ -193,7 +192,7 @@ func othersSince(before time.Duration, began time.Time) (float64, error) {
 	for _, who := range []int{syscall.RUSAGE_SELF, syscall.RUSAGE_CHILDREN} {
 		var u syscall.Rusage
 		if err := syscall.Getrusage(who, &u); err != nil {
-			return 0, fmt.Errorf("read the CPU time of this program: %w", err)
+			return 0, fmt.Errorf("read own CPU time: %w", err)
 		}
 		own += time.Duration(u.Utime.Nano() + u.Stime.Nano())
 	}

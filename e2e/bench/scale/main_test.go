@@ -83,7 +83,7 @@ func TestEveryScenario(t *testing.T) {
 	if err := r.writeTables(&text); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"| 3 | 10 |", "3 nodes that serve 10 routes", "| one route: the swap, and a second after it |"} {
+	for _, want := range []string{"| 3 | 10 |", "3 nodes with 10 routes", "| one route: the swap, and a second after it |"} {
 		if !strings.Contains(text.String(), want) {
 			t.Errorf("the tables do not contain %q:\n%s", want, text.String())
 		}

@@ -93,7 +93,7 @@ func (n *lightNode) disconnect() {
 func (n *lightNode) run(ctx context.Context) {
 	var limit time.Duration
 	addresses := n.fleet.addresses
-	for attempt := n.number; ctx.Err() == nil; attempt++ { // the nodes start with different control nodes
+	for attempt := n.number; ctx.Err() == nil; attempt++ { // each node starts at a different control node
 		welcomed, err := n.runStream(ctx, addresses[attempt%len(addresses)])
 		if ctx.Err() != nil {
 			return
@@ -201,7 +201,7 @@ func (c *session) run() error {
 	if err := c.stream.Send(hello); err != nil {
 		return c.failure(err)
 	}
-	// Slightly different intervals keep the nodes from reporting at the same moment.
+	// Jitter keeps the nodes from reporting in lockstep.
 	ticker := time.NewTicker(statusInterval + rand.N(20*time.Millisecond))
 	defer ticker.Stop()
 	for {

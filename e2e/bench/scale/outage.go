@@ -19,10 +19,9 @@ type outages struct {
 }
 
 type outageRound struct {
-	// Newer is the time from the start of nodes that missed a revision until all serve it. Only one other node has the
-	// revision.
+	// Newer is the time that restarted nodes take to serve a revision they missed. Only one other node has it.
 	Newer time.Duration `json:"newer"`
-	// Fresh is the time from the start of enrolled nodes without a bundle on disk until all are ready.
+	// Fresh is the time that enrolled nodes without a stored bundle take to become ready.
 	Fresh time.Duration `json:"fresh"`
 }
 
@@ -33,7 +32,7 @@ const (
 	// controlWait is how long a node with a bundle waits for a control node before asking its peers for a
 	// newer bundle.
 	controlWait = 5 * time.Second
-	// outageTarget is the goal for Newer-controlWait and for Fresh.
+	// outageTarget is the target for Fresh and for Newer minus controlWait.
 	outageTarget = 5 * time.Second
 	// outageTimeout bounds Newer and Fresh.
 	outageTimeout = time.Minute
@@ -128,7 +127,7 @@ func (n *realNode) revision(ctx context.Context) string {
 }
 
 func (o *outages) table(b *bytes.Buffer) {
-	fmt.Fprintf(b, "\nWithout a control: time from the start of nodes with %d routes until all are up to date, in s:\n\n"+
+	fmt.Fprintf(b, "\nWithout a control node, %d routes: time from node startup until all are up to date, in s:\n\n"+
 		"| round | %d nodes that missed a revision | %d nodes with empty disks |\n|---:|---:|---:|\n",
 		o.Routes, outageNodes-1, freshNodes)
 	var newer, fresh time.Duration
@@ -136,6 +135,6 @@ func (o *outages) table(b *bytes.Buffer) {
 		fmt.Fprintf(b, "| %d | %.2f | %.2f |\n", i+1, r.Newer.Seconds(), r.Fresh.Seconds())
 		newer, fresh = max(newer, r.Newer), max(fresh, r.Fresh)
 	}
-	fmt.Fprintf(b, "\nA node with a revision waits %v for a control before it contacts other nodes. Targets: up to date within %v after that: %s; with an empty disk within %v: %s.\n",
+	fmt.Fprintf(b, "\nA node with a revision waits %v for a control node before contacting its peers. Targets: up to date within %v after that: %s; with an empty disk within %v: %s.\n",
 		controlWait, outageTarget, harness.Met(newer-controlWait <= outageTarget), outageTarget, harness.Met(fresh <= outageTarget))
 }

@@ -54,7 +54,7 @@ func metric(ctx context.Context, admin, name string) (float64, error) {
 		}
 	}
 	if err := lines.Err(); err != nil {
-		return 0, fmt.Errorf("read the metrics of %s: %w", admin, err)
+		return 0, fmt.Errorf("read metrics from %s: %w", admin, err)
 	}
 	return 0, fmt.Errorf("%s has no metric %s", admin, name)
 }

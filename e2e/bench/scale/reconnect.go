@@ -22,7 +22,7 @@ type reconnectRound struct {
 	Converged time.Duration `json:"converged"` // status shows all nodes on the active revision
 	Busiest   int           `json:"busiest"`   // peak connections per second
 	CPU       time.Duration `json:"cpu"`       // control node CPU time until convergence
-	Peak      int64         `json:"peak"`      // control node peak memory until settledTime later, in bytes
+	Peak      int64         `json:"peak"`      // control node peak memory, including settledTime, in bytes
 	// Control node CPU time per second during settledTime, when nodes send only status reports.
 	Rest time.Duration `json:"rest"`
 }

@@ -38,7 +38,7 @@ const (
 	handedTarget    = 200 * time.Millisecond // p99
 )
 
-// sorted returns one figure from each round, in ascending order.
+// sorted extracts one value from each round and returns them in ascending order.
 func sorted[R any, T cmp.Ordered](rounds []R, figure func(R) T) []T {
 	out := make([]T, 0, len(rounds))
 	for _, r := range rounds {
@@ -109,7 +109,7 @@ func (r *report) writeTables(w io.Writer) error {
 }
 
 func (f *failovers) table(b *bytes.Buffer) {
-	fmt.Fprintf(b, "\nThree controls and %d nodes: time until another control has accepted a write, in ms:\n\n"+
+	fmt.Fprintf(b, "\nThree control nodes and %d nodes: time until a new leader accepts a write, in ms:\n\n"+
 		"| the leader | rounds | p50 | p99 | longest | target, p99 | |\n|---|---:|---:|---:|---:|---:|---|\n", f.Nodes)
 	for _, row := range []struct {
 		name   string
@@ -121,8 +121,8 @@ func (f *failovers) table(b *bytes.Buffer) {
 		fmt.Fprintf(b, "| %s | %d | %s | %s | %s | %s | %s |\n", row.name, len(took), ms(harness.Quantile(took, 0.5)), ms(p99), ms(harness.Quantile(took, 1)),
 			ms(row.target), harness.Met(p99 <= row.target))
 	}
-	fmt.Fprintf(b, "\nOf %d accepted writes the history has lost %d and contains %d more than once: %s. Half of them were in progress when the leader "+
-		"failed, and were repeated.\n", f.Written, f.Lost, f.Twice, harness.Met(f.Lost+f.Twice == 0))
+	fmt.Fprintf(b, "\nOf %d accepted writes, %d were lost and %d duplicated: %s. Half were in flight when the leader "+
+		"failed, and were retried.\n", f.Written, f.Lost, f.Twice, harness.Met(f.Lost+f.Twice == 0))
 }
 
 func (a applies) String() string {
@@ -132,8 +132,8 @@ func (a applies) String() string {
 }
 
 func (r *report) applyTable(b *bytes.Buffer) {
-	fmt.Fprintf(b, "\nOne route changes: time from the call of the apply until the last node serves it, in ms; rounds: %d. The steps are medians: control "+
-		"reads and compares the document, all nodes prepare it, control stores it and the first node commits, the other nodes commit.\n\n"+
+	fmt.Fprintf(b, "\nSingle-route change: time until the last node serves it, in ms; rounds: %d. Steps are medians: the control node "+
+		"reads and compares the config, all nodes prepare it, it is stored and the first node commits, the rest commit.\n\n"+
 		"| nodes | routes | document | p50 | p99 | read | prepare | store | commit | control's CPU | sent to all nodes |\n"+
 		"|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n", len(r.Applies[0].Rounds))
 	for _, a := range r.Applies {
@@ -147,7 +147,7 @@ func (r *report) applyTable(b *bytes.Buffer) {
 			step(func(r applyRound) time.Duration { return r.Committed - r.First }),
 			ms(a.CPU), size(median(a.Rounds, func(r applyRound) int64 { return r.Bytes })))
 	}
-	fmt.Fprintf(b, "\nControl's peak memory: %s.\n", size(r.ApplyPeak))
+	fmt.Fprintf(b, "\nControl node peak memory: %s.\n", size(r.ApplyPeak))
 	for _, a := range r.Applies {
 		if a.Nodes == applyNodes && a.Routes == applyRoutes {
 			p99 := harness.Quantile(sorted(a.Rounds, func(r applyRound) time.Duration { return r.Committed }), 0.99)
@@ -157,7 +157,7 @@ func (r *report) applyTable(b *bytes.Buffer) {
 }
 
 func (s *reconnects) table(b *bytes.Buffer) {
-	fmt.Fprintf(b, "\n%d nodes that serve %d routes reconnect after control was killed with -9 and restarted; in ms since the restart:\n\n"+
+	fmt.Fprintf(b, "\n%d nodes with %d routes reconnect after a control node crash, in ms since its restart:\n\n"+
 		"| round | control is ready | all connected | converged | most in one second | control's CPU | CPU in each second afterwards | control's peak memory |\n|---:|---:|---:|---:|---:|---:|---:|---:|\n", s.Nodes, s.Routes)
 	for i, r := range s.Rounds {
 		fmt.Fprintf(b, "| %d | %s | %s | %s | %d | %s | %s | %s |\n", i+1, ms(r.Ready), ms(r.Connected), ms(r.Converged), r.Busiest, ms(r.CPU), ms(r.Rest), size(r.Peak))
@@ -184,7 +184,7 @@ func (s *swaps) table(b *bytes.Buffer) {
 			step(func(r swapRound) time.Duration { return r.Returned }),
 			step(func(r swapRound) time.Duration { return r.NodeCPU }))
 	}
-	fmt.Fprintf(b, "\nRequests at that time, in ms:\n\n| while | requests | p50 | p99 | longest | over %v |\n|---|---:|---:|---:|---:|---:|\n", slowRequest)
+	fmt.Fprintf(b, "\nRequest latency, in ms:\n\n| while | requests | p50 | p99 | longest | over %v |\n|---|---:|---:|---:|---:|---:|\n", slowRequest)
 	for _, row := range []struct {
 		name string
 		l    latencies

@@ -118,7 +118,7 @@ func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte
 	return err
 }
 
-// assign assigns each request to every phase during which it was in flight.
+// assign attributes each request to every phase during which it was in flight.
 func (s *swaps) assign(samples []sample) {
 	for _, r := range s.Rounds {
 		d := &s.One

@@ -1,5 +1,4 @@
-// Package argumentstest checks that every command of a program guards its paths. It does not test what the
-// commands do.
+// Package argumentstest checks that every command of a program guards its path arguments.
 package argumentstest
 
 import (
@@ -27,8 +26,8 @@ var Secrets = []string{
 	Marker + "Q/" + Marker + "Rr+" + Marker + "Aa=",
 }
 
-// CheckPaths fails for each string flag or command with arguments that is listed in neither paths nor
-// others. It then passes Secrets to each path argument, and fails if any is printed.
+// CheckPaths fails the test for each string flag, or command with arguments, that is in neither paths nor
+// others. It then passes Secrets to each path argument and fails if any is printed.
 func CheckPaths(t *testing.T, newRoot func() *cobra.Command, paths arguments.Paths, others ...string) {
 	t.Chdir(t.TempDir())
 	t.Setenv("HOME", t.TempDir())

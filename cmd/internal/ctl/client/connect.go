@@ -36,7 +36,7 @@ type Dialer struct {
 	Team        string        // if set, every call is confined to this team
 
 	usingNode     bool
-	knownControls []string // addresses reported by the server
+	knownControls []string // control node addresses reported by the server
 	lastFailed    string   // address of the last lost connection
 
 	pipedContext func() (*identity.Context, error) // nil if the context is a regular file
@@ -58,7 +58,7 @@ func (d *Dialer) contextFile(warnings io.Writer) (string, error) {
 	}
 	named := os.Getenv("PYSERVE_CONTEXT")
 	if named != "" && os.Getenv(contextData) != "" {
-		fmt.Fprintf(warnings, "warning: PYSERVE_CONTEXT is ignored, because %s is set\n", contextData)
+		fmt.Fprintf(warnings, "warning: PYSERVE_CONTEXT is ignored because %s is set\n", contextData)
 	} else if named != "" {
 		return named, arguments.CheckInput("PYSERVE_CONTEXT", named)
 	}
@@ -111,7 +111,7 @@ func (d *Dialer) Connect(ctx context.Context, warnings io.Writer) (*Conn, error)
 	for _, warning := range operator.Warnings {
 		fmt.Fprintln(warnings, "warning:", warning)
 	}
-	tlsConfig, err := operator.ReaderTLS() // the server may be a node: the first call contains no secrets
+	tlsConfig, err := operator.ReaderTLS() // the server may be a node; the first call sends no secrets
 	if err != nil {
 		return nil, err
 	}
@@ -227,7 +227,6 @@ func (e ConnectionError) Error() string {
 // CanFailOver reports whether more than one control node is known.
 func (d *Dialer) CanFailOver() bool { return len(d.knownControls) > 1 }
 
-// retryDelay is the delay between attempts.
 const retryDelay = 100 * time.Millisecond
 
 // Retry makes an idempotent call, failing over to other control nodes on connection errors.

@@ -42,7 +42,6 @@ func (c *Conn) Sites() sitev1.SitesClient { return sitev1.NewSitesClient(c.conn)
 // Close closes the connection.
 func (c *Conn) Close() { c.conn.Close() }
 
-// search finds a responsive control node.
 type search struct {
 	*Dialer
 	warnings  io.Writer

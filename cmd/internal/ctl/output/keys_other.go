@@ -7,7 +7,7 @@ import (
 	"io"
 )
 
-// UntilQuitKey reads no keys on this system, where only Ctrl-C ends a watch.
+// UntilQuitKey reads no keys on this platform; only Ctrl-C ends a watch.
 func UntilQuitKey(ctx context.Context, _ io.Reader) (_ context.Context, stop func()) {
 	return context.WithCancel(ctx)
 }

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// keyPollMillis bounds the time that the key reader takes to notice a stop.
+// keyPollMillis bounds how long stop waits for the key reader.
 const keyPollMillis = 100
 
 // UntilQuitKey returns a context that is canceled when the user presses q, if in is a terminal. The caller must call
@@ -25,13 +25,13 @@ func UntilQuitKey(ctx context.Context, in io.Reader) (_ context.Context, stop fu
 	}
 	fd := int(file.Fd())
 	if group, err := unix.IoctlGetInt(fd, unix.TIOCGPGRP); err == nil && group != 0 && group != unix.Getpgrp() {
-		return ctx, cancel // changing the terminal would stop a background job
+		return ctx, cancel // changing terminal settings would suspend a background job
 	}
 	saved, err := unix.IoctlGetTermios(fd, getTermios)
 	if err != nil {
 		return ctx, cancel
 	}
-	// Unlike raw mode, this keeps Ctrl-C and the translation of line endings.
+	// Unlike raw mode, this preserves Ctrl-C and newline translation.
 	unbuffered := *saved
 	unbuffered.Lflag &^= unix.ICANON | unix.ECHO
 	unbuffered.Cc[unix.VMIN], unbuffered.Cc[unix.VTIME] = 1, 0

@@ -85,17 +85,17 @@ func (f Format) Structured() bool { return f == "json" || f == "yaml" }
 func (f Format) Print(to io.Writer, value any) error {
 	data, err := json.MarshalIndent(value, "", "  ")
 	if err != nil {
-		return fmt.Errorf("encode the output: %w", err)
+		return fmt.Errorf("encode output: %w", err)
 	}
 	if f == "yaml" {
 		var node yaml.Node
 		// The parser rejects some unescaped characters.
 		if err := yaml.Unmarshal([]byte(visible.YAML(string(data))), &node); err != nil {
-			return fmt.Errorf("encode the output: %w", err)
+			return fmt.Errorf("encode output: %w", err)
 		}
 		blockStyle(&node)
 		if data, err = yaml.Marshal(&node); err != nil {
-			return fmt.Errorf("encode the output: %w", err)
+			return fmt.Errorf("encode output: %w", err)
 		}
 		_, err = io.WriteString(to, visible.YAML(string(data)))
 		return err
@@ -142,7 +142,7 @@ func Table(to io.Writer, head []string, rows [][]string) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	// Remove the padding before an empty last cell. Leaving the cell out instead would break the alignment.
+	// Trim the padding before an empty last cell. Omitting the cell would break the alignment.
 	trimmed := make([]byte, 0, out.Len())
 	for line := range bytes.Lines(out.Bytes()) {
 		trimmed = append(append(trimmed, bytes.TrimRight(line, " \n")...), '\n')

@@ -11,7 +11,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Token is the JSON form of a token. Token, the secret, is set only in the output of "token create".
+// Token is the JSON form of a token. The Token field holds the secret and is set only by "token create".
 type Token struct {
 	Token   string `json:"token,omitempty"`
 	ID      string `json:"id"`

@@ -40,7 +40,7 @@ func FollowApply(ctx context.Context, f output.Format, stream ApplyStream, v *Ap
 	for {
 		event, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			return errors.New("the control node closed the stream without a result")
+			return errors.New("control node closed the stream without a result")
 		}
 		if ctx.Err() != nil {
 			if v.result.Rollout != nil {

@@ -12,8 +12,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ApplyView shows the progress of an apply: a line for each changed object and for each node. On a terminal
-// the node lines are redrawn in place; elsewhere each is printed once, when the node has finished.
+// ApplyView shows the progress of an apply, one line per changed object and per node. On a terminal, node lines
+// are redrawn in place; otherwise each is printed once, when the node finishes.
 type ApplyView struct {
 	out, errors io.Writer
 	file        string
@@ -50,7 +50,7 @@ func NewApplyView(f output.Format, out, errors io.Writer, file string, onWaves f
 	return v
 }
 
-// SetSource shows the warnings of loading a config, and makes later problems refer to its files.
+// SetSource shows the config's load warnings and attributes later problems to its files.
 func (v *ApplyView) SetSource(c *source.Config) {
 	v.source = c
 	v.addProblems(LocalProblems(c.Problems...))
@@ -130,8 +130,7 @@ func (v *ApplyView) handle(event *operatorv1.ApplyEvent) {
 // repeatWaves is the interval at which a wave's status is repeated if it cannot be redrawn in place.
 const repeatWaves = 20 * time.Second
 
-// rollout shows the progress of a rollout in waves: a few lines for each wave, which a terminal updates in
-// place.
+// rollout shows the progress of a rollout in waves, a few lines per wave, updated in place on a terminal.
 func (v *ApplyView) rollout(m *operatorv1.RolloutStatus) {
 	before, now := v.result.Rollout, rolloutOf(m)
 	v.result.Rollout = &now

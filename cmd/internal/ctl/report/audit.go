@@ -43,7 +43,7 @@ func FetchAudit(ctx context.Context, c operatorv1.AccessClient) (anchor audit.An
 
 func copyHash(to *[32]byte, raw []byte) error {
 	if len(raw) != len(to) {
-		return fmt.Errorf("the control node sent an invalid hash of %d bytes", len(raw))
+		return fmt.Errorf("control node sent an invalid hash (%d bytes)", len(raw))
 	}
 	copy(to[:], raw)
 	return nil
@@ -72,11 +72,11 @@ type auditEntryOutput struct {
 	Hash     string `json:"hash"`
 	// Certificate is the serial number of the caller's certificate, in hexadecimal.
 	Certificate string `json:"certificate"`
-	// Team is the team that the caller acted for. Role then ends in "@TEAM", as covered by Hash.
+	// Team is the team that the caller acted for. If set, Role ends in "@TEAM", which Hash covers.
 	Team string `json:"team"`
 }
 
-// PrintAudit prints the newest entries, and the result of verifying all of them.
+// PrintAudit prints the newest entries and the result of verifying the whole log.
 func PrintAudit(f output.Format, w, notes io.Writer, anchor audit.Anchor, entries []audit.Entry, limit int) error {
 	broken := audit.Verify(anchor, entries)
 	out := auditOutput{

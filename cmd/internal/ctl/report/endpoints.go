@@ -50,15 +50,15 @@ func endpointsOf(m *operatorv1.BackendSummary, b Backend) []Endpoint {
 	return all
 }
 
-// has reports whether address is the backend's or an endpoint's.
+// has reports whether address belongs to the backend or one of its endpoints.
 func (b Backend) has(address string) bool {
 	return b.Address == address || slices.ContainsFunc(b.Endpoints, func(e Endpoint) bool { return e.Address == address })
 }
 
-// maxEndpointRows is the most endpoints of a backend that a table shows without -o wide.
+// maxEndpointRows limits the endpoints shown per backend without -o wide.
 const maxEndpointRows = 20
 
-// endpointRows returns the table rows below a backend's, least healthy first.
+// endpointRows returns the table rows for the backend's endpoints, least healthy first.
 func (b Backend) endpointRows(wide bool) (rows [][]string) {
 	if len(b.Endpoints) == 1 && b.Endpoints[0].Address == b.Address {
 		return nil

@@ -65,9 +65,9 @@ func (p *EventPrinter) Resume(ctx context.Context, c *client.Conn, request *oper
 	return err
 }
 
-// classify reports whether e is new after a reconnect, and whether events before it may have been lost. A
-// different or restarted control node has its own sequence numbers, so events recorded before the reconnect
-// are compared by time. Later events are always new, because that node's clock may be behind.
+// classify reports whether e is new after a reconnect, and whether earlier events may have been lost. Sequence
+// numbers differ between control nodes and restarts, so events recorded before the reconnect are compared by
+// time. Later events are always new, because the control node's clock may be behind.
 func (p *EventPrinter) classify(e *operatorv1.Event) (fresh, lost bool) {
 	newer := e.GetTime().AsTime().After(p.last.GetTime().AsTime())
 	if e.GetSequence() == p.last.GetSequence()+1 && newer {

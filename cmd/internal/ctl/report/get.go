@@ -128,7 +128,6 @@ type Backend struct {
 	since time.Time
 }
 
-// reasonColumn returns the REASON column.
 func (b Backend) reasonColumn() string {
 	reason := b.Reason
 	if b.FailOpen {

@@ -16,8 +16,8 @@ const Markdown output.Format = "markdown"
 // maxBlockBytes limits each of the three code blocks, so that a plan fits GitHub's limit of 65,536 characters.
 const maxBlockBytes = 18_000
 
-// printMarkdown prints the plan. All text from the config or the cluster is formatted as code, where it cannot
-// mention users, load images or imitate the verdict.
+// printMarkdown prints the plan. Text from the config or the cluster is formatted as code, so that it cannot
+// mention users, load images or spoof the verdict.
 func (v *PlanView) printMarkdown(r *operatorv1.ApplyResult) error {
 	var b, problems, changes, effects bytes.Buffer
 	title := "PyServe plan of " + codeSpan(v.file)
@@ -66,7 +66,7 @@ func writeCodeBlock(w io.Writer, language, text string) {
 	if text == "" {
 		return
 	}
-	// A fence ends only at the start of a line (CommonMark 0.31, section 4.5), and four spaces disable it.
+	// A closing fence must start a line and be indented less than four spaces (CommonMark 0.31, section 4.5).
 	var body strings.Builder
 	omitted := 0
 	for line := range strings.Lines(text) {

@@ -22,7 +22,7 @@ func FollowPlan(f output.Format, stream ApplyStream, v *PlanView) error {
 		event, err := stream.Recv()
 		switch {
 		case errors.Is(err, io.EOF):
-			return errors.New("the control node closed the stream without a result")
+			return errors.New("control node closed the stream without a result")
 		case err != nil:
 			return client.RPCError(err)
 		case event.GetResult() != nil:
@@ -58,7 +58,7 @@ type PlanView struct {
 	outcome operatorv1.ApplyOutcome
 }
 
-// HasChanges reports whether the plan has finished, and an apply would be accepted and create a revision.
+// HasChanges reports whether the plan is complete and applying it would create a revision.
 func (v *PlanView) HasChanges() bool {
 	return v.outcome == operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN
 }
@@ -245,7 +245,7 @@ func (v *PlanView) printTraffic(all bool) {
 		period(sum.GetSpan().AsDuration()))
 	switch {
 	case count == 0 && len(v.replay.GetShares()) > 0:
-		fmt.Fprintf(v.out, "%s none would change its route\n", of)
+		fmt.Fprintf(v.out, "%s none would change route\n", of)
 	case count == 0:
 		fmt.Fprintf(v.out, "%s none would be routed differently\n", of)
 	default:
@@ -278,7 +278,7 @@ func (v *PlanView) printTraffic(all bool) {
 	}
 }
 
-// movedLine aggregates the requests that would move in the same way.
+// movedLine aggregates requests with the same routing change.
 type movedLine struct {
 	what          string
 	count, weight uint64

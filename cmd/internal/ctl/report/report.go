@@ -28,11 +28,11 @@ type Problem struct {
 	File    string `json:"file,omitempty"` // empty unless the problem is in a local file
 }
 
-// PrintProblems prints a line FILE:LINE: path: message for each problem. name is the default for FILE.
+// PrintProblems prints each problem as "FILE:LINE: path: message". FILE defaults to name.
 func PrintProblems(to io.Writer, name string, problems []Problem) {
 	for _, p := range problems {
 		message := config.Problem{Line: p.Line, Path: p.Path, Message: p.Message, Warning: p.Warning}.String()
-		if p.Line == 0 { // about the change as a whole
+		if p.Line == 0 { // applies to the change as a whole
 			fmt.Fprintln(to, output.Printable(strings.TrimPrefix(message, "0: ")))
 			continue
 		}
@@ -49,7 +49,7 @@ func LocalProblems(found ...source.Problem) []Problem {
 	return out
 }
 
-// problemsOf converts the problems that a control node found in from, which is nil for a stored config.
+// problemsOf converts the problems reported by a control node. from is nil for a stored config.
 func problemsOf(from *source.Config, ms ...*operatorv1.Problem) []Problem {
 	out := make([]Problem, 0, len(ms))
 	for _, m := range ms {

@@ -52,8 +52,8 @@ func SelectRoutes(ctx context.Context, c operatorv1.OperatorClient, target strin
 	return selectServingRoute(ctx, c, routes, target, host, path)
 }
 
-// teamRoute returns the full name of the route that a team's config calls name, or "". It applies only if all routes
-// belong to one team, as they do in a team's listing.
+// teamRoute expands a team-relative route name to its full name, or returns "". All routes must belong to one
+// team, as they do in a team's listing.
 func teamRoute(routes []*operatorv1.RouteSummary, name string) string {
 	found := ""
 	for _, r := range routes {
@@ -82,7 +82,7 @@ func selectServingRoute(
 	}
 	hasHosts := func(r *operatorv1.RouteSummary) bool { return len(r.GetHosts()) > 0 }
 	mayBeTypo := len(path) > 1 || host != "" && slices.ContainsFunc(routes, hasHosts)
-	if r := routes[at]; r.GetPath() == "/" && !hasHosts(r) && mayBeTypo { // a typo must not close every site
+	if r := routes[at]; r.GetPath() == "/" && !hasHosts(r) && mayBeTypo { // a typo must not take down every site
 		return nil, status.Errorf(codes.NotFound, "only the catch-all route %q serves %q: pass its name to select it",
 			r.GetName(), target)
 	}
@@ -114,7 +114,7 @@ func noRouteError(target string) error {
 }
 
 // SelectClosedRoutes returns the routes in maintenance that target refers to. If there are none, it returns
-// target itself, which may be the name of a closed route that has been removed from the config.
+// target itself, which may name a route that was removed from the config during maintenance.
 func SelectClosedRoutes(ctx context.Context, c operatorv1.OperatorClient, target string) ([]string, error) {
 	m, err := c.ListMaintenance(ctx, &operatorv1.ListMaintenanceRequest{})
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ErrNoServices replaces the error of a control node that does not support services.
+// ErrNoServices is returned if a control node does not support services.
 var ErrNoServices = errors.New("services require version 0.3.0 on every control node")
 
 type serviceOutput struct {

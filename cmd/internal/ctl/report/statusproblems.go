@@ -27,8 +27,7 @@ type statusProblem struct {
 // maxProblemsPerKind is the maximum number of problems listed per kind. A final entry counts the rest.
 const maxProblemsPerKind = 20
 
-// problemChecks derive problems from the list calls rather than from GetStatus, so that they also work with
-// nodes and older control nodes.
+// problemChecks use the list calls rather than GetStatus, so that they also work with nodes and older control nodes.
 var problemChecks = []struct {
 	kind    string
 	listing string // the command that shows the details
@@ -42,8 +41,8 @@ var problemChecks = []struct {
 
 var errLeaderUnknown = errors.New("a node does not know whether its control node has a leader")
 
-// AddProblems runs all checks. A check that the server does not support becomes a note, and one that fails
-// becomes a problem. They run concurrently because each call waits a second when there is no leader.
+// AddProblems runs all checks. An unsupported check becomes a note, and a failed check becomes a problem.
+// Checks run concurrently because each call blocks for a second when there is no leader.
 func (o *Status) AddProblems(ctx context.Context, c operatorv1.OperatorClient) {
 	found, errs := make([][]statusProblem, len(problemChecks)), make([]error, len(problemChecks))
 	var group sync.WaitGroup
@@ -123,7 +122,7 @@ func checkRoutes(ctx context.Context, c operatorv1.OperatorClient) (problems []s
 	stream, err := c.ListBackends(ctx, &operatorv1.ListBackendsRequest{})
 	rows, err := client.ReceiveRows(stream, err, (*operatorv1.ListBackendsResponse).GetBackends)
 	var order []string
-	routes := map[string][]*operatorv1.BackendSummary{} // the parts of a split count together: they fail over to each other
+	routes := map[string][]*operatorv1.BackendSummary{} // the parts of a split fail over to each other, so group them
 	for _, row := range rows {
 		name := row.GetRoute()
 		if name == "" { // drained and no longer in the config

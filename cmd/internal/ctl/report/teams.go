@@ -22,7 +22,7 @@ type teamOutput struct {
 	Created  string   `json:"created"`
 }
 
-// GetTeams returns the named teams, or all that the caller may see.
+// GetTeams returns the named teams, or all teams visible to the caller.
 func GetTeams(ctx context.Context, f output.Format, c *client.Conn, names []string) (output.View, error) {
 	m, err := c.ListTeams(ctx, &operatorv1.ListTeamsRequest{})
 	if err != nil {

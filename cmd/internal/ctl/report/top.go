@@ -73,8 +73,8 @@ type BackendRates struct {
 	P99      float64 `json:"p99_ms"`
 }
 
-// SampledRoutes is the number of routes and backends that each node reports. It is large enough to almost
-// always include the currently busy ones.
+// SampledRoutes is the number of routes and backends that each node reports. It is large enough that active
+// ones are rarely missed.
 const SampledRoutes = 500
 
 func PrintTop(f output.Format, out io.Writer, t Top) error {
@@ -85,7 +85,7 @@ func PrintTop(f output.Format, out io.Writer, t Top) error {
 	})
 }
 
-// PrintTopScreen is like PrintTop, but fits a table in width columns, unless the format is wide.
+// PrintTopScreen is like PrintTop but fits the tables in width columns, except with -o wide.
 func PrintTopScreen(f output.Format, out io.Writer, t Top, width int) error {
 	if f != "table" {
 		return PrintTop(f, out, t)

@@ -9,7 +9,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// RatedBackend is a backend of one route. Its rates cover all routes.
+// RatedBackend is a backend of one route. Its rates are summed over all routes.
 type RatedBackend struct {
 	Backend
 	Rates *BackendRates `json:"rates"` // nil if unknown
@@ -53,7 +53,7 @@ func SamplesByNode(m *operatorv1.ListSamplesResponse) map[string]*operatorv1.Nod
 func TopOf(before, after map[string]*operatorv1.NodeSample, limit int) Top {
 	out := Top{Nodes: []topNode{}, Routes: []topRoute{}, Backends: []TopBackend{}}
 	routes, backends := map[string]*rateSum{}, map[string]*rateSum{}
-	endpoints := map[string]map[string]*rateSum{} // by backend
+	endpoints := map[string]map[string]*rateSum{} // keyed by backend
 	for name, now := range after {
 		row := topNode{Name: name, Note: now.GetFailure(), noSample: now.GetSample() == nil}
 		if sample := now.GetSample(); sample != nil {
@@ -130,7 +130,7 @@ func (r topRates) ofBackend() BackendRates {
 	return BackendRates{r.Requests, r.Errors, r.Refused, r.P50, r.P95, r.P99}
 }
 
-// addEndpointRates adds the rates of the endpoints that are in both of a node's samples.
+// addEndpointRates adds the rates of endpoints present in both of a node's samples.
 func addEndpointRates(sums map[string]map[string]*rateSum, was, now *fleetv1.Sample, seconds float64) {
 	endpointsIn := func(b *fleetv1.BackendCounts) sampled { return backendsIn(&fleetv1.Sample{Backends: b.GetEndpoints()}) }
 	before := map[string]*fleetv1.BackendCounts{}

@@ -264,7 +264,7 @@ func (f FailedRequest) print(out io.Writer) error {
 	line("request", fmt.Sprintf("%s %s%s from %s", f.Method, f.Host, f.Path, f.Client))
 	line("time", fmt.Sprintf("%s, %s", f.Time, f.Took))
 	line("node", f.Node)
-	if f.Route == "none" { // no route can have that name
+	if f.Route == "none" { // "none" is not a valid route name
 		f.Route = "none matches"
 	}
 	line("route", f.Route)

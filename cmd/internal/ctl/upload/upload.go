@@ -1,4 +1,4 @@
-// Package upload sends the sites of a config to a control node, and reports the progress.
+// Package upload uploads a config's static sites to a control node and reports progress.
 package upload
 
 import (
@@ -18,11 +18,11 @@ import (
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
-// ErrRefused is wrapped by errors for a site that the control node cannot store.
+// ErrRefused indicates that the control node cannot store a site. It is always wrapped.
 var ErrRefused = errors.New("nothing was changed")
 
-// Site uploads the files of a directory that the control node lacks. timeout applies to each step instead of the whole
-// upload, which can take any time.
+// Site uploads the files in d that the control node lacks. timeout applies to each step; the upload as a whole
+// has no deadline.
 func Site(ctx context.Context, c sitev1.SitesClient, name string, d *site.Dir, timeout time.Duration, out io.Writer) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -87,7 +87,7 @@ func send(ctx context.Context, c sitev1.SitesClient, d *site.Dir, p *progress, a
 	return nil
 }
 
-// progress redraws one line on a terminal, and prints an occasional line elsewhere.
+// progress redraws one line on a terminal, and otherwise prints a line periodically.
 type progress struct {
 	out         io.Writer
 	name        string

@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/common/expfmt"
 )
 
-// MetricsHandler serves registry in the Prometheus text format. While openMetrics, which may be nil, returns
-// true, clients can negotiate OpenMetrics, the only format with exemplars.
+// MetricsHandler serves registry in the Prometheus text format. If openMetrics is non-nil and returns true,
+// clients can negotiate OpenMetrics, the only format with exemplars.
 func MetricsHandler(registry *prometheus.Registry, openMetrics func() bool) http.Handler {
 	text := promhttp.HandlerFor(registry, promhttp.HandlerOpts{})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -17,7 +17,7 @@ import (
 // Options holds the logging flags shared by all commands.
 type Options struct{ Format, Level string }
 
-// Logger returns a logger that writes to the given writer, and redirects the global logger to it.
+// Logger returns a logger that writes to the given writer. It also redirects the global logger there.
 func (l *Options) Logger(to io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	switch strings.ToLower(l.Level) {

@@ -109,7 +109,7 @@ func (q *Queue) drain() {
 	}
 }
 
-// write writes lines and reports whether it succeeded.
+// write reports whether lines were written successfully.
 func (q *Queue) write(lines []byte) bool {
 	for len(lines) > 0 {
 		end := accesslog.AtomicLen(lines)

@@ -36,7 +36,7 @@ func NewBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, 
 		if os.Getenv("GOMEMLIMIT") != "" {
 			available = min(available, debug.SetMemoryLimit(-1))
 		}
-		// The rest is for the config, idle connections, garbage and the kernel's socket buffers.
+		// Reserve the rest for the config, idle connections, garbage and kernel socket buffers.
 		return budget.New(max(available/8*5, minBudget), budget.DefaultCap), nil
 	}
 	limit, ok := ParseSize(flag)
@@ -87,7 +87,7 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	percent, tunes := 100, os.Getenv("GOGC") == ""
 	collected := nextCollection()
-	other := int64(minHeap) // live data besides the cache
+	other := int64(minHeap) // live data excluding the cache
 	var peak int64
 	var busy time.Time // when usage was last near its peak
 	for {
@@ -129,14 +129,14 @@ func gcPercent(used budget.Amounts, live int64) int {
 	return 100 - 25*int(min(3, 4*buffers/max(live, 1)))
 }
 
-// cacheGCPercent returns the GOGC that lets garbage grow to a tenth of the cache, plus the size of the other
-// live data. Otherwise a full cache would take twice its configured size.
+// cacheGCPercent returns the GOGC value that limits garbage to a tenth of the cache plus the size of the other
+// live data. Otherwise a full cache would use twice its configured size.
 func cacheGCPercent(cached, other int64) int {
 	return int(100 * (other + cached/10) / (other + cached))
 }
 
-// estimateOther updates the estimate of the live data besides the cache. It rises slowly, because a sample
-// includes the responses that were evicted during the collection.
+// estimateOther updates the estimate of non-cache live data. The estimate rises slowly, because a sample
+// includes responses evicted during the collection.
 func estimateOther(previous, sample int64) int64 {
 	return max(min(sample, previous+previous/8), minHeap)
 }

@@ -39,8 +39,8 @@ func cgroupLimit(system fs.FS) int64 {
 			}
 			root, files = "sys/fs/cgroup/memory", []string{"memory.limit_in_bytes"}
 		}
-		// A container may see its host cgroup path although that cgroup is mounted as the root. Only the
-		// last iteration then finds files.
+		// A container may see its cgroup's host path even though the cgroup is mounted as the root. In that
+		// case, only the last iteration finds files.
 		for group := path.Clean("/" + fields[2]); ; group = path.Dir(group) {
 			for _, file := range files {
 				text, _ := fs.ReadFile(system, path.Join(root, group, file))

@@ -65,12 +65,11 @@ type nodeState struct {
 // offerTimeout bounds each wait for the old process before the new process starts serving.
 const offerTimeout = 30 * time.Second
 
-// verdictTimeout covers the first probe of each backend, which starts within a second and by default takes
-// up to two. It must stay below the five seconds after which a control node considers a node silent.
+// verdictTimeout covers the first probe of each backend, which starts within a second and by default takes up
+// to two. It must be less than five seconds, after which a control node considers a node unresponsive.
 const verdictTimeout = 3 * time.Second
 
-// Predecessor is the process that this one replaces. On a nil Predecessor, the methods perform a normal
-// start.
+// Predecessor is the process being replaced. On a nil Predecessor, the methods perform a normal start.
 type Predecessor struct {
 	conn        *handover.Conn
 	logger      *slog.Logger
@@ -101,7 +100,7 @@ func NewPredecessor(version string, logger *slog.Logger) (*Predecessor, error) {
 	return p, nil
 }
 
-// receive handles messages until it has handled one of kind last or the old process exits.
+// receive handles messages up to and including the first of kind last, or until the old process exits.
 func (p *Predecessor) receive(last string) error {
 	for {
 		m, err := p.conn.Receive()
@@ -141,7 +140,7 @@ func (p *Predecessor) handle(m handover.Message) error {
 		var s socketInfo
 		if err := m.Decode(&s); err != nil || len(m.Files) != 1 {
 			m.Close()
-			return errors.Join(err, fmt.Errorf("message %q with %d descriptors", m.Kind, len(m.Files)))
+			return errors.Join(err, fmt.Errorf("invalid %q message (%d descriptors)", m.Kind, len(m.Files)))
 		}
 		switch s.Name {
 		case socketClients, socketListener:
@@ -179,16 +178,16 @@ func (p *Predecessor) inheritHTTP3(m handover.Message) error {
 		return err
 	}
 	if len(m.Files) != 2 {
-		return fmt.Errorf("message %q with %d descriptors", m.Kind, len(m.Files))
+		return fmt.Errorf("invalid %q message (%d descriptors)", m.Kind, len(m.Files))
 	}
 	socket, err := net.FilePacketConn(m.Files[0])
 	if err != nil {
-		return fmt.Errorf("inherit a UDP socket: %w", err)
+		return fmt.Errorf("inherit UDP socket: %w", err)
 	}
 	relay, err := net.FileConn(m.Files[1])
 	if err != nil {
 		socket.Close()
-		return fmt.Errorf("inherit a UDP socket: %w", err)
+		return fmt.Errorf("inherit UDP socket: %w", err)
 	}
 	p.http3 = append(p.http3, node.InheritedHTTP3{
 		Listener: s.Listener, Address: s.Address,
@@ -204,7 +203,7 @@ func (p *Predecessor) adopt(m handover.Message) error {
 		return err
 	}
 	if len(m.Files) != 2 {
-		return fmt.Errorf("message %q with %d descriptors", m.Kind, len(m.Files))
+		return fmt.Errorf("invalid %q message (%d descriptors)", m.Kind, len(m.Files))
 	}
 	client, err := tcpConn(m.Files[0])
 	if err != nil {
@@ -231,7 +230,7 @@ func listenerOf(f *os.File) (*net.TCPListener, error) {
 	defer f.Close()
 	l, err := net.FileListener(f)
 	if err != nil {
-		return nil, fmt.Errorf("inherit a socket: %w", err)
+		return nil, fmt.Errorf("inherit socket: %w", err)
 	}
 	return l.(*net.TCPListener), nil
 }

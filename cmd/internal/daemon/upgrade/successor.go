@@ -33,13 +33,13 @@ const (
 	tunnelTimeout = 10 * time.Second
 )
 
-// Process is the part of a running node that a handover needs.
+// Process holds the parts of a running node needed for a handover.
 type Process struct {
 	Node      *node.Node
 	Admin     net.Listener       // listener returned by ListenAdmin
 	Activated []*net.TCPListener // sockets of a systemd socket unit
 	Timeout   time.Duration      // grace period for tunnels that cannot be transferred
-	Release   func()             // gives up the resources that only one process can hold
+	Release   func()             // releases the resources that only one process can hold
 
 	// The following fields are nil on a standalone node.
 	Agent         *agent.Agent

@@ -98,7 +98,7 @@ func commandsOf(program, file, text string) (found []command) {
 	return found
 }
 
-// copies reports whether word is a command that takes the program as a file argument.
+// copies reports whether word is a command that copies the program rather than running it.
 func copies(word string) bool { return word == "install" || word == "scp" }
 
 // split returns the words of each command in a shell line. It handles only what the manual uses: quotes,
