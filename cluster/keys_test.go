@@ -57,7 +57,9 @@ func TestKeyRotationKeepsDelivery(t *testing.T) {
 		if err := outsider.SetKeys([][]byte{next}); err != nil {
 			t.Fatal(err)
 		}
-		measure(t, 30*time.Second, append(all, outsider), "all members and the late one are alive", func(c *Cluster) bool { return countAlive(c) == 5 })
+		measure(t, 30*time.Second, append(all, outsider), "all members and the late one are alive", func(c *Cluster) bool {
+			return countAlive(c) == 5
+		})
 	})
 }
 

@@ -107,7 +107,9 @@ func TestLargeClusterConverges(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		w.network.SetLatency(time.Millisecond)
 		all := w.startMany(size)
-		measure(t, 10*time.Second, all, fmt.Sprint(size, " members that join at the same time see each other"), func(c *Cluster) bool { return countAlive(c) == size })
+		measure(t, 10*time.Second, all, fmt.Sprint(size, " members that join at the same time see each other"), func(c *Cluster) bool {
+			return countAlive(c) == size
+		})
 
 		w.measureChanges(all, 10, w.measureIdle(all))
 
@@ -148,12 +150,15 @@ func (w *testNetwork) measureChanges(all []*Cluster, n int, rest float64) {
 			slowest = max(slowest, time.Since(begun))
 		}
 		for _, c := range late {
-			testenv.Within(w.t, time.Minute, "the change at "+c.options.Name, func() bool { return findMember(c, member.options.Name).Facts == want })
+			testenv.Within(w.t, time.Minute, "the change at "+c.options.Name, func() bool {
+				return findMember(c, member.options.Name).Facts == want
+			})
 		}
 		time.Sleep(time.Until(begun.Add(over)))
 		bytes += float64(w.network.Traffic().Since(before).Bytes()) - rest*float64(len(all))*time.Since(begun).Seconds()
 	}
-	w.t.Logf("the slowest of %d changes of facts reaches all members within %s; every member sends %.1f KB for each", n, slowest, bytes/float64(n*len(all))/1000)
+	w.t.Logf("the slowest of %d changes of facts reaches all members within %s; every member sends %.1f KB for each",
+		n, slowest, bytes/float64(n*len(all))/1000)
 	if missed > n*len(all)/100 {
 		w.t.Errorf("%d of %d times a change did not reach a member within a second", missed, n*len(all))
 	}
@@ -177,7 +182,9 @@ func TestLargeClusterIdleTraffic(t *testing.T) {
 		inNetwork(t, func(t *testing.T, w *testNetwork) {
 			w.network.SetLatency(time.Millisecond)
 			all := w.startMany(size)
-			measure(t, 10*time.Second, all, fmt.Sprint(size, " members that join at the same time see each other"), func(c *Cluster) bool { return countAlive(c) == size })
+			measure(t, 10*time.Second, all, fmt.Sprint(size, " members that join at the same time see each other"), func(c *Cluster) bool {
+				return countAlive(c) == size
+			})
 			w.measureIdle(all)
 		})
 	}
@@ -202,7 +209,9 @@ func TestLargeClusterHealsAfterPartition(t *testing.T) {
 			}
 		}
 		w.network.Heal()
-		measure(t, 20*time.Second, all, "the halves see each other after a partition of 5 min", func(c *Cluster) bool { return countAlive(c) == size })
+		measure(t, 20*time.Second, all, "the halves see each other after a partition of 5 min", func(c *Cluster) bool {
+			return countAlive(c) == size
+		})
 	})
 }
 

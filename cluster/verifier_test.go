@@ -87,13 +87,16 @@ func TestSetVoucherRejectsAnotherKey(t *testing.T) {
 func TestIntruderWithGossipKeyIsRejected(t *testing.T) {
 	inNetwork(t, func(t *testing.T, w *testNetwork) {
 		a := w.start(1)
-		intruder, other := Options{Name: "evil", Role: RoleNode, ClusterID: "test"}, Options{Name: "evil", Role: RoleNode, ClusterID: "other"}
+		intruder := Options{Name: "evil", Role: RoleNode, ClusterID: "test"}
+		other := Options{Name: "evil", Role: RoleNode, ClusterID: "other"}
 		for i, metadata := range [][]byte{
 			state.Metadata{}.EncodeUnsigned(),
 			[]byte("?"),
 			append(state.Metadata{Voucher: make([]byte, voucher.Size)}.EncodeUnsigned(), make([]byte, voucher.SignatureSize)...),
-			append(state.Metadata{Voucher: voucherFor(t, other, issuer, farFuture)}.EncodeUnsigned(), make([]byte, voucher.SignatureSize)...),
-			append(state.Metadata{Voucher: voucherFor(t, intruder, issuer, time.Now())}.EncodeUnsigned(), make([]byte, voucher.SignatureSize)...),
+			append(state.Metadata{Voucher: voucherFor(t, other, issuer, farFuture)}.EncodeUnsigned(),
+				make([]byte, voucher.SignatureSize)...),
+			append(state.Metadata{Voucher: voucherFor(t, intruder, issuer, time.Now())}.EncodeUnsigned(),
+				make([]byte, voucher.SignatureSize)...),
 		} {
 			w.startIntruder(10+i, "node:evil", metadata)
 		}
@@ -347,7 +350,8 @@ func TestIntruderCannotFillMemory(t *testing.T) {
 		message := signedMessage(t, nodeOrigin("evil"), 1, b)
 		for i := range 20000 {
 			name := fmt.Sprint("evil", i)
-			_ = a.accept("node:"+name, netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), 7946), state.Metadata{}.EncodeUnsigned())
+			_ = a.accept("node:"+name, netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), 7946),
+				state.Metadata{}.EncodeUnsigned())
 			a.receive(message[:i%90])
 		}
 		for i := range 300 {

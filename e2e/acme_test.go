@@ -34,7 +34,8 @@ func (c *cluster) startPublicNodes(port int) {
 
 // acmeDocument returns a config that obtains its certificates from the ACME server.
 func acmeDocument(a *pebble.Authority, b *backend, settings string, hosts ...string) string {
-	return fmt.Sprintf("server: {port: 8443, reverse_proxy: [{path: /, hosts: [%s], host: 127.0.0.1, port: %d}]}\nssl: {enabled: true, acme: {directory: %q, ca_file: %q, %s}}\n",
+	return fmt.Sprintf("server: {port: 8443, reverse_proxy: [{path: /, hosts: [%s], host: 127.0.0.1, port: %d}]}\n"+
+		"ssl: {enabled: true, acme: {directory: %q, ca_file: %q, %s}}\n",
 		strings.Join(hosts, ", "), b.port, a.Directory, a.CAFile, settings)
 }
 
@@ -176,7 +177,8 @@ func TestWildcardCertificateBehindAFirewall(t *testing.T) {
 	c := &cluster{t: t, dir: t.TempDir()}
 	c.controlFlags = []string{"--dns-hook", dnsHook(t, authority)}
 	c.begin("n1")
-	c.mustApply(acmeDocument(authority, newBackend(t, "backend"), fmt.Sprintf("challenge: dns-01, dns: {hook: true, resolver: %q}", authority.DNS), `"*.example.com"`, "shop.example.com"))
+	c.mustApply(acmeDocument(authority, newBackend(t, "backend"),
+		fmt.Sprintf("challenge: dns-01, dns: {hook: true, resolver: %q}", authority.DNS), `"*.example.com"`, "shop.example.com"))
 	c.haveCertificates(authority.Issuers(), "shop.example.com", "any.example.com")
 	if orders := authority.Orders(); orders != 1 {
 		t.Errorf("%d orders, although one certificate covers both names", orders)
@@ -195,7 +197,10 @@ func TestHTTPChallengeAndFailureReason(t *testing.T) {
 	c.haveCertificates(authority.Issuers(), "shop.example.com")
 	eventually(t, "get certificates has the reason", func() string {
 		r := c.ctl("get", "certificates")
-		for _, want := range []string{"valid", "failed", "the CA got no response from 127.0.0.9, which is not a node of this cluster; point the name's DNS record to the nodes"} {
+		for _, want := range []string{
+			"valid", "failed", "the CA got no response from 127.0.0.9, which is not a node of this cluster; " +
+				"point the name's DNS record to the nodes",
+		} {
 			if !strings.Contains(r.stdout, want) {
 				return "got: " + r.stdout + r.stderr
 			}

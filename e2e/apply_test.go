@@ -25,7 +25,8 @@ func TestApplyIsRefusedIfANodeRefuses(t *testing.T) {
 	b := newBackend(t, "b")
 	client := newClient(t, nil, false)
 	document := func(port int, path string) string {
-		return fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: %d\n  reverse_proxy:\n    - {path: %s, host: 127.0.0.1, port: %d}\n", port, path, b.port)
+		return fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: %d\n  reverse_proxy:\n    - {path: %s, host: 127.0.0.1, port: %d}\n",
+			port, path, b.port)
 	}
 	port := freePort(t)
 	c.mustApply(document(port, "/old"))
@@ -37,7 +38,8 @@ func TestApplyIsRefusedIfANodeRefuses(t *testing.T) {
 	if out["outcome"] != "refused" || !strings.Contains(fmt.Sprint(out["reason"]), "n2") || out["revision"] != 1.0 {
 		t.Errorf("apply -o json: %v", out)
 	}
-	r := c.apply(document(takenPort, "/new")).expect(t, 1, "node n2: refused", "server.port", taken, "address already in use", "refused, nothing was changed", "revision 1")
+	r := c.apply(document(takenPort, "/new")).expect(t, 1, "node n2: refused", "server.port",
+		taken, "address already in use", "refused, nothing was changed", "revision 1")
 	if strings.Contains(r.stdout, "n1: serving") {
 		t.Errorf("n1 serves the refused revision:\n%s", r.stdout)
 	}
@@ -83,7 +85,8 @@ func TestApplySkipsANode(t *testing.T) {
 	n2.listen = "" // use the config's port
 	c.start(n2)
 	c.connected("n2")
-	document := fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: %d\n  reverse_proxy: [{path: /, respond: {body: ok}}]\n", taken.Addr().(*net.TCPAddr).Port)
+	document := fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: %d\n  reverse_proxy: [{path: /, respond: {body: ok}}]\n",
+		taken.Addr().(*net.TCPAddr).Port)
 	file := c.write("config.yaml", document)
 	c.ctl("apply", file).expect(t, 1, "node n2 refuses it", "--skip n2")
 	c.ctl("apply", file, "--skip", "n9").expect(t, 1, `cannot skip unknown node "n9"`)
@@ -174,7 +177,8 @@ func TestLargeConfig(t *testing.T) {
 			Path string `json:"path"`
 		} `json:"routes"`
 	}
-	if err := json.Unmarshal([]byte(c.ctl("get", "routes", "-o", "json").must(t, 0).stdout), &list); err != nil || len(list.Routes) != routes {
+	if err := json.Unmarshal([]byte(c.ctl("get", "routes", "-o", "json").must(t, 0).stdout), &list); err != nil ||
+		len(list.Routes) != routes {
 		t.Errorf("get routes returns %d routes: %v", len(list.Routes), err)
 	}
 	if rows := c.backends(); len(rows) != routes {
@@ -183,7 +187,8 @@ func TestLargeConfig(t *testing.T) {
 	if r := c.ctl("get", "config").expect(t, 0); r.stdout != document.String() {
 		t.Errorf("get config returns %d bytes, want %d", len(r.stdout), document.Len())
 	}
-	r := c.apply(document.String()+fmt.Sprintf("    - {path: /one-more, host: 127.0.0.1, port: %d}\n", b.port)).must(t, 0, "+ route /one-more created")
+	r := c.apply(document.String()+fmt.Sprintf("    - {path: /one-more, host: 127.0.0.1, port: %d}\n", b.port)).
+		must(t, 0, "+ route /one-more created")
 	if lines := strings.Count(r.stdout, "\n"); lines > 10 {
 		t.Errorf("apply prints %d lines for one additional route", lines)
 	}

@@ -14,7 +14,9 @@ func TestAudit(t *testing.T) {
 	c.mustApply(route("/", newBackend(t, "b").port))
 	c.apply(route("/", 9), "--expect-revision", "9").expect(t, 1)
 	viewer := c.write("viewer.yaml", c.ctl("context", "create", "victor", "--role", "viewer").must(t, 0).stdout)
-	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"--context", viewer, "node", "revoke", "n1"}, dir: c.dir}, "").
+	runToEnd(t, command{
+		name: "pyservectl", program: programs.pyservectl, args: []string{"--context", viewer, "node", "revoke", "n1"}, dir: c.dir,
+	}, "").
 		expect(t, 2, "needs the role admin")
 	token := strings.TrimSpace(c.ctl("token", "create").must(t, 0).stdout)
 	c.ctl("token", "revoke", strings.Split(token, ".")[1]).must(t, 0)
@@ -42,8 +44,10 @@ func TestAudit(t *testing.T) {
 	}
 	all := strings.Join(lines, "\n")
 	for _, want := range []string{
-		"control (control) Start", "n1 (node) Enroll token", "admin (admin) Apply revision 1, digest ", "refused: revision 1 is active, not 9",
-		"admin (admin) CreateContext context victor, role viewer", "victor (viewer) RevokeNode", "admin (admin) CreateToken", "admin (admin) RevokeToken",
+		"control (control) Start", "n1 (node) Enroll token", "admin (admin) Apply revision 1, digest ",
+		"refused: revision 1 is active, not 9",
+		"admin (admin) CreateContext context victor, role viewer", "victor (viewer) RevokeNode",
+		"admin (admin) CreateToken", "admin (admin) RevokeToken",
 		"admin (admin) Rollback", `admin (admin) RevokeNode node "n1": done`,
 	} {
 		if !strings.Contains(all, want) {

@@ -20,7 +20,9 @@ func TestCARotation(t *testing.T) {
 	c.ctl("ca", "rotate").must(t, 0, "is still trusted", "ca rotate --finish")
 	with := func(context string, args ...string) result {
 		t.Helper()
-		return runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: append([]string{"--context", context}, args...), dir: c.dir}, "")
+		return runToEnd(t, command{
+			name: "pyservectl", program: programs.pyservectl, args: append([]string{"--context", context}, args...), dir: c.dir,
+		}, "")
 	}
 	with(old, "status").expect(t, 0)
 	with(old, "ca", "rotate", "--finish").expect(t, 2, "your context was issued by the old CA", "admin.yaml")
@@ -40,8 +42,10 @@ func TestCARotation(t *testing.T) {
 	c.node("n1").stop(t)
 	c.start(c.node("n1"))
 	c.converged()
-	pyserve(t, nil, c.nodeArgs("n4", filepath.Join(t.TempDir(), "n4"), oldToken)...).expectOneLine(t, "its CA was replaced after the token was created")
-	fourth := launch(t, command{name: "n4", program: programs.pyserve, args: c.nodeArgs("n4", filepath.Join(t.TempDir(), "n4"), c.joinToken())})
+	pyserve(t, nil, c.nodeArgs("n4", filepath.Join(t.TempDir(), "n4"), oldToken)...).
+		expectOneLine(t, "its CA was replaced after the token was created")
+	fourth := launch(t,
+		command{name: "n4", program: programs.pyserve, args: c.nodeArgs("n4", filepath.Join(t.TempDir(), "n4"), c.joinToken())})
 	c.connected("n4")
 	l.finish(t)
 	third.stop(t)
@@ -62,7 +66,8 @@ func TestIdentityWithThreeControls(t *testing.T) {
 	}
 	token := c.write("one-token", at(c2, "token", "create", "--uses", "1").must(t, 0).stdout)
 	args := func(name string, control *daemon, tokenFile string) []string {
-		return []string{"node", "--name", name, "--data-dir", filepath.Join(c.dir, name), "--control", control.listen, "--token-file", tokenFile,
+		return []string{"node", "--name", name, "--data-dir", filepath.Join(c.dir, name),
+			"--control", control.listen, "--token-file", tokenFile,
 			"--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--gossip", "127.0.0.1:0"}
 	}
 	n1 := launch(t, command{name: "n1", program: programs.pyserve, args: args("n1", c3, token)})

@@ -51,7 +51,8 @@ func TestCertificatesByName(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2", "n3")
 	b, authority := newBackend(t, "b"), certtest.New(t)
-	document := fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: %d}\nssl:\n  enabled: true\n  certificates:\n", b.port)
+	document := fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: %d}\nssl:\n"+
+		"  enabled: true\n  certificates:\n", b.port)
 	serials := make(map[string]string)
 	add := func(host string) {
 		pair := authority.Issue(t, host)
@@ -68,7 +69,8 @@ func TestCertificatesByName(t *testing.T) {
 	sessions := make(map[uint16]*tls.Config)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		sessions[version] = &tls.Config{
-			RootCAs: authority.Pool(), ServerName: "shop.example.com", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(0),
+			RootCAs: authority.Pool(), ServerName: "shop.example.com", MaxVersion: version,
+			ClientSessionCache: tls.NewLRUClientSessionCache(0),
 		}
 		for i, n := range c.nodes {
 			v := visit(t, n.listen, sessions[version])
@@ -104,7 +106,8 @@ func TestCertificatesByName(t *testing.T) {
 		t.Fatalf("%v: %s%s", err, r.stdout, r.stderr)
 	}
 	for _, one := range got.Certificates {
-		if one.Serial != serials[one.Names[0]] || one.Source != "file" || one.State != "valid" || one.Issuer != "test authority" || !slices.Equal(one.Nodes, []string{"n1", "n2", "n3"}) {
+		if one.Serial != serials[one.Names[0]] || one.Source != "file" || one.State != "valid" ||
+			one.Issuer != "test authority" || !slices.Equal(one.Nodes, []string{"n1", "n2", "n3"}) {
 			t.Errorf("%+v, want the serial %s", one, serials[one.Names[0]])
 		}
 	}

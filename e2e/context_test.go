@@ -36,7 +36,10 @@ func TestRoles(t *testing.T) {
 		allowed := false
 		for _, role := range []string{"viewer", "editor", "operator", "admin"} {
 			allowed = allowed || role == test.role
-			r := runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: append([]string{"--context", contexts[role]}, test.args...), dir: c.dir}, "")
+			r := runToEnd(t, command{
+				name: "pyservectl", program: programs.pyservectl,
+				args: append([]string{"--context", contexts[role]}, test.args...), dir: c.dir,
+			}, "")
 			if allowed {
 				if !slices.Contains(test.ok, r.code) {
 					t.Errorf("%s %v: %d\n%s", role, test.args, r.code, r.stderr)
@@ -65,7 +68,9 @@ func TestRevokedContext(t *testing.T) {
 		return c.write(file, c.ctl("context", "create", "alice", "--role", "viewer").must(t, 0, "context for alice").stdout)
 	}
 	with := func(context string) result {
-		return runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"--context", context, "get", "nodes"}, dir: c.dir}, "")
+		return runToEnd(t, command{
+			name: "pyservectl", program: programs.pyservectl, args: []string{"--context", context, "get", "nodes"}, dir: c.dir,
+		}, "")
 	}
 	first := create("alice.yaml")
 	with(first).must(t, 0)

@@ -172,7 +172,8 @@ func TestControlKilledWithAFullDisk(t *testing.T) {
 	if !c.control.hasEnded() { // the kill freed a page: enough to start, but perhaps no more
 		now.check(c)
 		c.control.kill()
-	} else if output := c.control.stderr.String(); c.control.wait(t) != 2 || !strings.Contains(output, "no space left on device; free some space") {
+	} else if output := c.control.stderr.String(); c.control.wait(t) != 2 ||
+		!strings.Contains(output, "no space left on device; free some space") {
 		t.Errorf("control ended with %d and printed\n%s", c.control.wait(t), tail(output))
 	}
 	l.reaches(t, 100)

@@ -241,7 +241,9 @@ func TestRollingRestartLosesNoRequest(t *testing.T) {
 		}
 		if i > 0 { // the first node gets only SIGTERM, which drains its WebSockets over 30 s
 			c.ctl("drain", n.name, "--deadline", "1s").must(t, 0, n.name+": drained")
-			c.statusShows(n.name+" draining in a converged cluster", func(s status) bool { return s.Converged && s.row(n.name).State == "draining" })
+			c.statusShows(n.name+" draining in a converged cluster", func(s status) bool {
+				return s.Converged && s.row(n.name).State == "draining"
+			})
 		}
 		n.signal(t, syscall.SIGTERM)
 		if code := n.wait(t); code != 0 {

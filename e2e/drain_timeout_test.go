@@ -19,7 +19,9 @@ func TestStopAfterDrainTimeoutIsClean(t *testing.T) {
 	}))
 	t.Cleanup(backend.Close)
 	_, port, _ := net.SplitHostPort(backend.Listener.Addr().String())
-	a := startStandalone(t, "server:\n  timeouts: {shutdown_delay: 0s, drain: 1s}\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: "+port+", health_check: {type: none}}\n")
+	a := startStandalone(t,
+		"server:\n  timeouts: {shutdown_delay: 0s, drain: 1s}\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: "+
+			port+", health_check: {type: none}}\n")
 	client, err := net.Dial("tcp", a.listen)
 	if err != nil {
 		t.Fatal(err)

@@ -166,7 +166,8 @@ func TestJoinTokens(t *testing.T) {
 	c := newCluster(t)
 	r := c.ctl("token", "create", "--ttl", "1h", "--uses", "1", "--node-pattern", "edge-*").must(t, 0)
 	token := strings.TrimSpace(r.stdout)
-	if strings.Count(r.stdout, "\n") != 1 || len(strings.Split(token, ".")) != 4 || !strings.Contains(r.stderr, "edge-*") || strings.Contains(r.stderr, token) {
+	if strings.Count(r.stdout, "\n") != 1 || len(strings.Split(token, ".")) != 4 ||
+		!strings.Contains(r.stderr, "edge-*") || strings.Contains(r.stderr, token) {
 		t.Errorf("token create printed %q and %q", r.stdout, r.stderr)
 	}
 	file := c.write("edge-token", r.stdout)
@@ -175,7 +176,9 @@ func TestJoinTokens(t *testing.T) {
 		pyserve(t, nil, c.nodeArgs(name, filepath.Join(t.TempDir(), name), tokenFile)...).expectOneLine(t, want...)
 	}
 	refused("web-1", file, "refuses", "edge-*", "web-1")
-	n := launch(t, command{name: "edge-1", program: programs.pyserve, args: c.nodeArgs("edge-1", filepath.Join(t.TempDir(), "edge-1"), file)})
+	n := launch(t, command{
+		name: "edge-1", program: programs.pyserve, args: c.nodeArgs("edge-1", filepath.Join(t.TempDir(), "edge-1"), file),
+	})
 	c.connected("edge-1")
 	refused("edge-2", file, "refuses", "used up")
 
@@ -209,7 +212,9 @@ func TestJoinTokens(t *testing.T) {
 	c.ctl("token", "revoke", id).expect(t, 2, "there is no such token")
 	c.control.stop(t)
 	c.restartControl()
-	second := launch(t, command{name: "edge-2", program: programs.pyserve, args: c.nodeArgs("edge-2", filepath.Join(t.TempDir(), "edge-2"), c.joinToken())})
+	second := launch(t, command{
+		name: "edge-2", program: programs.pyserve, args: c.nodeArgs("edge-2", filepath.Join(t.TempDir(), "edge-2"), c.joinToken()),
+	})
 	c.connected("edge-2")
 	n.stop(t)
 	second.stop(t)

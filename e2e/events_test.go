@@ -41,7 +41,9 @@ func events(t *testing.T, text string) (all []clusterEvent) {
 func TestEvents(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
-	follow := launch(t, command{name: "events -f", program: programs.pyservectl, args: []string{"--context", c.admin(), "events", "-f", "-o", "json"}, dir: c.dir})
+	follow := launch(t, command{
+		name: "events -f", program: programs.pyservectl, args: []string{"--context", c.admin(), "events", "-f", "-o", "json"}, dir: c.dir,
+	})
 	expectEvent := func(kind, subject, message string) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("events contain %s %s", kind, subject), func() string {
@@ -61,7 +63,9 @@ func TestEvents(t *testing.T) {
 	backend, closeBackend := hold(t) // the health check only connects
 	listen := freePort(t)
 	probed := func(path string, listen int) string {
-		return fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: %d\n  reverse_proxy:\n    - {path: %s, host: 127.0.0.1, port: %d, health_check: {interval: 1s, unhealthy_threshold: 1, healthy_threshold: 1}}\n", listen, path, port(backend))
+		return fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: %d\n  reverse_proxy:\n"+
+			"    - {path: %s, host: 127.0.0.1, port: %d, health_check: {interval: 1s, unhealthy_threshold: 1, "+
+			"healthy_threshold: 1}}\n", listen, path, port(backend))
 	}
 	c.apply(probed("/one", listen), "--message", "the first").must(t, 0)
 	expectEvent("revision-applied", "revision 1", "by admin: the first")
@@ -176,8 +180,12 @@ func TestEventsContinueAfterASilentlyLostConnection(t *testing.T) {
 	}
 	// pyservectl must not learn the control node's direct address from its context.
 	file := c.write("balanced.yaml", strings.ReplaceAll(string(context), c.control.listen, b.address))
-	follow := launch(t, command{name: "events -f", program: programs.pyservectl, args: []string{"--context", file, "events", "-f", "-o", "json"}, dir: c.dir})
-	watch := launch(t, command{name: "status -w", program: programs.pyservectl, args: []string{"--context", file, "status", "-w", "-o", "json"}, dir: c.dir})
+	follow := launch(t, command{
+		name: "events -f", program: programs.pyservectl, args: []string{"--context", file, "events", "-f", "-o", "json"}, dir: c.dir,
+	})
+	watch := launch(t, command{
+		name: "status -w", program: programs.pyservectl, args: []string{"--context", file, "status", "-w", "-o", "json"}, dir: c.dir,
+	})
 	shows := func(p *process, text string) {
 		t.Helper()
 		eventually(t, p.name+" shows "+text, func() string {

@@ -37,13 +37,19 @@ func TestPyServeDocExamples(t *testing.T) {
 
 	type below struct{ backend, forwarded string }
 	all := map[string]map[string]below{ // by file and path: the example's backend and the path it receives
-		"overview.yaml":  {"/api/users?x=1": {"localhost:3000", "/users?x=1"}, "/ws/chat": {"localhost:8080", "/chat"}, "/socket.io": {"example.com:443", "/"}},
+		"overview.yaml": {
+			"/api/users?x=1": {"localhost:3000", "/users?x=1"}, "/ws/chat": {"localhost:8080", "/chat"},
+			"/socket.io": {"example.com:443", "/"},
+		},
 		"http.yaml":      {"/api/": {"api.internal:8000", "/"}, "/api/a/b": {"api.internal:8000", "/a/b"}},
 		"websocket.yaml": {"/ws/room": {"ws.example.com:8080", "/room"}},
 		"ssl.yaml":       {"/secure/x": {"secure.example.com:443", "/x"}},
-		"gateway.yaml":   {"/auth/login": {"auth.internal:3000", "/login"}, "/api/v1/x": {"api.internal:8000", "/x"}, "/api/v2/x": {"api.internal:8001", "/x"}},
-		"chat.yaml":      {"/ws/chat/a": {"chat.internal:8080", "/a"}, "/ws/notifications/b": {"notifications.internal:8081", "/b"}},
-		"mixed.yaml":     {"/api/x": {"api.example.com:443", "/x"}, "/realtime/x": {"ws.example.com:443", "/x"}},
+		"gateway.yaml": {
+			"/auth/login": {"auth.internal:3000", "/login"}, "/api/v1/x": {"api.internal:8000", "/x"},
+			"/api/v2/x": {"api.internal:8001", "/x"},
+		},
+		"chat.yaml":  {"/ws/chat/a": {"chat.internal:8080", "/a"}, "/ws/notifications/b": {"notifications.internal:8081", "/b"}},
+		"mixed.yaml": {"/api/x": {"api.example.com:443", "/x"}, "/realtime/x": {"ws.example.com:443", "/x"}},
 	}
 	files, err := filepath.Glob(filepath.Join(examples, "*.yaml"))
 	if err != nil || len(files) != len(all) {

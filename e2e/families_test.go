@@ -27,7 +27,9 @@ func TestDefaultHostIsBothFamilies(t *testing.T) {
 			t.Fatal(err)
 		}
 		admin := local(freePort(t))
-		launch(t, command{name: "alone", program: programs.pyserve, args: []string{"node", "--config", file, "--admin", admin}, dir: t.TempDir()})
+		launch(t, command{
+			name: "alone", program: programs.pyserve, args: []string{"node", "--config", file, "--admin", admin}, dir: t.TempDir(),
+		})
 		eventually(t, "the node is ready", func() string {
 			if probe(admin, "/readyz") == 200 {
 				return ""

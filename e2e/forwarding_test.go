@@ -155,10 +155,12 @@ func checkForwardedHeaders(t *testing.T, client *http.Client, url, listen string
 }
 
 func checkSpoofing(t *testing.T, client *http.Client, url string) {
-	s := get(t, client, url+"/api/x", "X-Forwarded-For", "203.0.113.9", "X-Forwarded-Proto", "https", "X-Forwarded-Host", "bank.example.com",
+	s := get(t, client, url+"/api/x", "X-Forwarded-For", "203.0.113.9",
+		"X-Forwarded-Proto", "https", "X-Forwarded-Host", "bank.example.com",
 		"X-Real-IP", "203.0.113.9", "X-Request-ID", "mine").received(t)
 	for name, value := range map[string]string{
-		"X-Forwarded-For": "203.0.113.9", "X-Forwarded-Proto": "https", "X-Forwarded-Host": "bank.example.com", "X-Real-Ip": "203.0.113.9", "X-Request-Id": "mine",
+		"X-Forwarded-For": "203.0.113.9", "X-Forwarded-Proto": "https", "X-Forwarded-Host": "bank.example.com",
+		"X-Real-Ip": "203.0.113.9", "X-Request-Id": "mine",
 	} {
 		if got := strings.Join(s.Header[name], ", "); strings.Contains(got, value) || got == "" {
 			t.Errorf("%s: the client's value was kept in %q", name, got)

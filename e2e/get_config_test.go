@@ -47,7 +47,8 @@ ssl:
 	}
 	// Even without the files, the config equals the active one. A warning names the stored copies in use.
 	c.ctl("diff", file).expect(t, 0, "no difference from revision 1")
-	r := c.ctl("apply", file).expect(t, 0, "unchanged: revision 1", file+":12: ssl.key_file: warning: \"./key.pem\" was not found: the control node uses its stored copy")
+	r := c.ctl("apply", file).expect(t, 0, "unchanged: revision 1",
+		file+":12: ssl.key_file: warning: \"./key.pem\" was not found: the control node uses its stored copy")
 	if strings.Contains(r.stdout+r.stderr, "PRIVATE KEY") {
 		t.Error("apply prints a private key")
 	}

@@ -47,7 +47,9 @@ func (c *cluster) gossipShows(what string, check func(gossipKey) bool) (k gossip
 func (c *cluster) allAlive(names ...string) {
 	c.t.Helper()
 	c.statusShows("all nodes alive in gossip", func(s status) bool {
-		return !slices.ContainsFunc(names, func(name string) bool { return s.row(name).Gossip != "alive" || s.row(name).State == "disconnected" })
+		return !slices.ContainsFunc(names, func(name string) bool {
+			return s.row(name).Gossip != "alive" || s.row(name).State == "disconnected"
+		})
 	})
 }
 
@@ -72,7 +74,8 @@ func TestGossipKeyRotation(t *testing.T) {
 	c.node("n3").stop(t)
 	r := c.ctl("gossip", "rotate").must(t, 0, "gossip is encrypted with key", "n3")
 	after, fresh := c.gossipKey(), keysOf(t, c.control)
-	if after.Stage != "settled" || after.Key == before.Key || !slices.Equal(after.Away, []string{"n3"}) || len(fresh) != 1 || fresh[0] == old[0] {
+	if after.Stage != "settled" || after.Key == before.Key || !slices.Equal(after.Away, []string{"n3"}) ||
+		len(fresh) != 1 || fresh[0] == old[0] {
 		t.Errorf("%+v after %+v; %d keys in control's file", after, before, len(fresh))
 	}
 	c.ctl("gossip", "rotate", "--cancel").expect(t, 2, "there is no unused new gossip key")
@@ -87,7 +90,8 @@ func TestGossipKeyRotation(t *testing.T) {
 	if again := c.gossipKey(); again.Key != after.Key || again.Stage != "settled" {
 		t.Errorf("after a restart: %+v", again)
 	}
-	audit := c.ctl("audit").must(t, 0, "new key "+after.Key+" is distributed", "key "+after.Key+" is in use", "key "+before.Key+" is removed", "is intact")
+	audit := c.ctl("audit").must(t, 0, "new key "+after.Key+" is distributed", "key "+after.Key+" is in use",
+		"key "+before.Key+" is removed", "is intact")
 	// Search the output of the commands and every log for the keys in base64, hexadecimal and binary form.
 	texts := map[string]string{"rotate": r.stdout + r.stderr, "audit": audit.stdout, "control": c.control.stderr.String()}
 	for _, n := range c.nodes {
@@ -103,7 +107,8 @@ func TestGossipKeyRotation(t *testing.T) {
 	for where, text := range texts {
 		for _, key := range []string{old[0], fresh[0]} {
 			raw, err := base64.StdEncoding.DecodeString(key)
-			if err != nil || strings.Contains(text, key) || strings.Contains(text, string(raw)) || strings.Contains(text, fmt.Sprintf("%x", raw)) {
+			if err != nil || strings.Contains(text, key) || strings.Contains(text, string(raw)) ||
+				strings.Contains(text, fmt.Sprintf("%x", raw)) {
 				t.Errorf("%s contains a key, or %v", where, err)
 			}
 		}

@@ -13,8 +13,10 @@ import (
 // interopCases are gRPC's own tests that need no credentials
 // (https://github.com/grpc/grpc/blob/master/doc/interop-test-descriptions.md).
 var interopCases = []string{
-	"empty_unary", "large_unary", "client_streaming", "server_streaming", "ping_pong", "empty_stream", "timeout_on_sleeping_server", "cancel_after_begin",
-	"cancel_after_first_response", "custom_metadata", "status_code_and_message", "special_status_message", "unimplemented_method", "unimplemented_service",
+	"empty_unary", "large_unary", "client_streaming", "server_streaming", "ping_pong", "empty_stream",
+	"timeout_on_sleeping_server", "cancel_after_begin",
+	"cancel_after_first_response", "custom_metadata", "status_code_and_message", "special_status_message",
+	"unimplemented_method", "unimplemented_service",
 }
 
 // TestGRPCInterop runs the gRPC interoperability tests through three nodes.
@@ -38,7 +40,9 @@ func TestGRPCInterop(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := runToEnd(t, command{name: name, program: client, args: []string{"--server_host", host, "--server_port", at, "--test_case", name}, dir: c.dir}, "")
+		r := runToEnd(t, command{
+			name: name, program: client, args: []string{"--server_host", host, "--server_port", at, "--test_case", name}, dir: c.dir,
+		}, "")
 		if r.code != 0 {
 			t.Errorf("%s: exit code %d\n%s", name, r.code, strings.TrimSpace(r.stderr))
 		}

@@ -34,7 +34,8 @@ func startBrowser(t *testing.T) *browser {
 	program := testenv.Tool(t, "chromium")
 	dir := t.TempDir()
 	args := []string{
-		"--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync",
+		"--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
+		"--disable-component-update", "--disable-sync",
 		"--remote-debugging-port=0", "--user-data-dir=" + filepath.Join(dir, "profile"),
 	}
 	if os.Geteuid() == 0 {
@@ -121,7 +122,8 @@ func (b *browser) collect(event string, params json.RawMessage) {
 	if event == "" || json.Unmarshal(params, &m) != nil {
 		return
 	}
-	if event == "Runtime.exceptionThrown" || event == "Runtime.consoleAPICalled" && m.Type == "error" || event == "Log.entryAdded" && m.Entry.Level == "error" {
+	if event == "Runtime.exceptionThrown" || event == "Runtime.consoleAPICalled" && m.Type == "error" ||
+		event == "Log.entryAdded" && m.Entry.Level == "error" {
 		b.errors = append(b.errors, string(params))
 	}
 }

@@ -109,7 +109,8 @@ func (c *cluster) arguments(d *daemon) []string {
 // start starts or restarts a daemon without waiting for it.
 func (c *cluster) start(d *daemon) {
 	c.t.Helper()
-	d.process = launch(c.t, command{name: d.name, program: cmp.Or(d.program, programs.pyserve), args: c.arguments(d), dir: c.dir, env: d.env})
+	d.process = launch(c.t,
+		command{name: d.name, program: cmp.Or(d.program, programs.pyserve), args: c.arguments(d), dir: c.dir, env: d.env})
 }
 
 // up waits until the daemon has started or exited, and reports whether it is running.
@@ -164,7 +165,8 @@ func (c *cluster) ctl(args ...string) result {
 func (c *cluster) ctlReading(stdin string, args ...string) result {
 	c.t.Helper()
 	return runToEnd(c.t, command{
-		name: "pyservectl", program: cmp.Or(c.version.pyservectl, programs.pyservectl), args: append([]string{"--context", c.admin()}, args...), dir: c.dir,
+		name: "pyservectl", program: cmp.Or(c.version.pyservectl, programs.pyservectl),
+		args: append([]string{"--context", c.admin()}, args...), dir: c.dir,
 	}, stdin)
 }
 

@@ -98,7 +98,8 @@ func TestThreeOfFiveNodesProbeABackend(t *testing.T) {
 	address := local(bell.port())
 	for _, n := range c.nodes {
 		eventually(t, n.name+" follows the majority", func() string {
-			if w := c.why(n.name, address); w.State != "healthy" || w.DecidedBy != "majority" || w.Members != 5 || len(w.Probers) != 3 || w.counted("healthy") < 2 {
+			if w := c.why(n.name, address); w.State != "healthy" || w.DecidedBy != "majority" ||
+				w.Members != 5 || len(w.Probers) != 3 || w.counted("healthy") < 2 {
 				return fmt.Sprintf("%+v", w)
 			}
 			return ""
@@ -109,7 +110,8 @@ func TestThreeOfFiveNodesProbeABackend(t *testing.T) {
 	bell.listener.Close()
 	for _, n := range c.nodes {
 		eventually(t, n.name+" learns that the backend is unhealthy", func() string {
-			if w := c.why(n.name, address); w.State != "unhealthy" || w.DecidedBy != "majority" || w.counted("unhealthy") < 2 || w.Reason != "connection refused" {
+			if w := c.why(n.name, address); w.State != "unhealthy" || w.DecidedBy != "majority" ||
+				w.counted("unhealthy") < 2 || w.Reason != "connection refused" {
 				return fmt.Sprintf("%+v", w)
 			}
 			return ""
@@ -126,7 +128,8 @@ func TestThreeOfFiveNodesProbeABackend(t *testing.T) {
 		}
 	}
 	c.backendShows(address, "unhealthy")
-	c.ctl("why", address).expect(t, 0, "backend", address, "state", "unhealthy: connection refused", "decided", "by the majority", "probers", "PROBER", "COUNTED")
+	c.ctl("why", address).expect(t, 0, "backend", address, "state", "unhealthy: connection refused",
+		"decided", "by the majority", "probers", "PROBER", "COUNTED")
 	c.ctl("why", "127.0.0.1:1").expect(t, 1, "no route with the backend 127.0.0.1:1")
 	c.ctl("why", "nonsense").expect(t, 1, "no node has a record of request", "HOST:PORT")
 }
@@ -158,7 +161,8 @@ func threeProbe(t *testing.T, c *cluster, bell *doorbell) {
 		case len(grown) > 3:
 			restart()
 		case enough == 3:
-			t.Logf("%.1f probes a second at a backend that is probed every 500ms, by %d nodes", float64(bell.rung.Load()-rung)/time.Since(begin).Seconds(), len(grown))
+			t.Logf("%.1f probes a second at a backend that is probed every 500ms, by %d nodes",
+				float64(bell.rung.Load()-rung)/time.Since(begin).Seconds(), len(grown))
 			return ""
 		}
 		return fmt.Sprint(grown)

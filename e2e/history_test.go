@@ -59,7 +59,8 @@ func TestHistoryAndRollback(t *testing.T) {
 
 	c.ctl("rollback", "--dry-run").expect(t, 0, "+ route /one created", "- route /two removed", "dry run: 2 nodes could serve it")
 	c.ctl("rollback", "1", "--expect-revision", "1").expect(t, 1, "revision 2 is active, not 1 as expected")
-	c.ctl("rollback").must(t, 0, "+ route /one created", "- route /two removed", "node n1: serving", "node n2: serving", "applied: revision 3", "served by 2 nodes")
+	c.ctl("rollback").must(t, 0, "+ route /one created", "- route /two removed", "node n1: serving",
+		"node n2: serving", "applied: revision 3", "served by 2 nodes")
 	serves("/one", "/two")
 	if s := c.status(); s.Revision != 3 || s.Digest != original.Digest || !s.Converged {
 		t.Errorf("after the rollback the status is %+v, want digest %s", s, original.Digest)
@@ -85,7 +86,8 @@ func TestHistoryAndRollback(t *testing.T) {
 	checkKeys(t, "a revision", first(t, whole["revisions"]), "revision", "digest", "parent", "author", "message", "created", "active")
 	var rows []string
 	for _, r := range c.history() {
-		rows = append(rows, fmt.Sprintf("%d after %d, %s, %s, %t, as the first %t", r.Revision, r.Parent, r.Author, r.Message, r.Active, r.Digest == original.Digest))
+		rows = append(rows, fmt.Sprintf("%d after %d, %s, %s, %t, as the first %t",
+			r.Revision, r.Parent, r.Author, r.Message, r.Active, r.Digest == original.Digest))
 		if created, err := time.Parse(time.RFC3339, r.Created); err != nil || time.Since(created) > time.Hour {
 			t.Errorf("revision %d was created at %q", r.Revision, r.Created)
 		}

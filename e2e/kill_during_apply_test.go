@@ -53,7 +53,8 @@ func after(random *rand.Rand, most time.Duration) {
 type generations struct{ port int }
 
 func (g generations) document(i int) string {
-	return route("/keep", g.port) + fmt.Sprintf("    - {path: /a%[1]d, host: 127.0.0.1, port: %[2]d}\n    - {path: /b%[1]d, host: 127.0.0.1, port: %[2]d}\n", i, g.port)
+	return route("/keep", g.port) + fmt.Sprintf("    - {path: /a%[1]d, host: 127.0.0.1, port: %[2]d}\n"+
+		"    - {path: /b%[1]d, host: 127.0.0.1, port: %[2]d}\n", i, g.port)
 }
 
 // served checks that a node serves all of config i and no route of config other.

@@ -47,7 +47,8 @@ func TestGetWatch(t *testing.T) {
 	c := newCluster(t, "n1")
 	c.mustApply("server:\n  reverse_proxy: [{path: /a, respond: {body: a}}]\n")
 	follow := launch(t, command{
-		name: "get -w", program: programs.pyservectl, args: []string{"--context", c.admin(), "get", "routes", "-w", "-o", "name"}, dir: c.dir,
+		name: "get -w", program: programs.pyservectl,
+		args: []string{"--context", c.admin(), "get", "routes", "-w", "-o", "name"}, dir: c.dir,
 	})
 	shows := func(want string) {
 		t.Helper()

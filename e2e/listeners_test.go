@@ -48,7 +48,8 @@ ssl: {enabled: true, cert_file: cert.pem, key_file: key.pem}
 			if r := get(t, client, "https://"+n.listen+"/"); r.status != 200 || r.body != "public" {
 				t.Errorf("%s: %d %q", n.name, r.status, r.body)
 			}
-			if r := get(t, client, "http://"+further[n.name][0]+"/a?b=c"); r.status != 308 || r.header.Get("Location") != "https://127.0.0.1/a?b=c" {
+			if r := get(t, client, "http://"+further[n.name][0]+"/a?b=c"); r.status != 308 ||
+				r.header.Get("Location") != "https://127.0.0.1/a?b=c" {
 				t.Errorf("%s: %d, Location %s", n.name, r.status, r.header.Get("Location"))
 			}
 		}
@@ -57,10 +58,12 @@ ssl: {enabled: true, cert_file: cert.pem, key_file: key.pem}
 
 	taken, release := hold(t)
 	_, port, _ := strings.Cut(taken, ":")
-	c.apply(document("{name: other, host: 127.0.0.1, port: "+port+"}")).must(t, 1, "server.listeners", "cannot listen on "+taken, "nothing was changed")
+	c.apply(document("{name: other, host: 127.0.0.1, port: "+port+"}")).
+		must(t, 1, "server.listeners", "cannot listen on "+taken, "nothing was changed")
 	release()
 
-	c.mustApply(strings.Replace(document("{name: internal, port: 8081}"), "ssl:", "    - {path: /, respond: {status: 200, body: internal}, listeners: [internal]}\nssl:", 1))
+	c.mustApply(strings.Replace(document("{name: internal, port: 8081}"), "ssl:",
+		"    - {path: /, respond: {status: 200, body: internal}, listeners: [internal]}\nssl:", 1))
 	public()
 	for name, addresses := range further {
 		if r := get(t, client, "http://"+addresses[1]+"/"); r.body != "internal" {

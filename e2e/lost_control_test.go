@@ -26,7 +26,8 @@ func TestNodeJoinsAControlThatLostItsData(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.restartControl()
-	n.logs(t, "this control node belongs to another cluster, or has lost its data and created a new one; to join it, start the node with its join token")
+	n.logs(t, "this control node belongs to another cluster, or has lost its data and created a new one; to join it, "+
+		"start the node with its join token")
 	serves()
 
 	n.stop(t)

@@ -32,7 +32,8 @@ func TestControlsThatAllMovedAreFoundAgain(t *testing.T) {
 	}
 	ready("control")
 	for _, name := range controls[1:] {
-		running = append(running, l.pyserve("control", name, "--join", first, "--token-file", filepath.Join(l.dir, "control", "control-token")))
+		running = append(running,
+			l.pyserve("control", name, "--join", first, "--token-file", filepath.Join(l.dir, "control", "control-token")))
 		ready(name)
 	}
 	l.pyserve("node", "n1", "--control", first, "--token-file", filepath.Join(l.dir, "control", "join-token"))

@@ -21,7 +21,8 @@ func TestNodeWithAMappedGossipPortIsAlive(t *testing.T) {
 		add chain ip mapped direct { type filter hook prerouting priority -150; }
 		add rule ip mapped direct iifname eth0 tcp dport 7946 drop
 		add rule ip mapped direct iifname eth0 udp dport 7946 drop`)
-	l.pyserve("node", "n1", "--control", l.machines["control"].address+":7400", "--token-file", filepath.Join(l.dir, "control", "join-token"),
+	l.pyserve("node", "n1", "--control", l.machines["control"].address+":7400",
+		"--token-file", filepath.Join(l.dir, "control", "join-token"),
 		"--advertise-gossip", node.address+":17946")
 	l.shows("n1 is alive in gossip", func(s status) bool { return len(s.Nodes) == 1 && s.Nodes[0].Gossip == "alive" })
 	// An unreachable member is declared dead within five seconds.

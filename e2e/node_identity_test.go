@@ -130,11 +130,14 @@ func expire(t *testing.T, c *cluster, n *daemon, ago time.Duration) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: n.name}}, pair.PrivateKey)
+	request, err := x509.CreateCertificateRequest(rand.Reader,
+		&x509.CertificateRequest{Subject: pkix.Name{CommonName: n.name}}, pair.PrivateKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	authority, err := identity.Open(identity.Options{Dir: c.control.dataDir, MustExist: true, Now: func() time.Time { return time.Now().Add(-ago) }})
+	authority, err := identity.Open(identity.Options{Dir: c.control.dataDir, MustExist: true, Now: func() time.Time {
+		return time.Now().Add(-ago)
+	}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -60,7 +60,8 @@ func TestOperatorCommands(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.ctlReading(string(text), "apply", "-", "--expect-revision", "1").must(t, 0, "- route /one removed", "+ route /two created", "applied: revision 2")
+		c.ctlReading(string(text), "apply", "-", "--expect-revision", "1").
+			must(t, 0, "- route /one removed", "+ route /two created", "applied: revision 2")
 		for _, n := range c.nodes {
 			if r := get(t, client, "http://"+n.listen+"/one/x"); r.status != http.StatusNotFound {
 				t.Errorf("%s: a removed route returns %d", n.name, r.status)
@@ -140,7 +141,8 @@ func TestOperatorCommands(t *testing.T) {
 		c.ctl("--help").expect(t, 0, "Examples:", "apply")
 		runToEnd(t, command{name: "pyserve", program: programs.pyserve, args: []string{"version"}}, "").expect(t, 0, "pyserve ")
 		runToEnd(t, command{name: "pyserve", program: programs.pyserve, args: []string{"completion", "zsh"}}, "").expect(t, 0, "pyserve")
-		runToEnd(t, command{name: "pyserve", program: programs.pyserve, args: []string{"node", "--help"}}, "").expect(t, 0, "Examples:", "--token-file")
+		runToEnd(t, command{name: "pyserve", program: programs.pyserve, args: []string{"node", "--help"}}, "").
+			expect(t, 0, "Examples:", "--token-file")
 	})
 }
 
@@ -206,7 +208,9 @@ func next(lines *bufio.Scanner, event string) string {
 }
 
 func checkWatch(t *testing.T, c *cluster, document string) {
-	p := launch(t, command{name: "status -w", program: programs.pyservectl, args: []string{"--context", c.admin(), "status", "-w"}, dir: c.dir})
+	p := launch(t, command{
+		name: "status -w", program: programs.pyservectl, args: []string{"--context", c.admin(), "status", "-w"}, dir: c.dir,
+	})
 	// The exit code depends on the last status, which arrives shortly after apply has returned.
 	shows := func(revision string) {
 		t.Helper()

@@ -89,7 +89,8 @@ func (l *lab) filter(name, rule string) {
 	l.t.Helper()
 	namespace := l.machines[name].namespace
 	l.must("ip", "netns", "exec", namespace, "nft", fmt.Sprintf(
-		"add table inet cut; add chain inet cut in { type filter hook input priority 0; }; add rule inet cut in iifname eth0 %s drop", rule))
+		"add table inet cut; add chain inet cut in { type filter hook input priority 0; }; "+
+			"add rule inet cut in iifname eth0 %s drop", rule))
 }
 
 func (l *lab) heal(name string) {
@@ -219,7 +220,8 @@ func (l *lab) fleetOfFive() (nodes []string) {
 	l.start("b1", "control", self, []string{backendNameVariable + "=b1", backendAddressVariable + "=" + l.backend()})
 	for i := range 5 {
 		name := fmt.Sprintf("n%d", i+1)
-		l.pyserve("node", name, "--control", l.machines["control"].address+":7400", "--token-file", filepath.Join(l.dir, "control", "join-token"))
+		l.pyserve("node", name, "--control", l.machines["control"].address+":7400",
+			"--token-file", filepath.Join(l.dir, "control", "join-token"))
 		nodes = append(nodes, name)
 	}
 	l.shows("five nodes are connected", func(s status) bool { return len(s.Nodes) == 5 && s.Nodes[0].State != "" })
@@ -298,7 +300,8 @@ func TestPartitionedNodeCatchesUp(t *testing.T) {
 	l.shows("n5 has reconnected", func(s status) bool { return s.row("n5").State != "disconnected" })
 	back := time.Now()
 	l.shows("n5 reports the new revision", func(s status) bool { return s.row("n5").Revision == 2 && s.Converged })
-	t.Logf("n5 reconnected %.1f s after the end of the partition, and served the new revision %.2f s later", back.Sub(healed).Seconds(), time.Since(back).Seconds())
+	t.Logf("n5 reconnected %.1f s after the end of the partition, and served the new revision %.2f s later",
+		back.Sub(healed).Seconds(), time.Since(back).Seconds())
 	eventually(t, "n5 serves the new revision", func() string { return l.served("n5", "/b") })
 	l.shows("n5 is alive in gossip", func(s status) bool { return s.row("n5").Gossip == "alive" })
 }

@@ -45,7 +45,8 @@ func TestProxyVariablesAreIgnored(t *testing.T) {
 	c.connected("n1")
 
 	second := &daemon{
-		name: "second", kind: "control", dataDir: c.dir + "/second", listen: local(freePort(t)), admin: local(freePort(t)), gossip: local(freePort(t)),
+		name: "second", kind: "control", dataDir: c.dir + "/second", listen: local(freePort(t)),
+		admin: local(freePort(t)), gossip: local(freePort(t)),
 		raft: local(freePort(t)), flags: []string{"--join", control, "--token-file", c.controlToken()}, env: env,
 	}
 	c.start(second)
@@ -59,7 +60,9 @@ func TestProxyVariablesAreIgnored(t *testing.T) {
 		t.Fatal(err)
 	}
 	file := c.write("context.yaml", strings.ReplaceAll(string(context), c.control.listen, control))
-	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"--context", file, "get", "nodes"}, dir: c.dir, env: env}, "").must(t, 0)
+	runToEnd(t, command{
+		name: "pyservectl", program: programs.pyservectl, args: []string{"--context", file, "get", "nodes"}, dir: c.dir, env: env,
+	}, "").must(t, 0)
 	if n := used.Load(); n > 0 {
 		t.Errorf("the parts connected to the proxy %d times", n)
 	}

@@ -69,7 +69,9 @@ func TestClusterRateLimitAppliesAcrossNodes(t *testing.T) {
 	if n := passed("all", 4, c.nodes...); n < 4*30 || n > 4*140 {
 		t.Errorf("%d requests pass, want 60 to 100 for each of 4 clients", n)
 	}
-	for _, series := range []string{`pyserve_rate_limit_shared_requests_total{by="owner",route="/"}`, `pyserve_rate_limit_lent_requests_total{route="/"}`} {
+	for _, series := range []string{
+		`pyserve_rate_limit_shared_requests_total{by="owner",route="/"}`, `pyserve_rate_limit_lent_requests_total{route="/"}`,
+	} {
 		eventually(t, series, func() string {
 			for _, n := range c.nodes {
 				for line := range strings.Lines(metrics(n)) {

@@ -46,7 +46,8 @@ func TestReleaseKeyRotation(t *testing.T) {
 		c.start(leader)
 		c.controlsShow("c2", "c3", "control")
 		eventually(t, "the rotation is complete", func() string {
-			return c.ctl(append([]string{"release", "rotate"}, everywhere...)...).problem(0, []string{"revisions are signed with key", "away"})
+			return c.ctl(append([]string{"release", "rotate"}, everywhere...)...).
+				problem(0, []string{"revisions are signed with key", "away"})
 		})
 		key := keyFile(c1)
 		for _, d := range controls {
@@ -144,7 +145,10 @@ func TestCommandsAfterATheft(t *testing.T) {
 			t.Errorf("the stolen %s is still in use", name)
 		}
 	}
-	thief := command{name: "thief", program: programs.pyservectl, dir: c.dir, args: []string{"--context", filepath.Join(stolen, "admin.yaml"), "--control", c1.listen, "status"}}
+	thief := command{
+		name: "thief", program: programs.pyservectl, dir: c.dir,
+		args: []string{"--context", filepath.Join(stolen, "admin.yaml"), "--control", c1.listen, "status"},
+	}
 	runToEnd(t, thief, "").expect(t, 2)
 	c.converged()
 }

@@ -33,7 +33,8 @@ func TestReleasedData(t *testing.T) {
 	}
 	b := newBackend(t, "b")
 	for i := range 70 { // more than one snapshot
-		c.ctl("apply", c.write("next.yaml", route(fmt.Sprintf("/new%d", i), b.port)), "--message", "by the new version", "--detach").must(t, 0)
+		c.ctl("apply", c.write("next.yaml", route(fmt.Sprintf("/new%d", i), b.port)),
+			"--message", "by the new version", "--detach").must(t, 0)
 	}
 	token := strings.Split(c.ctl("token", "create").must(t, 0).stdout, ".")[1]
 	c.control.kill()

@@ -276,8 +276,9 @@ func TestReplaceWithTLS(t *testing.T) {
 	authority := certtest.New(t)
 	pair := authority.Issue(t, "127.0.0.1")
 	r := startAlone(t, map[string]string{
-		"config.yaml": strings.Replace(route("/", b.port), "server:\n", "server:\n  http3: true\n", 1) + "ssl:\n  enabled: true\n  cert_file: ./cert.pem\n  key_file: ./key.pem\n",
-		"cert.pem":    string(pair.ChainPEM), "key.pem": string(pair.KeyPEM),
+		"config.yaml": strings.Replace(route("/", b.port), "server:\n", "server:\n  http3: true\n", 1) +
+			"ssl:\n  enabled: true\n  cert_file: ./cert.pem\n  key_file: ./key.pem\n",
+		"cert.pem": string(pair.ChainPEM), "key.pem": string(pair.KeyPEM),
 	})
 	trust := &tls.Config{RootCAs: authority.Pool()}
 	socket := dialWebSocket(t, "wss://"+r.listen+"/ws", trust)
@@ -315,7 +316,10 @@ func TestFailedReplacement(t *testing.T) {
 	}
 	failures := 0
 	for _, test := range []struct{ name, program, document, reason string }{
-		{"a program that fails", script("echo some lines >&2; echo 'no such library' >&2; exit 3"), document, "exit status 3: no such library"},
+		{
+			"a program that fails", script("echo some lines >&2; echo 'no such library' >&2; exit 3"),
+			document, "exit status 3: no such library",
+		},
 		{"a program that is killed", script("kill -9 $$"), document, "signal: killed: no output"},
 		{"a program that does nothing", script("exec sleep 100"), document, "no message within 10s"},
 		{"a program of another kind", script("echo hello >&3; exec sleep 100"), document, "unexpected first message"},
@@ -354,7 +358,8 @@ func TestReplaceWithoutTheRoute(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
 	document := route("/kept", b.port)
-	r := startAlone(t, map[string]string{"config.yaml": document + fmt.Sprintf("    - {path: /removed, host: 127.0.0.1, port: %d}\n", b.port)})
+	r := startAlone(t,
+		map[string]string{"config.yaml": document + fmt.Sprintf("    - {path: /removed, host: 127.0.0.1, port: %d}\n", b.port)})
 	kept, removed := dialWebSocket(t, "ws://"+r.listen+"/kept/ws", nil), dialWebSocket(t, "ws://"+r.listen+"/removed/ws", nil)
 	r.write(t, "config.yaml", document)
 	r.replace(t)
@@ -453,7 +458,9 @@ func TestReplaceKeepsSystemdSockets(t *testing.T) {
 func TestReplaceWithUnhealthyBackend(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
-	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
+	broken := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}))
 	t.Cleanup(broken.Close)
 	r := startAlone(t, map[string]string{"config.yaml": fmt.Sprintf(`server:
   host: 127.0.0.1

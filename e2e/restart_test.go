@@ -62,7 +62,8 @@ server:
 	if got := s.row("n3"); got.State != "disconnected" || got.Note != "not connected since this control node started" || s.Converged {
 		t.Errorf("the dead node: %+v, converged: %t", got, s.Converged)
 	}
-	c.apply(document+fmt.Sprintf("    - {path: /new, host: 127.0.0.1, port: %d}\n", b1.port)).must(t, 0, "applied: revision 2", "served by 2 nodes")
+	c.apply(document+fmt.Sprintf("    - {path: /new, host: 127.0.0.1, port: %d}\n", b1.port)).
+		must(t, 0, "applied: revision 2", "served by 2 nodes")
 	for _, n := range []*daemon{n1, n2} {
 		get(t, client, "http://"+n.listen+"/new/x").received(t)
 	}

@@ -68,7 +68,8 @@ func TestSealKeyRotationSurvivesKilledLeaders(t *testing.T) {
 	c.converged()
 	for _, d := range controls {
 		for _, key := range used {
-			if raw, err := base64.StdEncoding.DecodeString(key); err != nil || strings.Contains(d.stderr.String(), key) || strings.Contains(d.stderr.String(), fmt.Sprintf("%x", raw)) {
+			if raw, err := base64.StdEncoding.DecodeString(key); err != nil ||
+				strings.Contains(d.stderr.String(), key) || strings.Contains(d.stderr.String(), fmt.Sprintf("%x", raw)) {
 				t.Errorf("the log of %s has a key, or %v", d.name, err)
 			}
 		}

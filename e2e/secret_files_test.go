@@ -62,7 +62,9 @@ func TestPrivateKeysAreEncryptedOnControl(t *testing.T) {
 	}
 	search("control's log", []byte(c.control.stderr.String()))
 	search("n1's log", []byte(c.node("n1").stderr.String()))
-	for _, args := range [][]string{{"get", "config"}, {"get", "config", "-o", "json"}, {"get", "routes", "-o", "json"}, {"status", "-o", "json"}} {
+	for _, args := range [][]string{
+		{"get", "config"}, {"get", "config", "-o", "json"}, {"get", "routes", "-o", "json"}, {"status", "-o", "json"},
+	} {
 		r := c.ctl(args...)
 		search(strings.Join(args, " "), []byte(r.stdout+r.stderr))
 	}

@@ -150,7 +150,8 @@ func (m *killableBackend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer m.s.serving.Add(-1)
 	id := r.Header.Get(idField)
 	if _, cut := m.s.incomplete.Load(id); cut || id == "" {
-		m.s.violation("backend %s received the request %q, whose head was incomplete: %s %s %v", m.name, id, r.Method, r.RequestURI, r.Header)
+		m.s.violation("backend %s received the request %q, whose head was incomplete: %s %s %v",
+			m.name, id, r.Method, r.RequestURI, r.Header)
 	}
 	switch {
 	case websocket.IsWebSocketUpgrade(r):

@@ -111,7 +111,8 @@ func newSoak(t *testing.T, seed uint64, length time.Duration, secure bool) *soak
 	s.steady = newKillableBackend(s, "steady", nil)
 	// The debug log has a line for every retry, and this process keeps it in memory.
 	s.cluster.addNode("n1", "--log-level", "info")
-	s.cluster.addNode("n2", "--log-level", "info", "--access-log", filepath.Join(s.cluster.dir, "access.log"), "--access-log-format", "json")
+	s.cluster.addNode("n2", "--log-level", "info", "--access-log", filepath.Join(s.cluster.dir, "access.log"),
+		"--access-log-format", "json")
 	for _, n := range s.cluster.nodes {
 		s.cluster.start(n)
 	}

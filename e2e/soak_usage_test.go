@@ -46,7 +46,8 @@ type usage struct {
 }
 
 func (l usage) String() string {
-	return fmt.Sprintf("%d goroutines, %d sockets (to backends: %d idle, %d in use), %d pipes, %d other descriptors, %d tunnels, %d requests, %d permits, %d MiB",
+	return fmt.Sprintf("%d goroutines, %d sockets (to backends: %d idle, %d in use), %d pipes, %d other descriptors, "+
+		"%d tunnels, %d requests, %d permits, %d MiB",
 		l.goroutines, l.sockets, l.kept, l.busy, l.pipes, l.other, l.tunnels, l.inFlight, l.permits, l.memory>>20)
 }
 

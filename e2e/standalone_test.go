@@ -105,7 +105,9 @@ func TestForwardedHeadersOfATrustedProxyAreKept(t *testing.T) {
 	t.Parallel()
 	b := newBackend(t, "b")
 	client := newClient(t, nil, false)
-	a := startStandalone(t, fmt.Sprintf("server:\n  trusted_proxies: [127.0.0.0/8, 10.0.0.0/8]\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: %d}\n", b.port))
+	a := startStandalone(t,
+		fmt.Sprintf("server:\n  trusted_proxies: [127.0.0.0/8, 10.0.0.0/8]\n  reverse_proxy:\n"+
+			"    - {path: /, host: 127.0.0.1, port: %d}\n", b.port))
 	s := get(t, client, "http://"+a.listen+"/x", "X-Forwarded-For", "198.51.100.4, 203.0.113.9, 10.1.2.3", "X-Forwarded-Proto", "https",
 		"X-Forwarded-Host", "shop.example.com", "X-Request-ID", "theirs-1").received(t)
 	for name, want := range map[string]string{

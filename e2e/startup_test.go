@@ -48,7 +48,9 @@ func TestPortsInUse(t *testing.T) {
 	})
 	t.Run("up", func(t *testing.T) {
 		dir := t.TempDir()
-		r := runToEnd(t, command{name: "up", program: programs.pyserve, dir: dir, args: []string{"up", "--port", fmt.Sprint(port(taken))}}, "")
+		r := runToEnd(t, command{
+			name: "up", program: programs.pyserve, dir: dir, args: []string{"up", "--port", fmt.Sprint(port(taken))},
+		}, "")
 		r.expectOneLine(t, "address already in use")
 		if _, err := os.Stat(filepath.Join(dir, "data")); err == nil {
 			t.Error("the data directory was not removed")
@@ -97,8 +99,12 @@ func TestUsageErrors(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{
 		{"nonsense"}, {"node", "--nonsense"}, {"control", "extra"}, {"node", "--log-level", "loud"}, {"control", "--log-format", "xml"},
-		{"node", "--control", "no-port", "--name", "x"}, {"up", "--nodes", "0"}, {"up", "nowhere.yaml"}, {"node", "--config", "nowhere.yaml", "--admin", "127.0.0.1:0"},
-		{"control", "--name", "x", "--data-dir", filepath.Join(t.TempDir(), "d"), "--listen", "nonsense", "--admin", "127.0.0.1:0", "--gossip", "127.0.0.1:0"},
+		{"node", "--control", "no-port", "--name", "x"}, {"up", "--nodes", "0"}, {"up", "nowhere.yaml"},
+		{"node", "--config", "nowhere.yaml", "--admin", "127.0.0.1:0"},
+		{
+			"control", "--name", "x", "--data-dir", filepath.Join(t.TempDir(), "d"),
+			"--listen", "nonsense", "--admin", "127.0.0.1:0", "--gossip", "127.0.0.1:0",
+		},
 	} {
 		t.Run(strings.Join(args, " "), func(t *testing.T) { pyserve(t, nil, args...).expectOneLine(t) })
 	}
@@ -114,8 +120,10 @@ func TestEnvironmentVariablesSetFlags(t *testing.T) {
 	}
 	n := c.addNode("n1")
 	n.process = launch(t, command{name: "n1", program: programs.pyserve, dir: c.dir, args: []string{"node", "--name", "n1"}, env: []string{
-		"PYSERVE_NAME=overridden", "PYSERVE_CONTROL=127.0.0.1:1," + c.control.listen, "PYSERVE_DATA_DIR=" + n.dataDir, "PYSERVE_LISTEN=" + n.listen,
-		"PYSERVE_ADMIN=" + n.admin, "PYSERVE_GOSSIP=" + n.gossip, "PYSERVE_JOIN_TOKEN=" + strings.TrimSpace(string(token)), "PYSERVE_LOG_FORMAT=json",
+		"PYSERVE_NAME=overridden", "PYSERVE_CONTROL=127.0.0.1:1," + c.control.listen,
+		"PYSERVE_DATA_DIR=" + n.dataDir, "PYSERVE_LISTEN=" + n.listen,
+		"PYSERVE_ADMIN=" + n.admin, "PYSERVE_GOSSIP=" + n.gossip,
+		"PYSERVE_JOIN_TOKEN=" + strings.TrimSpace(string(token)), "PYSERVE_LOG_FORMAT=json",
 	}})
 	c.connected("n1")
 	c.mustApply(route("/", newBackend(t, "b").port))
@@ -126,7 +134,9 @@ func TestEnvironmentVariablesSetFlags(t *testing.T) {
 	}
 	pyserve(t, []string{"PYSERVE_LOG_LEVEL=loud"}, "control").expectOneLine(t, "--log-level")
 	pyserve(t, []string{"PYSERVE_NODES=many"}, "up").expectOneLine(t, "PYSERVE_NODES")
-	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, env: []string{"PYSERVE_CONTEXT=" + c.admin()}}, "").
+	runToEnd(t, command{
+		name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, env: []string{"PYSERVE_CONTEXT=" + c.admin()},
+	}, "").
 		expect(t, 0, "converged")
 	// Without a flag or variable pyservectl searches the home directory and then the working directory.
 	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}}, "").expect(t, 2, "no context")
@@ -137,7 +147,8 @@ func TestEnvironmentVariablesSetFlags(t *testing.T) {
 	if err := os.Symlink(c.control.dataDir, filepath.Join(workingDir, "data", "control")); err != nil {
 		t.Fatal(err)
 	}
-	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, dir: workingDir}, "").expect(t, 0, "converged")
+	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, dir: workingDir}, "").
+		expect(t, 0, "converged")
 }
 
 // TestAdminEndpoints checks the health, readiness and metrics of both daemons, and the control node's
@@ -164,7 +175,8 @@ func TestAdminEndpoints(t *testing.T) {
 	if got := metric(t, n.admin, "pyserve_revision"); got != 1 {
 		t.Errorf("the node's metrics show revision %v", got)
 	}
-	if r := get(t, client, "http://"+n.admin+"/metrics"); !strings.Contains(r.body, `route="/api"`) || !strings.Contains(r.body, "go_goroutines") {
+	if r := get(t, client, "http://"+n.admin+"/metrics"); !strings.Contains(r.body, `route="/api"`) ||
+		!strings.Contains(r.body, "go_goroutines") {
 		t.Errorf("the node's metrics:\n%s", r.body)
 	}
 	page := get(t, client, "http://"+c.control.admin+"/")

@@ -28,7 +28,8 @@ func TestNodesServeStatusWithoutControl(t *testing.T) {
 			if err := json.Unmarshal([]byte(r.stdout), &got); err != nil {
 				return fmt.Sprintf("%v: %s", err, r.stderr)
 			}
-			if r.code != 0 || !got.Converged || len(got.Nodes) != 3 || !strings.Contains(got.row(n.name).Note, "not connected to a control node") {
+			if r.code != 0 || !got.Converged || len(got.Nodes) != 3 ||
+				!strings.Contains(got.row(n.name).Note, "not connected to a control node") {
 				return fmt.Sprintf("%+v", got)
 			}
 			return ""
@@ -58,7 +59,8 @@ func TestNodesServeStatusWithoutControl(t *testing.T) {
 		t.Errorf("the error of an apply at a node is %q", refused.stderr)
 	}
 	for _, needsControl := range [][]string{{"get", "config"}, {"explain", "GET", "/shop"}, {"history"}} {
-		if r := c.ctl(append([]string{"--control", n1.gossip}, needsControl...)...); r.code != 2 || !strings.Contains(r.stderr, "this command requires a control node") {
+		if r := c.ctl(append([]string{"--control", n1.gossip}, needsControl...)...); r.code != 2 ||
+			!strings.Contains(r.stderr, "this command requires a control node") {
 			t.Errorf("%v at a node: exit code %d, %q", needsControl, r.code, r.stderr)
 		}
 	}

@@ -15,7 +15,8 @@ func TestStoppedNodeCompletesItsRequests(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")
-	c.mustApply(fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /api, host: 127.0.0.1, port: %[1]d}\n    - {path: /ws, host: 127.0.0.1, port: %[1]d}\n", b.port))
+	c.mustApply(fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /api, host: 127.0.0.1, port: %[1]d}\n"+
+		"    - {path: /ws, host: 127.0.0.1, port: %[1]d}\n", b.port))
 	n1, n2 := c.node("n1"), c.node("n2")
 
 	const inProgress = 50
@@ -90,7 +91,9 @@ func TestControlStopsDuringAWatch(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "n1")
 	c.mustApply(route("/", newBackend(t, "b").port))
-	p := launch(t, command{name: "status -w", program: programs.pyservectl, args: []string{"--context", c.admin(), "status", "-w"}, dir: c.dir})
+	p := launch(t, command{
+		name: "status -w", program: programs.pyservectl, args: []string{"--context", c.admin(), "status", "-w"}, dir: c.dir,
+	})
 	eventually(t, "status -w shows the status", func() string {
 		if !strings.Contains(p.stdout.String(), "converged") {
 			return "not yet"

@@ -147,7 +147,9 @@ func TestRevisionThatCrashesANodeTwiceIsRejected(t *testing.T) {
 	n.stop(t)
 	c.start(n)
 	c.ready(n)
-	c.statusShows("n1 at revision 3", func(s status) bool { return s.Converged && s.row("n1").State == "ready" && s.row("n1").Revision == 3 })
+	c.statusShows("n1 at revision 3", func(s status) bool {
+		return s.Converged && s.row("n1").State == "ready" && s.row("n1").Revision == 3
+	})
 	get(t, client, fmt.Sprintf("http://%s/better/x", n.listen)).received(t)
 }
 

@@ -38,7 +38,8 @@ server:
 				if http2 {
 					want = "HTTP/2.0"
 				}
-				if r.proto != want || s.URI != "/x?q=1" || s.Header.Get("X-Forwarded-Proto") != "https" || s.Header.Get("X-Forwarded-Host") != n.listen {
+				if r.proto != want || s.URI != "/x?q=1" || s.Header.Get("X-Forwarded-Proto") != "https" ||
+					s.Header.Get("X-Forwarded-Host") != n.listen {
 					t.Errorf("HTTP/2 %t: %s, the backend received %+v", http2, r.proto, s)
 				}
 				checkUpload(t, newClient(t, config, http2), "https://"+n.listen+"/sum", 4<<20)
@@ -62,7 +63,9 @@ server:
 			}
 		})
 	}
-	for _, args := range [][]string{{"get", "config"}, {"get", "config", "-o", "json"}, {"get", "routes", "-o", "yaml"}, {"status", "-o", "json"}} {
+	for _, args := range [][]string{
+		{"get", "config"}, {"get", "config", "-o", "json"}, {"get", "routes", "-o", "yaml"}, {"status", "-o", "json"},
+	} {
 		if r := c.ctl(args...); strings.Contains(r.stdout+r.stderr, "PRIVATE KEY") {
 			t.Errorf("%v prints the private key", args)
 		}
@@ -108,7 +111,8 @@ server:
   reverse_proxy:
     - {path: /named, host: 127.0.0.1, port: %[1]d, ssl: true, tls: {ca_file: ./ca.pem, server_name: ledger.example.com}}
     - {path: /wrong-name, host: 127.0.0.1, port: %[1]d, ssl: true, tls: {ca_file: ./ca.pem}, health_check: {type: none}}
-    - {path: /unknown-authority, host: 127.0.0.1, port: %[1]d, ssl: true, tls: {server_name: ledger.example.com}, health_check: {type: none}}
+    - {path: /unknown-authority, host: 127.0.0.1, port: %[1]d, ssl: true, tls: {server_name: ledger.example.com},
+       health_check: {type: none}}
     - {path: /unverified, host: 127.0.0.1, port: %[1]d, ssl: true, tls: {insecure_skip_verify: true}}
     - {path: /system, host: localhost, port: %[2]d, ssl: true}
     - {path: /plain, host: 127.0.0.1, port: %[1]d, health_check: {type: none}}
@@ -126,7 +130,8 @@ server:
 		}
 	}
 	for _, path := range []string{"/wrong-name", "/unknown-authority", "/plain"} {
-		if r := get(t, client, url+path+"/x"); r.status != http.StatusBadGateway && !(path == "/plain" && r.status == http.StatusBadRequest) {
+		if r := get(t, client, url+path+"/x"); r.status != http.StatusBadGateway &&
+			!(path == "/plain" && r.status == http.StatusBadRequest) {
 			t.Errorf("%s: status %d: %s", path, r.status, r.body)
 		}
 	}

@@ -94,7 +94,8 @@ func TestUpRunsACluster(t *testing.T) {
 		t.Errorf("the dashboard: %d", r.status)
 	}
 	// In this directory pyservectl finds the cluster without flags, as the output promises.
-	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, dir: dir}, "").expect(t, 0, "converged", "n1", "n2", "n3")
+	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, dir: dir}, "").
+		expect(t, 0, "converged", "n1", "n2", "n3")
 	u.interrupt(t)
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
 		t.Errorf("remaining files: %v, %v", entries, err)
@@ -171,7 +172,8 @@ func TestUpRefusesForeignDataDirectories(t *testing.T) {
 	if r := get(t, newClient(t, nil, false), "http://"+u.nodes[0]+"/api/x"); r.status != http.StatusOK {
 		t.Errorf("the first up after the second: %d", r.status)
 	}
-	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, dir: shared}, "").expect(t, 0, "converged")
+	runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"status"}, dir: shared}, "").
+		expect(t, 0, "converged")
 	u.interrupt(t)
 }
 

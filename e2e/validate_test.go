@@ -31,7 +31,10 @@ func TestInvalidConfigsAreRejected(t *testing.T) {
 		{"binary", "\x7fELF\x02\x01\x01\x00\x00\xff\xfe", []string{"1: "}},
 		{"not UTF-8", "server:\n  host: \"caf\xe9\"\n", []string{"2: "}},
 		{"not YAML", "server:\n  host: [1,\n  port: }\n", []string{": "}},
-		{"huge", "server:\n  host: 127.0.0.1\n" + strings.Repeat("# a comment that only makes the document larger\n", 220_000), []string{"10 MiB"}},
+		{
+			"huge", "server:\n  host: 127.0.0.1\n" + strings.Repeat("# a comment that only makes the document larger\n", 220_000),
+			[]string{"10 MiB"},
+		},
 		{"duplicate keys", "server:\n  port: 1\n  port: 2\n", []string{"3: server: duplicate key \"port\", first on line 2"}},
 		{"wrong types", "server:\n  port: high\n  reverse_proxy:\n    - {path: /, port: [1]}\n    - 7\n", []string{
 			"2: server.port: ", "4: server.reverse_proxy[0].port: ", "5: server.reverse_proxy[1]: ",
@@ -46,8 +49,10 @@ func TestInvalidConfigsAreRejected(t *testing.T) {
 			"4: ssl.key_file: ", "is not the key of the certificate",
 		}},
 		{"an alias bomb", aliasBomb(), []string{"alias"}},
-		{"values out of range", "server:\n  port: 70000\n  trusted_proxies: [10.0.0.0/40]\n  reverse_proxy:\n    - {path: api, port: 1}\n    - {path: /x, port: 1, health_check: {interval: 5}}\n", []string{
-			"2: server.port: ", "3: server.trusted_proxies[0]: ", "5: server.reverse_proxy[0].path: ", "6: server.reverse_proxy[1].health_check.interval: ",
+		{"values out of range", "server:\n  port: 70000\n  trusted_proxies: [10.0.0.0/40]\n  reverse_proxy:\n" +
+			"    - {path: api, port: 1}\n    - {path: /x, port: 1, health_check: {interval: 5}}\n", []string{
+			"2: server.port: ", "3: server.trusted_proxies[0]: ", "5: server.reverse_proxy[0].path: ",
+			"6: server.reverse_proxy[1].health_check.interval: ",
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -104,7 +109,8 @@ func TestValidateWorksOffline(t *testing.T) {
 	dir := t.TempDir()
 	validate := func(file string, want ...string) {
 		t.Helper()
-		runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"validate", file}, dir: dir}, "").expect(t, 0, want...)
+		runToEnd(t, command{name: "pyservectl", program: programs.pyservectl, args: []string{"validate", file}, dir: dir}, "").
+			expect(t, 0, want...)
 	}
 	file := filepath.Join(dir, "config.yaml")
 	if err := os.WriteFile(file, []byte(route("/api", 3000)+"logging: {level: INFO}\nhttp: {static_dir: ./static}\n"), 0o600); err != nil {

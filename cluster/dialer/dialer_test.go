@@ -56,8 +56,10 @@ func TestRace(t *testing.T) {
 				begin := time.Now()
 				var started atomic.Int32
 				conn, winner, errs := race(t.Context(), len(tt.delays), attempts(&started, tt.delays...))
-				if winner != tt.winner || (conn != nil) != (winner >= 0) || time.Since(begin) != tt.after || int(started.Load()) != tt.started {
-					t.Errorf("got %d after %s with %d attempts, want %d after %s with %d", winner, time.Since(begin), started.Load(), tt.winner, tt.after, tt.started)
+				if winner != tt.winner || (conn != nil) != (winner >= 0) || time.Since(begin) != tt.after ||
+					int(started.Load()) != tt.started {
+					t.Errorf("got %d after %s with %d attempts, want %d after %s with %d",
+						winner, time.Since(begin), started.Load(), tt.winner, tt.after, tt.started)
 				}
 				for i, err := range errs {
 					if (err == nil) != (i == winner || i >= tt.started) {

@@ -127,7 +127,8 @@ func TestTraffic(t *testing.T) {
 	if _, err := io.ReadAll(conn); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := n.Traffic().Since(before), (Traffic{Packets: 2, PacketBytes: 2, Streams: 1, StreamBytes: 6}); got != want || got.Bytes() != 8 {
+	if got, want := n.Traffic().Since(before), (Traffic{Packets: 2, PacketBytes: 2, Streams: 1, StreamBytes: 6}); got != want ||
+		got.Bytes() != 8 {
 		t.Errorf("%+v, want %+v", got, want)
 	}
 }

@@ -35,7 +35,9 @@ func TestMetadataRoundTrip(t *testing.T) {
 	for _, want := range []Metadata{
 		{},
 		{Facts: Facts{Revision: 1}, Sequence: 2},
-		signedMetadata(Facts{Epoch: 2, Revision: 3, DigestPrefix: [8]byte{1, 2, 3, 4, 5, 6, 7, 8}, Draining: true, Leaving: true, Capacity: 17}),
+		signedMetadata(Facts{
+			Epoch: 2, Revision: 3, DigestPrefix: [8]byte{1, 2, 3, 4, 5, 6, 7, 8}, Draining: true, Leaving: true, Capacity: 17,
+		}),
 		withFields(Facts{Revision: 3}),
 		withFields(Facts{Revision: 3, Version: "v1.2.3"}),
 		withFields(Facts{Version: "v1.2.3", Endpoint: "control-0.example:7400"}),

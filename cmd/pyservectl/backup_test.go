@@ -103,9 +103,13 @@ func (r *fakeRestore) Recv() (*operatorv1.RestoreResponse, error) {
 		return nil, r.ended()
 	}
 	if r.confirmed {
-		return &operatorv1.RestoreResponse{Message: &operatorv1.RestoreResponse_Result{Result: &operatorv1.RestoreResult{Revision: 1, Digest: "abcdef0123456789", Epoch: 2}}}, nil
+		return &operatorv1.RestoreResponse{Message: &operatorv1.RestoreResponse_Result{Result: &operatorv1.RestoreResult{
+			Revision: 1, Digest: "abcdef0123456789", Epoch: 2,
+		}}}, nil
 	}
-	return &operatorv1.RestoreResponse{Message: &operatorv1.RestoreResponse_Plan{Plan: &operatorv1.RestorePlan{Revision: 1, Digest: "abcdef0123456789"}}}, nil
+	return &operatorv1.RestoreResponse{Message: &operatorv1.RestoreResponse_Plan{Plan: &operatorv1.RestorePlan{
+		Revision: 1, Digest: "abcdef0123456789",
+	}}}, nil
 }
 
 // runRestore runs a restore with a --timeout of one minute and returns its messages.

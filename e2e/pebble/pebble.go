@@ -72,7 +72,8 @@ func Start(t testing.TB, o Options) *Authority {
 	}
 	listen := address()
 	a := &Authority{
-		t: t, Directory: "https://" + listen + "/dir", CAFile: filepath.Join(dir, "ca.pem"), DNS: address(), management: address(), Challenges: address(),
+		t: t, Directory: "https://" + listen + "/dir", CAFile: filepath.Join(dir, "ca.pem"),
+		DNS: address(), management: address(), Challenges: address(),
 		log: filepath.Join(dir, "pebble.out"),
 	}
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool()}}
@@ -102,12 +103,15 @@ func Start(t testing.TB, o Options) *Authority {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, content := range map[string][]byte{"ca.pem": ca.PEM, "server.pem": pair.ChainPEM, "server.key": pair.KeyPEM, "config.json": config} {
+	for name, content := range map[string][]byte{
+		"ca.pem": ca.PEM, "server.pem": pair.ChainPEM, "server.key": pair.KeyPEM, "config.json": config,
+	} {
 		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	start(t, dir, "challenges", program(t, "pebble-challtestsrv"), "-http01", http01, "-tlsalpn01", alpn01, "-https01", "", "-doh", "", "-dnsserver", a.DNS,
+	start(t, dir, "challenges", program(t, "pebble-challtestsrv"), "-http01", http01, "-tlsalpn01", alpn01,
+		"-https01", "", "-doh", "", "-dnsserver", a.DNS,
 		"-management", a.Challenges, "-defaultIPv6", "")
 	environment := append([]string{"env", "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "PEBBLE_AUTHZREUSE=0"}, o.Environment...)
 	p := start(t, dir, "pebble", append(environment, program(t, "pebble"), "-config", "config.json", "-dnsserver", a.DNS)...)
@@ -244,7 +248,8 @@ func (a *Authority) SetAddress(name, address string) {
 func (a *Authority) SetRenewalWindow(certificate []byte, from, to time.Time) {
 	a.t.Helper()
 	advice, _ := json.Marshal(map[string]any{"suggestedWindow": map[string]time.Time{"start": from, "end": to}})
-	a.post("https://"+a.management+"/set-renewal-info/", map[string]string{"certificate": string(certificate), "ARIResponse": string(advice)})
+	a.post("https://"+a.management+"/set-renewal-info/",
+		map[string]string{"certificate": string(certificate), "ARIResponse": string(advice)})
 }
 
 // Log returns pebble's log output.

@@ -10,14 +10,18 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
-const statLine = "4242 (nginx: w) orker (1)) S 17 17 17 0 -1 4194624 300 11 0 0 150 250 3 4 20 0 1 0 9999 12345678 1200 18446744073709551615\n"
+const statLine = "4242 (nginx: w) orker (1)) S 17 17 17 0 -1 4194624 300 11 0 0 150 250 3 4 20 0 1 0 9999 12345678 1200 " +
+	"18446744073709551615\n"
 
 func TestStat(t *testing.T) {
 	got, err := parseStat(statLine)
 	if want := (stat{pid: 4242, parent: 17, cpu: 4070 * time.Millisecond}); err != nil || got != want {
 		t.Errorf("%+v, %v; want %+v", got, err, want)
 	}
-	for _, line := range []string{"", "1", "1 (a", "1 )a(", "x (a) S 1", "1 (a) S 1 2 3", "1 (a) S x 1 1 0 -1 0 0 0 0 0 1 1 1 1", "1 (a) S 1 1 1 0 -1 0 0 0 0 0 1 x 1 1"} {
+	for _, line := range []string{
+		"", "1", "1 (a", "1 )a(", "x (a) S 1", "1 (a) S 1 2 3", "1 (a) S x 1 1 0 -1 0 0 0 0 0 1 1 1 1",
+		"1 (a) S 1 1 1 0 -1 0 0 0 0 0 1 x 1 1",
+	} {
 		if got, err := parseStat(line); err == nil {
 			t.Errorf("%q is parsed as %+v", line, got)
 		}
@@ -30,7 +34,10 @@ func FuzzStat(f *testing.F) {
 }
 
 func TestTree(t *testing.T) {
-	all := []stat{{pid: 1}, {pid: 2, parent: 1}, {pid: 5, parent: 3}, {pid: 3, parent: 2}, {pid: 4, parent: 1}, {pid: 6, parent: 7}, {pid: 7, parent: 6}}
+	all := []stat{
+		{pid: 1}, {pid: 2, parent: 1}, {pid: 5, parent: 3}, {pid: 3, parent: 2}, {pid: 4, parent: 1},
+		{pid: 6, parent: 7}, {pid: 7, parent: 6},
+	}
 	for root, want := range map[int][]int{2: {2, 3, 5}, 4: {4}, 1: {1, 2, 4, 3, 5}, 6: {6, 7}, 99: nil} {
 		var got []int
 		for _, s := range tree(all, root) {

@@ -61,7 +61,8 @@ func TestParseRejectsGuessableTokens(t *testing.T) {
 		"a repeated word":   {strings.Repeat("password", 8), "too few distinct"},
 		"a long passphrase": {"correct horse battery staple, and a few more words!", "openssl rand -hex 32"},
 	} {
-		if _, err := Parse(Control, tt.text); err == nil || !strings.Contains(err.Error(), tt.want) || !strings.Contains(err.Error(), advice) {
+		if _, err := Parse(Control, tt.text); err == nil || !strings.Contains(err.Error(), tt.want) ||
+			!strings.Contains(err.Error(), advice) {
 			t.Errorf("%s: got %v, want %q and advice", name, err, tt.want)
 		}
 	}
@@ -102,7 +103,10 @@ func connect(t *testing.T) (client, server tls.ConnectionState) {
 		t.Fatal(err)
 	}
 	a, b := net.Pipe()
-	serving := tls.Server(b, &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}})
+	serving := tls.Server(b, &tls.Config{
+		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true,
+		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
+	})
 	done := make(chan error, 1)
 	go func() { done <- serving.Handshake() }()
 	dialing := tls.Client(a, &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true})

@@ -19,7 +19,8 @@ func TestVerifyToleratesClockSkew(t *testing.T) {
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotBefore: from, NotAfter: until, DNSNames: []string{"server"}, BasicConstraintsValid: true, IsCA: true,
+		SerialNumber: big.NewInt(1), NotBefore: from, NotAfter: until, DNSNames: []string{"server"},
+		BasicConstraintsValid: true, IsCA: true,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)

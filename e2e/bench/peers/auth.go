@@ -17,7 +17,10 @@ const (
 // authScenarios compare the small GET with and without authentication.
 func authScenarios(s scenario) (all []scenario) {
 	for _, kind := range []struct{ name, option, credentials, file, content string }{
-		{"basic", "auth: {basic: {users_file: users}}", "Basic " + base64.StdEncoding.EncodeToString([]byte("bench:bench")), "users", benchUsers},
+		{
+			"basic", "auth: {basic: {users_file: users}}",
+			"Basic " + base64.StdEncoding.EncodeToString([]byte("bench:bench")), "users", benchUsers,
+		},
 		{"jwt", "auth: {jwt: {jwks_file: keys.json, audience: bench}}", "Bearer " + benchToken(), "keys.json", benchKeys()},
 	} {
 		s.name, s.about, s.option = "option-auth-"+kind.name, "`"+kind.option+"`", kind.option
@@ -29,7 +32,8 @@ func authScenarios(s scenario) (all []scenario) {
 }
 
 func benchKeys() string {
-	return fmt.Sprintf(`{"keys":[{"kty":"oct","alg":"HS256","kid":"bench","k":%q}]}`, base64.RawURLEncoding.EncodeToString([]byte(benchSecret)))
+	return fmt.Sprintf(`{"keys":[{"kty":"oct","alg":"HS256","kid":"bench","k":%q}]}`,
+		base64.RawURLEncoding.EncodeToString([]byte(benchSecret)))
 }
 
 // benchToken returns a token that is valid until 2100.

@@ -60,7 +60,8 @@ type backend struct {
 func newBackend() *backend {
 	b := &backend{responses: map[string][]byte{}, sums: crc32.MakeTable(crc32.Castagnoli), conns: map[net.Conn]struct{}{}}
 	b.responses[smallPath] = appendResponse(nil, smallBody())
-	b.responses[jsonPath] = bytes.Replace(appendResponse(nil, jsonBody(16<<10)), []byte("application/octet-stream"), []byte("application/json"), 1)
+	b.responses[jsonPath] = bytes.Replace(appendResponse(nil, jsonBody(16<<10)),
+		[]byte("application/octet-stream"), []byte("application/json"), 1)
 	for _, size := range bodySizes {
 		b.responses[bodyPath(size)] = appendResponse(nil, pattern(size))
 	}
@@ -211,7 +212,9 @@ func echo(conn net.Conn, r *bufio.Reader, h head) error {
 		_, err := io.WriteString(conn, "HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 		return err
 	}
-	_, err := fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: %s\r\n\r\n", harness.WebSocketAccept(h.key))
+	_, err := fmt.Fprintf(conn,
+		"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: %s\r\n\r\n",
+		harness.WebSocketAccept(h.key))
 	var out []byte
 	in := make([]byte, maxFrame)
 	for err == nil {

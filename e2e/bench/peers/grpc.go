@@ -45,10 +45,12 @@ func serveHTTP2(conn net.Conn, r *bufio.Reader) error {
 	s := &http2Server{framer: http2.NewFramer(out, r), bodies: map[uint32][]byte{}}
 	s.framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
 	s.framer.SetReuseFrames()
-	s.header = encode(hpack.HeaderField{Name: ":status", Value: "200"}, hpack.HeaderField{Name: "content-type", Value: "application/grpc", Sensitive: true})
+	s.header = encode(hpack.HeaderField{Name: ":status", Value: "200"},
+		hpack.HeaderField{Name: "content-type", Value: "application/grpc", Sensitive: true})
 	s.status = encode(hpack.HeaderField{Name: "grpc-status", Value: "0", Sensitive: true})
 	const window = 1 << 30 // more than any measurement transfers
-	err := errors.Join(s.framer.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 1000}), s.framer.WriteWindowUpdate(0, window))
+	err := errors.Join(s.framer.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 1000}),
+		s.framer.WriteWindowUpdate(0, window))
 	for err == nil {
 		if r.Buffered() == 0 { // all received frames have been handled
 			if err := out.Flush(); err != nil {

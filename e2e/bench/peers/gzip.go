@@ -18,7 +18,8 @@ func jsonBody(n int) []byte {
 	b := []byte("[")
 	for id := uint32(1); len(b) < n; id++ {
 		code := id * 1664525
-		b = fmt.Appendf(b, `{"id":%d,"name":"chair %x","price":%d.%02d,"in_stock":%t,"tags":["garden","wood"]},`, id, code>>12, code>>20%300, code>>8%100, code&64 > 0)
+		b = fmt.Appendf(b, `{"id":%d,"name":"chair %x","price":%d.%02d,"in_stock":%t,"tags":["garden","wood"]},`,
+			id, code>>12, code>>20%300, code>>8%100, code&64 > 0)
 	}
 	b = b[:n]
 	b[n-1] = ']'

@@ -64,7 +64,10 @@ func http3(t target, e exchange, r *recorder) error {
 func (e exchange) http3Request() []byte {
 	var section bytes.Buffer
 	encoder := qpack.NewEncoder(&section)
-	for _, f := range []qpack.HeaderField{{Name: ":method", Value: e.method}, {Name: ":scheme", Value: "https"}, {Name: ":authority", Value: hostName}, {Name: ":path", Value: e.path}} {
+	for _, f := range []qpack.HeaderField{
+		{Name: ":method", Value: e.method}, {Name: ":scheme", Value: "https"},
+		{Name: ":authority", Value: hostName}, {Name: ":path", Value: e.path},
+	} {
 		encoder.WriteField(f) // writes to a buffer cannot fail
 	}
 	return append(quicvarint.Append([]byte{http3Headers}, uint64(section.Len())), section.Bytes()...)

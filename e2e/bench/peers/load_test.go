@@ -27,7 +27,10 @@ func TestPercentile(t *testing.T) {
 		values []time.Duration
 		p      int
 		want   time.Duration
-	}{{nil, 500, 0}, {hundred[:1], 990, 1}, {hundred[:2], 500, 1}, {hundred[:3], 500, 2}, {hundred, 500, 50}, {hundred, 990, 99}, {hundred, 999, 100}, {hundred[:50], 990, 50}} {
+	}{
+		{nil, 500, 0}, {hundred[:1], 990, 1}, {hundred[:2], 500, 1}, {hundred[:3], 500, 2},
+		{hundred, 500, 50}, {hundred, 990, 99}, {hundred, 999, 100}, {hundred[:50], 990, 50},
+	} {
 		if got := harness.Quantile(test.values, float64(test.p)/1000); got != test.want {
 			t.Errorf("%d thousandths of %d values: %d, want %d", test.p, len(test.values), got, test.want)
 		}
@@ -40,7 +43,9 @@ func loadOn(t *testing.T, scenario, address string) result {
 	if _, err := proc.Memory(os.Getpid()); err != nil {
 		testenv.Unavailable(t, "needs Linux: %v", err)
 	}
-	r, err := runLoad(t.Context(), job{Scenario: scenario, Address: address, PID: os.Getpid(), Root: os.Getpid(), Seconds: 0.1, Idle: 10, Grace: time.Minute})
+	r, err := runLoad(t.Context(), job{
+		Scenario: scenario, Address: address, PID: os.Getpid(), Root: os.Getpid(), Seconds: 0.1, Idle: 10, Grace: time.Minute,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,10 +79,12 @@ func TestLoadOnTheBackendWithoutAProxy(t *testing.T) {
 func TestWrongResponsesCountAsErrors(t *testing.T) {
 	t.Parallel()
 	for want, handler := range map[string]http.HandlerFunc{
-		"502 Bad Gateway":          func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
-		"unexpected response body": func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.ToUpper(string(smallBody()))) },
-		"Content-Length 3":         func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "yes") },
-		"read response: ":          func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
+		"502 Bad Gateway": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) },
+		"unexpected response body": func(w http.ResponseWriter, _ *http.Request) {
+			io.WriteString(w, strings.ToUpper(string(smallBody())))
+		},
+		"Content-Length 3": func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "yes") },
+		"read response: ":  func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 	} {
 		server := httptest.NewServer(handler)
 		r := loadOn(t, plain, server.Listener.Addr().String())

@@ -66,7 +66,9 @@ func parseFlags(args []string) (options, error) {
 	if err := f.Parse(args); err != nil {
 		return options{}, err
 	}
-	o := options{rounds: *rounds, seconds: time.Duration(*seconds * float64(time.Second)), before: *before, json: *file, markdown: *markdown}
+	o := options{
+		rounds: *rounds, seconds: time.Duration(*seconds * float64(time.Second)), before: *before, json: *file, markdown: *markdown,
+	}
 	var errScenario, errProxy error
 	o.scenario, errScenario = regexp.Compile(*scenario)
 	o.proxy, errProxy = regexp.Compile(*proxy)
@@ -149,7 +151,8 @@ func (b *bench) rounds(ctx context.Context, o options, peers []peer) (*report, e
 	}
 	const overhead = 900 * time.Millisecond // startup, check, warm-up and shutdown
 	total := time.Duration(o.rounds*len(selected)*len(peers)) * (o.seconds + overhead)
-	fmt.Fprintf(os.Stderr, "%d scenarios × %d proxies × %d rounds: at most about %v\n", len(selected), len(peers), o.rounds, total.Round(time.Second))
+	fmt.Fprintf(os.Stderr, "%d scenarios × %d proxies × %d rounds: at most about %v\n",
+		len(selected), len(peers), o.rounds, total.Round(time.Second))
 	r := b.newReport(o, selected, peers)
 	for round := range o.rounds {
 		for _, s := range selected {
@@ -180,7 +183,9 @@ func (b *bench) newReport(o options, selected []scenario, peers []peer) *report 
 		r.Peers = append(r.Peers, peerNote{p.name, p.version})
 	}
 	for _, s := range selected {
-		r.Scenarios = append(r.Scenarios, scenarioNote{Name: s.name, About: s.about, Row: s.row(), Rate: s.rate, Idle: s.open != nil, Only: s.only, Like: s.like})
+		r.Scenarios = append(r.Scenarios, scenarioNote{
+			Name: s.name, About: s.about, Row: s.row(), Rate: s.rate, Idle: s.open != nil, Only: s.only, Like: s.like,
+		})
 	}
 	return r
 }

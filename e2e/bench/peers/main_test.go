@@ -26,7 +26,9 @@ func TestMain(m *testing.M) {
 }
 
 func TestFlags(t *testing.T) {
-	o, err := parseFlags([]string{"-rounds", "5", "-seconds", "0.5", "-scenario", "^small$", "-proxy", "nginx|pyserve", "-json", "x", "-markdown", "y"})
+	o, err := parseFlags([]string{
+		"-rounds", "5", "-seconds", "0.5", "-scenario", "^small$", "-proxy", "nginx|pyserve", "-json", "x", "-markdown", "y",
+	})
 	if err != nil || o.rounds != 5 || o.seconds != 500*time.Millisecond || o.json != "x" || o.markdown != "y" {
 		t.Errorf("%+v, %v", o, err)
 	}
@@ -69,7 +71,9 @@ func TestMeasurement(t *testing.T) {
 	b.idle, b.grace = 50, time.Minute
 	names := workloads()
 	for seconds := 0.2; len(names) > 0; seconds *= 8 {
-		o, err := parseFlags([]string{"-rounds", "1", "-seconds", fmt.Sprint(seconds), "-proxy", "reverseproxy", "-scenario", "^(" + strings.Join(names, "|") + ")$"})
+		o, err := parseFlags([]string{
+			"-rounds", "1", "-seconds", fmt.Sprint(seconds), "-proxy", "reverseproxy", "-scenario", "^(" + strings.Join(names, "|") + ")$",
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -119,7 +123,10 @@ func TestConfigs(t *testing.T) {
 		if sc.tls || sc.routes > 10_000 {
 			continue // needs a certificate, or is slow
 		}
-		s := setup{Dir: t.TempDir(), Backend: "127.0.0.1:1", Routes: sc.routes, Policies: sc.policies, Option: sc.option, More: furtherBackends("127.0.0.1:1", sc.backends)}
+		s := setup{
+			Dir: t.TempDir(), Backend: "127.0.0.1:1", Routes: sc.routes, Policies: sc.policies,
+			Option: sc.option, More: furtherBackends("127.0.0.1:1", sc.backends),
+		}
 		file, err := s.configure("pyserve.yaml")
 		if err != nil {
 			t.Fatal(err)
@@ -140,7 +147,8 @@ func TestConfigs(t *testing.T) {
 			backends = max(backends, len(pool.GetBackends()))
 		}
 		if len(paths) != 1+sc.routes || sc.routes > 0 && !paths[smallPath] || backends != 1+sc.backends {
-			t.Errorf("%s: %d paths and %d backends, want %d with %s among them and %d", sc.name, len(paths), backends, 1+sc.routes, smallPath, 1+sc.backends)
+			t.Errorf("%s: %d paths and %d backends, want %d with %s among them and %d",
+				sc.name, len(paths), backends, 1+sc.routes, smallPath, 1+sc.backends)
 		}
 	}
 }

@@ -157,13 +157,14 @@ func findPeers(ctx context.Context, dir string, names *regexp.Regexp) (found []p
 		if err != nil {
 			return nil, nil, err
 		}
-		found = append(found, peer{name: name, version: "httputil.ReverseProxy of " + runtime.Version(), command: func(s setup) ([]string, error) {
-			argv := []string{self, reverseProxyRole, s.Listen, s.Backend}
-			if s.TLS {
-				argv = append(argv, s.CertFile, s.KeyFile)
-			}
-			return argv, nil
-		}})
+		found = append(found,
+			peer{name: name, version: "httputil.ReverseProxy of " + runtime.Version(), command: func(s setup) ([]string, error) {
+				argv := []string{self, reverseProxyRole, s.Listen, s.Backend}
+				if s.TLS {
+					argv = append(argv, s.CertFile, s.KeyFile)
+				}
+				return argv, nil
+			}})
 	}
 	if names.MatchString(pyservePeer) {
 		path, err := proc.BuildPyServe(ctx, dir)

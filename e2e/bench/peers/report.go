@@ -84,7 +84,8 @@ func (m measurement) String() string {
 	case m.PerIdle != 0:
 		text += fmt.Sprintf("%8.1f KB each", m.PerIdle/1000)
 	default:
-		text += fmt.Sprintf("%8.1f µs CPU/request %5.2f switches %8.0f requests/s  p99 %.2f ms", m.cost(), m.switches(), m.rate(), m.P99/1000)
+		text += fmt.Sprintf("%8.1f µs CPU/request %5.2f switches %8.0f requests/s  p99 %.2f ms",
+			m.cost(), m.switches(), m.rate(), m.P99/1000)
 	}
 	for _, what := range slices.Sorted(maps.Keys(m.Errors)) {
 		text += fmt.Sprintf("\n    %d × %s", m.Errors[what], what)

@@ -22,7 +22,8 @@ func TestMedian(t *testing.T) {
 // measured returns a measurement of a thousand requests.
 func measured(round int, peer string, costMicroseconds float64) measurement {
 	return measurement{Round: round, Scenario: "small", Peer: peer, result: result{
-		Requests: 1000, Seconds: 0.5, CPUSeconds: costMicroseconds / 1000, OthersSeconds: 0.1, Switches: 1500, P50: 500, P99: 2000, P999: 3000, Memory: 10e6,
+		Requests: 1000, Seconds: 0.5, CPUSeconds: costMicroseconds / 1000, OthersSeconds: 0.1,
+		Switches: 1500, P50: 500, P99: 2000, P999: 3000, Memory: 10e6,
 	}}
 }
 
@@ -37,13 +38,15 @@ func TestTables(t *testing.T) {
 		Peers:   []peerNote{{nginxPeer, "nginx/1"}, {haproxyPeer, "HAProxy 2"}, {pyservePeer, "pyserve 3"}},
 		Missing: []string{"caddy is left out"},
 		Scenarios: []scenarioNote{
-			{Name: "small", Row: "small", About: "GET"}, {Name: "routes", Row: "routes", About: "many", Only: []string{pyservePeer}, Like: "small"},
+			{Name: "small", Row: "small", About: "GET"},
+			{Name: "routes", Row: "routes", About: "many", Only: []string{pyservePeer}, Like: "small"},
 			{Name: "idle", About: "an idle WebSocket", Idle: true},
 		},
 		Measurements: []measurement{
 			measured(1, nginxPeer, 30), measured(2, nginxPeer, 90), measured(3, nginxPeer, 32),
 			measured(1, haproxyPeer, 25), broken, measured(3, haproxyPeer, 26),
-			measured(1, pyservePeer, 39), measured(2, pyservePeer, 39), {Round: 3, Scenario: "small", Peer: pyservePeer, Failure: "wrong responses: 502"},
+			measured(1, pyservePeer, 39), measured(2, pyservePeer, 39),
+			{Round: 3, Scenario: "small", Peer: pyservePeer, Failure: "wrong responses: 502"},
 			manyRouted, {Scenario: "idle", Peer: pyservePeer, result: result{PerIdle: 5500, Memory: 1}},
 		},
 	}
@@ -84,15 +87,21 @@ func TestSeveralParameters(t *testing.T) {
 	large := func(m measurement) measurement { m.Scenario = "large"; return m }
 	r := &report{
 		Rounds: 1, Peers: []peerNote{{haproxyPeer, ""}, {pyservePeer, ""}},
-		Scenarios:    []scenarioNote{{Name: "small", Row: "body", About: "GET"}, {Name: "large", Row: "body", About: "GET"}, {Name: "paced", Row: "paced", Rate: 9}},
-		Measurements: []measurement{measured(1, haproxyPeer, 20), measured(1, pyservePeer, 30), large(measured(1, haproxyPeer, 20)), large(measured(1, pyservePeer, 50))},
+		Scenarios: []scenarioNote{
+			{Name: "small", Row: "body", About: "GET"}, {Name: "large", Row: "body", About: "GET"}, {Name: "paced", Row: "paced", Rate: 9},
+		},
+		Measurements: []measurement{
+			measured(1, haproxyPeer, 20), measured(1, pyservePeer, 30), large(measured(1, haproxyPeer, 20)),
+			large(measured(1, pyservePeer, 50)),
+		},
 	}
 	var out strings.Builder
 	if err := r.writeTables(&out); err != nil {
 		t.Fatal(err)
 	}
 	checkContains(t, out.String(), "| body: GET | 1.00 | 2.00 | 2.50 (large) |\n")
-	if _, paced, _ := strings.Cut(out.String(), "At a fixed rate"); !strings.Contains(paced, "| paced | pyserve |") || strings.Contains(paced, "| small |") {
+	if _, paced, _ := strings.Cut(out.String(), "At a fixed rate"); !strings.Contains(paced, "| paced | pyserve |") ||
+		strings.Contains(paced, "| small |") {
 		t.Errorf("the table of fixed rates has the wrong rows:\n%s", out.String())
 	}
 	r.Peers, r.Measurements = append(r.Peers, peerNote{beforePeer, ""}), append(r.Measurements, measured(1, beforePeer, 24))

@@ -98,38 +98,74 @@ func scenarios() []scenario {
 	small := get(smallPath, smallBody())
 	closing := get(smallPath, smallBody(), field{"Connection", "close"})
 	all := slices.Concat(
-		overConnections(scenario{workload: "small", about: "GET, 13 bytes in the response, keep-alive", exchange: small, work: keepAlive}, 1, 16, 64, 512),
-		overConnections(scenario{workload: "browser", about: "the small GET with a browser's 20 header fields", exchange: get(smallPath, smallBody(), browserHeader()...), work: keepAlive}, 16, 64),
-		[]scenario{{name: "policies", about: "the small GET with least_request, header operations and a rate limit", exchange: small, workers: 32, work: keepAlive,
+		overConnections(scenario{
+			workload: "small", about: "GET, 13 bytes in the response, keep-alive", exchange: small, work: keepAlive,
+		}, 1, 16, 64, 512),
+		overConnections(scenario{
+			workload: "browser", about: "the small GET with a browser's 20 header fields",
+			exchange: get(smallPath, smallBody(), browserHeader()...), work: keepAlive,
+		}, 16, 64),
+		[]scenario{{name: "policies", about: "the small GET with least_request, header operations and a rate limit",
+			exchange: small, workers: 32, work: keepAlive,
 			policies: true, only: []string{nginxPeer, haproxyPeer, pyservePeer}}},
-		[]scenario{{name: "gzip", about: "GET, 16 KiB of JSON in the response, compressed by gzip at its fastest level", workers: 32, work: compressed,
-			exchange: get(jsonPath, jsonBody(16<<10), field{"Accept-Encoding", "gzip"}), gzip: true, option: "compression: {algorithms: [gzip]}",
-			only: []string{nginxPeer, haproxyPeer, pyservePeer}}},
-		[]scenario{{name: "backends", about: fmt.Sprintf("the small GET over %d backends", manyBackends), exchange: small, workers: 64, work: keepAlive,
+		[]scenario{{name: "gzip", about: "GET, 16 KiB of JSON in the response, compressed by gzip at its fastest level",
+			workers: 32, work: compressed,
+			exchange: get(jsonPath, jsonBody(16<<10), field{"Accept-Encoding", "gzip"}), gzip: true,
+			option: "compression: {algorithms: [gzip]}",
+			only:   []string{nginxPeer, haproxyPeer, pyservePeer}}},
+		[]scenario{{name: "backends", about: fmt.Sprintf("the small GET over %d backends", manyBackends),
+			exchange: small, workers: 64, work: keepAlive,
 			backends: manyBackends - 1, only: []string{nginxPeer, haproxyPeer, pyservePeer}, like: plain}},
 	)
 	for _, size := range bodySizes {
-		all = append(all, scenario{name: "body-" + sizeName(size), workload: "body", about: "GET, 1 KiB to 1 MiB in the response", exchange: get(bodyPath(size), pattern(size)), workers: 32, work: keepAlive})
+		all = append(all, scenario{
+			name: "body-" + sizeName(size), workload: "body", about: "GET, 1 KiB to 1 MiB in the response",
+			exchange: get(bodyPath(size), pattern(size)), workers: 32, work: keepAlive,
+		})
 	}
 	for _, size := range []int{1 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20} {
-		all = append(all, scenario{name: "upload-" + sizeName(size), workload: "upload", about: "POST, 1 KiB to 1 MiB", exchange: upload(size), workers: 32, work: keepAlive})
+		all = append(all, scenario{
+			name: "upload-" + sizeName(size), workload: "upload", about: "POST, 1 KiB to 1 MiB",
+			exchange: upload(size), workers: 32, work: keepAlive,
+		})
 	}
 	return slices.Concat(all,
-		overConnections(scenario{workload: "connection", about: "GET, a new connection for each", exchange: closing, work: newConnection}, 1, 16, 64),
+		overConnections(scenario{
+			workload: "connection", about: "GET, a new connection for each", exchange: closing, work: newConnection,
+		}, 1, 16, 64),
 		overConnections(scenario{workload: "tls", about: "GET over TLS, keep-alive", tls: true, exchange: small, work: keepAlive}, 16, 128),
-		[]scenario{{name: "handshake", about: "GET over TLS, a new connection for each", tls: true, exchange: closing, workers: 32, work: newConnection}},
-		overConnections(scenario{workload: "http2", about: fmt.Sprintf("GET over HTTP/2 and TLS, %d at a time on each connection", http2Streams), tls: true, http2: true, exchange: small, work: streams}, 1, 8, 64),
-		overConnections(scenario{workload: "http3", about: "GET over HTTP/3, one at a time on each connection", tls: true, http3: true, only: []string{caddyPeer, traefikPeer, pyservePeer}, exchange: small, work: http3}, 16, 64),
-		overConnections(scenario{workload: "grpc", about: fmt.Sprintf("unary gRPC calls in plain text, %d at a time on each connection", http2Streams), http2: true, grpc: true,
+		[]scenario{{
+			name: "handshake", about: "GET over TLS, a new connection for each", tls: true,
+			exchange: closing, workers: 32, work: newConnection,
+		}},
+		overConnections(scenario{
+			workload: "http2", about: fmt.Sprintf("GET over HTTP/2 and TLS, %d at a time on each connection", http2Streams),
+			tls: true, http2: true, exchange: small, work: streams,
+		}, 1, 8, 64),
+		overConnections(scenario{
+			workload: "http3", about: "GET over HTTP/3, one at a time on each connection", tls: true,
+			http3: true, only: []string{caddyPeer, traefikPeer, pyservePeer}, exchange: small, work: http3,
+		}, 16, 64),
+		overConnections(scenario{workload: "grpc",
+			about: fmt.Sprintf("unary gRPC calls in plain text, %d at a time on each connection", http2Streams), http2: true, grpc: true,
 			exchange: call(128), work: streams, only: []string{nginxPeer, haproxyPeer, traefikPeer, pyservePeer}}, 1, 8),
 		overConnections(scenario{workload: "websocket", about: "echo of 128 bytes", exchange: message(128), work: echoes}, 16, 128),
 		[]scenario{
 			{name: "paced-small", about: "2000 small GETs a second", exchange: small, workers: 64, work: keepAlive, rate: 2000},
-			{name: "paced-upload", about: "500 uploads of 64 KiB a second", exchange: upload(64 << 10), workers: 64, work: keepAlive, rate: 500},
-			{name: "paced-connection", about: "500 new connections a second", exchange: closing, workers: 64, work: newConnection, rate: 500},
+			{
+				name: "paced-upload", about: "500 uploads of 64 KiB a second", exchange: upload(64 << 10),
+				workers: 64, work: keepAlive, rate: 500,
+			},
+			{
+				name: "paced-connection", about: "500 new connections a second", exchange: closing,
+				workers: 64, work: newConnection, rate: 500,
+			},
 			{name: "idle-websocket", about: "an idle WebSocket", exchange: message(128), workers: 32, open: openWebSocket},
 			{name: "idle-keepalive", about: "an idle keep-alive connection", exchange: small, workers: 32, open: openKeepAlive},
-			{name: "idle-http2", about: "an idle HTTP/2 connection over TLS", tls: true, http2: true, exchange: small, workers: 32, open: openHTTP2},
+			{
+				name: "idle-http2", about: "an idle HTTP/2 connection over TLS", tls: true,
+				http2: true, exchange: small, workers: 32, open: openHTTP2,
+			},
 		},
 		cacheScenarios(),
 		fileScenarios(),

@@ -114,7 +114,8 @@ func (r *report) summaryRow(b *bytes.Buffer, scenarios []scenarioNote) {
 
 // beforeTable compares the two versions if -before is set.
 func (r *report) beforeTable(b *bytes.Buffer) {
-	head := "\nCPU time per request, relative to the -before version in the same round:\n\n| scenario | median | lowest–highest |\n|---|---:|---:|\n"
+	head := "\nCPU time per request, relative to the -before version in the same round:\n\n" +
+		"| scenario | median | lowest–highest |\n|---|---:|---:|\n"
 	for _, sc := range r.selected(false, func(scenarioNote) bool { return true }) {
 		if ratios := r.ratios(sc.Name, pyservePeer, beforePeer); len(ratios) > 0 {
 			fmt.Fprintf(b, "%s| %s | %.3f | %.3f–%.3f |\n", head, sc.Name, median(ratios), slices.Min(ratios), slices.Max(ratios))
@@ -146,7 +147,8 @@ func (r *report) workTable(b *bytes.Buffer, title string, match func(scenarioNot
 		return
 	}
 	fmt.Fprintf(b, "\n%s\n\n"+
-		"| scenario | proxy | CPU µs/request | lowest–highest | ratio to nginx | switches/request | requests/s | p50 ms | p99 ms | p99.9 ms | memory MB | errors |\n"+
+		"| scenario | proxy | CPU µs/request | lowest–highest | ratio to nginx | switches/request | requests/s | "+
+		"p50 ms | p99 ms | p99.9 ms | memory MB | errors |\n"+
 		"|---|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n", title)
 	for _, sc := range scenarios {
 		for _, p := range r.Peers {

@@ -13,14 +13,18 @@ import (
 )
 
 func TestHead(t *testing.T) {
-	text := "GET /small?x=1 HTTP/1.1\r\nhost: a\r\ncontent-length: 12\r\nCONNECTION:  Close \r\nsec-websocket-key: abc\r\nSec-WebSocket-Accept: def\r\n\r\n"
-	for name, in := range map[string]io.Reader{"at once": strings.NewReader(text + "rest"), "byte by byte": iotest.OneByteReader(strings.NewReader(text + "rest"))} {
+	text := "GET /small?x=1 HTTP/1.1\r\nhost: a\r\ncontent-length: 12\r\nCONNECTION:  Close \r\n" +
+		"sec-websocket-key: abc\r\nSec-WebSocket-Accept: def\r\n\r\n"
+	for name, in := range map[string]io.Reader{
+		"at once": strings.NewReader(text + "rest"), "byte by byte": iotest.OneByteReader(strings.NewReader(text + "rest")),
+	} {
 		r := bufio.NewReader(in)
 		h, err := readHead(r)
 		if err != nil {
 			t.Fatal(name, err)
 		}
-		if string(h.first) != "GET /small?x=1 HTTP/1.1" || h.length != 12 || !h.close || string(h.key) != "abc" || string(h.accept) != "def" || string(h.text) != text {
+		if string(h.first) != "GET /small?x=1 HTTP/1.1" || h.length != 12 || !h.close ||
+			string(h.key) != "abc" || string(h.accept) != "def" || string(h.text) != text {
 			t.Errorf("%s: %+v", name, h)
 		}
 		if string(pathOf(h.first)) != smallPath {

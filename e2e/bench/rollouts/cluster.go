@@ -35,7 +35,8 @@ func (c *cluster) document(name string, change func(route int) (port int, option
 }
 
 func (c *cluster) pyservectl(ctx context.Context, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(c.programs, "pyservectl"), append([]string{"--context", filepath.Join(c.dir, "data", "control", "admin.yaml")}, args...)...)
+	cmd := exec.CommandContext(ctx, filepath.Join(c.programs, "pyservectl"),
+		append([]string{"--context", filepath.Join(c.dir, "data", "control", "admin.yaml")}, args...)...)
 	cmd.Env = proc.Environment(c.dir)
 	out, err := cmd.CombinedOutput()
 	return string(out), err

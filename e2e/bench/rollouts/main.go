@@ -91,7 +91,8 @@ func startCluster(ctx context.Context, dir string, o options, b *backends) (*clu
 	if err != nil {
 		return nil, err
 	}
-	c.process, err = proc.Start(dir, "up", filepath.Join(c.programs, "pyserve"), "up", "--nodes", strconv.Itoa(o.nodes), "--port", "0", "--data-dir", filepath.Join(dir, "data"), file)
+	c.process, err = proc.Start(dir, "up", filepath.Join(c.programs, "pyserve"), "up",
+		"--nodes", strconv.Itoa(o.nodes), "--port", "0", "--data-dir", filepath.Join(dir, "data"), file)
 	if err != nil {
 		return nil, err
 	}

@@ -104,7 +104,8 @@ func (b *breakage) measure(ctx context.Context, c *cluster, l *load, route int) 
 // write writes the result in Markdown.
 func (r *report) write(w io.Writer) error {
 	fmt.Fprintf(w, "%d nodes, %.0f requests per second, rollouts in waves of revisions that break one route of %d:\n\n"+
-		"| the route gets | rollouts | not rolled back | seconds until rolled back: median, longest | harmed requests: median, most | targets |\n|---|---:|---:|---:|---:|---|\n",
+		"| the route gets | rollouts | not rolled back | seconds until rolled back: median, longest | harmed requests: "+
+		"median, most | targets |\n|---|---:|---:|---:|---:|---|\n",
 		r.options.nodes, r.rate, routes)
 	for _, b := range r.broken {
 		if len(b.took) == 0 {

@@ -74,7 +74,8 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 		if err := fleet.add(); err != nil {
 			return err
 		}
-		if err := c.awaitNode(ctx, fleet.running[len(fleet.running)-1].realNode); err != nil { // one at a time, since they share this machine
+		// one at a time, since they share this machine
+		if err := c.awaitNode(ctx, fleet.running[len(fleet.running)-1].realNode); err != nil {
 			return err
 		}
 	}
@@ -265,7 +266,8 @@ func (f *changingFleet) settle(ctx context.Context) (rows int, err error) {
 		return len(f.leaving) == 0 && f.matches(m), err
 	})
 	if err != nil {
-		return 0, fmt.Errorf("status does not list exactly the %d running nodes: %w\n%v\n%s", len(f.running)+len(f.steady), err, m, f.cluster.control.Output())
+		return 0, fmt.Errorf("status does not list exactly the %d running nodes: %w\n%v\n%s",
+			len(f.running)+len(f.steady), err, m, f.cluster.control.Output())
 	}
 	return len(m.GetNodes()), nil
 }

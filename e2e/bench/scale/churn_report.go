@@ -46,9 +46,11 @@ func (r *churns) table(b *bytes.Buffer) {
 	fmt.Fprintf(b, "\n%d nodes under churn for %v: %d stopped by SIGTERM, %d by SIGKILL, %d lost the network first.\n\n",
 		r.Nodes, r.Duration, r.Terminated, r.Killed, r.Vanished)
 	applies := slices.Sorted(slices.Values(r.Applies))
-	fmt.Fprintf(b, "Of %d concurrent applies, %d failed: %s. They took %s ms (p50), %s ms (p99).\n", len(r.Applies), len(r.Failed), harness.Met(len(r.Failed) == 0),
+	fmt.Fprintf(b, "Of %d concurrent applies, %d failed: %s. They took %s ms (p50), %s ms (p99).\n",
+		len(r.Applies), len(r.Failed), harness.Met(len(r.Failed) == 0),
 		ms(harness.Quantile(applies, 0.5)), ms(harness.Quantile(applies, 0.99)))
-	fmt.Fprintf(b, "`status` listed only the running nodes, converged, %.1f s after the last stop: %s.\n\n", r.Settled.Seconds(), harness.Met(r.Settled <= churnRest))
+	fmt.Fprintf(b, "`status` listed only the running nodes, converged, %.1f s after the last stop: %s.\n\n",
+		r.Settled.Seconds(), harness.Met(r.Settled <= churnRest))
 	b.WriteString("| process | when | memory | heap | goroutines | descriptors |\n|---|---|---:|---:|---:|---:|\n")
 	for i := range r.Before {
 		for _, moment := range []struct {
@@ -56,7 +58,8 @@ func (r *churns) table(b *bytes.Buffer) {
 			usages []usage
 		}{{"before", r.Before}, {"halfway", r.Halfway}, {"after", r.After}} {
 			u := moment.usages[i]
-			fmt.Fprintf(b, "| %s | %s | %s | %s | %d | %d |\n", u.Name, moment.name, size(u.Memory), size(u.Heap), u.Goroutines, u.Descriptors)
+			fmt.Fprintf(b, "| %s | %s | %s | %s | %d | %d |\n",
+				u.Name, moment.name, size(u.Memory), size(u.Heap), u.Goroutines, u.Descriptors)
 		}
 	}
 }

@@ -87,7 +87,8 @@ func (b *bench) measureFailovers(ctx context.Context, r *report) error {
 		} else {
 			result.Handed = append(result.Handed, took)
 		}
-		note("another control node accepted a write %s ms after the leader %s", ms(took), map[bool]string{true: "was killed", false: "received SIGTERM"}[killed])
+		note("another control node accepted a write %s ms after the leader %s",
+			ms(took), map[bool]string{true: "was killed", false: "received SIGTERM"}[killed])
 	}
 	leader, err := awaitControls(ctx, controls)
 	if err != nil {
@@ -274,7 +275,8 @@ func (o *operator) store(ctx context.Context, w write) error {
 		}
 		if r := event.GetResult(); r != nil {
 			// A retried write returns APPLIED if the first attempt stored it and a newer revision is active.
-			if r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED && r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED {
+			if r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED &&
+				r.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED {
 				return fmt.Errorf("%w: %s: %s", errRefused, r.GetOutcome(), r.GetReason())
 			}
 			return nil

@@ -216,7 +216,9 @@ func (f *lightFleet) grow(ctx context.Context, count int, token string, trust *t
 }
 
 // enroll exchanges the token for an identity, which is kept in memory only.
-func (f *lightFleet) enroll(ctx context.Context, client fleetv1.EnrollmentClient, number int, token string, trust *tls.Config) (*lightNode, error) {
+func (f *lightFleet) enroll(
+	ctx context.Context, client fleetv1.EnrollmentClient, number int, token string, trust *tls.Config,
+) (*lightNode, error) {
 	name := fmt.Sprintf("light-%04d", number)
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

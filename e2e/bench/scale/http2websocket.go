@@ -64,7 +64,8 @@ func (d *http2Dialer) translate(client net.Conn, address string) {
 		return // the client has given up
 	}
 	stream := (&http.Request{
-		Method: http.MethodConnect, URL: &url.URL{Scheme: "http", Host: address, Path: handshake.URL.Path}, Host: handshake.Host, Body: io.NopCloser(in),
+		Method: http.MethodConnect, URL: &url.URL{Scheme: "http", Host: address, Path: handshake.URL.Path},
+		Host: handshake.Host, Body: io.NopCloser(in),
 		Header: http.Header{":protocol": {"websocket"}, "Sec-Websocket-Version": handshake.Header["Sec-Websocket-Version"]},
 	}).WithContext(d.ctx)
 	response, err := d.transport.RoundTrip(stream)

@@ -185,9 +185,11 @@ func (l *leaves) count(closed []closedSocket, began time.Time) {
 func (l *leaves) table(b *bytes.Buffer) {
 	rate := float64(l.Sockets) / l.Drain.Seconds()
 	fmt.Fprintf(b, "\nOne of %d nodes holds %d WebSockets, %d of them over HTTP/2, and is drained over %v:\n\n"+
-		"| closed with 1001 and reopened at another node | failed | most in one second | planned rate | duration |\n|---:|---:|---:|---:|---:|\n"+
+		"| closed with 1001 and reopened at another node | failed | most in one second | planned rate | duration |\n"+
+		"|---:|---:|---:|---:|---:|\n"+
 		"| %d | %d | %d | %.0f | %.1f s |\n", leaveNodes, l.Sockets, l.OverHTTP2, l.Drain, l.InOrder, l.Broken+l.Refused,
 		slices.Max(append(l.Seconds, 0)), rate, l.Took.Seconds())
-	fmt.Fprintf(b, "\nAn earlier apply of another route closed %d of them: %s. All were closed with 1001 and reopened: %s.\n", l.ByApply, harness.Met(l.ByApply == 0),
+	fmt.Fprintf(b, "\nAn earlier apply of another route closed %d of them: %s. All were closed with 1001 and reopened: %s.\n",
+		l.ByApply, harness.Met(l.ByApply == 0),
 		harness.Met(l.InOrder == l.Sockets))
 }

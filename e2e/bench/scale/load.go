@@ -76,7 +76,10 @@ type load struct {
 
 func startLoad(url string) *load {
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &load{url: url, cancel: cancel, client: &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: loadWorkers}}}
+	l := &load{
+		url: url, cancel: cancel,
+		client: &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: loadWorkers}},
+	}
 	began := time.Now()
 	for i := range loadWorkers {
 		l.group.Go(func() { l.work(ctx, began.Add(time.Duration(i)*time.Second/loadRate)) })

@@ -17,8 +17,11 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestFlags(t *testing.T) {
-	o, err := parseFlags([]string{"-nodes", "100, 3,100", "-routes", "10", "-rounds", "7", "-only", "^apply$", "-json", "x", "-markdown", "y"})
-	if err != nil || !slices.Equal(o.nodes, []int{3, 100}) || !slices.Equal(o.routes, []int{10}) || o.rounds != 7 || o.json != "x" || o.markdown != "y" {
+	o, err := parseFlags([]string{
+		"-nodes", "100, 3,100", "-routes", "10", "-rounds", "7", "-only", "^apply$", "-json", "x", "-markdown", "y",
+	})
+	if err != nil || !slices.Equal(o.nodes, []int{3, 100}) || !slices.Equal(o.routes, []int{10}) ||
+		o.rounds != 7 || o.json != "x" || o.markdown != "y" {
 		t.Errorf("%+v, %v", o, err)
 	}
 	if !o.only.MatchString("apply") || o.only.MatchString("swap") {
@@ -27,7 +30,10 @@ func TestFlags(t *testing.T) {
 	if o, err = parseFlags([]string{"-short", "-rounds", "2"}); err != nil || !slices.Equal(o.nodes, []int{3, 100}) || o.rounds != 2 {
 		t.Errorf("-short beside -rounds 2: %+v, %v", o, err)
 	}
-	for _, args := range [][]string{{"-nodes", "0"}, {"-nodes", "3,many"}, {"-routes", "100001"}, {"-rounds", "0"}, {"-churn", "0s"}, {"-only", "("}, {"-only", "nothing"}, {"apply"}} {
+	for _, args := range [][]string{
+		{"-nodes", "0"}, {"-nodes", "3,many"}, {"-routes", "100001"}, {"-rounds", "0"},
+		{"-churn", "0s"}, {"-only", "("}, {"-only", "nothing"}, {"apply"},
+	} {
 		if _, err := parseFlags(args); err == nil {
 			t.Errorf("%q is accepted", args)
 		}
@@ -72,7 +78,8 @@ func TestEveryScenario(t *testing.T) {
 	if l := r.Leaves; l == nil || l.InOrder != l.Sockets || l.Sockets == 0 || l.ByApply+l.Broken+l.Refused != 0 {
 		t.Errorf("some WebSockets were not closed with 1001 and reopened: %+v", l)
 	}
-	if c := r.Churns; c == nil || c.Terminated != 1 || c.Rows != 3 || c.Settled == 0 || len(c.Failed) > 0 || len(c.After) != 3 || c.After[0].Goroutines == 0 {
+	if c := r.Churns; c == nil || c.Terminated != 1 || c.Rows != 3 || c.Settled == 0 ||
+		len(c.Failed) > 0 || len(c.After) != 3 || c.After[0].Goroutines == 0 {
 		t.Errorf("no node came and went, or status is wrong afterwards: %+v", c)
 	}
 	if len(r.Endpoints) != 2 || len(r.Endpoints[1].Delays) == 0 || r.Endpoints[1].Memory[1] == 0 ||
@@ -135,7 +142,8 @@ func TestNumberOfWebSocketsFollowsTheDescriptorLimit(t *testing.T) {
 		{100, 0, 0},
 	} {
 		if all, overHTTP2 := socketsFor(c.descriptors); all != c.all || overHTTP2 != c.overHTTP2 {
-			t.Errorf("%d descriptors: %d WebSockets, %d of them over HTTP/2, want %d and %d", c.descriptors, all, overHTTP2, c.all, c.overHTTP2)
+			t.Errorf("%d descriptors: %d WebSockets, %d of them over HTTP/2, want %d and %d",
+				c.descriptors, all, overHTTP2, c.all, c.overHTTP2)
 		}
 	}
 }

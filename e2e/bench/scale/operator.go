@@ -103,9 +103,12 @@ func (p *phases) record(phase operatorv1.NodePhase, since time.Duration) {
 }
 
 func send(stream grpc.BidiStreamingClient[operatorv1.ApplyRequest, operatorv1.ApplyEvent], document []byte) error {
-	requests := []*operatorv1.ApplyRequest{{Message: &operatorv1.ApplyRequest_Options{Options: &operatorv1.ApplyOptions{Message: "measured"}}}}
+	requests := []*operatorv1.ApplyRequest{{Message: &operatorv1.ApplyRequest_Options{
+		Options: &operatorv1.ApplyOptions{Message: "measured"},
+	}}}
 	for part := range slices.Chunk(document, partBytes) {
-		requests = append(requests, &operatorv1.ApplyRequest{Message: &operatorv1.ApplyRequest_Part{Part: &operatorv1.FilePart{Data: part}}})
+		requests = append(requests,
+			&operatorv1.ApplyRequest{Message: &operatorv1.ApplyRequest_Part{Part: &operatorv1.FilePart{Data: part}}})
 	}
 	for _, request := range requests {
 		// io.EOF means that the control node has ended the call; Recv returns the reason.

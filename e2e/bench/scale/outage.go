@@ -135,6 +135,7 @@ func (o *outages) table(b *bytes.Buffer) {
 		fmt.Fprintf(b, "| %d | %.2f | %.2f |\n", i+1, r.Newer.Seconds(), r.Fresh.Seconds())
 		newer, fresh = max(newer, r.Newer), max(fresh, r.Fresh)
 	}
-	fmt.Fprintf(b, "\nA node with a revision waits %v for a control node before contacting its peers. Targets: up to date within %v after that: %s; with an empty disk within %v: %s.\n",
+	fmt.Fprintf(b, "\nA node with a revision waits %v for a control node before contacting its peers. Targets: "+
+		"up to date within %v after that: %s; with an empty disk within %v: %s.\n",
 		controlWait, outageTarget, harness.Met(newer-controlWait <= outageTarget), outageTarget, harness.Met(fresh <= outageTarget))
 }

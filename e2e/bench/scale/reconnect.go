@@ -46,7 +46,9 @@ func (b *bench) measureReconnects(ctx context.Context, r *report) error {
 		return err
 	}
 	defer c.close()
-	result := &reconnects{Nodes: b.options.nodes[len(b.options.nodes)-1], Routes: min(reconnectRoutes, b.options.routes[len(b.options.routes)-1])}
+	result := &reconnects{
+		Nodes: b.options.nodes[len(b.options.nodes)-1], Routes: min(reconnectRoutes, b.options.routes[len(b.options.routes)-1]),
+	}
 	if err := c.grow(ctx, result.Nodes); err != nil {
 		return err
 	}

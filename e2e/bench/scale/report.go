@@ -118,7 +118,8 @@ func (f *failovers) table(b *bytes.Buffer) {
 	}{{"is killed with -9", f.Killed, killedTarget}, {"is stopped by SIGTERM", f.Handed, handedTarget}} {
 		took := slices.Sorted(slices.Values(row.took))
 		p99 := harness.Quantile(took, 0.99)
-		fmt.Fprintf(b, "| %s | %d | %s | %s | %s | %s | %s |\n", row.name, len(took), ms(harness.Quantile(took, 0.5)), ms(p99), ms(harness.Quantile(took, 1)),
+		fmt.Fprintf(b, "| %s | %d | %s | %s | %s | %s | %s |\n",
+			row.name, len(took), ms(harness.Quantile(took, 0.5)), ms(p99), ms(harness.Quantile(took, 1)),
 			ms(row.target), harness.Met(p99 <= row.target))
 	}
 	fmt.Fprintf(b, "\nOf %d accepted writes, %d were lost and %d duplicated: %s. Half were in flight when the leader "+
@@ -128,7 +129,8 @@ func (f *failovers) table(b *bytes.Buffer) {
 func (a applies) String() string {
 	committed := sorted(a.Rounds, func(r applyRound) time.Duration { return r.Committed })
 	return fmt.Sprintf("%d nodes, one route of %d: p50 %s ms, p99 %s ms, %s, %s ms of control's CPU time", a.Nodes, a.Routes,
-		ms(harness.Quantile(committed, 0.5)), ms(harness.Quantile(committed, 0.99)), size(median(a.Rounds, func(r applyRound) int64 { return r.Bytes })), ms(a.CPU))
+		ms(harness.Quantile(committed, 0.5)), ms(harness.Quantile(committed, 0.99)),
+		size(median(a.Rounds, func(r applyRound) int64 { return r.Bytes })), ms(a.CPU))
 }
 
 func (r *report) applyTable(b *bytes.Buffer) {
@@ -151,26 +153,31 @@ func (r *report) applyTable(b *bytes.Buffer) {
 	for _, a := range r.Applies {
 		if a.Nodes == applyNodes && a.Routes == applyRoutes {
 			p99 := harness.Quantile(sorted(a.Rounds, func(r applyRound) time.Duration { return r.Committed }), 0.99)
-			fmt.Fprintf(b, "Target, %d nodes and one route of %d: p99 at most %s ms: %s.\n", applyNodes, applyRoutes, ms(applyTarget), harness.Met(p99 <= applyTarget))
+			fmt.Fprintf(b, "Target, %d nodes and one route of %d: p99 at most %s ms: %s.\n",
+				applyNodes, applyRoutes, ms(applyTarget), harness.Met(p99 <= applyTarget))
 		}
 	}
 }
 
 func (s *reconnects) table(b *bytes.Buffer) {
 	fmt.Fprintf(b, "\n%d nodes with %d routes reconnect after a control node crash, in ms since its restart:\n\n"+
-		"| round | control is ready | all connected | converged | most in one second | control's CPU | CPU in each second afterwards | control's peak memory |\n|---:|---:|---:|---:|---:|---:|---:|---:|\n", s.Nodes, s.Routes)
+		"| round | control is ready | all connected | converged | most in one second | control's CPU | "+
+		"CPU in each second afterwards | control's peak memory |\n|---:|---:|---:|---:|---:|---:|---:|---:|\n", s.Nodes, s.Routes)
 	for i, r := range s.Rounds {
-		fmt.Fprintf(b, "| %d | %s | %s | %s | %d | %s | %s | %s |\n", i+1, ms(r.Ready), ms(r.Connected), ms(r.Converged), r.Busiest, ms(r.CPU), ms(r.Rest), size(r.Peak))
+		fmt.Fprintf(b, "| %d | %s | %s | %s | %d | %s | %s | %s |\n",
+			i+1, ms(r.Ready), ms(r.Connected), ms(r.Converged), r.Busiest, ms(r.CPU), ms(r.Rest), size(r.Peak))
 	}
 	slowest := harness.Quantile(sorted(s.Rounds, func(r reconnectRound) time.Duration { return r.Converged }), 1)
 	largest := harness.Quantile(sorted(s.Rounds, func(r reconnectRound) int64 { return r.Peak }), 1)
-	fmt.Fprintf(b, "\nTargets: converged within %v: %s; peak memory at most %s: %s.\n", reconnectTarget, harness.Met(slowest <= reconnectTarget),
+	fmt.Fprintf(b, "\nTargets: converged within %v: %s; peak memory at most %s: %s.\n",
+		reconnectTarget, harness.Met(slowest <= reconnectTarget),
 		size(memoryTarget), harness.Met(largest <= memoryTarget))
 }
 
 func (s *swaps) table(b *bytes.Buffer) {
 	fmt.Fprintf(b, "\nOne real node receives bundles of %d routes while it forwards %d requests a second. Medians, in ms:\n\n"+
-		"| | rounds | read | sent, compiled, written to disk | stored and swapped | returned | node's CPU |\n|---|---:|---:|---:|---:|---:|---:|\n", s.Routes, loadRate)
+		"| | rounds | read | sent, compiled, written to disk | stored and swapped | returned | node's CPU |\n"+
+		"|---|---:|---:|---:|---:|---:|---:|\n", s.Routes, loadRate)
 	for _, kind := range []struct {
 		name  string
 		whole bool
@@ -184,7 +191,8 @@ func (s *swaps) table(b *bytes.Buffer) {
 			step(func(r swapRound) time.Duration { return r.Returned }),
 			step(func(r swapRound) time.Duration { return r.NodeCPU }))
 	}
-	fmt.Fprintf(b, "\nRequest latency, in ms:\n\n| while | requests | p50 | p99 | longest | over %v |\n|---|---:|---:|---:|---:|---:|\n", slowRequest)
+	fmt.Fprintf(b, "\nRequest latency, in ms:\n\n| while | requests | p50 | p99 | longest | over %v |\n|---|---:|---:|---:|---:|---:|\n",
+		slowRequest)
 	for _, row := range []struct {
 		name string
 		l    latencies

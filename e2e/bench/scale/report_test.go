@@ -27,7 +27,9 @@ func TestQuantile(t *testing.T) {
 func TestRequestsAreAssignedToThePhasesOfASwap(t *testing.T) {
 	began := time.Unix(1000, 0)
 	at := func(from, until time.Duration) sample { return sample{began.Add(from), began.Add(until)} }
-	s := &swaps{Rounds: []swapRound{{Whole: true, Began: began, phases: phases{Offered: time.Second, Prepared: 2 * time.Second, Returned: 3 * time.Second}}}}
+	s := &swaps{Rounds: []swapRound{{
+		Whole: true, Began: began, phases: phases{Offered: time.Second, Prepared: 2 * time.Second, Returned: 3 * time.Second},
+	}}}
 	s.assign([]sample{
 		at(-time.Second, -999*time.Millisecond),
 		at(500*time.Millisecond, 502*time.Millisecond),

@@ -34,7 +34,9 @@ type socketClients struct {
 }
 
 func newSocketClients(path, node string, otherNodes ...string) *socketClients {
-	return &socketClients{path: path, node: node, otherNodes: otherNodes, overHTTP2: newHTTP2Dialer(), open: make(map[*websocket.Conn]struct{})}
+	return &socketClients{
+		path: path, node: node, otherNodes: otherNodes, overHTTP2: newHTTP2Dialer(), open: make(map[*websocket.Conn]struct{}),
+	}
 }
 
 // connect opens count WebSockets, of which overHTTP2 use HTTP/2.

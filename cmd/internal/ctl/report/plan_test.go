@@ -61,7 +61,8 @@ func TestPlanOutput(t *testing.T) {
 		out, errs string
 		no        bool
 	}{
-		"moved requests": {dryRun, "", []*operatorv1.ApplyEvent{ready, replayEvent(busyHour(), &operatorv1.NodeReplay{Name: "n1"})}, `1 node could serve it
+		"moved requests": {dryRun, "",
+			[]*operatorv1.ApplyEvent{ready, replayEvent(busyHour(), &operatorv1.NodeReplay{Name: "n1"})}, `1 node could serve it
 of 48,210 sampled requests from the last hour 211 would be routed differently, 0.44 % of the traffic:
       209 from /api to /api/v2: GET /api/v2/users/*, POST *.example.com/api/v2/orders
         2 would get 404: GET /health

@@ -81,7 +81,10 @@ func TestTopRatesOfBackends(t *testing.T) {
 		"n2": sample(3*time.Second, 2, map[string]uint64{"a:1": 50, "b:1": 4}),
 	}
 	top := TopOf(before, after, 10).Backends
-	want := []TopBackend{{Backend: "a:1", BackendRates: BackendRates{Requests: 30, Errors: 15}}, {Backend: "b:1", BackendRates: BackendRates{Requests: 2, Errors: 1}}}
+	want := []TopBackend{
+		{Backend: "a:1", BackendRates: BackendRates{Requests: 30, Errors: 15}},
+		{Backend: "b:1", BackendRates: BackendRates{Requests: 2, Errors: 1}},
+	}
 	if !reflect.DeepEqual(top, want) {
 		t.Errorf("got %+v, want %+v", top, want)
 	}
@@ -125,7 +128,8 @@ func TestTopTable(t *testing.T) {
 		Nodes: []topNode{
 			{Name: "n1", Connections: 2, topRates: topRates{Requests: 1234.4, Errors: 0.5, Sent: 2.5e6, P50: 0.42, P99: 2500}},
 		},
-		Routes: []topRoute{{"/a", topRates{Requests: 3}}}, Backends: []TopBackend{{Backend: "10.0.0.1:80", BackendRates: BackendRates{Requests: 4}}},
+		Routes:   []topRoute{{"/a", topRates{Requests: 3}}},
+		Backends: []TopBackend{{Backend: "10.0.0.1:80", BackendRates: BackendRates{Requests: 4}}},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -14,7 +14,8 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // acceptOfPrometheus is the Accept header of Prometheus 2.53.
-const acceptOfPrometheus = "application/openmetrics-text;version=1.0.0;q=0.5,application/openmetrics-text;version=0.0.1;q=0.4,text/plain;version=0.0.4;q=0.3,*/*;q=0.2"
+const acceptOfPrometheus = "application/openmetrics-text;version=1.0.0;q=0.5," +
+	"application/openmetrics-text;version=0.0.1;q=0.4,text/plain;version=0.0.4;q=0.3,*/*;q=0.2"
 
 // Prometheus prefers OpenMetrics, so enabling tracing must not change the series.
 func TestOpenMetricsSeriesMatchTextFormat(t *testing.T) {
