@@ -27,7 +27,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// MaxBackupBytes is the maximum size of a backup, without its sites.
+// MaxBackupBytes is the maximum size of a backup, excluding sites.
 const MaxBackupBytes = 2 << 30
 
 // maxListedNames is the maximum number of nodes or tokens in each list of a restore plan.
@@ -65,7 +65,7 @@ func (b *Backups) Write(ctx context.Context, to io.Writer) error {
 }
 
 func (b *Backups) write(ctx context.Context, to io.Writer) (store.BackupInfo, error) {
-	if !b.sites.InBackup() { // earlier releases can restore it
+	if !b.sites.InBackup() { // keep the backup readable by earlier releases
 		return b.store.Backup(b.ca.ClusterID(), to)
 	}
 	return store.Attachments{Store: b.store}.Backup(b.ca.ClusterID(), to, func(w io.Writer) error {
@@ -153,7 +153,8 @@ func (b *Backups) warnings(r *store.Restoration) (warnings []string) {
 }
 
 // hasNewerCA reports whether the backup's CA rotation is at least as far along as the identity directory's.
-// An outdated CA would accept contexts that the rotation invalidated, and reject all newer certificates.
+// Keeping an outdated CA would accept contexts that the rotation invalidated, and reject all newer
+// certificates.
 func (b *Backups) hasNewerCA(r *store.Restoration) bool {
 	if len(r.CAs) == 0 {
 		return false

@@ -63,11 +63,11 @@ type Options struct {
 	DataDir string
 	// Name must be unique among the control nodes. Required.
 	Name string
-	// ClusterName names a cluster that has no name yet. It may be empty.
+	// ClusterName is the optional initial name for an unnamed cluster.
 	ClusterName string
 	// Endpoint is the host:port that nodes and operators dial. Required.
 	Endpoint string
-	// Addresses holds the other addresses that the process listens on. Teams cannot use them as backends.
+	// Addresses holds the process's other listen addresses. Teams cannot use them as backends.
 	Addresses []string
 	// Members returns the nodes in the gossip member list. It is nil if gossip is disabled.
 	Members func() []Member
@@ -90,14 +90,14 @@ type Options struct {
 	// GossipIssuers, if non-nil, installs the voucher verification keys and this control node's voucher after
 	// each change. An error means that they were not installed, and the call is retried.
 	GossipIssuers func(issuers [][]byte, voucher []byte) error
-	// Consul and Kubernetes supply the endpoints of such backends. If one is nil, a config that needs it is refused.
+	// Consul and Kubernetes are the service discovery sources. A config that requires a nil source is rejected.
 	Consul, Kubernetes discovery.Source
 	// Version is the version shown to operators.
 	Version string
 	// ForgetAfter is the time after which a disconnected node is dropped from the status. Zero means one
 	// hour.
 	ForgetAfter time.Duration
-	// MaxSiteBytes limits the disk space of uploaded sites. Zero means [sites.DefaultMaxBytes].
+	// MaxSiteBytes limits the disk space used by uploaded sites. Zero means [sites.DefaultMaxBytes].
 	MaxSiteBytes int64
 	// Logger is required.
 	Logger *slog.Logger
@@ -122,7 +122,7 @@ func (o Options) validate() error {
 		return fmt.Errorf("--cluster-name: %w", err)
 	}
 	if _, _, err := net.SplitHostPort(o.Endpoint); err != nil {
-		return fmt.Errorf("--listen and --advertise result in %q, which is not host:port: %w", o.Endpoint, err)
+		return fmt.Errorf("address %q from --listen and --advertise is not host:port: %w", o.Endpoint, err)
 	}
 	return nil
 }
@@ -133,7 +133,7 @@ type Control struct {
 	Waves     *waves.Runner     // wave rollouts
 	Revisions *deploy.Revisions // history, config files, diff
 	Backups   *Backups
-	Sites     *sites.Manager // files of uploaded sites
+	Sites     *sites.Manager // uploaded site files
 
 	ClusterName *deploy.ClusterName
 	Teams       *deploy.Teams
@@ -278,7 +278,7 @@ func (c *Control) followStore(ctx context.Context, changed <-chan struct{}) {
 		c.ClusterName.StoreInitial(ctx)
 		c.GossipKeys.ApplyOrLog()
 		c.ReleaseKeys.ApplyOrLog()
-		c.Catalog.FollowStore() // signs the lists with a new release key
+		c.Catalog.FollowStore() // re-signs the endpoint lists after a release key change
 		if now := c.Leadership.Endpoints(); !slices.Equal(endpoints, now) {
 			endpoints = now
 			c.fleet.SetControls(now)
@@ -370,8 +370,9 @@ func (c *Control) CAHash() [32]byte { return c.ca.Hash() }
 // Name returns the control node's name.
 func (c *Control) Name() string { return c.options.Name }
 
-// replaceableAfter is how long a node must be disconnected before a process with a copy of its identity may
-// replace it. It is longer than a reboot, so that the copy cannot take over while the node restarts.
+// replaceableAfter is the minimum disconnect time before a process with a copy of a node's identity may
+// replace that node. It exceeds the duration of a reboot, so that the copy cannot take over while the node
+// restarts.
 const replaceableAfter = 10 * time.Minute
 
 // replaceable reports whether a node has been disconnected for longer than replaceableAfter.

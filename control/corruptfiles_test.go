@@ -38,7 +38,7 @@ func TestCorruptFilesAreReplacedAndSetAside(t *testing.T) {
 		reason string
 	}{
 		"half a context":        {AdminFile, func(b []byte) []byte { return b[:len(b)/2] }, "incomplete context"},
-		"an empty context":      {AdminFile, func([]byte) []byte { return nil }, "it is empty"},
+		"an empty context":      {AdminFile, func([]byte) []byte { return nil }, "empty file"},
 		"zeros for a context":   {AdminFile, func(b []byte) []byte { return make([]byte, len(b)) }, "incomplete context"},
 		"half a token":          {JoinTokenFile, func(b []byte) []byte { return b[:len(b)/2] }, "the token is malformed"},
 		"an empty token":        {ControlTokenFile, func([]byte) []byte { return nil }, "the token is malformed"},

@@ -137,7 +137,7 @@ func TestApplyIsPreparedAgainByANodeThatChangedTheControl(t *testing.T) {
 		reason       string
 	}{
 		{"the same process", "", appliedOutcome, ""},
-		{"a restart after a crash", "another", refused, "every node disconnected while it prepared the revision"},
+		{"a restart after a crash", "another", refused, "all nodes disconnected while preparing the revision"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			c := start(t, optionsFor(t.TempDir()))

@@ -18,7 +18,7 @@ import (
 )
 
 // firstStartFile marks the data directory until a new cluster's first start completes. Pre-shared tokens are
-// registered only while it exists, because later an unknown token may be a revoked one.
+// registered only while it exists, because afterwards an unknown token may have been revoked.
 const firstStartFile = "first-start"
 
 // Marker files for [Replication.Bootstrap].
@@ -158,7 +158,7 @@ func (c *Control) abandonIfLost(ctx context.Context) error {
 }
 
 // settle runs until a new cluster has been used or can survive the loss of a control node. Until then, losing
-// one disk can cost the quorum, and this control node must be able to start over with its peers.
+// one disk can break the quorum, and this control node must be able to start over with its peers.
 func (c *Control) settle(ctx context.Context) {
 	b := c.options.Replication.Bootstrap
 	ticker := time.NewTicker(time.Second)

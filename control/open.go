@@ -21,7 +21,7 @@ func (c *Control) openStore(ctx context.Context) (err error) {
 	}
 	lock, err := store.Acquire(storeDir(o))
 	if err != nil {
-		return fmt.Errorf("open the store: %w", err)
+		return fmt.Errorf("open store: %w", err)
 	}
 	serverID, err := joinCluster(ctx, o)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ownAddresses returns the addresses that this control node listens on.
+// ownAddresses returns this control node's listen addresses.
 func (c *Control) ownAddresses() []string {
 	o := c.options
 	all := append([]string{o.Endpoint, o.Replication.Address}, o.Addresses...)
@@ -29,7 +29,7 @@ func (t teamContexts) RemoveTeam(ctx context.Context, name string) error {
 	return t.contexts.RevokeTeam(ctx, name)
 }
 
-// teamServices manages the members that commands have added to a team's services.
+// teamServices manages the manually added members of a team's services.
 type teamServices struct{ catalog *catalog.Catalog }
 
 func (s teamServices) each(team string, do func(service string, addresses []string) error) error {

@@ -22,7 +22,7 @@ func checkAborted(t *testing.T, c *Control, nodes []*fleettest.Node) {
 	t.Helper()
 	testenv.Eventually(t, "the rollout is aborted", func() bool { return c.Waves.Status().GetState() == "aborted" })
 	awaitReturn(t, c, nodes...)
-	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "another epoch has begun") {
+	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "a new epoch started") {
 		t.Errorf("the reason is %q", reason)
 	}
 	mustApply(t, c, document(3))

@@ -63,7 +63,7 @@ func TestPullRequestJob(t *testing.T) {
 	c.restartControl() // with the old --cluster-name
 	c.ctl("status", "-o", "json").expect(t, c.ctl("status").code, `"cluster": "production"`)
 	for _, args := range [][]string{plan, {"diff"}, {"apply"}} {
-		run(editor, args...).expect(t, 1, `main.yaml:1: cluster: the config is for the cluster "staging"`)
+		run(editor, args...).expect(t, 1, `main.yaml:1: cluster: the config is for cluster "staging"`)
 	}
 	c.write("api.yaml", "server: {prot: 1}")
 	run(planner, append(plan, "-o", "markdown")...).expect(t, 1, "**Refused", "api.yaml:1: server.prot")

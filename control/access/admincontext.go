@@ -67,7 +67,7 @@ func (a *AdminContext) Ensure() error {
 		return nil
 	}
 	if errors.As(loadErr, new(*datafile.VersionError)) {
-		a.options.Logger.Error("not replacing the admin context, which a newer version wrote", "file", path, "error", loadErr)
+		a.options.Logger.Error("admin context was written by a newer version; not replacing it", "file", path, "error", loadErr)
 		return nil
 	}
 	admin, err := a.ca.NewContext(AdminName, a.leadership.Endpoints(), a.contexts.RevokedUntil(AdminName))
@@ -150,7 +150,7 @@ func describeCorruption(path string) string {
 	case !info.Mode().IsRegular():
 		return "not a regular file"
 	case info.Size() == 0:
-		return "it is empty"
+		return "empty file"
 	}
 	return fmt.Sprintf("incomplete context (%d bytes)", info.Size())
 }

@@ -92,7 +92,7 @@ type refusalLimiter struct {
 type bucket struct {
 	level float64
 	at    time.Time
-	// omitted counts the unrecorded rejections, and last is the most recent.
+	// omitted counts the unrecorded rejections; last is the most recent of them.
 	omitted int
 	last    *audit.Entry
 }

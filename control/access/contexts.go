@@ -54,7 +54,7 @@ func (c *Contexts) Create(
 	return c.CreateFor(ctx, author, name, role, "", request, lifetime)
 }
 
-// CreateFor is like Create, but confines the context to a team unless team is empty.
+// CreateFor is like Create, but restricts the context to a team unless team is empty.
 func (c *Contexts) CreateFor(
 	ctx context.Context, author, name string, role identity.Role, team string, request []byte, lifetime time.Duration,
 ) (*IssuedContext, error) {
@@ -62,7 +62,7 @@ func (c *Contexts) CreateFor(
 		lifetime = defaultContextLifetime
 	}
 	if lifetime < time.Minute || lifetime > identity.MaxContextLifetime {
-		return nil, fmt.Errorf("%w: the context lifetime must be between 1m and %dh, got %s",
+		return nil, fmt.Errorf("%w: context lifetime must be between 1m and %dh, got %s",
 			store.ErrInvalid, int(identity.MaxContextLifetime.Hours()), lifetime)
 	}
 	after := later(c.RevokedUntil(name), c.RevokedUntil(teamRevocation(team)))
@@ -72,7 +72,7 @@ func (c *Contexts) CreateFor(
 	}
 	leaf, err := x509.ParseCertificate(certificate)
 	if err != nil {
-		return nil, fmt.Errorf("parse the issued certificate: %w", err)
+		return nil, fmt.Errorf("parse issued certificate: %w", err)
 	}
 	hash, err := identity.KeyHash(certificate)
 	if err != nil {
@@ -139,8 +139,8 @@ const revocationSkew = time.Minute
 // was restored.
 //
 // Revoking the admin contexts in the data directories is allowed, and each control node immediately issues a
-// new one. Otherwise revoking every context would lock the operator out, and anyone who can read the data
-// directory has the cluster's keys anyway.
+// new one. This prevents a lockout, and is safe because anyone who can read the data directory already has
+// the cluster's keys.
 func (c *Contexts) Revoke(ctx context.Context, name string) (revoked []ContextState, known bool, err error) {
 	if err := identity.CheckName(name); err != nil {
 		return nil, false, fmt.Errorf("%w: %w", store.ErrInvalid, err)
@@ -209,7 +209,7 @@ func (c *Contexts) RevokedNames() []string {
 		listed[issued.Name] = true
 	}
 	var names []string
-	for _, r := range c.store.Revocations() { // control node and team revocations have invalid names
+	for _, r := range c.store.Revocations() { // skips control node and team revocations
 		if !listed[r.Name] && identity.CheckName(r.Name) == nil && c.now().Before(r.Ends) {
 			names = append(names, r.Name)
 		}
@@ -225,7 +225,7 @@ func (c *Contexts) RevokedUntil(name string) time.Time {
 }
 
 // revoked reports whether a certificate with the given name and issue time is revoked. Older control nodes
-// forward calls without the time; a zero time counts as revoked if the name has any revocation.
+// forward calls without the time; a zero time counts as revoked if the name was ever revoked.
 func (c *Contexts) revoked(name string, issued time.Time) bool {
 	r, known := c.store.Revocation(name)
 	return known && !issued.After(r.Until)
@@ -243,7 +243,7 @@ func (c *Contexts) Check(peer identity.Peer) error {
 // end when the call completes.
 func (c *Contexts) BeginCall(ctx context.Context, peer identity.Peer) (_ context.Context, end func()) {
 	ctx, end = c.calls.Add(ctx, peer)
-	if c.Check(peer) != nil { // revoked between authentication and Add
+	if c.Check(peer) != nil { // revoked since authentication
 		c.EndRevokedCalls()
 	}
 	return ctx, end

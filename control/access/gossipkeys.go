@@ -38,8 +38,8 @@ func NewGossipKeys(o Options) *GossipKeys {
 	return g
 }
 
-// Apply installs the stored keys in gossip, then saves them to disk. Only then does it send them to nodes and
-// report them to the leader, so that it never reports keys that are not in use.
+// Apply installs the stored keys in gossip, then saves them to disk. It sends them to nodes and reports them
+// to the leader last, so that reported keys are always in use.
 func (g *GossipKeys) Apply() error {
 	g.applying.Lock()
 	defer g.applying.Unlock()
@@ -49,7 +49,7 @@ func (g *GossipKeys) Apply() error {
 	}
 	if use := g.options.GossipKeys; use != nil {
 		if err := use(ring.Keys); err != nil {
-			return fmt.Errorf("set the gossip keys: %w", err)
+			return fmt.Errorf("set gossip keys: %w", err)
 		}
 	}
 	if err := g.ca.SetGossipKeys(ring.Keys); err != nil {

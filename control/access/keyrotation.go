@@ -33,7 +33,7 @@ type KeyStatus struct {
 }
 
 // keyRotation is the logic shared by all key rotations. The leader stores the next step once every member has
-// applied the current one, so a new leader can resume a rotation. Applying a step is specific to each key.
+// applied the current one, so a new leader can resume a rotation. Each key applies the steps in its own way.
 type keyRotation struct {
 	options    Options
 	store      *store.Store
@@ -119,7 +119,7 @@ func (r *keyRotation) pending(ring keyring.Ring) (pending, away []keyring.Member
 func (r *keyRotation) Status() KeyStatus { return r.statusOf(r.ring()) }
 
 // statusOf returns the status for a given step. Commands report the step they stored, because the rotation
-// may advance before they return.
+// may advance before the command returns.
 func (r *keyRotation) statusOf(ring keyring.Ring) KeyStatus {
 	s := KeyStatus{Key: r.keyID(ring.Keys[0]), Stage: ring.Stage, Since: ring.Since}
 	switch ring.Stage {
@@ -255,8 +255,8 @@ func (r *keyRotation) watchRunning(ctx context.Context) (KeyStatus, bool, error)
 }
 
 // Cancel withdraws a new key that is not yet in use, for example because a node is pinned to a version that
-// cannot apply it. Members drop the key as the change reaches them. If there is no such key, Cancel returns
-// the key's error, such as [ErrGossipKey].
+// cannot apply it. Members drop the key as the change reaches them. If there is no such key, Cancel returns a
+// key-specific error, such as [ErrGossipKey].
 func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
 	if err := r.leadership.Confirm(ctx); err != nil {
 		return KeyStatus{}, fmt.Errorf("nothing was changed: %w", err)

@@ -78,8 +78,8 @@ func (k *ReleaseKeys) IssueVoucher(public crypto.PublicKey) (issuers [][]byte, v
 	return k.ca.PublicReleaseKeys(), voucher, err
 }
 
-// Apply saves the stored keys to disk, then installs them in gossip. Only then does it send them to nodes and
-// report them to the leader.
+// Apply saves the stored keys to disk, then installs them in gossip. It sends them to nodes and reports them
+// to the leader last.
 func (k *ReleaseKeys) Apply() error {
 	k.applying.Lock()
 	defer k.applying.Unlock()
@@ -100,7 +100,7 @@ func (k *ReleaseKeys) Apply() error {
 			err = use(public, voucher)
 		}
 		if err != nil {
-			return fmt.Errorf("set the gossip voucher keys: %w", err)
+			return fmt.Errorf("set gossip voucher keys: %w", err)
 		}
 	}
 	k.fleet.SetReleaseKeys(public)

@@ -32,7 +32,7 @@ func (t *Tokens) ensureFile(ctx context.Context, path string, kind identity.Toke
 	data, err := os.ReadFile(path)
 	exists := err == nil
 	if !exists && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read the token file: %w", err)
+		return fmt.Errorf("read token file: %w", err)
 	}
 	current := strings.TrimSpace(string(data))
 	shared, err := t.presharedToken(ctx, kind, current)
@@ -47,7 +47,7 @@ func (t *Tokens) ensureFile(ctx context.Context, path string, kind identity.Toke
 	if token == "" {
 		request := TokenRequest{Kind: kind, Author: replication.ControlAuthor(t.options.Name)}
 		if token, _, err = t.Create(t.atStart(ctx), request); err != nil {
-			return fmt.Errorf("register the token for %s: %w", path, err)
+			return fmt.Errorf("register token for %s: %w", path, err)
 		}
 	}
 	if exists {
@@ -130,8 +130,8 @@ func quarantine(logger *slog.Logger, path, reason string) {
 }
 
 // presharedToken returns the pre-shared token in token file format, or "" if there is none or the cluster
-// does not accept it. At the cluster's first start, it registers the token. current is the token file's
-// content, which counts as pre-shared if it was copied along with the cluster's identity.
+// does not accept it. At the cluster's first start, it registers the token. current is the token in the file,
+// which counts as pre-shared if it was copied with the cluster's identity.
 func (t *Tokens) presharedToken(ctx context.Context, kind identity.TokenKind, current string) (string, error) {
 	first, token := t.options.FirstStart(), ""
 	if t.options.PresharedToken != nil {
@@ -169,7 +169,7 @@ func (t *Tokens) presharedToken(ctx context.Context, kind identity.TokenKind, cu
 	}
 	audit.Describe(ctx, "%s token %s, %s", stored.Kind, stored.ID, describeLimits(stored))
 	if err := t.store.PutToken(ctx, stored); err != nil {
-		return "", fmt.Errorf("register the pre-shared %s token: %w", kind, err)
+		return "", fmt.Errorf("register pre-shared %s token: %w", kind, err)
 	}
 	t.options.Logger.Info("registered the pre-shared token", "id", stored.ID, "kind", stored.Kind)
 	return token, nil

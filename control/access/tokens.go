@@ -56,7 +56,7 @@ type TokenRequest struct {
 
 func (r TokenRequest) check() error {
 	if r.TTL < 0 || r.TTL > MaxTokenLifetime || r.TTL > 0 && r.TTL < time.Second {
-		return fmt.Errorf("%w: the token lifetime must be between 1s and %s, or 0 for no expiry",
+		return fmt.Errorf("%w: token lifetime must be between 1s and %s, or 0 for no expiry",
 			store.ErrInvalid, MaxTokenLifetime)
 	}
 	if err := store.CheckTokenPattern(r.Pattern); err != nil {
@@ -161,7 +161,7 @@ func (t *Tokens) Record(id string) (identity.TokenRecord, bool) {
 }
 
 // skewedTime returns the time at which to validate a token. With several control nodes, another clock may
-// have set the expiry, so the token stays valid for an extra [skew.Tolerance]. It adjusts the time rather
+// have set the expiry, so the token stays valid for an extra [skew.Tolerance]. The time is adjusted rather
 // than the check, because every replica repeats the check, including older versions.
 func (t *Tokens) skewedTime(token store.Token, now time.Time) time.Time {
 	expired := !token.Expires.IsZero() && !now.Before(token.Expires)
@@ -172,7 +172,7 @@ func (t *Tokens) skewedTime(token store.Token, now time.Time) time.Time {
 }
 
 // RedeemForNode registers a node and counts the use of its token, whose secret the caller has verified. It
-// validates the token first, so that a rejection costs no write.
+// validates the token first, to avoid a write for a rejected token.
 func (t *Tokens) RedeemForNode(ctx context.Context, token string, n store.Node) error {
 	id, kind := identity.TokenID(token), identity.TokenJoin.String()
 	known, ok := t.store.Node(n.Name)
@@ -201,8 +201,8 @@ func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Nod
 	n.Enrolled = t.skewedTime(stored, n.Enrolled)
 	var request store.RequestID
 	if join != (store.RequestID{}) {
-		// Operators choose the request IDs of applies. Mixing in the token's hash, which they do not know,
-		// prevents collisions.
+		// Mix in the token's secret hash to prevent collisions with the request IDs that operators choose for
+		// applies.
 		sum := sha256.Sum256(slices.Concat([]byte("join"), []byte(id), stored.Hash[:], join[:]))
 		copy(request[:], sum[:])
 		if _, retry := t.store.Result(request); retry {

@@ -65,7 +65,7 @@ func (a *accessServer) Restore(stream grpc.BidiStreamingServer[operatorv1.Restor
 	case err != nil:
 		return err
 	case m.GetConfirmation() == nil:
-		return fmt.Errorf("a confirmation must follow the plan: %w", errMalformed)
+		return fmt.Errorf("expected a confirmation after the plan: %w", errMalformed)
 	}
 	result, err := a.control.Backups.Restore(ctx, restoration)
 	if err != nil {
@@ -84,13 +84,13 @@ func receiveBackup(
 		}
 		part := m.GetPart()
 		if part == nil {
-			return 0, nil, fmt.Errorf("the backup must come first: %w", errMalformed)
+			return 0, nil, fmt.Errorf("expected the backup first: %w", errMalformed)
 		}
 		if size += int64(len(part.GetData())); size > limit {
 			return 0, nil, fmt.Errorf("backup exceeds %d MiB: %w", limit>>20, errTooLarge)
 		}
 		if _, err := file.Write(part.GetData()); err != nil {
-			return 0, nil, fmt.Errorf("write the backup to disk: %w", err)
+			return 0, nil, fmt.Errorf("write backup to disk: %w", err)
 		}
 		if len(part.GetSealKey()) > 0 {
 			sealKey = part.GetSealKey()

@@ -24,7 +24,8 @@ type connections struct {
 }
 
 // Limits for connections without a client certificate, which nodes and control nodes use briefly to enroll or
-// join. Anyone can open one, so a new connection evicts the oldest; a flood cannot lock nodes out for long.
+// join. Anyone can open such a connection, so the oldest is evicted at the limit and a flood cannot lock
+// nodes out for long.
 const (
 	maxAnonymous      = 256
 	anonymousLifetime = time.Minute

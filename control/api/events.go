@@ -16,7 +16,7 @@ func (o *operator) WatchEvents(
 ) error {
 	j := o.control.Journal
 	events, last := j.Recent(int(request.GetLimit()))
-	if team := teamOf(stream.Context()); team != "" && request.GetLimit() > 0 { // the limit counts only its events
+	if team := teamOf(stream.Context()); team != "" && request.GetLimit() > 0 { // apply the limit to the team's events only
 		events, last = j.Recent(0)
 		events = keep(events, func(e journal.Event) bool { return e.Team == team })
 		events = events[max(0, len(events)-int(request.GetLimit())):]

@@ -25,7 +25,7 @@ const (
 // errSlowCaller aborts a call whose caller has stopped reading.
 var errSlowCaller = errors.New("client stopped reading the response; see pyservectl status and history for the outcome")
 
-// eventSender queues events so that a slow caller cannot block its own apply, which would block all others.
+// eventSender queues events so that a slow caller cannot stall its apply, and with it all later applies.
 type eventSender struct {
 	ctx  context.Context
 	send func(*operatorv1.ApplyEvent) error

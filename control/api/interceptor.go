@@ -226,7 +226,7 @@ func (i interceptor) stream(
 // recoverPanic converts a handler's panic into an error so that it does not crash the process.
 func (i interceptor) recoverPanic(method string, err *error) {
 	if r := recover(); r != nil {
-		i.logger.Error("a call panicked", "method", method, "panic", r, "stack", string(debug.Stack()))
+		i.logger.Error("RPC handler panicked", "method", method, "panic", r, "stack", string(debug.Stack()))
 		*err = status.Errorf(codes.Internal, "internal error in %s; see the control node's log", method)
 	}
 }

@@ -163,7 +163,7 @@ func (p *Peers) Write(ctx context.Context, endpoint string, command []byte) erro
 		return err
 	}
 	if len(command) > maxForwarded {
-		return fmt.Errorf("%w, and the change is too large to be forwarded", store.ErrNotLeader)
+		return fmt.Errorf("%w, and the change is too large to forward", store.ErrNotLeader)
 	}
 	response, err := replicav1.NewReplicaClient(conn).Write(ctx, &replicav1.WriteRequest{Command: command})
 	switch status.Code(err) {

@@ -125,8 +125,8 @@ var longRunning = map[string]bool{
 }
 
 // untilOtherLeads returns a context for a long-running call served locally. It is canceled once another
-// control node is the leader and reachable, so that the client retries and sees all nodes. The caller must
-// call stop.
+// control node is the leader and reachable, so that the client retries there and sees all nodes. The caller
+// must call stop.
 func (i interceptor) untilOtherLeads(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, end := context.WithCancelCause(ctx)
 	go func() {

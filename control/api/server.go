@@ -27,8 +27,8 @@ const (
 	connWindow   = 4 << 20
 )
 
-// responseTime is the grace period for connections after their CA is removed. The call that removed it may be
-// using one of them and still needs its response.
+// responseTime is the grace period for connections after their CA is removed. It lets the call that removed
+// the CA receive its response.
 const responseTime = time.Second
 
 // NewServer returns the gRPC server for a started control node. tlsConfig comes from

@@ -173,7 +173,7 @@ func TestUnknownMethodIsUnimplemented(t *testing.T) {
 
 func TestCallerWithoutAConnectionIsUnauthenticated(t *testing.T) {
 	_, err := interceptor{control: newSite(t).control}.authorize(t.Context(), operatorv1.Operator_GetStatus_FullMethodName)
-	checkCode(t, err, codes.Unauthenticated, "the client sent no certificate")
+	checkCode(t, err, codes.Unauthenticated, "no client certificate")
 	if caller(t.Context()) != (identity.Peer{}) {
 		t.Error("there is a caller")
 	}

@@ -10,7 +10,7 @@ import (
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
-// siteService transfers the files of sites.
+// siteService transfers site files.
 type siteService struct {
 	sitev1.UnimplementedSitesServer
 	control *control.Control

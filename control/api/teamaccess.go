@@ -18,7 +18,7 @@ import (
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
-// teamRule says how a method treats a call for a team. The zero value denies it.
+// teamRule specifies how a method handles a team's call. The zero value denies the call.
 type teamRule struct {
 	allowed bool
 	// filter, if set, removes other owners' objects from a copy of each response.
@@ -27,9 +27,9 @@ type teamRule struct {
 
 var (
 	denied = teamRule{}
-	// shared methods return nothing that belongs to an owner.
+	// shared methods return no owner-specific data.
 	shared = teamRule{allowed: true}
-	// confined methods pass teamOf(ctx) to the code that they call.
+	// confined methods restrict themselves to teamOf(ctx).
 	confined = teamRule{allowed: true}
 )
 
@@ -37,8 +37,8 @@ func filtered[M proto.Message](filter func(teams.Team, M) error) teamRule {
 	return teamRule{true, func(t teams.Team, m proto.Message) error { return filter(t, m.(M)) }}
 }
 
-// teamAccess classifies the methods that a viewer, planner or editor may call. A team cannot call unlisted methods,
-// which include all those that need a higher role. A test checks that the list is complete.
+// teamAccess classifies the methods that a viewer, planner or editor may call. Teams cannot call unlisted
+// methods, including any that require a higher role. A test checks that the list is complete.
 var teamAccess = map[string]teamRule{
 	operatorv1.Operator_GetCluster_FullMethodName:   shared,
 	operatorv1.Operator_ListControls_FullMethodName: shared,
@@ -82,22 +82,22 @@ var teamAccess = map[string]teamRule{
 	operatorv1.Operator_ReplaceMembers_FullMethodName: confined,
 }
 
-// teamOf returns the team that a call is confined to, or "".
+// teamOf returns the team to which a call is restricted, or "".
 func teamOf(ctx context.Context) string { return caller(ctx).ActsFor }
 
-// selectTeam applies a user's choice of a team, and checks that the team may call the method.
+// selectTeam records the team that the caller selected, and checks that the team may call the method.
 func selectTeam(ctx context.Context, from *identity.Peer, method string) error {
 	for _, team := range metadata.ValueFromIncomingContext(ctx, operatorv1.TeamKey) {
 		if err := teams.CheckName(team); err != nil {
 			return status.Error(codes.InvalidArgument, err.Error())
 		}
 		if from.ActsFor != "" && from.ActsFor != team {
-			return status.Errorf(codes.PermissionDenied, "%s belongs to team %s, not to team %s", from.Name, from.ActsFor, team)
+			return status.Errorf(codes.PermissionDenied, "%s belongs to team %s, not team %s", from.Name, from.ActsFor, team)
 		}
 		from.ActsFor = team
 	}
 	if from.ActsFor != "" && !teamAccess[method].allowed {
-		return status.Errorf(codes.PermissionDenied, "%s acts for team %s, and a team may not call %s",
+		return status.Errorf(codes.PermissionDenied, "%s is acting as team %s, and teams cannot call %s",
 			from.Name, from.ActsFor, path.Base(method))
 	}
 	return nil
@@ -136,10 +136,10 @@ func (s confinedStream) SendMsg(response any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// checkTeamOptions rejects the options with which a team could hold up other owners.
+// checkTeamOptions rejects options that would let a team block other owners.
 func checkTeamOptions(ctx context.Context, o *operatorv1.ApplyOptions) error {
 	if caller(ctx).Team != "" && len(o.GetSkip()) > 0 {
-		return fmt.Errorf("--skip is %w: node %s could not serve the revisions of other owners either",
+		return fmt.Errorf("--skip is %w: node %s would also miss other owners' revisions",
 			teams.ErrOutsideGrant, strings.Join(o.GetSkip(), ", "))
 	}
 	return nil

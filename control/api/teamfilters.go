@@ -11,13 +11,13 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// The functions in this file reduce a response to what a team may see; see teamAccess.
+// The functions in this file filter responses down to what a team may see; see teamAccess.
 
 func keep[T any](rows []T, wanted func(T) bool) []T {
 	return slices.DeleteFunc(rows, func(row T) bool { return !wanted(row) })
 }
 
-// ofOwnRoutes keeps the rows that concern a team's routes.
+// ofOwnRoutes returns the rows for a team's routes.
 func ofOwnRoutes[T interface{ GetRoute() string }](t teams.Team, rows []T) []T {
 	return keep(rows, func(row T) bool { return teams.Owns(t.Name, row.GetRoute()) })
 }
@@ -27,7 +27,7 @@ func ownTeam(t teams.Team, m *operatorv1.ListTeamsResponse) error {
 	return nil
 }
 
-// ownStatus drops the free text, which may name any owner's routes, services and certificates.
+// ownStatus removes free-form text, which may mention other owners' routes, services and certificates.
 func ownStatus(_ teams.Team, m *operatorv1.GetStatusResponse) error {
 	m.Notes, m.StaleSources, m.StaleNames = nil, nil, nil
 	for _, n := range m.GetNodes() {
@@ -66,7 +66,7 @@ func ownSamples(t teams.Team, m *operatorv1.ListSamplesResponse) error {
 		if s := n.GetSample(); s != nil {
 			s.Routes = ofOwnRoutes(t, s.Routes)
 			s.RouteCount = uint32(len(s.Routes))
-			s.Backends, s.BackendCount = nil, nil // they are counted across routes
+			s.Backends, s.BackendCount = nil, nil // backend counters span routes
 		}
 	}
 	return nil
@@ -80,7 +80,7 @@ func ownFailures(t teams.Team, m *operatorv1.ListFailuresResponse) error {
 
 func ownFailure(t teams.Team, m *operatorv1.ExplainFailureResponse) error {
 	if !teams.Owns(t.Name, m.GetRequest().GetRoute()) {
-		return fmt.Errorf("no route of team %s has a record of request %q: %w",
+		return fmt.Errorf("team %s has no record of request %q: %w",
 			t.Name, m.GetRequest().GetRequestId(), nodes.ErrFailureNotFound)
 	}
 	return nil
@@ -94,13 +94,14 @@ func ownEvidence(t teams.Team, m *operatorv1.ExplainBackendResponse) error {
 	return nil
 }
 
-// ownExplanation hides how other owners' routes handle a request. The reason may name routes that almost matched.
+// ownExplanation hides how other owners' routes handle a request. It also replaces the reason, which may list
+// routes that almost matched.
 func ownExplanation(t teams.Team, m *operatorv1.ExplainResponse) error {
 	switch {
 	case m.GetRoute() == "" && strings.Contains(m.GetReason(), "no route matches"):
 		m.Reason = "no route matches"
 	case m.GetRoute() != "" && !teams.Owns(t.Name, m.GetRoute()):
-		return fmt.Errorf("the route of this request is %w", teams.ErrOutsideGrant)
+		return fmt.Errorf("this request's route is %w", teams.ErrOutsideGrant)
 	}
 	return nil
 }

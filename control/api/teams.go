@@ -35,7 +35,7 @@ func (o *operator) UpdateTeam(ctx context.Context, m *operatorv1.UpdateTeamReque
 	requested := grantOf(m.GetGrant())
 	for _, field := range m.GetFields() {
 		if lists(&requested)[field] == nil {
-			return nil, fmt.Errorf("unknown field %.80q of a grant: %w", field, errMalformed)
+			return nil, fmt.Errorf("unknown grant field %.80q: %w", field, errMalformed)
 		}
 	}
 	err := o.control.Teams.Update(ctx, caller(ctx).Name, m.GetName(), func(g *teams.Grant) {

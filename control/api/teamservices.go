@@ -11,13 +11,13 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Limits of a team's services, which share the store's entries with all other owners.
+// Per-team service limits. All owners share the store's limit on entries.
 const (
 	maxTeamServices = 200
 	maxTeamMembers  = model.MaxEndpoints
 )
 
-// confineService qualifies the service name in a team's request, and checks the addresses that it adds.
+// confineService qualifies the service name in a team's request, and validates any added addresses.
 func (o *operator) confineService(ctx context.Context, service *string, added []string) error {
 	if teamOf(ctx) == "" {
 		return nil
@@ -54,7 +54,7 @@ func checkServiceLimits(team string, all []*operatorv1.ServiceSummary, service s
 	}
 	for _, s := range all {
 		for _, m := range s.GetMembers() {
-			if teams.Owns(team, s.GetName()) && m.GetNode() == "" { // only commands count, not containers
+			if teams.Owns(team, s.GetName()) && m.GetNode() == "" { // containers do not count
 				services[s.GetName()], members[[2]string{s.GetName(), m.GetAddress()}] = true, true
 			}
 		}
@@ -66,7 +66,7 @@ func checkServiceLimits(team string, all []*operatorv1.ServiceSummary, service s
 	return nil
 }
 
-// ownServices lists a team's services by the names that its config uses.
+// ownServices lists a team's services by their unqualified names.
 func ownServices(t teams.Team, m *operatorv1.ListServicesResponse) error {
 	m.Services = keep(m.Services, func(s *operatorv1.ServiceSummary) (own bool) {
 		s.Name, own = strings.CutPrefix(s.GetName(), teams.Qualify(t.Name, ""))

@@ -37,7 +37,7 @@ func (o *operator) GetRoutePolicies(
 	return &operatorv1.GetRoutePoliciesResponse{Policies: policies}, err
 }
 
-// ownTraffic keeps what ownSamples keeps.
+// ownTraffic filters traffic rates in the same way as ownSamples.
 func ownTraffic(t teams.Team, m *operatorv1.GetTrafficResponse) error {
 	maps.DeleteFunc(m.Routes, func(name string, _ *operatorv1.Rates) bool { return !teams.Owns(t.Name, name) })
 	m.Backends, m.Endpoints, m.AllBackends = nil, nil, false

@@ -42,7 +42,7 @@ func NewViewer(c *control.Control, peers *Peers, logger *slog.Logger) (_ *grpc.C
 	}, nil
 }
 
-// viewerIdentity returns the caller of NewViewer's connection. No context can have its name.
+// viewerIdentity returns the caller identity for NewViewer's connection. Its name is not a valid context name.
 func viewerIdentity(now time.Time) identity.Peer {
 	return identity.Peer{Role: identity.RoleViewer, Name: "(dashboard)", Issued: now, Expires: now.Add(24 * time.Hour)}
 }

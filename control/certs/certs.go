@@ -22,7 +22,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Options are shared by all parts of the package.
+// Options are shared by all types in the package.
 type Options struct {
 	Store     *store.Store
 	Fleet     *fleet.Fleet

@@ -19,11 +19,10 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// DNSPublisher points the server.dns address records at the serving nodes while this control node is the
-// leader.
+// DNSPublisher points the server.dns address records at the serving nodes while this control node is the leader.
 //
-// It stores each new address set alongside the current one before updating the records. The next leader can
-// thus recognize the result of an interrupted update, and never replaces foreign records.
+// It stores each new address set alongside the current set before updating the records, so the next leader
+// recognizes the result of an interrupted update and never replaces foreign records.
 type DNSPublisher struct {
 	o       Options
 	records map[recordKey]*recordState // accessed only by Update
@@ -175,7 +174,7 @@ func (p *DNSPublisher) sync(
 	stored := p.o.Store.Entry(key.entry())
 	published, err := publishedAddresses(stored)
 	if err != nil {
-		return fmt.Errorf("read the stored records of %s: %w", key.name, err)
+		return fmt.Errorf("read stored records for %s: %w", key.name, err)
 	}
 	if !complete && len(published) > 0 {
 		next.Addresses = union(next.Addresses, published[len(published)-1])

@@ -13,12 +13,12 @@ import (
 // clusterNameKey is the store key of the cluster's name.
 const clusterNameKey = "cluster/name"
 
-// ClusterName is the name that operators gave the cluster.
+// ClusterName manages the operator-assigned cluster name.
 type ClusterName struct {
 	store   *store.Store
 	initial string // from --cluster-name
 	logger  *slog.Logger
-	settled bool // a name is stored; used only by StoreInitial
+	settled bool // set once a name is stored; used only by StoreInitial
 }
 
 // NewClusterName returns a ClusterName. initial applies only to a cluster without a stored name, so that a

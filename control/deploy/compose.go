@@ -20,11 +20,11 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// emptyConfig is the cluster's config if a team applies first.
+// emptyConfig is the cluster's config if a team applies before any admin does.
 const emptyConfig = "server: {}\n"
 
-// join checks an owner's new config and joins it with the other owners' active configs. The resources are nil if any
-// problem is an error. files resolves the config's file names.
+// join validates an owner's new config and merges it with the other owners' active configs. The resources are
+// nil if any problem is an error. files resolves the config's file names.
 func (r *Revisions) join(own *teams.Config, files config.Files) (teams.State, *model.Resources, config.Problems, error) {
 	active, state := r.store.Active(), teams.State{}
 	if active != nil && (own.Team != "" || teams.IsJoined(active.Document)) {
@@ -60,7 +60,7 @@ func (r *Revisions) join(own *teams.Config, files config.Files) (teams.State, *m
 	return state, joined, locate(problems, own, files), nil
 }
 
-// check returns the errors in a config that concern teams.
+// check returns a config's team-related errors.
 func (r *Revisions) check(own *teams.Config) ([]teams.Problem, error) {
 	if own.Team == "" {
 		return r.reservedNames(own.Resources), nil
@@ -86,7 +86,7 @@ func (r *Revisions) reservedNames(cluster *model.Resources) (problems []teams.Pr
 	return problems
 }
 
-// locate adds their position in own to the problems that concern its routes, and limits their number.
+// locate annotates problems with the positions of their routes in own, and truncates the list.
 func locate(problems []teams.Problem, own *teams.Config, files config.Files) (out config.Problems) {
 	if len(problems) == 0 {
 		return nil
@@ -106,7 +106,7 @@ func locate(problems []teams.Problem, own *teams.Config, files config.Files) (ou
 	return out[:min(len(out), syntax.MaxProblems)]
 }
 
-// compose returns the content of the revision in which own replaces its owner's config, or a refusal. The caller must
+// compose returns the next revision, with own replacing its owner's config, or a refusal. The caller must
 // hold the rollout lock.
 func (r *Rollouts) compose(
 	own *teams.Config, files config.Files, emit func(*operatorv1.ApplyEvent),
@@ -123,7 +123,7 @@ func (r *Rollouts) compose(
 	}
 	next, err := encodeRevision(own.Team, state, joined)
 	if len(next.document) > store.MaxDocumentBytes {
-		return next, r.refused(fmt.Sprintf("the configs of all teams would exceed %d MiB", store.MaxDocumentBytes>>20)), nil
+		return next, r.refused(fmt.Sprintf("the combined team configs would exceed %d MiB", store.MaxDocumentBytes>>20)), nil
 	}
 	return next, nil, err
 }
@@ -134,13 +134,13 @@ func encodeRevision(team string, state teams.State, joined *model.Resources) (ne
 		next.document, err = state.Document(joined)
 	}
 	if err != nil {
-		return nextRevision{}, fmt.Errorf("encode the config: %w", err)
+		return nextRevision{}, fmt.Errorf("encode config: %w", err)
 	}
 	return next, nil
 }
 
-// changesUnserved reports whether next, which has the digest of the active revision, changes something that the bundle
-// omits, such as a route that a team has replaced.
+// changesUnserved reports whether next, which has the same digest as the active revision, changes anything
+// outside the bundle, such as a route that a team has overridden.
 func (r *Revisions) changesUnserved(next nextRevision) bool {
 	if !next.state.HasTeams() {
 		return false
@@ -156,7 +156,8 @@ func (r *Revisions) changesUnserved(next nextRevision) bool {
 	return len(diff.Resources(old.Resources, own.Resources)) > 0
 }
 
-// unchangedSince reports whether a revision of a cluster with teams has the owner's active config.
+// unchangedSince reports whether the owner's config is unchanged since a revision. It returns false if the
+// cluster has no teams.
 func (o Owner) unchangedSince(revision uint64) bool {
 	active := o.revisions.store.Active()
 	if active == nil || revision > active.Number || o.team == "" && !teams.IsJoined(active.Document) {
@@ -166,7 +167,7 @@ func (o Owner) unchangedSince(revision uint64) bool {
 	return err == nil && (c == nil || c.Parent < revision)
 }
 
-// acquire takes the rollout lock. A team waits for the wave rollouts of other owners, because it cannot end them.
+// acquire takes the rollout lock. A team waits for other owners' wave rollouts, because it cannot abort them.
 func (r *Rollouts) acquire(
 	ctx context.Context, team string, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (during context.Context, release func(), err error) {
@@ -194,8 +195,8 @@ func (r *Rollouts) acquire(
 	}
 }
 
-// rollBackOwner creates a revision in which one owner has its config of an earlier revision. The caller must hold the
-// rollout lock.
+// rollBackOwner creates a revision that restores one owner's config from an earlier revision. The caller must
+// hold the rollout lock.
 func (r *Rollouts) rollBackOwner(
 	ctx context.Context, old *store.Snapshot, change nextRevision, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
@@ -214,7 +215,7 @@ func (r *Rollouts) rollBackOwner(
 	return r.rollOut(ctx, next, o, emit)
 }
 
-// firstReserved returns a route name in r that would belong to a new team, or "".
+// firstReserved returns the first route name in r that a new team would reserve, or "".
 func firstReserved(team string, r *model.Resources) string {
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
 		if teams.Owns(team, name) {

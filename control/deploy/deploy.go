@@ -21,7 +21,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Options are shared by all parts of the package.
+// Options are shared by all types in the package.
 type Options struct {
 	Store      *store.Store
 	Fleet      *fleet.Fleet
@@ -37,7 +37,7 @@ type Options struct {
 	PrepareEndpoints func(ctx context.Context, next *model.Resources, dryRun bool) (warnings []string, refusal string, err error)
 
 	ClusterName *ClusterName
-	// OwnAddresses returns the addresses that this control node listens on.
+	// OwnAddresses returns this control node's listen addresses.
 	OwnAddresses func() []string
 }
 
@@ -45,6 +45,6 @@ type Options struct {
 type Document struct {
 	Data  []byte
 	Files map[string][]byte
-	// Team owns the config. It is empty for the cluster's config.
+	// Team is the config's owner, or empty for the cluster's config.
 	Team string
 }

@@ -111,7 +111,7 @@ func (e *Epochs) BeginAtStart(ctx context.Context, forceSingle bool) error {
 }
 
 // nextRelease returns the next revision's epoch and number. If a node serves a lost revision, it returns a
-// new epoch so that the next revision supersedes the lost revision too.
+// new epoch, which supersedes that revision.
 func (e *Epochs) nextRelease() (epoch, revision uint64) {
 	epoch, revision = e.store.Next()
 	if served := e.NewestServed(); fleet.Newer(served, &fleetv1.Release{Epoch: epoch, Revision: revision - 1}) {

@@ -9,21 +9,21 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// mismatch returns an error if a config is meant for another cluster, and nil otherwise.
+// mismatch returns an error if a config targets a different cluster.
 func (c *ClusterName) mismatch(g model.Guards) *operatorv1.Problem {
 	name := c.Get()
 	if g.Cluster == "" || g.Cluster == name {
 		return nil
 	}
-	message := fmt.Sprintf("the config is for the cluster %q, but this cluster is %q: check the context", g.Cluster, name)
+	message := fmt.Sprintf("the config is for cluster %q, but this cluster is %q: check the context", g.Cluster, name)
 	if name == "" {
-		message = fmt.Sprintf("the config is for the cluster %q, but this cluster has no name: check the context, "+
+		message = fmt.Sprintf("the config is for cluster %q, but this cluster has no name: check the context, "+
 			"or run pyservectl cluster rename %s", g.Cluster, g.Cluster)
 	}
 	return &operatorv1.Problem{Line: uint32(g.ClusterLine), Path: "cluster", Message: message}
 }
 
-// guardRefusal returns the reason why this cluster cannot accept a parsed config, or "".
+// guardRefusal returns the reason this cluster rejects a parsed config, or "".
 func (r *Rollouts) guardRefusal(next *model.Resources, emit func(*operatorv1.ApplyEvent)) string {
 	if p := r.revisions.cluster.mismatch(next.Guards); p != nil {
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: p}})
@@ -36,7 +36,7 @@ func (r *Rollouts) guardRefusal(next *model.Resources, emit func(*operatorv1.App
 	return ""
 }
 
-// newKeyIn returns a key of the config that 0.2.0 does not know and that leaves no trace in the bundle, or "".
+// newKeyIn returns a config key that 0.2.0 does not support and that does not appear in the bundle, or "".
 func newKeyIn(r *model.Resources) string {
 	switch {
 	case r.Guards.Cluster != "":
@@ -49,14 +49,14 @@ func newKeyIn(r *model.Resources) string {
 	return ""
 }
 
-// changesRemovalLimit reports whether next has another max_removed_percent than the active revision. That needs a
-// new revision even if the digest is unchanged.
+// changesRemovalLimit reports whether next changes max_removed_percent, which requires a new revision even if
+// the digest is unchanged.
 func (r *Revisions) changesRemovalLimit(next *model.Resources) bool {
 	active, err := r.Resources(r.store.Active())
 	return err == nil && !reflect.DeepEqual(active.Guards.MaxRemovedPercent, next.Guards.MaxRemovedPercent)
 }
 
-// removalRefusal returns a reason if an apply removes more routes than max_removed_percent allows, or "".
+// removalRefusal returns a rejection reason if an apply removes more routes than max_removed_percent allows, or "".
 func (r *Rollouts) removalRefusal(
 	next nextRevision, changes []*operatorv1.Change, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) string {
@@ -86,8 +86,8 @@ func (r *Rollouts) removalRefusal(
 	return ""
 }
 
-// checkRemovals returns a message if removing routes exceeds a limit or deserves a warning. The lower limit of both
-// configs applies, because the wrong file is unlikely to have one.
+// checkRemovals returns an error or warning message if too many routes are removed. The lower of the two
+// configs' limits applies, because a file applied by mistake is unlikely to set a limit.
 func checkRemovals(removed, routes int, active, next model.Guards) (message string, exceeded bool) {
 	limit := active.MaxRemovedPercent
 	if limit == nil || next.MaxRemovedPercent != nil && *next.MaxRemovedPercent < *limit {

@@ -82,7 +82,7 @@ func (o *OutOfService) DrainBackend(
 ) (*operatorv1.Delivery, error) {
 	m.Address = normalizeAddress(m.GetAddress())
 	if len(m.GetMessage()) > maxDrainMessage {
-		return nil, fmt.Errorf("%w: the message exceeds %d bytes", store.ErrInvalid, maxDrainMessage)
+		return nil, fmt.Errorf("%w: message exceeds %d bytes", store.ErrInvalid, maxDrainMessage)
 	}
 	if err := o.storeDrain(ctx, m, author); err != nil {
 		return nil, err
@@ -134,7 +134,7 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 	return nil
 }
 
-// keepsWorking reports whether a backend would still accept requests if address were drained.
+// keepsWorking reports whether any backend would still accept requests if address were drained.
 func keepsWorking(row *operatorv1.BackendSummary, isDrained func(address string) bool, address string) bool {
 	works := func(own, state string) bool {
 		return own != address && !isDrained(own) && (state == "healthy" || state == "unknown")
@@ -217,7 +217,7 @@ func (o *OutOfService) BeginMaintenance(
 // networks parses IP addresses and CIDR prefixes and returns them in canonical CIDR form.
 func networks(texts []string) (out []string, err error) {
 	if len(texts) > maxAllowed {
-		return nil, fmt.Errorf("%w: the allow list exceeds %d networks", store.ErrInvalid, maxAllowed)
+		return nil, fmt.Errorf("%w: allow list exceeds %d networks", store.ErrInvalid, maxAllowed)
 	}
 	for _, text := range texts {
 		network, err := netip.ParsePrefix(text)

@@ -12,13 +12,13 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Owner is a view of the revisions that contains only one team's config, or only the cluster's.
+// Owner is a view of the revisions restricted to one team's config or the cluster's config.
 type Owner struct {
 	revisions *Revisions
 	team      string
 }
 
-// Of returns a team's view, or the cluster's if team is empty.
+// Of returns a team's view, or the cluster's view if team is empty.
 func (r *Revisions) Of(team string) Owner { return Owner{r, team} }
 
 // config returns the owner's config in a revision, or nil if there is none. revision may be nil.
@@ -85,7 +85,7 @@ func (o Owner) Document(number uint64) (document []byte, revision uint64, digest
 		return nil, 0, "", nil
 	}
 	document = found.Document
-	if o.team != "" || teams.IsJoined(document) { // otherwise the bundle need not be decodable
+	if o.team != "" || teams.IsJoined(document) { // otherwise skip decoding, which may fail
 		c, err := o.config(found)
 		if c == nil {
 			return nil, 0, "", err
@@ -134,7 +134,7 @@ func (o Owner) StoredFiles(names []string) []string {
 
 // activeFiles returns the files that the owner's active config references.
 func (o Owner) activeFiles() map[string][]byte {
-	c, _ := o.config(o.revisions.store.Active()) // other users of the active revision report the error
+	c, _ := o.config(o.revisions.store.Active()) // the error is reported elsewhere
 	return storedFiles(c)
 }
 
@@ -169,7 +169,7 @@ func withStored(uploaded map[string][]byte, stored func() map[string][]byte) con
 // parse parses a config for its owner. The result is nil if any problem is an error.
 func (r *Revisions) parse(d Document, tolerate ...config.Tolerance) (*teams.Config, config.Problems) {
 	if d.Team != "" && len(d.Data) > teams.MaxDocumentBytes {
-		message := fmt.Sprintf("the config has %d KiB: a team's limit is %d KiB", len(d.Data)>>10, teams.MaxDocumentBytes>>10)
+		message := fmt.Sprintf("config too large: %d KiB (limit %d KiB per team)", len(d.Data)>>10, teams.MaxDocumentBytes>>10)
 		return nil, config.Problems{{Line: 1, Message: message}}
 	}
 	resources, problems := config.Parse(d.Data, r.filesOf(d), tolerate...)
@@ -185,14 +185,14 @@ func (r *Revisions) parse(d Document, tolerate ...config.Tolerance) (*teams.Conf
 	return teams.NewConfig(d.Team, d.Data, resources), problems
 }
 
-// partsOf returns the active routes that were derived from a team's route. Commands that name the route apply to them too.
+// partsOf returns the active routes derived from a team's route. Commands for that route also apply to them.
 func (r *Revisions) partsOf(route string) []string {
 	if r.teams.Owner(route) == "" {
 		return nil
 	}
 	active, err := r.Resources(r.store.Active())
 	if err != nil {
-		return nil // other users of the active revision report the error
+		return nil // the error is reported elsewhere
 	}
 	return teams.PartsOf(active, route)
 }

@@ -28,7 +28,7 @@ func (r *Revisions) Policies(name string) (lines []string, err error) {
 		lines = model.PoliciesOf(route, pool)
 		break
 	}
-	// PoliciesOf omits the options whose effect explain shows.
+	// PoliciesOf omits the options that explain shows by their effect.
 	alone := *resources
 	alone.Secrets = decoded.state.Resources(decoded.state.Owner(name)).Secrets
 	alone.Routes = map[string]*resourcev1.Route{name: route}

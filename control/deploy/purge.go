@@ -21,11 +21,11 @@ import (
 const PurgePrefix = "purge/"
 
 const (
-	// purgeSlots is the number of stored purges. A node that misses more empties its cache.
+	// purgeSlots is the number of stored purges. A node that falls further behind clears its cache.
 	purgeSlots = 64
 	// maxPurgeBytes limits the encoded size of a purge.
 	maxPurgeBytes = 64 << 10
-	// maxPurgePrefixes limits a purge's prefixes, each of which is compared with every cached response.
+	// maxPurgePrefixes limits the prefixes per purge, because each is matched against every cached response.
 	maxPurgePrefixes = 100
 )
 
@@ -76,11 +76,11 @@ func checkPurge(m *operatorv1.PurgeRequest) error {
 	selectors := len(m.GetUrls()) + len(m.GetPrefixes()) + len(m.GetTags()) + len(m.GetRoutes())
 	switch {
 	case m.GetAll() == (selectors > 0):
-		return errors.New("a purge needs either all, or URLs, prefixes, tags or routes")
+		return errors.New("a purge must specify either all or at least one URL, prefix, tag or route")
 	case proto.Size(m) > maxPurgeBytes:
-		return fmt.Errorf("the purge exceeds %d KiB: split it, or use a prefix or tag", maxPurgeBytes>>10)
+		return fmt.Errorf("purge too large (limit %d KiB): split it, or use a prefix or tag", maxPurgeBytes>>10)
 	case len(m.GetPrefixes()) > maxPurgePrefixes:
-		return fmt.Errorf("the purge exceeds %d prefixes", maxPurgePrefixes)
+		return fmt.Errorf("too many purge prefixes (limit %d)", maxPurgePrefixes)
 	}
 	for _, text := range slices.Concat(m.GetUrls(), m.GetPrefixes()) {
 		if _, err := model.ParsePurgeURL(text); err != nil {
@@ -95,7 +95,7 @@ func checkPurge(m *operatorv1.PurgeRequest) error {
 	return nil
 }
 
-// append numbers a purge and stores it in place of the oldest one. It returns the entry's key.
+// append assigns a purge its sequence number and stores it, replacing the oldest purge. It returns the entry's key.
 func (p *Purges) append(ctx context.Context, m *fleetv1.Purge) (key string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -111,7 +111,8 @@ func (p *Purges) append(ctx context.Context, m *fleetv1.Purge) (key string, err 
 	return key, p.entries.put(ctx, key, m)
 }
 
-// DescribePurge summarizes a purge for events and the audit trail. It omits queries, which may hold secrets.
+// DescribePurge summarizes a purge for events and the audit trail. It omits query strings, which may contain
+// secrets.
 func DescribePurge(m *operatorv1.PurgeRequest) string {
 	if m.GetAll() {
 		return "all"

@@ -21,8 +21,8 @@ const (
 	maxReplayed = 1000
 )
 
-// replay has the nodes replay sampled requests against a prepared target and their active bundle, and sums
-// the results.
+// replay asks the nodes to replay sampled requests against both a prepared target and their active bundle,
+// and sums the results.
 func (r *Rollouts) replay(
 	ctx context.Context, target *fleet.Target, names []string, timeout time.Duration,
 ) *operatorv1.ReplayResult {

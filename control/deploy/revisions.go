@@ -116,7 +116,7 @@ func (r *Revisions) decode(revision *store.Snapshot) (*decodedRevision, error) {
 	}
 	resources, err := revision.Bundle.Decode()
 	if err != nil {
-		return nil, fmt.Errorf("decode the bundle of revision %d: %w", revision.Number, err)
+		return nil, fmt.Errorf("decode bundle of revision %d: %w", revision.Number, err)
 	}
 	resources.ControlSecrets = r.secrets.of(revision.Bundle)
 	state, err := teams.Split(revision.Document, resources, revision.Parent)
@@ -256,8 +256,8 @@ func (r *Revisions) activeHasNewerOptions() bool {
 	return active != nil && active.Bundle.MissingOptions(nil) != nil
 }
 
-// addsSecrets reports whether next, which has the same digest as the active revision, reads values from files
-// that are inline in the active config.
+// addsSecrets reports whether next, which has the same digest as the active revision, moves inline values of
+// the active config into files.
 func (r *Revisions) addsSecrets(next *model.Resources) bool {
 	if len(next.Secrets) == 0 {
 		return false
@@ -288,7 +288,8 @@ func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 	}
 }
 
-// secretsOf returns the secrets of a route's owner. Redacting other owners' secrets would confirm guesses.
+// secretsOf returns the secrets of a route's owner. Redacting other owners' secrets would let a caller
+// confirm a guessed value.
 func (r *Revisions) secretsOf(number uint64, route string) (model.Secrets, error) {
 	revision := r.store.Active()
 	if number == 0 {

@@ -129,7 +129,7 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 	changes, err := r.revisions.Of(next.team).changes(r.store.Active(), next.state.Resources(next.team))
 	if errors.Is(err, model.ErrNewerVersion) { // a downgraded control node must be able to replace the revision
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
-			Warning: true, Message: "the changes are not listed: " + err.Error(),
+			Warning: true, Message: "cannot list the changes: " + err.Error(),
 		}}})
 	} else if err != nil {
 		return nil, err
@@ -140,14 +140,14 @@ func (r *Rollouts) emitChanges(next nextRevision, emit func(*operatorv1.ApplyEve
 	return changes, nil
 }
 
-// endDryRun replays recent requests if the options ask for it, and withdraws the dry run's target.
+// endDryRun replays recent requests if requested, and withdraws the dry run's target.
 func (r *Rollouts) endDryRun(
 	ctx context.Context, plan *rollout.Rollout, target *fleet.Target, next *model.Resources, o *operatorv1.ApplyOptions,
 	emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
 	if o.GetReplay() {
 		result := r.replay(ctx, target, plan.In(rollout.Prepared), phaseTimeout(o))
-		if current, err := r.revisions.Resources(r.store.Active()); err == nil { // emitChanges has reported the error
+		if current, err := r.revisions.Resources(r.store.Active()); err == nil { // emitChanges already reported any error
 			result.Shares, result.UnlistedShares = shareChanges(current, next)
 		}
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Replay{Replay: result}})
@@ -278,8 +278,8 @@ func (r *Rollouts) confirmActive(
 	return result, err
 }
 
-// batchPerNode, multiplied by the number of nodes, is the batching delay for progress reports. Rescanning
-// 1,000 nodes after every report would saturate a core.
+// batchPerNode is the per-node batching delay for progress reports. Rescanning 1,000 nodes after every report
+// would saturate a core.
 const batchPerNode = 2 * time.Microsecond
 
 // observe updates the plan with the nodes' states until the phase ends.

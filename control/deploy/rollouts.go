@@ -67,8 +67,8 @@ type nextRevision struct {
 	author, message string
 	rollback        bool
 	request         store.RequestID // zero if the call has no request ID
-	team            string          // the owner whose config changes
-	state           teams.State     // the configs that resources joins
+	team            string          // owner of the changed config
+	state           teams.State     // the configs merged into resources
 }
 
 // Apply rolls a config out to every connected node, all at once or in waves.
@@ -173,8 +173,8 @@ func (r *Rollouts) Rollback(
 	return r.RollbackFor(ctx, author, "", number, o, emit)
 }
 
-// RollbackFor is like Rollback for a team's config, or for the cluster's if team is empty. Other owners keep their
-// configs, and number 0 selects the revision before the owner's last change.
+// RollbackFor is like Rollback, but restores only a team's config, or the cluster's config if team is empty.
+// If number is 0, it selects the revision before that owner's last change.
 func (r *Rollouts) RollbackFor(
 	ctx context.Context, author, team string, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {

@@ -19,7 +19,7 @@ import (
 
 // errInWaves signals that a wave rollout has started. The caller then watches its progress without holding
 // the lock.
-var errInWaves = errors.New("the revision is being rolled out in waves")
+var errInWaves = errors.New("revision is being rolled out in waves")
 
 // wavesFor returns the wave settings for next, or nil to update all nodes at once. Waves are used if either
 // the active or the new config requests them, so that omitting server.rollout cannot bypass them. The active
@@ -99,7 +99,7 @@ func (r *Rollouts) followWaves(
 		changed := r.store.Changed()
 		now := r.waves.Latest()
 		if string(now.GetRevision().GetRelease().GetSignature()) != string(signature) {
-			if number, done := r.store.Result(request); done && request != (store.RequestID{}) { // a team was waiting
+			if number, done := r.store.Result(request); done && request != (store.RequestID{}) { // a waiting team started the next rollout
 				return r.awaitActive(ctx, number, o, emit)
 			}
 			return r.refused("the rollout has ended, and a new rollout has started: see pyservectl events"), nil

@@ -158,7 +158,7 @@ func (o *OutOfService) closeInRollout(ctx context.Context) error {
 	return err
 }
 
-// CloseSuccessorsIn is like closeSuccessors but takes a bundle, which may be nil.
+// CloseSuccessorsIn is like closeSuccessors, but takes a bundle, which may be nil.
 func (o *OutOfService) CloseSuccessorsIn(ctx context.Context, b *bundle.Bundle) (obsolete []string, err error) {
 	if b == nil || len(o.InMaintenance()) == 0 {
 		return nil, nil

@@ -34,7 +34,7 @@ func (c *controlSecrets) keep(ctx context.Context, secrets map[[sha256.Size]byte
 		key := secretPrefix + hex.EncodeToString(sum[:])
 		stored := c.store.Entry(key)
 		if err := c.put(ctx, key, &storev1.Secret{Content: content}, stored); err != nil {
-			return fmt.Errorf("store a config secret: %w", err)
+			return fmt.Errorf("store config secret: %w", err)
 		}
 	}
 	return nil

@@ -18,11 +18,11 @@ import (
 const (
 	announceTimeout = 10 * time.Second
 	renewInterval   = 10 * time.Second
-	// maxAnnouncements limits the concurrent announcements to half of what a follower accepts.
+	// maxAnnouncements limits concurrent announcements to half of a follower's command limit.
 	maxAnnouncements = 32
 )
 
-// siteRollout performs the steps of a rollout that concern its sites.
+// siteRollout performs the site-related steps of a rollout.
 type siteRollout struct {
 	manager *sites.Manager
 	fleet   *fleet.Fleet
@@ -40,11 +40,11 @@ func newSiteRollout(m *sites.Manager, f *fleet.Fleet, active *store.Snapshot, ta
 	return s
 }
 
-// secure makes the new sites available to nodes and, unless it is a dry run, durable.
+// secure makes the new sites available to nodes and, except in a dry run, replicates them.
 func (s siteRollout) secure(ctx context.Context, dryRun bool) error {
 	for _, id := range s.added {
 		if err := s.manager.Obtain(ctx, id); err != nil {
-			return fmt.Errorf("the files of a site are no longer stored; apply the config with its directory (%w)", err)
+			return fmt.Errorf("a site's files are no longer stored; apply the config with its directory (%w)", err)
 		}
 		if dryRun {
 			continue
@@ -56,8 +56,8 @@ func (s siteRollout) secure(ctx context.Context, dryRun bool) error {
 	return nil
 }
 
-// announce makes the prepared nodes serve the new files before any node commits. Otherwise a browser could get the new HTML
-// from one node, and 404 for its assets from the next. withdraw undoes it.
+// announce makes the prepared nodes serve the new files before any node commits. Otherwise a browser could
+// get the new HTML from one node and a 404 for its assets from another. withdraw cancels the announcement.
 func (s siteRollout) announce(ctx context.Context, nodes []string) (withdraw func()) {
 	if len(s.all) == 0 {
 		return func() {}
@@ -67,8 +67,8 @@ func (s siteRollout) announce(ctx context.Context, nodes []string) (withdraw fun
 	return func() { s.send(context.WithoutCancel(ctx), nodes, nil) }
 }
 
-// RenewSites repeats the announcement of a rollout in waves until ctx is done, so that each side keeps serving the other's
-// files however long the rollout takes.
+// RenewSites periodically re-announces a wave rollout's sites until ctx is done, so that old and new nodes
+// keep serving each other's files for the whole rollout.
 func (r *Rollouts) RenewSites(ctx context.Context) {
 	ticker := time.NewTicker(renewInterval)
 	defer ticker.Stop()
@@ -102,7 +102,7 @@ func (s siteRollout) send(ctx context.Context, nodes []string, digest []byte) {
 		slots <- struct{}{}
 		sending.Go(func() {
 			defer func() { <-slots }()
-			// A node that does not respond is reported by the commit phase.
+			// The commit phase reports unresponsive nodes.
 			_, _ = s.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{AnnounceSites: &fleetv1.SiteAnnouncement{Digest: digest}})
 		})
 	}

@@ -18,8 +18,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Teams creates, changes and deletes teams. It holds the rollout lock meanwhile, so that the active routes of a team are
-// always within its grant.
+// Teams creates, updates and deletes teams. Each change holds the rollout lock, so that a team's active
+// routes are always within its grant.
 type Teams struct {
 	teams.Registry
 	rollouts *Rollouts
@@ -28,7 +28,7 @@ type Teams struct {
 	holders  []TeamHolder
 }
 
-// TeamHolder is a component that stores objects of teams outside the revisions.
+// TeamHolder is a component that stores team-owned objects outside the revisions.
 type TeamHolder interface {
 	// CheckTeam returns an error if a team's objects exceed its new grant.
 	CheckTeam(t teams.Team, c *teams.Cluster) error
@@ -47,7 +47,7 @@ func (t *Teams) Cluster() *teams.Cluster { return t.rollouts.revisions.addresses
 // clusterAddresses collects the addresses of the control nodes and nodes.
 func clusterAddresses(o Options) *teams.Cluster {
 	c := &teams.Cluster{}
-	// Other control nodes and older nodes do not report their admin address, so assume the defaults.
+	// Other control nodes and older nodes do not report their admin address, so assume the default ports.
 	for _, address := range append(o.OwnAddresses(), ":7401", ":7410") {
 		c.AddManagement(address)
 	}
@@ -120,14 +120,14 @@ func (t *Teams) Create(ctx context.Context, author, name string, g teams.Grant) 
 		return err
 	}
 	if route := firstReserved(name, active); route != "" {
-		return fmt.Errorf("the name of route %q would be reserved for the team: rename the route first; %w",
+		return fmt.Errorf("route name %q would be reserved for the team: rename the route first; %w",
 			route, teams.ErrRefused)
 	}
 	team := teams.Team{Name: name, Grant: g, Created: t.now(), CreatedAfter: revisions.activeNumber()}
 	return t.put(ctx, journal.TeamCreated, author, team)
 }
 
-// Update changes a team's grant. It returns [teams.ErrRefused] if the team's objects would be outside it.
+// Update changes a team's grant. It returns [teams.ErrRefused] if the team's objects would exceed the new grant.
 func (t *Teams) Update(ctx context.Context, author, name string, change func(*teams.Grant)) error {
 	release, err := t.lock(ctx)
 	if err != nil {
@@ -177,8 +177,8 @@ func describeGrant(g teams.Grant) string {
 	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return strings.HasSuffix(part, " ") }), ", ")
 }
 
-// Delete removes a team's routes in a new revision, then its other objects, then the team. It returns the number of
-// routes. After an error, it can be repeated.
+// Delete removes a team's routes in a new revision, then its other objects, then the team. It returns the
+// number of routes removed, and is safe to retry.
 func (t *Teams) Delete(ctx context.Context, author, name string) (routes int, err error) {
 	release, err := t.lock(ctx)
 	if err != nil {

@@ -1,8 +1,9 @@
-// Package discovery watches the sources that supply a backend's endpoints, such as Consul and Kubernetes. It keeps
-// the last list while a source is unreachable, and bridges a source that suddenly reports nothing.
+// Package discovery watches the sources that supply a backend's endpoints, such as Consul and Kubernetes. It
+// keeps the last list while a source is unreachable, and for a grace period if a source suddenly reports no
+// endpoints.
 //
-// The package needs no control node: a standalone node uses it too. Package catalog stores the lists and delivers them
-// to the nodes of a cluster.
+// Standalone nodes also use the package, so it does not depend on a control node. Package catalog stores the
+// lists and delivers them to the nodes of a cluster.
 package discovery
 
 import (
@@ -15,13 +16,13 @@ import (
 
 // Source supplies the endpoints of one kind of backend.
 type Source interface {
-	// Watch blocks until ctx is done, and retries by itself. It calls update with each full list, in any order, or
-	// with an error while the source is unreachable. The first success after an error must call update even if the
-	// list is unchanged. update does not block or retain the slice.
+	// Watch blocks until ctx is done, retrying after errors. It calls update with each full list, in any
+	// order, or with an error while the source is unreachable. The first success after an error must call
+	// update even if the list is unchanged. update neither blocks nor retains the slice.
 	Watch(ctx context.Context, backend *resourcev1.Backend, update func([]model.Endpoint, error))
 }
 
-// Sources holds the configured sources. A nil source is not configured.
+// Sources holds the configured sources; unconfigured sources are nil.
 type Sources struct {
 	Consul, Kubernetes Source
 }

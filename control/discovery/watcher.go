@@ -14,14 +14,14 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// firstResponseTimeout is the time after which a source that has not responded counts as unreachable.
+// firstResponseTimeout is the timeout for a source's first response, after which it is considered unreachable.
 const firstResponseTimeout = 5 * time.Second
 
 // List is the state of a watched backend.
 type List struct {
 	// Endpoints is the last valid list, sorted by address, or nil if there has been none. It must not be modified.
 	Endpoints []model.Endpoint
-	// Err is the reason why the list is not current, and Since is the time of the first of consecutive errors.
+	// Err is the reason the list is stale. Since is when the current run of errors began.
 	Err   error
 	Since time.Time
 	// Version increases with each change. It is zero until the source has responded or timed out.
@@ -47,7 +47,7 @@ type watch struct {
 	grace     *time.Timer   // non-nil while the list consists of missing endpoints
 }
 
-// NewWatcher returns a Watcher without watches. Call [Watcher.Stop] when done.
+// NewWatcher returns a Watcher with no watches. Call [Watcher.Stop] when done.
 func NewWatcher(sources Sources, logger *slog.Logger) *Watcher {
 	return &Watcher{sources: sources, logger: logger, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
 }
@@ -87,7 +87,7 @@ func (w *Watcher) Stop() {
 	w.group.Wait()
 }
 
-// Changed returns a channel that is signaled after a list has changed. Signals are coalesced.
+// Changed returns a channel that is signaled when a list changes. Signals are coalesced.
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 
 // Lists returns the state of each watch, by key.
@@ -101,7 +101,7 @@ func (w *Watcher) Lists() map[string]List {
 	return lists
 }
 
-// Await waits until each source has responded or timed out, which takes a few seconds at most.
+// Await waits until each source has responded or timed out, which takes at most a few seconds.
 func (w *Watcher) Await(ctx context.Context) error {
 	w.mu.Lock()
 	watches := maps.Clone(w.watches)
@@ -132,7 +132,7 @@ func (w *Watcher) run(ctx context.Context, key string, backend *resourcev1.Backe
 		if err == nil {
 			endpoints = endpointlist.Normalize(append([]model.Endpoint{}, endpoints...))
 			if len(endpoints) > model.MaxEndpoints {
-				err = fmt.Errorf("%d endpoints exceed the limit of %d", len(endpoints), model.MaxEndpoints)
+				err = fmt.Errorf("too many endpoints: %d (limit %d)", len(endpoints), model.MaxEndpoints)
 			}
 		}
 		w.change(key, watch, func() bool {
@@ -171,14 +171,14 @@ func (w *Watcher) change(key string, watch *watch, edit func() bool) {
 	}
 }
 
-// fail records an error and reports whether it is a new one.
+// fail records an error and reports whether it is new.
 func (watch *watch) fail(err error) bool {
 	old := watch.list.Err
 	if old == nil {
 		watch.list.Since = time.Now()
 	}
 	watch.list.Err = err
-	watch.stopGrace() // the source must confirm again that it has no endpoints
+	watch.stopGrace() // the source must reconfirm that it has no endpoints
 	return old == nil || old.Error() != err.Error()
 }
 
@@ -204,7 +204,8 @@ func (w *Watcher) accept(key string, watch *watch, endpoints []model.Endpoint) b
 	return before.Err != nil || before.Endpoints == nil || !slices.Equal(before.Endpoints, endpoints)
 }
 
-// missing returns the endpoints that outlive an empty response. The source has announced the end of terminating ones.
+// missing returns the endpoints to keep after an empty response. It drops terminating endpoints, whose
+// removal is expected.
 func missing(endpoints []model.Endpoint) []model.Endpoint {
 	kept := []model.Endpoint{}
 	for _, e := range endpoints {

@@ -61,7 +61,7 @@ func TestErrorsKeepTheLastList(t *testing.T) {
 			many[i].Address = fmt.Sprint(i)
 		}
 		s.update(many, nil)
-		check("a/0 b/0 10001 endpoints exceed the limit of 10000")
+		check("a/0 b/0 too many endpoints: 10001 (limit 10000)")
 		if got := w.Lists()["k"].Since; !got.Equal(began) {
 			t.Errorf("Since = %v, want %v", got, began)
 		}

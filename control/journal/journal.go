@@ -71,7 +71,7 @@ type Event struct {
 	Subject string
 	// Message describes the event.
 	Message string
-	// Team owns the subject. It may be empty.
+	// Team is the subject's owner, if any.
 	Team string
 }
 
@@ -96,7 +96,7 @@ func New(size int, now func() time.Time) *Journal {
 // Add records an event and drops the oldest one if the journal is full.
 func (j *Journal) Add(kind Kind, subject, message string) { j.AddFor("", kind, subject, message) }
 
-// AddFor is like Add for a subject that a team owns.
+// AddFor is like Add, but for a team-owned subject.
 func (j *Journal) AddFor(team string, kind Kind, subject, message string) {
 	if j == nil {
 		return

@@ -11,7 +11,7 @@ import (
 )
 
 // ErrInvalidQuery is returned for a query that does not describe a valid request.
-var ErrInvalidQuery = errors.New("not a request")
+var ErrInvalidQuery = errors.New("invalid request")
 
 // ErrNoServingNode is returned when no connected node is serving a config.
 var ErrNoServingNode = errors.New("no connected node serves a configuration")

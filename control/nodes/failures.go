@@ -66,7 +66,7 @@ func latestOf(
 // has it.
 func (c Commands) ExplainFailure(ctx context.Context, id string) (*operatorv1.ExplainFailureResponse, error) {
 	if id == "" || len(id) > maxRequestID {
-		return nil, fmt.Errorf("%w: a request ID must be 1 to %d characters long", ErrInvalidQuery, maxRequestID)
+		return nil, fmt.Errorf("%w: request ID must be 1 to %d characters", ErrInvalidQuery, maxRequestID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()

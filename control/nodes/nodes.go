@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// Options are shared by all parts of the package.
+// Options are shared by all types in the package.
 type Options struct {
 	Store      *store.Store
 	Fleet      *fleet.Fleet

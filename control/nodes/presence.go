@@ -209,8 +209,8 @@ func (p *Presence) Await(ctx context.Context, limit time.Duration, missing func(
 	return nil
 }
 
-// mayReconnect reports whether a registered node may still be running unseen: it has not enrolled, connected
-// or disconnected since this control node started or became the leader.
+// mayReconnect reports whether a registered node may be running but not yet reconnected: it has not enrolled,
+// connected or disconnected since this control node started or became the leader.
 func (p *Presence) mayReconnect(name string) bool {
 	since := p.ObservingSince()
 	known, ok := p.store.Node(name)

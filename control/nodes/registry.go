@@ -92,7 +92,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	if known, ok := n.store.Node(name); ok && known.KeyHash != hash {
 		if err := n.presence.Await(ctx, n.presence.NodeWait(), func() bool { return n.presence.mayReconnect(name) }); err != nil {
-			return nil, fmt.Errorf("wait for the name's current holder: %w", err)
+			return nil, fmt.Errorf("wait for the node with that name: %w", err)
 		}
 		if n.leadership.IsFollower() { // the new leader knows whether the node is connected
 			return nil, replication.ErrNotLeader
@@ -134,7 +134,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	n.journal.Add(journal.NodeEnrolled, name, "by the token "+identity.TokenID(token))
 	if held {
 		n.journal.Add(journal.NodeReplaced, name, "another machine took over the name; the previous one lost access")
-		n.options.Logger.Warn("another machine took over the name of a node", "node", name, "token", identity.TokenID(token))
+		n.options.Logger.Warn("another machine took over a node's name", "node", name, "token", identity.TokenID(token))
 	}
 	n.options.Logger.Info("node enrolled", "node", name, "token", identity.TokenID(token))
 	return issued, nil

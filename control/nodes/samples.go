@@ -79,8 +79,8 @@ func (c Commands) RecentSamples(ctx context.Context, names []string) map[string]
 // maxParallelSamples keeps background sampling well below a follower's limit on pending commands.
 const maxParallelSamples = 32
 
-// TrafficSampler returns a function that collects the counters of all nodes that respond. It returns nothing on a
-// follower, which sees only its own nodes.
+// TrafficSampler returns a function that collects the counters of all nodes that respond. The function
+// returns nothing on a follower, which sees only its own nodes.
 func TrafficSampler(o Options) func(context.Context) map[string]*fleetv1.Sample {
 	c := NewCommands(o)
 	return func(ctx context.Context) map[string]*fleetv1.Sample {

@@ -104,7 +104,7 @@ func (n *Registry) setLeft(ctx context.Context, peer identity.Peer, left bool) b
 	}
 	node.Left = left
 	if err := n.store.PutNode(ctx, node); err != nil {
-		n.options.Logger.Warn("cannot store whether a node left; status may be wrong about it after a restart",
+		n.options.Logger.Warn("cannot store a node's departure state; its status may be wrong after a restart",
 			"node", peer.Name, "left", left, "error", err)
 		return false
 	}

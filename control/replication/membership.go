@@ -197,7 +197,7 @@ func (m *Membership) Check(peer identity.Peer) error {
 		return fmt.Errorf("%q: %w", peer.Name, ErrRemoved)
 	}
 	// A follower may not have applied a rejoin yet, and ErrRemoved would make the peer exit.
-	return fmt.Errorf("%q: %w, and knows only that the peer was removed", peer.Name, ErrNotLeader)
+	return fmt.Errorf("%q: %w, and its state lists the peer as removed", peer.Name, ErrNotLeader)
 }
 
 // UpdateAddresses stores the addresses announced by a peer. name comes from the peer's certificate.

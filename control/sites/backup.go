@@ -12,11 +12,11 @@ import (
 	"github.com/pyserve/pyserve/config/site"
 )
 
-// backupHistoryBytes limits what the sites of past revisions add to a backup.
+// backupHistoryBytes limits the total size of past revisions' sites in a backup.
 const backupHistoryBytes = 1 << 30
 
-// An archive is a series of sites. Each consists of the manifest's 4-byte length, the manifest, and the content of the files
-// that no earlier site has. The enclosing backup carries the format version.
+// An archive is a series of sites. Each consists of the manifest's 4-byte length, the manifest, and the
+// contents of any files not included with an earlier site. The enclosing backup carries the format version.
 
 // InBackup reports whether backups need an archive.
 func (m *Manager) InBackup() bool {
@@ -24,13 +24,13 @@ func (m *Manager) InBackup() bool {
 	return len(m.required()) > 0 || len(ids) > 0 && len(m.history.sites()) > 0
 }
 
-// WriteArchive writes the active sites, and those of the most recent revisions.
+// WriteArchive writes the sites of the active and most recent revisions.
 func (m *Manager) WriteArchive(ctx context.Context, to io.Writer) error {
 	ids := m.required()
 	var usage sitestore.Usage
 	for _, id := range ids {
 		if err := m.Obtain(ctx, id); err != nil {
-			return fmt.Errorf("back up the active sites: %w", err)
+			return fmt.Errorf("back up active sites: %w", err)
 		}
 		if list := m.Manifest(id); list != nil {
 			usage.Add(list)
@@ -66,7 +66,7 @@ func (m *Manager) writeSite(to io.Writer, id site.ID, written map[site.Sum]bool)
 	return m.files.Send(to, id, selectNew(list, written))
 }
 
-// selectNew returns the files that are not in seen, and adds them.
+// selectNew returns the files that are not in seen, and adds them to seen.
 func selectNew(list *site.Manifest, seen map[site.Sum]bool) site.Selection {
 	return list.Select(func(f site.File) bool {
 		known := seen[f.Sum]
@@ -75,7 +75,7 @@ func selectNew(list *site.Manifest, seen map[site.Sum]bool) site.Selection {
 	})
 }
 
-// ReadArchive stores the sites of an archive. They are collected again unless a restored revision uses them.
+// ReadArchive stores an archive's sites. They are garbage collected unless a restored revision uses them.
 func (m *Manager) ReadArchive(from io.Reader) error {
 	r, read := bufio.NewReader(from), map[site.Sum]bool{}
 	for {

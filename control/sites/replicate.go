@@ -25,7 +25,7 @@ func (m *Manager) others() []store.Server {
 		func(s store.Server) bool { return s.Name == m.options.Name })
 }
 
-// Obtain ensures that this control node has all files of a site, and leases it.
+// Obtain ensures that this control node has all of a site's files, and leases the site.
 func (m *Manager) Obtain(ctx context.Context, id site.ID) error {
 	if !id.Valid() {
 		return sitestore.ErrNotFound
@@ -38,7 +38,7 @@ func (m *Manager) Obtain(ctx context.Context, id site.ID) error {
 	return err
 }
 
-// copy completes a site from the other control nodes.
+// copy fetches a site's missing files from the other control nodes.
 func (m *Manager) copy(ctx context.Context, id site.ID) error {
 	if m.files.Complete(id) {
 		return nil
@@ -63,8 +63,8 @@ func (m *Manager) copy(ctx context.Context, id site.ID) error {
 	return fmt.Errorf("%w: %s%s", sitestore.ErrNotFound, id.Short(), strings.Join(reasons, ""))
 }
 
-// Replicate returns once a majority of the control nodes has a site, so that its files survive the same failures as the
-// revision. The others copy it when they see the revision. This control node must have the site.
+// Replicate returns once a majority of the control nodes have a site, so that its files are as durable as the
+// revision. The rest copy it when they see the revision. This control node must already have the site.
 func (m *Manager) Replicate(ctx context.Context, id site.ID) error {
 	others := m.others()
 	needed := (len(others) + 1) / 2
@@ -156,7 +156,7 @@ func (m *Manager) maintain(ctx context.Context) (err error) {
 		if copyErr := m.copy(ctx, id); copyErr != nil {
 			err = errors.Join(err, copyErr)
 		} else {
-			m.endLease(id) // from now on, the history decides
+			m.endLease(id) // the history now keeps it alive
 		}
 	}
 	if len(m.others()) == 0 {

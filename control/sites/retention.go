@@ -12,7 +12,8 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// maxHistoryEntries limits the manifest entries of past revisions, which every collection reads.
+// maxHistoryEntries limits the total manifest entries in past revisions, because each garbage collection
+// reads them all.
 const maxHistoryEntries = 2_000_000
 
 // history lists the sites of the stored revisions.
@@ -24,7 +25,7 @@ type history struct {
 	evicted  map[site.ID]bool // sites of past revisions that did not fit
 }
 
-// sites returns the sites of all revisions that can be rolled back to, newest first.
+// sites returns the sites of all possible rollback targets, newest first.
 func (h *history) sites() (ids []site.ID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -36,7 +37,7 @@ func (h *history) sites() (ids []site.ID) {
 		own, ok := h.byDigest[r.Digest]
 		if !ok {
 			found, err := h.store.Get(r.Number)
-			if err != nil { // pruned meanwhile
+			if err != nil { // pruned concurrently
 				continue
 			}
 			own = found.Bundle.Sites()
@@ -69,7 +70,7 @@ func (h *history) setEvicted(ids []site.ID) {
 
 // required returns the sites of the active revision and of the running wave rollout.
 func (m *Manager) required() (ids []site.ID) {
-	if staged := m.options.Staged(); staged != nil { // read first, because it becomes the active revision
+	if staged := m.options.Staged(); staged != nil { // read first, in case the rollout completes concurrently
 		ids = staged.Sites()
 	}
 	if active := m.options.Store.Active(); active != nil {
@@ -98,7 +99,8 @@ func (m *Manager) pinned() (ids []site.ID, usage sitestore.Usage) {
 	return ids, usage
 }
 
-// extend appends the sites of past revisions to ids, newest first, while usage stays within limit. rest is what did not fit.
+// extend appends the sites of past revisions to ids, newest first, while usage stays within limit. rest holds
+// the sites that did not fit.
 func (m *Manager) extend(ids []site.ID, usage sitestore.Usage, limit int64) (all, rest []site.ID) {
 	past, entries := m.history.sites(), 0
 	for i, id := range past {
@@ -122,7 +124,7 @@ func (m *Manager) extend(ids []site.ID, usage sitestore.Usage, limit int64) (all
 
 // collect deletes the sites that are unused or do not fit.
 func (m *Manager) collect() error {
-	// A store that lags behind the leader does not know all revisions yet.
+	// A lagging store may be missing revisions.
 	if !m.options.Store.Replica.CaughtUp() {
 		return nil
 	}
@@ -135,7 +137,7 @@ func (m *Manager) collect() error {
 	})
 }
 
-// makeRoom evicts past revisions' sites for the sites that are being uploaded.
+// makeRoom evicts past revisions' sites to free space for uploads in progress.
 func (m *Manager) makeRoom() error {
 	if _, usage := m.pinned(); usage.Bytes > m.options.MaxBytes {
 		return fmt.Errorf("%w: the active sites and the uploads of the last %.0f minutes need %d MiB, "+

@@ -1,6 +1,6 @@
-// Package sites keeps the files of uploaded sites on a control node. They are not in the Raft log: a revision holds only
-// the IDs of its sites, and control nodes copy the files from each other. The package also decides which sites fit into the
-// storage limit, and adds them to backups.
+// Package sites stores the files of uploaded sites on a control node. The files are not in the Raft log: a
+// revision holds only site IDs, and control nodes copy the files from each other. The package also enforces
+// the storage limit and adds sites to backups.
 package sites
 
 import (
@@ -25,11 +25,11 @@ import (
 // DefaultMaxBytes is the default storage limit.
 const DefaultMaxBytes = 10 << 30
 
-// leaseTime is how long an uploaded site is kept while no revision uses it.
+// leaseTime is the retention period for an uploaded site that no revision uses.
 const leaseTime = 15 * time.Minute
 
 var (
-	// ErrFull means that a site does not fit into the storage limit.
+	// ErrFull means that a site exceeds the storage limit.
 	ErrFull = errors.New("the site storage is full")
 	// ErrInvalid means that a client sent a malformed manifest.
 	ErrInvalid = errors.New("invalid upload")
@@ -42,7 +42,7 @@ type Peers interface {
 
 // Options configure a [Manager].
 type Options struct {
-	// Name is the control node's name, and Dir the directory of its site store.
+	// Name is the control node's name. Dir is the site store's directory.
 	Name, Dir string
 	// MaxBytes is the storage limit. Zero means DefaultMaxBytes.
 	MaxBytes int64
@@ -60,7 +60,7 @@ type Manager struct {
 	options Options
 	files   *sitestore.Store
 	wake    chan struct{} // capacity 1; see Run
-	copying chan struct{} // capacity 1; held while a site is copied, so that many nodes cause one copy
+	copying chan struct{} // capacity 1; held while copying, so that concurrent requests share one copy
 	history history
 
 	mu        sync.Mutex // guards the fields below
@@ -97,8 +97,8 @@ func (m *Manager) endLease(id site.ID) {
 	delete(m.leases, id)
 }
 
-// Upload stores a client's site for a team, or for the cluster if team is empty. It passes the missing files to ask, and
-// then reads their content.
+// Upload stores a client's site for a team, or for the cluster if team is empty. It passes the missing files
+// to ask, then reads their contents.
 func (m *Manager) Upload(team string, manifest []byte, ask func(site.Selection) error, content io.Reader) error {
 	list, err := decodeFor(team, manifest)
 	if err != nil {
@@ -110,7 +110,7 @@ func (m *Manager) Upload(team string, manifest []byte, ask func(site.Selection) 
 	})
 }
 
-// Import stores a local directory as a site of the cluster.
+// Import stores a local directory as a cluster-owned site.
 func (m *Manager) Import(d *site.Dir) error {
 	m.lease(d.Manifest.ID(), nil)
 	return m.files.Import(d)
@@ -125,14 +125,14 @@ func decodeFor(team string, manifest []byte) (*site.Manifest, error) {
 	return list, nil
 }
 
-// missingFor returns the files that the owner of a manifest must send. A team must send everything that is not in one of its
-// own sites: otherwise a hash would suffice to publish another team's file, or to test whether it exists.
+// missingFor returns the files that a manifest's owner must upload. A team must upload every file that is not
+// in one of its own sites; otherwise, knowing a hash would let it publish or probe for another team's file.
 func (m *Manager) missingFor(list *site.Manifest) site.Selection {
 	if list.Owner == "" {
 		return m.files.Missing(list)
 	}
 	own := map[site.Sum]bool{}
-	ids, _ := m.files.Sites() // after an error, everything is sent
+	ids, _ := m.files.Sites() // on error, request every file
 	for _, id := range ids {
 		if m.files.Owner(id) != list.Owner {
 			continue
@@ -146,7 +146,7 @@ func (m *Manager) missingFor(list *site.Manifest) site.Selection {
 	return list.Select(func(f site.File) bool { return !own[f.Sum] || !m.files.Has(f) })
 }
 
-// receive makes room for a site and stores it. sent returns the files that content consists of.
+// receive makes room for a site and stores it. sent returns the files included in content.
 func (m *Manager) receive(list *site.Manifest, content io.Reader, sent func() (site.Selection, error)) (err error) {
 	id := list.ID()
 	stored := m.files.Complete(id)
@@ -175,8 +175,8 @@ func (m *Manager) receive(list *site.Manifest, content io.Reader, sent func() (s
 	return err
 }
 
-// Claim scopes the sites in the files of a config to a team, which can thus name only what it has uploaded itself. If files
-// holds a manifest in place of an ID, [Manager.Manifest] returns it until release is called.
+// Claim scopes the site IDs in a config's files to a team, so that the team can reference only its own
+// uploads. If files holds a manifest instead of an ID, [Manager.Manifest] returns it until release is called.
 func (m *Manager) Claim(team string, files map[string][]byte) (release func(), err error) {
 	sent := map[*site.Manifest]site.ID{}
 	for name, data := range files {
@@ -223,7 +223,7 @@ func (m *Manager) Manifest(id site.ID) *site.Manifest {
 	return nil
 }
 
-// ServeNode sends files to a node. It copies the site from another control node first, if necessary.
+// ServeNode sends files to a node. If necessary, it first copies the site from another control node.
 func (m *Manager) ServeNode(ctx context.Context, request *sitev1.FetchRequest, stream sitev1.Sites_FetchServer) error {
 	if id := site.ID(request.GetSite()); !m.files.Contains(id) {
 		if err := m.Obtain(ctx, id); err != nil {
@@ -233,11 +233,11 @@ func (m *Manager) ServeNode(ctx context.Context, request *sitev1.FetchRequest, s
 	return m.ServeControl(request, stream)
 }
 
-// ServeControl sends files from this control node's own disk.
+// ServeControl sends files from the local disk only.
 func (m *Manager) ServeControl(request *sitev1.FetchRequest, stream sitev1.Sites_FetchServer) error {
 	err := m.files.Serve(request, stream)
 	if err != nil && !errors.Is(err, sitestore.ErrNotFound) && stream.Context().Err() == nil {
-		m.options.Logger.Warn("cannot send the files of a site", "site", site.ID(request.GetSite()).Short(), "error", err)
+		m.options.Logger.Warn("cannot send site files", "site", site.ID(request.GetSite()).Short(), "error", err)
 		m.signal()
 	}
 	return err

@@ -10,15 +10,15 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// These limits keep a backend with all its endpoints within one gRPC message.
+// These limits ensure that a backend and its endpoints fit in one gRPC message.
 const (
 	// maxListedEndpoints allows for removed endpoints, and for nodes with different DNS answers.
 	maxListedEndpoints = model.MaxEndpoints * 5 / 4
-	// maxNodeStates limits the entries of EndpointSummary.nodes per backend.
+	// maxNodeStates limits the total EndpointSummary.nodes entries per backend.
 	maxNodeStates = 2000
 )
 
-// summarizeEndpoints summarizes each endpoint of a backend over the nodes that know it.
+// summarizeEndpoints summarizes each endpoint of a backend across the nodes that report it.
 func summarizeEndpoints(verdicts []fleet.Verdict) []*operatorv1.EndpointSummary {
 	type report struct {
 		node   string
@@ -58,7 +58,7 @@ func summarizeEndpoints(verdicts []fleet.Verdict) []*operatorv1.EndpointSummary 
 	return out
 }
 
-// staleNames returns the failing DNS names of a node, if it is connected.
+// staleNames returns the DNS names that a connected node cannot resolve.
 func staleNames(n fleet.Node) (names []*fleetv1.StaleName) {
 	if !n.Connected {
 		return nil

@@ -131,7 +131,7 @@ func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) 
 	for _, line := range m.GetHeaders() {
 		name, value, ok := strings.Cut(line, ":")
 		if !ok {
-			return nil, fmt.Errorf("%w: the header %q is not \"Name: value\"", nodes.ErrInvalidQuery, line)
+			return nil, fmt.Errorf("%w: invalid header %q: want \"Name: value\"", nodes.ErrInvalidQuery, line)
 		}
 		if strings.EqualFold(name, "Host") {
 			host = strings.TrimSpace(value)
@@ -148,7 +148,7 @@ func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) 
 		size += len(line) + len("\r\n")
 	}
 	if size > maxRequestHead {
-		return nil, fmt.Errorf("%w: headers are longer than the %d bytes that nodes accept", nodes.ErrInvalidQuery, maxRequestHead)
+		return nil, fmt.Errorf("%w: headers too large (limit %d bytes)", nodes.ErrInvalidQuery, maxRequestHead)
 	}
 	head := []byte(strings.Join(lines, "\r\n") + "\r\n\r\n")
 	return &fleetv1.NodeCommand{Head: head, Tls: scheme == "https", Tcp: tcp, Port: portOf(m.GetUrl())}, nil

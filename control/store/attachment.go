@@ -10,9 +10,9 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// A backup with an attachment wraps a plain one. It consists of a header of format attachedFormat, which earlier releases
-// reject as too new, the plain backup, the encrypted attachment, the plain backup's 8-byte offset and length, and
-// attachedMagic.
+// A backup with an attachment wraps a plain backup. The layout is: a header with format attachedFormat (which
+// earlier releases reject as too new), the plain backup, the encrypted attachment, the plain backup's 8-byte
+// offset and length, and attachedMagic.
 const (
 	attachedFormat = 3
 	attachedMagic  = "pyserve attachment 1\n"
@@ -33,7 +33,7 @@ func (w *countingWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Backup is like [Store.Backup], and adds what attach writes.
+// Backup is like [Store.Backup], but appends the output of attach.
 func (a Attachments) Backup(cluster string, to io.Writer, attach func(io.Writer) error) (BackupInfo, error) {
 	w := &countingWriter{to: to}
 	if err := writeBackupHeader(w, &storev1.BackupHeader{Version: attachedFormat}); err != nil {
@@ -56,7 +56,7 @@ func (a Attachments) Backup(cluster string, to io.Writer, attach func(io.Writer)
 	return info, err
 }
 
-// ReadBackup is like [Store.ReadBackup], and passes the attachment, if there is one, to read.
+// ReadBackup is like [Store.ReadBackup], but passes the attachment, if any, to read.
 func (a Attachments) ReadBackup(
 	cluster string, from io.ReaderAt, size int64, keys []byte, read func(io.Reader) error,
 ) (*Restoration, error) {
@@ -86,7 +86,7 @@ func (a Attachments) ReadBackup(
 		return nil, fmt.Errorf("%w: %w", ErrInvalidBackup, err)
 	}
 	if err := read(attachment); err != nil {
-		return nil, fmt.Errorf("restore the backup's sites: %w", err)
+		return nil, fmt.Errorf("restore sites: %w", err)
 	}
 	return r, nil
 }

@@ -67,7 +67,7 @@ func (s *Store) AppendAudit(ctx context.Context, e audit.Entry) error {
 		Action: &storev1.Command_AppendAudit{AppendAudit: &storev1.AppendAudit{}}, Audit: auditToProto(&e),
 	}
 	if err := s.Replica.write(ctx, c); err != nil {
-		return fmt.Errorf("write the audit trail: %w", err)
+		return fmt.Errorf("write audit trail: %w", err)
 	}
 	return nil
 }

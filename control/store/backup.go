@@ -94,7 +94,7 @@ func (s *Store) Backup(cluster string, to io.Writer) (BackupInfo, error) {
 		return BackupInfo{}, err
 	}
 	if _, err := to.Write(w.sum.Sum(nil)); err != nil {
-		return BackupInfo{}, fmt.Errorf("write the backup: %w", err)
+		return BackupInfo{}, fmt.Errorf("write backup: %w", err)
 	}
 	return infoOf(header), nil
 }
@@ -112,11 +112,11 @@ func (s *hashingWriter) Write(p []byte) (int, error) {
 func writeBackupHeader(w io.Writer, header *storev1.BackupHeader) error {
 	raw, err := proto.Marshal(header)
 	if err != nil {
-		return fmt.Errorf("encode the backup header: %w", err)
+		return fmt.Errorf("encode backup header: %w", err)
 	}
 	head := binary.BigEndian.AppendUint32([]byte(backupMagic), uint32(len(raw)))
 	if _, err := w.Write(append(head, raw...)); err != nil {
-		return fmt.Errorf("write the backup: %w", err)
+		return fmt.Errorf("write backup: %w", err)
 	}
 	return nil
 }
@@ -142,7 +142,7 @@ func CheckBackup(from io.Reader, size int64) (BackupInfo, error) {
 		return BackupInfo{}, err
 	}
 	if _, err := io.Copy(io.Discard, r); err != nil {
-		return BackupInfo{}, fmt.Errorf("read the backup: %w", err)
+		return BackupInfo{}, fmt.Errorf("read backup: %w", err)
 	}
 	trailer := make([]byte, sha256.Size)
 	if _, err := io.ReadFull(from, trailer); err != nil || !bytes.Equal(trailer, sum.Sum(nil)) {
@@ -169,7 +169,7 @@ func readBackupHeader(r io.Reader) (*storev1.BackupHeader, error) {
 		return nil, fmt.Errorf("%w: malformed header", ErrInvalidBackup)
 	}
 	if header.GetVersion() > BackupFormat {
-		return nil, fmt.Errorf("read the backup: %w", errTooNew)
+		return nil, fmt.Errorf("read backup: %w", errTooNew)
 	}
 	if header.GetVersion() == 0 || header.GetCreated().CheckValid() != nil {
 		return nil, fmt.Errorf("%w: empty header", ErrInvalidBackup)
@@ -213,7 +213,7 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 			"identity directory in an empty --data-dir", ErrForeignBackup, info.Cluster, cluster)
 	}
 	if _, err := from.Seek(0, io.SeekStart); err != nil {
-		return nil, fmt.Errorf("read the backup: %w", err)
+		return nil, fmt.Errorf("read backup: %w", err)
 	}
 	r := bufio.NewReader(io.LimitReader(from, size-sha256.Size))
 	if _, err := readBackupHeader(r); err != nil {
@@ -267,7 +267,7 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	// Concurrent writes would be lost with the replaced state.
 	resume, err := s.Replica.pauseWrites(e)
 	if err != nil {
-		return fmt.Errorf("restore the backup: %w", err)
+		return fmt.Errorf("restore backup: %w", err)
 	}
 	defer resume()
 	next := new(*r.state) // a failed restore leaves r unchanged
@@ -287,7 +287,7 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	c := next.capture()
 	// The followers receive the restored state as a snapshot.
 	if err := s.Replica.checkVersion(c.version()); err != nil {
-		return fmt.Errorf("restore the backup: %w", err)
+		return fmt.Errorf("restore backup: %w", err)
 	}
 	c.seal = s.machine.seal
 	file, size, err := spool(s.Replica.options.Dir, c)
@@ -297,7 +297,7 @@ func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign
 	defer file.Close()
 	err = e.raft.Restore(&raft.SnapshotMeta{Version: raft.SnapshotVersionMax, Size: size}, file, restoreTimeout)
 	if err != nil {
-		return fmt.Errorf("restore the backup: %w", s.Replica.asNotLeader(err))
+		return fmt.Errorf("restore backup: %w", s.Replica.asNotLeader(err))
 	}
 	markStored()
 	return nil
@@ -336,7 +336,7 @@ func spool(dir string, c *capture) (*os.File, int64, error) {
 		_, err = file.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		return nil, 0, errors.Join(fmt.Errorf("write the restored state: %w", err), file.Close())
+		return nil, 0, errors.Join(fmt.Errorf("write restored state: %w", err), file.Close())
 	}
 	return file, size, nil
 }
@@ -349,10 +349,10 @@ const unlinkedPattern = ".unnamed-*.tmp"
 func UnlinkedFile(dir string) (*os.File, error) {
 	file, err := os.CreateTemp(dir, unlinkedPattern)
 	if err != nil {
-		return nil, fmt.Errorf("create a temporary file: %w", err)
+		return nil, fmt.Errorf("create temporary file: %w", err)
 	}
 	if err := os.Remove(file.Name()); err != nil {
-		return nil, errors.Join(fmt.Errorf("create a temporary file: %w", err), file.Close())
+		return nil, errors.Join(fmt.Errorf("create temporary file: %w", err), file.Close())
 	}
 	return file, nil
 }

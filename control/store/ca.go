@@ -60,7 +60,7 @@ func (s *state) setCAs(c *storev1.SetAuthorities) error {
 		current = h[:]
 	}
 	if !bytes.Equal(c.GetReplaces(), current) {
-		return fmt.Errorf("%w: the cluster CAs were changed concurrently", ErrConflict)
+		return fmt.Errorf("%w: cluster CAs were changed concurrently", ErrConflict)
 	}
 	s.cas = next
 	return nil
@@ -86,7 +86,7 @@ func (s *Store) SetCAs(ctx context.Context, next, replaced []CA) error {
 		m.Replaces = h[:]
 	}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetAuthorities{SetAuthorities: m}}); err != nil {
-		return fmt.Errorf("update the cluster CAs: %w", err)
+		return fmt.Errorf("update cluster CAs: %w", err)
 	}
 	return nil
 }

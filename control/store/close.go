@@ -33,7 +33,7 @@ func (r *Replica) close() error {
 		problems = append(problems, r.lock.Close()) // unlock last, because another process may then open the directory
 	}
 	if err := errors.Join(problems...); err != nil {
-		return fmt.Errorf("close the store: %w", err)
+		return fmt.Errorf("close store: %w", err)
 	}
 	return nil
 }

@@ -30,10 +30,10 @@ func (k *sealer) encodeCommand(c *storev1.Command) ([]byte, error) {
 	buf := make([]byte, commandHead, commandHead+proto.Size(c)+tagBytes)
 	buf, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(buf, c)
 	if err != nil {
-		return nil, fmt.Errorf("encode the command: %w", err)
+		return nil, fmt.Errorf("encode command: %w", err)
 	}
 	if len(buf) > maxCommandBytes {
-		return nil, fmt.Errorf("command too large: %d MiB, limit %d MiB", len(buf)>>20, maxCommandBytes>>20)
+		return nil, fmt.Errorf("command too large: %d MiB (limit %d MiB)", len(buf)>>20, maxCommandBytes>>20)
 	}
 	return k.seal(buf), nil
 }
@@ -100,7 +100,7 @@ func keysTo(keys []bundle.Key) []*fleetv1.ResourceKey {
 // are retained.
 func compress(document []byte) ([]byte, error) {
 	if len(document) > MaxDocumentBytes {
-		return nil, fmt.Errorf("config file too large: %d bytes, limit %d", len(document), MaxDocumentBytes)
+		return nil, fmt.Errorf("config file too large: %d bytes (limit %d)", len(document), MaxDocumentBytes)
 	}
 	if len(document) == 0 {
 		return nil, nil
@@ -126,10 +126,10 @@ func decompress(compressed []byte) ([]byte, error) {
 	r := flate.NewReader(bytes.NewReader(compressed))
 	document, err := io.ReadAll(io.LimitReader(r, MaxDocumentBytes+1))
 	if err != nil {
-		return nil, fmt.Errorf("decompress the config file: %w", err)
+		return nil, fmt.Errorf("decompress config file: %w", err)
 	}
 	if len(document) > MaxDocumentBytes {
-		return nil, fmt.Errorf("the config file is larger than %d bytes", MaxDocumentBytes)
+		return nil, fmt.Errorf("config file exceeds %d bytes", MaxDocumentBytes)
 	}
 	return document, nil
 }

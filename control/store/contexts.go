@@ -114,7 +114,7 @@ func (s *state) dropExpiredContexts(at time.Time) {
 func (s *Store) PutContext(ctx context.Context, c Context) error {
 	m := &storev1.Command{Action: &storev1.Command_PutContext{PutContext: &storev1.PutContext{Context: c.toProto()}}}
 	if err := s.Replica.write(ctx, m); err != nil {
-		return fmt.Errorf("store the context of %.80q: %w", c.Name, err)
+		return fmt.Errorf("store context %.80q: %w", c.Name, err)
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func (s *Store) RevokeContext(ctx context.Context, r Revocation, at time.Time) e
 		Name: r.Name, Until: timestamppb.New(r.Until), Ends: timestamppb.New(r.Ends), At: timestamppb.New(at),
 	}}}
 	if err := s.Replica.write(ctx, m); err != nil {
-		return fmt.Errorf("revoke the contexts of %.80q: %w", r.Name, err)
+		return fmt.Errorf("revoke context %.80q: %w", r.Name, err)
 	}
 	return nil
 }

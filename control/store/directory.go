@@ -23,7 +23,7 @@ func prepareDirectory(dir string) error {
 	snapshots := filepath.Join(dir, snapshotsDir)
 	// raft would make it world-readable, and snapshots contain private keys.
 	if err := os.MkdirAll(snapshots, 0o700); err != nil {
-		return fmt.Errorf("the data directory %s is not writable: %w", dir, err)
+		return fmt.Errorf("data directory %s is not writable: %w", dir, err)
 	}
 	unnamed, err := filepath.Glob(filepath.Join(dir, unlinkedPattern))
 	if err != nil {
@@ -31,17 +31,17 @@ func prepareDirectory(dir string) error {
 	}
 	for _, file := range unnamed {
 		if err := os.Remove(file); err != nil {
-			return fmt.Errorf("remove a temporary file: %w", err)
+			return fmt.Errorf("remove temporary file: %w", err)
 		}
 	}
 	entries, err := os.ReadDir(snapshots)
 	if err != nil {
-		return fmt.Errorf("read the snapshot directory: %w", err)
+		return fmt.Errorf("read snapshot directory: %w", err)
 	}
 	for _, e := range entries {
 		if strings.HasSuffix(e.Name(), ".tmp") {
 			if err := os.RemoveAll(filepath.Join(snapshots, e.Name())); err != nil {
-				return fmt.Errorf("remove an unfinished snapshot: %w", err)
+				return fmt.Errorf("remove incomplete snapshot: %w", err)
 			}
 		}
 	}
@@ -76,12 +76,12 @@ func lockDirectory(dir string) (*os.File, error) {
 	}
 	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("the data directory %s is not writable: %w", dir, err)
+		return nil, fmt.Errorf("data directory %s is not writable: %w", dir, err)
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		defer f.Close()
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, fmt.Errorf("lock the data directory %s: %w", dir, err)
+			return nil, fmt.Errorf("lock data directory %s: %w", dir, err)
 		}
 		holder, _ := io.ReadAll(io.LimitReader(f, 20))
 		return nil, fmt.Errorf("the data directory %s is in use by another process (%s)", dir, strings.TrimSpace(string(holder)))

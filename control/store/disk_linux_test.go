@@ -102,7 +102,7 @@ func TestErrorNamesTheUnwritableDirectory(t *testing.T) {
 		_, err := lockDirectory(dir)
 		failed <- err
 	}()
-	if err := <-failed; err == nil || !strings.Contains(err.Error(), "the data directory "+dir+" is not writable") {
+	if err := <-failed; err == nil || !strings.Contains(err.Error(), "data directory "+dir+" is not writable") {
 		t.Fatalf("got %v", err)
 	}
 }

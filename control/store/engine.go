@@ -153,11 +153,11 @@ func (r *Replica) saveCommittedLoop(e *engine) {
 func (r *Replica) applyCommitted(snapshot uint64) error {
 	committed, err := r.storage.loadCommitted()
 	if err != nil {
-		return fmt.Errorf("read the commit index: %w", err)
+		return fmt.Errorf("read commit index: %w", err)
 	}
 	last, err := r.storage.LastIndex()
 	if err != nil {
-		return fmt.Errorf("read the log: %w", err)
+		return fmt.Errorf("read log: %w", err)
 	}
 	for i := snapshot + 1; i <= min(committed, last); i++ {
 		var entry raft.Log

@@ -70,7 +70,7 @@ var omittedPrefixes = []string{"challenge/", "acme/order/", "key/", rolloutPrefi
 // restored only if the store was lost; otherwise their absence means that an operator has ended them.
 var outOfServicePrefixes = []string{"drained/", "maintenance/", ServicePrefix}
 
-// Key prefixes for endpoint lists: the members of services, and the lists from Consul and Kubernetes.
+// Key prefixes for endpoint lists: service members, and lists discovered through Consul and Kubernetes.
 const (
 	ServicePrefix    = "service/"
 	DiscoveredPrefix = "discovered/"
@@ -129,7 +129,7 @@ func (s *state) setRemovals(kind string, now Removals) {
 }
 
 // addEntries copies the entries of s into next, overwriting duplicate keys. next keeps its own teams, because
-// the routes of its revisions were checked against those grants.
+// its routes were validated against their grants.
 func (s *state) addEntries(next *state) {
 	if s.entryChanges == 0 && next.entryChanges == 0 {
 		return // a nonzero counter would make the snapshot unreadable by 0.1.0
@@ -169,7 +169,7 @@ func entryFrom(m *storev1.Entry) (Entry, error) {
 	case e.Key == "" || len(e.Key) > maxEntryKey:
 		return Entry{}, fmt.Errorf("entry key must be 1 to %d bytes, got %d", maxEntryKey, len(e.Key))
 	case len(e.Value) > MaxEntryBytes:
-		return Entry{}, fmt.Errorf("entry %q is too large: %d KiB, limit %d KiB", e.Key, len(e.Value)>>10, MaxEntryBytes>>10)
+		return Entry{}, fmt.Errorf("entry %q is too large: %d KiB (limit %d KiB)", e.Key, len(e.Value)>>10, MaxEntryBytes>>10)
 	}
 	return e, nil
 }
@@ -218,7 +218,7 @@ func entryDigest(value []byte) []byte {
 func (s *Store) PutEntry(ctx context.Context, key string, value, previous []byte) error {
 	m := &storev1.PutEntry{Entry: Entry{Key: key, Value: value}.toProto(), Replaces: entryDigest(previous)}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_PutEntry{PutEntry: m}}); err != nil {
-		return fmt.Errorf("store the entry %q: %w", key, err)
+		return fmt.Errorf("store entry %q: %w", key, err)
 	}
 	return nil
 }

@@ -45,7 +45,7 @@ func (s *Store) RaiseEpoch(ctx context.Context, epoch uint64, sign func(epoch ui
 		c.Release = sign(epoch, active)
 	}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_RaiseEpoch{RaiseEpoch: c}}); err != nil {
-		return fmt.Errorf("raise the epoch: %w", err)
+		return fmt.Errorf("raise epoch: %w", err)
 	}
 	return nil
 }

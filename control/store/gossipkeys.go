@@ -50,7 +50,7 @@ func (s *state) setGossipKeys(c *storev1.SetGossipKeys) error {
 		current = s.gossip.Digest()
 	}
 	if !bytes.Equal(c.GetReplaces(), current) {
-		return fmt.Errorf("%w: the gossip keys were changed concurrently", ErrConflict)
+		return fmt.Errorf("%w: gossip keys were changed concurrently", ErrConflict)
 	}
 	s.gossip = &next
 	return nil
@@ -72,7 +72,7 @@ func (s *Store) SetGossipKeys(ctx context.Context, next keyring.Ring, replaced *
 		m.Replaces = replaced.Digest()
 	}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetGossipKeys{SetGossipKeys: m}}); err != nil {
-		return fmt.Errorf("update the gossip keys: %w", err)
+		return fmt.Errorf("update gossip keys: %w", err)
 	}
 	return nil
 }

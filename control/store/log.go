@@ -32,7 +32,7 @@ func openLog(dir, name, admitted string, snapshots raft.SnapshotStore) (log *raf
 	path := filepath.Join(dir, logFile)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		if err := createLog(path, name, admitted, snapshots); err != nil {
-			return nil, "", fmt.Errorf("create the log: %w", err)
+			return nil, "", fmt.Errorf("create log: %w", err)
 		}
 	}
 	if log, err = openBolt(path); err != nil {
@@ -41,7 +41,7 @@ func openLog(dir, name, admitted string, snapshots raft.SnapshotStore) (log *raf
 	raw, err := log.Get(serverKey)
 	if err != nil {
 		log.Close()
-		return nil, "", fmt.Errorf("the log %s is corrupt: no server ID", path)
+		return nil, "", fmt.Errorf("log %s is corrupt: no server ID", path)
 	}
 	return log, string(raw), nil
 }
@@ -110,9 +110,9 @@ func openBolt(path string) (log *raftboltdb.BoltStore, err error) {
 	})
 	switch {
 	case errors.Is(err, bolterrors.ErrTimeout):
-		return nil, fmt.Errorf("the log %s is in use by another process", path)
+		return nil, fmt.Errorf("log %s is in use by another process", path)
 	case err != nil:
-		return nil, fmt.Errorf("open the log %s: %w", path, err)
+		return nil, fmt.Errorf("open log %s: %w", path, err)
 	}
 	return log, nil
 }
@@ -126,18 +126,18 @@ func checkSize(path string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("open the log: %w", err)
+		return fmt.Errorf("open log: %w", err)
 	}
 	defer f.Close()
 	info, err := f.Stat()
 	if err != nil {
-		return fmt.Errorf("open the log: %w", err)
+		return fmt.Errorf("open log: %w", err)
 	}
 	page := make([]byte, 16+64)
 	pageSize, pages, transaction := int64(0), int64(0), uint64(0)
 	for range 2 { // the second copy is on the next page
 		if n, _ := f.ReadAt(page, pageSize); n < len(page) {
-			return fmt.Errorf("the log %s is corrupt: truncated", path)
+			return fmt.Errorf("log %s is corrupt: truncated", path)
 		}
 		meta, native := page[16:], binary.NativeEndian
 		sum := fnv.New64a()
@@ -151,7 +151,7 @@ func checkSize(path string) error {
 		}
 	}
 	if size := info.Size(); size/max(pageSize, 1) < pages {
-		return fmt.Errorf("the log %s is corrupt: truncated to %d bytes", path, size)
+		return fmt.Errorf("log %s is corrupt: truncated to %d bytes", path, size)
 	}
 	return nil
 }
@@ -163,7 +163,7 @@ func recoverCorruption(path string, err *error) func() {
 	return func() {
 		debug.SetPanicOnFault(old)
 		if p := recover(); p != nil {
-			*err = fmt.Errorf("the log %s is corrupt: %v", path, p)
+			*err = fmt.Errorf("log %s is corrupt: %v", path, p)
 		}
 	}
 }
@@ -193,11 +193,11 @@ func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uin
 	defer recoverCorruption(path, &err)()
 	first, err := log.FirstIndex()
 	if err != nil {
-		return found, fmt.Errorf("read the log %s: %w", path, err)
+		return found, fmt.Errorf("read log %s: %w", path, err)
 	}
 	last, err := log.LastIndex()
 	if err != nil {
-		return found, fmt.Errorf("read the log %s: %w", path, err)
+		return found, fmt.Errorf("read log %s: %w", path, err)
 	}
 	if last <= snapshot && snapshot > 0 {
 		return found, nil
@@ -206,7 +206,7 @@ func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uin
 		return found, nil // admitted, but nothing replicated yet
 	}
 	if first > snapshot+1 || first == 0 {
-		return found, fmt.Errorf("the log %s starts at entry %d, but the newest readable snapshot ends at %d: "+
+		return found, fmt.Errorf("log %s starts at entry %d, but the newest readable snapshot ends at %d: "+
 			"the entries in between are lost; restore a backup", path, first, snapshot)
 	}
 	for i := snapshot + 1; i <= last; i++ {
@@ -219,7 +219,7 @@ func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uin
 			found.members = raft.DecodeConfiguration(entry.Data).Servers
 		}
 		if err != nil {
-			return found, fmt.Errorf("entry %d of the log %s cannot be read: %w", i, path, err)
+			return found, fmt.Errorf("read entry %d of log %s: %w", i, path, err)
 		}
 	}
 	return found, nil
@@ -231,7 +231,7 @@ func checkLog(log *raftboltdb.BoltStore, seal *sealer, path string, snapshot uin
 func restoreNewest(into *machine, snapshots raft.SnapshotStore) (uint64, []raft.Server, error) {
 	all, err := snapshots.List()
 	if err != nil {
-		return 0, nil, fmt.Errorf("list the snapshots: %w", err)
+		return 0, nil, fmt.Errorf("list snapshots: %w", err)
 	}
 	if len(all) == 0 {
 		return 0, nil, nil
@@ -244,9 +244,9 @@ func restoreNewest(into *machine, snapshots raft.SnapshotStore) (uint64, []raft.
 	}
 	switch {
 	case errors.Is(err, errTooNew):
-		return 0, nil, fmt.Errorf("the snapshot %s cannot be read: %w", newest.ID, err)
+		return 0, nil, fmt.Errorf("read snapshot %s: %w", newest.ID, err)
 	case err != nil:
-		return 0, nil, fmt.Errorf("the snapshot %s cannot be read: %w; move it away to use the previous snapshot",
+		return 0, nil, fmt.Errorf("read snapshot %s: %w; move it away to use the previous snapshot",
 			newest.ID, err)
 	}
 	into.mu.Lock()

@@ -30,7 +30,7 @@ func (l *logStore) rewrite() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.bolt.Close(); err != nil {
-		return fmt.Errorf("close the log: %w", err)
+		return fmt.Errorf("close log: %w", err)
 	}
 	err := compactBolt(l.path)
 	reopened, openErr := openBolt(l.path)
@@ -48,7 +48,7 @@ func compactBolt(path string) (err error) {
 	defer func() {
 		if err != nil {
 			os.Remove(unfinished)
-			err = fmt.Errorf("rewrite the log: %w", err)
+			err = fmt.Errorf("rewrite log: %w", err)
 		}
 	}()
 	from, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: boltTimeout})

@@ -59,7 +59,7 @@ func (m *machine) Apply(entry *raft.Log) any {
 	}
 	m.applied = entry.Index
 	if err != nil {
-		return m.fail(fmt.Errorf("entry %d of the log cannot be read: %w", entry.Index, err))
+		return m.fail(fmt.Errorf("read log entry %d: %w", entry.Index, err))
 	}
 	m.state.used = max(m.state.used, c.GetVersion())
 	err = m.state.apply(c)

@@ -89,7 +89,7 @@ func (m Membership) changeMembership(ctx context.Context, begin func(*raft.Raft)
 		return err
 	}
 	if err := m.replica.await(ctx, begin); err != nil {
-		return fmt.Errorf("change the control plane membership: %w", m.replica.asNotLeader(err))
+		return fmt.Errorf("change control plane membership: %w", m.replica.asNotLeader(err))
 	}
 	m.replica.machine.notify()
 	return nil
@@ -99,7 +99,7 @@ func (m Membership) changeMembership(ctx context.Context, begin func(*raft.Raft)
 func (m Membership) PutServer(ctx context.Context, server Server) error {
 	c := &storev1.Command{Action: &storev1.Command_PutServer{PutServer: &storev1.PutServer{Server: server.toProto()}}}
 	if err := m.replica.write(ctx, c); err != nil {
-		return fmt.Errorf("store the addresses of control node %.80q: %w", server.Name, err)
+		return fmt.Errorf("store addresses of control node %.80q: %w", server.Name, err)
 	}
 	return nil
 }

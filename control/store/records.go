@@ -70,7 +70,7 @@ type Proposal struct {
 	// Document is the bundle's source config, if any.
 	Document []byte
 	Author   string
-	// Team is as in [Revision].
+	// Team has the same meaning as in [Revision].
 	Team string
 	// Message optionally describes the change.
 	Message string
@@ -110,11 +110,11 @@ func (r *Revision) check() error {
 	case r.Number == 0 || r.Parent >= r.Number:
 		return fmt.Errorf("revision %d cannot follow revision %d", r.Number, r.Parent)
 	case len(r.Author) > maxNameBytes:
-		return fmt.Errorf("the author's name is longer than %d bytes", maxNameBytes)
+		return fmt.Errorf("author name exceeds %d bytes", maxNameBytes)
 	case len(r.Message) > MaxMessageBytes:
-		return fmt.Errorf("the message is longer than %d bytes", MaxMessageBytes)
+		return fmt.Errorf("message exceeds %d bytes", MaxMessageBytes)
 	case proto.Size(r.Release) > 1<<10:
-		return errors.New("the release is larger than 1 KiB")
+		return errors.New("release exceeds 1 KiB")
 	}
 	return nil
 }
@@ -133,7 +133,7 @@ func checkName(what, name string) error {
 
 func hashFrom(raw []byte) ([32]byte, error) {
 	if len(raw) != 32 {
-		return [32]byte{}, fmt.Errorf("a SHA-256 hash must be 32 bytes, got %d", len(raw))
+		return [32]byte{}, fmt.Errorf("SHA-256 hash must be 32 bytes, got %d", len(raw))
 	}
 	return [32]byte(raw), nil
 }

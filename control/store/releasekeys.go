@@ -34,11 +34,11 @@ func parseReleaseKeys(value []byte) (*keyring.Ring, error) {
 	}
 	m := &storev1.GossipKeys{}
 	if err := proto.Unmarshal(value, m); err != nil {
-		return nil, fmt.Errorf("read the stored release keys: %w", err)
+		return nil, fmt.Errorf("read stored release keys: %w", err)
 	}
 	ring, err := ringFrom(m)
 	if err != nil {
-		return nil, fmt.Errorf("read the stored release keys: %w", err)
+		return nil, fmt.Errorf("read stored release keys: %w", err)
 	}
 	return &ring, nil
 }
@@ -51,11 +51,11 @@ func (s *Store) SetReleaseKeys(ctx context.Context, next keyring.Ring, replaced 
 		return err
 	}
 	if (current == nil) != (replaced == nil) || current != nil && !bytes.Equal(current.Digest(), replaced.Digest()) {
-		return fmt.Errorf("%w: the release keys were changed concurrently", ErrConflict)
+		return fmt.Errorf("%w: release keys were changed concurrently", ErrConflict)
 	}
 	value, err := proto.Marshal(ringToProto(&next))
 	if err != nil {
-		return fmt.Errorf("encode the release keys: %w", err)
+		return fmt.Errorf("encode release keys: %w", err)
 	}
 	return s.PutEntry(ctx, releaseKeysEntry, value, stored)
 }

@@ -56,7 +56,7 @@ func (r *Replica) load() (members []raft.Server, err error) {
 	r.machine = newMachine(seal, o.Dir)
 	r.snapshots, err = raft.NewFileSnapshotStoreWithLogger(o.Dir, keptSnapshots, &raftLogger{to: o.Logger})
 	if err != nil {
-		return nil, fmt.Errorf("the data directory %s is not writable: %w", o.Dir, err)
+		return nil, fmt.Errorf("data directory %s is not writable: %w", o.Dir, err)
 	}
 	bolt, server, err := openLog(o.Dir, o.Name, o.Server, r.snapshots)
 	if err != nil {
@@ -148,7 +148,7 @@ func (r *Replica) awaitLeadership(ctx context.Context, timeout time.Duration) er
 			return r.machine.err()
 		}
 		if err := r.machine.err(); err != nil {
-			return fmt.Errorf("apply the log: %w", err)
+			return fmt.Errorf("apply log: %w", err)
 		}
 		select {
 		case <-changed:
@@ -175,7 +175,7 @@ func (r *Replica) awaitCatchUp(ctx context.Context) error {
 			return r.machine.err()
 		}
 		if err := r.machine.err(); err != nil {
-			return fmt.Errorf("apply the log: %w", err)
+			return fmt.Errorf("apply log: %w", err)
 		}
 		select {
 		case <-poll.C:

@@ -24,7 +24,7 @@ func NewRequestID() (id RequestID) {
 // ParseRequestID parses a 16-byte ID. Empty input yields the zero value.
 func ParseRequestID(raw []byte) (id RequestID, err error) {
 	if len(raw) != 0 && len(raw) != len(id) {
-		return id, fmt.Errorf("a request ID must be %d bytes, got %d", len(id), len(raw))
+		return id, fmt.Errorf("request ID must be %d bytes, got %d", len(id), len(raw))
 	}
 	copy(id[:], raw)
 	return id, nil
@@ -76,4 +76,4 @@ func (s *Store) Result(id RequestID) (revision uint64, done bool) {
 }
 
 // ErrInvalid is returned for a request with an invalid argument.
-var ErrInvalid = errors.New("not valid")
+var ErrInvalid = errors.New("invalid argument")

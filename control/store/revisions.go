@@ -86,7 +86,7 @@ func (s *Store) revision(number uint64) (Revision, error) {
 // prepare builds the command for a proposal, failing early if the state would reject it.
 func (s *Store) prepare(p *Proposal) (*storev1.CommitRevision, error) {
 	if p.Release == nil || p.Bundle == nil {
-		return nil, errors.New("a proposal needs a release and a bundle")
+		return nil, errors.New("proposal has no release or no bundle")
 	}
 	m := &storev1.Revision{
 		Release: proto.CloneOf(p.Release), Parent: p.Parent, Author: p.Author, Message: p.Message, Created: timestamppb.New(s.now()),

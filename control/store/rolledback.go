@@ -46,7 +46,7 @@ func (s *Store) ArchiveRollout(ctx context.Context) error {
 	}
 	value, err := proto.Marshal(r)
 	if err != nil {
-		return fmt.Errorf("encode the rollout: %w", err)
+		return fmt.Errorf("encode rollout: %w", err)
 	}
 	if err := s.PutEntry(ctx, rolledBackKey(r), value, nil); err != nil {
 		return err
@@ -77,7 +77,7 @@ func (s *Store) RolledBack() ([]*storev1.Rollout, error) {
 		}
 		r := &storev1.Rollout{}
 		if err := proto.Unmarshal(e.Value, r); err != nil {
-			return nil, fmt.Errorf("read the entry %q: %w", e.Key, err)
+			return nil, fmt.Errorf("read entry %q: %w", e.Key, err)
 		}
 		all = append(all, r)
 	}

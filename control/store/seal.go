@@ -77,7 +77,7 @@ func (k *sealer) isCurrent(data []byte) bool {
 }
 
 // errOtherKey is distinct from errCorrupt because restoring data without its key is an easy mistake to make.
-var errOtherKey = errors.New("corrupt, or encrypted with another key than identity/seal.key; restore both from the same backup")
+var errOtherKey = errors.New("corrupt, or encrypted with a key other than identity/seal.key; restore both from the same backup")
 
 // keyOf validates the header of encrypted data and returns its key.
 func (k *sealer) keyOf(head []byte) (*sealKey, error) {
@@ -120,7 +120,7 @@ func newSealKey(raw []byte) (*sealKey, error) {
 func (k *sealKey) derive(salt []byte, purpose string) ([]byte, error) {
 	derived, err := hkdf.Key(sha256.New, k.key, salt, purpose, SealKeyBytes)
 	if err != nil {
-		return nil, fmt.Errorf("derive a key: %w", err)
+		return nil, fmt.Errorf("derive key: %w", err)
 	}
 	return derived, nil
 }
@@ -132,7 +132,7 @@ func (k *sealKey) aead(salt []byte, purpose string) (cipher.AEAD, error) {
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		return nil, fmt.Errorf("create a cipher: %w", err)
+		return nil, fmt.Errorf("create cipher: %w", err)
 	}
 	return cipher.NewGCM(block)
 }

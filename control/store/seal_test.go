@@ -98,14 +98,14 @@ func TestModifiedSealedStreamIsRefused(t *testing.T) {
 func TestWrongKeyIsReported(t *testing.T) {
 	other := otherSealer(t)
 	_, err := openStream(other, sealedStream(t, testSeal, []byte("x")))
-	if err == nil || !strings.Contains(err.Error(), "another key") {
+	if err == nil || !strings.Contains(err.Error(), "a key other than") {
 		t.Errorf("got %v", err)
 	}
 	command, err := testSeal.encodeCommand(&storev1.Command{Action: &storev1.Command_RemoveNode{RemoveNode: &storev1.RemoveNode{Name: "n1"}}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := other.decodeCommand(command); err == nil || !strings.Contains(err.Error(), "another key") {
+	if _, err := other.decodeCommand(command); err == nil || !strings.Contains(err.Error(), "a key other than") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -189,7 +189,7 @@ func TestStoreIsNotOpenedWithAnotherKey(t *testing.T) {
 		}
 		return bytes.Repeat([]byte{9}, SealKeyBytes), nil
 	}
-	if _, err := Open(t.Context(), Options{Dir: dir, Name: "c1", Key: wrong}); err == nil || !strings.Contains(err.Error(), "another key") {
+	if _, err := Open(t.Context(), Options{Dir: dir, Name: "c1", Key: wrong}); err == nil || !strings.Contains(err.Error(), "a key other than") {
 		t.Fatalf("got %v", err)
 	}
 	lost := errors.New("the key is lost")

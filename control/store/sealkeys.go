@@ -25,7 +25,7 @@ func (s *state) setSealKeys(c *storev1.SetSealKeys) error {
 		current = s.seal.Digest()
 	}
 	if !bytes.Equal(c.GetReplaces(), current) {
-		return fmt.Errorf("%w: the storage encryption keys were changed concurrently", ErrConflict)
+		return fmt.Errorf("%w: storage encryption keys were changed concurrently", ErrConflict)
 	}
 	s.seal = &next
 	return nil
@@ -48,7 +48,7 @@ func (s *Store) SetSealKeys(ctx context.Context, next keyring.Ring, replaced *ke
 		m.Replaces = replaced.Digest()
 	}
 	if err := s.Replica.write(ctx, &storev1.Command{Action: &storev1.Command_SetSealKeys{SetSealKeys: m}}); err != nil {
-		return fmt.Errorf("update the storage encryption keys: %w", err)
+		return fmt.Errorf("update storage encryption keys: %w", err)
 	}
 	return nil
 }
@@ -74,7 +74,7 @@ func (r *Replica) Reseal(ctx context.Context) (done bool, err error) {
 		err = r.log.rewrite()
 	}
 	if err != nil {
-		return false, fmt.Errorf("encrypt the store with the new key: %w", err)
+		return false, fmt.Errorf("re-encrypt store: %w", err)
 	}
 	return clean, nil
 }

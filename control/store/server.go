@@ -68,7 +68,7 @@ func (s *Server) check() error {
 			continue
 		}
 		if _, port, err := net.SplitHostPort(address); err != nil || port == "" || len(address) > maxNameBytes {
-			return fmt.Errorf("the address %.80q is not host:port", address)
+			return fmt.Errorf("address %.80q is not host:port", address)
 		}
 	}
 	if len(s.Version) > maxNameBytes {

@@ -32,7 +32,7 @@ const (
 
 func (c *capture) version() uint32 {
 	if len(EntrySet{All: c.kept}.WithPrefix(TeamPrefix)) > 0 || c.entryRemovals[kindOf(TeamPrefix)].Count > 0 {
-		return max(c.used, teamsVersion) // the history may hold configs of a deleted team
+		return max(c.used, teamsVersion) // the history may hold a deleted team's configs
 	}
 	if c.hasGaps() {
 		return max(c.used, gapsVersion)
@@ -111,7 +111,7 @@ func (c *capture) Persist(sink raft.SnapshotSink) error {
 func (c *capture) writeSealed(to io.Writer) error {
 	sealed, err := c.seal.newWriter(to)
 	if err != nil {
-		return fmt.Errorf("write the snapshot: %w", err)
+		return fmt.Errorf("write snapshot: %w", err)
 	}
 	return errors.Join(c.writeTo(sealed), sealed.Close())
 }
@@ -170,7 +170,7 @@ func (c *capture) writeTo(to io.Writer) error {
 		End: &storev1.SnapshotEnd{Sha256: w.sum.Sum(nil)},
 	}})
 	if w.err != nil {
-		return fmt.Errorf("write the snapshot: %w", w.err)
+		return fmt.Errorf("write snapshot: %w", w.err)
 	}
 	return w.to.Flush()
 }

@@ -247,7 +247,7 @@ func (r *snapshotReader) summary(m *storev1.Revision) error {
 		return err
 	}
 	if n := len(r.state.summaries); n >= maxSummaries || n > 0 && !revision.follows(r.state.summaries[n-1]) {
-		return fmt.Errorf("corrupt snapshot: the summary of revision %d is out of order", revision.Number)
+		return fmt.Errorf("corrupt snapshot: summary of revision %d is out of order", revision.Number)
 	}
 	r.state.summaries = append(r.state.summaries, revision.summary())
 	return nil
@@ -259,7 +259,7 @@ func (r *snapshotReader) auditAnchor(m *storev1.AuditAnchor) error {
 		return err
 	}
 	if r.anchor.Sequence > 0 || len(r.entries) > 0 || m.GetSequence() == 0 {
-		return errors.New("corrupt snapshot: the audit anchor is out of order")
+		return errors.New("corrupt snapshot: audit anchor is out of order")
 	}
 	r.anchor = audit.Anchor{Sequence: m.GetSequence(), Hash: h}
 	return nil
@@ -308,7 +308,7 @@ func (r *snapshotReader) entry(m *storev1.Entry) error {
 	}
 	n := len(r.state.kept)
 	if len(e.Value) == 0 || e.Changed == 0 || e.Changed > r.state.entryChanges || n > 0 && r.state.kept[n-1].Key >= e.Key {
-		return fmt.Errorf("corrupt snapshot: the entry %q is incomplete or out of order", e.Key)
+		return fmt.Errorf("corrupt snapshot: entry %q is incomplete or out of order", e.Key)
 	}
 	r.state.kept = append(r.state.kept, e)
 	return nil

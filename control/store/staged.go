@@ -37,7 +37,7 @@ func (s *Store) Stage(ctx context.Context, p Proposal) ([]byte, error) {
 	}
 	defer end()
 	if err := s.upload(ctx, parts, last.GetSha256()); err != nil {
-		return nil, fmt.Errorf("stage the revision: %w", err)
+		return nil, fmt.Errorf("stage revision: %w", err)
 	}
 	return last.GetSha256(), nil
 }
@@ -72,7 +72,7 @@ func (s *Store) Rollout() (*storev1.Rollout, error) {
 	}
 	m := &storev1.Rollout{}
 	if err := proto.Unmarshal(value, m); err != nil {
-		return nil, fmt.Errorf("read the rollout: %w", err)
+		return nil, fmt.Errorf("read rollout: %w", err)
 	}
 	return m, nil
 }
@@ -83,12 +83,12 @@ func (s *Store) PutRollout(ctx context.Context, m, previous *storev1.Rollout) er
 	encode := proto.MarshalOptions{Deterministic: true}
 	value, err := encode.Marshal(m)
 	if err != nil {
-		return fmt.Errorf("encode the rollout: %w", err)
+		return fmt.Errorf("encode rollout: %w", err)
 	}
 	var replaces []byte
 	if previous != nil {
 		if replaces, err = encode.Marshal(previous); err != nil {
-			return fmt.Errorf("encode the rollout: %w", err)
+			return fmt.Errorf("encode rollout: %w", err)
 		}
 	}
 	return s.PutEntry(ctx, rolloutKey, value, replaces)

@@ -235,9 +235,9 @@ func (s *state) checkNext(m *storev1.Revision) (Revision, error) {
 	case revision.Parent != s.activeNumber():
 		return Revision{}, fmt.Errorf("%w: revision %d, not %d", ErrConflict, s.activeNumber(), revision.Parent)
 	case revision.Number < s.next():
-		return Revision{}, fmt.Errorf("the release is for revision %d, but the next revision is %d", revision.Number, s.next())
+		return Revision{}, fmt.Errorf("release is for revision %d, but the next revision is %d", revision.Number, s.next())
 	case m.GetRelease().GetEpoch() != s.epoch:
-		return Revision{}, fmt.Errorf("the release is for epoch %d, but the current epoch is %d", m.GetRelease().GetEpoch(), s.epoch)
+		return Revision{}, fmt.Errorf("release is for epoch %d, but the current epoch is %d", m.GetRelease().GetEpoch(), s.epoch)
 	}
 	return revision, nil
 }
@@ -269,7 +269,7 @@ func resolve(references []*storev1.ResourceReference, lookup func(sum) ([]byte, 
 		}
 		data, ok := lookup(h)
 		if !ok {
-			return nil, fmt.Errorf("the body of %s %.200q is missing", r.GetKind(), r.GetName())
+			return nil, fmt.Errorf("missing body of %s %.200q", r.GetKind(), r.GetName())
 		}
 		out = append(out, bundle.Resource{Key: bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()}, Body: data})
 	}

@@ -127,7 +127,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		err = r.startRaft(ctx, members)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open the store: %w", err), s.Close())
+		return nil, errors.Join(fmt.Errorf("open store: %w", err), s.Close())
 	}
 	return s, nil
 }

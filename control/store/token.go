@@ -71,7 +71,7 @@ func (t *Token) Validate(kind, name string, at time.Time) error {
 // CheckTokenPattern checks that a pattern is valid.
 func CheckTokenPattern(pattern string) error {
 	if len(pattern) > maxNameBytes {
-		return fmt.Errorf("a name pattern must be at most %d bytes", maxNameBytes)
+		return fmt.Errorf("name pattern must be at most %d bytes", maxNameBytes)
 	}
 	if _, err := path.Match(pattern, ""); err != nil {
 		return fmt.Errorf("invalid pattern %q: %w", pattern, err)

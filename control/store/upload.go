@@ -84,7 +84,7 @@ func (u upload) revision(want []byte) (*storev1.CommitRevision, error) {
 	}
 	m := &storev1.CommitRevision{}
 	if err := proto.Unmarshal(encoded, m); err != nil {
-		return nil, fmt.Errorf("read the uploaded revision: %w", err)
+		return nil, fmt.Errorf("read uploaded revision: %w", err)
 	}
 	return m, nil
 }
@@ -148,7 +148,7 @@ func splitRevision(c *storev1.CommitRevision) ([]*storev1.UploadPart, *storev1.C
 		Document: c.GetDocument(), Removed: c.GetRemoved(), Upserted: c.GetUpserted(), Bodies: c.GetBodies(),
 	})
 	if err != nil {
-		return nil, nil, fmt.Errorf("encode the revision: %w", err)
+		return nil, nil, fmt.Errorf("encode revision: %w", err)
 	}
 	h := sha256.Sum256(encoded)
 	var parts []*storev1.UploadPart

@@ -23,8 +23,8 @@ const rolloutVersion = 8
 // TeamPrefix is the key prefix for teams.
 const TeamPrefix = "team/"
 
-// teamsVersion is the first version that supports teams. An older leader would drop their routes, and would treat a
-// team's forwarded call as an unrestricted one.
+// teamsVersion is the first version that supports teams. An older leader would drop their routes, and would
+// treat a team's forwarded call as unrestricted.
 const teamsVersion = 9
 
 // endpointsVersion is the first version whose control nodes deliver endpoint lists.

@@ -140,7 +140,7 @@ func (r *Replica) attempt(ctx context.Context, version uint32, data []byte) erro
 func (r *Replica) ApplyCommand(ctx context.Context, command []byte) error {
 	c, err := r.machine.seal.decodeCommand(command)
 	if err != nil {
-		return fmt.Errorf("decode the command: %w", err)
+		return fmt.Errorf("decode command: %w", err)
 	}
 	if c.GetVersion() > releasedVersion {
 		if !r.IsLeader() { // a follower may not know every server
@@ -152,7 +152,7 @@ func (r *Replica) ApplyCommand(ctx context.Context, command []byte) error {
 	}
 	// A follower may have encrypted the command before it learned of a new key.
 	if command, err = r.machine.seal.reseal(command); err != nil {
-		return fmt.Errorf("decode the command: %w", err)
+		return fmt.Errorf("decode command: %w", err)
 	}
 	err = r.await(ctx, func(node *raft.Raft) raft.Future { return node.Apply(command, leaderTimeout) })
 	switch {

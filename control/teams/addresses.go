@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// Cluster holds the cluster's own addresses, which no team may contact: a request from a node would pass for a local
-// client. The zero value is empty.
+// Cluster holds the cluster's own addresses, which no team may contact: a request from a node would appear to
+// come from a local client. The zero value is empty.
 type Cluster struct {
 	machines   map[string]bool
 	listeners  map[uint32]bool
@@ -41,8 +41,9 @@ func (c *Cluster) add(ports *map[uint32]bool, address string) {
 	}
 }
 
-// owns reports whether a canonical host and port may be an address of the cluster. Any name could resolve to one, so
-// names are refused on management ports. Listener ports such as 443 are too common for that.
+// owns reports whether a canonical host and port may refer to the cluster. Any host name could resolve to a
+// cluster address, so all names are rejected on management ports. This does not apply to listener ports,
+// because ports such as 443 are too common.
 func (c *Cluster) owns(host string, ip netip.Addr, port uint32) bool {
 	local := c.machines[host] || ip.IsLoopback() || ip.IsUnspecified() ||
 		!ip.IsValid() && (host == "localhost" || strings.HasSuffix(host, ".localhost") || isNumeric(host))
@@ -58,7 +59,7 @@ func canonicalAddress(host string) (string, netip.Addr) {
 	return ip.String(), ip
 }
 
-// isNumeric reports whether a resolver may read a name as an IPv4 address, as in "127.1" or "0x7f000001".
+// isNumeric reports whether a resolver may parse a name as an IPv4 address, as in "127.1" or "0x7f000001".
 func isNumeric(name string) bool {
 	_, err := strconv.ParseUint(name[strings.LastIndexByte(name, '.')+1:], 0, 64)
 	return err == nil
@@ -85,7 +86,7 @@ func (g Grant) CheckAddress(c *Cluster, host string, port uint32) error {
 	return fmt.Errorf("%s is outside the team's backends (%s)", address, strings.Join(g.Backends, ", "))
 }
 
-// CheckEndpoint is like CheckAddress for a host:port.
+// CheckEndpoint is like CheckAddress, but takes a host:port.
 func (g Grant) CheckEndpoint(c *Cluster, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	number, errPort := strconv.ParseUint(port, 10, 16)
@@ -95,16 +96,16 @@ func (g Grant) CheckEndpoint(c *Cluster, address string) error {
 	return g.CheckAddress(c, host, uint32(number))
 }
 
-// listsName reports whether the grant trusts a host name, whatever it resolves to.
+// listsName reports whether the grant trusts a host name, regardless of its addresses.
 func (g Grant) listsName(host string) bool {
 	return slices.ContainsFunc(g.Backends, func(item string) bool { return hostContains(item, host) })
 }
 
-// checkURL is like CheckAddress for an HTTP URL. If refers is set, the response names further URLs to fetch.
+// checkURL is like CheckAddress, but takes an HTTP URL. Set refers if the response contains further URLs to fetch.
 func (g Grant) checkURL(c *Cluster, text string, refers bool) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return errors.New("a team can use only http:// and https:// URLs")
+		return errors.New("teams can use only http:// and https:// URLs")
 	}
 	if refers && len(g.Backends) > 0 && !g.listsName(canonicalName(u.Hostname())) {
 		return fmt.Errorf("%s could refer to an address outside the team's backends: "+

@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Limits of one team, so that it cannot use up the limits of a revision.
+// Per-team limits, so that one team cannot exhaust a revision's limits.
 const (
 	MaxRoutes        = 5000
 	MaxDocumentBytes = 1 << 20
@@ -45,14 +45,14 @@ func FirstError(problems []Problem) error {
 	return nil
 }
 
-// Check returns the ways in which a team's config exceeds its grant or its limits.
+// Check validates a team's config against its grant and limits.
 func Check(config *Config, g Grant, c *Cluster) (problems []Problem) {
 	r := config.Resources
 	if len(r.Routes) > MaxRoutes {
-		return []Problem{{Message: fmt.Sprintf("the config has %d routes: a team's limit is %d", len(r.Routes), MaxRoutes)}}
+		return []Problem{{Message: fmt.Sprintf("too many routes: %d (limit %d per team)", len(r.Routes), MaxRoutes)}}
 	}
 	if size := resourceBytes(r); size > maxResourceBytes {
-		return []Problem{{Message: fmt.Sprintf("the routes and their files have %d KiB: a team's limit is %d KiB",
+		return []Problem{{Message: fmt.Sprintf("routes and their files too large: %d KiB (limit %d KiB per team)",
 			size>>10, maxResourceBytes>>10)}}
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
@@ -100,7 +100,7 @@ func checkFields(m proto.Message) (errs []error) {
 // checkMatch returns an error if a route can match a request outside the grant.
 func (g Grant) checkMatch(route *resourcev1.Route) error {
 	if len(route.GetHosts()) == 0 {
-		return fmt.Errorf("a route without hosts is outside the team's grant: set hosts to some of %s",
+		return fmt.Errorf("a route without hosts is outside the team's grant: set hosts to a subset of %s",
 			strings.Join(g.Hosts, ", "))
 	}
 	for _, host := range route.GetHosts() {
@@ -111,8 +111,8 @@ func (g Grant) checkMatch(route *resourcev1.Route) error {
 	switch {
 	case len(g.Paths) == 0:
 	case route.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX:
-		// Even an anchored regex runs for the host's other paths, and uses up their lookup budget.
-		return fmt.Errorf("a regex needs a grant of the whole host, but the team has only %s: use a prefix or an exact path",
+		// Even an anchored regex is evaluated for the host's other paths, and consumes their lookup budget.
+		return fmt.Errorf("a regex requires a grant for the whole host, but the team has only %s: use a prefix or an exact path",
 			strings.Join(g.Paths, ", "))
 	case !g.coversPath(route.GetPath()):
 		return fmt.Errorf("path %s is outside the team's grant (%s)", route.GetPath(), strings.Join(g.Paths, ", "))
@@ -120,14 +120,14 @@ func (g Grant) checkMatch(route *resourcev1.Route) error {
 	return nil
 }
 
-// checkRoute checks what a route uses apart from its backends.
+// checkRoute validates a route's options, except its backends.
 func (g Grant) checkRoute(c *Cluster, route *resourcev1.Route) (errs []error) {
 	add := func(key string, err error) {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", key, err))
 		}
 	}
-	if dir := route.GetFiles().GetNodeDir(); dir != "" { // sites.Manager.Claim confines uploaded sites
+	if dir := route.GetFiles().GetNodeDir(); dir != "" { // sites.Manager.Claim scopes uploaded sites
 		add("files.node_dir", g.checkAllowed("dir", dir))
 	}
 	if m := route.GetMirror(); m != nil {

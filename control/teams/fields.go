@@ -12,8 +12,8 @@ import (
 type fieldClasses struct {
 	// local fields affect only the route's own requests.
 	local string
-	// checked fields select requests, or refer to something outside the route. Check compares them with the grant, or
-	// NewConfig confines them to the team.
+	// checked fields select requests or refer to something outside the route. Either Check validates them
+	// against the grant, or NewConfig scopes them to the team.
 	checked string
 	// denied fields are reserved for the cluster's config.
 	denied string

@@ -1,9 +1,9 @@
-// Package teams lets several owners share one cluster. An admin gives each team a [Grant]. [Check] validates a
-// team's resources against it, and [State.Join] merges all owners' resources into one revision, so nodes know nothing
-// about teams. [Split] recovers the owners' configs from a stored revision.
+// Package teams lets several owners share one cluster. An admin gives each team a [Grant]. [Check] validates
+// a team's resources against it, and [State.Join] merges all owners' resources into one revision, so nodes
+// are unaware of teams. [Split] recovers the owners' configs from a stored revision.
 //
-// Except for [Registry], which stores the grants, the package is pure. Package deploy rolls the revisions out, and
-// package api confines a team's calls.
+// Except for [Registry], which stores the grants, the package is pure. Package deploy rolls the revisions
+// out, and package api authorizes a team's calls.
 package teams
 
 import (
@@ -18,14 +18,14 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// maxGrantItems limits each list of a grant.
+// maxGrantItems limits the length of each list in a grant.
 const maxGrantItems = 200
 
-// Grant lists what a team may serve and contact. Its methods require the form that Normalize returns.
+// Grant lists what a team may serve and contact. Its methods require a normalized grant.
 type Grant struct {
 	// Hosts holds host names and wildcards.
 	Hosts []string
-	// Paths holds path prefixes of every host. If it is empty, the team owns the whole hosts.
+	// Paths holds path prefixes, which apply to every host. If it is empty, all paths are granted.
 	Paths []string
 	// Backends holds networks, host names and wildcards. If it is empty, any address is allowed.
 	Backends []string
@@ -73,7 +73,7 @@ func (g Grant) Normalize() (Grant, error) {
 
 func normalize(flag string, items []string, one func(string) (string, error)) (out []string, err error) {
 	if len(items) > maxGrantItems {
-		return nil, fmt.Errorf("%s has %d items: the limit is %d", flag, len(items), maxGrantItems)
+		return nil, fmt.Errorf("%s: too many items: %d (limit %d)", flag, len(items), maxGrantItems)
 	}
 	for _, item := range items {
 		if item = strings.TrimSpace(item); item == "" || len(item) > 255 {
@@ -131,7 +131,7 @@ func normalizeAllowed(item string) (string, error) {
 	switch kind, name, _ := strings.Cut(item, ":"); kind {
 	case "unix", "dir":
 		if !path.IsAbs(name) {
-			return "", errors.New("the path must be absolute")
+			return "", errors.New("path must be absolute")
 		}
 		return kind + ":" + path.Clean(name), nil
 	case "srv", "consul", "kubernetes":
@@ -146,7 +146,7 @@ func normalizeAllowed(item string) (string, error) {
 // Covers reports whether g contains a canonical host or wildcard and a normalized path.
 func (g Grant) Covers(host, path string) bool { return g.CoversHost(host) && g.coversPath(path) }
 
-// CoversHost reports whether g contains at least a part of a canonical host or wildcard.
+// CoversHost reports whether g overlaps a canonical host or wildcard.
 func (g Grant) CoversHost(host string) bool {
 	return slices.ContainsFunc(g.Hosts, func(granted string) bool { return hostContains(granted, host) })
 }
@@ -165,7 +165,7 @@ func (g Grant) Overlap(other Grant) string {
 	return host + strings.TrimSuffix(prefix, "/")
 }
 
-// common returns an item of one list that an item of the other contains.
+// common returns an item from either list that is contained in an item from the other.
 func common(a, b []string, contains func(outer, inner string) bool) (string, bool) {
 	for _, x := range a {
 		for _, y := range b {
@@ -193,7 +193,7 @@ func hostContains(outer, inner string) bool {
 	return outer == "" || outer == inner || wildcard && len(inner) > len(suffix) && strings.HasSuffix(inner, suffix)
 }
 
-// pathContains reports whether path is prefix or lies below it.
+// pathContains reports whether path equals prefix or is below it.
 func pathContains(prefix, path string) bool {
 	rest, ok := strings.CutPrefix(path, prefix)
 	return ok && (prefix == "/" || rest == "" || rest[0] == '/')

@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// guard holds the access control of one of the cluster's routes. Equal options are the same pointer.
+// guard holds the access control options of a cluster route. Equal options share a pointer.
 type guard struct {
 	auth *resourcev1.Auth
 	ip   *resourcev1.AddressFilter
@@ -62,7 +62,7 @@ func indexCluster(cluster *Config) *clusterRules {
 	return c
 }
 
-// intern returns the first message that equals m, which may be nil.
+// intern returns the canonical pointer for messages equal to m. m may be nil.
 func intern[M proto.Message](known map[string]M, m M) M {
 	if !m.ProtoReflect().IsValid() {
 		return m
@@ -78,8 +78,8 @@ func intern[M proto.Message](known map[string]M, m M) M {
 // maxRules limits the rules that assignGuards derives for one team.
 const maxRules = 4 * MaxRoutes
 
-// assignGuards sets the guard of each of a team's rules to the one that its requests have without teams. Where only
-// some of a rule's paths need a guard, it appends a narrower rule. It reports the rules for which that is impossible.
+// assignGuards gives each of a team's rules the guard that would apply to its requests without teams. If only
+// some of a rule's paths need a guard, it appends a narrower rule, or reports an error if it cannot.
 func (c *clusterRules) assignGuards(rules []*rule, errorf func(route, format string, args ...any)) []*rule {
 	own, written := ruleIndex{}, len(rules)
 	for _, t := range rules {
@@ -116,7 +116,7 @@ func (c *clusterRules) assignGuards(rules []*rule, errorf func(route, format str
 	return rules
 }
 
-// cover returns the cluster's highest-ranking rule that matches every request of t, or nil.
+// cover returns the cluster's highest-ranking rule that matches every request that t matches, or nil.
 func (c *clusterRules) cover(t *rule) (best *rule) {
 	for host := range hostsAround(t.host) {
 		for r := range c.at.containing(host, t) {
@@ -147,7 +147,7 @@ func (c *clusterRules) guardedNear(host string) iter.Seq[*rule] {
 	}
 }
 
-// shields reports whether a rule in x takes from t every request that also matches g.
+// shields reports whether a rule in x outranks t for every request that matches both t and g.
 func shields(x ruleIndex, t, g *rule) bool {
 	for r := range x.containing(t.host, g) {
 		if r.outranks(t) && (r.count == 0 || r.conditions == t.conditions || r.conditions == g.conditions) {
@@ -157,8 +157,8 @@ func shields(x ruleIndex, t, g *rule) bool {
 	return false
 }
 
-// intersect returns a filter that admits the clients that both filters admit, or nil if one filter cannot express
-// that. b may be nil.
+// intersect returns a filter that admits only the clients that both a and b admit, or nil if no single filter
+// can. b may be nil.
 func intersect(a, b *resourcev1.AddressFilter) *resourcev1.AddressFilter {
 	if b == nil || proto.Equal(a, b) {
 		return a
@@ -184,7 +184,7 @@ func intersect(a, b *resourcev1.AddressFilter) *resourcev1.AddressFilter {
 	return out
 }
 
-// commonNetworks returns the intersection of two lists of networks. Two networks are either nested or disjoint.
+// commonNetworks returns the intersection of two network lists. Two networks are either nested or disjoint.
 func commonNetworks(a, b []string) (out []string) {
 	for _, lists := range [][2][]string{{a, b}, {b, a}} {
 		outer := map[netip.Prefix]bool{}

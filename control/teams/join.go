@@ -13,12 +13,12 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Join merges the configs into the resources of one revision. s must contain the cluster's config, and each team's
-// config must have passed [Check] for grants that do not overlap. changed is the owner whose config is new, and who
-// reads the problems. The resources are nil if any problem is an error.
+// Join merges the configs into the resources of one revision. s must contain the cluster's config, each
+// team's config must have passed [Check], and the grants must not overlap. changed is the owner whose config
+// is new; the problems are worded for that owner. The resources are nil if any problem is an error.
 //
-// A team's route inherits the auth and ip options that its requests would have without teams. It replaces a route of
-// the cluster that matches the same requests.
+// A team's route inherits the auth and ip options that would apply to its requests without teams. It replaces
+// any cluster route that matches the same requests.
 func (s State) Join(changed string) (*model.Resources, []Problem) {
 	cluster := s[""]
 	if !s.HasTeams() {
@@ -35,7 +35,7 @@ func (s State) Join(changed string) (*model.Resources, []Problem) {
 		j.add(s[team])
 	}
 	if len(j.out.Routes) > config.MaxRoutes {
-		j.errorf("", "the cluster would have %d routes: the limit is %d", len(j.out.Routes), config.MaxRoutes)
+		j.errorf("", "too many routes in the cluster: %d (limit %d)", len(j.out.Routes), config.MaxRoutes)
 	}
 	if FirstError(j.problems) != nil {
 		return nil, j.problems
@@ -46,7 +46,7 @@ func (s State) Join(changed string) (*model.Resources, []Problem) {
 	return j.out, j.problems
 }
 
-// copyOf returns a copy of r whose per-owner maps can be changed.
+// copyOf returns a copy of r whose per-owner maps may be modified.
 func copyOf(r *model.Resources) *model.Resources {
 	out := *r
 	out.Routes, out.Pools, out.Files, out.Texts = cloned(r.Routes), cloned(r.Pools), cloned(r.Files), cloned(r.Texts)
@@ -74,7 +74,7 @@ func (j *joiner) errorf(route, format string, args ...any) {
 	j.problems = append(j.problems, Problem{Route: route, Message: fmt.Sprintf(format, args...)})
 }
 
-// warnf adds a warning about a team's route, unless the change is another team's.
+// warnf adds a warning about a team's route, unless another team made the change.
 func (j *joiner) warnf(route, format string, args ...any) {
 	if j.changed == "" || Owns(j.changed, route) {
 		j.problems = append(j.problems, Problem{Route: route, Message: fmt.Sprintf(format, args...), Warning: true})
@@ -111,7 +111,7 @@ func (j *joiner) warnOfTCPRoutes(r *model.Resources) {
 		for _, host := range r.Routes[name].GetHosts() {
 			for _, l := range shared {
 				if tcp := j.tcp.Route(l, host); tcp != "" && (model.HasTLS(all[l]) || j.tcp.Route(l, "") != "") {
-					j.warnf(name, "the cluster's TCP route %q takes the connections for %s on the listener %s",
+					j.warnf(name, "the cluster's TCP route %q takes the connections for %s on listener %s",
 						tcp, host, model.ShownListener(l))
 				}
 			}
@@ -143,7 +143,8 @@ func (j *joiner) replace(t *rule) {
 	}
 }
 
-// protect adds the cluster's guards to a team's routes. It returns the rules, with those of any derived routes.
+// protect adds the cluster's guards to a team's routes. It returns the rules of those routes and of any
+// derived routes.
 func (j *joiner) protect(c *Config, rules []*rule) []*rule {
 	rules = j.cluster.assignGuards(rules, j.errorf)
 	first := make(map[string]guard, len(c.Resources.Routes))
@@ -166,11 +167,11 @@ func (j *joiner) protect(c *Config, rules []*rule) []*rule {
 	return rules
 }
 
-// derive adds a route for the part of a team's route that needs another guard than the rest.
+// derive adds a route for the part of a team's route that needs a different guard.
 func (j *joiner) derive(c *Config, t *rule) {
 	name := partName(t.name, []string{t.host}, t.match, t.path)
 	if j.out.Routes[name] != nil {
-		j.errorf(t.name, "the name %q is needed for a part of this route", name)
+		j.errorf(t.name, "name %q is reserved for a route derived from this one", name)
 		return
 	}
 	route := j.guarded(c.Team, t)
@@ -179,7 +180,7 @@ func (j *joiner) derive(c *Config, t *rule) {
 	}
 	route.Hosts, route.Match, route.Path = []string{t.host}, t.match, t.path
 	for _, pool := range poolNames(route) {
-		own := name + (*pool)[len(t.name):] // keeps the suffix of a split's part
+		own := name + (*pool)[len(t.name):] // keep the split suffix
 		j.out.Pools[own], *pool = c.Resources.Pools[*pool], own
 	}
 	j.out.Routes[name] = route
@@ -200,16 +201,17 @@ func PartsOf(joined *model.Resources, route string) (names []string) {
 	return names
 }
 
-// guarded returns a copy of t's route with t's guard. A route has one auth and one ip option, so the cluster's may
-// conflict with the team's. The team's change is then refused, whereas the cluster's change prevails.
+// guarded returns a copy of t's route with t's guard applied. A route has only one auth and one ip option, so
+// the cluster's options may conflict with the team's. A conflict rejects a change by the team, but a change
+// by the cluster overrides the team's option.
 func (j *joiner) guarded(team string, t *rule) *resourcev1.Route {
 	route := proto.CloneOf(t.route)
 	conflict := func(key string) {
 		if j.changed == team {
-			j.errorf(t.name, "%s conflicts with the %[1]s that the cluster's config sets for %s: remove it to inherit that one",
+			j.errorf(t.name, "%s conflicts with the %[1]s that the cluster's config sets for %s: remove it to inherit the cluster's",
 				key, t.host)
 		} else {
-			j.warnf(t.name, "its %s is replaced by the one that the cluster's config sets for %s", key, t.host)
+			j.warnf(t.name, "the cluster's config overrides this route's %s for %s", key, t.host)
 		}
 	}
 	if auth := t.guard.auth; auth != nil {

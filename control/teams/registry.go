@@ -17,13 +17,13 @@ import (
 var (
 	// ErrNotFound is returned for an unknown team.
 	ErrNotFound = errors.New("pyservectl get teams lists the teams")
-	// ErrRefused is returned for a change of a team that conflicts with the cluster's state.
+	// ErrRefused is returned when a change to a team conflicts with the cluster's state.
 	ErrRefused = errors.New("nothing was changed")
-	// ErrOutsideGrant is returned for a call about an object that is not the team's.
+	// ErrOutsideGrant is returned when a call refers to an object that the team does not own.
 	ErrOutsideGrant = errors.New("outside the team's grant")
 )
 
-// maxTeams limits the teams of a cluster.
+// maxTeams is the maximum number of teams in a cluster.
 const maxTeams = 1000
 
 // Team is a named grant.
@@ -31,7 +31,8 @@ type Team struct {
 	Name string
 	Grant
 	Created time.Time
-	// CreatedAfter is the revision that was active at creation. Up to it, the name belongs to a deleted team.
+	// CreatedAfter is the revision that was active when the team was created. In that and earlier revisions,
+	// the name refers to a deleted team.
 	CreatedAfter uint64
 }
 
@@ -59,7 +60,7 @@ func (r Registry) List() (all []Team, err error) {
 	return all, nil
 }
 
-// Owner returns the team that the name of a route or service is reserved for, or "".
+// Owner returns the team that owns a route or service name, or "".
 func (r Registry) Owner(name string) string {
 	if team, _, ok := strings.Cut(name, "/"); ok && r.Store.Entry(store.TeamPrefix+team) != nil {
 		return team
@@ -78,8 +79,8 @@ func decodeTeam(name string, value []byte) (Team, error) {
 	}, nil
 }
 
-// Put stores a team with a normalized grant. It returns [ErrRefused] if the grant overlaps another team's. The caller
-// must hold the rollout lock.
+// Put stores a team with a normalized grant. It returns [ErrRefused] if the grant overlaps another team's
+// grant. The caller must hold the rollout lock.
 func (r Registry) Put(ctx context.Context, t Team) error {
 	all, err := r.List()
 	if err != nil {
@@ -91,7 +92,7 @@ func (r Registry) Put(ctx context.Context, t Team) error {
 	}
 	for _, other := range all {
 		if shared := t.Overlap(other.Grant); shared != "" && other.Name != t.Name {
-			return fmt.Errorf("the grant overlaps the grant of team %s at %s; %w", other.Name, shared, ErrRefused)
+			return fmt.Errorf("the grant overlaps team %s's grant at %s; %w", other.Name, shared, ErrRefused)
 		}
 	}
 	value, err := proto.Marshal(&storev1.Team{

@@ -19,8 +19,8 @@ const (
 	matchRegex  = resourcev1.PathMatch_PATH_MATCH_REGEX
 )
 
-// rule is a route on one of its hosts. Its methods reason about sets of requests, and err on the side of protection
-// where regexes or conditions make the answer uncertain.
+// rule is a route restricted to one of its hosts. Its methods compare sets of requests conservatively: if
+// regexes or conditions make the result uncertain, they assume that a guard is needed.
 type rule struct {
 	name  string
 	route *resourcev1.Route
@@ -28,14 +28,14 @@ type rule struct {
 	host       string // a name, a wildcard, or "" for all hosts
 	match      resourcev1.PathMatch
 	path       string
-	stem       string // every matching path starts with it
-	conditions string // without the priority
-	count      int    // of conditions
+	stem       string // prefix of every matching path
+	conditions string // excludes the priority
+	count      int    // number of conditions
 	priority   int32
 
 	guard    guard
-	partial  bool // it is missing from one of the teams' listeners
-	narrowed bool // it covers only a part of the route's paths
+	partial  bool // missing from some of the teams' listeners
+	narrowed bool // covers only some of the route's paths
 }
 
 // rulesOf returns the rules of routes, longest path first.
@@ -63,7 +63,7 @@ func rulesOf(routes map[string]*resourcev1.Route) []*rule {
 	return rules
 }
 
-// regexStem returns the literal text at the start of an anchored regex, or "/".
+// regexStem returns the literal prefix of an anchored regex, or "/".
 func regexStem(regex string) string {
 	e, err := syntax.Parse(regex, syntax.Perl)
 	if err != nil || e.Op != syntax.OpConcat || e.Sub[0].Op != syntax.OpBeginText {
@@ -89,7 +89,7 @@ type ruleIndex map[place][]*rule
 
 func (x ruleIndex) add(r *rule) { x[r.place()] = append(x[r.place()], r) }
 
-// containing yields the rules of exactly this host pattern that match every path of r, on every listener.
+// containing yields the rules with exactly this host pattern that match all of r's paths on every listener.
 func (x ruleIndex) containing(host string, r *rule) iter.Seq[*rule] {
 	return func(yield func(*rule) bool) {
 		visit := func(match resourcev1.PathMatch, path string) bool {
@@ -138,8 +138,8 @@ func (r *rule) mayMatch(path string) bool {
 	return strings.HasPrefix(path, r.stem)
 }
 
-// outranks reports whether r certainly wins every request that matches both rules. It mirrors the order of a node's
-// routing table.
+// outranks reports whether r is guaranteed to win every request that matches both rules. It mirrors the order
+// of a node's routing table.
 func (r *rule) outranks(o *rule) bool {
 	order := cmp.Or(cmp.Compare(r.priority, o.priority), cmp.Compare(r.hostRank(), o.hostRank()),
 		cmp.Compare(r.pathRank(), o.pathRank()))

@@ -18,8 +18,8 @@ type Config struct {
 	Resources *model.Resources
 	// Parent is the last revision before this config became active, or zero.
 	Parent uint64
-	// DefaultAccess holds the auth and ip options of the cluster's server.defaults, which also protect the teams'
-	// routes. It is nil for a team, and if it has not been read yet; Join needs it.
+	// DefaultAccess holds the auth and ip options of the cluster's server.defaults, which also protect the
+	// teams' routes. It is nil for a team, or if not yet read. Join requires it.
 	DefaultAccess *model.DefaultAccess
 }
 
@@ -69,8 +69,8 @@ func poolNames(route *resourcev1.Route) []*string {
 	return names
 }
 
-// takeReferenced replaces r's files and texts with those in from that r references. Both kinds are named by their
-// hash, so owners share them only if each has the content.
+// takeReferenced replaces r's files and texts with the referenced subset of from. Both are keyed by hash, so
+// owners share an item only if each supplied its content.
 func takeReferenced(r, from *model.Resources) {
 	files, texts := map[string][]byte{}, map[string]*resourcev1.Text{}
 	addPages := func(pages []*resourcev1.ErrorPage) {

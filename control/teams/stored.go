@@ -15,18 +15,18 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// A revision with teams stores a header and a JoinedConfig in place of its config file. No valid config starts with
-// the header.
+// A revision with teams stores a header and a JoinedConfig instead of a config file. No valid config starts
+// with the header.
 const (
 	headerPrefix = "\x00pyserve teams "
 	header       = headerPrefix + "1\n"
 )
 
-// IsJoined reports whether a revision's document holds the configs of teams.
+// IsJoined reports whether a revision's document holds team configs.
 func IsJoined(document []byte) bool { return bytes.HasPrefix(document, []byte(headerPrefix)) }
 
-// Document returns what a revision must store next to joined, the result of Join, for [Split] to recover s. Without
-// teams, that is the cluster's config file.
+// Document returns the document to store with joined, the result of Join, so that [Split] can recover s.
+// Without teams, it is the cluster's config file.
 func (s State) Document(joined *model.Resources) ([]byte, error) {
 	if !s.HasTeams() {
 		return s[""].Document, nil
@@ -54,7 +54,7 @@ func (s State) Document(joined *model.Resources) ([]byte, error) {
 	return proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte(header), m)
 }
 
-// addChanged adds the written resources that Join has replaced or removed.
+// addChanged copies the entries of written that Join replaced or removed.
 func addChanged[M comparable](to, written, joined map[string]M) {
 	for name, m := range written {
 		if joined[name] != m {
@@ -73,11 +73,11 @@ func Split(document []byte, decoded *model.Resources, parent uint64) (State, err
 	}
 	body, ok := bytes.CutPrefix(document, []byte(header))
 	if !ok {
-		return nil, fmt.Errorf("the teams' configs have a format, %w", model.ErrNewerVersion)
+		return nil, fmt.Errorf("team configs use a newer format, %w", model.ErrNewerVersion)
 	}
 	m := &storev1.JoinedConfig{}
 	if err := proto.Unmarshal(body, m); err != nil {
-		return nil, fmt.Errorf("decode the teams' configs: %w", err)
+		return nil, fmt.Errorf("decode team configs: %w", err)
 	}
 	s := State{}
 	for _, c := range m.GetConfigs() {
@@ -90,7 +90,7 @@ func Split(document []byte, decoded *model.Resources, parent uint64) (State, err
 		s[c.GetTeam()] = &Config{Team: c.GetTeam(), Document: c.GetDocument(), Resources: r, Parent: c.GetParent()}
 	}
 	if s[""] == nil {
-		return nil, errors.New("the cluster's config is missing from the revision")
+		return nil, errors.New("revision has no cluster config")
 	}
 	s[""].DefaultAccess = &model.DefaultAccess{Route: m.GetDefaultAccess(), Files: m.GetDefaultFiles()}
 	for name, route := range restored(decoded.Routes, m.GetRoutes(), m.GetDerivedRoutes()) {

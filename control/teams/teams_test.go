@@ -99,7 +99,7 @@ func TestCheck(t *testing.T) {
 		{paths, backend + "path: /shop/cart", ""},
 		{paths, backend + "path: /shopping", "path /shopping is outside"},
 		{paths, backend + "path: /", "path / is outside"},
-		{paths, backend + "match: regex, path: ^/shop/", "regex needs"},
+		{paths, backend + "match: regex, path: ^/shop/", "regex requires"},
 
 		{open, own + "host: api, port: 443", ""},
 		{open, own + "host: 10.1.0.8, port: 7410", ""},

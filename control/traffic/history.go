@@ -9,14 +9,14 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// maxSeries limits the series of each kind. A point takes 36 bytes, so a series of the hour and the day takes 23 kB,
-// and all of them 35 MB.
+// maxSeries limits the number of series per kind. A point takes 36 bytes, so a subject's hour and day series
+// take 23 kB, for a total of 35 MB.
 const maxSeries = 500
 
-// evictAfter is the number of steps without requests after which a series can be replaced.
+// evictAfter is the number of idle steps after which a series can be replaced.
 const evictAfter = 30
 
-// minOpenSeconds is the time that the open step must cover to be shown. Less would be mostly noise.
+// minOpenSeconds is the minimum duration at which the open step is shown. Shorter periods are mostly noise.
 const minOpenSeconds = 4
 
 type point struct {
@@ -27,13 +27,13 @@ type point struct {
 // history keeps rates at one resolution. Only the open step keeps histograms; closed steps keep percentiles.
 type history struct {
 	step, span uint32 // seconds
-	start      uint32 // of the open step
+	start      uint32 // start of the open step
 	open       period
 
-	// series holds the points of closed steps, oldest first. Idle routes and backends have a point only in steps
-	// that are partial.
+	// series holds the points of closed steps, oldest first. Idle routes and backends have a point only in
+	// partial steps.
 	series [kinds]map[string][]point
-	// partial holds the kinds that each closed step does not cover completely, by start time.
+	// partial maps each closed step's start time to the kinds that it covers only partially.
 	partial map[uint32][kinds]bool
 }
 
@@ -57,7 +57,7 @@ func (h *history) add(r *round, bounds []float64) {
 	h.open.merge(&r.period)
 }
 
-// close turns the open step into points. The busiest subjects get the free series.
+// close converts the open step to points. Free series go to the busiest subjects.
 func (h *history) close(bounds []float64) {
 	if len(h.open.tallies) == 0 {
 		return
@@ -120,7 +120,7 @@ func (h *history) evict(k kind, name string) {
 	delete(h.series[k], name)
 }
 
-// trim drops expired steps, and those in the future after the clock was set back.
+// trim drops expired steps, and future steps left by a backward clock jump.
 func (h *history) trim() {
 	expired := func(time uint32) bool { return time+h.span <= h.start || time >= h.start }
 	maps.DeleteFunc(h.partial, func(time uint32, _ [kinds]bool) bool { return expired(time) })

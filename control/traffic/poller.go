@@ -14,7 +14,8 @@ const (
 	watchedInterval = time.Second
 	watchedFor      = 15 * time.Second
 	idleInterval    = 5 * time.Second
-	// perNode stretches the interval in a large cluster, up to largestInterval, which leaves no step of the history empty.
+	// perNode lengthens the interval in a large cluster, up to largestInterval, which still yields a sample
+	// in every history step.
 	perNode         = 10 * time.Millisecond
 	largestInterval = 8 * time.Second
 )
@@ -57,7 +58,7 @@ func (p *Poller) Run(ctx context.Context) {
 	}
 }
 
-// Watch returns the current rates and speeds up sampling for a while.
+// Watch returns the current rates and temporarily increases the sampling rate.
 func (p *Poller) Watch() *operatorv1.GetTrafficResponse {
 	now := time.Now()
 	p.queried.Store(now.UnixNano())

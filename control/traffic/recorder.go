@@ -1,5 +1,5 @@
-// Package traffic turns the nodes' counters into current rates and a bounded in-memory history. A [Recorder] does the
-// arithmetic and a [Poller] feeds it. Long-term storage is left to Prometheus.
+// Package traffic turns the nodes' counters into current rates and a bounded in-memory history. A [Poller]
+// collects samples and a [Recorder] computes the rates. Long-term storage is left to Prometheus.
 package traffic
 
 import (
@@ -14,7 +14,7 @@ import (
 // window is the period that current rates cover.
 const window = 10 * time.Second
 
-// maxInterval is the longest period between two samples that yields rates. A longer one becomes a gap.
+// maxInterval is the maximum time between two samples. A longer interval is recorded as a gap.
 const maxInterval = 30 * time.Second
 
 type kind uint8
@@ -34,7 +34,7 @@ type subject struct {
 	name string
 }
 
-// period holds the traffic of some span of time.
+// period holds the traffic for a time span.
 type period struct {
 	tallies map[subject]*tally
 	// partial marks the kinds whose unlisted subjects may have had requests.
@@ -67,10 +67,10 @@ func (p *period) rates(s subject, bounds []float64) rates {
 	if s.kind == nodeKind || p.partial[s.kind] {
 		return t.rates(t.seconds, bounds)
 	}
-	return t.rates(p.tallies[subject{}].seconds, bounds) // it was idle in the rounds that omit it
+	return t.rates(p.tallies[subject{}].seconds, bounds) // the subject was idle in rounds that omit it
 }
 
-// round is the period between two calls of Record.
+// round is the period between two calls to Record.
 type round struct {
 	period
 	end time.Time
@@ -80,8 +80,8 @@ type round struct {
 type Recorder struct {
 	mu        sync.Mutex // guards all fields
 	previous  map[string]nodeSample
-	last      time.Time // of the last call of Record
-	bounds    []float64 // of the latency buckets, in seconds
+	last      time.Time // time of the last call to Record
+	bounds    []float64 // latency bucket bounds, in seconds
 	recent    []round   // oldest first
 	hour, day *history
 }
@@ -99,7 +99,7 @@ func NewRecorder() *Recorder {
 	}
 }
 
-// Record adds one sample of each node that responded, by name.
+// Record adds one sample per responding node, keyed by node name.
 func (r *Recorder) Record(now time.Time, samples map[string]*fleetv1.Sample) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -156,7 +156,7 @@ func (r *round) addListed(k kind, before, after listing, scale float32) {
 	}
 }
 
-// addEndpoints adds the endpoints that both samples list. Several backends can share one.
+// addEndpoints adds the endpoints present in both samples. Several backends can share an endpoint.
 func (r *round) addEndpoints(before, after *fleetv1.Sample, scale float32) {
 	r.partial[endpointKind] = true
 	old := map[[2]string]*fleetv1.Counts{}
@@ -174,7 +174,7 @@ func (r *round) addEndpoints(before, after *fleetv1.Sample, scale float32) {
 	}
 }
 
-// listing holds a sample's routes or backends. It is complete if it includes all that have had requests.
+// listing holds a sample's routes or backends. It is complete if it omits none that had requests.
 type listing struct {
 	counts   map[string]*fleetv1.Counts
 	complete bool

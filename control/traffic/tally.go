@@ -15,19 +15,19 @@ const (
 	counters
 )
 
-// buckets is the size of the nodes' latency histogram.
+// buckets is the number of buckets in a node's latency histogram.
 const buckets = 16
 
 // tally counts a subject's requests across nodes.
 type tally struct {
-	seconds float32 // the time for which the subject was listed
+	seconds float32 // total time that the subject was listed
 	counts  [counters]float32
 	latency [buckets]float32
 }
 
 func countersOf(c *fleetv1.Counts) [counters]uint64 {
 	failed := c.GetErrors()
-	if c != nil && c.Failures != nil { // excludes clients that disconnected, and includes failed gRPC calls
+	if c != nil && c.Failures != nil { // excludes client disconnects; includes failed gRPC calls
 		failed = c.GetFailures()
 	}
 	return [counters]uint64{
@@ -36,7 +36,7 @@ func countersOf(c *fleetv1.Counts) [counters]uint64 {
 	}
 }
 
-// add adds the increase of a node's counters. A counter decreases when a route is removed; that counts as zero.
+// add adds the increase of a node's counters. A decrease, caused by removing a route, counts as zero.
 func (t *tally) add(before, after *fleetv1.Counts, scale float32) {
 	increase := func(a, b uint64) float32 { return float32(max(a, b)-a) * scale }
 	old := countersOf(before)

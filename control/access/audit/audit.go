@@ -45,7 +45,7 @@ const maxText = 512
 func (e *Entry) Check() error {
 	for name, text := range e.texts() {
 		if len(text) > maxText {
-			return fmt.Errorf("%s of an audit entry is longer than %d bytes", name, maxText)
+			return fmt.Errorf("audit entry %s exceeds %d bytes", name, maxText)
 		}
 	}
 	return nil
@@ -53,8 +53,8 @@ func (e *Entry) Check() error {
 
 func (e *Entry) texts() map[string]string {
 	return map[string]string{
-		"the actor": e.Actor, "the role": e.Role, "the address": e.Address,
-		"the method": e.Method, "the description": e.What, "the outcome": e.Outcome,
+		"actor": e.Actor, "role": e.Role, "address": e.Address,
+		"method": e.Method, "description": e.What, "outcome": e.Outcome,
 	}
 }
 
@@ -138,7 +138,7 @@ func Verify(anchor Anchor, entries []Entry) error {
 		case e.Sequence != before.Sequence+1:
 			return &BrokenError{before.Sequence + 1, fmt.Sprintf("the entry is missing (entry %d follows entry %d)", e.Sequence, before.Sequence)}
 		case e.Previous != before.Hash:
-			return &BrokenError{e.Sequence, "its previous hash does not match the preceding entry"}
+			return &BrokenError{e.Sequence, "previous hash does not match the preceding entry"}
 		case e.Hash != e.sum():
 			return &BrokenError{e.Sequence, "the entry was modified"}
 		}

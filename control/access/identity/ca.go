@@ -35,8 +35,8 @@ const (
 	backdate = 5 * time.Minute
 )
 
-// RenewGrace is the period after expiry during which a node can still renew its certificate, so that a
-// machine that was powered off can rejoin without intervention.
+// RenewGrace is the grace period for renewing an expired node certificate, so that a machine that was powered
+// off can rejoin without intervention.
 const RenewGrace = 30 * 24 * time.Hour
 
 // MaxContextLifetime is the maximum lifetime of an operator's certificate.
@@ -93,7 +93,7 @@ func Open(o Options) (*CA, error) {
 	}
 	if !made {
 		if err := a.create(); err != nil {
-			return nil, fmt.Errorf("create the cluster's identity: %w", err)
+			return nil, fmt.Errorf("create cluster identity: %w", err)
 		}
 		if err := d.save(a); err != nil {
 			return nil, err
@@ -169,13 +169,13 @@ func (a *CA) SetSealKeys(keys [][]byte) error {
 	data := encodeKeys(keys)
 	next, err := ParseKeys(data)
 	if err != nil {
-		return fmt.Errorf("use the new storage encryption keys: %w", err)
+		return fmt.Errorf("set storage encryption keys: %w", err)
 	}
 	if slices.EqualFunc(next, a.SealKeys(), slices.Equal) {
 		return nil
 	}
 	if err := datafile.WriteFile(filepath.Join(a.directory, SealFile), data); err != nil {
-		return fmt.Errorf("save the storage encryption keys: %w", err)
+		return fmt.Errorf("save storage encryption keys: %w", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -203,13 +203,13 @@ func (a *CA) SetGossipKeys(keys [][]byte) error {
 	data := encodeKeys(keys)
 	next, err := ParseKeys(data)
 	if err != nil {
-		return fmt.Errorf("use the new gossip keys: %w", err)
+		return fmt.Errorf("set gossip keys: %w", err)
 	}
 	if slices.EqualFunc(next, a.GossipKeys(), slices.Equal) {
 		return nil
 	}
 	if err := datafile.WriteFile(filepath.Join(a.directory, GossipFile), data); err != nil {
-		return fmt.Errorf("store the gossip keys: %w", err)
+		return fmt.Errorf("save gossip keys: %w", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -221,7 +221,7 @@ func (a *CA) SetGossipKeys(keys [][]byte) error {
 func KeyHash(certificateDER []byte) ([32]byte, error) {
 	c, err := x509.ParseCertificate(certificateDER)
 	if err != nil {
-		return [32]byte{}, fmt.Errorf("parse the certificate: %w", err)
+		return [32]byte{}, fmt.Errorf("parse certificate: %w", err)
 	}
 	return sha256.Sum256(c.RawSubjectPublicKeyInfo), nil
 }

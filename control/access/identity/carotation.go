@@ -64,8 +64,7 @@ func CertificateHash(der []byte) [sha256.Size]byte { return sha256.Sum256(der) }
 // Expires returns the issuing CA's expiry time.
 func (a *CA) Expires() time.Time { return a.newest().certificate.NotAfter }
 
-// Created returns the issuing CA's creation time. User certificates issued before that time are from earlier
-// CAs; all others are from this CA.
+// Created returns the issuing CA's creation time. Any older user certificate was issued by a previous CA.
 func (a *CA) Created() time.Time { return IssuedAt(a.newest().certificate) }
 
 // Certificates returns the trusted CA certificates in DER, newest first.
@@ -90,7 +89,7 @@ func (a *CA) pool() *x509.CertPool {
 func (a *CA) NewIssuer(after time.Time) (Issuer, error) {
 	made, err := a.makeIssuer(after)
 	if err != nil {
-		return Issuer{}, fmt.Errorf("create a CA: %w", err)
+		return Issuer{}, fmt.Errorf("create CA: %w", err)
 	}
 	return made.export()
 }
@@ -118,7 +117,7 @@ func (a *CA) makeIssuer(after time.Time) (issuer, error) {
 func (i issuer) export() (Issuer, error) {
 	key, err := x509.MarshalPKCS8PrivateKey(i.key)
 	if err != nil {
-		return Issuer{}, fmt.Errorf("encode the CA key: %w", err)
+		return Issuer{}, fmt.Errorf("encode CA key: %w", err)
 	}
 	return Issuer{Certificate: i.certificate.Raw, Key: key}, nil
 }
@@ -154,7 +153,7 @@ func (a *CA) Install(all []Issuer) error {
 		return fmt.Errorf("install CAs: %w", err)
 	}
 	a.setIssuers(next)
-	a.logger.Info("the cluster CAs changed", "issues", shortHash(next[0].certificate.Raw), "believed", len(next))
+	a.logger.Info("cluster CAs changed", "issues", shortHash(next[0].certificate.Raw), "believed", len(next))
 	return nil
 }
 
@@ -172,8 +171,7 @@ func (a *CA) setIssuers(next []issuer) {
 	}
 }
 
-// saveIssuers writes the certificate and key files in an order that keeps a key for every certificate, so the
-// identity loads even after a crash between the writes.
+// saveIssuers orders its writes so that every certificate on disk has a key, even after a crash between the writes.
 func (a *CA) saveIssuers(next []issuer) error {
 	for _, step := range []struct {
 		file string
@@ -216,7 +214,7 @@ func parseIssuer(raw Issuer, clusterID string) (issuer, error) {
 		return issuer{}, err
 	}
 	if key.Curve != elliptic.P256() || !key.PublicKey.Equal(certificate.PublicKey) {
-		return issuer{}, errors.New("the key does not match the certificate")
+		return issuer{}, errors.New("key does not match certificate")
 	}
 	return issuer{certificate, key}, nil
 }
@@ -227,7 +225,7 @@ func parseCA(der []byte, clusterID string) (*x509.Certificate, error) {
 		return nil, err
 	}
 	if want := caName(clusterID); certificate.Subject.CommonName != want {
-		return nil, fmt.Errorf("the certificate is for %q, not %q", certificate.Subject.CommonName, want)
+		return nil, fmt.Errorf("certificate is for %q, not %q", certificate.Subject.CommonName, want)
 	}
 	if !certificate.IsCA {
 		return nil, errors.New("not a CA certificate")

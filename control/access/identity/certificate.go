@@ -34,12 +34,12 @@ const maxRequest = 16 << 10
 // with a letter or digit.
 func CheckName(name string) error {
 	if len(name) == 0 || len(name) > 63 {
-		return fmt.Errorf("a name must be 1 to 63 characters, got %d", len(name))
+		return fmt.Errorf("name must be 1 to 63 characters, got %d", len(name))
 	}
 	for i, c := range []byte(name) {
 		alphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
 		if !alphanumeric && (i == 0 || !strings.ContainsRune("._-", rune(c))) {
-			return fmt.Errorf("the name %q may contain only a-z A-Z 0-9 . _ - and must start with a letter or digit", name)
+			return fmt.Errorf("name %q may contain only a-z A-Z 0-9 . _ - and must start with a letter or digit", name)
 		}
 	}
 	return nil
@@ -62,9 +62,9 @@ type Peer struct {
 	CAHash [32]byte `json:"Authority"`
 	// Serial is the certificate's hexadecimal serial number. Older control nodes do not forward it.
 	Serial string `json:"Serial,omitempty"`
-	// Team is the team that the certificate is confined to, if any.
+	// Team is the team to which the certificate is restricted, if any.
 	Team string `json:"Team,omitempty"`
-	// ActsFor is the team that a call is confined to: Team, or the one that another user has selected.
+	// ActsFor is the team to which a call is restricted: Team if set, or else the team that the user selected.
 	ActsFor string `json:"ActsFor,omitempty"`
 }
 
@@ -73,7 +73,7 @@ type Peer struct {
 func (p Peer) Expired(now time.Time) bool { return now.After(p.Expires) }
 
 // ErrAnonymous means that the peer sent no certificate.
-var ErrAnonymous = errors.New("the client sent no certificate")
+var ErrAnonymous = errors.New("no client certificate")
 
 // PeerOf returns the peer of a connection accepted with [CA.ServerTLS]. It returns [ErrAnonymous] if there is
 // no certificate, and another error if the certificate is not from this cluster. Expiry is not an error; see
@@ -83,7 +83,7 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 		return Peer{}, ErrAnonymous
 	}
 	if !state.HandshakeComplete {
-		return Peer{}, errors.New("the peer has not proved possession of its certificate's key")
+		return Peer{}, errors.New("peer has not proved possession of its certificate key")
 	}
 	leaf := state.PeerCertificates[0]
 	by, err := a.issuerOf(leaf)
@@ -91,7 +91,7 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 		return Peer{}, err
 	}
 	if len(leaf.URIs) != 1 {
-		return Peer{}, fmt.Errorf("the client certificate names %d identities, want one", len(leaf.URIs))
+		return Peer{}, fmt.Errorf("client certificate has %d identities, want 1", len(leaf.URIs))
 	}
 	u := leaf.URIs[0]
 	roleName, name, _ := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/")
@@ -99,7 +99,7 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 	role, known := parseRole(roleName)
 	known = known && (team == "" || role.AllowsTeam())
 	if !known || CheckName(name) != nil || u.String() != a.identityURI(role.In(team), name).String() {
-		return Peer{}, fmt.Errorf("the client certificate's identity %.200q does not belong to cluster %s", u.String(), a.clusterID)
+		return Peer{}, fmt.Errorf("client certificate identity %.200q does not belong to cluster %s", u.String(), a.clusterID)
 	}
 	key, err := voucher.KeyOf(leaf.PublicKey)
 	if err != nil {
@@ -147,7 +147,7 @@ func (a *CA) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
 			return i.certificate, nil
 		}
 	}
-	return nil, fmt.Errorf("the client certificate is not from cluster %s, or is not valid yet", a.clusterID)
+	return nil, fmt.Errorf("client certificate is not from cluster %s or is not valid yet", a.clusterID)
 }
 
 func (a *CA) identityURI(role, name string) *url.URL {
@@ -172,7 +172,7 @@ func (a *CA) issue(
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, by.certificate, public, by.key)
 	if err != nil {
-		return nil, fmt.Errorf("issue a certificate for %s %q: %w", role, name, err)
+		return nil, fmt.Errorf("issue certificate for %s %q: %w", role, name, err)
 	}
 	return der, nil
 }
@@ -205,7 +205,7 @@ func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 	for _, other := range by[1:] {
 		id.OtherCaCertificates = append(id.OtherCaCertificates, other.certificate.Raw)
 		if id.CrossCertificate, err = crossSign(by[0], other); err != nil {
-			return nil, fmt.Errorf("cross-sign the new CA: %w", err)
+			return nil, fmt.Errorf("cross-sign new CA: %w", err)
 		}
 	}
 	return id, nil
@@ -217,7 +217,7 @@ func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Dura
 	return a.IssueMember(name, role, "", csrDER, lifetime, after)
 }
 
-// IssueMember is like IssueUser, but confines the certificate to a team unless team is empty.
+// IssueMember is like IssueUser, but restricts the certificate to a team unless team is empty.
 func (a *CA) IssueMember(
 	name string, role Role, team string, csrDER []byte, lifetime time.Duration, after time.Time,
 ) ([]byte, error) {
@@ -243,23 +243,23 @@ func (a *CA) IssueMember(
 
 func requestedKey(csrDER []byte) (crypto.PublicKey, error) {
 	if len(csrDER) > maxRequest {
-		return nil, fmt.Errorf("certificate request too large: %d bytes, limit %d", len(csrDER), maxRequest)
+		return nil, fmt.Errorf("certificate request too large: %d bytes (limit %d)", len(csrDER), maxRequest)
 	}
 	request, err := x509.ParseCertificateRequest(csrDER)
 	if err != nil {
-		return nil, fmt.Errorf("parse the certificate request: %w", err)
+		return nil, fmt.Errorf("parse certificate request: %w", err)
 	}
 	switch key := request.PublicKey.(type) {
 	case *ecdsa.PublicKey:
 		if key.Curve != elliptic.P256() {
-			return nil, errors.New("the certificate request's key is not on the P-256 curve")
+			return nil, errors.New("certificate request key must use curve P-256")
 		}
 	case ed25519.PublicKey:
 	default:
-		return nil, fmt.Errorf("the certificate request's key must be ECDSA P-256 or Ed25519, got %s", request.PublicKeyAlgorithm)
+		return nil, fmt.Errorf("certificate request key must be ECDSA P-256 or Ed25519, got %s", request.PublicKeyAlgorithm)
 	}
 	if err := request.CheckSignature(); err != nil {
-		return nil, fmt.Errorf("the certificate request is not signed by its own key: %w", err)
+		return nil, fmt.Errorf("invalid certificate request signature: %w", err)
 	}
 	return request.PublicKey, nil
 }
@@ -325,7 +325,7 @@ func isFresh(leaf *x509.Certificate, now time.Time) bool {
 func (a *CA) issueServer(name string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("generate the control node's key: %w", err)
+		return nil, fmt.Errorf("generate control node key: %w", err)
 	}
 	by := a.oldest()
 	der, err := a.issue(by, a.now(), key.Public(), RoleControl.String(), name, ServerName, serverLifetime,
@@ -341,7 +341,7 @@ func (a *CA) issueServer(name string) (*tls.Certificate, error) {
 	if newest := a.newest(); newest.certificate != by.certificate {
 		cross, err := crossSign(by, newest)
 		if err != nil {
-			return nil, fmt.Errorf("cross-sign the old CA: %w", err)
+			return nil, fmt.Errorf("cross-sign old CA: %w", err)
 		}
 		chain = append(chain, cross, newest.certificate.Raw)
 	}

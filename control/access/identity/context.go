@@ -78,11 +78,11 @@ type ContextRequest struct {
 func NewContextRequest() (*ContextRequest, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("generate the context's key: %w", err)
+		return nil, fmt.Errorf("generate context key: %w", err)
 	}
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, fmt.Errorf("create the context's certificate request: %w", err)
+		return nil, fmt.Errorf("create certificate request: %w", err)
 	}
 	return &ContextRequest{DER: der, key: key}, nil
 }
@@ -91,7 +91,7 @@ func NewContextRequest() (*ContextRequest, error) {
 func (r *ContextRequest) Context(cluster string, endpoints []string, certificate []byte, authorities [][]byte) (*Context, error) {
 	keyDER, err := x509.MarshalPKCS8PrivateKey(r.key)
 	if err != nil {
-		return nil, fmt.Errorf("encode the context's key: %w", err)
+		return nil, fmt.Errorf("encode context key: %w", err)
 	}
 	var ca strings.Builder
 	for _, der := range authorities {
@@ -111,7 +111,7 @@ func (c *Context) Encode() ([]byte, error) {
 	encoder := yaml.NewEncoder(&out)
 	encoder.SetIndent(2)
 	if err := encoder.Encode(c); err != nil {
-		return nil, fmt.Errorf("encode the context: %w", err)
+		return nil, fmt.Errorf("encode context: %w", err)
 	}
 	return out.Bytes(), nil
 }
@@ -134,14 +134,14 @@ func LoadContext(path string) (*Context, error) {
 			"or specify a file with --context", path)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the context file: %w", err)
+		return nil, fmt.Errorf("read context file: %w", err)
 	}
 	c, err := parseContext(data)
 	if errors.As(err, new(*datafile.VersionError)) {
-		return nil, fmt.Errorf("the context file %s cannot be read: %w", path, err)
+		return nil, fmt.Errorf("read context file %s: %w", path, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the context file %s is corrupt: %w; "+
+		return nil, fmt.Errorf("context file %s is corrupt: %w; "+
 			"copy admin.yaml from a control node's data directory again", path, err)
 	}
 	c.Warnings = warnings
@@ -154,7 +154,8 @@ func LoadContext(path string) (*Context, error) {
 	return c, nil
 }
 
-// ContextFromText parses the content of a context file, optionally in base64, from the named environment variable.
+// ContextFromText parses the contents of a context file, optionally base64-encoded, from the named
+// environment variable.
 func ContextFromText(variable, text string) (*Context, error) {
 	data := []byte(text)
 	if decoded, err := base64.StdEncoding.DecodeString(strings.TrimSpace(text)); err == nil {
@@ -168,8 +169,8 @@ func ContextFromText(variable, text string) (*Context, error) {
 }
 
 // SaveEndpoints replaces the endpoints in the context file at path. It preserves the rest of the file,
-// including comments. It also preserves the owner, because root may be using the context of a control node
-// that runs as another user.
+// including comments, and the file's owner, because root may be using the context of a control node that runs
+// as another user.
 func SaveEndpoints(path string, endpoints []string) error {
 	before, err := os.Stat(path)
 	if err != nil {
@@ -250,7 +251,7 @@ func parseContext(data []byte) (*Context, error) {
 	c := &Context{}
 	if err := decoder.Decode(c); err != nil {
 		if errors.Is(err, io.EOF) {
-			return nil, errors.New("it is empty")
+			return nil, errors.New("empty file")
 		}
 		return nil, errors.New("not a context file") // the parser's error may quote a secret
 	}
@@ -269,7 +270,7 @@ func (c *Context) check() error {
 	}
 	for _, endpoint := range c.Endpoints {
 		if _, port, err := net.SplitHostPort(endpoint); err != nil || port == "" {
-			return fmt.Errorf("the endpoint %.200q is not host:port", endpoint)
+			return fmt.Errorf("endpoint %.200q is not host:port", endpoint)
 		}
 	}
 	if _, err := c.caCertificates(); err != nil {

@@ -235,7 +235,7 @@ func TestNewerFileFormatsAreReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := LoadContext(path)
-	if err == nil || !strings.Contains(err.Error(), path+" cannot be read: a newer version of PyServe wrote it") {
+	if err == nil || !strings.Contains(err.Error(), path+": a newer version of PyServe wrote it") {
 		t.Errorf("got %v", err)
 	}
 	if err := SaveEndpoints(path, []string{"127.0.0.1:2"}); err == nil {

@@ -68,7 +68,7 @@ func (d keyDirectory) exists() (bool, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
 	case err != nil:
-		return false, fmt.Errorf("check for the cluster's identity: %w", err)
+		return false, fmt.Errorf("check for cluster identity: %w", err)
 	case !info.IsDir():
 		return false, fmt.Errorf("%s is not a directory", d.path())
 	}
@@ -78,7 +78,7 @@ func (d keyDirectory) exists() (bool, error) {
 func (d keyDirectory) save(a *CA) error {
 	files, err := a.files()
 	if err != nil {
-		return fmt.Errorf("encode the cluster's identity: %w", err)
+		return fmt.Errorf("encode cluster identity: %w", err)
 	}
 	temporary, err := d.makeTemporary()
 	if err != nil {
@@ -91,7 +91,7 @@ func (d keyDirectory) save(a *CA) error {
 		}
 	}
 	if err := os.Rename(temporary, d.path()); err != nil {
-		return fmt.Errorf("rename the identity directory: %w", err)
+		return fmt.Errorf("rename identity directory: %w", err)
 	}
 	return datafile.SyncDirectory(d.parent)
 }
@@ -101,14 +101,14 @@ const unfinishedPattern = ".identity-*.tmp"
 // makeTemporary creates a staging directory for a new identity and removes any left by earlier attempts.
 func (d keyDirectory) makeTemporary() (string, error) {
 	if err := os.MkdirAll(d.parent, 0o700); err != nil {
-		return "", fmt.Errorf("create the data directory: %w", err)
+		return "", fmt.Errorf("create data directory: %w", err)
 	}
 	if err := d.removeUnfinished(); err != nil {
 		return "", err
 	}
 	temporary, err := os.MkdirTemp(d.parent, unfinishedPattern) // mode 0700
 	if err != nil {
-		return "", fmt.Errorf("create the identity directory: %w", err)
+		return "", fmt.Errorf("create identity directory: %w", err)
 	}
 	return temporary, nil
 }
@@ -116,11 +116,11 @@ func (d keyDirectory) makeTemporary() (string, error) {
 func (d keyDirectory) removeUnfinished() error {
 	left, err := filepath.Glob(filepath.Join(escapeGlob(d.parent), unfinishedPattern))
 	if err != nil {
-		return fmt.Errorf("check for an unfinished identity: %w", err)
+		return fmt.Errorf("check for incomplete identity: %w", err)
 	}
 	for _, path := range left {
 		if err := os.RemoveAll(path); err != nil {
-			return fmt.Errorf("remove the unfinished identity: %w", err)
+			return fmt.Errorf("remove incomplete identity: %w", err)
 		}
 	}
 	return nil
@@ -153,7 +153,7 @@ func (a *CA) files() (map[string][]byte, error) {
 // load reads all files into a. An error names the first missing or corrupt file.
 func (d keyDirectory) load(a *CA) error {
 	if err := d.checkVersion(); err != nil {
-		return fmt.Errorf("the cluster's identity in %s cannot be read: %w", d.path(), err)
+		return fmt.Errorf("read cluster identity in %s: %w", d.path(), err)
 	}
 	for _, file := range []struct {
 		name string
@@ -191,7 +191,7 @@ func (d keyDirectory) checkVersion() error {
 	}
 	version, err := strconv.Atoi(strings.TrimSpace(string(data)))
 	if err != nil {
-		return fmt.Errorf("the file %s does not contain a number", versionFile)
+		return fmt.Errorf("file %s does not contain a number", versionFile)
 	}
 	return datafile.Check(version, directoryVersion)
 }

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// keepOwner sets the owner of the file at path to the owner of the file it replaced.
+// keepOwner gives the file at path the same owner as the file it replaced.
 func keepOwner(path string, replaced os.FileInfo) error {
 	owner, ok := replaced.Sys().(*syscall.Stat_t)
 	if !ok || int(owner.Uid) == os.Geteuid() {

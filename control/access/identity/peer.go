@@ -20,7 +20,7 @@ import (
 func (a *CA) Export() (map[string][]byte, error) {
 	files, err := a.files()
 	if err != nil {
-		return nil, fmt.Errorf("encode the cluster's identity: %w", err)
+		return nil, fmt.Errorf("encode cluster identity: %w", err)
 	}
 	return files, nil
 }
@@ -36,11 +36,11 @@ func Import(o Options, files map[string][]byte) error {
 	defer os.RemoveAll(temporary)
 	next := keyDirectory{parent: temporary, logger: o.Logger}
 	if err := os.Mkdir(next.path(), 0o700); err != nil {
-		return fmt.Errorf("create the identity directory: %w", err)
+		return fmt.Errorf("create identity directory: %w", err)
 	}
 	for name, data := range files {
 		if name != filepath.Base(name) || strings.HasPrefix(name, ".") || len(data) > maxKeyFile {
-			return fmt.Errorf("the control node sent an invalid identity file %.80q", name)
+			return fmt.Errorf("control node sent invalid identity file %.80q", name)
 		}
 		if err := datafile.WriteFile(filepath.Join(next.path(), name), data); err != nil {
 			return err
@@ -48,7 +48,7 @@ func Import(o Options, files map[string][]byte) error {
 	}
 	received := &CA{now: o.Now, logger: o.Logger}
 	if err := next.load(received); err != nil {
-		return fmt.Errorf("the control node sent an unusable identity: %w", err)
+		return fmt.Errorf("control node sent an invalid identity: %w", err)
 	}
 	return d.replace(next, received)
 }
@@ -70,12 +70,12 @@ func (d keyDirectory) replace(next keyDirectory, received *CA) error {
 		return nil
 	}
 	if err := os.Rename(next.path(), d.path()); err != nil {
-		return fmt.Errorf("rename the identity directory: %w", err)
+		return fmt.Errorf("rename identity directory: %w", err)
 	}
 	return datafile.SyncDirectory(d.parent)
 }
 
-var errNotControl = errors.New("the peer is not a control node of this cluster")
+var errNotControl = errors.New("peer is not a control node of this cluster")
 
 // PeerTLS returns the TLS configs for connections between control nodes. Both sides must present a valid
 // control node certificate from this cluster.
@@ -106,7 +106,7 @@ func (a *CA) verifyControl(state tls.ConnectionState) error {
 	case peer.Role != RoleControl:
 		return errNotControl
 	case peer.Expired(a.now()):
-		return fmt.Errorf("the certificate of control node %q expired on %s", peer.Name, peer.Expires)
+		return fmt.Errorf("certificate of control node %q expired on %s", peer.Name, peer.Expires)
 	}
 	return nil
 }
@@ -146,7 +146,7 @@ func verifyPinned(state tls.ConnectionState, pin string) error {
 	roots.AddCert(state.PeerCertificates[at])
 	// The chain may include the old CA, cross-signed by the new CA.
 	if err := skew.Verify(state.PeerCertificates, roots, ServerName, x509.ExtKeyUsageServerAuth, nil); err != nil {
-		return fmt.Errorf("the control node's certificate is invalid: %w", err)
+		return fmt.Errorf("invalid control node certificate: %w", err)
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func (a *CA) ReleaseSeeds() (seeds [][]byte) {
 // SetReleaseKeys persists and installs the release keys with the given seeds. On error, nothing changes.
 func (a *CA) SetReleaseKeys(seeds [][]byte) error {
 	if len(seeds) == 0 || len(seeds) > maxKeys {
-		return fmt.Errorf("use the new release keys: got %d, want 1 to %d", len(seeds), maxKeys)
+		return fmt.Errorf("set release keys: got %d, want 1 to %d", len(seeds), maxKeys)
 	}
 	if slices.EqualFunc(seeds, a.ReleaseSeeds(), slices.Equal) {
 		return nil
@@ -48,16 +48,16 @@ func (a *CA) SetReleaseKeys(seeds [][]byte) error {
 	next := make([]ed25519.PrivateKey, 0, len(seeds))
 	for _, seed := range seeds {
 		if len(seed) != ed25519.SeedSize {
-			return fmt.Errorf("use the new release keys: a seed has %d bytes, want %d", len(seed), ed25519.SeedSize)
+			return fmt.Errorf("set release keys: seed has %d bytes, want %d", len(seed), ed25519.SeedSize)
 		}
 		next = append(next, ed25519.NewKeyFromSeed(seed))
 	}
 	data, err := encodeReleaseKeys(next)
 	if err != nil {
-		return fmt.Errorf("use the new release keys: %w", err)
+		return fmt.Errorf("set release keys: %w", err)
 	}
 	if err := datafile.WriteFile(filepath.Join(a.directory, ReleaseFile), data); err != nil {
-		return fmt.Errorf("store the release keys: %w", err)
+		return fmt.Errorf("save release keys: %w", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

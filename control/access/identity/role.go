@@ -26,7 +26,7 @@ const (
 	RolePlanner
 )
 
-// userRoles lists the user roles. Each includes the permissions of the preceding roles.
+// userRoles lists the user roles. Each role includes the permissions of the preceding roles.
 var userRoles = []Role{RoleViewer, RolePlanner, RoleEditor, RoleOperator, RoleAdmin}
 
 var roleNames = [...]string{
@@ -50,11 +50,11 @@ func (r Role) Includes(need Role) bool {
 // IsUser reports whether the role is for users rather than machines.
 func (r Role) IsUser() bool { return slices.Contains(userRoles, r) }
 
-// AllowsTeam reports whether the role can be confined to a team.
+// AllowsTeam reports whether the role can be restricted to a team.
 func (r Role) AllowsTeam() bool { return RoleEditor.Includes(r) }
 
-// In returns the role as written in the certificate of a team's member, such as "editor@shop". Nodes, and versions
-// before 0.3.0, reject it as an unknown role. If team is empty, In returns the plain role.
+// In returns the role as written in the certificate of a team member, such as "editor@shop". Nodes, and
+// versions before 0.3.0, reject it as an unknown role. If team is empty, In returns the plain role.
 func (r Role) In(team string) string {
 	if team == "" {
 		return r.String()
@@ -86,5 +86,5 @@ func ParseUserRole(s string) (Role, error) {
 	for _, role := range userRoles {
 		names = append(names, role.String())
 	}
-	return 0, fmt.Errorf("the role must be one of %s, not %.40q", strings.Join(names, ", "), s)
+	return 0, fmt.Errorf("role must be one of %s, not %.40q", strings.Join(names, ", "), s)
 }

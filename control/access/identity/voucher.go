@@ -17,7 +17,7 @@ import (
 func (a *CA) IssueVoucher(role Role, name string, key voucher.Key, certificateEnds time.Time) ([]byte, error) {
 	raw, err := voucher.Issue(a.ReleaseKey(), a.clusterID, role.String()+":"+name, key, certificateEnds.Add(RenewGrace))
 	if err != nil {
-		return nil, fmt.Errorf("issue a voucher for %s %q: %w", role, name, err)
+		return nil, fmt.Errorf("issue voucher for %s %q: %w", role, name, err)
 	}
 	return raw, nil
 }
@@ -25,11 +25,11 @@ func (a *CA) IssueVoucher(role Role, name string, key voucher.Key, certificateEn
 func (a *CA) issueVoucherFor(role Role, name string, der []byte) ([]byte, error) {
 	leaf, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("parse the certificate: %w", err)
+		return nil, fmt.Errorf("parse certificate: %w", err)
 	}
 	key, err := voucher.KeyOf(leaf.PublicKey)
 	if err != nil {
-		return nil, fmt.Errorf("issue a voucher for %s %q: %w", role, name, err)
+		return nil, fmt.Errorf("issue voucher for %s %q: %w", role, name, err)
 	}
 	return a.IssueVoucher(role, name, key, leaf.NotAfter)
 }
@@ -38,7 +38,7 @@ func (a *CA) issueVoucherFor(role Role, name string, der []byte) ([]byte, error)
 func NewGossipKey() (crypto.Signer, error) {
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("generate the gossip signing key: %w", err)
+		return nil, fmt.Errorf("generate gossip signing key: %w", err)
 	}
 	return private, nil
 }

@@ -70,13 +70,13 @@ func (c *caClient) register(ctx context.Context, account rfc8555.Account) (rfc85
 	}
 	created, err := c.api.NewAccount(ctx, account)
 	if err == nil && created.Location == "" {
-		err = errors.New("the response has no Location header")
+		err = errors.New("response has no Location header")
 	}
 	return created, err
 }
 
 // checkAccount handles a failure to create an order. If the account is unknown or deactivated, it resets the
-// stored account and reschedules the job. Otherwise it returns an error for the operator.
+// stored account and reschedules the job. Otherwise it returns an operator-facing error.
 func (j *job) checkAccount(ctx context.Context, account rfc8555.Account, cause error) error {
 	if t := problemType(cause); t != rfc8555.ProblemTypeAccountDoesNotExist && t != rfc8555.ProblemTypeUnauthorized {
 		return cause

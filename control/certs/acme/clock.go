@@ -27,6 +27,6 @@ func (c *clock) correct(date time.Time) {
 	}
 	before := time.Duration(c.offset.Swap(int64(offset)))
 	if (offset-before).Abs() > maxSkew && offset != 0 {
-		c.logger.Warn("this control node's clock differs from the CA's: correct it", "difference", -offset.Round(time.Second))
+		c.logger.Warn("clock skew between this control node and the CA; check the system clock", "difference", -offset.Round(time.Second))
 	}
 }

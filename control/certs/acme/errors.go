@@ -9,7 +9,7 @@ import (
 	rfc8555 "github.com/mholt/acmez/v3/acme"
 )
 
-// nameError is a failure that affects only one name. Its message is intended for the operator.
+// nameError is a failure that affects only one name. Its message is shown to the operator.
 type nameError string
 
 func (e nameError) Error() string { return string(e) }

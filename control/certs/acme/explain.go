@@ -35,7 +35,7 @@ func detailOf(p rfc8555.Problem) string {
 	return shorten(text)
 }
 
-// shorten makes text printable and truncates it to maxDetail bytes, preserving HTTPS links.
+// shorten escapes text and truncates it to maxDetail bytes, preserving HTTPS links.
 func shorten(text string) string {
 	var words []string
 	left, linksLeft := maxDetail, maxLinks
@@ -89,7 +89,7 @@ func explain(err error, key string, nodes []netip.Addr) string {
 	case rfc8555.ProblemTypeUserActionRequired:
 		return "the CA requires an action, such as accepting new terms: " + cmp.Or(shorten(problem.Instance), detail)
 	case rfc8555.ProblemTypeCAA:
-		return "a CAA record forbids this CA to issue the certificate: add the CA to the record (" + detail + ")"
+		return "a CAA record forbids issuance by this CA: add the CA to the record (" + detail + ")"
 	}
 	return "the CA refused the order: " + detail
 }

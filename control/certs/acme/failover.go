@@ -15,8 +15,8 @@ import (
 // fallbackAfter is the number of consecutive primary CA failures that triggers the fallback CA.
 const fallbackAfter = 3
 
-// selectCA returns the CA for the next attempt, when it can be used, and the reason for the wait, if any.
-// The primary CA is used whenever it is ready; the fallback CA only fills the gaps between its retries.
+// selectCA returns the CA for the next attempt, when it can be used, and the reason for the wait, if any. The
+// primary CA is used whenever it is ready; the fallback CA is tried only between the primary's retries.
 func (j *job) selectCA(now time.Time) (ca *caClient, at time.Time, reason string) {
 	cas := j.settings.CAs
 	ca = j.client(cas[0])

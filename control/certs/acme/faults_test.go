@@ -96,7 +96,7 @@ func TestClockFollowsTheCA(t *testing.T) {
 			t.Errorf("a CA that is %v ahead: %v", offset, got)
 		}
 	}
-	if got := strings.Count(log.String(), "correct it"); got != 2 {
+	if got := strings.Count(log.String(), "check the system clock"); got != 2 {
 		t.Errorf("%d warnings about two errors: %s", got, log)
 	}
 }

@@ -123,7 +123,7 @@ func (j *job) newOrder(ctx context.Context, account rfc8555.Account, request rfc
 		j.ca.limitOrders(j.clock.now(), j.response.retryAfter)
 	}
 	if err == nil && order.Location == "" {
-		return order, errors.New("create order: the response has no Location header")
+		return order, errors.New("create order: response has no Location header")
 	}
 	return order, err
 }

@@ -83,7 +83,7 @@ func (r resolver) checkRecord(ctx context.Context, name, value string) (missing,
 		}
 	}
 	if servers := r.servers(); queried == 0 && len(servers) > 0 {
-		check(servers[0]) // in a private network it may be the zone's only server
+		check(servers[0]) // may be the zone's only server in a private network
 	}
 	if responded == 0 {
 		return nil, nil, err

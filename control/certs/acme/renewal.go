@@ -56,7 +56,7 @@ func urgentAt(leaf *x509.Certificate) time.Time {
 	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 6)
 }
 
-// IsUrgent reports whether a certificate's renewal is so overdue that the fallback CA may be used.
+// IsUrgent reports whether a certificate's renewal is overdue enough to use the fallback CA.
 func IsUrgent(leaf *x509.Certificate, now time.Time) bool { return now.After(urgentAt(leaf)) }
 
 // isDue reports whether the certificate must be renewed now. It refreshes the ARI window first if needed.

@@ -26,7 +26,8 @@ type Update struct {
 // updateTimeout bounds each exchange, including the dial.
 const updateTimeout = 10 * time.Second
 
-// presentTTL is the TTL of TXT records, in seconds. It hardly matters, because CAs query the authoritative servers.
+// presentTTL is the TTL of TXT records, in seconds. The value is not critical, because CAs query the
+// authoritative servers.
 const presentTTL = 60
 
 // Present implements [Provider].
@@ -174,7 +175,7 @@ func (u *Update) exchange(ctx context.Context, m *dns.Msg) (*dns.Msg, error) {
 	return response, nil
 }
 
-// refused converts an error response to an error for the operator.
+// refused converts an error response to an operator-facing error.
 func (u *Update) refused(response *dns.Msg, name string) error {
 	var reason string
 	code := response.Rcode

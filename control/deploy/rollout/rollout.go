@@ -220,7 +220,7 @@ func (r *Rollout) Complete() bool {
 // there is no problem.
 func (r *Rollout) Reason() string {
 	if !r.committing && r.AllDisconnected() {
-		return "every node disconnected while it prepared the revision, which may have crashed them"
+		return "all nodes disconnected while preparing the revision, which may have crashed them"
 	}
 	var parts []string
 	for _, state := range []State{Refused, TimedOut} {

@@ -94,7 +94,7 @@ func (w *Runner) Change(ctx context.Context, action operatorv1.RolloutAction) (*
 	return w.ChangeFor(ctx, "", action, nil)
 }
 
-// ChangeFor is like Change but takes a request ID. If team is not empty, it ignores the rollouts of other owners.
+// ChangeFor is like Change but takes a request ID. If team is set, it ignores other owners' rollouts.
 func (w *Runner) ChangeFor(
 	ctx context.Context, team string, action operatorv1.RolloutAction, request []byte,
 ) (*operatorv1.RolloutStatus, error) {

@@ -20,7 +20,7 @@ func (s Size) Of(nodes int) int {
 	return min(max(n, 1), nodes)
 }
 
-// Policy holds the settings of a wave rollout. After the last size, all remaining nodes follow.
+// Policy holds the settings of a wave rollout. A final wave updates all remaining nodes.
 type Policy struct {
 	Sizes []Size
 	// MaxWait is the maximum duration of a wave that has too little traffic for a comparison.
@@ -126,8 +126,7 @@ type Decision struct {
 }
 
 const (
-	// shortestWave is the minimum wave duration. It lets a crash surface before more nodes receive the
-	// revision.
+	// shortestWave is the minimum wave duration. It lets crashes surface before more nodes receive the revision.
 	shortestWave = 3 * time.Second
 	// usualWave is the duration of a comparison under heavy traffic.
 	usualWave = 30 * time.Second

@@ -58,8 +58,8 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	return w.rollBackNodes(ctx, next)
 }
 
-// rollBackNodes re-signs the active revision in a later epoch than the rollout's, so that every node reverts
-// to it, including currently disconnected nodes.
+// rollBackNodes re-signs the active revision in an epoch after the rollout's, so that all nodes revert to it,
+// even those that are disconnected.
 func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 	if !w.settled(r) {
 		epoch := w.options.Epochs.Next()
@@ -68,7 +68,7 @@ func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 			if w.rollBackUnrecorded(ctx, r, err) || !w.options.Leadership.DirectsNodes() {
 				return nil
 			}
-			return fmt.Errorf("roll back the nodes to the active revision: %w", err)
+			return fmt.Errorf("roll back nodes to the active revision: %w", err)
 		}
 		w.unrecorded.Store(nil)
 		w.FollowStore()

@@ -26,7 +26,7 @@ type Runner struct {
 	options Options
 
 	changing sync.Mutex // held while a step is decided and stored; guards the fields below
-	// of identifies the rollout to which processes, compare, compared and served belong.
+	// of identifies the rollout that the fields processes, compare, compared and served describe.
 	of        []byte
 	processes processes
 	compare   func([]evidence.Sample) evidence.Result
@@ -143,7 +143,7 @@ func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
 		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_DONE })
 	case w.superseded(r):
 		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ABORTED,
-			"a backup was restored, or another epoch has begun for a different reason")
+			"a backup was restored, or a new epoch started for another reason")
 	case w.endedBeforeRestart(r):
 		return w.end(ctx, r, storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK, lostReason)
 	}
@@ -157,7 +157,7 @@ func (w *Runner) advance(ctx context.Context, r *storev1.Rollout) error {
 	decision := settings.Next(m)
 	w.waiting.Store(decision.Reason)
 	if decision.Action != RollBack && !w.store.IsLeader() {
-		return nil // only a rollback works without a write
+		return nil // without a write, only a rollback is possible
 	}
 	switch decision.Action {
 	case Expand:

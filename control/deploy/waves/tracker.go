@@ -30,7 +30,7 @@ type Tracker struct {
 	// held.
 	unrecorded atomic.Pointer[unrecordedEnd]
 	// rollbackEpoch is the epoch of the last rollback attempt. An attempt that appeared to fail may have been
-	// stored, so this is not always the epoch immediately after the rollout's.
+	// stored, so it does not always immediately follow the rollout's epoch.
 	rollbackEpoch atomic.Uint64
 }
 
@@ -127,7 +127,7 @@ func (t *Tracker) Content(r *storev1.Rollout) (*fleet.Target, []byte, error) {
 	return s.target, s.document, nil
 }
 
-// StagedBundle returns the bundle of the running rollout, or nil.
+// StagedBundle returns the running rollout's bundle, or nil.
 func (t *Tracker) StagedBundle() *bundle.Bundle {
 	if r := t.Running(); r != nil {
 		if target, _, err := t.Content(r); err == nil { // FollowStore logs the error

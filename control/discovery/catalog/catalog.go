@@ -1,8 +1,8 @@
-// Package catalog keeps a cluster's endpoint lists. The leader gathers them from Consul, Kubernetes, the nodes' Docker
-// reports and `pyservectl service`, and stores them. Every control node signs the stored lists and passes them to its
-// nodes.
+// Package catalog maintains a cluster's endpoint lists. The leader collects and stores them; the sources are
+// Consul, Kubernetes, the nodes' Docker reports and `pyservectl service`. Every control node signs the stored
+// lists and passes them to its nodes.
 //
-// Call [New], then [Catalog.FollowStore] after each store change, and [Catalog.Run] in a goroutine.
+// Call [New], start [Catalog.Run] in a goroutine, and call [Catalog.FollowStore] after each store change.
 package catalog
 
 import (
@@ -23,7 +23,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Options configure a Catalog. All are required.
+// Options configure a Catalog. All fields are required.
 type Options struct {
 	Store    *store.Store
 	Fleet    *fleet.Fleet
@@ -39,7 +39,7 @@ type Options struct {
 	Now       func() time.Time
 }
 
-// Catalog is safe for concurrent use.
+// Catalog manages the endpoint lists. It is safe for concurrent use.
 type Catalog struct {
 	Options
 	records   *records
@@ -60,7 +60,7 @@ type Catalog struct {
 	leaderSeen time.Time
 }
 
-// failure is the reason why a list is not current, and the time since when it has not been.
+// failure records why and since when a list is stale.
 type failure struct {
 	reason string
 	since  time.Time
@@ -74,8 +74,8 @@ func New(o Options) *Catalog {
 	}
 }
 
-// FollowStore passes the stored lists to the fleet. Call it after a change of the release key too, and before the
-// fleet learns of a new revision. It must not be called concurrently.
+// FollowStore passes the stored lists to the fleet. Also call it after a release key change, and before
+// passing a new revision to the fleet. It must not be called concurrently.
 func (c *Catalog) FollowStore() {
 	s := c.records.current()
 	if s == c.published {
@@ -98,10 +98,10 @@ type usedBackends struct {
 	byKey             backends
 }
 
-// inUse returns the backends of the active and the rolling-out revision that need a list. The caller must not modify
-// the map.
+// inUse returns the discovered backends of the active revision and of any running rollout. The caller must
+// not modify the map.
 func (c *Catalog) inUse() backends {
-	candidate := c.Candidate() // first, so that a rollout that ends in between is seen as active
+	candidate := c.Candidate() // read first, in case the rollout completes concurrently
 	var active *bundle.Bundle
 	if revision := c.Store.Active(); revision != nil {
 		active = revision.Bundle

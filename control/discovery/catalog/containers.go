@@ -16,8 +16,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// serviceWrites returns the changes that expired members and the nodes' containers require. A service in use always has
-// a list, since nodes keep one that the control plane lacks.
+// serviceWrites returns the writes that remove expired members and apply container changes. A service in use
+// always gets a list, because nodes would otherwise keep a stale one.
 func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
 	reported, silent := containers(dockerHosts(l.Presence.RegisteredNodes(), l.Presence.Forgotten), l.hosts.lookup)
 	keys := map[string]bool{}
@@ -32,7 +32,7 @@ func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
 	}
 	now := l.Now()
 	l.mu.Lock()
-	replacing := maps.Clone(l.replacing) // a replacement may wait for longer than the TTL of a member that it keeps
+	replacing := maps.Clone(l.replacing) // a replacement may outlast the TTL of a retained member
 	l.mu.Unlock()
 	for key, service := range keys {
 		if !service {
@@ -62,14 +62,14 @@ func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
 	return writes
 }
 
-// dockerHosts returns the nodes whose containers count: all but those that shut down long ago. A node that is merely cut off
-// from the control nodes may have healthy containers for any length of time.
+// dockerHosts returns the nodes whose containers are eligible, which excludes only nodes that shut down long
+// ago. A node partitioned from the control nodes may have healthy containers indefinitely.
 func dockerHosts(registered []fleet.Node, forgotten func(fleet.Node) bool) []fleet.Node {
 	return slices.DeleteFunc(registered, func(n fleet.Node) bool { return n.Left && forgotten(n) })
 }
 
-// containers returns the acceptable containers by list key, and the nodes whose containers are unknown for now. The
-// stored members of such nodes stay, because containers outlive a node's process.
+// containers returns the valid containers by list key, and the nodes whose containers are currently unknown.
+// The stored members of those nodes are kept, because containers outlive the node process.
 func containers(nodes []fleet.Node, lookup lookupFunc) (members map[string][]*storev1.Member, silent map[string]bool) {
 	members, silent = map[string][]*storev1.Member{}, map[string]bool{}
 	for _, node := range nodes {
@@ -89,8 +89,8 @@ func containers(nodes []fleet.Node, lookup lookupFunc) (members map[string][]*st
 	return members, silent
 }
 
-// containerAddress returns the address at which the cluster reaches a container. It must be on the node's host, which is
-// the source address of the node's connection. Otherwise one compromised node could send all traffic anywhere.
+// containerAddress returns the address at which the cluster reaches a container. Its host must match the
+// source address of the node's connection, or one compromised node could redirect all traffic.
 func containerAddress(nodeHost string, c *fleetv1.Container, lookup lookupFunc) (string, error) {
 	if c.GetProblem() != "" {
 		return "", errors.New(c.GetProblem())
@@ -121,7 +121,7 @@ func containerAddress(nodeHost string, c *fleetv1.Container, lookup lookupFunc) 
 	return endpointlist.ParseAddress(net.JoinHostPort(host, port))
 }
 
-// maxNotes limits the notes about ignored containers.
+// maxNotes limits the number of notes about ignored containers.
 const maxNotes = 10
 
 // Notes describes the labeled containers that are not members of their service.
@@ -146,7 +146,7 @@ func (c *Catalog) Notes() (notes []string) {
 	return notes
 }
 
-// describeChange summarizes the differences between two lists of members, or returns "".
+// describeChange summarizes the differences between two member lists, or returns "".
 func describeChange(before, after []*storev1.Member) string {
 	delta := (&endpointlist.List{Endpoints: endpointsOf(after)}).Message(&endpointlist.List{Endpoints: endpointsOf(before)})
 	byVerb := map[string][]string{"removed": delta.GetRemoved()}

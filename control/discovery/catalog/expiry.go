@@ -7,11 +7,11 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// term decides when members expire under one leader. Nobody can renew a member while there is no leader, so inherited
-// members get a grace period.
+// term tracks member expiry during one leadership term. Members cannot be renewed while there is no leader,
+// so inherited members get a grace period.
 type term struct {
 	began     time.Time
-	inherited map[int64]bool // expiry times in Unix nanoseconds; a renewal sets another
+	inherited map[int64]bool // set of expiry times in Unix nanoseconds; renewal changes the time
 }
 
 func newTerm(now time.Time, s *snapshot) term {

@@ -16,8 +16,8 @@ const (
 // lookupFunc returns the IP addresses of a host name.
 type lookupFunc func(name string) []netip.Addr
 
-// hostCache resolves the advertised names of control nodes, which stand for the nodes on the same machines. The zero value
-// is ready to use.
+// hostCache resolves the control nodes' advertised names, which also identify nodes on the same machines. The
+// zero value is ready to use.
 type hostCache struct {
 	mu    sync.Mutex // guards names; held during a lookup
 	names map[string]cachedHost
@@ -28,7 +28,7 @@ type cachedHost struct {
 	expires   time.Time
 }
 
-// lookup keeps the previous addresses if the name does not resolve.
+// lookup resolves a name, falling back to its previous addresses on error.
 func (h *hostCache) lookup(name string) []netip.Addr {
 	h.mu.Lock()
 	defer h.mu.Unlock()

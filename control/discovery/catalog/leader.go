@@ -25,11 +25,12 @@ const (
 	tickInterval = 500 * time.Millisecond
 	// passInterval is the minimum time between passes over the lists. Changes in between are coalesced.
 	passInterval = 50 * time.Millisecond
-	// listWriteRate limits the bytes per second that one list adds to the Raft log. 10,000 IPv4 endpoints take about 30 KB.
+	// listWriteRate limits each list's Raft log writes, in bytes per second. 10,000 IPv4 endpoints take about
+	// 30 KB.
 	listWriteRate = 128 << 10
 	// concurrentWrites lets Raft batch the writes of one pass.
 	concurrentWrites = 16
-	// retention is the time an unused list is kept. It covers nodes that switch to the next revision late.
+	// retention is how long an unused list is kept, for nodes that are slow to switch to the next revision.
 	retention = 5 * time.Minute
 )
 
@@ -59,7 +60,7 @@ func (c *Catalog) sawLeader() {
 	c.leaderSeen = c.Now()
 }
 
-// leader is the state of one term of leadership. One goroutine drives it.
+// leader holds the state of one leadership term. It is owned by a single goroutine.
 type leader struct {
 	*Catalog
 	watcher *discovery.Watcher
@@ -70,10 +71,10 @@ type leader struct {
 	term      term
 }
 
-// write is a pending change of one list.
+// write is a pending change to one list.
 type write struct {
 	key     string
-	version uint64 // of the watcher's list, or zero
+	version uint64 // version of the watcher's list, or zero
 	edit    func(*storev1.MemberList) (*storev1.MemberList, error)
 	size    int
 	err     error
@@ -125,7 +126,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// pass stores the lists that have changed. It reports whether the rate limit has deferred any.
+// pass stores the lists that have changed. It reports whether any write was rate limited.
 func (l *leader) pass(ctx context.Context) (deferred bool) {
 	used, s := l.inUse(), l.records.current()
 	l.watcher.Set(used, func(key string) discovery.List { return s.byKey[key].watchState() })
@@ -137,7 +138,7 @@ func (l *leader) pass(ctx context.Context) (deferred bool) {
 		if list.Err != nil {
 			failures[key] = failure{visible.Short(list.Err.Error(), maxReason), list.Since}
 		}
-		// Without a list, store nothing: nodes may have one that predates a restore.
+		// Store nothing until the source returns a list: nodes may still have a list from before a restore.
 		if list.Version != l.stored[key] && list.Endpoints != nil {
 			writes = append(writes, &write{key: key, version: list.Version, edit: replaceWith(list)})
 		}
@@ -165,7 +166,7 @@ func (l *leader) pass(ctx context.Context) (deferred bool) {
 	return len(due) < len(writes)
 }
 
-// forEach calls do for each item, up to limit at a time, and waits for all.
+// forEach calls do for each item, up to limit at a time, and waits for all calls to return.
 func forEach[T any](items []T, limit int, do func(T)) {
 	var group sync.WaitGroup
 	slots := make(chan struct{}, limit)
@@ -179,7 +180,7 @@ func forEach[T any](items []T, limit int, do func(T)) {
 	group.Wait()
 }
 
-// maxReason limits a source's error message, in bytes.
+// maxReason is the maximum length of a source's error message, in bytes.
 const maxReason = 500
 
 // watchState returns the state that a watch resumes from. r may be nil.
@@ -194,8 +195,8 @@ func (r *record) watchState() (list discovery.List) {
 	return list
 }
 
-// replaceWith returns the edit that stores a watched list. Of consecutive errors it stores only the first, so that the
-// next leader knows the list's age.
+// replaceWith returns the edit that stores a watched list. Only the first in a run of errors is stored, so
+// that the next leader knows the list's age.
 func replaceWith(list discovery.List) func(*storev1.MemberList) (*storev1.MemberList, error) {
 	return func(old *storev1.MemberList) (*storev1.MemberList, error) {
 		if old != nil && (old.GetError() != "") == (list.Err != nil) &&
@@ -215,7 +216,8 @@ func replaceWith(list discovery.List) func(*storev1.MemberList) (*storev1.Member
 	}
 }
 
-// unusedLists returns the removals of lists that no revision has used for a while. A service stays while it has members.
+// unusedLists returns the writes that remove lists unused for longer than retention. A service is kept while
+// it has members.
 func (l *leader) unusedLists(s *snapshot, used backends) (writes []*write) {
 	now := l.Now()
 	l.mu.Lock()
@@ -238,13 +240,13 @@ func (l *leader) unusedLists(s *snapshot, used backends) (writes []*write) {
 
 func isService(key string) bool { return strings.HasPrefix(key, endpointlist.ServicePrefix) }
 
-// setFailures replaces the known failures, and journals those that began or ended.
+// setFailures replaces the known failures, and journals new failures and recoveries.
 func (l *leader) setFailures(next map[string]failure, writes, due []*write) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, w := range writes {
 		if old, ok := l.failures[w.key]; ok && next[w.key].reason == "" && !slices.Contains(due, w) {
-			next[w.key] = old // it has not been retried yet
+			next[w.key] = old // not retried yet
 		}
 	}
 	for key, f := range next {
@@ -262,8 +264,8 @@ func (l *leader) setFailures(next map[string]failure, writes, due []*write) {
 	l.failures = next
 }
 
-// journalChanges adds an event for each change of a service. Of other lists, which can change constantly, it records
-// only that the source has lost all endpoints.
+// journalChanges adds an event for each service change. Other lists can change constantly, so they get an
+// event only when the source loses all endpoints.
 func (l *leader) journalChanges(before *snapshot, writes []*write) {
 	after := l.records.current()
 	for _, w := range writes {

@@ -13,9 +13,9 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Prepare delivers the lists that the next revision needs, so that its first request finds them. A dry run stores
-// nothing. Prepare returns warnings, and a refusal if a source is not configured, or if it is unreachable and an active
-// route would be left without endpoints.
+// Prepare delivers the next revision's endpoint lists ahead of its first request. A dry run stores nothing.
+// Prepare returns warnings, plus a refusal if a source is not configured, or is unreachable and would leave
+// an active route without endpoints.
 func (c *Catalog) Prepare(
 	ctx context.Context, next *model.Resources, dryRun bool,
 ) (warnings []string, refusal string, err error) {
@@ -66,8 +66,8 @@ func (c *Catalog) Prepare(
 	return warnings, "", c.deliverFirst(ctx, added, lists)
 }
 
-// readOnce returns the current lists of backends that the leader does not watch yet. If a source is unreachable, the
-// result has the stored list, if any.
+// readOnce fetches the lists of backends that the leader is not watching yet. If a source is unreachable, it
+// falls back to the stored list, if any.
 func (c *Catalog) readOnce(ctx context.Context, added backends, s *snapshot) (map[string]discovery.List, error) {
 	w := discovery.NewWatcher(c.Sources, c.Logger)
 	defer w.Stop()
@@ -85,7 +85,7 @@ func (c *Catalog) readOnce(ctx context.Context, added backends, s *snapshot) (ma
 	return lists, nil
 }
 
-// checkRoutes returns a refusal if all backends of a route in the active revision are about to be unreadable sources.
+// checkRoutes returns a refusal if next would leave an active route with only unreachable sources.
 func (c *Catalog) checkRoutes(next *model.Resources, lists map[string]discovery.List) string {
 	active, err := c.Active()
 	if err != nil {
@@ -126,30 +126,30 @@ func (c *Catalog) deliverFirst(ctx context.Context, added backends, lists map[st
 	forEach(writes, concurrentWrites, func(w *write) { _, w.err = c.records.update(unaudited(), w.key, w.edit) })
 	for _, w := range writes {
 		if w.err != nil {
-			return fmt.Errorf("store the endpoints of %s: %w", w.key, w.err)
+			return fmt.Errorf("store endpoints of %s: %w", w.key, w.err)
 		}
 	}
-	c.awaitNodes(ctx) // a node that is too slow also fails to prepare
+	c.awaitNodes(ctx) // a node that times out here also fails to prepare
 	return nil
 }
 
-// unaudited returns the context for a write that does not complete an operator's call, and therefore must not carry its
-// audit entry. The store applies its own timeout.
+// unaudited returns the context for an intermediate write, which must not carry the call's audit entry. The
+// store applies its own timeout.
 func unaudited() context.Context { return context.Background() }
 
 // deliveryTimeout is the maximum time a call waits for the nodes, which usually respond within milliseconds.
 const deliveryTimeout = 10 * time.Second
 
-// awaitNodes waits until the connected nodes use the lists that are stored now.
+// awaitNodes waits until the connected nodes have applied the stored lists.
 func (c *Catalog) awaitNodes(ctx context.Context) *operatorv1.Delivery {
 	s := c.records.current()
 	var delivery *operatorv1.Delivery
-	_ = c.Presence.Await(ctx, deliveryTimeout, func() bool { // the result shows who is missing
+	_ = c.Presence.Await(ctx, deliveryTimeout, func() bool { // the response lists the nodes that timed out
 		delivery = &operatorv1.Delivery{}
 		nodes := c.Fleet.Nodes()
 		for _, node := range nodes {
 			switch has := node.Status.GetEndpointLists(); {
-			case !node.Connected, has == nil: // older nodes refuse a config that needs lists
+			case !node.Connected, has == nil: // older nodes reject configs that need lists
 			case fleet.CompareVersions(has, s.version) >= 0 || len(s.byKey) == 0:
 				delivery.Nodes++
 			default:
@@ -159,7 +159,7 @@ func (c *Catalog) awaitNodes(ctx context.Context) *operatorv1.Delivery {
 		if len(delivery.GetWaiting()) == 0 {
 			return false
 		}
-		time.Sleep(time.Duration(len(nodes)) * 10 * time.Microsecond) // avoids a scan for each node's report
+		time.Sleep(time.Duration(len(nodes)) * 10 * time.Microsecond) // avoid rescanning after every report
 		return true
 	})
 	return delivery

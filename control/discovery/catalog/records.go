@@ -25,9 +25,9 @@ import (
 )
 
 const (
-	// maxLists leaves most of the store's entries to certificates.
+	// maxLists reserves most of the store's entries for certificates.
 	maxLists = 5000
-	// maxListBytes limits a decompressed list.
+	// maxListBytes is the maximum decompressed size of a list.
 	maxListBytes = 16 << 20
 )
 
@@ -65,7 +65,7 @@ type records struct {
 
 	mu      sync.Mutex // guards the fields below
 	last    *snapshot
-	changes uint64 // of the store's entries, when last was checked
+	changes uint64 // the store's entry change count when last was validated
 }
 
 // entryKey returns the store key for a list. Consul tags can make a list's key too long to use directly.
@@ -76,7 +76,7 @@ func entryKey(key string) string {
 	return fmt.Sprintf("%s%x", store.DiscoveredPrefix, sha256.Sum256([]byte(key)))
 }
 
-// current returns the stored lists. It returns the same snapshot until they change, and decodes only those that did.
+// current returns the stored lists. It caches the snapshot and decodes only the lists that have changed.
 func (r *records) current() *snapshot {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -115,9 +115,9 @@ func (r *records) current() *snapshot {
 	return r.last
 }
 
-// update stores the list that edit returns, or removes the list if that is nil. edit receives the stored list, or nil,
-// and must not modify it. If it returns its argument, nothing is written. It is called again after a concurrent change.
-// update returns the size of the write.
+// update stores the list that edit returns, or removes the list if edit returns nil. edit receives the stored
+// list, or nil, and must not modify it; returning it unchanged skips the write. edit is called again after a
+// concurrent change. update returns the number of bytes written.
 func (r *records) update(
 	ctx context.Context, key string, edit func(*storev1.MemberList) (*storev1.MemberList, error),
 ) (size int, err error) {
@@ -147,7 +147,7 @@ func (r *records) update(
 
 func encode(list *storev1.MemberList) ([]byte, error) {
 	if n := len(list.GetMembers()); n > model.MaxEndpoints {
-		return nil, fmt.Errorf("%w: %d endpoints, at most %d are allowed", ErrLimit, n, model.MaxEndpoints)
+		return nil, fmt.Errorf("%w: %d endpoints (limit %d)", ErrLimit, n, model.MaxEndpoints)
 	}
 	slices.SortFunc(list.GetMembers(), compareMembers)
 	plain, err := proto.Marshal(list)
@@ -155,7 +155,7 @@ func encode(list *storev1.MemberList) ([]byte, error) {
 		return nil, err
 	}
 	var out bytes.Buffer
-	w, err := flate.NewWriter(&out, 4) // higher levels gain little on addresses
+	w, err := flate.NewWriter(&out, 4) // higher levels barely improve address compression
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +164,7 @@ func encode(list *storev1.MemberList) ([]byte, error) {
 		return nil, err
 	}
 	if out.Len() > store.MaxEntryBytes {
-		return nil, fmt.Errorf("%w: the compressed list has %d KiB, at most %d KiB are allowed",
+		return nil, fmt.Errorf("%w: compressed list is %d KiB (limit %d KiB)",
 			ErrLimit, out.Len()>>10, store.MaxEntryBytes>>10)
 	}
 	return out.Bytes(), nil

@@ -27,18 +27,19 @@ var ErrNotReplaced = errors.New("nothing was changed")
 
 const (
 	maxWait = 24 * time.Hour
-	// pendingMargin extends the lifetime of pending members beyond the wait. They expire if the leader fails.
+	// pendingMargin is added to the wait to get the TTL of pending members, so that they expire if the leader
+	// fails.
 	pendingMargin = time.Minute
-	// pollInterval is the pause between two rounds of queries to the nodes.
+	// pollInterval is the delay between rounds of node queries.
 	pollInterval = 50 * time.Millisecond
 	queryTimeout = 5 * time.Second
-	// concurrentQueries stays below the limit on pending commands per follower.
+	// concurrentQueries must be below the limit on pending commands per follower.
 	concurrentQueries = 16
 )
 
-// Replace replaces the members of a service that were added by commands, without a failed request. The new members are
-// pending, that is checked but unused, until every node finds them healthy. One write then switches all nodes, and
-// Replace waits for the old members to finish their requests. It may return [ErrNotReplaced].
+// Replace replaces a service's manually added members without failing any request. The new members stay
+// pending (health checked but unused) until every node reports them healthy. A single write then switches all
+// nodes, and Replace waits for the old members to drain. It may return [ErrNotReplaced].
 func (c *Catalog) Replace(
 	ctx context.Context, m *operatorv1.ReplaceMembersRequest, author string,
 ) (*operatorv1.ChangeMembersResponse, error) {
@@ -48,7 +49,7 @@ func (c *Catalog) Replace(
 	}
 	wait, drain := m.GetWait().AsDuration(), m.GetDrain().AsDuration()
 	if wait < 0 || wait > maxWait || drain < 0 || drain > maxWait {
-		return nil, fmt.Errorf("%w: the wait and drain times must be 0 to %s", store.ErrInvalid, maxWait)
+		return nil, fmt.Errorf("%w: wait and drain times must be between 0 and %s", store.ErrInvalid, maxWait)
 	}
 	removed, err := c.switchMembers(ctx, ch, wait, drain, author)
 	if err != nil {
@@ -65,7 +66,7 @@ func (c *Catalog) Replace(
 	return response, nil
 }
 
-// switchMembers activates the new members once they are healthy, and returns the addresses that it removed.
+// switchMembers activates the new members once they are healthy, and returns the removed addresses.
 func (c *Catalog) switchMembers(
 	ctx context.Context, ch change, wait, drain time.Duration, author string,
 ) (removed []string, err error) {
@@ -84,7 +85,7 @@ func (c *Catalog) switchMembers(
 	}
 	if err := c.awaitHealthy(ctx, ch, wait); err != nil {
 		if undo := c.editMembers(unaudited(), ch.key, author, withoutPending); undo != nil {
-			c.Logger.Warn("cannot remove the pending members; they expire by themselves", "service", ch.key, "error", undo)
+			c.Logger.Warn("cannot remove the pending members; they will expire", "service", ch.key, "error", undo)
 		}
 		return nil, err
 	}
@@ -98,7 +99,8 @@ func (c *Catalog) switchMembers(
 		return addresses
 	}
 	if old := oldAddresses(c.records.current().byKey[ch.key].members()); len(old) > 0 {
-		// The last tunnel must close before the drain times out. A node that misses this uses its default period.
+		// The last tunnel must close before the drain times out. A node that misses this query uses its
+		// default period.
 		c.queryNodes(ctx, &fleetv1.EndpointQuery{Key: ch.key, Addresses: old, Drain: durationpb.New(drain * 4 / 5)})
 	}
 	err = c.editMembers(context.WithoutCancel(ctx), ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
@@ -108,7 +110,7 @@ func (c *Catalog) switchMembers(
 	return removed, err
 }
 
-// setReplacing reports whether it changed the state.
+// setReplacing sets or clears a service's replacing flag and reports whether it changed.
 func (c *Catalog) setReplacing(key string, replacing bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -121,7 +123,7 @@ func (c *Catalog) setReplacing(key string, replacing bool) bool {
 	return was != replacing
 }
 
-// stage returns the members with the missing addresses added as pending.
+// stage returns members with any missing addresses added as pending.
 func (ch change) stage(members []*storev1.Member, expires time.Time) []*storev1.Member {
 	kept, _ := withoutPending(members) // left behind by a previous leader
 	staged := slices.Clone(kept)
@@ -140,7 +142,7 @@ func withoutPending(members []*storev1.Member) ([]*storev1.Member, error) {
 	}), nil
 }
 
-// awaitHealthy waits until the addresses pass their health checks on all nodes at once.
+// awaitHealthy waits until the addresses pass their health checks on all nodes simultaneously.
 func (c *Catalog) awaitHealthy(ctx context.Context, ch change, wait time.Duration) error {
 	deadline := time.Now().Add(wait)
 	for {
@@ -161,7 +163,7 @@ func (c *Catalog) awaitHealthy(ctx context.Context, ch change, wait time.Duratio
 	}
 }
 
-// healthObstacle returns one reason why the addresses must not get requests yet, or "".
+// healthObstacle returns a reason the addresses are not ready for traffic, or "".
 func (c *Catalog) healthObstacle(ctx context.Context, ch change) string {
 	if c.inUse()[ch.key] == nil {
 		return ""
@@ -183,7 +185,8 @@ func (c *Catalog) healthObstacle(ctx context.Context, ch change) string {
 	return ""
 }
 
-// awaitDrained waits up to timeout until the endpoints are idle. It returns their remaining requests and tunnels.
+// awaitDrained waits up to timeout for the endpoints to become idle. It returns the number of remaining
+// requests and tunnels.
 func (c *Catalog) awaitDrained(
 	ctx context.Context, query *fleetv1.EndpointQuery, timeout time.Duration,
 ) (open uint64, err error) {
@@ -205,7 +208,7 @@ func (c *Catalog) awaitDrained(
 	}
 }
 
-// pause waits between two rounds of queries, longer in a large cluster.
+// pause waits between query rounds. The delay grows with the cluster size.
 func (c *Catalog) pause(ctx context.Context) error {
 	select {
 	case <-c.Fleet.Closed():

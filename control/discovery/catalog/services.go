@@ -22,12 +22,12 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// ErrNoMember is returned for the removal of an address that no command has added.
+// ErrNoMember is returned when removing an address that was not added manually.
 var ErrNoMember = errors.New("nothing was changed")
 
 const (
 	minTTL = time.Second
-	// maxRoutes limits the routes listed for a service.
+	// maxRoutes limits the number of routes listed per service.
 	maxRoutes = 100
 )
 
@@ -48,7 +48,7 @@ func parseChange(ctx context.Context, service string, addresses []string, ttl *d
 		return ch, fmt.Errorf("%w: got %d addresses, want 1 to %d", store.ErrInvalid, len(addresses), model.MaxEndpoints)
 	}
 	if ch.ttl != 0 && ch.ttl < minTTL {
-		return ch, fmt.Errorf("%w: the TTL must be at least %s", store.ErrInvalid, minTTL)
+		return ch, fmt.Errorf("%w: TTL must be at least %s", store.ErrInvalid, minTTL)
 	}
 	for _, address := range addresses {
 		address, err := endpointlist.ParseAddress(address)
@@ -63,13 +63,13 @@ func parseChange(ctx context.Context, service string, addresses []string, ttl *d
 	return ch, nil
 }
 
-// names reports whether m was added by a command and is one of the addresses.
+// names reports whether m is a manually added member with one of the change's addresses.
 func (ch change) names(m *storev1.Member) bool {
 	_, found := slices.BinarySearch(ch.addresses, m.GetAddress())
 	return found && m.GetNode() == ""
 }
 
-// activate returns the members with all of the addresses active.
+// activate returns members with all of the change's addresses marked active.
 func (ch change) activate(members []*storev1.Member, now time.Time) []*storev1.Member {
 	members = slices.DeleteFunc(slices.Clone(members), ch.names)
 	for _, address := range ch.addresses {
@@ -82,7 +82,7 @@ func (ch change) activate(members []*storev1.Member, now time.Time) []*storev1.M
 	return members
 }
 
-// Add adds members to a service. Adding a member again replaces its TTL.
+// Add adds members to a service. Re-adding a member resets its TTL.
 func (c *Catalog) Add(
 	ctx context.Context, m *operatorv1.AddMembersRequest, author string,
 ) (*operatorv1.ChangeMembersResponse, error) {
@@ -97,7 +97,7 @@ func (c *Catalog) Add(
 		}
 	}
 	writing := ctx
-	if renewed == len(ch.addresses) { // heartbeats would displace all other audit entries
+	if renewed == len(ch.addresses) { // heartbeats would flood the audit trail
 		audit.Skip(ctx)
 		writing = unaudited()
 	}
@@ -110,7 +110,7 @@ func (c *Catalog) Add(
 	return c.confirm(ctx, ch.key), nil
 }
 
-// Remove removes members from a service. They finish their requests. It may return [ErrNoMember].
+// Remove removes members from a service. In-flight requests complete. It may return [ErrNoMember].
 func (c *Catalog) Remove(
 	ctx context.Context, m *operatorv1.RemoveMembersRequest, author string,
 ) (*operatorv1.ChangeMembersResponse, error) {
@@ -167,7 +167,7 @@ func (c *Catalog) editMembers(
 
 // confirm waits until the nodes have a stored change.
 func (c *Catalog) confirm(ctx context.Context, key string) *operatorv1.ChangeMembersResponse {
-	_ = c.Presence.AwaitNodes(ctx) // after an election; the change is stored in any case
+	_ = c.Presence.AwaitNodes(ctx) // wait for reconnects after an election; the change is already stored
 	response := &operatorv1.ChangeMembersResponse{Delivery: c.awaitNodes(ctx)}
 	if c.inUse()[key] == nil {
 		response.Warnings = append(response.Warnings, "no route uses "+key+" yet")

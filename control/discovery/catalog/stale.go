@@ -10,7 +10,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Stale returns the sources whose lists are not current, sorted by subject.
+// Stale returns the sources whose lists are out of date, sorted by subject.
 func (c *Catalog) Stale() (stale []*operatorv1.StaleSource) {
 	add := func(subject, reason string, since time.Time) {
 		stale = append(stale, &operatorv1.StaleSource{Subject: subject, Reason: reason, Since: timestamppb.New(since)})
@@ -26,7 +26,7 @@ func (c *Catalog) Stale() (stale []*operatorv1.StaleSource) {
 		add(key, f.reason, f.since)
 	}
 	for key := range used {
-		if _, failed := c.failures[key]; !leads && !failed { // a follower is asked only if it cannot reach a leader
+		if _, failed := c.failures[key]; !leads && !failed { // a follower serves this call only if it cannot reach a leader
 			add(key, "the control nodes have no leader", c.leaderSeen)
 		}
 	}

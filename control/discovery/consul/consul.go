@@ -1,4 +1,4 @@
-// Package consul watches the passing instances of Consul services, with blocking queries.
+// Package consul uses blocking queries to watch the passing instances of Consul services.
 package consul
 
 import (
@@ -23,19 +23,19 @@ import (
 )
 
 const (
-	// wait is how long Consul may block a query. It is short, because a hung server is noticed only afterwards.
+	// wait is the blocking query timeout. It is short because a hung server is detected only after it expires.
 	wait = 30 * time.Second
-	// responseTimeout covers the response itself, and the jitter of up to wait/16 that Consul adds.
+	// responseTimeout allows for the response itself and for Consul's jitter of up to wait/16.
 	responseTimeout = 10 * time.Second
-	// queryInterval is the minimum time between the starts of two queries. It batches rapid changes.
+	// queryInterval is the minimum interval between queries. It coalesces rapid changes.
 	queryInterval = 100 * time.Millisecond
 )
 
 // Options configure the connection to Consul.
 type Options struct {
-	URL       string // of the HTTP API; HOST:PORT means http
+	URL       string // HTTP API address; a bare HOST:PORT implies http
 	TokenFile string // optional
-	CAFile    string // empty means the system roots
+	CAFile    string // if empty, the system roots are used
 }
 
 // Source implements discovery.Source.
@@ -92,7 +92,7 @@ func (s *Source) Watch(ctx context.Context, b *resourcev1.Backend, update func([
 			}
 			succeeded()
 			update(endpoints, nil)
-			// The index goes back after a restore from a snapshot. Blocking on the old one would miss changes.
+			// The index decreases after a snapshot restore. Blocking on the old index would miss changes.
 			if next < index {
 				index = 0
 			} else {
@@ -132,7 +132,7 @@ func (s *Source) query(
 	}
 	defer response.Body.Close()
 	if next, err = strconv.ParseUint(response.Header.Get("X-Consul-Index"), 10, 64); err != nil {
-		return nil, 0, errors.New("the response has no X-Consul-Index header: is this Consul's HTTP API?")
+		return nil, 0, errors.New("response has no X-Consul-Index header: is this Consul's HTTP API?")
 	}
 	var instances []instance
 	if err := json.NewDecoder(io.LimitReader(response.Body, httpapi.MaxResponseBytes)).Decode(&instances); err != nil {
@@ -144,7 +144,7 @@ func (s *Source) query(
 	}
 	endpoints := endpointsOf(instances)
 	if len(endpoints) == 0 && len(instances) > 0 {
-		return nil, 0, errors.New("the instances are registered without a port")
+		return nil, 0, errors.New("instances are registered without a port")
 	}
 	return endpoints, next, nil
 }

@@ -62,11 +62,11 @@ func TestIndexReset(t *testing.T) {
 func TestErrorsAreReportedAndRetried(t *testing.T) {
 	watch(t, "", func(_ *testing.T, s *httpapitest.Script) {
 		for want, respond := range map[string]func(){
-			`500 Internal Server Error: "No cluster leader"`:                        func() { s.Respond(500, "No cluster leader\n") },
-			"no response within 40s":                                                func() {},
-			"invalid response: unexpected EOF":                                      func() { s.Respond(200, one[:20], index, "8") },
-			"the instances are registered without a port":                           func() { s.Respond(200, "[{}]", index, "8") },
-			"the response has no X-Consul-Index header: is this Consul's HTTP API?": func() { s.Respond(200, "[]") },
+			`500 Internal Server Error: "No cluster leader"`:                    func() { s.Respond(500, "No cluster leader\n") },
+			"no response within 40s":                                            func() {},
+			"invalid response: unexpected EOF":                                  func() { s.Respond(200, one[:20], index, "8") },
+			"instances are registered without a port":                           func() { s.Respond(200, "[{}]", index, "8") },
+			"response has no X-Consul-Index header: is this Consul's HTTP API?": func() { s.Respond(200, "[]") },
 			"ACLs hide all instances: the token needs service:read and node:read": func() {
 				s.Respond(200, "[]", index, "8", "X-Consul-Results-Filtered-By-ACLs", "true")
 			},

@@ -1,4 +1,4 @@
-// Package httpapi is the HTTP client and the retry loop that the Consul and Kubernetes sources share.
+// Package httpapi provides the HTTP client and retry loop shared by the Consul and Kubernetes sources.
 package httpapi
 
 import (
@@ -25,7 +25,7 @@ const (
 	maxTokenBytes                = 64 << 10
 	maxErrorBytes                = 1 << 10
 
-	// MaxResponseBytes limits the size of a list or of one change.
+	// MaxResponseBytes limits the size of a list or a watch event.
 	MaxResponseBytes = 128 << 20
 )
 
@@ -42,7 +42,7 @@ func New(rawURL string, config *tls.Config, authorize func(http.Header) error) (
 	base, err := url.Parse(rawURL)
 	switch {
 	case err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https":
-		return nil, errors.New("invalid URL: must start with http:// or https://") // not quoted: it may hold a secret
+		return nil, errors.New("invalid URL: must start with http:// or https://") // omit the URL, which may contain a secret
 	case base.User != nil || base.RawQuery != "":
 		return nil, errors.New("invalid URL: must not contain credentials or a query")
 	}
@@ -53,13 +53,13 @@ func New(rawURL string, config *tls.Config, authorize func(http.Header) error) (
 	}}, nil
 }
 
-// CloseIdle closes the connections that no request uses.
+// CloseIdle closes idle connections.
 func (c *Client) CloseIdle() { (&http.Client{Transport: c.Transport}).CloseIdleConnections() }
 
-// StatusError is a response with a status other than 200.
+// StatusError reports a non-200 response.
 type StatusError struct {
 	Code int
-	Body string // the start of the body
+	Body string // truncated
 }
 
 func (e *StatusError) Error() string {
@@ -85,14 +85,14 @@ func (c *Client) Get(ctx context.Context, path string, query url.Values) (*http.
 	}
 	if response.StatusCode != http.StatusOK {
 		defer response.Body.Close()
-		body, _ := io.ReadAll(io.LimitReader(response.Body, maxErrorBytes)) // the status is enough
+		body, _ := io.ReadAll(io.LimitReader(response.Body, maxErrorBytes)) // on error, the status suffices
 		return nil, &StatusError{response.StatusCode, strings.TrimSpace(string(body))}
 	}
 	return response, nil
 }
 
-// Retry calls watch until ctx is done, reports each error, and backs off between the calls. watch calls succeeded
-// whenever the server has responded properly.
+// Retry calls watch until ctx is done, reporting each error and backing off between calls. watch must call
+// succeeded after each valid response.
 func Retry(ctx context.Context, watch func(succeeded func()) error, report func(error)) {
 	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
 		err := watch(func() { delay = minRetryDelay })
@@ -117,7 +117,7 @@ func Pause(ctx context.Context, d time.Duration) error {
 	return ctx.Err()
 }
 
-// ReadToken returns the token in a file. Callers read it for every request, so that it can be rotated.
+// ReadToken reads a token from a file. Callers reread it for every request to support rotation.
 func ReadToken(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -137,7 +137,7 @@ func ReadToken(path string) (string, error) {
 	case strings.Contains(token, "\x00"):
 		return "", fmt.Errorf("%s is UTF-16 or binary: save it as UTF-8", path)
 	case strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' || r == '"' || r == '\'' }):
-		return "", fmt.Errorf("%s must contain only the token, without quotes, spaces or further lines", path)
+		return "", fmt.Errorf("%s must contain only the token, without quotes, spaces or extra lines", path)
 	}
 	return token, nil
 }

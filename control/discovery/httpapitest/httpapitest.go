@@ -1,4 +1,4 @@
-// Package httpapitest scripts the server's side of a discovery source, in virtual time.
+// Package httpapitest scripts the server side of a discovery source, in virtual time.
 package httpapitest
 
 import (
@@ -16,7 +16,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Script hands a source's requests and updates to the test, one at a time.
+// Script passes a source's requests and updates to the test, one at a time.
 type Script struct {
 	t         *testing.T
 	requests  chan *http.Request
@@ -71,7 +71,7 @@ func (s *Script) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// Expect returns the next request. Its URL must contain each text, and none of those that start with "!".
+// Expect returns the next request. Its URL must contain each of texts; a leading "!" negates the match.
 func (s *Script) Expect(texts ...string) *http.Request {
 	s.t.Helper()
 	select {
@@ -88,7 +88,7 @@ func (s *Script) Expect(texts ...string) *http.Request {
 	}
 }
 
-// Respond answers the last request. headers alternates names and values.
+// Respond responds to the last request. headers holds name-value pairs.
 func (s *Script) Respond(status int, body string, headers ...string) {
 	response := &http.Response{StatusCode: status, Header: http.Header{}, Body: io.NopCloser(strings.NewReader(body))}
 	for i := 0; i < len(headers); i += 2 {
@@ -97,7 +97,7 @@ func (s *Script) Respond(status int, body string, headers ...string) {
 	s.responses <- response
 }
 
-// WantUpdate checks the next update, in the form of [Format].
+// WantUpdate checks the next update, as formatted by [Format].
 func (s *Script) WantUpdate(want string) {
 	s.t.Helper()
 	select {

@@ -61,7 +61,7 @@ type user struct {
 	AuthProvider any `yaml:"auth-provider"`
 }
 
-// inCluster returns a client with the service account whose files are in dir.
+// inCluster returns a client that uses the service account files in dir.
 func inCluster(dir string, getenv func(string) string) (*httpapi.Client, error) {
 	host, port := getenv("KUBERNETES_SERVICE_HOST"), getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" || port == "" {
@@ -110,13 +110,13 @@ func fromKubeconfig(path string) (*httpapi.Client, error) {
 func find(entries []entry, kind, name string) (entry, error) {
 	i := slices.IndexFunc(entries, func(e entry) bool { return e.Name == name })
 	if i < 0 {
-		return entry{}, fmt.Errorf("the kubeconfig has no %s %q", kind, name)
+		return entry{}, fmt.Errorf("kubeconfig has no %s %q", kind, name)
 	}
 	return entries[i], nil
 }
 
-// connect returns a client. Relative paths are resolved against dir. Credential files are read again when they are
-// used, so that they can be rotated.
+// connect returns a client. Relative paths are resolved against dir. Credential files are reread on each use
+// to support rotation.
 func connect(dir string, c cluster, u user) (*httpapi.Client, error) {
 	switch {
 	case u.Exec != nil, u.AuthProvider != nil, u.Username != "", u.As != "":

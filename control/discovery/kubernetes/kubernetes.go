@@ -24,7 +24,7 @@ const (
 	responseTimeout = 15 * time.Second
 	// A watch lasts between one and two times watchTime, so that watches do not all restart at once.
 	watchTime = 2 * time.Minute
-	// watchInterval is the minimum time between the starts of two watches.
+	// watchInterval is the minimum interval between watch requests.
 	watchInterval = time.Second
 )
 
@@ -67,7 +67,7 @@ type watcher struct {
 
 	slices   map[string]*slice // by name
 	version  string
-	portName *string // the name of the Service's port with the configured number, once looked up
+	portName *string // cached name of the Service port with the configured number
 }
 
 // run lists the slices and follows their changes until an error occurs.
@@ -121,7 +121,7 @@ func (w *watcher) list(ctx context.Context) error {
 			return err
 		}
 		if w.version = page.Metadata.ResourceVersion; w.version == "" {
-			return errors.New("the response has no resourceVersion: is this the API server?")
+			return errors.New("response has no resourceVersion: is this the API server?")
 		}
 		for _, s := range page.Items {
 			w.slices[s.Metadata.Name] = &s
@@ -136,7 +136,7 @@ func (w *watcher) list(ctx context.Context) error {
 // follow applies changes until the server ends the watch.
 func (w *watcher) follow(ctx context.Context, succeeded func()) error {
 	duration := watchTime + rand.N(watchTime)
-	ctx, cancel := context.WithTimeoutCause(ctx, duration+responseTimeout, errors.New("the server stopped responding"))
+	ctx, cancel := context.WithTimeoutCause(ctx, duration+responseTimeout, errors.New("server stopped responding"))
 	defer cancel()
 	path, query := w.slicesRequest()
 	query.Set("watch", "true")
@@ -154,7 +154,7 @@ func (w *watcher) follow(ctx context.Context, succeeded func()) error {
 			Type   string
 			Object struct {
 				slice
-				Code    int // of a Status
+				Code    int // set if the object is a Status
 				Message string
 			}
 		}
@@ -189,7 +189,7 @@ func (w *watcher) publish(ctx context.Context) error {
 	// Slices contain only target ports. A number may be the Service's port instead, as in an Ingress.
 	if number, err := strconv.Atoi(w.service.GetPort()); err == nil && w.someSliceLacksPort() {
 		if err := w.lookUpPortName(ctx, number); err != nil {
-			return fmt.Errorf("the pods have no port %d; read the Service: %v", number, withStatusMessage(err))
+			return fmt.Errorf("the pods have no port %d, and the Service lookup failed: %v", number, withStatusMessage(err))
 		}
 	}
 	endpoints, err := endpointsOf(w.slices, w.service.GetPort(), w.portName)

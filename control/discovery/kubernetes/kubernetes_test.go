@@ -79,7 +79,7 @@ func TestGoneStartsANewListWithoutAnError(t *testing.T) {
 			s.Expect("watch=true")
 			gone()
 		}
-		s.WantUpdate("error: watch Kubernetes: the server stopped responding")
+		s.WantUpdate("error: watch Kubernetes: server stopped responding")
 	})
 }
 

@@ -13,7 +13,7 @@ import (
 
 type metadata struct{ Name, ResourceVersion, Continue string }
 
-// slice is an EndpointSlice of discovery.k8s.io/v1.
+// slice is a discovery.k8s.io/v1 EndpointSlice.
 type slice struct {
 	Metadata    metadata
 	AddressType string
@@ -24,7 +24,7 @@ type slice struct {
 	}
 }
 
-// port is a port of an EndpointSlice or of a Service.
+// port is an EndpointSlice or Service port.
 type port struct {
 	Name, Protocol string
 	Port           uint16
@@ -46,7 +46,7 @@ func (c conditions) state() (model.EndpointState, bool) {
 	return model.EndpointTerminating, *c.Serving
 }
 
-// selectPort returns the port that want names, or zero. want is a name, a number, or "" for the only port.
+// selectPort returns the port that matches want, or zero. want is a name, a number, or "" for the only port.
 func (s *slice) selectPort(want string) uint16 {
 	tcp := slices.DeleteFunc(slices.Clone(s.Ports), func(p port) bool { return !p.isTCP() })
 	if want == "" && len(tcp) == 1 {
@@ -64,8 +64,8 @@ func (s *slice) selectPort(want string) uint16 {
 	return 0
 }
 
-// endpointsOf merges a Service's slices. portName, if set, selects the port of slices that do not have want. It fails
-// if there are endpoints, but none has the port.
+// endpointsOf merges a Service's slices. portName, if set, is the fallback for slices with no port matching
+// want. It fails if there are endpoints but none has the port.
 func endpointsOf(all map[string]*slice, want string, portName *string) ([]model.Endpoint, error) {
 	// A dual-stack Service lists every pod once per family.
 	family := "IPv6"
@@ -97,7 +97,8 @@ func endpointsOf(all map[string]*slice, want string, portName *string) ([]model.
 			if !usable || len(e.Addresses) == 0 {
 				continue
 			}
-			// An endpoint that moves between slices is briefly in both. Further addresses have no defined meaning.
+			// An endpoint moving between slices briefly appears in both. Only its first address has a defined
+			// meaning.
 			address := net.JoinHostPort(e.Addresses[0], strconv.Itoa(int(number)))
 			if _, seen := states[address]; !seen || state == model.EndpointActive {
 				states[address] = state

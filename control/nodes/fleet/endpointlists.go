@@ -11,21 +11,22 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// endpointLists is a snapshot of all endpoint lists: the desired state, or what a connecting node has.
+// endpointLists is a snapshot of all endpoint lists: the desired state, or a connecting node's current state.
 type endpointLists struct {
 	version *fleetv1.EndpointVersion
 	// lists holds the lists by key. A connecting node's lists have only a signature.
 	lists map[string]*endpointlist.List
 
 	mu sync.Mutex // guards messages
-	// messages caches the encoded lists for all nodes. The key refers to no list, so old snapshots can be freed.
+	// messages caches the encoded lists for all nodes. Its keys hold no list pointers, so old snapshots can
+	// be freed.
 	messages map[listChange]*fleetv1.EndpointList
 }
 
 // listChange identifies a message by signatures. from is empty for a full list.
 type listChange struct{ from, to string }
 
-// SetEndpointLists sets the endpoint lists that every node receives, now or when it connects. The caller must not
+// SetEndpointLists sets the endpoint lists that every node receives, now or on connect. The caller must not
 // modify the arguments afterwards.
 func (f *Fleet) SetEndpointLists(version *fleetv1.EndpointVersion, lists map[string]*endpointlist.List) {
 	f.mu.Lock()
@@ -41,7 +42,7 @@ func CompareVersions(a, b *fleetv1.EndpointVersion) int {
 	return cmp.Or(cmp.Compare(a.GetEpoch(), b.GetEpoch()), cmp.Compare(a.GetNumber(), b.GetNumber()))
 }
 
-// initEndpointLists records the lists that a connecting node has. m is nil if the node does not support them.
+// initEndpointLists records a connecting node's current lists. m is nil if the node does not support them.
 func (s *session) initEndpointLists(m *fleetv1.KnownEndpoints) {
 	if m == nil {
 		return
@@ -72,7 +73,7 @@ func (s *session) endpointListsUpdate() func() error {
 // endpointsPerPart is the target number of endpoints in an EndpointUpdate. A list is never split.
 const endpointsPerPart = 5000
 
-// update returns the messages that turn has into l.
+// update returns the messages that bring a node from has to l.
 func (l *endpointLists) update(has *endpointLists) (parts []*fleetv1.ToNode) {
 	part, size := &fleetv1.EndpointUpdate{}, 0
 	flush := func() {
@@ -115,7 +116,7 @@ func (l *endpointLists) message(list, base *endpointlist.List) *fleetv1.Endpoint
 	return l.messages[change]
 }
 
-// boundDiscovery limits the parts of a Status that concern discovery.
+// boundDiscovery applies size limits to the discovery fields of a Status.
 func boundDiscovery(m *fleetv1.Status) {
 	if v := m.GetEndpointLists(); v != nil {
 		m.EndpointLists = &fleetv1.EndpointVersion{Epoch: v.GetEpoch(), Number: v.GetNumber()}

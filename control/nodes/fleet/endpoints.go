@@ -11,9 +11,9 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// These limits keep a backend with all its endpoints within one gRPC message.
+// These limits ensure that a backend and its endpoints fit in one gRPC message.
 const (
-	// maxEndpoints allows for removed endpoints that are finishing their requests.
+	// maxEndpoints allows for removed endpoints that are still draining.
 	maxEndpoints       = model.MaxEndpoints * 5 / 4
 	maxEndpointReason  = 200
 	maxEndpointAddress = 260
@@ -56,8 +56,8 @@ func (s *session) withEndpoints(key BackendKey, b *fleetv1.BackendStatus) *fleet
 	return b
 }
 
-// addEndpoints adds the transitions of a backend's endpoints. New endpoints that fail while the whole backend is down
-// are not news, or a name with rotating addresses would fill the journal.
+// addEndpoints adds the transitions of a backend's endpoints. It ignores new endpoints of a backend that is
+// already down, because a name with rotating addresses would otherwise fill the journal.
 func (t *transitions) addEndpoints(before map[string]*fleetv1.EndpointStatus, wasDown bool, now *fleetv1.BackendStatus) {
 	for _, e := range now.GetEndpoints() {
 		old := before[e.GetAddress()]

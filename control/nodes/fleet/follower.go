@@ -222,7 +222,7 @@ func (c *leaderClient) addPart(m *fleetv1.OfferPart) error {
 		in.size += len(r.GetName()) + len(r.GetBody())
 	}
 	if in.size > bundle.MaxBytes || len(in.delta.Upserted)+len(in.delta.Removed) > 2*bundle.MaxResources {
-		return fmt.Errorf("the leader proposed a bundle larger than %d MiB", bundle.MaxBytes>>20)
+		return fmt.Errorf("proposed bundle exceeds %d MiB", bundle.MaxBytes>>20)
 	}
 	in.complete = m.GetLast()
 	return nil

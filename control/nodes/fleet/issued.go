@@ -61,7 +61,7 @@ const (
 	maxIssuedUpdates = 100
 )
 
-// SetIssued sets the certificates and challenges that every node receives, now or when it connects.
+// SetIssued sets the certificates and challenges that every node receives, now or on connect.
 func (f *Fleet) SetIssued(next Issued) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

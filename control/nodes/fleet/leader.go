@@ -17,7 +17,7 @@ import (
 // Errors that end a follower's stream.
 var (
 	// ErrFollowerHello means that the stream did not begin with an Attendance message.
-	ErrFollowerHello = errors.New("the follower did not begin its stream with an Attendance message")
+	ErrFollowerHello = errors.New("follower stream did not begin with an Attendance message")
 	// ErrSuperseded means that the follower opened another stream.
 	ErrSuperseded = errors.New("the control node opened a newer stream")
 	// ErrLeadershipLost means that this control node is no longer the leader.

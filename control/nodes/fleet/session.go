@@ -42,7 +42,7 @@ type session struct {
 	// issued is the version the node will have once it receives all messages sent so far. It is nil if the
 	// node does not support issued certificates.
 	issued *issuedState
-	// endpointLists is the equivalent for endpoint lists.
+	// endpointLists is like issued, but for endpoint lists.
 	endpointLists *endpointLists
 
 	sentReleaseKeys   [][]byte // release keys last sent
@@ -65,7 +65,7 @@ var (
 	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; " +
 		"was its data directory copied? Enroll each node separately")
 	// ErrHello means that the stream did not begin with Hello.
-	ErrHello = errors.New("the stream did not begin with Hello")
+	ErrHello = errors.New("stream did not begin with Hello")
 	// ErrStalled means that the node did not receive a message within SendTimeout.
 	ErrStalled = errors.New("the node did not receive a message in time")
 )

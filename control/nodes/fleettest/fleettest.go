@@ -52,7 +52,7 @@ type Conn struct {
 // ErrBroken is the error that the handler sees after Break.
 var ErrBroken = errors.New("connection reset by peer")
 
-var errReturned = errors.New("the handler has returned")
+var errReturned = errors.New("handler returned")
 
 // Open runs a handler on a new stream in a goroutine, which exits after Break or CloseSend, or when the
 // handler returns.

@@ -37,7 +37,7 @@ key guest { algorithm hmac-sha256; secret "%s"; };
 options { directory "%s"; listen-on port %d { 127.0.0.1; }; listen-on-v6 { none; }; recursion no;
 	pid-file none; session-keyfile none; notify no; dnssec-validation no; };
 controls { };
-zone "." { type primary; file "root"; }; // so that BIND does not look for the real one
+zone "." { type primary; file "root"; }; // so that BIND does not query the root servers
 zone "example.org" { type primary; file "zone"; update-policy { grant edge zonesub ANY; }; };
 `, Secret, Secret, dir, port))
 	command := exec.Command(program, "-g", "-c", filepath.Join(dir, "named.conf"), "-n", "1")

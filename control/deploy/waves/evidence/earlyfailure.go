@@ -4,15 +4,15 @@ package evidence
 // detects a completely broken route within two seconds; the sequential test would need several more.
 type earlyCounts struct {
 	looks int
-	// failing is the number of samples in which updated nodes had bad requests.
+	// failing is the number of samples with bad requests on updated nodes.
 	failing [measures]int
 	// These tallies have the same meaning as the corresponding fields of route.
 	updated, others, usual, expected tally
 }
 
 const (
-	// missingRequests is the minimum shortfall of good requests for an outright failure. A small cluster has
-	// few clients, and they pause.
+	// missingRequests is the minimum shortfall of good requests for an outright failure. In a small cluster,
+	// a few idle clients can cause a smaller shortfall.
 	missingRequests = 8
 	// outrightLooks is the minimum number of samples that must show failures, so that a blip while a node
 	// switches revisions cannot decide the verdict.
@@ -42,7 +42,7 @@ func (s *earlyCounts) add(l *observation, others *history) {
 func (s *earlyCounts) additional(m Metric) float64 { return s.updated.bad[m] - s.expected.bad[m] }
 
 // lasts reports whether the updated nodes had bad requests in at least half of the samples, as they would
-// with a broken revision. A scanner is transient, but can briefly be a quiet route's only client.
+// with a broken revision. This rules out a scanner that is briefly a quiet route's only client.
 func (s *earlyCounts) lasts(m Metric) bool {
 	return s.failing[m] >= outrightLooks && 2*s.failing[m] >= s.looks
 }

@@ -7,11 +7,11 @@ import (
 const (
 	// falseAlarm is the probability that a harmless revision is judged worse, across all routes and samples.
 	falseAlarm = 0.001
-	// relevantShare is the minimum share of traffic for which a wave waits for a route's evidence. Quieter
-	// routes can still trigger a rollback.
+	// relevantShare is the share of traffic above which a wave waits for a route's evidence. Quieter routes
+	// can still trigger a rollback.
 	relevantShare = 0.005
-	// To pass, a relevant route needs at least longest observations in total, because a slowdown takes longer
-	// to detect than a failure, and at least settled observations in the current wave.
+	// To pass, a relevant route needs longest observations in total, including settled in the current wave.
+	// The total is higher because a slowdown takes longer to detect than a failure.
 	longest = 12
 	settled = 5
 	// missingGood is the share of expected good requests that must be missing for 4xx responses to count
@@ -143,7 +143,7 @@ func (r *route) harmed(m Metric) bool {
 		return false
 	case m == ClientErrors:
 		return r.replaced(m, missingGood)
-	case m == Errors && r.observations >= persistent && r.steady(m): // a client rarely fails for that long
+	case m == Errors && r.observations >= persistent && r.steady(m): // client errors rarely persist this long
 		return true
 	case m == Errors && share > 0.25 && r.expected.requests > 0:
 		return r.replaced(m, share/2)
@@ -153,8 +153,8 @@ func (r *route) harmed(m Metric) bool {
 
 // replaced reports whether at least this share of the expected good requests is missing, and whether that
 // accounts for the excess bad ones. Without the second condition, a misbehaving client during a quiet minute
-// would look like a broken route. It is waived if almost no good requests remain, because retrying clients
-// turn one good request into several bad ones.
+// would look like a broken route. That condition is waived if almost no good requests remain, because
+// retrying clients turn one good request into several bad ones.
 func (r *route) replaced(m Metric, share float64) bool {
 	expected := r.expected.good(m)
 	missing := expected - r.updated.good(m)

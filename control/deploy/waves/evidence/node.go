@@ -56,7 +56,7 @@ type history struct {
 }
 
 // pastWeight is the number of other nodes' requests blended into a node's baseline, so that a node with
-// little history counts as average.
+// little history is treated as average.
 const pastWeight = 50
 
 // usual returns the bad request counts predicted by the node's baseline.
