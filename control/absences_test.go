@@ -95,7 +95,8 @@ func TestEphemeralNodeIsForgottenWhenItIsGone(t *testing.T) {
 	}
 	c := start(t, o)
 	registered := func(name string) bool { _, ok := c.store.Node(name); return ok }
-	left, killed, lasting := &fleettest.Node{Name: "left", Ephemeral: true}, &fleettest.Node{Name: "killed", Ephemeral: true}, &fleettest.Node{Name: "lasting"}
+	left, killed, lasting := &fleettest.Node{Name: "left", Ephemeral: true},
+		&fleettest.Node{Name: "killed", Ephemeral: true}, &fleettest.Node{Name: "lasting"}
 	join(t, c, left, killed, lasting)
 	for _, name := range []string{"left", "killed"} {
 		testenv.Eventually(t, name+" is known to be ephemeral", func() bool { node, _ := c.store.Node(name); return node.Ephemeral })

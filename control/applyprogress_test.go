@@ -21,7 +21,8 @@ func TestProgressShowsWhatAnApplyDoes(t *testing.T) {
 	join(t, c, &fleettest.Node{Name: "n1", Refuse: asked}, &fleettest.Node{Name: "n2"})
 	result, _ := apply(t, c, document(1), &operatorv1.ApplyOptions{Message: "first"})
 	checkOutcome(t, result, refused, 0, "the port is in use")
-	if p := <-during; p.GetRevision() != 1 || p.GetAuthor() != "admin" || p.GetMessage() != "first" || p.GetBegan() == nil || p.GetEnded() != nil || p.GetResult() != nil {
+	if p := <-during; p.GetRevision() != 1 || p.GetAuthor() != "admin" || p.GetMessage() != "first" ||
+		p.GetBegan() == nil || p.GetEnded() != nil || p.GetResult() != nil {
 		t.Errorf("during the apply: %v", p)
 	}
 	p := c.Rollouts.Progress()

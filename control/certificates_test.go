@@ -15,13 +15,15 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-const withCertificate = "server:\n  reverse_proxy:\n    - {path: /, port: 80}\nssl:\n  enabled: true\n  cert_file: a.pem\n  key_file: a.key\n"
+const withCertificate = "server:\n  reverse_proxy:\n    - {path: /, port: 80}\n" +
+	"ssl:\n  enabled: true\n  cert_file: a.pem\n  key_file: a.key\n"
 
 // certificateLines returns a line for each certificate: its names, source, state and nodes.
 func certificateLines(c *Control) string {
 	var lines []string
 	for _, row := range c.Certificates.List() {
-		lines = append(lines, strings.Join([]string{strings.Join(row.GetNames(), ","), row.GetSource(), row.GetState(), strings.Join(row.GetNodes(), ",")}, " "))
+		lines = append(lines, strings.Join([]string{strings.Join(row.GetNames(), ","), row.GetSource(),
+			row.GetState(), strings.Join(row.GetNodes(), ",")}, " "))
 	}
 	return strings.Join(lines, "; ")
 }

@@ -218,7 +218,8 @@ func TestRestartKeepsState(t *testing.T) {
 	if row := status.GetNodes(); len(row) != 1 || row[0].GetState() != "disconnected" || row[0].GetSince() != nil {
 		t.Errorf("the nodes are %v", row)
 	}
-	if doc, revision, digest, err := c.Revisions.Document(0); err != nil || string(doc) != string(document(1, 2).Data) || revision != 2 || digest != was.GetDigest() {
+	if doc, revision, digest, err := c.Revisions.Document(0); err != nil || string(doc) != string(document(1, 2).Data) ||
+		revision != 2 || digest != was.GetDigest() {
 		t.Errorf("the document is %q of revision %d", doc, revision)
 	}
 	before := len(n.Log())

@@ -74,7 +74,9 @@ func TestApplyNamesDisconnectedNodesAndDoesNotWaitForThem(t *testing.T) {
 	gone.Close()
 	testenv.Eventually(t, "disconnected", func() bool { return !c.fleet.Connected("gone") })
 	later.Store(true)
-	for _, outcome := range []operatorv1.ApplyOutcome{operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED} {
+	for _, outcome := range []operatorv1.ApplyOutcome{
+		operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED,
+	} {
 		phases := map[string]operatorv1.NodePhase{}
 		result, err := c.Rollouts.Apply(t.Context(), "admin", document(1), nil, func(e *operatorv1.ApplyEvent) {
 			if n := e.GetNode(); n != nil {

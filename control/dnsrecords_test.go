@@ -104,7 +104,8 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 		n.Send(fleettest.Status(m))
 		testenv.Eventually(t, "the report of "+n.Name, func() bool {
 			node, _ := c.fleet.Node(n.Name)
-			return node.Status.GetDraining() == sent.GetDraining() && slices.Equal(node.Status.GetPublicAddresses(), sent.GetPublicAddresses())
+			return node.Status.GetDraining() == sent.GetDraining() &&
+				slices.Equal(node.Status.GetPublicAddresses(), sent.GetPublicAddresses())
 		})
 	}
 	expect := func(when, v4, v6 string) {

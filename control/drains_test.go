@@ -85,7 +85,8 @@ func TestDrainWaitsUntilTheNodeHasNoClients(t *testing.T) {
 	mustApply(t, c, document(1))
 	drainable["n1"].tunnels = 2
 	events, err := drain(c, "n1", nil)
-	if err != nil || len(events) != 3 || events[0].GetTunnels() != 2 || !events[0].GetNoRoom() || events[1].GetTunnels() != 1 || events[1].GetNoRoom() || !events[2].GetDone() || events[2].GetTunnels() != 0 {
+	if err != nil || len(events) != 3 || events[0].GetTunnels() != 2 || !events[0].GetNoRoom() ||
+		events[1].GetTunnels() != 1 || events[1].GetNoRoom() || !events[2].GetDone() || events[2].GetTunnels() != 0 {
 		t.Fatalf("got %v, %v", events, err)
 	}
 	if !drainable["n1"].drains() {
@@ -218,7 +219,8 @@ func TestDrainContinuesAfterItsCallerDisconnects(t *testing.T) {
 	mustApply(t, c, document(1))
 	gone := errors.New("gone")
 	drainable["n1"].tunnels = 5
-	err := c.Drains.Start(t.Context(), &operatorv1.DrainRequest{Node: "n1", Deadline: durationpb.New(time.Hour)}, func(*operatorv1.DrainEvent) error { return gone })
+	err := c.Drains.Start(t.Context(), &operatorv1.DrainRequest{Node: "n1", Deadline: durationpb.New(time.Hour)},
+		func(*operatorv1.DrainEvent) error { return gone })
 	errorIs(t, err, gone)
 	if !drainable["n1"].drains() {
 		t.Error("the drain was not begun")
@@ -239,11 +241,12 @@ func TestDrainOfANodeThatDisconnectsReportsItsLastLoad(t *testing.T) {
 	drainable := joinDrainable(t, c, "n1", "n2")
 	mustApply(t, c, document(1))
 	drainable["n1"].tunnels = 5
-	err := c.Drains.Start(t.Context(), &operatorv1.DrainRequest{Node: "n1", Deadline: durationpb.New(time.Hour)}, func(*operatorv1.DrainEvent) error {
-		drainable["n1"].Close()
-		testenv.Eventually(t, "n1 is disconnected", func() bool { return !c.fleet.Connected("n1") })
-		return nil
-	})
+	err := c.Drains.Start(t.Context(), &operatorv1.DrainRequest{Node: "n1", Deadline: durationpb.New(time.Hour)},
+		func(*operatorv1.DrainEvent) error {
+			drainable["n1"].Close()
+			testenv.Eventually(t, "n1 is disconnected", func() bool { return !c.fleet.Connected("n1") })
+			return nil
+		})
 	errorIs(t, err, fleet.ErrNotConnected)
 	if !strings.Contains(err.Error(), "n1 had 0 requests and 5 WebSockets left") {
 		t.Errorf("the error is %q", err)

@@ -185,7 +185,8 @@ func TestApplyReplacesRevisionsThatControlLost(t *testing.T) {
 			}
 			before := len(n.Log())
 			result := act(t, c)
-			if outcome := result.GetOutcome(); outcome != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED && outcome != operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
+			if outcome := result.GetOutcome(); outcome != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED &&
+				outcome != operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
 				t.Errorf("the result is %v", result)
 			}
 			awaitConverged(t, c)

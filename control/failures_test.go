@@ -19,13 +19,16 @@ func TestListFailuresHasTheNewestOfAllNodes(t *testing.T) {
 		return func(command *fleetv1.NodeCommand) *fleetv1.NodeResult {
 			record := &fleetv1.FailureRecord{Refused: []*fleetv1.FailedRequest{{RequestId: "refused"}}}
 			for _, second := range at[:min(len(at), int(command.GetLatestFailures()))] {
-				record.Failed = append(record.Failed, &fleetv1.FailedRequest{RequestId: fmt.Sprint(second), Begun: timestamppb.New(time.Unix(second, 0))})
+				record.Failed = append(record.Failed, &fleetv1.FailedRequest{
+					RequestId: fmt.Sprint(second), Begun: timestamppb.New(time.Unix(second, 0)),
+				})
 			}
 			return &fleetv1.NodeResult{Failure: record}
 		}
 	}
 	older := func(*fleetv1.NodeCommand) *fleetv1.NodeResult { return &fleetv1.NodeResult{Reason: "not a request"} }
-	join(t, c, &fleettest.Node{Name: "n1", HandleCommand: fails(9, 6, 5)}, &fleettest.Node{Name: "n2", HandleCommand: fails(8, 7, 1)}, &fleettest.Node{Name: "n3", HandleCommand: older})
+	join(t, c, &fleettest.Node{Name: "n1", HandleCommand: fails(9, 6, 5)},
+		&fleettest.Node{Name: "n2", HandleCommand: fails(8, 7, 1)}, &fleettest.Node{Name: "n3", HandleCommand: older})
 	names := func(all []*operatorv1.ListedFailure) string {
 		var out []string
 		for _, f := range all {

@@ -129,7 +129,8 @@ func TestTokenFilesCopiedWithIdentityStayValid(t *testing.T) {
 	before, after := optionsFor(t.TempDir()), optionsFor(t.TempDir())
 	token := ""
 	during(t, before, func(c *Control) { token = joinToken(t, c) })
-	if err := os.CopyFS(filepath.Join(after.DataDir, identity.DirectoryName), os.DirFS(filepath.Join(before.DataDir, identity.DirectoryName))); err != nil {
+	if err := os.CopyFS(filepath.Join(after.DataDir, identity.DirectoryName),
+		os.DirFS(filepath.Join(before.DataDir, identity.DirectoryName))); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(filepath.Join(after.DataDir, JoinTokenFile), []byte(token+"\n"), 0o600); err != nil {

@@ -243,7 +243,9 @@ func TestGossipKeysThatControlCannotApplyAreNotSentToNodes(t *testing.T) {
 	join(t, c, n1.Node)
 	testenv.Eventually(t, "n1 follows", settled(c))
 	refuse.Store(true)
-	if _, _, err := c.GossipKeys.Rotate(t.Context()); err == nil || !strings.Contains(err.Error(), "has started and is waiting for this control node, which will retry") || !strings.Contains(err.Error(), "not now") {
+	if _, _, err := c.GossipKeys.Rotate(t.Context()); err == nil ||
+		!strings.Contains(err.Error(), "has started and is waiting for this control node, which will retry") ||
+		!strings.Contains(err.Error(), "not now") {
 		t.Errorf("got %v", err)
 	}
 	checkStageStays(t, c, keyring.Install)
@@ -264,7 +266,9 @@ func TestAuditTrailHasGossipKeyRotationWithoutTheKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	testenv.Eventually(t, "it has ended", settled(c))
-	if got := trail(t, c, "alice"); !slices.Equal(got, []string{"RotateGossipKey new key " + keyring.KeyID(c.ca.GossipKeys()[0]) + " is distributed: done"}) {
+	if got := trail(t, c, "alice"); !slices.Equal(got, []string{
+		"RotateGossipKey new key " + keyring.KeyID(c.ca.GossipKeys()[0]) + " is distributed: done",
+	}) {
 		t.Errorf("alice's are %q", got)
 	}
 	own := slices.DeleteFunc(trail(t, c, "c1"), func(line string) bool { return !strings.HasPrefix(line, "RotateGossipKey ") })

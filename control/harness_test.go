@@ -153,7 +153,9 @@ func (s *story) emit(e *operatorv1.ApplyEvent) {
 	case *operatorv1.ApplyEvent_Problem:
 		*s = append(*s, fmt.Sprintf("problem %d %s", e.Problem.GetLine(), e.Problem.GetPath()))
 	case *operatorv1.ApplyEvent_Change:
-		*s = append(*s, fmt.Sprintf("%s %s %s", strings.ToLower(strings.TrimPrefix(e.Change.GetAction().String(), "CHANGE_ACTION_")), e.Change.GetKind(), e.Change.GetName()))
+		*s = append(*s, fmt.Sprintf("%s %s %s",
+			strings.ToLower(strings.TrimPrefix(e.Change.GetAction().String(), "CHANGE_ACTION_")),
+			e.Change.GetKind(), e.Change.GetName()))
 	case *operatorv1.ApplyEvent_Node:
 		line := fmt.Sprintf("%s %s", e.Node.GetName(), strings.ToLower(strings.TrimPrefix(e.Node.GetPhase().String(), "NODE_PHASE_")))
 		if note := e.Node.GetNote(); note != "" {
@@ -213,7 +215,9 @@ func checkRevision(t *testing.T, c *Control, revision uint64, nodes ...*fleettes
 	if err != nil {
 		t.Fatal(err)
 	}
-	skipped := len(slices.DeleteFunc(rolledBack, func(r *storev1.Rollout) bool { return r.GetRevision().GetRelease().GetRevision() > revision }))
+	skipped := len(slices.DeleteFunc(rolledBack, func(r *storev1.Rollout) bool {
+		return r.GetRevision().GetRelease().GetRevision() > revision
+	}))
 	if active != revision || len(c.store.Revisions())+skipped != int(revision) {
 		t.Errorf("the store is at revision %d with %d in its history, want %d", active, len(c.store.Revisions()), revision)
 	}

@@ -83,7 +83,9 @@ func TestNodesOfAFollowerAreKnownWhenItHasReportedAll(t *testing.T) {
 	if p := c.Issued.Progress("challenge/a"); !slices.Equal(p.Waiting, []string{"control c2"}) {
 		t.Errorf("before the follower has reported all nodes, the progress is %+v", p)
 	}
-	say(&replicav1.FromFollower{Message: &replicav1.FromFollower_Attendance{Attendance: &replicav1.Attendance{ServerId: "c2/1", Complete: true}}})
+	say(&replicav1.FromFollower{
+		Message: &replicav1.FromFollower_Attendance{Attendance: &replicav1.Attendance{ServerId: "c2/1", Complete: true}},
+	})
 	testenv.Eventually(t, "c2 and its node are known", func() bool {
 		p := c.Issued.Progress("challenge/a")
 		return len(p.Waiting) == 0 && slices.Equal(p.Unsupported, []string{"n2"})

@@ -86,7 +86,8 @@ func TestEnrollWithANameThatDiffersInCaseOnly(t *testing.T) {
 	for _, name := range []string{"edge-1", "EDGE-1"} {
 		err := enrolWith(t, c, token, name)
 		errorIs(t, err, nodes.ErrSimilarName)
-		if !strings.Contains(err.Error(), `"`+name+`": node "Edge-1" already exists`) || !strings.Contains(err.Error(), "pyservectl node revoke") {
+		if !strings.Contains(err.Error(), `"`+name+`": node "Edge-1" already exists`) ||
+			!strings.Contains(err.Error(), "pyservectl node revoke") {
 			t.Errorf("the error is %v", err)
 		}
 	}

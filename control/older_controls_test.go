@@ -47,7 +47,8 @@ func TestNewerOptionsWaitForTheUpgradeOfAllControls(t *testing.T) {
 	join(t, c, &fleettest.Node{Name: "n1"})
 	connectReleasedControl(t, c)
 	result, _ := apply(t, c, withOption("1"), nil)
-	if result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED || !strings.Contains(result.GetReason(), "control node c2") || !strings.Contains(result.GetReason(), "`rewrite_redirects`") {
+	if result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED ||
+		!strings.Contains(result.GetReason(), "control node c2") || !strings.Contains(result.GetReason(), "`rewrite_redirects`") {
 		t.Errorf("got %v", result)
 	}
 	mustApply(t, c, document(1))

@@ -42,20 +42,26 @@ func TestOutOfServiceStateReachesNodes(t *testing.T) {
 	}
 
 	for _, wrong := range []*operatorv1.BeginMaintenanceRequest{
-		{Route: route}, {Route: route, Lasts: durationpb.New(time.Hour), Allow: []string{"office"}}, {Route: route, Lasts: durationpb.New(maxMaintenance + 1)},
+		{Route: route}, {Route: route, Lasts: durationpb.New(time.Hour), Allow: []string{"office"}},
+		{Route: route, Lasts: durationpb.New(maxMaintenance + 1)},
 	} {
 		if _, err := out.BeginMaintenance(t.Context(), wrong, "alice"); !errors.Is(err, store.ErrInvalid) {
 			t.Errorf("%v: %v", wrong, err)
 		}
 	}
-	if _, err := out.BeginMaintenance(t.Context(), &operatorv1.BeginMaintenanceRequest{Route: "/missing", Lasts: durationpb.New(time.Hour)}, "a"); !errors.Is(err, deploy.ErrNotInConfiguration) {
+	if _, err := out.BeginMaintenance(t.Context(), &operatorv1.BeginMaintenanceRequest{Route: "/missing",
+		Lasts: durationpb.New(time.Hour)}, "a"); !errors.Is(err, deploy.ErrNotInConfiguration) {
 		t.Errorf("a route that does not exist: %v", err)
 	}
-	m := &operatorv1.BeginMaintenanceRequest{Route: route, Lasts: durationpb.New(time.Hour), Allow: []string{"::ffff:10.1.2.3", "::ffff:10.1.0.0/104", "2001:db8::1/32"}}
+	m := &operatorv1.BeginMaintenanceRequest{
+		Route: route, Lasts: durationpb.New(time.Hour),
+		Allow: []string{"::ffff:10.1.2.3", "::ffff:10.1.0.0/104", "2001:db8::1/32"},
+	}
 	if _, err := out.BeginMaintenance(t.Context(), m, "alice"); err != nil || len(n.Issued()) != 1 {
 		t.Fatalf("maintenance: %v; the node has %v", err, n.Issued())
 	}
-	if all := out.InMaintenance(); len(all) != 1 || !slices.Equal(all[0].GetAllow(), []string{"10.1.2.3/32", "10.0.0.0/8", "2001:db8::/32"}) {
+	if all := out.InMaintenance(); len(all) != 1 ||
+		!slices.Equal(all[0].GetAllow(), []string{"10.1.2.3/32", "10.0.0.0/8", "2001:db8::/32"}) {
 		t.Errorf("in maintenance are %v", all)
 	}
 	later.Store(int64(2 * time.Hour))
@@ -72,7 +78,8 @@ func TestOutOfServiceStateReachesNodes(t *testing.T) {
 func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	apply(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /a, host: a, port: 1}]}")}, nil)
-	if _, err := c.OutOfService.DrainBackend(t.Context(), &operatorv1.DrainBackendRequest{Address: "a:1", Force: true, Message: "new disk"}, "alice"); err != nil {
+	if _, err := c.OutOfService.DrainBackend(t.Context(),
+		&operatorv1.DrainBackendRequest{Address: "a:1", Force: true, Message: "new disk"}, "alice"); err != nil {
 		t.Fatal(err)
 	}
 	apply(t, c, Document{Data: []byte("server: {reverse_proxy: [{path: /a, host: b, port: 1}]}")}, nil)
@@ -80,10 +87,12 @@ func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 	if err != nil || len(rows) != 2 {
 		t.Fatalf("the backends are %v, %v", rows, err)
 	}
-	if got := rows[1]; got.GetAddress() != "a:1" || got.GetRoute() != "" || got.GetState() != "draining" || got.GetReason() != "not in the configuration; drained by alice: new disk" {
+	if got := rows[1]; got.GetAddress() != "a:1" || got.GetRoute() != "" || got.GetState() != "draining" ||
+		got.GetReason() != "not in the configuration; drained by alice: new disk" {
 		t.Errorf("the drained one is %v", got)
 	}
-	if _, err := c.OutOfService.DrainBackend(t.Context(), &operatorv1.DrainBackendRequest{Address: "a:1"}, "alice"); !errors.Is(err, deploy.ErrNotInConfiguration) {
+	if _, err := c.OutOfService.DrainBackend(t.Context(), &operatorv1.DrainBackendRequest{Address: "a:1"},
+		"alice"); !errors.Is(err, deploy.ErrNotInConfiguration) {
 		t.Errorf("drained again: %v", err)
 	}
 	if _, err := c.OutOfService.UndrainBackend(t.Context(), "a:1", "alice"); err != nil {

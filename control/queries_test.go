@@ -54,9 +54,13 @@ func TestExplainBackendReturnsTheResultOfANode(t *testing.T) {
 	_, err := c.Queries.ExplainBackend(t.Context(), request)
 	errorIs(t, err, nodes.ErrNoServingNode)
 	knows := &fleettest.Node{Name: "n1", HandleCommand: func(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
-		return &fleetv1.NodeResult{Revision: 1, Verdicts: &fleetv1.Verdicts{Evidence: []*fleetv1.Evidence{{DecidedBy: "asked about " + q.GetBackend()}}}}
+		return &fleetv1.NodeResult{Revision: 1, Verdicts: &fleetv1.Verdicts{
+			Evidence: []*fleetv1.Evidence{{DecidedBy: "asked about " + q.GetBackend()}},
+		}}
 	}}
-	old := &fleettest.Node{Name: "n2", HandleCommand: func(*fleetv1.NodeCommand) *fleetv1.NodeResult { return &fleetv1.NodeResult{Status: 400} }}
+	old := &fleettest.Node{Name: "n2", HandleCommand: func(*fleetv1.NodeCommand) *fleetv1.NodeResult {
+		return &fleetv1.NodeResult{Status: 400}
+	}}
 	join(t, c, knows, old)
 	mustApply(t, c, document(1))
 	m, err := c.Queries.ExplainBackend(t.Context(), request)

@@ -133,7 +133,8 @@ func TestReleaseKeyRotatesInSteps(t *testing.T) {
 	}
 	testenv.Eventually(t, "the new key is alone", releaseSettled(c))
 	after, keys := c.ReleaseKeys.Status(), c.ca.PublicReleaseKeys()
-	if after.Key != begun.New || len(keys) != 1 || keyring.KeyID(keys[0]) != after.Key || !slices.Equal(after.DisconnectedNodes, []string{"n2"}) {
+	if after.Key != begun.New || len(keys) != 1 || keyring.KeyID(keys[0]) != after.Key ||
+		!slices.Equal(after.DisconnectedNodes, []string{"n2"}) {
 		t.Errorf("%+v after %+v, with %d keys", after, begun, len(keys))
 	}
 	if got := n1.story(); !slices.Equal(got, []string{"k", "kk", "kk!", "k"}) {
@@ -179,7 +180,9 @@ func TestReleaseKeyWaitsForOlderNodes(t *testing.T) {
 	step := stepByStep(t, c)
 	before := rotateReleaseKey(t, c)
 	step()
-	testenv.Eventually(t, "only the old node is waited for", func() bool { return slices.Equal(c.ReleaseKeys.Status().PendingNodes, []string{"old"}) })
+	testenv.Eventually(t, "only the old node is waited for", func() bool {
+		return slices.Equal(c.ReleaseKeys.Status().PendingNodes, []string{"old"})
+	})
 	step()
 	if _, running, err := c.ReleaseKeys.Rotate(t.Context()); err != nil || !running {
 		t.Errorf("a second rotation: %v, %v", running, err)

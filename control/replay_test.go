@@ -18,11 +18,12 @@ import (
 // replayed returns the replay in the events of a plan, or nil.
 func replayed(t *testing.T, c *Control, d Document) (found *operatorv1.ReplayResult) {
 	t.Helper()
-	result, err := c.Rollouts.Apply(t.Context(), "admin", d, &operatorv1.ApplyOptions{DryRun: true, Replay: true}, func(e *operatorv1.ApplyEvent) {
-		if e.GetReplay() != nil {
-			found = e.GetReplay()
-		}
-	})
+	result, err := c.Rollouts.Apply(t.Context(), "admin", d, &operatorv1.ApplyOptions{DryRun: true, Replay: true},
+		func(e *operatorv1.ApplyEvent) {
+			if e.GetReplay() != nil {
+				found = e.GetReplay()
+			}
+		})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,24 +39,34 @@ func TestPlanSumsNodeReports(t *testing.T) {
 				return &fleetv1.NodeResult{Reason: "another command"}
 			}
 			return &fleetv1.NodeResult{Replay: &fleetv1.Replay{
-				Sampled: 10 * count, Weight: 100 * count, Span: durationpb.New(time.Duration(count) * time.Minute), Undecided: count, UndecidedWeight: count,
-				Moved: []*fleetv1.MovedRequests{{Method: "GET", Path: "/a", Count: count, Weight: 2 * count}, {Method: "GET", Path: "/b", Count: 1, Weight: 100}},
-				Rest:  &fleetv1.MovedRequests{Count: count, Weight: count},
+				Sampled: 10 * count, Weight: 100 * count, Span: durationpb.New(time.Duration(count) * time.Minute),
+				Undecided: count, UndecidedWeight: count,
+				Moved: []*fleetv1.MovedRequests{
+					{Method: "GET", Path: "/a", Count: count, Weight: 2 * count},
+					{Method: "GET", Path: "/b", Count: 1, Weight: 100},
+				},
+				Rest: &fleetv1.MovedRequests{Count: count, Weight: count},
 			}}
 		}
 	}
 	old := func(*fleetv1.NodeCommand) *fleetv1.NodeResult { return &fleetv1.NodeResult{Reason: "no route matches"} }
-	nodes := []*fleettest.Node{{Name: "n1", HandleCommand: responding(1)}, {Name: "n2", HandleCommand: responding(2)}, {Name: "n3", HandleCommand: old}}
+	nodes := []*fleettest.Node{
+		{Name: "n1", HandleCommand: responding(1)}, {Name: "n2", HandleCommand: responding(2)}, {Name: "n3", HandleCommand: old},
+	}
 	join(t, c, nodes...)
 	mustApply(t, c, document(1))
 	got := replayed(t, c, document(2))
 	want := &operatorv1.ReplayResult{
 		Sum: &fleetv1.Replay{
 			Sampled: 30, Weight: 300, Span: durationpb.New(2 * time.Minute), Undecided: 3, UndecidedWeight: 3,
-			Moved: []*fleetv1.MovedRequests{{Method: "GET", Path: "/b", Count: 2, Weight: 200}, {Method: "GET", Path: "/a", Count: 3, Weight: 6}},
-			Rest:  &fleetv1.MovedRequests{Count: 3, Weight: 3},
+			Moved: []*fleetv1.MovedRequests{
+				{Method: "GET", Path: "/b", Count: 2, Weight: 200}, {Method: "GET", Path: "/a", Count: 3, Weight: 6},
+			},
+			Rest: &fleetv1.MovedRequests{Count: 3, Weight: 3},
 		},
-		Nodes: []*operatorv1.NodeReplay{{Name: "n1", Sampled: 10}, {Name: "n2", Sampled: 20}, {Name: "n3", Failure: "its version does not sample requests"}},
+		Nodes: []*operatorv1.NodeReplay{
+			{Name: "n1", Sampled: 10}, {Name: "n2", Sampled: 20}, {Name: "n3", Failure: "its version does not sample requests"},
+		},
 	}
 	if !proto.Equal(got, want) {
 		t.Errorf("got  %v\nwant %v", got, want)
@@ -78,7 +89,8 @@ func startPlan(t *testing.T, ctx context.Context, c *Control) (n *fleettest.Node
 	mustApply(t, c, document(1))
 	ended := make(chan error, 1)
 	go func() {
-		_, err := c.Rollouts.Apply(ctx, "admin", document(2), &operatorv1.ApplyOptions{DryRun: true, Replay: true}, func(*operatorv1.ApplyEvent) {})
+		_, err := c.Rollouts.Apply(ctx, "admin", document(2), &operatorv1.ApplyOptions{DryRun: true, Replay: true},
+			func(*operatorv1.ApplyEvent) {})
 		ended <- err
 	}()
 	<-comparing

@@ -47,7 +47,9 @@ func connectFollower(t *testing.T, c *Control) func(*replicav1.FromFollower) {
 		case <-ctx.Done():
 		}
 	}
-	send(&replicav1.FromFollower{Message: &replicav1.FromFollower_Attendance{Attendance: &replicav1.Attendance{ServerId: "c2/1", Complete: true}}})
+	send(&replicav1.FromFollower{
+		Message: &replicav1.FromFollower_Attendance{Attendance: &replicav1.Attendance{ServerId: "c2/1", Complete: true}},
+	})
 	testenv.Eventually(t, "c2 is connected", func() bool { return len(c.fleet.Followers()) > 0 })
 	return send
 }

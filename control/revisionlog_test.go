@@ -64,7 +64,8 @@ func TestJournalHasRefusedRevisions(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n1 := &fleettest.Node{Name: "n1"}
 	join(t, c, n1)
-	if got := journalOf(c, "node-enrolled"); len(got) != 1 || !strings.HasPrefix(got[0], "node-enrolled n1 by the token ") || strings.Contains(got[0], joinToken(t, c)) {
+	if got := journalOf(c, "node-enrolled"); len(got) != 1 || !strings.HasPrefix(got[0], "node-enrolled n1 by the token ") ||
+		strings.Contains(got[0], joinToken(t, c)) {
 		t.Errorf("the journal has %v", got)
 	}
 	n1.SetRefuse(func(*fleetv1.Release) []*fleetv1.Refusal {
@@ -75,7 +76,9 @@ func TestJournalHasRefusedRevisions(t *testing.T) {
 		t.Errorf("a dry run is in the journal: %v", got)
 	}
 	apply(t, c, document(1), nil)
-	if got := journalOf(c, "revision"); !slices.Equal(got, []string{"revision-refused revision 1 by admin: node n1 refuses it: server.port: in use"}) {
+	if got := journalOf(c, "revision"); !slices.Equal(got, []string{
+		"revision-refused revision 1 by admin: node n1 refuses it: server.port: in use",
+	}) {
 		t.Errorf("the journal has %v", got)
 	}
 	if got := journalOf(c, "node-refused"); !slices.Equal(got, []string{"node-refused n1 revision 1: server.port: in use"}) {
@@ -103,7 +106,8 @@ func TestJournalContinuesAfterARestore(t *testing.T) {
 	testenv.Eventually(t, "the restore is in the journal", func() bool { return len(journalOf(c, "revision")) == 4 })
 	mustApply(t, c, document(4))
 	want := []string{
-		fmt.Sprintf("revision-restored revision 1 it begins epoch %d: a backup was restored, --force-single was used, or nodes served revisions that the control node had lost", result.GetEpoch()),
+		fmt.Sprintf("revision-restored revision 1 it begins epoch %d: a backup was restored, --force-single was used, "+
+			"or nodes served revisions that the control node had lost", result.GetEpoch()),
 		"revision-applied revision 2 by admin",
 	}
 	if got := journalOf(c, "revision"); !slices.Equal(got[3:], want) {

@@ -40,10 +40,12 @@ func TestRollbackCreatesRevisionWithOldContent(t *testing.T) {
 	}
 	checkRevision(t, c, 3, n1)
 	newest := c.Revisions.List(1)[0]
-	if newest.GetMessage() != "rollback to revision 1" || newest.GetParent() != 2 || newest.GetAuthor() != "admin" || !newest.GetActive() || !newest.GetWhole() {
+	if newest.GetMessage() != "rollback to revision 1" || newest.GetParent() != 2 ||
+		newest.GetAuthor() != "admin" || !newest.GetActive() || !newest.GetWhole() {
 		t.Errorf("the history has %v", newest)
 	}
-	if document, revision, _, err := c.Revisions.Document(0); err != nil || revision != 3 || string(document) != string(documentOf(t, c, 1)) {
+	if document, revision, _, err := c.Revisions.Document(0); err != nil || revision != 3 ||
+		string(document) != string(documentOf(t, c, 1)) {
 		t.Errorf("the document of revision %d is %q, %v", revision, document, err)
 	}
 	result, _ = rollback(t, c, 0, &operatorv1.ApplyOptions{Message: "on again"})
@@ -132,7 +134,8 @@ func TestOldRevisionsKeepOnlyTheirHistoryEntry(t *testing.T) {
 	if len(all) != store.MaxFullRevisions+1 || all[0].GetRevision() != store.MaxFullRevisions+1 {
 		t.Fatalf("the history has %d revisions, the first is %v", len(all), all[0])
 	}
-	if oldest := all[len(all)-1]; oldest.GetRevision() != 1 || oldest.GetWhole() || oldest.GetAuthor() != "admin" || oldest.GetCreated() == nil {
+	if oldest := all[len(all)-1]; oldest.GetRevision() != 1 || oldest.GetWhole() || oldest.GetAuthor() != "admin" ||
+		oldest.GetCreated() == nil {
 		t.Errorf("the oldest is %v", oldest)
 	}
 	result, _ := rollback(t, c, 1, nil)

@@ -73,12 +73,15 @@ func TestApplyInvalidConfig(t *testing.T) {
 	join(t, c, n)
 	mustApply(t, c, document(1))
 	for name, d := range map[string]Document{
-		"not YAML":          {Data: []byte("server: [")},
-		"empty":             {},
-		"binary":            {Data: []byte{0, 0xff, 0xfe, '\n'}},
-		"two errors":        {Data: []byte("server:\n  port: high\n  reverse_proxy:\n    - {path: /, port: 0}\n")},
-		"file not sent":     {Data: []byte("server: {port: 8080, reverse_proxy: [{path: /}]}\nssl: {enabled: true, cert_file: c.pem, key_file: k.pem}\n")},
-		"file is not a key": {Data: []byte("server: {port: 8080, reverse_proxy: [{path: /}]}\nssl: {enabled: true, cert_file: c.pem, key_file: k.pem}\n"), Files: map[string][]byte{"c.pem": []byte("x"), "k.pem": []byte("y")}},
+		"not YAML":   {Data: []byte("server: [")},
+		"empty":      {},
+		"binary":     {Data: []byte{0, 0xff, 0xfe, '\n'}},
+		"two errors": {Data: []byte("server:\n  port: high\n  reverse_proxy:\n    - {path: /, port: 0}\n")},
+		"file not sent": {Data: []byte("server: {port: 8080, reverse_proxy: [{path: /}]}\n" +
+			"ssl: {enabled: true, cert_file: c.pem, key_file: k.pem}\n")},
+		"file is not a key": {Data: []byte("server: {port: 8080, reverse_proxy: [{path: /}]}\n" +
+			"ssl: {enabled: true, cert_file: c.pem, key_file: k.pem}\n"),
+			Files: map[string][]byte{"c.pem": []byte("x"), "k.pem": []byte("y")}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			result, s := apply(t, c, d, nil)
@@ -263,7 +266,8 @@ func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.Revisions.CheckRestrictions(slog.New(slog.DiscardHandler)); !strings.Contains(strings.Join(c.Status.Nodes().GetNotes(), "\n"), "revision 2 does not restrict access") {
+	c.Revisions.CheckRestrictions(slog.New(slog.DiscardHandler))
+	if !strings.Contains(strings.Join(c.Status.Nodes().GetNotes(), "\n"), "revision 2 does not restrict access") {
 		t.Errorf("the notes are %q", c.Status.Nodes().GetNotes())
 	}
 	mustApply(t, c, document(1)) // the same routes, without the restriction
@@ -271,7 +275,8 @@ func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 		t.Errorf("after an apply of the corrected document, the notes are %q", notes)
 	}
 	result, _ := rollback(t, c, 2, nil)
-	if result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED || !strings.Contains(result.GetReason(), "revision 2 restricts access") {
+	if result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED ||
+		!strings.Contains(result.GetReason(), "revision 2 restricts access") {
 		t.Errorf("got %v", result)
 	}
 	if active := c.store.Active().Number; active != 3 {
@@ -288,13 +293,16 @@ func TestRevisionOfANewerControlCanBeReplaced(t *testing.T) {
 	commitNewer := func() {
 		t.Helper()
 		active := c.store.Active()
-		newer, err := bundle.New(append(slices.Collect(active.Bundle.All()), bundle.Resource{Key: bundle.Key{Kind: model.KindOption, Name: "from-the-future"}}))
+		newer, err := bundle.New(append(slices.Collect(active.Bundle.All()), bundle.Resource{
+			Key: bundle.Key{Kind: model.KindOption, Name: "from-the-future"},
+		}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		epoch, revision := c.store.Next()
 		_, err = c.store.Commit(t.Context(), store.Proposal{
-			Release: bundle.Sign(c.ca.ReleaseKey(), epoch, revision, newer.Digest()), Parent: active.Number, Bundle: newer, Document: active.Document,
+			Release: bundle.Sign(c.ca.ReleaseKey(), epoch, revision, newer.Digest()), Parent: active.Number,
+			Bundle: newer, Document: active.Document,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -302,7 +310,8 @@ func TestRevisionOfANewerControlCanBeReplaced(t *testing.T) {
 		c.activator.FollowStore()
 	}
 	commitNewer()
-	if result, s := rollback(t, c, 1, nil); result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED || len(s.of("problem")) != 1 {
+	if result, s := rollback(t, c, 1, nil); result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED ||
+		len(s.of("problem")) != 1 {
 		t.Errorf("the rollback returns %v\n%s", result, strings.Join(s, "\n"))
 	}
 	commitNewer()
@@ -326,9 +335,11 @@ func TestSameRequestCreatesOneRevision(t *testing.T) {
 	// The retry does not replace a later revision.
 	mustApply(t, c, document(2))
 	result, _ = apply(t, c, document(1), once)
-	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "it was stored as revision 1, and revision 2 has since replaced it")
+	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2,
+		"it was stored as revision 1, and revision 2 has since replaced it")
 	checkRevision(t, c, 2, n)
-	if _, err := c.Rollouts.Apply(t.Context(), "admin", document(3), &operatorv1.ApplyOptions{RequestId: []byte("short")}, s.emit); !errors.Is(err, store.ErrInvalid) {
+	if _, err := c.Rollouts.Apply(t.Context(), "admin", document(3), &operatorv1.ApplyOptions{RequestId: []byte("short")},
+		s.emit); !errors.Is(err, store.ErrInvalid) {
 		t.Errorf("a request id of 5 bytes: %v", err)
 	}
 }

@@ -46,12 +46,14 @@ func TestMaintenanceFollowsTheRoute(t *testing.T) {
 		after  Document
 		want   []string
 	}{
-		"renamed":           {routesDocument(shop, blog), "a", routesDocument("name: c, path: /shop", blog), []string{"c"}},
-		"named":             {routesDocument("path: /shop"), "/shop", routesDocument(shop), []string{"a"}},
-		"name removed":      {routesDocument(shop), "a", routesDocument("path: /shop"), []string{"/shop"}},
-		"path changed":      {routesDocument(shop), "a", routesDocument("name: a, path: /store"), []string{"a"}},
-		"names swapped":     {routesDocument(shop, blog), "a", routesDocument("name: b, path: /shop", "name: a, path: /blog"), []string{"b"}},
-		"host added":        {routesDocument("path: /shop"), "/shop", routesDocument("name: c, path: /shop, hosts: [x.example]", blog), []string{"c"}},
+		"renamed":      {routesDocument(shop, blog), "a", routesDocument("name: c, path: /shop", blog), []string{"c"}},
+		"named":        {routesDocument("path: /shop"), "/shop", routesDocument(shop), []string{"a"}},
+		"name removed": {routesDocument(shop), "a", routesDocument("path: /shop"), []string{"/shop"}},
+		"path changed": {routesDocument(shop), "a", routesDocument("name: a, path: /store"), []string{"a"}},
+		"names swapped": {routesDocument(shop, blog), "a",
+			routesDocument("name: b, path: /shop", "name: a, path: /blog"), []string{"b"}},
+		"host added": {routesDocument("path: /shop"), "/shop",
+			routesDocument("name: c, path: /shop, hosts: [x.example]", blog), []string{"c"}},
 		"removed":           {routesDocument(shop, blog), "a", routesDocument(blog), nil},
 		"catch-all instead": {routesDocument("path: /, hosts: [x.example], name: a"), "a", routesDocument("path: /"), nil},
 		"other host": {routesDocument(shop + ", hosts: [x.example]"), "a",

@@ -17,7 +17,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-const withRecords = "server:\n  dns: {names: [a.example.com], rfc2136: {server: ns1, zone: example.com, key: edge, secret_file: tsig.key}}\n  reverse_proxy:\n    - {path: /, port: 1}\n"
+const withRecords = "server:\n  dns: {names: [a.example.com], rfc2136: {server: ns1, zone: example.com, key: edge, " +
+	"secret_file: tsig.key}}\n  reverse_proxy:\n    - {path: /, port: 1}\n"
 
 func tsigSecret(fill byte) string {
 	return base64.StdEncoding.EncodeToString(bytes.Repeat([]byte{fill}, 32))
@@ -56,7 +57,9 @@ func TestSecretOfControlsIsKeptAndHidden(t *testing.T) {
 
 	ctx, _ := audit.Begin(t.Context(), "alice", "admin", "192.0.2.1:5", "Apply")
 	var shown strings.Builder
-	if _, err := c.Rollouts.Apply(ctx, "alice", document, nil, func(e *operatorv1.ApplyEvent) { shown.WriteString(e.String()) }); err != nil {
+	if _, err := c.Rollouts.Apply(ctx, "alice", document, nil, func(e *operatorv1.ApplyEvent) {
+		shown.WriteString(e.String())
+	}); err != nil {
 		t.Fatal(err)
 	}
 	checkRevision(t, c, 1, n)

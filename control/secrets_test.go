@@ -16,7 +16,9 @@ func TestSecretsAreHidden(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	served := uint64(1)
 	join(t, c, &fleettest.Node{Name: "n1", HandleCommand: func(*fleetv1.NodeCommand) *fleetv1.NodeResult {
-		return &fleetv1.NodeResult{Route: "/", Revision: served, Forward: &fleetv1.Forward{Headers: []string{"X-Upstream: first", "Accept: a"}}}
+		return &fleetv1.NodeResult{
+			Route: "/", Revision: served, Forward: &fleetv1.Forward{Headers: []string{"X-Upstream: first", "Accept: a"}},
+		}
 	}})
 	files := func(token string) map[string][]byte { return map[string][]byte{"token": []byte(token)} }
 
@@ -42,7 +44,8 @@ func TestSecretsAreHidden(t *testing.T) {
 		t.Errorf("explained: %q", got)
 	}
 	diff, err := c.Revisions.Diff(Document{Data: []byte(withToken), Files: files("second")}, 0)
-	if err != nil || len(diff.GetChanges()) != 1 || !slices.Equal(diff.GetChanges()[0].GetDetails(), []string{"request_headers: X-Upstream: (secret) changed"}) {
+	if err != nil || len(diff.GetChanges()) != 1 ||
+		!slices.Equal(diff.GetChanges()[0].GetDetails(), []string{"request_headers: X-Upstream: (secret) changed"}) {
 		t.Errorf("the difference is %v, %v", diff, err)
 	}
 	mustApply(t, c, Document{Data: []byte(withToken), Files: files("second")})

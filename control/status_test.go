@@ -107,15 +107,18 @@ server:
 	if err != nil || len(routes) != 2 {
 		t.Fatalf("got %v, %v", routes, err)
 	}
-	if a := routes[0]; a.GetPath() != "/a" || a.GetMatch() != "exact" || len(a.GetHosts()) != 0 || !slices.Equal(a.GetBackends(), []string{"127.0.0.1:3"}) {
+	if a := routes[0]; a.GetPath() != "/a" || a.GetMatch() != "exact" || len(a.GetHosts()) != 0 ||
+		!slices.Equal(a.GetBackends(), []string{"127.0.0.1:3"}) {
 		t.Errorf("got %v", a)
 	}
-	if b := routes[1]; b.GetMatch() != "prefix" || !slices.Equal(b.GetHosts(), []string{"b.example.com"}) || b.GetStripPath() || !slices.Equal(b.GetBackends(), []string{"127.0.0.1:1", "[::1]:2"}) {
+	if b := routes[1]; b.GetMatch() != "prefix" || !slices.Equal(b.GetHosts(), []string{"b.example.com"}) ||
+		b.GetStripPath() || !slices.Equal(b.GetBackends(), []string{"127.0.0.1:1", "[::1]:2"}) {
 		t.Errorf("got %v", b)
 	}
 	since := timestamppb.Now()
 	n.Send(fleettest.Status(&fleetv1.Status{BackendsFull: true, Backends: []*fleetv1.BackendStatus{
-		{Route: routes[1].GetName(), Address: "[::1]:2", State: fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, Reason: "refused", Since: since},
+		{Route: routes[1].GetName(), Address: "[::1]:2", State: fleetv1.BackendState_BACKEND_STATE_UNHEALTHY,
+			Reason: "refused", Since: since},
 		{Route: "/gone", Address: "127.0.0.1:9"},
 	}}))
 	testenv.Eventually(t, "the reports have arrived", func() bool { return len(c.fleet.Verdicts()) == 2 })
@@ -163,14 +166,16 @@ func TestCachedResourcesEqualTheDecodedBundle(t *testing.T) {
 
 func TestControlsListsASingleControl(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	if got := c.Status.Controls(); len(got) != 1 || got[0].GetName() != "c1" || got[0].GetRole() != "leader" || got[0].GetAddress() != "127.0.0.1:7400" || got[0].GetVersion() != "test" {
+	if got := c.Status.Controls(); len(got) != 1 || got[0].GetName() != "c1" || got[0].GetRole() != "leader" ||
+		got[0].GetAddress() != "127.0.0.1:7400" || got[0].GetVersion() != "test" {
 		t.Errorf("got %v", got)
 	}
 }
 
 func TestCollectorReportsEveryState(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	if got := metricsOf(t, c); got["revision"] != 0 || got["converged"] != 0 || got["leads"] != 1 || got["controls"] != 1 || got["disk_writable"] != 1 || len(got) != 18 {
+	if got := metricsOf(t, c); got["revision"] != 0 || got["converged"] != 0 || got["leads"] != 1 ||
+		got["controls"] != 1 || got["disk_writable"] != 1 || len(got) != 18 {
 		t.Errorf("before the first apply: %v", got)
 	}
 	join(t, c, &fleettest.Node{Name: "n1"})

@@ -10,12 +10,15 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-const secured = "# kept\nserver:\n  reverse_proxy:\n    - {path: /, port: 443, ssl: true, tls: {ca_file: ca.pem}}\nssl:\n  enabled: true\n  cert_file: ./cert.pem\n  key_file: ./key.pem\n"
+const secured = "# kept\nserver:\n  reverse_proxy:\n    - {path: /, port: 443, ssl: true, tls: {ca_file: ca.pem}}\nssl:\n" +
+	"  enabled: true\n  cert_file: ./cert.pem\n  key_file: ./key.pem\n"
 
 func TestReturnedConfigAppliesWithoutItsFiles(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	pair := certtest.New(t).Issue(t, "a.example.com")
-	d := deploy.Document{Data: []byte(secured), Files: map[string][]byte{"./cert.pem": pair.ChainPEM, "./key.pem": pair.KeyPEM, "ca.pem": pair.ChainPEM}}
+	d := deploy.Document{Data: []byte(secured), Files: map[string][]byte{
+		"./cert.pem": pair.ChainPEM, "./key.pem": pair.KeyPEM, "ca.pem": pair.ChainPEM,
+	}}
 	if held := c.Revisions.StoredFiles([]string{"./cert.pem"}); len(held) > 0 {
 		t.Errorf("before the first apply %v are held", held)
 	}
@@ -40,7 +43,8 @@ func TestReturnedConfigAppliesWithoutItsFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED, 1, "")
-	if result.GetDigest() != first.GetDigest() || !slices.Contains(warnings, `ssl.key_file: "./key.pem" was not found: the control node uses its stored copy`) {
+	if result.GetDigest() != first.GetDigest() ||
+		!slices.Contains(warnings, `ssl.key_file: "./key.pem" was not found: the control node uses its stored copy`) {
 		t.Errorf("the digest is %s, the warnings are %v", result.GetDigest(), warnings)
 	}
 	diff, err := c.Revisions.Diff(Document{Data: back}, 0)
@@ -53,7 +57,8 @@ func TestReturnedConfigAppliesWithoutItsFiles(t *testing.T) {
 
 	// A file sent with the config takes precedence. Naming a file that is not stored is an error.
 	renewed := certtest.New(t).Issue(t, "a.example.com")
-	result, _ = apply(t, c, Document{Data: back, Files: map[string][]byte{"./cert.pem": renewed.ChainPEM, "./key.pem": renewed.KeyPEM}}, nil)
+	result, _ = apply(t, c, Document{Data: back,
+		Files: map[string][]byte{"./cert.pem": renewed.ChainPEM, "./key.pem": renewed.KeyPEM}}, nil)
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2, "")
 	result, _ = apply(t, c, Document{Data: back, Files: map[string][]byte{"./cert.pem": pair.ChainPEM}}, nil)
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, 2, "the config has errors")

@@ -86,7 +86,8 @@ func TestNodeWithoutAConnectionToControlHasNotCrashed(t *testing.T) {
 	}
 	late.Store(true)
 	testenv.Eventually(t, "the rollout ends", func() bool { return c.Waves.Status().GetState() == "rolled_back" })
-	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "node "+first.Name+" disconnected from the control node") || !strings.Contains(reason, "may be partitioned") {
+	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "may be partitioned") ||
+		!strings.Contains(reason, "node "+first.Name+" disconnected from the control node") {
 		t.Errorf("the reason is %q", reason)
 	}
 	first.Connect(serving(c, registeredPeer(t, c, first.Name)))

@@ -121,7 +121,9 @@ func TestWavesReachEveryNode(t *testing.T) {
 	result, s := apply(t, c, document(1, 2), inWaves)
 	checkOutcome(t, result, appliedOutcome, 2, "")
 	checkRevision(t, c, 2, nodes...)
-	if got := eventsOf(c, journal.RolloutWave); !slices.Equal(got, []string{"wave 1 of 3: 1 of 4 nodes get it", "wave 2 of 3: 2 of 4 nodes get it"}) {
+	if got := eventsOf(c, journal.RolloutWave); !slices.Equal(got, []string{
+		"wave 1 of 3: 1 of 4 nodes get it", "wave 2 of 3: 2 of 4 nodes get it",
+	}) {
 		t.Errorf("the events are %q", got)
 	}
 	if restored := eventsOf(c, journal.RevisionRestored); len(restored) > 0 {
@@ -164,7 +166,8 @@ func TestNodesRollBackAWorseRevision(t *testing.T) {
 	}
 	_, entries := c.Audit.Entries()
 	last := entries[len(entries)-1]
-	if what := "revision 2, wave 1: nodes return to revision 1: route /p2: 100% failed"; last.Role != "control" || last.Method != "EndRollout" || last.What != what || last.Outcome != audit.Done {
+	if what := "revision 2, wave 1: nodes return to revision 1: route /p2: 100% failed"; last.Role != "control" ||
+		last.Method != "EndRollout" || last.What != what || last.Outcome != audit.Done {
 		t.Errorf("the audit trail ends with %+v", last)
 	}
 	verdict.Store(&evidence.Result{Verdict: evidence.NotWorse})
@@ -211,7 +214,8 @@ func TestNodeThatCrashesEndsTheRollout(t *testing.T) {
 	first.BootID = "another process"
 	first.Connect(serving(c, registeredPeer(t, c, first.Name)))
 	awaitReturn(t, c, append(others, first)...)
-	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "node "+first.Name+" crashed") && !strings.Contains(reason, "may have crashed") {
+	if reason := c.Waves.Status().GetReason(); !strings.Contains(reason, "node "+first.Name+" crashed") &&
+		!strings.Contains(reason, "may have crashed") {
 		t.Errorf("the reason is %q", reason)
 	}
 }
@@ -226,7 +230,8 @@ func TestRollbackEndsARolloutInWaves(t *testing.T) {
 	}
 	checkOutcome(t, result, appliedOutcome, 1, "")
 	awaitReturn(t, c, nodes...)
-	if _, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); !errors.Is(err, waves.ErrNoRollout) || !strings.Contains(err.Error(), "pyservectl rollout status") {
+	if _, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT); !errors.Is(err, waves.ErrNoRollout) ||
+		!strings.Contains(err.Error(), "pyservectl rollout status") {
 		t.Errorf("aborting a rollout that has ended: %v", err)
 	}
 }
@@ -247,7 +252,8 @@ func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
 	testenv.Eventually(t, "all are connected", func() bool { return len(c.presence.DisconnectedNodes()) == 0 })
 	mustApply(t, c, document(1))
 	first, others := begin(t, c, nodes)
-	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE); err != nil || status.GetState() != "paused" {
+	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE); err != nil ||
+		status.GetState() != "paused" {
 		t.Fatalf("%v, %v", status, err)
 	}
 	if err := c.Stop(); err != nil {
@@ -266,7 +272,8 @@ func TestPausedRolloutContinuesAfterARestart(t *testing.T) {
 	late := &fleettest.Node{Name: "late"}
 	join(t, c, late)
 	testenv.Eventually(t, "a new node gets the revision of most", func() bool { return late.Applied().GetRevision() == 1 })
-	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE); err != nil || status.GetReason() != "promoted by a user" {
+	if status, err := c.Waves.Change(t.Context(), operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE); err != nil ||
+		status.GetReason() != "promoted by a user" {
 		t.Fatalf("%v, %v", status, err)
 	}
 	for _, n := range append(others, first, late) {

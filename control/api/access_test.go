@@ -34,13 +34,15 @@ func TestTokensOverTheWire(t *testing.T) {
 		if row.GetId() != id {
 			continue
 		}
-		found = row.GetAuthor() == "admin" && row.GetMaxUses() == 3 && row.GetUses() == 0 && row.GetNodePattern() == "edge-*" && row.GetValid() &&
+		found = row.GetAuthor() == "admin" && row.GetMaxUses() == 3 && row.GetUses() == 0 &&
+			row.GetNodePattern() == "edge-*" && row.GetValid() &&
 			row.GetExpires().AsTime().Sub(row.GetCreated().AsTime()) == time.Hour && row.GetKind() == operatorv1.TokenKind_TOKEN_KIND_JOIN
 	}
 	if !found || len(list.GetTokens()) != 3 {
 		t.Errorf("the list is %v", list)
 	}
-	if m, err := c.RevokeToken(deadline(t), &operatorv1.RevokeTokenRequest{Id: id}); err != nil || m.GetFile() != "" || m.GetSummary().GetId() != id {
+	if m, err := c.RevokeToken(deadline(t), &operatorv1.RevokeTokenRequest{Id: id}); err != nil ||
+		m.GetFile() != "" || m.GetSummary().GetId() != id {
 		t.Errorf("revoked: %v, %v", m, err)
 	}
 	_, err = c.RevokeToken(deadline(t), &operatorv1.RevokeTokenRequest{Id: id})
@@ -64,7 +66,9 @@ func TestContextIsIssuedForTheCallersKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, err := c.CreateContext(deadline(t), &operatorv1.CreateContextRequest{Name: "bob", Role: "viewer", CertificateRequest: request.DER, Ttl: durationpb.New(time.Hour)})
+	m, err := c.CreateContext(deadline(t), &operatorv1.CreateContextRequest{
+		Name: "bob", Role: "viewer", CertificateRequest: request.DER, Ttl: durationpb.New(time.Hour),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

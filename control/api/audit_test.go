@@ -88,7 +88,8 @@ func TestAuditTrailHasCalls(t *testing.T) {
 	if _, serial := (&audit.Entry{What: e.GetWhat()}).Certificate(); serial != identity.Serial(s.admin(t).Certificates[0].Leaf) {
 		t.Errorf("the entry has the certificate %q", serial)
 	}
-	if e.GetMethod() != "CreateToken" || e.GetRole() != "admin" || !strings.HasPrefix(e.GetAddress(), "127.0.0.1:") || e.GetOutcome() != "done" ||
+	if e.GetMethod() != "CreateToken" || e.GetRole() != "admin" || !strings.HasPrefix(e.GetAddress(), "127.0.0.1:") ||
+		e.GetOutcome() != "done" ||
 		!strings.Contains(e.GetWhat(), made.GetSummary().GetId()) || !strings.Contains(e.GetWhat(), "2 uses") {
 		t.Errorf("the entry is %v", e)
 	}
@@ -101,7 +102,8 @@ func TestAuditTrailHasCalls(t *testing.T) {
 	if _, err := c.RevokeToken(deadline(t), &operatorv1.RevokeTokenRequest{Id: "nothing"}); err == nil {
 		t.Fatal("revoked nothing")
 	}
-	if e := s.last(t, "admin"); e.GetMethod() != "RevokeToken" || !strings.Contains(e.GetOutcome(), "there is no such token") || !strings.Contains(e.GetWhat(), "nothing") {
+	if e := s.last(t, "admin"); e.GetMethod() != "RevokeToken" ||
+		!strings.Contains(e.GetOutcome(), "there is no such token") || !strings.Contains(e.GetWhat(), "nothing") {
 		t.Errorf("the entry is %v", e)
 	}
 	s.user(t, identity.RoleViewer)
@@ -109,7 +111,8 @@ func TestAuditTrailHasCalls(t *testing.T) {
 		t.Errorf("the entry is %v", e)
 	}
 	s.node(t, "n1")
-	if e := s.last(t, "n1"); e.GetMethod() != "Enroll" || e.GetRole() != "node" || !strings.HasPrefix(e.GetWhat(), "token ") || e.GetOutcome() != "done" {
+	if e := s.last(t, "n1"); e.GetMethod() != "Enroll" || e.GetRole() != "node" ||
+		!strings.HasPrefix(e.GetWhat(), "token ") || e.GetOutcome() != "done" {
 		t.Errorf("the entry is %v", e)
 	}
 	applied := func(document string, o *operatorv1.ApplyOptions) {
@@ -164,7 +167,8 @@ func TestDeniedCallsAreAuditedButBounded(t *testing.T) {
 	viewer := operatorv1.NewAccessClient(s.user(t, identity.RoleViewer))
 	_, err := viewer.RevokeNode(deadline(t), &operatorv1.RevokeNodeRequest{Name: "n1"})
 	checkCode(t, err, codes.PermissionDenied, "needs the role admin")
-	if e := s.last(t, "a-viewer"); e.GetMethod() != "RevokeNode" || e.GetRole() != "viewer" || e.GetOutcome() != "a-viewer has the role viewer, and RevokeNode needs the role admin" {
+	if e := s.last(t, "a-viewer"); e.GetMethod() != "RevokeNode" || e.GetRole() != "viewer" ||
+		e.GetOutcome() != "a-viewer has the role viewer, and RevokeNode needs the role admin" {
 		t.Errorf("the entry is %v", e)
 	}
 	if _, err := viewer.ListTokens(deadline(t), &operatorv1.ListTokensRequest{}); err == nil {
@@ -187,10 +191,13 @@ func TestDeniedCallsAreAuditedButBounded(t *testing.T) {
 	if n := len(all) - before; n != 10 {
 		t.Errorf("unknown callers left %d entries", n)
 	}
-	if e := all[before]; e.GetMethod() != "CreateToken" || e.GetActor() != "" || !strings.HasPrefix(e.GetAddress(), "127.0.0.1:") || !strings.Contains(e.GetOutcome(), "a client certificate from this cluster is required") {
+	if e := all[before]; e.GetMethod() != "CreateToken" || e.GetActor() != "" ||
+		!strings.HasPrefix(e.GetAddress(), "127.0.0.1:") ||
+		!strings.Contains(e.GetOutcome(), "a client certificate from this cluster is required") {
 		t.Errorf("a call without a certificate is %v", e)
 	}
-	if e := all[before+1]; e.GetMethod() != "Enroll" || !strings.Contains(e.GetWhat(), `node "x"`) || !strings.Contains(e.GetOutcome(), "token") {
+	if e := all[before+1]; e.GetMethod() != "Enroll" || !strings.Contains(e.GetWhat(), `node "x"`) ||
+		!strings.Contains(e.GetOutcome(), "token") {
 		t.Errorf("an enrolment without a valid token is %v", e)
 	}
 	before = len(all)

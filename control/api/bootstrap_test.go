@@ -70,7 +70,9 @@ func TestStartingControlRespondsToItsPeersOnly(t *testing.T) {
 		t.Errorf("a node must try again, and not give up: got %v", err)
 	}
 	// A node with an ordinary token would mistake the temporary certificate for another cluster's.
-	conn, err := tls.Dial("tcp", address, &tls.Config{ServerName: identity.ServerName, InsecureSkipVerify: true, NextProtos: []string{"h2"}})
+	conn, err := tls.Dial("tcp", address, &tls.Config{
+		ServerName: identity.ServerName, InsecureSkipVerify: true, NextProtos: []string{"h2"},
+	})
 	if err == nil {
 		conn.Close()
 		t.Error("it accepts connections for a cluster's control")
@@ -86,7 +88,8 @@ func TestMemberProvesThatItKnowsAToken(t *testing.T) {
 	}
 	fields := strings.Split(strings.TrimSpace(string(data)), ".")
 	token := preshared.Token{ID: fields[1]}
-	if _, err := newPreshared(t, preshared.Control).Verify(t.Context(), s.address, dialer.Dial); !errors.As(err, new(*preshared.RefusedError)) {
+	other := newPreshared(t, preshared.Control)
+	if _, err := other.Verify(t.Context(), s.address, dialer.Dial); !errors.As(err, new(*preshared.RefusedError)) {
 		t.Errorf("an unknown token: got %v", err)
 	}
 	if _, err := token.Verify(t.Context(), s.address, dialer.Dial); !errors.As(err, new(*preshared.RefusedError)) {

@@ -64,7 +64,8 @@ func TestFollowerForwardsCallsToTheLeader(t *testing.T) {
 	if last.Actor != "admin" || last.Method != "Apply" || last.Address == "" {
 		t.Errorf("the trail ends with %+v", last)
 	}
-	_, err = operatorv1.NewOperatorClient(c3.user(t, identity.RoleViewer)).RemoveControl(deadline(t), &operatorv1.RemoveControlRequest{Name: "c2"})
+	_, err = operatorv1.NewOperatorClient(c3.user(t, identity.RoleViewer)).RemoveControl(deadline(t),
+		&operatorv1.RemoveControlRequest{Name: "c2"})
 	checkCode(t, err, codes.PermissionDenied, "has the role viewer")
 }
 
@@ -171,7 +172,8 @@ func TestOnlyControlsMayForwardCalls(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	forged := metadata.AppendToOutgoingContext(deadline(t), callerHeader, base64.StdEncoding.EncodeToString(admin), addressHeader, "10.0.0.1:1")
+	forged := metadata.AppendToOutgoingContext(deadline(t), callerHeader, base64.StdEncoding.EncodeToString(admin),
+		addressHeader, "10.0.0.1:1")
 	_, err = operatorv1.NewAccessClient(s.user(t, identity.RoleViewer)).ListTokens(forged, &operatorv1.ListTokensRequest{})
 	checkCode(t, err, codes.PermissionDenied, "has the role viewer")
 	own, err := s.tls.GetCertificate(nil)
@@ -192,7 +194,9 @@ func TestOnlyControlsMayForwardCalls(t *testing.T) {
 func TestLogRequiresTheCertificateOfAControl(t *testing.T) {
 	c1 := newMember(t, "c1", nil)
 	newMember(t, "c2", c1)
-	for name, config := range map[string]*tls.Config{"an admin": c1.admin(t), "no certificate": {InsecureSkipVerify: true, MinVersion: tls.VersionTLS13}} {
+	for name, config := range map[string]*tls.Config{
+		"an admin": c1.admin(t), "no certificate": {InsecureSkipVerify: true, MinVersion: tls.VersionTLS13},
+	} {
 		conn, err := tls.Dial("tcp", c1.raft.Addr().String(), config)
 		if err == nil {
 			_, err = conn.Read(make([]byte, 1)) // in TLS 1.3, the client sees the rejection only on its first read

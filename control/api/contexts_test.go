@@ -83,7 +83,9 @@ func TestRevokedContextIsRefusedByEveryControlAndItsStreamsEnd(t *testing.T) {
 	}
 	for _, m := range members {
 		conn := alice(m.site)
-		testenv.Eventually(t, m.name+" refuses the context", func() bool { return status.Code(listControls(t, conn)) == codes.Unauthenticated })
+		testenv.Eventually(t, m.name+" refuses the context", func() bool {
+			return status.Code(listControls(t, conn)) == codes.Unauthenticated
+		})
 		if err := listControls(t, bob(m.site)); err != nil {
 			t.Errorf("bob at %s: %v", m.name, err)
 		}
@@ -110,7 +112,8 @@ func TestListContextsAndRevokeAnUnknownOne(t *testing.T) {
 	}
 	testenv.Eventually(t, "control's own context is listed", func() bool { return len(list()) == 3 })
 	if got := list(); got[0].GetName() != "admin" || got[0].GetAuthor() != "control c1" || got[0].GetRole() != "admin" ||
-		got[1].GetName() != "alice" || got[1].GetAuthor() != "admin" || got[2].GetName() != "alice" || got[1].GetRole() == got[2].GetRole() {
+		got[1].GetName() != "alice" || got[1].GetAuthor() != "admin" || got[2].GetName() != "alice" ||
+		got[1].GetRole() == got[2].GetRole() {
 		t.Errorf("listed are %v", got)
 	}
 	if m := revoke(t, s, "alice"); len(m.GetRevoked()) != 2 {

@@ -14,7 +14,9 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-func watchEvents(t *testing.T, ctx context.Context, s *site, m *operatorv1.WatchEventsRequest) grpc.ServerStreamingClient[operatorv1.WatchEventsResponse] {
+func watchEvents(
+	t *testing.T, ctx context.Context, s *site, m *operatorv1.WatchEventsRequest,
+) grpc.ServerStreamingClient[operatorv1.WatchEventsResponse] {
 	t.Helper()
 	stream, err := operatorv1.NewOperatorClient(s.operator(t)).WatchEvents(ctx, m)
 	if err != nil {
@@ -29,7 +31,8 @@ func TestRecentEventsWithoutFollow(t *testing.T) {
 		s.control.Journal.Add(journal.NodeConnected, fmt.Sprintf("n%d", i), strings.Repeat("x", 1<<10))
 	}
 	parts, err := gather(t, watchEvents(t, deadline(t), s, &operatorv1.WatchEventsRequest{Limit: 2}), nil)
-	if err != nil || len(parts) != 1 || len(parts[0].GetEvents()) != 2 || parts[0].GetEvents()[1].GetSubject() != "n4" || parts[0].GetMissed() != 0 {
+	if err != nil || len(parts) != 1 || len(parts[0].GetEvents()) != 2 || parts[0].GetEvents()[1].GetSubject() != "n4" ||
+		parts[0].GetMissed() != 0 {
 		t.Errorf("got %v, %v", parts, err)
 	}
 	for range 1200 {
@@ -53,7 +56,8 @@ func TestEventsAreFollowed(t *testing.T) {
 	}
 	for i := range 3 {
 		s.control.Journal.Add(journal.BackendDown, fmt.Sprint(i), "")
-		if m, err := stream.Recv(); err != nil || len(m.GetEvents()) != 1 || m.GetEvents()[0].GetSubject() != fmt.Sprint(i) || m.GetEvents()[0].GetSequence() != uint64(i+2) {
+		if m, err := stream.Recv(); err != nil || len(m.GetEvents()) != 1 ||
+			m.GetEvents()[0].GetSubject() != fmt.Sprint(i) || m.GetEvents()[0].GetSequence() != uint64(i+2) {
 			t.Fatalf("got %v, %v", m, err)
 		}
 	}

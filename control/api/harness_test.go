@@ -58,7 +58,9 @@ func newSiteAt(t *testing.T, now func() time.Time) *site {
 	}
 	s := &site{dir: t.TempDir(), address: l.Addr().String(), done: make(chan struct{}), now: now}
 	logger := slog.New(slog.DiscardHandler)
-	if s.control, err = control.New(control.Options{DataDir: s.dir, Name: "c1", Endpoint: s.address, Version: "test", Logger: logger, Now: now}); err != nil {
+	if s.control, err = control.New(control.Options{
+		DataDir: s.dir, Name: "c1", Endpoint: s.address, Version: "test", Logger: logger, Now: now,
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.control.Start(t.Context()); err != nil {

@@ -17,7 +17,8 @@ import (
 
 func TestGossipKeyRotationOverTheWire(t *testing.T) {
 	s := newSite(t)
-	_, err := operatorv1.NewAccessClient(s.user(t, identity.RoleOperator)).RotateGossipKey(deadline(t), &operatorv1.RotateGossipKeyRequest{})
+	_, err := operatorv1.NewAccessClient(s.user(t, identity.RoleOperator)).RotateGossipKey(deadline(t),
+		&operatorv1.RotateGossipKeyRequest{})
 	checkCode(t, err, codes.PermissionDenied, "admin")
 	admin := operatorv1.NewAccessClient(s.operator(t))
 	begun, err := admin.RotateGossipKey(deadline(t), &operatorv1.RotateGossipKeyRequest{})
@@ -48,7 +49,8 @@ func TestGossipKeyRotationOverTheWire(t *testing.T) {
 			lines = append(lines, e.Actor+" "+e.Outcome)
 		}
 	}
-	if len(lines) != 4 || !strings.HasPrefix(lines[0], "a-operator ") || lines[1] != "admin done" || lines[2] != "c1 done" || lines[3] != "c1 done" {
+	if len(lines) != 4 || !strings.HasPrefix(lines[0], "a-operator ") || lines[1] != "admin done" ||
+		lines[2] != "c1 done" || lines[3] != "c1 done" {
 		t.Errorf("the audit trail has %q", lines)
 	}
 }

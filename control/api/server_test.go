@@ -123,7 +123,8 @@ func TestPermissionsOfEachRole(t *testing.T) {
 				case who.role == anonymous:
 					checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required")
 				case who.role.IsUser() && need.IsUser():
-					checkCode(t, err, codes.PermissionDenied, fmt.Sprintf("has the role %s, and %s needs the role %s", who.role, path.Base(m.name), need))
+					checkCode(t, err, codes.PermissionDenied,
+						fmt.Sprintf("has the role %s, and %s needs the role %s", who.role, path.Base(m.name), need))
 				default:
 					checkCode(t, err, codes.PermissionDenied, "does not permit calling "+m.name)
 				}
@@ -138,27 +139,33 @@ func TestCertificateOfAnotherClusterIsRefused(t *testing.T) {
 	t.Run("a foreign certificate", func(t *testing.T) {
 		config := s.admin(t)
 		config.Certificates = foreign.Certificates
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
-		checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required") // the client sends a certificate only if one of the server's CAs issued it
+		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t),
+			&operatorv1.GetStatusRequest{})
+		// the client sends a certificate only if one of the server's CAs issued it
+		checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required")
 	})
 	t.Run("a foreign certificate, insisted on", func(t *testing.T) {
 		config := s.admin(t)
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &foreign.Certificates[0], nil }
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
+		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t),
+			&operatorv1.GetStatusRequest{})
 		checkCode(t, err, codes.Unavailable, "")
 	})
 	t.Run("a client that believes another authority", func(t *testing.T) {
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(foreign))).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
+		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(foreign))).GetStatus(deadline(t),
+			&operatorv1.GetStatusRequest{})
 		checkCode(t, err, codes.Unavailable, "signed by unknown authority")
 	})
 	t.Run("plaintext", func(t *testing.T) {
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, insecure.NewCredentials())).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
+		_, err := operatorv1.NewOperatorClient(dial(t, s.address, insecure.NewCredentials())).GetStatus(deadline(t),
+			&operatorv1.GetStatusRequest{})
 		checkCode(t, err, codes.Unavailable, "")
 	})
 	t.Run("TLS 1.2", func(t *testing.T) {
 		config := s.admin(t)
 		config.MinVersion, config.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
-		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
+		_, err := operatorv1.NewOperatorClient(dial(t, s.address, credentials.NewTLS(config))).GetStatus(deadline(t),
+			&operatorv1.GetStatusRequest{})
 		checkCode(t, err, codes.Unavailable, "")
 	})
 }
@@ -182,11 +189,14 @@ func TestCallerWithoutAConnectionIsUnauthenticated(t *testing.T) {
 func TestHandlerPanicIsInternalError(t *testing.T) {
 	var log strings.Builder
 	g := interceptor{logger: slog.New(slog.NewTextHandler(&log, nil))}
-	_, err := g.unary(t.Context(), nil, &grpc.UnaryServerInfo{FullMethod: fleetv1.Enrollment_Enroll_FullMethodName}, func(context.Context, any) (any, error) { panic("oops") })
+	_, err := g.unary(t.Context(), nil, &grpc.UnaryServerInfo{FullMethod: fleetv1.Enrollment_Enroll_FullMethodName},
+		func(context.Context, any) (any, error) { panic("oops") })
 	checkCode(t, err, codes.Internal, "internal error in "+fleetv1.Enrollment_Enroll_FullMethodName)
-	err = g.stream(nil, stream{ctx: t.Context()}, &grpc.StreamServerInfo{FullMethod: fleetv1.Enrollment_Enroll_FullMethodName}, func(any, grpc.ServerStream) error { panic("oops") })
+	err = g.stream(nil, stream{ctx: t.Context()}, &grpc.StreamServerInfo{FullMethod: fleetv1.Enrollment_Enroll_FullMethodName},
+		func(any, grpc.ServerStream) error { panic("oops") })
 	checkCode(t, err, codes.Internal, "internal error")
-	if strings.Contains(err.Error(), "oops") || strings.Count(log.String(), "oops") != 2 || !strings.Contains(log.String(), "server_test.go") {
+	if strings.Contains(err.Error(), "oops") || strings.Count(log.String(), "oops") != 2 ||
+		!strings.Contains(log.String(), "server_test.go") {
 		t.Errorf("the caller receives %v, the log is %q", err, log.String())
 	}
 }

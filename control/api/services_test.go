@@ -76,7 +76,8 @@ func TestApplyEndsWithItsResult(t *testing.T) {
 		t.Errorf("the last event is %v", events[len(events)-1])
 	}
 	events, err = apply(t, c, document(part("", "server: ["))...)
-	if err != nil || events[0].GetProblem().GetLine() == 0 || events[len(events)-1].GetResult().GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED {
+	if err != nil || events[0].GetProblem().GetLine() == 0 ||
+		events[len(events)-1].GetResult().GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED {
 		t.Errorf("of a bad document: %v, %v", events, err)
 	}
 }
@@ -93,9 +94,13 @@ func TestApplyRefusesMalformedCalls(t *testing.T) {
 		code     codes.Code
 		text     string
 	}{
-		"no options":           {document(part("", sample))[1:], codes.InvalidArgument, "the first message of Apply must be its options"},
-		"a message of 2 KiB":   {[]*operatorv1.ApplyRequest{options(&operatorv1.ApplyOptions{Message: strings.Repeat("m", 2<<10)})}, codes.ResourceExhausted, "--message exceeds 1024 bytes"},
-		"options twice":        {append(document(part("", sample)), options(&operatorv1.ApplyOptions{})), codes.InvalidArgument, "contains no config data"},
+		"no options": {document(part("", sample))[1:], codes.InvalidArgument, "the first message of Apply must be its options"},
+		"a message of 2 KiB": {
+			[]*operatorv1.ApplyRequest{options(&operatorv1.ApplyOptions{Message: strings.Repeat("m", 2<<10)})},
+			codes.ResourceExhausted, "--message exceeds 1024 bytes",
+		},
+		"options twice": {append(document(part("", sample)), options(&operatorv1.ApplyOptions{})),
+			codes.InvalidArgument, "contains no config data"},
 		"an upload of 33 MiB":  {large, codes.ResourceExhausted, "limited to 32 MiB"},
 		"one message of 5 MiB": {document(part("", strings.Repeat("x", 5<<20))), codes.ResourceExhausted, "larger than max"},
 		"nothing at all":       {nil, codes.Unknown, "EOF"},
@@ -309,9 +314,12 @@ func TestRefusedEnrollmentReturnsTheReason(t *testing.T) {
 		_, err := fleetv1.NewEnrollmentClient(s.as(t)).Enroll(deadline(t), m)
 		return err
 	}
-	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: token, Name: "n1", CertificateRequest: request}), codes.AlreadyExists, "the name is taken")
-	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: "psj1.a.b.c", Name: "n2", CertificateRequest: request}), codes.InvalidArgument, "malformed")
-	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: token, Name: "n/2", CertificateRequest: request}), codes.InvalidArgument, "may contain")
+	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: token, Name: "n1", CertificateRequest: request}),
+		codes.AlreadyExists, "the name is taken")
+	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: "psj1.a.b.c", Name: "n2", CertificateRequest: request}),
+		codes.InvalidArgument, "malformed")
+	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: token, Name: "n/2", CertificateRequest: request}),
+		codes.InvalidArgument, "may contain")
 	flipped := strings.Replace(token, token[20:21], string('A'+(token[20]+1)%26), 1)
 	if err := enroll(&fleetv1.EnrollRequest{Token: flipped, Name: "n2", CertificateRequest: request}); err == nil {
 		t.Error("a changed token was accepted")

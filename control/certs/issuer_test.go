@@ -20,7 +20,8 @@ func TestSettingsOf(t *testing.T) {
 		Routes:         map[string]*resourcev1.Route{"/": {Hosts: []string{"shop.example.com"}}},
 		ControlSecrets: map[[sha256.Size]byte][]byte{sum: key},
 		ACME: &resourcev1.Acme{
-			Email: "ops@example.com", Directory: "https://ca.example/dir", Fallback: model.LetsEncrypt, Profile: "shortlived", Challenge: model.ChallengeDNS,
+			Email: "ops@example.com", Directory: "https://ca.example/dir", Fallback: model.LetsEncrypt,
+			Profile: "shortlived", Challenge: model.ChallengeDNS,
 			CaPem: []byte("primary"),
 			Eab:   &resourcev1.ExternalAccount{KeyId: "kid-1", HmacSha256: sum[:]},
 			Dns:   &resourcev1.DnsProvider{Rfc2136: &resourcev1.DnsUpdate{Server: "ns1:53"}},
@@ -29,10 +30,12 @@ func TestSettingsOf(t *testing.T) {
 	provider := &dnsrecords.Update{}
 	s := settingsOf(r, func(*resourcev1.DnsProvider) (dnsrecords.Provider, error) { return provider, nil })
 	want := []acme.CA{
-		{Directory: "https://ca.example/dir", Roots: "primary", Profile: "shortlived", KeyID: "kid-1", MACKey: strings.TrimRight(string(key), "=\n")},
+		{Directory: "https://ca.example/dir", Roots: "primary", Profile: "shortlived", KeyID: "kid-1",
+			MACKey: strings.TrimRight(string(key), "=\n")},
 		{Directory: model.LetsEncrypt, Roots: "primary", AddSystemRoots: true}, // without the binding and the profile
 	}
-	if !slices.Equal(s.CAs, want) || !slices.Equal(s.Names, []string{"shop.example.com"}) || s.DNS.Primary != "ns1:53" || s.DNS.Provider != provider {
+	if !slices.Equal(s.CAs, want) || !slices.Equal(s.Names, []string{"shop.example.com"}) ||
+		s.DNS.Primary != "ns1:53" || s.DNS.Provider != provider {
 		t.Errorf("got %+v", s)
 	}
 	r.ACME.FallbackCaPem, r.ACME.FallbackEab = []byte("own"), &resourcev1.ExternalAccount{KeyId: "kid-2", HmacSha256: sum[:]}

@@ -34,7 +34,9 @@ func TestLastWorkingBackendIsNotDrained(t *testing.T) {
 }
 
 func TestBackendsAreNamedInAnyCase(t *testing.T) {
-	for typed, want := range map[string]string{"API.internal:80": "api.internal:80", "[FD00::1]:80": "[fd00::1]:80", "unix:/run/App.sock": "unix:/run/App.sock"} {
+	for typed, want := range map[string]string{
+		"API.internal:80": "api.internal:80", "[FD00::1]:80": "[fd00::1]:80", "unix:/run/App.sock": "unix:/run/App.sock",
+	} {
 		if got := normalizeAddress(typed); got != want {
 			t.Errorf("%s: got %s, want %s", typed, got, want)
 		}

@@ -53,7 +53,9 @@ func TestOnlyTheLastEventsAreKept(t *testing.T) {
 			t.Errorf("the recent %d are %s, want %s", limit, sequences(events), want)
 		}
 	}
-	for after, want := range map[uint64]string{0: "3 4 5, 2 missed", 1: "3 4 5, 1 missed", 2: "3 4 5, 0 missed", 4: "5, 0 missed", 5: ", 0 missed", 99: ", 0 missed"} {
+	for after, want := range map[uint64]string{
+		0: "3 4 5, 2 missed", 1: "3 4 5, 1 missed", 2: "3 4 5, 0 missed", 4: "5, 0 missed", 5: ", 0 missed", 99: ", 0 missed",
+	} {
 		events, missed := j.After(after)
 		if got := fmt.Sprintf("%s, %d missed", sequences(events), missed); got != want {
 			t.Errorf("after %d: %s, want %s", after, got, want)

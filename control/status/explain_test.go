@@ -57,7 +57,8 @@ func FuzzExplainCommand(f *testing.F) {
 		}
 		head, ended := strings.CutSuffix(string(q.GetHead()), "\r\n\r\n")
 		lines := strings.Split(head, "\r\n")
-		if !ended || len(lines) < 2 || len(lines) > 3 || strings.ContainsAny(strings.Join(lines, ""), "\r\n") || len(head) > maxRequestHead {
+		if !ended || len(lines) < 2 || len(lines) > 3 || strings.ContainsAny(strings.Join(lines, ""), "\r\n") ||
+			len(head) > maxRequestHead {
 			t.Errorf("%q %q %q became %q", method, url, header, q.GetHead())
 		}
 	})

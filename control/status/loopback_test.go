@@ -28,7 +28,9 @@ func TestLoopbackGossipBetweenMachinesIsNoted(t *testing.T) {
 			m, nodes := &operatorv1.GetStatusResponse{}, []fleet.Node{}
 			for i, host := range strings.Fields(tt.hosts) {
 				name := string(rune('a' + i))
-				nodes = append(nodes, fleet.Node{Name: name, Connected: true, Host: host, Status: &fleetv1.Status{GossipAddress: tt.gossip + ":7946"}})
+				nodes = append(nodes, fleet.Node{
+					Name: name, Connected: true, Host: host, Status: &fleetv1.Status{GossipAddress: tt.gossip + ":7946"},
+				})
 				m.Nodes = append(m.Nodes, &operatorv1.NodeStatus{Name: name, Note: notInGossip})
 			}
 			noteLoopbackGossip(m, nodes, controls)

@@ -31,23 +31,32 @@ func TestNodeState(t *testing.T) {
 		active      *store.Snapshot
 		state, note string
 	}{
-		"left":                              {fleet.Node{Left: true}, active, "left", ""},
-		"left, and had refused":             {fleet.Node{Left: true, Rejected: true, Refusals: why}, active, "left", ""},
-		"gone":                              {fleet.Node{Applied: release(5), Since: time.Now()}, active, "disconnected", "its connection ended"},
-		"never there":                       {fleet.Node{}, active, "disconnected", "not connected since this control node started"},
-		"new, nothing applied":              {fleet.Node{Connected: true}, nil, "joining", "no configuration yet: pyservectl apply FILE"},
-		"new":                               {fleet.Node{Connected: true}, active, "joining", "receiving its first configuration"},
-		"new and refuses":                   {fleet.Node{Connected: true, Refused: 5, Rejected: true, Refusals: why}, active, "rejected", "server.port: in use"},
+		"left":                  {fleet.Node{Left: true}, active, "left", ""},
+		"left, and had refused": {fleet.Node{Left: true, Rejected: true, Refusals: why}, active, "left", ""},
+		"gone": {fleet.Node{Applied: release(5), Since: time.Now()},
+			active, "disconnected", "its connection ended"},
+		"never there":          {fleet.Node{}, active, "disconnected", "not connected since this control node started"},
+		"new, nothing applied": {fleet.Node{Connected: true}, nil, "joining", "no configuration yet: pyservectl apply FILE"},
+		"new":                  {fleet.Node{Connected: true}, active, "joining", "receiving its first configuration"},
+		"new and refuses": {fleet.Node{Connected: true, Refused: 5, Rejected: true, Refusals: why},
+			active, "rejected", "server.port: in use"},
 		"new and reports what stands there": {fleet.Node{Connected: true, Refusals: why}, active, "rejected", "server.port: in use"},
 		"serves":                            {fleet.Node{Connected: true, Applied: release(5)}, active, "ready", ""},
 		"serves, and reports an old reason": {fleet.Node{Connected: true, Applied: release(5), Refusals: why}, active, "ready", ""},
 		"on its way":                        {fleet.Node{Connected: true, Applied: release(4)}, active, "ready", "updating to revision 5"},
-		"serves what control lost":          {fleet.Node{Connected: true, Applied: release(9)}, active, "ready", "serves revision 9 of epoch 1 and keeps it: the control node has lost the revisions after 5; restore a newer backup, or apply a configuration"},
-		"refuses what is active":            {fleet.Node{Connected: true, Applied: release(4), Refused: 5, Rejected: true, Refusals: why}, active, "rejected", "server.port: in use"},
-		"refused a proposal":                {fleet.Node{Connected: true, Applied: release(5), Refused: 6, Refusals: why}, active, "ready", "refused revision 6, which no node serves: server.port: in use"},
-		"drains":                            {fleet.Node{Connected: true, Applied: release(5), Status: &fleetv1.Status{Draining: true}}, active, "draining", ""},
-		"drains before it served":           {fleet.Node{Connected: true, Status: &fleetv1.Status{Draining: true}}, active, "draining", ""},
-		"serves, and control knows nothing": {fleet.Node{Connected: true, Applied: release(5)}, nil, "ready", "serves revision 5 of epoch 1 and keeps it: the control node has lost its revisions; restore a backup, or apply a configuration"},
+		"serves what control lost": {fleet.Node{Connected: true, Applied: release(9)}, active, "ready",
+			"serves revision 9 of epoch 1 and keeps it: the control node has lost the revisions after 5; " +
+				"restore a newer backup, or apply a configuration"},
+		"refuses what is active": {fleet.Node{Connected: true, Applied: release(4),
+			Refused: 5, Rejected: true, Refusals: why}, active, "rejected", "server.port: in use"},
+		"refused a proposal": {fleet.Node{Connected: true, Applied: release(5), Refused: 6, Refusals: why},
+			active, "ready", "refused revision 6, which no node serves: server.port: in use"},
+		"drains": {fleet.Node{Connected: true, Applied: release(5),
+			Status: &fleetv1.Status{Draining: true}}, active, "draining", ""},
+		"drains before it served": {fleet.Node{Connected: true, Status: &fleetv1.Status{Draining: true}}, active, "draining", ""},
+		"serves, and control knows nothing": {fleet.Node{Connected: true, Applied: release(5)}, nil, "ready",
+			"serves revision 5 of epoch 1 and keeps it: the control node has lost its revisions; restore a backup, " +
+				"or apply a configuration"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if state, note := nodeState(tt.node, tt.active); state != tt.state || note != tt.note {
@@ -67,16 +76,19 @@ func TestNodeGossipAndNotes(t *testing.T) {
 		{fleet.Node{Connected: true}, "alive", "alive", "no configuration yet: pyservectl apply FILE"},
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}}, "", "suspect", "not yet seen by gossip"},
 		{fleet.Node{Connected: true}, "", "suspect", "no configuration yet: pyservectl apply FILE"},
-		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{GossipAddress: "172.17.0.2:7946"}}, "dead", "dead",
+		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{GossipAddress: "172.17.0.2:7946"}},
+			"dead", "dead",
 			"gossip at 172.17.0.2:7946 does not respond: open that port for TCP and UDP, and behind NAT set --advertise-gossip"},
 		{fleet.Node{Since: time.Now()}, "", "dead", "its connection ended"},
 		{fleet.Node{Since: time.Now()}, "dead", "dead", "its connection ended"},
 		{fleet.Node{Since: time.Now()}, "suspect", "suspect", "its connection ended"},
 		{fleet.Node{Left: true}, "", "left", ""},
 		// A node's notes are shown only while it is connected, since they may be stale afterwards.
-		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{Notes: []string{"a", "b"}}}, "alive", "alive", "a; b"},
+		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{Notes: []string{"a", "b"}}},
+			"alive", "alive", "a; b"},
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{Notes: []string{"a"}}}, "", "suspect", "a"},
-		{fleet.Node{Connected: true, Rejected: true, Refusals: []*fleetv1.Refusal{{Reason: "no"}}, Status: &fleetv1.Status{Notes: []string{"a"}}}, "alive", "alive", "no; a"},
+		{fleet.Node{Connected: true, Rejected: true, Refusals: []*fleetv1.Refusal{{Reason: "no"}},
+			Status: &fleetv1.Status{Notes: []string{"a"}}}, "alive", "alive", "no; a"},
 		{fleet.Node{Since: time.Now(), Status: &fleetv1.Status{Notes: []string{"a"}}}, "", "dead", "its connection ended"},
 	} {
 		if row := nodeStatus(tt.node, nil, tt.gossip); row.GetGossip() != tt.want || row.GetNote() != tt.note {
@@ -99,12 +111,18 @@ func TestBackendStateIsMajorityOrWorse(t *testing.T) {
 		reason   string
 		nodes    map[string]string
 	}{
-		"no reports":        {nil, "unknown", "", nil},
-		"all agree":         {[]fleet.Verdict{verdict("a", unhealthy, "refused", at), verdict("b", unhealthy, "timeout", at)}, "unhealthy", "refused", nil},
-		"most":              {[]fleet.Verdict{verdict("a", healthy, "", at), verdict("b", unhealthy, "refused", at), verdict("c", healthy, "", at)}, "healthy", "", map[string]string{"a": "healthy", "b": "unhealthy: refused", "c": "healthy"}},
-		"as many":           {[]fleet.Verdict{verdict("a", healthy, "", at), verdict("b", unhealthy, "refused", at)}, "unhealthy", "refused", map[string]string{"a": "healthy", "b": "unhealthy: refused"}},
-		"as many, no times": {[]fleet.Verdict{verdict("a", healthy, "", nil), verdict("b", unhealthy, "refused", nil)}, "unhealthy", "refused", map[string]string{"a": "healthy", "b": "unhealthy: refused"}},
-		"three states":      {[]fleet.Verdict{verdict("a", healthy, "", at), verdict("b", unknown, "", at), verdict("c", draining, "", at)}, "draining", "", map[string]string{"a": "healthy", "b": "unknown", "c": "draining"}},
+		"no reports": {nil, "unknown", "", nil},
+		"all agree": {[]fleet.Verdict{verdict("a", unhealthy, "refused", at), verdict("b", unhealthy, "timeout", at)},
+			"unhealthy", "refused", nil},
+		"most": {[]fleet.Verdict{verdict("a", healthy, "", at), verdict("b", unhealthy, "refused", at),
+			verdict("c", healthy, "", at)}, "healthy", "",
+			map[string]string{"a": "healthy", "b": "unhealthy: refused", "c": "healthy"}},
+		"as many": {[]fleet.Verdict{verdict("a", healthy, "", at), verdict("b", unhealthy, "refused", at)},
+			"unhealthy", "refused", map[string]string{"a": "healthy", "b": "unhealthy: refused"}},
+		"as many, no times": {[]fleet.Verdict{verdict("a", healthy, "", nil), verdict("b", unhealthy, "refused", nil)},
+			"unhealthy", "refused", map[string]string{"a": "healthy", "b": "unhealthy: refused"}},
+		"three states": {[]fleet.Verdict{verdict("a", healthy, "", at), verdict("b", unknown, "", at),
+			verdict("c", draining, "", at)}, "draining", "", map[string]string{"a": "healthy", "b": "unknown", "c": "draining"}},
 		"from a newer node": {[]fleet.Verdict{verdict("a", fleetv1.BackendState(99), "", at)}, "unknown", "", nil},
 		"unspecified":       {[]fleet.Verdict{verdict("a", 0, "", at)}, "unknown", "", nil},
 	} {

@@ -109,7 +109,9 @@ func (v *version) content() (packed []byte, back bundle.Delta, err error) {
 	}
 	back.Removed = keysFrom(m.GetRemoved())
 	for i, r := range m.GetUpserted() {
-		back.Upserted = append(back.Upserted, bundle.Resource{Key: bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()}, Body: m.GetBodies()[i]})
+		back.Upserted = append(back.Upserted, bundle.Resource{
+			Key: bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()}, Body: m.GetBodies()[i],
+		})
 	}
 	return m.GetDocument(), back, nil
 }

@@ -51,7 +51,9 @@ func archived(s *Store) (numbers []uint64) {
 
 func checkArchived(t *testing.T, s *Store, want ...uint64) {
 	t.Helper()
-	testenv.Eventually(t, fmt.Sprint("revisions ", want, " are archived"), func() bool { return fmt.Sprint(archived(s)) == fmt.Sprint(want) })
+	testenv.Eventually(t, fmt.Sprint("revisions ", want, " are archived"), func() bool {
+		return fmt.Sprint(archived(s)) == fmt.Sprint(want)
+	})
 }
 
 func TestOldRevisionsAreArchived(t *testing.T) {

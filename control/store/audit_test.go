@@ -77,7 +77,8 @@ func TestAuditEntryOfARestoreIsStoredWithIt(t *testing.T) {
 		if err := audit.Verify(anchor, entries); err != nil || len(entries) != 2 || s.Active().Release.GetEpoch() < 2 {
 			t.Fatalf("%d entries in epoch %d, %v", len(entries), s.Active().Release.GetEpoch(), err)
 		}
-		if e := entries[1]; e.Actor != "bob" || e.What != "the backup with revision 1" || e.Outcome != audit.Done || !e.Time.Equal(someTime) {
+		if e := entries[1]; e.Actor != "bob" || e.What != "the backup with revision 1" ||
+			e.Outcome != audit.Done || !e.Time.Equal(someTime) {
 			t.Errorf("the entry is %+v", e)
 		}
 	}

@@ -256,7 +256,9 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 //
 // It returns [ErrNotLeader] on a follower, and [ErrTooOld] if another control node could not read the backup.
 // After any other error, [Store.Active] shows whether the restore took effect.
-func (s *Store) Restore(ctx context.Context, r *Restoration, served uint64, sign func(epoch uint64, active *Snapshot) *fleetv1.Release) error {
+func (s *Store) Restore(
+	ctx context.Context, r *Restoration, served uint64, sign func(epoch uint64, active *Snapshot) *fleetv1.Release,
+) error {
 	if err := s.Replica.Sync(ctx); err != nil {
 		return err
 	}

@@ -75,7 +75,8 @@ func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 			n1, ok1 := s.Node("n1")
 			n2, ok2 := s.Node("n2")
 			_, token := s.Token("t1")
-			if s.Active().Number != 1 || string(s.Active().Document) != "one" || ok1 || !ok2 || n2.KeyHash != [32]byte{2} || !token || len(s.Replica.Servers()) != 3 {
+			if s.Active().Number != 1 || string(s.Active().Document) != "one" || ok1 || !ok2 ||
+				n2.KeyHash != [32]byte{2} || !token || len(s.Replica.Servers()) != 3 {
 				t.Errorf("%s is at %+v with %v %v %v and %v", name, s.Active(), n1, n2, token, s.Replica.Servers())
 			}
 		}
@@ -146,7 +147,8 @@ func TestCorruptOrTruncatedBackupIsRejected(t *testing.T) {
 func TestForeignAndNewerBackupsAreRefused(t *testing.T) {
 	s := openIn(t, t.TempDir())
 	good := backup(t, s)
-	if _, err := s.ReadBackup("another", bytes.NewReader(good), int64(len(good)), nil); !errors.Is(err, ErrForeignBackup) || !strings.Contains(err.Error(), "identity directory") {
+	if _, err := s.ReadBackup("another", bytes.NewReader(good), int64(len(good)), nil); !errors.Is(err, ErrForeignBackup) ||
+		!strings.Contains(err.Error(), "identity directory") {
 		t.Errorf("of another cluster: %v", err)
 	}
 	var newer bytes.Buffer

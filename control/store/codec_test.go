@@ -52,7 +52,8 @@ func sampleState(t testing.TB) *state {
 	}
 	mustApply(t, s, &storev1.Command{Action: &storev1.Command_PutToken{PutToken: &storev1.PutToken{
 		Token: (&Token{
-			ID: "t1", Kind: "join", Hash: [32]byte{2}, Created: someTime, Expires: someTime.Add(time.Hour), MaxUses: 2, Pattern: "n*", Author: "admin",
+			ID: "t1", Kind: "join", Hash: [32]byte{2}, Created: someTime, Expires: someTime.Add(time.Hour),
+			MaxUses: 2, Pattern: "n*", Author: "admin",
 		}).toProto(),
 	}}})
 	mustApply(t, s, setAuthorities(nil, "new", "old"))
@@ -99,7 +100,10 @@ func ringOf(stage keyring.Stage, names ...string) keyring.Ring {
 }
 
 func someAudit() *storev1.AuditEntry {
-	return auditToProto(&audit.Entry{Time: someTime, Actor: "admin", Role: "admin", Address: "127.0.0.1:1", Method: "Apply", What: "revision 1", Outcome: audit.Done})
+	return auditToProto(&audit.Entry{
+		Time: someTime, Actor: "admin", Role: "admin", Address: "127.0.0.1:1", Method: "Apply",
+		What: "revision 1", Outcome: audit.Done,
+	})
 }
 
 func useToken(id, kind, name string, at time.Time) *storev1.Command {

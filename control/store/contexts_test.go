@@ -29,10 +29,12 @@ func TestContextsAndRevocationsAreRestored(t *testing.T) {
 		t.Fatal(err)
 	}
 	key := "\x02" + strings.Repeat("\x00", 31)
-	if got := again.contexts[key]; len(again.contexts) != 2 || got != s.contexts[key] || got.Name != "bob" || got.Role != "viewer" || got.Author != "admin" || !got.Expires.Equal(someTime.Add(time.Hour)) {
+	if got := again.contexts[key]; len(again.contexts) != 2 || got != s.contexts[key] || got.Name != "bob" ||
+		got.Role != "viewer" || got.Author != "admin" || !got.Expires.Equal(someTime.Add(time.Hour)) {
 		t.Errorf("the contexts are %+v", again.contexts)
 	}
-	if got := again.revocations["alice"]; len(again.revocations) != 1 || got != s.revocations["alice"] || !got.Until.Equal(someTime) || !got.Ends.Equal(someTime.Add(time.Hour)) {
+	if got := again.revocations["alice"]; len(again.revocations) != 1 || got != s.revocations["alice"] ||
+		!got.Until.Equal(someTime) || !got.Ends.Equal(someTime.Add(time.Hour)) {
 		t.Errorf("the revocations are %+v", again.revocations)
 	}
 }
@@ -67,7 +69,9 @@ func TestRestoreDoesNotReinstateRevokedContexts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	issued := Context{KeyHash: [32]byte{1}, Name: "alice", Role: "admin", Issued: someTime, Expires: someTime.Add(time.Hour), Author: "admin"}
+	issued := Context{
+		KeyHash: [32]byte{1}, Name: "alice", Role: "admin", Issued: someTime, Expires: someTime.Add(time.Hour), Author: "admin",
+	}
 	if err := s.PutContext(t.Context(), issued); err != nil {
 		t.Fatal(err)
 	}

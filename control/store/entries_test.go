@@ -91,10 +91,12 @@ func TestEntriesSurviveARestart(t *testing.T) {
 		if got := textOf(s.Entries("certificate/")); got != "certificate/a=new certificate/a/b=of certificate/a/b" {
 			t.Errorf("%s: the certificates are %s", how, got)
 		}
-		if set := s.EntrySet(); set.Changes != 7 || set.Removals("certificate") != (Removals{7, 1}) || set.Removals("acme") != (Removals{}) || set.Epoch != 1 || set.All[1].Changed != 6 {
+		if set := s.EntrySet(); set.Changes != 7 || set.Removals("certificate") != (Removals{7, 1}) ||
+			set.Removals("acme") != (Removals{}) || set.Epoch != 1 || set.All[1].Changed != 6 {
 			t.Errorf("%s: got %+v", how, set)
 		}
-		if all, none := s.Entries(""), s.Entries("dns/"); len(all) != 4 || len(none) != 0 || s.Entry("certificate/b") != nil || string(s.Entry("acme/account")) != "of acme/account" {
+		if all, none := s.Entries(""), s.Entries("dns/"); len(all) != 4 || len(none) != 0 ||
+			s.Entry("certificate/b") != nil || string(s.Entry("acme/account")) != "of acme/account" {
 			t.Errorf("%s: got %s and %s", how, textOf(all), textOf(none))
 		}
 		if err := s.Replica.engine.raft.Snapshot().Error(); err != nil {
@@ -155,7 +157,8 @@ func TestRestoreKeepsNewerEntriesAndStartsNoOldOrder(t *testing.T) {
 	for name, s := range map[string]*Store{"the same cluster": old, "a new cluster": openIn(t, t.TempDir())} {
 		want := "acme/account=old certificate/a=old certificate/b=old secret/a=old"
 		if s == old {
-			want = "acme/account=old acme/order/a=old acme/order/b=open certificate/a=renewed certificate/b=old challenge/a=old secret/a=old"
+			want = "acme/account=old acme/order/a=old acme/order/b=open " +
+				"certificate/a=renewed certificate/b=old challenge/a=old secret/a=old"
 		}
 		r, err := readBackup(s, data)
 		if err != nil {
@@ -183,7 +186,9 @@ func TestFollowerStoresEntriesThroughTheLeader(t *testing.T) {
 			t.Errorf("while the others have not reported their version: %v", err)
 		}
 		c.reportVersions("c1", "c2", "c3")
-		testenv.Eventually(t, "the follower knows the cluster version", func() bool { return follower.Replica.ClusterVersion() == CommandVersion })
+		testenv.Eventually(t, "the follower knows the cluster version", func() bool {
+			return follower.Replica.ClusterVersion() == CommandVersion
+		})
 		if err := follower.PutEntry(t.Context(), "a", []byte("one"), nil); err != nil {
 			t.Fatal(err)
 		}

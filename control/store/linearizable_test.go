@@ -143,7 +143,8 @@ func (c *clients) attempt(ctx context.Context, s *Store, in call, request Reques
 		panic(err)
 	}
 	r, err := s.Commit(ctx, Proposal{
-		Release: releaseOf(1, in.parent+1, b), Parent: in.parent, Bundle: b, Document: []byte(in.document), Author: "admin", Request: request,
+		Release: releaseOf(1, in.parent+1, b), Parent: in.parent, Bundle: b, Document: []byte(in.document),
+		Author: "admin", Request: request,
 	})
 	switch {
 	case err == nil:

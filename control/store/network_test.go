@@ -56,7 +56,10 @@ func (f *fabric) slowDown(address string, rate int) {
 }
 
 func newFabric() *fabric {
-	return &fabric{listeners: map[string]*fabricListener{}, cut: map[string]bool{}, links: map[net.Conn][2]string{}, slow: map[string]*slowLink{}}
+	return &fabric{
+		listeners: map[string]*fabricListener{}, cut: map[string]bool{}, links: map[net.Conn][2]string{},
+		slow: map[string]*slowLink{},
+	}
 }
 
 type fabricAddr string

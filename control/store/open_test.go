@@ -173,7 +173,9 @@ func TestSecretsAreOwnerOnly(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "store")
 	s := openIn(t, dir)
 	mustCommit(t, s, map[string]string{"a": "one"}, "")
-	for path, want := range map[string]os.FileMode{dir: 0o700, filepath.Join(dir, logFile): 0o600, filepath.Join(dir, snapshotsDir): 0o700} {
+	for path, want := range map[string]os.FileMode{
+		dir: 0o700, filepath.Join(dir, logFile): 0o600, filepath.Join(dir, snapshotsDir): 0o700,
+	} {
 		if info, err := os.Stat(path); err != nil || info.Mode().Perm() != want {
 			t.Errorf("%s: %v, %v", path, info.Mode(), err)
 		}

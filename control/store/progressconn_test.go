@@ -96,7 +96,10 @@ func TestLargeRevisionOverSlowLinks(t *testing.T) {
 			t.Error("the leader has lost its leadership")
 		}
 		for _, name := range []string{"c2", "c3"} {
-			testenv.Eventually(t, name+" has both revisions", func() bool { active := c.get(name).Active(); return active != nil && active.Number == 2 })
+			testenv.Eventually(t, name+" has both revisions", func() bool {
+				active := c.get(name).Active()
+				return active != nil && active.Number == 2
+			})
 		}
 	})
 }

@@ -241,7 +241,8 @@ func TestAddressInUseFailsOnlyTheJoin(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
-		if err := c.get("c1").Membership.Admit(t.Context(), c.server("c2", "c2/1")); err == nil || !strings.Contains(err.Error(), "in use") {
+		if err := c.get("c1").Membership.Admit(t.Context(), c.server("c2", "c2/1")); err == nil ||
+			!strings.Contains(err.Error(), "in use") {
 			t.Errorf("got %v", err)
 		}
 		mustCommit(t, c.get("c1"), map[string]string{"a": "one"}, "one")
@@ -289,7 +290,10 @@ func TestOnlyTheLastResultsAreKept(t *testing.T) {
 func TestServersAndResultsSurviveASnapshot(t *testing.T) {
 	s := newState()
 	for _, name := range []string{"c1", "c2"} {
-		server := Server{ID: name + "/1", Name: name, RaftAddress: "a:1", Endpoint: "a:2", GossipAddress: "a:3", Version: "v", Joined: someTime}
+		server := Server{
+			ID: name + "/1", Name: name, RaftAddress: "a:1", Endpoint: "a:2", GossipAddress: "a:3",
+			Version: "v", Joined: someTime,
+		}
 		if err := s.putServer(server.toProto()); err != nil {
 			t.Fatal(err)
 		}
@@ -383,7 +387,9 @@ func (d *slowDisk) Close() error                     { return nil }
 // writeSlowly writes repeatedly to a disk with the given latency and returns the resulting reports.
 func writeSlowly(t *testing.T, takes time.Duration) (reported []error) {
 	testenv.Bubble(t, func(t *testing.T) {
-		s := newStorage(&slowDisk{takes: takes}, Options{OnDiskHang: func(err error) { reported = append(reported, err) }, DiskHangTimeout: 10 * time.Second})
+		s := newStorage(&slowDisk{takes: takes}, Options{
+			OnDiskHang: func(err error) { reported = append(reported, err) }, DiskHangTimeout: 10 * time.Second,
+		})
 		for range 10 {
 			if err := s.SetUint64([]byte("LastVoteTerm"), 1); err != nil {
 				t.Error(err)

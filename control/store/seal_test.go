@@ -101,7 +101,9 @@ func TestWrongKeyIsReported(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "a key other than") {
 		t.Errorf("got %v", err)
 	}
-	command, err := testSeal.encodeCommand(&storev1.Command{Action: &storev1.Command_RemoveNode{RemoveNode: &storev1.RemoveNode{Name: "n1"}}})
+	command, err := testSeal.encodeCommand(&storev1.Command{
+		Action: &storev1.Command_RemoveNode{RemoveNode: &storev1.RemoveNode{Name: "n1"}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,11 +191,13 @@ func TestStoreIsNotOpenedWithAnotherKey(t *testing.T) {
 		}
 		return bytes.Repeat([]byte{9}, SealKeyBytes), nil
 	}
-	if _, err := Open(t.Context(), Options{Dir: dir, Name: "c1", Key: wrong}); err == nil || !strings.Contains(err.Error(), "a key other than") {
+	if _, err := Open(t.Context(), Options{Dir: dir, Name: "c1", Key: wrong}); err == nil ||
+		!strings.Contains(err.Error(), "a key other than") {
 		t.Fatalf("got %v", err)
 	}
 	lost := errors.New("the key is lost")
-	if _, err := Open(t.Context(), Options{Dir: dir, Name: "c1", Key: func(bool) ([]byte, error) { return nil, lost }}); !errors.Is(err, lost) {
+	if _, err := Open(t.Context(), Options{Dir: dir, Name: "c1",
+		Key: func(bool) ([]byte, error) { return nil, lost }}); !errors.Is(err, lost) {
 		t.Fatalf("got %v", err)
 	}
 	openIn(t, dir) // the failed attempt changed nothing and holds no lock

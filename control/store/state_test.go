@@ -85,7 +85,8 @@ func checkBodies(t interface{ Fatal(...any) }, s *state) {
 		}
 	}
 	if !maps.Equal(got, want) || pastBytes != s.pastBytes {
-		t.Fatal(fmt.Sprintf("%d bodies are held, want %d, or with other counts; %d bytes, want %d", len(got), len(want), s.pastBytes, pastBytes))
+		t.Fatal(fmt.Sprintf("%d bodies are held, want %d, or with other counts; %d bytes, want %d",
+			len(got), len(want), s.pastBytes, pastBytes))
 	}
 }
 

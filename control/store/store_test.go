@@ -113,11 +113,13 @@ func TestCommittedRevisionBecomesActive(t *testing.T) {
 	if !reflect.DeepEqual(active.Revision, s.Revisions()[0]) || active.Digest != second.Digest || string(active.Document) != "second" {
 		t.Errorf("active is %+v", active)
 	}
-	if second.Number != 2 || second.Parent != 1 || !second.Active || !second.Created.Equal(someTime) || second.Author != "admin" || second.Message != "because" {
+	if second.Number != 2 || second.Parent != 1 || !second.Active || !second.Created.Equal(someTime) ||
+		second.Author != "admin" || second.Message != "because" {
 		t.Errorf("committed %+v", second)
 	}
 	old, err := s.Get(1)
-	if err != nil || old.Bundle.Digest() != first.Digest || string(old.Document) != "first" || old.Active || old.Release.GetRevision() != 1 {
+	if err != nil || old.Bundle.Digest() != first.Digest || string(old.Document) != "first" ||
+		old.Active || old.Release.GetRevision() != 1 {
 		t.Errorf("got %+v, %v", old, err)
 	}
 	if got, err := s.Get(2); err != nil || got.Bundle != active.Bundle || !got.Active {

@@ -15,7 +15,8 @@ func TestTokensAndTheirUsesAreRestored(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := again.tokens["t1"]; got != s.tokens["t1"] || got.Uses != 1 || got.Pattern != "n*" || got.Author != "admin" || got.Expires.IsZero() {
+	if got := again.tokens["t1"]; got != s.tokens["t1"] || got.Uses != 1 || got.Pattern != "n*" ||
+		got.Author != "admin" || got.Expires.IsZero() {
 		t.Errorf("the token is %+v", got)
 	}
 	if got := again.nodes["n3"]; got != s.nodes["n3"] || got.Token != "t1" || !got.Enrolled.Equal(someTime) {
@@ -54,7 +55,9 @@ func TestTokenUseDependsOnlyOnTheCommand(t *testing.T) {
 	if err := s.apply(useToken("t1", "join", "n5", someTime)); !errors.Is(err, ErrTokenExhausted) {
 		t.Errorf("got %v", err)
 	}
-	if err := s.apply(&storev1.Command{Action: &storev1.Command_RemoveToken{RemoveToken: &storev1.RemoveToken{Id: "t2"}}}); !errors.Is(err, ErrTokenNotFound) {
+	if err := s.apply(&storev1.Command{
+		Action: &storev1.Command_RemoveToken{RemoveToken: &storev1.RemoveToken{Id: "t2"}},
+	}); !errors.Is(err, ErrTokenNotFound) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -71,7 +74,9 @@ func TestInvalidTokenIsRefused(t *testing.T) {
 		m := (&Token{ID: "t9", Kind: "join", Created: someTime}).toProto()
 		change(m)
 		s := newState()
-		if err := s.apply(&storev1.Command{Action: &storev1.Command_PutToken{PutToken: &storev1.PutToken{Token: m}}}); err == nil || len(s.tokens) > 0 {
+		if err := s.apply(&storev1.Command{
+			Action: &storev1.Command_PutToken{PutToken: &storev1.PutToken{Token: m}},
+		}); err == nil || len(s.tokens) > 0 {
 			t.Errorf("%s was taken", name)
 		}
 	}

@@ -285,7 +285,8 @@ func TestUploadsWaitForTheLastUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := leader.Membership.CheckJoin("c4", 0); !errors.Is(err, ErrTooOld) || leader.Replica.ClusterVersion() != uploadVersion {
-			t.Errorf("after the first upload, an old control that joins gets %v; the cluster version is %d", err, leader.Replica.ClusterVersion())
+			t.Errorf("after the first upload, an old control that joins gets %v; the cluster version is %d",
+				err, leader.Replica.ClusterVersion())
 		}
 	})
 }
@@ -309,7 +310,8 @@ func TestBackupOmitsAnUnfinishedUpload(t *testing.T) {
 			t.Fatal(err)
 		}
 		if leader.uploadedBytes() != 0 || leader.Replica.ClusterVersion() < uploadVersion {
-			t.Errorf("after the restore, %d bytes are left of the upload, and the cluster version is %d", leader.uploadedBytes(), leader.Replica.ClusterVersion())
+			t.Errorf("after the restore, %d bytes are left of the upload, and the cluster version is %d",
+				leader.uploadedBytes(), leader.Replica.ClusterVersion())
 		}
 		c.commit(map[string]string{"a": largeBody("two")}, "two")
 	})
@@ -395,7 +397,8 @@ func TestOtherWritesPassALargeRevision(t *testing.T) {
 		}
 		slices.Sort(waits)
 		longest := waits[len(waits)-1]
-		t.Logf("the revision took %s; %d other writes waited for %s (median) to %s", time.Since(start), len(waits), waits[len(waits)/2], longest)
+		t.Logf("the revision took %s; %d other writes waited for %s (median) to %s", time.Since(start),
+			len(waits), waits[len(waits)/2], longest)
 		if longest > time.Second {
 			t.Errorf("a write waited for %s", longest)
 		}

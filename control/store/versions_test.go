@@ -22,7 +22,8 @@ func TestEveryActionHasAVersion(t *testing.T) {
 	fields := (&storev1.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("action").Fields()
 	for i := range fields.Len() {
 		if needed := v.actions[fields.Get(i).Name()]; needed == 0 || needed > v.highest {
-			t.Errorf("the action %s has the version %d: a new one needs CommandVersion + 1, and then CommandVersion is raised", fields.Get(i).Name(), needed)
+			t.Errorf("the action %s has the version %d: a new one needs CommandVersion + 1, and then CommandVersion is raised",
+				fields.Get(i).Name(), needed)
 		}
 	}
 	if len(v.actions) != fields.Len() {

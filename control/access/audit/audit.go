@@ -136,7 +136,9 @@ func Verify(anchor Anchor, entries []Entry) error {
 	for _, e := range entries {
 		switch {
 		case e.Sequence != before.Sequence+1:
-			return &BrokenError{before.Sequence + 1, fmt.Sprintf("the entry is missing (entry %d follows entry %d)", e.Sequence, before.Sequence)}
+			return &BrokenError{
+				before.Sequence + 1, fmt.Sprintf("the entry is missing (entry %d follows entry %d)", e.Sequence, before.Sequence),
+			}
 		case e.Previous != before.Hash:
 			return &BrokenError{e.Sequence, "previous hash does not match the preceding entry"}
 		case e.Hash != e.sum():

@@ -228,7 +228,8 @@ func readContext(path string) (data []byte, warnings []string, err error) {
 		return nil, nil, fmt.Errorf("%s is not a regular file or a pipe", path)
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 && !pipe {
-		warnings = append(warnings, fmt.Sprintf("%s contains a private key and is readable by other users (mode %#o): run chmod 600 on it", path, mode))
+		warnings = append(warnings,
+			fmt.Sprintf("%s contains a private key and is readable by other users (mode %#o): run chmod 600 on it", path, mode))
 	}
 	data, err = io.ReadAll(io.LimitReader(f, maxContext+1))
 	return data, warnings, err

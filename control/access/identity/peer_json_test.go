@@ -13,7 +13,8 @@ func TestPeersAreReadByAllVersions(t *testing.T) {
 		Expires: time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC), Issued: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 	}
 	zeros := strings.Repeat(",0", 31)
-	released := `{"Role":4,"Name":"alice","KeyHash":[1` + zeros + `],"Until":"2027-01-02T03:04:05Z","Issued":"2026-01-02T03:04:05Z","Authority":[2` + zeros + `]}`
+	released := `{"Role":4,"Name":"alice","KeyHash":[1` + zeros + `],"Until":"2027-01-02T03:04:05Z",` +
+		`"Issued":"2026-01-02T03:04:05Z","Authority":[2` + zeros + `]}`
 	if data, err := json.Marshal(peer); err != nil || string(data) != released {
 		t.Errorf("%s, %v", data, err)
 	}

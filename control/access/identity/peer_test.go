@@ -70,7 +70,8 @@ func TestIdentityOfAnotherClusterIsNotReplaced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := Import(Options{Dir: dir, Logger: a.logger, Now: a.now}, files); err == nil || !strings.Contains(err.Error(), "another cluster") {
+	if err := Import(Options{Dir: dir, Logger: a.logger, Now: a.now}, files); err == nil ||
+		!strings.Contains(err.Error(), "another cluster") {
 		t.Errorf("got %v", err)
 	}
 	if open(t, dir).ClusterID() != own.ClusterID() {

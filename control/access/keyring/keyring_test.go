@@ -161,8 +161,11 @@ func TestConnectedMembersAlwaysShareAKey(t *testing.T) {
 			"": func(t *rapid.T) {
 				for i := range has {
 					for j := range has {
-						if members[i].Connected && members[j].Connected && !slices.ContainsFunc(has[j].Keys, func(k []byte) bool { return bytes.Equal(k, has[i].Keys[0]) }) {
-							t.Fatalf("%s does not understand %s: %q and %q, at %q %s", members[j].Name, members[i].Name, has[j].order(), has[i].order(), ring.order(), ring.Stage)
+						if members[i].Connected && members[j].Connected && !slices.ContainsFunc(has[j].Keys, func(k []byte) bool {
+							return bytes.Equal(k, has[i].Keys[0])
+						}) {
+							t.Fatalf("%s does not understand %s: %q and %q, at %q %s", members[j].Name,
+								members[i].Name, has[j].order(), has[i].order(), ring.order(), ring.Stage)
 						}
 					}
 				}
@@ -234,8 +237,11 @@ func TestMembersShareAKeyWithALaggingControl(t *testing.T) {
 			"": func(t *rapid.T) {
 				for i := range all {
 					for j := range all {
-						if members[i].Connected && members[j].Connected && !slices.ContainsFunc(has[j].Keys, func(k []byte) bool { return bytes.Equal(k, has[i].Keys[0]) }) {
-							t.Fatalf("%s does not understand %s: %q and %q, at %q %s", members[j].Name, members[i].Name, has[j].order(), has[i].order(), ring.order(), ring.Stage)
+						if members[i].Connected && members[j].Connected && !slices.ContainsFunc(has[j].Keys, func(k []byte) bool {
+							return bytes.Equal(k, has[i].Keys[0])
+						}) {
+							t.Fatalf("%s does not understand %s: %q and %q, at %q %s", members[j].Name,
+								members[i].Name, has[j].order(), has[i].order(), ring.order(), ring.Stage)
 						}
 					}
 				}

@@ -54,7 +54,8 @@ func TestRetryAfter(t *testing.T) {
 	now := time.Date(2027, 1, 2, 3, 4, 5, 0, time.UTC)
 	for text, want := range map[string]time.Duration{
 		"": 0, "soon": 0, "-5": 0, "120": 2 * time.Minute, "99999999999": maxRetryAfter, "999999999999999999999999": 0,
-		now.Add(time.Hour).Format(http.TimeFormat): time.Hour, now.Add(-time.Hour).Format(http.TimeFormat): 0, now.AddDate(9, 0, 0).Format(http.TimeFormat): maxRetryAfter,
+		now.Add(time.Hour).Format(http.TimeFormat): time.Hour, now.Add(-time.Hour).Format(http.TimeFormat): 0,
+		now.AddDate(9, 0, 0).Format(http.TimeFormat): maxRetryAfter,
 	} {
 		if got := parseRetryAfter(text, now); got != want {
 			t.Errorf("%q: %v, want %v", text, got, want)
@@ -75,7 +76,8 @@ func TestRenewalDates(t *testing.T) {
 			}
 			days[plan.at.Sub(start)] = true
 			for name, window := range map[string][2]time.Duration{
-				"before the certificate": {-time.Hour, -time.Minute}, "after its end": {lifetime * 2, lifetime * 3}, "reversed": {lifetime, 0},
+				"before the certificate": {-time.Hour, -time.Minute}, "after its end": {lifetime * 2, lifetime * 3},
+				"reversed": {lifetime, 0},
 			} {
 				at := timeInWindow(leaf, start.Add(window[0]), start.Add(window[1])).Sub(start)
 				if at < min(2*time.Hour, lifetime/3) || at > lifetime*5/6 {

@@ -30,14 +30,22 @@ func TestExplain(t *testing.T) {
 		{refused(HTTP01, "connection", "203.0.113.9: Fetching "+path+": Timeout during connect (likely firewall problem)"),
 			"the CA got no response from 203.0.113.9, which is not a node of this cluster; point the name's DNS record to the nodes"},
 		{refused(HTTP01, "connection", "198.51.100.1: Fetching "+path+": Connection refused"),
-			"the CA got no response from 198.51.100.1, which is a node; check that port 80 of that address reaches the node and nothing else"},
-		{refused(HTTP01, "connection", "198.51.100.1: Fetching "+path+": Connection refused", "n2"), "these nodes had not received the challenge: n2"},
-		{refused(TLSALPN01, "unauthorized", `2001:db8::1: Cannot negotiate ALPN protocol "acme-tls/1" for tls-alpn-01 challenge`), "from 2001:db8::1, which is a node; check that port 443"},
-		{refused(HTTP01, "dns", "DNS problem: NXDOMAIN looking up A for shop.example.com"), "create a DNS record that points to the nodes (DNS problem: NXDOMAIN"},
-		{refused(DNS01, "unauthorized", "No TXT record found at _acme-challenge.shop.example.com"), "did not find the challenge's TXT record"},
+			"the CA got no response from 198.51.100.1, which is a node; " +
+				"check that port 80 of that address reaches the node and nothing else"},
+		{refused(HTTP01, "connection", "198.51.100.1: Fetching "+path+": Connection refused", "n2"),
+			"these nodes had not received the challenge: n2"},
+		{refused(TLSALPN01, "unauthorized", `2001:db8::1: Cannot negotiate ALPN protocol "acme-tls/1" for tls-alpn-01 challenge`),
+			"from 2001:db8::1, which is a node; check that port 443"},
+		{refused(HTTP01, "dns", "DNS problem: NXDOMAIN looking up A for shop.example.com"),
+			"create a DNS record that points to the nodes (DNS problem: NXDOMAIN"},
+		{refused(DNS01, "unauthorized", "No TXT record found at _acme-challenge.shop.example.com"),
+			"did not find the challenge's TXT record"},
 		{refused(HTTP01, "caa", "CAA record for example.com prevents issuance"), "a CAA record forbids"},
-		{rfc8555.Problem{Type: rfc8555.ProblemTypeRateLimited, Status: 429, Detail: "too many certificates (5) already issued for this exact set of identifiers"}, "rate limited by the CA: too many certificates"},
-		{rfc8555.Problem{Type: rfc8555.ProblemTypeRejectedIdentifier, Status: 400, Detail: "policy forbids"}, "does not issue certificates for this name: policy forbids"},
+		{rfc8555.Problem{Type: rfc8555.ProblemTypeRateLimited, Status: 429,
+			Detail: "too many certificates (5) already issued for this exact set of identifiers"},
+			"rate limited by the CA: too many certificates"},
+		{rfc8555.Problem{Type: rfc8555.ProblemTypeRejectedIdentifier, Status: 400, Detail: "policy forbids"},
+			"does not issue certificates for this name: policy forbids"},
 		{rfc8555.Problem{Type: "urn:example", Status: 400, Title: "A\u202Eb\x1b[31m\n"}, `the CA refused the order: A\u202eb\x1b[31m`},
 		{rfc8555.Problem{Status: 400, Detail: strings.Repeat("x", 10_000)}, "…"},
 	} {
@@ -48,7 +56,8 @@ func TestExplain(t *testing.T) {
 			t.Errorf("%v counts as an outage", c.err)
 		}
 	}
-	if got := explain(refused(HTTP01, "unauthorized", "203.0.113.9: Invalid response from "+path+": 404"), "ssl.acme", nil); !strings.Contains(got, "check that the name's DNS record points to the nodes") {
+	if got := explain(refused(HTTP01, "unauthorized", "203.0.113.9: Invalid response from "+path+": 404"),
+		"ssl.acme", nil); !strings.Contains(got, "check that the name's DNS record points to the nodes") {
 		t.Errorf("without known addresses: %s", got)
 	}
 }
@@ -59,7 +68,8 @@ func TestExplainOutage(t *testing.T) {
 		want string
 	}{
 		{context.DeadlineExceeded, "cannot reach the CA ca.example"},
-		{errors.New("invalid character '<' looking for beginning of value"), "ca.example does not respond like an ACME server: check ssl.acme.directory"},
+		{errors.New("invalid character '<' looking for beginning of value"),
+			"ca.example does not respond like an ACME server: check ssl.acme.directory"},
 		{rfc8555.Problem{Status: 503, Detail: "The service is down for maintenance"}, "is unavailable: The service is down"},
 	} {
 		if got := explainOutage("ca.example", "ssl.acme", c.err); !strings.Contains(got, c.want) || !isOutage(c.err) {

@@ -59,7 +59,9 @@ func TestMalformedResponses(t *testing.T) {
 		}, "does not respond like an ACME server"},
 		{func(r *http.Request) *http.Response { return respond(r, 200, "application/json", body) }, "larger than 1024 KiB"},
 		{func(r *http.Request) *http.Response {
-			return respond(r, 503, "application/problem+json", strings.NewReader(`{"type":"urn:ietf:params:acme:error:serverInternal","detail":"maintenance"}`), "Retry-After", "3600")
+			return respond(r, 503, "application/problem+json",
+				strings.NewReader(`{"type":"urn:ietf:params:acme:error:serverInternal","detail":"maintenance"}`),
+				"Retry-After", "3600")
 		}, "is unavailable: maintenance"},
 		{func(r *http.Request) *http.Response {
 			return respond(r, 429, "text/html", strings.NewReader("<h1>Slow down</h1>"))

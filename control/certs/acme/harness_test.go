@@ -97,7 +97,10 @@ type fixture struct {
 
 func newFixture(t *testing.T, o pebble.Options, names ...string) *fixture {
 	t.Parallel()
-	f := &fixture{t: t, pebble: pebble.Start(t, o), store: newMemoryStore(), journal: journal.New(100, time.Now), present: map[string]*fleetv1.Challenge{}}
+	f := &fixture{
+		t: t, pebble: pebble.Start(t, o), store: newMemoryStore(), journal: journal.New(100, time.Now),
+		present: map[string]*fleetv1.Challenge{},
+	}
 	roots, err := os.ReadFile(f.pebble.CAFile)
 	if err != nil {
 		t.Fatal(err)
@@ -107,7 +110,8 @@ func newFixture(t *testing.T, o pebble.Options, names ...string) *fixture {
 		CAs: []CA{{Directory: f.pebble.Directory, Roots: string(roots)}},
 	}
 	f.options = Options{
-		Store: f.store, Changed: f.store.notify, Journal: f.journal, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)), Delivery: f.deliver,
+		Store: f.store, Changed: f.store.notify, Journal: f.journal, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Delivery: f.deliver,
 		Settings: func() (Settings, bool) { f.mu.Lock(); defer f.mu.Unlock(); return f.settings, true },
 	}
 	return f

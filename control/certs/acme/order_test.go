@@ -57,7 +57,8 @@ func TestNewLeaderContinuesTheOrder(t *testing.T) {
 	for _, name := range f.settings.Names {
 		testenv.Eventually(f.t, name, f.issued(name))
 	}
-	if orders, accounts := f.pebble.Orders(), strings.Count(f.pebble.Log(), "There are now 1 accounts"); orders != 3 || accounts != 1 || strings.Contains(f.pebble.Log(), "There are now 2 accounts") {
+	if orders, accounts := f.pebble.Orders(), strings.Count(f.pebble.Log(), "There are now 1 accounts"); orders != 3 ||
+		accounts != 1 || strings.Contains(f.pebble.Log(), "There are now 2 accounts") {
 		t.Errorf("%d orders and %d accounts, want 3 and 1", orders, accounts)
 	}
 }
@@ -133,7 +134,8 @@ func TestFallbackWhilePrimaryIsUnreachable(t *testing.T) {
 		stop()
 		offset.Add(int64(time.Hour))
 	}
-	if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, "cannot reach the CA 127.0.0.1:1: allow outgoing HTTPS") {
+	if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason,
+		"cannot reach the CA 127.0.0.1:1: allow outgoing HTTPS") {
 		t.Errorf("reason: %s", reason)
 	}
 	f.run()
@@ -192,7 +194,8 @@ func TestDeactivatedAccountIsReplaced(t *testing.T) {
 	}
 	m.Created = timestamppb.New(time.Now().Add(-2 * minAccountAge))
 	value, _ := proto.Marshal(m)
-	if err := errors.Join(f.store.Put(context.Background(), key, value, f.store.Get(key)), f.store.Put(t.Context(), orderPrefix+"b.example.com", nil, f.store.Get(orderPrefix+"b.example.com"))); err != nil {
+	if err := errors.Join(f.store.Put(context.Background(), key, value, f.store.Get(key)),
+		f.store.Put(t.Context(), orderPrefix+"b.example.com", nil, f.store.Get(orderPrefix+"b.example.com"))); err != nil {
 		t.Fatal(err)
 	}
 	f.run()
@@ -216,7 +219,9 @@ func TestExternalAccountAndProfile(t *testing.T) {
 			s.CAs[0].KeyID, s.CAs[0].MACKey, s.CAs[0].Profile = "kid-1", mac, c.profile
 		})
 		_, stop = f.run()
-		testenv.Eventually(f.t, c.profile, func() bool { return f.issued("shop.example.com")() || f.order("shop.example.com").GetReason() != "" })
+		testenv.Eventually(f.t, c.profile, func() bool {
+			return f.issued("shop.example.com")() || f.order("shop.example.com").GetReason() != ""
+		})
 		stop()
 		if reason := f.order("shop.example.com").GetReason(); !strings.Contains(reason, c.want) || c.want == "" && reason != "" {
 			t.Errorf("%s: %s", c.profile, reason)

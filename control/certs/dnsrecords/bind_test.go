@@ -25,7 +25,10 @@ func set(addresses ...string) Set {
 }
 
 func TestUpdateWithBIND(t *testing.T) {
-	u := &Update{Server: bindtest.Start(t, porttest.Free(t), "taken IN A 192.0.2.99\nalias IN CNAME ns\n"), Zone: "example.org", Key: "Edge", Secret: bindtest.Secret, Algorithm: "hmac-sha256"}
+	u := &Update{
+		Server: bindtest.Start(t, porttest.Free(t), "taken IN A 192.0.2.99\nalias IN CNAME ns\n"),
+		Zone:   "example.org", Key: "Edge", Secret: bindtest.Secret, Algorithm: "hmac-sha256",
+	}
 	ctx, name := t.Context(), "www.example.org"
 	expect := func(name string, family Family, want ...string) {
 		t.Helper()

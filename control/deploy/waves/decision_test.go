@@ -23,7 +23,8 @@ func members(n, new int) []Member {
 
 func TestWavesGrowUntilAllNodesFollow(t *testing.T) {
 	for nodes, want := range map[int]string{
-		1: "complete", 2: "1:1 complete", 3: "1:1 3:2 complete", 4: "1:1 3:2 complete", 20: "1:1 2:2 3:10 complete", 1000: "1:1 2:100 3:500 complete",
+		1: "complete", 2: "1:1 complete", 3: "1:1 3:2 complete", 4: "1:1 3:2 complete",
+		20: "1:1 2:2 3:10 complete", 1000: "1:1 2:100 3:500 complete",
 	} {
 		m, story := Snapshot{Members: members(nodes, 0)}, []string(nil)
 		for len(story) == 0 || story[len(story)-1] != "complete" {
@@ -54,20 +55,27 @@ func TestWavesDecide(t *testing.T) {
 		want   Action
 		reason string
 	}{
-		"a worse result":                     {change: func(m *Snapshot) { m.Verdict, m.Finding = Worse, "route /api" }, want: RollBack, reason: "route /api"},
-		"a worse result while paused":        {change: func(m *Snapshot) { m.Paused, m.Verdict = true, Worse }, want: RollBack},
-		"paused":                             {change: func(m *Snapshot) { m.Paused = true }, want: Wait, reason: "paused"},
-		"a node of the wave fails":           {change: with(0, Failed), want: RollBack, reason: "node n1 refuses it: port in use"},
-		"a node of the wave is gone":         {change: with(0, Reconnecting), want: Wait, reason: "node n1"},
-		"another node is gone":               {change: with(5, Reconnecting), want: Wait, reason: "node n6"},
-		"another node fails":                 {change: with(5, Failed), want: Expand},
-		"a node of the wave takes long":      {change: with(0, Updating), want: RollBack, reason: "did not serve"},
-		"the node of the wave was stopped":   {change: with(0, Excluded), want: Expand},
-		"the wave has just begun":            {change: func(m *Snapshot) { m.Elapsed = time.Second }, want: Wait, reason: "comparing"},
-		"the nodes were just told to follow": {change: func(m *Snapshot) { m.Elapsed = time.Second; with(0, Updating)(m) }, want: Wait, reason: "node n1"},
-		"a comparison takes its time":        {change: func(m *Snapshot) { m.Verdict, m.Elapsed, m.Finding = Inconclusive, 10*time.Second, "9 requests" }, want: Wait, reason: "comparing the nodes; 9 requests"},
-		"little traffic":                     {change: func(m *Snapshot) { m.Verdict, m.Finding = Inconclusive, "9 requests" }, want: Wait, reason: "waiting up to 10m0s for more traffic, then the next wave begins; 9 requests"},
-		"little traffic for long":            {change: func(m *Snapshot) { m.Verdict, m.Elapsed, m.Finding = Inconclusive, 10*time.Minute, "9 requests" }, want: Expand, reason: "9 requests"},
+		"a worse result": {change: func(m *Snapshot) { m.Verdict, m.Finding = Worse, "route /api" },
+			want: RollBack, reason: "route /api"},
+		"a worse result while paused":      {change: func(m *Snapshot) { m.Paused, m.Verdict = true, Worse }, want: RollBack},
+		"paused":                           {change: func(m *Snapshot) { m.Paused = true }, want: Wait, reason: "paused"},
+		"a node of the wave fails":         {change: with(0, Failed), want: RollBack, reason: "node n1 refuses it: port in use"},
+		"a node of the wave is gone":       {change: with(0, Reconnecting), want: Wait, reason: "node n1"},
+		"another node is gone":             {change: with(5, Reconnecting), want: Wait, reason: "node n6"},
+		"another node fails":               {change: with(5, Failed), want: Expand},
+		"a node of the wave takes long":    {change: with(0, Updating), want: RollBack, reason: "did not serve"},
+		"the node of the wave was stopped": {change: with(0, Excluded), want: Expand},
+		"the wave has just begun":          {change: func(m *Snapshot) { m.Elapsed = time.Second }, want: Wait, reason: "comparing"},
+		"the nodes were just told to follow": {change: func(m *Snapshot) { m.Elapsed = time.Second; with(0, Updating)(m) },
+			want: Wait, reason: "node n1"},
+		"a comparison takes its time": {change: func(m *Snapshot) {
+			m.Verdict, m.Elapsed, m.Finding = Inconclusive, 10*time.Second, "9 requests"
+		}, want: Wait, reason: "comparing the nodes; 9 requests"},
+		"little traffic": {change: func(m *Snapshot) { m.Verdict, m.Finding = Inconclusive, "9 requests" },
+			want: Wait, reason: "waiting up to 10m0s for more traffic, then the next wave begins; 9 requests"},
+		"little traffic for long": {change: func(m *Snapshot) {
+			m.Verdict, m.Elapsed, m.Finding = Inconclusive, 10*time.Minute, "9 requests"
+		}, want: Expand, reason: "9 requests"},
 		"little traffic for long, stop": {change: func(m *Snapshot) { m.Verdict, m.Elapsed = Inconclusive, 10*time.Minute },
 			waves: func(w *Policy) { w.StopOnLowTraffic = true }, want: RollBack, reason: "within 10m0s"},
 		"no node is connected": {change: func(m *Snapshot) {
@@ -94,7 +102,8 @@ func TestWavesNeverWidenAfterAFailure(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := Snapshot{
 			Wave: rapid.IntRange(0, 4).Draw(t, "wave"), Verdict: Verdict(rapid.IntRange(0, 2).Draw(t, "verdict")),
-			Elapsed: time.Duration(rapid.IntRange(0, 700).Draw(t, "seconds")) * time.Second, Members: members(rapid.IntRange(0, 30).Draw(t, "nodes"), 0),
+			Elapsed: time.Duration(rapid.IntRange(0, 700).Draw(t, "seconds")) * time.Second,
+			Members: members(rapid.IntRange(0, 30).Draw(t, "nodes"), 0),
 		}
 		failed := false
 		for i := range m.Members {
@@ -106,7 +115,8 @@ func TestWavesNeverWidenAfterAFailure(t *testing.T) {
 			t.Fatalf("%+v after a failure", d)
 		}
 		for _, name := range d.Nodes {
-			if i := slices.IndexFunc(m.Members, func(n Member) bool { return n.Name == name }); m.Members[i].New || m.Members[i].Health != Serving {
+			if i := slices.IndexFunc(m.Members, func(n Member) bool { return n.Name == name }); m.Members[i].New ||
+				m.Members[i].Health != Serving {
 				t.Fatalf("%+v selects %+v", d, m.Members[i])
 			}
 		}

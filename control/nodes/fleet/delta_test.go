@@ -23,7 +23,8 @@ func TestDeltaIsEncodedOnceForAllNodes(t *testing.T) {
 		headA, deltaA := receiveParts(t, a)
 		headB, deltaB := receiveParts(t, b)
 		if headA.GetNonce() == headB.GetNonce() || deltaA[0].GetNonce() != headA.GetNonce() || deltaB[0].GetNonce() != headB.GetNonce() {
-			t.Errorf("nonces %d and %d, and %d and %d in the parts", headA.GetNonce(), headB.GetNonce(), deltaA[0].GetNonce(), deltaB[0].GetNonce())
+			t.Errorf("nonces %d and %d, and %d and %d in the parts", headA.GetNonce(), headB.GetNonce(),
+				deltaA[0].GetNonce(), deltaB[0].GetNonce())
 		}
 		if deltaA[0].Upserted[0] != deltaB[0].Upserted[0] {
 			t.Error("each node has a delta made for itself")

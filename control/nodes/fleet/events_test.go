@@ -99,7 +99,8 @@ func TestJournalRecordsHealthChangesOfBackends(t *testing.T) {
 		}
 		checkEvents(t, report(true, backend("/a", "x:1", unknown, ""), backend("/b", "y:1", up, "")))
 		checkEvents(t, report(false, backend("/a", "x:1", up, "")))
-		checkEvents(t, report(false, backend("/a", "x:1", down, "refused"), backend("/b", "x:1", down, "refused"), backend("/b", "y:1", down, "")),
+		checkEvents(t, report(false, backend("/a", "x:1", down, "refused"), backend("/b", "x:1", down, "refused"),
+			backend("/b", "y:1", down, "")),
 			"backend-down x:1 node n1: refused; routes /a, /b", "backend-down y:1 node n1; route /b")
 		checkEvents(t, report(false, backend("/a", "x:1", down, "timeout")))
 		// When a backend is removed, the node resends all backends, including those that are still unhealthy.
@@ -125,7 +126,8 @@ func TestJournalSummarizesManyHealthChanges(t *testing.T) {
 		}
 		c.Send(fleettest.Status(&fleetv1.Status{Backends: all}))
 		got := newEvents()
-		if len(got) != maxTransitions+1 || got[0] != "backend-down 10.0.0.1:0 node n1: timeout; routes /a, /b, /c and 2 more" || got[maxTransitions] != "backend-down 4990 more node n1" {
+		if len(got) != maxTransitions+1 || got[0] != "backend-down 10.0.0.1:0 node n1: timeout; routes /a, /b, /c and 2 more" ||
+			got[maxTransitions] != "backend-down 4990 more node n1" {
 			t.Errorf("the journal has\n%s", strings.Join(got, "\n"))
 		}
 	})

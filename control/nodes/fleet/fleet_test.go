@@ -104,7 +104,8 @@ func TestNodeThatLacksAnOptionIsNotOfferedTheBundle(t *testing.T) {
 		one := newTarget(t, 1, map[string]string{"/": "x"})
 		two := withOption(t, newTarget(t, 2, map[string]string{"/": "y"}), "auth")
 		f.SetTarget(one)
-		older, upgraded := &fleettest.Node{Name: "older", Options: []string{"cors"}}, &fleettest.Node{Name: "upgraded", Options: []string{"auth", "cors"}}
+		older, upgraded := &fleettest.Node{Name: "older", Options: []string{"cors"}},
+			&fleettest.Node{Name: "upgraded", Options: []string{"auth", "cors"}}
 		connect(f, older, upgraded)
 		checkProgress(t, f, "older", one, rollout.Committed)
 
@@ -210,7 +211,8 @@ func TestRefusedTargetIsOfferedAtOnceOnRequest(t *testing.T) {
 
 func TestNewestTargetReplacesAnOutstandingOffer(t *testing.T) {
 	withFleet(t, Options{}, func(t *testing.T, f *Fleet) {
-		one, two, three := newTarget(t, 1, map[string]string{"/": "1"}), newTarget(t, 2, map[string]string{"/": "2"}), newTarget(t, 3, map[string]string{"/": "3"})
+		one, two, three := newTarget(t, 1, map[string]string{"/": "1"}), newTarget(t, 2, map[string]string{"/": "2"}),
+			newTarget(t, 3, map[string]string{"/": "3"})
 		f.SetTarget(one)
 		c := open(t, f, "a", nil)
 		first, _ := receiveOffer(t, c)

@@ -79,14 +79,15 @@ func TestOnlyChangesAreSent(t *testing.T) {
 			has  *fleetv1.IssuedVersion
 			want string
 		}{
-			"a new node":                 {&fleetv1.IssuedVersion{}, "stored certificate/a certificate/b; complete"},
-			"one that was away for long": {&fleetv1.IssuedVersion{Epoch: 7, Number: 2}, "stored certificate/b; kept certificate/a; complete"},
-			"one of a replaced store":    {&fleetv1.IssuedVersion{Epoch: 6, Number: 9}, "stored certificate/a certificate/b; complete"},
-			"one that was away":          {&fleetv1.IssuedVersion{Epoch: 7, Number: 3}, "stored certificate/b"},
-			"one that has all":           {&fleetv1.IssuedVersion{Epoch: 7, Number: 4}, ""},
-			"one that has more":          {&fleetv1.IssuedVersion{Epoch: 7, Number: 5}, ""},
-			"one of a newer store":       {&fleetv1.IssuedVersion{Epoch: 8, Number: 1}, ""},
-			"one of an earlier version":  {nil, ""},
+			"a new node": {&fleetv1.IssuedVersion{}, "stored certificate/a certificate/b; complete"},
+			"one that was away for long": {&fleetv1.IssuedVersion{Epoch: 7, Number: 2},
+				"stored certificate/b; kept certificate/a; complete"},
+			"one of a replaced store":   {&fleetv1.IssuedVersion{Epoch: 6, Number: 9}, "stored certificate/a certificate/b; complete"},
+			"one that was away":         {&fleetv1.IssuedVersion{Epoch: 7, Number: 3}, "stored certificate/b"},
+			"one that has all":          {&fleetv1.IssuedVersion{Epoch: 7, Number: 4}, ""},
+			"one that has more":         {&fleetv1.IssuedVersion{Epoch: 7, Number: 5}, ""},
+			"one of a newer store":      {&fleetv1.IssuedVersion{Epoch: 8, Number: 1}, ""},
+			"one of an earlier version": {nil, ""},
 		} {
 			c := openWith(f, "n", test.has)
 			if test.want == "" {
@@ -169,7 +170,8 @@ func TestManyRemovalsAreForgotten(t *testing.T) {
 		}
 		for since, complete := range map[uint64]bool{1: true, 9: true, 11: false, 13: false} {
 			c := openWith(f, "n", &fleetv1.IssuedVersion{Epoch: 1, Number: since})
-			if m := c.Receive().GetIssued(); m.GetComplete() != complete || !complete && len(m.GetRemoved()) != maxRemovals-int(since-11)/2 {
+			if m := c.Receive().GetIssued(); m.GetComplete() != complete ||
+				!complete && len(m.GetRemoved()) != maxRemovals-int(since-11)/2 {
 				t.Errorf("a node with change %d gets %d removals, complete %t", since, len(m.GetRemoved()), m.GetComplete())
 			}
 			c.Break()
@@ -190,7 +192,8 @@ func TestProgressNamesNodesWithoutAChange(t *testing.T) {
 		check := func(using int, waiting ...string) {
 			t.Helper()
 			settle()
-			if p := leader.IssuedProgress(1, 3); p.Using != using || !slices.Equal(p.Waiting, waiting) || !slices.Equal(p.Unsupported, []string{"old"}) {
+			if p := leader.IssuedProgress(1, 3); p.Using != using || !slices.Equal(p.Waiting, waiting) ||
+				!slices.Equal(p.Unsupported, []string{"old"}) {
 				t.Errorf("the progress is %+v, want %d and %v", p, using, waiting)
 			}
 		}
@@ -215,7 +218,9 @@ func TestProgressNamesNodesWithoutAChange(t *testing.T) {
 func manyCertificates(count int) Issued {
 	out := Issued{Epoch: 1}
 	for i := range count {
-		out.Entries = append(out.Entries, IssuedEntry{fmt.Sprintf("certificate/host-%06d.example.com", i), make([]byte, 6<<10), uint64(i + 1)})
+		out.Entries = append(out.Entries, IssuedEntry{
+			fmt.Sprintf("certificate/host-%06d.example.com", i), make([]byte, 6<<10), uint64(i + 1),
+		})
 	}
 	return out
 }

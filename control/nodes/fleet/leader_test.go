@@ -207,7 +207,8 @@ func TestNodesOfLostFollowerAreOffline(t *testing.T) {
 		settle()
 		l.end()
 		synctest.Wait()
-		if state, note := leader.Progress("there", one); state != rollout.Disconnected || !strings.Contains(note, "control node c2, which disconnected") {
+		if state, note := leader.Progress("there", one); state != rollout.Disconnected ||
+			!strings.Contains(note, "control node c2, which disconnected") {
 			t.Errorf("it is %d: %s", state, note)
 		}
 		if nodes := leader.Nodes(); len(nodes) != 1 || nodes[0].Connected || nodes[0].LostControl != "c2" {
@@ -266,7 +267,9 @@ func TestCopiedIdentityIsRejectedAtAnotherControl(t *testing.T) {
 // After a power failure, the node's old connection to the other control node stays open until keepalive
 // detects it.
 func TestReturningNodeReplacesItsSilentStreamAtAnotherControl(t *testing.T) {
-	for name, tt := range map[string]struct{ from, to int }{"follower to leader": {1, 0}, "leader to follower": {0, 1}, "follower to follower": {1, 2}} {
+	for name, tt := range map[string]struct{ from, to int }{
+		"follower to leader": {1, 0}, "leader to follower": {0, 1}, "follower to follower": {1, 2},
+	} {
 		t.Run(name, func(t *testing.T) {
 			withFollower(t, func(t *testing.T, leader, follower *Fleet, _ *link) {
 				third := newFleet(Options{})
@@ -421,7 +424,9 @@ func TestFirstMessageOfAFollowerHasItsVersion(t *testing.T) {
 	withFleet(t, Options{}, func(t *testing.T, leader *Fleet) {
 		l := &link{up: make(chan *replicav1.FromFollower, 1), down: make(chan *replicav1.FromLeader)}
 		l.ctx, l.cut = context.WithCancelCause(context.Background())
-		l.up <- &replicav1.FromFollower{Message: &replicav1.FromFollower_Attendance{Attendance: &replicav1.Attendance{ServerId: "c2/1", CommandVersion: 7}}}
+		l.up <- &replicav1.FromFollower{Message: &replicav1.FromFollower_Attendance{
+			Attendance: &replicav1.Attendance{ServerId: "c2/1", CommandVersion: 7},
+		}}
 		ended := make(chan error, 1)
 		go func() { ended <- leader.ServeFollower("c2", l.leaderEnd()) }()
 		synctest.Wait()

@@ -29,7 +29,8 @@ func TestNewStreamOfANodeReplacesTheOldOne(t *testing.T) {
 			t.Errorf("the older stream ended with %v", err)
 		}
 		checkProgress(t, f, "a", target, rollout.Disconnected) // the new stream was not offered the proposal
-		if nodes := f.Nodes(); len(nodes) != 1 || !nodes[0].Connected || nodes[0].Status.GetListen() != "127.0.0.1:8080" || !nodes[0].Status.GetDraining() {
+		if nodes := f.Nodes(); len(nodes) != 1 || !nodes[0].Connected || nodes[0].Status.GetListen() != "127.0.0.1:8080" ||
+			!nodes[0].Status.GetDraining() {
 			t.Errorf("status shows %+v", nodes)
 		}
 		newer.Break()
@@ -251,7 +252,9 @@ func TestInvalidMessagesOfANodeAreHarmless(t *testing.T) {
 func FuzzHandle(f *testing.F) {
 	for _, m := range []*fleetv1.FromNode{
 		fleettest.Prepared(1), fleettest.Prepared(1, fleettest.Refusal("a", "b")), fleettest.Committed(1, &fleetv1.Release{Revision: 1}),
-		fleettest.NeedFull(1, "x"), fleettest.Leaving(), fleettest.Status(&fleetv1.Status{BackendsFull: true, Backends: []*fleetv1.BackendStatus{{Route: "/", Address: "x"}}}),
+		fleettest.NeedFull(1, "x"), fleettest.Leaving(), fleettest.Status(&fleetv1.Status{
+			BackendsFull: true, Backends: []*fleetv1.BackendStatus{{Route: "/", Address: "x"}},
+		}),
 	} {
 		data, err := proto.Marshal(m)
 		if err != nil {

@@ -26,7 +26,8 @@ func TestStatusIsStored(t *testing.T) {
 		}))
 		synctest.Wait()
 		n := f.Nodes()[0]
-		if !n.Serves(target.Release) || n.Status.GetListen() != "127.0.0.1:8080" || n.Status.GetGossipAddress() != "127.0.0.1:7946" || !n.Status.GetDraining() || n.Reason() != "server.port: in use" {
+		if !n.Serves(target.Release) || n.Status.GetListen() != "127.0.0.1:8080" ||
+			n.Status.GetGossipAddress() != "127.0.0.1:7946" || !n.Status.GetDraining() || n.Reason() != "server.port: in use" {
 			t.Errorf("status shows %+v", n)
 		}
 		since := n.Since
@@ -174,7 +175,8 @@ func TestNodeStateIsBounded(t *testing.T) {
 	if !s.updateStatus(m) {
 		t.Error("no change is signalled")
 	}
-	if len(s.node.Status.GetListen()) > maxText+4 || len(s.node.Status.GetGossipAddress()) > maxText+4 || len(s.node.Refusals) != maxRefusals || len(s.node.Refusals[0].GetReason()) > maxText+4 {
+	if len(s.node.Status.GetListen()) > maxText+4 || len(s.node.Status.GetGossipAddress()) > maxText+4 ||
+		len(s.node.Refusals) != maxRefusals || len(s.node.Refusals[0].GetReason()) > maxText+4 {
 		t.Error("texts are not bounded")
 	}
 	if note := s.node.Reason(); len(note) > 3*maxListedRefusals*maxText || !strings.HasSuffix(note, "and 90 more") {

@@ -56,7 +56,10 @@ type machine struct {
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
-	w := &world{t: t, random: rand.New(rand.NewPCG(seed, 1)), latency: rand.New(rand.NewPCG(seed, 2)), mu: make(chan struct{}, 1), cut: map[[2]int]bool{}}
+	w := &world{
+		t: t, random: rand.New(rand.NewPCG(seed, 1)), latency: rand.New(rand.NewPCG(seed, 2)),
+		mu: make(chan struct{}, 1), cut: map[[2]int]bool{},
+	}
 	for i := range 3 + 2*int(seed%2) {
 		w.controls = append(w.controls, &machine{index: i})
 	}
@@ -151,7 +154,8 @@ func (w *world) mayLose(m *machine) bool {
 	if m.cluster == nil || !w.isVoter(m) {
 		return true
 	}
-	if !m.cluster.used && !slices.ContainsFunc(w.controls, func(other *machine) bool { return other.cluster == m.cluster && other.settled }) && len(m.cluster.voters) < 3 {
+	if !m.cluster.used && !slices.ContainsFunc(w.controls,
+		func(other *machine) bool { return other.cluster == m.cluster && other.settled }) && len(m.cluster.voters) < 3 {
 		return true
 	}
 	left := 0
@@ -341,16 +345,22 @@ func TestDecide(t *testing.T) {
 		want   action
 		reason string
 	}{
-		"all are empty, and this is the first name":        {Empty, []Peer{empty("c0"), empty("c1"), empty("c2")}, createCluster, ""},
-		"its own name does not resolve yet":                {Empty, []Peer{{Address: "c0:7400", Err: errTimeout}, empty("c1"), empty("c2")}, wait, "c0:7400"},
-		"one is missing":                                   {Empty, []Peer{empty("c0"), empty("c1"), {Address: "c2:7400", Err: errTimeout}}, wait, "c2:7400"},
-		"too few addresses":                                {Empty, []Peer{empty("c0"), empty("c1")}, wait, "--bootstrap-expect is 3"},
-		"several addresses of one control":                 {Empty, []Peer{empty("c0"), empty("c1"), empty("c1")}, wait, "reaches 2 control nodes"},
-		"another name comes first":                         {Empty, []Peer{empty("c0"), empty("b"), empty("c2")}, wait, "b will create"},
-		"one member is enough":                             {Empty, []Peer{{Err: errTimeout}, member("c1", "x"), {Err: errTimeout}}, joinCluster, ""},
-		"a member that cannot admit yet":                   {Empty, []Peer{empty("c0"), {Name: "c1", Instance: "i", State: Member}, empty("c2")}, wait, "still starting"},
-		"members of two clusters":                          {Empty, []Peer{member("c1", "x"), member("c2", "y")}, wait, "two clusters"},
-		"two controls with one name":                       {Empty, []Peer{empty("c0"), {Name: "c0", Instance: "other", State: Empty}, empty("c2")}, wait, "a unique --name"},
+		"all are empty, and this is the first name": {Empty, []Peer{empty("c0"), empty("c1"), empty("c2")}, createCluster, ""},
+		"its own name does not resolve yet": {Empty,
+			[]Peer{{Address: "c0:7400", Err: errTimeout}, empty("c1"), empty("c2")}, wait, "c0:7400"},
+		"one is missing": {Empty,
+			[]Peer{empty("c0"), empty("c1"), {Address: "c2:7400", Err: errTimeout}}, wait, "c2:7400"},
+		"too few addresses": {Empty, []Peer{empty("c0"), empty("c1")}, wait, "--bootstrap-expect is 3"},
+		"several addresses of one control": {Empty, []Peer{empty("c0"), empty("c1"), empty("c1")},
+			wait, "reaches 2 control nodes"},
+		"another name comes first": {Empty, []Peer{empty("c0"), empty("b"), empty("c2")}, wait, "b will create"},
+		"one member is enough": {Empty,
+			[]Peer{{Err: errTimeout}, member("c1", "x"), {Err: errTimeout}}, joinCluster, ""},
+		"a member that cannot admit yet": {Empty,
+			[]Peer{empty("c0"), {Name: "c1", Instance: "i", State: Member}, empty("c2")}, wait, "still starting"},
+		"members of two clusters": {Empty, []Peer{member("c1", "x"), member("c2", "y")}, wait, "two clusters"},
+		"two controls with one name": {Empty,
+			[]Peer{empty("c0"), {Name: "c0", Instance: "other", State: Empty}, empty("c2")}, wait, "a unique --name"},
 		"another control joins":                            {Empty, []Peer{empty("c0"), joining, empty("c2")}, wait, "about to leave"},
 		"the cluster that it was joining is gone":          {Joining, []Peer{empty("c0"), joining, empty("c2")}, abandonJoin, ""},
 		"the cluster that it was joining may be elsewhere": {Joining, []Peer{empty("c0"), joining, {Err: errTimeout}}, wait, "timeout"},

@@ -15,7 +15,8 @@ import (
 var noisy = noise{volume: 0.3, hardware: 0.2, outages: 1, slowdowns: 1, busyNodes: 1, errorBursts: 1, scanners: 1}
 
 var breakages = map[string]breakage{
-	"errors": {errors: 1}, "not found": {notFound: 1}, "three times slower": {slower: 3}, "no route": {lost: true}, "a tenth fails": {errors: 0.1},
+	"errors": {errors: 1}, "not found": {notFound: 1}, "three times slower": {slower: 3},
+	"no route": {lost: true}, "a tenth fails": {errors: 0.1},
 }
 
 // TestSimulatedRollouts simulates rollouts to 20 nodes and to a small cluster. The revision breaks at most
@@ -31,7 +32,8 @@ func TestSimulatedRollouts(t *testing.T) {
 		}
 	}
 	for _, name := range []string{
-		"harmless", "harmless on 2 nodes", "harmless on 3 nodes", "harmless on 4 nodes", "renamed", "errors", "not found", "three times slower", "no route", "a tenth fails",
+		"harmless", "harmless on 2 nodes", "harmless on 3 nodes", "harmless on 4 nodes", "renamed",
+		"errors", "not found", "three times slower", "no route", "a tenth fails",
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -144,18 +146,22 @@ func TestVerdicts(t *testing.T) {
 	}{
 		{name: "nothing has changed", verdict: NotWorse},
 		{name: "errors on the new nodes", prepare: func(w *world) { w.routes[3].broken.errors = 1 }, verdict: Worse, route: "/3"},
-		{name: "errors in a cluster of two", nodes: 2, prepare: func(w *world) { w.routes[3].broken.errors = 1 }, verdict: Worse, route: "/3"},
+		{name: "errors in a cluster of two", nodes: 2, prepare: func(w *world) { w.routes[3].broken.errors = 1 },
+			verdict: Worse, route: "/3"},
 		{name: "errors on all nodes", prepare: func(w *world) { w.routes[3].outage = event{1 << 30, 1} }, verdict: NotWorse},
 		{name: "a backend is slow for all nodes", prepare: func(w *world) { w.routes[3].slow = event{1 << 30, 5} }, verdict: NotWorse},
 		{name: "the first node was always slower", prepare: func(w *world) { w.restart(w.nodes[0], 4) }, verdict: NotWorse},
-		{name: "a new route fails", prepare: func(w *world) { w.routes[3].broken = breakage{errors: 1, renamed: true} }, verdict: Worse, route: "/3 renamed"},
+		{name: "a new route fails", prepare: func(w *world) { w.routes[3].broken = breakage{errors: 1, renamed: true} },
+			verdict: Worse, route: "/3 renamed"},
 		{name: "the busiest route is missing", prepare: func(w *world) { w.routes[0].broken.lost = true }, verdict: Worse, route: "/0"},
 		{name: "all routes fail a little", rate: 10, prepare: func(w *world) {
 			for _, r := range w.routes {
 				r.broken.errors = 0.3
 			}
 		}, verdict: Worse, route: "/0"},
-		{name: "a scanner finds no files", prepare: func(w *world) { w.nodes[0].routes[3].scanned = event{1 << 30, 50} }, verdict: NotWorse},
+		{name: "a scanner finds no files", prepare: func(w *world) {
+			w.nodes[0].routes[3].scanned = event{1 << 30, 50}
+		}, verdict: NotWorse},
 		{name: "no traffic", rate: 1e-9, verdict: Inconclusive},
 		{name: "little traffic", rate: 0.2, verdict: Inconclusive},
 	} {

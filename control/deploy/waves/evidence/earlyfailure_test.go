@@ -39,7 +39,8 @@ func TestPauseInGoodRequestsIsNotAFailure(t *testing.T) {
 	} {
 		var s earlyCounts
 		for range outrightLooks { // half of the other nodes' traffic is expected
-			s.add(&observation{updated: half(test.updated), others: half(test.others), usual: half(test.usual), volume: 1}, &history{volume: 2})
+			s.add(&observation{updated: half(test.updated), others: half(test.others), usual: half(test.usual), volume: 1},
+				&history{volume: 2})
 		}
 		if got := s.failsOutright(Errors); got != test.want {
 			t.Errorf("%s: got %t", name, got)

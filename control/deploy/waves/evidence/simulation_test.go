@@ -81,12 +81,16 @@ func newWorld(seed uint64, nodes, routes int, rate float64, n noise) *world {
 	}
 	for i := range routes {
 		w.routes = append(w.routes, &simulatedRoute{
-			name: fmt.Sprint("/", i), requests: rate * weights[i] / sum, errors: 0.01 * w.Float64() * w.Float64(), notFound: 0.1 * w.Float64() * w.Float64(),
-			median: 0.002 * math.Exp(4*w.Float64()), spread: 0.3 + 0.9*w.Float64(),
+			name: fmt.Sprint("/", i), requests: rate * weights[i] / sum, errors: 0.01 * w.Float64() * w.Float64(),
+			notFound: 0.1 * w.Float64() * w.Float64(),
+			median:   0.002 * math.Exp(4*w.Float64()), spread: 0.3 + 0.9*w.Float64(),
 		})
 	}
 	for i := range nodes {
-		node := &simulatedNode{speed: math.Exp(n.hardware * w.NormFloat64()), traffic: math.Exp(n.volume * w.NormFloat64()), routes: make([]nodeRoute, routes)}
+		node := &simulatedNode{
+			speed: math.Exp(n.hardware * w.NormFloat64()), traffic: math.Exp(n.volume * w.NormFloat64()),
+			routes: make([]nodeRoute, routes),
+		}
 		node.Node, node.Routes = fmt.Sprint("n", i), map[string]Counts{}
 		w.nodes = append(w.nodes, node)
 	}
@@ -164,7 +168,10 @@ func (w *world) requests(n *simulatedNode, i int, r *simulatedRoute, seconds flo
 	}
 	errors = max(errors, r.outage.at(w.second))
 	slower *= max(r.slow.at(w.second), 1) * max(n.busy.at(w.second), 1)
-	c := Counts{Requests: usual + failing + scanned, Errors: w.binomial(usual, errors) + failing, Durations: make([]uint64, len(simulatedBounds)+1)}
+	c := Counts{
+		Requests: usual + failing + scanned, Errors: w.binomial(usual, errors) + failing,
+		Durations: make([]uint64, len(simulatedBounds)+1),
+	}
 	c.ClientErrors = w.binomial(usual, notFound) + scanned
 	w.spread(c.Durations, c.Requests, r.median*slower, r.spread)
 	return c
