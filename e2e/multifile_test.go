@@ -61,7 +61,8 @@ func TestPullRequestJob(t *testing.T) {
 	c.ctl("cluster", "rename", "production").must(t, 0)
 	c.control.kill()
 	c.restartControl() // with the old --cluster-name
-	c.ctl("status", "-o", "json").expect(t, c.ctl("status").code, `"cluster": "production"`)
+	c.converged()
+	c.ctl("status", "-o", "json").expect(t, 0, `"cluster": "production"`)
 	for _, args := range [][]string{plan, {"diff"}, {"apply"}} {
 		run(editor, args...).expect(t, 1, `main.yaml:1: cluster: the config is for cluster "staging"`)
 	}
