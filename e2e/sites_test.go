@@ -251,6 +251,7 @@ func TestSitesSurviveLossOfControlNodes(t *testing.T) {
 	c.start(n2)
 	c.ready(n2)
 	c.connected("n1")
+	c.connected("n2") // it may have become ready through n1
 	c.ctl("rollback").must(t, 0)
 	c.servesSite(1, 2)
 
@@ -316,39 +317,59 @@ func TestKillDuringSiteUpload(t *testing.T) {
 	t.Parallel()
 	testenv.Long(t, "it uploads 100 MiB three times")
 	for _, victim := range []string{"pyservectl", "control", "n1"} {
-		t.Run(victim, func(t *testing.T) {
-			c := newCluster(t, "n1")
-			buildSite(t, c.dir, 1)
-			c.mustApply(siteConfig)
-			buildSite(t, c.dir, 2, "video.mp4", noise(1, 100<<20))
-			receiver := c.control
-			if victim == "n1" {
-				receiver = c.node("n1")
+		// On a busy machine, the transfer can end before the kill, which tests nothing.
+		for attempt, missed := 1, true; missed; attempt++ {
+			if attempt > 5 {
+				t.Fatalf("%s was never killed during the transfer", victim)
 			}
-			ctl := launch(t, command{name: "apply", program: programs.pyservectl,
-				args: []string{"--context", c.admin(), "apply", c.write("site.yaml", siteConfig)}})
-			testenv.Poll(t, 4*patience, time.Millisecond, "the transfer starts", func() string {
-				if all, _ := filepath.Glob(receiver.dataDir + "/sites/v1/incoming/*/*"); all == nil {
-					return "no incoming file"
-				}
-				return ""
-			})
-			if victim == "pyservectl" {
-				ctl.kill()
-			} else {
-				receiver.kill()
-				if code := ctl.wait(t); code == 0 {
-					t.Fatal("the apply succeeded")
-				}
-				c.start(receiver)
-				c.ready(receiver)
-				c.connected("n1")
-			}
-			c.servesSite(1)
-			c.mustApply(siteConfig)
-			c.servesSite(2, 1)
-		})
+			missed = false
+			t.Run(victim, func(t *testing.T) { missed = !killDuringSiteUpload(t, victim) })
+		}
 	}
+}
+
+// killDuringSiteUpload reports whether the kill interrupted the transfer.
+func killDuringSiteUpload(t *testing.T, victim string) bool {
+	c := newCluster(t, "n1")
+	buildSite(t, c.dir, 1)
+	c.mustApply(siteConfig)
+	buildSite(t, c.dir, 2, "video.mp4", noise(1, 100<<20))
+	receiver := c.control
+	if victim == "n1" {
+		receiver = c.node("n1")
+	}
+	received := func() bool {
+		all, _ := filepath.Glob(receiver.dataDir + "/sites/v1/manifests/*")
+		return len(all) == 2
+	}
+	ctl := launch(t, command{name: "apply", program: programs.pyservectl,
+		args: []string{"--context", c.admin(), "apply", c.write("site.yaml", siteConfig)}})
+	testenv.Poll(t, 4*patience, time.Millisecond, "the transfer starts", func() string {
+		if all, _ := filepath.Glob(receiver.dataDir + "/sites/v1/incoming/*/*"); all == nil && !received() {
+			return "no incoming file"
+		}
+		return ""
+	})
+	if victim == "pyservectl" {
+		ctl.kill()
+	} else {
+		receiver.kill()
+	}
+	if received() {
+		return false
+	}
+	if victim != "pyservectl" {
+		if code := ctl.wait(t); code == 0 {
+			t.Fatal("the apply succeeded")
+		}
+		c.start(receiver)
+		c.ready(receiver)
+		c.connected("n1")
+	}
+	c.servesSite(1)
+	c.mustApply(siteConfig)
+	c.servesSite(2, 1)
+	return true
 }
 
 func TestStandaloneSite(t *testing.T) {
