@@ -165,11 +165,16 @@ func TestTCPSwitchover(t *testing.T) {
 			return got == "closed"
 		})
 	}
+	// A probe that times out on a busy machine also closes connections, but a would recover from that verdict.
+	for _, n := range c.nodes {
+		eventually(t, n.name+" knows of the demotion", func() string {
+			return c.ctl("why", a, "--node", n.name).problem(0, []string{"status 503"})
+		})
+	}
 	primary.Store(2)
 	for _, address := range addresses {
 		connectTo(t, address, "b", nil)
 	}
-	c.ctl("why", a).expect(t, 0, "status 503")
 }
 
 func TestTCPConnectionsSurviveApplyAndReplace(t *testing.T) {
