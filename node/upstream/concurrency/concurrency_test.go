@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"math/rand/v2"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -17,15 +19,17 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// cluster simulates nodes, their network and one backend in virtual time.
+// cluster simulates nodes, their network and one backend in virtual time. The result depends only on the seed:
+// goroutines share no random source, and the test acts only after the nodes' timers for that instant have fired.
 type cluster struct {
 	t       *testing.T
 	ctx     context.Context
 	running sync.WaitGroup
 	limit   int
+	seed    uint64
 
 	mu       sync.Mutex // guards the fields below, and the mutable fields of every testNode
-	random   *rand.Rand
+	sources  map[string]*rand.Rand
 	nodes    []*testNode
 	lossRate float64
 	inFlight int
@@ -45,7 +49,7 @@ type testNode struct {
 func simulate(t *testing.T, nodes, limit int, seed uint64, test func(*cluster)) {
 	testenv.Bubble(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
-		c := &cluster{t: t, ctx: ctx, limit: limit, random: rand.New(rand.NewPCG(seed, 0))}
+		c := &cluster{t: t, ctx: ctx, limit: limit, seed: seed, sources: map[string]*rand.Rand{}}
 		defer c.running.Wait()
 		defer cancel()
 		for i := range nodes {
@@ -62,6 +66,16 @@ func (c *cluster) locked(do func()) {
 	do()
 }
 
+// random returns the named random source. The caller holds mu.
+func (c *cluster) random(name string) *rand.Rand {
+	if c.sources[name] == nil {
+		h := fnv.New64a()
+		h.Write([]byte(name))
+		c.sources[name] = rand.New(rand.NewPCG(c.seed, h.Sum64()))
+	}
+	return c.sources[name]
+}
+
 func (c *cluster) add(name string) *testNode {
 	n := &testNode{name: name}
 	n.sharer = NewSharer(name, func(ctx context.Context, to string, m *peerv1.SlotReport) (*peerv1.SlotGrants, error) {
@@ -75,8 +89,9 @@ func (c *cluster) add(name string) *testNode {
 		}
 		return response, nil
 	})
-	c.locked(func() { c.nodes = append(c.nodes, n) })
+	c.locked(func() { c.nodes, n.sharer.process = append(c.nodes, n), c.random(name).Uint64() })
 	c.running.Go(func() { n.sharer.Run(c.ctx) })
+	synctest.Wait()
 	return n
 }
 
@@ -84,9 +99,10 @@ func (c *cluster) add(name string) *testNode {
 func (c *cluster) transmit(ctx context.Context, from *testNode, to string) (peer *testNode, err error) {
 	var delay <-chan time.Time
 	c.locked(func() {
+		random := c.random(from.name + " to " + to)
 		for _, n := range c.nodes {
-			if n.name == to && n.side == from.side && c.random.Float64() >= c.lossRate {
-				peer, delay = n, time.After(time.Duration(c.random.Int64N(int64(5*time.Millisecond))))
+			if n.name == to && n.side == from.side && random.Float64() >= c.lossRate {
+				peer, delay = n, time.After(time.Duration(random.Int64N(int64(5*time.Millisecond))))
 			}
 		}
 	})
@@ -94,6 +110,7 @@ func (c *cluster) transmit(ctx context.Context, from *testNode, to string) (peer
 	case <-delay:
 		return peer, nil
 	case <-ctx.Done():
+		time.Sleep(time.Microsecond) // the timeout coincides with the node's next step
 		return nil, errors.New("timeout")
 	}
 }
@@ -128,6 +145,7 @@ func (c *cluster) apply(nodes ...*testNode) {
 		prepared.Go(func() { n.sharer.Prepare(c.limits(n, c.limit)) })
 	}
 	prepared.Wait()
+	synctest.Wait()
 	for _, n := range nodes {
 		n.sharer.Use(c.limits(n, c.limit))
 	}
@@ -143,7 +161,7 @@ func (c *cluster) load(period, latency time.Duration, demand func(i int) float64
 		clients.Go(func() {
 			for demand(i) > 0 {
 				var pause time.Duration
-				c.locked(func() { pause = time.Duration(c.random.ExpFloat64() * float64(latency) / demand(i)) })
+				c.locked(func() { pause = time.Duration(c.random(n.name).ExpFloat64() * float64(latency) / demand(i)) })
 				if time.Until(end) < pause {
 					return
 				}
@@ -154,6 +172,7 @@ func (c *cluster) load(period, latency time.Duration, demand func(i int) float64
 	}
 	time.Sleep(period)
 	clients.Wait()
+	synctest.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.peak > c.limit {
@@ -169,7 +188,7 @@ func (c *cluster) request(n *testNode, latency time.Duration) {
 		n.usage.Rejected++
 		return
 	}
-	latency = latency/2 + time.Duration(c.random.Int64N(int64(latency)))
+	latency = latency/2 + time.Duration(c.random(n.name).Int64N(int64(latency)))
 	n.usage.Admitted++
 	n.usage.InFlight++
 	c.inFlight++
