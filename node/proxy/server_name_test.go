@@ -74,6 +74,11 @@ func TestServerNameFollowsHost(t *testing.T) {
 		s.Backends[0].Host, s.Backends[0].TLS = "localhost", &resourcev1.BackendTls{CaPem: authority.PEM}
 		c.change(s.Route, s.Backends[0].TLS)
 		p := Start(t, s)
+		// A connection opened before the first lookup belongs to no endpoint, and is not reused afterwards.
+		route, _, _ := p.Table.Routes.Lookup([]byte("www.shop.example"), []byte("/"), nil)
+		for _, pool := range route.EachPool {
+			testenv.Eventually(t, "localhost is resolved", func() bool { return pool.Select(0, nil) != p.Backends[0] })
+		}
 		for _, host := range []string{"www.shop.example", "API.example:81", "www.shop.example"} {
 			req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, p.URL("/"), nil)
 			req.Host = host

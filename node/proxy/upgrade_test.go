@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/gorilla/websocket"
 
@@ -22,6 +21,7 @@ import (
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -41,6 +41,7 @@ func TestWebSocket(t *testing.T) {
 	Talk(t, c)
 	c.Close()
 	testenv.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
+	testenv.Eventually(t, "the request ends", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
 	if n := Metric(t, p, "pyserve_requests_total", "route", "/ws", "code_class", "1xx"); n != 1 {
 		t.Errorf("%v upgrades counted, want 1", n)
 	}
@@ -191,7 +192,10 @@ func TestFailedUpgrade(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := nodetest.NewRawBackend(t, c.serve)
-			p := Start(t, answersWithin(200*time.Millisecond, RootSite(b.Port())))
+			p := Start(t, answersWithin(Timeout, RootSite(b.Port())))
+			if c.status == "504" {
+				p.Expire(t, deadline.PhaseResponse)
+			}
 			conn := nodetest.Dial(t, p.Address)
 			io.WriteString(conn, raw)
 			head, err := nodetest.ReadHead(bufio.NewReader(conn))

@@ -86,6 +86,7 @@ func TestHTTP2WebSocket(t *testing.T) {
 	Talk(t, c)
 	c.Close()
 	testenv.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
+	testenv.Eventually(t, "the request ends", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
 	if n := Metric(t, p, "pyserve_requests_total", "route", "/ws", "code_class", "2xx"); n != 1 {
 		t.Errorf("%v upgrades counted", n)
 	}
