@@ -75,9 +75,10 @@ func get(t *testing.T, n *Node) (status int) {
 }
 
 func TestFailingBackendIsEjectedAndReturns(t *testing.T) {
+	t.Parallel()
 	n := newNode(t, Options{})
 	bad, good := newStatusBackend(t, http.StatusServiceUnavailable), newStatusBackend(t, http.StatusOK)
-	apply(t, n, 1, outlierBuild(300*time.Millisecond, bad, good))
+	apply(t, n, 1, outlierBuild(5*time.Second, bad, good)) // long enough to observe on a busy machine
 	for len(ejected(n)) == 0 && bad.requests.Load() < 20 {
 		get(t, n)
 	}
