@@ -3,7 +3,6 @@ package node
 import (
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -12,14 +11,12 @@ import (
 	"github.com/pyserve/pyserve/config"
 	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
-	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // Error pages are separate resources. Their content is served for both matched and unmatched requests.
 func TestErrorPagesComeFromTheBundle(t *testing.T) {
-	closed := nodetest.NewRawBackend(t, func(net.Conn) {})
-	closed.Close()
-	document := fmt.Sprintf("server: {defaults: {error_pages: {404: error.html, 5xx: error.html}}, reverse_proxy: [{path: /a, host: 127.0.0.1, port: %d, health_check: {type: none}}]}", closed.Port())
+	document := fmt.Sprintf("server: {defaults: {error_pages: {404: error.html, 5xx: error.html}}, reverse_proxy: [{path: /a, host: 127.0.0.1, port: %d, health_check: {type: none}}]}", porttest.Closed(t).Port)
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
 	for i, page := range []string{"<p>first</p>", "<p>second</p>"} {
 		resources, problems := config.Parse([]byte(document), func(string) ([]byte, error) { return []byte(page), nil })

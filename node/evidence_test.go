@@ -4,7 +4,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/health"
 	"github.com/pyserve/pyserve/node/upstream/vote"
@@ -95,8 +95,7 @@ func TestEvidenceHasTheVotesOfOtherNodes(t *testing.T) {
 func TestBackendIsAvoidedAfterAFailedConnect(t *testing.T) {
 	n := newNode(t, Options{Name: "n1"})
 	alive := textBackend(t, "alive")
-	dying := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "dying") }))
-	t.Cleanup(dying.Close)
+	dying := proxytest.StoppableBackend(t, func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "dying") })
 	address := dying.Listener.Addr().String()
 	b := nodetest.NewBuild().Route("/", uint32(dying.Listener.Addr().(*net.TCPAddr).Port), alive)
 	b.Pools["/"].HealthCheck = &resourcev1.HealthCheck{

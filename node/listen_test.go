@@ -13,6 +13,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 func TestRequestsOnOldPortFinishAfterPortChange(t *testing.T) {
@@ -35,12 +36,10 @@ func TestRequestsOnOldPortFinishAfterPortChange(t *testing.T) {
 		result <- fmt.Sprint(body, err)
 	}()
 	<-received
-	free := nodetest.NewRawBackend(t, func(net.Conn) {})
-	free.Close()
 	moved := nodetest.NewBuild().Route("/", port)
-	moved.Listener.Port = free.Port()
+	moved.Listener.Port = uint32(porttest.Free(t))
 	apply(t, n, 2, moved)
-	if want := fmt.Sprintf("127.0.0.1:%d", free.Port()); n.ListenAddress() != want {
+	if want := fmt.Sprintf("127.0.0.1:%d", moved.Listener.Port); n.ListenAddress() != want {
 		t.Errorf("listens on %s, want %s", n.ListenAddress(), want)
 	}
 	wantBody(t, "http://"+n.ListenAddress()+"/", "done")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pyserve/pyserve/node/nodetest"
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -23,7 +24,7 @@ func refusals(t *testing.T, err error) Refusals {
 }
 
 func TestPortInUseIsRefused(t *testing.T) {
-	taken := nodetest.NewRawBackend(t, func(net.Conn) {})
+	taken := nodetest.NewRawBackendOn(t, porttest.Listen(t), func(net.Conn) {})
 	address := fmt.Sprintf("127.0.0.1:%d", taken.Port())
 	reason := "cannot listen on " + address + ": address already in use by this process"
 	configured := nodetest.NewBuild().Route("/", textBackend(t, "x"))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/proxytest"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -62,14 +63,14 @@ func TestHangingBackendIsEjectedByDefault(t *testing.T) {
 
 func TestUnhealthyBackendIsUsedIfNoHealthyOneCanBeReached(t *testing.T) {
 	n := newNode(t, Options{})
-	healthy := nodetest.NewRecorder(t, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+	healthy := proxytest.StoppableBackend(t, func(http.ResponseWriter, *http.Request) {})
 	unhealthy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/healthz" {
 			w.WriteHeader(http.StatusNotFound)
 		}
 	}))
 	t.Cleanup(unhealthy.Close)
-	b := nodetest.NewBuild().Route("/", healthy.Port(), uint32(unhealthy.Listener.Addr().(*net.TCPAddr).Port))
+	b := nodetest.NewBuild().Route("/", portOf(healthy), portOf(unhealthy))
 	b.Pools["/"].HealthCheck = &resourcev1.HealthCheck{
 		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/healthz", Interval: durationpb.New(time.Hour), Timeout: durationpb.New(10 * time.Second),
 		ExpectedStatuses: []*resourcev1.StatusRange{{First: 200, Last: 299}},

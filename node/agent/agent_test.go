@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -121,10 +120,7 @@ func TestBundleOnDiskWithAForeignSignatureIsNotServed(t *testing.T) {
 func TestFailedBootIsRetried(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
 	store(t, dir, s, bundleOf(t, "/a"))
-	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	taken := porttest.Listen(t)
 	defer taken.Close()
 	r := newTestAgent(t, s, testOptions{dir: dir, listen: taken.Addr().String(), controls: []string{nowhere(t)}})
 	if r.node.Ready() || !r.log.Has("cannot serve the last known good bundle") {
@@ -140,10 +136,7 @@ func TestBootFailureIsReportedToControl(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
 	b := bundleOf(t, "/a")
 	store(t, dir, s, b)
-	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	taken := porttest.Listen(t)
 	defer taken.Close()
 	r := newTestAgent(t, s, testOptions{dir: dir, listen: taken.Addr().String()}).run()
 	w := s.welcome(t)

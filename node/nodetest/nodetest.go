@@ -38,6 +38,11 @@ func NewRawBackend(t testing.TB, serve func(net.Conn)) *RawBackend {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return NewRawBackendOn(t, l, serve)
+}
+
+// NewRawBackendOn is like NewRawBackend, but takes ownership of a listener.
+func NewRawBackendOn(t testing.TB, l net.Listener, serve func(net.Conn)) *RawBackend {
 	b := &RawBackend{listener: l, conns: make(map[net.Conn]struct{})}
 	b.running.Go(func() { b.accept(serve) })
 	t.Cleanup(b.Close)

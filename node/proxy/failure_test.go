@@ -14,6 +14,7 @@ import (
 
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/nodetest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
@@ -126,7 +127,7 @@ func TestNoRetryAfterTheFirstResponseByte(t *testing.T) {
 
 func TestStoppingABackendUnderLoadCausesNoErrors(t *testing.T) {
 	good := Backend(t, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, "ok") })
-	dying, _ := counting(t, func(c net.Conn) {
+	dying := nodetest.NewRawBackendOn(t, porttest.Listen(t), func(c net.Conn) {
 		in := bufio.NewReader(c)
 		for {
 			if _, err := nodetest.ReadHead(in); err != nil {

@@ -115,7 +115,9 @@ func TestStickyClientOfClosedBackendGetsNewCookie(t *testing.T) {
 	servers := []*httptest.Server{}
 	var ports []uint32
 	for i := range 2 {
-		servers = append(servers, Backend(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, string(rune('a'+i))) }))
+		servers = append(servers, StoppableBackend(t, func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprint(w, string(rune('a'+i)))
+		}))
 		ports = append(ports, PortOf(servers[i]))
 	}
 	s := RootSite(ports...)

@@ -272,7 +272,18 @@ func (w testWriter) Write(p []byte) (int, error) {
 // Backend starts an HTTP server and closes it after the test.
 func Backend(t testing.TB, serve http.HandlerFunc) *httptest.Server {
 	t.Helper()
-	s := httptest.NewServer(serve)
+	return closeAfterTest(t, httptest.NewServer(serve))
+}
+
+// StoppableBackend is like Backend, but its port stays reserved after Close, so it keeps refusing connections.
+func StoppableBackend(t testing.TB, serve http.HandlerFunc) *httptest.Server {
+	t.Helper()
+	s := &httptest.Server{Listener: porttest.Listen(t), Config: &http.Server{Handler: serve}}
+	s.Start()
+	return closeAfterTest(t, s)
+}
+
+func closeAfterTest(t testing.TB, s *httptest.Server) *httptest.Server {
 	t.Cleanup(func() {
 		s.CloseClientConnections()
 		s.Close()
