@@ -29,7 +29,7 @@ func (f *addressFlags) address(name string) string {
 func (f *addressFlags) warnUnused(logger *slog.Logger, g, old *Generation) {
 	for name, address := range f.byName {
 		if g.service(name) == nil && (old == nil || old.service(name) != nil) {
-			logger.Warn("--listen has an address for a listener that is not in the config",
+			logger.Warn("--listen names a listener that is not in the config",
 				"listener", name, "address", address)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
 
-// newSharer returns a sharer whose reports travel with the rate limit quota calls.
+// newSharer returns a sharer whose reports piggyback on the rate limit quota calls.
 func newSharer(name string, request RequestQuota) *concurrency.Sharer {
 	if request == nil {
 		return concurrency.NewSharer(name, nil)

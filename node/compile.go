@@ -36,7 +36,7 @@ type compiler struct {
 	listeners []*resourcev1.Listener
 	// namesListeners is set if any route is restricted to specific listeners.
 	namesListeners bool
-	tcpNames       map[string]bool // the names of the TCP routes and their pools
+	tcpNames       map[string]bool // names of the TCP routes and their pools
 	refusals       Refusals
 	scratch        scratch
 	pace           bundle.Pace

@@ -65,7 +65,7 @@ func (c *compiler) file(name string) ([]byte, error) {
 	section := c.g.section(model.KindFile)
 	at, ok := section.Find(name)
 	if !ok {
-		return nil, fmt.Errorf("the bundle has no file %q", name)
+		return nil, fmt.Errorf("bundle has no file %q", name)
 	}
 	return section.At(at).Body, nil
 }

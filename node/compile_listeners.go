@@ -198,7 +198,7 @@ func (c *compiler) replacedSocket(address string) *net.TCPListener {
 	return nil
 }
 
-// bindField returns the setting that the user has to change to fix a bind error.
+// bindField returns the setting to change to fix a bind error.
 func (c *compiler) bindField(name string, err error) string {
 	var lookup *net.DNSError
 	badHost := errors.Is(err, syscall.EADDRNOTAVAIL) || errors.As(err, &lookup)

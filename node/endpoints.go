@@ -22,7 +22,7 @@ func (n *Node) SetEndpoints(key string, endpoints []model.Endpoint) {
 	n.registry.SetEndpoints(key, endpoints)
 }
 
-// DNSAnswers gives access to the last DNS answers for backends, so that they can outlive the process.
+// DNSAnswers exposes the latest DNS answers for backends, so that they can outlive the process.
 type DNSAnswers interface {
 	Answers() map[string]*dns.Answer
 	AnswersVersion() uint64
@@ -32,7 +32,7 @@ type DNSAnswers interface {
 // DNS returns the node's DNS answers.
 func (n *Node) DNS() DNSAnswers { return n.registry }
 
-// specOf returns the address part of a backend's Spec.
+// specOf returns a Spec with only the backend's address fields set.
 func specOf(b *resourcev1.Backend) upstream.Spec {
 	s := upstream.Spec{Host: b.GetHost(), Port: b.GetPort(), Socket: b.GetSocket()}
 	if key := model.DiscoveryKey(b); key != "" || b.GetSrv() != "" {
@@ -95,21 +95,21 @@ func appendEndpoints(all []EndpointStatus, p *upstream.Pool, m upstream.Member) 
 		}
 	}
 	if len(all) > listed {
-		// An endpoint is there twice if it was removed twice, or during this call.
+		// An endpoint appears twice if it was removed twice, or during this call.
 		slices.SortFunc(all, func(a, b EndpointStatus) int { return cmp.Compare(a.Key, b.Key) })
 		all = slices.CompactFunc(all, func(a, b EndpointStatus) bool { return a.Key == b.Key })
 	}
 	return all
 }
 
-// statesByUse orders states from the most to the least usable.
+// statesByUse orders states from most to least usable.
 var statesByUse = []fleetv1.BackendState{
 	fleetv1.BackendState_BACKEND_STATE_HEALTHY, fleetv1.BackendState_BACKEND_STATE_UNKNOWN,
 	fleetv1.BackendState_BACKEND_STATE_EJECTED, fleetv1.BackendState_BACKEND_STATE_UNHEALTHY,
 	fleetv1.BackendState_BACKEND_STATE_DRAINING,
 }
 
-// summarize gives a backend the state of its most usable endpoint. It leaves s alone if there is none.
+// summarize gives a backend the state of its most usable endpoint. It does nothing if there are no endpoints.
 func (s *BackendStatus) summarize(endpoints []EndpointStatus) {
 	var best *EndpointStatus
 	total, failing := 0, 0
@@ -136,8 +136,7 @@ func (s *BackendStatus) summarize(endpoints []EndpointStatus) {
 	}
 }
 
-// EndpointProgress reports whether some endpoints of a list have passed their health checks, and their requests and
-// tunnels in flight.
+// EndpointProgress reports the health check state and the in-flight requests and tunnels of the queried endpoints.
 func (n *Node) EndpointProgress(q *fleetv1.EndpointQuery) *fleetv1.EndpointProgress {
 	progress := &fleetv1.EndpointProgress{Unready: make(map[string]string)}
 	if q.GetDrain() != nil {
@@ -168,7 +167,7 @@ func (n *Node) EndpointProgress(q *fleetv1.EndpointQuery) *fleetv1.EndpointProgr
 	return progress
 }
 
-// StaleNames returns the ten oldest DNS answers that are in use although their lookups fail.
+// StaleNames returns the ten oldest DNS answers that remain in use while their lookups fail.
 func StaleNames(d DNSAnswers) (stale []*fleetv1.StaleName) {
 	for address, a := range d.Answers() {
 		if a != nil && a.Err != nil && len(a.Records) > 0 {

@@ -40,7 +40,7 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 			}
 		}
 	}
-	states := make(map[*upstream.Backend]int) // constant while sorting
+	states := make(map[*upstream.Backend]int) // snapshot, so that states do not change during the sort
 	for b := range routes {
 		if b.Configured() != b && b.Verdict().State == upstream.Unhealthy {
 			states[b] = -1
@@ -72,7 +72,8 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	return out
 }
 
-// serversAt returns b or its endpoints if address is b's, and otherwise any endpoint of b with that address.
+// serversAt returns b or its endpoints if b has the given address, and otherwise any endpoint of b with that
+// address.
 func serversAt(b *upstream.Backend, address string) []*upstream.Backend {
 	switch named := strings.EqualFold(b.Address(), address); {
 	case named && len(b.Endpoints()) > 0:

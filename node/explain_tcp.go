@@ -12,7 +12,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// explainTCP is the part of Explain for TCP routes. It returns nil if q is a request that an HTTP listener would get.
+// explainTCP implements Explain for TCP routes. It returns nil if an HTTP listener would handle q.
 func (n *Node) explainTCP(g *Generation, q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	a := &fleetv1.NodeResult{Id: q.GetId(), Revision: g.release.GetRevision()}
 	s := g.serviceFor(q.GetPort(), q.GetTls())

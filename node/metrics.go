@@ -61,7 +61,7 @@ var metrics = []metric{
 	{"cache_bytes", gauge, nil, "Memory used by the response cache.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Bytes)) }},
 	{"cache_limit_bytes", gauge, nil,
-		"Current limit of the cache: 90% of server.cache.max_bytes, or less if the memory budget is short.",
+		"Current limit of the cache: 90% of server.cache.max_bytes, or less under memory pressure.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Limit)) }},
 	{"cache_responses", gauge, nil, "Responses in the cache.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Responses)) }},

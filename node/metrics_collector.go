@@ -162,7 +162,7 @@ func (n *Node) registerMetrics() error {
 	}
 	c := newCollector(n)
 	if err := n.registerer.Register(c); err != nil {
-		return fmt.Errorf("register the node's metrics: %w", err)
+		return fmt.Errorf("register node metrics: %w", err)
 	}
 	n.collector = c
 	return nil

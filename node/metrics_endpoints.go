@@ -7,7 +7,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// maxEndpointSeries is the most endpoints of one backend that have their own series.
+// maxEndpointSeries is the maximum number of endpoints for which a backend exports per-endpoint series.
 const maxEndpointSeries = 100
 
 // endpointCounts adds the number of endpoints per route, backend and state.

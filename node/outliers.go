@@ -186,11 +186,11 @@ func (o *outliers) run(stop <-chan struct{}) {
 	}
 }
 
-// detectPause is the minimum time between updates of a detector's endpoints, per endpoint.
+// detectPause is the minimum time per endpoint between updates of a detector.
 const detectPause = 100 * time.Microsecond
 
-// update follows changed endpoints, applies new ejections and expires old ones. It returns when to run again, or the
-// zero Time.
+// update picks up endpoint changes, applies new ejections and expires old ones. It returns when to run again,
+// or the zero Time.
 func (o *outliers) update() (next time.Time) {
 	o.remoteMu.Lock()
 	remote, ejectedFrom := o.remote, o.ejectedFrom

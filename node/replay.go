@@ -25,7 +25,7 @@ import (
 const maxMoved = 1000
 
 // errNotPrepared is returned if another apply has superseded the generation to be compared.
-var errNotPrepared = errors.New("the node has not prepared that revision")
+var errNotPrepared = errors.New("revision is not prepared on this node")
 
 // Replay compares how the live and prepared releases route the sampled requests. The only possible error is
 // errNotPrepared.

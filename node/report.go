@@ -196,7 +196,8 @@ func yieldStatus(
 	return yield(s, endpoints)
 }
 
-// serverStatus returns the state, reason and time of a backend or endpoint, given the backend's weight.
+// serverStatus returns the state of a backend or endpoint, with its reason and start time, given the backend's
+// weight.
 func serverStatus(p *upstream.Pool, b *upstream.Backend, weight uint32) BackendStatus {
 	v := b.Verdict()
 	s := BackendStatus{State: stateOf(v.State), Reason: v.Reason, Since: v.Since}

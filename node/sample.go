@@ -60,7 +60,7 @@ func (g *Generation) busiestBackends(most int) (busiest []*fleetv1.BackendCounts
 		}
 	}
 	busiest = sums.busiest(most)
-	for _, b := range busiest { // endpoints share a second allowance
+	for _, b := range busiest { // endpoints have a separate, shared limit
 		b.Endpoints = endpoints[b.GetAddress()].busiest(min(most, maxEndpointSeries))
 		most -= len(b.Endpoints)
 	}

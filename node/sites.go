@@ -25,9 +25,9 @@ func (g *Generation) fileSources(match func(*proxy.Route) bool) (sources []*file
 	return sources
 }
 
-// lacksRestrictionsOf returns a test for the routes whose hosts have an access restriction in other, which may be nil, but not
-// in g. Such a route of g must not serve the files of other: a route is often opened or removed together with the files
-// that it protected.
+// lacksRestrictionsOf returns a predicate for routes whose hosts have an access restriction in other but not in
+// g. other may be nil. Such a route must not serve other's files, because a restriction is often lifted
+// together with the removal of the files it protected.
 func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) bool {
 	var lacking []*proxy.Route
 	if other != nil && len(g.withFiles) > 0 {
@@ -57,8 +57,8 @@ func (g *Generation) activateSites(old *Generation) {
 	library.SetDigest(digest)
 }
 
-// announceSites starts serving the files that exist only in the prepared generation, or stops doing so if the announcement
-// has no digest. An announcement of any other bundle is a renewal during a rollout in waves.
+// announceSites starts serving the files that exist only in the prepared generation, or stops if the
+// announcement has no digest. Announcing any other bundle renews the sites during a wave rollout.
 func (n *Node) announceSites(m *fleetv1.SiteAnnouncement) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -74,8 +74,8 @@ func (n *Node) announceSites(m *fleetv1.SiteAnnouncement) {
 	}
 }
 
-// PurgeSites stops serving the previous and upcoming files of the routes that a purge concerns. It skips the purges that it
-// has applied before a restart, and purges all routes if some are missing.
+// PurgeSites stops serving the previous and upcoming files of the routes affected by the purges. It skips
+// purges applied before a restart, and purges all routes if any were missed.
 func (n *Node) PurgeSites(purges []*fleetv1.Purge) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -54,7 +54,7 @@ func (c *compiler) buildTCPRoute(name string) error {
 	}
 	s := c.g.service(r.GetListeners()[0])
 	if s == nil || r.GetTcp().GetSsl() && s.tls == nil {
-		return fmt.Errorf("the bundle has no suitable listener %q", r.GetListeners()[0])
+		return fmt.Errorf("bundle has no suitable listener %q", r.GetListeners()[0])
 	}
 	access, err := proxy.NewAccess(r, c.policy, c.addressList)
 	if err != nil {
@@ -120,8 +120,8 @@ func (n *Node) recheckTCP() {
 	}
 }
 
-// closeUnhealthy implements on_unhealthy: close until the node stops. Generation.keepsTunnel covers the connections
-// that start after a verdict.
+// closeUnhealthy implements on_unhealthy: close until the node stops. Generation.keepsTunnel covers the
+// connections opened after a verdict.
 func (n *Node) closeUnhealthy() {
 	for {
 		select {

@@ -19,8 +19,8 @@ import (
 const (
 	answersName   = "dns.json"
 	answersFormat = 1
-	// Changed answers are saved at most every answersPause. Unchanged ones are saved every answersRefresh, which bounds
-	// the error of their age after a restart.
+	// Changed answers are saved at most every answersPause. Unchanged ones are saved every answersRefresh, so
+	// that their age is approximately right after a restart.
 	answersPause, answersRefresh = time.Second, 10 * time.Minute
 )
 
@@ -37,7 +37,7 @@ type answerStore struct {
 	saved   time.Time
 	exists  bool // the file has been written
 	failed  bool
-	foreign bool // the file has a newer format and must be kept
+	foreign bool // the file has a newer format and must not be overwritten
 }
 
 // restoreAnswers passes the saved answers to the node. It must precede the first generation.
@@ -53,7 +53,7 @@ func (a *Agent) restoreAnswers() {
 	}
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			a.options.Logger.Warn("ignoring the saved DNS answers", "file", a.answers.path, "error", err)
+			a.options.Logger.Warn("ignoring saved DNS answers", "file", a.answers.path, "error", err)
 		}
 		return
 	}
@@ -87,7 +87,7 @@ func (a *Agent) saveAnswers() {
 	}
 	answers := n.DNS().Answers()
 	if slices.Contains(slices.Collect(maps.Values(answers)), nil) && s.exists {
-		return // a first lookup is running, and the file may hold the name's only answer
+		return // a first lookup is still running, and the file may hold the only known answer
 	}
 	maps.DeleteFunc(answers, func(address string, a *dns.Answer) bool {
 		return a == nil || len(a.Records) == 0 || strings.HasPrefix(address, "localhost:")
@@ -100,7 +100,7 @@ func (a *Agent) saveAnswers() {
 		err = datafile.WriteFile(s.path, data)
 	}
 	if err != nil && !s.failed {
-		a.options.Logger.Warn("cannot save the DNS answers; retrying", "error", err)
+		a.options.Logger.Warn("cannot save DNS answers; retrying", "error", err)
 	}
 	s.exists, s.failed = true, err != nil
 }

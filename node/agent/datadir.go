@@ -29,14 +29,14 @@ func OpenDataDir(path string) (*DataDir, error) {
 	}
 	lock, err := openLock(path)
 	if err != nil {
-		return nil, fmt.Errorf("--data-dir %s cannot be read: %w", path, err)
+		return nil, fmt.Errorf("cannot read --data-dir %s: %w", path, err)
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		lock.Close()
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			return nil, fmt.Errorf("--data-dir %s is in use by another process; give each node a separate --data-dir", path)
 		}
-		return nil, fmt.Errorf("--data-dir %s cannot be locked: %w", path, err)
+		return nil, fmt.Errorf("cannot lock --data-dir %s: %w", path, err)
 	}
 	return &DataDir{lock: lock, ReadOnly: testWrite(path)}, nil
 }

@@ -45,12 +45,12 @@ func loadReleaseKey(dataDir, file string) (ed25519.PublicKey, error) {
 	path := filepath.Join(dataDir, file)
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the release key: %w", err)
+		return nil, fmt.Errorf("read release key: %w", err)
 	}
 	defer f.Close()
 	data, err := io.ReadAll(io.LimitReader(f, maxReleaseKeyBytes))
 	if err != nil {
-		return nil, fmt.Errorf("read the release key: %w", err)
+		return nil, fmt.Errorf("read release key: %w", err)
 	}
 	key, err := parseReleaseKey(data)
 	if err != nil {
@@ -70,7 +70,7 @@ func parseReleaseKey(data []byte) (ed25519.PublicKey, error) {
 	}
 	release, ok := key.(ed25519.PublicKey)
 	if !ok {
-		return nil, errors.New("the public key is not an Ed25519 key")
+		return nil, errors.New("not an Ed25519 public key")
 	}
 	return release, nil
 }
@@ -82,11 +82,11 @@ func saveReleaseKey(dataDir, file string, key ed25519.PublicKey) error {
 	}
 	der, err := x509.MarshalPKIXPublicKey(key)
 	if err != nil {
-		return fmt.Errorf("encode the release key: %w", err)
+		return fmt.Errorf("encode release key: %w", err)
 	}
 	data := pem.EncodeToMemory(&pem.Block{Type: releaseKeyPEM, Bytes: der})
 	if err := datafile.WriteFile(filepath.Join(dataDir, file), data); err != nil {
-		return fmt.Errorf("write the release key: %w", err)
+		return fmt.Errorf("write release key: %w", err)
 	}
 	return nil
 }

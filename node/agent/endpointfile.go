@@ -21,8 +21,8 @@ const endpointFileName = "endpoint-lists"
 const (
 	endpointFormat  = "pyserve endpoint lists %d\n"
 	endpointVersion = 1
-	// A file below smallEndpointFile bytes is written before a command's change is confirmed. A larger one is written at
-	// most once per endpointSaveInterval.
+	// A file smaller than smallEndpointFile bytes is written before a command's change is confirmed. A larger
+	// one is written at most once per endpointSaveInterval.
 	smallEndpointFile    = 64 << 10
 	endpointSaveInterval = 5 * time.Second
 	// touchInterval is the resolution of the lists' age after a restart.
@@ -32,7 +32,7 @@ const (
 type endpointFile struct {
 	path             string
 	unsaved          bool  // the file is out of date
-	err              error // of the last write
+	err              error // result of the last write
 	size             int
 	written, touched time.Time
 }

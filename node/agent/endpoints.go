@@ -60,11 +60,11 @@ func (e *endpointState) known() *fleetv1.KnownEndpoints {
 	return m
 }
 
-// updateEndpoints handles one part of an update. An invalid list ends the stream, so that the next one starts from the
-// lists that the node really has.
+// updateEndpoints handles one part of an update. An invalid list ends the stream, so that the next stream
+// resyncs from the node's actual lists.
 func (s *session) updateEndpoints(m *fleetv1.EndpointUpdate) error {
 	a, state := s.agent, &s.agent.endpoints
-	// An apply or a service command may be waiting. Mere churn is confirmed by the next periodic Status.
+	// An apply or a service command may be waiting. Routine changes are confirmed by the next periodic Status.
 	awaited := len(m.GetLists()) == 0
 	for _, change := range m.GetLists() {
 		old := state.lists[change.GetKey()]

@@ -60,7 +60,7 @@ func Enroll(ctx context.Context, o EnrollOptions) (*Identity, error) {
 	}
 	keyPEM, request, err := newKey(o.Name)
 	if err != nil {
-		return nil, fmt.Errorf("create the node's key: %w", err)
+		return nil, fmt.Errorf("generate node key: %w", err)
 	}
 	var pause backoff
 	var round controlRound

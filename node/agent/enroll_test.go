@@ -237,7 +237,7 @@ func TestFailedSaveOfTheIdentityIsRetried(t *testing.T) {
 		_, err := Enroll(t.Context(), o)
 		enrolled <- err
 	}()
-	testenv.Eventually(t, "tried", func() bool { return log.Has("write the node's identity") })
+	testenv.Eventually(t, "tried", func() bool { return log.Has("write node identity") })
 	if err := os.Mkdir(o.DataDir, 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,7 @@ func checkGossipKeys(keys [][]byte) error {
 	}
 	for i, key := range keys {
 		if len(key) != gossipKeyBytes {
-			return fmt.Errorf("key %d has %d bytes instead of %d", i+1, len(key), gossipKeyBytes)
+			return fmt.Errorf("key %d has %d bytes, want %d", i+1, len(key), gossipKeyBytes)
 		}
 	}
 	return nil

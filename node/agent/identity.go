@@ -79,14 +79,14 @@ func LoadIdentity(dataDir string) (*Identity, error) {
 		return nil, ErrNotEnrolled
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the node's identity: %w", err)
+		return nil, fmt.Errorf("read node identity: %w", err)
 	}
 	if info.Size() > maxIdentityBytes {
-		return nil, damagedError(path, fmt.Errorf("unexpected size of %d bytes", info.Size()))
+		return nil, damagedError(path, fmt.Errorf("unexpected size: %d bytes", info.Size()))
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the node's identity: %w", err)
+		return nil, fmt.Errorf("read node identity: %w", err)
 	}
 	id, err := parseIdentity(data)
 	if err != nil {
@@ -100,7 +100,7 @@ func LoadIdentity(dataDir string) (*Identity, error) {
 
 func damagedError(path string, how error) error {
 	if errors.As(how, new(*datafile.VersionError)) {
-		return fmt.Errorf("%s cannot be read: %w", path, how)
+		return fmt.Errorf("cannot read %s: %w", path, how)
 	}
 	return fmt.Errorf("%s is corrupt (%w); to enroll the node again, run pyservectl node revoke with its name, "+
 		"remove the file and start the node with a join token", path, how)
@@ -146,15 +146,15 @@ func (id *Identity) save(dataDir string) error {
 	}
 	data, err := datafile.Encode(id, id.unknown)
 	if err != nil {
-		return fmt.Errorf("encode the node's identity: %w", err)
+		return fmt.Errorf("encode node identity: %w", err)
 	}
 	var indented bytes.Buffer
 	if err := json.Indent(&indented, data, "", "  "); err != nil {
-		return fmt.Errorf("encode the node's identity: %w", err)
+		return fmt.Errorf("encode node identity: %w", err)
 	}
 	// The write is synced, since a node that loses its identity needs a new token.
 	if err := datafile.WriteFile(filepath.Join(dataDir, identityFile), append(indented.Bytes(), '\n')); err != nil {
-		return fmt.Errorf("write the node's identity: %w", err)
+		return fmt.Errorf("write node identity: %w", err)
 	}
 	return nil
 }
@@ -236,7 +236,7 @@ func newIdentity(name, keyPEM string, m *fleetv1.Identity) (*Identity, error) {
 		id.CAPEM += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	}
 	if err := id.check(); err != nil {
-		return nil, fmt.Errorf("the control node issued an invalid identity: %w", err)
+		return nil, fmt.Errorf("invalid identity from control node: %w", err)
 	}
 	return id, nil
 }

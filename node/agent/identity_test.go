@@ -114,7 +114,7 @@ func TestCorruptIdentityErrorHasHint(t *testing.T) {
 }
 
 func TestIdentityThatCannotBeSaved(t *testing.T) {
-	if err := newFakeControl(t).identity(t).save(filepath.Join(t.TempDir(), "gone")); err == nil || !strings.Contains(err.Error(), "write the node's identity") {
+	if err := newFakeControl(t).identity(t).save(filepath.Join(t.TempDir(), "gone")); err == nil || !strings.Contains(err.Error(), "write node identity") {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -133,7 +133,7 @@ func TestInvalidIssuedIdentityIsRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := newIdentity("n1", keyPEM, issued); err == nil || !strings.Contains(err.Error(), "control node issued an invalid identity") {
+	if _, err := newIdentity("n1", keyPEM, issued); err == nil || !strings.Contains(err.Error(), "invalid identity from control node") {
 		t.Errorf("the error is %v", err)
 	}
 	if _, err := newIdentity("n1", keyPEM, nil); err == nil {

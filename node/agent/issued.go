@@ -86,7 +86,7 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 		value, ok := a.issued.entries[key]
 		if !ok {
 			a.issued.version = &fleetv1.IssuedVersion{} // request a full update on the next stream
-			return fmt.Errorf("the control node refers to an unknown issued entry: %q", key)
+			return fmt.Errorf("control node refers to unknown issued entry %q", key)
 		}
 		s.issued[key] = value
 	}

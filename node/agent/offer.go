@@ -79,7 +79,7 @@ func (s *session) addPart(m *fleetv1.OfferPart) error {
 	if o.size > bundle.MaxBytes || o.changed+o.removed > 2*bundle.MaxResources {
 		s.offer = nil
 		return s.refuse(m.GetNonce(), o.head.GetRelease(),
-			refusal("", fmt.Errorf("the bundle is larger than %d MiB", bundle.MaxBytes>>20)))
+			refusal("", fmt.Errorf("bundle exceeds %d MiB", bundle.MaxBytes>>20)))
 	}
 	if !m.GetLast() {
 		return nil

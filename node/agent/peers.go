@@ -45,8 +45,8 @@ const (
 // Reasons to reject a peer's release. Signatures never expire, so they do not prove that a release is
 // current.
 var (
-	errOlder      = errors.New("the peer has no newer release")
-	errOtherEpoch = errors.New("the peer serves a release from another epoch, which only a control node may send")
+	errOlder      = errors.New("peer has no newer release")
+	errOtherEpoch = errors.New("peer's release is from another epoch; only a control node may change epochs")
 	errRejected   = errors.New("this node recently rejected the peer's release")
 )
 

@@ -43,9 +43,9 @@ func onlyPurgesDiffer(before, next map[string][]byte) bool {
 }
 
 const (
-	// catchUpTimeout limits the suspension of the cache while missed purges are on their way.
+	// catchUpTimeout limits the suspension of the cache while the node waits for missed purges.
 	catchUpTimeout = 30 * time.Second
-	// isolationDelay exceeds the time that gossip takes to detect a failed control node.
+	// isolationDelay exceeds the time gossip takes to detect a failed control node.
 	isolationDelay = 15 * time.Second
 )
 
@@ -67,7 +67,7 @@ func (a *Agent) resumeIfCaughtUp() bool {
 	return true
 }
 
-// suspendIfIsolated suspends the cache if a control node is running but out of reach, because it may be
+// suspendIfIsolated suspends the cache if a control node is running but unreachable, because it may be
 // accepting purges. While all control nodes are down there are no purges, and the cache keeps working.
 func (a *Agent) suspendIfIsolated() {
 	if a.options.ControlAlive == nil || !a.options.ControlAlive() {

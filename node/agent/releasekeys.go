@@ -80,17 +80,17 @@ func parseReleaseKeys(data []byte) (k releaseKeys, err error) {
 func (k releaseKeys) save(dataDir string) error {
 	data, err := datafile.Encode(k, k.unknown)
 	if err != nil {
-		return fmt.Errorf("encode the release keys: %w", err)
+		return fmt.Errorf("encode release keys: %w", err)
 	}
 	stored, err := os.ReadFile(filepath.Join(dataDir, releaseKeysFile))
 	if err == nil && bytes.Equal(stored, data) {
 		return nil
 	}
 	if _, err := parseReleaseKeys(stored); errors.As(err, new(*datafile.VersionError)) {
-		return fmt.Errorf("write the release keys: %w", err)
+		return fmt.Errorf("write release keys: %w", err)
 	}
 	if err := datafile.WriteFile(filepath.Join(dataDir, releaseKeysFile), data); err != nil {
-		return fmt.Errorf("write the release keys: %w", err)
+		return fmt.Errorf("write release keys: %w", err)
 	}
 	return nil
 }
@@ -101,7 +101,7 @@ func checkReleaseKeys(keys [][]byte) error {
 	}
 	for i, key := range keys {
 		if len(key) != ed25519.PublicKeySize {
-			return fmt.Errorf("release key %d has %d bytes instead of %d", i+1, len(key), ed25519.PublicKeySize)
+			return fmt.Errorf("release key %d has %d bytes, want %d", i+1, len(key), ed25519.PublicKeySize)
 		}
 	}
 	return nil
@@ -158,7 +158,7 @@ func (s *session) updateReleaseKeys(id *Identity, keys [][]byte) bool {
 		return false
 	}
 	id.setReleaseKeys(keys)
-	s.agent.options.Logger.Info("the release keys have changed", "keys", len(keys))
+	s.agent.options.Logger.Info("release keys changed", "keys", len(keys))
 	return true
 }
 

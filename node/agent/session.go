@@ -326,7 +326,7 @@ func (s *session) updateControls(endpoints []string) {
 	id.Controls = controls
 	s.saveIdentity(&id)
 	s.agent.identity.Store(&id)
-	s.agent.options.Logger.Info("the list of control nodes has changed", "controls", controls)
+	s.agent.options.Logger.Info("control node list changed", "controls", controls)
 }
 
 // saveIdentity saves an identity for the next start.

@@ -16,13 +16,13 @@ import (
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
-// collectInterval is the interval of garbage collection, in addition to the one after each new revision.
+// collectInterval is the interval between garbage collections, which also run after each new revision.
 const collectInterval = 5 * time.Minute
 
-// siteKeeper fills and cleans the node's site store.
+// siteKeeper populates and garbage-collects the node's site store.
 type siteKeeper struct {
 	store *sitestore.Store // nil if the node has none
-	// wanted holds the sites of the last bundle that was fetched, which may not be prepared yet.
+	// wanted holds the sites of the last bundle fetched, which may not be prepared yet.
 	wanted  atomic.Pointer[[]site.ID]
 	collect chan struct{} // capacity 1
 }
@@ -34,10 +34,10 @@ func (k *siteKeeper) requestCollection() {
 	}
 }
 
-// fetch completes the sites of a bundle.
+// fetch downloads the missing files of a bundle's sites.
 func (k *siteKeeper) fetch(ctx context.Context, ids []site.ID, from sitestore.Sender) error {
 	if k.store == nil {
-		return nil // compiling reports it
+		return nil // the error is reported when the bundle is compiled
 	}
 	k.wanted.Store(&ids)
 	for _, id := range ids {
@@ -72,7 +72,8 @@ func (a *Agent) collectSites(ctx context.Context) {
 	}
 }
 
-// sitesInUse returns the sites that the node serves, has fetched last, or would serve after a restart or a crash loop.
+// sitesInUse returns the sites that the node serves, fetched most recently, or would serve after a restart or a
+// crash loop.
 func (a *Agent) sitesInUse() []site.ID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -87,8 +88,8 @@ func (a *Agent) sitesInUse() []site.ID {
 	return ids
 }
 
-// download is a transfer of sites from the control node. It has a goroutine of its own, so that the session can still report
-// its status and receive an Abort.
+// download is a transfer of sites from the control node. It has its own goroutine, so that the session can
+// still report its status and receive an Abort.
 type download struct {
 	nonce  uint64 // the offer's nonce, or 0 for a repair
 	cancel context.CancelFunc
@@ -96,7 +97,7 @@ type download struct {
 	then   func() error // the session's next step; set before done is closed
 }
 
-// finished returns a channel that is closed when d, which may be nil, has ended.
+// finished returns a channel that is closed when d ends. d may be nil.
 func (d *download) finished() <-chan struct{} {
 	if d == nil {
 		return nil
@@ -104,7 +105,7 @@ func (d *download) finished() <-chan struct{} {
 	return d.done
 }
 
-// startDownload fetches sites, and then has the session's goroutine call then.
+// startDownload fetches sites in the background. Afterwards, the session's goroutine calls then.
 func (s *session) startDownload(nonce uint64, ids []site.ID, then func(error) error) {
 	s.stopDownload()
 	ctx, cancel := context.WithCancel(s.stream.Context())
@@ -125,7 +126,7 @@ func (s *session) stopDownload() {
 	}
 }
 
-// repairSites replaces files of the active sites that were lost from the disk.
+// repairSites refetches the files of active sites that are missing from disk.
 func (s *session) repairSites() {
 	a := s.agent
 	if a.appliedBundle == nil || s.download != nil {
@@ -141,7 +142,7 @@ func (s *session) repairSites() {
 	}
 }
 
-// fetchSitesFromPeer completes the sites of a peer's bundle.
+// fetchSitesFromPeer downloads the missing site files of a peer's bundle.
 func (a *Agent) fetchSitesFromPeer(ctx context.Context, fetched *peer.Fetched, nodes []peer.Node) error {
 	ids := fetched.Bundle.Sites()
 	if len(ids) == 0 {

@@ -147,7 +147,7 @@ func (t *trial) endWhenDue() {
 			"revision", t.mark.Release.GetRevision(), "error", err)
 		return
 	}
-	t.logger.Debug("a revision has passed its trial", "revision", t.mark.Release.GetRevision())
+	t.logger.Debug("revision passed its trial", "revision", t.mark.Release.GetRevision())
 	t.mark, t.since = nil, time.Time{}
 }
 

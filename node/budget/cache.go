@@ -2,8 +2,8 @@ package budget
 
 import "math"
 
-// The response cache makes no claims, because it can give memory back at any time. It may use what the claims
-// leave of half of the budget. All methods in this file accept a nil Budget.
+// The response cache makes no claims, because it can release memory at any time. It may use half of the budget,
+// minus the claimed bytes. All methods in this file accept a nil Budget.
 
 // CacheLimit returns the number of bytes that the cache may use now.
 func (b *Budget) CacheLimit() int64 {

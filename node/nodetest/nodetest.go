@@ -159,7 +159,7 @@ func Exchange(t testing.TB, address, raw string) string {
 	}
 	var response bytes.Buffer
 	if _, err := io.Copy(&response, c); err != nil && response.Len() == 0 {
-		t.Fatalf("read the response: %v", err)
+		t.Fatalf("read response: %v", err)
 	}
 	return response.String()
 }

@@ -40,12 +40,12 @@ func (rec *recorder) logForeignOrigin(status int) {
 	if sent == "" || !rec.Logger.Enabled(context.Background(), slog.LevelWarn) {
 		return
 	}
-	if _, ok := rec.failures.Admit(failurelog.Kind{Route: rec.route.name, Class: "websocket_origin"}, slog.LevelWarn,
-		time.Now()); !ok {
+	kind := failurelog.Kind{Route: rec.route.name, Class: "websocket_origin"}
+	if _, ok := rec.failures.Admit(kind, slog.LevelWarn, time.Now()); !ok {
 		return
 	}
-	rec.Logger.Warn("backend refused a WebSocket, "+
-		"probably because its Origin differs from the Host sent to the backend: set preserve_host: true",
+	rec.Logger.Warn("backend refused a WebSocket, probably because its Origin differs from the Host "+
+		"sent to the backend: set preserve_host: true",
 		"route", rec.route.name, "backend", rec.backend.attempt.backend.Address(), "status", status,
 		"origin", string(rec.Request.Get(http1.Origin)), "host", sent, "request_id", string(rec.client.RequestID))
 }

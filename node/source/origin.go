@@ -7,11 +7,11 @@ import (
 	"github.com/pyserve/pyserve/node/filter"
 )
 
-// ErrCanceled means that a request ended for a reason of its own, such as a client disconnect.
+// ErrCanceled means that a request was canceled, for example by a client disconnect.
 var ErrCanceled = errors.New("request canceled")
 
-// An Origin gives a source that stands in front of a route's backends, such as the cache, access to them. It
-// belongs to one request.
+// An Origin provides access to a route's backends for a source in front of them, such as the cache. It belongs
+// to one request.
 type Origin interface {
 	// Part selects the request's split part ahead of Fetch and returns its number, or 0 without a split.
 	Part() int
@@ -24,12 +24,12 @@ type Origin interface {
 	// may read it until the engine closes the Reader of the source's response.
 	Body() (body io.Reader, buffered bool)
 	// Personal reports whether the fetched response is specific to the client in a way that headers do not
-	// show: it came over a connection authenticated by NTLM, or from another split part than the selected one.
+	// show: it came over a connection authenticated by NTLM, or from a split part other than the selected one.
 	Personal() bool
 	// Wait blocks until done is closed. It reports false if the request cannot continue, in which case the
 	// source must return nil.
 	Wait(done <-chan struct{}) bool
-	// Detach calls run in the background with a copy of the request that has no client. It reports false if
-	// the node has no capacity for that.
+	// Detach calls run in the background with a copy of the request that has no client. It reports false if the
+	// node is at capacity.
 	Detach(run func(*filter.Context, Origin)) bool
 }

@@ -37,8 +37,8 @@ func newClient(socket string) *client {
 
 var apiVersion = regexp.MustCompile(`^\d{1,3}\.\d{1,3}$`)
 
-// negotiate selects the daemon's own API version. No fixed version works with all daemons, since new ones reject old
-// versions, and the fields used here have been stable since 1.24.
+// negotiate selects the daemon's API version. No fixed version works with all daemons, since new ones reject
+// old versions, and the fields used here have been stable since 1.24.
 func (c *client) negotiate(ctx context.Context) error {
 	c.prefix = ""
 	ping, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -127,8 +127,8 @@ type event struct {
 	}
 }
 
-// events opens the stream of the labeled containers' events. It asks for those since the call began, because the daemon
-// responds before it subscribes.
+// events opens the event stream for labeled containers. It requests events since the call began, because the
+// daemon responds before it subscribes.
 func (c *client) events(ctx context.Context) (io.ReadCloser, error) {
 	now := time.Now()
 	response, err := c.get(ctx, "/events", url.Values{

@@ -80,12 +80,12 @@ func (c *container) address(standalone bool) (string, error) {
 	case !standalone || len(networks) == 0:
 		return "", fmt.Errorf("port %s is not published", port)
 	case network == "":
-		return "", fmt.Errorf("it has several networks (%s): set the label %s", strings.Join(networks, ", "), networkLabel)
+		return "", fmt.Errorf("multiple networks (%s): set the label %s", strings.Join(networks, ", "), networkLabel)
 	}
-	return "", fmt.Errorf("it has no address in network %q", network)
+	return "", fmt.Errorf("no address in network %q", network)
 }
 
-// rank orders bindings by reach: all addresses, one address, loopback.
+// rank orders bindings by reachability: all addresses, one address, loopback.
 func (b binding) rank() int {
 	switch ip, _ := netip.ParseAddr(b.HostIP); {
 	case b.HostIP == "" || ip.IsUnspecified():
@@ -120,15 +120,15 @@ func (c *container) port() (string, error) {
 	slices.Sort(published)
 	switch ports := slices.Compact(published); len(ports) {
 	case 0:
-		return "", errors.New("it exposes no TCP port: publish one, or set the label " + portLabel)
+		return "", errors.New("no TCP port exposed: publish one, or set the label " + portLabel)
 	case 1:
 		return ports[0], nil
 	default:
-		return "", fmt.Errorf("it has several ports (%s): set the label %s", strings.Join(ports, ", "), portLabel)
+		return "", fmt.Errorf("multiple ports (%s): set the label %s", strings.Join(ports, ", "), portLabel)
 	}
 }
 
-// linuxSignals holds the numbers of the signals that images use to stop. Containers run on Linux, whatever the node does.
+// linuxSignals maps the common stop signals to their numbers. Containers run on Linux regardless of the node's OS.
 var linuxSignals = map[string]string{
 	"HUP": "1", "INT": "2", "QUIT": "3", "ABRT": "6", "KILL": "9", "USR1": "10", "USR2": "12", "TERM": "15", "WINCH": "28",
 	"PWR": "30", "RTMIN+3": "37", "RTMIN+4": "38",
@@ -138,7 +138,7 @@ func signalNumber(signal string) string {
 	return cmp.Or(linuxSignals[strings.TrimPrefix(strings.ToUpper(signal), "SIG")], signal)
 }
 
-// stopsAt reports whether the signal of a kill event ends the container. Docker emits the same event for a reload.
+// stopsAt reports whether the signal of a kill event stops the container. Docker emits the same event for a reload.
 func (c *container) stopsAt(signal string) bool {
 	number := signalNumber(signal)
 	return number == linuxSignals["KILL"] || number == linuxSignals["TERM"] ||

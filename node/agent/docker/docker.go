@@ -1,6 +1,6 @@
-// Package docker follows the containers of the local Docker daemon that have the label pyserve.service. It finds their
-// addresses and states; the control plane, or a standalone node, makes them members of services. Labels never create
-// routes.
+// Package docker watches the local Docker daemon for containers labeled pyserve.service. It finds their
+// addresses and states; the control plane, or a standalone node, makes them members of services. Labels never
+// create routes.
 //
 // Call [New], then [Watcher.Run] in a goroutine.
 package docker
@@ -37,7 +37,7 @@ const (
 	maxText = 300
 )
 
-// Watcher follows one daemon. Its methods other than Run are safe for concurrent use.
+// Watcher watches one Docker daemon. Its methods other than Run are safe for concurrent use.
 type Watcher struct {
 	socket     string
 	standalone bool
@@ -55,10 +55,10 @@ type Watcher struct {
 type member struct {
 	*container
 	stopping     bool
-	missingSince time.Time // zero unless it vanished together with all others
+	missingSince time.Time // zero unless all containers vanished at once
 }
 
-// New returns a Watcher for a unix:// address. A standalone node shares its containers with no other host.
+// New returns a Watcher for a unix:// address. A standalone node does not share its containers with other hosts.
 func New(address string, standalone bool, logger *slog.Logger) (*Watcher, error) {
 	socket, err := socketPath(address)
 	if err != nil {
@@ -80,7 +80,7 @@ func (w *Watcher) Report() *fleetv1.DockerReport {
 	return w.report.Load()
 }
 
-// Changed returns a channel that is signaled after the report has changed, or nil if w is nil. Signals are coalesced.
+// Changed returns a channel that is signaled when the report changes, or nil if w is nil. Signals are coalesced.
 func (w *Watcher) Changed() <-chan struct{} {
 	if w == nil {
 		return nil
@@ -88,7 +88,8 @@ func (w *Watcher) Changed() <-chan struct{} {
 	return w.changed
 }
 
-// Run follows the daemon until ctx is done. While the daemon is unreachable, the report keeps the last containers.
+// Run watches the daemon until ctx is done. While the daemon is unreachable, the report keeps the last known
+// containers.
 func (w *Watcher) Run(ctx context.Context) {
 	defer w.client.transport.CloseIdleConnections()
 	for {
@@ -114,7 +115,7 @@ func (w *Watcher) follow(ctx context.Context) error {
 	if err := w.client.negotiate(ctx); err != nil {
 		return err
 	}
-	stream, err := w.client.events(ctx) // before the listing, so that no change is missed
+	stream, err := w.client.events(ctx) // subscribe before listing, so that no change is missed
 	if err != nil {
 		return err
 	}
@@ -142,11 +143,11 @@ func readEvents(ctx context.Context, stream io.Reader, events chan<- event) erro
 	for {
 		var e event
 		if err := decoder.Decode(&e); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return errors.New("the daemon closed the event stream")
+			return errors.New("event stream closed by daemon")
 		} else if err != nil {
 			return fmt.Errorf("read events: %w", err)
 		}
-		if strings.HasPrefix(e.Action, "exec_") { // three for each health check
+		if strings.HasPrefix(e.Action, "exec_") { // each health check emits three exec events
 			continue
 		}
 		select {
@@ -157,8 +158,8 @@ func readEvents(ctx context.Context, stream io.Reader, events chan<- event) erro
 	}
 }
 
-// resync replaces the members with the daemon's list. If that is suddenly empty, without events that explain it, the
-// members stay for a grace period.
+// resync replaces the members with the daemon's list. If the list is suddenly empty and no events explain it,
+// the members are kept for a grace period.
 func (w *Watcher) resync(ctx context.Context) error {
 	ids, err := w.client.list(ctx)
 	if err != nil {
@@ -183,7 +184,8 @@ func (w *Watcher) resync(ctx context.Context) error {
 	return nil
 }
 
-// apply handles an event. A container starts to drain at its stop signal: by the die event, its requests have failed.
+// apply handles an event. Draining starts at the stop signal, because by the die event the container's requests
+// have already failed.
 func (w *Watcher) apply(ctx context.Context, e event) error {
 	id := e.Actor.ID
 	switch m := w.members[id]; {
@@ -216,7 +218,7 @@ func (w *Watcher) refresh(ctx context.Context, id string) error {
 	return nil
 }
 
-// publish updates the report and logs what is new in it.
+// publish updates the report and logs the changes.
 func (w *Watcher) publish(failure error) {
 	old, next := w.report.Load(), &fleetv1.DockerReport{Listed: w.listed}
 	for _, m := range w.members {
@@ -276,7 +278,7 @@ func (w *Watcher) logChanges(old, next *fleetv1.DockerReport) {
 	}
 	for _, c := range next.GetContainers() {
 		if c.GetProblem() != "" && c.GetProblem() != known[c.GetName()] {
-			w.logger.Warn("ignoring a container", "container", c.GetName(), "reason", c.GetProblem())
+			w.logger.Warn("ignoring container", "container", c.GetName(), "reason", c.GetProblem())
 		}
 	}
 }

@@ -152,7 +152,7 @@ func TestAddresses(t *testing.T) {
 		{"one address", nil, ports{"80/tcp": {"127.0.0.1:1", "10.0.0.1:2"}}, one, "10.0.0.1:2", "10.0.0.1:2"},
 		{"exposed", nil, ports{"80/tcp": nil}, one, "172.17.0.2:80", "172.17.0.2:80"},
 		{"port label", labels{portLabel: "81"}, ports{"80/tcp": {":1"}, "81/tcp": {":2"}}, one, ":2", ":2"},
-		{"two ports", nil, ports{"80/tcp": {":1"}, "81/tcp": {":2"}}, one, "several ports (80, 81)", "several ports"},
+		{"two ports", nil, ports{"80/tcp": {":1"}, "81/tcp": {":2"}}, one, "several ports (80, 81)", "multiple ports"},
 		{"no port", nil, nil, one, "no TCP port", "no TCP port"},
 		{"bad port", labels{portLabel: "http"}, nil, one, "invalid label", "invalid label"},
 		{"bad name", labels{serviceLabel: "a b"}, ports{"80/tcp": {":1"}}, one, "invalid service name", "invalid service name"},

@@ -40,7 +40,7 @@ func (w *Watcher) CheckBundle(b *bundle.Bundle) error {
 	return nil
 }
 
-// sameSocket reports whether two paths lead to the same socket, or would once the daemon has created it.
+// sameSocket reports whether two paths refer to the same socket, or would once the daemon creates it.
 func sameSocket(a, b string) bool {
 	if infoA, err := os.Stat(a); err == nil {
 		if infoB, err := os.Stat(b); err == nil {

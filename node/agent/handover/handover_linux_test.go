@@ -121,7 +121,7 @@ func TestFailureOfNewProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := s.Receive()
-	if err := s.Stop(err); err == nil || err.Error() != "the new process ended with exit status 3: no config" {
+	if err := s.Stop(err); err == nil || err.Error() != "new process exited with exit status 3: no config" {
 		t.Errorf("the reason is %v", err)
 	}
 }
@@ -151,7 +151,7 @@ func TestFailureOfSibling(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := s.Receive()
-	if err := s.Stop(err); err == nil || err.Error() != "the new process ended: no config" {
+	if err := s.Stop(err); err == nil || err.Error() != "new process exited: no config" {
 		t.Errorf("the reason is %v", err)
 	}
 }

@@ -23,7 +23,7 @@ func NewStopSignal() (*StopSignal, error) {
 	return InheritStopSignal(read, write)
 }
 
-// InheritStopSignal returns the signal that another process has sent with Send. It closes the files.
+// InheritStopSignal returns the signal that another process sent with Send. It closes the files.
 func InheritStopSignal(read, write *os.File) (*StopSignal, error) {
 	r, err := newConn(read)
 	if err != nil {

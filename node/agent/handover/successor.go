@@ -195,9 +195,9 @@ func (s *Successor) Stop(cause error) error {
 		last = *line
 	}
 	if s.command.ProcessState == nil { // only the parent can get the exit status
-		return fmt.Errorf("the new process ended: %s", last)
+		return fmt.Errorf("new process exited: %s", last)
 	}
-	return fmt.Errorf("the new process ended with %s: %s", s.command.ProcessState, last)
+	return fmt.Errorf("new process exited with %s: %s", s.command.ProcessState, last)
 }
 
 // awaitEnd gives a process that closed the connection time to exit with an error message.

@@ -209,7 +209,7 @@ func (s *Service) resources() (*model.Resources, error) {
 	}
 	r, err := b.Decode()
 	if err != nil {
-		return nil, fmt.Errorf("read the active config: %w", err)
+		return nil, fmt.Errorf("read active config: %w", err)
 	}
 	return r, nil
 }

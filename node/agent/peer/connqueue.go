@@ -30,7 +30,7 @@ func (d *connQueue) add(conn net.Conn) {
 	default:
 	}
 	select {
-	case d.slots <- struct{}{}: // waiting has the same capacity, so the next line does not block
+	case d.slots <- struct{}{}: // waiting has the same capacity, so the send cannot block
 		d.waiting <- &queuedConn{Conn: conn, release: func() { <-d.slots }}
 	default:
 		d.rejected.Add(1)

@@ -35,7 +35,7 @@ const (
 )
 
 // ErrDamaged is returned if a peer sends a resource other than the requested one.
-var ErrDamaged = errors.New("a resource does not match its digest in the manifest")
+var ErrDamaged = errors.New("resource digest does not match the manifest")
 
 // Node is a peer.
 type Node struct {
@@ -183,7 +183,7 @@ func Sample(ctx context.Context, id Identity, node Node, routes uint32) (*fleetv
 		return nil, plainError(err)
 	}
 	if len(m.GetNodes()) != 1 {
-		return nil, fmt.Errorf("peer returned %d samples instead of one", len(m.GetNodes()))
+		return nil, fmt.Errorf("peer returned %d samples, want 1", len(m.GetNodes()))
 	}
 	return m.GetNodes()[0].GetSample(), nil
 }
@@ -254,7 +254,7 @@ func (f *fetch) readManifest(ctx context.Context, s *source) (*bundle.Manifest, 
 			}
 			if size += len(e.GetName()) + len(e.GetKind()) + len(sum); size > maxManifestBytes ||
 				len(entries) >= bundle.MaxResources {
-				return nil, errors.New("the manifest is too large")
+				return nil, errors.New("manifest too large")
 			}
 			entries = append(entries, bundle.Entry{
 				Key: bundle.Key{Kind: model.Kind(e.GetKind()), Name: e.GetName()}, Sum: bundle.Sum(sum),
@@ -293,16 +293,16 @@ func (f *fetch) readBody(stream grpc.ServerStreamingClient[peerv1.ResourcesRespo
 	for {
 		part, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			return nil, errors.New("the response is incomplete")
+			return nil, errors.New("incomplete response")
 		}
 		if err != nil {
 			return nil, err
 		}
 		if len(part.GetData()) == 0 && !part.GetLast() {
-			return nil, errors.New("the response has an empty part")
+			return nil, errors.New("empty part in response")
 		}
 		if f.size+len(body)+len(part.GetData()) > bundle.MaxBytes {
-			return nil, fmt.Errorf("the resources are larger than %d MiB", bundle.MaxBytes>>20)
+			return nil, fmt.Errorf("resources exceed %d MiB", bundle.MaxBytes>>20)
 		}
 		body = append(body, part.GetData()...)
 		if part.GetLast() {

@@ -93,7 +93,7 @@ var operatorRoles = []string{"viewer", "planner", "editor", "operator", "admin"}
 // cluster.
 func identityOf(state tls.ConnectionState, cluster string) (role, name string, err error) {
 	if len(state.PeerCertificates) == 0 || len(state.PeerCertificates[0].URIs) != 1 {
-		return "", "", errors.New("the certificate has no identity")
+		return "", "", errors.New("certificate has no identity")
 	}
 	uri := state.PeerCertificates[0].URIs[0].String()
 	rest, ok := strings.CutPrefix(uri, "pyserve://"+cluster+"/")

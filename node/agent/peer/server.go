@@ -118,7 +118,7 @@ func NewServer(o ServerOptions) *Server {
 	}
 	s.serving.Go(func() {
 		if err := s.grpc.Serve(s.queue); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
-			o.Logger.Error("the peer service failed; other nodes cannot fetch the configuration from this node", "error", err)
+			o.Logger.Error("peer service failed; other nodes cannot fetch the configuration from this node", "error", err)
 		}
 	})
 	return s
@@ -234,7 +234,7 @@ func (s *Server) Manifest(m *peerv1.ManifestRequest, stream grpc.ServerStreaming
 // Resources streams the requested resources in order.
 func (s *Server) Resources(m *peerv1.ResourcesRequest, stream grpc.ServerStreamingServer[peerv1.ResourcesResponse]) error {
 	if n := len(m.GetSha256()); n > maxResources {
-		return status.Errorf(codes.InvalidArgument, "%d resources requested, at most %d are allowed", n, maxResources)
+		return status.Errorf(codes.InvalidArgument, "too many resources requested: %d (limit %d)", n, maxResources)
 	}
 	wanted := make([]bundle.Sum, 0, len(m.GetSha256()))
 	for _, raw := range m.GetSha256() {

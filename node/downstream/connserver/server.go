@@ -161,7 +161,7 @@ func (f *Server) Drain(ctx context.Context) error {
 		}
 	}
 	if cut {
-		return fmt.Errorf("connections were cut: %w", context.Cause(ctx))
+		return fmt.Errorf("connections were forcibly closed: %w", context.Cause(ctx))
 	}
 	return nil
 }

@@ -195,7 +195,7 @@ func (s *stream) dropRest(timeout time.Duration) {
 	}
 }
 
-// endDelay returns how long the end of the response waits for the end of the request.
+// endDelay returns how long to delay the end of the response while the request is still open.
 func (s *stream) endDelay(idle bool) time.Duration {
 	r := &s.x.Request
 	switch {

@@ -37,7 +37,7 @@ type request struct {
 	length   int64 // body length, or -1 if unknown
 	read     int64 // body bytes read
 	reads    atomic.Int64
-	nudged   int64 // value of reads at the last FlushHeld
+	nudged   int64 // value of reads at the previous FlushHeld
 	unframed bool  // return the body without chunk framing
 	first    int   // size of the piece returned by Buffered, or -1
 	again    bool  // the next Buffered call must return the first piece again

@@ -183,7 +183,7 @@ func (t *stream) readBeginning() error {
 func (t *stream) readEarly(d time.Duration, most int) error {
 	in := t.in
 	t.quic.SetReadDeadline(time.Now().Add(d))
-	defer t.quic.SetReadDeadline(time.Time{}) // if this clears a deadline set by the sweeper, the next phase notices the expiry
+	defer t.quic.SetReadDeadline(time.Time{}) // if this clears the sweeper's deadline, the next phase detects the expiry
 	for !t.ended && len(in.early) < most {
 		begin := len(in.early)
 		in.early = slices.Grow(in.early, 1<<10)

@@ -179,7 +179,7 @@ func checkControlFrame(kind uint64, payload []byte, push *uint64) error {
 	case err != nil || n != len(payload):
 		return &connError{codeFrameError, "invalid GOAWAY or MAX_PUSH_ID"}
 	case kind == frameMaxPushID && id < *push:
-		return &connError{codeIDError, "MAX_PUSH_ID has decreased"}
+		return &connError{codeIDError, "MAX_PUSH_ID decreased"}
 	case kind == frameMaxPushID:
 		*push = id
 	}

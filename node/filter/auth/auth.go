@@ -181,6 +181,6 @@ func authorization(r *Request, scheme string) (credentials []byte, err error) {
 	return value, nil
 }
 
-var errNoCredentials = errors.New("the request has no credentials")
+var errNoCredentials = errors.New("missing credentials")
 
 const loginRequired = "Authentication is required."

@@ -110,7 +110,7 @@ func (f *fetcher) discover(ctx context.Context, discoveryURL string) (issuer, jw
 	u, err := url.Parse(metadata.JWKSURI)
 	switch {
 	case metadata.Issuer == "":
-		return "", "", errors.New("the metadata has no issuer")
+		return "", "", errors.New("metadata has no issuer")
 	case err != nil || u.Host == "":
 		return "", "", errors.New("missing or invalid jwks_uri")
 	case u.Scheme != "https" && strings.HasPrefix(strings.ToLower(discoveryURL), "https:"):
@@ -136,7 +136,7 @@ func (f *fetcher) get(ctx context.Context, url, accept string) ([]byte, error) {
 	}
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxFetchSize+1))
 	if len(body) > maxFetchSize {
-		return nil, fmt.Errorf("response larger than %d bytes", maxFetchSize)
+		return nil, fmt.Errorf("response exceeds %d bytes", maxFetchSize)
 	}
 	return body, err
 }

@@ -113,15 +113,15 @@ func (j *jwtAuth) validate(claims map[string]any, discovered string, now time.Ti
 	case !validExp:
 		return until, errors.New("missing or invalid exp claim")
 	case at >= exp+leeway.Seconds():
-		return until, errors.New("the token has expired")
+		return until, errors.New("token has expired")
 	case hasNbf && !validNbf:
 		return until, errors.New("invalid nbf claim")
 	case hasNbf && at < nbf-leeway.Seconds():
-		return until, errors.New("the token is not valid yet: check for clock skew")
+		return until, errors.New("token is not valid yet: check for clock skew")
 	case len(issuers) > 0 && !slices.Contains(issuers, iss):
-		return until, fmt.Errorf("the token's issuer is %.100q, want one of %.100q", iss, issuers)
+		return until, fmt.Errorf("token issuer is %.100q, want one of %.100q", iss, issuers)
 	case audience != "" && !slices.Contains(claimStrings(claims["aud"]), audience):
-		return until, fmt.Errorf("the token's audience is %.100q, want %.100q", claimStrings(claims["aud"]), audience)
+		return until, fmt.Errorf("token audience is %.100q, want %.100q", claimStrings(claims["aud"]), audience)
 	}
 	return now.Add(time.Duration(min(exp+leeway.Seconds()-at, time.Hour.Seconds()) * float64(time.Second))), nil
 }

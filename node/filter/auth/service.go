@@ -80,13 +80,13 @@ func (f *forwardAuth) authenticate(r *Request) (Identity, *Refusal) {
 	case response.StatusCode/100 == 2:
 		return f.identity(response.Header)
 	case len(body) > maxServiceBody:
-		return Identity{}, serviceFailure(fmt.Errorf("response larger than %d bytes", maxServiceBody))
+		return Identity{}, serviceFailure(fmt.Errorf("response exceeds %d bytes", maxServiceBody))
 	case response.StatusCode < 300 || response.StatusCode > 599:
 		return Identity{}, serviceFailure(fmt.Errorf("unexpected status %d", response.StatusCode))
 	}
 	return Identity{}, &Refusal{
 		Status: response.StatusCode, Message: loginRequired, Response: &Response{responseLines(response.Header), body},
-		Err: fmt.Errorf("the authentication service responded with %d", response.StatusCode),
+		Err: fmt.Errorf("authentication service responded with status %d", response.StatusCode),
 	}
 }
 

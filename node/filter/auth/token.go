@@ -31,7 +31,7 @@ func newTokenParser() *jwt.Parser {
 // verify verifies the signature of a compact JWS (RFC 7515 section 7.1) and returns its claims.
 func (j *jwtAuth) verify(token []byte, keys []credentials.TokenKey) (map[string]any, error) {
 	if len(token) > maxToken {
-		return nil, fmt.Errorf("token too large: %d bytes, limit %d", len(token), maxToken)
+		return nil, fmt.Errorf("token too large: %d bytes (limit %d)", len(token), maxToken)
 	}
 	var keyErr error
 	claims := jwt.MapClaims{}
@@ -56,7 +56,7 @@ func (j *jwtAuth) verify(token []byte, keys []credentials.TokenKey) (map[string]
 // neither choose "none" nor have a public key used as an HMAC secret.
 func selectKeys(header map[string]any, keys []credentials.TokenKey) (set jwt.VerificationKeySet, err error) {
 	if _, ok := header["crit"]; ok { // RFC 7515 section 4.1.11
-		return set, errors.New("unsupported critical extension in the token header")
+		return set, errors.New("unsupported critical extension in token header")
 	}
 	var id string
 	switch kid := header["kid"].(type) {

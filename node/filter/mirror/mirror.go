@@ -101,7 +101,7 @@ func (t *Target) Drop() { t.counts.dropped.Add(1) }
 type Sender struct {
 	lifetime context.Context
 	end      context.CancelFunc
-	mu       sync.Mutex // makes Close wait for every copy
+	mu       sync.Mutex // ensures that Close waits for every copy
 	running  sync.WaitGroup
 }
 

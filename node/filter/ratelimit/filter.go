@@ -41,7 +41,7 @@ func NewFilter(route string, r *resourcev1.RateLimit) (*Filter, error) {
 	if rate.Requests == 0 || rate.Burst == 0 || rate.Per < time.Duration(rate.Requests) {
 		return nil, fmt.Errorf("rate_limit: invalid rate: %d requests per %s, burst %d", rate.Requests, rate.Per, rate.Burst)
 	}
-	window := ceilSeconds(rate.Per) // the header has whole seconds only
+	window := ceilSeconds(rate.Per) // the header supports only whole seconds
 	quota := uint64(rate.Requests) * uint64(time.Duration(window)*time.Second) / uint64(rate.Per)
 	f := &Filter{settings: proto.CloneOf(r), policy: fmt.Sprintf(`"default";q=%d;w=%d`, quota, window)}
 	switch r.GetScope() {

@@ -158,7 +158,7 @@ func (q *Quotas) Requests(nodes int, now time.Duration, requests []QuotaRequest)
 				}
 				continue
 			}
-			if k.expires <= int64(now) { // some of the unreported requests no longer count against the rate
+			if k.expires <= int64(now) { // some unreported requests no longer count against the rate
 				byShare, known := (k.tat-int64(now)+emission-1)/emission, (k.knownTAT-int64(now)+q.emission-1)/q.emission
 				k.unreported = uint32(min(int64(k.unreported), max(0, byShare, known)))
 			}

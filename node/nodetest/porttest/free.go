@@ -16,7 +16,7 @@ import (
 const (
 	firstPort, lastPort = 12_000, 32_000
 	blockSize           = 100
-	maxBlocks           = 40 // per process; after that, its ports are reused
+	maxBlocks           = 40 // per process; ports are reused after that
 )
 
 // reserved holds this process's port blocks. Listening on each block's first port keeps other test processes

@@ -11,7 +11,7 @@ import (
 type Pieces struct {
 	Random  *rand.Rand
 	Chunked bool
-	Odd     bool // use unusual but valid chunk sizes: extensions, leading zeros, uppercase
+	Odd     bool // use unusual but valid chunk headers: extensions, leading zeros, uppercase
 }
 
 func (p Pieces) Write(w io.Writer, body []byte) error {

@@ -195,7 +195,7 @@ func Served(t testing.TB, p *Proxy) {
 	defer c.Conn.Close()
 	c.Open(1, true, Ordinary("GET", "/served")...)
 	if o := c.Await(1); o.Status != "200" {
-		t.Fatalf("a request on another connection: %v", o)
+		t.Fatalf("request on a new connection: %v", o)
 	}
 }
 

@@ -62,7 +62,7 @@ func Talk(t testing.TB, c *websocket.Conn) {
 		}
 		kind, got, err := c.ReadMessage()
 		if err != nil || kind != m.kind || string(got) != m.text {
-			t.Fatalf("kind %d, %d bytes, %v", kind, len(got), err)
+			t.Fatalf("got message type %d, %d bytes, error %v", kind, len(got), err)
 		}
 	}
 	pong := ""
@@ -72,7 +72,7 @@ func Talk(t testing.TB, c *websocket.Conn) {
 	}
 	c.WriteMessage(websocket.TextMessage, []byte("after ping"))
 	if _, _, err := c.ReadMessage(); err != nil || pong != "are you there" {
-		t.Errorf("pong %q, %v", pong, err)
+		t.Errorf("got pong %q, error %v", pong, err)
 	}
 	closing := websocket.FormatCloseMessage(4321, "done")
 	if err := c.WriteControl(websocket.CloseMessage, closing, time.Now().Add(time.Second)); err != nil {

@@ -71,7 +71,7 @@ func (w *Wire) Head(begin string) string {
 	w.t.Helper()
 	head, err := nodetest.ReadHead(w.In)
 	if err != nil || !strings.HasPrefix(head, begin) {
-		w.t.Fatalf("head %q %v, want %q", head, err, begin)
+		w.t.Fatalf("got head %q, error %v; want prefix %q", head, err, begin)
 	}
 	return head
 }
@@ -81,7 +81,7 @@ func (w *Wire) ReadString(n int) string {
 	w.t.Helper()
 	b := make([]byte, n)
 	if got, err := io.ReadFull(w.In, b); err != nil {
-		w.t.Fatalf("%q, then %v", b[:got], err)
+		w.t.Fatalf("read %q, then got error %v", b[:got], err)
 	}
 	return string(b)
 }
@@ -102,7 +102,7 @@ func (w *Wire) Want(method string, status int, body string) *http.Response {
 	w.t.Helper()
 	res, got, err := w.ReadResponse(method)
 	if err != nil || res.StatusCode != status || got != body {
-		w.t.Fatalf("%v %q %v, want %d %q", res, got, err, status, body)
+		w.t.Fatalf("got response %v, body %q, error %v; want %d %q", res, got, err, status, body)
 	}
 	return res
 }
@@ -112,7 +112,7 @@ func (w *Wire) Ended() {
 	w.t.Helper()
 	rest, err := io.ReadAll(w.In)
 	if len(rest) > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
-		w.t.Errorf("want the connection to end, got %q %v", rest, err)
+		w.t.Errorf("got %q, error %v; want a closed connection", rest, err)
 	}
 }
 

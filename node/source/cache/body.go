@@ -13,7 +13,7 @@ import (
 // it, so slow clients cannot hold memory beyond the store's limit.
 type body struct {
 	store *Store
-	data  []byte // constant once the body is complete
+	data  []byte // immutable once the body is complete
 
 	usage             sync.Mutex // guards the three fields below
 	entries, requests int32      // references
@@ -84,7 +84,7 @@ func (b *body) allocate(n int) bool {
 		return false
 	}
 	b.data = slices.Grow([]byte(nil), n)[:n]
-	b.charge(cap(b.data) - n) // the allocator's rounding
+	b.charge(cap(b.data) - n) // account for allocator rounding
 	return true
 }
 

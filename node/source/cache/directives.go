@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxDelta is the value of delta-seconds that are too large (RFC 9111 section 1.2.2).
+// maxDelta replaces delta-seconds values that are too large (RFC 9111 section 1.2.2).
 const maxDelta = 1 << 31 * time.Second
 
 // delta is the argument of a directive such as max-age.
@@ -34,8 +34,8 @@ type directives struct {
 	invalid bool // a numeric argument is malformed
 }
 
-// parse adds the directives in one header value. The forms of private and no-cache that name headers count as
-// the plain ones, as section 5.2.2 permits.
+// parse adds the directives in one header value. The qualified forms of private and no-cache are treated as
+// unqualified, as section 5.2.2 permits.
 func (d *directives) parse(value []byte) {
 	for len(value) > 0 {
 		var directive []byte
@@ -77,7 +77,7 @@ func (d *directives) parse(value []byte) {
 	}
 }
 
-// setDelta records an argument. A malformed one counts as 0, and the smallest of several wins (section 4.2.1).
+// setDelta records an argument. A malformed argument counts as 0, and the smallest of several wins (section 4.2.1).
 func (d *directives) setDelta(to *delta, argument []byte) {
 	if n := len(argument); n >= 2 && argument[0] == '"' && argument[n-1] == '"' {
 		argument = argument[1 : n-1]

@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// uncacheableFor is the time for which requests do not wait for each other after an uncacheable response.
+// uncacheableFor is how long request collapsing stays disabled after an uncacheable response.
 const uncacheableFor = 2 * time.Minute
 
 // bypass forwards a request that the cache cannot answer.
@@ -59,10 +59,10 @@ func (t *transaction) fetch() *filter.Response {
 	stores := t.c.Request.Method == http1.GET && !t.request.noStore
 	if stores {
 		t.pending = t.store.announce(t.route, t.key, t.urlEnd)
-		if t.entry != nil && t.entry.removed.Load() { // a purge since the lookup has missed the pending entry
+		if t.entry != nil && t.entry.removed.Load() { // a purge after the lookup missed the pending entry
 			t.setEntry(nil)
 		}
-		// Otherwise the response is probably private, and the client's validators save its transfer.
+		// Otherwise the response is probably private, so forward the client's validators to allow a 304.
 		t.ownValidators = t.entry != nil || t.detached || t.flight != nil && t.audience != authenticated
 	}
 	requested := time.Now()
@@ -113,8 +113,8 @@ func (t *transaction) newEntry(status int, h *filter.Header, requested time.Time
 	if !ok || f.audience < t.audience || t.origin.Personal() || !t.selectVariant(vary) {
 		return nil, nil
 	}
-	// A client may have chosen the ID, so a header with that value could be an echo or "X-Frame-Options: DENY".
-	// It is unsafe both to store it and to omit it.
+	// The client may have chosen the request ID, so a header with that value could be an echo or a real header,
+	// such as "X-Frame-Options: DENY". Neither storing nor omitting it is safe.
 	if c := t.c; c.Client.Trusted && c.Request.Has(http1.XRequestID) && echoes(h, c.Client.RequestID) {
 		return nil, nil
 	}
@@ -137,7 +137,7 @@ func (t *transaction) entryAt(key []byte) *entry {
 // maxObject returns the size of the largest body to store.
 func (t *transaction) maxObject() int64 { return min(t.route.maxObject, t.store.limit()/2) }
 
-// startFill stores the body of r in e, and makes r read it from there. It reports false if there is no room.
+// startFill stores the body of r in e, and makes r read from the stored copy. It reports false if there is no room.
 func (t *transaction) startFill(r *filter.Response, marker, e *entry) bool {
 	limit := t.maxObject()
 	if r.Length > limit || !t.store.admits(r.Length) {
@@ -190,7 +190,7 @@ func (t *transaction) giveUp(status int) {
 }
 
 func (t *transaction) uncacheableMarker() *entry {
-	e := t.entryAt(append([]byte(t.pending.key), '\n', byte(t.audience))) // as flightKey before the fetch
+	e := t.entryAt(append([]byte(t.pending.key), '\n', byte(t.audience))) // same as flightKey before the fetch
 	e.received, e.lifetime = t.now, uncacheableFor
 	return e
 }
@@ -222,7 +222,7 @@ func (t *transaction) completeInBackground(r *filter.Response, requested time.Ti
 }
 
 // refresh revalidates the entry in the background, unless that is already in progress. It reports false if the
-// request must do so itself.
+// caller must revalidate it instead.
 func (t *transaction) refresh() bool {
 	if t.c.Request.Method != http1.GET || t.request.noStore {
 		return true // the next GET refreshes it

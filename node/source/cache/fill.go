@@ -12,17 +12,17 @@ const (
 	// segmentSize is the unit in which a body of unknown length grows. Segments are reused, whereas a growing
 	// slice would leave several times the body's size as garbage.
 	segmentSize = 16 << 10
-	// maxFillWait limits the time for which other requests wait for a body, which may be an endless stream.
+	// maxFillWait limits how long other requests wait for a body, which may be an endless stream.
 	maxFillWait = 10 * time.Second
 )
 
 type segment [segmentSize]byte
 
-// errNoRoom means that a body exceeds the route's limit or does not fit into the store.
+// errNoRoom means that a body exceeds the route's limit or does not fit in the store.
 var errNoRoom = errors.New("response too large to cache")
 
 // A fill copies a backend's body into the store. It reads at the backend's pace, so that a slow first client
-// does not delay the requests that wait for the response. That client reads what has arrived.
+// does not delay the waiting requests. That client reads the data as it arrives.
 type fill struct {
 	from    io.Reader
 	body    *body
@@ -71,7 +71,7 @@ func (f *fill) run() {
 	}
 }
 
-// readMore reads the bytes that follow the first size, and returns the new size.
+// readMore reads more of the body at offset size and returns the new size.
 func (f *fill) readMore(size int) (int, error) {
 	if int64(size) == f.length {
 		return size, io.EOF
@@ -91,7 +91,7 @@ func (f *fill) readMore(size int) (int, error) {
 	return size, err
 }
 
-// at returns the contiguous memory from an offset in the body.
+// at returns the contiguous memory starting at an offset in the body.
 func (f *fill) at(offset int) []byte {
 	if f.segments == nil {
 		return f.body.data[offset:]
@@ -128,7 +128,7 @@ func (f *fill) join(size int) {
 	f.body.charge(cap(data))
 }
 
-// freeSegments requires mu.
+// freeSegments must be called with mu held.
 func (f *fill) freeSegments() {
 	for _, s := range f.segments {
 		f.body.store.segments.Put(s)
@@ -137,7 +137,8 @@ func (f *fill) freeSegments() {
 	f.segments = nil
 }
 
-// Read returns the bytes that have arrived. If the body turns out to be too large, it continues with the backend.
+// Read returns the data received so far. If the body turns out to be too large, Read continues directly from
+// the backend.
 func (f *fill) Read(p []byte) (int, error) {
 	n, err := f.readArrived(p)
 	if err == errNoRoom {

@@ -6,7 +6,7 @@ import "sync"
 type outcome uint8
 
 const (
-	retry  outcome = iota // look again; if the response is still missing, one of them fetches it
+	retry  outcome = iota // look up again; on a miss, one waiter fetches the response
 	pass                  // the response cannot be shared: fetch in parallel
 	failed                // like pass, but a stale response may be served instead
 )

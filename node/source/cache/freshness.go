@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// audience ranks requests by the evidence that their response is personal. A response is stored for a request,
-// and served to it, only if the response's audience is at least the request's.
+// audience ranks requests by how likely their response is to be personalized. A response is stored for a
+// request, and served to it, only if the response's audience is at least the request's.
 type audience uint8
 
 const (
@@ -24,7 +24,7 @@ const (
 // maxHeuristic limits the lifetime that is derived from Last-Modified (RFC 9111 section 4.2.2).
 const maxHeuristic = 24 * time.Hour
 
-// freshness says when and to whom a response may be served.
+// freshness describes when and to whom a response may be served.
 type freshness struct {
 	received             time.Time
 	initialAge, lifetime time.Duration
@@ -70,7 +70,7 @@ func (rt *Route) assess(status int, h *filter.Header, requested, received time.T
 		return freshness{}, nil, false
 	}
 	age, validAge := ageOf(h)
-	// Section 4.2.3. Date has a resolution of one second, so the fraction is no evidence of age.
+	// Section 4.2.3. Date has a resolution of one second, so the fraction does not count toward the age.
 	f.initialAge = max(min(received.Sub(date).Truncate(time.Second), maxDelta), age+received.Sub(requested))
 	if d.noCache || !validAge {
 		f.lifetime, f.neverStale = 0, true
@@ -107,8 +107,8 @@ func directivesOf(h *filter.Header) (_ directives, targeted bool) {
 	return general, false
 }
 
-// varyOf returns the sorted lower-case names of the request headers that select a response. It reports false
-// for "*". Backends often omit Vary for the two headers that it adds.
+// varyOf returns the sorted lower-case names of the request headers that select a response, or false for "*".
+// It infers Accept-Encoding and Origin from the response headers, since backends often omit them from Vary.
 func varyOf(h *filter.Header) (names []string, ok bool) {
 	for name, value := range h.All {
 		switch {
@@ -137,7 +137,7 @@ func isEventStream(mediaType []byte) bool {
 	return http1.EqualFold(mediaType[:min(len(mediaType), len(prefix))], prefix)
 }
 
-// heuristic returns the lifetime of a response that states none.
+// heuristic returns the lifetime of a response without explicit freshness information.
 func (rt *Route) heuristic(h *filter.Header, date time.Time) time.Duration {
 	if modified, ok := dateOf(h, "last-modified"); ok && rt.defaultTTL == 0 {
 		return min(max(date.Sub(modified)/10, 0), maxHeuristic)
@@ -173,7 +173,8 @@ func parseDate(value []byte) (time.Time, bool) {
 	return date, err == nil
 }
 
-// storableStatus excludes responses to a request's own conditions, and the statuses of RFC 6585.
+// storableStatus excludes interim and partial responses, authentication challenges, the results of
+// preconditions and ranges, and the statuses of RFC 6585.
 func storableStatus(status int) bool {
 	return status >= 200 && !slices.Contains([]int{206, 304, 401, 407, 412, 416, 428, 429, 431, 511}, status)
 }

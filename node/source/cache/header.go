@@ -36,7 +36,7 @@ func echoes(h *filter.Header, requestID []byte) bool {
 	return false
 }
 
-// storedHeader returns the lines to store, with a Date. requestID finds echoes under other names.
+// storedHeader returns the lines to store, with a Date. Headers that echo requestID are omitted.
 func storedHeader(h *filter.Header, requestID []byte, received time.Time) []byte {
 	const dateLine = len("Date: " + http.TimeFormat + "\r\n")
 	out := filter.Header{Buf: slices.Grow([]byte(nil), len(h.Buf)-h.Start+dateLine)}

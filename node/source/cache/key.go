@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// A key is a sequence of fields that end with NUL, which no part of a request can contain. It starts with the
-// URL, as "host NUL path?query", by which entries are invalidated and purged.
+// A key is a sequence of NUL-terminated fields; no part of a request can contain NUL. It starts with the URL,
+// as "host NUL path?query", by which entries are invalidated and purged.
 
 // appendURL appends the first two fields of a key.
 func (rt *Route) appendURL(out, host, path, query []byte, hasQuery bool) []byte {
@@ -82,8 +82,7 @@ func similar(name []byte, want string) bool {
 	return true
 }
 
-// appendOrigin appends everything besides the URL that the proxy tells the backend about the requested
-// resource.
+// appendOrigin appends the non-URL information about the requested resource that the proxy sends to the backend.
 func (rt *Route) appendOrigin(out []byte, c *filter.Context, part int) []byte {
 	out = append(append(append(out, 0), c.Target.Host...), 0)
 	out = append(append(out, c.Request.Authority()...), 0)
@@ -121,8 +120,8 @@ func appendHeaders(out []byte, h *filter.Header, names []string) []byte {
 	return out
 }
 
-// appendNormalized removes the differences that cannot matter (RFC 9111 section 4.1): case and whitespace in
-// the headers whose syntax is known, and the space after a comma, which depends on how lines were combined.
+// appendNormalized appends value without insignificant differences (RFC 9111 section 4.1): case and whitespace
+// in the headers whose syntax is known, and the space after a comma, which depends on how lines were combined.
 func appendNormalized(out []byte, name string, value []byte) []byte {
 	if name == "accept-encoding" || name == "accept-language" {
 		for _, c := range value {

@@ -9,7 +9,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// maxPendingPurges is the number of tag purges that a fetch can outlast and still be stored.
+// maxPendingPurges is the maximum number of tag purges during a fetch whose response can still be stored.
 const maxPendingPurges = 64
 
 // purge is a compiled fleetv1.Purge.
@@ -59,13 +59,13 @@ func compilePurge(m *fleetv1.Purge) *purge {
 	return p
 }
 
-// parseTarget reports false for a URL that no request can have.
+// parseTarget parses a purge URL. It reports false if no request can match it.
 func parseTarget(text string) (target, bool) {
 	u, err := model.ParsePurgeURL(text)
 	if err != nil {
 		return target{}, false
 	}
-	raw := u.RawPath // set if the spelling differs from package url's
+	raw := u.RawPath // set if the encoding differs from package url's default
 	if raw == "" {
 		raw = u.EscapedPath()
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxPosition is the value of byte positions that are too large.
+// maxPosition replaces byte positions that are too large.
 const maxPosition = 1 << 58
 
 // respond serves a stored response.
@@ -82,7 +82,7 @@ func (t *transaction) notModified(h *filter.Header) bool {
 
 func opaqueTag(tag []byte) []byte { return bytes.TrimPrefix(tag, []byte("W/")) }
 
-// meetsIfRange reports whether If-Range is absent or names the response strongly (RFC 9110 section 13.1.5).
+// meetsIfRange reports whether If-Range is absent or strongly matches the response (RFC 9110 section 13.1.5).
 func (t *transaction) meetsIfRange(h *filter.Header) bool {
 	validator := t.c.Request.EndToEnd("if-range")
 	if validator == nil {

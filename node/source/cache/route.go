@@ -32,7 +32,7 @@ type Route struct {
 	query, headers, cookies []string
 }
 
-// New compiles the cache option of a route that has one.
+// New compiles a route's cache option, which must be set.
 func New(name string, r *resourcev1.Route) *Route {
 	c := r.GetCache()
 	return &Route{

@@ -10,15 +10,15 @@ import (
 	"github.com/pyserve/pyserve/node/budget"
 )
 
-// entryOverhead is the memory in bytes that an entry takes besides its strings and its body's data: the
-// structs, their map slots, and rounding to the allocator's size classes.
+// entryOverhead is the memory in bytes used by an entry in addition to its strings and body data: the structs,
+// their map slots, and rounding to the allocator's size classes.
 const entryOverhead = 640
 
-// smallBody is the size in bytes up to which a body usually fits into the client's socket buffer or flow-control
+// smallBody is the size in bytes up to which a body usually fits in the client's socket buffer or flow-control
 // window, so that a slow client does not hold it.
 const smallBody = 64 << 10
 
-// scanBatch is the number of entries that a scan visits before it lets other requests use the store.
+// scanBatch is the number of entries that a scan visits before releasing the lock.
 const scanBatch = 128
 
 // slot identifies an entry.
@@ -27,8 +27,8 @@ type slot struct {
 	key   string
 }
 
-// An entry is a stored response, or a marker if it has no body. The fields above visited are constant while the
-// entry is in the store.
+// An entry is a stored response, or a marker if it has no body. The fields above visited are immutable while
+// the entry is in the store.
 type entry struct {
 	slot
 	url string // a prefix of key
@@ -56,7 +56,7 @@ type Store struct {
 	maxBytes atomic.Int64
 	// used includes bodies that are still being filled, or are evicted but still being sent.
 	used      atomic.Int64
-	held      atomic.Int64 // the part of used that requests refer to, which eviction cannot free
+	held      atomic.Int64 // the part of used referenced by requests, which eviction cannot free
 	evictions atomic.Uint64
 	segments  sync.Pool // of *segment
 	suspension
@@ -69,7 +69,7 @@ type Store struct {
 	responses            int
 }
 
-// NewStore returns an empty store that leaves memory to the budget's other uses. memory may be nil.
+// NewStore returns an empty store that yields memory to the budget's other uses. memory may be nil.
 func NewStore(memory *budget.Budget) *Store {
 	s := &Store{memory: memory, entries: map[slot]*entry{}, urls: map[string]*entry{}, flights: map[slot]*flight{}}
 	s.maxBytes.Store(model.DefaultCacheBytes)
@@ -92,12 +92,12 @@ func (s *Store) Stats() Stats {
 
 // Configure sets the store's size, and drops the entries of routes that are no longer served.
 func (s *Store) Configure(maxBytes int64, routes map[*Route]bool) {
-	s.maxBytes.Store(maxBytes - maxBytes/10) // evicted entries take memory until they are collected
+	s.maxBytes.Store(maxBytes - maxBytes/10) // evicted entries occupy memory until garbage collection
 	s.removeFunc(func(e *entry) bool { return !routes[e.route] })
 	s.reserve(0)
 }
 
-// Run evicts entries when the memory budget runs short, and detects pauses of the process, until done is closed.
+// Run evicts entries when the memory budget runs low, and detects process pauses, until done is closed.
 func (s *Store) Run(done <-chan struct{}) {
 	ticker := time.NewTicker(heartbeat)
 	defer ticker.Stop()
@@ -170,7 +170,7 @@ func (s *Store) get(route *Route, key []byte) *entry {
 	return e
 }
 
-// announce returns a pending entry for a response that is about to be fetched. It stands for that response in
+// announce returns a pending entry for a response that is about to be fetched. It represents that response in
 // purges and invalidations until it is passed to commit or discard.
 func (s *Store) announce(route *Route, key []byte, urlLength int) *entry {
 	e := &entry{slot: slot{route, string(key)}, pending: true}
@@ -247,14 +247,14 @@ func (s *Store) removeFunc(del func(*entry) bool) {
 			e = next
 		}
 		if visited >= scanBatch {
-			s.mu.Unlock() // admits all waiting readers
+			s.mu.Unlock() // lets all waiting readers proceed
 			visited = 0
 			s.mu.Lock()
 		}
 	}
 }
 
-// The methods below require mu.
+// The methods below must be called with mu held.
 
 func (s *Store) insert(e *entry) bool {
 	if old := s.entries[e.slot]; old != nil {

@@ -8,7 +8,7 @@ import (
 const (
 	heartbeat = time.Second
 	// maxPause is the longest gap between heartbeats that does not suspend the cache. It is shorter than the
-	// time for which a purge waits for a node.
+	// time a purge waits for a node.
 	maxPause = 5 * time.Second
 	// pauseSuspension is the time allowed for reaching a control node after a pause.
 	pauseSuspension = 5 * time.Second
@@ -28,7 +28,7 @@ func (s *suspension) Suspend(d time.Duration) {
 	s.until.Store(now.Add(d).UnixNano())
 }
 
-// Resume declares that the node has applied all purges.
+// Resume signals that the node has applied all purges.
 func (s *suspension) Resume() {
 	s.lastBeat.Store(time.Now().UnixNano())
 	s.until.Store(0)

@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxWaits limits the flights that a request waits for: one to learn Vary, one for its variant, and one in
-// case that flight's client disconnects.
+// maxWaits limits the flights a request may wait for: one to learn Vary, one for its variant, and one in case
+// that flight's client disconnects.
 const maxWaits = 3
 
 // transaction is the cache's state for one request.
@@ -37,7 +37,7 @@ type transaction struct {
 	hasForwarded       bool
 
 	entry         *entry  // the result of lookup, whose body is retained
-	pending       *entry  // stands for the response being fetched
+	pending       *entry  // placeholder for the response being fetched
 	flight        *flight // the flight that this request leads
 	fetched       *body   // retained
 	ownValidators bool    // the client's validators are not forwarded
@@ -109,7 +109,7 @@ func (t *transaction) serve() *filter.Response {
 	}
 }
 
-// serveStored responds with e if possible. last is the outcome of the flight that the request has waited for.
+// serveStored responds with e if possible. last is the outcome of the flight that the request waited for.
 func (t *transaction) serveStored(e *entry, waited bool, last outcome) *filter.Response {
 	switch {
 	case e == nil:
@@ -161,7 +161,7 @@ func (t *transaction) appendOwnURL(out []byte) []byte {
 	return t.route.appendURL(out, t.publicHost(), t.c.Target.Path, query, hasQuery)
 }
 
-// publicHost returns the canonical host that the client asked for, which a trusted proxy may have replaced.
+// publicHost returns the canonical host that the client requested, which a trusted proxy may have replaced.
 func (t *transaction) publicHost() []byte {
 	if !t.c.Client.Trusted {
 		return t.c.Target.Host
@@ -169,7 +169,7 @@ func (t *transaction) publicHost() []byte {
 	return route.CanonicalHost(nil, t.c.Client.Host)
 }
 
-// parseHeaders reports false if a header requires the backend's own response.
+// parseHeaders parses the request headers. It reports false if any requires a response from the backend.
 func (t *transaction) parseHeaders() bool {
 	r := t.c.Request
 	if t.route.authenticates || t.c.Client.Subject != nil || r.Has(http1.Authorization) {
@@ -198,7 +198,7 @@ func (t *transaction) parseHeaders() bool {
 	return true
 }
 
-// forwardedHeader returns the header as the backend receives it, which is what Vary refers to. It includes
+// forwardedHeader returns the headers as the backend receives them, which is what Vary refers to. It includes
 // identities from auth and the edits of request_headers. The result is nil if the request cannot be forwarded.
 func (t *transaction) forwardedHeader() *filter.Header {
 	if !t.hasForwarded {
@@ -213,7 +213,7 @@ func (t *transaction) forwardedHeader() *filter.Header {
 	return &t.forwarded
 }
 
-// selectVariant extends the key by the headers named in Vary.
+// selectVariant extends the key with the headers named in Vary.
 func (t *transaction) selectVariant(vary []string) bool {
 	t.key = t.key[:t.primaryEnd]
 	if len(vary) == 0 {

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// checkPreconditions returns 412, 304 or 200, by RFC 9110 section 13.2.2. Dates are ignored if modified is zero.
+// checkPreconditions returns 412, 304 or 200, per RFC 9110 section 13.2.2. Dates are ignored if modified is zero.
 func checkPreconditions(r *http1.Request, tag []byte, modified time.Time) int {
 	if present, listed := listsTag(r, "if-match", tag, false); present {
 		if !listed {
@@ -33,7 +33,7 @@ func listsTag(r *http1.Request, name string, tag []byte, weak bool) (present, li
 	for i := r.Lookup(name, 0); i >= 0; i = r.Lookup(name, i+1) {
 		present = true
 		list := r.Value(i)
-		if bytes.IndexByte(list, '~') >= 0 { // a tag of the compression filter
+		if bytes.IndexByte(list, '~') >= 0 { // a tag marked by the compression filter
 			list = compression.AppendOriginals(nil, list)
 		}
 		for element := range bytes.SplitSeq(list, []byte(",")) { // a tag with a comma cannot be ours

@@ -17,7 +17,7 @@ import (
 
 // directory is a node_dir. It is opened for each request, so that it can be replaced or mounted while the node runs.
 type directory struct {
-	allowed  string // the entry of --allow-files that contains it
+	allowed  string // the --allow-files entry that contains the directory
 	relative string
 }
 
@@ -130,8 +130,8 @@ func unlessMissing(err error) error {
 }
 
 const (
-	// maxHashedBytes is the size up to which a file of node_dir is hashed for its entity tag. Hashing delays the first
-	// request, by about 0.1 s at this size.
+	// maxHashedBytes is the maximum size of a node_dir file that is hashed for its entity tag. Hashing delays
+	// the first request, by about 0.1 s at this size.
 	maxHashedBytes = 64 << 20
 	maxDigests     = 50_000
 )

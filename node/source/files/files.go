@@ -1,5 +1,6 @@
 // Package files implements the files option. It serves the sites of a revision from the node's site store, and
-// directories of the node's own disk. It does not fetch sites; package agent does before a revision is compiled.
+// directories on the node's disk. It does not fetch sites; package agent does that before a revision is
+// compiled.
 package files
 
 import (
@@ -21,7 +22,7 @@ import (
 type Source struct {
 	library  *Library
 	settings *resourcev1.Files
-	exact    bool          // the route matches one path, so a redirect would leave it
+	exact    bool          // the route matches a single path, so it would not match a redirect target
 	keep     time.Duration // see Files.keep_previous
 	hosts    []string      // the route's host patterns
 	prefix   string        // the public path of the root, with a trailing slash; empty if paths are rewritten
@@ -47,7 +48,7 @@ type volume interface {
 // file describes the file selected for a request.
 type file struct {
 	size     int64
-	sum      site.Sum  // the entity tag's source
+	sum      site.Sum  // source of the entity tag
 	modified time.Time // zero for an uploaded site
 	siblings codings   // the precompressed siblings that exist
 	disk     *os.File  // nil for an uploaded site
@@ -130,8 +131,8 @@ func readError(c *filter.Context, err error) *filter.Response {
 	return c.Reject(http.StatusInternalServerError, "The file cannot be read.", err)
 }
 
-// appendDecoded decodes a normalized path and drops its empty segments. It reports false if no file can have that path.
-// An encoded slash is not a separator: routing did not treat it as one.
+// appendDecoded decodes a normalized path and drops its empty segments. It reports false if no file can have
+// this path. An encoded slash is not a separator: routing did not treat it as one.
 func appendDecoded(out, target []byte) (_ []byte, valid bool) {
 	for segment := range bytes.SplitSeq(target, slash) {
 		if len(segment) == 0 {
@@ -209,7 +210,7 @@ func (s *Source) findFallback(c *filter.Context, q *request) (volume, error) {
 	return v, nil
 }
 
-// isNavigation reports whether a browser wants to display the response as a page. Browsers send Sec-Fetch-Mode only over
+// isNavigation reports whether the request is a browser page navigation. Browsers send Sec-Fetch-Mode only over
 // HTTPS and to localhost, and crawlers do not send it.
 func isNavigation(r *http1.Request, path []byte) bool {
 	if r.Method != http1.GET && r.Method != http1.HEAD {

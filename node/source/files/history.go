@@ -82,7 +82,7 @@ func (h *history) open(file string, trees *trees, logger *slog.Logger) {
 	}
 	h.lastPurge, h.digest = saved.LastPurge, saved.Digest
 	all := records{}
-	for key, r := range saved.Routes { // a site that is missing has expired and was collected
+	for key, r := range saved.Routes { // a missing site has expired and been collected
 		r.tree, _ = trees.load(r.Current)
 		r.Previous.tree, _ = trees.load(r.Previous.Site)
 		r.Upcoming.tree, _ = trees.load(r.Upcoming.Site)

@@ -26,7 +26,7 @@ type Options struct {
 	Allowed []string
 }
 
-// Library holds what a node's file routes share. It is safe for concurrent use.
+// Library holds the state shared by a node's file routes. It is safe for concurrent use.
 type Library struct {
 	allowed     []string
 	trees       trees
@@ -90,8 +90,8 @@ func (l *Library) Compile(route *resourcev1.Route) (*Source, error) {
 	return s, nil
 }
 
-// Activate records the sources of the revision that is about to be served. The sites that they replace become the previous
-// sites, except for the sources that are also in withoutHistory.
+// Activate records the sources of the revision that is about to be served. The replaced sites become the
+// previous sites, except for sources also listed in withoutHistory.
 func (l *Library) Activate(sources, withoutHistory []*Source) {
 	if l.history.activate(sources, withoutHistory) {
 		l.objects.reset()

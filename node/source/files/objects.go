@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// maxInMemory is the size up to which a file is sent from memory, in one write with the response head.
+	// maxInMemory is the maximum size of a file that is sent from memory, in one write with the response head.
 	maxInMemory = 16 << 10
 	// maxCachedBytes and maxOpenFiles bound the cache. objectOverhead is the memory of an entry without its data.
 	maxCachedBytes = 16 << 20
@@ -25,7 +25,7 @@ type object struct {
 	data   []byte
 	file   *os.File
 	refs   atomic.Int32 // the cache and the requests; used only with file
-	reused atomic.Bool  // file has been served before
+	reused atomic.Bool  // the file has been served before
 }
 
 func (o *object) release() {
@@ -60,7 +60,7 @@ func (c *objects) acquire(sum site.Sum, size int64) (*object, error) {
 	}
 	f, err := c.store.Open(sum)
 	if err != nil {
-		return nil, fmt.Errorf("open a site file: %w", err)
+		return nil, fmt.Errorf("open site file: %w", err)
 	}
 	if size > maxInMemory {
 		return c.addLarge(sum, f), nil

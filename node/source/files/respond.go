@@ -129,7 +129,7 @@ func (s *Source) cacheControl(name []byte, kind string) string {
 	return ""
 }
 
-// matches reports whether a pattern, in which "*" stands for any text, matches all of name.
+// matches reports whether a pattern, in which "*" matches any text, matches all of name.
 func matches(pattern string, name []byte) bool {
 	literal, pattern, more := strings.Cut(pattern, "*")
 	name, ok := bytes.CutPrefix(name, []byte(literal))
@@ -178,8 +178,8 @@ func (b *body) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// maxHotFile is the size up to which a file that is already open counts as cached. If it is not, reading it stalls a
-// processor for one short disk access.
+// maxHotFile is the maximum size of an already open file that is assumed to be in the page cache. If that is
+// wrong, the read stalls a processor for one short disk access.
 const maxHotFile = 256 << 10
 
 func (b *body) File() (_ *os.File, offset int64, hot bool) {

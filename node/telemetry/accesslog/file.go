@@ -18,7 +18,7 @@ const filePermissions = 0o640
 // readerPoll is the interval at which a FIFO is polled for a reader.
 const readerPoll = 100 * time.Millisecond
 
-var errNoReader = errors.New("the access log is a FIFO without a reader")
+var errNoReader = errors.New("access log is a FIFO without a reader")
 
 // File is an append-only log file. A Log reopens it after it is renamed or removed. It is safe for concurrent
 // use.
@@ -65,7 +65,7 @@ func openAppend(path string) (*os.File, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("open the access log: %w", err)
+		return nil, fmt.Errorf("open access log: %w", err)
 	}
 	return file, nil
 }
@@ -140,7 +140,7 @@ func (f *File) reopenIfMoved() (reopened bool, err error) {
 		return false, fmt.Errorf("access log %s: %w", f.path, os.ErrClosed)
 	}
 	if err := open.Close(); err != nil {
-		return true, fmt.Errorf("close the renamed access log: %w", err)
+		return true, fmt.Errorf("close renamed access log: %w", err)
 	}
 	return true, nil
 }
@@ -160,11 +160,11 @@ func (f *File) rotateIfFull(open *os.File) (bool, error) {
 	}
 	for n := f.keep; n > 1; n-- {
 		if err := os.Rename(f.numbered(n-1), f.numbered(n)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return false, fmt.Errorf("rotate the access log: %w", err)
+			return false, fmt.Errorf("rotate access log: %w", err)
 		}
 	}
 	if err := os.Rename(f.target, f.numbered(1)); err != nil {
-		return false, fmt.Errorf("rotate the access log: %w", err)
+		return false, fmt.Errorf("rotate access log: %w", err)
 	}
 	return true, nil
 }
@@ -191,11 +191,11 @@ func isFileAt(file *os.File, path string) (bool, error) {
 		return false, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("stat the access log path: %w", err)
+		return false, fmt.Errorf("stat access log path: %w", err)
 	}
 	ours, err := file.Stat()
 	if err != nil {
-		return false, fmt.Errorf("stat the open access log: %w", err)
+		return false, fmt.Errorf("stat open access log: %w", err)
 	}
 	return os.SameFile(there, ours), nil
 }

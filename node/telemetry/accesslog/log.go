@@ -72,7 +72,7 @@ func (o Options) validate() error {
 	least := minEntries * (recordFixed + recordValues*o.MaxValue)
 	switch {
 	case o.Writer == nil:
-		return errors.New("accesslog: Options.Writer is missing")
+		return errors.New("accesslog: Options.Writer is required")
 	case o.Format > JSON:
 		return fmt.Errorf("accesslog: Options.Format is %d, want Text or JSON", o.Format)
 	case ParseFields(o.Fields) != nil:
@@ -171,7 +171,7 @@ func (l *Log) Close(ctx context.Context) error {
 		case <-l.done:
 			return nil
 		case <-ctx.Done():
-			return fmt.Errorf("write the remaining access log entries: %w", ctx.Err())
+			return fmt.Errorf("write remaining access log entries: %w", ctx.Err())
 		case <-time.After(closeStall):
 		}
 		if l.Written() == before {

@@ -22,7 +22,7 @@ var (
 	cacheDesc = prometheus.NewDesc("pyserve_cache_requests_total",
 		"Requests to cached routes, by result: hit, stale, revalidated, miss or bypass.", []string{"route", "result"}, nil)
 	deniedDesc = prometheus.NewDesc("pyserve_retries_denied_total",
-		"Retries denied because the route's retry budget was used up.", []string{"route"}, nil)
+		"Retries denied because the route's retry budget was exhausted.", []string{"route"}, nil)
 	failuresDesc = prometheus.NewDesc("pyserve_request_failures_total",
 		"Requests that were not forwarded completely, by cause.", []string{"route", "class"}, nil)
 	inFlightDesc = prometheus.NewDesc("pyserve_requests_in_flight",

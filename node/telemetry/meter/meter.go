@@ -80,7 +80,7 @@ func checkLabels(labels []string) error {
 		case label == unknown:
 			return fmt.Errorf("%q is reserved for indexes without a label", label)
 		case seen[label]:
-			return fmt.Errorf("%q occurs twice", label)
+			return fmt.Errorf("duplicate label %q", label)
 		}
 		seen[label] = true
 	}

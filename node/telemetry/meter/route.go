@@ -72,7 +72,7 @@ func (r *Route) Ended(shard uint32, status int, took time.Duration, received, se
 	c.addBytes(received, sent)
 }
 
-// Transferred counts the bytes of a TCP connection, for which Ended was called when it was established.
+// Transferred counts the bytes of a TCP connection, which Ended already counted when it was established.
 func (r *Route) Transferred(shard uint32, received, sent int64) {
 	r.shardCounters(shard).addBytes(received, sent)
 }

@@ -8,12 +8,12 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// MaxSize limits a ClientHello in bytes, including record headers. One with a post-quantum key share has about 2 KiB.
-// The limit must fit in a new connection's receive window.
+// MaxSize is the maximum size of a ClientHello in bytes, including record headers. With a post-quantum key
+// share, it takes about 2 KiB. The limit must fit in a new connection's receive window.
 const MaxSize = 32 << 10
 
 // ErrTooLarge means that a ClientHello exceeds MaxSize.
-var ErrTooLarge = errors.New("TLS ClientHello is larger than 32 KiB")
+var ErrTooLarge = errors.New("TLS ClientHello exceeds 32 KiB")
 
 // RFC 8446 sections 4 and 5.1, and RFC 6066 section 3.
 const (
@@ -26,7 +26,7 @@ const (
 
 // A Peeker returns the start of a stream without consuming it.
 type Peeker interface {
-	// Peek waits for least bytes, and copies up to len(b) bytes.
+	// Peek waits until at least least bytes are available, then copies up to len(b) bytes.
 	Peek(b []byte, least int) (int, error)
 }
 

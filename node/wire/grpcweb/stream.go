@@ -9,7 +9,7 @@ import (
 // itself a message, so it cannot follow a partial one.
 const maxPartial = 32 << 10
 
-var errPartialMessage = errors.New("backend ended the call in the middle of a message")
+var errPartialMessage = errors.New("backend ended the call mid-message")
 
 // stream tracks the message boundaries of a streamed response.
 type stream struct {

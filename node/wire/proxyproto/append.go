@@ -7,13 +7,13 @@ import (
 	"net/netip"
 )
 
-// Append appends h to b in the format of version 1 or 2. Without valid addresses, the header marks a connection that
-// the proxy made for itself, such as a health check.
+// Append appends h to b in the format of version 1 or 2. Without valid addresses, the header marks the
+// connection as originating from the proxy itself, such as a health check.
 func (h Header) Append(b []byte, version int) []byte {
 	known := h.Source.IsValid() && h.Destination.IsValid()
 	source, destination := h.Source.Addr().Unmap().WithZone(""), h.Destination.Addr().Unmap().WithZone("")
 	name, family, size := "TCP4", byte(inet), byte(inetSize)
-	if known && (source.Is6() || destination.Is6()) { // a header has one family
+	if known && (source.Is6() || destination.Is6()) { // both addresses must be of the same family
 		source, destination = netip.AddrFrom16(source.As16()), netip.AddrFrom16(destination.As16())
 		name, family, size = "TCP6", inet6, inet6Size
 	}

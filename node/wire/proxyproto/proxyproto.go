@@ -56,7 +56,7 @@ func Read(r io.Reader) (Header, error) {
 			if have+n > 0 && err == io.EOF {
 				err = io.ErrUnexpectedEOF
 			}
-			return Header{}, fmt.Errorf("read the PROXY protocol header: %w", err)
+			return Header{}, fmt.Errorf("read PROXY protocol header: %w", err)
 		}
 	}
 }
@@ -94,7 +94,7 @@ func parseLine(b []byte) (Header, int, error) {
 	end := bytes.IndexByte(b, '\n')
 	switch {
 	case end < 0 && len(b) >= maxLineSize:
-		return Header{}, 0, fmt.Errorf("PROXY protocol header is longer than %d bytes", maxLineSize)
+		return Header{}, 0, fmt.Errorf("PROXY protocol header exceeds %d bytes", maxLineSize)
 	case end < 0:
 		return Header{}, min(missingBytes(b), maxLineSize-len(b)), nil
 	case b[end-1] != '\r' || end != len(b)-1:

@@ -84,7 +84,7 @@ func (m *Mover) Fill(n int64) (int64, error) {
 	}
 	m.limit = n
 	if err := m.src.Read(m.fillFunc); err != nil {
-		return 0, fmt.Errorf("splice into a pipe: %w", err)
+		return 0, fmt.Errorf("splice into pipe: %w", err)
 	}
 	switch {
 	case m.err != nil:
@@ -135,13 +135,13 @@ func (m *Mover) Drain() (int64, error) {
 		return 0, nil
 	}
 	if err := m.dst.Write(m.drainFunc); err != nil {
-		return 0, fmt.Errorf("splice from a pipe: %w", err)
+		return 0, fmt.Errorf("splice from pipe: %w", err)
 	}
 	switch {
 	case m.err != nil:
 		return 0, os.NewSyscallError("splice", m.err)
 	case m.n <= 0:
-		return 0, fmt.Errorf("splice from a pipe that holds %d bytes: %w", m.held, io.ErrNoProgress)
+		return 0, fmt.Errorf("splice from pipe holding %d bytes: %w", m.held, io.ErrNoProgress)
 	}
 	m.held -= m.n
 	return m.n, nil

@@ -15,7 +15,7 @@ const (
 	// kernel allows a user only a few such pipes.
 	pipeSize = 256 << 10
 	// minPipeSize is the kernel's default capacity. A user who exceeds fs.pipe-user-pages-soft gets pipes of
-	// two pages; copying is faster than those.
+	// two pages; copying is faster than splicing through those.
 	minPipeSize = 64 << 10
 	// maxPipes limits the open pipes to half of a user's default pipe memory. A slow destination holds its
 	// pipe until it is drained.

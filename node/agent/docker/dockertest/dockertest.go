@@ -77,7 +77,7 @@ func (d *Daemon) Restart(version string) {
 	}
 }
 
-// Stop closes the socket and all connections. The containers stay.
+// Stop closes the socket and all connections. The containers are kept.
 func (d *Daemon) Stop() {
 	d.mu.Lock()
 	stop := d.stop
@@ -123,7 +123,7 @@ func (d *Daemon) serve(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Api-Version", d.version)
 	reply := func(status int, value any) {
 		w.WriteHeader(status)
-		_ = json.NewEncoder(w).Encode(value) // the client may have gone
+		_ = json.NewEncoder(w).Encode(value) // the client may have disconnected
 	}
 	path, versioned := strings.CutPrefix(r.URL.Path, "/v"+d.version)
 	name := strings.TrimSuffix(strings.TrimPrefix(path, "/containers/"), "/json")
@@ -146,7 +146,7 @@ func (d *Daemon) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// streamEvents is called with mu held, and releases it while it waits.
+// streamEvents is called with mu held, and releases it while waiting.
 func (d *Daemon) streamEvents(w http.ResponseWriter, r *http.Request) {
 	stream := make(chan []byte, 10_000)
 	d.streams[stream] = true
