@@ -48,7 +48,10 @@ func TestUnusedActivatedSocketIsReported(t *testing.T) {
 	}
 	defer systemd.Close()
 	var log bytes.Buffer
-	n := newNode(t, Options{Activated: []*net.TCPListener{duplicate(t, systemd)}, Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))})
+	n := newNode(t, Options{
+		Activated: []*net.TCPListener{duplicate(t, systemd)},
+		Logger:    slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})),
+	})
 	port, other, third := uint32(systemd.Addr().(*net.TCPAddr).Port), uint32(porttest.Free(t)), uint32(porttest.Free(t))
 	backend := textBackend(t, "served")
 	for i, step := range []struct {

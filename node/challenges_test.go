@@ -18,16 +18,20 @@ func TestHTTPChallengePrecedesRoutes(t *testing.T) {
 	apply(t, n, 1, nodetest.NewBuild().Route("/", textBackend(t, "backend")))
 	at := "http://" + n.ListenAddress() + "/.well-known/acme-challenge/"
 	wantBody(t, at+"a", "backend /.well-known/acme-challenge/a")
-	if err := n.SetChallenges([]challenge.Challenge{{Type: challenge.HTTP01, Host: "a.example.com", Token: "a", KeyAuthorization: "a.key"}}); err != nil {
+	if err := n.SetChallenges([]challenge.Challenge{
+		{Type: challenge.HTTP01, Host: "a.example.com", Token: "a", KeyAuthorization: "a.key"},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	wantBody(t, at+"a", "a.key")
 	wantBody(t, at+"b", "backend /.well-known/acme-challenge/b")
-	head := nodetest.Exchange(t, n.ListenAddress(), "HEAD /.well-known/acme-challenge/a HTTP/1.1\r\nHost: a.example.com\r\nConnection: close\r\n\r\n")
+	head := nodetest.Exchange(t, n.ListenAddress(),
+		"HEAD /.well-known/acme-challenge/a HTTP/1.1\r\nHost: a.example.com\r\nConnection: close\r\n\r\n")
 	if !strings.Contains(head, "Content-Length: 5\r\n") || !strings.HasSuffix(head, "\r\n\r\n") {
 		t.Errorf("the response to HEAD is %q", head)
 	}
-	post := nodetest.Exchange(t, n.ListenAddress(), "POST /.well-known/acme-challenge/a HTTP/1.1\r\nHost: a.example.com\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+	post := nodetest.Exchange(t, n.ListenAddress(),
+		"POST /.well-known/acme-challenge/a HTTP/1.1\r\nHost: a.example.com\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 	if !strings.Contains(post, "backend") {
 		t.Errorf("the response to POST is %q", post)
 	}
@@ -36,12 +40,15 @@ func TestHTTPChallengePrecedesRoutes(t *testing.T) {
 func TestTLSChallengeEndsWithItsHandshake(t *testing.T) {
 	n, pair := newNode(t, Options{}), certtest.New(t).Issue(t, "www.example.com")
 	apply(t, n, 1, nodetest.NewBuild().Route("/", textBackend(t, "backend")).Serve(pair.ChainPEM, pair.KeyPEM))
-	if err := n.SetChallenges([]challenge.Challenge{{Type: challenge.TLSALPN01, Host: "a.example.com", KeyAuthorization: "a.key"}}); err != nil {
+	if err := n.SetChallenges([]challenge.Challenge{
+		{Type: challenge.TLSALPN01, Host: "a.example.com", KeyAuthorization: "a.key"},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	leaf := func(protocols ...string) (*x509.Certificate, *tls.Conn) {
 		t.Helper()
-		c, err := tls.Dial("tcp", n.ListenAddress(), &tls.Config{ServerName: "a.example.com", InsecureSkipVerify: true, NextProtos: protocols})
+		c, err := tls.Dial("tcp", n.ListenAddress(),
+			&tls.Config{ServerName: "a.example.com", InsecureSkipVerify: true, NextProtos: protocols})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -193,13 +193,25 @@ func TestMalformedBundleIsRefused(t *testing.T) {
 		resource bundle.Resource
 		want     string
 	}{
-		"listener":         {bundle.Resource{Key: bundle.Key{Kind: "listener", Name: "default"}, Body: damaged}, `decode listener "default": `},
-		"pool":             {bundle.Resource{Key: bundle.Key{Kind: "pool", Name: "/a"}, Body: damaged}, `decode pool "/a": `},
-		"route":            {bundle.Resource{Key: bundle.Key{Kind: "route", Name: "/a"}, Body: damaged}, `decode route "/a": `},
-		"unknown kind":     {bundle.Resource{Key: bundle.Key{Kind: "wasm", Name: "x"}}, `the bundle contains a resource of kind "wasm"`},
-		"unknown option":   {bundle.Resource{Key: bundle.Key{Kind: "option", Name: "later"}}, "the bundle needs `later`, which this version does not know"},
-		"unknown field":    {bundle.Resource{Key: bundle.Key{Kind: "route", Name: "/a"}, Body: []byte{0x80, 0x7d, 1}}, `decode route "/a": the resource has field 2000 of Route`},
-		"another listener": {bundle.Resource{Key: bundle.Key{Kind: "listener", Name: "other"}}, `unexpected main listener "other" in the bundle`},
+		"listener": {
+			bundle.Resource{Key: bundle.Key{Kind: "listener", Name: "default"}, Body: damaged},
+			`decode listener "default": `,
+		},
+		"pool":         {bundle.Resource{Key: bundle.Key{Kind: "pool", Name: "/a"}, Body: damaged}, `decode pool "/a": `},
+		"route":        {bundle.Resource{Key: bundle.Key{Kind: "route", Name: "/a"}, Body: damaged}, `decode route "/a": `},
+		"unknown kind": {bundle.Resource{Key: bundle.Key{Kind: "wasm", Name: "x"}}, `the bundle contains a resource of kind "wasm"`},
+		"unknown option": {
+			bundle.Resource{Key: bundle.Key{Kind: "option", Name: "later"}},
+			"the bundle needs `later`, which this version does not know",
+		},
+		"unknown field": {
+			bundle.Resource{Key: bundle.Key{Kind: "route", Name: "/a"}, Body: []byte{0x80, 0x7d, 1}},
+			`decode route "/a": the resource has field 2000 of Route`,
+		},
+		"another listener": {
+			bundle.Resource{Key: bundle.Key{Kind: "listener", Name: "other"}},
+			`unexpected main listener "other" in the bundle`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t, Options{})

@@ -33,14 +33,17 @@ func FuzzAcceptedConfigsCompile(f *testing.F) {
 		f.Add(document)
 	}
 	for _, routes := range []string{
-		`{path: "^/(?P<x>.)", match: regex, headers: {A: {regex: "^a"}, b: ""}, query: {"": {present: true}}, request_headers: {set: {Host: "{host}", A: "{x}{{"}}}`,
+		`{path: "^/(?P<x>.)", match: regex, headers: {A: {regex: "^a"}, b: ""}, query: {"": {present: true}}, ` +
+			`request_headers: {set: {Host: "{host}", A: "{x}{{"}}}`,
 		`{path: "^/(?P<x>.)", match: regex, methods: [GET], redirect: {to: "https://{host}:1/{x}?{query}#a"}, hosts: ["*.a", "[::1]"]}`,
-		`{split: [{weight: 1, backends: [{port: 1}]}, {backends: [{port: 2}]}], load_balancing: {policy: maglev, hash: {on: cookie, name: x}}, sticky: {}, rate_limit: {requests: 3, per: 100ms}}`,
+		`{split: [{weight: 1, backends: [{port: 1}]}, {backends: [{port: 2}]}], load_balancing: {policy: maglev, ` +
+			`hash: {on: cookie, name: x}}, sticky: {}, rate_limit: {requests: 3, per: 100ms}}`,
 	} {
 		f.Add([]byte("server: {reverse_proxy: [" + routes + "]}"))
 	}
 	for _, locations := range []string{
-		`{"=/a": {return: 204}, "~^/v(?P<n>[0-9]+)/": {proxy_pass: "http://b/{n}", headers: ["A: {n}"]}, "^~/c/": {proxy_pass: "https://c/d"}, "/e": {root: ./e}}`,
+		`{"=/a": {return: 204}, "~^/v(?P<n>[0-9]+)/": {proxy_pass: "http://b/{n}", headers: ["A: {n}"]}, ` +
+			`"^~/c/": {proxy_pass: "https://c/d"}, "/e": {root: ./e}}`,
 		`{'~^/a\Qb': {proxy_pass: "http://b:1/x"}}`,
 		`{'~*^/(?s)\.js$': {proxy_pass: "http://b:1/x"}, "__default__": {return: "301 /a{{$host"}}`,
 	} {

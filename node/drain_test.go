@@ -331,8 +331,10 @@ func TestDrainCommands(t *testing.T) {
 	if load := execute(fleetv1.Drain_WHAT_ASK); load.GetTunnels() != 1 || n.Draining() {
 		t.Errorf("WHAT_ASK: load %v, draining %t", load, n.Draining())
 	}
-	if sample := n.Execute(&fleetv1.NodeCommand{Id: 2, Take: &fleetv1.TakeSample{Routes: 5}}).GetSample(); sample.GetLoad().GetTunnels() != 1 ||
-		sample.GetAll().GetRequests() != 1 || len(sample.GetRoutes()) != 1 || sample.GetRoutes()[0].GetRoute() == "" || sample.GetConnectionsTotal() != 1 {
+	if sample := n.Execute(&fleetv1.NodeCommand{Id: 2, Take: &fleetv1.TakeSample{Routes: 5}}).
+		GetSample(); sample.GetLoad().GetTunnels() != 1 ||
+		sample.GetAll().GetRequests() != 1 || len(sample.GetRoutes()) != 1 ||
+		sample.GetRoutes()[0].GetRoute() == "" || sample.GetConnectionsTotal() != 1 {
 		t.Errorf("the sample is %v", sample)
 	}
 	execute(fleetv1.Drain_WHAT_BEGIN)

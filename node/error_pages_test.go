@@ -16,7 +16,8 @@ import (
 
 // Error pages are separate resources. Their content is served for both matched and unmatched requests.
 func TestErrorPagesComeFromTheBundle(t *testing.T) {
-	document := fmt.Sprintf("server: {defaults: {error_pages: {404: error.html, 5xx: error.html}}, reverse_proxy: [{path: /a, host: 127.0.0.1, port: %d, health_check: {type: none}}]}", porttest.Closed(t).Port)
+	document := fmt.Sprintf("server: {defaults: {error_pages: {404: error.html, 5xx: error.html}}, reverse_proxy: "+
+		"[{path: /a, host: 127.0.0.1, port: %d, health_check: {type: none}}]}", porttest.Closed(t).Port)
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
 	for i, page := range []string{"<p>first</p>", "<p>second</p>"} {
 		resources, problems := config.Parse([]byte(document), func(string) ([]byte, error) { return []byte(page), nil })
@@ -46,11 +47,14 @@ func TestErrorPagesComeFromTheBundle(t *testing.T) {
 				t.Errorf("%s: %s %q %v, want %d %s", path, res.Status, got, err, status, page)
 			}
 		}
-		without, err := bundle.New(slices.DeleteFunc(slices.Collect(made.All()), func(r bundle.Resource) bool { return r.Kind == model.KindText }))
+		without, err := bundle.New(slices.DeleteFunc(slices.Collect(made.All()), func(r bundle.Resource) bool {
+			return r.Kind == model.KindText
+		}))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := newNode(t, Options{Listen: "127.0.0.1:0"}).Prepare(release(1), without); err == nil || !strings.Contains(err.Error(), "is missing") {
+		if _, err := newNode(t, Options{Listen: "127.0.0.1:0"}).Prepare(release(1), without); err == nil ||
+			!strings.Contains(err.Error(), "is missing") {
 			t.Errorf("a bundle without the page: %v", err)
 		}
 	}

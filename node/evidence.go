@@ -127,6 +127,7 @@ func describeCheck(b *upstream.Backend) string {
 	case resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_UNSPECIFIED, resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE:
 		return "not probed" + over
 	}
-	return fmt.Sprintf("%s%s every %s; thresholds: %d consecutive failures, %d consecutive successes", health.Kind(c), over, c.GetInterval().AsDuration(),
+	return fmt.Sprintf("%s%s every %s; thresholds: %d consecutive failures, %d consecutive successes",
+		health.Kind(c), over, c.GetInterval().AsDuration(),
 		max(1, c.GetUnhealthyThreshold()), max(1, c.GetHealthyThreshold()))
 }

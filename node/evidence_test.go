@@ -44,7 +44,8 @@ func TestEvidenceHasAnEntryForEachHealthCheckOfAnAddress(t *testing.T) {
 		e.GetCheck() != "not probed" || e.GetDecidedBy() != "no check" {
 		t.Errorf("%v", e)
 	}
-	if e := evidence[1]; strings.Join(e.GetRoutes(), " ") != "/b" || e.GetCheck() != "http /healthz every 1h0m0s; thresholds: 3 consecutive failures, 2 consecutive successes" ||
+	if e := evidence[1]; strings.Join(e.GetRoutes(), " ") != "/b" ||
+		e.GetCheck() != "http /healthz every 1h0m0s; thresholds: 3 consecutive failures, 2 consecutive successes" ||
 		e.GetMembers() != 1 {
 		t.Errorf("%v", e)
 	}
@@ -76,7 +77,8 @@ func TestEvidenceHasTheVotesOfOtherNodes(t *testing.T) {
 	testenv.Eventually(t, "the verdict of the majority", func() bool {
 		e := n.Evidence("127.0.0.1:3001").GetEvidence()
 		return len(e) == 1 && e[0].GetDecidedBy() == "majority" && len(e[0].GetVotes()) >= 3 && e[0].GetVotes()[0].GetCounted() &&
-			e[0].GetVotes()[0].GetReason() == "gone fishing" && e[0].GetStatus().GetState() == fleetv1.BackendState_BACKEND_STATE_UNHEALTHY &&
+			e[0].GetVotes()[0].GetReason() == "gone fishing" &&
+			e[0].GetStatus().GetState() == fleetv1.BackendState_BACKEND_STATE_UNHEALTHY &&
 			len(e[0].GetProbers()) == 3 && e[0].GetMembers() == 4
 	})
 	if err := n.ReceiveVotes(health.Received{From: "n1", Payload: []byte("malformed")}); err == nil {

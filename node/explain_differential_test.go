@@ -50,7 +50,9 @@ func startExplainedNode(t *testing.T) *Node {
 		}
 	})
 	text := strings.ReplaceAll(explainedConfig, "BACKEND", fmt.Sprintf("host: 127.0.0.1, port: %d", backend.Port()))
-	resources, problems := config.Parse([]byte(text), func(string) ([]byte, error) { return []byte("ci:0123456789abcdef0123456789abcdef\n"), nil })
+	resources, problems := config.Parse([]byte(text), func(string) ([]byte, error) {
+		return []byte("ci:0123456789abcdef0123456789abcdef\n"), nil
+	})
 	if resources == nil {
 		t.Fatal(problems)
 	}
@@ -115,7 +117,11 @@ func TestExplainAgreesWithRealRequests(t *testing.T) {
 		{"GET /buffered", "Content-Length: 2049\r\nConnection: upgrade\r\nUpgrade: other\r\n", reached},
 		{"GET /web/a.B/C?connect=v1&encoding=proto&message=", "", 405},
 		{"OPTIONS /web/a.B/C", preflight + "a.example\r\n", 403},
-		{"POST /web/a.B/C", "Content-Type: application/proto\r\nConnect-Protocol-Version: 1\r\nConnect-Timeout-Ms: x\r\nContent-Length: 0\r\n", 400},
+		{
+			"POST /web/a.B/C",
+			"Content-Type: application/proto\r\nConnect-Protocol-Version: 1\r\nConnect-Timeout-Ms: x\r\nContent-Length: 0\r\n",
+			400,
+		},
 		{"OPTIONS /cors", preflight + "a.example\r\nContent-Length: 11\r\n", 204},
 		{"OPTIONS /cors", preflight + "b.example\r\n", 403},
 		{"GET /denied", "", 403},

@@ -21,7 +21,8 @@ func explain(n *Node, host, target string) *fleetv1.NodeResult {
 
 func TestExplainNamesRouteBackendsAndReason(t *testing.T) {
 	n := newNode(t, Options{})
-	if a := explain(n, "a", "/api"); a.GetStatus() != 503 || a.GetId() != 7 || !strings.Contains(a.GetReason(), "This node has no configuration") {
+	if a := explain(n, "a", "/api"); a.GetStatus() != 503 || a.GetId() != 7 ||
+		!strings.Contains(a.GetReason(), "This node has no configuration") {
 		t.Errorf("before the first bundle: %v", a)
 	}
 	b := nodetest.NewBuild().Route("/api", 3001, 3002).Route("/", 3001)
@@ -35,17 +36,25 @@ func TestExplainNamesRouteBackendsAndReason(t *testing.T) {
 	for _, tt := range []struct{ host, target, route, path, sent, reason string }{
 		{"x", "/api/u?q", "/api", "/u?q", "127.0.0.1:3001", "/api is the longest prefix of the path among the routes for every host"},
 		{"x", "/else", "/", "/else", "127.0.0.1:3001", "/ is the longest prefix"},
-		{"A.example.com", "/exact", "a.example.com /exact", "/exact", "A.example.com", "the path is exactly /exact among the routes for a.example.com"},
+		{
+			"A.example.com", "/exact", "a.example.com /exact", "/exact", "A.example.com",
+			"the path is exactly /exact among the routes for a.example.com",
+		},
 		{"a.example.com", "/api", "/api", "/", "127.0.0.1:3001", "every host; no route for a.example.com matches the path"},
-		{"b.example.com", "/v1", "~ ^/v[0-9]", "/v1", "127.0.0.1:3001", "no exact path or prefix matches, and ^/v[0-9] is the first regex that does, among the routes for b.example.com"},
+		{
+			"b.example.com", "/v1", "~ ^/v[0-9]", "/v1", "127.0.0.1:3001",
+			"no exact path or prefix matches, and ^/v[0-9] is the first regex that does, among the routes for b.example.com",
+		},
 	} {
 		a := explain(n, tt.host, tt.target)
 		f := a.GetForward()
-		if a.GetRoute() != tt.route || f.GetMethod() != "GET" || f.GetPath() != tt.path || f.GetHost() != tt.sent || a.GetRevision() != 3 || !strings.Contains(a.GetReason(), tt.reason) {
+		if a.GetRoute() != tt.route || f.GetMethod() != "GET" || f.GetPath() != tt.path ||
+			f.GetHost() != tt.sent || a.GetRevision() != 3 || !strings.Contains(a.GetReason(), tt.reason) {
 			t.Errorf("%s%s: %v", tt.host, tt.target, a)
 		}
 	}
-	if a := explain(n, "x", "/api"); a.GetBackendCount() != 2 || len(a.GetBackends()) != 2 || a.GetBackends()[1].GetAddress() != "127.0.0.1:3002" {
+	if a := explain(n, "x", "/api"); a.GetBackendCount() != 2 ||
+		len(a.GetBackends()) != 2 || a.GetBackends()[1].GetAddress() != "127.0.0.1:3002" {
 		t.Errorf("the backends are %v", a.GetBackends())
 	}
 }
@@ -64,7 +73,8 @@ func TestExplainNamesRoutesThatNearlyMatch(t *testing.T) {
 	check("a.org", "/api", "no route matches /api: there is no route for the host a.org, and no route applies to all hosts")
 	check("", "/api", "no route matches /api: the request has no host, and no route applies to all hosts")
 	check("x.example.com", "/b/../apix", "no route matches /apix: there are routes for *.example.com, but none matches the path")
-	check("x.example.com", "/API/x", "no route matches /API/x: there are routes for *.example.com, but none matches the path; /api would match in lower case: paths are case-sensitive")
+	check("x.example.com", "/API/x", "no route matches /API/x: there are routes for *.example.com, "+
+		"but none matches the path; /api would match in lower case: paths are case-sensitive")
 	b = nodetest.NewBuild().Route("/api", 3001)
 	apply(t, n, 2, b)
 	check("a.org", "/b", "no route matches /b: there is no route for the host a.org, and no route for all hosts matches the path")
@@ -73,7 +83,8 @@ func TestExplainNamesRoutesThatNearlyMatch(t *testing.T) {
 
 func TestExplainNamesFailedConditions(t *testing.T) {
 	n := newNode(t, Options{})
-	b := nodetest.NewBuild().Route("/api", 3001).Route("/api [GET]", 3002).Route("/api [POST x-version=\"2\"]", 3003).Route("/shop [?beta=present]", 3004)
+	b := nodetest.NewBuild().Route("/api", 3001).Route("/api [GET]", 3002).
+		Route("/api [POST x-version=\"2\"]", 3003).Route("/shop [?beta=present]", 3004)
 	b.Routes["/api [GET]"].Path, b.Routes["/api [GET]"].Methods = "/api", []string{"GET"}
 	version := &resourcev1.FieldMatch{Name: "x-version", Condition: &resourcev1.FieldMatch_Exact{Exact: "2"}}
 	post := b.Routes["/api [POST x-version=\"2\"]"]
@@ -83,10 +94,12 @@ func TestExplainNamesFailedConditions(t *testing.T) {
 	b.Routes["/shop [?beta=present]"].Hosts = []string{"shop.example.com"}
 	apply(t, n, 1, b)
 	for _, tt := range []struct{ head, route, reason string }{
-		{"GET /api", "/api [GET]", `/api is the longest prefix of the path among the routes for every host, and its conditions match (GET); ` +
-			`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, but the method is not POST`},
+		{"GET /api", "/api [GET]",
+			`/api is the longest prefix of the path among the routes for every host, and its conditions match (GET); ` +
+				`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, but the method is not POST`},
 		{"POST /api", "/api", `/api is the longest prefix of the path among the routes for every host; ` +
-			`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, but the header x-version has a different value; ` +
+			`no route for shop.example.com matches the path; /api [POST x-version="2"] has precedence, ` +
+			`but the header x-version has a different value; ` +
 			`/api [GET] has precedence, but the method is not GET`},
 		{"GET /shop", "", "no route matches /shop: /shop [?beta=present] matches the path, but the query parameter beta is missing"},
 	} {
@@ -102,24 +115,28 @@ func TestExplainDescribesProxyResponse(t *testing.T) {
 	port := uint32(porttest.Closed(t).Port)
 	b := nodetest.NewBuild().Route("/", port)
 	b.Pools["/"].HealthCheck = &resourcev1.HealthCheck{
-		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP, Interval: durationpb.New(10 * time.Millisecond), Timeout: durationpb.New(time.Second),
+		Type:     resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
+		Interval: durationpb.New(10 * time.Millisecond), Timeout: durationpb.New(time.Second),
 		HealthyThreshold: 1, UnhealthyThreshold: 1,
 	}
 	b.Pools["/"].LoadBalancing = &resourcev1.LoadBalancing{PanicPercent: new(uint32(0))}
 	apply(t, n, 1, b)
 	testenv.Eventually(t, "the pool has no healthy backend", func() bool { return explain(n, "x", "/y").GetStatus() == 503 })
 	a := explain(n, "x", "/y")
-	if a.GetStatus() != 503 || a.GetForward().GetPath() != "/y" || !strings.HasSuffix(a.GetReason(), "; the proxy responds directly with 503: No backend is healthy for this request") {
+	if a.GetStatus() != 503 || a.GetForward().GetPath() != "/y" ||
+		!strings.HasSuffix(a.GetReason(), "; the proxy responds directly with 503: No backend is healthy for this request") {
 		t.Errorf("got %v", a)
 	}
-	if at := "127.0.0.1:" + strconv.Itoa(int(port)); a.GetBackends()[0].GetAddress() != at || a.GetBackends()[0].GetReason() != "connection refused" {
+	if at := "127.0.0.1:" + strconv.Itoa(int(port)); a.GetBackends()[0].GetAddress() != at ||
+		a.GetBackends()[0].GetReason() != "connection refused" {
 		t.Errorf("the backends are %v", a.GetBackends())
 	}
 	for target, reason := range map[string]string{
 		"/../x": "the proxy responds directly with 400: The path of the request is not valid: path climbs above the root",
 		"/a b":  "the proxy responds directly with 400: The request is invalid: ",
 	} {
-		if a := explain(n, "x", target); a.GetStatus() != 400 || !strings.HasPrefix(a.GetReason(), reason) || strings.Contains(a.GetReason(), "http1") {
+		if a := explain(n, "x", target); a.GetStatus() != 400 ||
+			!strings.HasPrefix(a.GetReason(), reason) || strings.Contains(a.GetReason(), "http1") {
 			t.Errorf("%s: %v", target, a)
 		}
 	}

@@ -80,7 +80,8 @@ func TestDetailedError(t *testing.T) {
 	service := callService(t, n.ListenAddress())
 	for _, size := range []int{20_000, 60_000} {
 		want := strings.Repeat("x", size)
-		_, err := service.UnaryCall(t.Context(), &grpc_testing.SimpleRequest{ResponseStatus: &grpc_testing.EchoStatus{Code: 9, Message: want}})
+		_, err := service.UnaryCall(t.Context(),
+			&grpc_testing.SimpleRequest{ResponseStatus: &grpc_testing.EchoStatus{Code: 9, Message: want}})
 		if status.Code(err) != codes.FailedPrecondition || status.Convert(err).Message() != want {
 			t.Errorf("%d bytes: %.200v", size, err)
 		}
@@ -88,7 +89,9 @@ func TestDetailedError(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		stream.Send(&grpc_testing.StreamingOutputCallRequest{ResponseStatus: &grpc_testing.EchoStatus{Code: 9, Message: want}, Payload: payload(1)})
+		stream.Send(&grpc_testing.StreamingOutputCallRequest{
+			ResponseStatus: &grpc_testing.EchoStatus{Code: 9, Message: want}, Payload: payload(1),
+		})
 		_, first := stream.Recv()
 		if _, err := stream.Recv(); first != nil || status.Code(err) != codes.FailedPrecondition || status.Convert(err).Message() != want {
 			t.Errorf("%d bytes in the trailers: %v, %.200v", size, first, err)
@@ -102,7 +105,8 @@ func TestGRPCDeadline(t *testing.T) {
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
 	apply(t, n, 1, nodetest.NewBuild().Route("/", serveAnywhere(t, silentCalls{begun: begun, ended: ended})))
 	service := callService(t, n.ListenAddress())
-	for timeout := 50 * time.Millisecond; len(begun) == 0; timeout *= 4 { // on a busy machine, the first call may end before it reaches the backend
+	// on a busy machine, the first call may end before it reaches the backend
+	for timeout := 50 * time.Millisecond; len(begun) == 0; timeout *= 4 {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		if _, err := service.UnaryCall(ctx, &grpc_testing.SimpleRequest{}); status.Code(err) != codes.DeadlineExceeded {
 			t.Fatalf("after the deadline: %v", err)
@@ -161,7 +165,9 @@ func (s silentCalls) UnaryCall(ctx context.Context, _ *grpc_testing.SimpleReques
 	return nil, ctx.Err()
 }
 
-func (s silentCalls) FullDuplexCall(stream grpc.BidiStreamingServer[grpc_testing.StreamingOutputCallRequest, grpc_testing.StreamingOutputCallResponse]) error {
+func (s silentCalls) FullDuplexCall(
+	stream grpc.BidiStreamingServer[grpc_testing.StreamingOutputCallRequest, grpc_testing.StreamingOutputCallResponse],
+) error {
 	stream.SendHeader(nil)
 	<-stream.Context().Done()
 	s.ended <- struct{}{}

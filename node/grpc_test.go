@@ -44,7 +44,9 @@ func (c *calls) UnaryCall(ctx context.Context, r *grpc_testing.SimpleRequest) (*
 	return &grpc_testing.SimpleResponse{Payload: r.GetPayload()}, nil
 }
 
-func (c *calls) FullDuplexCall(stream grpc.BidiStreamingServer[grpc_testing.StreamingOutputCallRequest, grpc_testing.StreamingOutputCallResponse]) error {
+func (c *calls) FullDuplexCall(
+	stream grpc.BidiStreamingServer[grpc_testing.StreamingOutputCallRequest, grpc_testing.StreamingOutputCallResponse],
+) error {
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -241,7 +243,8 @@ func TestGRPCErrors(t *testing.T) {
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
 	apply(t, n, 1, nodetest.NewBuild().Route("/grpc.testing.TestService/UnaryCall", port))
 	service := callService(t, n.ListenAddress())
-	if _, err := service.UnaryCall(t.Context(), &grpc_testing.SimpleRequest{}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "(request ") {
+	if _, err := service.UnaryCall(t.Context(), &grpc_testing.SimpleRequest{}); status.Code(err) != codes.Unavailable ||
+		!strings.Contains(err.Error(), "(request ") {
 		t.Errorf("a backend that is down: %v", err)
 	}
 	if _, err := service.EmptyCall(t.Context(), &grpc_testing.Empty{}); status.Code(err) != codes.Unimplemented {

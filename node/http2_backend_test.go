@@ -72,7 +72,8 @@ func routeBoth(t *testing.T, port uint32) *Node {
 func TestClientsSeeNoDifference(t *testing.T) {
 	n := routeBoth(t, startBackend(t, apiBackend))
 	for _, request := range []string{
-		"GET /%s/", "GET /%s/204", "GET /%s/304", "GET /%s/length", "HEAD /%s/length", "GET /%s/hints", "GET /%s/short", "GET /%s/trailers\r\nTE: trailers\r\nConnection: TE",
+		"GET /%s/", "GET /%s/204", "GET /%s/304", "GET /%s/length", "HEAD /%s/length",
+		"GET /%s/hints", "GET /%s/short", "GET /%s/trailers\r\nTE: trailers\r\nConnection: TE",
 		"POST /%s/\r\nContent-Length: 5\r\n\r\nhello", "POST /%s/\r\nContent-Length: 0", "DELETE /%s/204",
 		"PUT /%s/\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n1;a=b\r\n!\r\n0\r\n\r\n",
 		"PUT /%s/\r\nTransfer-Encoding: chunked\r\nTrailer: X-End\r\n\r\n5\r\nhello\r\n0\r\nX-End: 1\r\n\r\n",
@@ -83,7 +84,8 @@ func TestClientsSeeNoDifference(t *testing.T) {
 			if !strings.Contains(rest, "\r\n\r\n") {
 				rest = strings.TrimPrefix(rest+"\r\n\r\n", "\r\n")
 			}
-			response := nodetest.Exchange(t, n.ListenAddress(), line+" HTTP/1.1\r\nHost: a\r\nX-Request-ID: 1\r\nConnection: close\r\n"+rest)
+			response := nodetest.Exchange(t, n.ListenAddress(),
+				line+" HTTP/1.1\r\nHost: a\r\nX-Request-ID: 1\r\nConnection: close\r\n"+rest)
 			return canonical(t, response, strings.Fields(line)[0])
 		}
 		if over1, over2 := get("1"), get("2"); over1 != over2 || !strings.Contains(over1, "X-Request:") {
@@ -156,7 +158,8 @@ func TestUploadContinuesAfterFullResponse(t *testing.T) {
 			}
 			switch frame := frame.(type) {
 			case *http2.HeadersFrame:
-				f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{0x88}, EndHeaders: true, EndStream: true}) // :status 200
+				// :status 200
+				f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{0x88}, EndHeaders: true, EndStream: true})
 			case *http2.RSTStreamFrame:
 				return
 			case *http2.DataFrame:
@@ -198,7 +201,8 @@ func TestHeaderLargerThanBackendAccepts(t *testing.T) {
 	t.Cleanup(s.Close)
 	n := routeBoth(t, uint32(s.Listener.Addr().(*net.TCPAddr).Port))
 	for size, want := range map[int]string{100: "HTTP/1.1 404 ", 10_000: "HTTP/1.1 431 ", 60_000: "HTTP/1.1 431 "} {
-		response := nodetest.Exchange(t, n.ListenAddress(), "GET /2 HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX: "+strings.Repeat("y", size)+"\r\n\r\n")
+		response := nodetest.Exchange(t, n.ListenAddress(),
+			"GET /2 HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX: "+strings.Repeat("y", size)+"\r\n\r\n")
 		if !strings.HasPrefix(response, want) {
 			t.Errorf("%d bytes: %s", size, response)
 		}
@@ -331,7 +335,8 @@ func (s *refusing) serve(c net.Conn) {
 		refused := false
 		s.once.Do(func() { refused = true; s.refuse(f) })
 		if !refused {
-			f.WriteHeaders(http2.HeadersFrameParam{StreamID: data.StreamID, BlockFragment: []byte{0x89}, EndHeaders: true, EndStream: true}) // :status 204
+			// :status 204
+			f.WriteHeaders(http2.HeadersFrameParam{StreamID: data.StreamID, BlockFragment: []byte{0x89}, EndHeaders: true, EndStream: true})
 		}
 	}
 }

@@ -14,7 +14,8 @@ import (
 func TestPlainListenerRedirectsToHTTPS(t *testing.T) {
 	pair := certtest.New(t).Issue(t, "shop.example.com", "*.wild.example.com", "127.0.0.1")
 	port := textBackend(t, "x")
-	b := nodetest.NewBuild().Serve(pair.ChainPEM, pair.KeyPEM).Route("/", port).Route("/named", port).Route("/wildcard", port).Route("/health", port)
+	b := nodetest.NewBuild().Serve(pair.ChainPEM, pair.KeyPEM).Route("/", port).
+		Route("/named", port).Route("/wildcard", port).Route("/health", port)
 	b.Routes["/named"].Hosts, b.Routes["/wildcard"].Hosts = []string{"api.example.com"}, []string{"*.apps.example.com"}
 	b.Routes["/health"].Listeners = []string{model.ListenerName, model.PlainListenerName}
 	b.FurtherListeners = map[string]*resourcev1.Listener{model.PlainListenerName: {Host: "127.0.0.1", HttpsRedirect: true, HttpsPort: 443}}
@@ -23,7 +24,8 @@ func TestPlainListenerRedirectsToHTTPS(t *testing.T) {
 	apply(t, n, 1, b)
 	check := func(request, want string) {
 		t.Helper()
-		response := nodetest.Exchange(t, addressOf(n, model.PlainListenerName), strings.ReplaceAll(request, "|", "\r\n")+"\r\nConnection: close\r\n\r\n")
+		response := nodetest.Exchange(t, addressOf(n, model.PlainListenerName),
+			strings.ReplaceAll(request, "|", "\r\n")+"\r\nConnection: close\r\n\r\n")
 		status, _, _ := strings.Cut(strings.TrimPrefix(response, "HTTP/1.1 "), " ")
 		if _, location, ok := strings.Cut(response, "\r\nLocation: "); ok {
 			location, _, _ = strings.Cut(location, "\r\n")
@@ -58,7 +60,9 @@ func TestPlainListenerRedirectsToHTTPS(t *testing.T) {
 		{0, false, "main", "the longest prefix"}, {443, true, "main", "the longest prefix"},
 		{80, false, "http", "the proxy responds directly with 308: The listener redirects to https://shop.example.com/a"},
 	} {
-		result := n.Explain(&fleetv1.NodeCommand{Head: []byte("GET /a HTTP/1.1\r\nHost: shop.example.com\r\n\r\n"), Port: tt.port, Tls: tt.tls})
+		result := n.Explain(&fleetv1.NodeCommand{
+			Head: []byte("GET /a HTTP/1.1\r\nHost: shop.example.com\r\n\r\n"), Port: tt.port, Tls: tt.tls,
+		})
 		if result.GetListener() != tt.listener || !strings.Contains(result.GetReason(), tt.reason) {
 			t.Errorf("port %d: listener %s: %s", tt.port, result.GetListener(), result.GetReason())
 		}

@@ -41,7 +41,9 @@ func TestIdleConnectionHasNoGoroutine(t *testing.T) {
 		if body, err := io.ReadAll(res.Body); string(body) != "x /" || err != nil {
 			t.Fatalf("%q %v", body, err)
 		}
-		testenv.Eventually(t, "the connection has no goroutine", func() bool { return !strings.Contains(goroutineStacks(), "forward.(*conn)") })
+		testenv.Eventually(t, "the connection has no goroutine", func() bool {
+			return !strings.Contains(goroutineStacks(), "forward.(*conn)")
+		})
 	}
 	if err := stop(n, time.Minute); err != nil {
 		t.Error(err)

@@ -18,7 +18,9 @@ import (
 // rateLimitBuild returns a route that allows burst requests, then one per hour.
 func rateLimitBuild(burst uint32, ports ...uint32) *nodetest.Build {
 	b := nodetest.NewBuild().Route("/", ports...)
-	b.Routes["/"].RateLimit = &resourcev1.RateLimit{Requests: 1, Per: durationpb.New(time.Hour), Burst: burst, Key: resourcev1.RateKey_RATE_KEY_CLIENT_IP}
+	b.Routes["/"].RateLimit = &resourcev1.RateLimit{
+		Requests: 1, Per: durationpb.New(time.Hour), Burst: burst, Key: resourcev1.RateKey_RATE_KEY_CLIENT_IP,
+	}
 	return b
 }
 
@@ -93,7 +95,9 @@ func TestApplyWithAHigherLimitAdmitsWaitingRequests(t *testing.T) {
 	t.Cleanup(s.Close)
 	build := func(requests uint32) *nodetest.Build {
 		b := nodetest.NewBuild().Route("/", uint32(s.Listener.Addr().(*net.TCPAddr).Port))
-		b.Pools["/"].CircuitBreaker = &resourcev1.CircuitBreaker{MaxRequests: requests, MaxPending: 1, PendingTimeout: durationpb.New(time.Hour)}
+		b.Pools["/"].CircuitBreaker = &resourcev1.CircuitBreaker{
+			MaxRequests: requests, MaxPending: 1, PendingTimeout: durationpb.New(time.Hour),
+		}
 		return b
 	}
 	apply(t, n, 1, build(1))

@@ -148,7 +148,9 @@ func TestTunnelContinuesWhileItsListenerServesTheRoute(t *testing.T) {
 	b.Routes["/ws"].Listeners = []string{model.ListenerName, "internal"}
 	apply(t, n, 2, b)
 	wantEcho(t, c)
-	b.Routes["/renamed"], b.Routes["/ws"] = b.Routes["/ws"], &resourcev1.Route{Path: "/ws", Match: b.Routes["/ws"].Match, Pool: "/ws", Listeners: []string{"internal"}}
+	b.Routes["/renamed"], b.Routes["/ws"] = b.Routes["/ws"], &resourcev1.Route{
+		Path: "/ws", Match: b.Routes["/ws"].Match, Pool: "/ws", Listeners: []string{"internal"},
+	}
 	b.Routes["/renamed"].Listeners = []string{model.ListenerName}
 	apply(t, n, 3, b)
 	wantEcho(t, c)

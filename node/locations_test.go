@@ -45,7 +45,10 @@ func pyServe(patterns []string, path string) (pattern string, ok bool) {
 
 // A path has the same location as in PyServe.
 func TestLocationsMatchTheSamePathsAsInPyServe(t *testing.T) {
-	all := []string{"=/", "=/a", "=/a/b", "~^/a/", "~b", "~*^/A", `~\\.js$`, "~^/(a|b)/c", "^~/a", "^~/a/b", "^~/", "/", "/a", "/b/", "/a/b.c", "__default__"}
+	all := []string{
+		"=/", "=/a", "=/a/b", "~^/a/", "~b", "~*^/A", `~\\.js$`, "~^/(a|b)/c", "^~/a", "^~/a/b", "^~/", "/", "/a",
+		"/b/", "/a/b.c", "__default__",
+	}
 	path := rapid.StringMatching(`/([abcA]|[abc]\.js|\.js|b\.c)?(/[abc.]{1,3})?/?`).Filter(func(path string) bool {
 		return !slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool { return s == "." || s == ".." })
 	})

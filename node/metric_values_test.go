@@ -59,7 +59,9 @@ func TestCircuitBreakerMetricValues(t *testing.T) {
 	build := nodetest.NewBuild()
 	for path, timeout := range map[string]time.Duration{"/patient": time.Hour, "/hasty": time.Millisecond} {
 		build.Route(path, portOf(s))
-		build.Pools[path].CircuitBreaker = &resourcev1.CircuitBreaker{MaxRequests: 1, MaxPending: 1, PendingTimeout: durationpb.New(timeout)}
+		build.Pools[path].CircuitBreaker = &resourcev1.CircuitBreaker{
+			MaxRequests: 1, MaxPending: 1, PendingTimeout: durationpb.New(timeout),
+		}
 	}
 	apply(t, n, 1, build)
 	status := make(chan int)
@@ -115,7 +117,8 @@ func TestFailOpenMetricValues(t *testing.T) {
 	build := nodetest.NewBuild().Route("/none", failing...).Route("/some", healthy, failing[0]).Route("/one", failing[0])
 	for _, pool := range build.Pools {
 		pool.HealthCheck = &resourcev1.HealthCheck{
-			Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/", Interval: durationpb.New(10 * time.Millisecond), Timeout: durationpb.New(time.Minute),
+			Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/",
+			Interval: durationpb.New(10 * time.Millisecond), Timeout: durationpb.New(time.Minute),
 			HealthyThreshold: 1, UnhealthyThreshold: 1, ExpectedStatuses: []*resourcev1.StatusRange{{First: 200, Last: 200}},
 		}
 	}
@@ -131,7 +134,8 @@ func TestProxyProtocolMetricValues(t *testing.T) {
 	apply(t, n, 1, build)
 	const request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
 	for range 2 {
-		if response := nodetest.Exchange(t, n.ListenAddress(), "PROXY TCP4 192.0.2.1 192.0.2.2 1234 80\r\n"+request); !strings.Contains(response, " 200 OK") {
+		if response := nodetest.Exchange(t, n.ListenAddress(),
+			"PROXY TCP4 192.0.2.1 192.0.2.2 1234 80\r\n"+request); !strings.Contains(response, " 200 OK") {
 			t.Errorf("with a header: %q", response)
 		}
 	}

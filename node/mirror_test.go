@@ -72,7 +72,9 @@ func TestMirrorGetsCopies(t *testing.T) {
 	apply(t, n, 1, mirrored(port, other))
 	c := client(t, nil)
 	for _, body := range []string{"", "short", strings.Repeat("long", 10_000)} {
-		for how, reader := range map[string]io.Reader{"with a length": strings.NewReader(body), "in chunks": io.MultiReader(strings.NewReader(body))} {
+		for how, reader := range map[string]io.Reader{
+			"with a length": strings.NewReader(body), "in chunks": io.MultiReader(strings.NewReader(body)),
+		} {
 			r, err := http.NewRequestWithContext(t.Context(), "POST", "http://"+n.ListenAddress()+"/a/b?c=d", reader)
 			if err != nil {
 				t.Fatal(err)

@@ -191,7 +191,8 @@ func TestApplyKeepsVerdicts(t *testing.T) {
 	n := newNode(t, Options{})
 	dead, alive, other := uint32(porttest.Closed(t).Port), textBackend(t, "alive"), textBackend(t, "other")
 	check := &resourcev1.HealthCheck{
-		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP, Interval: durationpb.New(50 * time.Millisecond), Timeout: durationpb.New(time.Second),
+		Type:     resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
+		Interval: durationpb.New(50 * time.Millisecond), Timeout: durationpb.New(time.Second),
 		HealthyThreshold: 1, UnhealthyThreshold: 1,
 	}
 	probed := func() *nodetest.Build {

@@ -113,7 +113,10 @@ func TestEjectedBackendGetsNoRequests(t *testing.T) {
 		t.Errorf("after an apply: %q, %d more requests", ejected(n), bad.requests.Load()-before)
 	}
 	apply(t, n, 3, nodetest.NewBuild().Route("/", bad.port, good.port, third.port))
-	testenv.Eventually(t, "the backend gets requests without outlier detection", func() bool { get(t, n); return bad.requests.Load() > before })
+	testenv.Eventually(t, "the backend gets requests without outlier detection", func() bool {
+		get(t, n)
+		return bad.requests.Load() > before
+	})
 }
 
 func TestBackendWithTruncatedResponsesIsEjected(t *testing.T) {

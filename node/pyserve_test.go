@@ -38,12 +38,18 @@ func TestPyServeConfigs(t *testing.T) {
 			{"GET /docs.html", "401", []string{`WWW-Authenticate: Basic realm="Restricted Area", charset="UTF-8"`}},
 			{"GET /docs.html|Authorization: Basic YWRtaW46YWRtaW4=", "404", nil}, // nodes serve no files
 			{"GET /files/plan.html|Authorization: Basic YWRtaW46YWRtaW4=", "401", nil},
-			{"GET /files/plan.html|Authorization: Basic YW5uOnBhc3Mgd29yZA==", "200", []string{"GET /plan.html HTTP/1.1", "X-Forwarded-Prefix: /files"}},
+			{
+				"GET /files/plan.html|Authorization: Basic YW5uOnBhc3Mgd29yZA==", "200",
+				[]string{"GET /plan.html HTTP/1.1", "X-Forwarded-Prefix: /files"},
+			},
 			{"GET /files/plan", "200", []string{"GET /plan HTTP/1.1"}},
 		},
 		"source": {
 			{"GET /health", "200", []string{"Content-Type: text/plain", "X-Frame-Options: DENY"}},
-			{"GET /api/v2/users", "200", []string{"GET /api/v2/users HTTP/1.1", "API-Version: 2", "X-Client: 127.0.0.1", "Access-Control-Allow-Origin: *", "X-XSS-Protection: 1; mode=block"}},
+			{"GET /api/v2/users", "200", []string{
+				"GET /api/v2/users HTTP/1.1", "API-Version: 2", "X-Client: 127.0.0.1",
+				"Access-Control-Allow-Origin: *", "X-XSS-Protection: 1; mode=block",
+			}},
 			{"GET /spaced/a", "200", []string{"GET /spaced/a HTTP/1.1"}},
 			{"GET /star/a", "200", []string{"GET /new/a HTTP/1.1"}},
 			{"GET /to/a?b", "301", []string{"Location: https://shop.example/to/a?b"}},
@@ -53,7 +59,10 @@ func TestPyServeConfigs(t *testing.T) {
 			{"GET /web/auth/c", "429", nil},
 			{"GET /web/b", "200", nil},
 			{"GET /other", "404", nil},
-			{"OPTIONS /web/auth/a|Origin: https://mydomain.com|Access-Control-Request-Method: PUT", "204", []string{"Access-Control-Allow-Origin: https://mydomain.com", "Access-Control-Max-Age: 86400"}},
+			{
+				"OPTIONS /web/auth/a|Origin: https://mydomain.com|Access-Control-Request-Method: PUT", "204",
+				[]string{"Access-Control-Allow-Origin: https://mydomain.com", "Access-Control-Max-Age: 86400"},
+			},
 		},
 	}
 	found, err := filepath.Glob(casesOfPyServe + "*.yaml")

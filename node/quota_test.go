@@ -55,7 +55,8 @@ func counted(t *testing.T, r *prometheus.Registry, name string) (sum float64) {
 
 func TestRequestsDoNotWaitForAnOwner(t *testing.T) {
 	var calls atomic.Int32
-	n := newNode(t, Options{Name: "n1", RequestQuota: func(ctx context.Context, _ string, _ *peerv1.LendRequest) (*peerv1.LendResponse, error) {
+	n := newNode(t, Options{Name: "n1", RequestQuota: func(ctx context.Context,
+		_ string, _ *peerv1.LendRequest) (*peerv1.LendResponse, error) {
 		calls.Add(1)
 		<-ctx.Done() // it never responds
 		return nil, ctx.Err()
@@ -203,7 +204,9 @@ func FuzzQuotaMessages(f *testing.F) {
 		}
 		f.Add(raw)
 	}
-	seed(&peerv1.LendRequest{Limits: []*peerv1.LimitAsks{{Limit: 1, Keys: []uint64{1, 2}, Wants: []uint32{9, 1 << 31}, Used: []uint32{1 << 31, 0}, Levels: []uint64{1 << 63, 5}}}})
+	seed(&peerv1.LendRequest{Limits: []*peerv1.LimitAsks{
+		{Limit: 1, Keys: []uint64{1, 2}, Wants: []uint32{9, 1 << 31}, Used: []uint32{1 << 31, 0}, Levels: []uint64{1 << 63, 5}},
+	}})
 	seed(&peerv1.LendResponse{Limits: []*peerv1.LimitGrants{{Lent: []bool{true}, Allowed: []uint32{1 << 31}, Levels: []uint64{1 << 63}}}})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		l := newQuotaSync("n1", nil)
@@ -215,7 +218,8 @@ func FuzzQuotaMessages(f *testing.F) {
 				t.Fatalf("%d grants for %d limits", len(out.GetLimits()), len(m.GetLimits()))
 			}
 			for i, g := range out.GetLimits() {
-				if n := len(m.GetLimits()[i].GetKeys()); len(g.GetLent()) != 0 && (len(g.GetLent()) != n || len(g.GetAllowed()) != n || len(g.GetLevels()) != n) {
+				if n := len(m.GetLimits()[i].GetKeys()); len(g.GetLent()) != 0 &&
+					(len(g.GetLent()) != n || len(g.GetAllowed()) != n || len(g.GetLevels()) != n) {
 					t.Fatalf("%d keys got %v", n, g)
 				}
 			}

@@ -30,7 +30,8 @@ func replayed(t *testing.T, before, after *nodetest.Build, requests ...string) (
 		if !strings.Contains(fields, "Host:") {
 			fields += "Host: x\r\n"
 		}
-		nodetest.Exchange(t, n.ListenAddress(), method+" "+target+" HTTP/1.1\r\n"+strings.ReplaceAll(fields, "|", "\r\n")+"Connection: close\r\n\r\n")
+		nodetest.Exchange(t, n.ListenAddress(),
+			method+" "+target+" HTTP/1.1\r\n"+strings.ReplaceAll(fields, "|", "\r\n")+"Connection: close\r\n\r\n")
 	}
 	g, err := n.Prepare(release(2), after.Bundle(t))
 	if err != nil {
@@ -44,7 +45,8 @@ func replayed(t *testing.T, before, after *nodetest.Build, requests ...string) (
 	var all []string
 	for _, m := range result.GetReplay().GetMoved() {
 		effect := strings.ToLower(strings.TrimPrefix(m.GetEffect().String(), "REPLAY_EFFECT_"))
-		all = append(all, fmt.Sprintf("%d %s %s%s: %q → %q %s", m.GetCount(), m.GetMethod(), m.GetHost(), m.GetPath(), m.GetFrom(), m.GetTo(), effect))
+		all = append(all, fmt.Sprintf("%d %s %s%s: %q → %q %s",
+			m.GetCount(), m.GetMethod(), m.GetHost(), m.GetPath(), m.GetFrom(), m.GetTo(), effect))
 	}
 	return strings.Join(all, "\n"), result.GetReplay()
 }
@@ -70,7 +72,8 @@ func respond(b *nodetest.Build, path string) *resourcev1.Route {
 func TestReplayListsMovedRequests(t *testing.T) {
 	backend := textBackend(t, "")
 	before := nodetest.NewBuild().Route("/api", backend).Route("/old", backend).Route("/shop", backend).Route("/same", backend)
-	after := nodetest.NewBuild().Route("/api", backend).Route("/api/v2", 9).Route("/shop", 9).Route("/same", backend, 9).Route("/fresh", backend)
+	after := nodetest.NewBuild().Route("/api", backend).Route("/api/v2", 9).
+		Route("/shop", 9).Route("/same", backend, 9).Route("/fresh", backend)
 	lines, counts := replayed(t, before, after,
 		"GET /api/v2/users/17", "GET /api/v2/users/18", "GET /api/v2/users/alice@example.com?token=secret", "GET /api/v1",
 		"GET /old", "POST /shop/cart", "POST /shop/cart", "GET /same", "GET /fresh", "GET /nowhere", "BREW /old")

@@ -33,7 +33,8 @@ func TestSampleCountsFailures(t *testing.T) {
 		}
 	}))
 	t.Cleanup(backend.Close)
-	port, closed, calls := proxytest.PortOf(backend), proxytest.ClosedPort(t), serveAnywhere(t, &failingCalls{code: codes.Internal, failures: 10})
+	port, closed, calls := proxytest.PortOf(backend), proxytest.ClosedPort(t), serveAnywhere(t,
+		&failingCalls{code: codes.Internal, failures: 10})
 	n := newNode(t, Options{Listen: "127.0.0.1:0"})
 	b := nodetest.NewBuild().Route("/good", port).Route("/missing", port).Route("/error", port).Route("/broken", port).
 		Route("/unreachable", closed).Route("/grpc.testing.TestService", calls)
@@ -55,10 +56,12 @@ func TestSampleCountsFailures(t *testing.T) {
 		return attempts == 6 && n.Sample(10).GetAll().GetRequests() == 6
 	})
 	checkBackends(t, n.Sample(10), map[string][3]uint64{ // attempts, refused, errors
-		fmt.Sprintf("127.0.0.1:%d", port): {4, 1, 2}, fmt.Sprintf("127.0.0.1:%d", closed): {1, 0, 1}, fmt.Sprintf("127.0.0.1:%d", calls): {1, 0, 1},
+		fmt.Sprintf("127.0.0.1:%d", port): {4, 1, 2}, fmt.Sprintf("127.0.0.1:%d", closed): {1, 0, 1},
+		fmt.Sprintf("127.0.0.1:%d", calls): {1, 0, 1},
 	})
 	want := map[string][3]uint64{ // refused, failures, without a response
-		"/good": {}, "/missing": {1, 0, 0}, "/error": {0, 1, 0}, "/broken": {0, 1, 0}, "/unreachable": {0, 1, 1}, "/grpc.testing.TestService": {0, 1, 0},
+		"/good": {}, "/missing": {1, 0, 0}, "/error": {0, 1, 0}, "/broken": {0, 1, 0},
+		"/unreachable": {0, 1, 1}, "/grpc.testing.TestService": {0, 1, 0},
 	}
 	sample := n.Execute(&fleetv1.NodeCommand{Take: &fleetv1.TakeSample{Routes: 10, Recent: true}}).GetSample()
 	for _, r := range sample.GetRoutes() {
@@ -82,7 +85,9 @@ func checkBackends(t *testing.T, sample *fleetv1.Sample, want map[string][3]uint
 	}
 	for i, b := range sample.GetBackends() {
 		c := b.GetCounts()
-		if got := [3]uint64{c.GetRequests(), c.GetRefused(), c.GetErrors()}; got != want[b.GetAddress()] || i > 0 && got[0] > sample.GetBackends()[i-1].GetCounts().GetRequests() {
+		if got := [3]uint64{
+			c.GetRequests(), c.GetRefused(), c.GetErrors(),
+		}; got != want[b.GetAddress()] || i > 0 && got[0] > sample.GetBackends()[i-1].GetCounts().GetRequests() {
 			t.Errorf("%s: %v, want %v", b.GetAddress(), got, want[b.GetAddress()])
 		}
 	}

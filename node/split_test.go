@@ -78,7 +78,8 @@ func TestPartWithoutPoolIsRefused(t *testing.T) {
 	n := newNode(t, Options{})
 	b := splitBuild(3001, 3002)
 	b.Routes["/"].Split[1].Pool = "lost"
-	if _, err := n.Prepare(release(1), b.Bundle(t)); err == nil || !strings.Contains(err.Error(), `route /: the bundle has no pool "lost"`) {
+	if _, err := n.Prepare(release(1), b.Bundle(t)); err == nil ||
+		!strings.Contains(err.Error(), `route /: the bundle has no pool "lost"`) {
 		t.Error(err)
 	}
 }

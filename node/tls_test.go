@@ -63,7 +63,9 @@ func TestClientCertificateSubject(t *testing.T) {
 	n, authority, port := newNode(t, Options{}), certtest.New(t), subjectBackend(t)
 	build := func(mode resourcev1.ClientAuthMode) *nodetest.Build {
 		b := secured(t, nodetest.NewBuild().Route("/", port), authority, mode)
-		b.Route("/admin", port).Routes["/admin"].Headers = []*resourcev1.FieldMatch{{Name: "x-client-subject", Condition: &resourcev1.FieldMatch_Exact{Exact: "CN=test certificate"}}}
+		b.Route("/admin", port).Routes["/admin"].Headers = []*resourcev1.FieldMatch{
+			{Name: "x-client-subject", Condition: &resourcev1.FieldMatch_Exact{Exact: "CN=test certificate"}},
+		}
 		return b
 	}
 	alice, other := authority.Issue(t), certtest.New(t).Issue(t)
@@ -88,7 +90,9 @@ func TestClientCertificateSubject(t *testing.T) {
 		}
 		return status, body, nil
 	}
-	for i, mode := range []resourcev1.ClientAuthMode{0, resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUEST, resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUIRE} {
+	for i, mode := range []resourcev1.ClientAuthMode{
+		0, resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUEST, resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUIRE,
+	} {
 		apply(t, n, uint64(i+1), build(mode))
 		url := "https://" + n.ListenAddress()
 		want := ""
@@ -173,7 +177,8 @@ func TestCertificatesByName(t *testing.T) {
 		t.Error("an unchanged certificate was parsed again")
 	}
 	for _, name := range []string{"a.example", "b.example", "c.example"} {
-		if _, err := fetch(client(t, &tls.Config{RootCAs: authority.Pool(), ServerName: name}), "https://"+n.ListenAddress()+"/"); err != nil {
+		if _, err := fetch(client(t, &tls.Config{RootCAs: authority.Pool(), ServerName: name}),
+			"https://"+n.ListenAddress()+"/"); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

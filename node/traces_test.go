@@ -48,7 +48,11 @@ func TestTraceOfARetriedRequest(t *testing.T) {
 	b.Listener.Http3, b.Listener.Port = true, uint32(porttest.Free(t))
 	apply(t, n, 1, b)
 	config := &tls.Config{RootCAs: authority.Pool(), ServerName: "a.example"}
-	for version, c := range map[string]*http.Client{"1.1": clientOver(t, "http/1.1", config.Clone()), "2": clientOver(t, "h2", config.Clone()), "3": clientOfHTTP3(t, config)} {
+	for version, c := range map[string]*http.Client{
+		"1.1": clientOver(t, "http/1.1", config.Clone()),
+		"2":   clientOver(t, "h2", config.Clone()),
+		"3":   clientOfHTTP3(t, config),
+	} {
 		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+n.ListenAddress()+"/shop/cart?key=s3cret", nil)
 		if err != nil {
 			t.Fatal(err)
@@ -70,19 +74,22 @@ func TestTraceOfARetriedRequest(t *testing.T) {
 			if got := <-parents; len(got) != 1 || got[0] != parentOf(attempt) || string(attempt.ParentSpanId) != string(whole[0].SpanId) {
 				t.Errorf("HTTP/%s: backend got %q at attempt %d, want %q", version, got, i+1, parentOf(attempt))
 			}
-			if got, want := nodetest.Attribute(attempt.Attributes, "http.response.status_code"), []any{int64(503), int64(200)}[i]; got != want {
+			if got, want := nodetest.Attribute(attempt.Attributes,
+				"http.response.status_code"), []any{int64(503), int64(200)}[i]; got != want {
 				t.Errorf("HTTP/%s: attempt %d has status %v", version, i+1, got)
 			}
 		}
 		for key, want := range map[string]any{
-			"network.protocol.version": version, "url.path": "/shop/cart", "pyserve.route": "/shop", "pyserve.listener": "main", "client.address": "127.0.0.1",
+			"network.protocol.version": version, "url.path": "/shop/cart",
+			"pyserve.route": "/shop", "pyserve.listener": "main", "client.address": "127.0.0.1",
 			"http.response.status_code": int64(200), "error.type": nil,
 		} {
 			if got := nodetest.Attribute(whole[0].Attributes, key); got != want {
 				t.Errorf("HTTP/%s: %s is %v, want %v", version, key, got, want)
 			}
 		}
-		if nodetest.Attribute(attempts[1].Attributes, "http.request.resend_count") != int64(1) || strings.Contains(attempts[1].String(), "s3cret") {
+		if nodetest.Attribute(attempts[1].Attributes, "http.request.resend_count") != int64(1) ||
+			strings.Contains(attempts[1].String(), "s3cret") {
 			t.Errorf("HTTP/%s: %v", version, attempts[1])
 		}
 	}
@@ -110,7 +117,8 @@ func TestTracesOfCallsWebSocketsAndRefusedRequests(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err := callService(t, n.ListenAddress()).UnaryCall(ctx, &grpc_testing.SimpleRequest{ResponseStatus: &grpc_testing.EchoStatus{Code: 5}})
+	_, err := callService(t, n.ListenAddress()).
+		UnaryCall(ctx, &grpc_testing.SimpleRequest{ResponseStatus: &grpc_testing.EchoStatus{Code: 5}})
 	if err == nil {
 		t.Error("the call has no status")
 	}
@@ -136,7 +144,8 @@ func TestTracesOfCallsWebSocketsAndRefusedRequests(t *testing.T) {
 		t.Errorf("the authentication service got the parent %q, want %q", got, want)
 	}
 	socket := spans["GET /ws"][0]
-	if nodetest.Attribute(socket.Attributes, "http.response.status_code") != int64(101) || response.Header.Get("X-Parent") != parentOf(spans["GET"][0]) && response.Header.Get("X-Parent") != parentOf(spans["GET"][len(spans["GET"])-1]) {
+	if nodetest.Attribute(socket.Attributes, "http.response.status_code") != int64(101) || response.Header.Get("X-Parent") !=
+		parentOf(spans["GET"][0]) && response.Header.Get("X-Parent") != parentOf(spans["GET"][len(spans["GET"])-1]) {
 		t.Errorf("the WebSocket's parent is %q: %v", response.Header.Get("X-Parent"), spans["GET"])
 	}
 	for _, s := range spans["GET"] {

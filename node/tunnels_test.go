@@ -179,7 +179,8 @@ func TestTunnelContinuesAfterUnrelatedChanges(t *testing.T) {
 		case 3:
 			b.Routes["/ws"].PreserveHost = true
 			b.Pools["/ws"].HealthCheck = &resourcev1.HealthCheck{
-				Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP, Interval: durationpb.New(time.Hour), Timeout: durationpb.New(time.Second),
+				Type:     resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP,
+				Interval: durationpb.New(time.Hour), Timeout: durationpb.New(time.Second),
 				HealthyThreshold: 1, UnhealthyThreshold: 3,
 			}
 		}

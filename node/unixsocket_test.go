@@ -61,7 +61,8 @@ func TestBackendOnAUnixSocket(t *testing.T) {
 			return false
 		}
 	}
-	testenv.Eventually(t, "the missing socket is reported", reported(fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, "the socket does not exist on this node"))
+	testenv.Eventually(t, "the missing socket is reported",
+		reported(fleetv1.BackendState_BACKEND_STATE_UNHEALTHY, "the socket does not exist on this node"))
 	first := serveSocket(t, path)
 	testenv.Eventually(t, "the backend is healthy", reported(fleetv1.BackendState_BACKEND_STATE_HEALTHY, ""))
 	c := client(t, nil)

@@ -72,7 +72,8 @@ func TestUnhealthyBackendIsUsedIfNoHealthyOneCanBeReached(t *testing.T) {
 	t.Cleanup(unhealthy.Close)
 	b := nodetest.NewBuild().Route("/", portOf(healthy), portOf(unhealthy))
 	b.Pools["/"].HealthCheck = &resourcev1.HealthCheck{
-		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/healthz", Interval: durationpb.New(time.Hour), Timeout: durationpb.New(10 * time.Second),
+		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/healthz",
+		Interval: durationpb.New(time.Hour), Timeout: durationpb.New(10 * time.Second),
 		ExpectedStatuses: []*resourcev1.StatusRange{{First: 200, Last: 299}},
 	}
 	apply(t, n, 1, b)

@@ -84,22 +84,27 @@ func TestBrowserCalls(t *testing.T) {
 	if want := base64.StdEncoding.EncodeToString([]byte(trailer)); !strings.HasSuffix(got, want) {
 		t.Errorf("gRPC-Web in base64: %q, want %q at the end", got, want)
 	}
-	if _, got := webCall(t, n, "POST", "UnaryCall", "application/grpc-web-text", strings.NewReader("no!!")); !strings.Contains(decoded(t, got), "grpc-status: 3\r\n") {
+	if _, got := webCall(t, n, "POST", "UnaryCall", "application/grpc-web-text",
+		strings.NewReader("no!!")); !strings.Contains(decoded(t, got), "grpc-status: 3\r\n") {
 		t.Errorf("invalid base64: %q", got)
 	}
-	for how, body := range map[string]io.Reader{"with a length": bytes.NewReader(request[5:]), "in chunks": io.MultiReader(bytes.NewReader(request[5:]))} {
+	for how, body := range map[string]io.Reader{
+		"with a length": bytes.NewReader(request[5:]), "in chunks": io.MultiReader(bytes.NewReader(request[5:])),
+	} {
 		r, got := webCall(t, n, "POST", "UnaryCall", "application/proto", body, "Echo-Bin", "AP8")
 		if got != response[5:] || r.StatusCode != 200 || r.Header.Get("Trailer-Echo-Bin") == "" {
 			t.Errorf("unary, %s: %s %q", how, r.Status, got)
 		}
 	}
 	failing := framed(t, &grpc_testing.SimpleRequest{ResponseStatus: &grpc_testing.EchoStatus{Code: 5, Message: "no such cart"}})
-	if r, got := webCall(t, n, "POST", "UnaryCall", "application/proto", bytes.NewReader(failing[5:])); r.StatusCode != 404 || got != `{"code":"not_found","message":"no such cart"}` {
+	if r, got := webCall(t, n, "POST", "UnaryCall", "application/proto", bytes.NewReader(failing[5:])); r.StatusCode != 404 ||
+		got != `{"code":"not_found","message":"no such cart"}` {
 		t.Errorf("a status of the backend: %s %q", r.Status, got)
 	}
 	item := framed(t, &grpc_testing.StreamingOutputCallRequest{Payload: payload(9)})
 	output := string(framed(t, &grpc_testing.StreamingOutputCallResponse{Payload: payload(9)}))
-	if _, got := webCall(t, n, "POST", "FullDuplexCall", "application/connect+proto", bytes.NewReader(append(item, item...))); got != output+output+"\x02\x00\x00\x00\x02{}" {
+	if _, got := webCall(t, n, "POST", "FullDuplexCall", "application/connect+proto",
+		bytes.NewReader(append(item, item...))); got != output+output+"\x02\x00\x00\x00\x02{}" {
 		t.Errorf("a stream: %q", got)
 	}
 	testenv.Eventually(t, "the calls are counted by their gRPC status", func() bool {
@@ -124,7 +129,10 @@ func TestBrowserCallsTimeOut(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0)
 	n := newWebNode(t, Options{}, port, nil)
-	for _, fields := range [][]string{{"application/connect+proto", "Connect-Timeout-Ms", "20", `"code":"deadline_exceeded"`}, {"application/grpc-web", "Grpc-Timeout", "20m", "grpc-status: 4\r\n"}} {
+	for _, fields := range [][]string{
+		{"application/connect+proto", "Connect-Timeout-Ms", "20", `"code":"deadline_exceeded"`},
+		{"application/grpc-web", "Grpc-Timeout", "20m", "grpc-status: 4\r\n"},
+	} {
 		endless, end := io.Pipe()
 		if r, got := webCall(t, n, "POST", "FullDuplexCall", fields[0], endless, fields[1], fields[2]); !strings.Contains(got, fields[3]) {
 			t.Errorf("%s: %s %q", fields[0], r.Status, got)
@@ -137,12 +145,14 @@ func TestBrowserCallsTimeOut(t *testing.T) {
 func TestCrossOriginCalls(t *testing.T) {
 	var c calls
 	port, _ := grpcBackend(t, &c, 0)
-	n := newWebNode(t, Options{}, port, &resourcev1.Cors{Origins: []string{"https://a.example"}, Methods: []string{"*"}, Headers: []string{"*"}})
+	n := newWebNode(t, Options{}, port,
+		&resourcev1.Cors{Origins: []string{"https://a.example"}, Methods: []string{"*"}, Headers: []string{"*"}})
 	for _, request := range [][]string{
 		{"OPTIONS", "", "Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "connect-protocol-version,content-type"},
 		{"POST", "application/proto"}, {"POST", "application/grpc-web"}, {"POST", "application/proto", "Connect-Timeout-Ms", "soon"},
 	} {
-		r, got := webCall(t, n, request[0], "UnaryCall", request[1], strings.NewReader(""), append(request[2:], "Origin", "https://a.example")...)
+		r, got := webCall(t, n, request[0], "UnaryCall", request[1],
+			strings.NewReader(""), append(request[2:], "Origin", "https://a.example")...)
 		if r.Header.Get("Access-Control-Allow-Origin") != "https://a.example" || request[0] == "OPTIONS" && r.StatusCode/100 != 2 {
 			t.Errorf("%q: %s %v %q", request, r.Status, r.Header, got)
 		}
@@ -169,17 +179,27 @@ func TestFailedBrowserCalls(t *testing.T) {
 		want         string
 	}{
 		{"POST", "application/proto", nil, 502, `{"code":"unavailable","message":"The backend could not be reached. (request `},
-		{"POST", "application/connect+json", nil, 200, `{"error":{"code":"unavailable","message":"The backend could not be reached. (request `},
+		{
+			"POST", "application/connect+json", nil, 200,
+			`{"error":{"code":"unavailable","message":"The backend could not be reached. (request `,
+		},
 		{"POST", "application/grpc-web", nil, 200, "grpc-status: 14\r\ngrpc-message: The backend could not be reached. (request "},
-		{"POST", "application/json", []string{"Connect-Timeout-Ms", "soon"}, 400, `{"code":"internal","message":"Connect-Timeout-Ms must be a number`},
-		{"OPTIONS", "", []string{"Origin", "https://a.example", "Access-Control-Request-Method", "POST"}, 403, "Pages of other origins cannot call this service"},
+		{
+			"POST", "application/json", []string{"Connect-Timeout-Ms", "soon"}, 400,
+			`{"code":"internal","message":"Connect-Timeout-Ms must be a number`,
+		},
+		{
+			"OPTIONS", "", []string{"Origin", "https://a.example", "Access-Control-Request-Method", "POST"}, 403,
+			"Pages of other origins cannot call this service",
+		},
 	} {
 		r, got := webCall(t, n, c.method, "UnaryCall", c.kind, strings.NewReader(""), c.fields...)
 		if r.StatusCode != c.status || !strings.Contains(got, c.want) {
 			t.Errorf("%s %s: %s %q", c.method, c.kind, r.Status, got)
 		}
 	}
-	if r, got := webCall(t, n, "GET", "UnaryCall?connect=v1&encoding=json&message=%7B%7D", "", nil); r.StatusCode != 405 || r.Header.Get("Allow") != "POST" {
+	if r, got := webCall(t, n, "GET", "UnaryCall?connect=v1&encoding=json&message=%7B%7D",
+		"", nil); r.StatusCode != 405 || r.Header.Get("Allow") != "POST" {
 		t.Errorf("GET: %s %q", r.Status, got)
 	}
 }

@@ -195,7 +195,9 @@ func TestNodeRemembersControlsFromControl(t *testing.T) {
 		id, err := LoadIdentity(dir)
 		return err == nil && slices.Equal(id.Controls, []string{dead, s.address})
 	})
-	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Controls{Controls: &fleetv1.Controls{Endpoints: []string{s.address, "nonsense", "10.0.0.1:7400"}}}})
+	w.send(t, &fleetv1.ToNode{
+		Message: &fleetv1.ToNode_Controls{Controls: &fleetv1.Controls{Endpoints: []string{s.address, "nonsense", "10.0.0.1:7400"}}},
+	})
 	testenv.Eventually(t, "what came since is kept", func() bool {
 		id, err := LoadIdentity(dir)
 		return err == nil && slices.Equal(id.Controls, []string{s.address, "10.0.0.1:7400"})

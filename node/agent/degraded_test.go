@@ -94,7 +94,8 @@ func TestDegradedIdentityRejectsForeignSignatures(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := newTestAgent(t, s, testOptions{dir: dir, identity: witness}); r.node.Applied() != nil || !r.log.Has(bundle.ErrSignature.Error()) {
+	if r := newTestAgent(t, s, testOptions{dir: dir, identity: witness}); r.node.Applied() != nil ||
+		!r.log.Has(bundle.ErrSignature.Error()) {
 		t.Errorf("it serves %v and says\n%s", r.node.Applied(), r.log)
 	}
 }

@@ -141,7 +141,8 @@ func TestIssuedCertificatesAreServedWithAFullDisk(t *testing.T) {
 	w.serve(t, 1, s.sign(1, 1, b), nil, b)
 	filler := fill(t, r.dir)
 	status := w.issue(t, 1, &fleetv1.Issued{Stored: []*fleetv1.IssuedEntry{challengeWith(t, "one")}})
-	if notes := strings.Join(status.GetNotes(), "\n"); !strings.Contains(notes, "issued certificates are not saved on its disk") || !strings.Contains(notes, "no space left on device") {
+	if notes := strings.Join(status.GetNotes(), "\n"); !strings.Contains(notes, "issued certificates are not saved on its disk") ||
+		!strings.Contains(notes, "no space left on device") {
 		t.Errorf("the notes are %q", notes)
 	}
 	if err := r.Freeze(t.Context()); err == nil || !strings.Contains(err.Error(), "not saved") {

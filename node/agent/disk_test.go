@@ -306,7 +306,8 @@ func TestCorruptBundleIsReportedUntilItIsReplaced(t *testing.T) {
 
 func TestBundleOfANewerVersionIsSkipped(t *testing.T) {
 	s, dir := newFakeControl(t), t.TempDir()
-	newer, err := bundle.New(append(slices.Collect(bundleOf(t, "/2").All()), bundle.Resource{Key: bundle.Key{Kind: model.KindOption, Name: "from-the-future"}}))
+	newer, err := bundle.New(append(slices.Collect(bundleOf(t, "/2").All()),
+		bundle.Resource{Key: bundle.Key{Kind: model.KindOption, Name: "from-the-future"}}))
 	if err != nil {
 		t.Fatal(err)
 	}

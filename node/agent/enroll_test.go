@@ -126,10 +126,13 @@ func TestRejectedEnrollmentIsNotRetried(t *testing.T) {
 	newTestAgent(t, s, testOptions{identity: id, controls: []string{c.address}}).run()
 	testenv.Eventually(t, "connected", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "joining" })
 	for name, tt := range map[string]struct{ token, node, want string }{
-		"no token":             {"", "n1", "invalid join token"},
-		"a control token":      {c.token(t, control.ControlTokenFile), "n1", "this is a control token"},
-		"another cluster's":    {other.token(t, control.JoinTokenFile), "n1", "did not create this join token"},
-		"a wrong secret":       {strings.Join([]string{fields[0], fields[1], strings.Repeat("A", 43), fields[3]}, "."), "n1", "the token does not belong to this cluster"},
+		"no token":          {"", "n1", "invalid join token"},
+		"a control token":   {c.token(t, control.ControlTokenFile), "n1", "this is a control token"},
+		"another cluster's": {other.token(t, control.JoinTokenFile), "n1", "did not create this join token"},
+		"a wrong secret": {
+			strings.Join([]string{fields[0], fields[1], strings.Repeat("A", 43), fields[3]}, "."), "n1",
+			"the token does not belong to this cluster",
+		},
 		"a token that is cut":  {strings.Join([]string{fields[0], fields[1], "AAAA", fields[3]}, "."), "n1", "malformed"},
 		"a name that is taken": {good, "taken", "the name is taken by a connected node"},
 		"a name that is none":  {good, "n/1", "may contain"},
@@ -150,8 +153,10 @@ func TestRejectedEnrollmentIsNotRetried(t *testing.T) {
 
 // The address may be the control node's metrics endpoint, which speaks plaintext HTTP.
 func TestErrorForNonControlServer(t *testing.T) {
-	err := status.Error(codes.Unavailable, `connection error: desc = "transport: authentication handshake failed: tls: first record does not look like a TLS handshake"`)
-	if got := plainError(err).Error(); !strings.HasPrefix(got, "the server is not a control node: use the control node's --listen address") {
+	err := status.Error(codes.Unavailable,
+		`connection error: desc = "transport: authentication handshake failed: tls: first record does not look like a TLS handshake"`)
+	if got := plainError(err).
+		Error(); !strings.HasPrefix(got, "the server is not a control node: use the control node's --listen address") {
 		t.Errorf("the error is %q", got)
 	}
 }

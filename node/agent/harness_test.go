@@ -300,7 +300,8 @@ func checkPrepared(t *testing.T, m *fleetv1.FromNode, nonce uint64) {
 func checkRefused(t *testing.T, m *fleetv1.FromNode, nonce uint64, field, reason string) {
 	t.Helper()
 	refusals := m.GetPrepared().GetRefusals()
-	if m.GetPrepared().GetNonce() != nonce || len(refusals) == 0 || refusals[0].GetField() != field || !strings.Contains(refusals[0].GetReason(), reason) {
+	if m.GetPrepared().GetNonce() != nonce || len(refusals) == 0 ||
+		refusals[0].GetField() != field || !strings.Contains(refusals[0].GetReason(), reason) {
 		t.Fatalf("the response is %v, want offer %d refused for %q: %q", m, nonce, field, reason)
 	}
 }
@@ -308,7 +309,8 @@ func checkRefused(t *testing.T, m *fleetv1.FromNode, nonce uint64, field, reason
 // bundleOf returns the bundle for a config with one route to a backend without health checks.
 func bundleOf(t *testing.T, path string) *bundle.Bundle {
 	t.Helper()
-	document := fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: 8080\n  reverse_proxy:\n    - {path: %s, host: 127.0.0.1, port: 1, health_check: {type: none}}\n", path)
+	document := fmt.Sprintf("server:\n  host: 127.0.0.1\n  port: 8080\n  reverse_proxy:\n"+
+		"    - {path: %s, host: 127.0.0.1, port: 1, health_check: {type: none}}\n", path)
 	resources, problems := config.Parse([]byte(document), nil)
 	if resources == nil {
 		t.Fatal(problems)
@@ -368,7 +370,9 @@ func newTestAgent(t *testing.T, s *fakeControl, o testOptions) *testAgent {
 	})
 	r.Agent, err = New(Options{
 		Node: r.node, Identity: o.identity, Controls: o.controls, DataDir: o.dir, Version: "test",
-		Gossip: func() string { return "127.0.0.1:7946" }, OnIdentity: o.welcomed, Peers: o.peers, OnCopied: o.copied, Logger: r.log.Logger(), Now: o.now,
+		Gossip: func() string {
+			return "127.0.0.1:7946"
+		}, OnIdentity: o.welcomed, Peers: o.peers, OnCopied: o.copied, Logger: r.log.Logger(), Now: o.now,
 	})
 	if err != nil {
 		t.Fatal(err)

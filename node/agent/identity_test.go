@@ -46,7 +46,8 @@ func TestIdentityFileIsPrivate(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got.Name != "n1" || got.ClusterID != id.ClusterID || got.KeyPEM != id.KeyPEM || got.CAPEM != id.CAPEM ||
-		!slices.Equal(got.ReleaseKey, id.ReleaseKey) || !slices.EqualFunc(got.GossipKeys, id.GossipKeys, slices.Equal) || !slices.Equal(got.GossipSeeds, id.GossipSeeds) {
+		!slices.Equal(got.ReleaseKey, id.ReleaseKey) || !slices.EqualFunc(got.GossipKeys, id.GossipKeys, slices.Equal) ||
+		!slices.Equal(got.GossipSeeds, id.GossipSeeds) {
 		t.Errorf("loaded %v", got)
 	}
 	from, until := got.Lifetime()
@@ -114,7 +115,8 @@ func TestCorruptIdentityErrorHasHint(t *testing.T) {
 }
 
 func TestIdentityThatCannotBeSaved(t *testing.T) {
-	if err := newFakeControl(t).identity(t).save(filepath.Join(t.TempDir(), "gone")); err == nil || !strings.Contains(err.Error(), "write node identity") {
+	if err := newFakeControl(t).identity(t).save(filepath.Join(t.TempDir(), "gone")); err == nil ||
+		!strings.Contains(err.Error(), "write node identity") {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -245,7 +247,8 @@ func authority(t *testing.T, name string, ca bool) (root, leaf *x509.Certificate
 	}
 	make := func(serial int64, parent *x509.Certificate, isCA bool, names ...string) *x509.Certificate {
 		template := &x509.Certificate{
-			SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: "x"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+			SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: "x"},
+			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
 			IsCA: isCA, BasicConstraintsValid: true, DNSNames: names, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
 		}
 		if parent == nil {
@@ -279,16 +282,18 @@ func TestControlMustHaveThePinnedCA(t *testing.T) {
 		pin   string
 		want  string
 	}{
-		"the right one":                         {[]*x509.Certificate{leaf, root}, pinned(root), ""},
-		"nothing shown":                         {nil, pinned(root), "another cluster"},
-		"the authority is not shown":            {[]*x509.Certificate{leaf}, pinned(root), "another cluster"},
-		"another cluster":                       {[]*x509.Certificate{otherLeaf, otherRoot}, pinned(root), "another cluster"},
-		"the authority shown as itself":         {[]*x509.Certificate{root}, pinned(root), "another cluster"},
-		"a leaf that is pinned":                 {[]*x509.Certificate{leaf, root}, pinned(leaf), "another cluster"},
-		"a foreign leaf beside our authority":   {[]*x509.Certificate{otherLeaf, root}, pinned(root), "invalid control node certificate"},
-		"a foreign leaf before our whole chain": {[]*x509.Certificate{otherLeaf, leaf, root}, pinned(root), "invalid control node certificate"},
-		"another name":                          {[]*x509.Certificate{wrongName, root}, pinned(root), "invalid control node certificate"},
-		"an authority that is none":             {[]*x509.Certificate{byNotCA, notCA}, pinned(notCA), "invalid control node certificate"},
+		"the right one":                       {[]*x509.Certificate{leaf, root}, pinned(root), ""},
+		"nothing shown":                       {nil, pinned(root), "another cluster"},
+		"the authority is not shown":          {[]*x509.Certificate{leaf}, pinned(root), "another cluster"},
+		"another cluster":                     {[]*x509.Certificate{otherLeaf, otherRoot}, pinned(root), "another cluster"},
+		"the authority shown as itself":       {[]*x509.Certificate{root}, pinned(root), "another cluster"},
+		"a leaf that is pinned":               {[]*x509.Certificate{leaf, root}, pinned(leaf), "another cluster"},
+		"a foreign leaf beside our authority": {[]*x509.Certificate{otherLeaf, root}, pinned(root), "invalid control node certificate"},
+		"a foreign leaf before our whole chain": {
+			[]*x509.Certificate{otherLeaf, leaf, root}, pinned(root), "invalid control node certificate",
+		},
+		"another name":              {[]*x509.Certificate{wrongName, root}, pinned(root), "invalid control node certificate"},
+		"an authority that is none": {[]*x509.Certificate{byNotCA, notCA}, pinned(notCA), "invalid control node certificate"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := verifyPinned(tls.ConnectionState{PeerCertificates: tt.chain}, tt.pin)

@@ -33,12 +33,14 @@ func issuedEntry(t *testing.T, key string, m proto.Message) *fleetv1.IssuedEntry
 func certificateFor(t *testing.T, authority *certtest.Authority, name string) *fleetv1.IssuedEntry {
 	t.Helper()
 	pair := authority.Issue(t, name)
-	return issuedEntry(t, "certificate/"+name, &fleetv1.IssuedCertificate{Names: []string{name}, ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM})
+	return issuedEntry(t, "certificate/"+name,
+		&fleetv1.IssuedCertificate{Names: []string{name}, ChainPem: pair.ChainPEM, KeyPem: pair.KeyPEM})
 }
 
 func challengeWith(t *testing.T, token string) *fleetv1.IssuedEntry {
 	t.Helper()
-	return issuedEntry(t, "challenge/"+token, &fleetv1.Challenge{Host: "a.example.com", Type: "http-01", Token: token, KeyAuthorization: token + ".key"})
+	return issuedEntry(t, "challenge/"+token,
+		&fleetv1.Challenge{Host: "a.example.com", Type: "http-01", Token: token, KeyAuthorization: token + ".key"})
 }
 
 // issue sends a change and waits until the node confirms it.
@@ -156,7 +158,9 @@ func TestChallengeIsOpenWhenItIsConfirmed(t *testing.T) {
 	if one, two := get("one"), get("two"); !strings.HasPrefix(one, "404") || two != "two.key" {
 		t.Errorf("after the first was closed, the responses are %q and %q", one, two)
 	}
-	status := w.issue(t, 3, &fleetv1.Issued{Stored: []*fleetv1.IssuedEntry{challengeWith(t, "three"), {Key: "certificate/x", Value: []byte{0xff}}}})
+	status := w.issue(t, 3, &fleetv1.Issued{
+		Stored: []*fleetv1.IssuedEntry{challengeWith(t, "three"), {Key: "certificate/x", Value: []byte{0xff}}},
+	})
 	if get("three") != "three.key" || len(status.GetNotes()) != 1 || !strings.Contains(status.GetNotes()[0], "certificate/x") {
 		t.Errorf("with a damaged entry, the notes are %q", status.GetNotes())
 	}

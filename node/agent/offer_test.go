@@ -31,7 +31,12 @@ func (s *slowStream) Recv() (*fleetv1.ToNode, error) {
 func TestReceivingALargeBundlePausesForRequests(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		const parts = 10
-		s := &session{stream: &slowStream{left: parts}, received: make(chan *fleetv1.ToNode), failed: make(chan error, 1), stop: make(chan struct{})}
+		s := &session{
+			stream:   &slowStream{left: parts},
+			received: make(chan *fleetv1.ToNode),
+			failed:   make(chan error, 1),
+			stop:     make(chan struct{}),
+		}
 		began := time.Now()
 		s.group.Go(s.receive)
 		for range parts {

@@ -218,7 +218,10 @@ func TestInvalidReleasesOfPeersAreRejectedAndCounted(t *testing.T) {
 			}
 			r := newDisconnectedAgent(t, s, dataDirWith(t, s.sign(1, 5, a), a), peersOf(n)).run()
 			s.clock.advance(awayTime)
-			testenv.Eventually(t, "it is counted", func() bool { s.clock.advance(100 * time.Millisecond); return r.PeerFetches()[result] > 0 })
+			testenv.Eventually(t, "it is counted", func() bool {
+				s.clock.advance(100 * time.Millisecond)
+				return r.PeerFetches()[result] > 0
+			})
 			if r.revision() != 5 || r.PeerFetches()["served"] > 0 {
 				t.Errorf("the node serves revision %d", r.revision())
 			}
@@ -256,7 +259,8 @@ func TestPeerWithFalseClaimsIsBackedOff(t *testing.T) {
 func TestPeerWithAnotherEpochOrAnOlderRevisionIsNotContacted(t *testing.T) {
 	s := newFakeControl(t)
 	a, b := bundleOf(t, "/1"), bundleOf(t, "/2")
-	old, epoch, newer := s.newPeer(t, "n2", s.sign(1, 4, b), b), s.newPeer(t, "n3", s.sign(2, 9, b), b), s.newPeer(t, "n4", s.sign(1, 6, b), b)
+	old, epoch, newer := s.newPeer(t, "n2", s.sign(1, 4, b), b), s.newPeer(t,
+		"n3", s.sign(2, 9, b), b), s.newPeer(t, "n4", s.sign(1, 6, b), b)
 	r := newDisconnectedAgent(t, s, dataDirWith(t, s.sign(1, 5, a), a), peersOf(old, epoch, newer)).run()
 	s.clock.advance(awayTime)
 	testenv.Eventually(t, "revision 6", func() bool { return r.revision() == 6 })
@@ -277,7 +281,10 @@ func TestUnservableReleaseIsNotFetchedAgainForAWhile(t *testing.T) {
 	s.clock.advance(emptyAwayTime)
 	testenv.Eventually(t, "a refusal", func() bool { return r.PeerFetches()["refused"] == 1 })
 	before := n2.requests.Load()
-	testenv.Eventually(t, "it gets another request", func() bool { s.clock.advance(10 * time.Millisecond); return n2.requests.Load() > before })
+	testenv.Eventually(t, "it gets another request", func() bool {
+		s.clock.advance(10 * time.Millisecond)
+		return n2.requests.Load() > before
+	})
 	if n := r.PeerFetches()["refused"]; n != 1 {
 		t.Errorf("it was fetched %d times", n)
 	}

@@ -29,7 +29,9 @@ func (w *fakeStream) sendReleaseKeys(t *testing.T, keys, trusted [][]byte) {
 
 func (w *fakeStream) waitForReleaseKeys(t *testing.T, trusted [][]byte) {
 	t.Helper()
-	w.status(t, "the digest of the release keys", func(s *fleetv1.Status) bool { return bytes.Equal(s.GetReleaseKeys(), digestOf(trusted)) })
+	w.status(t, "the digest of the release keys", func(s *fleetv1.Status) bool {
+		return bytes.Equal(s.GetReleaseKeys(), digestOf(trusted))
+	})
 }
 
 func TestReleaseKeyIsReplaced(t *testing.T) {

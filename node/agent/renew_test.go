@@ -150,7 +150,8 @@ func TestNodesFollowCARotation(t *testing.T) {
 	if _, err := c.CARotation.Finish(t.Context(), c.admin(t)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Enroll(t.Context(), enrolOptions(t, before, "n4", c.address)); err == nil || !strings.Contains(err.Error(), "its CA was replaced after the token was created") {
+	if _, err := Enroll(t.Context(), enrolOptions(t, before, "n4", c.address)); err == nil ||
+		!strings.Contains(err.Error(), "its CA was replaced after the token was created") {
 		t.Errorf("a token of before the rotation, after its end: %v", err)
 	}
 	if _, err := Enroll(t.Context(), enrolOptions(t, c.token(t, control.JoinTokenFile), "n5", c.address)); err != nil {

@@ -52,9 +52,15 @@ func TestRollbackWithAFullDisk(t *testing.T) {
 		note    string
 	}{
 		{"node of the wave", []release{good, broken}, release{3, 1, "/good", false}, false, 1, "the same config"},
-		{"the wave has passed its trial", []release{good, {2, 5, "/broken", true}}, release{3, 1, "/good", false}, false, 1, "the same config"},
+		{
+			"the wave has passed its trial", []release{good, {2, 5, "/broken", true}}, release{3, 1, "/good", false},
+			false, 1, "the same config",
+		},
 		{"node outside the wave", []release{good}, release{3, 1, "/good", false}, false, 1, "the same config"},
-		{"an older config is on disk", []release{good, {1, 2, "/recent", false}, broken}, release{3, 2, "/recent", false}, false, 1, "serve revision 1"},
+		{
+			"an older config is on disk", []release{good, {1, 2, "/recent", false}, broken},
+			release{3, 2, "/recent", false}, false, 1, "serve revision 1",
+		},
 		{"only the wave is on disk", []release{broken}, release{3, 1, "/good", false}, false, 5, "serve revision 5"},
 		{"rollback by a control node of 0.2.0", []release{good, broken}, release{2, 6, "/good", false}, false, 1, "the same config"},
 		{"rollback to an unknown config", []release{good, broken}, release{2, 6, "/ancient", false}, true, 1, "serve revision 1"},

@@ -103,7 +103,8 @@ func TestDeltaAppliesToTheServedBundle(t *testing.T) {
 	w.serve(t, 1, s.sign(1, 1, a), nil, a)
 	w.serve(t, 2, s.sign(1, 2, b), a, b)
 	// With a base that is no longer served.
-	if m := w.offer(t, 3, s.sign(1, 3, c), a, c); m.GetNeedFull().GetNonce() != 3 || !strings.Contains(m.GetNeedFull().GetReason(), bundle.ErrWrongBase.Error()) {
+	if m := w.offer(t, 3, s.sign(1, 3, c), a, c); m.GetNeedFull().GetNonce() != 3 ||
+		!strings.Contains(m.GetNeedFull().GetReason(), bundle.ErrWrongBase.Error()) {
 		t.Fatalf("the response is %v", m)
 	}
 	// With the right base and a wrong body.
@@ -327,13 +328,15 @@ func TestOversizeBundleIsRejected(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			sent := &recorder{}
 			c := &session{agent: r.Agent, stream: sent, offer: o}
-			if err := c.addPart(&fleetv1.OfferPart{Nonce: 4, Removed: []*fleetv1.ResourceKey{{Kind: "route", Name: "one more"}}}); err != nil {
+			if err := c.addPart(&fleetv1.OfferPart{
+				Nonce: 4, Removed: []*fleetv1.ResourceKey{{Kind: "route", Name: "one more"}},
+			}); err != nil {
 				t.Fatal(err)
 			}
 			if len(sent.sent) != 1 || c.offer != nil {
 				t.Fatalf("sent %v", sent.sent)
 			}
-			checkRefused(t, sent.sent[0], 4, "", "larger than 256 MiB")
+			checkRefused(t, sent.sent[0], 4, "", "exceeds 256 MiB")
 		})
 	}
 }
@@ -343,7 +346,8 @@ func TestUnknownMessagesAreIgnored(t *testing.T) {
 	newTestAgent(t, s, testOptions{}).run()
 	w := s.welcome(t)
 	for _, m := range []*fleetv1.ToNode{
-		{}, {Message: &fleetv1.ToNode_OfferPart{OfferPart: &fleetv1.OfferPart{Last: true}}}, {Message: &fleetv1.ToNode_Commit{Commit: &fleetv1.Commit{}}},
+		{}, {Message: &fleetv1.ToNode_OfferPart{OfferPart: &fleetv1.OfferPart{Last: true}}},
+		{Message: &fleetv1.ToNode_Commit{Commit: &fleetv1.Commit{}}},
 		{Message: &fleetv1.ToNode_Abort{Abort: &fleetv1.Abort{}}}, {Message: &fleetv1.ToNode_Offer{}}, {Message: &fleetv1.ToNode_Welcome{}},
 		{Message: &fleetv1.ToNode_Offer{Offer: &fleetv1.Offer{Nonce: 5, BaseDigest: []byte("short")}}},
 	} {
@@ -360,8 +364,14 @@ func TestUnknownMessagesAreIgnored(t *testing.T) {
 // For any offer, the node responds once and keeps serving the same bundle.
 func FuzzOffer(f *testing.F) {
 	f.Add([]byte{}, []byte{})
-	if head, err := proto.Marshal(&fleetv1.Offer{Nonce: 1, Release: &fleetv1.Release{Digest: make([]byte, 32)}, BaseDigest: make([]byte, 32)}); err == nil {
-		part, _ := proto.Marshal(&fleetv1.OfferPart{Nonce: 1, Last: true, Upserted: []*fleetv1.Resource{{Kind: string(model.KindRoute), Name: "/", Body: []byte{1}}}})
+	if head, err := proto.Marshal(&fleetv1.Offer{
+		Nonce: 1, Release: &fleetv1.Release{Digest: make([]byte, 32)}, BaseDigest: make([]byte, 32),
+	}); err == nil {
+		part, _ := proto.Marshal(&fleetv1.OfferPart{
+			Nonce:    1,
+			Last:     true,
+			Upserted: []*fleetv1.Resource{{Kind: string(model.KindRoute), Name: "/", Body: []byte{1}}},
+		})
 		f.Add(head, part)
 	}
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)).Public().(ed25519.PublicKey)
@@ -375,7 +385,8 @@ func FuzzOffer(f *testing.F) {
 		a.identity.Store(&Identity{ReleaseKey: key})
 		c := &session{agent: a, stream: sent}
 		for _, m := range []*fleetv1.ToNode{
-			{Message: &fleetv1.ToNode_Offer{Offer: o}}, {Message: &fleetv1.ToNode_OfferPart{OfferPart: p}}, {Message: &fleetv1.ToNode_Commit{Commit: &fleetv1.Commit{Nonce: o.GetNonce()}}},
+			{Message: &fleetv1.ToNode_Offer{Offer: o}}, {Message: &fleetv1.ToNode_OfferPart{OfferPart: p}},
+			{Message: &fleetv1.ToNode_Commit{Commit: &fleetv1.Commit{Nonce: o.GetNonce()}}},
 		} {
 			if err := c.handle(context.Background(), m); err != nil {
 				t.Fatal(err)
@@ -401,7 +412,8 @@ func TestCommandIsExecutedOnTheLiveGeneration(t *testing.T) {
 	b := bundleOf(t, "/a")
 	w.serve(t, 1, s.sign(1, 1, b), nil, b)
 	w.send(t, command)
-	if a := w.nextResponse(t).GetAnswer(); a.GetId() != 5 || a.GetRoute() != "/a" || a.GetForward().GetPath() != "/x?y" || a.GetRevision() != 1 {
+	if a := w.nextResponse(t).GetAnswer(); a.GetId() != 5 || a.GetRoute() != "/a" ||
+		a.GetForward().GetPath() != "/x?y" || a.GetRevision() != 1 {
 		t.Errorf("got %v", a)
 	}
 }

@@ -214,6 +214,7 @@ func (s *Successor) awaitEnd() {
 func (s *Successor) kill() {
 	s.command.Process.Kill()                              // fails only if it has exited
 	s.output.SetReadDeadline(time.Now().Add(time.Second)) // its children may keep the pipe open
-	s.unix.CloseRead()                                    // children may also hold the connection; both calls together unblock awaitEndOfPeer
+	// Children may also hold the connection. Both calls together unblock awaitEndOfPeer.
+	s.unix.CloseRead()
 	s.unix.CloseWrite()
 }

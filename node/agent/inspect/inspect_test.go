@@ -113,7 +113,8 @@ func TestStatusCombinesTheNodeAndGossip(t *testing.T) {
 	}
 	d.members = []Member{
 		same, change("n0", func(m *Member) { m.Draining = true }), change("n3", func(m *Member) { m.Gossip = "left" }),
-		change("c1", func(m *Member) { m.Node = false }), change("n1", func(m *Member) { m.Revision = 3 }), // the node itself, as reported by others
+		// the node itself, as reported by others
+		change("c1", func(m *Member) { m.Node = false }), change("n1", func(m *Member) { m.Revision = 3 }),
 	}
 	m, err = d.GetStatus(t.Context(), &operatorv1.GetStatusRequest{})
 	if err != nil || !m.GetConverged() || m.GetRevision() != 7 || m.GetDigest() != hex.EncodeToString(digest) {
@@ -180,7 +181,8 @@ func TestRoutesAndBackendsOfTheNode(t *testing.T) {
 	if err := d.ListBackends(nil, backends); err != nil {
 		t.Fatal(err)
 	}
-	if m := <-backends.sent; len(m.GetBackends()) != 1 || m.GetBackends()[0].GetRoute() != "/a" || m.GetBackends()[0].GetState() == "" || m.GetBackends()[0].GetWeight() != 1 {
+	if m := <-backends.sent; len(m.GetBackends()) != 1 || m.GetBackends()[0].GetRoute() != "/a" ||
+		m.GetBackends()[0].GetState() == "" || m.GetBackends()[0].GetWeight() != 1 {
 		t.Errorf("got %v", m)
 	}
 }
@@ -190,15 +192,18 @@ func TestExplainBackendCoversOnlyItsOwnNode(t *testing.T) {
 	d.serve(t)
 	backend := d.node.Backends()[0].GetAddress()
 	m, err := d.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: backend})
-	if err != nil || m.GetNode() != "n1" || m.GetRevision() != 7 || len(m.GetBackends()) != 1 || m.GetBackends()[0].GetStatus().GetAddress() != backend {
+	if err != nil || m.GetNode() != "n1" || m.GetRevision() != 7 ||
+		len(m.GetBackends()) != 1 || m.GetBackends()[0].GetStatus().GetAddress() != backend {
 		t.Errorf("got %v, %v", m, err)
 	}
-	if m, err := d.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: "nowhere:1"}); err != nil || len(m.GetBackends()) != 0 {
+	if m, err := d.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: "nowhere:1"}); err != nil ||
+		len(m.GetBackends()) != 0 {
 		t.Errorf("of a backend that there is not: %v, %v", m, err)
 	}
 	d.members = []Member{{Name: "n2", Address: "10.0.0.9:7946"}, {Name: "n2", Node: true, Address: "10.0.0.2:7946"}}
 	for name, want := range map[string]string{"n2": "ask n2 with --control 10.0.0.2:7946", "n3": "does not know of a node named n3"} {
-		if _, err := d.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: backend, Node: name}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := d.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: backend, Node: name}); err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("asked for what %s thinks: %v, want %q", name, err, want)
 		}
 	}

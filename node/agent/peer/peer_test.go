@@ -283,7 +283,9 @@ func TestUnsignedDataIsRejected(t *testing.T) {
 		liar fakePeer
 		want error
 	}{
-		"unsigned":                {fakePeer{release: &fleetv1.Release{Epoch: 1, Revision: 7, Digest: good.GetDigest()}}, bundle.ErrSignature},
+		"unsigned": {
+			fakePeer{release: &fleetv1.Release{Epoch: 1, Revision: 7, Digest: good.GetDigest()}}, bundle.ErrSignature,
+		},
 		"signed by another":       {fakePeer{release: sign(other, 1, 7, b)}, bundle.ErrSignature},
 		"a raised revision":       {fakePeer{release: raised}, bundle.ErrSignature},
 		"another epoch":           {fakePeer{release: moved}, bundle.ErrSignature},
@@ -406,7 +408,8 @@ func TestRequestForTooManyResourcesIsRejected(t *testing.T) {
 	h.set(sign(a, 1, 7, b), b)
 	node, _ := serving(t, enrol(t, a, "n2"), "n2", h, nil)
 	id := enrol(t, a, "n1")
-	conn, err := grpc.NewClient("passthrough:///"+node.Address, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS(id, "n2", time.Now))))
+	conn, err := grpc.NewClient("passthrough:///"+node.Address,
+		grpc.WithTransportCredentials(credentials.NewTLS(clientTLS(id, "n2", time.Now))))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -421,7 +424,7 @@ func TestRequestForTooManyResourcesIsRejected(t *testing.T) {
 		return err
 	}
 	for want, sums := range map[string][][]byte{
-		"at most 4096":                     make([][]byte, maxResources+1),
+		"limit 4096":                       make([][]byte, maxResources+1),
 		"must be 32 bytes":                 {[]byte("short")},
 		"resource not found in the bundle": {bytes.Repeat([]byte{1}, 32)},
 	} {

@@ -40,7 +40,9 @@ func newMember(t *testing.T, a *identity.CA, name string) *member {
 		t.Fatal(err)
 	}
 	m.server = NewServer(ServerOptions{
-		Identity: func() Identity { return id }, Bundle: (&servedBundle{}).get, AllocateQuota: m.node.AllocateQuota, Logger: slog.New(slog.DiscardHandler),
+		Identity: func() Identity {
+			return id
+		}, Bundle: (&servedBundle{}).get, AllocateQuota: m.node.AllocateQuota, Logger: slog.New(slog.DiscardHandler),
 	})
 	m.Node = Node{Name: name, Address: accepting(t, m.server.Serve)}
 	t.Cleanup(func() {
@@ -168,7 +170,9 @@ func TestNodesShareQuotaOverTheNetwork(t *testing.T) {
 }
 
 // newQuotaServer returns a server with the given handler for quota requests.
-func newQuotaServer(t *testing.T, id Identity, name string, how func(string, *peerv1.LendRequest) (*peerv1.LendResponse, error)) (Node, *Server) {
+func newQuotaServer(
+	t *testing.T, id Identity, name string, how func(string, *peerv1.LendRequest) (*peerv1.LendResponse, error),
+) (Node, *Server) {
 	t.Helper()
 	s := NewServer(ServerOptions{
 		Identity: func() Identity { return id }, Bundle: (&servedBundle{}).get, AllocateQuota: how, Logger: slog.New(slog.DiscardHandler),
@@ -225,7 +229,8 @@ func TestCallerIsIdentifiedByItsCertificate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := peerv1.NewPeerClient(dialTLS(t, n2.Address, config)).Lend(ctx, &peerv1.LendRequest{}); status.Code(err) != codes.PermissionDenied {
+	if _, err := peerv1.NewPeerClient(dialTLS(t, n2.Address, config)).
+		Lend(ctx, &peerv1.LendRequest{}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("an operator: %v", err)
 	}
 	if asked.Load() != "none" {
@@ -241,11 +246,17 @@ func TestQuotaRequestsAreBounded(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	huge := &peerv1.LimitAsks{Keys: make([]uint64, maxRequestBytes/8+1)}
-	many := &peerv1.LimitAsks{Keys: make([]uint64, 5000), Wants: make([]uint32, 5000), Used: make([]uint32, 5000), Levels: make([]uint64, 5000)}
+	many := &peerv1.LimitAsks{
+		Keys:   make([]uint64, 5000),
+		Wants:  make([]uint32, 5000),
+		Used:   make([]uint32, 5000),
+		Levels: make([]uint64, 5000),
+	}
 	for want, m := range map[string]*peerv1.LimitAsks{
 		"larger than max": huge, "more than 4096 keys": many, "has 1 keys, but 0, 0 and 0 values": {Keys: []uint64{1}},
 	} {
-		if _, err := b.Request(ctx, "n2", &peerv1.LendRequest{Limits: []*peerv1.LimitAsks{m}}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := b.Request(ctx, "n2", &peerv1.LendRequest{Limits: []*peerv1.LimitAsks{m}}); err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}
@@ -253,7 +264,8 @@ func TestQuotaRequestsAreBounded(t *testing.T) {
 		t.Errorf("after them: %v", err)
 	}
 	without, _ := newQuotaServer(t, enrol(t, a, "n3"), "n3", nil)
-	if _, err := newQuotaClient(t, enrol(t, a, "n1"), without).Request(ctx, "n3", &peerv1.LendRequest{}); err == nil || err.Error() != "this node does not share quotas" {
+	if _, err := newQuotaClient(t, enrol(t, a, "n1"), without).Request(ctx, "n3", &peerv1.LendRequest{}); err == nil ||
+		err.Error() != "this node does not share quotas" {
 		t.Errorf("one that lends nothing: %v", err)
 	}
 }

@@ -26,7 +26,8 @@ func TestOnlyKnownTokensHaveAResponse(t *testing.T) {
 		t.Errorf("the invalid ones are reported as %v", err)
 	}
 	for requested, want := range map[string]string{
-		path + "token-a": "token-a.key", path + "token-A": "", path + "token-a/": "", path + "b": "", path + "d": "", path: "", "/token-a": "", "": "",
+		path + "token-a": "token-a.key", path + "token-A": "", path + "token-a/": "",
+		path + "b": "", path + "d": "", path: "", "/token-a": "", "": "",
 	} {
 		if got := s.Response([]byte(requested)); string(got) != want {
 			t.Errorf("%q has the response %q, want %q", requested, got, want)
@@ -50,7 +51,8 @@ func TestHandshakeHasTheCertificateOfTheHost(t *testing.T) {
 		return s.Config(&tls.ClientHelloInfo{ServerName: host, SupportedProtos: protocols})
 	}
 	for _, other := range []*tls.Config{
-		config("a.example.com"), config("a.example.com", "h2"), config("a.example.com", Protocol, "h2"), config("c.example.com", Protocol), config("", Protocol),
+		config("a.example.com"), config("a.example.com", "h2"), config("a.example.com", Protocol, "h2"),
+		config("c.example.com", Protocol), config("", Protocol),
 	} {
 		if other != nil {
 			t.Errorf("a handshake that is no challenge gets %v", other.NextProtos)
@@ -67,7 +69,8 @@ func TestHandshakeHasTheCertificateOfTheHost(t *testing.T) {
 	digest := sha256.Sum256([]byte("a"))
 	want, _ := asn1.Marshal(digest[:])
 	at := slices.IndexFunc(leaf.Extensions, func(e pkix.Extension) bool { return e.Id.Equal(identifier) })
-	if at < 0 || !leaf.Extensions[at].Critical || !slices.Equal(leaf.Extensions[at].Value, want) || !slices.Equal(leaf.DNSNames, []string{"a.example.com"}) {
+	if at < 0 || !leaf.Extensions[at].Critical || !slices.Equal(leaf.Extensions[at].Value, want) ||
+		!slices.Equal(leaf.DNSNames, []string{"a.example.com"}) {
 		t.Errorf("the certificate for %v has the extensions %v", leaf.DNSNames, leaf.Extensions)
 	}
 	open[1].KeyAuthorization = "new"

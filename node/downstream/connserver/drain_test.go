@@ -140,7 +140,9 @@ func TestDrainWaitsForRequests(t *testing.T) {
 	<-arrived
 	end := drained(p, time.Minute)
 	begun := time.Now()
-	testenv.Eventually(t, "the time for last requests is over", func() bool { return time.Since(begun) > connserver.LastRequests+2*deadline.Interval })
+	testenv.Eventually(t, "the time for last requests is over", func() bool {
+		return time.Since(begun) > connserver.LastRequests+2*deadline.Interval
+	})
 	sending.Send("bc")
 	<-arrived
 	select {
@@ -254,7 +256,9 @@ func TestConnectionsAreCounted(t *testing.T) {
 		})
 	}
 	open.Wait()
-	testenv.Eventually(t, "all connections have ended", func() bool { return p.Server.OpenConnections() == 0 && Metric(t, p, "pyserve_client_connections") == 0 })
+	testenv.Eventually(t, "all connections have ended", func() bool {
+		return p.Server.OpenConnections() == 0 && Metric(t, p, "pyserve_client_connections") == 0
+	})
 	if n := p.Server.WatchedConnections(); n != 0 {
 		t.Errorf("the sweeper still checks %d connections", n)
 	}

@@ -222,7 +222,8 @@ func (s *storm) check(w *Wire, method, id string) bool {
 		}
 		if res.StatusCode == 200 {
 			s.complete.Add(1)
-			if want := filling(id, len(body)); body != want || res.ContentLength > 0 && method != "HEAD" && int(res.ContentLength) != len(body) {
+			if want := filling(id, len(body)); body != want ||
+				res.ContentLength > 0 && method != "HEAD" && int(res.ContentLength) != len(body) {
 				s.Errorf("%s %s received the response %.60q", method, id, body)
 			}
 		}

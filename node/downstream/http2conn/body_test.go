@@ -44,7 +44,8 @@ func TestHTTP2TrailersBothWays(t *testing.T) {
 
 // Headers are not repeated as trailers, even if Trailer lists them.
 func TestHTTP2HeadersAreNotTrailers(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 200 OK\r\nTrailer: X-Both, X-Real-IP, X-Head\r\nX-Both: 1\r\nX-Real-IP: 1\r\nX-Head: 1\r\nTransfer-Encoding: chunked\r\n\r\n"+
+	b := Answering(t, "HTTP/1.1 200 OK\r\nTrailer: X-Both, X-Real-IP, X-Head\r\n"+
+		"X-Both: 1\r\nX-Real-IP: 1\r\nX-Head: 1\r\nTransfer-Encoding: chunked\r\n\r\n"+
 		"3\r\nabc\r\n0\r\nX-Both: 2\r\nX-Real-IP: 2\r\n\r\n")
 	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
@@ -62,7 +63,8 @@ func TestHTTP2TrailersWithoutABody(t *testing.T) {
 	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
-	if o := c.Await(1); o.Status != "200" || !o.Ended || !slices.Equal(o.Trailer["x-t"], []string{"a", "b"}) || o.Trailer["grpc-status"][0] != "5" {
+	if o := c.Await(1); o.Status != "200" || !o.Ended ||
+		!slices.Equal(o.Trailer["x-t"], []string{"a", "b"}) || o.Trailer["grpc-status"][0] != "5" {
 		t.Errorf("%v, trailers %v", o, o.Trailer)
 	}
 }
@@ -280,12 +282,16 @@ func TestHTTP2ShortBodyGetsContentLength(t *testing.T) {
 			testenv.Eventually(t, "the body is sent with the expected framing", func() bool {
 				c, w := c, ConnectFrames(t, p)
 				request := frames(func(f *http2.Framer) {
-					f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: w.Fields(Ordinary("POST", "/")...), EndHeaders: true})
+					f.WriteHeaders(http2.HeadersFrameParam{
+						StreamID: 1, BlockFragment: w.Fields(Ordinary("POST", "/")...), EndHeaders: true,
+					})
 					for i, piece := range c.pieces {
 						f.WriteData(1, i == len(c.pieces)-1 && c.trailer == "", piece)
 					}
 					if c.trailer != "" {
-						f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: w.Fields("x-t", c.trailer), EndHeaders: true, EndStream: true})
+						f.WriteHeaders(http2.HeadersFrameParam{
+							StreamID: 1, BlockFragment: w.Fields("x-t", c.trailer), EndHeaders: true, EndStream: true,
+						})
 					}
 				})
 				if _, err := w.Conn.Write(request); err != nil {
@@ -293,7 +299,8 @@ func TestHTTP2ShortBodyGetsContentLength(t *testing.T) {
 				}
 				w.Await(1)
 				head := heads.Head(t)
-				return strings.Join(Fields(head, "Content-Length"), ",") == c.length && (c.length == "") == (Fields(head, "Transfer-Encoding") != nil)
+				return strings.Join(Fields(head, "Content-Length"), ",") == c.length &&
+					(c.length == "") == (Fields(head, "Transfer-Encoding") != nil)
 			})
 		})
 	}

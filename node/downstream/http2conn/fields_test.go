@@ -21,9 +21,11 @@ func TestHTTP2HeadTooLong(t *testing.T) {
 		fields []string
 		reason http1.Reason
 	}{
-		"one long field":                    {append(accept, "cookie", strings.Repeat("a", MaxHeaderBytes)), http1.HeadTooLong},
-		"one field that is much too long":   {append(accept, "cookie", strings.Repeat("a", MaxHeaderBytes*3/2)), http1.HeadTooLong},
-		"many fields":                       {append(accept, many(MaxHeaderBytes/100, "x-a", strings.Repeat("a", 100))...), http1.HeadTooLong},
+		"one long field":                  {append(accept, "cookie", strings.Repeat("a", MaxHeaderBytes)), http1.HeadTooLong},
+		"one field that is much too long": {append(accept, "cookie", strings.Repeat("a", MaxHeaderBytes*3/2)), http1.HeadTooLong},
+		"many fields": {
+			append(accept, many(MaxHeaderBytes/100, "x-a", strings.Repeat("a", 100))...), http1.HeadTooLong,
+		},
 		"a long field before Accept":        {append([]string{"x-a", strings.Repeat("a", MaxHeaderBytes)}, accept...), http1.HeadTooLong},
 		"too many short fields":             {append(many(http1.MaxFields, "x-a", ""), accept...), http1.TooManyFields},
 		"short fields that use much memory": {append(many(MaxHeaderBytes/2, "a", ""), accept...), http1.TooManyFields},

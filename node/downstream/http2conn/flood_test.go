@@ -88,7 +88,9 @@ func frames(build func(*http2.Framer)) []byte {
 // Reset streams do not count towards a client's stream limit, but their requests use resources.
 func TestHTTP2ResetFlood(t *testing.T) {
 	for name, reset := range map[string]func(f *http2.Framer, stream uint32){
-		"CVE-2023-44487, rapid reset":                           func(f *http2.Framer, stream uint32) { f.WriteRSTStream(stream, http2.ErrCodeCancel) },
+		"CVE-2023-44487, rapid reset": func(f *http2.Framer, stream uint32) {
+			f.WriteRSTStream(stream, http2.ErrCodeCancel)
+		},
 		"CVE-2025-8671, the client makes the server reset them": func(f *http2.Framer, stream uint32) { f.WriteWindowUpdate(stream, 0) },
 	} {
 		t.Run(name, func(t *testing.T) { floodWithResets(t, reset) })
@@ -114,7 +116,12 @@ func floodWithResets(t *testing.T, reset func(f *http2.Framer, stream uint32)) {
 	flood(t, p, c, 4<<20, func(int) []byte {
 		return frames(func(f *http2.Framer) {
 			for range 50 {
-				f.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: c.Fields(Ordinary("GET", "/")...), EndStream: true, EndHeaders: true})
+				f.WriteHeaders(http2.HeadersFrameParam{
+					StreamID:      stream,
+					BlockFragment: c.Fields(Ordinary("GET", "/")...),
+					EndStream:     true,
+					EndHeaders:    true,
+				})
 				reset(f, stream)
 				stream += 2
 			}
@@ -124,7 +131,9 @@ func floodWithResets(t *testing.T, reset func(f *http2.Framer, stream uint32)) {
 		t.Errorf("%d concurrent requests at the backend", most.Load())
 	}
 	c.Conn.Close()
-	testenv.Eventually(t, "all requests have ended", func() bool { return inside.Load() == 0 && Metric(t, p, "pyserve_requests_in_flight") == 0 })
+	testenv.Eventually(t, "all requests have ended", func() bool {
+		return inside.Load() == 0 && Metric(t, p, "pyserve_requests_in_flight") == 0
+	})
 }
 
 // CVE-2024-27316: a request head that never ends.

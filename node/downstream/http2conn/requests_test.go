@@ -34,7 +34,8 @@ func TestHTTP2HeadersBothWays(t *testing.T) {
 	for name, want := range map[string][]string{
 		"Host": {"127.0.0.1:" + Itoa(b.Port())}, "Accept": {"a", "b"}, "Cookie": {"x=1; y=2"}, "TE": {"trailers"}, "Connection": {"TE"},
 		"X-Empty": {""}, "X-Forwarded-Host": {"x"}, "X-Forwarded-Proto": {"http"}, "Via": {"2.0 pyserve"},
-		"Content-Length": nil, "Transfer-Encoding": nil, "Expect": nil, "Trailer": nil, "Pyserve-Trailer": nil, "Pyserve-Expect": nil, "Pyserve-Stream": nil,
+		"Content-Length": nil, "Transfer-Encoding": nil, "Expect": nil, "Trailer": nil,
+		"Pyserve-Trailer": nil, "Pyserve-Expect": nil, "Pyserve-Stream": nil,
 	} {
 		if got := Fields(head, name); !slices.Equal(got, want) {
 			t.Errorf("%s: %q, want %q", name, got, want)
@@ -98,12 +99,14 @@ func TestHTTP2ProxyErrorResponses(t *testing.T) {
 	p, client, url := StartHTTP2(t, To("/here", ClosedPort(t)))
 	for path, status := range map[string]int{"/there": 404, "/here": 502, "/%2e%2e/x": 400} {
 		res, body := Get(t, client, url+path, "Accept", "application/json")
-		if res.StatusCode != status || res.Header.Get("X-Request-Id") == "" || !strings.Contains(body, `"request_id"`) || res.ProtoMajor != 2 {
+		if res.StatusCode != status || res.Header.Get("X-Request-Id") == "" ||
+			!strings.Contains(body, `"request_id"`) || res.ProtoMajor != 2 {
 			t.Errorf("%s: %v %q", path, res, body)
 		}
 	}
 	testenv.Eventually(t, "all requests are counted", func() bool {
-		return Metric(t, p, "pyserve_requests_total", "route", "none", "code_class", "4xx") == 2 && Metric(t, p, "pyserve_requests_in_flight") == 0
+		return Metric(t, p, "pyserve_requests_total", "route", "none", "code_class", "4xx") == 2 &&
+			Metric(t, p, "pyserve_requests_in_flight") == 0
 	})
 }
 

@@ -16,7 +16,9 @@ import (
 )
 
 func TestHTTP2ResetClosesBackendConnection(t *testing.T) {
-	for name, begin := range map[string]string{"before the response": "", "during the response": "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nabc"} {
+	for name, begin := range map[string]string{
+		"before the response": "", "during the response": "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nabc",
+	} {
 		t.Run(name, func(t *testing.T) {
 			reached, ended := make(chan struct{}), make(chan struct{})
 			b, conns := Scripted(t, func(w *Wire) {
@@ -41,7 +43,8 @@ func TestHTTP2ResetClosesBackendConnection(t *testing.T) {
 			if conns() != 2 {
 				t.Errorf("%d connections, want 2", conns())
 			}
-			testenv.Eventually(t, "the request is counted as a client failure", func() bool { // this happens after the backend's connection is closed
+			// this happens after the backend's connection is closed
+			testenv.Eventually(t, "the request is counted as a client failure", func() bool {
 				return Metric(t, p, "pyserve_request_failures_total", "route", "/", "class", "client") == 1
 			})
 		})

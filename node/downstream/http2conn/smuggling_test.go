@@ -69,7 +69,11 @@ func smuggle(t *testing.T, w *Witness, p *Proxy) {
 		{name: "8.2.1: an empty name", fields: field("", "1")},
 		// Section 8.2.2, connection-specific fields.
 		{name: "8.2.2: transfer-encoding (H2.TE)", fields: post("transfer-encoding", "chunked"), data: []string{"0" + smuggled}},
-		{name: "8.2.2: transfer-encoding beside content-length", fields: post("transfer-encoding", "chunked", "content-length", "5"), data: []string{"abcde"}},
+		{
+			name:   "8.2.2: transfer-encoding beside content-length",
+			fields: post("transfer-encoding", "chunked", "content-length", "5"),
+			data:   []string{"abcde"},
+		},
 		{name: "8.2.2: connection", fields: field("connection", "x-forwarded-for")},
 		{name: "8.2.2: connection: close", fields: field("connection", "close")},
 		{name: "8.2.2: keep-alive", fields: field("keep-alive", "timeout=5")},
@@ -84,9 +88,22 @@ func smuggle(t *testing.T, w *Witness, p *Proxy) {
 		{name: "8.1.1: less data than declared", fields: post("content-length", "10"), data: []string{"abc"}},
 		{name: "8.1.1: no data, but a declared length (CVE-2021-21409)", fields: post("content-length", "3")},
 		{name: "8.1.1: an empty DATA frame, but a declared length", fields: post("content-length", "3"), data: []string{""}},
-		{name: "8.1.1: less data, then trailers", fields: post("content-length", "10"), data: []string{"abc"}, trailers: []string{"x-t", "1"}},
-		{name: "8.1.1: two lengths that differ, the smaller one first", fields: post("content-length", "3", "content-length", "5"), data: []string{"abc"}},
-		{name: "8.1.1: two lengths that differ, the larger one first", fields: post("content-length", "5", "content-length", "3"), data: []string{"abc"}},
+		{
+			name:     "8.1.1: less data, then trailers",
+			fields:   post("content-length", "10"),
+			data:     []string{"abc"},
+			trailers: []string{"x-t", "1"},
+		},
+		{
+			name:   "8.1.1: two lengths that differ, the smaller one first",
+			fields: post("content-length", "3", "content-length", "5"),
+			data:   []string{"abc"},
+		},
+		{
+			name:   "8.1.1: two lengths that differ, the larger one first",
+			fields: post("content-length", "5", "content-length", "3"),
+			data:   []string{"abc"},
+		},
 		{name: "8.1.1: a list of lengths", fields: post("content-length", "3, 3"), data: []string{"abc"}},
 		{name: "8.1.1: a length with a sign", fields: post("content-length", "+3"), data: []string{"abc"}},
 		{name: "8.1.1: a negative length", fields: post("content-length", "-3"), data: []string{"abc"}},
@@ -115,25 +132,48 @@ func smuggle(t *testing.T, w *Witness, p *Proxy) {
 		{name: "8.3.1: no path", fields: []string{":method", "GET", ":scheme", "http", ":authority", "x"}},
 		{name: "8.3.1: no scheme", fields: []string{":method", "GET", ":authority", "x", ":path", "/"}},
 		{name: "8.3.1: another scheme", fields: []string{":method", "GET", ":scheme", "ftp", ":authority", "x", ":path", "/"}},
-		{name: "8.3.1: a URL in the scheme (like CVE-2021-39155)", fields: []string{":method", "GET", ":scheme", "http://other/?", ":authority", "x", ":path", "/"}},
+		{
+			name:   "8.3.1: a URL in the scheme (like CVE-2021-39155)",
+			fields: []string{":method", "GET", ":scheme", "http://other/?", ":authority", "x", ":path", "/"},
+		},
 		{name: "8.3.1: host differs from the authority", fields: field("host", "other")},
 		{name: "8.3.1: host has another port than the authority", fields: field("host", "x:8080")},
 		{name: "8.3.1: host has the default port of the other scheme", fields: field("host", "x:443")},
 		{name: "8.3.1: two hosts", fields: Ordinary("GET", "/", "host", "x", "host", "x")},
-		{name: "8.3.1: userinfo in the authority", fields: []string{":method", "GET", ":scheme", "http", ":authority", "me@x", ":path", "/"}},
+		{
+			name:   "8.3.1: userinfo in the authority",
+			fields: []string{":method", "GET", ":scheme", "http", ":authority", "me@x", ":path", "/"},
+		},
 		{name: "8.3.1: a path in the authority", fields: []string{":method", "GET", ":scheme", "http", ":authority", "x/y", ":path", "/"}},
-		{name: "8.3.1: CR LF in the authority", fields: []string{":method", "GET", ":scheme", "http", ":authority", "x\r\nx: y", ":path", "/"}},
+		{
+			name:   "8.3.1: CR LF in the authority",
+			fields: []string{":method", "GET", ":scheme", "http", ":authority", "x\r\nx: y", ":path", "/"},
+		},
 		{name: "8.3.1: a list as the authority", fields: []string{":method", "GET", ":scheme", "http", ":authority", "x, y", ":path", "/"}},
 		{name: "8.3.1: neither authority nor host", fields: []string{":method", "GET", ":scheme", "http", ":path", "/"}},
-		{name: "8.3: a pseudo-header field after a regular field", fields: []string{":method", "GET", ":scheme", "http", ":authority", "x", "x-a", "1", ":path", "/"}},
+		{
+			name:   "8.3: a pseudo-header field after a regular field",
+			fields: []string{":method", "GET", ":scheme", "http", ":authority", "x", "x-a", "1", ":path", "/"},
+		},
 		{name: "8.3: an unknown pseudo-header field", fields: field(":other", "1")},
-		{name: "8.3: a response pseudo-header field", fields: []string{":status", "200", ":method", "GET", ":scheme", "http", ":authority", "x", ":path", "/"}},
-		{name: "8.3: a pseudo-header field twice", fields: []string{":method", "GET", ":method", "POST", ":scheme", "http", ":authority", "x", ":path", "/"}},
+		{
+			name:   "8.3: a response pseudo-header field",
+			fields: []string{":status", "200", ":method", "GET", ":scheme", "http", ":authority", "x", ":path", "/"},
+		},
+		{
+			name:   "8.3: a pseudo-header field twice",
+			fields: []string{":method", "GET", ":method", "POST", ":scheme", "http", ":authority", "x", ":path", "/"},
+		},
 		{name: "8.3: a path twice", fields: []string{":method", "GET", ":scheme", "http", ":authority", "x", ":path", "/", ":path", "/b"}},
 		// Section 8.1, trailers; RFC 9110 section 6.5.1.
 		{name: "8.1: a pseudo-header field in the trailers", fields: post(), data: []string{"abc"}, trailers: []string{":path", "/b"}},
 		{name: "8.1: content-length in the trailers", fields: post(), data: []string{"abc"}, trailers: []string{"content-length", "5"}},
-		{name: "8.1: transfer-encoding in the trailers", fields: post(), data: []string{"abc"}, trailers: []string{"transfer-encoding", "chunked"}},
+		{
+			name:     "8.1: transfer-encoding in the trailers",
+			fields:   post(),
+			data:     []string{"abc"},
+			trailers: []string{"transfer-encoding", "chunked"},
+		},
 		{name: "8.1: host in the trailers", fields: post(), data: []string{"abc"}, trailers: []string{"host", "other"}},
 		{name: "8.1: connection in the trailers", fields: post(), data: []string{"abc"}, trailers: []string{"connection", "close"}},
 		{name: "8.1: authorization in the trailers", fields: post(), data: []string{"abc"}, trailers: []string{"authorization", "x"}},
@@ -146,8 +186,14 @@ func smuggle(t *testing.T, w *Witness, p *Proxy) {
 		{name: "CONNECT with a request in it", fields: []string{":method", "CONNECT", ":authority", "x HTTP/1.1\r\nx: y"}},
 		{name: "CONNECT with a path", fields: []string{":method", "CONNECT", ":authority", "x", ":scheme", "http", ":path", "/"}},
 		{name: "8441: a protocol without CONNECT", fields: Ordinary("GET", "/", ":protocol", "websocket")},
-		{name: "8441: a request in the protocol", fields: []string{":method", "CONNECT", ":protocol", "websocket\r\nx: y", ":scheme", "http", ":authority", "x", ":path", "/"}},
-		{name: "8441: a space in the path", fields: []string{":method", "CONNECT", ":protocol", "websocket", ":scheme", "http", ":authority", "x", ":path", "/ HTTP/1.1"}},
+		{name: "8441: a request in the protocol", fields: []string{
+			":method", "CONNECT", ":protocol", "websocket\r\nx: y", ":scheme", "http", ":authority", "x", ":path",
+			"/",
+		}},
+		{name: "8441: a space in the path", fields: []string{
+			":method", "CONNECT", ":protocol", "websocket", ":scheme", "http", ":authority", "x", ":path",
+			"/ HTTP/1.1",
+		}},
 	} {
 		t.Run(a.name, func(t *testing.T) {
 			o, reached := a.run(t, p, w)
@@ -170,11 +216,23 @@ func TestHTTP2SuspiciousButValidRequests(t *testing.T) {
 		seen func(*http.Request) string
 		want string
 	}{
-		{attack{name: "a body that is a request", fields: Ordinary("POST", "/"), data: []string{"0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"}},
+		{attack{
+			name:   "a body that is a request",
+			fields: Ordinary("POST", "/"),
+			data:   []string{"0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"},
+		},
 			func(r *http.Request) string { return fmt.Sprint(r.ContentLength == 40 || r.TransferEncoding != nil) }, "true"},
-		{attack{name: "a declared body that is a request", fields: Ordinary("POST", "/", "content-length", "7"), data: []string{"GET /\r\n"}},
+		{attack{
+			name:   "a declared body that is a request",
+			fields: Ordinary("POST", "/", "content-length", "7"),
+			data:   []string{"GET /\r\n"},
+		},
 			func(r *http.Request) string { return fmt.Sprint(r.ContentLength, r.TransferEncoding) }, "7 []"},
-		{attack{name: "two equal lengths", fields: Ordinary("POST", "/", "content-length", "3", "content-length", "3"), data: []string{"abc"}},
+		{attack{
+			name:   "two equal lengths",
+			fields: Ordinary("POST", "/", "content-length", "3", "content-length", "3"),
+			data:   []string{"abc"},
+		},
 			func(r *http.Request) string { return fmt.Sprint(r.ContentLength, len(r.Header["Content-Length"])) }, "3 1"},
 		{attack{name: "te: trailers", fields: Ordinary("GET", "/", "te", "trailers")},
 			func(r *http.Request) string { return r.Header.Get("Te") }, "trailers"},
@@ -197,12 +255,19 @@ func TestHTTP2SuspiciousButValidRequests(t *testing.T) {
 			func(r *http.Request) string { return r.RequestURI }, "//other/x"},
 		{attack{name: "a value with a tab and bytes above 0x7f", fields: Ordinary("GET", "/", "x-a", "a\tb\xc3\xbc")},
 			func(r *http.Request) string { return r.Header.Get("X-A") }, "a\tb\xc3\xbc"},
-		{attack{name: "fields with names that the proxy uses internally", fields: Ordinary("GET", "/", "pyserve-protocol", "websocket", "from", "000")},
-			func(r *http.Request) string { return fmt.Sprint(r.Header["Pyserve-Protocol"], r.Header["From"], r.URL) }, "[websocket] [000] /"},
+		{attack{
+			name:   "fields with names that the proxy uses internally",
+			fields: Ordinary("GET", "/", "pyserve-protocol", "websocket", "from", "000"),
+		},
+			func(r *http.Request) string { return fmt.Sprint(r.Header["Pyserve-Protocol"], r.Header["From"], r.URL) },
+			"[websocket] [000] /"},
 		{attack{name: "a trailer with a name that the proxy uses internally", fields: Ordinary("POST", "/"), data: []string{"abc"},
 			trailers: []string{"pyserve-trailer", "host: other"}},
 			func(r *http.Request) string { return fmt.Sprint(r.Host != "other", r.Trailer) }, "true map[Pyserve-Trailer:[host: other]]"},
-		{attack{name: "X-Forwarded-For of an untrusted client", fields: Ordinary("GET", "/", "x-forwarded-for", "1.2.3.4", "x_forwarded_for", "1.2.3.4")},
+		{attack{
+			name:   "X-Forwarded-For of an untrusted client",
+			fields: Ordinary("GET", "/", "x-forwarded-for", "1.2.3.4", "x_forwarded_for", "1.2.3.4"),
+		},
 			func(r *http.Request) string {
 				return fmt.Sprint(r.Header["X-Forwarded-For"], r.Header["X_forwarded_for"])
 			}, "[127.0.0.1] []"},

@@ -45,7 +45,9 @@ func overHTTP2(t *testing.T, transport *http2.Transport, address string) func(co
 				return
 			}
 			key := r.Header.Get("Sec-Websocket-Key")
-			out := &http.Request{Method: "CONNECT", URL: &url.URL{Scheme: "https", Host: address, Path: r.URL.Path, RawQuery: r.URL.RawQuery},
+			out := &http.Request{Method: "CONNECT", URL: &url.URL{
+				Scheme: "https", Host: address, Path: r.URL.Path, RawQuery: r.URL.RawQuery,
+			},
 				Header: r.Header, Body: io.NopCloser(in), Host: r.Host}
 			for _, name := range []string{"Upgrade", "Connection", "Sec-Websocket-Key"} {
 				out.Header.Del(name)
@@ -58,7 +60,8 @@ func overHTTP2(t *testing.T, transport *http2.Transport, address string) func(co
 			defer res.Body.Close()
 			if res.StatusCode == http.StatusOK {
 				res.Status, res.StatusCode, res.ContentLength = "", http.StatusSwitchingProtocols, 0
-				fmt.Fprintf(far, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n", AcceptOf(key))
+				fmt.Fprintf(far, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\n"+
+					"Upgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n", AcceptOf(key))
 				res.Header.Write(far)
 				io.WriteString(far, "\r\n")
 				io.Copy(far, res.Body)
@@ -75,7 +78,11 @@ func TestHTTP2WebSocket(t *testing.T) {
 	p, config := StartSecure(t, To("/ws", PortOf(b)))
 	transport := &http2.Transport{TLSClientConfig: config, DisableCompression: true}
 	t.Cleanup(transport.CloseIdleConnections)
-	d := &websocket.Dialer{NetDialContext: overHTTP2(t, transport, p.Address), Subprotocols: []string{"chat.v1", "chat.v2"}, EnableCompression: true}
+	d := &websocket.Dialer{
+		NetDialContext:    overHTTP2(t, transport, p.Address),
+		Subprotocols:      []string{"chat.v1", "chat.v2"},
+		EnableCompression: true,
+	}
 	c, res := Dial(t, d, "ws://"+p.Address+"/ws/room?x=1", http.Header{"Origin": {"http://elsewhere"}})
 	if c.Subprotocol() != "chat.v2" || res.Header.Get("X-Path") != "/room" || res.Header.Get("X-From") != "127.0.0.1" {
 		t.Errorf("subprotocol %q, header %v", c.Subprotocol(), res.Header)
@@ -103,14 +110,17 @@ func TestHTTP2WebSocketBackendHandshake(t *testing.T) {
 	})
 	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
-	c.Open(1, false, WebSocketConnect("/room?x=1", "sec-websocket-protocol", "chat", "sec-websocket-key", "theirs", "origin", "https://y", "te", "trailers")...)
+	c.Open(1, false, WebSocketConnect("/room?x=1", "sec-websocket-protocol",
+		"chat", "sec-websocket-key", "theirs", "origin", "https://y", "te", "trailers")...)
 	head := <-heads
-	if Lines(head)[0] != "GET /room?x=1 HTTP/1.1" || len(Fields(head, "Sec-WebSocket-Key")) != 1 || len(Fields(head, "Sec-WebSocket-Key")[0]) != 24 {
+	if Lines(head)[0] != "GET /room?x=1 HTTP/1.1" || len(Fields(head, "Sec-WebSocket-Key")) != 1 ||
+		len(Fields(head, "Sec-WebSocket-Key")[0]) != 24 {
 		t.Errorf("%q", head)
 	}
 	for name, want := range map[string][]string{
 		"Upgrade": {"websocket"}, "Connection": {"Upgrade, TE"}, "Sec-WebSocket-Version": {"13"}, "Sec-WebSocket-Protocol": {"chat"},
-		"Origin": {"https://y"}, "X-Forwarded-Host": {"x"}, "Via": {"2.0 pyserve"}, "Transfer-Encoding": nil, "Content-Length": nil, "Trailer": nil,
+		"Origin": {"https://y"}, "X-Forwarded-Host": {"x"}, "Via": {"2.0 pyserve"},
+		"Transfer-Encoding": nil, "Content-Length": nil, "Trailer": nil,
 		":protocol": nil,
 	} {
 		if got := Fields(head, name); !slices.Equal(got, want) {
@@ -124,7 +134,8 @@ func TestHTTP2WebSocketBackendHandshake(t *testing.T) {
 		t.Errorf("%v %q", o, o.Body)
 	}
 	for name, want := range map[string][]string{
-		"sec-websocket-protocol": {"chat"}, "x-own": {"1"}, "upgrade": nil, "connection": nil, "sec-websocket-accept": nil, "content-type": nil,
+		"sec-websocket-protocol": {"chat"}, "x-own": {"1"}, "upgrade": nil,
+		"connection": nil, "sec-websocket-accept": nil, "content-type": nil,
 	} {
 		if got := o.Header[name]; !slices.Equal(got, want) {
 			t.Errorf("%s: %q, want %q", name, got, want)
@@ -136,13 +147,18 @@ func TestHTTP2WebSocketBackendHandshake(t *testing.T) {
 func TestHTTP2WebSocketRejectedByBackend(t *testing.T) {
 	for _, c := range []struct{ name, response, status, body string }{
 		{"403", "HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno", "403", "no"},
-		{"426 with another version", "HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 8\r\nContent-Length: 0\r\n\r\n", "426", ""},
+		{"426 with another version", "HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\n" +
+			"Upgrade: websocket\r\nSec-WebSocket-Version: 8\r\nContent-Length: 0\r\n\r\n", "426", ""},
 		{"redirect", "HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n", "302", ""},
 		// For the client, a 2xx response would open the WebSocket.
 		{"200", Sized("a page"), "502", ""},
 		{"204", "HTTP/1.1 204 No Content\r\n\r\n", "502", ""},
-		{"101 without Sec-WebSocket-Accept", "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", "502", ""},
-		{"101 with a wrong Sec-WebSocket-Accept", "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n", "502", ""},
+		{
+			"101 without Sec-WebSocket-Accept",
+			"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", "502", "",
+		},
+		{"101 with a wrong Sec-WebSocket-Accept", "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\n" +
+			"Upgrade: websocket\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n", "502", ""},
 		{"101 to another protocol", "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: chat\r\n\r\n", "502", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -277,7 +293,8 @@ func TestHTTP2WebSocketsAndRequestsOnOneConnection(t *testing.T) {
 		case r.Header.Get("Upgrade") == "":
 			io.WriteString(w, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok")
 		default:
-			fmt.Fprintf(w, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n",
+			fmt.Fprintf(w,
+				"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: %s\r\n\r\n",
 				AcceptOf(r.Header.Get("Sec-Websocket-Key")))
 			Echoes(w)
 		}

@@ -42,7 +42,9 @@ func startWith(t testing.TB, s Settings, sites ...Site) *front {
 	var err error
 	f.http3, err = listener.BindHTTP3(t.Context(), &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, listener.HTTP3Options{
 		Server: f.Server, TLS: func() *tls.Config { return server }, Config: func() *quic.Config { return http3conn.Config(time.Minute) },
-		CloseAfterResponse: func() bool { return s.Stale != nil && s.Stale() }, Keys: func() listener.QUICKeys { return listener.QUICKeys{} },
+		CloseAfterResponse: func() bool {
+			return s.Stale != nil && s.Stale()
+		}, Keys: func() listener.QUICKeys { return listener.QUICKeys{} },
 	})
 	if err == nil {
 		err = f.http3.Start()

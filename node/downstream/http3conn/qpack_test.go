@@ -17,7 +17,8 @@ func TestEncodedHeaders(t *testing.T) {
 	checkField(t, strings.Repeat("X-Long", 30), strings.Repeat("v", 70_000))
 	for status := 100; status < 600; status++ {
 		got := decode(t, appendStatus([]byte{0, 0}, status))
-		if len(got) != 1 || got[0].Name != ":status" || got[0].Value != string([]byte{'0' + byte(status/100), '0' + byte(status/10%10), '0' + byte(status%10)}) {
+		if len(got) != 1 || got[0].Name != ":status" ||
+			got[0].Value != string([]byte{'0' + byte(status/100), '0' + byte(status/10%10), '0' + byte(status%10)}) {
 			t.Errorf("%d: %v", status, got)
 		}
 	}

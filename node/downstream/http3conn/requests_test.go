@@ -17,7 +17,8 @@ import (
 
 func TestHTTP3Requests(t *testing.T) {
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("X-Seen", fmt.Sprintf("%s %s %d %s %s %s", r.Method, r.URL, r.ContentLength, r.Header.Get("Via"), r.Header.Get("X-Forwarded-Proto"), r.Header.Get("X-Real-Ip")))
+		w.Header().Set("X-Seen", fmt.Sprintf("%s %s %d %s %s %s", r.Method, r.URL, r.ContentLength,
+			r.Header.Get("Via"), r.Header.Get("X-Forwarded-Proto"), r.Header.Get("X-Real-Ip")))
 		w.Header().Set("Trailer", "X-Size")
 		http.NewResponseController(w).EnableFullDuplex()
 		n, _ := io.Copy(w, r.Body)
@@ -43,14 +44,16 @@ func TestHTTP3Requests(t *testing.T) {
 				length = -1
 			}
 			if want := fmt.Sprintf("POST /a?b=c %d 3.0 pyserve https 127.0.0.1", length); res.Header.Get("X-Seen") != want || got != body {
-				t.Errorf("%d bytes, known %v: the backend saw %q, want %q; the client got %d bytes", len(body), known, res.Header.Get("X-Seen"), want, len(got))
+				t.Errorf("%d bytes, known %v: the backend saw %q, want %q; the client got %d bytes",
+					len(body), known, res.Header.Get("X-Seen"), want, len(got))
 			}
 			if want := fmt.Sprint(len(body), sum); res.Trailer.Get("X-Size") != want {
 				t.Errorf("trailer %q, want %q", res.Trailer.Get("X-Size"), want)
 			}
 		}
 	}
-	if res, body := Get(t, c, url+"/x"); res.Header.Get("X-Seen") != "GET /x 0 3.0 pyserve https 127.0.0.1" || body != "" || res.ProtoMajor != 3 {
+	if res, body := Get(t, c, url+"/x"); res.Header.Get("X-Seen") != "GET /x 0 3.0 pyserve https 127.0.0.1" ||
+		body != "" || res.ProtoMajor != 3 {
 		t.Errorf("%v %q", res, body)
 	}
 }
@@ -69,7 +72,8 @@ func TestHTTP3InterimResponses(t *testing.T) {
 		got = append(got, fmt.Sprint(code, h.Get("Link")))
 		return nil
 	}}
-	if _, body := Do(t, c, r.WithContext(httptrace.WithClientTrace(t.Context(), trace))); body != "body" || fmt.Sprint(got) != "[103</a.css>; rel=preload 100]" {
+	if _, body := Do(t, c, r.WithContext(httptrace.WithClientTrace(t.Context(), trace))); body != "body" ||
+		fmt.Sprint(got) != "[103</a.css>; rel=preload 100]" {
 		t.Errorf("%q after %q", body, got)
 	}
 }
@@ -79,7 +83,8 @@ func TestHTTP3ResponsesWithoutBackend(t *testing.T) {
 	b := Backend(t, func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(http.StatusNoContent) })
 	c := start(t, To("/a", PortOf(b)), To("/closed", ClosedPort(t))).connect(t)
 	for path, want := range map[string]string{"/a": "204", "/none": "404", "/closed": "502"} {
-		if o := c.send(ordinary("GET", path)); len(o.statuses) != 1 || o.statuses[0] != want || (o.body == "") != (want == "204") || o.err != "" {
+		if o := c.send(ordinary("GET", path)); len(o.statuses) != 1 ||
+			o.statuses[0] != want || (o.body == "") != (want == "204") || o.err != "" {
 			t.Errorf("%s: %v", path, o)
 		}
 	}

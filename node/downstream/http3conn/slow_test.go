@@ -78,7 +78,12 @@ func simulateFront(t *testing.T, f *connserver.Server, lost int64, config *quic.
 func TestHTTP3SlowReader(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
 		const size, rate, buffer, idle = 4 << 20, 10 << 10, 3 << 20, time.Minute
-		config := &quic.Config{InitialStreamReceiveWindow: buffer, MaxStreamReceiveWindow: buffer, InitialConnectionReceiveWindow: 2 * buffer, KeepAlivePeriod: 15 * time.Second}
+		config := &quic.Config{
+			InitialStreamReceiveWindow:     buffer,
+			MaxStreamReceiveWindow:         buffer,
+			InitialConnectionReceiveWindow: 2 * buffer,
+			KeepAlivePeriod:                15 * time.Second,
+		}
 		c := simulate(t, 0, config, time.Minute, idle, Serve(Sized(strings.Repeat("x", size))))
 		s, err := c.OpenStreamSync(t.Context())
 		if err != nil {

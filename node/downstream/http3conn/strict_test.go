@@ -49,7 +49,10 @@ func TestHTTP3InvalidRequests(t *testing.T) {
 		"host in trailers":            {[][]byte{post(), frame(0, "abc"), headers("host", "other")}, "stream 0x10e"},
 		"a header section too long":   {[][]byte{ordinary("GET", "/", "x-a", strings.Repeat("~", 70<<10))}, "431"},
 		"CONNECT":                     {[][]byte{headers(":method", "CONNECT", ":authority", "x:1")}, "501"},
-		"an unknown protocol":         {[][]byte{headers(":method", "CONNECT", ":protocol", "connect-udp", ":scheme", "https", ":authority", "x", ":path", "/")}, "501"},
+		"an unknown protocol": {
+			[][]byte{headers(":method", "CONNECT", ":protocol", "connect-udp", ":scheme", "https", ":authority", "x", ":path", "/")},
+			"501",
+		},
 	} {
 		o := c.send(r.frames...)
 		late := strings.HasSuffix(name, "in trailers") && o.fields[":status"] == "400" // the trailers arrived after the head was forwarded

@@ -31,7 +31,8 @@ func openWebSocket(t testing.TB, c *raw) *quic.Stream {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Write(headers(":method", "CONNECT", ":protocol", "websocket", ":scheme", "https", ":authority", "x", ":path", "/chat", "sec-websocket-version", "13"))
+	s.Write(headers(":method", "CONNECT", ":protocol", "websocket", ":scheme",
+		"https", ":authority", "x", ":path", "/chat", "sec-websocket-version", "13"))
 	return s
 }
 

@@ -101,15 +101,24 @@ func TestConvertedHeads(t *testing.T) {
 		pairs []string
 		want  string
 	}{
-		"without a body":          {0, get("/a?b", "accept", "*/*"), "GET /a?b HTTP/1.1|Host: x|Accept: */*"},
-		"an unknown body":         {Unknown, request("POST", "/", "trailer", "a", "trailer", "b"), "POST / HTTP/1.1|Host: x|Trailer: a, b|Transfer-Encoding: chunked"},
-		"a known body":            {3, request("POST", "/"), "POST / HTTP/1.1|Host: x|Content-Length: 3"},
-		"a declared body":         {Unknown, request("POST", "/", "content-length", "007"), "POST / HTTP/1.1|Host: x|Content-Length: 7"},
-		"an empty POST":           {0, request("POST", "/"), "POST / HTTP/1.1|Host: x|Content-Length: 0"},
-		"several cookies":         {0, get("/", "cookie", "a=1", "x-long-name", "1", "cookie", "b=2"), "GET / HTTP/1.1|Host: x|X-Long-Name: 1|Cookie: a=1; b=2"},
+		"without a body": {0, get("/a?b", "accept", "*/*"), "GET /a?b HTTP/1.1|Host: x|Accept: */*"},
+		"an unknown body": {
+			Unknown, request("POST", "/", "trailer", "a", "trailer", "b"),
+			"POST / HTTP/1.1|Host: x|Trailer: a, b|Transfer-Encoding: chunked",
+		},
+		"a known body":    {3, request("POST", "/"), "POST / HTTP/1.1|Host: x|Content-Length: 3"},
+		"a declared body": {Unknown, request("POST", "/", "content-length", "007"), "POST / HTTP/1.1|Host: x|Content-Length: 7"},
+		"an empty POST":   {0, request("POST", "/"), "POST / HTTP/1.1|Host: x|Content-Length: 0"},
+		"several cookies": {
+			0, get("/", "cookie", "a=1", "x-long-name", "1", "cookie", "b=2"),
+			"GET / HTTP/1.1|Host: x|X-Long-Name: 1|Cookie: a=1; b=2",
+		},
 		"host without authority":  {0, []string{":method", "GET", ":scheme", "https", ":path", "/", "host", "y"}, "GET / HTTP/1.1|Host: y"},
 		"host with the same port": {0, get("/", "host", "X:443"), "GET / HTTP/1.1|Host: x"},
-		"a WebSocket": {Unknown, []string{":method", "CONNECT", ":protocol", "websocket", ":scheme", "https", ":authority", "x", ":path", "/chat", "sec-websocket-key", "k", "sec-websocket-version", "13"},
+		"a WebSocket": {Unknown, []string{
+			":method", "CONNECT", ":protocol", "websocket", ":scheme", "https", ":authority", "x", ":path", "/chat",
+			"sec-websocket-key", "k", "sec-websocket-version", "13",
+		},
 			"GET /chat HTTP/1.1|Host: x|Sec-Websocket-Version: 13"},
 	} {
 		head, err := convert(c.body, c.pairs...)
@@ -147,7 +156,8 @@ func TestTrailers(t *testing.T) {
 		t.Errorf("%q, %v", out, err)
 	}
 	for name, value := range map[string]string{
-		":path": "/b", "content-length": "5", "transfer-encoding": "chunked", "host": "other", "authorization": "x", "upgrade": "h2c", "X-A": "1", "x-a": "1\r\nx-b: 2", "x-b": strings.Repeat("x", http1.MaxTrailer),
+		":path": "/b", "content-length": "5", "transfer-encoding": "chunked", "host": "other", "authorization": "x",
+		"upgrade": "h2c", "X-A": "1", "x-a": "1\r\nx-b: 2", "x-b": strings.Repeat("x", http1.MaxTrailer),
 	} {
 		if out, err := finish(name, value); err == nil {
 			t.Errorf("%s: %q", name, out)

@@ -10,7 +10,9 @@ import (
 func TestAPIKey(t *testing.T) {
 	const key = "3f2a9b1c77d04e5f"
 	settings := func(header, query string) *resourcev1.Auth {
-		return &resourcev1.Auth{Method: &resourcev1.Auth_ApiKey{ApiKey: &resourcev1.ApiKeyAuth{Header: header, Query: query, KeysFile: "f"}}}
+		return &resourcev1.Auth{
+			Method: &resourcev1.Auth_ApiKey{ApiKey: &resourcev1.ApiKeyAuth{Header: header, Query: query, KeysFile: "f"}},
+		}
 	}
 	files := map[string]string{"f": "shop:" + key}
 	header, query := newPolicy(t, settings("X-API-Key", ""), files), newPolicy(t, settings("", "key"), files)

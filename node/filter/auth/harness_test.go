@@ -23,7 +23,11 @@ func request(t testing.TB, lines ...string) *Request { return requestFor(t, "/a?
 func requestFor(t testing.TB, target string, lines ...string) *Request {
 	t.Helper()
 	head := "GET " + target + " HTTP/1.1\r\nHost: shop.example.com\r\n" + strings.Join(append(lines, "", ""), "\r\n")
-	r := &Request{Request: &http1.Request{}, Client: &forwarded.Client{Peer: netip.MustParseAddr("192.0.2.7"), Secure: true}, Via: "1.1 pyserve"}
+	r := &Request{
+		Request: &http1.Request{},
+		Client:  &forwarded.Client{Peer: netip.MustParseAddr("192.0.2.7"), Secure: true},
+		Via:     "1.1 pyserve",
+	}
 	if n, err := r.Parse([]byte(head)); err != nil || n != len(head) {
 		t.Fatalf("%q: %v", head, err)
 	}

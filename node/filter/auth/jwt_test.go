@@ -49,8 +49,9 @@ var issuerKeys = sync.OnceValue(func() (k struct {
 		panic(err)
 	}
 	k.ed, k.hmac = private, []byte(strings.Repeat("s", 32))
-	k.set = fmt.Sprintf(`{"keys": [{"kty": "RSA", "kid": "rsa", "n": %q, "e": "AQAB"}, {"kty": "EC", "crv": "P-256", "kid": "ec", "x": %q, "y": %q}, `+
-		`{"kty": "OKP", "crv": "Ed25519", "kid": "ed", "x": %q}, {"kty": "oct", "kid": "hmac", "k": %q}]}`,
+	k.set = fmt.Sprintf(
+		`{"keys": [{"kty": "RSA", "kid": "rsa", "n": %q, "e": "AQAB"}, {"kty": "EC", "crv": "P-256", "kid": "ec", "x": %q, "y": %q}, `+
+			`{"kty": "OKP", "crv": "Ed25519", "kid": "ed", "x": %q}, {"kty": "oct", "kid": "hmac", "k": %q}]}`,
 		encode(k.rsa.N.Bytes()), encode(point[1:33]), encode(point[33:]), encode(public), encode(k.hmac))
 	return k
 })
@@ -88,7 +89,8 @@ func byRSA(signed []byte) []byte {
 
 func byPSS(signed []byte) []byte {
 	sum := sha256.Sum256(signed)
-	signature, err := rsa.SignPSS(rand.Reader, issuerKeys().rsa, crypto.SHA256, sum[:], &rsa.PSSOptions{SaltLength: rsa.PSSSaltLengthEqualsHash})
+	signature, err := rsa.SignPSS(rand.Reader, issuerKeys().rsa, crypto.SHA256,
+		sum[:], &rsa.PSSOptions{SaltLength: rsa.PSSSaltLengthEqualsHash})
 	if err != nil {
 		panic(err)
 	}
@@ -156,21 +158,24 @@ func TestForgedTokens(t *testing.T) {
 	token := func(parts ...string) string { return "Authorization: Bearer " + strings.Join(parts, ".") }
 	ann, _ := json.Marshal(claims("sub", "root"))
 	for what, line := range map[string]string{
-		"alg none":                    signed(t, `{"alg":"none"}`, claims(), none),
-		"alg None with a key":         signed(t, `{"alg":"None","kid":"rsa"}`, claims(), none),
-		"no alg":                      signed(t, `{"kid":"rsa"}`, claims(), byRSA),
-		"alg is no text":              signed(t, `{"alg":["RS256"],"kid":"rsa"}`, claims(), byRSA),
-		"the public key as a secret":  signed(t, `{"alg":"HS256","kid":"rsa"}`, claims(), byHMAC(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}))),
-		"the modulus as a secret":     signed(t, `{"alg":"HS256"}`, claims(), byHMAC(issuerKeys().rsa.N.Bytes())),
-		"an empty secret":             signed(t, `{"alg":"HS256","kid":"../../dev/null"}`, claims(), byHMAC(nil)),
-		"a key of the token":          signed(t, `{"alg":"HS256","jwk":{"kty":"oct","k":"AA"}}`, claims(), byHMAC([]byte{0})),
-		"an unknown extension":        signed(t, `{"alg":"RS256","kid":"rsa","crit":["exp"],"exp":1}`, claims(), byRSA),
-		"an empty crit":               signed(t, `{"alg":"RS256","kid":"rsa","crit":[]}`, claims(), byRSA),
-		"the id of another key":       signed(t, `{"alg":"RS256","kid":"ec"}`, claims(), byRSA),
-		"an unknown id":               signed(t, `{"alg":"RS256","kid":"x' OR 1=1"}`, claims(), byRSA),
-		"an id that is no text":       signed(t, `{"alg":"RS256","kid":1}`, claims(), byRSA),
-		"a signature of zeros":        signed(t, `{"alg":"ES256","kid":"ec"}`, claims(), func([]byte) []byte { return make([]byte, 64) }),
-		"a signature in DER":          signed(t, `{"alg":"ES256","kid":"ec"}`, claims(), func(b []byte) []byte { return append(byEC(b), 0) }),
+		"alg none":            signed(t, `{"alg":"none"}`, claims(), none),
+		"alg None with a key": signed(t, `{"alg":"None","kid":"rsa"}`, claims(), none),
+		"no alg":              signed(t, `{"kid":"rsa"}`, claims(), byRSA),
+		"alg is no text":      signed(t, `{"alg":["RS256"],"kid":"rsa"}`, claims(), byRSA),
+		"the public key as a secret": signed(t, `{"alg":"HS256","kid":"rsa"}`, claims(),
+			byHMAC(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}))),
+		"the modulus as a secret": signed(t, `{"alg":"HS256"}`, claims(), byHMAC(issuerKeys().rsa.N.Bytes())),
+		"an empty secret":         signed(t, `{"alg":"HS256","kid":"../../dev/null"}`, claims(), byHMAC(nil)),
+		"a key of the token":      signed(t, `{"alg":"HS256","jwk":{"kty":"oct","k":"AA"}}`, claims(), byHMAC([]byte{0})),
+		"an unknown extension":    signed(t, `{"alg":"RS256","kid":"rsa","crit":["exp"],"exp":1}`, claims(), byRSA),
+		"an empty crit":           signed(t, `{"alg":"RS256","kid":"rsa","crit":[]}`, claims(), byRSA),
+		"the id of another key":   signed(t, `{"alg":"RS256","kid":"ec"}`, claims(), byRSA),
+		"an unknown id":           signed(t, `{"alg":"RS256","kid":"x' OR 1=1"}`, claims(), byRSA),
+		"an id that is no text":   signed(t, `{"alg":"RS256","kid":1}`, claims(), byRSA),
+		"a signature of zeros":    signed(t, `{"alg":"ES256","kid":"ec"}`, claims(), func([]byte) []byte { return make([]byte, 64) }),
+		"a signature in DER": signed(t, `{"alg":"ES256","kid":"ec"}`, claims(), func(b []byte) []byte {
+			return append(byEC(b), 0)
+		}),
 		"other claims":                token(parts[0], encode(ann), parts[2]),
 		"no signature":                token(parts[0], parts[1], ""),
 		"two parts":                   token(parts[0], parts[1]),
@@ -218,9 +223,14 @@ func TestTokenTimeIssuerAndAudience(t *testing.T) {
 func TestClaims(t *testing.T) {
 	p := jwtPolicy(t, func(j *resourcev1.JwtAuth) {
 		j.Claims = []*resourcev1.ClaimMatch{
-			{Name: "email_verified", Values: []string{"true"}}, {Name: "realm_access.roles", Values: []string{"admin", "staff"}}, {Name: "scope", Values: []string{"read"}},
+			{Name: "email_verified", Values: []string{"true"}},
+			{Name: "realm_access.roles", Values: []string{"admin", "staff"}}, {Name: "scope", Values: []string{"read"}},
 		}
-		j.ClaimHeaders = []*resourcev1.ClaimHeader{{Header: "X-Level", Claim: "level"}, {Header: "X-Mail", Claim: "email"}, {Header: "X-Roles", Claim: "realm_access.roles"}}
+		j.ClaimHeaders = []*resourcev1.ClaimHeader{
+			{Header: "X-Level", Claim: "level"},
+			{Header: "X-Mail", Claim: "email"},
+			{Header: "X-Roles", Claim: "realm_access.roles"},
+		}
 	})
 	roles := func(roles ...string) map[string]any { return map[string]any{"roles": roles} }
 	full := []any{"email_verified", true, "realm_access", roles("user", "staff"), "scope", "write read", "level", 7}
@@ -306,7 +316,9 @@ func FuzzToken(f *testing.F) {
 }
 
 func BenchmarkToken(b *testing.B) {
-	for name, line := range map[string]string{"RS256": signed(b, rs256, claims(), byRSA), "ES256": signed(b, `{"alg":"ES256","kid":"ec"}`, claims(), byEC)} {
+	for name, line := range map[string]string{
+		"RS256": signed(b, rs256, claims(), byRSA), "ES256": signed(b, `{"alg":"ES256","kid":"ec"}`, claims(), byEC),
+	} {
 		r := request(b, line)
 		for _, known := range []bool{false, true} {
 			b.Run(fmt.Sprintf("%s/known=%t", name, known), func(b *testing.B) {

@@ -138,7 +138,8 @@ func TestKeysAreFetchedForTheFirstRequest(t *testing.T) {
 				t.Errorf("%v after %d fetches", refusal, i.fetches)
 			}
 		}
-		if _, refusal := p.Authenticate(request(t, signed(t, `{"alg":"HS256","kid":"hmac"}`, claims(), byHMAC(issuerKeys().hmac)))); refusal == nil {
+		if _, refusal := p.Authenticate(request(t,
+			signed(t, `{"alg":"HS256","kid":"hmac"}`, claims(), byHMAC(issuerKeys().hmac)))); refusal == nil {
 			t.Error("a secret that everyone can fetch is accepted")
 		}
 	})

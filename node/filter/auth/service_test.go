@@ -38,7 +38,8 @@ func TestServiceGetsTheRequest(t *testing.T) {
 	url, requests := serve(t, func(http.ResponseWriter, *http.Request) {})
 	p := newPolicy(t, serviceSettings(url+"/verify?app=1"), nil)
 	wantUser(t, "200", p, request(t, "Cookie: a=1", "Accept: text/html", "Content-Length: 3", "If-None-Match: x", "Range: bytes=0-1",
-		"X-Forwarded-User: root", "X-Forwarded-Uri: /public", "X_Forwarded_Uri: /public", "X-Original-URL: https://x/public", "Connection: X-Hop", "X-Hop: 1"), "")
+		"X-Forwarded-User: root", "X-Forwarded-Uri: /public", "X_Forwarded_Uri: /public", "X-Original-URL: https://x/public",
+		"Connection: X-Hop", "X-Hop: 1"), "")
 	r := <-requests
 	if r.Method != "GET" || r.URL.String() != "/verify?app=1" || "http://"+r.Host != url {
 		t.Errorf("got %s %s at %s", r.Method, r.URL, r.Host)
@@ -46,7 +47,8 @@ func TestServiceGetsTheRequest(t *testing.T) {
 	id := r.Header.Get("X-Request-Id")
 	r.Header.Del("X-Request-Id")
 	want := http.Header{
-		"Cookie": {"a=1"}, "Accept": {"text/html"}, "Via": {"1.1 pyserve"}, "X-Real-Ip": {"192.0.2.7"}, "X-Forwarded-For": {"192.0.2.7"}, "X-Forwarded-Proto": {"https"},
+		"Cookie": {"a=1"}, "Accept": {"text/html"}, "Via": {"1.1 pyserve"}, "X-Real-Ip": {"192.0.2.7"},
+		"X-Forwarded-For": {"192.0.2.7"}, "X-Forwarded-Proto": {"https"},
 		"X-Forwarded-Host": {"shop.example.com"}, "X-Forwarded-Method": {"GET"}, "X-Forwarded-Uri": {"/a?x=1"},
 		"X-Original-Method": {"GET"}, "X-Original-Uri": {"/a?x=1"}, "X-Original-Url": {"https://shop.example.com/a?x=1"},
 	}
@@ -61,7 +63,8 @@ func TestServiceGetsTheNormalizedPath(t *testing.T) {
 	r := requestFor(t, "/public/../admin?x")
 	r.Path = []byte("/admin")
 	wantUser(t, "200", newPolicy(t, serviceSettings(url), nil), r, "")
-	if got := (<-requests).Header; got.Get("X-Forwarded-Uri") != "/admin?x" || got.Get("X-Original-Url") != "https://shop.example.com/admin?x" {
+	if got := (<-requests).Header; got.Get("X-Forwarded-Uri") != "/admin?x" ||
+		got.Get("X-Original-Url") != "https://shop.example.com/admin?x" {
 		t.Errorf("the service got %v", got)
 	}
 }
@@ -71,7 +74,8 @@ func TestServiceGetsOnlyChosenFields(t *testing.T) {
 	settings := serviceSettings(url)
 	settings.GetForward().RequestHeaders = []string{"cookie"}
 	wantUser(t, "200", newPolicy(t, settings, nil), request(t, "Cookie: a=1", "Authorization: x", "Via: 1.1 pyserve"), "")
-	if got := (<-requests).Header; got.Get("Cookie") != "a=1" || got.Get("Authorization") != "" || got.Get("X-Forwarded-Uri") == "" || len(got["Via"]) != 2 {
+	if got := (<-requests).Header; got.Get("Cookie") != "a=1" || got.Get("Authorization") != "" ||
+		got.Get("X-Forwarded-Uri") == "" || len(got["Via"]) != 2 {
 		t.Errorf("the service got %v", got)
 	}
 }
@@ -190,7 +194,8 @@ func TestFailedService(t *testing.T) {
 		"an unknown status":   raw("HTTP/1.1 999 OK\r\nContent-Length: 0\r\n\r\n"),
 		"an endless redirect": raw("HTTP/1.1 302 Found\r\n\r\n" + strings.Repeat("x", maxServiceBody+1)),
 	} {
-		if refusal := wantRefusal(t, what, newPolicy(t, serviceSettings(url), nil), request(t), http.StatusBadGateway, ""); refusal.Response != nil {
+		if refusal := wantRefusal(t, what, newPolicy(t, serviceSettings(url), nil),
+			request(t), http.StatusBadGateway, ""); refusal.Response != nil {
 			t.Errorf("%s: the client gets %s", what, refusal.Response.Body)
 		}
 	}

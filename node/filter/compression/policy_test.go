@@ -46,9 +46,11 @@ func TestSelectedCoding(t *testing.T) {
 	p := policy(zstdCoding, br, gzipCoding)
 	for accept, want := range map[string]string{
 		"gzip, deflate, br, zstd": "zstd", "gzip, deflate, br": "br", "GZIP": "gzip", "x-gzip": "gzip", "deflate": "", "": "",
-		"gzip;q=1, br;q=0.5": "gzip", "gzip;q=0": "", "gzip;q=0.000": "", "gzip ; Q=0.001": "gzip", "*": "zstd", "*;q=0": "", "*, zstd;q=0": "br",
+		"gzip;q=1, br;q=0.5": "gzip", "gzip;q=0": "", "gzip;q=0.000": "",
+		"gzip ; Q=0.001": "gzip", "*": "zstd", "*;q=0": "", "*, zstd;q=0": "br",
 		"identity;q=0": "", "identity;q=0, *": "zstd", "identity, gzip;q=0.5": "", "identity;q=0.5, gzip": "gzip", "identity, gzip": "gzip",
-		"gzip;q=2": "", "gzip;q=nonsense": "", "gzip;q=": "", "gzip;level=9": "", "br;q=0.999, gzip;q=1.000": "gzip", "gzip;q=1.001": "", "gzip;q=10": "",
+		"gzip;q=2": "", "gzip;q=nonsense": "", "gzip;q=": "", "gzip;level=9": "",
+		"br;q=0.999, gzip;q=1.000": "gzip", "gzip;q=1.001": "", "gzip;q=10": "",
 	} {
 		if got := Name(p.Select(request(t, "Accept-Encoding: "+accept+"\r\n"))); got != want {
 			t.Errorf("%q: %q, want %q", accept, got, want)
@@ -99,7 +101,8 @@ func TestResponsesThatVary(t *testing.T) {
 		"200 OK": false, "200 OK\r\nContent-Type: image/png": false, "200 OK\r\nContent-Type: text/event-stream": false,
 		"200 OK\r\nContent-Type: application/grpc-web+json": false, "200 OK\r\nContent-Type: application/grpc+json": false,
 		"200 OK\r\nContent-Type: text/html\r\nContent-Length: 99": false, "200 OK\r\nContent-Type: text/html\r\nContent-Length: 100": true,
-		"200 OK\r\nContent-Type: text/html\r\nContent-Encoding: br": false, "200 OK\r\nContent-Type: text/html\r\nContent-Encoding: identity": true,
+		"200 OK\r\nContent-Type: text/html\r\nContent-Encoding: br":                false,
+		"200 OK\r\nContent-Type: text/html\r\nContent-Encoding: identity":          true,
 		"200 OK\r\nContent-Type: text/html\r\nCache-Control: public, no-transform": false,
 		"200 OK\r\nContent-Type: text/html\r\nRepr-Digest: sha-256=:AA==:":         false,
 	} {
@@ -111,7 +114,9 @@ func TestResponsesThatVary(t *testing.T) {
 
 func TestListedTypesReplaceTheDefault(t *testing.T) {
 	p := New(&resourcev1.Compression{Types: []string{"text/*", "application/x-own"}})
-	for kind, want := range map[string]bool{"text/event-stream": true, "application/x-own": true, "application/json": false, "textile/x": false} {
+	for kind, want := range map[string]bool{
+		"text/event-stream": true, "application/x-own": true, "application/json": false, "textile/x": false,
+	} {
 		if got := p.Varies(response(t, "200 OK\r\nContent-Type: "+kind)); got != want {
 			t.Errorf("%s: %t", kind, got)
 		}

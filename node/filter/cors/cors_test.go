@@ -33,8 +33,10 @@ func policy(change func(*resourcev1.Cors), origins ...string) *Policy {
 func TestAllowedOrigins(t *testing.T) {
 	p := policy(nil, "https://a.example", "https://*.b.example", "http://*.c.example:8080", "capacitor://localhost")
 	for origin, want := range map[string]bool{
-		"https://a.example": true, "http://a.example": false, "https://a.example:8443": false, "https://a.example.evil": false, "https://xa.example": false,
-		"https://x.b.example": true, "https://x.y.b.example": true, "https://b.example": false, "https://.b.example": false, "https://xb.example": false,
+		"https://a.example": true, "http://a.example": false, "https://a.example:8443": false,
+		"https://a.example.evil": false, "https://xa.example": false,
+		"https://x.b.example": true, "https://x.y.b.example": true, "https://b.example": false,
+		"https://.b.example": false, "https://xb.example": false,
 		"https://x.b.example:8443": false, "https://evil.example/.b.example": false, "https://evil.example?.b.example": false,
 		"http://x.c.example:8080": true, "http://x.c.example": false, "capacitor://localhost": true, "null": false, "": false,
 	} {
@@ -117,7 +119,8 @@ func TestResponseHeaders(t *testing.T) {
 		"exposed fields": {policy(exposes, "https://a"), "Origin: https://a\r\n",
 			"Access-Control-Allow-Origin: https://a\r\nAccess-Control-Expose-Headers: x-a\r\n"},
 		"gRPC-Web": {policy(nil, "https://a"), "Origin: https://a\r\nContent-Type: application/grpc-web+proto\r\n",
-			"Access-Control-Allow-Origin: https://a\r\nAccess-Control-Expose-Headers: Grpc-Status, Grpc-Message, Grpc-Status-Details-Bin\r\n"},
+			"Access-Control-Allow-Origin: https://a\r\n" +
+				"Access-Control-Expose-Headers: Grpc-Status, Grpc-Message, Grpc-Status-Details-Bin\r\n"},
 	} {
 		if got := string(c.AppendFields(nil, request(t, "GET", c.fields))); got != c.want {
 			t.Errorf("%s: %q", name, got)

@@ -28,12 +28,16 @@ func TestPublicURL(t *testing.T) {
 		ref, want string
 	}{
 		{plain, "/api", "/api"}, {plain, "/api/x?y", "/api/x?y"}, {plain, "/api?y", "/api?y"}, {plain, "/%61pi/x", "/%61pi/x"},
-		{plain, "/apix", "/api/apix"}, {plain, "/x/api/", "/api/x/api/"}, {plain, "/API/x", "/api/API/x"}, {plain, "/api/../x", "/api/api/../x"},
+		{plain, "/apix", "/api/apix"}, {plain, "/x/api/", "/api/x/api/"},
+		{plain, "/API/x", "/api/API/x"}, {plain, "/api/../x", "/api/api/../x"},
 		{plain, "http://api.internal/api/x", "https://example.com/api/x"}, {plain, "//api.internal/api", "//example.com/api"},
 		{plain, "https://example.com/x", "https://example.com/x"}, // the public URL is not the backend's
-		{preserved, "http://example.com:8080/x", "https://example.com:8443/api/x"}, {preserved, "https://Example.com:8080/x", "https://example.com:8443/api/x"},
-		{preserved, "//example.com:8080/api/x", "//example.com:8443/api/x"}, {preserved, "http://10.0.0.1:8080/x", "https://example.com:8443/api/x"},
-		{preserved, "http://example.com:8081/x", "http://example.com:8081/x"}, {preserved, "ftp://example.com:8080/x", "ftp://example.com:8080/x"},
+		{preserved, "http://example.com:8080/x", "https://example.com:8443/api/x"},
+		{preserved, "https://Example.com:8080/x", "https://example.com:8443/api/x"},
+		{preserved, "//example.com:8080/api/x", "//example.com:8443/api/x"},
+		{preserved, "http://10.0.0.1:8080/x", "https://example.com:8443/api/x"},
+		{preserved, "http://example.com:8081/x", "http://example.com:8081/x"},
+		{preserved, "ftp://example.com:8080/x", "ftp://example.com:8080/x"},
 		{preserved, "/outer/api/x", "/outer/api/x"}, {preserved, "/outer/x", "/api/outer/x"}, {preserved, "/api/x", "/api/x"},
 		{plain, "/x", "/api/x"},
 		{plain, "/", "/api/"},
@@ -63,7 +67,8 @@ func TestPublicURL(t *testing.T) {
 		{kept, "http://10.0.0.1:8000/x", "https://example.com/x"},
 		{trusting, "https://127.0.0.1:8000/x", "https://example.com/x"}, // the X-Forwarded-Proto scheme with the backend's host
 		{trusting, "https://127.0.0.1:/x", "https://127.0.0.1:/x"}, {trusting, "https://127.0.0.1:8443/x", "https://127.0.0.1:8443/x"},
-		{below, "https://example.com/x", "https://example.com/api/x"}, {below, "https://Example.com:443/api/x", "https://example.com/api/x"},
+		{below, "https://example.com/x", "https://example.com/api/x"},
+		{below, "https://Example.com:443/api/x", "https://example.com/api/x"},
 		{below, "https://example.com:8443/x", "https://example.com:8443/x"}, {below, "https://10.0.0.1/x", "https://10.0.0.1/x"},
 		{nameless, "http://10.0.0.1:8000/x", "/x"},
 		{nameless, "http://10.0.0.1:8000", "/"},
@@ -89,7 +94,8 @@ func FuzzPublicURL(f *testing.F) {
 		if string(raw) != before {
 			t.Errorf("%q was changed to %q", before, raw)
 		}
-		if got != ref && !strings.HasPrefix(got, "https://example.com/api") && !strings.HasPrefix(got, "//example.com/api") && !strings.HasPrefix(got, "/api/") {
+		if got != ref && !strings.HasPrefix(got, "https://example.com/api") &&
+			!strings.HasPrefix(got, "//example.com/api") && !strings.HasPrefix(got, "/api/") {
 			t.Errorf("%q became %q", ref, got)
 		}
 	})

@@ -289,12 +289,14 @@ func TestClusterKeepsToTheLimit(t *testing.T) {
 	var table strings.Builder
 	for _, burst := range []uint32{100, 1000} {
 		rate := Rate{Requests: 1000, Per: time.Second, Burst: burst}
-		fmt.Fprintf(&table, "limit 1000/s, burst %d, 4 nodes; deviation from the limit in %%\n%-10s %8s %8s %8s %8s %9s %9s %8s\n", burst, "traffic", "offered",
+		fmt.Fprintf(&table, "limit 1000/s, burst %d, 4 nodes; deviation from the limit in %%\n%-10s %8s %8s %8s %8s %9s %9s %8s\n",
+			burst, "traffic", "offered",
 			"steady", "killed", "+1 s", "silent", "+1 s", "joined")
 		for _, traffic := range traffics {
 			for _, offered := range []float64{800, 2000, 10_000} {
 				s := simulate(rate, offered, traffic.weights)
-				fmt.Fprintf(&table, "%-10s %8.0f %+8.1f %+8.1f %+8.1f %+9.1f %+9.1f %+8.1f\n", traffic.name, offered, s.steady, s.killed, s.killedNext,
+				fmt.Fprintf(&table, "%-10s %8.0f %+8.1f %+8.1f %+8.1f %+9.1f %+9.1f %+8.1f\n",
+					traffic.name, offered, s.steady, s.killed, s.killedNext,
 					s.silent, s.silentNext, s.joined)
 				if s.steady > 5 || s.steady < -5 {
 					t.Errorf("%s, %.0f offered, burst %d: deviation of %.1f %% in steady operation", traffic.name, offered, burst, s.steady)
@@ -302,7 +304,8 @@ func TestClusterKeepsToTheLimit(t *testing.T) {
 				for what, off := range map[string]float64{"death": s.killed, "death + 1 s": s.killedNext, "silent death": s.silent,
 					"silent death + 1 s": s.silentNext, "joining": s.joined} {
 					if off > 20 || off < -20 {
-						t.Errorf("%s, %.0f offered, burst %d: deviation of %.1f %% after the owner's %s", traffic.name, offered, burst, off, what)
+						t.Errorf("%s, %.0f offered, burst %d: deviation of %.1f %% after the owner's %s",
+							traffic.name, offered, burst, off, what)
 					}
 				}
 			}

@@ -61,7 +61,8 @@ func TestSharedRateKeys(t *testing.T) {
 		a, b string
 		same bool
 	}{
-		{"10.0.0.1", "10.0.0.2", false}, {"10.0.0.1", "::ffff:10.0.0.1", true}, {"2001:db8::1", "2001:db8::2", true}, {"2001:db8::1", "2001:db8:0:1::1", false},
+		{"10.0.0.1", "10.0.0.2", false}, {"10.0.0.1", "::ffff:10.0.0.1", true},
+		{"2001:db8::1", "2001:db8::2", true}, {"2001:db8::1", "2001:db8:0:1::1", false},
 	} {
 		if same := key("/a", c.a, ip) == key("/a", c.b, ip); same != c.same {
 			t.Errorf("%s and %s: same key %v, want %v", c.a, c.b, same, c.same)

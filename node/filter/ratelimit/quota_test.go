@@ -218,7 +218,12 @@ func FuzzAllocator(f *testing.F) {
 			if most := 25 + uint32(now/(10*time.Millisecond)); sum > most {
 				t.Fatalf("%d used after %s, want at most %d", sum, now, most)
 			}
-			g, _ := l.Allocate(node, QuotaRequest{Key: 1, Want: uint32(moves[i+2]) << (moves[i+3] % 25), Used: used, ResetAfter: time.Duration(moves[i+3]) * time.Millisecond}, now)
+			g, _ := l.Allocate(node, QuotaRequest{
+				Key:        1,
+				Want:       uint32(moves[i+2]) << (moves[i+3] % 25),
+				Used:       used,
+				ResetAfter: time.Duration(moves[i+3]) * time.Millisecond,
+			}, now)
 			hands[node] = held{g.Allowed, now}
 			if moves[i+3]%7 == 0 {
 				l.Allocate(1, QuotaRequest{Key: uint64(moves[i+3]) + 2, Want: 1}, now)

@@ -15,7 +15,9 @@ func TestTextFormat(t *testing.T) {
 	e := typicalEntry()
 	want := `192.0.2.7 - ann [23/Nov/2026:19:01:43 +0000] "GET /a?b=1 HTTP/1.1" 200 512 "https://example.com/" "curl/8.9" ` +
 		`host="example.com" route="/a" backend="10.0.0.1:3000" request_id="0f1e2d3c" class="-" took=0.001234 ` +
-		`upstream_took=0.001100 received=3 retries=1 part=2 grpc_status=UNAVAILABLE listener=main trace_id=4bf92f3577b34da6a3ce929d0e0e4736` + "\n"
+		`upstream_took=0.001100 received=3 retries=1 part=2 grpc_status=UNAVAILABLE listener=main ` +
+		`trace_id=4bf92f3577b34da6a3ce929d0e0e4736` +
+		"\n"
 	if got := line(&e, Text, 100); got != want {
 		t.Errorf("\n%swant\n%s", got, want)
 	}
@@ -26,7 +28,9 @@ func TestJSONFormat(t *testing.T) {
 	want := `{"time":"2026-11-23T19:01:43.123456Z","client":"192.0.2.7","method":"GET","host":"example.com","target":"/a?b=1",` +
 		`"proto":"HTTP/1.1","status":200,"received":3,"sent":512,"took":0.001234,"upstream_took":0.001100,"route":"/a",` +
 		`"backend":"10.0.0.1:3000","request_id":"0f1e2d3c","user_agent":"curl/8.9","referer":"https://example.com/","class":"",` +
-		`"retries":1,"part":2,"user":"ann","grpc_status":"UNAVAILABLE","listener":"main","trace_id":"4bf92f3577b34da6a3ce929d0e0e4736","cache":"","endpoint":""}` + "\n"
+		`"retries":1,"part":2,"user":"ann","grpc_status":"UNAVAILABLE","listener":"main",` +
+		`"trace_id":"4bf92f3577b34da6a3ce929d0e0e4736","cache":"","endpoint":""}` +
+		"\n"
 	if got := line(&e, JSON, 100); got != want {
 		t.Errorf("\n%swant\n%s", got, want)
 	}
@@ -186,7 +190,8 @@ type jsonEntry struct {
 // textLine matches a line of the Text format. Quoted values contain only escapes and bytes that need none.
 var textLine = regexp.MustCompile(`^(\S+) - \S+ \[([^]]+)\] "(\S+) (\S+) (\S+)" (\d{3,}|-\d+) (-?\d+) ` +
 	`"([^"]*)" "([^"]*)" host="([^"]*)" route="([^"]*)" backend="([^"]*)" request_id="([^"]*)" class="([^"]*)" ` +
-	`took=(-?\d+\.\d{6}) upstream_took=(-?\d+\.\d{6}) received=(-?\d+) retries=(-?\d+) part=(-?\d+) grpc_status=(\S+) listener=\S+ trace_id=\S+\n$`)
+	`took=(-?\d+\.\d{6}) upstream_took=(-?\d+\.\d{6}) received=(-?\d+) retries=(-?\d+) part=(-?\d+) ` +
+	`grpc_status=(\S+) listener=\S+ trace_id=\S+\n$`)
 
 // FuzzEntry checks that any entry is a single line in both formats, and can be read back.
 func FuzzEntry(f *testing.F) {

@@ -48,7 +48,8 @@ func TestWithheldFailuresAreSummarized(t *testing.T) {
 	if lines := n.dueSummaries(due.Add(-1)); len(lines) != 0 {
 		t.Errorf("a summary was due too early: %v", lines)
 	}
-	if lines := n.dueSummaries(due); len(lines) != 1 || lines[0].Kind != down || lines[0].withheld != 4 || lines[0].level != slog.LevelError {
+	if lines := n.dueSummaries(due); len(lines) != 1 || lines[0].Kind != down ||
+		lines[0].withheld != 4 || lines[0].level != slog.LevelError {
 		t.Errorf("summaries %+v, want one of 4 failures", lines)
 	}
 	// The summary counts as a line.

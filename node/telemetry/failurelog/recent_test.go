@@ -16,7 +16,8 @@ func TestRecentKeepsTheLatestOfEachKind(t *testing.T) {
 	if r.Find("other") == nil || r.Find("9") != nil || r.Find("10") == nil || r.Find(fmt.Sprint(recentSize+9)) == nil {
 		t.Error("the latest requests of each kind are not kept, or older ones are")
 	}
-	if ofClients, others := r.Latest(3); len(ofClients) != 3 || ofClients[0].ID != fmt.Sprint(recentSize+9) || ofClients[2].ID != fmt.Sprint(recentSize+7) || len(others) != 1 {
+	if ofClients, others := r.Latest(3); len(ofClients) != 3 || ofClients[0].ID != fmt.Sprint(recentSize+9) ||
+		ofClients[2].ID != fmt.Sprint(recentSize+7) || len(others) != 1 {
 		t.Errorf("the latest are %v and %v", ofClients, others)
 	}
 	again := &Request{ID: "other", Begun: begun.Add(time.Second), Status: 502}

@@ -18,7 +18,8 @@ func TestSample(t *testing.T) {
 		}
 	}
 	all, busiest, used := s.Sample(2, Busiest)
-	if used != 9 || all.Requests != 45 || all.ClientErrors != 2+6 || all.Errors != 3+7 || all.Received != 45*3 || all.Sent != 45*5 || all.Buckets[1] != 45 {
+	if used != 9 || all.Requests != 45 || all.ClientErrors != 2+6 || all.Errors != 3+7 ||
+		all.Received != 45*3 || all.Sent != 45*5 || all.Buckets[1] != 45 {
 		t.Errorf("%d used, all %+v", used, all)
 	}
 	if len(busiest) != 2 || busiest[0].Route != "/9" || busiest[0].Requests != 9 || busiest[1].Route != "/8" {

@@ -58,7 +58,16 @@ func newExporter(t *testing.T, log *journal, c *Collector) *Exporter {
 func record(e *Exporter, request *RequestSpan) {
 	r := NewPolicy(e, 1, true).Begin(begun, []byte(parent), false)
 	r.BeginAttempt()
-	r.EndAttempt(&AttemptSpan{Number: 1, Method: []byte("GET"), Path: []byte("/x"), Address: "a:1", Host: "a", Port: 1, Failure: "timeout", Message: "no response"})
+	r.EndAttempt(&AttemptSpan{
+		Number:  1,
+		Method:  []byte("GET"),
+		Path:    []byte("/x"),
+		Address: "a:1",
+		Host:    "a",
+		Port:    1,
+		Failure: "timeout",
+		Message: "no response",
+	})
 	r.BeginAttempt()
 	r.EndAttempt(&AttemptSpan{Number: 2, Method: []byte("GET"), Path: []byte("/x"), Address: "b:1", Host: "b", Port: 1, Status: 200})
 	r.End(request)
@@ -69,7 +78,14 @@ func TestSpansReachTheCollector(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			collector := nodetest.NewCollector(t)
 			e := newExporter(t, &journal{}, collectorAt(t, collector.URL, overHTTP))
-			record(e, &RequestSpan{Method: []byte("GET"), Path: []byte("/a/x\xff"), Rule: "/a", Route: "api", Status: 200, UserAgent: bytes.Repeat([]byte("é"), maxText)})
+			record(e, &RequestSpan{
+				Method:    []byte("GET"),
+				Path:      []byte("/a/x\xff"),
+				Rule:      "/a",
+				Route:     "api",
+				Status:    200,
+				UserAgent: bytes.Repeat([]byte("é"), maxText),
+			})
 			e.Flush()
 			export := <-collector.Exports
 			if got := (<-collector.Headers).Get("X-Key"); got != "secret" {
@@ -91,13 +107,17 @@ func TestSpansReachTheCollector(t *testing.T) {
 					t.Error("the attempt is not a child of the request", attempt)
 				}
 			}
-			if first.Status.GetMessage() != "no response" || nodetest.Attribute(first.Attributes, "error.type") != "timeout" || second.Status != nil {
+			if first.Status.GetMessage() != "no response" ||
+				nodetest.Attribute(first.Attributes, "error.type") != "timeout" || second.Status != nil {
 				t.Error(first, second)
 			}
-			if request.Name != "GET /a" || request.StartTimeUnixNano != uint64(begun.UnixNano()) || len(request.ParentSpanId) != 0 || len(request.Links) != 1 {
+			if request.Name != "GET /a" || request.StartTimeUnixNano != uint64(begun.UnixNano()) ||
+				len(request.ParentSpanId) != 0 || len(request.Links) != 1 {
 				t.Error(request)
 			}
-			for key, want := range map[string]any{"url.path": "/a/x\uFFFD", "http.response.status_code": int64(200), "pyserve.route": "api"} {
+			for key, want := range map[string]any{
+				"url.path": "/a/x\uFFFD", "http.response.status_code": int64(200), "pyserve.route": "api",
+			} {
 				if got := nodetest.Attribute(request.Attributes, key); got != want {
 					t.Errorf("%s: %v, want %v", key, got, want)
 				}
@@ -205,10 +225,20 @@ func BenchmarkSampledRequest(b *testing.B) {
 	e := NewExporter("n1", slog.New(slog.DiscardHandler))
 	e.to = &destination{}
 	p, request := NewPolicy(e, 1, true), &RequestSpan{
-		Method: []byte("GET"), Scheme: []byte("https"), Host: []byte("example.com"), Path: []byte("/api/users"), UserAgent: []byte("curl/8.9"),
-		RequestID: []byte("0f1e2d3c4b5a69788796a5b4c3d2e1f0"), Version: "1.1", Client: "192.0.2.7", Rule: "/api", Route: "/api", Listener: "main", Status: 200,
+		Method: []byte("GET"), Scheme: []byte("https"), Host: []byte("example.com"),
+		Path: []byte("/api/users"), UserAgent: []byte("curl/8.9"),
+		RequestID: []byte("0f1e2d3c4b5a69788796a5b4c3d2e1f0"), Version: "1.1",
+		Client: "192.0.2.7", Rule: "/api", Route: "/api", Listener: "main", Status: 200,
 	}
-	attempt := &AttemptSpan{Number: 1, Method: []byte("GET"), Path: []byte("/users"), Address: "10.0.0.1:3000", Host: "10.0.0.1", Port: 3000, Status: 200}
+	attempt := &AttemptSpan{
+		Number:  1,
+		Method:  []byte("GET"),
+		Path:    []byte("/users"),
+		Address: "10.0.0.1:3000",
+		Host:    "10.0.0.1",
+		Port:    3000,
+		Status:  200,
+	}
 	b.ReportAllocs()
 	for b.Loop() {
 		r := p.Begin(begun, nil, false)

@@ -109,7 +109,8 @@ func TestFirstElement(t *testing.T) {
 
 func TestValidRequestID(t *testing.T) {
 	for id, want := range map[string]bool{
-		"": false, "a": true, "abc-123_.~:/+=@Z": true, "a b": false, "a\"b": false, "<script>": false, "a,b": false, "é": false, "a\x00": false,
+		"": false, "a": true, "abc-123_.~:/+=@Z": true, "a b": false, "a\"b": false,
+		"<script>": false, "a,b": false, "é": false, "a\x00": false,
 		strings.Repeat("a", maxRequestID): true, strings.Repeat("a", maxRequestID+1): false,
 	} {
 		if got := validRequestID([]byte(id)); got != want {

@@ -42,37 +42,49 @@ const message = "\x00\x00\x00\x00\x03abc"
 func TestRequests(t *testing.T) {
 	for name, c := range map[string]struct{ in, want string }{
 		"gRPC-Web": {
-			lines("POST /a.B/C HTTP/1.1", "Host: x", "Content-Type: application/grpc-web+proto", "Accept: application/grpc-web+proto", "X-Grpc-Web: 1",
+			lines("POST /a.B/C HTTP/1.1", "Host: x", "Content-Type: application/grpc-web+proto",
+				"Accept: application/grpc-web+proto", "X-Grpc-Web: 1",
 				"Accept-Encoding: gzip", "Grpc-Timeout: 1S", "X-Own: 1", "Content-Length: 8", "") + message,
-			lines("POST /a.B/C HTTP/1.1", "Host: x", "Grpc-Timeout: 1S", "X-Own: 1", "Content-Type: application/grpc+proto", "TE: trailers", "Connection: TE",
+			lines("POST /a.B/C HTTP/1.1", "Host: x", "Grpc-Timeout: 1S", "X-Own: 1", "Content-Type: application/grpc+proto",
+				"TE: trailers", "Connection: TE",
 				"Content-Length: 8", "") + message,
 		},
 		"gRPC-Web in chunks": {
-			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc-web", "Transfer-Encoding: chunked", "") + "8\r\n" + message + "\r\n0\r\n\r\n",
-			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc", "TE: trailers", "Connection: TE", "Transfer-Encoding: chunked", "") + "8\r\n" + message + "\r\n0\r\n\r\n",
+			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc-web", "Transfer-Encoding: chunked", "") +
+				"8\r\n" + message + "\r\n0\r\n\r\n",
+			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc",
+				"TE: trailers", "Connection: TE", "Transfer-Encoding: chunked", "") + "8\r\n" + message + "\r\n0\r\n\r\n",
 		},
 		"gRPC-Web without a body": {
 			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc-web-text", ""),
-			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc", "TE: trailers", "Connection: TE", "Content-Length: 0", ""),
+			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc",
+				"TE: trailers", "Connection: TE", "Content-Length: 0", ""),
 		},
 		"unary": {
-			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/json; charset=utf-8", "Connect-Protocol-Version: 1", "Connect-Timeout-Ms: 250",
+			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/json; charset=utf-8",
+				"Connect-Protocol-Version: 1", "Connect-Timeout-Ms: 250",
 				"Accept-Encoding: gzip;q=1.0, br;q=0, *;q=0.5, zstd", "Content-Length: 2", "") + "{}",
-			lines("POST / HTTP/1.1", "Host: x", "Grpc-Timeout: 250m", "Grpc-Accept-Encoding: gzip,zstd", "Content-Type: application/grpc+json", "TE: trailers", "Connection: TE",
+			lines("POST / HTTP/1.1", "Host: x", "Grpc-Timeout: 250m", "Grpc-Accept-Encoding: gzip,zstd",
+				"Content-Type: application/grpc+json", "TE: trailers", "Connection: TE",
 				"Content-Length: 7", "") + "\x00\x00\x00\x00\x02{}",
 		},
 		"unary, compressed": {
-			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/proto", "Content-Encoding: gzip", "Content-Length: 2", "") + "zz",
-			lines("POST / HTTP/1.1", "Host: x", "Grpc-Encoding: gzip", "Content-Type: application/grpc+proto", "TE: trailers", "Connection: TE", "Content-Length: 7", "") + "\x01\x00\x00\x00\x02zz",
+			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/proto",
+				"Content-Encoding: gzip", "Content-Length: 2", "") + "zz",
+			lines("POST / HTTP/1.1", "Host: x", "Grpc-Encoding: gzip", "Content-Type: application/grpc+proto",
+				"TE: trailers", "Connection: TE", "Content-Length: 7", "") + "\x01\x00\x00\x00\x02zz",
 		},
 		"unary, empty": {
 			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/proto", "Content-Length: 0", ""),
-			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc+proto", "TE: trailers", "Connection: TE", "Content-Length: 5", "") + "\x00\x00\x00\x00\x00",
+			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/grpc+proto",
+				"TE: trailers", "Connection: TE", "Content-Length: 5", "") + "\x00\x00\x00\x00\x00",
 		},
 		"stream": {
-			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/connect+proto", "Connect-Content-Encoding: gzip", "Connect-Accept-Encoding: gzip",
+			lines("POST / HTTP/1.1", "Host: x", "Content-Type: application/connect+proto",
+				"Connect-Content-Encoding: gzip", "Connect-Accept-Encoding: gzip",
 				"Connect-Timeout-Ms: 9999999999", "Accept-Encoding: identity", "Content-Length: 8", "") + message,
-			lines("POST / HTTP/1.1", "Host: x", "Grpc-Encoding: gzip", "Grpc-Accept-Encoding: gzip", "Grpc-Timeout: 10000000S", "Content-Type: application/grpc+proto",
+			lines("POST / HTTP/1.1", "Host: x", "Grpc-Encoding: gzip", "Grpc-Accept-Encoding: gzip",
+				"Grpc-Timeout: 10000000S", "Content-Type: application/grpc+proto",
 				"TE: trailers", "Connection: TE", "Content-Length: 8", "") + message,
 		},
 	} {
@@ -94,7 +106,8 @@ func TestTextRequests(t *testing.T) {
 		text string
 		err  error
 	}{
-		"padded": {base64.StdEncoding.EncodeToString([]byte(data)), nil}, "without padding": {base64.RawStdEncoding.EncodeToString([]byte(data)), nil},
+		"padded":                 {base64.StdEncoding.EncodeToString([]byte(data)), nil},
+		"without padding":        {base64.RawStdEncoding.EncodeToString([]byte(data)), nil},
 		"messages by themselves": {apart, nil}, "not base64": {"AAAA!AAA", errBase64}, "incomplete": {"AAAAA", errBase64},
 		"for URLs": {"__--", errBase64}, "padding alone": {"====", errBase64},
 	} {
@@ -137,8 +150,10 @@ func readBody(t testing.TB, text string) (data string) {
 func TestOtherRequestsAreNotTranslated(t *testing.T) {
 	for _, head := range []string{
 		"GET / HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc-web\r\n\r\n", "POST / HTTP/1.1\r\nHost: x\r\n\r\n",
-		"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc+proto\r\n\r\n", "POST / HTTP/1.1\r\nHost: x\r\nContent-Type: text/plain\r\n\r\n",
-		"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/connect\r\n\r\n", "POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc-website\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc+proto\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: text/plain\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/connect\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc-website\r\n\r\n",
 	} {
 		if p := Of(parseRequest(t, head)); p != None {
 			t.Errorf("%q: protocol %d", head, p)
@@ -156,9 +171,12 @@ func TestTimeout(t *testing.T) {
 		want     time.Duration
 		ok       bool
 	}{
-		{Unary, "Connect-Timeout-Ms: 250", 250 * time.Millisecond, true}, {Stream, "Connect-Timeout-Ms: 0", 0, true}, {Unary, "Connect-Timeout-Ms: 1s", 0, false},
-		{Unary, "Grpc-Timeout: 5S", 0, false}, {Web, "Grpc-Timeout: 5S", 5 * time.Second, true}, {WebText, "Grpc-Timeout: 99999999H", 0, false},
-		{Web, "Grpc-Timeout: 5", 0, false}, {Web, "Grpc-Timeout: S", 0, false}, {Web, "Grpc-Timeout: 123456789m", 0, false}, {Web, "Connect-Timeout-Ms: 5", 0, false},
+		{Unary, "Connect-Timeout-Ms: 250", 250 * time.Millisecond, true},
+		{Stream, "Connect-Timeout-Ms: 0", 0, true}, {Unary, "Connect-Timeout-Ms: 1s", 0, false},
+		{Unary, "Grpc-Timeout: 5S", 0, false}, {Web, "Grpc-Timeout: 5S", 5 * time.Second, true},
+		{WebText, "Grpc-Timeout: 99999999H", 0, false},
+		{Web, "Grpc-Timeout: 5", 0, false}, {Web, "Grpc-Timeout: S", 0, false},
+		{Web, "Grpc-Timeout: 123456789m", 0, false}, {Web, "Connect-Timeout-Ms: 5", 0, false},
 	} {
 		r := parseRequest(t, "POST / HTTP/1.1\r\nHost: x\r\n"+c.field+"\r\n\r\n")
 		if got, ok := Timeout(r, c.protocol); got != c.want || ok != c.ok {
@@ -169,8 +187,10 @@ func TestTimeout(t *testing.T) {
 
 func TestCheck(t *testing.T) {
 	for field, refused := range map[string]bool{
-		"Connect-Protocol-Version: 1": false, "Connect-Protocol-Version: 2": true, "Connect-Timeout-Ms: 0": false, "Connect-Timeout-Ms: -1": true,
-		"Connect-Timeout-Ms: 12345678901": true, "Connect-Timeout-Ms: ": true, "Content-Length: 4294967295": false, "Content-Length: 4294967296": true,
+		"Connect-Protocol-Version: 1": false, "Connect-Protocol-Version: 2": true,
+		"Connect-Timeout-Ms: 0": false, "Connect-Timeout-Ms: -1": true,
+		"Connect-Timeout-Ms: 12345678901": true, "Connect-Timeout-Ms: ": true,
+		"Content-Length: 4294967295": false, "Content-Length: 4294967296": true,
 	} {
 		r := parseRequest(t, "POST / HTTP/1.1\r\nHost: x\r\n"+field+"\r\n\r\n")
 		if got := Check(r, Unary); (got != "") != refused {

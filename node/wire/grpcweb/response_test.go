@@ -26,7 +26,8 @@ func translateResponse(text string, q request, piece int) (string, error) {
 
 // reply returns a gRPC response with the given body and trailers.
 func reply(body string, trailers ...string) string {
-	return lines("HTTP/1.1 200 OK", "content-type: application/grpc+proto", "x-own: 1", "grpc-encoding: gzip", "trailer: grpc-status", "Transfer-Encoding: chunked", "") +
+	return lines("HTTP/1.1 200 OK", "content-type: application/grpc+proto",
+		"x-own: 1", "grpc-encoding: gzip", "trailer: grpc-status", "Transfer-Encoding: chunked", "") +
 		string(appendChunk(nil, []byte(body))) + "0\r\n" + strings.Join(append(trailers, "", ""), "\r\n")
 }
 
@@ -58,22 +59,27 @@ func TestResponses(t *testing.T) {
 		in, want string
 	}{
 		"gRPC-Web": {web, reply(message, "grpc-status: 0", "X-T: t"),
-			lines("HTTP/1.1 200 OK", "x-own: 1", "grpc-encoding: gzip", "Content-Type: application/grpc-web+proto", "Transfer-Encoding: chunked", "") +
+			lines("HTTP/1.1 200 OK", "x-own: 1", "grpc-encoding: gzip", "Content-Type: application/grpc-web+proto",
+				"Transfer-Encoding: chunked", "") +
 				chunks(message, framed(0x80, "grpc-status: 0\r\nx-t: t\r\n"))},
 		"gRPC-Web, an error without messages": {web, refusal("grpc-status: 5", "grpc-message: no%20cart"),
 			lines("HTTP/1.1 200 OK", "Content-Type: application/grpc-web+proto", "Transfer-Encoding: chunked", "") +
 				chunks(framed(0x80, "grpc-status: 5\r\ngrpc-message: no%20cart\r\n"))},
 		"gRPC-Web in base64": {text, reply(message, "grpc-status: 0"),
-			lines("HTTP/1.1 200 OK", "x-own: 1", "grpc-encoding: gzip", "Content-Type: application/grpc-web-text", "Transfer-Encoding: chunked", "") +
+			lines("HTTP/1.1 200 OK", "x-own: 1", "grpc-encoding: gzip", "Content-Type: application/grpc-web-text",
+				"Transfer-Encoding: chunked", "") +
 				chunks("AAAAAANhYmM=", "gAAAABBncnBjLXN0YXR1czogMA0K")},
 		"no status": {web, reply(""),
-			lines("HTTP/1.1 200 OK", "x-own: 1", "grpc-encoding: gzip", "Content-Type: application/grpc-web+proto", "Transfer-Encoding: chunked", "") +
+			lines("HTTP/1.1 200 OK", "x-own: 1", "grpc-encoding: gzip", "Content-Type: application/grpc-web+proto",
+				"Transfer-Encoding: chunked", "") +
 				chunks(framed(0x80, "grpc-status: 2\r\ngrpc-message: The backend sent no gRPC status.\r\n"))},
 		"unary": {unary, reply(message, "grpc-status: 0", "x-t: t"),
 			lines("HTTP/1.1 200 OK", "x-own: 1", "Content-Type: application/proto", "Trailer-x-t: t", "Content-Length: 3", "") + "abc"},
 		"unary, compressed": {unary, reply("\x01"+message[1:], "grpc-status: 0"),
-			lines("HTTP/1.1 200 OK", "x-own: 1", "Content-Type: application/proto", "Content-Encoding: gzip", "Content-Length: 3", "") + "abc"},
-		"unary, an error": {unary, refusal("grpc-status: 5", "grpc-message: no %E2%82%AC, 5%", "grpc-status-details-bin: "+details, "x-m: 1"),
+			lines("HTTP/1.1 200 OK", "x-own: 1", "Content-Type: application/proto",
+				"Content-Encoding: gzip", "Content-Length: 3", "") + "abc"},
+		"unary, an error": {unary, refusal("grpc-status: 5", "grpc-message: no %E2%82%AC, 5%",
+			"grpc-status-details-bin: "+details, "x-m: 1"),
 			lines("HTTP/1.1 404 Not Found", "x-m: 1", "Content-Type: application/json", "Content-Length: 95", "") +
 				`{"code":"not_found","message":"no €, 5%","details":[{"type":"google.rpc.Help","value":"dg"}]}`},
 		"unary, an unknown status": {unary, refusal("grpc-status: 99"),
@@ -85,7 +91,8 @@ func TestResponses(t *testing.T) {
 			lines("HTTP/1.1 500 Internal Server Error", "x-own: 1", "Content-Type: application/json", "Content-Length: 69", "") +
 				`{"code":"internal","message":"The backend sent no complete message."}`},
 		"stream": {stream, reply(message, "grpc-status: 0", "x-t: 1", "x-t: 2"),
-			lines("HTTP/1.1 200 OK", "x-own: 1", "Connect-Content-Encoding: gzip", "Content-Type: application/connect+json", "Transfer-Encoding: chunked", "") +
+			lines("HTTP/1.1 200 OK", "x-own: 1", "Connect-Content-Encoding: gzip",
+				"Content-Type: application/connect+json", "Transfer-Encoding: chunked", "") +
 				chunks(message, framed(2, `{"metadata":{"x-t":["1","2"]}}`))},
 		"stream, an error": {stream, refusal("grpc-status: 7"),
 			lines("HTTP/1.1 200 OK", "Content-Type: application/connect+json", "Transfer-Encoding: chunked", "") +
@@ -104,9 +111,13 @@ func TestResponses(t *testing.T) {
 			lines("HTTP/1.1 404 Not Found", "Content-Type: application/json", "Content-Length: 20", "") + `{"code":"not_found"}`},
 		"two statuses": {unary, strings.Replace(reply("", "grpc-status: 5"), "x-own: 1", "grpc-status: 7\r\ngrpc-message: no", 1),
 			lines("HTTP/1.1 404 Not Found", "Content-Type: application/json", "Content-Length: 20", "") + `{"code":"not_found"}`},
-		"an error page": {unary, "HTTP/1.1 503 Busy\r\nContent-Type: text/html\r\nContent-Length: 4\r\n\r\nbusy", "HTTP/1.1 503 Busy\r\nContent-Type: text/html\r\nContent-Length: 4\r\n\r\nbusy"},
+		"an error page": {
+			unary, "HTTP/1.1 503 Busy\r\nContent-Type: text/html\r\nContent-Length: 4\r\n\r\nbusy",
+			"HTTP/1.1 503 Busy\r\nContent-Type: text/html\r\nContent-Length: 4\r\n\r\nbusy",
+		},
 		"after a 103": {stream, "HTTP/1.1 103 Early Hints\r\n\r\n" + refusal("grpc-status: 0"),
-			"HTTP/1.1 103 Early Hints\r\n\r\n" + lines("HTTP/1.1 200 OK", "Content-Type: application/connect+json", "Transfer-Encoding: chunked", "") + chunks(framed(2, "{}"))},
+			"HTTP/1.1 103 Early Hints\r\n\r\n" + lines("HTTP/1.1 200 OK", "Content-Type: application/connect+json",
+				"Transfer-Encoding: chunked", "") + chunks(framed(2, "{}"))},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got, err := translateResponse(c.in, c.call, 1<<20); err != nil || got != c.want {
@@ -158,10 +169,13 @@ func TestStreamInPieces(t *testing.T) {
 
 func TestErrorResponse(t *testing.T) {
 	for kind, want := range map[string]string{
-		"application/grpc-web+proto": "200 application/grpc-web+proto \x80\x00\x00\x00\x2fgrpc-status: 14\r\ngrpc-message: gone %E2%82%AC\r\n",
-		"application/grpc-web-text":  "200 application/grpc-web-text gAAAAC9ncnBjLXN0YXR1czogMTQNCmdycGMtbWVzc2FnZTogZ29uZSAlRTIlODIlQUMNCg==",
-		"application/proto":          `502 application/json {"code":"unavailable","message":"gone €"}`,
-		"application/connect+proto":  "200 application/connect+proto \x02\x00\x00\x00\x35" + `{"error":{"code":"unavailable","message":"gone €"}}`,
+		"application/grpc-web+proto": "200 application/grpc-web+proto \x80\x00\x00\x00\x2fgrpc-status: 14\r\n" +
+			"grpc-message: gone %E2%82%AC\r\n",
+		"application/grpc-web-text": "200 application/grpc-web-text " +
+			"gAAAAC9ncnBjLXN0YXR1czogMTQNCmdycGMtbWVzc2FnZTogZ29uZSAlRTIlODIlQUMNCg==",
+		"application/proto": `502 application/json {"code":"unavailable","message":"gone €"}`,
+		"application/connect+proto": "200 application/connect+proto \x02\x00\x00\x00\x35" +
+			`{"error":{"code":"unavailable","message":"gone €"}}`,
 	} {
 		r := parseRequest(t, "POST / HTTP/1.1\r\nHost: x\r\nContent-Type: "+kind+"\r\n\r\n")
 		status, kind, body := ErrorResponse(r, Of(r), 502, 14, "gone €")

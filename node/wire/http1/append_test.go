@@ -29,7 +29,8 @@ func TestAppendField(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]error{
-		"": EmptyName, "a b": BadName, "a:": BadName, ":path": BadName, "a\r\nb": BadName, "a\x00": BadName, "a\xc3\xa9": BadName, "a ": BadName,
+		"": EmptyName, "a b": BadName, "a:": BadName, ":path": BadName,
+		"a\r\nb": BadName, "a\x00": BadName, "a\xc3\xa9": BadName, "a ": BadName,
 	} {
 		if out, err := AppendField([]byte("-"), name, "a"); string(out) != "-" || err != want {
 			t.Errorf("%q: %q, %v", name, out, err)
@@ -175,7 +176,8 @@ func TestAllocations(t *testing.T) {
 	var body Body
 	browser, answer, out := []byte(browserGet), []byte(apiResponse), make([]byte, 0, 8<<10)
 	bad := []byte(get("Transfer-Encoding: chunked", "Content-Length: 5"))
-	named := []byte(get("Connection: X-A, Upgrade, TE", "X-a: 1", "Upgrade: websocket", "TE: trailers", "Expect: 100-continue", "Transfer-Encoding: chunked"))
+	named := []byte(get("Connection: X-A, Upgrade, TE", "X-a: 1", "Upgrade: websocket",
+		"TE: trailers", "Expect: 100-continue", "Transfer-Encoding: chunked"))
 	chunks := []byte("5;a=b\r\nhello\r\n400\r\n" + strings.Repeat("x", 1024) + "\r\n0\r\nA: b\r\nX-A: c\r\n\r\n")
 	for name, f := range map[string]func(){
 		"browser's request": func() {

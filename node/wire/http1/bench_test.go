@@ -26,7 +26,8 @@ const (
 		"Referer: https://www.example.com/app/login?next=%2Fapp%2Fdashboard\r\n" +
 		"Accept-Encoding: gzip, deflate, br, zstd\r\n" +
 		"Accept-Language: en-GB,en;q=0.9,de;q=0.8\r\n" +
-		"Cookie: session=6f1c2d9e8b7a4c3d2e1f0a9b8c7d6e5f; csrftoken=Zk3nV0qYt1JrX8mP; _ga=GA1.1.1234567890.1700000000; theme=dark; consent=yes\r\n" +
+		"Cookie: session=6f1c2d9e8b7a4c3d2e1f0a9b8c7d6e5f; csrftoken=Zk3nV0qYt1JrX8mP; " +
+		"_ga=GA1.1.1234567890.1700000000; theme=dark; consent=yes\r\n" +
 		"If-None-Match: W/\"5f3c-1a2b3c4d5e6f\"\r\n" +
 		"DNT: 1\r\n" +
 		"Priority: u=0, i\r\n\r\n"

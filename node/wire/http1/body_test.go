@@ -300,7 +300,8 @@ func TestTrailers(t *testing.T) {
 	var b Body
 	b.Reset(&head.Head)
 	head.Reset() // the body does not need the head
-	text := []byte("1\r\nx\r\n0\r\nX-Checksum:  abc \r\nX-SECRET: a\r\nServer: b\r\nx_y: c\r\nVia: d\r\nCookie: e\r\nX_Forwarded_For: f\r\n" +
+	text := []byte("1\r\nx\r\n0\r\nX-Checksum:  abc \r\nX-SECRET: a\r\n" +
+		"Server: b\r\nx_y: c\r\nVia: d\r\nCookie: e\r\nX_Forwarded_For: f\r\n" +
 		"Connection: g\r\nTrailer: h\r\nX-Forwarded-Foo: i\r\nContent-Encoding: j\r\nETag: k\r\n\r\n")
 	if d := decodeWith(t, &b, b.Next, text, 12); !d.done || d.n != len(text) {
 		t.Fatalf("%+v", d)

@@ -181,7 +181,8 @@ func TestIPv6(t *testing.T) {
 		"": false, ":": false, ":::": false, "1": false, "1:2:3:4:5:6:7": false, "1:2:3:4:5:6:7:8:9": false, "1::2::3": false,
 		"1:2:3:4:5:6:7:": false, ":1:2:3:4:5:6:7": false, "12345::": false, "g::": false, "1:2:3:4:5:6:7::8": false, "::1%eth0": false,
 		"1.2.3.4": false, "::1.2.3": false, "::1.2.3.4.5": false, "::256.1.1.1": false, "::01.2.3.4": false, "::1.2.3.4:5": false,
-		"1:2:3:4:5:6:7:1.2.3.4": false, "::1..3.4": false, "::1.2.3.": false, "::.1.2.3": false, "v1.a": false, "1:2:3:4:5:6::1.2.3.4": false,
+		"1:2:3:4:5:6:7:1.2.3.4": false, "::1..3.4": false, "::1.2.3.": false,
+		"::.1.2.3": false, "v1.a": false, "1:2:3:4:5:6::1.2.3.4": false,
 		"1::2:": false, "::1234.1.1.1": false,
 	} {
 		if got := validIPv6([]byte(address)); got != want {

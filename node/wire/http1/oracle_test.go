@@ -31,26 +31,56 @@ type difference struct {
 
 var differences = []difference{
 	// Messages that both accept, or only we do. The comparison allows for each of them; see comparable and its callers.
-	{"empty lines before", "RFC 9112 section 2.2 asks servers to skip at least one", "\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n", false, none, false},
+	{
+		"empty lines before", "RFC 9112 section 2.2 asks servers to skip at least one",
+		"\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n", false, none, false,
+	},
 	{"bad percent-encoding in the path", "checked when the path is normalized", "GET /%zz HTTP/1.1\r\nHost: a\r\n\r\n", false, none, false},
-	{"HTTP/1.2", "RFC 9110 section 2.5: it is read as HTTP/1.1; net/http reports 1.2", "GET / HTTP/1.2\r\nHost: a\r\n\r\n", false, none, true},
+	{
+		"HTTP/1.2", "RFC 9110 section 2.5: it is read as HTTP/1.1; net/http reports 1.2",
+		"GET / HTTP/1.2\r\nHost: a\r\n\r\n", false, none, true,
+	},
 	{"Pragma", "net/http adds Cache-Control", get("Pragma: no-cache"), false, none, true},
-	{"Trailer that names framing", "only an announcement; the trailer itself is rejected", get("Transfer-Encoding: chunked", "Trailer: Content-Length"), false, none, false},
-	{"Trailer", "net/http moves it from the header to Request.Trailer", get("Transfer-Encoding: chunked", "Trailer: A") + "0\r\n\r\n", false, none, true},
-	{"204 with a length", "same result, but the connection is not reused", "HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\n", true, none, true},
+	{
+		"Trailer that names framing", "only an announcement; the trailer itself is rejected",
+		get("Transfer-Encoding: chunked", "Trailer: Content-Length"), false, none, false,
+	},
+	{
+		"Trailer", "net/http moves it from the header to Request.Trailer",
+		get("Transfer-Encoding: chunked", "Trailer: A") + "0\r\n\r\n", false, none, true,
+	},
+	{
+		"204 with a length", "same result, but the connection is not reused",
+		"HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\n", true, none, true,
+	},
 
 	// Messages that only net/http accepts.
 	{"bare LF", "optional in RFC 9112 section 2.2; other parsers see another message", "GET / HTTP/1.1\nHost: a\n\n", false, BareLF, true},
 	{"obs-fold", "RFC 9112 section 5.2: MUST reject or replace", get("A: b", " c"), false, ObsFold, true},
-	{"te with cl", "RFC 9112 section 6.1: ought to be handled as an error", get("Transfer-Encoding: chunked", "Content-Length: 5") + "0\r\n\r\n", false, CodingWithLength, true},
-	{"te in HTTP/1.0", "RFC 9112 section 6.1: MUST treat as faulty", "POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", false, CodingInHTTP10, true},
+	{
+		"te with cl", "RFC 9112 section 6.1: ought to be handled as an error",
+		get("Transfer-Encoding: chunked", "Content-Length: 5") + "0\r\n\r\n", false, CodingWithLength, true,
+	},
+	{
+		"te in HTTP/1.0", "RFC 9112 section 6.1: MUST treat as faulty",
+		"POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", false, CodingInHTTP10, true,
+	},
 	{"fragment", "not part of a target (RFC 9112 section 3.2)", "GET /a#b HTTP/1.1\r\nHost: a\r\n\r\n", false, FragmentInTarget, true},
 	{"asterisk of GET", "RFC 9112 section 3.2.4: OPTIONS only", "GET * HTTP/1.1\r\nHost: a\r\n\r\n", false, BadTarget, true},
-	{"scheme that is not http", "a reverse proxy has no such resources", "GET ftp://a/ HTTP/1.1\r\nHost: a\r\n\r\n", false, BadTarget, true},
-	{"userinfo", "RFC 9110 section 4.2.4: ought to be treated as an error", "GET http://u@a/ HTTP/1.1\r\nHost: a\r\n\r\n", false, BadAuthority, true},
+	{
+		"scheme that is not http", "a reverse proxy has no such resources",
+		"GET ftp://a/ HTTP/1.1\r\nHost: a\r\n\r\n", false, BadTarget, true,
+	},
+	{
+		"userinfo", "RFC 9110 section 4.2.4: ought to be treated as an error",
+		"GET http://u@a/ HTTP/1.1\r\nHost: a\r\n\r\n", false, BadAuthority, true,
+	},
 	{"path of CONNECT", "RFC 9112 section 3.2.3; net/rpc uses it", "CONNECT / HTTP/1.1\r\nHost: a\r\n\r\n", false, BadAuthority, true},
 	{"no Host", "RFC 9112 section 3.2: MUST be 400; net/http's server does it later", "GET / HTTP/1.1\r\n\r\n", false, MissingHost, true},
-	{"bad Host", "RFC 9112 section 3.2: MUST be 400; net/http's server allows more", "GET / HTTP/1.1\r\nHost: a,b\r\n\r\n", false, BadHost, true},
+	{
+		"bad Host", "RFC 9112 section 3.2: MUST be 400; net/http's server allows more",
+		"GET / HTTP/1.1\r\nHost: a,b\r\n\r\n", false, BadHost, true,
+	},
 	{"percent-encoding in Host", "some parsers decode it", "GET / HTTP/1.1\r\nHost: %61\r\n\r\n", false, BadHost, true},
 	{"HTTP/2.0", "another protocol", "GET / HTTP/2.0\r\nHost: a\r\n\r\n", false, UnsupportedVersion, true},
 	{"HTTP/2 preface", "has its own reason, for listeners that serve both", "PRI * HTTP/2.0\r\n\r\n", false, HTTP2Preface, true},
@@ -65,14 +95,27 @@ var differences = []difference{
 	{"status 099", "RFC 9110 section 15", "HTTP/1.1 099 OK\r\n\r\n", true, BadStatus, true},
 	{"signed status", "not three digits", "HTTP/1.1 +20 OK\r\n\r\n", true, BadStatus, true},
 	{"HTTP/2.0 of a response", "another protocol", "HTTP/2.0 200 OK\r\n\r\n", true, UnsupportedVersion, true},
-	{"100 with a length", "RFC 9110 section 15.2: announces a body, but has none", "HTTP/1.1 100 Continue\r\nContent-Length: 5\r\n\r\n", true, BodyOnInterim, true},
+	{
+		"100 with a length", "RFC 9110 section 15.2: announces a body, but has none",
+		"HTTP/1.1 100 Continue\r\nContent-Length: 5\r\n\r\n", true, BodyOnInterim, true,
+	},
 	{"101 without Upgrade", "RFC 9110 section 15.2.2", "HTTP/1.1 101 X\r\n\r\n", true, UpgradeNotNamed, true},
 	{"whitespace after a chunk size", "some parsers read another size", chunkedPost + "1 \r\nx\r\n0\r\n\r\n", false, BadChunkSize, true},
 	{"invalid extension", "RFC 9112 section 7.1.1", chunkedPost + "1;;=\r\nx\r\n0\r\n\r\n", false, BadChunkExtension, true},
-	{"long chunk line", "net/http allows 4096 bytes", chunkedPost + "1;a=" + strings.Repeat("b", MaxChunkLine) + "\r\nx\r\n0\r\n\r\n", false, ChunkLineTooLong, true},
-	{"framing as a trailer", "RFC 9110 section 6.5.1; net/http refuses only its announcement", chunkedPost + "0\r\nContent-Length: 5\r\n\r\n", false, ForbiddenTrailer, true},
+	{
+		"long chunk line", "net/http allows 4096 bytes",
+		chunkedPost + "1;a=" + strings.Repeat("b", MaxChunkLine) + "\r\nx\r\n0\r\n\r\n", false, ChunkLineTooLong,
+		true,
+	},
+	{
+		"framing as a trailer", "RFC 9110 section 6.5.1; net/http refuses only its announcement",
+		chunkedPost + "0\r\nContent-Length: 5\r\n\r\n", false, ForbiddenTrailer, true,
+	},
 	{"bare LF in trailers", "as in heads", chunkedPost + "0\r\nA: b\nC: d\r\n\r\n", false, BareLF, true},
-	{"too many trailers", "far more than real messages have", chunkedPost + "0\r\n" + strings.Repeat("A:\r\n", MaxTrailers+1) + "\r\n", false, TooManyTrailers, true},
+	{
+		"too many trailers", "far more than real messages have",
+		chunkedPost + "0\r\n" + strings.Repeat("A:\r\n", MaxTrailers+1) + "\r\n", false, TooManyTrailers, true,
+	},
 }
 
 const chunkedPost = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -296,7 +339,8 @@ func compareResponse(t testing.TB, data []byte, method Method) {
 	status, phrase, _ := strings.Cut(theirs.Status, " ")
 	want := reading{
 		first:  fmt.Sprintf("%s %s 1.%d", status, phrase, min(theirs.ProtoMinor, 1)),
-		fields: theirs.Header, body: string(s.body), trailers: theirs.Trailer, close: theirs.Close && theirs.StatusCode != 204, rest: s.left(),
+		fields: theirs.Header, body: string(s.body), trailers: theirs.Trailer,
+		close: theirs.Close && theirs.StatusCode != 204, rest: s.left(),
 	}
 	delete(want.fields, "Connection")
 	compare(t, data, ours, want, theirs.TransferEncoding != nil)
@@ -366,15 +410,32 @@ func compare(t testing.TB, data []byte, ours, theirs reading, chunked bool) {
 
 // pieces are the parts of generated messages. Each list starts with valid parts.
 var pieces = struct{ methods, targets, versions, statuses, names, values, separators, ends, chunks []string }{
-	methods:    []string{"GET", "GET", "POST", "PUT", "HEAD", "OPTIONS", "CONNECT", "X-Y", "get", "G T", ""},
-	targets:    []string{"/", "/a/b?c=d", "/a%20b", "//a/../b", "/?", "*", "http://a/", "http://A:80", "a:80", "/%zz", "/é", "/a#b", "HTTP://a/?b", "", "https://u@a/"},
-	versions:   []string{"HTTP/1.1", "HTTP/1.1", "HTTP/1.1", "HTTP/1.0", "HTTP/1.2", "HTTP/2.0", "http/1.1", "HTTP/1.10", ""},
-	statuses:   []string{"200 OK", "200 ", "200", "204 No Content", "304 Not Modified", "100 Continue", "101 Switching Protocols", "404 Not  Found", "999 x", "099 x", " 200 OK", "20 OK"},
-	names:      []string{"Content-Length", "Transfer-Encoding", "Connection", "Host", "X-A", "x-a", "Trailer", "TE", "Expect", "Upgrade", "Pragma", "Cookie", "Content_Length", "A B", "", "X\x00"},
-	values:     []string{"5", "0", "chunked", "Chunked", "close", "keep-alive", "a", "a:80", "x, y", "100-continue", "websocket", "no-cache", "", "é", "a\tb", "5, 5", "+5", "0x5", "05", "identity", "chunked, chunked", "gzip, chunked", "chun\x00ked", "\"a\""},
+	methods: []string{"GET", "GET", "POST", "PUT", "HEAD", "OPTIONS", "CONNECT", "X-Y", "get", "G T", ""},
+	targets: []string{
+		"/", "/a/b?c=d", "/a%20b", "//a/../b", "/?", "*", "http://a/", "http://A:80", "a:80", "/%zz", "/é", "/a#b",
+		"HTTP://a/?b", "", "https://u@a/",
+	},
+	versions: []string{"HTTP/1.1", "HTTP/1.1", "HTTP/1.1", "HTTP/1.0", "HTTP/1.2", "HTTP/2.0", "http/1.1", "HTTP/1.10", ""},
+	statuses: []string{
+		"200 OK", "200 ", "200", "204 No Content", "304 Not Modified", "100 Continue", "101 Switching Protocols",
+		"404 Not  Found", "999 x", "099 x", " 200 OK", "20 OK",
+	},
+	names: []string{
+		"Content-Length", "Transfer-Encoding", "Connection", "Host", "X-A", "x-a", "Trailer", "TE", "Expect",
+		"Upgrade", "Pragma", "Cookie", "Content_Length", "A B", "", "X\x00",
+	},
+	values: []string{
+		"5", "0", "chunked", "Chunked", "close", "keep-alive", "a", "a:80", "x, y", "100-continue", "websocket",
+		"no-cache", "", "é", "a\tb", "5, 5", "+5", "0x5", "05", "identity", "chunked, chunked", "gzip, chunked",
+		"chun\x00ked", "\"a\"",
+	},
 	separators: []string{": ", ": ", ": ", ":", ":\t ", " : ", "", ":\v"},
 	ends:       []string{"\r\n", "\r\n", "\r\n", "\r\n", "\r\n", "\r\n", "\r\n", "\r\n", "\r\n", " \t\r\n", "\n", "\r", "\r\n ", "\r\r\n"},
-	chunks:     []string{"5\r\nhello\r\n", "0\r\n", "0\r\n", "\r\n", "\r\n", "1;a=b\r\nx\r\n", "00005\r\nhello\r\n", "A: b\r\n", "A\r\n", "5 \r\nhello\r\n", "5\nhello\r\n", "5\r\nhello", "0x5\r\nhello\r\n", "g\r\n", "hello", "Content-Length: 5\r\n"},
+	chunks: []string{
+		"5\r\nhello\r\n", "0\r\n", "0\r\n", "\r\n", "\r\n", "1;a=b\r\nx\r\n", "00005\r\nhello\r\n", "A: b\r\n",
+		"A\r\n", "5 \r\nhello\r\n", "5\nhello\r\n", "5\r\nhello", "0x5\r\nhello\r\n", "g\r\n", "hello",
+		"Content-Length: 5\r\n",
+	},
 }
 
 // mostly selects an item from a list, favoring the first ones.
@@ -393,7 +454,8 @@ func generate(r *rand.Rand, first string) []byte {
 		b.WriteString("Host: a\r\n")
 	}
 	for range r.IntN(4) {
-		b.WriteString(pieces.names[r.IntN(len(pieces.names))] + mostly(r, pieces.separators) + pieces.values[r.IntN(len(pieces.values))] + mostly(r, pieces.ends))
+		b.WriteString(pieces.names[r.IntN(len(pieces.names))] + mostly(r, pieces.separators) +
+			pieces.values[r.IntN(len(pieces.values))] + mostly(r, pieces.ends))
 	}
 	if r.IntN(3) == 0 {
 		b.WriteString("Transfer-Encoding: chunked\r\n")

@@ -52,7 +52,8 @@ var acceptedRequests = []struct{ rule, head string }{
 	{"9110-8.6 two equal CL", get("Content-Length: 5", "content-length:  5")},
 	{"9110-7.6.1 empty elements", get("Connection: , close,,\t keep-alive ,")},
 	{"9110-7.6.1 most options", get("Connection: " + strings.Repeat("a,", MaxOptions))},
-	{"9110-7.8 WebSocket", get("Connection: keep-alive, Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==")},
+	{"9110-7.8 WebSocket", get("Connection: keep-alive, Upgrade",
+		"Upgrade: websocket", "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==")},
 	{"9110-7.8 two protocols", get("Connection: upgrade", "Upgrade: HTTP/3.0, foo/1.2", "Upgrade: websocket")},
 	{"9110-10.1.1 Expect", get("Expect: 100-Continue", "Content-Length: 5")},
 	{"9110-10.1.4 TE", get("TE: deflate;q=0.5, trailers", "Connection: TE")},
@@ -253,13 +254,24 @@ func hops(f *Fields) string {
 
 func TestHopByHopHeaders(t *testing.T) {
 	for _, c := range []struct{ head, want string }{
-		{get("Connection: keep-alive", "Keep-Alive: 5", "Proxy-Connection: x", "TE: trailers", "Upgrade: a", "HTTP2-Settings: b", "Trailer: c", "Via: d"),
+		{get("Connection: keep-alive", "Keep-Alive: 5", "Proxy-Connection: x",
+			"TE: trailers", "Upgrade: a", "HTTP2-Settings: b", "Trailer: c", "Via: d"),
 			"Connection Keep-Alive Proxy-Connection TE Upgrade HTTP2-Settings"},
-		{get("transfer-encoding: chunked", "proxy-authorization: a", "PROXY-AUTHENTICATE: b", "Proxy-Authentication-Info: c", "Authorization: d"),
+		{get("transfer-encoding: chunked", "proxy-authorization: a",
+			"PROXY-AUTHENTICATE: b", "Proxy-Authentication-Info: c", "Authorization: d"),
 			"transfer-encoding proxy-authorization PROXY-AUTHENTICATE Proxy-Authentication-Info"},
-		{get("X-Before: 1", "Connection: x-BEFORE, X-After", "X-After: 2", "x-after: 3", "X-Afte: 4", "X-After-: 5"), "X-Before Connection X-After x-after"},
-		{get("Connection: X-Forwarded-For, Cookie", "X-Forwarded-For: a", "Cookie: b", "X-Forwarded-Foo: c"), "Connection X-Forwarded-For Cookie"},
-		{get("Connection: X-Forwarded-Foo", "X-Forwarded-For: a", "X-Forwarded-Foo: b", "X-Forwarded-Bar: c"), "Connection X-Forwarded-Foo"},
+		{
+			get("X-Before: 1", "Connection: x-BEFORE, X-After", "X-After: 2", "x-after: 3", "X-Afte: 4", "X-After-: 5"),
+			"X-Before Connection X-After x-after",
+		},
+		{
+			get("Connection: X-Forwarded-For, Cookie", "X-Forwarded-For: a", "Cookie: b", "X-Forwarded-Foo: c"),
+			"Connection X-Forwarded-For Cookie",
+		},
+		{
+			get("Connection: X-Forwarded-Foo", "X-Forwarded-For: a", "X-Forwarded-Foo: b", "X-Forwarded-Bar: c"),
+			"Connection X-Forwarded-Foo",
+		},
 		{get("Connection: X_Forwarded_For", "X-Forwarded-For: a", "X_Forwarded_For: b", "X_Real_IP: c"), "Connection X_Forwarded_For"},
 		{get("Content_Length: 5", "transfer_encoding: chunked", "HOST_: a", "Host_: b", "Proxy_Connection: c", "X_Forwarded_For: d"),
 			"Content_Length transfer_encoding Proxy_Connection"},

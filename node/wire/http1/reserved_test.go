@@ -6,7 +6,8 @@ import (
 )
 
 func TestReserve(t *testing.T) {
-	const head = "POST / HTTP/1.1\r\nHost: a\r\nX-Who: forged\r\nx_who: forged\r\nX-Whom: b\r\nConnection: X-WHO\r\nX-WHO:forged\r\nTransfer-Encoding: chunked\r\n\r\n"
+	const head = "POST / HTTP/1.1\r\nHost: a\r\nX-Who: forged\r\nx_who: forged\r\n" +
+		"X-Whom: b\r\nConnection: X-WHO\r\nX-WHO:forged\r\nTransfer-Encoding: chunked\r\n\r\n"
 	for _, value := range [][]byte{nil, []byte("CN=a"), {}} {
 		var r Request
 		if _, err := r.Parse([]byte(head)); err != nil {

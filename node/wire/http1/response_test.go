@@ -92,7 +92,10 @@ var acceptedResponses = []struct {
 	{"9112-6.3 until close, keep-alive", ok("Connection: keep-alive"), GET, UntilClose, -1, false},
 	{"9112-6.3 HTTP/1.0 until close", "HTTP/1.0 200 OK\r\n\r\n", GET, UntilClose, -1, false},
 	{"9112-9.3 HTTP/1.0 with length", "HTTP/1.0 200 OK\r\nContent-Length: 5\r\n\r\n", GET, Length, 5, false},
-	{"9112-9.3 HTTP/1.0 with length, keep-alive", "HTTP/1.0 200 OK\r\nContent-Length: 5\r\nConnection: keep-alive\r\n\r\n", GET, Length, 5, true},
+	{
+		"9112-9.3 HTTP/1.0 with length, keep-alive",
+		"HTTP/1.0 200 OK\r\nContent-Length: 5\r\nConnection: keep-alive\r\n\r\n", GET, Length, 5, true,
+	},
 	{"9112-9.6 close", ok("Content-Length: 5", "Connection: close"), GET, Length, 5, false},
 	{"9112-6.3 HEAD with length", ok("Content-Length: 5"), HEAD, None, 5, true},
 	{"9112-6.3 HEAD with chunks", ok("Transfer-Encoding: chunked"), HEAD, None, -1, true},
@@ -123,7 +126,11 @@ var acceptedResponses = []struct {
 	{"9110-8.6 CL as a list", ok("Content-Length: 5 , 5"), GET, Length, 5, true},
 	{"9110-7.6.1 option is not a token", ok("Content-Length: 5", "Connection: keep-alive;x"), GET, Length, 5, false},
 	{"9110-7.8 protocol is not a token", ok("Content-Length: 5", "Upgrade: a b"), GET, Length, 5, true},
-	{"9112-6.3 101 with chunks", "HTTP/1.1 101 X\r\nUpgrade: a\r\nConnection: upgrade\r\nTransfer-Encoding: chunked\r\n\r\n", GET, None, -1, true},
+	{
+		"9112-6.3 101 with chunks",
+		"HTTP/1.1 101 X\r\nUpgrade: a\r\nConnection: upgrade\r\nTransfer-Encoding: chunked\r\n\r\n", GET, None, -1,
+		true,
+	},
 	{"9112-6.3 101 with a length", "HTTP/1.1 101 X\r\nUpgrade: a\r\nConnection: upgrade\r\nContent-Length: 5\r\n\r\n", GET, None, 5, true},
 	{"9112-6.3 304 with both", "HTTP/1.1 304 X\r\nTransfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n", GET, None, 5, true},
 	{"two Hosts mean nothing", ok("Host: a", "Host: b", "Content-Length: 0", "Expect: what"), GET, None, 0, true},
@@ -143,7 +150,8 @@ func TestAcceptedResponses(t *testing.T) {
 				if n, err := r.Parse([]byte(c.head[:at]), c.method); n != 0 || err != nil {
 					t.Fatalf("prefix of %d bytes: %d, %v", at, n, err)
 				}
-				if n, err := r.Parse([]byte(c.head+"HTTP/1.1 200 OK\r\n"), c.method); n != len(c.head) || err != nil || describeResponse(r) != want {
+				if n, err := r.Parse([]byte(c.head+"HTTP/1.1 200 OK\r\n"), c.method); n != len(c.head) ||
+					err != nil || describeResponse(r) != want {
 					t.Fatalf("split at %d: %d, %v, %s", at, n, err, describeResponse(r))
 				}
 			}

@@ -89,7 +89,10 @@ func TestTruncatedHeader(t *testing.T) {
 }
 
 func TestMissingHeader(t *testing.T) {
-	for _, begin := range []string{"GET / HTTP/1.1\r\n\r\n", "\x16\x03\x01\x00\x01\x00", "proxy TCP4 192.0.2.1", "PROXYTCP4       ", "\r\n\r\nGET / HTTP/1.1"} {
+	for _, begin := range []string{
+		"GET / HTTP/1.1\r\n\r\n", "\x16\x03\x01\x00\x01\x00", "proxy TCP4 192.0.2.1", "PROXYTCP4       ",
+		"\r\n\r\nGET / HTTP/1.1",
+	} {
 		if _, err := Read(strings.NewReader(begin + strings.Repeat(" ", 200))); !errors.Is(err, ErrMissing) {
 			t.Errorf("%q: %v", begin, err)
 		}
