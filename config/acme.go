@@ -53,7 +53,7 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 			Read: func(r acmeDecoder, v value, s *acmeSettings) {
 				s.challenge.Take(v, r.AsChoice(model.ChallengeHTTP, model.ChallengeTLS, model.ChallengeDNS))
 			}},
-		{Name: "dns", Form: "section", Doc: "how to change DNS records for `dns-01`",
+		{Name: "dns", Form: "section", Doc: "the DNS provider for `dns-01`",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.dns.Take(v, dnsDecoder(r).acmeDNS) }},
 	},
 }
@@ -88,7 +88,7 @@ func (r acmeDecoder) acmeFallback(v value) (s fallbackCA, ok bool) {
 		return s, false
 	}
 	if s.directory.Value == "" && (s.caFile.IsSet() || s.eab.IsSet()) && r.ErrorCount() == before {
-		r.Errorf(v, "directory is missing: write the URL of the fallback CA's ACME directory")
+		r.Errorf(v, "directory is missing: set it to the fallback CA's ACME directory URL")
 	}
 	if s.caFile.IsSet() {
 		s.roots = r.caBundle(s.caFile)
@@ -140,7 +140,7 @@ func (r acmeDecoder) externalAccount(v value) (*resourcev1.ExternalAccount, bool
 		return nil, false // the defaults shown in the reference
 	}
 	if s.keyID.Value == "" || s.hmacFile.Value == "" {
-		r.Errorf(v, "requires both key_id and hmac_file: the CA provides them")
+		r.Errorf(v, "requires both key_id and hmac_file, which the CA provides")
 		return nil, false
 	}
 	out := &resourcev1.ExternalAccount{KeyId: s.keyID.Value}
@@ -196,7 +196,7 @@ func (r acmeDecoder) acmeDirectory(v value) (string, bool) {
 	u, err := url.Parse(text)
 	switch {
 	case strings.EqualFold(text, "letsencrypt") || strings.EqualFold(text, "production"):
-		r.Errorf(v, "%s is not a URL: delete the line for Let's Encrypt", quote(text))
+		r.Errorf(v, "%s is not a URL: delete the line to use Let's Encrypt", quote(text))
 	case strings.EqualFold(text, "staging") || strings.EqualFold(text, "letsencrypt-staging"):
 		r.Errorf(v, "%s is not a URL: write %s", quote(text), model.LetsEncryptStaging)
 	case err != nil || u.Hostname() == "" || u.User != nil || u.Fragment != "" || u.Scheme != "https" && u.Scheme != "http":
@@ -231,7 +231,6 @@ func (r acmeDecoder) acmeHosts(v value) ([]string, bool) {
 	return slices.Compact(hosts), ok
 }
 
-// decode reads ssl.acme.
 func (r acmeDecoder) decode(v value) (*resourcev1.Acme, bool) {
 	before := r.ErrorCount()
 	var s acmeSettings

@@ -65,7 +65,7 @@ func TestACMEFallback(t *testing.T) {
 		t.Errorf("the stored files give %v, want %v", again, full.ACME)
 	}
 	wantProblems(t, document("{ca_file: b.pem}"), files,
-		"4: ssl.acme.fallback: directory is missing: write the URL of the fallback CA's ACME directory")
+		"4: ssl.acme.fallback: directory is missing: set it to the fallback CA's ACME directory URL")
 }
 
 func TestACMEProblems(t *testing.T) {
@@ -89,7 +89,7 @@ func TestACMEProblems(t *testing.T) {
 		{"a.example.com", ready + ", fallback: ''", nil},
 		{"a.example.com", ready + ", email: ops", []string{`4: ssl.acme.email: "ops" is not an email address: use an address such as ops@example.com`}},
 		{"a.example.com", ready + ", eab: {key_id: '', hmac_file: ''}", nil},
-		{"a.example.com", ready + ", eab: {key_id: x}", []string{"4: ssl.acme.eab: requires both key_id and hmac_file: the CA provides them"}},
+		{"a.example.com", ready + ", eab: {key_id: x}", []string{"4: ssl.acme.eab: requires both key_id and hmac_file, which the CA provides"}},
 		{"a.example.com", ready + ", eab: {key_id: x, hmac_file: wrong}", []string{`4: ssl.acme.eab.hmac_file: "wrong" is not an HMAC key: the file must contain only the base64 key from the CA`}},
 		{"a.example.com", "challenge: dns-01", []string{"4: ssl.acme: dns-01 requires a DNS provider: add a dns section with rfc2136 or hook: true"}},
 		{"a.example.com", "challenge: dns-01, dns: {resolver: 10.0.0.1}", []string{"4: ssl.acme.dns: has no DNS provider: set rfc2136 or hook: true"}},

@@ -26,7 +26,7 @@ var authSection = section[authDecoder, authSettings]{
 		{Name: "basic", Form: "section", Doc: "HTTP basic authentication",
 			Read: func(r authDecoder, v value, s *authSettings) { s.basic.Take(v, r.basicAuth) }},
 		{Name: "forward", Form: "section",
-			Doc:  "an external service authenticates each request, such as oauth2-proxy, Authelia or Authentik",
+			Doc:  "delegates authentication to an external service, such as oauth2-proxy, Authelia or Authentik",
 			Read: func(r authDecoder, v value, s *authSettings) { s.forward.Take(v, r.forwardAuth) }},
 		{Name: "jwt", Form: "section", Doc: "clients send a JWT in `Authorization: Bearer`",
 			Read: func(r authDecoder, v value, s *authSettings) { s.jwt.Take(v, r.jwtAuth) }},
@@ -55,7 +55,7 @@ func (r authDecoder) decode(v value) (*resourcev1.Auth, bool) {
 		methods = append(methods, &resourcev1.Auth{Method: &resourcev1.Auth_ApiKey{ApiKey: s.apiKey.Value}})
 	}
 	if len(methods) != 1 {
-		r.Errorf(v, "has %d methods: use one of basic, forward, jwt and api_key, or auth: off", len(methods))
+		r.Errorf(v, "has %d authentication methods: use one of basic, forward, jwt and api_key, or auth: off", len(methods))
 		return nil, false
 	}
 	return methods[0], true
@@ -81,13 +81,13 @@ func (r authDecoder) basicAuth(v value) (*resourcev1.BasicAuth, bool) {
 		return nil, false
 	}
 	if !s.usersFile.IsSet() && r.ErrorCount() == before {
-		r.Errorf(v, "users_file is missing: write the name of an htpasswd file")
+		r.Errorf(v, "users_file is missing: set it to an htpasswd file")
 	}
 	out := &resourcev1.BasicAuth{UsersFile: r.nodeFile(s.usersFile, "users", r.users), Realm: s.realm.Value}
 	return out, r.ErrorCount() == before
 }
 
-// users checks an htpasswd file.
+// users validates an htpasswd file.
 func (r authDecoder) users(file option[string], data []byte) []byte {
 	users, weak, wrong := credentials.ParseUsers(data)
 	r.rejectLines(file, wrong)
@@ -191,7 +191,7 @@ var forwardAuthSection = section[authDecoder, resourcev1.ForwardAuth]{
 				"client headers with these names are removed",
 			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) { s.ResponseHeaders = r.identityFields(v) }},
 		{Name: "request_headers", Form: "list of headers", Default: "[]",
-			Doc: "the only client headers to send to the service; if empty, most headers are sent",
+			Doc: "the client headers to send to the service; if empty, most headers are sent",
 			Read: func(r authDecoder, v value, s *resourcev1.ForwardAuth) {
 				r.List(r.Words(v), "a list such as [Cookie, Authorization]", func(item value) {
 					if name, ok := r.Token(item, "a name such as Cookie"); ok {
@@ -252,7 +252,7 @@ func (r authDecoder) forwardAuth(v value) (*resourcev1.ForwardAuth, bool) {
 		return nil, false
 	}
 	if out.Url == "" && r.ErrorCount() == before {
-		r.Errorf(v, "url is missing: write the service's verification URL, such as http://127.0.0.1:4180/")
+		r.Errorf(v, "url is missing: set it to the service's verification URL, such as http://127.0.0.1:4180/")
 	}
 	return out, r.ErrorCount() == before
 }

@@ -99,7 +99,7 @@ func identifiesClient(c *resourcev1.ClaimMatch) bool {
 func (r authDecoder) issuers(v value) []string {
 	issuers := r.claimValues(v)
 	if v.Node.Kind == yaml.SequenceNode && slices.Contains(issuers, "") {
-		r.Errorf(v, "the list contains an empty issuer: delete it")
+		r.Errorf(v, "empty issuer: delete it")
 	}
 	return slices.Compact(issuers)
 }
@@ -113,7 +113,6 @@ func (r authDecoder) tokenKeys(file option[string], data []byte) []byte {
 	return text
 }
 
-// claimText reads the value of a claim.
 func (r authDecoder) claimText(v value) (string, bool) {
 	if r.RecordsShape(v, func() shape { return shape{"type": []string{"string", "number", "boolean"}} }) {
 		return "", false
@@ -134,7 +133,7 @@ func (r authDecoder) claimValues(v value) (values []string) {
 	if v.Node.Kind != yaml.SequenceNode {
 		add(v)
 	} else if r.List(v, "", add); len(v.Node.Content) == 0 {
-		r.Errorf(v, "the list is empty, so no token would be valid: add a value, or delete the key")
+		r.Errorf(v, "empty list rejects every token: add a value, or delete the key")
 	}
 	slices.Sort(values)
 	return values

@@ -53,15 +53,15 @@ func TestAuthMethods(t *testing.T) {
 func TestUnusableAuth(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].auth"
 	for written, want := range map[string]string{
-		"{}":                                   at + ": has 0 methods: use one of basic, forward, jwt and api_key, or auth: off",
-		"{basic: {}}":                          at + ".basic: users_file is missing: write the name of an htpasswd file",
+		"{}":                                   at + ": has 0 authentication methods: use one of basic, forward, jwt and api_key, or auth: off",
+		"{basic: {}}":                          at + ".basic: users_file is missing: set it to an htpasswd file",
 		"{basic: {users_file: ./keys}}":        at + `.basic.users_file: "./keys", line 1: plaintext password or DES crypt hash: run htpasswd -B for this user`,
 		"{basic: {users_file: ./blocked.txt}}": at + `.basic.users_file: "./blocked.txt" contains no users: add a user with htpasswd -B`,
 		"{basic: {users_file: ./htpasswd, realm: 'a\"'}}":                                           at + `.basic.realm: "a\"" is not a valid realm: use at most 128 letters, digits and spaces`,
-		"{basic: {users_file: ./htpasswd}, api_key: {keys_file: ./keys}}":                           at + ": has 2 methods: use one of basic, forward, jwt and api_key, or auth: off",
+		"{basic: {users_file: ./htpasswd}, api_key: {keys_file: ./keys}}":                           at + ": has 2 authentication methods: use one of basic, forward, jwt and api_key, or auth: off",
 		"{api_key: {header: '', keys_file: ./keys}}":                                                at + ".api_key: header and query are both empty: set at least one",
 		"{api_key: {keys_file: ./blocked.txt}}":                                                     at + `.api_key.keys_file: "./blocked.txt" contains no keys: add one NAME:KEY line per key`,
-		"{forward: {}}":                                                                             at + ".forward: url is missing: write the service's verification URL, such as http://127.0.0.1:4180/",
+		"{forward: {}}":                                                                             at + ".forward: url is missing: set it to the service's verification URL, such as http://127.0.0.1:4180/",
 		"{forward: {url: 127.0.0.1:4180}}":                                                          at + `.forward.url: "127.0.0.1:4180" is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/`,
 		"{forward: {url: 'http://a/', response_headers: [X-User, X-User, x_user]}}":                 at + ".forward.response_headers[2]: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {X-User: sub, x_user: email}}}": at + ".jwt.claim_headers.x_user: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
@@ -69,7 +69,7 @@ func TestUnusableAuth(t *testing.T) {
 		"{jwt: {audience: a}}":                                                                      at + ".jwt: requires exactly one key source: set discovery_url, jwks_url or jwks_file",
 		"{jwt: {jwks_url: 'https://id/'}}":                                                          at + ".jwt: warning: accepts tokens for every application of the issuer: set audience, or require client_id in claims",
 		"{jwt: {audience: a, jwks_file: ./keys}}":                                                   at + `.jwt.jwks_file: "./keys" is not a key set: write JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`,
-		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}":                             at + ".jwt.claims.a: the list is empty, so no token would be valid: add a value, or delete the key",
+		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}":                             at + ".jwt.claims.a: empty list rejects every token: add a value, or delete the key",
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {Content-Length: a}}}":          at + ".jwt.claim_headers.Content-Length: Content-Length describes the length of the body, which the proxy does not change: use a different name",
 	} {
 		wantProblems(t, routeEntry("auth: "+written), accessFiles(), want)
@@ -93,8 +93,8 @@ func TestJWTIssuersAndDiscovery(t *testing.T) {
 		}
 	}
 	for written, want := range map[string]string{
-		"issuer: [], jwks_url: 'https://id/'":   ".issuer: the list is empty, so no token would be valid: add a value, or delete the key",
-		"issuer: [''], jwks_url: 'https://id/'": ".issuer: the list contains an empty issuer: delete it",
+		"issuer: [], jwks_url: 'https://id/'":   ".issuer: empty list rejects every token: add a value, or delete the key",
+		"issuer: [''], jwks_url: 'https://id/'": ".issuer: empty issuer: delete it",
 		"jwks_url: '" + discovery + "'": ".jwks_url: warning: is a discovery URL, not a key set: " +
 			"write discovery_url instead of jwks_url",
 		"discovery_url: 'https://id/'": ".discovery_url: warning: does not look like a discovery URL: " +

@@ -50,7 +50,8 @@ var backendSection = section[backendDecoder, backend]{
 					b.http2.Value = resourcev1.Http2_HTTP2_AUTO // explicit, so that it overrides the route's value
 				}
 			}},
-		{Name: "backup", Form: "true or false", Default: "false", Doc: "use this backend only while no other endpoint is healthy",
+		{Name: "backup", Form: "true or false", Default: "false", Doc: "use this backend only when no other endpoint " +
+			"is healthy",
 			Read: func(r backendDecoder, v value, b *backend) { b.backup, _ = r.Bool(v) }},
 	}, sourceKeys),
 }

@@ -84,9 +84,9 @@ func (r backendDecoder) tags(v value) ([]string, bool) {
 		switch tag, ok := r.Text(item, "a tag such as v2"); {
 		case !ok:
 		case tag == "" || len(tag) > 255:
-			r.Errorf(item, "a tag must have 1 to 255 bytes")
+			r.Errorf(item, "invalid tag: must be 1 to 255 bytes")
 		case len(tags) == maxTags:
-			r.Errorf(item, "a backend can have at most %d tags", maxTags)
+			r.Errorf(item, "too many tags (limit %d)", maxTags)
 		default:
 			tags = append(tags, tag)
 		}
@@ -146,7 +146,7 @@ func (r backendDecoder) backend(v value) (b backend, ok bool) {
 // discoveredName matches the value of a discovery key, but not an address with a port or a URL.
 var discoveredName = regexp.MustCompile(`^[\w./-]{1,253}$`)
 
-// discoveryAdvice returns the backend for a discovery key that was written in the wrong place, or "".
+// discoveryAdvice returns the backend to suggest for a misplaced discovery key, or "".
 func discoveryAdvice(key, name string) string {
 	if !slices.Contains([]string{"service", "srv", "consul", "kubernetes"}, key) || !discoveredName.MatchString(name) {
 		return ""

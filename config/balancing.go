@@ -14,7 +14,6 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// balancingPolicies lists the valid policy names.
 var balancingPolicies = enumWords(resourcev1.BalancingPolicy(0).Descriptor())
 
 // hashPolicies select a backend by hashing the request. They accept a hash section and ignore slow_start. A
@@ -49,8 +48,8 @@ var balancingSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 			Doc:  "with " + hashPolicyNames() + ": the request attribute to hash; the default is the client address",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) { r.hash(v, l) }},
 		{Name: "panic_percent", Form: "number, 0 to 100", Default: "1",
-			Doc: "if the percentage of healthy backends falls below this, requests go to all backends; " +
-				"by default that happens only if none is healthy; 0 never uses unhealthy backends",
+			Doc: "if the percentage of healthy backends falls below this, requests go to all backends; by default, " +
+				"only if none is healthy; with 0, unhealthy backends are never used",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				l.PanicPercent = new(uint32)
 				r.CountInto(v, 100, l.PanicPercent)
@@ -148,7 +147,7 @@ func (r balancingDecoder) slowStart(v value) (*durationpb.Duration, bool) {
 	return durationpb.New(d), true
 }
 
-// hashPolicyNames returns "ring_hash and maglev".
+// hashPolicyNames formats hashPolicies for messages, as in "ring_hash and maglev".
 func hashPolicyNames() string {
 	var words []string
 	for _, p := range hashPolicies {

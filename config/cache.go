@@ -28,17 +28,17 @@ var cacheSection = section[cacheDecoder, resourcev1.Cache]{
 			Doc:  "the lifetime of responses without `max-age` or `Expires`; with 0s it is derived from `Last-Modified`",
 			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) { c.DefaultTtl = r.duration(v) }},
 		{Name: "max_object_bytes", Form: "number of bytes, 1 to 1073741824", Default: "8MiB",
-			Doc: "the size of the largest body to store",
+			Doc: "the maximum body size to cache",
 			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) {
 				c.MaxObjectBytes, _ = r.Bytes(v, 1, model.MaxCacheObjectBytes)
 			}},
 		{Name: "stale_while_revalidate", Form: "duration, 0s to 8760h", Default: "0s",
-			Doc:  "how long an expired response is served while it is refreshed, unless the response specifies it",
+			Doc:  "how long a stale response is served during revalidation, unless the response sets this directive",
 			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) { c.StaleWhileRevalidate = r.duration(v) }},
 		{Name: "stale_if_error", Form: "duration, 0s to 8760h", Default: "0s",
-			Doc:  "how long an expired response is served if the backends fail, unless the response specifies it",
+			Doc:  "how long a stale response is served if the backends fail, unless the response sets this directive",
 			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) { c.StaleIfError = r.duration(v) }},
-		{Name: "key", Form: "section", Doc: "the parts of a request that select a response, in addition to its host and path",
+		{Name: "key", Form: "section", Doc: "the parts of a request that form the cache key, in addition to its host and path",
 			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) {
 				if k := new(resourcev1.CacheKey); cacheKeySection.Read(r, v, k) && proto.Size(k) > 0 {
 					c.Key = k
@@ -51,15 +51,15 @@ var cacheKeySection = section[cacheDecoder, resourcev1.CacheKey]{
 	Form: "a mapping such as {query: [page], cookies: [language]}",
 	Keys: []key[cacheDecoder, resourcev1.CacheKey]{
 		{Name: "query", Form: "all, none, or a list of parameter names", Default: "all",
-			Doc: "the query parameters in the key; the backend still receives all of them", Read: cacheDecoder.query},
-		{Name: "headers", Form: "list of header names", Default: "[]", Doc: "the request headers in the key",
+			Doc: "the query parameters in the cache key; the backend still receives all of them", Read: cacheDecoder.query},
+		{Name: "headers", Form: "list of header names", Default: "[]", Doc: "the request headers in the cache key",
 			Read: func(r cacheDecoder, v value, k *resourcev1.CacheKey) {
 				k.Headers, _ = r.Set(v, "a list such as [X-Tenant]", maxCacheKeyNames, func(v value) (string, bool) {
 					name, ok := r.Token(v, "a header name")
 					return strings.ToLower(name), ok
 				})
 			}},
-		{Name: "cookies", Form: "list of cookie names", Default: "[]", Doc: "the cookies in the key",
+		{Name: "cookies", Form: "list of cookie names", Default: "[]", Doc: "the cookies in the cache key",
 			Read: func(r cacheDecoder, v value, k *resourcev1.CacheKey) {
 				k.Cookies, _ = r.Set(v, "a list such as [language]", maxCacheKeyNames, func(v value) (string, bool) {
 					return r.Token(v, "a cookie name")
@@ -105,7 +105,7 @@ func (r cacheDecoder) limits(v value) (*resourcev1.CacheLimits, bool) {
 	return l, true
 }
 
-// duration returns nil for 0s.
+// duration reads a duration. It returns nil for 0s.
 func (r cacheDecoder) duration(v value) *durationpb.Duration {
 	if d, ok := r.Duration(v, 0, maxCacheDuration); ok && d > 0 {
 		return durationpb.New(d)

@@ -35,11 +35,11 @@ func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
 		switch {
 		case !certificateSection.ReadValid(r, item, &c):
 		case !c.certFile.IsSet():
-			r.Errorf(item, "the certificate is missing: set cert_file to the path of a PEM file")
+			r.Errorf(item, "missing certificate: set cert_file to the path of a PEM file")
 		case !c.keyFile.IsSet():
-			r.Errorf(item, "the private key is missing: set key_file to the path of a PEM file")
+			r.Errorf(item, "missing private key: set key_file to the path of a PEM file")
 		case len(all) == maxCertificates:
-			r.Errorf(item, "the list has more than %d certificates", maxCertificates)
+			r.Errorf(item, "too many certificates (limit %d)", maxCertificates)
 		default:
 			all = append(all, c)
 		}
@@ -143,8 +143,7 @@ func (r sslDecoder) warnSharedNames(pairs []filePair) {
 			also = fmt.Sprintf(" and %d more names", len(lost)-1)
 		}
 		winner := best[claim{lost[0], model.KeyRank(p.leaf)}]
-		r.Warnf(p.file.At, "two certificates cover %s%s: "+
-			"clients get the one in %s, which expires on %s, and not the one in %s", lost[0], also,
+		r.Warnf(p.file.At, "two certificates cover %s%s: clients get %s (expires on %s) rather than %s", lost[0], also,
 			quote(winner.file.Value), winner.leaf.NotAfter.UTC().Format(time.DateOnly), quote(p.file.Value))
 	}
 }

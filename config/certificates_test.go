@@ -46,10 +46,10 @@ func TestCertificatesThatShareANameOrFile(t *testing.T) {
 	files["a.pem"], files["a.key"] = a.pairFor("a.example", "*.b.example")
 	files["b.pem"], files["b.key"] = a.complete(&x509.Certificate{NotAfter: today.AddDate(2, 0, 0), DNSNames: []string{"A.example", "*.b.example"}})
 	wantProblems(t, twoCertificates, files, `5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more names: `+
-		`clients get the one in "b.pem", which expires on 2028-05-01, and not the one in "a.pem"`)
+		`clients get "b.pem" (expires on 2028-05-01) rather than "a.pem"`)
 	wantProblems(t, twoCertificates+"    - {cert_file: b.pem, key_file: b.key}\n  cert_file: b.pem\n  key_file: b.key\n",
 		map[string][]byte{"a.pem": files["a.pem"], "a.key": files["a.key"], "b.pem": files["b.pem"], "b.key": files["b.key"]},
-		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more names: clients get the one in "b.pem", which expires on 2028-05-01, and not the one in "a.pem"`,
+		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more names: clients get "b.pem" (expires on 2028-05-01) rather than "a.pem"`,
 		`6: ssl.certificates[1].cert_file: warning: "b.pem" is listed twice: delete one of the entries`,
 		`7: ssl.certificates[2].cert_file: warning: "b.pem" is listed twice: delete one of the entries`)
 }
@@ -57,8 +57,8 @@ func TestCertificatesThatShareANameOrFile(t *testing.T) {
 func TestIncompleteCertificateList(t *testing.T) {
 	const begin = "server: {reverse_proxy: [{}]}\nssl: {enabled: true, certificates: "
 	for list, want := range map[string]string{
-		"[{cert_file: a.pem}]": "2: ssl.certificates[0]: the private key is missing: set key_file to the path of a PEM file",
-		"[{key_file: a.key}]":  "2: ssl.certificates[0]: the certificate is missing: set cert_file to the path of a PEM file",
+		"[{cert_file: a.pem}]": "2: ssl.certificates[0]: missing private key: set key_file to the path of a PEM file",
+		"[{key_file: a.key}]":  "2: ssl.certificates[0]: missing certificate: set cert_file to the path of a PEM file",
 		"[a.pem]":              `2: ssl.certificates[0]: "a.pem" is not valid here: write a mapping such as {cert_file: shop.pem, key_file: shop.key}`,
 		"a.pem":                `2: ssl.certificates: "a.pem" is not valid here: write a list such as [{cert_file: shop.pem, key_file: shop.key}]`,
 	} {
@@ -96,12 +96,12 @@ func TestCertificatesThatClientsReject(t *testing.T) {
 		`the certificate in "./ssl/cert.pem" expires on 2026-05-21: renew it`: {template: x509.Certificate{NotAfter: today.AddDate(0, 0, 20), DNSNames: names}},
 		`the certificate in "./ssl/cert.pem" is not valid before 2026-05-01 13:05 UTC: clients will reject it`: {
 			template: x509.Certificate{NotBefore: today.Add(65 * time.Minute), NotAfter: end, DNSNames: names}},
-		`the certificate in "./ssl/cert.pem" has only a common name: most clients will reject it; request one with the host as subject alternative name`: {template: x509.Certificate{NotAfter: end}},
+		`the certificate in "./ssl/cert.pem" has only a common name: most clients will reject it; reissue it with a subject alternative name`: {template: x509.Certificate{NotAfter: end}},
 		`"./ssl/cert.pem" has no intermediate certificate: many clients will reject it; use the file with the full chain, often called fullchain.pem`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names, IssuingCertificateURL: []string{"http://ca.example/ca.der"}}},
 		`"./ssl/cert.pem" lacks the issuer of its first certificate: many clients will reject it; use the chain that the CA provided`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names}, more: inPEM(other.certificate)},
-		`the certificate in "./ssl/cert.pem" requires a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; request one without that extension`: {
+		`the certificate in "./ssl/cert.pem" requires a stapled OCSP response (must-staple), which nodes do not send: some clients will reject it; reissue it without that extension`: {
 			template: x509.Certificate{NotAfter: end, DNSNames: names, ExtraExtensions: []pkix.Extension{{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 24}, Value: []byte{0x30, 3, 2, 1, 5}}}}},
 	} {
 		chain, key := a.complete(&c.template)

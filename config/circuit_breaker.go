@@ -36,13 +36,13 @@ var circuitBreakerSection = section[breakerDecoder, breakerSettings]{
 				s.connections.Take(v, r.AsUint32(0, maxConcurrency))
 			}},
 		{Name: "max_requests", Form: "number, 0 to 1000000", Default: "0",
-			Doc:  "the same limit across all backends; 0 means no limit",
+			Doc:  "the maximum number of concurrent requests across all backends; 0 means no limit",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.requests.Take(v, r.AsUint32(0, maxConcurrency)) }},
 		{Name: "max_pending", Form: "number, 0 to 1000000", Default: "0",
 			Doc:  "the maximum number of requests queued when a limit is reached; excess requests get 503; 0 disables queuing",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) { s.pending.Take(v, r.AsUint32(0, maxConcurrency)) }},
 		{Name: "pending_timeout", Form: "duration, 1ms to 1h", Default: "5s",
-			Doc: "how long a request may be queued before it gets 503",
+			Doc: "the queue timeout, after which a request gets 503",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) {
 				s.timeout.Take(v, r.AsDuration(minPendingTimeout, maxPendingTimeout))
 			}},

@@ -31,7 +31,7 @@ var compressionSection = section[compressionDecoder, compressionSettings]{
 	Form: "true, or a mapping such as {algorithms: [gzip]}",
 	Keys: []key[compressionDecoder, compressionSettings]{
 		{Name: "algorithms", Form: "list of zstd, br and gzip", Default: "[zstd, br, gzip]",
-			Doc:  "the algorithms in order of preference; the client's preference takes precedence",
+			Doc:  "the algorithms in order of preference; the client's preference wins",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) { s.algorithms.Take(v, r.codings) }},
 		{Name: "types", Form: "list of media types", Default: "[]",
 			Doc: "the media types to compress, such as `text/*`; " +

@@ -137,7 +137,7 @@ func (r corsDecoder) origin(v value) (string, bool) {
 	address, ok := syntax.SplitAddress(scheme + "://" + domain)
 	switch {
 	case !hasScheme:
-		r.Errorf(v, "%s has no scheme: write https://%s, or http:// if the page is not encrypted", quote(written), text)
+		r.Errorf(v, "%s has no scheme: write https://%s, or http:// for plain HTTP", quote(written), text)
 	case strings.Contains(domain, "*"):
 		r.Errorf(v, "%s has a misplaced wildcard: use a pattern such as https://*.example.com, which matches any subdomain",
 			quote(written))

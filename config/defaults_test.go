@@ -69,8 +69,8 @@ func TestProblemsInDefaultsAreReportedOnce(t *testing.T) {
 		{document("request_headers: {set: {A: '{host}'}}", "{path: /a}", "{path: '^/(?P<host>.)', match: regex}"),
 			`5: server.reverse_proxy[1].path: "{host}", which server.defaults uses on line 2: {host} is both a variable and a regex group: rename the group`},
 		{document("sticky: {}", "{path: /a, host: a}", "{path: /b, host: b}", "{path: /c, host: c}"),
-			"2: server.defaults.sticky: warning: the routes on line 4 and line 5 have the same cookie, but different backends, " +
-				"so a client of both routes would lose its backend at each switch: set sticky with a different cookie in one of them"},
+			"2: server.defaults.sticky: warning: the routes on line 4 and line 5 share a cookie but have different backends, " +
+				"so clients that use both would lose affinity: set sticky with a different cookie in one of them"},
 	} {
 		wantProblems(t, c.document, nil, c.problem)
 	}

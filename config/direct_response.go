@@ -52,11 +52,11 @@ func (r responseDecoder) redirect(v value, e *entry) (*resourcev1.Redirect, bool
 	case !s.to.IsSet():
 		r.Errorf(v, `to is missing: write the redirect target, such as to: "https://example.com{path}"`)
 	case len(to) > syntax.MaxRedirectBytes:
-		r.Errorf(s.to.At, "the target has %d bytes: the limit is %d", len(to), syntax.MaxRedirectBytes)
+		r.Errorf(s.to.At, "redirect target too long: %d bytes (limit %d)", len(to), syntax.MaxRedirectBytes)
 	case backReference.MatchString(to):
 		r.Errorf(s.to.At, `%s is not a group here: write $%s`, backReference.FindString(to), backReference.FindString(to)[1:])
 	case strings.ContainsFunc(to, syntax.NotInURL):
-		r.Errorf(s.to.At, "%s has a character that is not valid in a URL: percent-encode it", quote(to))
+		r.Errorf(s.to.At, "%s contains an invalid URL character: percent-encode it", quote(to))
 	default:
 		e.addTemplate(templateUse{at: s.to.At, text: to, check: syntax.CheckRedirect, into: &out.To})
 	}
@@ -121,10 +121,10 @@ func (r responseDecoder) respond(v value) (*resourcev1.Respond, bool) {
 	out := &resourcev1.Respond{Status: s.status.Or(http.StatusOK), Body: s.body.Value}
 	switch bare := out.Status == 204 || out.Status == 205 || out.Status == 304; {
 	case len(out.Body) > maxResponseBodyBytes:
-		r.Errorf(s.body.At, "the body has %d bytes: the limit is %d; send larger bodies from a backend",
+		r.Errorf(s.body.At, "body too large: %d bytes (limit %d); serve it from a backend",
 			len(out.Body), maxResponseBodyBytes)
 	case bare && out.Body != "":
-		r.Errorf(s.body.At, "a response with status %d has no body: delete it", out.Status)
+		r.Errorf(s.body.At, "a response with status %d cannot have a body: delete it", out.Status)
 	case out.Body != "":
 		out.ContentType = s.media.Or("text/plain; charset=utf-8")
 	case s.media.IsSet():

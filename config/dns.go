@@ -41,9 +41,9 @@ var dnsSection = section[dnsDecoder, dnsSettings]{
 	Form: "a mapping with names and rfc2136, or with names and hook: true",
 	Keys: append([]key[dnsDecoder, dnsSettings]{
 		{Name: "names", Form: "list of host names",
-			Doc:  "names whose A and AAAA records the leader sets to the serving nodes' public addresses",
+			Doc:  "the names whose A and AAAA records the leader points at the serving nodes' public addresses",
 			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.names.Take(v, r.dnsNames) }},
-		{Name: "ttl", Form: "duration, 1s to 24h", Default: "30s", Doc: "the records' TTL",
+		{Name: "ttl", Form: "duration, 1s to 24h", Default: "30s", Doc: "the TTL of the records",
 			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.ttl.Take(v, r.dnsTTL) }},
 	}, dnsProviderKeys(func(s *dnsSettings) *dnsProviderSettings { return &s.provider })...),
 }
@@ -71,7 +71,6 @@ func (r dnsDecoder) dnsProvider(at located, s dnsProviderSettings) *resourcev1.D
 	return nil
 }
 
-// decode reads server.dns.
 func (r dnsDecoder) decode(v value) (*resourcev1.DnsRecords, bool) {
 	before := r.ErrorCount()
 	var s dnsSettings
@@ -79,7 +78,7 @@ func (r dnsDecoder) decode(v value) (*resourcev1.DnsRecords, bool) {
 		return nil, false
 	}
 	if len(s.names.Value) == 0 {
-		r.Errorf(v, "names is missing: write the names that clients use, such as [www.example.com]")
+		r.Errorf(v, "names is missing: list the public host names, such as [www.example.com]")
 	}
 	provider := r.dnsProvider(v, s.provider)
 	if zone := provider.GetRfc2136().GetZone(); zone != "" {
@@ -100,7 +99,7 @@ func (r dnsDecoder) dnsNames(v value) ([]string, bool) {
 	ok := r.List(v, "a list such as [www.example.com]", func(item value) {
 		name, ok := r.HostPattern(item)
 		if _, err := netip.ParseAddr(name); ok && err == nil {
-			r.Errorf(item, "%s is an IP address: write the name that clients use", quote(name))
+			r.Errorf(item, "%s is an IP address: use a host name", quote(name))
 			return
 		}
 		if ok {
@@ -110,7 +109,7 @@ func (r dnsDecoder) dnsNames(v value) ([]string, bool) {
 	slices.Sort(names)
 	names = slices.Compact(names)
 	if len(names) > maxDNSNames {
-		r.Errorf(v, "the list has more than %d names: keep one name, and use CNAME records for the others", maxDNSNames)
+		r.Errorf(v, "too many names (limit %d): keep one, and use CNAME records for the others", maxDNSNames)
 		return nil, false
 	}
 	return names, ok
@@ -133,18 +132,17 @@ var dnsUpdateSection = section[dnsDecoder, updateSettings]{
 			Read: func(r dnsDecoder, v value, s *updateSettings) { s.server.Take(v, r.dnsServer) }},
 		{Name: "zone", Form: "domain name", Doc: "the zone to update",
 			Read: func(r dnsDecoder, v value, s *updateSettings) { s.zone.Take(v, r.dnsName) }},
-		{Name: "key", Form: "name", Doc: "the name of the TSIG key; not needed if `secret_file` has it",
+		{Name: "key", Form: "name", Doc: "the name of the TSIG key; optional if `secret_file` contains it",
 			Read: func(r dnsDecoder, v value, s *updateSettings) { s.key.Take(v, r.dnsName) }},
 		{Name: "secret_file", Form: "file name",
 			Doc:  "the output of `tsig-keygen`, or only the base64 secret; relative to the config file, never sent to nodes",
 			Read: func(r dnsDecoder, v value, s *updateSettings) { s.secretFile.Take(v, r.AsFilePath("a TSIG key")) }},
 		{Name: "algorithm", Form: strings.Join(tsigAlgorithms, ", "), Default: defaultTSIGAlgorithm,
-			Doc:  "the key's algorithm; not needed if `secret_file` has it",
+			Doc:  "the key's algorithm; optional if `secret_file` contains it",
 			Read: func(r dnsDecoder, v value, s *updateSettings) { s.algorithm.Take(v, r.AsChoice(tsigAlgorithms...)) }},
 	},
 }
 
-// dnsUpdate reads an rfc2136 section.
 func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	before := r.ErrorCount()
 	var s updateSettings
@@ -155,8 +153,8 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 		option *option[string]
 		advice string
 	}{
-		{&s.server, "server is missing: write the address of the zone's primary server"},
-		{&s.zone, "zone is missing: write the zone to update, such as example.com"},
+		{&s.server, "server is missing: set it to the address of the zone's primary server"},
+		{&s.zone, "zone is missing: set it to the zone to update, such as example.com"},
 		{&s.secretFile, "secret_file is missing: set it to the TSIG key file"},
 	} {
 		if !needed.option.IsSet() {
@@ -184,7 +182,7 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	r.compareWithKey(&s.key, key.Name, s.secretFile.Value)
 	r.compareWithKey(&s.algorithm, key.Algorithm, s.secretFile.Value)
 	if out.Key = cmp.Or(out.Key, key.Name); out.Key == "" {
-		r.Errorf(v, "key is missing: write the key's name as configured on the server")
+		r.Errorf(v, "key is missing: set it to the key name as configured on the server")
 	}
 	out.Algorithm = cmp.Or(key.Algorithm, out.Algorithm)
 	out.SecretSha256 = r.keepControlSecret(data)

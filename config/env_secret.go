@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// envPrefix precedes the variable's name in the [Files] name of an {env: NAME} secret. The secret is uploaded and
-// stored like a file. No path contains a NUL, so no other key can name it.
+// envPrefix precedes the variable name in the [Files] name of an {env: NAME} secret, which is uploaded and
+// stored like a file. Paths cannot contain NUL, so no file name collides with it.
 const envPrefix = "\x00env:"
 
-// EnvSecret returns the environment variable that a name passed to [Files] stands for, if any.
+// EnvSecret returns the environment variable that a [Files] name refers to, if any.
 func EnvSecret(name string) (variable string, ok bool) { return strings.CutPrefix(name, envPrefix) }
 
 var envName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
@@ -27,7 +27,7 @@ func CheckEnvName(name string) error {
 	return nil
 }
 
-// envSecretName reads the name in {env: NAME} and returns its name for [Files].
+// envSecretName reads the NAME of {env: NAME} and returns the corresponding [Files] name.
 func (r *fileReader) envSecretName(v value) (string, bool) {
 	name, ok := r.Text(v, "the name of an environment variable")
 	if err := CheckEnvName(name); ok && err != nil {
@@ -50,7 +50,7 @@ func (r *fileReader) envText(name option[string]) ([]byte, bool) {
 	case errors.Is(err, ErrStored):
 		r.Warnf(name.At, "%s is not set: the control node uses its stored value", secretSource(name.Value))
 	case err != nil:
-		r.Errorf(name.At, "%s is not set, or is empty", secretSource(name.Value))
+		r.Errorf(name.At, "%s is unset or empty", secretSource(name.Value))
 		return nil, false
 	}
 	return data, true

@@ -56,7 +56,7 @@ func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 		page, ok := r.errorPage(child, strings.ToLower(name.Value))
 		if ok && slices.ContainsFunc(out.Pages,
 			func(p *resourcev1.ErrorPage) bool { return p.First == page.First && p.Last == page.Last }) {
-			r.Errorf(syntax.PlaceOf(name, child.Step), "is listed twice with different case: keep one of them")
+			r.Errorf(syntax.PlaceOf(name, child.Step), "duplicate key (names are case-insensitive): delete one of them")
 		} else if ok {
 			out.Pages = append(out.Pages, page)
 		}
@@ -82,7 +82,7 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 		return nil, false
 	}
 	if page.Type = pageTypes[strings.ToLower(filepath.Ext(file.Value))]; page.Type == "" {
-		r.Errorf(v, "%s has an unknown type: the file name must end in .html, .txt or .json",
+		r.Errorf(v, "%s has an unknown file type: the file name must end in .html, .txt or .json",
 			syntax.QuoteFile(file.Value))
 		return nil, false
 	}
@@ -102,7 +102,7 @@ func (r errorPagesDecoder) errorPage(v value, statuses string) (*resourcev1.Erro
 	case strings.TrimSpace(text) == "":
 		r.Errorf(v, "%s is empty: add the page content", quote(file.Value))
 	case len(text) > maxResponseBodyBytes:
-		r.Errorf(v, "%s has %d bytes, but the limit is %d: serve images and fonts separately",
+		r.Errorf(v, "%s is too large: %d bytes (limit %d); serve images and fonts separately",
 			quote(file.Value), len(text), maxResponseBodyBytes)
 	default:
 		page.Text = r.shareText(text)

@@ -125,7 +125,7 @@ func unmatchable(expression string) string {
 	}
 	if len(parts) > 1 && parts[0].Op == resyntax.OpBeginText && parts[1].Op == resyntax.OpLiteral && parts[1].Rune[0] != '/' {
 		if _, rest, ok := strings.Cut(expression, "://"); ok {
-			return fmt.Sprintf("a path has no scheme or host: write hosts, and a regex that begins with ^/, not with %s",
+			return fmt.Sprintf("a path has no scheme or host: use hosts, and begin the regex with ^/ instead of %s",
 				quote(expression[:len(expression)-len(rest)]))
 		}
 		return fmt.Sprintf("every path begins with /: write %s", quote("^/"+strings.TrimPrefix(expression, "^")))
@@ -138,7 +138,7 @@ func unmatchable(expression string) string {
 	case missing == "{" && place != nil:
 		return fmt.Sprintf("%s is literal text in a regex: write (?P<%s>[^/]+)", quote(place[0]), place[1])
 	case missing == "?":
-		return `a path ends before the "?": add the parameters as conditions under query`
+		return `a path does not include the query: add the parameters as conditions under query`
 	case missing == "#":
 		return `clients do not send "#" or the fragment after it: delete both`
 	case missing[0] == '%':

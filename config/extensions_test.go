@@ -61,7 +61,7 @@ func TestUnusedKeysOfLocations(t *testing.T) {
 	const unserved = ": warning: has neither proxy_pass nor return: its requests get 404 unless a route of server.reverse_proxy matches"
 	wantProblems(t, string(document), nil,
 		"1: version: warning: the cluster does not use the version",
-		"6: server.proxy_timeout: warning: the cluster does not use this setting: write timeout in a location, or timeouts in a route",
+		"6: server.proxy_timeout: warning: the cluster does not use this setting: set timeout in a location, or timeouts in a route",
 		"12: "+location+"__default__"+unserved,
 		"13: "+location+"__default__.spa_fallback: warning: "+noFiles,
 		"14: "+location+"__default__.root: warning: "+noFiles,
@@ -162,8 +162,8 @@ func TestLocationHeaders(t *testing.T) {
 func TestLocationProblems(t *testing.T) {
 	const back = `{proxy_pass: "http://b"}`
 	for location, want := range map[string]string{
-		`"~^/(?!admin)": ` + back:                                        `"~^/(?!admin)": "^/(?!admin)" has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others`,
-		`"~(?<=/a)/b": ` + back:                                          `"~(?<=/a)/b": "(?<=/a)/b" has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others`,
+		`"~^/(?!admin)": ` + back:                                        `"~^/(?!admin)": "^/(?!admin)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier location`,
+		`"~(?<=/a)/b": ` + back:                                          `"~(?<=/a)/b": "(?<=/a)/b" has a lookaround, which RE2 does not support: match the excluded paths in an earlier location`,
 		`'~^/(\w+)/\1': ` + back:                                         `"~^/(\\w+)/\\1": "^/(\\w+)/\\1" has a backreference, which RE2 does not support: write out the alternatives`,
 		`'~^/(?P<a>x)(?P=a)': ` + back:                                   `"~^/(?P<a>x)(?P=a)": "^/(?P<a>x)(?P=a)" has a backreference, which RE2 does not support: write out the alternatives`,
 		`'~^/a++': ` + back:                                              `"~^/a++": "^/a++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
@@ -181,8 +181,8 @@ func TestLocationProblems(t *testing.T) {
 		`"/a": {proxy_pass: "ws://b"}`:                                   `"/a".proxy_pass: "ws://b" is not a backend URL: use a URL such as "http://localhost:3000"`,
 		`"/a": {proxy_pass: "http://b:99999"}`:                           `"/a".proxy_pass: "99999" is not a port: must be a number from 1 to 65535`,
 		`"/a": {proxy_pass: "http://b?x=1"}`:                             `"/a".proxy_pass: "http://b?x=1" must contain only a scheme, host, port and path: delete the rest`,
-		`"~^/v(?P<n>[0-9])": {proxy_pass: "http://b{n}:1"}`:              `"~^/v(?P<n>[0-9])".proxy_pass: "http://b{n}:1" lets the request select the backend: write a location for each`,
-		`"~a": {proxy_pass: "http://b/c"}`:                               `"~a".proxy_pass: the part of the path to replace is ambiguous: begin the regex with ^, or write a group such as (?P<rest>.*) there and {rest} here`,
+		`"~^/v(?P<n>[0-9])": {proxy_pass: "http://b{n}:1"}`:              `"~^/v(?P<n>[0-9])".proxy_pass: "http://b{n}:1" lets the request select the backend: write one location per backend`,
+		`"~a": {proxy_pass: "http://b/c"}`:                               `"~a".proxy_pass: ambiguous path replacement: begin the regex with ^, or capture a group such as (?P<rest>.*) and use {rest} here`,
 		`"/a": {proxy_pass: "http://b/c/../d"}`:                          `"/a".proxy_pass: "/c/../d{rest}": is not a normalized path: remove . and .. segments and percent-encode special characters`,
 		`"~^/f/(?P<path>.*)$": {proxy_pass: "http://b/{path}"}`:          `"~^/f/(?P<path>.*)$".proxy_pass: "/{path}": {path} is both a variable and a regex group: rename the group`,
 		`"/a": {return: OK}`:                                             `"/a".return: "OK" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
@@ -274,7 +274,7 @@ func TestRoutesFollowLocations(t *testing.T) {
 
 func TestShadowedLocationIsReported(t *testing.T) {
 	wantProblems(t, routing(`"/": {return: 200 a}`+"\n"+`"__default__": {return: 200 b}`), nil,
-		"6: extensions[0].config.regex_locations.__default__: warning: is never used, even in PyServe: the location on line 5 matches all its requests")
+		"6: extensions[0].config.regex_locations.__default__: warning: is never used, even by the Python server: the location on line 5 matches all its requests")
 }
 
 // PyServe tries the routes after the locations.

@@ -23,13 +23,13 @@ const (
 	maxHeaderNameBytes = 128
 )
 
-// fieldRules maps the lower-case name of each protected header to the reason that it cannot be changed.
+// fieldRules maps the lowercase name of each protected header to the reason it cannot be changed.
 type fieldRules map[string]string
 
 const (
 	reasonHopByHop  = "is a hop-by-hop header, which the proxy handles"
 	reasonFraming   = "describes the length of the body, which the proxy does not change"
-	reasonHandshake = "is part of the WebSocket handshake, which would fail"
+	reasonHandshake = "is required for the WebSocket handshake"
 )
 
 // fixedFields cannot be changed in requests or in responses.
@@ -119,7 +119,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 		}
 		same := func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name.Value) }
 		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // a longer list is rejected below
-			r.Errorf(at, "is listed twice with different case: keep one of them")
+			r.Errorf(at, "duplicate key (names are case-insensitive): delete one of them")
 			continue
 		}
 		r.checkSide(at, name.Value, e.request)
@@ -153,7 +153,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 		}
 	}
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d headers: the limit is %d", len(out), maxEdits)
+		r.Errorf(v, "too many headers: %d (limit %d)", len(out), maxEdits)
 	}
 	slices.SortStableFunc(out, func(a, b *resourcev1.Field) int {
 		return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name))
@@ -188,7 +188,7 @@ func (r headerDecoder) removed(v value, e *fieldEdits) []string {
 		}
 		switch name = strings.ToLower(name); {
 		case e.request && name == "host":
-			r.Errorf(item, "Host is required in every request: delete it here")
+			r.Errorf(item, "Host is required in every request and cannot be removed")
 		case len(out) <= maxEdits && slices.Contains(out, name):
 			r.Warnf(item, "%s is listed twice", quote(name))
 		default:
@@ -196,7 +196,7 @@ func (r headerDecoder) removed(v value, e *fieldEdits) []string {
 		}
 	})
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d headers: the limit is %d", len(out), maxEdits)
+		r.Errorf(v, "too many headers: %d (limit %d)", len(out), maxEdits)
 	}
 	slices.Sort(out)
 	return out
@@ -214,11 +214,11 @@ func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add boo
 	case !syntax.IsToken(name):
 		r.Errorf(at, "%s is not a header name: use only letters, digits and hyphens", quote(name))
 	case len(name) > maxHeaderNameBytes:
-		r.Errorf(at, "the name has %d bytes: the limit is %d", len(name), maxHeaderNameBytes)
+		r.Errorf(at, "header name too long: %d bytes (limit %d)", len(name), maxHeaderNameBytes)
 	case fixed:
 		r.Errorf(at, "%s %s: delete it", name, reason)
 	case add && e.request && slices.Contains(replacedFields, folded):
-		r.Errorf(at, "%s is set by the proxy and cannot occur twice: move it under set", name)
+		r.Errorf(at, "%s is set by the proxy and cannot be repeated: move it under set", name)
 	default:
 		return true
 	}
@@ -242,13 +242,13 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 	case !ok:
 		return "", false
 	case len(text) > maxHeaderValueBytes:
-		r.Errorf(v, "the value has %d bytes: the limit is %d", len(text), maxHeaderValueBytes)
+		r.Errorf(v, "header value too long: %d bytes (limit %d)", len(text), maxHeaderValueBytes)
 		return "", false
 	case strings.ContainsFunc(text, syntax.IsControl):
 		r.Errorf(v, "%s has a control character, such as a line break: delete it", syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	case strings.Trim(text, " \t") != text:
-		r.Errorf(v, "%s begins or ends with a space, which headers ignore: delete it", syntax.QuoteUnlessSecret(v, text))
+		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: delete it", syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	}
 	r.WarnOfInvisible(v, text)
@@ -264,7 +264,7 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 // or query.
 func checkHostTemplate(t model.Template) error {
 	if len(t) == 0 {
-		return errors.New("the value is missing: write the host to send to the backend")
+		return errors.New("missing value: write the host to send to the backend")
 	}
 	for _, part := range t {
 		switch part.Variable {

@@ -50,7 +50,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 		}
 		same := func(f *resourcev1.FieldReplacement) bool { return strings.EqualFold(f.Name, name.Value) }
 		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // a longer list is rejected below
-			r.Errorf(at, "is listed twice with different case: keep one of them")
+			r.Errorf(at, "duplicate key (names are case-insensitive): delete one of them")
 			continue
 		}
 		if one := r.replacement(child, e); one != nil {
@@ -59,7 +59,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 		}
 	}
 	if len(out) > maxEdits {
-		r.Errorf(v, "the list has %d headers: the limit is %d", len(out), maxEdits)
+		r.Errorf(v, "too many headers: %d (limit %d)", len(out), maxEdits)
 	}
 	slices.SortFunc(out, func(a, b *resourcev1.FieldReplacement) int {
 		return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name))
@@ -79,7 +79,7 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 	case !r.CheckRegex(s.regex.At, s.regex.Value):
 		return nil
 	case len(to) > maxHeaderValueBytes:
-		r.Errorf(s.to.At, "the value has %d bytes: the limit is %d", len(to), maxHeaderValueBytes)
+		r.Errorf(s.to.At, "header value too long: %d bytes (limit %d)", len(to), maxHeaderValueBytes)
 		return nil
 	case strings.ContainsFunc(to, syntax.IsControl):
 		r.Errorf(s.to.At, "%s has a control character, such as a line break: delete it", quote(to))

@@ -62,7 +62,7 @@ type Files func(name string) ([]byte, error)
 var ErrStored = errors.New("only the control node has the file")
 
 // ErrNotSent means that a control node has no file of that name.
-var ErrNotSent = errors.New("the file was not sent with the config, and the control node has no file of that name")
+var ErrNotSent = errors.New("file neither sent with the config nor stored on the control node")
 
 // fileCache ensures that each file is read and parsed once, and its problems reported once, regardless of how
 // many routes reference it.
@@ -102,7 +102,7 @@ func (c *fileCache) get(name string) ([]byte, error) {
 }
 
 func tooLarge(size, limit int) error {
-	return fmt.Errorf("size of %d bytes exceeds the limit of %d", size, limit)
+	return fmt.Errorf("file too large: %d bytes (limit %d)", size, limit)
 }
 
 // content returns the content of a PEM file.

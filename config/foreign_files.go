@@ -29,7 +29,7 @@ var otherTexts = []struct {
 	{regexp.MustCompile(`(?m)^apiVersion:[^\n]*\n(?:[^\n]*\n)*?kind:`), "a Kubernetes manifest"},
 }
 
-// otherKeys recognizes YAML files by a top-level key and, if below is set, one of its child keys.
+// otherKeys recognizes YAML files by a top-level key and, if the below field is set, one of its child keys.
 var otherKeys = []struct {
 	key   string
 	below []string
@@ -108,8 +108,8 @@ func (r *reader) rejectForeignConfig(top value) bool {
 	return false
 }
 
-// resemblesConfig reports whether an unchecked tree has a key of a config. A context file has the key cluster too,
-// but must not be quoted.
+// resemblesConfig reports whether an unchecked tree has a top-level config key. A context file also has a
+// cluster key, but must never be quoted.
 func resemblesConfig(top value) bool {
 	hasKey := func(name string) bool {
 		for i := 0; i < len(top.Node.Content); i += 2 {

@@ -72,11 +72,11 @@ func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
 		"{path: /api\u00a0}":                  at + `path: unexpected no-break space (U+00A0) after "/api": delete it`,
 		"path: /a\u200bb":                     at + `path: unexpected zero-width space (U+200B) after "/a": delete it`,
 		"{match: regex, path: \u2009^/a}":     at + `path: warning: unexpected wide space (U+2009) before "^/a": delete it`,
-		"path: “/shop”":                       at + `path: unexpected smart quote (U+201C) before "/shop": write a plain one (")`,
-		"{hosts: [‘a.example.com’], port: 1}": at + `hosts[0]: unexpected smart quote (U+2018) before "a.example.com": write a plain one (')`,
+		"path: “/shop”":                       at + `path: unexpected smart quote (U+201C) before "/shop": use the ASCII character (")`,
+		"{hosts: [‘a.example.com’], port: 1}": at + `hosts[0]: unexpected smart quote (U+2018) before "a.example.com": use the ASCII character (')`,
 		"po\u200brt: 80":                      at[:len(at)-1] + ": unexpected zero-width space (U+200B) in this key: delete it",
-		"“port”: 80":                          at[:len(at)-1] + `: unexpected smart quote (U+201C) before this key: write a plain one (")`,
-		"{path: /a, port：80}":                 at[:len(at)-1] + `: unexpected full-width colon (U+FF1A) after port: write a plain one (:)`,
+		"“port”: 80":                          at[:len(at)-1] + `: unexpected smart quote (U+201C) before this key: use the ASCII character (")`,
+		"{path: /a, port：80}":                 at[:len(at)-1] + `: unexpected full-width colon (U+FF1A) after port: use the ASCII character (:)`,
 		`path: "/${PREFIX}/api"`:              at + `path: "${PREFIX}"` + filled,
 		"host: $API_HOST":                     at + `host: "$API_HOST"` + filled,
 		"port: '{{ port }}'":                  at + `port: "{{ port }}"` + filled,
@@ -90,9 +90,9 @@ func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
 	}
 	wantProblems(t, "server: {reverse_proxy: [{}]}\nssl: {enabled: true, cert_file: \"C:\\new.pem\", key_file: “a”}", nil,
 		`2: ssl.cert_file: in double quotes \n is a control character: use single quotes`,
-		`2: ssl.key_file: unexpected smart quote (U+201C) before the value: write a plain one (")`)
-	wantProblems(t, "server:\n  port: 80\n\u00a0\u00a0host: a\n", nil, `3: unexpected no-break space (U+00A0) before this key: write a plain one (" ")`)
-	const space = ` unexpected no-break space (U+00A0) before this key: write a plain one (" ")`
+		`2: ssl.key_file: unexpected smart quote (U+201C) before the value: use the ASCII character (")`)
+	wantProblems(t, "server:\n  port: 80\n\u00a0\u00a0host: a\n", nil, `3: unexpected no-break space (U+00A0) before this key: use the ASCII character (" ")`)
+	const space = ` unexpected no-break space (U+00A0) before this key: use the ASCII character (" ")`
 	wantProblems(t, "server:\n\u00a0port: 80\n\u00a0port: 81\n", nil, "2:"+space, "3:"+space) // and no duplicate key
 	// Valid dollar signs and braces.
 	mustParse(t, routeEntry(`{match: regex, path: '^/(a$|\$metadata$|x{2})'}`), nil)

@@ -10,14 +10,14 @@ func TestVariablesAndPatternsOfOtherPrograms(t *testing.T) {
 		`request_headers: {set: {X-A: "%[src]"}}`:                      `request_headers.set.X-A: warning: "%[src]" is literal text here: write {client_ip}`,
 		`request_headers: {set: {X-A: "{{ .Values.a }}"}}`:             `request_headers.set.X-A: warning: "{{ .Values.a }}" is an unfilled placeholder: write the value, or declare it under variables and write "${NAME}" in quotes`,
 		`request_headers: {set: {X-A: $client_ip}}`:                    `request_headers.set.X-A: warning: $client_ip is literal text here: write {client_ip}`,
-		`{path: /a, redirect: {to: "/new/:splat"}}`:                    `redirect.to: warning: ":splat" is literal text here: write {path}, or match: regex, a path with a group such as "^/old/(?P<rest>.*)", and {rest}`,
+		`{path: /a, redirect: {to: "/new/:splat"}}`:                    `redirect.to: warning: ":splat" is literal text here: write {path}, or use match: regex with a group, such as "^/old/(?P<rest>.*)", and write {rest}`,
 		`{path: /a, redirect: {to: '/new/\1'}}`:                        `redirect.to: \1 is not a group here: write $1`,
 		`headers: {":authority": a.com}`:                               `headers.":authority": :authority is not a header: write hosts`,
 		`headers: {X-A: "*"}`:                                          `headers.X-A: warning: "*" is compared literally: write {present: true} to match every value`,
 		`headers: {X-A: "~^2"}`:                                        `headers.X-A: warning: "~^2" is compared literally: write {regex: '^2'}`,
 		`query: {a: "/^2$/"}`:                                          `query.a: warning: "/^2$/" is compared literally: write {regex: '^2$'}`,
 		`{match: regex, path: "/api/**"}`:                              `path: "/api/**" is a prefix: write match: prefix and path: /api`,
-		`{match: regex, path: "^/(?!a)"}`:                              `path: "^/(?!a)" has a lookaround, which RE2 does not support: write the paths to match, and a route before this one for the others`,
+		`{match: regex, path: "^/(?!a)"}`:                              `path: "^/(?!a)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier route`,
 	} {
 		wantProblems(t, routeEntry(written), nil, at+want)
 	}

@@ -24,7 +24,7 @@ func (d *documentSettings) guards() model.Guards {
 	return g
 }
 
-// RemovalLimitOf returns server.rollout.max_removed_percent of a stored config, or nil. Bundles do not contain it.
+// RemovalLimitOf returns a stored config's server.rollout.max_removed_percent, or nil. Bundles omit it.
 func RemovalLimitOf(document []byte) (limit *uint32) {
 	if bytes.Contains(document, []byte("max_removed_percent")) {
 		parseNames(document, func(names *model.Resources) bool {

@@ -66,10 +66,10 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 				s.timeout.Take(v, r.AsDuration(minProbeTimeout, maxProbeInterval))
 			}},
 		{Name: "healthy_threshold", Form: "number, 1 to 100", Default: "2",
-			Doc:  "the number of consecutive successes that marks a backend healthy",
+			Doc:  "the number of consecutive successes required to mark a backend healthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.healthy.Take(v, r.AsUint32(1, maxThreshold)) }},
 		{Name: "unhealthy_threshold", Form: "number, 1 to 100", Default: "3",
-			Doc: "the number of consecutive failures that marks a backend unhealthy",
+			Doc: "the number of consecutive failures required to mark a backend unhealthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
 				s.unhealthy.Take(v, r.AsUint32(1, maxThreshold))
 			}},
@@ -156,7 +156,7 @@ func (r healthCheckDecoder) grpcService(at place, path string) {
 // path unchanged.
 func (r healthCheckDecoder) escapes(at place, path string) {
 	if _, err := url.ParseRequestURI(path); err != nil {
-		r.Errorf(at, "%s has a %% without two hexadecimal digits after it: write %%25", quote(path))
+		r.Errorf(at, "%s has an invalid percent-encoding: write %%25 for a percent sign", quote(path))
 	}
 }
 
@@ -179,9 +179,9 @@ func (r healthCheckDecoder) probePath(v value) (string, bool) {
 	case !strings.HasPrefix(path, "/"):
 		r.Errorf(v, `%s does not begin with "/": write a path such as "/healthz"`, quote(path))
 	case strings.ContainsFunc(path, notTarget):
-		r.Errorf(v, "%s has characters that are not valid in a request: percent-encode them", quote(path))
+		r.Errorf(v, "%s contains invalid characters: percent-encode them", quote(path))
 	case len(path) > syntax.MaxPathBytes:
-		r.Errorf(v, "the path has %d bytes: the limit is %d", len(path), syntax.MaxPathBytes)
+		r.Errorf(v, "path too long: %d bytes (limit %d)", len(path), syntax.MaxPathBytes)
 	default:
 		return path, true
 	}
@@ -196,7 +196,7 @@ func (r healthCheckDecoder) expectedBody(v value) (string, bool) {
 	case text == "":
 		r.Errorf(v, `an empty string matches every body: use a string such as "ready", or delete the key`)
 	case len(text) > maxExpectedBodyBytes:
-		r.Errorf(v, "the text has %d bytes: the limit is %d", len(text), maxExpectedBodyBytes)
+		r.Errorf(v, "text too long: %d bytes (limit %d)", len(text), maxExpectedBodyBytes)
 	default:
 		return text, true
 	}
@@ -245,7 +245,7 @@ func parseStatusRange(text string) (*resourcev1.StatusRange, error) {
 	case first < 100 || last > 599:
 		return nil, fmt.Errorf("%s is not a status from 100 to 599", quote(text))
 	case first > last:
-		return nil, fmt.Errorf("%s is a reversed range", quote(text))
+		return nil, fmt.Errorf("%s is an inverted range", quote(text))
 	}
 	return &resourcev1.StatusRange{First: uint32(first), Last: uint32(last)}, nil
 }

@@ -32,9 +32,9 @@ func Tree(document []byte) (*yaml.Node, Problems) {
 	return top.Node, problems
 }
 
-// Inspect decodes the result of [Tree] without reading files or reporting problems. It calls observe for each value
-// that a key declaration reads as text, a template or a path, and route for each valid route. Entries with equal
-// keys match the same requests.
+// Inspect decodes the result of [Tree] without reading files or reporting problems. It calls observe for each
+// value that a key declaration reads as text, a template or a path, and route for each valid route. Routes with
+// equal keys match the same requests.
 func Inspect(tree *yaml.Node, observe func(syntax.Value, syntax.Reading), route func(v syntax.Value, key string)) {
 	r := newReader(func(string) ([]byte, error) { return nil, ErrStored }, time.Now(), syntax.NamesOnly)
 	r.Observe, r.observeRoute = observe, route

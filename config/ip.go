@@ -19,7 +19,7 @@ var addressSection = section[ipDecoder, addressSettings]{
 	Form: "a mapping such as {allow: [10.0.0.0/8]}",
 	Keys: []key[ipDecoder, addressSettings]{
 		{Name: "allow", Form: "list of networks and addresses", Default: "[]",
-			Doc:  "the allowed clients; without `allow` and `allow_file`, every client that is not denied is allowed",
+			Doc:  "the allowed clients; without `allow` and `allow_file`, all clients are allowed unless denied",
 			Read: func(r ipDecoder, v value, s *addressSettings) { s.allow.Take(v, r.Networks) }},
 		{Name: "deny", Form: "list of networks and addresses", Default: "[]",
 			Doc:  "the denied clients; takes precedence over `allow`",

@@ -71,7 +71,7 @@ func (l *location) warnUnused(r *reader, e *entry) {
 		r.Warnf(l.Root.At, "is not used: the location has proxy_pass or return")
 	}
 	if l.Body.IsSet() && !e.respond.IsSet() {
-		r.Warnf(l.Body.At, "is not used: only return without a redirect has a body")
+		r.Warnf(l.Body.At, "is not used: it applies only to a non-redirect return")
 	}
 	if l.ContentType.IsSet() && e.respond.Value.GetBody() == "" {
 		r.Warnf(l.ContentType.At, "is not used: a content type applies only to return with a body")
@@ -143,7 +143,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 			answer.Body, answer.ContentType = text, l.ContentType.Or("text/plain")
 		}
 		if len(text) > maxResponseBodyBytes {
-			r.Errorf(l.Return.At, "the text has %d bytes: the limit is %d; use proxy_pass for larger bodies", len(text), maxResponseBodyBytes)
+			r.Errorf(l.Return.At, "body too large: %d bytes (limit %d); use proxy_pass", len(text), maxResponseBodyBytes)
 		}
 		e.respond = syntax.OptionAt(answer, l.Return.At)
 	}
@@ -258,14 +258,14 @@ func (l *location) setField(r *reader, into *fieldEdits, at value, name, text st
 		into.Add = append(into.Add, &resourcev1.Field{Name: name, Value: text})
 		slices.SortStableFunc(into.Add, byFieldName)
 		if len(into.Add) == maxEdits+1 {
-			r.Errorf(at, "a location can add at most %d headers: delete this one", maxEdits)
+			r.Errorf(at, "too many added headers (limit %d per location)", maxEdits)
 		}
 		return
 	}
 	into.Set = slices.DeleteFunc(into.Set, func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name) })
 	into.Set = append(into.Set, &resourcev1.Field{Name: name, Value: text})
 	if len(into.Set) == maxEdits+1 {
-		r.Errorf(at, "a location can set at most %d headers: delete this one", maxEdits)
+		r.Errorf(at, "too many set headers (limit %d per location)", maxEdits)
 	}
 	slices.SortFunc(into.Set, byFieldName)
 }

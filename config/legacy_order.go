@@ -70,8 +70,8 @@ func (s *locationSet) addTo(routes *routeSet) {
 			if e.respond.Value.GetStatus() == http.StatusNotFound {
 				refuse = r.Refusef // 0.1.0 accepted this, but it leaves the backend unprotected
 			}
-			refuse(e.at, "in PyServe, this location comes before the route on %s, which would get its requests here: "+
-				"write that route as a location, or delete it", r.LineOf(shadow.at))
+			refuse(e.at, "the Python server matches this location first, but nodes would prefer the route on %s: "+
+				"rewrite that route as a location, or delete it", r.LineOf(shadow.at))
 		}
 		entries = append(entries, e)
 	}
@@ -88,7 +88,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 			s.addMoved(routes, moved)
 		}
 		if other, ok := routes.byKey[e.key()]; ok {
-			r.Warnf(e.at, "is never used, even in PyServe: the location on %s matches all its requests", r.LineOf(other.first.at))
+			r.Warnf(e.at, "is never used, even by the Python server: the location on %s matches all its requests", r.LineOf(other.first.at))
 			continue
 		}
 		routes.add(e)
@@ -203,14 +203,14 @@ func literalStart(expression string) string {
 // maxMoved limits the number of routes converted to regexes, because regexes are matched sequentially.
 const maxMoved = 100
 
-// canMove reports whether a route can be converted to a regex route, which requires that it use only the
-// Python server's keys.
+// canMove reports whether a route can be converted to a regex route. Only routes limited to the Python server's
+// keys qualify.
 func (s *routeSet) canMove(p routePath) bool {
 	return !p.exact && s.defaults == nil && p.group.first.hasOnlyLegacyKeys() && !p.group.first.split.IsSet() &&
 		reflect.ValueOf(*p.group.policies).IsZero()
 }
 
-// remove removes a route so that addAsRegex can add it again.
+// remove deletes a route so that addAsRegex can re-add it.
 func (s *routeSet) remove(g *routeGroup) {
 	delete(s.byKey, g.first.key())
 	delete(s.byName, g.name)

@@ -34,7 +34,7 @@ func (l *location) applyProxyPass(r *reader, e *entry) {
 		r.Errorf(l.ProxyPass.At, `%s is not a backend URL: use a URL such as "http://localhost:3000"`, quote(whole))
 		return
 	case strings.ContainsAny(authority, "{$"):
-		r.Errorf(l.ProxyPass.At, "%s lets the request select the backend: write a location for each", quote(whole))
+		r.Errorf(l.ProxyPass.At, "%s lets the request select the backend: write one location per backend", quote(whole))
 		return
 	case strings.ContainsAny(rest, "?#@"):
 		r.Errorf(l.ProxyPass.At, "%s must contain only a scheme, host, port and path: delete the rest", quote(whole))
@@ -125,8 +125,8 @@ func (l *location) forwardPath(r *reader, e *entry, path string) {
 	switch {
 	case template != path || e.match.Value == "exact" || strings.Contains(path, "{"):
 	case !strings.HasPrefix(path, "/"), !isAnchored(e.path.Value):
-		r.Errorf(l.ProxyPass.At, "the part of the path to replace is ambiguous: "+
-			"begin the regex with ^, or write a group such as (?P<rest>.*) there and {rest} here")
+		r.Errorf(l.ProxyPass.At, "ambiguous path replacement: begin the regex with ^, "+
+			"or capture a group such as (?P<rest>.*) and use {rest} here")
 		return
 	default:
 		group := "rest"
@@ -172,7 +172,7 @@ func checkForwardPath(t model.Template) error {
 		case model.VariableGroup:
 			sample.WriteByte('x')
 		default:
-			return errors.New("a path can only contain {path} and groups of the pattern: delete the other variables")
+			return errors.New("the path may contain only {path} and the pattern's groups: delete the other variables")
 		}
 	}
 	text := sample.String()

@@ -41,8 +41,8 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 			at, taken = paths.find(one.Path)
 		}
 		if taken {
-			s.r.Warnf(one.At, "is never used, even in PyServe: the route on %s matches %s first. "+
-				"To redirect anyway, write %s under server.reverse_proxy",
+			s.r.Warnf(one.At, "is never used, even by the Python server: "+
+				"the route on %s matches %s first. To redirect anyway, write %s under server.reverse_proxy",
 				s.r.LineOf(at), one.Path, fmt.Sprintf("{path: %s, match: exact, redirect: {to: %q, status: 302}}",
 					one.Path, one.To))
 			continue

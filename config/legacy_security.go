@@ -22,8 +22,8 @@ func (s *routeSet) covering(path string) *routeGroup {
 	return nil
 }
 
-// tooMany reports whether checking the given number of paths against all routes would take too long. Regex
-// routes are weighted more heavily.
+// tooMany reports whether checking the given number of paths against all routes is too expensive. Regex routes
+// are weighted more heavily.
 func (s *routeSet) tooMany(paths int) bool {
 	return paths*(len(s.groups)+100*int(s.regexes)) > maxReachSteps
 }
@@ -87,7 +87,8 @@ func (s *routeSet) narrow(parent *routeGroup, path, match string, at place) *rou
 }
 
 // protect requires a password for each location. As in the Python server, only the exact path is protected.
-// That server protects only files; here a backend serves the files, so the route enforces the password.
+// That server protects only its static files; since a backend now serves them, the route must enforce the
+// password.
 func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 	if s.tooMany(len(locations)) {
 		s.r.Restrictf(locations[0].At, "too many locations and routes to compare: set auth in the routes")
@@ -96,8 +97,8 @@ func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 	for _, l := range locations {
 		auth := syntax.OptionAt(l.Auth, l.At)
 		if other := s.particular(l.Path); other != nil {
-			s.r.Restrictf(l.At, "the route on %s gets some of these requests: "+
-				"write auth in that route, or a route for %s with the same conditions", s.r.LineOf(other.first.at), l.Path)
+			s.r.Restrictf(l.At, "the route on %s matches some of these requests: set auth in that route, "+
+				"or add a route for %s with the same conditions", s.r.LineOf(other.first.at), l.Path)
 			continue
 		}
 		if own := s.claimant(claim{rule: matchingRules(l.Path)[0]}); own != nil { // a route for exactly this path
@@ -120,7 +121,7 @@ func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 			continue
 		}
 		if len(parent.first.groups()) > 0 || parent.first.forwardPath != "" {
-			s.r.Restrictf(l.At, "the route on %s gets these requests: write a route for %s with auth",
+			s.r.Restrictf(l.At, "the route on %s matches these requests: add a route for %s with auth",
 				s.r.LineOf(parent.first.at), l.Path)
 			continue
 		}
@@ -218,7 +219,7 @@ func (s *securitySettings) narrow(routes *routeSet) {
 		parent, particular := routes.covering(rule.Path), routes.particular(rule.Path)
 		switch {
 		case particular != nil:
-			routes.r.Restrictf(rule.At, "the route on %s gets only some of these requests: "+
+			routes.r.Restrictf(rule.At, "the route on %s matches only some of these requests: "+
 				"set rate_limit in that route and in a route for %s", routes.r.LineOf(particular.first.at), rule.Path)
 		case parent == nil:
 			s.warnPartial(routes, rule)

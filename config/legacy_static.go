@@ -38,10 +38,10 @@ func servesStatic(top value) bool {
 type staticSettings struct {
 	enabled option[bool]
 	dir     option[string]
-	site    string // empty if there is none
+	site    string // empty if unset
 }
 
-// readHTTP reads the http section, whose key is at key.
+// readHTTP reads the http section. key is the position of its key.
 func (s *staticSettings) readHTTP(r *reader, key place, http value) {
 	if !r.legacy.ServeStatic || !http.Has("static_dir") {
 		r.Warnf(key, "%s", unusedHTTP)
@@ -51,14 +51,14 @@ func (s *staticSettings) readHTTP(r *reader, key place, http value) {
 		if name.Value == "static_dir" {
 			s.dir.Take(v, r.AsFilePath("a directory"))
 		} else {
-			r.Warnf(v, "the cluster does not use this setting of PyServe")
+			r.Warnf(v, "the cluster does not use this Python server setting")
 		}
 	}
 }
 
 const unusedHTTP = notUsed + ", except for static_dir with server.serve_static: true"
 
-// resolve finds the site of static_dir. The default directory may be missing.
+// resolve looks up the site for static_dir. The default directory need not exist.
 func (s *staticSettings) resolve(r *reader) {
 	if !r.legacy.ServeStatic {
 		return
@@ -88,7 +88,7 @@ func (l *location) applyRoot(r *reader, e *entry) {
 	if l.IndexFile.IsSet() || l.SPAFallback.Value {
 		files.Fallback, files.NoFallback = path.Clean(l.IndexFile.Or(defaultIndex)), l.ExcludePatterns
 		if !website.ValidPath(files.Fallback) {
-			r.Errorf(l.IndexFile.At, "invalid file name: must be inside root, and not hidden")
+			r.Errorf(l.IndexFile.At, "invalid file name: must be a non-hidden file inside root")
 		}
 		if path.Base(files.Fallback) == files.Fallback {
 			files.Index = files.Fallback
@@ -108,8 +108,7 @@ func (s *locationSet) takeDefault() *legacy.Location {
 	return l
 }
 
-// addFallback adds the route for the requests that no other route takes: the location, which may be nil, or else
-// static_dir.
+// addFallback adds the catch-all route. It serves the given location or, if that is nil, static_dir.
 func (s *staticSettings) addFallback(routes *routeSet, l *legacy.Location) {
 	var e *entry
 	switch r, before := routes.r, routes.r.ErrorCount(); {

@@ -40,7 +40,7 @@ func TestRouteLimit(t *testing.T) {
 		t.Fatalf("%d routes were refused:\n%s", MaxRoutes, joined(problems))
 	}
 	b.WriteString("    - {path: /more}\n    - {path: /and/more}\n")
-	wantOneProblem(t, []byte(b.String()), nil, "100003: server.reverse_proxy[100000]: the config has more than 100000 routes: remove some")
+	wantOneProblem(t, []byte(b.String()), nil, "100003: server.reverse_proxy[100000]: too many routes (limit 100000)")
 }
 
 func TestBackendLimit(t *testing.T) {
@@ -53,7 +53,7 @@ func TestBackendLimit(t *testing.T) {
 	for i := range 500 {
 		fmt.Fprintf(&b, "    - {path: /a%d, backends: *all}\n", i)
 	}
-	wantOneProblem(t, []byte(b.String()), nil, "1504: server.reverse_proxy[500]: the config has more than 500000 backends: remove some")
+	wantOneProblem(t, []byte(b.String()), nil, "1504: server.reverse_proxy[500]: too many backends (limit 500000)")
 }
 
 func TestNamesLimit(t *testing.T) {
@@ -66,7 +66,7 @@ func TestNamesLimit(t *testing.T) {
 	for i := range 3000 {
 		fmt.Fprintf(&b, "    - {path: /a%d, port: 80, hosts: *all}\n", i)
 	}
-	wantOneProblem(t, []byte(b.String()), nil, ": the paths and hosts so far exceed 32 MiB: use fewer aliases")
+	wantOneProblem(t, []byte(b.String()), nil, ": paths and hosts exceed 32 MiB in total: use fewer aliases")
 }
 
 func TestRegexLimit(t *testing.T) {
@@ -75,7 +75,7 @@ func TestRegexLimit(t *testing.T) {
 	for i := range 200 {
 		fmt.Fprintf(&b, "    - {match: regex, path: 'x{999}y{999}z{999}a{999}b{999}c{999}/%d'}\n", i)
 	}
-	const want = ": the regexes so far compile to more than 1000000 instructions: use fewer or smaller ones"
+	const want = ": regexes compile to more than 1000000 instructions in total: use fewer or smaller regexes"
 	wantOneProblem(t, []byte(b.String()), nil, want)
 }
 
@@ -89,7 +89,7 @@ func TestResourceSizeLimit(t *testing.T) {
 	for i := range 300 {
 		fmt.Fprintf(&b, "    - {path: /a%d, port: 443, ssl: true, tls: {ca_file: ./ca.pem}}\n", i)
 	}
-	const want = ": the resources so far exceed 128 MiB: use fewer aliases, or smaller files"
+	const want = ": resources exceed 128 MiB in total: use fewer aliases, or smaller files"
 	wantOneProblem(t, []byte(b.String()), files, want)
 }
 

@@ -33,7 +33,7 @@ var sslSection = section[sslDecoder, sslSettings]{
 	Form: "a mapping with enabled, cert_file and key_file",
 	Keys: []key[sslDecoder, sslSettings]{
 		{Name: "enabled", Form: "true or false", Default: "false",
-			Doc:  "`server.port` accepts only TLS (1.2 or later, with HTTP/1.1 and HTTP/2)",
+			Doc:  "enables TLS on `server.port` (1.2 or later, with HTTP/1.1 and HTTP/2)",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.enabled.Take(v, r.Bool) }},
 		{Name: "cert_file", Form: "file name",
 			Doc: "the PEM certificate, followed by its intermediates; relative to the config file and uploaded with it. " +

@@ -63,14 +63,13 @@ func (r listenerDecoder) checkHTTP3(on, proxyProtocol option[bool], tls bool, en
 	switch {
 	case !on.Value:
 	case !tls:
-		r.Errorf(on.At, "HTTP/3 is always encrypted, and this listener has no TLS: %s, or delete http3", enable)
+		r.Errorf(on.At, "HTTP/3 requires TLS, which this listener lacks: %s, or delete http3", enable)
 	case proxyProtocol.Value:
 		r.Errorf(on.At, "HTTP/3 does not support the PROXY protocol, so nodes would mistake the proxy for the client: "+
 			"delete http3 or proxy_protocol")
 	}
 }
 
-// decode reads server.listeners.
 func (r listenerDecoder) decode(v value) ([]listenerSettings, bool) {
 	var all []listenerSettings
 	ok := r.List(v, "a list such as [{name: internal, port: 8081}]", func(item value) {
@@ -83,13 +82,13 @@ func (r listenerDecoder) decode(v value) ([]listenerSettings, bool) {
 			return
 		}
 		if !item.Has("name") {
-			r.Errorf(item, "the listener has no name: add a name, such as name: internal")
+			r.Errorf(item, "missing listener name: add one, such as name: internal")
 		}
 		if !item.Has("port") {
-			r.Errorf(item, "the listener has no port: add a port, such as port: 8081")
+			r.Errorf(item, "missing listener port: add one, such as port: 8081")
 		}
 		if all = append(all, l); len(all) == maxListeners+1 {
-			r.Errorf(item, "too many listeners: the limit is %d", maxListeners)
+			r.Errorf(item, "too many listeners (limit %d)", maxListeners)
 		}
 	})
 	return all, ok
@@ -255,8 +254,8 @@ func (s *routeSet) rejectDuplicate(g *routeGroup, listener string) {
 	rule := g.first.rule()
 	for _, host := range g.first.claimedHosts() {
 		if other := s.claimant(claim{rule, site{host: host}}); other != nil {
-			s.r.Errorf(g.first.listeners.At, "the listener %s already serves the route on %s, "+
-				"which matches the same requests and names no listener: set listeners there too",
+			s.r.Errorf(g.first.listeners.At, "the listener %s already serves the route on %s by default, "+
+				"and both match the same requests: set listeners there too",
 				model.ShownListener(listener), s.r.LineOf(other.first.at))
 			return
 		}
@@ -265,7 +264,7 @@ func (s *routeSet) rejectDuplicate(g *routeGroup, listener string) {
 
 func listenerAdvice(name string, all map[string]*resourcev1.Listener) string {
 	if name == model.PlainListenerName {
-		return ": write server.http_port, or another name"
+		return ": set server.http_port, or use another name"
 	}
 	var names []string
 	for _, one := range slices.Sorted(maps.Keys(all)) {

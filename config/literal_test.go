@@ -51,7 +51,7 @@ func TestLiteralTextIsStillValidated(t *testing.T) {
 }
 
 func TestAccidentalVariablesInBodies(t *testing.T) {
-	const warning = "in the body is a variable and is replaced"
+	const warning = "in the body is expanded as a variable"
 	for body, want := range map[string]string{
 		"const {host} = location":                   warning,
 		"import {query} from db":                    warning,
@@ -76,7 +76,7 @@ func TestAccidentalVariablesInHeaders(t *testing.T) {
 		"X-Doc: '$$uri'":                          warning,
 		`X-Doc: '\$uri'`:                          warning,
 		"X-Sum: 'a7$args'":                        warning,
-		"Authorization: 'Basic/$host'":            "a $ in the value begins a variable",
+		"Authorization: 'Basic/$host'":            "a $ in the value is expanded as a variable",
 		"X-Original: $uri":                        "",
 		"X-Original: 'https://a.example$uri'":     "",
 		"X-Original: $host$uri$is_args$args":      "",

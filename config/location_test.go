@@ -99,5 +99,5 @@ func TestLocationBody(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", body: a}`), nil,
-		`5: extensions[0].config.regex_locations."/a".body: warning: is not used: only return without a redirect has a body`)
+		`5: extensions[0].config.regex_locations."/a".body: warning: is not used: it applies only to a non-redirect return`)
 }

@@ -26,10 +26,10 @@ func (s *routeSet) warnLoops(listeners map[string]*resourcev1.Listener) {
 			if !s.loops(g, at, listeners, &steps) {
 				continue
 			}
-			advice := "redirects to this route again: use a different path or host, or delete the route"
+			advice := "creates a redirect loop: use a different path or host, or delete the route"
 			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.Or("prefix") == "prefix" &&
 				strings.Trim(to.To, "/") != strings.Trim(g.first.path.Or("/"), "/") || to.To == g.first.path.Value+"/" {
-				advice = "also matches this route, so it redirects again: write match: exact"
+				advice = "also matches this route, causing a redirect loop: write match: exact"
 			}
 			s.r.Warnf(g.redirect.At, "%s %s", quote(to.To), advice)
 			break
@@ -115,8 +115,8 @@ func schemeAt(l *resourcev1.Listener) string {
 	return "http"
 }
 
-// listenerOf returns the name of the listener that serves u, or "". A URL without a port may reach it through
-// port mapping.
+// listenerOf returns the name of the listener that serves u, or "". A URL without a port may reach the listener
+// through a port mapping.
 func listenerOf(u *url.URL, listeners map[string]*resourcev1.Listener) string {
 	port := cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme])
 	for name, l := range listeners {

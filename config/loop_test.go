@@ -15,7 +15,7 @@ func TestRedirectLoops(t *testing.T) {
 		"path: /, redirect: {to: '/new{path}'}":                                                   "use a different path",
 		"path: '^/a/(?P<x>.*)', match: regex, redirect: {to: '/a/b/{x}'}":                         "use a different path",
 		"path: /, hosts: [a.com], redirect: {to: 'http://{host}:8000{path}'}":                     "use a different path",
-		"path: /, hosts: [a.com, www.a.com], redirect: {to: 'http://www.a.com{path}'}":            "warning: \"http://www.a.com{path}\" redirects to this route",
+		"path: /, hosts: [a.com, www.a.com], redirect: {to: 'http://www.a.com{path}'}":            "warning: \"http://www.a.com{path}\" creates a redirect loop",
 		"path: /app, methods: [GET], redirect: {to: '/app/?x=1', status: 302}":                    "write match: exact",
 		"path: /app, match: exact, redirect: {to: /app/}":                                         "",
 		"path: /, redirect: {to: 'https://{host}{path}'}":                                         "",
@@ -35,7 +35,7 @@ func TestRedirectLoops(t *testing.T) {
 		}
 	}
 	wantProblems(t, "server: {port: 443, reverse_proxy: [{path: /, redirect: {to: 'https://{host}{path}'}}]}\nssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}",
-		sslFiles(t), `1: server.reverse_proxy[0].redirect: warning: "https://{host}{path}" redirects to this route again: use a different path or host, or delete the route`)
+		sslFiles(t), `1: server.reverse_proxy[0].redirect: warning: "https://{host}{path}" creates a redirect loop: use a different path or host, or delete the route`)
 }
 
 // A redirect can lead to another listener that serves the same route.
@@ -43,13 +43,13 @@ func TestRedirectLoopsBetweenListeners(t *testing.T) {
 	const end = "ssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}\n"
 	for route, want := range map[string]string{
 		"listeners: [http], redirect: {to: 'https://{host}{path}'}":                         "",
-		"listeners: [http], redirect: {to: 'http://{host}{path}'}":                          "redirects to this route again",
-		"listeners: [main, http], redirect: {to: 'https://{host}{path}'}":                   "redirects to this route again",
-		"redirect: {to: 'http://{host}{path}'}":                                             "redirects to this route again",
+		"listeners: [http], redirect: {to: 'http://{host}{path}'}":                          "creates a redirect loop",
+		"listeners: [main, http], redirect: {to: 'https://{host}{path}'}":                   "creates a redirect loop",
+		"redirect: {to: 'http://{host}{path}'}":                                             "creates a redirect loop",
 		"redirect: {to: 'http://{host}:8081{path}'}":                                        "",
-		"listeners: [main, internal], redirect: {to: 'http://{host}:8081{path}'}":           "redirects to this route again",
-		"listeners: [internal], redirect: {to: '/x{path}'}":                                 "redirects to this route again",
-		"redirect: {to: 'http://{host}:8082{path}'}":                                        "redirects to this route again",
+		"listeners: [main, internal], redirect: {to: 'http://{host}:8081{path}'}":           "creates a redirect loop",
+		"listeners: [internal], redirect: {to: '/x{path}'}":                                 "creates a redirect loop",
+		"redirect: {to: 'http://{host}:8082{path}'}":                                        "creates a redirect loop",
 		"redirect: {to: /x}}\n    - {path: /x, listeners: [main, second], host: a, port: 1": "",
 		"listeners: [main], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":         "",
 		"listeners: [internal], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":     "write match: exact",

@@ -37,7 +37,7 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 		switch {
 		case !ok:
 		case len(methods) == maxMethods:
-			r.Errorf(item, "a route can have at most %d methods: delete methods to match every method", maxMethods)
+			r.Errorf(item, "too many methods (limit %d): delete methods to match every method", maxMethods)
 		case slices.Contains(methods, method):
 			r.Warnf(item, "%s is listed twice", quote(method))
 		default:
@@ -80,10 +80,10 @@ func (r matchDecoder) fieldMatches(
 		switch {
 		case !ok:
 		case len(out) == maxFieldMatches:
-			r.Errorf(at, "a route can have at most %d conditions here", maxFieldMatches)
+			r.Errorf(at, "too many conditions (limit %d)", maxFieldMatches)
 			return nil, false
 		case slices.ContainsFunc(out, func(other *resourcev1.FieldMatch) bool { return other.Name == m.Name }):
-			r.Errorf(at, "is listed twice with different case: keep one of them")
+			r.Errorf(at, "duplicate key (names are case-insensitive): delete one of them")
 		default:
 			out = append(out, m)
 		}
@@ -114,7 +114,7 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 	case strings.ContainsFunc(exact, func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7F }):
 		r.Errorf(v, "%s has a control character, which is not allowed in headers: delete it", quote(exact))
 	case strings.Trim(exact, " \t") != exact:
-		r.Errorf(v, "%s begins or ends with a space, which headers ignore: delete it", quote(exact))
+		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: delete it", quote(exact))
 	default:
 		r.WarnOfInvisible(v, exact)
 		return m, true
@@ -150,13 +150,13 @@ var conditionSection = section[matchDecoder, condition]{
 // condition reads an exact value, or the long form of a condition.
 func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
 	if r.IsBoolForText(v) {
-		r.Errorf(v, "%s is not text: write %q, in quotes", v.Node.Value, v.Node.Value)
+		r.Errorf(v, "%s is not a string: write %q, in quotes", v.Node.Value, v.Node.Value)
 		return false
 	}
 	if v.Node.Kind != yaml.MappingNode {
 		text, ok := r.Text(v, conditionSection.Form)
 		if ok && len(text) > maxMatchValueBytes {
-			r.Errorf(v, "the value has %d bytes: the limit is %d", len(text), maxMatchValueBytes)
+			r.Errorf(v, "value too long: %d bytes (limit %d)", len(text), maxMatchValueBytes)
 			return false
 		}
 		if ok && !strings.HasPrefix(m.Name, "if-") { // "*" is a valid value of If-Match

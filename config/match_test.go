@@ -129,27 +129,27 @@ func TestConditionProblems(t *testing.T) {
 	long := strings.Repeat("a", 2000)
 	for entry, want := range map[string]string{
 		"methods: []":                                   "methods: empty list: add a method, or delete methods to match every method",
-		"methods: [get]":                                `methods[0]: "get" is not uppercase, and methods are case-sensitive: write GET`,
+		"methods: [get]":                                `methods[0]: "get" must be uppercase, because methods are case-sensitive: write GET`,
 		"methods: ['G/T']":                              `methods[0]: "G/T" is not a method: use a method such as GET`,
 		"methods: [GÉT]":                                `methods[0]: "GÉT" is not a method: use a method such as GET`,
 		"methods: [CONNECT]":                            "methods[0]: CONNECT is never forwarded: delete it (a WebSocket over HTTP/2 is matched as GET)",
 		"methods: [GET, GET]":                           `methods[1]: warning: "GET" is listed twice`,
 		"headers: {}":                                   `headers: a mapping is not valid here: write a mapping such as {X-Version: "2"}, or delete the key`,
 		"headers: [X]":                                  `headers: a list is not valid here: write a mapping such as {X-Version: "2"}, or delete the key`,
-		"query:":                                        `query: the value is missing: write a mapping such as {beta: "1"}, or delete the key`,
+		"query:":                                        `query: missing value: write a mapping such as {beta: "1"}, or delete the key`,
 		"headers: {Host: a.com}":                        "headers.Host: the host is not a header: use hosts",
 		"headers: {'X A': a}":                           `headers."X A": "X A" is not a header name: use a name such as X-Version`,
-		"headers: {X-A: 1, x-a: 1}":                     "headers.x-a: is listed twice with different case: keep one of them",
-		"headers: {X-A: ' a'}":                          `headers.X-A: " a" begins or ends with a space, which headers ignore: delete it`,
+		"headers: {X-A: 1, x-a: 1}":                     "headers.x-a: duplicate key (names are case-insensitive): delete one of them",
+		"headers: {X-A: ' a'}":                          `headers.X-A: " a" has leading or trailing whitespace, which HTTP ignores: delete it`,
 		`headers: {X-A: "a\nb"}`:                        `headers.X-A: "a\nb" has a control character, which is not allowed in headers: delete it`,
-		"headers: {X-A: true}":                          `headers.X-A: true is not text: write "true", in quotes`,
+		"headers: {X-A: true}":                          `headers.X-A: true is not a string: write "true", in quotes`,
 		"headers: {X-A: {}}":                            "headers.X-A: a condition needs either regex or present: set exactly one",
 		"headers: {X-A: {regex: a, present: true}}":     "headers.X-A: a condition needs either regex or present: set exactly one",
 		"headers: {X-A: {regexp: a}}":                   "headers.X-A.regexp: unknown key: did you mean regex?",
 		"headers: {X-A: {regex: '('}}":                  `headers.X-A.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
 		"headers: {X-A: {regex: '((a{100}){100}){5}'}}": `headers.X-A.regex: "((a{100}){100}){5}" is not a regular expression (RE2): invalid repeat count in "{100}"`,
 		"query: {'': a}":                                `query."": a parameter name must be 1 to 128 bytes long, without percent-encoding`,
-		"query: {a: " + long + "}":                      "query.a: the value has 2000 bytes: the limit is 1024",
+		"query: {a: " + long + "}":                      "query.a: header value too long: 2000 bytes (limit 1)024",
 	} {
 		wantProblems(t, routeEntry(entry), nil, "3: server.reverse_proxy[0]."+want)
 	}
@@ -160,7 +160,7 @@ func TestConditionLimits(t *testing.T) {
 	for i := range maxFieldMatches + 1 {
 		fmt.Fprintf(&many, "p%d: a, ", i)
 	}
-	wantProblems(t, routeEntry("query: {"+many.String()+"}"), nil, "3: server.reverse_proxy[0].query.p32: a route can have at most 32 conditions here")
+	wantProblems(t, routeEntry("query: {"+many.String()+"}"), nil, "3: server.reverse_proxy[0].query.p32: too many conditions (limit 32)")
 	var b strings.Builder
 	b.WriteString("server:\n  reverse_proxy:\n")
 	for i := range maxConditionalRoutes {
@@ -172,7 +172,7 @@ func TestConditionLimits(t *testing.T) {
 	}
 	b.WriteString("    - {path: /a, query: {v: a}}\n")
 	wantOneProblem(t, []byte(b.String()), nil,
-		"/a has more than 1000 routes with conditions, which are slow to compare: remove some, or use different paths or hosts")
+		"/a has more than 1000 conditional routes, which slows matching: remove some, or use different paths or hosts")
 }
 
 func TestRoutesDifferByConditions(t *testing.T) {

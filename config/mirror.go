@@ -10,7 +10,7 @@ type mirrorDecoder struct{ *syntax.Reader }
 var mirrorSection = section[mirrorDecoder, resourcev1.Mirror]{
 	Form: "a mapping such as {host: 10.0.0.9, port: 8000, percent: 10}",
 	Keys: []key[mirrorDecoder, resourcev1.Mirror]{
-		{Name: "host", Form: "host name or IP address", Doc: "the backend that receives the copies; required",
+		{Name: "host", Form: "host name or IP address", Doc: "the backend that receives mirrored requests; required",
 			Read: func(r mirrorDecoder, v value, m *resourcev1.Mirror) {
 				if _, socket := syntax.SocketPath(v.Node.Value); socket {
 					r.Errorf(v, "a mirror cannot use a Unix socket: use a host name or an IP address")
@@ -39,7 +39,7 @@ func (r mirrorDecoder) decode(v value) (*resourcev1.Mirror, bool) {
 		return nil, false
 	}
 	if m.Host == "" {
-		r.Errorf(v, "has no host: set the backend that receives the copies, such as {host: 10.0.0.9, port: 8000}")
+		r.Errorf(v, "has no host: set the mirror backend, such as {host: 10.0.0.9, port: 8000}")
 		return nil, false
 	}
 	return m, true

@@ -38,12 +38,12 @@ var outlierSection = section[outlierDecoder, resourcev1.OutlierDetection]{
 	Form: "a mapping such as {consecutive_failures: 5, base_ejection_time: 30s}",
 	Keys: []key[outlierDecoder, resourcev1.OutlierDetection]{
 		{Name: "consecutive_failures", Form: "number, 0 to 10000", Default: "5",
-			Doc: "the number of consecutive failures that ejects a backend; 0 disables this check",
+			Doc: "the number of consecutive failures required to eject a backend; 0 disables this check",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, maxConsecutive, &o.ConsecutiveFailures)
 			}},
 		{Name: "failure_percent", Form: "number, 0 to 100", Default: "0",
-			Doc: "the percentage of failed requests that ejects a backend; 0 disables this check",
+			Doc: "the failure percentage at which a backend is ejected; 0 disables this check",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, 100, &o.FailurePercent)
 			}},
@@ -69,13 +69,14 @@ var outlierSection = section[outlierDecoder, resourcev1.OutlierDetection]{
 				r.DurationInto(v, minEjection, maxEjection, &o.MaxEjectionTime)
 			}},
 		{Name: "max_ejection_percent", Form: "number, 0 to 100", Default: "50",
-			Doc: "the maximum percentage of the route's backends ejected at once, rounded down: " +
-				"50 allows none of one backend, or one of three",
+			Doc: "the maximum percentage of the route's backends ejected at once, rounded down: with 50, " +
+				"one of three backends can be ejected, but not a sole backend",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.CountInto(v, 100, &o.MaxEjectionPercent)
 			}},
 		{Name: "panic_percent", Form: "number, 0 to 100", Default: "0",
-			Doc:  "ejections are ignored if they and failed health checks would leave no backends, or less than this percentage",
+			Doc: "ejections are ignored if, together with failed health checks, " +
+				"they would leave no backends or less than this percentage",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) { r.CountInto(v, 100, &o.PanicPercent) }},
 	},
 }
@@ -92,8 +93,7 @@ func (r outlierDecoder) decode(v value) (*resourcev1.OutlierDetection, bool) {
 	case o.MaxEjectionTime == nil:
 		o.MaxEjectionTime = durationpb.New(max(base, defaultMaxEjection))
 	case o.MaxEjectionTime.AsDuration() < base:
-		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time, which is %s: "+
-			"increase it, or delete max_ejection_time", visible.Duration(base))
+		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time (%s): increase it, or delete max_ejection_time", visible.Duration(base))
 		return nil, false
 	}
 	if o.ConsecutiveFailures == 0 && o.FailurePercent == 0 {

@@ -77,14 +77,14 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	}
 	top := value{Node: syntax.Resolve(root)}
 	if syntax.IsNull(top.Node) {
-		r.Errorf(top, "the config is empty: write a server section")
+		r.Errorf(top, "empty config: add a server section")
 		return nil, r.Problems()
 	}
 	if !resemblesConfig(top) {
 		return nil, foreignTree(document, root)
 	}
 	if !syntax.CheckTree(r.Reader, root) {
-		if r.InPieces() { // an error in the other routes may come first
+		if r.InPieces() { // an error in a deferred route may take precedence
 			return parseInPieces(0, document, r.files.get, now, tolerate...)
 		}
 		return nil, r.Problems()
@@ -150,13 +150,14 @@ var documentSection = section[*reader, documentSettings]{
 	Form:         "sections, such as server:",
 	AnchorPrefix: "x-",
 	Keys: []key[*reader, documentSettings]{
-		{Name: "cluster", Form: "name", Doc: "`apply`, `plan` and `diff` refuse a cluster with another name or none",
+		{Name: "cluster", Form: "name", Doc: "the cluster's name; `apply`, `plan` and `diff` reject an unnamed or " +
+			"differently named cluster",
 			Read: func(r *reader, v value, d *documentSettings) { d.cluster.Take(v, r.clusterName) }},
 		{Name: "include", Form: "list of paths", Default: "[]",
-			Doc:  "files, directories or patterns, relative to this file, whose settings and lists are joined with it",
+			Doc:  "the files, directories or glob patterns to merge into this config, relative to this file",
 			Read: loaderKey(includeShape)},
 		{Name: "variables", Form: "mapping of names to defaults",
-			Doc:  "the names that are replaced in values, as `${NAME}`; a name without a default is required",
+			Doc:  "the variables to substitute in values, as `${NAME}`; a variable without a default is required",
 			Read: loaderKey(variablesShape)},
 		{Name: "server", Form: "section", Doc: "the listeners and routes",
 			Read: func(r *reader, v value, d *documentSettings) {
@@ -179,17 +180,17 @@ var documentSection = section[*reader, documentSettings]{
 		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
 			Read: func(r *reader, v value, d *documentSettings) { r.legacy.PasswordLocations(v, &d.server.passwords) }},
 		{Name: "logging", Use: syntax.Unused, Note: notUsed + ": use --log-format and --log-level on the nodes"},
-		{Name: "redirect_instructions", Use: syntax.Unused, Note: "write it below server",
+		{Name: "redirect_instructions", Use: syntax.Unused, Note: "move it under server",
 			Read: func(r *reader, v value, d *documentSettings) { r.legacy.Redirects(v, &d.redirects) }},
 		{Name: "backlog", Use: syntax.Unused, Note: notUsed},
 		{Name: "security", Use: syntax.Unused, Note: notUsed,
 			Read: func(r *reader, v value, d *documentSettings) { r.legacy.Security(v, &d.security.Security) }},
 		{Name: "version", Use: syntax.Unused, Note: "the cluster does not use the version"},
-		{Name: "reverse_proxy", Use: syntax.Misplaced, Note: "write it below server"},
-		{Name: "tcp", Use: syntax.Misplaced, Note: "write it below server"},
-		{Name: "trusted_proxies", Use: syntax.Misplaced, Note: "write it below server"},
-		{Name: "host", Use: syntax.Misplaced, Note: "write it below server"},
-		{Name: "port", Use: syntax.Misplaced, Note: "write it below server"},
+		{Name: "reverse_proxy", Use: syntax.Misplaced, Note: "move it under server"},
+		{Name: "tcp", Use: syntax.Misplaced, Note: "move it under server"},
+		{Name: "trusted_proxies", Use: syntax.Misplaced, Note: "move it under server"},
+		{Name: "host", Use: syntax.Misplaced, Note: "move it under server"},
+		{Name: "port", Use: syntax.Misplaced, Note: "move it under server"},
 	},
 }
 
@@ -242,8 +243,8 @@ var serverSection = section[*reader, serverSettings]{
 			Read: func(r *reader, v value, s *serverSettings) { s.proxyProtocol.Take(v, r.Bool) }},
 		{Name: "trusted_proxies", Form: "list of networks and addresses", Default: "[]",
 			Doc: "X-Forwarded-* and X-Request-ID from these addresses are trusted and extended, " +
-				"and so is `Forwarded` without X-Forwarded-*; " +
-				"from other clients they are replaced, and `Forwarded` is removed",
+				"as is `Forwarded` if X-Forwarded-* is absent; for other clients these headers are replaced, " +
+				"and `Forwarded` is removed",
 			Read: func(r *reader, v value, s *serverSettings) { s.trustedProxies.Take(v, r.Networks) }},
 		{Name: "timeouts", Form: "section", Doc: "client and shutdown timeouts",
 			Read: func(r *reader, v value, s *serverSettings) {
@@ -274,23 +275,23 @@ var serverSection = section[*reader, serverSettings]{
 			Doc: "the Python server's redirects: " +
 				"requests for the exact path get a 302 redirect, unless a route or location matches",
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.Redirects(v, &s.redirects) }},
-		{Name: "backlog", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
+		{Name: "backlog", Use: syntax.Unused, Note: "the cluster does not use this Python server setting"},
 		{Name: "proxy_timeout", Use: syntax.Unused, Note: "the cluster does not use this setting: " +
-			"write timeout in a location, or timeouts in a route"},
-		{Name: "default_root", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
+			"set timeout in a location, or timeouts in a route"},
+		{Name: "default_root", Use: syntax.Unused, Note: "the cluster does not use this Python server setting"},
 		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.PasswordLocations(v, &s.passwords) }},
 		{Name: "serve_static", Form: "true or false", Default: "false",
-			Doc:  "publishes the Python server's `static_dir` and `root` directories, for requests that no other route takes",
+			Doc:  "publishes the Python server's `static_dir` and `root` directories for otherwise unmatched requests",
 			Read: func(r *reader, v value, _ *serverSettings) { r.static.enabled.Take(v, r.Bool) }},
 		{Name: "static_dir", Form: "text", Default: defaultStaticDir,
-			Doc: "with `serve_static`: a directory that is served at `/` and `/static/`; also read from `http.static_dir`",
+			Doc: "with `serve_static`: the directory served at `/` and `/static/`; also read from `http.static_dir`",
 			Read: func(r *reader, v value, _ *serverSettings) {
 				if r.legacy.ReadsStatic(v) {
 					r.static.dir.Take(v, r.AsFilePath("a directory"))
 				}
 			}},
-		{Name: "templates_dir", Use: syntax.Unused, Note: "the cluster does not use this setting of PyServe"},
+		{Name: "templates_dir", Use: syntax.Unused, Note: "the cluster does not use this Python server setting"},
 		{Name: "ssl", Use: syntax.Misplaced, Note: "move it to the top level, next to server"},
 	},
 }
@@ -409,7 +410,7 @@ func (r *reader) document(top value) *model.Resources {
 // rejectEmpty rejects a config without routes. This prevents the active routes from being wiped out by
 // another program's config, a truncated file, or a Python server config that only serves files.
 func (r *reader) rejectEmpty(top value) {
-	cause, advice := "the config has no route, so every request would get 404", "write a route"
+	cause, advice := "the config has no routes, so every request would get 404", "add a route"
 	switch is := otherProgram(top); {
 	case is != "":
 		cause, advice = foreignFile(is), writeRoutes

@@ -126,7 +126,7 @@ func TestUnusedSections(t *testing.T) {
 		t.Fatal(err)
 	}
 	const section = "warning: the cluster does not use this section"
-	const setting = "warning: the cluster does not use this setting of PyServe"
+	const setting = "warning: the cluster does not use this Python server setting"
 	wantProblems(t, string(document), nil,
 		"1: version: warning: the cluster does not use the version",
 		"3: http: "+section+", except for static_dir with server.serve_static: true",
@@ -139,7 +139,7 @@ func TestUnusedSections(t *testing.T) {
 }
 
 func nearestServerKeys(name string) string {
-	return "unknown key: the nearest keys are " + strings.Join(visible.Closest(name, keysOf(&serverSection), 3), ", ")
+	return "unknown key: the closest matches are " + strings.Join(visible.Closest(name, keysOf(&serverSection), 3), ", ")
 }
 
 func TestUnknownAndMisplacedKeys(t *testing.T) {
@@ -149,18 +149,18 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 		{"frobnicate: {}", "1: this is not a PyServe configuration: write a server section"},
 		{"server: {}\nfrobnicate: {}", "2: frobnicate: unknown key: write cluster, include, variables, server, ssl or extensions"},
 		{"loging: {}", "1: loging: unknown key: did you mean logging?"},
-		{"reverse_proxy: []", "1: reverse_proxy: does not belong here: write it below server"},
+		{"reverse_proxy: []", "1: reverse_proxy: does not belong here: move it under server"},
 		{"server: {ssl: {}}", "1: server.ssl: does not belong here: move it to the top level, next to server"},
 		{"server: {prot: 1}", "1: server.prot: unknown key: did you mean port?"},
 		{"server: {trusted-proxies: []}", "1: server.trusted-proxies: unknown key: did you mean trusted_proxies?"},
 		{"server: {'a b': 1}", `1: server."a b": ` + nearestServerKeys("a b")},
 		{"server: {'': 1}", `1: server."": ` + nearestServerKeys("")},
 		{routeEntry("extra_response_header_list: 1"), "3: server.reverse_proxy[0].extra_response_header_list: " +
-			"unknown key: the nearest keys are response_headers, request_headers, security_headers"},
+			"unknown key: the closest matches are response_headers, request_headers, security_headers"},
 		{"ssl: {certfile: x}", "1: ssl.certfile: unknown key: did you mean cert_file?"},
 		{routeEntry("helth_check: {}"), "3: server.reverse_proxy[0].helth_check: unknown key: did you mean health_check?"},
 		{routeEntry("timeout: 5s"), "3: server.reverse_proxy[0].timeout: unknown key: did you mean timeouts?"},
-		{routeEntry("weight: 5"), "3: server.reverse_proxy[0].weight: does not belong here: write backends, and a weight for each"},
+		{routeEntry("weight: 5"), "3: server.reverse_proxy[0].weight: does not belong here: use backends, with a weight for each"},
 		{routeEntry("backends: [{hots: a}]"), "3: server.reverse_proxy[0].backends[0].hots: unknown key: did you mean host?"},
 		{routeEntry("health_check: {intervall: 5s}"), "3: server.reverse_proxy[0].health_check.intervall: unknown key: did you mean interval?"},
 		{routeEntry("timeouts: {reponse_header: 5s}"), "3: server.reverse_proxy[0].timeouts.reponse_header: unknown key: did you mean response_header?"},
@@ -183,26 +183,26 @@ func TestWrongTypes(t *testing.T) {
 		{"just text", "1: this is not a PyServe configuration: write a server section"},
 		{"[1, 2]", "1: this is not a PyServe configuration: write a server section"},
 		{"server: 5", `1: server: "5" is not valid here: write a mapping with host, port and reverse_proxy`},
-		{"server: {port: '080'}", `1: server.port: "080" is not valid here: write a whole number from 1 to 65535`},
-		{"server: {port: eighty}", `1: server.port: "eighty" is not valid here: write a whole number from 1 to 65535`},
-		{"server: {port: 70000}", "1: server.port: 70000 is out of range: write a whole number from 1 to 65535"},
-		{"server: {port: 0}", "1: server.port: 0 is out of range: write a whole number from 1 to 65535"},
-		{"server: {port: -1}", "1: server.port: -1 is out of range: write a whole number from 1 to 65535"},
-		{"server: {port: 99999999999999999999999999}", "1: server.port: 999999999999999999999999… is out of range: write a whole number from 1 to 65535"},
-		{"server: {port: 010}", "1: server.port: 010 is not a plain whole number: write a whole number from 1 to 65535"},
-		{"server: {port: 0x50}", "1: server.port: 0x50 is not a plain whole number: write 80"},
-		{"server: {port: 80.5}", "1: server.port: 80.5 is not a plain whole number: write a whole number from 1 to 65535"},
-		{"server: {port: }", "1: server.port: the value is missing: write a whole number from 1 to 65535"},
-		{"server: {port: [80]}", "1: server.port: a list is not valid here: write a whole number from 1 to 65535"},
+		{"server: {port: '080'}", `1: server.port: "080" is not valid here: write an integer from 1 to 65535`},
+		{"server: {port: eighty}", `1: server.port: "eighty" is not valid here: write an integer from 1 to 65535`},
+		{"server: {port: 70000}", "1: server.port: 70000 is out of range: write an integer from 1 to 65535"},
+		{"server: {port: 0}", "1: server.port: 0 is out of range: write an integer from 1 to 65535"},
+		{"server: {port: -1}", "1: server.port: -1 is out of range: write an integer from 1 to 65535"},
+		{"server: {port: 99999999999999999999999999}", "1: server.port: 999999999999999999999999… is out of range: write an integer from 1 to 65535"},
+		{"server: {port: 010}", "1: server.port: 010 is not a plain decimal integer: write an integer from 1 to 65535"},
+		{"server: {port: 0x50}", "1: server.port: 0x50 is not a plain decimal integer: write 80"},
+		{"server: {port: 80.5}", "1: server.port: 80.5 is not a plain decimal integer: write an integer from 1 to 65535"},
+		{"server: {port: }", "1: server.port: missing value: write an integer from 1 to 65535"},
+		{"server: {port: [80]}", "1: server.port: a list is not valid here: write an integer from 1 to 65535"},
 		{"server: {host: true}", `1: server.host: "true" is not valid here: write a host name or an IP address`},
-		{"server: {host: }", "1: server.host: the value is missing: write a host name or an IP address, or delete the key"},
+		{"server: {host: }", "1: server.host: missing value: write a host name or an IP address, or delete the key"},
 		{"server: {host: {}}", "1: server.host: a mapping is not valid here: write a host name or an IP address"},
 		{"server: {proxy_protocol: 'false'}", `1: server.proxy_protocol: "false" is a string: write false without quotes`},
 		{"server: {proxy_protocol: 1}", `1: server.proxy_protocol: "1" is not valid here: write true or false`},
 		{"server: {trusted_proxies: 10.0.0.0/8}", `1: server.trusted_proxies: "10.0.0.0/8" is not valid here: write a list such as [10.0.0.0/8]`},
 		{"server: {reverse_proxy: {path: /}}", `1: server.reverse_proxy: a mapping is not valid here: write a list in which each route begins with "- "`},
 		{"server: {reverse_proxy: [/api]}", `1: server.reverse_proxy[0]: "/api" is not valid here: write a mapping such as {path: /api, host: localhost, port: 3000}`},
-		{"server: {reverse_proxy: [~]}", `1: server.reverse_proxy[0]: the value is missing: write a mapping such as {path: /api, host: localhost, port: 3000}`},
+		{"server: {reverse_proxy: [~]}", `1: server.reverse_proxy[0]: missing value: write a mapping such as {path: /api, host: localhost, port: 3000}`},
 		{routeEntry("backends: [80]"), `3: server.reverse_proxy[0].backends[0]: "80" is not valid here: write HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("backends: []"), `3: server.reverse_proxy[0].backends: empty list: add a backend such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or delete hosts to match every host`},
@@ -225,7 +225,7 @@ func TestYAML11Booleans(t *testing.T) {
 // Such a config would take down the whole site.
 func TestConfigWithoutRoutes(t *testing.T) {
 	const traefik = "http:\n  routers:\n    api: {rule: \"PathPrefix(`/api`)\", service: api}\n"
-	const none = "the config has no route, so every request would get 404: "
+	const none = "the config has no routes, so every request would get 404: "
 	const empty, files = none + "write a route", none + "set server.serve_static: true to publish its files"
 	const foreign = "this is not a PyServe configuration: write a server section"
 	for document, message := range map[string]string{
@@ -260,10 +260,10 @@ func TestAllProblemsAreReported(t *testing.T) {
 ssl:
   enabled: true
 `, nil,
-		"2: server.port: 99999 is out of range: write a whole number from 1 to 65535",
+		"2: server.port: 99999 is out of range: write an integer from 1 to 65535",
 		`4: server.reverse_proxy[0].path: "api" does not begin with "/": write "/api"`,
 		`5: server.reverse_proxy[0].host: "http://x:3000" must contain only a host: use host: x and port: 3000`,
-		`6: server.reverse_proxy[0].port: "http" is not valid here: write a whole number from 1 to 65535`,
+		`6: server.reverse_proxy[0].port: "http" is not valid here: write an integer from 1 to 65535`,
 		`8: server.reverse_proxy[1].hosts[0]: "https://b.example.com/x" must contain only a host: use b.example.com, and the rest as path`,
 		`9: server.reverse_proxy[1].health_check.interval: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
 		"11: ssl.enabled: TLS needs a certificate: set cert_file to the path of a PEM file, or use acme to obtain a certificate automatically",

@@ -97,10 +97,10 @@ func TestPasswordsAreNotQuoted(t *testing.T) {
 
 func TestLocationsThatCannotBeProtected(t *testing.T) {
 	for locations, want := range map[string]string{
-		`{/a: {proxy_pass: "http://b"}}`:                                 `."/a": PyServe's locations only check passwords: add a route under server.reverse_proxy, or a location in a routing extension's regex_locations`,
+		`{/a: {proxy_pass: "http://b"}}`:                                 `."/a": server.locations supports only passwords: add a route under server.reverse_proxy, or a location in a routing extension's regex_locations`,
 		"[{/docs: {auth: {password: hunter2}}}]":                         ": is not a mapping of paths: write {/docs: {auth: {type: basic, username: ann, password: …}}}",
-		"{/a: {auth: {type: digest, username: ann, password: hunter2}}}": `."/a".auth: PyServe rejects every request unless the type is basic: write type: basic`,
-		"{/a: {auth: {type: basic, username: ann}}}":                     `."/a".auth: needs a username without a colon, and a password`,
+		"{/a: {auth: {type: digest, username: ann, password: hunter2}}}": `."/a".auth: the Python server rejects every request unless the type is basic: write type: basic`,
+		"{/a: {auth: {type: basic, username: ann}}}":                     `."/a".auth: requires a password and a username without a colon`,
 		"{a: {auth: {type: basic, username: ann, password: hunter2}}}":   `.a: "a" does not begin with "/": write "/a"`,
 	} {
 		wantProblems(t, passwordDocument("{path: /}", locations), nil, "3: server.locations"+want)
@@ -109,8 +109,8 @@ func TestLocationsThatCannotBeProtected(t *testing.T) {
 		}
 	}
 	for routes, want := range map[string]string{
-		"{path: /, hosts: [a]}":               "the route on line 2 gets some of these requests: write auth in that route, or a route for /docs.html with the same conditions",
-		"{path: '^/(?P<x>.*)', match: regex}": "the route on line 2 gets these requests: write a route for /docs.html with auth",
+		"{path: /, hosts: [a]}":               "the route on line 2 matches some of these requests: set auth in that route, or add a route for /docs.html with the same conditions",
+		"{path: '^/(?P<x>.*)', match: regex}": "the route on line 2 matches these requests: add a route for /docs.html with auth",
 	} {
 		_, problems := parse([]byte(passwordDocument(routes, ann)), nil, today)
 		if got := joined(problems); !strings.Contains(got, want) || !problems.HasErrors() {

@@ -58,7 +58,7 @@ func (r *fileReader) readKeyPair(certFile, keyFile option[string]) keyPair {
 			r.Errorf(keyFile.At, "%s is not the key of the certificate in %s: use a matching certificate and key",
 				quote(keyFile.Value), quote(certFile.Value))
 		} else {
-			r.Errorf(keyFile.At, "the key in %s has an unknown format: write a PKCS #8, PKCS #1 or SEC 1 key in PEM",
+			r.Errorf(keyFile.At, "the key in %s has an unknown format: use a PKCS #8, PKCS #1 or SEC 1 key in PEM",
 				quote(keyFile.Value))
 		}
 		return keyPair{}
@@ -145,7 +145,7 @@ func (r *fileReader) warnDates(file option[string], certificate *x509.Certificat
 }
 
 // privateKey returns the private key in a file. If there is none, it reports a problem and returns nil.
-// Problems never quote the file's content or include standard library errors, which might.
+// Problems never quote the file's content or include standard library errors, which might quote it.
 func (r *fileReader) privateKey(file option[string]) *pem.Block {
 	data, ok := r.content(file)
 	if !ok {
@@ -253,7 +253,7 @@ func (r *fileReader) warnChain(file option[string], chain []*x509.Certificate) {
 	}
 	if len(leaf.DNSNames)+len(leaf.IPAddresses) == 0 {
 		r.Warnf(file.At, "the certificate in %s has only a common name: most clients will reject it; "+
-			"request one with the host as subject alternative name", quote(file.Value))
+			"reissue it with a subject alternative name", quote(file.Value))
 	}
 	// Public CAs never sign a leaf directly with a trusted root. Private CAs may.
 	isPublic := len(leaf.IssuingCertificateURL) > 0 || has(signedTimestamps)
@@ -268,6 +268,6 @@ func (r *fileReader) warnChain(file option[string], chain []*x509.Certificate) {
 	}
 	if has(tlsFeature) {
 		r.Warnf(file.At, "the certificate in %s requires a stapled OCSP response (must-staple), "+
-			"which nodes do not send: some clients will reject it; request one without that extension", quote(file.Value))
+			"which nodes do not send: some clients will reject it; reissue it without that extension", quote(file.Value))
 	}
 }

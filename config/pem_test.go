@@ -88,7 +88,7 @@ func TestPEMProblems(t *testing.T) {
 		"empty":                      {cert: "\n", want: certAt + `"./ssl/cert.pem" is empty: it must contain a certificate in PEM format`},
 		"dashes of a word processor": {cert: strings.ReplaceAll(leaf, "-----", "—–"), want: certAt + `"./ssl/cert.pem" has no line -----BEGIN CERTIFICATE-----: use five hyphens on each side`},
 		"PKCS #12":                   {cert: "\x30\x82\x03\x00\x02\x01\x03", want: certAt + `"./ssl/cert.pem" is in a binary format such as PKCS #12: convert it to PEM (openssl pkcs12 -in … -nodes -out …)`},
-		"trusted certificate":        {cert: leaf + strings.ReplaceAll(other, " CERT", " TRUSTED CERT"), want: certAt + `certificate 2 in "./ssl/cert.pem" is in a format that only OpenSSL reads: convert it (openssl x509 -in … -out …)`},
+		"trusted certificate":        {cert: leaf + strings.ReplaceAll(other, " CERT", " TRUSTED CERT"), want: certAt + `certificate 2 in "./ssl/cert.pem" is in an OpenSSL-specific format: convert it (openssl x509 -in … -out …)`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			saved := map[string][]byte{"./ssl/cert.pem": []byte(leaf), "./ssl/key.pem": []byte(key)}

@@ -31,7 +31,7 @@ func TestPrioritiesSeparateRoutes(t *testing.T) {
 }
 
 func TestPriorityProblems(t *testing.T) {
-	const invalid, hidden = "write an integer", "this route gets no requests"
+	const invalid, hidden = "write an integer", "unreachable route"
 	for routes, want := range map[string]string{
 		"{priority: 1.5}":        invalid,
 		"{priority: high}":       invalid,
@@ -54,9 +54,9 @@ func TestPriorityProblems(t *testing.T) {
 		"{hosts: ['*.a.com'], port: 1, priority: 1}, {hosts: [a.com], port: 2}":                "",
 		"{methods: [GET, PUT]}, {methods: [PUT], priority: 1}":                                 "",
 		"{path: /a, redirect: {to: /a/b}}, {path: b$, match: regex, priority: 1}":              "",
-		"{path: /a, redirect: {to: /a/b}, priority: 1}, {path: /b}":                            "it redirects again",
+		"{path: /a, redirect: {to: /a/b}, priority: 1}, {path: /b}":                            "causing a redirect loop",
 		"{path: /a, redirect: {to: /a/b}, priority: 1}, {path: /a/b, priority: 1}":             "",
-		"{path: /a, redirect: {to: /a/b}}, {path: b$, match: regex, priority: -1}, {path: /c}": "it redirects again",
+		"{path: /a, redirect: {to: /a/b}}, {path: b$, match: regex, priority: -1}, {path: /c}": "causing a redirect loop",
 	} {
 		_, problems := parse([]byte("server: {reverse_proxy: ["+routes+"]}"), nil, today)
 		if got := joined(problems); want == "" && got != "" || !strings.Contains(got, want) {

@@ -40,7 +40,7 @@ var rateLimitSection = section[rateLimitDecoder, rateSettings]{
 				s.per.Take(v, r.AsDuration(minRatePeriod, maxRatePeriod))
 			}},
 		{Name: "burst", Form: "number, 1 to 1000000", Default: "requests",
-			Doc: "the number of requests allowed at once after an idle period; it refills steadily at the configured rate",
+			Doc: "the number of requests allowed at once after an idle period; the bucket refills at the configured rate",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.burst.Take(v, r.AsUint32(1, model.MaxRateRequests))
 			}},

@@ -32,7 +32,7 @@ func TestRateLimitProblems(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].rate_limit"
 	for written, want := range map[string]string{
 		"{}":                                      ": requests is missing: write a mapping such as {requests: 100, per: 1s}",
-		"{requests: 0}":                           ".requests: 0 is out of range: write a whole number from 1 to 1000000",
+		"{requests: 0}":                           ".requests: 0 is out of range: write an integer from 1 to 1000000",
 		"{requests: 1, per: 1ms}":                 `.per: "1ms" is out of range: write a duration from 100ms to 24h`,
 		"{requests: 1, key: user}":                `.key: "user" is not valid here: write client_ip, route or header:NAME`,
 		"{requests: 1, scope: fleet}":             `.scope: "fleet" is not valid here: write node or cluster`,

@@ -20,7 +20,7 @@ type reach struct {
 	*routeSet
 	// conditional holds the conditional routes for each path and host, in order of precedence.
 	conditional map[claim][]*routeGroup
-	// wide marks the places where one route's conditions may subsume another's.
+	// wide marks the places (see place) where one route's conditions may subsume another's.
 	wide map[claim]bool
 	// expressions maps a literal prefix and host to the regex routes that match every path with that prefix.
 	expressions map[claim][]*routeGroup
@@ -110,7 +110,7 @@ func (s *routeSet) checkUnreached() {
 
 func (f *reach) check(g *routeGroup) {
 	if by := f.priorities.hiding(g); by != nil && !slices.Contains(f.r.advised, g.first) {
-		f.r.Warnf(g.first.at, "this route gets no requests: the route on %s matches them all with priority %d",
+		f.r.Warnf(g.first.at, "unreachable route: the route on %s matches all its requests with priority %d",
 			f.r.LineOf(by.first.at), by.priority())
 		return
 	}
@@ -130,7 +130,7 @@ func (f *reach) check(g *routeGroup) {
 		at = g.first.at
 	}
 	if slices.Contains(f.r.advised, g.first) {
-		f.r.Warnf(at, "that regex would get no requests: %s", f.advice(g, by))
+		f.r.Warnf(at, "that regex would be unreachable: %s", f.advice(g, by))
 		return
 	}
 	// A shadowed route with auth or ip leaves the backend unprotected. If a prefix route shadows it, this is
@@ -140,7 +140,7 @@ func (f *reach) check(g *routeGroup) {
 	if !behindPrefix && by.priority() == g.priority() && (g.auth.Value != nil || g.ip.Value != nil) {
 		report = f.r.Refusef
 	}
-	report(at, "this route gets no requests: %s", f.advice(g, by))
+	report(at, "unreachable route: %s", f.advice(g, by))
 }
 
 // winner returns a route that shadows g on a listener and host, or nil if none is known.
@@ -287,10 +287,10 @@ func (f *reach) advice(g, by *routeGroup) string {
 	below := by.first.at.Line > g.first.at.Line
 	switch {
 	case by.priority() != g.priority():
-		return fmt.Sprintf("the route on %s matches them all with priority %d", line, by.priority())
+		return fmt.Sprintf("the route on %s matches all its requests with priority %d", line, by.priority())
 	case by.place(site{}) == g.place(site{}):
 		if len(g.first.methods.Value) > 0 && len(by.first.methods.Value) > 0 {
-			return fmt.Sprintf("the route on %s takes precedence for %s: delete them there, or delete this route",
+			return fmt.Sprintf("the route on %s takes precedence for %s: remove those methods from it, or delete this route",
 				line, strings.Join(shared(g, by), " and "))
 		}
 		return fmt.Sprintf("the route on %s takes precedence for the same requests: "+
@@ -314,7 +314,7 @@ func (f *reach) advice(g, by *routeGroup) string {
 			"write match: prefix, path: %s and strip_path: false", line, path, longer)
 	}
 	return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: "+
-		"write a route here for each intended longer prefix, such as %s/v1", line, path, path)
+		"use a separate route for each longer prefix, such as %s/v1", line, path, path)
 }
 
 // shared returns the methods common to both routes.

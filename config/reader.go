@@ -21,9 +21,9 @@ func newReader(files Files, now time.Time, tolerate ...Tolerance) *reader {
 	return r
 }
 
-// reader holds the state of one Parse call. It reads the top level and the routes, and leaves the other
-// sections to their decoders. Each decoder embeds the narrowest reader that it needs: syntax.Reader,
-// fileReader or reader.
+// reader holds the state of one Parse call. It reads the top level and the routes, and delegates other sections
+// to their decoders. Each decoder embeds the narrowest reader that it needs: syntax.Reader, fileReader or
+// reader.
 type reader struct {
 	*fileReader
 	legacy *legacy.Decoder
@@ -53,5 +53,4 @@ type (
 	key[D syntax.Decoder, T any]     = syntax.Key[D, T]
 )
 
-// quote quotes text for a message.
 func quote(text string) string { return visible.Quote(text) }

@@ -33,7 +33,7 @@ func TestRedirectInstructionsBecomeRoutes(t *testing.T) {
 // PyServe tries redirects last.
 func TestRedirectOfAMatchedPathIsNeverUsed(t *testing.T) {
 	const instead = " matches /old/a first. To redirect anyway, write {path: /old/a, match: exact, redirect: {to: \"/new\", status: 302}} under server.reverse_proxy"
-	const never = `2: server.redirect_instructions[0]."/old/a": warning: is never used, even in PyServe: the route on line `
+	const never = `2: server.redirect_instructions[0]."/old/a": warning: is never used, even by the Python server: the route on line `
 	for _, path := range []string{"/", "/old", "/old/a", "{path: /old/a, match: exact}"} {
 		if path[0] != '{' {
 			path = "{path: " + path + "}"
@@ -54,7 +54,7 @@ func TestRedirectInstructionProblems(t *testing.T) {
 		"[{old: /new}]":           `[0].old: "old" does not begin with "/": write "/old"`,
 		"[{/old: new}]":           `[0]."/old": "new": the target is not an absolute URL or path: begin with https://, http://, / or {path}`,
 		"[{/old: //example.com}]": `[0]."/old": "//example.com": the target begins with // and has no scheme: write https:// or http://`,
-		"[{/old: }]":              `[0]."/old": the value is missing: write the redirect target, such as /old: /new`,
+		"[{/old: }]":              `[0]."/old": missing value: write the redirect target, such as /old: /new`,
 		"[{/old: /a b}]":          `[0]."/old": "/a b" is not a valid redirect target: write a URL or a path without spaces`,
 		"[/old]":                  `[0]: "/old" is not valid here: write a path and its target, such as /old: /new`,
 		"/old":                    `: "/old" is not valid here: write a list such as [/old: /new]`,

@@ -138,7 +138,7 @@ func TestErrorPageProblems(t *testing.T) {
 
 func TestErrorPageInTwoSpellings(t *testing.T) {
 	wantProblems(t, routeWith("error_pages: {5xx: a.html, 5XX: b.html}"), map[string][]byte{"a.html": []byte("a"), "b.html": []byte("b")},
-		"1: server.reverse_proxy[0].error_pages.5XX: is listed twice with different case: keep one of them")
+		"1: server.reverse_proxy[0].error_pages.5XX: duplicate key (names are case-insensitive): delete one of them")
 }
 
 func TestDefaultErrorPagesApplyToUnmatchedRequests(t *testing.T) {

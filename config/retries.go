@@ -90,7 +90,7 @@ func (r retriesDecoder) retriedOn(v value, t *resourcev1.Retries) {
 		}
 	})
 	if ok && !t.ConnectFailure && len(t.Statuses) == 0 && r.ErrorCount() == before {
-		r.Warnf(v, "the list is empty, so no request is retried: set attempts: 0 if that is intended")
+		r.Warnf(v, "empty list disables retries: set attempts: 0 if that is intended")
 	}
 	slices.Sort(t.Statuses)
 }
@@ -137,7 +137,7 @@ func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 	return 0, 0, false
 }
 
-// timeLimitInto reads a timeout. Zero means no limit and leaves into unset.
+// timeLimitInto reads a timeout. Zero means no limit and leaves *into unset.
 func (r retriesDecoder) timeLimitInto(v value, into **durationpb.Duration) {
 	var d time.Duration
 	if timeoutsDecoder(r).timeLimit(v, &d); d > 0 {

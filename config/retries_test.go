@@ -44,11 +44,11 @@ func TestRetries(t *testing.T) {
 
 func TestRetriesProblems(t *testing.T) {
 	for section, want := range map[string]string{
-		"{attempts: 11}":         "11 is out of range: write a whole number from 0 to 10",
-		"{on: [200]}":            "200 is out of range: write a whole number from 400 to 599",
+		"{attempts: 11}":         "11 is out of range: write an integer from 0 to 10",
+		"{on: [200]}":            "200 is out of range: write an integer from 400 to 599",
 		"{on: [conect_failure]}": "did you mean connect_failure?",
 		"{on: 503}":              "write a list such as [connect_failure, 503]",
-		"{on: []}":               "the list is empty, so no request is retried: set attempts: 0 if that is intended",
+		"{on: []}":               "empty list disables retries: set attempts: 0 if that is intended",
 		"{on: [503, 503]}":       "503 is listed twice",
 		"{per_try_timeout: 5}":   `write "5s" for seconds`,
 		"{per_try_timeout: 1us}": "or 0s for no limit",

@@ -33,7 +33,7 @@ var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 	Form: `a mapping such as {regex: "^/v1/(.*)", to: "/{1}"}`,
 	Keys: []key[rewriteDecoder, rewriteSettings]{
 		{Name: "regex", Form: "RE2 regex",
-			Doc: "the first match in the path is replaced by `to`; without it, `to` replaces the whole path",
+			Doc: "the first match in the path is replaced by `to`; without `regex`, `to` replaces the whole path",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.regex.Take(v, r.AsText(`a regex such as "^/v1/(.*)"`))
 			}},
@@ -67,7 +67,7 @@ var queryEditsSection = section[rewriteDecoder, queryEdits]{
 				slices.Sort(q.Remove)
 				q.Remove = slices.Compact(q.Remove)
 				if len(q.Remove) > maxEdits {
-					r.Errorf(v, "the list has %d parameters: the limit is %d", len(q.Remove), maxEdits)
+					r.Errorf(v, "too many parameters: %d (limit %d)", len(q.Remove), maxEdits)
 				}
 			}},
 	},
@@ -89,7 +89,7 @@ func (r rewriteDecoder) parameters(v value, q *queryEdits) {
 		if isSecret(item) {
 			field.Value, ok = r.secretField(item, name.Value)
 		} else if field.Value, ok = r.Template(item, "a value such as en"); len(field.Value) > maxHeaderValueBytes {
-			r.Errorf(item, "the value has %d bytes: the limit is %d", len(field.Value), maxHeaderValueBytes)
+			r.Errorf(item, "value too long: %d bytes (limit %d)", len(field.Value), maxHeaderValueBytes)
 		}
 		if q.Set = append(q.Set, field); ok && !isSecret(item) {
 			q.templates[field] = item.Where()
@@ -97,7 +97,7 @@ func (r rewriteDecoder) parameters(v value, q *queryEdits) {
 	}
 	slices.SortFunc(q.Set, func(a, b *resourcev1.Field) int { return strings.Compare(a.Name, b.Name) })
 	if len(q.Set) > maxEdits {
-		r.Errorf(v, "the list has %d parameters: the limit is %d", len(q.Set), maxEdits)
+		r.Errorf(v, "too many parameters: %d (limit %d)", len(q.Set), maxEdits)
 	}
 }
 
@@ -160,7 +160,7 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 		case model.VariablePath:
 			sample.WriteString("/x")
 		case model.VariableQuery:
-			return errors.New("a path has no query, and the request's query is forwarded anyway: delete {query}")
+			return errors.New("{query} is not allowed in a path, and the query is always forwarded: delete it")
 		default:
 			sample.WriteByte('x')
 		}
@@ -171,7 +171,7 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 		if err != nil {
 			return err
 		}
-		return fmt.Errorf("has a character that is not valid in a path: percent-encode it, as in %s", quote(encoded))
+		return fmt.Errorf("contains an invalid path character: percent-encode it, as in %s", quote(encoded))
 	}
 	if own == nil {
 		if !strings.HasPrefix(text, "/") {

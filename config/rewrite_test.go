@@ -47,11 +47,11 @@ func TestInvalidRewrite(t *testing.T) {
 		`{regex: "^/v1/(.*)", to: "/{2}"}`:    at + `to: "/{2}": {2} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
 		`{to: "/$1"}`:                         at + `to: warning: $1 is not a group: write regex with a group, such as "^/old/(.*)", and {1}`,
 		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at + `to: "/s?q={1}": a path ends before "?": set parameters under query, such as query: {set: {id: "{1}"}}`,
-		`{to: "/a b"}`:                        at + `to: "/a b": has a character that is not valid in a path: percent-encode it, as in "/a%20b"`,
+		`{to: "/a b"}`:                        at + `to: "/a b": contains an invalid path character: percent-encode it, as in "/a%20b"`,
 		`{to: "/a/../b"}`:                     at + `to: "/a/../b": is not a normalized path: remove . and .. segments and use uppercase percent-encodings`,
-		`{to: "{query}"}`:                     at + `to: "{query}": a path has no query, and the request's query is forwarded anyway: delete {query}`,
+		`{to: "{query}"}`:                     at + `to: "{query}": {query} is not allowed in a path, and the query is always forwarded: delete it`,
 		`{add_prefix: app}`:                   at + `add_prefix: "app": does not begin with "/": add a leading "/"`,
-		`{query: {set: {a: {}}}}`:             at + `query.set.a: the file is missing: write {file: NAME}, or a string`,
+		`{query: {set: {a: {}}}}`:             at + `query.set.a: missing file name: write {file: NAME}, or a string`,
 	} {
 		wantProblems(t, routeEntry("rewrite: "+written), nil, want)
 	}

@@ -49,15 +49,15 @@ var rolloutSection = section[rolloutDecoder, rolloutSettings]{
 				s.onLittleTraffic.Take(v, r.AsChoice(model.OnLittleTrafficContinue, model.OnLittleTrafficStop))
 			}},
 		{Name: "max_removed_percent", Form: "number, 0 to 100",
-			Doc: "an apply that removes a larger share of the routes needs `--yes`; the lower value of the active and " +
-				"the new config applies",
+			Doc: "an apply that removes a larger percentage of the routes requires `--yes`; " +
+				"if the active and new configs differ, the lower value applies",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) { s.maxRemovedPercent.Take(v, r.AsUint32(0, 100)) }},
 	},
 }
 
 func (r rolloutDecoder) decode(v value) (s rolloutSettings, ok bool) {
 	ok = rolloutSection.ReadValid(r, v, &s)
-	// The guard alone is not a choice of strategy, and must not change the digest.
+	// Setting only max_removed_percent does not select a strategy, and must not change the digest.
 	s.hasResource = !s.maxRemovedPercent.IsSet() ||
 		s.strategy.IsSet() || s.waves.IsSet() || s.maxWait.IsSet() || s.onLittleTraffic.IsSet()
 	return s, ok
@@ -75,7 +75,6 @@ func (s *rolloutSettings) resource() *resourcev1.Rollout {
 	}
 }
 
-// waves reads the list of wave sizes.
 func (r rolloutDecoder) waves(v value) ([]string, bool) {
 	var sizes []string
 	before := r.ErrorCount()
@@ -102,11 +101,11 @@ func (r rolloutDecoder) waves(v value) ([]string, bool) {
 		}
 	}
 	if len(sizes) > maxWaves {
-		r.Errorf(v, "the list has more than %d waves", maxWaves)
+		r.Errorf(v, "too many waves (limit %d)", maxWaves)
 		return nil, false
 	}
 	if len(sizes) == 0 {
-		r.Errorf(v, "the list is empty: write the size of each wave, or delete the key")
+		r.Errorf(v, "empty list: add the wave sizes, or delete the key")
 		return nil, false
 	}
 	return sizes, true

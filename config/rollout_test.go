@@ -33,7 +33,7 @@ func TestRolloutProblems(t *testing.T) {
 		"{waves: [0]}":           `"0" is not a wave size: write a number of nodes such as 1, or a percentage such as "10%"`,
 		"{waves: [101%]}":        `"101%" is not a wave size`,
 		"{waves: [1, 50%, 10%]}": "10% follows 50%: each wave must be larger than the previous one",
-		"{waves: []}":            "the list is empty: write the size of each wave, or delete the key",
+		"{waves: []}":            "empty list: add the wave sizes, or delete the key",
 		"{max_wait: 1s}":         `"1s" is out of range: write a duration from 10s to 24h`,
 	} {
 		_, problems := Parse([]byte(rolloutDocument(section)), nil)

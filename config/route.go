@@ -117,8 +117,8 @@ func routeAdvice(key string, v value) string {
 // destinationKeys declares a route's match conditions and backends.
 var destinationKeys = []key[*reader, entry]{
 	{Name: "name", Form: "text, at most 128 bytes",
-		Doc: "the route's name in metrics, logs and commands; " +
-			"the default is built from the route's conditions, with each value replaced by a short hash",
+		Doc: "the route's name in metrics, logs and commands; by default it is derived from the route's conditions, " +
+			"with values replaced by short hashes",
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().label.Take(v, matchDecoder{r.Reader}.routeName) }},
 	{Name: "path", Form: "path, or regex with `match: regex`", Default: "/",
 		Doc:  "the path to match; a prefix matches whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`",
@@ -173,7 +173,7 @@ var destinationKeys = []key[*reader, entry]{
 // formerKeys are unsupported keys, reported with a suggested replacement.
 var formerKeys = []key[*reader, entry]{
 	{Name: "websocket", Use: syntax.Unused, Note: "is not used, because nodes detect upgrades by their headers: delete it"},
-	{Name: "weight", Use: syntax.Misplaced, Note: "write backends, and a weight for each"},
+	{Name: "weight", Use: syntax.Misplaced, Note: "use backends, with a weight for each"},
 }
 
 // routePath reads a path or regex. It is validated later, because the match key may follow it.
@@ -199,7 +199,7 @@ func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 		switch {
 		case !ok:
 		case len(hosts) == maxHosts:
-			r.Errorf(item, "a route can have at most %d hosts: write a pattern, or another route for the rest", maxHosts)
+			r.Errorf(item, "too many hosts (limit %d): use a wildcard, or split the route", maxHosts)
 		case slices.Contains(hosts, host):
 			r.Warnf(item, "%s is listed twice", quote(host))
 		default:
@@ -249,8 +249,8 @@ func (r *reader) entry(v value) (*entry, bool) {
 		e.single[0].at = e.at
 		e.backends.Value = e.single[:]
 		if b := &e.single[0]; e.hosts.IsSet() && !b.host.IsSet() && !b.port.IsSet() && r.ErrorCount() == before {
-			r.Warnf(e.hosts.At, "the route has no backend, so its requests go to localhost:80: "+
-				"hosts only selects requests; write host and port, or backends")
+			r.Warnf(e.hosts.At, "the route has no backend and defaults to localhost:80; hosts only matches requests: "+
+				"set host and port, or backends")
 		}
 	}
 	r.checkHostEdit(e)
@@ -261,7 +261,7 @@ func (r *reader) entry(v value) (*entry, bool) {
 				r.Errorf(b.port.At, "a Unix socket has no port: delete port")
 			}
 		} else if b.ssl.Value && !b.port.IsSet() && b.source == nil {
-			r.Warnf(b.ssl.At, "the port for TLS is 80 by default: write port: 443, or port: 80 if that is intended")
+			r.Warnf(b.ssl.At, "the port defaults to 80 even with TLS: set port: 443, or port: 80 if that is intended")
 		}
 	}
 	return e, r.ErrorCount() == before
@@ -318,8 +318,7 @@ func (r *reader) advise(e *entry, expression string) string {
 
 func (r *reader) checkRegex(e *entry) {
 	if e.stripPath.Value {
-		r.Errorf(e.stripPath.At, "a regular expression cannot be stripped from a path: "+
-			"write strip_path: false, or delete the key")
+		r.Errorf(e.stripPath.At, "a regex cannot be stripped from a path: set strip_path: false, or delete the key")
 	}
 	if !e.path.IsSet() {
 		r.Errorf(e.match.At, `match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`)

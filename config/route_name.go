@@ -50,7 +50,7 @@ func (r matchDecoder) routeName(v value) (string, bool) {
 	switch {
 	case !ok, name == "":
 	case len(name) > maxRouteNameBytes:
-		r.Errorf(v, "the name has %d bytes: the limit is %d", len(name), maxRouteNameBytes)
+		r.Errorf(v, "name too long: %d bytes (limit %d)", len(name), maxRouteNameBytes)
 	case strings.TrimSpace(name) != name || strings.ContainsFunc(name, func(c rune) bool { return !unicode.IsPrint(c) }):
 		r.Errorf(v, "%s is not a valid name: use a name such as shop", quote(name))
 	case strings.HasSuffix(name, "]"):

@@ -171,7 +171,7 @@ var routeOptions = []routeOption{
 		read:           func(r *reader, v value, e *entry) { e.files.Take(v, filesDecoder{r.fileReader}.decode) },
 		withoutBackend: true, perRoute: true},
 	{name: "retries", form: "section",
-		about: "the retry policy; by default a request is retried once if the connection failed and it is safe to repeat",
+		about: "the retry policy; by default a request is retried once after a connection failure, if it is safe to repeat",
 		value: func(p *policies) syntax.Setting { return &p.retries },
 		read: func(r *reader, v value, e *entry) {
 			e.retries.TakeUnlessOff(r, v, noRetries(), retriesDecoder{r.Reader}.decode)
@@ -253,7 +253,7 @@ var routeOptions = []routeOption{
 			e.compression.TakeUnlessOff(r, v, nil, compressionDecoder{r.Reader}.decode)
 		},
 		withFiles: true},
-	{name: "cache", form: "section, or true", about: "stores responses in each node's memory; disabled by default",
+	{name: "cache", form: "section, or true", about: "caches responses in each node's memory; disabled by default",
 		value: func(p *policies) syntax.Setting { return &p.cache },
 		read: func(r *reader, v value, e *entry) {
 			e.cache.TakeUnlessOff(r, v, nil, cacheDecoder{r.Reader}.decode)

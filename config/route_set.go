@@ -191,8 +191,8 @@ var everyone = []string{""}
 // everySite is the list that matches any site.
 var everySite = []site{{}}
 
-// claim rejects an entry if a route with a different host list already has the same rule for one of its
-// hosts. Only their order could break the tie, and route order is insignificant.
+// claim rejects an entry if a route with a different host list already has the same rule for one of its hosts.
+// Route order is insignificant, so nothing could break the tie.
 func (s *routeSet) claim(e *entry, rule string) bool {
 	for _, at := range e.sites() {
 		if other := s.claimant(claim{rule, at}); other != nil {
@@ -217,8 +217,8 @@ func (s *routeSet) countConditional(e *entry) bool {
 	for _, of := range e.sites() {
 		at := claim{path, of}
 		if s.alike[at]++; s.alike[at] > maxConditionalRoutes {
-			s.r.Errorf(e.at, "%s has more than %d routes with conditions, which are slow to compare: "+
-				"remove some, or use different paths or hosts",
+			s.r.Errorf(e.at, "%s has more than %d conditional routes, which slows matching: remove some, "+
+				"or use different paths or hosts",
 				path, maxConditionalRoutes)
 			return false
 		}
@@ -233,11 +233,11 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 	s.nameBytes += nameBytes
 	switch {
 	case nameBytes > 0 && len(s.groups) == MaxRoutes:
-		s.r.Errorf(e.at, "the config has more than %d routes: remove some", MaxRoutes)
+		s.r.Errorf(e.at, "too many routes (limit %d)", MaxRoutes)
 	case s.backends > MaxBackends:
-		s.r.Errorf(e.at, "the config has more than %d backends: remove some", MaxBackends)
+		s.r.Errorf(e.at, "too many backends (limit %d)", MaxBackends)
 	case s.nameBytes > maxNameBytes:
-		s.r.Errorf(e.at, "the paths and hosts so far exceed %d MiB: use fewer aliases", maxNameBytes>>20)
+		s.r.Errorf(e.at, "paths and hosts exceed %d MiB in total: use fewer aliases", maxNameBytes>>20)
 	default:
 		return true
 	}
@@ -278,8 +278,8 @@ func (e *entry) hasOnlyLegacyKeys() bool {
 func (g *routeGroup) warnShared(r *reader) {
 	first := model.BackendAddress(g.backends[0].resource())
 	if slices.ContainsFunc(g.backends, func(b backend) bool { return model.BackendAddress(b.resource()) != first }) {
-		r.Warnf(g.secondEntry, "matches the same requests as the entry on line %d, and both backends get a share, "+
-			"but PyServe's Python server uses only the first: delete this entry, or list both under backends in one entry",
+		r.Warnf(g.secondEntry, "matches the same requests as the entry on line %d; nodes balance across both backends, "+
+			"whereas the Python server uses only the first: delete this entry, or list both under backends",
 			g.first.at.Line)
 	}
 }
@@ -331,7 +331,7 @@ func (s *routeSet) resources(out *model.Resources) {
 			g.warnShared(s.r)
 		}
 		if size > maxResourceBytes {
-			s.r.Errorf(g.first.at, "the resources so far exceed %d MiB: use fewer aliases, or smaller files",
+			s.r.Errorf(g.first.at, "resources exceed %d MiB in total: use fewer aliases, or smaller files",
 				maxResourceBytes>>20)
 			return
 		}
@@ -372,7 +372,7 @@ func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *reso
 	g.policies.store(pool.ProtoReflect(), poolFields)
 	if pool.SlowStart != nil && pool.LoadBalancing.GetHashOn() != resourcev1.HashOn_HASH_ON_UNSPECIFIED {
 		if !fromDefaults(g.slowStart.At) {
-			r.Warnf(g.slowStart.At, "is not used with %s, because a growing share would move clients to another backend",
+			r.Warnf(g.slowStart.At, "is not used with %s, because a changing weight would remap clients",
 				model.FormatEnum(pool.LoadBalancing.Policy.Descriptor(), pool.LoadBalancing.Policy.Number()))
 		}
 		pool.SlowStart = nil
@@ -436,7 +436,7 @@ func (b *backend) resource() *resourcev1.Backend {
 func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int) {
 	switch sum := have.Weight + more.Weight; {
 	case have.Tls != more.Tls:
-		r.Errorf(b.at, "%s is also on line %d of this route, once with ssl and once without: keep one of them",
+		r.Errorf(b.at, "%s is also on line %d of this route, with a different ssl setting: keep one of them",
 			model.BackendAddress(have), first)
 	case have.Backup != more.Backup || model.DiscoveryKey(have) != model.DiscoveryKey(more):
 		r.Errorf(b.at, "%s is also on line %d of this route, with a different backup, tags or port: keep one of them, or use split",

@@ -38,7 +38,7 @@ func TestRouteNames(t *testing.T) {
 func TestPathProblems(t *testing.T) {
 	const refused = " is not a normalized path: write "
 	for path, want := range map[string]string{
-		"":            `the value is missing: write a path that begins with "/"`,
+		"":            `missing value: write a path that begins with "/"`,
 		"api":         `"api" does not begin with "/": write "/api"`,
 		"~ ^/x":       `"~ ^/x" does not begin with "/": for a regex, write match: regex and put the regex in path`,
 		"http://x/a":  `"http://x/a" is a URL: write hosts: [x] and path: /a`,
@@ -55,11 +55,11 @@ func TestPathProblems(t *testing.T) {
 		"/a b":        `"/a b"` + refused + `"/a%20b"`,
 		"/café":       `"/café"` + refused + `"/caf%C3%A9"`,
 		`/a\b`:        `"/a\\b"` + refused + `"/a%5Cb"`,
-		"/100%":       `"/100%" has a "%" that is not a percent-encoding: write %25 for a percent sign`,
-		"/%zz":        `"/%zz" has a "%" that is not a percent-encoding: write %25 for a percent sign`,
+		"/100%":       `"/100%" has an invalid percent-encoding: write %25 for a percent sign`,
+		"/%zz":        `"/%zz" has an invalid percent-encoding: write %25 for a percent sign`,
 		"/a//":        `"/a/"` + refused + `"/a"`,
 		"/a\tb":       `"/a\tb" has a control character: delete it`,
-		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("the path has %d bytes: the limit is %d", syntax.MaxPathBytes+1, syntax.MaxPathBytes),
+		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("path too long: %d bytes (limit %)d", syntax.MaxPathBytes+1, syntax.MaxPathBytes),
 	} {
 		if got, err := syntax.CheckPath(path, true); err == nil || err.Error() != want {
 			t.Errorf("%q gave %q, %v\nwant %s", path, got, err, want)
@@ -83,13 +83,13 @@ func TestRegularExpressions(t *testing.T) {
 	const path = "3: server.reverse_proxy[0].path: "
 	for _, test := range []struct{ entry, want string }{
 		{"{match: regex, path: '('}", path + `"(" is not a regular expression (RE2): missing closing ) in "("`},
-		{"{match: regex, path: '(?=a)'}", path + `"(?=a)" has a lookaround, which RE2 does not support: write the paths to match, and a route before this one for the others`},
-		{"{match: regex, path: ''}", path + `the value is missing: write a regex such as "^/v[0-9]+/"`},
+		{"{match: regex, path: '(?=a)'}", path + `"(?=a)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier route`},
+		{"{match: regex, path: ''}", path + `missing value: write a regex such as "^/v[0-9]+/"`},
 		{"{match: regex}", `3: server.reverse_proxy[0].match: match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`},
 		{"{match: regex, path: '" + strings.Repeat("x{999}", 11) + "'}", path + `"x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}" compiles to more than 10000 instructions: use smaller repetitions`},
 		{`{match: regex, path: "a\nb"}`, path + `in double quotes \n is a control character: use single quotes`},
-		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "the regex has 1025 bytes: the limit is 1024"},
-		{"{match: regex, path: ^/x, strip_path: true}", "3: server.reverse_proxy[0].strip_path: a regular expression cannot be stripped from a path: write strip_path: false, or delete the key"},
+		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "regex too long: 1025 bytes (limit 1)024"},
+		{"{match: regex, path: ^/x, strip_path: true}", "3: server.reverse_proxy[0].strip_path: a regex cannot be stripped from a path: set strip_path: false, or delete the key"},
 		{"{match: regexp, path: ^/x}", `3: server.reverse_proxy[0].match: "regexp" is not valid here: did you mean regex?`},
 	} {
 		_, problems := Parse([]byte(routeEntry(test.entry)), nil)
@@ -130,13 +130,13 @@ func TestHosts(t *testing.T) {
 		"'::zz'":                `"::zz" is not a host: write a host name or an IP address, without scheme, port or path`,
 		"10.0.0.256":            `"10.0.0.256" is not an IPv4 address: write four numbers from 0 to 255`,
 		"10.0":                  `"10.0" is not an IPv4 address: write four numbers from 0 to 255`,
-		"fe80::1%eth0":          `"fe80::1%eth0" has a zone, which differs between machines: write the address without %eth0`,
+		"fe80::1%eth0":          `"fe80::1%eth0" has a machine-specific IPv6 zone: write the address without %eth0`,
 		"a..b":                  `"a..b" is not a host name: labels must not be empty`,
 		"-a":                    `"-a" is not a host name: labels must not start or end with "-"`,
 		"a b":                   `"a b" is not a host name: use only letters, digits, hyphens and dots`,
 		"example.com.":          `"example.com." is not a host name: remove the trailing dot: "example.com"`,
 		"bücher.de":             `"bücher.de" is not a host name: use the ASCII form of international names, which begins with xn--`,
-		"''":                    `the value is missing: write a host name or an IP address`,
+		"''":                    `missing value: write a host name or an IP address`,
 		strings.Repeat("a", 64): fmt.Sprintf("%q is not a host name: labels must be at most 63 characters long", strings.Repeat("a", 64)),
 	} {
 		wantProblems(t, routeEntry("host: "+written), nil, host+want)
@@ -165,8 +165,8 @@ func TestHostPatterns(t *testing.T) {
 		"$host":          `"$host" is literal text here: write the host name, or delete hosts to match every host`,
 		"Host(`a.com`)":  "\"Host(`a.com`)\" is a Traefik rule: write \"a.com\"",
 		"~^www":          `"~^www" is a regular expression, not a host name: write each host, or "*.example.com" for any subdomain of example.com`,
-		"'a.*.com'":      `"a.*.com" has a "*" that is not at the beginning: write "*.example.com" or the whole name`,
-		"'*example.com'": `"*example.com" has a "*" that is not at the beginning: write "*.example.com" or the whole name`,
+		"'a.*.com'":      `"a.*.com" has a misplaced wildcard: write "*.example.com" or the whole name`,
+		"'*example.com'": `"*example.com" has a misplaced wildcard: write "*.example.com" or the whole name`,
 		"'*.*.com'":      `"*.*.com" is not a host pattern: use only letters, digits, hyphens and dots`,
 		"'*.'":           `"*." is not a host pattern: labels must not be empty`,
 		"a.com:80":       `"a.com:80" must contain only a host: use a.com`,
@@ -192,7 +192,7 @@ func manyTwice(n int) []string {
 
 func TestTrustedProxies(t *testing.T) {
 	for written, want := range map[string]string{
-		"10.0.0.1/8":  `"10.0.0.1/8" is not the first address of the network: write 10.0.0.0/8, or the address alone`,
+		"10.0.0.1/8":  `"10.0.0.1/8" has host bits set: write 10.0.0.0/8, or the address alone`,
 		"10.0.0.0/33": `"10.0.0.0/33" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
 		"example.com": `"example.com" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
 		"''":          `"" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
@@ -263,14 +263,14 @@ func TestDuplicateBackends(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	wantProblems(t, routeEntry("backends:\n- {host: a, port: 443, ssl: true}\n- {host: a, port: 443}"), nil,
-		"5: server.reverse_proxy[0].backends[1]: a:443 is also on line 4 of this route, once with ssl and once without: keep one of them")
+		"5: server.reverse_proxy[0].backends[1]: a:443 is also on line 4 of this route, with a different ssl setting: keep one of them")
 	wantProblems(t, routeEntry("backends:\n- {host: a, weight: 600}\n- {host: a, weight: 600}"), nil,
 		"5: server.reverse_proxy[0].backends[1]: a:80 is also on line 4 of this route, and the combined weight exceeds 1000: keep one of them")
 }
 
 func TestWeights(t *testing.T) {
 	wantProblems(t, routeEntry("backends: [{weight: 1001}]"), nil,
-		"3: server.reverse_proxy[0].backends[0].weight: 1001 is out of range: write a whole number from 0 to 1000")
+		"3: server.reverse_proxy[0].backends[0].weight: 1001 is out of range: write an integer from 0 to 1000")
 	wantProblems(t, routeEntry("backends: [{host: a, weight: 0}, {host: b, weight: 0}]"), nil,
 		"3: server.reverse_proxy[0]: warning: every backend has weight 0: all requests will get 503")
 }
@@ -282,7 +282,7 @@ func TestBackendsReplaceHost(t *testing.T) {
 }
 
 func TestTLSOnPort80Warning(t *testing.T) {
-	const message = ": warning: the port for TLS is 80 by default: write port: 443, or port: 80 if that is intended"
+	const message = ": warning: the port defaults to 80 even with TLS: set port: 443, or port: 80 if that is intended"
 	wantProblems(t, routeEntry("ssl: true"), nil, "3: server.reverse_proxy[0].ssl"+message)
 	wantProblems(t, routeEntry("backends: [{ssl: true}]"), nil, "3: server.reverse_proxy[0].backends[0].ssl"+message)
 }

@@ -25,7 +25,7 @@ var secretSection = section[*fileReader, secretSettings]{
 			Read: func(r *fileReader, v value, s *secretSettings) {
 				s.file.Take(v, r.AsFilePath("a file with the text"))
 			}},
-		{Name: "env", Form: "name", Doc: "the environment variable of pyservectl that contains the value",
+		{Name: "env", Form: "name", Doc: "the variable in pyservectl's environment that contains the value",
 			Read: func(r *fileReader, v value, s *secretSettings) { s.env.Take(v, r.envSecretName) }},
 	},
 }
@@ -56,7 +56,7 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	case text == "":
 		r.Errorf(v, "%s is empty: add the value", secretSource(file))
 	case len(text) > maxHeaderValueBytes:
-		r.Errorf(v, "%s has %d bytes: a header value is limited to %d", secretSource(file), len(text), maxHeaderValueBytes)
+		r.Errorf(v, "%s is too long for a header value: %d bytes (limit %d)", secretSource(file), len(text), maxHeaderValueBytes)
 	case strings.ContainsAny(text, "\r\n"):
 		r.Errorf(v, "%s has multiple lines: a header value must be a single line", secretSource(file))
 	case !visible.Is(text):
@@ -77,7 +77,7 @@ func (r *fileReader) secretBody(v value) (string, bool) {
 	case isFileMarker(text):
 		return text, true
 	case strings.ContainsFunc(text, func(c rune) bool { return syntax.IsControl(c) && c != '\n' && c != '\r' }):
-		r.Errorf(v, "%s is not a text file: send it from a backend", secretSource(file))
+		r.Errorf(v, "%s is not a text file: serve it from a backend", secretSource(file))
 		return "", false
 	}
 	return r.keepSecret(text), true
@@ -98,7 +98,7 @@ func (r *fileReader) secret(v value) (text, file string, ok bool) {
 	case s.env.IsSet():
 		s.file, read = s.env, r.envText
 	case !s.file.IsSet():
-		r.Errorf(v, "the file is missing: write {file: NAME}, or a string")
+		r.Errorf(v, "missing file name: write {file: NAME}, or a string")
 		return "", "", false
 	}
 	file = s.file.Value
@@ -129,7 +129,7 @@ func (r *fileReader) textOf(file option[string]) ([]byte, bool) {
 		r.Warnf(file.At, "%s was not found: the control node uses its stored copy", quote(file.Value))
 		return stored, true
 	case errors.Is(err, ErrStored):
-		r.Errorf(file.At, "%s was not found, and the control node has stored it as a key or certificate, not as text",
+		r.Errorf(file.At, "%s was not found, and the control node's stored copy is a key or certificate, not text",
 			quote(file.Value))
 		return nil, false
 	}
@@ -155,8 +155,7 @@ func isFileMarker(text string) bool { return strings.HasPrefix(text, fileMarker)
 // mayHaveSecrets matches configs that may read values from files. Keys such as cert_file do not match.
 var mayHaveSecrets = regexp.MustCompile(`\b(?:file|env)\b`)
 
-// SecretsOf returns the secrets in made, which must have been generated from document and decoded from a
-// bundle.
+// SecretsOf returns the secrets in made, which must be the decoded bundle of document.
 func SecretsOf(document []byte, made *model.Resources) model.Secrets {
 	if made == nil || !mayHaveSecrets.Match(document) {
 		return nil

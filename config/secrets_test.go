@@ -58,12 +58,12 @@ func TestUnusableTextFromAFile(t *testing.T) {
 		"hunter2\x1b[31m":         at + `: "f" has a control or invisible character: the file must contain only the value`,
 		"hunter\u200b2":           at + `: "f" has a control or invisible character: the file must contain only the value`,
 		"hunter2\xff":             at + `.file: "f" is not UTF-8: save it as UTF-8`,
-		strings.Repeat("x", 4097): at + `: "f" has 4097 bytes: a header value is limited to 4096`,
+		strings.Repeat("x", 4097): at + `: "f" is too long for a header value: 4097 bytes (limit 4)096`,
 	} {
 		wantProblems(t, routeEntry("request_headers: {set: {Authorization: {file: f}}}"), map[string][]byte{"f": []byte(text)}, want)
 	}
 	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {flie: f}}}"), nil, at+".flie: unknown key: did you mean file?")
-	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil, at+": the file is missing: write {file: NAME}, or a string")
+	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil, at+": missing file name: write {file: NAME}, or a string")
 	wantProblems(t, routeEntry("request_headers: {set: {Host: {file: f}}}"), map[string][]byte{"f": []byte("a")},
 		"3: server.reverse_proxy[0].request_headers.set.Host: Host is not secret: set it inline")
 }
@@ -143,7 +143,7 @@ func TestStoredKeyIsNotText(t *testing.T) {
 		}
 		return nil, fs.ErrNotExist
 	})
-	if !problems.HasErrors() || !strings.Contains(joined(problems), "as a key or certificate, not as text") {
+	if !problems.HasErrors() || !strings.Contains(joined(problems), "is a key or certificate, not text") {
 		t.Error(joined(problems))
 	}
 }

@@ -50,7 +50,7 @@ func TestPyServeRateLimiting(t *testing.T) {
 		t.Errorf("a type in full-width letters: %v", got)
 	}
 	wantProblems(t, secured("{path: /, headers: {A: b}}", "{rate_limiting: {rules: {/api: {burst: 5}}}}"), nil,
-		`2: extensions[0].config.rate_limiting.rules."/api": the route on line 1 gets only some of these requests: set rate_limit in that route and in a route for /api`)
+		`2: extensions[0].config.rate_limiting.rules."/api": the route on line 1 matches only some of these requests: set rate_limit in that route and in a route for /api`)
 	wantProblems(t, secured("{path: /}", "{rate_limiting: {request_per_minute: 5}}"), nil,
 		"2: extensions[0].config.rate_limiting.request_per_minute: unknown key: did you mean requests_per_minute?")
 }
@@ -91,7 +91,7 @@ func TestPyServeSecurityHeaders(t *testing.T) {
 		t.Error("the route's own changes are gone")
 	}
 	wantProblems(t, secured("{path: /a}", `{security_headers: {headers: {Date: x}}}`), nil,
-		"2: extensions[0].config.security_headers: warning: is not used until this is corrected",
+		"2: extensions[0].config.security_headers: warning: is ignored until this is corrected",
 		"2: extensions[0].config.security_headers.headers.Date: warning: Date is required in every response: delete it")
 }
 
@@ -121,7 +121,7 @@ func TestInvalidSecuritySettingsAreIgnored(t *testing.T) {
 	} {
 		document := []byte(secured("{path: /a}", config))
 		r, problems := parse(document, nil, today)
-		if r == nil || r.Routes["/a"].Cors != nil || r.Routes["/a"].ResponseHeaders != nil || !strings.Contains(joined(problems), "is not used until this is corrected") {
+		if r == nil || r.Routes["/a"].Cors != nil || r.Routes["/a"].ResponseHeaders != nil || !strings.Contains(joined(problems), "is ignored until this is corrected") {
 			t.Errorf("%s: %s", config, joined(problems))
 		}
 	}

@@ -14,8 +14,8 @@ import (
 	website "github.com/pyserve/pyserve/config/site"
 )
 
-// siteSuffix turns a directory into a name for [Files], whose content is the [site.ID] of that directory. File names in a
-// config cannot contain NUL.
+// siteSuffix marks a [Files] name as a directory, whose content is its [site.ID]. File names in a config cannot
+// contain NUL.
 const siteSuffix = "/\x00site"
 
 // SiteDir returns the directory that a name passed to [Files] refers to, or false if it refers to a file.
@@ -24,19 +24,19 @@ func SiteDir(name string) (dir string, ok bool) { return strings.CutSuffix(name,
 // Sites scans the local directories that a config publishes.
 type Sites struct {
 	locate  func(name string) (string, error)
-	dirs    map[string]*website.Dir // by name in the config
+	dirs    map[string]*website.Dir // keyed by name in the config
 	configs map[website.Sum]bool
 	files   map[string][]byte // the referenced files
 }
 
-// NewSites returns a Sites. locate returns the path of a name in the config.
+// NewSites returns an empty Sites. locate resolves a name in the config to a path.
 func NewSites(locate func(name string) (string, error)) *Sites {
 	return &Sites{
 		locate: locate, dirs: map[string]*website.Dir{}, configs: map[website.Sum]bool{}, files: map[string][]byte{},
 	}
 }
 
-// AddConfig records the content of one of the config's own files, as it is on disk.
+// AddConfig records the raw content of a config file, so that [Sites.Check] can detect it in a site.
 func (s *Sites) AddConfig(content []byte) { s.configs[sha256.Sum256(content)] = true }
 
 // Read implements [Files] for directories, and passes other names to files.
@@ -70,7 +70,7 @@ func (s *Sites) All(yield func(name string, d *website.Dir) bool) {
 	}
 }
 
-// Manifest returns the encoded manifest for a name that was passed to [Files], or nil if it is not a scanned directory.
+// Manifest returns the encoded manifest for a [Files] name, or nil if the name is not a scanned directory.
 func (s *Sites) Manifest(name string) []byte {
 	if dir, ok := SiteDir(name); ok && s.dirs[dir] != nil {
 		return s.dirs[dir].Manifest.Encode()
@@ -78,14 +78,14 @@ func (s *Sites) Manifest(name string) []byte {
 	return nil
 }
 
-// maxContextBytes is the size up to which a file is checked for being a context.
+// maxContextBytes is the size of the largest file that is checked for context credentials.
 const maxContextBytes = 32 << 10
 
 // contextKey matches the private key of a context file.
 var contextKey = regexp.MustCompile(`(?m)^\s*"?key"?:[\s|"'-]*BEGIN [A-Z ]*PRIVATE KEY-----`)
 
-// Check returns an error if a site contains the config, one of its secret files or a context. It compares contents, so it
-// also finds copies and links. parsed is the result of parsing the config with [Sites.Read].
+// Check returns an error if a site contains the config, one of its secret files or a context file. It compares
+// contents, so it also finds copies and links. parsed is the result of parsing the config with [Sites.Read].
 func (s *Sites) Check(parsed *model.Resources) error {
 	if len(s.dirs) == 0 {
 		return nil
@@ -122,7 +122,7 @@ func (s *Sites) Check(parsed *model.Resources) error {
 	return nil
 }
 
-// Warnings describes the sites that lack the index that spa needs, which usually means that dir is wrong.
+// Warnings returns a warning for each single-page site that lacks its index file, usually because dir is wrong.
 func (s *Sites) Warnings(parsed *model.Resources) (warnings []string) {
 	indexes := map[website.ID][]string{}
 	for _, route := range parsed.Routes {
@@ -134,7 +134,7 @@ func (s *Sites) Warnings(parsed *model.Resources) (warnings []string) {
 	for name, d := range s.All {
 		for _, index := range slices.Sorted(slices.Values(indexes[d.Manifest.ID()])) {
 			if !slices.ContainsFunc(d.Manifest.Files, func(f website.File) bool { return f.Path == index }) {
-				warnings = append(warnings, fmt.Sprintf("%s has no %s, which spa needs", quote(name), index))
+				warnings = append(warnings, fmt.Sprintf("%s has no %s, which spa requires", quote(name), index))
 			}
 		}
 	}

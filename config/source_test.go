@@ -32,7 +32,7 @@ func TestSourceFileProblems(t *testing.T) {
 	for text, want := range map[string]string{
 		location + `"/a": {proxypass: "http://b"}`: `./routes.yaml:4: config.regex_locations."/a".proxypass: unknown key: did you mean proxy_pass?`,
 		location + `"/a": {return: 1}`:             `./routes.yaml:4: config.regex_locations."/a".return: "1" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
-		location + `"/web/": {return: 200}`:        `./routes.yaml:4: config.regex_locations."/web/": in PyServe, this location comes before the route on line 1, which would get its requests here: write that route as a location, or delete it`,
+		location + `"/web/": {return: 200}`:        `./routes.yaml:4: config.regex_locations."/web/": the Python server matches this location first, but nodes would prefer the route on line 1: rewrite that route as a location, or delete it`,
 		"type: routing\nsource: ./routes.yaml\n":   "./routes.yaml:2: source: does not belong here: source files cannot be nested: inline that file's content",
 		"type: routing\nregex_locations: {}\n":     "./routes.yaml:2: regex_locations: does not belong here: move it under config",
 		"type: routing\nextensions: []\n":          "./routes.yaml:2: extensions: does not belong here: " + wholeDocument,
@@ -40,7 +40,7 @@ func TestSourceFileProblems(t *testing.T) {
 		"type: routing\nconfig: {a: [}\n":          `./routes.yaml:2: a value is missing or begins with a character that needs quotes`,
 		"-----BEGIN PRIVATE KEY-----\nhunter2\n":   `"./routes.yaml" does not contain an extension: add type and config`,
 		"":                                         `"./routes.yaml" is empty: add type and config`,
-		"type: routing\nconfig: &a {x: *a}":        "./routes.yaml:2: config.x: the alias *a refers to itself: write the value",
+		"type: routing\nconfig: &a {x: *a}":        "./routes.yaml:2: config.x: the alias *a is recursive: replace it with a value",
 	} {
 		wantProblems(t, sourced, withRoutes(text), at+want)
 		r, problems := parse([]byte(sourced), memory(withRoutes(text)), today, AcceptedBefore)
@@ -50,7 +50,7 @@ func TestSourceFileProblems(t *testing.T) {
 	}
 	wantProblems(t, sourced, nil, at+`"./routes.yaml" cannot be read: file does not exist`)
 	wantProblems(t, sourced+"    config: {}\n", withRoutes("type: routing"),
-		"5: extensions[0].config: warning: is used instead of source, but PyServe reads only the file: delete one of them")
+		"5: extensions[0].config: warning: overrides source, but the Python server reads only the file: delete one of them")
 }
 
 func TestAccessRestrictionsInASourceFile(t *testing.T) {
@@ -68,5 +68,5 @@ func TestShadowedLocationInAnotherSourceFile(t *testing.T) {
 	document := sourced + "  - {type: routing, source: ./more.yaml}\n"
 	files := withRoutes("type: routing\nconfig:\n  regex_locations: {\"/a\": {return: 200}}\n")
 	files["./more.yaml"] = []byte("type: routing\nconfig: {regex_locations: {\"/a\": {return: 201}}}\n")
-	wantProblems(t, document, files, `5: extensions[1].source: warning: ./more.yaml:2: config.regex_locations."/a": is never used, even in PyServe: the location on line 3 of ./routes.yaml matches all its requests`)
+	wantProblems(t, document, files, `5: extensions[1].source: warning: ./more.yaml:2: config.regex_locations."/a": is never used, even by the Python server: the location on line 3 of ./routes.yaml matches all its requests`)
 }

@@ -39,7 +39,7 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 			case syntax.IsNull(item.Node):
 				r.WrongValue(item, "write "+splitSection.Form)
 			case len(parts) == model.MaxParts:
-				r.Errorf(item, "a split can have at most %d parts", model.MaxParts)
+				r.Errorf(item, "too many parts (limit %d)", model.MaxParts)
 			case splitSection.Read(r, item, &p):
 				if !p.backends.IsSet() && r.ErrorCount() == before {
 					r.Errorf(item, "this part has no backends: write %s", splitSection.Form)

@@ -56,14 +56,14 @@ func TestSplitProblems(t *testing.T) {
 		"split: []":               "split: empty list: add a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 		"split: [{weight: 5}]":    "split[0]: this part has no backends: write a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 		"split: [{wieght: 5}]":    "split[0].wieght: unknown key: did you mean weight?",
-		"split: [{weight: 1001}]": "split[0].weight: 1001 is out of range: write a whole number from 0 to 1000",
-		"split: [~]":              "split[0]: the value is missing: write a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
+		"split: [{weight: 1001}]": "split[0].weight: 1001 is out of range: write an integer from 0 to 1000",
+		"split: [~]":              "split[0]: missing value: write a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 		"{port: 1, split: [{backends: [{port: 2}]}]}":                                    "port: cannot be combined with split: delete it",
 		"{respond: {status: 200}, split: [{backends: [{port: 2}]}]}":                     "split: cannot be combined with respond, which needs no backend: delete one of them",
 		"split: [{weight: 0, backends: [{port: 2}]}]":                                    "split: warning: every part has weight 0: all requests will get 503",
 		"split: [{backends: [{port: 2, weight: 0}]}]":                                    "split[0].backends[0]: warning: every backend of this part has weight 0: the other parts get its requests",
 		"split: [{backends: [{port: 2}]}, {backends: [{port: 3}, {port: 2}]}]":           "split[1].backends[1]: localhost:2 is also in part 1, on line 3: keep it in only one part",
-		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: a split can have at most 32 parts",
+		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: too many parts (limit 32)",
 	} {
 		wantProblems(t, routeEntry(entry), nil, "3: server.reverse_proxy[0]."+want)
 	}

@@ -62,8 +62,8 @@ func TestCertificateProblems(t *testing.T) {
 		"swapped":       {key, cert, []string{certAt + `"./ssl/cert.pem" contains a private key, not a certificate: use the certificate file`, keyAt + `"./ssl/key.pem" contains a certificate, not a private key: use the key file`}},
 		"another's key": {cert, otherKey, []string{keyAt + `"./ssl/key.pem" is not the key of the certificate in "./ssl/cert.pem": use a matching certificate and key`}},
 		"locked key":    {cert, locked, []string{keyAt + `the key in "./ssl/key.pem" is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)`}},
-		"nonsense key":  {cert, nonsense, []string{keyAt + `the key in "./ssl/key.pem" has an unknown format: write a PKCS #8, PKCS #1 or SEC 1 key in PEM`}},
-		"too large":     {bytes.Repeat([]byte("x"), maxFileBytes+1), key, []string{certAt + `"./ssl/cert.pem" cannot be read: size of 1048577 bytes exceeds the limit of 1048576`}},
+		"nonsense key":  {cert, nonsense, []string{keyAt + `the key in "./ssl/key.pem" has an unknown format: use a PKCS #8, PKCS #1 or SEC 1 key in PEM`}},
+		"too large":     {bytes.Repeat([]byte("x"), maxFileBytes+1), key, []string{certAt + `"./ssl/cert.pem" cannot be read: file too large: 1048577 bytes (limit 1)048576`}},
 		"expired":       {expired, expiredKey, []string{certAt + `warning: the certificate in "./ssl/cert.pem" expired on 2026-04-30: clients will reject it`}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -35,12 +35,12 @@ type filesDecoder struct{ *fileReader }
 var filesSection = section[filesDecoder, filesSettings]{
 	Form: "a mapping such as {dir: ./dist}",
 	Keys: []key[filesDecoder, filesSettings]{
-		{Name: "dir", Form: "directory", Doc: "the site; relative to the config file, and uploaded with it",
+		{Name: "dir", Form: "directory", Doc: "the directory to serve; relative to the config file and uploaded with it",
 			Read: func(r filesDecoder, v value, s *filesSettings) { s.dir.Take(v, r.AsFilePath("a directory")) }},
 		{Name: "node_dir", Form: "absolute path",
-			Doc:  "instead of `dir`: a directory on each node, below that node's `--allow-files`",
+			Doc:  "instead of `dir`: a directory on each node, within that node's `--allow-files`",
 			Read: func(r filesDecoder, v value, s *filesSettings) { s.nodeDir.Take(v, r.nodeDir) }},
-		{Name: "index", Form: "file name", Default: defaultIndex, Doc: "the file that is served for a directory",
+		{Name: "index", Form: "file name", Default: defaultIndex, Doc: "the file served for directory requests",
 			Read: func(r filesDecoder, v value, s *filesSettings) { s.index.Take(v, r.index) }},
 		{Name: "spa", Form: "true or false", Default: "false",
 			Doc:  "serves the top-level index for page navigations to missing files; other requests get 404",
@@ -50,7 +50,7 @@ var filesSection = section[filesDecoder, filesSettings]{
 				"and `*` also matches slashes; HTML without a match gets `no-cache`",
 			Read: func(r filesDecoder, v value, s *filesSettings) { s.cacheControl.Take(v, r.cacheControl) }},
 		{Name: "keep_previous", Form: "duration, 0s to 168h", Default: "1h",
-			Doc: "how long files that exist only in the previous or the upcoming version of `dir` are served",
+			Doc: "how long to serve files that exist only in the previous or next version of `dir`",
 			Read: func(r filesDecoder, v value, s *filesSettings) {
 				s.keepPrevious.Take(v, r.AsDuration(0, maxKeepPrevious))
 			}},
@@ -118,7 +118,7 @@ func (r filesDecoder) cacheControl(v value) (rules []*resourcev1.CacheControlRul
 		case text == "", len(text) > maxHeaderValueBytes, !visible.Is(text), strings.ContainsAny(text, "\r\n"):
 			r.Errorf(child, "invalid Cache-Control value %s", quote(text))
 		case len(rules) == maxCacheRules:
-			r.Errorf(child, "a route can have at most %d patterns", maxCacheRules)
+			r.Errorf(child, "too many patterns (limit %d)", maxCacheRules)
 		default:
 			rules = append(rules, &resourcev1.CacheControlRule{Pattern: pattern, Value: text})
 		}
@@ -126,8 +126,8 @@ func (r filesDecoder) cacheControl(v value) (rules []*resourcev1.CacheControlRul
 	return rules, r.ErrorCount() == before
 }
 
-// site returns the ID of the site in a directory. If the site is unavailable, it returns the name that was passed to
-// [Files]; see [ErrStored].
+// site returns the ID of the site in a directory. If the site is unavailable, it returns the [Files] name; see
+// [ErrStored].
 func (r *fileReader) site(dir option[string]) string {
 	name := dir.Value + siteSuffix
 	id, err := r.files.get(name)

@@ -45,7 +45,7 @@ func (r stickyDecoder) decode(v value) (*resourcev1.Sticky, bool) {
 	return s, stickySection.Read(r, v, s) && r.ErrorCount() == before
 }
 
-// sameSite reads a SameSite attribute. It leaves into unset for the default, lax, to match earlier versions'
+// sameSite reads a SameSite attribute. It leaves *into unset for the default, lax, to match earlier versions'
 // resources.
 func (r stickyDecoder) sameSite(v value, into *resourcev1.SameSite) {
 	word, ok := r.Choice(v, []string{"lax", "strict", "none"})
@@ -84,13 +84,12 @@ func (s *routeSet) sharedCookies() {
 		case other == nil || slices.Equal(addresses(g), addresses(other)):
 		case !fromDefaults(g.sticky.At):
 			s.r.Warnf(g.sticky.At, "the route on %s also uses the cookie %s but has different backends, "+
-				"so a client of both routes would lose its backend at each switch: use a different cookie in one of them",
+				"so clients that use both would lose affinity: use a different cookie in one of them",
 				s.r.LineOf(other.first.at), quote(cookie))
 		case !warned:
 			warned = true
-			s.r.Warnf(g.sticky.At, "the routes on %s and %s have the same cookie, but different backends, "+
-				"so a client of both routes would lose its backend at each switch: "+
-				"set sticky with a different cookie in one of them",
+			s.r.Warnf(g.sticky.At, "the routes on %s and %s share a cookie but have different backends, "+
+				"so clients that use both would lose affinity: set sticky with a different cookie in one of them",
 				s.r.LineOf(other.first.at), s.r.LineOf(g.first.at))
 		}
 	}

@@ -23,10 +23,10 @@ func TestSharedCookieWithOtherBackendsIsAWarning(t *testing.T) {
 		"every host and then one":    {`{path: /b, port: 2, sticky: {}}, {hosts: [a.b], port: 1, sticky: {}}`, true},
 	} {
 		_, problems := parse([]byte("server: {reverse_proxy: ["+c.routes+"]}"), nil, today)
-		if warned := strings.Contains(joined(problems), "would lose its backend"); warned != c.warned || len(problems) > 1 || problems.HasErrors() {
+		if warned := strings.Contains(joined(problems), "would lose affinity"); warned != c.warned || len(problems) > 1 || problems.HasErrors() {
 			t.Errorf("%s: %s", name, joined(problems))
 		}
 	}
 	wantProblems(t, "server:\n  reverse_proxy:\n    - {path: /a, port: 1, sticky: {}}\n    - {path: /b, port: 2, sticky: {}}\n", nil,
-		`4: server.reverse_proxy[1].sticky: warning: the route on line 3 also uses the cookie "pyserve_backend" but has different backends, so a client of both routes would lose its backend at each switch: use a different cookie in one of them`)
+		`4: server.reverse_proxy[1].sticky: warning: the route on line 3 also uses the cookie "pyserve_backend" but has different backends, so clients that use both would lose affinity: use a different cookie in one of them`)
 }

@@ -76,7 +76,7 @@ func TestSuspectedMistakesUnderInheritedRestrictions(t *testing.T) {
 }
 
 func TestHostsWithoutBackend(t *testing.T) {
-	const warning = "the route has no backend, so its requests go to localhost:80"
+	const warning = "the route has no backend and defaults to localhost:80"
 	for route, want := range map[string]string{
 		"hosts: [a.example]":                          warning,
 		"{hosts: [a.example], path: /api}":            warning,

@@ -16,7 +16,8 @@ import (
 // maxTCPRoutes limits server.tcp. Each route may open a port on every node.
 const maxTCPRoutes = 1000
 
-// tcpRoute is an item of server.tcp as written. entry holds its backends and the options that HTTP routes have too.
+// tcpRoute is an item of server.tcp as written. entry holds its backends and the options shared with HTTP
+// routes.
 type tcpRoute struct {
 	entry
 	name, listener, onUnhealthy option[string]
@@ -28,7 +29,7 @@ type tcpRoute struct {
 
 type tcpRoutes []*tcpRoute
 
-// terminateTLS reports whether any route needs the certificates.
+// terminateTLS reports whether any route terminates TLS and so needs a certificate.
 func (all tcpRoutes) terminateTLS() bool {
 	return slices.ContainsFunc(all, func(t *tcpRoute) bool { return t.ssl.Value })
 }
@@ -47,7 +48,8 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 		{Name: "name", Form: "text", Doc: "identifies the route in commands, metrics and logs, and its port in `--listen`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.name.Take(v, r.name) }},
 		{Name: "listen", Form: "PORT or HOST:PORT",
-			Doc:  "the address that every node listens on; a bare port binds `server.host`. Routes with `sni` can share one",
+			Doc: "the address that every node listens on; a bare port binds `server.host`. Routes with `sni` can " +
+				"share an address",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.listen.Take(v, r.listen) }},
 		{Name: "listener", Form: "name",
 			Doc:  "instead of `listen`: shares the port of `main` or of an entry in `server.listeners`",
@@ -56,19 +58,20 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 			Doc:  "matches only TLS connections for these server names; `\"*.example.com\"` matches any subdomain",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.sni.Take(v, r.serverNames) }},
 		{Name: "ssl", Form: "true or false", Default: "false",
-			Doc:  "terminates the client's TLS with the settings in the `ssl` section; TLS to a backend is that backend's `ssl`",
+			Doc: "terminates the client's TLS with the settings in the `ssl` section; for TLS to a backend, " +
+				"set the backend's `ssl`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.ssl.Take(v, r.Bool) }},
 		{Name: "proxy_protocol", Form: "true or false",
 			Doc:  "with `listen`: expects a PROXY protocol header from trusted proxies; the default is `server.proxy_protocol`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.acceptsProxy.Take(v, r.Bool) }},
-		{Name: "backends", Form: "list of backends", Doc: "as in an HTTP route, but a host needs a port",
+		{Name: "backends", Form: "list of backends", Doc: "as in an HTTP route, except that `port` is required with `host`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) {
 				if !r.RecordsShape(v, func() shape { return optionShape("backends") }) {
 					t.backends.Take(v, backendDecoder{r.Reader}.backends)
 				}
 			}},
 		{Name: "on_unhealthy", Form: "keep or close", Default: "keep",
-			Doc:  "what happens to the open connections of an endpoint that fails its health check",
+			Doc:  "whether to keep or close open connections to an endpoint that fails its health check",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.onUnhealthy.Take(v, r.AsChoice("keep", "close")) }},
 		{Name: "timeouts", Form: "section", Doc: "the connect and idle timeouts",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.tcpTimeouts.TakeUnlessOff(r, v, nil, r.timeouts) }},
@@ -80,13 +83,13 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 		sharedOption("slow_start", ""),
 		sharedOption("outlier_detection", "ejects endpoints that do not accept connections"),
 		sharedOption("circuit_breaker", "limits concurrent connections; the default is no limit"),
-		{Name: "host", Use: syntax.Misplaced, Note: "write listen for the nodes' address, and backends for the servers"},
-		{Name: "port", Use: syntax.Misplaced, Note: "write listen for the nodes' port, and backends for the servers"},
+		{Name: "host", Use: syntax.Misplaced, Note: "use listen for the node address and backends for the upstream addresses"},
+		{Name: "port", Use: syntax.Misplaced, Note: "use listen for the node port and backends for the upstream ports"},
 		{Name: "hosts", Use: syntax.Misplaced, Note: "write sni"},
 	},
 }
 
-// sharedOption returns the key of an option of HTTP routes. A non-empty doc replaces its description.
+// sharedOption returns the key of an option shared with HTTP routes. A non-empty doc replaces its description.
 func sharedOption(name, doc string) key[tcpDecoder, tcpRoute] {
 	o := routeOptions[slices.IndexFunc(routeOptions, func(o routeOption) bool { return o.name == name })]
 	if doc == "" {
@@ -106,7 +109,7 @@ var tcpTimeoutsSection = section[timeoutsDecoder, model.TCPTimeouts]{
 	Form: "a mapping such as {connect: 5s, idle: 1h}",
 	Keys: []key[timeoutsDecoder, model.TCPTimeouts]{
 		{Name: "connect", Form: "duration, 1ms to 10m", Default: "5s",
-			Doc:  "the timeout for each attempt to connect, including a TLS handshake with the backend",
+			Doc:  "the timeout for each connection attempt, including a TLS handshake with the backend",
 			Read: func(r timeoutsDecoder, v value, t *model.TCPTimeouts) { r.connectTimeout(v, &t.Connect) }},
 		{Name: "idle", Form: "duration, 1ms to 8784h, or 0s", Default: "0s",
 			Doc:  "the timeout for connections that are idle in both directions; 0s means no limit",
@@ -173,7 +176,7 @@ func (r tcpDecoder) serverNames(v value) ([]string, bool) {
 	names, ok := matchDecoder{r.Reader}.hostPatterns(v)
 	for _, name := range names {
 		if strings.Trim(name, "0123456789.") == "" || strings.Contains(name, ":") {
-			r.Errorf(v, "%s is an IP address, which clients do not send as a server name: write a host name", quote(name))
+			r.Errorf(v, "%s is an IP address, which clients do not send as a server name: use a host name", quote(name))
 			return nil, false
 		}
 	}
@@ -189,7 +192,7 @@ func (r tcpDecoder) routes(v value) (all tcpRoutes) {
 			r.WrongValue(item, "write "+tcpSection.Form)
 		case !tcpSection.ReadValid(r, item, t) || !r.check(t):
 		case len(all) == maxTCPRoutes:
-			r.Errorf(item, "too many TCP routes: the limit is %d", maxTCPRoutes)
+			r.Errorf(item, "too many TCP routes (limit %d)", maxTCPRoutes)
 		default:
 			all = append(all, t)
 		}
@@ -201,24 +204,24 @@ func (r tcpDecoder) routes(v value) (all tcpRoutes) {
 func (r tcpDecoder) check(t *tcpRoute) bool {
 	before := r.ErrorCount()
 	if !t.name.IsSet() {
-		r.Errorf(t.at, "the route has no name: add one, such as name: postgres")
+		r.Errorf(t.at, "missing route name: add one, such as name: postgres")
 	}
 	switch {
 	case !t.listen.IsSet() && !t.listener.IsSet():
-		r.Errorf(t.at, "the route has no port: add listen, such as listen: 5432, or listener and sni")
+		r.Errorf(t.at, "missing port: set listen, such as listen: 5432, or listener and sni")
 	case t.listen.IsSet() && t.listener.IsSet():
 		r.Errorf(t.listener.At, "cannot be combined with listen: delete one of them")
 	case t.listener.IsSet() && t.acceptsProxy.IsSet():
 		r.Errorf(t.acceptsProxy.At, "cannot be combined with listener: set it for the listener")
 	}
 	if !t.backends.IsSet() {
-		r.Errorf(t.at, "the route has no backends: add some, such as backends: [10.0.0.1:5432]")
+		r.Errorf(t.at, "missing backends: add a list such as backends: [10.0.0.1:5432]")
 	}
 	for _, b := range t.backends.Value {
 		if _, socket := syntax.SocketPath(b.host.Value); socket && b.port.IsSet() {
 			r.Errorf(b.port.At, "a Unix socket has no port: delete port")
 		} else if !socket && b.source == nil && !b.port.IsSet() {
-			r.Errorf(b.at, "the backend has no port: add one")
+			r.Errorf(b.at, "missing backend port")
 		}
 		if b.http2.IsSet() {
 			r.Errorf(b.http2.At, "applies only to HTTP routes: delete it")
@@ -230,7 +233,7 @@ func (r tcpDecoder) check(t *tcpRoute) bool {
 		r.Errorf(t.balancing.At, "TCP routes never use unhealthy backends: delete panic_percent")
 	}
 	if t.onUnhealthy.Value == "close" && t.check.Value.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
-		r.Warnf(t.onUnhealthy.At, "without a health check, it applies only to endpoints that are no longer listed")
+		r.Warnf(t.onUnhealthy.At, "without a health check, this applies only to removed endpoints")
 	}
 	if t.tls.IsSet() && !slices.ContainsFunc(t.backends.Value, func(b backend) bool { return b.ssl.Value }) {
 		r.Warnf(t.tls.At, "is not used: no backend of this route has ssl: true")
@@ -238,7 +241,8 @@ func (r tcpDecoder) check(t *tcpRoute) bool {
 	return r.ErrorCount() == before
 }
 
-// addRoutes adds the TCP routes and their pools to out, which has its listeners and HTTP routes.
+// addRoutes adds the TCP routes and their pools to out, which must already contain the listeners and HTTP
+// routes.
 func (r tcpDecoder) addRoutes(s *serverSettings, certificates []filePair, out *model.Resources) {
 	check, size := model.DefaultHealthCheck(), 0
 	for _, t := range s.tcp {
@@ -256,11 +260,11 @@ func (r tcpDecoder) addRoutes(s *serverSettings, certificates []filePair, out *m
 		group := routeGroup{name: name, first: &t.entry, policies: t.policies, backends: t.backends.Value}
 		out.Pools[name] = group.pool(r.reader, check)
 		if size += proto.Size(out.Routes[name]) + proto.Size(out.Pools[name]); size > maxResourceBytes {
-			r.Errorf(t.at, "the resources so far exceed %d MiB: use fewer aliases, or smaller files", maxResourceBytes>>20)
+			r.Errorf(t.at, "resources exceed %d MiB in total: use fewer aliases, or smaller files", maxResourceBytes>>20)
 			return
 		}
 		if d := s.defaults.Value; d != nil && d.ip.Value != nil && !t.ip.IsSet() {
-			r.Warnf(t.at, "ip in server.defaults does not apply to TCP routes: set ip here, or ip: off to admit every client")
+			r.Warnf(t.at, "ip in server.defaults does not apply to TCP routes: set ip here, or ip: off to allow all clients")
 		}
 	}
 	if len(s.tcp) > 0 && r.ErrorCount() == 0 {

@@ -18,8 +18,9 @@ func httpListeners(r *model.Resources) map[string]*resourcev1.Listener {
 	return all
 }
 
-// addTCPListeners adds a listener for each distinct listen address in server.tcp, and sets the listener of every TCP
-// route. The listener is named after its route without sni, or else the first by name.
+// addTCPListeners adds a listener for each distinct listen address in server.tcp, and sets the listener of
+// every TCP route. Each listener is named after its default route (the one without sni), or else its
+// alphabetically first route.
 func (r listenerDecoder) addTCPListeners(
 	s *serverSettings, ports *listenerPorts, further map[string]*resourcev1.Listener, certificate bool,
 ) {
@@ -93,7 +94,7 @@ func (r tcpDecoder) checkSharedPorts(routes tcpRoutes, certificates []filePair, 
 	for _, listener := range slices.Sorted(maps.Keys(hosts)) {
 		for _, host := range slices.Sorted(maps.Keys(hosts[listener])) {
 			if t := byName[claims.Route(listener, host)]; t != nil && t.sni.IsSet() && model.HasTLS(listeners[listener]) {
-				r.Warnf(t.sni.At, "takes the connections for %s, so the HTTP route %s gets none on this listener",
+				r.Warnf(t.sni.At, "captures all connections for %s, so the HTTP route %s is unreachable on this listener",
 					host, quote(hosts[listener][host]))
 			}
 		}

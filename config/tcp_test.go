@@ -28,7 +28,7 @@ func TestTCPProblems(t *testing.T) {
 		"{name: a, listener: b, sni: [x], @}": `unknown listener "b"`,
 		"{name: a, listen: 1, ssl: true, @}":  "TLS needs a certificate",
 
-		"{name: a, listen: 1, backends: [{host: db}]}":                                  "the backend has no port",
+		"{name: a, listen: 1, backends: [{host: db}]}":                                  "missing backend port",
 		"{name: a, listen: 1, sni: [10.0.0.1], @}":                                      "is an IP address",
 		"{name: a, listen: 1, proxy_protocol: true, @}":                                 "requires trusted_proxies",
 		"{name: a, listen: 1, load_balancing: {panic_percent: 50}, @}":                  "never use unhealthy backends",

@@ -12,11 +12,12 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// The functions in this file take a config that [Parse] has accepted.
+// The functions in this file require a config that [Parse] has accepted.
 
-// CheckTeamKeys returns an error for each setting that a team's config must not have.
+// CheckTeamKeys returns an error for each setting that a team's config must not contain.
 func CheckTeamKeys(document []byte) Problems {
-	const message = "is reserved for the cluster's config: a team's config has only server.reverse_proxy and server.defaults"
+	const message = "is reserved for the cluster's config: a team's config may contain only server.reverse_proxy and " +
+		"server.defaults"
 	r := newReader(nil, time.Now())
 	root, problems := syntax.ParseText(document)
 	if problems != nil {
@@ -49,7 +50,8 @@ func RoutePositions(document []byte, files Files) map[string]Problem {
 	return positions
 }
 
-// DefaultAccess returns the access control in server.defaults. Resources lack it if no route inherits it.
+// DefaultAccess returns the access control in server.defaults. It is absent from the resources if no route
+// inherits it.
 func DefaultAccess(document []byte, files Files) (*model.DefaultAccess, error) {
 	v, ok := serverValue(document, "defaults")
 	if !ok {

@@ -182,8 +182,8 @@ func (r *reader) translate(use *templateUse, e *entry) {
 	isRedirect := e.redirect.Value != nil && use.into == &e.redirect.Value.To
 	r.checkOtherVariables(use.at, use.text)
 	if place := redirectPlaceholder.FindStringSubmatch(use.text); place != nil && isRedirect {
-		r.Warnf(use.at, `%s is literal text here: write {path}, or match: `+
-			`regex, a path with a group such as "^/old/(?P<rest>.*)", and {rest}`, quote(place[1]))
+		r.Warnf(use.at, `%s is literal text here: write {path}, or `+
+			`use match: regex with a group, such as "^/old/(?P<rest>.*)", and write {rest}`, quote(place[1]))
 	}
 	text := r.fromNginx(use.at, use.text, e, nil)
 	switch {

@@ -109,7 +109,6 @@ var clientTimeoutsSection = section[timeoutsDecoder, model.ClientTimeouts]{
 	},
 }
 
-// decodeClient reads server.timeouts.
 func (r timeoutsDecoder) decodeClient(v value) (model.ClientTimeouts, bool) {
 	before := r.ErrorCount()
 	t := model.DefaultClientTimeouts

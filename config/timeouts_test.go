@@ -70,7 +70,7 @@ func TestTimeoutProblems(t *testing.T) {
 		"{connect: 0}":           `connect: "0" is out of range: write a duration from 1ms to 10m`,
 		"{connect: -5s}":         `connect: "-5s" is out of range: write a duration from 1ms to 10m`,
 		"{connect: 601s}":        `connect: "601s" is out of range: write a duration from 1ms to 10m`,
-		"{connect: }":            `connect: the value is missing: write a duration with a unit, such as "5s"`,
+		"{connect: }":            `connect: missing value: write a duration with a unit, such as "5s"`,
 		"{response_header: -1s}": `response_header: "-1s" is out of range: write a duration from 0s to 8784h`,
 		"{response_header: 1us}": `response_header: "1us" is out of range` + limits,
 		"{idle: 8785h}":          `idle: "8785h" is out of range: write a duration from 0s to 8784h`,

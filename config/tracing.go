@@ -54,7 +54,7 @@ var tracingSection = section[tracingDecoder, tracingSettings]{
 			Doc:  "headers for the collector, such as an API key",
 			Read: func(r tracingDecoder, v value, s *tracingSettings) { s.headers.Take(v, r.tracingHeaders) }},
 		{Name: "ca_file", Form: "file name",
-			Doc:  "PEM file with the CAs that verify the collector's certificate; the default is the node's system CAs",
+			Doc:  "PEM roots that verify the collector's certificate; the default is the node's system roots",
 			Read: func(r tracingDecoder, v value, s *tracingSettings) { s.caFile.Take(v, r.FileName) }},
 		{Name: "percent", Form: "number, 0 to 100", Default: "100",
 			Doc:  "the percentage of traces to sample; fractions such as 0.1 are allowed",
@@ -70,7 +70,6 @@ var tracingSection = section[tracingDecoder, tracingSettings]{
 	},
 }
 
-// decode reads server.tracing.
 func (r tracingDecoder) decode(v value) (*resourcev1.Tracing, bool) {
 	before := r.ErrorCount()
 	var s tracingSettings
@@ -83,7 +82,7 @@ func (r tracingDecoder) decode(v value) (*resourcev1.Tracing, bool) {
 		return nil, false
 	}
 	if !s.endpoint.IsSet() {
-		r.Errorf(v, "endpoint is missing: write the address of the collector, such as http://10.0.0.5:4317")
+		r.Errorf(v, "endpoint is missing: set it to the collector's URL, such as http://10.0.0.5:4317")
 		return nil, false
 	}
 	protocol := s.protocol.Or(protocolGRPC)
@@ -125,7 +124,7 @@ func (r tracingDecoder) endpoint(written option[*url.URL], protocol string) *url
 			u.Path += pathOTLP
 		}
 	} else if u.Path = strings.TrimSuffix(u.Path, "/"); u.Path != "" {
-		r.Errorf(written.At, "the URL has a path, which gRPC does not use: delete it, or write protocol: http")
+		r.Errorf(written.At, "gRPC does not use the URL path: delete it, or set protocol: http")
 	}
 	switch {
 	case u.Port() == other:
@@ -171,7 +170,7 @@ func (r tracingDecoder) tracingHeaders(v value) ([]*resourcev1.Field, bool) {
 				quote(name.Value))
 			continue
 		case slices.ContainsFunc(out, func(f *resourcev1.Field) bool { return f.Name == field.Name }):
-			r.Errorf(syntax.PlaceOf(name, item.Step), "is listed twice with different case: keep one of them")
+			r.Errorf(syntax.PlaceOf(name, item.Step), "duplicate key (names are case-insensitive): delete one of them")
 			continue
 		}
 		var ok bool

@@ -8,11 +8,11 @@ import (
 
 func TestEmptyConfigs(t *testing.T) {
 	for name, test := range map[string]struct{ document, want string }{
-		"empty":          {"", "1: the config is empty: write a server section"},
-		"blank":          {"\n\n  \n", "1: the config is empty: write a server section"},
-		"comments alone": {"# nothing\n", "1: the config is empty: write a server section"},
-		"null":           {"~\n", "1: the config is empty: write a server section"},
-		"marker alone":   {"---\n", "2: the config is empty: write a server section"},
+		"empty":          {"", "1: empty config: add a server section"},
+		"blank":          {"\n\n  \n", "1: empty config: add a server section"},
+		"comments alone": {"# nothing\n", "1: empty config: add a server section"},
+		"null":           {"~\n", "1: empty config: add a server section"},
+		"marker alone":   {"---\n", "2: empty config: add a server section"},
 	} {
 		t.Run(name, func(t *testing.T) { wantProblems(t, test.document, nil, test.want) })
 	}
@@ -65,12 +65,12 @@ func TestUnreadableTrees(t *testing.T) {
 	}
 	for name, test := range map[string]struct{ document, want string }{
 		"alias bomb":      {"server: {}\n" + bomb, "8: g: more than 6,000,000 values with all aliases expanded: use fewer aliases"},
-		"alias of itself": {"server: &s\n  a: *s\n", "2: server.a: the alias *s refers to itself: write the value"},
-		"merge of itself": {"server: &s\n  <<: *s\n", `2: server."<<": the alias *s refers to itself: write the value`},
+		"alias of itself": {"server: &s\n  a: *s\n", "2: server.a: the alias *s is recursive: replace it with a value"},
+		"merge of itself": {"server: &s\n  <<: *s\n", `2: server."<<": the alias *s is recursive: replace it with a value`},
 		"merge of text":   {"server:\n  <<: x\n", `2: server: "<<" merges only mappings: write an alias of a mapping, such as *defaults`},
 		"flow depth":      {"ssl: " + strings.Repeat("[", 100) + strings.Repeat("]", 100), "1: ssl" + strings.Repeat("[0]", 63) + ": nested too deeply"},
 		"library depth":   {strings.Repeat("[", 20000), "1: nested too deeply"},
-		"list as a key":   {"server: {}\n[a]: b\n", `2: this key is not a string: write "key: value", with quotes around text that begins with { or [`},
+		"list as a key":   {"server: {}\n[a]: b\n", `2: non-string key: write "key: value", and quote text that begins with { or [`},
 		"own tag":         {"server: !!python/object {}\n", `1: server: unknown tag "!!python/object": delete it`},
 		"binary tag":      {"server: {host: !!binary aGVsbG8=}\n", `1: server.host: unknown tag "!!binary": delete it`},
 	} {

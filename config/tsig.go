@@ -61,9 +61,9 @@ func ParseTSIGKey(file []byte) (TSIGKey, error) {
 	secret, err := base64.StdEncoding.DecodeString(key.Secret)
 	switch {
 	case key.Secret == "":
-		return TSIGKey{}, errors.New("has no secret: write the secret in base64, or the whole key as tsig-keygen prints it")
+		return TSIGKey{}, errors.New("has no secret: expected a base64 secret or the output of tsig-keygen")
 	case err != nil:
-		return TSIGKey{}, errors.New("is not a TSIG key: write the secret in base64, or the whole key as tsig-keygen prints it")
+		return TSIGKey{}, errors.New("is not a TSIG key: expected a base64 secret or the output of tsig-keygen")
 	case len(secret) < 16:
 		return TSIGKey{}, fmt.Errorf("has a secret of only %d bytes: create a key with tsig-keygen", len(secret))
 	case key.Algorithm != "" && !slices.Contains(tsigAlgorithms, key.Algorithm):

@@ -46,10 +46,10 @@ func TestByteSizes(t *testing.T) {
 	}
 	const at = "3: server.reverse_proxy[0].max_body_bytes: "
 	for written, want := range map[string]string{
-		"10MB":            `"10MB" can mean 10000000 or 10485760 bytes: write the number, or "10MiB"`,
-		"5 k":             `"5 k" can mean 5000 or 5120 bytes: write the number, or "5KiB"`,
-		"1.5MiB":          `"1.5MiB" is not a whole number: use a value such as 10485760 or "10MiB"`,
-		"10.000.000":      `"10.000.000" is not valid here: write a whole number from 0 to 1099511627776`,
+		"10MB":            `"10MB" is ambiguous (10000000 or 10485760 bytes): write the number, or "10MiB"`,
+		"5 k":             `"5 k" is ambiguous (5000 or 5120 bytes): write the number, or "5KiB"`,
+		"1.5MiB":          `"1.5MiB" is not an integer: use a value such as 10485760 or "10MiB"`,
+		"10.000.000":      `"10.000.000" is not valid here: write an integer from 0 to 1099511627776`,
 		"10 acres":        `"10 acres" is not a number of bytes: use a value such as 10485760 or "10MiB"`,
 		"99999999999 TiB": `"99999999999 TiB" is out of range: write a number of bytes from 0 to 1099511627776`,
 	} {
@@ -62,26 +62,26 @@ func TestPortsInQuotes(t *testing.T) {
 	if r.Listener.Port != 8443 || outline(r) != "/ -> localhost:3000" {
 		t.Errorf("got %d, %s", r.Listener.Port, outline(r))
 	}
-	wantProblems(t, "server: {port: '70000'}", nil, "1: server.port: 70000 is out of range: write a whole number from 1 to 65535")
+	wantProblems(t, "server: {port: '70000'}", nil, "1: server.port: 70000 is out of range: write an integer from 1 to 65535")
 }
 
 func TestNumberFormats(t *testing.T) {
 	for written, want := range map[string]string{
-		"8_080":   "8_080 is not a plain whole number: write 8080",
-		"1e3":     "1e3 is not a plain whole number: write 1000",
-		"0x1F90":  "0x1F90 is not a plain whole number: write 8080",
-		"8080.0":  "8080.0 is not a plain whole number: write 8080",
-		"+8080":   "+8080 is not a plain whole number: write 8080",
+		"8_080":   "8_080 is not a plain decimal integer: write 8080",
+		"1e3":     "1e3 is not a plain decimal integer: write 1000",
+		"0x1F90":  "0x1F90 is not a plain decimal integer: write 8080",
+		"8080.0":  "8080.0 is not a plain decimal integer: write 8080",
+		"+8080":   "+8080 is not a plain decimal integer: write 8080",
 		"'8,080'": `"8,080" is not valid here: write 8080`,
 		"':8080'": `":8080" is not valid here: write 8080`,
 		"' 8080'": `" 8080" is not valid here: write 8080`,
 		"80/tcp":  `"80/tcp" is not valid here: write 80`,
 		"80;":     `"80;" is not valid here: write 80`,
-		"010":     "010 is not a plain whole number: write a whole number from 1 to 65535",
-		"10.000":  "10.000 is not a plain whole number: write a whole number from 1 to 65535",
-		"80.5":    "80.5 is not a plain whole number: write a whole number from 1 to 65535",
-		"80-90":   `"80-90" is not valid here: write a whole number from 1 to 65535`,
-		"1e9":     "1e9 is not a plain whole number: write a whole number from 1 to 65535",
+		"010":     "010 is not a plain decimal integer: write an integer from 1 to 65535",
+		"10.000":  "10.000 is not a plain decimal integer: write an integer from 1 to 65535",
+		"80.5":    "80.5 is not a plain decimal integer: write an integer from 1 to 65535",
+		"80-90":   `"80-90" is not valid here: write an integer from 1 to 65535`,
+		"1e9":     "1e9 is not a plain decimal integer: write an integer from 1 to 65535",
 	} {
 		wantProblems(t, routeEntry("port: "+written), nil, "3: server.reverse_proxy[0].port: "+want)
 	}

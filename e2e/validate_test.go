@@ -26,8 +26,8 @@ func TestInvalidConfigsAreRejected(t *testing.T) {
 		name, document string
 		want           []string // after "FILE:"
 	}{
-		{"empty", "", []string{"1: the config is empty"}},
-		{"only comments", "# nothing\n\n", []string{"the config is empty"}},
+		{"empty", "", []string{"1: empty config"}},
+		{"only comments", "# nothing\n\n", []string{"empty config"}},
 		{"binary", "\x7fELF\x02\x01\x01\x00\x00\xff\xfe", []string{"1: "}},
 		{"not UTF-8", "server:\n  host: \"caf\xe9\"\n", []string{"2: "}},
 		{"not YAML", "server:\n  host: [1,\n  port: }\n", []string{": "}},

@@ -244,7 +244,8 @@ func byName[V any](m map[string]V) iter.Seq2[string, V] {
 	}
 }
 
-// Decode returns the typed resources. It fails if [Bundle.CheckSupported] does, or if there is no main listener.
+// Decode returns the typed resources. It returns an error if [Bundle.CheckSupported] fails or there is no main
+// listener.
 func (b *Bundle) Decode() (*model.Resources, error) {
 	if err := b.CheckSupported(); err != nil {
 		return nil, err
@@ -307,7 +308,7 @@ func (b *Bundle) Decode() (*model.Resources, error) {
 	return r, nil
 }
 
-// Decode decodes the resource into a message of its kind. It fails if [model.CheckKnown] does.
+// Decode decodes the resource into a message of its kind. It returns an error if [model.CheckKnown] fails.
 func (r Resource) Decode(into proto.Message) error {
 	err := proto.Unmarshal(r.Body, into)
 	if err == nil {

@@ -93,11 +93,11 @@ func (s *Staged) Commit(currentProven bool) error {
 	defer s.Discard()
 	if currentProven || !s.directory.has(previousFile) {
 		if err := s.directory.keepCurrent(); err != nil {
-			return fmt.Errorf("keep the current bundle as the previous one: %w", err)
+			return fmt.Errorf("back up the current bundle: %w", err)
 		}
 	}
 	if err := s.directory.replace(s.bundle, currentFile); err != nil {
-		return fmt.Errorf("make the new bundle current on disk: %w", err)
+		return fmt.Errorf("commit the new bundle: %w", err)
 	}
 	s.bundle = ""
 	return nil
@@ -119,7 +119,7 @@ func (s *Staged) Discard() {
 // Revert discards the current bundle and makes the previous one current. It needs no disk space.
 func (d *Directory) Revert() error {
 	if err := d.replace(filepath.Join(d.path, previousFile), currentFile); err != nil {
-		return fmt.Errorf("make the previous bundle current on disk: %w", err)
+		return fmt.Errorf("restore the previous bundle: %w", err)
 	}
 	return nil
 }
@@ -170,7 +170,7 @@ func (d *Directory) keepCurrent() error {
 	return err
 }
 
-// copyCurrent is the fallback of keepCurrent for file systems without hard links.
+// copyCurrent is keepCurrent's fallback for file systems without hard links.
 func (d *Directory) copyCurrent() error {
 	data, err := d.read(currentFile, 2*MaxBytes)
 	if errors.Is(err, errMissing) {
@@ -199,7 +199,7 @@ func (d *Directory) has(name string) bool {
 var ErrEmpty = errors.New("no bundle on disk")
 
 // errMissing replaces the OS error for a missing file, which repeats the path.
-var errMissing = errors.New("the file is missing")
+var errMissing = errors.New("missing file")
 
 // Load returns the current bundle if accept approves it. Otherwise it returns the previous bundle, and
 // skipped explains why. It returns [ErrEmpty] if neither exists, and both errors if neither is usable.

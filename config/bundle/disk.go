@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/config/datafile"
 )
 
-// fsOps holds the mutating file system calls, so that tests can make each fail. Reads need no hook, because a
+// fsOps holds the mutating file system calls, so that tests can inject failures. Reads need no hook, because a
 // checksum verifies them.
 type fsOps struct {
 	// create creates a new file with mode 0600, like os.CreateTemp.

@@ -86,7 +86,7 @@ func unseal(magic string, data []byte) (*reader, error) {
 	}
 	end := len(data) - sha256.Size
 	if checksum(data[:end]) != Sum(data[end:]) {
-		return nil, errors.New("the file is corrupt: checksum mismatch")
+		return nil, errors.New("corrupt file: checksum mismatch")
 	}
 	return &reader{rest: body[:len(body)-sha256.Size]}, nil
 }

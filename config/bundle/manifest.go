@@ -87,7 +87,7 @@ func (m *Manifest) Assemble(base *Bundle, bodies map[Sum][]byte) (*Bundle, error
 			body, ok = held[e.Sum]
 		}
 		if !ok {
-			return nil, fmt.Errorf("the body of %s %q is missing", e.Kind, e.Name)
+			return nil, fmt.Errorf("missing body for %s %q", e.Kind, e.Name)
 		}
 		resources[i] = Resource{e.Key, body}
 	}

@@ -72,6 +72,6 @@ func restrict(logger *slog.Logger, path string) error {
 	if err := os.Chmod(path, want); err != nil {
 		return err // err includes the path
 	}
-	logger.Warn("restricted the mode of a secret file that others could read", "file", path, "mode", mode.String())
+	logger.Warn("restricted permissions of a secret file readable by other users", "file", path, "mode", mode.String())
 	return nil
 }

@@ -45,7 +45,7 @@ func ParseAPIKeys(file []byte) (keys *APIKeys, warnings, errors []error) {
 			}
 			sum = [sha256.Size]byte(decoded)
 		case len(key) < minKey:
-			wrong.add(number, "the key has only %d characters, and the minimum is %d: %s", len(key), minKey, generateKey)
+			wrong.add(number, "key too short: %d characters (minimum %d); %s", len(key), minKey, generateKey)
 			continue
 		case len(key) > maxKey || !isVisible(key):
 			wrong.add(number, "the key must be at most %d printable ASCII characters without spaces: %s", maxKey, generateKey)

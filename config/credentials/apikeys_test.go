@@ -65,7 +65,7 @@ func TestUnusableAPIKeys(t *testing.T) {
 		"hunter2hunter2hunter2":                  "malformed entry",
 		"a b:hunter2hunter2hunter2":              "malformed entry",
 		":hunter2hunter2hunter2":                 "malformed entry",
-		"shop:hunter2":                           "the key has only 7 characters",
+		"shop:hunter2":                           "key too short: 7 characters",
 		"shop:hunter2 hunter2 hunter2":           "the key must be at most 1024 printable",
 		"shop:sha256:hunter2":                    "invalid hash after sha256:",
 		"x:0123456789abcdef\ny:0123456789abcdef": "duplicate of the key for x",

@@ -25,7 +25,7 @@ var (
 	errPlain       = errors.New("plaintext password or DES crypt hash: run htpasswd -B for this user")
 	errWeakHash    = errors.New("weak or unsupported hash algorithm: run htpasswd -B for this user")
 	errMalformed   = errors.New("malformed hash: run htpasswd -B for this user")
-	errExpensive   = errors.New("the hash is too expensive to verify: use a lower cost, such as htpasswd -B -C 10")
+	errExpensive   = errors.New("hash cost too high: use a lower cost, such as htpasswd -B -C 10")
 )
 
 // parseHash returns a function that verifies passwords against hash. Errors never contain the hash.

@@ -67,10 +67,10 @@ func ParseTokenKeys(file []byte, published bool) (keys []TokenKey, text []byte, 
 		return nil, nil, errNoKeySet
 	}
 	if len(entries) > maxTokenKeys {
-		return nil, nil, fmt.Errorf("has %d keys: the limit is %d", len(entries), maxTokenKeys)
+		return nil, nil, fmt.Errorf("has too many keys: %d (limit %d)", len(entries), maxTokenKeys)
 	}
 	var normalized []jwk
-	reason := errors.New("write RSA, EC or Ed25519 keys")
+	reason := errors.New("use RSA, EC or Ed25519 keys")
 	for i, entry := range entries {
 		var key TokenKey
 		k, err := decodeJWK(entry)
@@ -108,7 +108,7 @@ func (k *jwk) parse() (TokenKey, error) {
 			return key, errors.New("has an invalid n or e")
 		}
 		if bits := n.BitLen(); bits < minRSABits || bits > maxRSABits {
-			return key, fmt.Errorf("has %d bits: use a key of %d to %d", bits, minRSABits, maxRSABits)
+			return key, fmt.Errorf("has %d bits: must have %d to %d", bits, minRSABits, maxRSABits)
 		}
 		key.Public = &rsa.PublicKey{N: n, E: int(e.Int64())}
 		key.Algorithms = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512"}

@@ -78,7 +78,7 @@ func decodeJWK(entry []byte) (jwk, error) {
 		Chain      json.RawMessage `json:"x5c"`
 	}
 	if json.Unmarshal(entry, &raw) != nil || len(raw.ID) > 1 {
-		return jwk{}, errors.New("is malformed: write an object with string parameters")
+		return jwk{}, errors.New("is malformed: expected an object with string parameters")
 	}
 	k := raw.jwk
 	k.ID, k.Operations = strings.Join(raw.ID, ""), raw.Operations

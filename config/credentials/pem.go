@@ -97,7 +97,7 @@ func (b *PEMBlock) decode(body string) {
 	case !b.Encrypted && isTruncated(der):
 		b.Problem = "is truncated: copy the file again"
 	case b.Kind == "TRUSTED CERTIFICATE":
-		b.Problem = "is in a format that only OpenSSL reads: convert it (openssl x509 -in … -out …)"
+		b.Problem = "is in an OpenSSL-specific format: convert it (openssl x509 -in … -out …)"
 	default:
 		b.DER = der
 	}

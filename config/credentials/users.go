@@ -42,10 +42,10 @@ func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 		known[name] = number
 		switch {
 		case !ok || name == "":
-			wrong.add(number, "malformed entry: expected NAME:HASH, as htpasswd -B does")
+			wrong.add(number, "malformed entry: expected NAME:HASH, as written by htpasswd -B")
 			continue
 		case len(name) > maxUserName || !utf8.ValidString(name) || strings.Contains(name, "\t") || !visible.Is(name):
-			wrong.add(number, "the user name is too long or contains an invisible character: retype it")
+			wrong.add(number, "invalid user name: too long, or contains an invisible character")
 			continue
 		case first != 0:
 			wrong.add(number, "duplicate of the user on line %d: delete one entry", first)

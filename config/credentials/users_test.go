@@ -84,10 +84,10 @@ func TestUnusableUsers(t *testing.T) {
 	}
 	const hash = ":$apr1$abc$PZF73YJz5hJ9yyI.7OP.R.\n"
 	for text, want := range map[string]string{
-		"hunter2":                   "line 1: malformed entry: expected NAME:HASH, as htpasswd -B does",
-		hash:                        "line 1: malformed entry: expected NAME:HASH, as htpasswd -B does",
-		"a\x01" + hash:              "line 1: the user name is too long or contains an invisible character: retype it",
-		"\u200bann" + hash:          "line 1: the user name is too long or contains an invisible character: retype it",
+		"hunter2":                   "line 1: malformed entry: expected NAME:HASH, as written by htpasswd -B",
+		hash:                        "line 1: malformed entry: expected NAME:HASH, as written by htpasswd -B",
+		"a\x01" + hash:              "line 1: invalid user name: too long, or contains an invisible character",
+		"\u200bann" + hash:          "line 1: invalid user name: too long, or contains an invisible character",
 		"ann" + hash + "ann" + hash: "line 2: duplicate of the user on line 1: delete one entry",
 	} {
 		if _, _, wrong := ParseUsers([]byte(text)); len(wrong) != 1 || wrong[0].Error() != want {

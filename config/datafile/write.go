@@ -32,7 +32,7 @@ func Replace(path string, mode fs.FileMode, write func(io.Writer) error) error {
 		if cause := new(fs.PathError); errors.As(err, &cause) { // omit the temporary name
 			err = cause.Err
 		}
-		return fmt.Errorf("cannot create a file in the directory %s: %w", dir, err)
+		return fmt.Errorf("cannot create a file in %s: %w", dir, err)
 	}
 	err = write(f)
 	if err == nil && mode != 0o600 {

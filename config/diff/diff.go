@@ -94,7 +94,7 @@ func shorten(details []string) []string {
 	return append(details[:maxDetails:maxDetails], fmt.Sprintf("and %d more", len(details)-maxDetails))
 }
 
-// detail returns "name: a → b" if the values differ, or "name: b" if the object is new (first).
+// detail returns "name: a → b" if the values differ, or "name: b" if first is set, which marks a new object.
 func detail[V comparable](first bool, name string, a, b V) []string {
 	switch {
 	case first:

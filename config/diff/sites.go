@@ -10,11 +10,11 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxListedFiles limits the files listed per site and kind of change.
+// maxListedFiles limits the files listed per site and change type.
 const maxListedFiles = 100
 
-// AddFiles adds the added, changed and removed files of each route's sites to the result of [Resources]. manifest returns
-// nil for a site that is not available.
+// AddFiles appends each route's file changes to the result of [Resources]. manifest returns nil for an
+// unavailable site.
 func AddFiles(changes []Change, old, new *model.Resources, manifest func(site.ID) *site.Manifest) {
 	var before map[string]*resourcev1.Route
 	described := map[[2]site.ID][]string{}

@@ -49,7 +49,7 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 			last, err = parseAddress(strings.TrimSpace(to))
 		}
 		if err == nil && (first.BitLen() != last.BitLen() || last.Less(first)) {
-			err = errors.New("is not a range: put the lower address first")
+			err = errors.New("is an inverted range: put the lower address first")
 		}
 		return first, last, err
 	}
@@ -62,7 +62,7 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 		return first, last, errors.New("is not a network: use a CIDR prefix such as 192.0.2.0/24 or 2001:db8::/32")
 	}
 	if network != network.Masked() { // the user may have meant a single address
-		return first, last, fmt.Errorf("is not the first address of the network: write %s, or the address alone", network.Masked())
+		return first, last, fmt.Errorf("has host bits set: write %s, or the address alone", network.Masked())
 	}
 	const mappedBits = 96 // prefix length of ::ffff:0:0/96
 	if a := network.Addr(); a.Is4In6() && network.Bits() >= mappedBits {

@@ -19,7 +19,8 @@ type extensionSettings struct {
 var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 	Form: "a mapping such as {type: routing, config: {regex_locations: {}}}",
 	Keys: []syntax.Key[*Decoder, extensionSettings]{
-		{Name: "type", Form: "routing", Doc: "other PyServe extensions are ignored with a warning, or rejected if they restrict access",
+		{Name: "type", Form: "routing", Doc: "other extension types are ignored with a warning, " +
+			"or rejected if they restrict access",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.kind.Take(v, r.AsText("routing")) }},
 		{Name: "config", Form: "section", Doc: "for type routing: the `regex_locations`",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
@@ -39,19 +40,19 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 	},
 }
 
-const notSwitchable = "PyServe and the cluster ignore this key: to disable an extension, delete it"
+const notSwitchable = "both the Python server and the cluster ignore this key: to disable an extension, delete it"
 
 var routingSection = syntax.Section[*Decoder, []*Location]{
 	Form: `a mapping such as {regex_locations: {"=/health": {return: "200 OK"}}}`,
 	Keys: []syntax.Key[*Decoder, []*Location]{
-		{Name: "regex_locations", Form: "mapping of patterns to locations", Doc: "which requests go where",
+		{Name: "regex_locations", Form: "mapping of patterns to locations", Doc: "the locations, keyed by path pattern",
 			Read: func(r *Decoder, v syntax.Value, s *[]*Location) { r.locations(v, s) }},
 		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
 		{Name: "locations", Use: syntax.Misplaced, Note: "write regex_locations"},
 	},
 }
 
-// Extensions reads the list of extensions.
+// Extensions reads the top-level extensions list.
 func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Security) {
 	r.List(v, "a list such as [{type: routing, config: {regex_locations: {}}}]", func(item syntax.Value) {
 		var e extensionSettings
@@ -71,7 +72,8 @@ func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Securi
 			}
 		case kind != "" && (AccessAdvice(kind) != "" || restrictionBy(kind) != "" && restrictionBy(kind) != noSuchRule):
 			if !e.config.IsSet() || r.IsActive(e.config.Value) {
-				r.Restrictf(e.kind.At, "the cluster does not use the PyServe extension %s, which restricts access: restrict it on the backend, and delete this",
+				r.Restrictf(e.kind.At, "the cluster does not use the PyServe extension %s, which restricts access: "+
+					"restrict access on the backend, and delete the extension",
 					visible.Quote(kind))
 			}
 		case kind != "" && kind != "caching" && kind != "monitoring" && e.config.IsSet() && r.RejectRestrictions(e.config.Value):
@@ -146,7 +148,7 @@ func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
 		if e.kind.Value == "routing" {
 			report = r.Warnf
 		}
-		report(e.config.At, "is used instead of source, but PyServe reads only the file: delete one of them")
+		report(e.config.At, "overrides source, but the Python server reads only the file: delete one of them")
 		return e.config
 	case e.kind.Value == "routing" && r.Tolerates(WithoutSources):
 		r.Warnf(e.source.At, "%s is not used, because its locations conflict with this config: run pyservectl validate for details",

@@ -22,13 +22,13 @@ type Location struct {
 	Headers                   []headerLine
 	Timeout                   syntax.Option[time.Duration]
 
-	// These are set only with server.serve_static.
+	// These fields are set only with server.serve_static.
 	Root, IndexFile syntax.Option[string]
 	SPAFallback     syntax.Option[bool]
 	ExcludePatterns []string
 }
 
-const noFiles = "write root and index_file, or a route with files"
+const noFiles = "use root and index_file, or a route with files"
 
 // LocationSection declares the keys of a location.
 var LocationSection = syntax.Section[*Decoder, Location]{
@@ -43,12 +43,13 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
 				l.Return.Take(v, r.AsText(`a status and a string such as "200 OK"`))
 			}},
-		{Name: "body", Form: "text", Doc: "the response body, instead of the text of `return`",
+		{Name: "body", Form: "text", Doc: "the response body, instead of the text in `return`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Body.Take(v, r.AsText("a string such as OK")) }},
 		{Name: "content_type", Form: "media type", Default: "text/plain", Doc: "the type of the response body",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.ContentType.Take(v, r.MediaType) }},
 		{Name: "headers", Form: "list of \"Name: value\"",
-			Doc:  "request headers for the backend; response headers with `return` or if response-only, such as X-Frame-Options; `{group}` is a capture group, `$remote_addr` the client's address",
+			Doc: "headers added to the backend request, or to the response with `return` or if response-only (such as " +
+				"X-Frame-Options); `{group}` is a capture group, `$remote_addr` the client's address",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Headers = r.headerLines(v) }},
 		{Name: "cache_control", Form: "text", Doc: "the response's Cache-Control header",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
@@ -58,7 +59,7 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Timeout.Take(v, r.seconds) }},
 		rootKey, indexFileKey, spaFallbackKey, excludePatternsKey,
 		{Name: "vibe_serving", Use: syntax.Unused,
-			Note: "nodes do not generate pages: write proxy_pass with the address of a server that does"},
+			Note: "nodes do not generate pages: use proxy_pass to a server that does"},
 		{Name: "auth", Use: syntax.Misplaced, Note: NoAuthentication},
 		{Name: "auth_basic", Use: syntax.Misplaced, Note: NoAuthentication},
 		{Name: "allow", Use: syntax.Misplaced, Note: noAddressRules},
@@ -108,7 +109,7 @@ var pythonOnly = []struct {
 	advice  string
 }{
 	{regexp.MustCompile(`\(\?<?[=!]`), false,
-		"has a lookaround, which RE2 does not support: write the paths to match, and a location before this one for the others"},
+		"has a lookaround, which RE2 does not support: match the excluded paths in an earlier location"},
 	{regexp.MustCompile(`\\[1-9]`), true, "has a backreference, which RE2 does not support: write out the alternatives"},
 	{regexp.MustCompile(`\(\?P=`), false, "has a backreference, which RE2 does not support: write out the alternatives"},
 	{regexp.MustCompile(`\(\?\(`), false, "has a conditional group, which RE2 does not support: write a location for each case"},

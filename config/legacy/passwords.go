@@ -27,7 +27,10 @@ var passwordSection = syntax.Section[*Decoder, passwordSettings]{
 		{Name: "username", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) {
 			s.username.Take(v, r.AsText("a name such as ann"))
 		}},
-		{Name: "password", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) { s.password.Take(v, r.AsText("a text")) }},
+		{Name: "password", Read: func(r *Decoder, v syntax.Value, s *passwordSettings) {
+			s.password.Take(v, r.AsText("a "+
+				"string"))
+		}},
 	},
 }
 
@@ -48,7 +51,7 @@ func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 		}
 		r.Restricting(func() {
 			if auth := r.passwordOf(at, child); auth != nil && r.Tolerates(WithoutPasswords) {
-				r.Restrictf(at, "requires a password, which the version that applied this config did not enforce")
+				r.Restrictf(at, "requires a password, which was not enforced by the version that applied this config")
 			} else if auth != nil {
 				*into = append(*into, PasswordLocation{at, path, auth})
 			}
@@ -59,12 +62,13 @@ func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 // passwordOf reads a location's auth section. If it is incomplete, the Python server rejects every request.
 func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 	if v.Node.Kind != yaml.MappingNode || !v.Has("auth") {
-		r.Restrictf(at, "PyServe's locations only check passwords: add a route under server.reverse_proxy, or a location in a routing extension's regex_locations")
+		r.Restrictf(at, "server.locations supports only passwords: add a route under server.reverse_proxy, "+
+			"or a location in a routing extension's regex_locations")
 		return nil
 	}
 	for name, child := range v.Entries() {
 		if name.Value != "auth" {
-			r.Warnf(syntax.PlaceOf(name, child.Step), "is not used: PyServe's locations only check passwords")
+			r.Warnf(syntax.PlaceOf(name, child.Step), "is not used: server.locations supports only passwords")
 			continue
 		}
 		var s passwordSettings
@@ -74,9 +78,9 @@ func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 		user, password := s.username.Value, s.password.Value
 		switch {
 		case s.kind.Value != "basic":
-			r.Restrictf(child, "PyServe rejects every request unless the type is basic: write type: basic")
+			r.Restrictf(child, "the Python server rejects every request unless the type is basic: write type: basic")
 		case user == "" || password == "" || strings.Contains(user, ":"):
-			r.Restrictf(child, "needs a username without a colon, and a password")
+			r.Restrictf(child, "requires a password and a username without a colon")
 		default:
 			r.Warnf(child, "this password is visible to anyone who can read the config: write a route with auth: {basic: {users_file: htpasswd}}")
 			file := r.Shared.AddFile(credentials.UserLine(user, password))

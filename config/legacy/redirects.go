@@ -60,7 +60,7 @@ func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
 			r.Warnf(at, "is not used: %s is not a valid redirect target: write a URL or a path without spaces",
 				visible.Quote(child.Node.Value))
 		case len(*into) == maxRedirections:
-			r.Warnf(at, "is not used: the list has more than %d redirects: write the others as routes with redirect", maxRedirections)
+			r.Warnf(at, "is not used: too many redirects (limit %d); write the rest as routes with redirect", maxRedirections)
 			return
 		default:
 			if err := syntax.CheckRedirect(model.Template{{Literal: child.Node.Value}}); err != nil {

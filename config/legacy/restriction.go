@@ -19,10 +19,11 @@ const (
 )
 
 const (
-	noAddressRules   = "the cluster does not use this setting: write ip: {allow: […], deny: […]} below server.defaults, or in its routes, and delete this"
-	NoAuthentication = "the cluster does not use this setting: write auth below server.defaults, or in its routes, and delete this"
-	noCSRFCheck      = "nodes do not validate CSRF tokens: validate them in the application, and delete this"
-	noSuchRule       = "nodes do not support this access rule: restrict access on the backend, and delete this"
+	noAddressRules = "the cluster does not use this setting: replace it with ip: {allow: […], deny: " +
+		"[…]} in server.defaults or in each route"
+	NoAuthentication = "the cluster does not use this setting: replace it with auth in server.defaults or in each route"
+	noCSRFCheck      = "nodes do not validate CSRF tokens: validate them in the application, and delete this setting"
+	noSuchRule       = "nodes do not support this access rule: restrict access on the backend, and delete the rule"
 )
 
 // restrictionKinds classifies security settings by a substring of their name. The first match wins.
@@ -32,9 +33,9 @@ var restrictionKinds = []struct {
 }{
 	{[]string{"cors", "origin"}, ""},
 	{[]string{"agent"}, noSuchRule},
-	{[]string{"method"}, "write methods in its routes, and delete this"},
-	{[]string{"host"}, "write hosts in its routes, and delete this"},
-	{[]string{"body", "request_size", "upload"}, "write max_body_bytes below server.defaults, or in its routes, and delete this"},
+	{[]string{"method"}, "replace it with methods in each route"},
+	{[]string{"host"}, "replace it with hosts in each route"},
+	{[]string{"body", "request_size", "upload"}, "replace it with max_body_bytes in server.defaults or in each route"},
 	{[]string{"csrf", "xsrf"}, noCSRFCheck},
 	{[]string{"allowed_header", "expose"}, ""},
 	{[]string{"auth", "password", "user", "credential", "token", "jwt", "api_key", "login", "secret"}, NoAuthentication},
@@ -111,7 +112,7 @@ func rateLimitFor(v syntax.Value) string {
 // responseHeadersFor suggests a replacement for settings that only add response headers.
 func responseHeadersFor(v syntax.Value) string {
 	if v.Node.Kind == yaml.MappingNode && v.Has("origins") {
-		return "cors: {origins: […]} below server.defaults, or in its routes"
+		return "cors: {origins: […]} in server.defaults or in each route"
 	}
-	return "response_headers: {set: {X-Frame-Options: DENY}} and so on below server.defaults"
+	return "response_headers: {set: {X-Frame-Options: DENY}} or similar in server.defaults"
 }

@@ -217,7 +217,7 @@ func (r *Decoder) Security(v syntax.Value, into *Security) {
 		case "":
 			r.Warnf(at, "the cluster does not use this setting: write %s", responseHeadersFor(child))
 		case "rate":
-			r.Restrictf(at, "the cluster does not use this setting: write %s below server.defaults, or in its routes, and delete this",
+			r.Restrictf(at, "the cluster does not use this setting: replace it with %s in server.defaults or in each route",
 				rateLimitFor(child))
 		default:
 			r.Restrictf(at, "%s", advice)

@@ -29,9 +29,9 @@ func staticKey(name, form, doc string, read func(*Decoder, syntax.Value, *Locati
 }
 
 var (
-	rootKey = staticKey("root", "text", "the directory that contains the request's path; uploaded with the config",
+	rootKey = staticKey("root", "text", "the document root; uploaded with the config",
 		func(r *Decoder, v syntax.Value, l *Location) { l.Root.Take(v, r.AsFilePath("a directory")) })
-	indexFileKey = staticKey("index_file", "text", "the file of `root` that is served for every other path",
+	indexFileKey = staticKey("index_file", "text", "the fallback file in `root`, served for paths that match no file",
 		func(r *Decoder, v syntax.Value, l *Location) {
 			l.IndexFile.Take(v, r.AsText(`a file name such as "index.html"`))
 		})

@@ -37,7 +37,7 @@ func IsPrivateName(host string) bool {
 	})
 }
 
-// MayBePrivateCA reports whether the primary CA may certify non-public names.
+// MayBePrivateCA reports whether the primary CA might be private, and so able to certify non-public names.
 func MayBePrivateCA(a *resourcev1.Acme) bool {
 	return a.GetDirectory() != LetsEncrypt && a.GetDirectory() != LetsEncryptStaging
 }

@@ -22,7 +22,7 @@ func CacheBytesOf(l *resourcev1.Listener) uint64 {
 	return cmp.Or(l.GetCache().GetMaxBytes(), DefaultCacheBytes)
 }
 
-// ParsePurgeURL parses a URL or a prefix of a purge. The host is empty if text is a path.
+// ParsePurgeURL parses the URL or URL prefix of a purge request. The host is empty if text is a path.
 func ParsePurgeURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	switch {

@@ -16,8 +16,8 @@ func CheckClusterName(name string) error {
 	return nil
 }
 
-// Guards protect a cluster from the wrong config. Only control nodes check them, so they are not part of a bundle,
-// and older nodes can serve a config that has them.
+// Guards protect a cluster from the wrong config. Only control nodes check them. They are not part of a bundle,
+// so older nodes can serve a config that sets them.
 type Guards struct {
 	// Cluster is the name of the only cluster that accepts the config, or "". ClusterLine is its line in the config.
 	Cluster     string

@@ -16,7 +16,7 @@ const MaxEndpoints = 10_000
 // MaxContainers is the maximum number of labeled Docker containers on one host.
 const MaxContainers = 1000
 
-// EmptySourceGrace is the grace period for the endpoints of a source that suddenly reports none.
+// EmptySourceGrace is how long a source's endpoints are kept after it suddenly reports none.
 const EmptySourceGrace = 30 * time.Second
 
 // Endpoint is one address of a backend, as reported by a discovery source.
@@ -26,7 +26,7 @@ type Endpoint struct {
 	State   EndpointState
 }
 
-// EndpointState says whether the source wants an endpoint to receive requests.
+// EndpointState is the source's view of whether an endpoint should receive requests.
 type EndpointState uint8
 
 const (
@@ -66,8 +66,8 @@ func CheckServiceName(name string) error {
 	return nil
 }
 
-// ReportedAddress returns the address under which nodes report a backend in the given part of a route. In a split it
-// includes the DiscoveryKey's tags or port, since parts may differ in nothing else.
+// ReportedAddress returns the address under which nodes report a backend in the given part of a route. In a
+// split it includes the DiscoveryKey's tags or port, since these may be all that distinguishes the parts.
 func ReportedAddress(b *resourcev1.Backend, part int) string {
 	if key := DiscoveryKey(b); key != "" && part > 0 {
 		return key

@@ -56,7 +56,7 @@ var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.CacheControlRule.pattern": keyOfMessage,
 	"pyserve.resource.v1.CacheControlRule.value":   keyOfMessage,
 
-	// These have user-defined keys.
+	// These fields have user-defined keys.
 	"pyserve.resource.v1.ClaimMatch.name":    "name",
 	"pyserve.resource.v1.ClaimMatch.values":  "values",
 	"pyserve.resource.v1.ClaimHeader.header": "header",

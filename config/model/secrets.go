@@ -24,7 +24,7 @@ func IsCredential(name, value string) bool {
 	return CredentialName.MatchString(name) && value != "" && !strings.Contains(value, "{")
 }
 
-// Cover reports whether s is a superset of other.
+// Cover reports whether s contains all secrets in other.
 func (s Secrets) Cover(other Secrets) bool {
 	for text := range other {
 		if !s[text] {

@@ -12,7 +12,7 @@ func SitesOf(route *resourcev1.Route) [2]site.ID {
 	return [2]site.ID{site.ID(route.GetFiles().GetSite()), site.ID(route.GetFiles().GetStaticSite())}
 }
 
-// AppendSites appends the sites of a route that ids does not contain yet.
+// AppendSites appends a route's sites to ids, skipping duplicates.
 func AppendSites(ids []site.ID, route *resourcev1.Route) []site.ID {
 	for _, id := range SitesOf(route) {
 		if id != "" && !slices.Contains(ids, id) {

@@ -94,7 +94,7 @@ func (r *Resources) TCPClaims() TCPClaims {
 	return claims
 }
 
-// Route returns the TCP route that takes a listener's TLS connections for host, or "".
+// Route returns the TCP route that handles a listener's TLS connections for host, or "".
 func (c TCPClaims) Route(listener, host string) string {
 	for pattern := range HostPatterns(host) {
 		if name := c[[2]string{listener, pattern}]; name != "" {
@@ -109,7 +109,8 @@ func ListenAddress(l *resourcev1.Listener) string {
 	return BackendAddress(&resourcev1.Backend{Host: cmp.Or(l.GetHost(), "*"), Port: l.GetPort()})
 }
 
-// IsTCPRoute reports whether an encoded Route is a TCP route, several times faster than decoding it.
+// IsTCPRoute reports whether an encoded Route is a TCP route. It is several times faster than decoding the
+// route.
 func IsTCPRoute(body []byte) bool {
 	const tcpField = 560
 	for len(body) > 0 {

@@ -91,7 +91,7 @@ func ParseTemplate(text string, groups []string) (Template, error) {
 			return nil, err
 		}
 		if variables++; variables > MaxVariables {
-			return nil, fmt.Errorf("the template has more than %d variables: remove some", MaxVariables)
+			return nil, fmt.Errorf("too many variables in the template (limit %d)", MaxVariables)
 		}
 		end()
 		parts, rest = append(parts, part), after
@@ -127,7 +127,7 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 	}
 	names := append([]string{"path", "host", "query", "client_ip"}, groups...)
 	if guess := visible.Nearest(name, names); guess != "" {
-		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? "{{" is a brace`,
+		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? Write "{{" for a brace`,
 			visible.ShortWord(name), guess)
 	}
 	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: write {%s}, or "{{" for a brace`,
@@ -157,7 +157,7 @@ func ParseBody(text string, groups []string) (Template, error) {
 		// Literals count as parts. The parser enforces the exact limit, because nodes must accept stored
 		// bodies.
 		if parts, rest = append(parts, part), m[1]; len(parts) > 2*MaxVariables {
-			return nil, fmt.Errorf("the body has more than %d variables: remove some", MaxVariables)
+			return nil, fmt.Errorf("too many variables in the body (limit %d)", MaxVariables)
 		}
 	}
 	if rest < len(text) {

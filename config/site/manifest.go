@@ -1,5 +1,5 @@
-// Package site describes a directory of static files by content. A [Manifest] lists the files with their hashes, and its
-// [ID] is all that a revision contains of the site. [Scan] builds the manifest of a local directory.
+// Package site describes a directory of static files by content. A [Manifest] lists the files with their
+// hashes, and a revision contains only the manifest's [ID]. [Scan] builds the manifest of a local directory.
 //
 // Package cluster/sitestore stores and transfers the files, and node/source/files serves them.
 package site
@@ -16,7 +16,7 @@ import (
 	"unicode"
 )
 
-// Limits of one site.
+// Per-site limits.
 const (
 	MaxFiles     = 100_000
 	MaxBytes     = 2 << 30
@@ -44,7 +44,8 @@ func (id ID) Valid() bool {
 // Short returns a prefix for display.
 func (id ID) Short() string { return string(id[:min(len(id), 12)]) }
 
-// OwnedBy returns the ID of the same files as the site of a team. No choice of id yields another team's site.
+// OwnedBy returns the ID of these files when they are owned by team. The result never collides with another
+// team's IDs.
 func (id ID) OwnedBy(team string) ID {
 	if team == "" {
 		return id
@@ -127,7 +128,7 @@ func Decode(data []byte) (*Manifest, error) {
 	return m, nil
 }
 
-// OwnerOf returns the owner, given the start of an encoded manifest.
+// OwnerOf returns the owner recorded at the start of an encoded manifest.
 func OwnerOf(head []byte) string {
 	rest, ok := bytes.CutPrefix(head, []byte(magic+"owner "))
 	if owner, _, whole := bytes.Cut(rest, []byte("\n")); ok && whole {
@@ -148,14 +149,14 @@ func decodeFile(line string) (f File, ok bool) {
 	return f, err == nil
 }
 
-var errLongManifest = fmt.Errorf("the site's list of files exceeds %d MiB", MaxManifestBytes>>20)
+var errLongManifest = fmt.Errorf("site manifest exceeds %d MiB", MaxManifestBytes>>20)
 
 func checkLimits(files int, size int64) error {
 	switch {
 	case files > MaxFiles:
-		return fmt.Errorf("the site has more than %d files", MaxFiles)
+		return fmt.Errorf("too many files in the site (limit %d)", MaxFiles)
 	case size > MaxBytes:
-		return fmt.Errorf("the site is larger than %d GiB", MaxBytes>>30)
+		return fmt.Errorf("site exceeds %d GiB", MaxBytes>>30)
 	}
 	return nil
 }
@@ -173,5 +174,6 @@ func ValidPath(path string) bool {
 	return true
 }
 
-// Hidden reports whether a file or directory name is never served. The exception is from RFC 8615.
+// Hidden reports whether a file or directory name is hidden, and so never served. .well-known is not hidden
+// (RFC 8615).
 func Hidden(name string) bool { return strings.HasPrefix(name, ".") && name != ".well-known" }

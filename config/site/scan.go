@@ -18,10 +18,10 @@ import (
 type Dir struct {
 	Manifest *Manifest
 	root     string            // absolute, without symlinks
-	targets  map[string]string // by path, for files that are reached through a symlink
+	targets  map[string]string // symlink targets, keyed by path in the site
 }
 
-// Scan lists and hashes the files below dir, except hidden ones. It checks the limits before it reads any file. Symlinks
+// Scan lists and hashes the non-hidden files under dir. It checks the limits before it reads any file. Symlinks
 // are followed, and must stay inside dir.
 func Scan(dir string) (*Dir, error) {
 	root, err := filepath.Abs(dir)
@@ -65,7 +65,7 @@ func (w *walker) walk(public, actual string) error {
 		return fmt.Errorf("symlink %q forms a loop", public)
 	}
 	if w.directories++; w.directories > MaxFiles {
-		return fmt.Errorf("the site has more than %d directories", MaxFiles)
+		return fmt.Errorf("too many directories in the site (limit %d)", MaxFiles)
 	}
 	w.open = append(w.open, actual)
 	defer func() { w.open = w.open[:len(w.open)-1] }()
@@ -95,7 +95,7 @@ func (w *walker) add(public, actual string, mode fs.FileMode) error {
 			return fmt.Errorf("broken symlink %w", fileError(public, err))
 		}
 		if actual, err = filepath.Rel(w.root, target); err != nil || !filepath.IsLocal(actual) {
-			return fmt.Errorf("symlink %q leaves the directory", public)
+			return fmt.Errorf("symlink %q points outside the directory", public)
 		}
 		actual = filepath.ToSlash(actual)
 	}

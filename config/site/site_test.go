@@ -62,12 +62,12 @@ func TestScan(t *testing.T) {
 
 func TestScanRejects(t *testing.T) {
 	for want, files := range map[string]map[string]string{
-		`symlink "out" leaves the directory`: {"site/out": "-> ../secret", "secret": "x"},
-		`symlink "up" leaves the directory`:  {"site/up": "-> ROOT"},
-		`symlink "a/loop" forms a loop`:      {"site/a/loop": "-> .."},
-		`broken symlink "gone"`:              {"site/gone": "-> missing"},
-		`invalid file name "a\nb"`:           {"site/a\nb": "x"},
-		"not a directory":                    {"site": "x"},
+		`symlink "out" points outside the directory`: {"site/out": "-> ../secret", "secret": "x"},
+		`symlink "up" points outside the directory`:  {"site/up": "-> ROOT"},
+		`symlink "a/loop" forms a loop`:              {"site/a/loop": "-> .."},
+		`broken symlink "gone"`:                      {"site/gone": "-> missing"},
+		`invalid file name "a\nb"`:                   {"site/a\nb": "x"},
+		"not a directory":                            {"site": "x"},
 	} {
 		_, err := Scan(filepath.Join(tree(t, files), "site"))
 		if err == nil || !strings.Contains(err.Error(), want) || errors.Is(err, fs.ErrNotExist) {

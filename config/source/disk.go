@@ -13,7 +13,7 @@ import (
 
 // disk finds and reads files within the limits of a [Trust] level.
 type disk struct {
-	root string               // the only readable directory, without symbolic links; empty if there is no limit
+	root string               // symlink-free directory to which reads are confined; empty if unrestricted
 	seen func(content []byte) // if non-nil, receives each config file and variable file
 }
 
@@ -38,8 +38,8 @@ func realPath(path string) (string, error) {
 	return filepath.Join(dir, path), err
 }
 
-// outsideError is the error for any file that an untrusted config cannot read, so that it does not reveal which
-// files exist. It matches [fs.ErrNotExist], so that the cluster's stored copy is used.
+// outsideError is returned for every file that an untrusted config may not read, to avoid revealing which files
+// exist. It matches [fs.ErrNotExist], so that the cluster's stored copy is used.
 type outsideError struct{}
 
 func (outsideError) Error() string {
@@ -57,7 +57,7 @@ func (d disk) check(path string) error {
 	if err == nil {
 		real, err = filepath.Rel(d.root, real)
 	}
-	// Hidden files include "..", and .git/config, in which CI systems store their token.
+	// This rejects "..", and also .git/config, where CI systems store their token.
 	if err != nil || real != "." && slices.ContainsFunc(segments(real), isHidden) {
 		return &fs.PathError{Op: "open", Path: path, Err: outsideError{}}
 	}
@@ -93,14 +93,14 @@ func isDir(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// backupSuffixes end the names of the copies that editors, patch and package managers leave behind.
+// backupSuffixes are the suffixes of backup files left by editors, patch and package managers.
 var backupSuffixes = []string{
 	"~", ".bak", ".old", ".orig", ".rej", ".save", ".swp", ".swo", ".tmp",
 	".dpkg-dist", ".dpkg-new", ".dpkg-old", ".rpmnew", ".rpmsave",
 }
 
-// isIgnored reports whether directories and wildcards skip a name. Hidden names include the ..data directory of a
-// Kubernetes volume, whose files are also linked from the top level.
+// isIgnored reports whether directory listings and wildcards skip a name. Hidden names include a Kubernetes
+// volume's ..data directory, whose files are also linked from the top level.
 func isIgnored(name string) bool {
 	return isHidden(name) || strings.HasPrefix(name, "#") || strings.HasPrefix(name, "~$") ||
 		slices.ContainsFunc(backupSuffixes, func(suffix string) bool { return strings.HasSuffix(name, suffix) })
@@ -126,7 +126,7 @@ func (d disk) list(dir string, match func(name string) bool) ([]string, error) {
 	return paths, err
 }
 
-// configsIn returns the YAML files of a directory, without those in subdirectories.
+// configsIn returns the YAML files in a directory. It does not recurse.
 func (d disk) configsIn(dir string) ([]string, error) {
 	paths, err := d.list(dir, isYAML)
 	return slices.DeleteFunc(paths, isDir), err
@@ -169,7 +169,7 @@ func (d disk) glob(dir, pattern string) ([]string, error) {
 				return nil, err
 			}
 			if next = append(next, matches...); len(next) > maxMatches {
-				return nil, fmt.Errorf("more than %d paths match", maxMatches)
+				return nil, fmt.Errorf("too many matching paths (limit %d)", maxMatches)
 			}
 		}
 		paths = next

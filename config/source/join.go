@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-const tooLarge = "the config exceeds %d MiB with variables and aliases expanded"
+const tooLarge = "the config exceeds %d MiB after expanding variables and aliases"
 
 // joiner merges the trees of all files.
 type joiner struct {
@@ -91,8 +91,8 @@ func (j *joiner) expand(v syntax.Value) *yaml.Node {
 
 var typedValue = regexp.MustCompile(`^(?i:true|false|yes|no|on|off|-?[0-9]+(?:\.[0-9]+)?)$`)
 
-// setValue sets a scalar to the result of a substitution. A number or boolean has the type that it would have
-// without quotes, and anything else is a string.
+// setValue sets a scalar to the result of a substitution. Numbers and booleans are typed as if unquoted;
+// anything else is a string.
 func setValue(node *yaml.Node, text string) {
 	node.Value, node.Tag, node.Style = text, syntax.StringTag, yaml.SingleQuotedStyle
 	if typedValue.MatchString(text) {

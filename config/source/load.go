@@ -16,7 +16,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
-// Limits of a config. The size applies to the sum of its files, and to the joined document.
+// Config limits. MaxBytes applies both to the total size of the files and to the joined config.
 const (
 	MaxFiles = 1000
 	MaxBytes = yamltext.MaxBytes
@@ -37,19 +37,19 @@ type loader struct {
 	config    *Config
 	options   Options
 	variables variables
-	files     fileList        // in the order in which their lists are joined
-	loaded    map[string]bool // by identity
-	including []string        // the identities of the files whose includes are being loaded
+	files     fileList        // in merge order
+	loaded    map[string]bool // keyed by identity
+	including []string        // include stack, as identities
 	bytes     int
 	errors    int
-	full      bool // a limit is exceeded
+	full      bool // a limit was exceeded
 }
 
 func newLoader(c *Config, o Options) *loader {
 	return &loader{config: c, options: o, loaded: map[string]bool{}, variables: newVariables(c.getenv, o.Trust)}
 }
 
-// identity returns a string that is equal for all paths of one file.
+// identity returns a key that is the same for all paths to a file.
 func identity(path string) string {
 	if real, err := realPath(path); err == nil {
 		return real
@@ -57,7 +57,6 @@ func identity(path string) string {
 	return path // for example a pipe
 }
 
-// load fills in the config.
 func (l *loader) load(paths []string) error {
 	roots, err := l.roots(paths)
 	if err != nil {
@@ -85,7 +84,7 @@ func (l *loader) load(paths []string) error {
 	return nil
 }
 
-// roots replaces directories with their files, and sets the directory that relative paths start from.
+// roots expands directories to their files, and sets the base directory for relative paths.
 func (l *loader) roots(paths []string) (roots []string, err error) {
 	for i, path := range paths {
 		dir, found := filepath.Dir(path), []string{path}
@@ -95,7 +94,7 @@ func (l *loader) roots(paths []string) (roots []string, err error) {
 				return nil, err
 			}
 			if found = slices.DeleteFunc(found, l.isVarFile); len(found) == 0 {
-				return nil, fmt.Errorf("%s is a directory without *.yaml or *.yml files", path)
+				return nil, fmt.Errorf("%s contains no *.yaml or *.yml files", path)
 			}
 		}
 		if i == 0 {
@@ -116,7 +115,7 @@ func (l *loader) isVarFile(path string) bool {
 	return slices.ContainsFunc(l.options.VarFiles, func(other string) bool { return identity(other) == identity(path) })
 }
 
-// read reads a file. It stops one byte past the size limit, so that an oversized file is reported.
+// read returns a file's content, up to one byte past the size limit so that an oversized file is detected.
 func (l *loader) read(path string) (f *file, err error) {
 	f = &file{name: path, dir: filepath.Dir(path)}
 	if l.isStdin(path) {
@@ -130,11 +129,11 @@ func (l *loader) read(path string) (f *file, err error) {
 	return f, err
 }
 
-// mayUseLoader matches every config that has include or variables. It saves parsing the others twice.
+// mayUseLoader matches every config that has include or variables, so that other configs are not parsed twice.
 var mayUseLoader = regexp.MustCompile(`(?:include|variables)["']?\s*:`)
 
-// isSelfContained reports whether a file can be passed to the parser as it is. That includes invalid YAML, which
-// the parser explains.
+// isSelfContained reports whether a file can be passed to the parser unchanged. Invalid YAML qualifies, because
+// the parser reports it.
 func isSelfContained(data []byte) bool {
 	if !mayUseLoader.Match(data) {
 		return true
@@ -143,7 +142,7 @@ func isSelfContained(data []byte) bool {
 	return tree == nil || !syntax.Value{Node: tree}.Has("include") && !syntax.Value{Node: tree}.Has("variables")
 }
 
-// blank matches a file with nothing but comments.
+// blank matches a file that contains only comments.
 var blank = regexp.MustCompile(`\A\x{FEFF}?(?:\s|#[^\r\n]*[\r\n]|---)*(?:#[^\r\n]*)?\z`)
 
 // add parses a file and loads the files that it includes.
@@ -153,9 +152,9 @@ func (l *loader) add(f *file, id string) {
 	l.files = append(l.files, f)
 	switch l.bytes += len(f.data); {
 	case len(l.files) > MaxFiles:
-		l.exceeded(f.offset+1, "the config has more than %d files", MaxFiles)
+		l.exceeded(f.offset+1, "too many config files (limit %d)", MaxFiles)
 	case l.bytes > MaxBytes:
-		l.exceeded(f.offset+1, "the files of the config exceed %d MiB", MaxBytes>>20)
+		l.exceeded(f.offset+1, "config files exceed %d MiB in total", MaxBytes>>20)
 	}
 	if l.full || blank.Match(f.data) {
 		return
@@ -214,7 +213,7 @@ func (l *loader) includeAll(from *file, list *yaml.Node) {
 	}
 }
 
-// include loads the files that one item of include names.
+// include loads the files matched by one include item.
 func (l *loader) include(from *file, pattern string, line int) {
 	paths, isListing, err := l.match(from.dir, pattern)
 	switch {
@@ -241,7 +240,7 @@ func (l *loader) include(from *file, pattern string, line int) {
 	}
 }
 
-// match returns the files that an item of include names, and whether it is a directory or has a wildcard.
+// match returns the files matched by an include item, and whether the item is a directory or has a wildcard.
 func (l *loader) match(dir, pattern string) (paths []string, isListing bool, err error) {
 	if hasWildcard(pattern) {
 		paths, err = l.config.disk.glob(dir, pattern)
@@ -261,7 +260,7 @@ func (l *loader) match(dir, pattern string) (paths []string, isListing bool, err
 	return []string{path}, false, nil
 }
 
-// readIncluded is like read, but refuses devices and pipes, which could block forever.
+// readIncluded is like read, but rejects devices and pipes, which could block forever.
 func (l *loader) readIncluded(path string) (*file, error) {
 	if err := l.config.disk.check(path); err != nil {
 		return nil, err

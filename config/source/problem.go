@@ -23,13 +23,13 @@ func (p Problem) String() string { return p.File + ":" + p.Problem.String() }
 // fileList is sorted by offset.
 type fileList []*file
 
-// find returns the file and line of a line number that includes its file's offset.
+// find resolves a global line number, which includes its file's offset, to a file and line.
 func (files fileList) find(line int) (*file, int) {
 	f := files[max(0, sort.Search(len(files), func(i int) bool { return files[i].offset >= line })-1)]
 	return f, max(1, line-f.offset)
 }
 
-// position formats such a line number as FILE:LINE.
+// position formats a global line number as FILE:LINE.
 func (files fileList) position(line int) string {
 	f, line := files.find(line)
 	return f.name + ":" + strconv.Itoa(line)
@@ -66,17 +66,16 @@ func (l *loader) exceeded(line int, format string, args ...any) {
 	}
 }
 
-// origins maps positions in a document to the files that it was made from.
+// origins maps positions in the joined config to the source files.
 type origins struct {
-	single string // the file's name, if the document is that file; the other fields are then unset
+	single string // set only if the config is one unchanged file; the other fields are then unset
 	files  fileList
-	// lines holds the origin of each line of the document, as an argument of [fileList.find].
+	// lines holds the global line number of each joined line; see [fileList.find].
 	lines []int
 	// indexes holds, for each joined list, each item's index in its own file. The key is the list's path.
 	indexes map[string][]int
 }
 
-// origin returns the origin of a line of the document.
 func (o *origins) origin(line int) int { return o.lines[min(max(line, 1), len(o.lines))-1] }
 
 var (
@@ -86,7 +85,7 @@ var (
 	listIndex     = regexp.MustCompile(`^([^\[]+)\[(\d+)\]`)
 )
 
-// Locate translates a problem of [Config.Data] to the file and line where the value was written.
+// Locate maps a problem in [Config.Data] to its original file and line.
 func (c *Config) Locate(p config.Problem) Problem {
 	o := c.origins
 	if o.single != "" {

@@ -1,8 +1,8 @@
-// Package source loads a config from disk. It reads the files, follows include, replaces variables and joins the
-// result into one document, which is all that package config and control nodes see. It maps the problems of that
-// document back to the original files.
+// Package source loads a config from disk. It reads the files, follows include, substitutes variables and joins
+// the result into a single YAML document. Package config and control nodes see only that document, so this
+// package maps its problems back to the original files.
 //
-// It is the only part of the config packages that reads the environment.
+// No other config package reads the environment.
 package source
 
 import (
@@ -33,14 +33,14 @@ type Options struct {
 	Trust Trust
 }
 
-// Trust is the access that a config has to the machine that loads it.
+// Trust is a config's level of access to the machine that loads it.
 type Trust uint8
 
 const (
 	// Trusted configs can read any file, and any environment variable except PYSERVE_*.
 	Trusted Trust = iota
-	// Published is for output that others will read. Variables, whose values are shown, cannot take what looks
-	// like a credential from the environment.
+	// Published is for output that others will read. Variable values are shown, so environment variables that
+	// look like credentials are rejected.
 	Published
 	// Untrusted configs cannot read the environment, hidden files, or files outside the working directory.
 	Untrusted
@@ -50,22 +50,22 @@ const (
 type Config struct {
 	// Name describes the config in messages.
 	Name string
-	// Data is the document for [config.Parse]. A single file without include and variables is unchanged, except
-	// that it is UTF-8. Data is nil if the files cannot be joined.
+	// Data is the document for [config.Parse]. A single file without include and variables is unchanged, apart
+	// from conversion to UTF-8. Data is nil if the files cannot be joined.
 	Data []byte
-	// Problems holds the errors and warnings of loading and joining.
+	// Problems holds the errors and warnings from loading and joining the files.
 	Problems []Problem
 	// Sites holds the directories that [Config.ReadFile] has scanned.
 	Sites *config.Sites
 
-	dir     string // relative paths in Data start here
+	dir     string // base directory for relative paths in Data
 	disk    disk
 	getenv  func(string) string
-	origins *origins // nil if Data is
+	origins *origins // nil if Data is nil
 }
 
 // Load reads a config from files and directories. It returns an error if one of paths or a variable file is
-// unreadable. Mistakes in the config are reported in [Config.Problems] or by [Config.Parse].
+// unreadable. Errors in the config are reported in [Config.Problems] or by [Config.Parse].
 func Load(paths []string, o Options) (*Config, error) {
 	c := &Config{Name: describe(paths, o.Stdin != nil), getenv: o.Getenv}
 	if o.Getenv == nil || o.Trust == Untrusted {
@@ -97,7 +97,7 @@ func describe(paths []string, hasStdin bool) string {
 	return paths[0]
 }
 
-// Parse is like [config.Parse], and includes the problems of loading. files is usually [Config.ReadFile].
+// Parse is like [config.Parse], but also returns c.Problems. files is usually [Config.ReadFile].
 func (c *Config) Parse(files config.Files, tolerate ...config.Tolerance) (*model.Resources, []Problem) {
 	problems := append([]Problem{}, c.Problems...)
 	if c.Data == nil {
@@ -121,7 +121,7 @@ func (c *Config) Parse(files config.Files, tolerate ...config.Tolerance) (*model
 	return resources, problems
 }
 
-// Path returns the location of a file or directory that Data names. It fails if the config may not read it.
+// Path returns the location of a file or directory referenced by Data. It fails if the config may not read it.
 func (c *Config) Path(name string) (string, error) {
 	if !filepath.IsAbs(name) {
 		name = filepath.Join(c.dir, name)

@@ -25,15 +25,16 @@ func (e *lineError) Error() string { return fmt.Sprintf("%d: %s", e.line, e.mess
 
 var (
 	assignment = regexp.MustCompile(`^(?:export[ \t]+)?([A-Za-z_][\w.-]*)[ \t]*=([ \t]*)`)
-	// dotenvStart and yamlStart match a file by its first line that is not a comment.
+	// dotenvStart and yamlStart detect a file's format from its first non-comment line.
 	dotenvStart = regexp.MustCompile(`\A(?:\s|#.*\n)*(?:export[ \t]+)?[A-Za-z_][\w.-]*[ \t]*=`)
 	yamlStart   = regexp.MustCompile(`\A(?:\s|#.*\n)*(?:---|\{|["']?[A-Za-z_][\w.-]*["']?[ \t]*:)`)
 )
 
-// parseVarFile parses a dotenv or YAML file. The content decides which it is, because the path may be a pipe.
+// parseVarFile parses a dotenv or YAML file. The format is detected from the content, because the path may be a
+// pipe.
 func parseVarFile(path string, data []byte) (map[string]string, error) {
 	if len(data) > maxVarFileBytes {
-		return nil, fmt.Errorf("%s: a variable file is limited to %d MiB", path, maxVarFileBytes>>20)
+		return nil, fmt.Errorf("%s: variable file exceeds %d MiB", path, maxVarFileBytes>>20)
 	}
 	readable, p := yamltext.Readable(data)
 	if p != nil {
@@ -125,7 +126,7 @@ func dotenvValue(text string, afterSpace bool) (value, rest string, err error) {
 	return "", "", errors.New("missing closing quote")
 }
 
-// parseYAMLValues parses a mapping of names to scalars, which keep their spelling: 010 and 1.10 are unchanged.
+// parseYAMLValues parses a mapping of names to scalarsand preserves their text: 010 and 1.10 are unchanged.
 func parseYAMLValues(text string) (map[string]string, error) {
 	values := map[string]string{}
 	if blank.MatchString(text) {

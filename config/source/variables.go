@@ -16,7 +16,6 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// maxVariables limits the declared variables.
 const maxVariables = 10_000
 
 // variables holds the declarations of all files, and the sources of their values.
@@ -33,7 +32,7 @@ type declaration struct {
 	line       int
 	initial    string
 	hasDefault bool
-	reported   bool // it has no usable value, and the error was reported
+	reported   bool // an error about its value was already reported
 }
 
 func newVariables(getenv func(string) string, trust Trust) variables {
@@ -94,7 +93,7 @@ func (l *loader) declare(mapping *yaml.Node) {
 		d := &declaration{line: name.Line, initial: node.Value, hasDefault: !syntax.IsNull(node)}
 		switch first := l.variables.declared[name.Value]; {
 		case len(l.variables.declared) == maxVariables:
-			l.exceeded(name.Line, "the config has more than %d variables", maxVariables)
+			l.exceeded(name.Line, "too many variables (limit %d)", maxVariables)
 			return
 		case node.Kind != yaml.ScalarNode:
 			l.errorf(name.Line, path, "the default must be a string, number or boolean")
@@ -144,8 +143,8 @@ func (v *variables) value(name string) (string, error) {
 		value = v.getenv(name)
 		ok = value != "" // CI systems set missing variables to ""
 		if ok && v.trust == Published && (credentialName.MatchString(name) || credentialValue.MatchString(value)) {
-			return "", fmt.Errorf("the environment variable looks like a credential, and a plan shows the values of "+
-				"variables: write {env: %s} for a secret, or pass a public value with --var", name)
+			return "", fmt.Errorf("the environment variable looks like a credential, and plans show variable values: "+
+				"write {env: %s} for a secret, or pass a public value with --var", name)
 		}
 	}
 	switch d := v.declared[name]; {

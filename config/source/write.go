@@ -14,8 +14,8 @@ import (
 
 const header = "# Joined by pyservectl: includes, variables and aliases are expanded.\n"
 
-// writer writes a tree as YAML in which each line comes from one line of one file. The encoder of yaml.v3 does not
-// report the lines that it writes, and does not preserve every string.
+// writer writes a tree as YAML in which each line comes from one line of one file. yaml.v3's encoder neither
+// reports line positions nor preserves every string.
 type writer struct {
 	out   bytes.Buffer
 	lines []int // the origin of each line

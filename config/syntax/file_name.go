@@ -24,7 +24,7 @@ func (r *Reader) FilePath(v Value, what string) (string, bool) {
 		return "", false
 	}
 	if len(name) > 4096 || strings.ContainsFunc(name, func(c rune) bool { return c < ' ' || c == 0x7F }) {
-		r.Errorf(v, "the value is not a file name: write the path of %s, not its content", what)
+		r.Errorf(v, "invalid file name: write the path of %s, not its content", what)
 		// Avoid also reporting the key as missing. Names with a NUL are reserved for the parser.
 		return strings.ReplaceAll(name, "\x00", ""), r.suspected[spotOf(v)] != nil
 	}
@@ -83,13 +83,13 @@ func withoutSecrets(text []byte, p yamltext.Problem) string {
 		}
 	}
 	if inPEM {
-		return "this line of a PEM block is not valid YAML: save the block in a file, and write the path of that file"
+		return "inline PEM block is not valid YAML: save it to a file, and write that file's path"
 	}
 	for _, m := range fileKeyValue.FindAllSubmatch(line, -1) {
 		value := strings.TrimSpace(string(m[1]))
 		isPlaceholder := strings.HasPrefix(value, "${") || strings.HasPrefix(value, "{{")
 		if value != "" && strings.Contains(p.Message, value[:min(len(value), 8)]) && !looksLikePath(value) && !isPlaceholder {
-			return "this line is not valid YAML: write the key, a colon, a space and the path of a file"
+			return "invalid YAML: expected a key, a colon, a space and a file path"
 		}
 	}
 	return p.Message

@@ -51,7 +51,7 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 		r.Suspectf(v, at, "%s", controlsIn(text))
 	case yamltext.IsSmartQuote(first):
 		name, plain, _ := yamltext.OddCharacter(first)
-		r.Suspectf(v, at, "unexpected %s before %s: write a plain one (%s)",
+		r.Suspectf(v, at, "unexpected %s before %s: use the ASCII character (%s)",
 			name, QuoteUnlessSecret(v, strings.TrimFunc(text, yamltext.IsSmartQuote)), plain)
 	case space >= 0:
 		c, size := utf8.DecodeRuneInString(text[space:])
@@ -61,7 +61,7 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 		case space == 0:
 			where = "before " + QuoteUnlessSecret(v, text[size:])
 		case space+size < len(text) && plain != "":
-			advice = "write a plain one"
+			advice = "use the ASCII character"
 		}
 		if isPlain(v.Node) {
 			at.Column += int32(utf8.RuneCountInString(text[:space]))
@@ -130,9 +130,9 @@ func oddKey(name string) string {
 		case plain == "":
 			return fmt.Sprintf("unexpected %s in this key: delete it", odd)
 		case i == 0:
-			return fmt.Sprintf("unexpected %s before this key: write a plain one (%s)", odd, quotedSpace(plain))
+			return fmt.Sprintf("unexpected %s before this key: use the ASCII character (%s)", odd, quotedSpace(plain))
 		default:
-			return fmt.Sprintf("unexpected %s after %s: write a plain one (%s)", odd, name[:i], quotedSpace(plain))
+			return fmt.Sprintf("unexpected %s after %s: use the ASCII character (%s)", odd, name[:i], quotedSpace(plain))
 		}
 	}
 	return ""

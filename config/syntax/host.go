@@ -50,11 +50,11 @@ func (a Address) Backend() string {
 // text also has a scheme, port or path, the error includes advise's suggestion.
 func ParseHost(text string, advise func(Address) string) (string, error) {
 	if text == "" {
-		return "", errors.New("the value is missing: write a host name or an IP address")
+		return "", errors.New("missing value: write a host name or an IP address")
 	}
 	if ip, err := netip.ParseAddr(unbracket(text)); err == nil {
 		if ip.Zone() != "" {
-			return "", fmt.Errorf("%s has a zone, which differs between machines: write the address without %%%s",
+			return "", fmt.Errorf("%s has a machine-specific IPv6 zone: write the address without %%%s",
 				visible.Quote(text), ip.Zone())
 		}
 		return ip.String(), nil
@@ -114,7 +114,7 @@ func SplitAddress(text string) (Address, bool) {
 // networks use.
 func CheckHostName(name string) error {
 	if len(name) > longestHost {
-		return fmt.Errorf("write at most %d characters", longestHost)
+		return fmt.Errorf("must be at most %d characters long", longestHost)
 	}
 	if trimmed, dotted := strings.CutSuffix(name, "."); dotted && trimmed != "" {
 		return fmt.Errorf("remove the trailing dot: %s", visible.Quote(trimmed))
@@ -221,7 +221,7 @@ func (r *Reader) HostPattern(v Value) (string, bool) {
 		host, err := ParseHost(text, Address.HostOnly)
 		if err != nil {
 			if strings.Contains(text, "*") {
-				err = fmt.Errorf(`%s has a "*" that is not at the beginning: write "*.example.com" or the whole name`, visible.Quote(text))
+				err = fmt.Errorf(`%s has a misplaced wildcard: write "*.example.com" or the whole name`, visible.Quote(text))
 			}
 			r.Errorf(v, "%s", err)
 		}
@@ -257,7 +257,7 @@ func (r *Reader) network(v Value) (netip.Prefix, bool) {
 		r.Errorf(v, "%s is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address", visible.Quote(text))
 		return netip.Prefix{}, false
 	case network != network.Masked():
-		r.Errorf(v, "%s is not the first address of the network: write %s, or the address alone", visible.Quote(text), network.Masked())
+		r.Errorf(v, "%s has host bits set: write %s, or the address alone", visible.Quote(text), network.Masked())
 		return netip.Prefix{}, false
 	}
 	return network, true
@@ -280,7 +280,7 @@ func (r *Reader) Networks(v Value) ([]netip.Prefix, bool) {
 			return
 		}
 		if out = append(out, network); len(out) == maxNetworks+1 {
-			r.Errorf(item, "the list has more than %d networks: merge them into larger ranges", maxNetworks)
+			r.Errorf(item, "too many networks (limit %d): merge them into larger ranges", maxNetworks)
 		}
 	})
 	slices.SortFunc(out, func(a, b netip.Prefix) int {
@@ -309,7 +309,7 @@ func CheckSocket(at string) error {
 		return fmt.Errorf("%s is not a canonical path: use %s",
 			visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))
 	case len(at) > longestSocket:
-		return fmt.Errorf("a Unix socket path is limited to %d bytes: use a shorter path", longestSocket)
+		return fmt.Errorf("Unix socket path too long (limit %d bytes)", longestSocket)
 	}
 	return nil
 }

@@ -84,7 +84,7 @@ func (r *Reader) Method(v Value) (string, bool) {
 	case !IsToken(method) || len(method) > longestMethod:
 		r.Errorf(v, "%s is not a method: use a method such as GET", visible.Quote(method))
 	case upper != method:
-		r.Errorf(v, "%s is not uppercase, and methods are case-sensitive: write %s", visible.Quote(method), upper)
+		r.Errorf(v, "%s must be uppercase, because methods are case-sensitive: write %s", visible.Quote(method), upper)
 	case method == "CONNECT":
 		r.Errorf(v, "CONNECT is never forwarded: delete it (a WebSocket over HTTP/2 is matched as GET)")
 	case strings.ContainsAny(method, "*|!") || method == "ANY" || method == "ALL" || method == "WEBSOCKET":

@@ -33,7 +33,7 @@ func (r *Reader) Set(v Value, form string, most int, one func(Value) (string, bo
 	r.List(r.Words(v), form, func(item Value) {
 		if text, ok := one(item); ok {
 			if out = append(out, text); len(out) == most+1 {
-				r.Errorf(item, "the list has more than %d items: remove some", most)
+				r.Errorf(item, "too many items (limit %d)", most)
 			}
 		}
 	})

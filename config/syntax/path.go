@@ -30,9 +30,9 @@ const (
 func CheckPath(text string, prefix bool) (string, error) {
 	switch {
 	case text == "":
-		return "", errors.New(`the value is missing: write a path that begins with "/"`)
+		return "", errors.New(`missing value: write a path that begins with "/"`)
 	case len(text) > MaxPathBytes:
-		return "", fmt.Errorf("the path has %d bytes: the limit is %d", len(text), MaxPathBytes)
+		return "", fmt.Errorf("path too long: %d bytes (limit %d)", len(text), MaxPathBytes)
 	case text[0] != '/' && strings.Contains(text, "://"):
 		if u, err := url.Parse(text); err == nil && u.Hostname() != "" {
 			return "", fmt.Errorf("%s is a URL: write hosts: [%s] and path: %s",
@@ -120,7 +120,7 @@ func NormalizeEncoding(text string) (string, error) {
 			n, err := strconv.ParseUint(text[i+1:min(i+3, len(text))], 16, 8)
 			decoded := byte(n)
 			if err != nil || i+3 > len(text) {
-				return "", fmt.Errorf(`%s has a "%%" that is not a percent-encoding: write %%25 for a percent sign`, visible.Quote(text))
+				return "", fmt.Errorf(`%s has an invalid percent-encoding: write %%25 for a percent sign`, visible.Quote(text))
 			}
 			i += 2
 			if model.IsUnreserved(decoded) {
@@ -145,9 +145,9 @@ var lookaround = regexp.MustCompile(`\(\?<?[=!]`)
 func checkExpression(text string) (int, error) {
 	switch {
 	case text == "":
-		return 0, errors.New(`the value is missing: write a regex such as "^/v[0-9]+/"`)
+		return 0, errors.New(`missing value: write a regex such as "^/v[0-9]+/"`)
 	case len(text) > longestExpression:
-		return 0, fmt.Errorf("the regex has %d bytes: the limit is %d", len(text), longestExpression)
+		return 0, fmt.Errorf("regex too long: %d bytes (limit %d)", len(text), longestExpression)
 	case strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c == 0x7F }):
 		return 0, fmt.Errorf(`%s has a control character: write it as an escape such as \n`, visible.Quote(text))
 	}
@@ -156,7 +156,7 @@ func checkExpression(text string) (int, error) {
 		return 0, fmt.Errorf("%s is a prefix: write match: prefix and path: %s", visible.Quote(text), prefix)
 	}
 	if err != nil && lookaround.MatchString(text) {
-		return 0, fmt.Errorf("%s has a lookaround, which RE2 does not support: write the paths to match, and a route before this one for the others",
+		return 0, fmt.Errorf("%s has a lookaround, which RE2 does not support: match the excluded paths in an earlier route",
 			visible.Quote(text))
 	}
 	if err != nil {
@@ -199,7 +199,7 @@ func (r *Reader) CheckRegex(at Located, text string) bool {
 		return false
 	}
 	if r.expressions += size; r.expressions > largestExpressions && r.expressions-size <= largestExpressions {
-		r.Errorf(at, "the regexes so far compile to more than %d instructions: use fewer or smaller ones", largestExpressions)
+		r.Errorf(at, "regexes compile to more than %d instructions in total: use fewer or smaller regexes", largestExpressions)
 		return false
 	}
 	return true

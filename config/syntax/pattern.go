@@ -59,7 +59,7 @@ func PatternAdvice(text string, regex func(string) string) string {
 	case unfilled.MatchString(text):
 		return yamltext.Unfilled(unfilled.FindString(text))
 	case trimmed != text && strings.HasPrefix(trimmed, "/"):
-		return fmt.Sprintf("%s has a space or a quotation mark around the path: write %s", visible.Quote(text), visible.Quote(trimmed))
+		return fmt.Sprintf("%s has spaces or quotes around the path: write %s", visible.Quote(text), visible.Quote(trimmed))
 	case matcher.MatchString(text):
 		return ruleAdvice(text, regex)
 	case withMethod.MatchString(text):
@@ -74,11 +74,11 @@ func PatternAdvice(text string, regex func(string) string) string {
 		return cmp.Or(PatternAdvice(path, regex),
 			fmt.Sprintf("%s must contain only a path: use %s", visible.Quote(text), visible.Quote(path)))
 	case strings.HasPrefix(text, "$") && NginxVariableIn(text) != "":
-		return fmt.Sprintf(`%s is literal text in a path: write the request path, or "/" for all`, visible.Quote(text))
+		return fmt.Sprintf(`%s is literal text in a path: write the request path, or "/" to match every path`, visible.Quote(text))
 	case strings.HasPrefix(text, "@"):
 		return fmt.Sprintf("%s is a Caddy named matcher: write its path", visible.Quote(text))
 	case strings.HasPrefix(text, "!"):
-		return fmt.Sprintf("%s excludes a path: write a route for %s, and one for the rest",
+		return fmt.Sprintf("%s is a negated path: write one route for %s and another for all other paths",
 			visible.Quote(text), visible.Quote(strings.TrimSpace(text[1:])))
 	case strings.HasPrefix(text, "*") && !strings.Contains(text[1:], "*"):
 		return fmt.Sprintf(`"*" is literal text in a path: write %s`, regex(starsOf(text[1:])+"$"))
@@ -96,18 +96,18 @@ func PatternAdvice(text string, regex func(string) string) string {
 		return ""
 	}
 	if name := NginxVariableIn(text); name != "" || GroupReference.MatchString(text) {
-		return fmt.Sprintf("%s is literal text in a path: write the request path, or %s for all",
+		return fmt.Sprintf("%s is literal text in a path: write the request path, or %s to match every path",
 			visible.Quote(cmp.Or(name, GroupReference.FindString(text))), visible.Quote("/"))
 	}
 	if rest, ok := strings.CutSuffix(text, "/..."); ok {
 		return fmt.Sprintf(`"..." is literal text in a path: write %s for everything under it`, visible.Quote(cmp.Or(rest, "/")))
 	}
 	if paths := severalPaths(text); paths != nil {
-		return fmt.Sprintf("%s is %d paths: write a route for each, %s", visible.Quote(text), len(paths), strings.Join(paths, " and "))
+		return fmt.Sprintf("%s contains %d paths: write a route for each of %s", visible.Quote(text), len(paths), strings.Join(paths, " and "))
 	}
 	if rest, ok := strings.CutSuffix(text, "*"); ok && !strings.HasSuffix(rest, "/") &&
 		!strings.ContainsAny(rest, `*{:<.()\\[`) && startOfSegment.MatchString(text) {
-		return fmt.Sprintf(`"*" is literal text in a path: write %s for it and everything under it, or %s`,
+		return fmt.Sprintf(`"*" is literal text in a path: write %s to match the whole subtree, or %s`,
 			visible.Quote(rest), regex("^"+starsOf(rest)))
 	}
 	if named := parameter.MatchString(text); named || star.MatchString(text) {

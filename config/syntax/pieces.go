@@ -79,7 +79,7 @@ func (r *Reader) checkPiece(nodes []*yaml.Node) bool {
 	return c.r.ErrorCount() == 0 && r.nodes <= maxNodes/2
 }
 
-// InPieces reports whether the routes were left out of the tree.
+// InPieces reports whether the routes were omitted from the tree.
 func (r *Reader) InPieces() bool { return r.pieces != nil }
 
 // NeedsWhole reports whether the config must be parsed again as a whole. Everything read so far is then invalid.

@@ -74,10 +74,10 @@ type Reader struct {
 	suspected  map[spot]*suspicion
 }
 
-// Reading is a way in which a key declaration reads a scalar.
+// Reading describes how a key declaration interprets a scalar.
 type Reading uint8
 
-// Templates and paths are also read as text.
+// Values read as templates or paths are also read as text.
 const (
 	AsText Reading = iota
 	AsTemplate
@@ -136,6 +136,6 @@ func (r *Reader) IgnoreIfInvalid(v Value, read func()) {
 	kept, more := len(r.errors), r.errorsMore
 	if read(); r.ErrorCount() > kept+more {
 		r.demote(kept, more)
-		r.Warnf(v, "is not used until this is corrected")
+		r.Warnf(v, "is ignored until this is corrected")
 	}
 }

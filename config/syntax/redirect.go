@@ -16,7 +16,7 @@ const MaxRedirectBytes = 4096
 // become the target's scheme or host.
 func CheckRedirect(t model.Template) error {
 	if len(t) == 0 {
-		return errors.New("the value is missing: write the redirect target")
+		return errors.New("missing value: write the redirect target")
 	}
 	if t[0].Variable == model.VariablePath {
 		return nil
@@ -68,7 +68,7 @@ func checkAuthority(t model.Template) error {
 
 func authorityEnds(named bool) error {
 	if !named {
-		return errors.New("the host after // is missing: add a host, or {host} for the request's host")
+		return errors.New("missing host after //: add a host, or {host} for the request's host")
 	}
 	return nil
 }

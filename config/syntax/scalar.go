@@ -84,7 +84,7 @@ func (r *Reader) WrongValue(v Value, advice string) {
 
 func WrongValueMessage(node *yaml.Node, advice string) string {
 	if IsNull(node) {
-		return "the value is missing: " + advice
+		return "missing value: " + advice
 	}
 	return describe(node) + " is not valid here: " + advice
 }
@@ -133,7 +133,7 @@ func (r *Reader) Uint64(v Value, least, most uint64) (uint64, bool) {
 	if decimal && n >= least && n <= most {
 		return n, true
 	}
-	form := fmt.Sprintf("write a whole number from %d to %d", least, most)
+	form := fmt.Sprintf("write an integer from %d to %d", least, most)
 	isNumber := v.Node.Tag == IntegerTag || v.Node.Tag == floatTag
 	if meant, ok := meantNumber(written); ok && !decimal && meant >= least && meant <= most {
 		form = fmt.Sprintf("write %d", meant)
@@ -144,7 +144,7 @@ func (r *Reader) Uint64(v Value, least, most uint64) (uint64, bool) {
 	case decimal || isNumber && (strings.HasPrefix(written, "-") || isRangeError(err)):
 		r.Errorf(v, "%s is out of range: %s", visible.ShortWord(written), form)
 	case isNumber:
-		r.Errorf(v, "%s is not a plain whole number: %s", visible.ShortWord(written), form)
+		r.Errorf(v, "%s is not a plain decimal integer: %s", visible.ShortWord(written), form)
 	default:
 		r.WrongValue(v, form)
 	}

@@ -109,7 +109,7 @@ func (s *Section[D, T]) index(v Value, name string) int {
 	return i
 }
 
-// maxListedKeys is the size of the largest section whose keys are all listed in a message.
+// maxListedKeys is the maximum number of keys listed in a message.
 const maxListedKeys = 10
 
 // unknown returns the message for an unknown key.
@@ -142,7 +142,7 @@ func (s *Section[D, T]) unknown(r *Reader, name string, v Value) string {
 		return r.Advise(name)
 	}
 	if len(here) > maxListedKeys {
-		return "unknown key: the nearest keys are " + strings.Join(visible.Closest(name, here, 3), ", ")
+		return "unknown key: the closest matches are " + strings.Join(visible.Closest(name, here, 3), ", ")
 	}
 	return fmt.Sprintf("unknown key: write %s", visible.OneOf(here))
 }

@@ -27,7 +27,7 @@ const (
 // isExtension reports whether a tree looks like an extension. Include returns nil after reporting a problem.
 func (r *Reader) Include(file Option[string], data []byte, isExtension func(*yaml.Node) bool) *yaml.Node {
 	if len(r.sources) == maxSources {
-		r.Refusef(file.At, "the config has more than %d source files: inline this one", maxSources)
+		r.Refusef(file.At, "too many source files (limit %d): inline this one", maxSources)
 		return nil
 	}
 	r.sources = append(r.sources, sourceFile{file.Value, file.At})

@@ -113,7 +113,7 @@ func (c *treeCheck) alias(node *yaml.Node, depth int) extent {
 	}
 	switch {
 	case !finished:
-		c.refuse(node, "the alias *"+node.Value+" refers to itself: write the value")
+		c.refuse(node, "the alias *"+node.Value+" is recursive: replace it with a value")
 		return extent{1, 1}
 	case depth+inner.depth > maxDepth+1:
 		c.refuse(node, "nested too deeply")
@@ -130,7 +130,7 @@ func (c *treeCheck) tag(node *yaml.Node) {
 	case nullTag, BoolTag, StringTag, IntegerTag, floatTag, timestampTag, sequenceTag, mappingTag:
 	default:
 		if last := len(c.path) - 1; last >= 0 && IsFileKey(Place{Step: &c.path[last]}) {
-			c.errorf(node, `the value begins with "!", like a tag: write the path of a file`)
+			c.errorf(node, `the value begins with "!", which starts a YAML tag: write the path of a file`)
 			return
 		}
 		c.errorf(node, "unknown tag %s: delete it", visible.Quote(node.Tag))
@@ -148,7 +148,7 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 		written := mapping.Content[i]
 		name := Resolve(written)
 		if name == nil || name.Kind != yaml.ScalarNode {
-			c.errorf(written, "this key is not a string: write \"key: value\", with quotes around text that begins with { or [")
+			c.errorf(written, "non-string key: write \"key: value\", and quote text that begins with { or [")
 			continue
 		}
 		if name.Tag == mergeTag {

@@ -65,7 +65,8 @@ var (
 	dotted     = regexp.MustCompile(`\.[0-9]{3}$`)
 )
 
-// meantNumber guesses the value of a number such as 8_080 or 1e3. It rejects the ambiguous 010 and 10.000.
+// meantNumber guesses the intended value of a number such as 8_080 or 1e3. It rejects the ambiguous 010 and
+// 10.000.
 func meantNumber(text string) (uint64, bool) {
 	if dotted.MatchString(text) {
 		return 0, false
@@ -107,7 +108,7 @@ func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 		return r.Uint64(v, least, most)
 	}
 	if strings.Contains(m[0], ".") {
-		r.Errorf(v, `%s is not a whole number: use a value such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
+		r.Errorf(v, `%s is not an integer: use a value such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
 		return 0, false
 	}
 	n, _ := strconv.ParseUint(m[1], 10, 64)
@@ -127,7 +128,7 @@ func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 		written := n
 		decimal := times(unit, 1000)
 		n = written
-		r.Errorf(v, `%s can mean %d or %d bytes: write the number, or "%d%siB"`,
+		r.Errorf(v, `%s is ambiguous (%d or %d bytes): write the number, or "%d%siB"`,
 			visible.Quote(v.Node.Value), decimal, times(unit, 1024), written, strings.ToUpper(unit[:1]))
 		return 0, false
 	case !strings.EqualFold(unit, "b") && !strings.EqualFold(unit, "byte") && !strings.EqualFold(unit, "bytes"):

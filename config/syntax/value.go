@@ -160,7 +160,6 @@ func yieldMerged(mapping *yaml.Node, merges []*yaml.Node, yield func(*yaml.Node,
 	}
 }
 
-// spot is a line and a column.
 type spot struct{ line, column int32 }
 
 func spotOf(l Located) spot {

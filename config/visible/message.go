@@ -56,8 +56,8 @@ func Nearest(word string, candidates []string) string {
 	return best
 }
 
-// Closest returns the n candidates most similar to word, however different they are. Candidates that share a
-// word with it, as rate_limit does with limit_req, come first.
+// Closest returns the n candidates most similar to word, regardless of distance. Candidates that share a word
+// with it, as rate_limit does with limit_req, come first.
 func Closest(word string, candidates []string, n int) []string {
 	word = strings.ToLower(word[:min(len(word), 64)])
 	parts := strings.FieldsFunc(word, func(c rune) bool { return c < 'a' || c > 'z' })

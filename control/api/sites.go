@@ -22,7 +22,7 @@ func (s *siteService) Upload(stream sitev1.Sites_UploadServer) error {
 		return err
 	}
 	if first.GetManifestBytes() > website.MaxManifestBytes {
-		return fmt.Errorf("the site's list of files exceeds %d MiB: %w", website.MaxManifestBytes>>20, errTooLarge)
+		return fmt.Errorf("site manifest exceeds %d MiB: %w", website.MaxManifestBytes>>20, errTooLarge)
 	}
 	r := &uploadReader{stream: stream, data: first.GetData()}
 	manifest, err := io.ReadAll(io.LimitReader(r, int64(first.GetManifestBytes())))

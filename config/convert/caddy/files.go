@@ -28,7 +28,7 @@ func singlePageIndex(s *step) (index string, ok bool) {
 	return "", true
 }
 
-// keepsTried reports whether a step can follow try_files, after which the path depends on the files.
+// keepsTried reports whether a step may follow try_files, which makes the path depend on the files present.
 func keepsTried(s *step) bool {
 	return s.matcher == nil && model.OneOf(s.Name, "file_server encode route root")
 }

@@ -20,7 +20,7 @@ type request struct {
 	// lost closes the route after an unconverted rewrite.
 	lost   *model.Rule
 	root   string   // the directory of file_server
-	tried  *step    // a try_files that file_server may convert
+	tried  *step    // pending try_files, for file_server to convert
 	edited []string // names of edited request headers
 	// immediate and deferred hold response edits, in reverse order of application.
 	immediate, deferred []model.Rule
@@ -82,7 +82,7 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 			continue
 		}
 		if empty := req.path.Empty(); !isNever(empty) && strings.Contains(shorthands.Replace(s.Arg(0)), "{uri}") {
-			// The {uri} of an empty path is a slash.
+			// For an empty path, {uri} is "/".
 			same, rooted := *s, req
 			same.matcher, rooted.path = nil, req.path.Set("/")
 			next.rest = append([]*step{&same}, at.rest...)

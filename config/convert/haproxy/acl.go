@@ -10,7 +10,7 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-const dependsOnEnvironment = "depends on the environment: resolve variables and .if blocks, and convert again"
+const dependsOnEnvironment = "depends on the environment: resolve variables and .if blocks, then convert again"
 
 // guarded splits a rule into its arguments and its condition.
 func (p *proxy) guarded(d *directive) (args []string, when *model.Cond) {

@@ -44,7 +44,7 @@ func (p *proxy) forward(frontend *proxy) []model.Rule {
 	return append(rules, model.Rule{At: s.Source, Do: a})
 }
 
-// servers adds the section's servers to the action, and returns the options of all of them. If one cannot be
+// servers adds the section's servers to the actionand returns their combined options. If a server cannot be
 // converted, it returns the line and the reason.
 func (p *proxy) servers(a *model.Action) (all []string, _ *directive, problem string) {
 	var defaults []string

@@ -84,7 +84,7 @@ func (p *proxy) requestRules() []model.Rule {
 	}
 	rules = append(rules, p.ruleSet(s.all("http-request"), 0)...)
 	if d := cmp.Or(s.last("stats", "uri"), s.last("stats")); d != nil {
-		p.Listf(d.Source, "stats %s: nodes have no statistics page: use /metrics at the admin address", d.Arg(0))
+		p.Listf(d.Source, "stats %s: nodes have no statistics page: use /metrics on the admin address", d.Arg(0))
 		if uri := s.value("stats", "uri"); strings.HasPrefix(uri, "/") && !strings.Contains(uri, "?") {
 			when := model.Path(model.Raw.Prefix(uri))
 			rules = append(rules, model.Rule{At: d.Source, When: when, Do: model.Status(http.StatusNotImplemented)})

@@ -156,7 +156,7 @@ func (p *proxy) tcpForward() (rules []model.TCPRule) {
 	return append(rules, model.TCPRule{At: s.Source, Name: s.Arg(0), Do: a})
 }
 
-// tcpHealthCheck converts the servers' checks. It closes the route if a check that it cannot convert may select the
+// tcpHealthCheck converts the servers' checks. It closes the route if an unconverted check may select the
 // primary, since writes would otherwise go to replicas.
 func (p *proxy) tcpHealthCheck(a *model.Action, options []string) (rules []model.TCPRule) {
 	p.healthCheck(a, options)
@@ -185,7 +185,7 @@ func (p *proxy) tcpHealthCheck(a *model.Action, options []string) (rules []model
 	case len(a.Backends) > 1:
 		rules = p.closeTCP(unconverted[0], "the check may select the primary: use an HTTP health_check")
 	default:
-		p.Listf(unconverted[0].Source, "%s: not converted: nodes only check that they can connect", unconverted[0].Name)
+		p.Listf(unconverted[0].Source, "%s: not converted: nodes perform only a TCP connect check", unconverted[0].Name)
 	}
 	return rules
 }

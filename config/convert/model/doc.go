@@ -31,7 +31,7 @@
 // Anything that is not exact must be listed, which makes the command exit 1:
 //
 //   - [Config.Listf] lists a difference that cannot let a denied request through.
-//   - [Config.Unknown] stands for a condition that cannot be converted. Wherever it might hold, the refusals,
+//   - [Config.Unknown] stands for a condition that cannot be converted. Wherever it might hold, the denials,
 //     authentication, redirects and fixed responses of its rule become 403, and the rest is skipped. Narrow it with
 //     known bounds: And(necessary, unknown) and Or(sufficient, unknown).
 //   - [Config.Close] is a rule that responds 403 in place of a directive that may affect access or routing.

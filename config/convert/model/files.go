@@ -10,7 +10,7 @@ type Files struct {
 	SPA     bool   `yaml:"spa,omitempty"`
 }
 
-// SetIndex sets the index file. It reports false if the name is not a static page.
+// SetIndex sets the index file. It returns false if the name is not a static page.
 func (f *Files) SetIndex(name string) bool {
 	if f.Index = name; name == "index.html" {
 		f.Index = ""
@@ -18,7 +18,7 @@ func (f *Files) SetIndex(name string) bool {
 	return path.Base(name) == name && OneOf(path.Ext(name), ".html .htm .xhtml .txt .xml .json")
 }
 
-// withFiles lists the options that apply to files, besides those in withoutBackend.
+// withFiles lists the options that apply to static file routes, in addition to withoutBackend.
 var withFiles = []string{"strip_path", "rewrite", "compression"}
 
 // usesPath reports whether the action passes the request's path to a backend or a directory.

@@ -116,7 +116,7 @@ func (f *flattener) rule(r *Rule, rest *entry) *entry {
 	return f.failClosed(r, r.When.necessary(), why, true, rest)
 }
 
-// bounded is like branch but reports false if the list grows too long.
+// bounded is like branch but returns false if the list grows too long.
 func (f *flattener) bounded(c *Cond, then, otherwise *entry) (*entry, bool) {
 	f.work = 10 * f.maxEntries
 	list := f.branch(c, then, otherwise)
@@ -140,7 +140,8 @@ func (f *flattener) body(r *Rule, rest *entry) *entry {
 		case conflict != "":
 			o = closedBy(findingf(r.At, "a route can have only one %s: combine them", conflict))
 		case r.With.Auth != nil && e.denied != nil:
-			o.action, o.why = action, findingf(r.At, "nodes check the client's address first, so some get 403 instead of 401")
+			o.action, o.why = action, findingf(r.At, "nodes check the client's address first, "+
+				"so some clients get 403 instead of 401")
 		default:
 			o.action = action
 		}

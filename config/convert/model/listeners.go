@@ -98,7 +98,7 @@ func (c *Config) addListeners(s *server, file string) map[Socket]string {
 		if o.ProxyProtocol && len(s.TrustedProxies) == 0 {
 			s.TrustedProxies = []string{"127.0.0.1"}
 			c.Listf(Source{File: file, Line: 1},
-				"port %d expects the PROXY protocol: replace 127.0.0.1 in server.trusted_proxies with the senders", at.Port)
+				"port %d expects the PROXY protocol: replace 127.0.0.1 in server.trusted_proxies with the senders' addresses", at.Port)
 		}
 		switch {
 		case i == 0:

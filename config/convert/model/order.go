@@ -112,7 +112,7 @@ func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 			r.path = newPattern(kindRegex, path.lead, path.regex+";?")
 			if decodes && status != http.StatusNotFound && r.ip == nil {
 				r.ip = &ipSection{Allow: []string{"0.0.0.0/0", "::/0"}}
-				r.comment = "With ip, nodes also refuse other spellings of these paths."
+				r.comment = "With ip, nodes also deny other encodings of these paths."
 			}
 		}
 	}

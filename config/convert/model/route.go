@@ -20,7 +20,7 @@ type route struct {
 	// key is equal for routes with the same behavior, ignoring ip.
 	key      string
 	priority int
-	// widened is set if the path was extended with a match that an earlier route already handles.
+	// widened is set if the path was extended to cover requests that an earlier route already handles.
 	widened bool
 	// ip is shared by routes with identical address rules. It is set after validation, since blocklists can be long.
 	ip      *ipSection

@@ -16,19 +16,19 @@ import (
 	"github.com/pyserve/pyserve/config"
 )
 
-// TCPRule is one step in the evaluation of a connection. The first rule whose condition holds decides. In the
-// condition, [Hosts] tests the TLS server name.
+// TCPRule is one step in the evaluation of a connection. The first matching rule wins. In the condition,
+// [Hosts] tests the TLS server name.
 type TCPRule struct {
 	At   Source
 	Name string // the basis of the route's name
 	When *Cond  // nil always holds
-	// Do has the backends, and the keys of a TCP route in Other. If it is nil, the connection is closed.
+	// Do holds the backends, with the TCP route's other keys in Other. If it is nil, the connection is closed.
 	Do *Action
 	// TLS is set if the proxy terminates TLS.
 	TLS bool
 }
 
-// IsTLS holds if a connection starts with a ClientHello. It is only for a TCPRule.
+// IsTLS holds if a connection starts with a ClientHello. It is valid only in a TCPRule.
 func IsTLS() *Cond { return &Cond{op: opTLS} }
 
 // CloseTCP records a finding and returns a rule that closes all connections that reach it.
@@ -53,8 +53,8 @@ func (c *Config) AddTCP(s Socket, o SocketOptions, rules ...TCPRule) {
 	p.rules = append(p.rules, rules...)
 }
 
-// holdsFor returns the clients for which c may hold and for which it must hold, given a socket and a server name or
-// wildcard. The name is empty for all other connections.
+// holdsFor returns the clients for which c may hold and for which it must hold, given a socket and a server
+// name or wildcard. An empty name stands for all other connections.
 func (c *Cond) holdsFor(s Socket, name string) (may, must *addressSet) {
 	if c == nil {
 		return allAddresses, allAddresses
@@ -144,7 +144,7 @@ func (c *Config) decide(p *tcpPort, name string) *tcpSection {
 			denied = denied.union(may)
 		case must == nil: // an unknown condition only selects a backend, and has been listed
 			if may != nil && r.When.testsTLS() {
-				c.Listf(r.At, "skipped for clients without a known server name: a TCP route cannot test whether they speak TLS")
+				c.Listf(r.At, "skipped for clients without a known server name: a TCP route cannot test for TLS")
 			}
 		default:
 			goesElsewhere := func(other TCPRule) bool { return other.Do != nil && other.Do != r.Do }
@@ -164,10 +164,10 @@ func (c *Config) decide(p *tcpPort, name string) *tcpSection {
 	return nil
 }
 
-// maxServerNames is the limit of a route's sni.
+// maxServerNames is the maximum number of names in a route's sni.
 const maxServerNames = 200
 
-// sections returns a port's routes. Server names with the same outcome share one.
+// sections returns a port's routes. Server names with the same outcome share a route.
 func (c *Config) sections(p *tcpPort) (all []*tcpSection) {
 	names := map[string]bool{"": true}
 	for _, r := range p.rules {
@@ -221,7 +221,7 @@ func (c *Config) tcpRoutes(s *server, listeners map[Socket]string) (all []*tcpSe
 		if p.ProxyProtocol && len(s.TrustedProxies) == 0 {
 			s.TrustedProxies = []string{"127.0.0.1"}
 			c.Listf(p.rules[0].At,
-				"port %d expects the PROXY protocol: replace 127.0.0.1 in server.trusted_proxies with the senders", p.Port)
+				"port %d expects the PROXY protocol: replace 127.0.0.1 in server.trusted_proxies with the senders' addresses", p.Port)
 		}
 		for _, r := range c.sections(p) {
 			base := cmp.Or(invalidInName.ReplaceAllString(r.Name[:min(len(r.Name), 50)], "-"), fmt.Sprint("tcp-", p.Port))
@@ -269,7 +269,7 @@ func (c *Config) validateTCP(doc *document) {
 	for changed := len(doc.Server.TCP) > 0; changed; {
 		text, err := yaml.Marshal(doc)
 		if err != nil {
-			return // encode reports it
+			return // reported by encode
 		}
 		_, problems := config.Parse(text, func(string) ([]byte, error) { return nil, config.ErrStored })
 		seen, routes := map[int]bool{}, doc.Server.TCP
@@ -278,7 +278,7 @@ func (c *Config) validateTCP(doc *document) {
 			if p.Warning || m == nil {
 				continue
 			}
-			i, _ := strconv.Atoi(m[1]) // matched as digits
+			i, _ := strconv.Atoi(m[1]) // cannot fail: the regex matches only digits
 			if seen[i] {
 				continue
 			}

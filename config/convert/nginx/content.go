@@ -55,7 +55,7 @@ func (r request) access() (rules []model.Rule, refusesAll bool) {
 	if satisfy := r.scope.find("satisfy"); hasPassword && satisfy != nil && satisfy.Arg(0) == "any" {
 		denied = model.Never()
 		if r.scope.find("allow") != nil {
-			r.Listf(satisfy.Source, "satisfy any: clients with an allowed address need the password too")
+			r.Listf(satisfy.Source, "satisfy any: clients with an allowed address must also authenticate")
 		}
 	}
 	rules = append(rules, model.Rule{At: r.block.Source, When: denied, Do: model.Status(http.StatusForbidden)})
@@ -84,7 +84,7 @@ func (r request) pass() *directive { return r.own("proxy_pass grpc_pass") }
 func (r request) handler() []model.Rule {
 	try, pass := r.own("try_files"), r.pass()
 	if try != nil && pass != nil {
-		return r.close(try, "nodes cannot test for files")
+		return r.close(try, "nodes cannot test for file existence")
 	}
 	if pass != nil {
 		return r.proxy(pass)

@@ -52,7 +52,7 @@ var advice = map[string]string{
 	"limit_rate":              "nodes do not limit bandwidth",
 	"limit_rate_after":        "nodes do not limit bandwidth",
 	"mirror":                  "use mirror",
-	"sub_filter":              "nodes do not change bodies",
+	"sub_filter":              "nodes do not modify bodies",
 	"brotli":                  "use compression",
 	"server_name_in_redirect": "redirects keep the client's host",
 	"ssl_conf_command":        "nodes do not use OpenSSL",
@@ -76,7 +76,7 @@ func (c *converter) unsupported(block []*directive) (rules []model.Rule) {
 		case model.OneOf(d.Name, converted) || isIgnored(d.Name):
 		case d.Name == "merge_slashes":
 			if d.Arg(0) == "off" {
-				c.Listf(d.Source, "%s: nodes still refuse //path if /path is restricted", d)
+				c.Listf(d.Source, "%s: nodes still deny //path if /path is restricted", d)
 			}
 		case advice[d.Name] != "":
 			if d.Arg(0) != "off" {

@@ -19,7 +19,7 @@ func (r request) files(try *directive) *model.Action {
 	mount := "/" // the public path of the directory
 	switch l := locationOf(r.block); {
 	case d.Name == "alias" && l.modifier == "=" && !strings.HasSuffix(dir, "/"):
-		// The file's neighbors are not public, so the directory must not be uploaded.
+		// Other files in the directory are not public, so it must not be uploaded.
 		a.Files, a.Rewrite = &model.Files{NodeDir: path.Dir(dir)}, &model.Rewrite{To: model.Literal("/" + path.Base(dir))}
 	case d.Name == "alias" && (l.isRegex() || l.modifier == "@"):
 		return nil

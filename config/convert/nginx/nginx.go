@@ -150,7 +150,7 @@ func (c *converter) listenAddress(d *directive) (at endpoint, ok bool) {
 	}
 	host, port, ok := splitAddress(address, 80)
 	if !ok || strings.HasPrefix(address, "unix:") || d.Has("udp") {
-		c.Listf(d.Source, "%s: nodes listen on single TCP ports only", d)
+		c.Listf(d.Source, "%s: nodes listen only on single TCP ports", d)
 		return at, false
 	}
 	at = endpoint{model.Socket{Host: host, Port: port}, strings.Contains(host, ":")}
@@ -221,7 +221,7 @@ func (c *converter) selectServer() []model.Rule {
 				isDefault = append(isDefault, socket)
 			} else if c.defaults[endpoint{socket, true}] == s {
 				unknown = append(unknown, rule([]model.Socket{socket}, c.UnknownURL(s.Source,
-					"this is the default server of port %d for IPv6 only, but nodes have one for both families", socket.Port)))
+					"this is the default server of port %d for IPv6 only, but nodes use one default for both address families", socket.Port)))
 			}
 			if c.defaultServer(socket) != s || c.hasRival(s, hosts) {
 				named = append(named, socket)
@@ -361,5 +361,5 @@ func (c *converter) trustProxies(http *scope) {
 
 func (c *converter) unknownClient() *model.Cond {
 	return c.Unknown(c.realIP.Source,
-		"%s: nodes read the client's address from X-Forwarded-For of server.trusted_proxies, for all routes", c.realIP)
+		"%s: nodes read the client's address from X-Forwarded-For sent by server.trusted_proxies, for all routes", c.realIP)
 }

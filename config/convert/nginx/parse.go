@@ -176,7 +176,7 @@ func (c *converter) include(all []*directive, depth int) (out []*directive, err 
 		}
 		files, err := c.included(pattern)
 		if c.files += len(files); c.files > maxIncludes || depth > maxDepth {
-			return nil, fmt.Errorf("%s:%d: more than %d files are included", d.File, d.Line, maxIncludes)
+			return nil, fmt.Errorf("%s:%d: too many included files (limit %d)", d.File, d.Line, maxIncludes)
 		}
 		switch {
 		case len(files) > 0:

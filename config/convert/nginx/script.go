@@ -159,7 +159,7 @@ func (r request) rewrite(d *directive, next func(request) []model.Rule, isLast b
 		rule.Block = r.redirect(d, target, status, !dropsQuery)
 		return rule
 	case flag != "break" || r.block.Name == "server":
-		rule.Block = r.close(d, "nodes do not select a route again after a rewrite: add a route with rewrite")
+		rule.Block = r.close(d, "nodes do not re-route after a rewrite: add a route with rewrite")
 		return rule
 	}
 	to, missing := r.template(target)

@@ -22,7 +22,7 @@ func isStreamServer(d *directive) bool {
 // stream converts a stream block.
 func (c *converter) stream(d *directive) {
 	outer := &scope{block: d.Block}
-	// A server with names precedes the socket's default server.
+	// Servers with names precede the socket's default server.
 	type fallback struct {
 		model.Socket
 		rules []model.TCPRule
@@ -167,7 +167,7 @@ func (r request) streamTarget(d *directive, target string) model.TCPRule {
 		r.Listf(d.Source, "%s: the backend must be a fixed address or an upstream with servers", d)
 		return rule
 	}
-	a.Set("health_check", false) // nginx sends no probes, and MySQL would count them as failed logins
+	a.Set("health_check", false) // nginx sends no probes, and MySQL would count probes as failed logins
 	if useTLS {
 		r.backendTLS(a)
 	}

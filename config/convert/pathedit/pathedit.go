@@ -249,8 +249,8 @@ func (p Path) Redirect(at model.Source, to model.Template, status int) (_ []mode
 	case p.removed == "":
 		return []model.Rule{rule(added+"{path}", nil)}, true
 	}
-	// A route can use groups only if it covers all paths that their regex matches, and most routes end at a
-	// slash.
+	// A route can use capture groups only if it covers all paths that their regex matches, and most routes end
+	// at a slash.
 	var rules []model.Rule
 	for _, rest := range []string{"(/.*)", "(.*)"} {
 		if groups, err := p.Spelling.Regex(p.join(rest, p.Fold)); err == nil && (p.added == "" || rest == "(.*)") {

@@ -76,7 +76,7 @@ func (r *reader) rules(chain []*node, req request) (rules []model.Rule) {
 		case "stripprefix":
 			for _, prefix := range m.list("prefixes") {
 				when, path, ok := req.path.StripPrefix(prefix)
-				// Traefik restores the leading slash unless nothing is left.
+				// Traefik restores the leading slash unless the path is empty.
 				if slices.ContainsFunc(chain[i+1:],
 					func(m *node) bool { return model.OneOf(m.key(), "addprefix replacepathregex") }) {
 					fork(model.And(when, path.Empty()), path.Set(""), ok)

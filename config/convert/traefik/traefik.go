@@ -136,7 +136,7 @@ func (r *reader) addRouters(routers []*node) {
 			cmp.Or(priority, len(rule.text)), r.routerGuards(router),
 		})
 	}
-	// Traefik leaves the order of equal priorities undefined. Access rules go first.
+	// Traefik leaves the order of equal priorities undefined. Routers with access rules go first.
 	rank := func(a ranked) []int { return []int{a.priority, map[bool]int{true: 1}[a.guards]} }
 	slices.SortStableFunc(all, func(a, b ranked) int { return slices.Compare(rank(b), rank(a)) })
 	for _, one := range all {
@@ -192,7 +192,7 @@ func (r *reader) routerTLS(router *node, e *entryPoint) []model.Rule {
 	return r.tlsOptions(tls)
 }
 
-// tlsOptions implements routerTLS for a tls section, which may be nil.
+// tlsOptions is like routerTLS but takes the tls section, which may be nil.
 func (r *reader) tlsOptions(tls *node) []model.Rule {
 	if resolver := tls.value("certResolver"); resolver != "" {
 		if r.SSL.ACME == nil {

@@ -18,7 +18,7 @@ func isUTF32(document []byte) bool {
 // Readable converts a config to text that yaml.v3 accepts, preserving line numbers.
 func Readable(document []byte) ([]byte, *Problem) {
 	if len(document) > MaxBytes {
-		return nil, &Problem{Line: 1, Message: fmt.Sprintf("the config has %d bytes: the limit is %d MiB", len(document), MaxBytes>>20)}
+		return nil, &Problem{Line: 1, Message: fmt.Sprintf("config too large: %d bytes (limit %d MiB)", len(document), MaxBytes>>20)}
 	}
 	if isUTF32(document) {
 		return nil, &Problem{Line: 1, Column: 1, Message: "the file is UTF-32: save it as UTF-8"}

@@ -93,7 +93,7 @@ func singleDocument(text []byte) (*yaml.Node, *Problem, error) {
 		root, err := decodeYAML(decoder)
 		switch {
 		case errors.Is(err, io.EOF) && only == nil:
-			return nil, &Problem{Line: 1, Message: "the config is empty: write a server section"}, nil
+			return nil, &Problem{Line: 1, Message: "empty config: add a server section"}, nil
 		case errors.Is(err, io.EOF):
 			return only, nil, nil
 		case err != nil:

@@ -54,16 +54,16 @@ func missingPunctuation(document []byte, line int, reason string) *Problem {
 	column := len(text) - len(strings.TrimLeft(text, " -")) + 1
 	text = strings.TrimSpace(text)
 	if m := noSpaceAfterDash.FindStringSubmatch(text); m != nil {
-		return &Problem{Line: line, Column: column, Message: "a space is missing after the hyphen: write " + visible.Quote("- "+m[1])}
+		return &Problem{Line: line, Column: column, Message: "missing space after the hyphen: write " + visible.Quote("- "+m[1])}
 	}
 	text = strings.TrimLeft(strings.TrimPrefix(text, "- "), " ")
 	message := ""
 	if m := noSpaceAfterColon.FindStringSubmatch(text); m != nil {
-		message = "a space is missing after the colon: write " + visible.Quote(m[1]+": "+m[2])
+		message = "missing space after the colon: write " + visible.Quote(m[1]+": "+m[2])
 	} else if m := equalsSign.FindStringSubmatch(text); m != nil {
 		message = `"=" is not a colon: write ` + visible.Quote(m[1]+": "+m[2])
 	} else if m := noColon.FindStringSubmatch(text); m != nil {
-		message = "a colon is missing: write " + visible.Quote(m[1]+":"+m[2])
+		message = "missing colon: write " + visible.Quote(m[1]+":"+m[2])
 	} else {
 		return nil
 	}

@@ -184,7 +184,7 @@ func (r *repairer) missingComma() {
 		return
 	}
 	line := r.line - bytes.Count(r.text[r.ended:r.at], []byte("\n"))
-	r.problems = append(r.problems, Problem{Line: line, Message: "a comma is missing at the end of this line"})
+	r.problems = append(r.problems, Problem{Line: line, Message: "missing comma at the end of the line"})
 	r.out.WriteByte(',')
 }
 
@@ -214,7 +214,7 @@ func (r *repairer) odd() {
 			where = " after " + after
 		}
 		if plain == " " {
-			advice = "write a plain one"
+			advice = "use the ASCII character"
 		}
 		if c == 0x3000 && r.start {
 			plain = "  " // a full-width space occupies two columns
@@ -223,11 +223,11 @@ func (r *repairer) odd() {
 		r.start = r.start || colon
 		return
 	case plain == ":" && plainKeyEnd.MatchString(word):
-		r.replace(size, ": ", "unexpected "+name+` after `+word+`: write a plain one and a space (": ")`)
+		r.replace(size, ": ", "unexpected "+name+` after `+word+`: use the ASCII character and a space (": ")`)
 		r.start = true
 		return
 	case plain == "," && r.flow > 0:
-		r.replace(size, ", ", "unexpected "+name+": write a plain one (,)")
+		r.replace(size, ", ", "unexpected "+name+": use the ASCII character (,)")
 		r.start = true
 		return
 	case plain == "-" && r.start && bytes.HasPrefix(rest[size:], []byte(" ")):
@@ -242,7 +242,7 @@ func (r *repairer) odd() {
 		_, closing := utf8.DecodeRune(line[end:])
 		inner := string(line[:end])
 		r.replace(size+end+closing, "'"+strings.ReplaceAll(inner, "'", "''")+"'",
-			"unexpected "+name+" before "+visible.Quote(inner)+": write a plain one ("+plain+")")
+			"unexpected "+name+" before "+visible.Quote(inner)+": use the ASCII character ("+plain+")")
 		r.start = false
 		return
 	}

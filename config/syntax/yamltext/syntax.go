@@ -24,23 +24,23 @@ type syntaxError struct {
 }
 
 var syntaxErrors = []syntaxError{
-	{"did not find expected key", true, true, "this line does not fit the enclosing mapping: check its indentation and quotes"},
+	{"did not find expected key", true, true, "unexpected content in mapping: check its indentation and quotes"},
 	{"did not find expected '-' indicator", true, true,
-		`this line does not fit the enclosing list: check its indentation, and begin each item with "- "`},
-	{"did not find expected ',' or ']'", true, false, `this "[" is not closed, or a comma is missing after it`},
-	{"did not find expected ',' or '}'", true, false, `this "{" is not closed, or a comma is missing after it`},
+		`unexpected content in list: check its indentation, and begin each item with "- "`},
+	{"did not find expected ',' or ']'", true, false, `unclosed "[" or missing comma`},
+	{"did not find expected ',' or '}'", true, false, `unclosed "{" or missing comma`},
 	{"did not find expected node content", true, false, "a value is missing or begins with a character that needs quotes"},
-	{"did not find expected <document start>", true, true, "this line does not fit the lines before it: check its indentation"},
+	{"did not find expected <document start>", true, true, "unexpected content: check its indentation"},
 	{"mapping values are not allowed in this context", false, false,
-		`unexpected ": ": put quotes around text that contains ": ", or check the indentation`},
+		`unexpected ": ": quote text that contains ": ", or check the indentation`},
 	{"block sequence entries are not allowed in this context", false, false, `unexpected "- ": begin a list on its own line`},
-	{"could not find expected ':'", false, false, `this key has no colon: write "key: value"`},
+	{"could not find expected ':'", false, false, `missing colon after the key: write "key: value"`},
 	{"found character that cannot start any token", false, false,
 		"a value begins with a character that must be quoted: @, ` or %"},
-	{"found unexpected end of stream", false, false, "this quote is not closed"},
+	{"found unexpected end of stream", false, false, "unterminated quoted string"},
 	{"found unknown escape character", false, false, `unknown escape in double quotes: write "\\" for a backslash, or use single quotes`},
 	{"did not find expected alphabetic or numeric character", false, false,
-		`"*" and "&" begin aliases and anchors: put quotes around text that begins with them`},
+		`"*" and "&" begin aliases and anchors: quote text that begins with them`},
 	{"exceeded max depth", false, false, "nested too deeply"},
 }
 
@@ -65,7 +65,7 @@ func syntaxProblem(document []byte, err error) *Problem {
 			line = max(line, firstFailingLine(document, form.contains))
 		}
 		if open := unclosedQuote(document, line); open > 0 && form.fromParser {
-			line, message = open, "this quote is not closed"
+			line, message = open, "unterminated quoted string"
 		}
 		break
 	}
@@ -74,11 +74,11 @@ func syntaxProblem(document []byte, err error) *Problem {
 	}
 	if name, found := strings.CutPrefix(reason, "unknown anchor "); found {
 		name, _, _ = strings.Cut(strings.Trim(name, "'"), "'")
-		message = fmt.Sprintf(`the alias "*%s" is not defined: define it with "&%s" above, or put quotes around it`, name, name)
+		message = fmt.Sprintf(`the alias "*%s" is not defined: define it with "&%s" above, or quote it`, name, name)
 		line = max(line, lineContaining(document, "*"+name))
 	}
 	if tab := firstTabIndent(document); tab > 0 && tab <= line+1 {
-		return &Problem{Line: tab, Column: 1, Message: "this line is indented with a tab: use spaces"}
+		return &Problem{Line: tab, Column: 1, Message: "tab in indentation: use spaces"}
 	}
 	// yaml.v3 reports an error at EOF on the line after the last.
 	last := bytes.Count(bytes.TrimRight(document, "\n"), []byte("\n")) + 1

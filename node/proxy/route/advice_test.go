@@ -71,7 +71,7 @@ func TestRejectedRoutesAreUnreachable(t *testing.T) {
 		}
 		table := tableOf(t, resources)
 		for _, p := range problems {
-			if !strings.Contains(p.Message, "this route gets no requests") {
+			if !strings.Contains(p.Message, "unreachable route") {
 				continue
 			}
 			refused++
