@@ -26,10 +26,13 @@ func acmeDocument(hosts, settings string) string {
 func TestACMESettings(t *testing.T) {
 	files := map[string][]byte{"eab.key": []byte(macKey + "\n"), "tsig.key": []byte(tsigKeygen)}
 	r := mustParse(t, acmeDocument("shop.example.com", "email: ops@example.com"), nil)
-	if r.ACME.GetDirectory() != model.LetsEncrypt || r.ACME.GetChallenge() != model.ChallengeHTTP || !r.Listener.GetAcme() || r.Listener.GetCertificate() != "" {
+	if r.ACME.GetDirectory() != model.LetsEncrypt || r.ACME.GetChallenge() != model.ChallengeHTTP ||
+		!r.Listener.GetAcme() || r.Listener.GetCertificate() != "" {
 		t.Errorf("defaults: %v, listener %v", r.ACME, r.Listener)
 	}
-	r = mustParse(t, acmeDocument("'*.example.com'", "directory: 'https://ca.example/dir', eab: {key_id: kid-1, hmac_file: eab.key}, challenge: dns-01, dns: {rfc2136: {server: ns1, zone: example.com, secret_file: tsig.key}, resolver: 10.0.0.1}"), files)
+	r = mustParse(t, acmeDocument("'*.example.com'",
+		"directory: 'https://ca.example/dir', eab: {key_id: kid-1, hmac_file: eab.key}, challenge: dns-01, dns: "+
+			"{rfc2136: {server: ns1, zone: example.com, secret_file: tsig.key}, resolver: 10.0.0.1}"), files)
 	if r.ACME.GetDns().GetRfc2136().GetServer() != "ns1:53" || r.ACME.GetResolver() != "10.0.0.1:53" {
 		t.Errorf("dns: %v", r.ACME)
 	}
@@ -75,24 +78,43 @@ func TestACMEProblems(t *testing.T) {
 		want            []string
 	}{
 		{"shop.example.com", ready, nil},
-		{"shop.example.com", "", []string{"4: ssl.acme: warning: http-01 needs a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01"}},
-		{"", ready, []string{"4: ssl.acme: no public name needs a certificate: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts"}},
-		{"db.internal, 10.0.0.1, localhost", ready, []string{"4: ssl.acme: no public name needs a certificate: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts"}},
-		{"'*.example.com', shop.example.com", ready, []string{`4: ssl.acme: warning: "*.example.com" will get no certificate: set challenge: dns-01, or list each name`}},
-		{"a.example.com", ready + ", hosts: ['*.example.com']", []string{`4: ssl.acme.hosts: "*.example.com" is a wildcard: set challenge: dns-01, or list each name`}},
-		{"a.example.com", ready + ", hosts: [db.internal]", []string{`4: ssl.acme.hosts: "db.internal" is not a public name, so Let's Encrypt will not certify it: delete it, or use a private CA`}},
-		{"a.example.com", ready + ", hosts: [10.0.0.1]", []string{`4: ssl.acme.hosts[0]: "10.0.0.1" is an IP address: ssl.acme supports only host names`}},
-		{"a.example.com", ready + ", directory: 'http://ca.example/dir'", []string{"4: ssl.acme.directory: ACME requires TLS: use https://ca.example/dir"}},
+		{"shop.example.com", "", []string{
+			"4: ssl.acme: warning: http-01 needs a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01",
+		}},
+		{"", ready, []string{
+			"4: ssl.acme: no public name needs a certificate: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts",
+		}},
+		{"db.internal, 10.0.0.1, localhost", ready, []string{
+			"4: ssl.acme: no public name needs a certificate: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts",
+		}},
+		{"'*.example.com', shop.example.com", ready,
+			[]string{`4: ssl.acme: warning: "*.example.com" will get no certificate: set challenge: dns-01, or list each name`}},
+		{"a.example.com", ready + ", hosts: ['*.example.com']",
+			[]string{`4: ssl.acme.hosts: "*.example.com" is a wildcard: set challenge: dns-01, or list each name`}},
+		{"a.example.com", ready + ", hosts: [db.internal]", []string{
+			`4: ssl.acme.hosts: "db.internal" is not a public name, so Let's Encrypt will not certify it: delete it, or use a private CA`,
+		}},
+		{"a.example.com", ready + ", hosts: [10.0.0.1]",
+			[]string{`4: ssl.acme.hosts[0]: "10.0.0.1" is an IP address: ssl.acme supports only host names`}},
+		{"a.example.com", ready + ", directory: 'http://ca.example/dir'",
+			[]string{"4: ssl.acme.directory: ACME requires TLS: use https://ca.example/dir"}},
 		{"a.example.com", ready + ", directory: 'http://127.0.0.1:14000/dir'", nil},
-		{"a.example.com", ready + ", directory: staging", []string{`4: ssl.acme.directory: "staging" is not a URL: write ` + model.LetsEncryptStaging}},
-		{"a.example.com", ready + ", fallback: '" + model.LetsEncrypt + "'", []string{"4: ssl.acme.fallback: is the same as the primary CA: use another CA, or delete the line"}},
+		{"a.example.com", ready + ", directory: staging",
+			[]string{`4: ssl.acme.directory: "staging" is not a URL: write ` + model.LetsEncryptStaging}},
+		{"a.example.com", ready + ", fallback: '" + model.LetsEncrypt + "'",
+			[]string{"4: ssl.acme.fallback: is the same as the primary CA: use another CA, or delete the line"}},
 		{"a.example.com", ready + ", fallback: ''", nil},
-		{"a.example.com", ready + ", email: ops", []string{`4: ssl.acme.email: "ops" is not an email address: use an address such as ops@example.com`}},
+		{"a.example.com", ready + ", email: ops",
+			[]string{`4: ssl.acme.email: "ops" is not an email address: use an address such as ops@example.com`}},
 		{"a.example.com", ready + ", eab: {key_id: '', hmac_file: ''}", nil},
-		{"a.example.com", ready + ", eab: {key_id: x}", []string{"4: ssl.acme.eab: requires both key_id and hmac_file, which the CA provides"}},
-		{"a.example.com", ready + ", eab: {key_id: x, hmac_file: wrong}", []string{`4: ssl.acme.eab.hmac_file: "wrong" is not an HMAC key: the file must contain only the base64 key from the CA`}},
-		{"a.example.com", "challenge: dns-01", []string{"4: ssl.acme: dns-01 requires a DNS provider: add a dns section with rfc2136 or hook: true"}},
-		{"a.example.com", "challenge: dns-01, dns: {resolver: 10.0.0.1}", []string{"4: ssl.acme.dns: has no DNS provider: set rfc2136 or hook: true"}},
+		{"a.example.com", ready + ", eab: {key_id: x}",
+			[]string{"4: ssl.acme.eab: requires both key_id and hmac_file, which the CA provides"}},
+		{"a.example.com", ready + ", eab: {key_id: x, hmac_file: wrong}",
+			[]string{`4: ssl.acme.eab.hmac_file: "wrong" is not an HMAC key: the file must contain only the base64 key from the CA`}},
+		{"a.example.com", "challenge: dns-01",
+			[]string{"4: ssl.acme: dns-01 requires a DNS provider: add a dns section with rfc2136 or hook: true"}},
+		{"a.example.com", "challenge: dns-01, dns: {resolver: 10.0.0.1}",
+			[]string{"4: ssl.acme.dns: has no DNS provider: set rfc2136 or hook: true"}},
 		{"a.example.com", ready + ", dns: {hook: true}", []string{"4: ssl.acme.dns: warning: has no effect without challenge: dns-01"}},
 	} {
 		wantProblems(t, acmeDocument(c.hosts, c.settings), map[string][]byte{"wrong": []byte("s3cret!")}, c.want...)
@@ -108,9 +130,11 @@ func TestNamesThatNeedACertificate(t *testing.T) {
 		{"a.example.com, 10.0.0.1, '2001:db8::1', db.internal, a_b.example.com, host", "", "", "a.example.com"},
 		{"db.internal, host", "directory: 'https://ca.example'", "", "db.internal host"},
 		{"a.example.com", "hosts: [a.example.com, mail.example.com]", "", "a.example.com mail.example.com"},
-		{"'*.example.com', a.example.com, example.com, a.b.example.com", "challenge: dns-01, dns: {hook: true}", "", "*.example.com a.b.example.com example.com"},
+		{"'*.example.com', a.example.com, example.com, a.b.example.com", "challenge: dns-01, dns: {hook: true}", "",
+			"*.example.com a.b.example.com example.com"},
 		{"'*.example.com', a.example.com", "", "", "a.example.com"},
-		{"shop.example.com, a.apps.example.com, '*.apps.example.com', a.b.apps.example.com, example.com", "", inFile, "a.b.apps.example.com example.com"},
+		{"shop.example.com, a.apps.example.com, '*.apps.example.com', a.b.apps.example.com, example.com", "", inFile,
+			"a.b.apps.example.com example.com"},
 	} {
 		r := mustParse(t, acmeDocument(c.hosts, c.settings)+c.more, files)
 		if got := strings.Join(r.ACMENames(), " "); got != c.want {
@@ -141,7 +165,8 @@ ssl: {enabled: true, acme: {challenge: tls-alpn-01}}
 // pyservectl uploads the files requested by an initial parse without files.
 func TestACMEAsksForAllFilesAtOnce(t *testing.T) {
 	var asked []string
-	document := "server:\n  reverse_proxy: [{path: /, hosts: [a.example.com]}]\nssl:\n  enabled: true\n  acme:\n    ca_file: ca.pem\n    challenge: dns-01\n" +
+	document := "server:\n  reverse_proxy: [{path: /, hosts: [a.example.com]}]\nssl:\n  enabled: true\n  acme:\n" +
+		"    ca_file: ca.pem\n    challenge: dns-01\n" +
 		"    dns: {rfc2136: {server: ns, zone: example.com, secret_file: tsig.key}}\n    eab: {key_id: a, hmac_file: eab.key}\n" +
 		"    fallback: {directory: 'https://b.example', ca_file: b.pem, eab: {key_id: b, hmac_file: b.key}}\n"
 	parse([]byte(document), func(name string) ([]byte, error) {

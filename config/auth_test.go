@@ -28,12 +28,15 @@ func accessFiles() map[string][]byte {
 
 func TestAuthMethods(t *testing.T) {
 	for written, want := range map[string]string{
-		"{basic: {users_file: ./htpasswd, realm: Staff}}":                                                          `basic:{users_file:"FILE" realm:"Staff"}`,
-		"{api_key: {keys_file: ./keys}}":                                                                           `api_key:{header:"X-API-Key" keys_file:"FILE"}`,
-		"{api_key: {header: '', query: key, keys_file: ./keys}}":                                                   `api_key:{query:"key" keys_file:"FILE"}`,
-		"{forward: {url: 'http://127.0.0.1:4180/', response_headers: [X-User, X-Email], request_headers: Cookie}}": `forward:{url:"http://127.0.0.1:4180/" response_headers:"X-Email" response_headers:"X-User" request_headers:"Cookie"}`,
-		"{jwt: {issuer: https://id/, audience: shop, jwks_url: https://id/keys, claims: {role: [b, a], ok: true, level: 7}, claim_headers: {X-User: sub}}}": `jwt:{issuer:"https://id/" audience:"shop" jwks_url:"https://id/keys" ` +
-			`claims:{name:"level" values:"7"} claims:{name:"ok" values:"true"} claims:{name:"role" values:"a" values:"b"} claim_headers:{header:"X-User" claim:"sub"}}`,
+		"{basic: {users_file: ./htpasswd, realm: Staff}}":        `basic:{users_file:"FILE" realm:"Staff"}`,
+		"{api_key: {keys_file: ./keys}}":                         `api_key:{header:"X-API-Key" keys_file:"FILE"}`,
+		"{api_key: {header: '', query: key, keys_file: ./keys}}": `api_key:{query:"key" keys_file:"FILE"}`,
+		"{forward: {url: 'http://127.0.0.1:4180/', response_headers: [X-User, X-Email], request_headers: Cookie}}": "" +
+			`forward:{url:"http://127.0.0.1:4180/" response_headers:"X-Email" response_headers:"X-User" request_headers:"Cookie"}`,
+		"{jwt: {issuer: https://id/, audience: shop, jwks_url: https://id/keys, claims: {role: [b, a], ok: true, level: 7}, " +
+			"claim_headers: {X-User: sub}}}": `jwt:{issuer:"https://id/" audience:"shop" jwks_url:"https://id/keys" ` +
+			`claims:{name:"level" values:"7"} claims:{name:"ok" values:"true"} claims:{name:"role" values:"a" ` +
+			`values:"b"} claim_headers:{header:"X-User" claim:"sub"}}`,
 		"{jwt: {audience: shop, jwks_file: ./jwks.json}}": `jwt:{audience:"shop" jwks_file:"FILE"}`,
 	} {
 		r := mustParse(t, routeEntry("auth: "+written), accessFiles())
@@ -53,24 +56,38 @@ func TestAuthMethods(t *testing.T) {
 func TestUnusableAuth(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].auth"
 	for written, want := range map[string]string{
-		"{}":                                   at + ": has 0 authentication methods: use one of basic, forward, jwt and api_key, or auth: off",
-		"{basic: {}}":                          at + ".basic: users_file is missing: set it to an htpasswd file",
-		"{basic: {users_file: ./keys}}":        at + `.basic.users_file: "./keys", line 1: plaintext password or DES crypt hash: run htpasswd -B for this user`,
+		"{}":          at + ": has 0 authentication methods: use one of basic, forward, jwt and api_key, or auth: off",
+		"{basic: {}}": at + ".basic: users_file is missing: set it to an htpasswd file",
+		"{basic: {users_file: ./keys}}": at +
+			`.basic.users_file: "./keys", line 1: plaintext password or DES crypt hash: run htpasswd -B for this user`,
 		"{basic: {users_file: ./blocked.txt}}": at + `.basic.users_file: "./blocked.txt" contains no users: add a user with htpasswd -B`,
-		"{basic: {users_file: ./htpasswd, realm: 'a\"'}}":                                           at + `.basic.realm: "a\"" is not a valid realm: use at most 128 letters, digits and spaces`,
-		"{basic: {users_file: ./htpasswd}, api_key: {keys_file: ./keys}}":                           at + ": has 2 authentication methods: use one of basic, forward, jwt and api_key, or auth: off",
-		"{api_key: {header: '', keys_file: ./keys}}":                                                at + ".api_key: header and query are both empty: set at least one",
-		"{api_key: {keys_file: ./blocked.txt}}":                                                     at + `.api_key.keys_file: "./blocked.txt" contains no keys: add one NAME:KEY line per key`,
-		"{forward: {}}":                                                                             at + ".forward: url is missing: set it to the service's verification URL, such as http://127.0.0.1:4180/",
-		"{forward: {url: 127.0.0.1:4180}}":                                                          at + `.forward.url: "127.0.0.1:4180" is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/`,
-		"{forward: {url: 'http://a/', response_headers: [X-User, X-User, x_user]}}":                 at + ".forward.response_headers[2]: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
-		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {X-User: sub, x_user: email}}}": at + ".jwt.claim_headers.x_user: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
-		"{forward: {url: 'http://a/', response_headers: [Host]}}":                                   at + ".forward.response_headers[0]: Host is set by the proxy: use a different name",
-		"{jwt: {audience: a}}":                                                                      at + ".jwt: requires exactly one key source: set discovery_url, jwks_url or jwks_file",
-		"{jwt: {jwks_url: 'https://id/'}}":                                                          at + ".jwt: warning: accepts tokens for every application of the issuer: set audience, or require client_id in claims",
-		"{jwt: {audience: a, jwks_file: ./keys}}":                                                   at + `.jwt.jwks_file: "./keys" is not a key set: write JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`,
-		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}":                             at + ".jwt.claims.a: empty list rejects every token: add a value, or delete the key",
-		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {Content-Length: a}}}":          at + ".jwt.claim_headers.Content-Length: Content-Length describes the length of the body, which the proxy does not change: use a different name",
+		"{basic: {users_file: ./htpasswd, realm: 'a\"'}}": at +
+			`.basic.realm: "a\"" is not a valid realm: use at most 128 letters, digits and spaces`,
+		"{basic: {users_file: ./htpasswd}, api_key: {keys_file: ./keys}}": at +
+			": has 2 authentication methods: use one of basic, forward, jwt and api_key, or auth: off",
+		"{api_key: {header: '', keys_file: ./keys}}": at + ".api_key: header and query are both empty: set at least one",
+		"{api_key: {keys_file: ./blocked.txt}}": at +
+			`.api_key.keys_file: "./blocked.txt" contains no keys: add one NAME:KEY line per key`,
+		"{forward: {}}": at +
+			".forward: url is missing: set it to the service's verification URL, such as http://127.0.0.1:4180/",
+		"{forward: {url: 127.0.0.1:4180}}": at +
+			`.forward.url: "127.0.0.1:4180" is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/`,
+		"{forward: {url: 'http://a/', response_headers: [X-User, X-User, x_user]}}": at +
+			".forward.response_headers[2]: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
+		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {X-User: sub, x_user: email}}}": at +
+			".jwt.claim_headers.x_user: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
+		"{forward: {url: 'http://a/', response_headers: [Host]}}": at +
+			".forward.response_headers[0]: Host is set by the proxy: use a different name",
+		"{jwt: {audience: a}}": at + ".jwt: requires exactly one key source: set discovery_url, jwks_url or jwks_file",
+		"{jwt: {jwks_url: 'https://id/'}}": at +
+			".jwt: warning: accepts tokens for every application of the issuer: set audience, or require client_id in claims",
+		"{jwt: {audience: a, jwks_file: ./keys}}": at +
+			`.jwt.jwks_file: "./keys" is not a key set: write JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`,
+		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}": at +
+			".jwt.claims.a: empty list rejects every token: add a value, or delete the key",
+		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {Content-Length: a}}}": at +
+			".jwt.claim_headers.Content-Length: " +
+			"Content-Length describes the length of the body, which the proxy does not change: use a different name",
 	} {
 		wantProblems(t, routeEntry("auth: "+written), accessFiles(), want)
 	}
@@ -132,10 +149,12 @@ server:
 
 func TestDefaultAccessPolicy(t *testing.T) {
 	r := mustParse(t, accessDocument, accessFiles())
-	if a, d := r.Routes["/a"], r.Routes["/d"]; a.GetAuth().GetBasic() == nil || a.GetIp().GetDenyFile() == "" || !proto.Equal(a.GetAuth(), d.GetAuth()) || !proto.Equal(a.GetIp(), d.GetIp()) {
+	if a, d := r.Routes["/a"], r.Routes["/d"]; a.GetAuth().GetBasic() == nil || a.GetIp().GetDenyFile() == "" ||
+		!proto.Equal(a.GetAuth(), d.GetAuth()) || !proto.Equal(a.GetIp(), d.GetIp()) {
 		t.Errorf("%v and %v", a, d)
 	}
-	if b, c := r.Routes["/b"], r.Routes["/c"]; b.GetAuth() != nil || b.GetIp() != nil || c.GetAuth().GetApiKey() == nil || c.GetIp().GetDenyFile() != "" {
+	if b, c := r.Routes["/b"], r.Routes["/c"]; b.GetAuth() != nil || b.GetIp() != nil ||
+		c.GetAuth().GetApiKey() == nil || c.GetIp().GetDenyFile() != "" {
 		t.Errorf("%v and %v", b, c)
 	}
 	if len(r.Files) != 4 {
@@ -174,7 +193,8 @@ func TestDiffOfAccessFiles(t *testing.T) {
 	files := accessFiles()
 	before := mustParse(t, accessDocument, files)
 	files["./htpasswd"] = []byte(strings.Replace(usersFile, "bob", "ann", 1))
-	if got := changesText(diff.Resources(before, mustParse(t, accessDocument, files))); !strings.Contains(got, "auth: basic users_file SHA-256 ") || strings.Contains(got, "$2y$") {
+	if got := changesText(diff.Resources(before,
+		mustParse(t, accessDocument, files))); !strings.Contains(got, "auth: basic users_file SHA-256 ") || strings.Contains(got, "$2y$") {
 		t.Error(got)
 	}
 }

@@ -47,7 +47,8 @@ func TestLoadBalancing(t *testing.T) {
 
 func TestStickyAndSlowStart(t *testing.T) {
 	out := mustParse(t, routeEntry("sticky: {cookie: lane, ttl: 1h}\nslow_start: 30s"), nil)
-	if got, want := out.Routes["/"].GetSticky(), (&resourcev1.Sticky{Cookie: "lane", Ttl: durationpb.New(time.Hour)}); !proto.Equal(got, want) {
+	if got, want := out.Routes["/"].GetSticky(),
+		(&resourcev1.Sticky{Cookie: "lane", Ttl: durationpb.New(time.Hour)}); !proto.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
 	if got := out.Pools["/"].GetSlowStart().AsDuration(); got != 30*time.Second {

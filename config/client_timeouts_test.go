@@ -12,7 +12,9 @@ import (
 )
 
 func TestClientTimeouts(t *testing.T) {
-	usual := model.ClientTimeouts{RequestHeader: 30 * time.Second, KeepAlive: 90 * time.Second, Drain: 20 * time.Second, ShutdownDelay: 5 * time.Second}
+	usual := model.ClientTimeouts{
+		RequestHeader: 30 * time.Second, KeepAlive: 90 * time.Second, Drain: 20 * time.Second, ShutdownDelay: 5 * time.Second,
+	}
 	for written, want := range map[string]struct {
 		resource *resourcev1.ClientTimeouts
 		change   func(*model.ClientTimeouts)
@@ -20,7 +22,8 @@ func TestClientTimeouts(t *testing.T) {
 		"":   {nil, func(*model.ClientTimeouts) {}},
 		"{}": {nil, func(*model.ClientTimeouts) {}},
 		"{request_header: 30s, keep_alive: 1m30s, drain: 20s, shutdown_delay: 5s}": {nil, func(*model.ClientTimeouts) {}},
-		"{keep_alive: 1h}": {&resourcev1.ClientTimeouts{KeepAlive: durationpb.New(time.Hour)}, func(t *model.ClientTimeouts) { t.KeepAlive = time.Hour }},
+		"{keep_alive: 1h}": {&resourcev1.ClientTimeouts{KeepAlive: durationpb.New(time.Hour)},
+			func(t *model.ClientTimeouts) { t.KeepAlive = time.Hour }},
 		"{shutdown_delay: 0s, drain: 0}": {&resourcev1.ClientTimeouts{ShutdownDelay: durationpb.New(0), Drain: durationpb.New(0)},
 			func(t *model.ClientTimeouts) { t.ShutdownDelay, t.Drain = 0, 0 }},
 	} {
@@ -40,7 +43,8 @@ func TestClientTimeouts(t *testing.T) {
 }
 
 func TestClientTimeoutProblems(t *testing.T) {
-	wantProblems(t, "server:\n  reverse_proxy: [{}]\n  timeouts:\n    keep_alive: 61m\n    request_header: 0s\n    drain: -1s\n    shutdown_delay: 5\n", nil,
+	wantProblems(t, "server:\n  reverse_proxy: [{}]\n  timeouts:\n    keep_alive: 61m\n    request_header: 0s\n"+
+		"    drain: -1s\n    shutdown_delay: 5\n", nil,
 		`4: server.timeouts.keep_alive: "61m" is out of range: write a duration from 1ms to 1h`,
 		`5: server.timeouts.request_header: "0s" is out of range: write a duration from 1ms to 10m`,
 		`6: server.timeouts.drain: "-1s" is out of range: write a duration from 0s to 24h`,

@@ -25,34 +25,53 @@ func changesText(changes []diff.Change) string {
 func TestDiff(t *testing.T) {
 	const route = "changed route /api\n  "
 	for name, test := range map[string]struct{ old, new, want string }{
-		"nothing":      {"{path: /api}", "{path: /api}", ""},
-		"another form": {"{path: /api, host: '[::1]', health_check: {interval: 5s}}", "{path: /api/, backends: [{host: '::1', weight: 1}]}", ""},
-		"routes":       {"{path: /a}\n- {path: /b}", "{path: /b}\n- {path: /c, host: x, preserve_host: true, strip_path: false, health_check: {type: http, path: /up}}", "removed route /a\ncreated route /c\n  strip_path: false\n  preserve_host: true\n  backends: + x:80\n  health_check: http /up every 5s"},
+		"nothing": {"{path: /api}", "{path: /api}", ""},
+		"another form": {"{path: /api, host: '[::1]', health_check: {interval: 5s}}",
+			"{path: /api/, backends: [{host: '::1', weight: 1}]}", ""},
+		"routes": {"{path: /a}\n- {path: /b}",
+			"{path: /b}\n- {path: /c, host: x, preserve_host: true, strip_path: false, health_check: {type: http, path: /up}}",
+			"removed route /a\ncreated route /c\n  strip_path: false\n  preserve_host: true\n  backends: + x:80\n" +
+				"  health_check: http /up every 5s"},
 		"backends": {
 			"{path: /api, backends: [{host: a}, {host: b}, {host: c, port: 443}]}",
 			"{path: /api, backends: [{host: d, weight: 2, ssl: true, port: 443}, {host: b, weight: 3}, {host: c, port: 443, ssl: true}]}",
-			route + "backends: + d:443 weight 2 ssl\n  backends: b:80 weight 1 → 3\n  backends: c:443 ssl false → true\n  backends: - a:80"},
-		"order of backends": {"{path: /api, backends: [{host: a}, {host: b}]}", "{path: /api, backends: [{host: b}, {host: a}]}", route + "backends: reordered"},
-		"options":           {"{path: /api}", "{path: /api, strip_path: false, preserve_host: true}", route + "strip_path: true → false\n  preserve_host: false → true"},
-		"URLs and cookies": {"{path: /api, sticky: {}}", "{path: /api, rewrite_redirects: false, sticky: {same_site: none}, timeouts: {keep_alive: 0s}}",
+			route + "backends: + d:443 weight 2 ssl\n  backends: b:80 weight 1 → 3\n  backends: c:443 ssl false → true\n" +
+				"  backends: - a:80"},
+		"order of backends": {"{path: /api, backends: [{host: a}, {host: b}]}",
+			"{path: /api, backends: [{host: b}, {host: a}]}", route + "backends: reordered"},
+		"options": {"{path: /api}", "{path: /api, strip_path: false, preserve_host: true}",
+			route + "strip_path: true → false\n  preserve_host: false → true"},
+		"URLs and cookies": {"{path: /api, sticky: {}}",
+			"{path: /api, rewrite_redirects: false, sticky: {same_site: none}, timeouts: {keep_alive: 0s}}",
 			route + "timeouts: keep_alive 1m → 0s\n  rewrite_redirects: true → false\n  sticky: same_site lax → none"},
-		"written defaults of new keys": {"{path: /api, sticky: {}}", "{path: /api, rewrite_redirects: true, sticky: {same_site: lax}, timeouts: {keep_alive: 60s}}", ""},
-		"interval":                     {"{path: /api}", "{path: /api, health_check: {interval: 2s}}", route + "health_check: interval 5s → 2s"},
-		"probe":                        {"{path: /api}", "{path: /api, health_check: {type: http, expected_status: '200,404'}}", route + "health_check: type tcp → http\n  health_check: path none → /\n  health_check: expected_status none → 200,404"},
-		"no probe":                     {"{path: /api}", "{path: /api, health_check: {type: none}}", route + "health_check: type tcp → none"},
+		"written defaults of new keys": {"{path: /api, sticky: {}}",
+			"{path: /api, rewrite_redirects: true, sticky: {same_site: lax}, timeouts: {keep_alive: 60s}}", ""},
+		"interval": {"{path: /api}", "{path: /api, health_check: {interval: 2s}}", route + "health_check: interval 5s → 2s"},
+		"probe": {"{path: /api}", "{path: /api, health_check: {type: http, expected_status: '200,404'}}",
+			route + "health_check: type tcp → http\n  health_check: path none → /\n  health_check: expected_status none → 200,404"},
+		"no probe": {"{path: /api}", "{path: /api, health_check: {type: none}}", route + "health_check: type tcp → none"},
 		"thresholds": {"{path: /api}", "{path: /api, health_check: {timeout: 1s, healthy_threshold: 1, unhealthy_threshold: 1}}",
 			route + "health_check: timeout 2s → 1s\n  health_check: healthy_threshold 2 → 1\n  health_check: unhealthy_threshold 3 → 1"},
-		"panic": {"{path: /api}", "{path: /api, load_balancing: {panic_percent: 0}}", route + "load_balancing: policy round_robin, panic_percent 0"},
-		"panic beside a policy": {"{path: /api, load_balancing: {policy: random}}", "{path: /api, load_balancing: {policy: random, panic_percent: 30}}",
+		"panic": {"{path: /api}", "{path: /api, load_balancing: {panic_percent: 0}}",
+			route + "load_balancing: policy round_robin, panic_percent 0"},
+		"panic beside a policy": {"{path: /api, load_balancing: {policy: random}}",
+			"{path: /api, load_balancing: {policy: random, panic_percent: 30}}",
 			route + "load_balancing: panic_percent 1 → 30"},
 		"default panic": {"{path: /api}", "{path: /api, load_balancing: {panic_percent: 1}}", ""},
-		"timeouts": {"{path: /api, timeouts: {request: 30s, idle: 0s}}", "{path: /api, timeouts: {connect: 500ms, response_header: 0s, websocket_idle: 2h}}",
-			route + "timeouts: connect 5s → 500ms\n  timeouts: response_header 1m → no limit\n  timeouts: idle no limit → 1m\n  timeouts: request 30s → no limit\n  timeouts: websocket_idle 1h → 2h"},
-		"timeouts of a new route": {"{}", "{}\n- {path: /api, timeouts: {idle: 0s, connect: 5s}}", "created route /api\n  timeouts: idle no limit\n  backends: + localhost:80"},
-		"default timeouts":        {"{path: /api}", "{path: /api, timeouts: {connect: 5000ms, response_header: 1m, idle: 60s, request: 0, websocket_idle: 60m}}", ""},
-		"tls": {"{path: /api, port: 443, ssl: true}", "{path: /api, port: 443, ssl: true, tls: {ca_file: ./ca.pem, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem, server_name: x, insecure_skip_verify: false}}",
+		"timeouts": {"{path: /api, timeouts: {request: 30s, idle: 0s}}",
+			"{path: /api, timeouts: {connect: 500ms, response_header: 0s, websocket_idle: 2h}}",
+			route + "timeouts: connect 5s → 500ms\n  timeouts: response_header 1m → no limit\n" +
+				"  timeouts: idle no limit → 1m\n  timeouts: request 30s → no limit\n  timeouts: websocket_idle 1h → 2h"},
+		"timeouts of a new route": {"{}", "{}\n- {path: /api, timeouts: {idle: 0s, connect: 5s}}",
+			"created route /api\n  timeouts: idle no limit\n  backends: + localhost:80"},
+		"default timeouts": {"{path: /api}",
+			"{path: /api, timeouts: {connect: 5000ms, response_header: 1m, idle: 60s, request: 0, websocket_idle: 60m}}", ""},
+		"tls": {"{path: /api, port: 443, ssl: true}", "{path: /api, port: 443, ssl: true, tls: {ca_file: ./ca.pem, " +
+			"cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem, server_name: x, insecure_skip_verify: false}}",
 			route + "tls: ca_file added\n  tls: client certificate added (expires 2027-01-02)\n  tls: server_name none → x"},
-		"regex order":   {"{path: a, match: regex}\n- {path: b, match: regex}", "{path: b, match: regex}\n- {path: a, match: regex}", "changed route ~ a\n  order: changed among the regular expressions\nchanged route ~ b\n  order: changed among the regular expressions"},
+		"regex order": {"{path: a, match: regex}\n- {path: b, match: regex}",
+			"{path: b, match: regex}\n- {path: a, match: regex}", "changed route ~ a\n  order: " +
+				"changed among the regular expressions\nchanged route ~ b\n  order: changed among the regular expressions"},
 		"regex numbers": {"{path: a, match: regex}\n- {path: b, match: regex}", "{path: b, match: regex}", "removed route ~ a"},
 		"created regex": {"{}", "{}\n- {path: a, match: regex}", "created route ~ a\n  backends: + localhost:80"},
 	} {
@@ -105,7 +124,8 @@ func TestDiffOfClientTimeouts(t *testing.T) {
 
 func TestDiffAgainstEmpty(t *testing.T) {
 	r := mustParse(t, "server: {reverse_proxy: [{path: /b}, {path: /a}]}", nil)
-	want := "created listener default\n  host/port: *:8000\ncreated route /a\n  backends: + localhost:80\ncreated route /b\n  backends: + localhost:80"
+	want := "created listener default\n  host/port: *:8000\ncreated route /a\n  backends: + localhost:80\n" +
+		"created route /b\n  backends: + localhost:80"
 	if got := changesText(diff.Resources(nil, r)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}

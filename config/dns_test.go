@@ -82,13 +82,16 @@ func FuzzTSIGKey(f *testing.F) {
 
 func TestDNSRecords(t *testing.T) {
 	files := map[string][]byte{"tsig.key": []byte(tsigKeygen), "secret": []byte(tsigSecret + "\n")}
-	r := mustParse(t, dnsDocument("{names: [WWW.example.com, a.example.com, www.example.com], rfc2136: {server: ns1, zone: example.com., secret_file: tsig.key}}"), files)
+	r := mustParse(t, dnsDocument("{names: [WWW.example.com, a.example.com, www.example.com], rfc2136: {server: ns1, "+
+		"zone: example.com., secret_file: tsig.key}}"), files)
 	sum := sha256.Sum256(files["tsig.key"])
 	update := r.DNS.GetRfc2136()
-	if got := strings.Join(r.DNS.GetNames(), " "); got != "a.example.com www.example.com" || r.DNS.GetTtl().AsDuration() != model.DefaultDNSTTL {
+	if got := strings.Join(r.DNS.GetNames(), " "); got != "a.example.com www.example.com" ||
+		r.DNS.GetTtl().AsDuration() != model.DefaultDNSTTL {
 		t.Errorf("names %s, ttl %v", got, r.DNS.GetTtl())
 	}
-	if update.GetServer() != "ns1:53" || update.GetZone() != "example.com" || update.GetKey() != "edge" || update.GetAlgorithm() != "hmac-sha512" {
+	if update.GetServer() != "ns1:53" || update.GetZone() != "example.com" || update.GetKey() != "edge" ||
+		update.GetAlgorithm() != "hmac-sha512" {
 		t.Errorf("unexpected update settings: %v", update)
 	}
 	if !bytes.Equal(update.GetSecretSha256(), sum[:]) || !bytes.Equal(r.ControlSecrets[sum], files["tsig.key"]) {
@@ -107,16 +110,23 @@ func TestDNSProblems(t *testing.T) {
 	for section, want := range map[string]string{
 		"{hook: true}":             "names is missing: list the public host names, such as [www.example.com]",
 		"{names: [a.example.com]}": "has no DNS provider: set rfc2136 or hook: true",
-		"{names: [a.example.com], hook: true, rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}": "2: server.dns.hook: cannot be used with rfc2136: delete one of them",
+		"{names: [a.example.com], hook: true, rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}": "2: server.dns.hook: " +
+			"cannot be used with rfc2136: delete one of them",
 		"{names: [192.0.2.1], hook: true}": `"192.0.2.1" is an IP address: use a host name`,
-		"{names: [a.example.org], rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}":                         `"a.example.org" is not in zone "example.com": remove the name, or correct the zone`,
-		"{names: [a.example.com], rfc2136: {server: 'a:b', zone: example.com, secret_file: tsig.key}}":                     `"a:b" is not a valid server address: write HOST or HOST:PORT`,
-		"{names: [a.example.com], rfc2136: {server: a, zone: example.com}}":                                                "secret_file is missing: set it to the TSIG key file",
-		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: secret}}":                           "key is missing: set it to the key name as configured on the server",
-		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: text}}":                             `"text" is not a TSIG key: expected a base64 secret or the output of tsig-keygen`,
-		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, key: other}}":             `"tsig.key" has "edge": use the same value here, or delete the line`,
-		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, algorithm: hmac-sha256}}": `"tsig.key" has "hmac-sha512": use the same value here, or delete the line`,
-		"{names: [a.example.com], ttl: 0s, hook: true}":                                                                    `"0s" is out of range: write a duration from 1s to 24h`,
+		"{names: [a.example.org], rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}": "" +
+			`"a.example.org" is not in zone "example.com": remove the name, or correct the zone`,
+		"{names: [a.example.com], rfc2136: {server: 'a:b', zone: example.com, secret_file: tsig.key}}": "" +
+			`"a:b" is not a valid server address: write HOST or HOST:PORT`,
+		"{names: [a.example.com], rfc2136: {server: a, zone: example.com}}": "secret_file is missing: set it to the TSIG key file",
+		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: secret}}": "" +
+			"key is missing: set it to the key name as configured on the server",
+		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: text}}": "" +
+			`"text" is not a TSIG key: expected a base64 secret or the output of tsig-keygen`,
+		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, key: other}}": "" +
+			`"tsig.key" has "edge": use the same value here, or delete the line`,
+		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, algorithm: hmac-sha256}}": "" +
+			`"tsig.key" has "hmac-sha512": use the same value here, or delete the line`,
+		"{names: [a.example.com], ttl: 0s, hook: true}": `"0s" is out of range: write a duration from 1s to 24h`,
 	} {
 		_, problems := parse([]byte(dnsDocument(section)), memory(files), today)
 		if len(problems) != 1 || !strings.HasSuffix(problems[0].String(), want) {
@@ -128,7 +138,8 @@ func TestDNSProblems(t *testing.T) {
 func TestDNSDiff(t *testing.T) {
 	files := map[string][]byte{"tsig.key": []byte(tsigKeygen), "other.key": []byte(strings.ReplaceAll(tsigKeygen, "c2V", "d2V"))}
 	before := mustParse(t, dnsDocument("{names: [a.example.com], rfc2136: {server: ns1, zone: example.com, secret_file: tsig.key}}"), files)
-	after := mustParse(t, dnsDocument("{names: [b.example.com], ttl: 1m, rfc2136: {server: ns2, zone: example.com, secret_file: other.key}}"), files)
+	after := mustParse(t,
+		dnsDocument("{names: [b.example.com], ttl: 1m, rfc2136: {server: ns2, zone: example.com, secret_file: other.key}}"), files)
 	want := `changed dns default
   names: + b.example.com
   names: - a.example.com

@@ -75,16 +75,17 @@ func TestUnusedKeysOfLocations(t *testing.T) {
 
 func TestProxyPass(t *testing.T) {
 	for location, want := range map[string]struct{ name, forward, backend string }{
-		`"~^/a/": {proxy_pass: "http://b:3000"}`:                         {"~ ^/a/", "", "b:3000 false"},
-		`"~^/a/": {proxy_pass: "http://b"}`:                              {"~ ^/a/", "", "b:80 false"},
-		`"~^/a/": {proxy_pass: "https://B.example.com/"}`:                {"~ ^/a/", "", "b.example.com:443 true"},
-		`"~^/a/": {proxy_pass: "http://b:3000{path}"}`:                   {"~ ^/a/", "", "b:3000 false"},
-		`"~^/a/": {proxy_pass: "http://[::1]:3000$request_uri"}`:         {"~ ^/a/", "", "[::1]:3000 false"},
-		`"~^/a/": {proxy_pass: "http://b/v2"}`:                           {"~ (?:^/a/)(?P<rest>.*)$", "/v2/{rest}", "b:80 false"},
-		`"~^/a": {proxy_pass: "http://b/v2/"}`:                           {"~ (?:^/a)(?P<rest>.*)$", "/v2/{rest}", "b:80 false"},
-		`"~^/a": {proxy_pass: "http://b/v2"}`:                            {"~ (?:^/a)(?P<rest>.*)$", "/v2{rest}", "b:80 false"},
-		`"~*^/(a|b)/": {proxy_pass: "http://b/v2"}`:                      {"~ (?:(?i)^/(a|b)/)(?P<rest>.*)$", "/v2/{rest}", "b:80 false"},
-		`"~^/(?P<rest>x)/": {proxy_pass: "http://b/v2"}`:                 {"~ (?:^/(?P<rest>x)/)(?P<rest_>.*)$", "/v2/{rest_}", "b:80 false"},
+		`"~^/a/": {proxy_pass: "http://b:3000"}`:                 {"~ ^/a/", "", "b:3000 false"},
+		`"~^/a/": {proxy_pass: "http://b"}`:                      {"~ ^/a/", "", "b:80 false"},
+		`"~^/a/": {proxy_pass: "https://B.example.com/"}`:        {"~ ^/a/", "", "b.example.com:443 true"},
+		`"~^/a/": {proxy_pass: "http://b:3000{path}"}`:           {"~ ^/a/", "", "b:3000 false"},
+		`"~^/a/": {proxy_pass: "http://[::1]:3000$request_uri"}`: {"~ ^/a/", "", "[::1]:3000 false"},
+		`"~^/a/": {proxy_pass: "http://b/v2"}`:                   {"~ (?:^/a/)(?P<rest>.*)$", "/v2/{rest}", "b:80 false"},
+		`"~^/a": {proxy_pass: "http://b/v2/"}`:                   {"~ (?:^/a)(?P<rest>.*)$", "/v2/{rest}", "b:80 false"},
+		`"~^/a": {proxy_pass: "http://b/v2"}`:                    {"~ (?:^/a)(?P<rest>.*)$", "/v2{rest}", "b:80 false"},
+		`"~*^/(a|b)/": {proxy_pass: "http://b/v2"}`:              {"~ (?:(?i)^/(a|b)/)(?P<rest>.*)$", "/v2/{rest}", "b:80 false"},
+		`"~^/(?P<rest>x)/": {proxy_pass: "http://b/v2"}`: {"~ (?:^/(?P<rest>x)/)(?P<rest_>.*)$",
+			"/v2/{rest_}", "b:80 false"},
 		`"~^/a|^/b": {proxy_pass: "http://b/v2"}`:                        {"~ (?:^/a|^/b)(?P<rest>.*)$", "/v2{rest}", "b:80 false"},
 		`"~/v(?P<n>[0-9]+)/(?P<r>.*)": {proxy_pass: "http://b/{r}/{n}"}`: {"~ /v(?P<n>[0-9]+)/(?P<r>.*)", "/{r}/{n}", "b:80 false"},
 		`"~^/a/": {proxy_pass: "http://b/x{path}"}`:                      {"~ ^/a/", "/x{path}", "b:80 false"},
@@ -162,42 +163,62 @@ func TestLocationHeaders(t *testing.T) {
 func TestLocationProblems(t *testing.T) {
 	const back = `{proxy_pass: "http://b"}`
 	for location, want := range map[string]string{
-		`"~^/(?!admin)": ` + back:                                        `"~^/(?!admin)": "^/(?!admin)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier location`,
-		`"~(?<=/a)/b": ` + back:                                          `"~(?<=/a)/b": "(?<=/a)/b" has a lookaround, which RE2 does not support: match the excluded paths in an earlier location`,
-		`'~^/(\w+)/\1': ` + back:                                         `"~^/(\\w+)/\\1": "^/(\\w+)/\\1" has a backreference, which RE2 does not support: write out the alternatives`,
-		`'~^/(?P<a>x)(?P=a)': ` + back:                                   `"~^/(?P<a>x)(?P=a)": "^/(?P<a>x)(?P=a)" has a backreference, which RE2 does not support: write out the alternatives`,
-		`'~^/a++': ` + back:                                              `"~^/a++": "^/a++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
-		`'~^/a\Z': ` + back:                                              `"~^/a\\Z": "^/a\\Z" has \Z: write \z`,
-		`'~^/(a': ` + back:                                               `"~^/(a": "^/(a" is not a regular expression (RE2): missing closing ) in "^/(a"`,
-		`"api": ` + back:                                                 `api: is not a pattern: write "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`,
-		`"/{x}": {proxy_pass: "http://b/y"}`:                             `"/{x}": "{x}" is literal text in a path: write "~^/(?P<x>[^/]+)$"`,
-		`"/a/*/b": ` + back:                                              `"/a/*/b": warning: "*" is literal text in a path: write "~^/a/[^/]*/b$"`,
-		`"^/a": ` + back:                                                 `"^/a": "^/a" is a regular expression: write "~^/a"`,
-		`"~^/a/(.*)": {proxy_pass: "http://b/$2"}`:                       `"~^/a/(.*)".proxy_pass: warning: $2 is not a group of the pattern: write a pattern with groups, such as "~^/old/(.*)"`,
-		`"=/a": {return: 301 /a}`:                                        `"=/a".return: warning: redirects to itself (/a): use a different target`,
-		`"=api": ` + back:                                                `"=api": "api" does not begin with "/": write "/api"`,
-		`"/a/../b": ` + back:                                             `"/a/../b": "/a/../b" is not a normalized path: write "/b"`,
-		`"/a": {proxy_pass: backend}`:                                    `"/a".proxy_pass: "backend" is not a backend URL: use a URL such as "http://localhost:3000"`,
-		`"/a": {proxy_pass: "ws://b"}`:                                   `"/a".proxy_pass: "ws://b" is not a backend URL: use a URL such as "http://localhost:3000"`,
-		`"/a": {proxy_pass: "http://b:99999"}`:                           `"/a".proxy_pass: "99999" is not a port: must be a number from 1 to 65535`,
-		`"/a": {proxy_pass: "http://b?x=1"}`:                             `"/a".proxy_pass: "http://b?x=1" must contain only a scheme, host, port and path: delete the rest`,
-		`"~^/v(?P<n>[0-9])": {proxy_pass: "http://b{n}:1"}`:              `"~^/v(?P<n>[0-9])".proxy_pass: "http://b{n}:1" lets the request select the backend: write one location per backend`,
-		`"~a": {proxy_pass: "http://b/c"}`:                               `"~a".proxy_pass: ambiguous path replacement: begin the regex with ^, or capture a group such as (?P<rest>.*) and use {rest} here`,
-		`"/a": {proxy_pass: "http://b/c/../d"}`:                          `"/a".proxy_pass: "/c/../d{rest}": is not a normalized path: remove . and .. segments and percent-encode special characters`,
-		`"~^/f/(?P<path>.*)$": {proxy_pass: "http://b/{path}"}`:          `"~^/f/(?P<path>.*)$".proxy_pass: "/{path}": {path} is both a variable and a regex group: rename the group`,
-		`"/a": {return: OK}`:                                             `"/a".return: "OK" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
-		`"/a": {return: 700 x}`:                                          `"/a".return: "700 x" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
-		`"/a": {return: 301 Moved Permanently}`:                          `"/a".return: "301 Moved Permanently" has no valid redirect target: use a value such as "301 https://example.com/"`,
-		`"/a": {return: 200, proxy_pass: "http://b"}`:                    `"/a".return: cannot be combined with proxy_pass: delete one of them`,
-		`"/a": {proxy_pass: "http://b", headers: [A]}`:                   `"/a".headers[0]: "A" has no colon: write a line such as "X-Frame-Options: DENY"`,
-		`"/a": {proxy_pass: "http://b", headers: ["Content-Length: 1"]}`: `"/a".headers[0]: Content-Length describes the length of the body, which the proxy does not change: delete it`,
-		`"/a": {proxy_pass: "http://b", timeout: 5s}`:                    `"/a".timeout: "5s" is not a number of seconds from 0.001 to 3.16224e+07: use a value such as 30`,
-		`"/a": {proxypass: "http://b"}`:                                  `"/a".proxypass: unknown key: did you mean proxy_pass?`,
-		`"/a": {return: 200 ok, timeout: 5}`:                             `"/a".timeout: warning: is not used: return needs no backend`,
-		`"/a": {return: 404, content_type: text/html}`:                   `"/a".content_type: warning: is not used: a content type applies only to return with a body`,
-		`"/a": {proxy_pass: "http://b", content_type: text/html}`:        `"/a".content_type: warning: is not used: a content type applies only to return with a body`,
-		`"/a": {return: 301 /b, content_type: text/html}`:                `"/a".content_type: warning: is not used: a content type applies only to return with a body`,
-		`'~^/[a]++': ` + back:                                            `"~^/[a]++": "^/[a]++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
+		`"~^/(?!admin)": ` + back: `"~^/(?!admin)": ` +
+			`"^/(?!admin)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier location`,
+		`"~(?<=/a)/b": ` + back: `"~(?<=/a)/b": ` +
+			`"(?<=/a)/b" has a lookaround, which RE2 does not support: match the excluded paths in an earlier location`,
+		`'~^/(\w+)/\1': ` + back: `"~^/(\\w+)/\\1": ` +
+			`"^/(\\w+)/\\1" has a backreference, which RE2 does not support: write out the alternatives`,
+		`'~^/(?P<a>x)(?P=a)': ` + back: `"~^/(?P<a>x)(?P=a)": ` +
+			`"^/(?P<a>x)(?P=a)" has a backreference, which RE2 does not support: write out the alternatives`,
+		`'~^/a++': ` + back: `"~^/a++": ` +
+			`"^/a++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
+		`'~^/a\Z': ` + back: `"~^/a\\Z": "^/a\\Z" has \Z: write \z`,
+		`'~^/(a': ` + back:  `"~^/(a": "^/(a" is not a regular expression (RE2): missing closing ) in "^/(a"`,
+		`"api": ` + back: `api: is not a pattern: ` +
+			`write "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`,
+		`"/{x}": {proxy_pass: "http://b/y"}`: `"/{x}": "{x}" is literal text in a path: write "~^/(?P<x>[^/]+)$"`,
+		`"/a/*/b": ` + back:                  `"/a/*/b": warning: "*" is literal text in a path: write "~^/a/[^/]*/b$"`,
+		`"^/a": ` + back:                     `"^/a": "^/a" is a regular expression: write "~^/a"`,
+		`"~^/a/(.*)": {proxy_pass: "http://b/$2"}`: `"~^/a/(.*)".proxy_pass: warning: ` +
+			`$2 is not a group of the pattern: write a pattern with groups, such as "~^/old/(.*)"`,
+		`"=/a": {return: 301 /a}`: `"=/a".return: warning: redirects to itself (/a): use a different target`,
+		`"=api": ` + back:         `"=api": "api" does not begin with "/": write "/api"`,
+		`"/a/../b": ` + back:      `"/a/../b": "/a/../b" is not a normalized path: write "/b"`,
+		`"/a": {proxy_pass: backend}`: `"/a".proxy_pass: "backend" is not a backend URL: ` +
+			`use a URL such as "http://localhost:3000"`,
+		`"/a": {proxy_pass: "ws://b"}`:         `"/a".proxy_pass: "ws://b" is not a backend URL: use a URL such as "http://localhost:3000"`,
+		`"/a": {proxy_pass: "http://b:99999"}`: `"/a".proxy_pass: "99999" is not a port: must be a number from 1 to 65535`,
+		`"/a": {proxy_pass: "http://b?x=1"}`: `"/a".proxy_pass: ` +
+			`"http://b?x=1" must contain only a scheme, host, port and path: delete the rest`,
+		`"~^/v(?P<n>[0-9])": {proxy_pass: "http://b{n}:1"}`: `"~^/v(?P<n>[0-9])".proxy_pass: ` +
+			`"http://b{n}:1" lets the request select the backend: write one location per backend`,
+		`"~a": {proxy_pass: "http://b/c"}`: `"~a".proxy_pass: ambiguous path replacement: ` +
+			`begin the regex with ^, or capture a group such as (?P<rest>.*) and use {rest} here`,
+		`"/a": {proxy_pass: "http://b/c/../d"}`: `"/a".proxy_pass: "/c/../d{rest}": ` +
+			`is not a normalized path: remove . and .. segments and percent-encode special characters`,
+		`"~^/f/(?P<path>.*)$": {proxy_pass: "http://b/{path}"}`: `"~^/f/(?P<path>.*)$".proxy_pass: "/{path}": ` +
+			`{path} is both a variable and a regex group: rename the group`,
+		`"/a": {return: OK}`:    `"/a".return: "OK" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
+		`"/a": {return: 700 x}`: `"/a".return: "700 x" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
+		`"/a": {return: 301 Moved Permanently}`: `"/a".return: ` +
+			`"301 Moved Permanently" has no valid redirect target: use a value such as "301 https://example.com/"`,
+		`"/a": {return: 200, proxy_pass: "http://b"}`:  `"/a".return: cannot be combined with proxy_pass: delete one of them`,
+		`"/a": {proxy_pass: "http://b", headers: [A]}`: `"/a".headers[0]: "A" has no colon: write a line such as "X-Frame-Options: DENY"`,
+		`"/a": {proxy_pass: "http://b", headers: ["Content-Length: 1"]}`: `"/a".headers[0]: ` +
+			`Content-Length describes the length of the body, which the proxy does not change: delete it`,
+		`"/a": {proxy_pass: "http://b", timeout: 5s}`: `"/a".timeout: ` +
+			`"5s" is not a number of seconds from 0.001 to 3.16224e+07: use a value such as 30`,
+		`"/a": {proxypass: "http://b"}`:      `"/a".proxypass: unknown key: did you mean proxy_pass?`,
+		`"/a": {return: 200 ok, timeout: 5}`: `"/a".timeout: warning: is not used: return needs no backend`,
+		`"/a": {return: 404, content_type: text/html}`: `"/a".content_type: warning: is not used: ` +
+			`a content type applies only to return with a body`,
+		`"/a": {proxy_pass: "http://b", content_type: text/html}`: `"/a".content_type: warning: is not used: ` +
+			`a content type applies only to return with a body`,
+		`"/a": {return: 301 /b, content_type: text/html}`: `"/a".content_type: warning: is not used: ` +
+			`a content type applies only to return with a body`,
+		`'~^/[a]++': ` + back: `"~^/[a]++": ` +
+			`"^/[a]++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
 	} {
 		wantProblems(t, routing(location), nil, "5: extensions[0].config.regex_locations."+want)
 	}
@@ -205,12 +226,16 @@ func TestLocationProblems(t *testing.T) {
 
 func TestLocationForFilesResponds404(t *testing.T) {
 	wantProblems(t, routing(`"/a": {}`+"\n"+`"/b": {return: 200 ok}`), nil,
-		`5: extensions[0].config.regex_locations."/a": warning: has neither proxy_pass nor return: its requests get 404 unless a route of server.reverse_proxy matches`)
+		`5: extensions[0].config.regex_locations."/a": warning: has neither proxy_pass nor return: `+
+			`its requests get 404 unless a route of server.reverse_proxy matches`)
 }
 
 // These look like Python's syntax but are valid in RE2.
 func TestPythonAndRE2Regexes(t *testing.T) {
-	for _, expression := range []string{`^/a\++`, `^/(\(\?=|a)`, `^/a(\\1)?`, `^/(?P<x>[a-z]+)/(?:b|c)`, `^/[0-9]{1,3}$`, `(?i)a`, `^/(\{,3\}|a)`, `^/[*+]+$`, `^/[(?=]x`, `^/[]+]+`} {
+	for _, expression := range []string{
+		`^/a\++`, `^/(\(\?=|a)`, `^/a(\\1)?`, `^/(?P<x>[a-z]+)/(?:b|c)`, `^/[0-9]{1,3}$`, `(?i)a`, `^/(\{,3\}|a)`,
+		`^/[*+]+$`, `^/[(?=]x`, `^/[]+]+`,
+	} {
 		if _, problems := parse([]byte(routing(`'~`+expression+`': {return: 200 ok}`)), nil, today); len(problems) > 0 {
 			t.Errorf("%s: %s", expression, joined(problems))
 		}
@@ -240,7 +265,8 @@ func TestLocationsBesideRoutes(t *testing.T) {
 		{"~^/api/", "'^/api', match: regex", false},
 		{"__default__", "/api", false},
 	} {
-		document := routing(fmt.Sprintf(`%q: {proxy_pass: "http://b"}`, c.location)) + "server: {reverse_proxy: [{max_body_bytes: 1, path: " + c.routes + "}]}\n"
+		document := routing(fmt.Sprintf(`%q: {proxy_pass: "http://b"}`, c.location)) +
+			"server: {reverse_proxy: [{max_body_bytes: 1, path: " + c.routes + "}]}\n"
 		if _, problems := parse([]byte(document), nil, today); problems.HasErrors() != c.clash {
 			t.Errorf("%s beside %s: %s", c.location, c.routes, joined(problems))
 		}
@@ -255,7 +281,8 @@ func TestRoutesFollowLocations(t *testing.T) {
 		want      []string
 	}{
 		{`"~^/api/v": {return: 200 ok}`, []string{"/web", "~ ^/api/v", "/api/v1", "/"}},
-		{`"~\\.js$": {return: 200 ok}` + "\n" + `"~\\.css$": {root: .}` + "\n" + `__default__: {root: .}`, []string{`~ \.js$`, "/api/v1", "/web", "/", `~ \.css$`, "~ ^/"}},
+		{`"~\\.js$": {return: 200 ok}` + "\n" + `"~\\.css$": {root: .}` + "\n" + `__default__: {root: .}`,
+			[]string{`~ \.js$`, "/api/v1", "/web", "/", `~ \.css$`, "~ ^/"}},
 		{`"~/\\.": {return: 404}`, []string{`~ /\.`, "/api/v1", "/web", "/"}},
 		{`"=/health": {return: 200 ok}`, []string{"/", "/api/v1", "/web", "= /health"}},
 		{`__default__: {return: 200 ok}`, []string{"/", "/api/v1", "/web", "~ ^/"}},
@@ -266,7 +293,8 @@ func TestRoutesFollowLocations(t *testing.T) {
 	}
 	r := mustParse(t, routing(`"~v": {return: 200 ok}`)+routes, nil)
 	for name, want := range map[string][2]string{"/api/v1": {"^/api/v1(?:/(?P<rest>.*))?$", "/{rest}"}, "/": {"^/.*", ""}} {
-		if route := r.Routes[name]; route.GetPath() != want[0] || route.GetForwardPath() != want[1] || route.GetStripPath() || len(r.Pools[route.GetPool()].GetBackends()) != 1 {
+		if route := r.Routes[name]; route.GetPath() != want[0] || route.GetForwardPath() != want[1] ||
+			route.GetStripPath() || len(r.Pools[route.GetPool()].GetBackends()) != 1 {
 			t.Errorf("%s is %v", name, route)
 		}
 	}
@@ -274,7 +302,8 @@ func TestRoutesFollowLocations(t *testing.T) {
 
 func TestShadowedLocationIsReported(t *testing.T) {
 	wantProblems(t, routing(`"/": {return: 200 a}`+"\n"+`"__default__": {return: 200 b}`), nil,
-		"6: extensions[0].config.regex_locations.__default__: warning: is never used, even by the Python server: the location on line 5 matches all its requests")
+		"6: extensions[0].config.regex_locations.__default__: warning: is never used, even by the Python server: "+
+			"the location on line 5 matches all its requests")
 }
 
 // PyServe tries the routes after the locations.

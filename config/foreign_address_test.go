@@ -12,10 +12,11 @@ import (
 func TestAddressKeysOfOtherProxies(t *testing.T) {
 	const at, key = "3: server.reverse_proxy[0].", ": unknown key: write "
 	for written, want := range map[string]string{
-		"url: http://10.0.0.1:8000":             `url` + key + `host and port: "host: 10.0.0.1, port: 8000"`,
-		"proxy_pass: https://user:hunter2@a/":   `proxy_pass` + key + `host and port: "host: a, port: 443, ssl: true"`,
-		"target: a:3000":                        `target` + key + `host and port: "host: a, port: 3000"`,
-		"upstream: http://a:1/v2":               `upstream` + key + `host and port: "host: a, port: 1"; the path "/v2" is dropped, because the backend receives the request's path`,
+		"url: http://10.0.0.1:8000":           `url` + key + `host and port: "host: 10.0.0.1, port: 8000"`,
+		"proxy_pass: https://user:hunter2@a/": `proxy_pass` + key + `host and port: "host: a, port: 443, ssl: true"`,
+		"target: a:3000":                      `target` + key + `host and port: "host: a, port: 3000"`,
+		"upstream: http://a:1/v2": `upstream` + key +
+			`host and port: "host: a, port: 1"; the path "/v2" is dropped, because the backend receives the request's path`,
 		"server: '[::1]:80'":                    `server` + key + `host and port: "host: '::1', port: 80"`,
 		"address: localhost:3000":               `address` + key + `host and port: "host: localhost, port: 3000"`,
 		"backend: a:1":                          `backend` + key + `host and port: "host: a, port: 1"`,
@@ -39,7 +40,8 @@ func TestKeysForAnchors(t *testing.T) {
 	if err := compiledSchema(t).Validate(plain(t, document)); err != nil {
 		t.Error(err)
 	}
-	wantProblems(t, ".common: &c {port: 1}\nserver: {reverse_proxy: [*c]}", nil, "1: \".common\": unknown key: write x-common for a section that only holds an anchor")
+	wantProblems(t, ".common: &c {port: 1}\nserver: {reverse_proxy: [*c]}", nil,
+		"1: \".common\": unknown key: write x-common for a section that only holds an anchor")
 	wantProblems(t, "x-a: &a {port: 1}\nx-b: &b {host: b}\n"+routeEntry("<<: *a\n<<: *b"), nil,
 		`6: server.reverse_proxy[0]: duplicate "<<", first on line 5: use a single key with a list, such as <<: [*a, *b]`)
 	wantProblems(t, "server: {x-a: 1}", nil, "1: server.x-a: "+nearestServerKeys("x-a"))

@@ -25,12 +25,14 @@ func TestFilesOfOtherPrograms(t *testing.T) {
 		wantProblems(t, document, nil, "1: not a PyServe config: looks like "+is+": add its routes under server.reverse_proxy")
 	}
 	wantProblems(t, "type: routing\nconfig: {regex_locations: {}}\n", nil,
-		"1: this is an extension file, not a config: reference it from a config, such as extensions: [{type: routing, source: ./routing.yaml}]")
+		"1: this is an extension file, not a config: reference it from a config, such as extensions: "+
+			"[{type: routing, source: ./routing.yaml}]")
 }
 
 func TestInvalidConfigIsNotMistakenForOtherFormat(t *testing.T) {
 	for _, document := range []string{
-		"server:\n  reverse_proxy\n    - {path: /a}\n", "server:\n  port: 80\nservices: {}\n", "server: {port: 80\n", "defaults: {}\n", "reverse_proxy\n",
+		"server:\n  reverse_proxy\n    - {path: /a}\n", "server:\n  port: 80\nservices: {}\n", "server: {port: 80\n",
+		"defaults: {}\n", "reverse_proxy\n",
 		"extensions:\n  - type: routing\n    config: |\n      location / {\n        return 200;\n      }\n",
 	} {
 		if _, problems := parse([]byte(document), nil, today); !problems.HasErrors() || strings.Contains(joined(problems), "but ") {

@@ -31,10 +31,12 @@ func TestEncodingsAndLineEndings(t *testing.T) {
 		"Markdown fence":            "```\n" + plainDocument + "```\n",
 		"Markdown fence, indented":  "  ```yaml title=\"a.yaml\"\n" + plainDocument + "  ```\n",
 		"line with a tab alone":     strings.Replace(plainDocument, "  port", "\t\n  port", 1),
-		"JSON with last commas":     `{"server": {"port": 8080, "reverse_proxy": [{"path": "/api", "host": "a.internal", "port": 3000,},],},}`,
-		"Markdown fence of YAML":    "\n```yaml\r\n" + plainDocument + "```",
-		"JSON":                      `{"server": {"port": 8080, "reverse_proxy": [{"path": "\/api", "host": "a.internal", "port": 3000}]}}`,
-		"JSON with tabs":            "{\n\t\"server\": {\n\t\t\"port\":8080,\n\t\t\"reverse_proxy\":[\n\t\t\t{\"path\":\"\\/api\",\"host\":\"a.internal\",\"port\":3000}\n\t\t]\n\t}\n}\n",
+		"JSON with last commas": `{"server": {"port": 8080, "reverse_proxy": [{"path": "/api", "host": "a.internal", ` +
+			`"port": 3000,},],},}`,
+		"Markdown fence of YAML": "\n```yaml\r\n" + plainDocument + "```",
+		"JSON":                   `{"server": {"port": 8080, "reverse_proxy": [{"path": "\/api", "host": "a.internal", "port": 3000}]}}`,
+		"JSON with tabs": "{\n\t\"server\": {\n\t\t\"port\":8080,\n\t\t\"reverse_proxy\":[\n" +
+			"\t\t\t{\"path\":\"\\/api\",\"host\":\"a.internal\",\"port\":3000}\n\t\t]\n\t}\n}\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := mustParse(t, document, nil)
@@ -60,38 +62,45 @@ func TestUnicodeLineSeparators(t *testing.T) {
 
 // Quoted text, comments and block scalars remain unchanged.
 func TestOddCharactersInQuotedText(t *testing.T) {
-	r := mustParse(t, "# “a”:\u00a0b {{ c }}\n"+routeEntry("respond:\n  body: |\n    “a”:\u00a0b\n    {{ c }} <% d %>\n  content_type: \"text\\/plain\""), nil)
+	r := mustParse(t, "# “a”:\u00a0b {{ c }}\n"+
+		routeEntry("respond:\n  body: |\n    “a”:\u00a0b\n    {{ c }} <% d %>\n  content_type: \"text\\/plain\""), nil)
 	if got, want := r.Routes["/"].Respond.Body, "“a”:\u00a0b\n{{ c }} <% d %>\n"; got != want {
 		t.Errorf("the body is %q, want %q", got, want)
 	}
 }
 
 func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
-	const at, filled = "3: server.reverse_proxy[0].", " is an unfilled placeholder: write the value, or declare it under variables and write \"${NAME}\" in quotes"
+	const at, filled = "3: server.reverse_proxy[0].", " is an unfilled placeholder: " +
+		"write the value, or declare it under variables and write \"${NAME}\" in quotes"
 	for written, want := range map[string]string{
-		"{path: /api\u00a0}":                  at + `path: unexpected no-break space (U+00A0) after "/api": delete it`,
-		"path: /a\u200bb":                     at + `path: unexpected zero-width space (U+200B) after "/a": delete it`,
-		"{match: regex, path: \u2009^/a}":     at + `path: warning: unexpected wide space (U+2009) before "^/a": delete it`,
-		"path: “/shop”":                       at + `path: unexpected smart quote (U+201C) before "/shop": use the ASCII character (")`,
-		"{hosts: [‘a.example.com’], port: 1}": at + `hosts[0]: unexpected smart quote (U+2018) before "a.example.com": use the ASCII character (')`,
-		"po\u200brt: 80":                      at[:len(at)-1] + ": unexpected zero-width space (U+200B) in this key: delete it",
-		"“port”: 80":                          at[:len(at)-1] + `: unexpected smart quote (U+201C) before this key: use the ASCII character (")`,
-		"{path: /a, port：80}":                 at[:len(at)-1] + `: unexpected full-width colon (U+FF1A) after port: use the ASCII character (:)`,
-		`path: "/${PREFIX}/api"`:              at + `path: "${PREFIX}"` + filled,
-		"host: $API_HOST":                     at + `host: "$API_HOST"` + filled,
-		"port: '{{ port }}'":                  at + `port: "{{ port }}"` + filled,
-		"host: {$HOST}":                       at + `host: "{$HOST}"` + filled,
-		"port: {env.PORT}":                    at + `port: "{env.PORT}"` + filled,
-		"port: <%= port %>":                   at + `port: "<%= port %>"` + filled,
-		`{match: regex, path: "^/api\b"}`:     at + `path: in double quotes \b is a control character: use single quotes`,
-		`{ssl: true, port: 443, tls: {ca_file: "C:\new\both.pem"}}`: at + `tls.ca_file: in double quotes \n and \b are control characters: use single quotes`,
+		"{path: /api\u00a0}":              at + `path: unexpected no-break space (U+00A0) after "/api": delete it`,
+		"path: /a\u200bb":                 at + `path: unexpected zero-width space (U+200B) after "/a": delete it`,
+		"{match: regex, path: \u2009^/a}": at + `path: warning: unexpected wide space (U+2009) before "^/a": delete it`,
+		"path: “/shop”":                   at + `path: unexpected smart quote (U+201C) before "/shop": use the ASCII character (")`,
+		"{hosts: [‘a.example.com’], port: 1}": at +
+			`hosts[0]: unexpected smart quote (U+2018) before "a.example.com": use the ASCII character (')`,
+		"po\u200brt: 80": at[:len(at)-1] + ": unexpected zero-width space (U+200B) in this key: delete it",
+		"“port”: 80": at[:len(at)-1] +
+			`: unexpected smart quote (U+201C) before this key: use the ASCII character (")`,
+		"{path: /a, port：80}": at[:len(at)-1] +
+			`: unexpected full-width colon (U+FF1A) after port: use the ASCII character (:)`,
+		`path: "/${PREFIX}/api"`:          at + `path: "${PREFIX}"` + filled,
+		"host: $API_HOST":                 at + `host: "$API_HOST"` + filled,
+		"port: '{{ port }}'":              at + `port: "{{ port }}"` + filled,
+		"host: {$HOST}":                   at + `host: "{$HOST}"` + filled,
+		"port: {env.PORT}":                at + `port: "{env.PORT}"` + filled,
+		"port: <%= port %>":               at + `port: "<%= port %>"` + filled,
+		`{match: regex, path: "^/api\b"}`: at + `path: in double quotes \b is a control character: use single quotes`,
+		`{ssl: true, port: 443, tls: {ca_file: "C:\new\both.pem"}}`: at +
+			`tls.ca_file: in double quotes \n and \b are control characters: use single quotes`,
 	} {
 		wantProblems(t, routeEntry(written), nil, want)
 	}
 	wantProblems(t, "server: {reverse_proxy: [{}]}\nssl: {enabled: true, cert_file: \"C:\\new.pem\", key_file: “a”}", nil,
 		`2: ssl.cert_file: in double quotes \n is a control character: use single quotes`,
 		`2: ssl.key_file: unexpected smart quote (U+201C) before the value: use the ASCII character (")`)
-	wantProblems(t, "server:\n  port: 80\n\u00a0\u00a0host: a\n", nil, `3: unexpected no-break space (U+00A0) before this key: use the ASCII character (" ")`)
+	wantProblems(t, "server:\n  port: 80\n\u00a0\u00a0host: a\n", nil,
+		`3: unexpected no-break space (U+00A0) before this key: use the ASCII character (" ")`)
 	const space = ` unexpected no-break space (U+00A0) before this key: use the ASCII character (" ")`
 	wantProblems(t, "server:\n\u00a0port: 80\n\u00a0port: 81\n", nil, "2:"+space, "3:"+space) // and no duplicate key
 	// Valid dollar signs and braces.

@@ -28,13 +28,15 @@ func FuzzParse(f *testing.F) {
 	}
 	for _, text := range []string{
 		"\xff\xfes\x00:\x00", "%YAML 1.2\n---\na: 1\n...\n---\n", "```yaml\na: 1\n```", `{"a": "\/\ud83d\ude00"}`, "a\rb: 1\r\n",
-		"{// a\n\"b\": 1 /* c\n*/ \"d\": [}\n\"e\"\n/*", "a:\n -\tb:1\n\t\n<<<<<<< c\n • d = 8_080\u2028\n", "a: {port: {$B}, max_body_bytes: 1e3MB}",
+		"{// a\n\"b\": 1 /* c\n*/ \"d\": [}\n\"e\"\n/*", "a:\n -\tb:1\n\t\n<<<<<<< c\n • d = 8_080\u2028\n",
+		"a: {port: {$B}, max_body_bytes: 1e3MB}",
 		"a:\u00a0{{ x }}\n“b: c”：1\n– |\n  {% d %}\n", "server: {host: '${A}', port: \"\\b\"}",
 	} {
 		f.Add([]byte(text))
 	}
 	f.Add([]byte("a: &a [*a]\n<<: *a\n"))
-	f.Add([]byte("server: {reverse_proxy: [&e {path: '^/x', match: regex, hosts: ['*.a']}, {<<: *e, health_check: {type: http, expected_status: '200,3-4'}}]}"))
+	f.Add([]byte("server: {reverse_proxy: [&e {path: '^/x', match: regex, hosts: ['*.a']}, {<<: *e, " +
+		"health_check: {type: http, expected_status: '200,3-4'}}]}"))
 	for _, timeouts := range []string{
 		"{connect: 1s, response_header: 0s, idle: 1h, request: 30s, websocket_idle: 0s, keep_alive: 0s}",
 		"{connect: 5s, response_header: 60s, idle: 60s, request: 0s, websocket_idle: 1h}",
@@ -58,8 +60,10 @@ func FuzzParse(f *testing.F) {
 	}
 	f.Add([]byte("server: {proxy_protocol: true, trusted_proxies: [::1], reverse_proxy: [{}]}"))
 	for _, locations := range []string{
-		`{"=/a": {return: 204}, "~^/v(?P<n>[0-9]+)/": {proxy_pass: "http://b/{n}", headers: ["A: {n}"]}, "^~/c/": {proxy_pass: "https://c/d"}, "/e": {root: ./e}}`,
-		`{"=/a": {return: "301 /b"}, "~*\\.js$": {proxy_pass: "http://b:1/x"}, "__default__": {proxy_pass: "http://b:1", timeout: 0.5, cache_control: no-cache}}`,
+		`{"=/a": {return: 204}, "~^/v(?P<n>[0-9]+)/": {proxy_pass: "http://b/{n}", headers: ["A: {n}"]}, ` +
+			`"^~/c/": {proxy_pass: "https://c/d"}, "/e": {root: ./e}}`,
+		`{"=/a": {return: "301 /b"}, "~*\\.js$": {proxy_pass: "http://b:1/x"}, "__default__": {proxy_pass: "http://b:1", ` +
+			`timeout: 0.5, cache_control: no-cache}}`,
 	} {
 		f.Add([]byte("extensions: [{type: routing, config: {regex_locations: " + locations + "}}]"))
 	}

@@ -14,7 +14,8 @@ import (
 
 func TestHealthChecks(t *testing.T) {
 	http := &resourcev1.HealthCheck{
-		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/", Interval: durationpb.New(5 * time.Second), Timeout: durationpb.New(2 * time.Second),
+		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_HTTP, Path: "/", Interval: durationpb.New(5 * time.Second),
+		Timeout:          durationpb.New(2 * time.Second),
 		HealthyThreshold: 2, UnhealthyThreshold: 3, ExpectedStatuses: []*resourcev1.StatusRange{{First: 200, Last: 399}},
 	}
 	change := func(f func(c *resourcev1.HealthCheck)) *resourcev1.HealthCheck {
@@ -45,8 +46,10 @@ func TestHealthChecks(t *testing.T) {
 		"{type: websocket}":              socket,
 		`{type: websocket, path: "/chat%20room?probe=1"}`: chat,
 		`{type: http, path: "/up?x=1"}`:                   change(func(c *resourcev1.HealthCheck) { c.Path = "/up?x=1" }),
-		"{type: http, interval: 1m30s, timeout: 500ms, healthy_threshold: 1, unhealthy_threshold: 100}": change(func(c *resourcev1.HealthCheck) {
-			c.Interval, c.Timeout, c.HealthyThreshold, c.UnhealthyThreshold = durationpb.New(90*time.Second), durationpb.New(500*time.Millisecond), 1, 100
+		"{type: http, interval: 1m30s, timeout: 500ms, healthy_threshold: 1, " +
+			"unhealthy_threshold: 100}": change(func(c *resourcev1.HealthCheck) {
+			c.Interval, c.Timeout, c.HealthyThreshold, c.UnhealthyThreshold = durationpb.New(90*time.Second),
+				durationpb.New(500*time.Millisecond), 1, 100
 		}),
 		"{type: http, expected_status: 204}": change(func(c *resourcev1.HealthCheck) {
 			c.ExpectedStatuses = []*resourcev1.StatusRange{{First: 204, Last: 204}}
@@ -67,42 +70,49 @@ func TestHealthCheckProblems(t *testing.T) {
 	const check = "3: server.reverse_proxy[0].health_check."
 	const statuses = `: write statuses such as 200, "200,204" or "200-399"`
 	for written, want := range map[string]string{
-		"{interval: 5}":                           `interval: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
-		"{interval: 0.5}":                         `interval: 0.5 has no unit: write "0.5s" for seconds (valid units are ms, s, m and h)`,
-		"{interval: 5ticks}":                      `interval: "5ticks" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"{interval: 5 M}":                         `interval: "5 M" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"{interval: 50ms}":                        `interval: "50ms" is out of range: write a duration from 100ms to 1h`,
-		"{interval: -5s}":                         `interval: "-5s" is out of range: write a duration from 100ms to 1h`,
-		"{interval: 2h}":                          `interval: "2h" is out of range: write a duration from 100ms to 1h`,
-		"{interval: }":                            `interval: missing value: write a duration with a unit, such as "5s"`,
-		"{interval: [5s]}":                        `interval: a list is not valid here: write a duration with a unit, such as "5s"`,
-		"{interval: 1s, timeout: 2s}":             "timeout: 2s is longer than the interval: must be at most 1s",
-		"{timeout: 1ms}":                          `timeout: "1ms" is out of range: write a duration from 10ms to 1h`,
-		"{healthy_threshold: 0}":                  "healthy_threshold: 0 is out of range: write an integer from 1 to 100",
-		"{unhealthy_threshold: 101}":              "unhealthy_threshold: 101 is out of range: write an integer from 1 to 100",
-		"{type: htpp}":                            `type: "htpp" is not valid here: did you mean http?`,
-		"{type: smtp}":                            `type: "smtp" is not valid here: write tcp, http, grpc, websocket or none`,
-		"{path: /up}":                             "path: applies only to type: http, grpc and websocket, but the type is tcp: use one of them, or delete this key",
-		"{type: none, path: /up}":                 "path: applies only to type: http, grpc and websocket, but the type is none: use one of them, or delete this key",
-		"{type: grpc, expected_status: 200}":      "expected_status: applies only to type: http, but the type is grpc: set type: http, or delete this key",
-		"{type: websocket, expected_status: 101}": "expected_status: applies only to type: http, but the type is websocket: set type: http, or delete this key",
-		"{type: grpc, path: shop.Cart}":           `path: "shop.Cart" does not begin with "/": write a path such as "/healthz"`,
-		"{type: grpc, path: /shop.Cart/Check}":    `path: "/shop.Cart/Check" must contain only a service name: use "/shop.Cart"`,
-		"{type: grpc, path: //}":                  `path: "//" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
-		`{type: grpc, path: "/a?b"}`:              `path: "/a?b" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
-		"{type: grpc, path: /a%20b}":              `path: "/a%20b" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
-		"{type: websocket, path: /100%}":          `path: "/100%" has an invalid percent-encoding: write %25 for a percent sign`,
-		"{type: none, expected_status: 200}":      "expected_status: applies only to type: http, but the type is none: set type: http, or delete this key",
-		"{type: http, path: up}":                  `path: "up" does not begin with "/": write a path such as "/healthz"`,
-		"{type: http, path: /a b}":                `path: "/a b" contains invalid characters: percent-encode them`,
-		"{type: http, expected_status: OK}":       `expected_status: "OK" is not a status` + statuses,
-		"{type: http, expected_status: 2yy}":      `expected_status: "2yy" is not a status` + statuses,
-		"{type: http, expected_status: 600}":      `expected_status: "600" is not a status from 100 to 599` + statuses,
-		"{type: http, expected_status: 50}":       `expected_status: "50" is not a status from 100 to 599` + statuses,
-		"{type: http, expected_status: 300-200}":  `expected_status: "300-200" is an inverted range` + statuses,
-		`{type: http, expected_status: "200,"}`:   `expected_status: "" is not a status` + statuses,
-		"{type: grpc, expected_body: ok}":         "expected_body: applies only to type: http, but the type is grpc: set type: http, or delete this key",
-		`{type: http, expected_body: ""}`:         `expected_body: an empty string matches every body: use a string such as "ready", or delete the key`,
+		"{interval: 5}":               `interval: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
+		"{interval: 0.5}":             `interval: 0.5 has no unit: write "0.5s" for seconds (valid units are ms, s, m and h)`,
+		"{interval: 5ticks}":          `interval: "5ticks" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
+		"{interval: 5 M}":             `interval: "5 M" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
+		"{interval: 50ms}":            `interval: "50ms" is out of range: write a duration from 100ms to 1h`,
+		"{interval: -5s}":             `interval: "-5s" is out of range: write a duration from 100ms to 1h`,
+		"{interval: 2h}":              `interval: "2h" is out of range: write a duration from 100ms to 1h`,
+		"{interval: }":                `interval: missing value: write a duration with a unit, such as "5s"`,
+		"{interval: [5s]}":            `interval: a list is not valid here: write a duration with a unit, such as "5s"`,
+		"{interval: 1s, timeout: 2s}": "timeout: 2s is longer than the interval: must be at most 1s",
+		"{timeout: 1ms}":              `timeout: "1ms" is out of range: write a duration from 10ms to 1h`,
+		"{healthy_threshold: 0}":      "healthy_threshold: 0 is out of range: write an integer from 1 to 100",
+		"{unhealthy_threshold: 101}":  "unhealthy_threshold: 101 is out of range: write an integer from 1 to 100",
+		"{type: htpp}":                `type: "htpp" is not valid here: did you mean http?`,
+		"{type: smtp}":                `type: "smtp" is not valid here: write tcp, http, grpc, websocket or none`,
+		"{path: /up}": "path: applies only to type: http, grpc and websocket, but the type is tcp: " +
+			"use one of them, or delete this key",
+		"{type: none, path: /up}": "path: applies only to type: " +
+			"http, grpc and websocket, but the type is none: use one of them, or delete this key",
+		"{type: grpc, expected_status: 200}": "expected_status: applies only to type: http, but the type is grpc: " +
+			"set type: http, or delete this key",
+		"{type: websocket, expected_status: 101}": "expected_status: applies only to type: " +
+			"http, but the type is websocket: set type: http, or delete this key",
+		"{type: grpc, path: shop.Cart}":        `path: "shop.Cart" does not begin with "/": write a path such as "/healthz"`,
+		"{type: grpc, path: /shop.Cart/Check}": `path: "/shop.Cart/Check" must contain only a service name: use "/shop.Cart"`,
+		"{type: grpc, path: //}":               `path: "//" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
+		`{type: grpc, path: "/a?b"}`:           `path: "/a?b" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
+		"{type: grpc, path: /a%20b}":           `path: "/a%20b" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
+		"{type: websocket, path: /100%}":       `path: "/100%" has an invalid percent-encoding: write %25 for a percent sign`,
+		"{type: none, expected_status: 200}": "expected_status: applies only to type: http, but the type is none: " +
+			"set type: http, or delete this key",
+		"{type: http, path: up}":                 `path: "up" does not begin with "/": write a path such as "/healthz"`,
+		"{type: http, path: /a b}":               `path: "/a b" contains invalid characters: percent-encode them`,
+		"{type: http, expected_status: OK}":      `expected_status: "OK" is not a status` + statuses,
+		"{type: http, expected_status: 2yy}":     `expected_status: "2yy" is not a status` + statuses,
+		"{type: http, expected_status: 600}":     `expected_status: "600" is not a status from 100 to 599` + statuses,
+		"{type: http, expected_status: 50}":      `expected_status: "50" is not a status from 100 to 599` + statuses,
+		"{type: http, expected_status: 300-200}": `expected_status: "300-200" is an inverted range` + statuses,
+		`{type: http, expected_status: "200,"}`:  `expected_status: "" is not a status` + statuses,
+		"{type: grpc, expected_body: ok}": "expected_body: applies only to type: http, but the type is grpc: " +
+			"set type: http, or delete this key",
+		`{type: http, expected_body: ""}`: `expected_body: an empty string matches every body: ` +
+			`use a string such as "ready", or delete the key`,
 		"{type: http, expected_body: " + strings.Repeat("a", 1025) + "}": "expected_body: text too long: 1025 bytes (limit 1)024",
 		"{type: none, interval: 5s}":                                     "interval: warning: is not used: type none sends no probes",
 	} {

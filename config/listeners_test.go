@@ -32,7 +32,8 @@ ssl: {enabled: true, cert_file: a.pem, key_file: a.key}
 	for name, want := range map[string]*resourcev1.Listener{
 		"http":     {Host: "10.0.0.1", Port: 80, ProxyProtocol: true, HttpsRedirect: true, HttpsPort: 8443},
 		"internal": {Port: 8081, Additional: &resourcev1.AdditionalListener{}},
-		"second":   {Host: "10.0.0.2", Port: 443, ProxyProtocol: true, Certificate: model.CertificateName, Additional: &resourcev1.AdditionalListener{Default: true}},
+		"second": {Host: "10.0.0.2", Port: 443, ProxyProtocol: true, Certificate: model.CertificateName,
+			Additional: &resourcev1.AdditionalListener{Default: true}},
 	} {
 		if got := r.FurtherListeners[name]; !proto.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", name, got, want)
@@ -41,8 +42,11 @@ ssl: {enabled: true, cert_file: a.pem, key_file: a.key}
 	if len(r.Listeners()) != 4 {
 		t.Errorf("listeners: %v", r.Listeners())
 	}
-	for name, want := range map[string][]string{"/": nil, "/ [on internal]": {"internal"}, "/x [on main,http,second]": {"default", "http", "second"}} {
-		if got := r.Routes[name]; got == nil || !proto.Equal(&resourcev1.Route{Listeners: got.Listeners}, &resourcev1.Route{Listeners: want}) {
+	for name, want := range map[string][]string{
+		"/": nil, "/ [on internal]": {"internal"}, "/x [on main,http,second]": {"default", "http", "second"},
+	} {
+		if got := r.Routes[name]; got == nil ||
+			!proto.Equal(&resourcev1.Route{Listeners: got.Listeners}, &resourcev1.Route{Listeners: want}) {
 			t.Errorf("%s: %v, want listeners %q", name, got, want)
 		}
 	}
@@ -55,7 +59,8 @@ func TestTLSOnAdditionalListenerOnly(t *testing.T) {
 	r := mustParse(t, `server: {listeners: [{name: x, port: 1, ssl: true}], reverse_proxy: [{}]}
 ssl: {cert_file: a.pem, key_file: a.key}
 `, files)
-	if r.Listener.Certificate != "" || r.FurtherListeners["x"].Certificate != model.CertificateName || r.Certificates[model.CertificateName] == nil {
+	if r.Listener.Certificate != "" || r.FurtherListeners["x"].Certificate != model.CertificateName ||
+		r.Certificates[model.CertificateName] == nil {
 		t.Errorf("%v, %v, %v", r.Listener, r.FurtherListeners, r.Certificates)
 	}
 }
@@ -78,32 +83,49 @@ func TestHTTP3(t *testing.T) {
 		t.Errorf("%v, %v", x, y)
 	}
 	const withProxy = "server:\n  trusted_proxies: [10.0.0.1]\n  proxy_protocol: true\n  http3: true\n  reverse_proxy: [{}]\n"
-	wantProblems(t, withProxy+ssl, files, "4: server.http3: HTTP/3 does not support the PROXY protocol, so nodes would mistake the proxy for the client: delete http3 or proxy_protocol")
+	wantProblems(t, withProxy+ssl, files, "4: server.http3: HTTP/3 does not support the PROXY protocol, "+
+		"so nodes would mistake the proxy for the client: delete http3 or proxy_protocol")
 }
 
 func TestInvalidListeners(t *testing.T) {
 	const route = "  reverse_proxy: [{}]\n"
 	for _, c := range []struct{ server, want string }{
-		{"  http_port: 80\n" + route, "2: server.http_port: redirects to https, but ssl is off: enable it with ssl: {enabled: true}, or use server.port for plain HTTP"},
+		{"  http_port: 80\n" + route, "2: server.http_port: redirects to https, but ssl is off: enable it with ssl: " +
+			"{enabled: true}, or use server.port for plain HTTP"},
 		{"  https_port: 80\n" + route, "2: server.https_port: warning: is not used: it applies only to http_port redirects and HTTP/3"},
-		{"  http3: true\n" + route, "2: server.http3: HTTP/3 requires TLS, which this listener lacks: enable it with ssl: {enabled: true}, or delete http3"},
-		{"  listeners: [{name: x, port: 8000}]\n" + route, "2: server.listeners[0].port: the listener main also uses port 8000, the default of server.port: use a different port"},
-		{"  listeners: [{name: x, port: 1}, {name: y, port: 1, host: 10.0.0.1}]\n" + route, "2: server.listeners[1].port: the listener x also uses port 1 on line 2: use a different port"},
+		{"  http3: true\n" + route,
+			"2: server.http3: HTTP/3 requires TLS, which this listener lacks: enable it with ssl: {enabled: true}, or delete http3"},
+		{"  listeners: [{name: x, port: 8000}]\n" + route,
+			"2: server.listeners[0].port: the listener main also uses port 8000, the default of server.port: use a different port"},
+		{"  listeners: [{name: x, port: 1}, {name: y, port: 1, host: 10.0.0.1}]\n" + route,
+			"2: server.listeners[1].port: the listener x also uses port 1 on line 2: use a different port"},
 		{"  listeners: [{name: x, port: 1, host: 10.0.0.2}, {name: y, port: 1, host: 10.0.0.1}]\n" + route, ""},
 		{"  listeners: [{name: x, port: 1, host: '::1'}, {name: y, port: 1, host: 0.0.0.0}]\n" + route, ""},
-		{"  listeners: [{name: x, port: 1}, {name: x, port: 2}]\n" + route, `2: server.listeners[1].name: duplicate listener name "x": use a different name`},
+		{"  listeners: [{name: x, port: 1}, {name: x, port: 2}]\n" + route,
+			`2: server.listeners[1].name: duplicate listener name "x": use a different name`},
 		{"  listeners: [{port: 1}]\n" + route, "2: server.listeners[0]: missing listener name: add one, such as name: internal"},
 		{"  listeners: [{name: x}]\n" + route, "2: server.listeners[0]: missing listener port: add one, such as port: 8081"},
-		{"  listeners: [{name: main, port: 1}]\n" + route, `2: server.listeners[0].name: "main" is reserved for the listener on server.port: use a different name`},
-		{"  listeners: [{name: 'a=b', port: 1}]\n" + route, `2: server.listeners[0].name: "a=b" is not a valid name: use up to 64 letters, digits, dots, underscores and hyphens`},
-		{"  listeners: [{name: x, port: 1, ssl: true}]\n" + route, "2: server.listeners[0].ssl: TLS needs a certificate: set cert_file and key_file in the ssl section"},
-		{"  listeners: [{name: x, port: 1, proxy_protocol: true}]\n" + route, "2: server.listeners[0].proxy_protocol: requires trusted_proxies: list the addresses of the proxies that send the header"},
-		{"  listeners: [{name: x, port: 1, http3: true}]\n" + route, "2: server.listeners[0].http3: HTTP/3 requires TLS, which this listener lacks: write ssl: true, or delete http3"},
-		{"  reverse_proxy: [{listeners: [http]}]\n", `2: server.reverse_proxy[0].listeners: unknown listener "http": set server.http_port, or use another name`},
-		{"  reverse_proxy: [{listeners: [intrnal]}]\n  listeners: [{name: internal, port: 1}]\n", `2: server.reverse_proxy[0].listeners: unknown listener "intrnal": did you mean internal?`},
+		{"  listeners: [{name: main, port: 1}]\n" + route,
+			`2: server.listeners[0].name: "main" is reserved for the listener on server.port: use a different name`},
+		{"  listeners: [{name: 'a=b', port: 1}]\n" + route,
+			`2: server.listeners[0].name: "a=b" is not a valid name: use up to 64 letters, digits, dots, underscores and hyphens`},
+		{"  listeners: [{name: x, port: 1, ssl: true}]\n" + route,
+			"2: server.listeners[0].ssl: TLS needs a certificate: set cert_file and key_file in the ssl section"},
+		{"  listeners: [{name: x, port: 1, proxy_protocol: true}]\n" + route,
+			"2: server.listeners[0].proxy_protocol: requires trusted_proxies: list the addresses of the proxies that send the header"},
+		{"  listeners: [{name: x, port: 1, http3: true}]\n" + route,
+			"2: server.listeners[0].http3: HTTP/3 requires TLS, which this listener lacks: write ssl: true, or delete http3"},
+		{"  reverse_proxy: [{listeners: [http]}]\n",
+			`2: server.reverse_proxy[0].listeners: unknown listener "http": set server.http_port, or use another name`},
+		{"  reverse_proxy: [{listeners: [intrnal]}]\n  listeners: [{name: internal, port: 1}]\n",
+			`2: server.reverse_proxy[0].listeners: unknown listener "intrnal": did you mean internal?`},
 		{"  reverse_proxy: [{listeners: []}]\n", "2: server.reverse_proxy[0].listeners: empty list: add a listener, or delete listeners"},
-		{"  reverse_proxy: [{}, {listeners: [main]}]\n", "2: server.reverse_proxy[1].listeners: the listener main already serves the route on line 2 by default, and both match the same requests: set listeners there too"},
-		{"  reverse_proxy: [{listeners: [x]}, {listeners: [x, main]}]\n  listeners: [{name: x, port: 1}]\n", "2: server.reverse_proxy[1].listeners: the listener x already has a route for / on line 2: use the same listeners in both, or delete it from one"},
+		{"  reverse_proxy: [{}, {listeners: [main]}]\n",
+			"2: server.reverse_proxy[1].listeners: the listener main already serves the route on line 2 by default, " +
+				"and both match the same requests: set listeners there too"},
+		{"  reverse_proxy: [{listeners: [x]}, {listeners: [x, main]}]\n  listeners: [{name: x, port: 1}]\n",
+			"2: server.reverse_proxy[1].listeners: the listener x already has a route for / on line 2: " +
+				"use the same listeners in both, or delete it from one"},
 	} {
 		var want []string
 		if c.want != "" {

@@ -55,7 +55,9 @@ func TestNginxVariablesInProxyPass(t *testing.T) {
 }
 
 func TestResponseOnlyHeaders(t *testing.T) {
-	_, route, _ := onlyRoute(t, routing(`"/a": {proxy_pass: "http://b", headers: ["X-Frame-Options: DENY", "access-control-allow-origin: *", "Set-Cookie: a=1", "Set-Cookie: b=2", "X-Version: 1"]}`))
+	_, route, _ := onlyRoute(t,
+		routing(`"/a": {proxy_pass: "http://b", headers: ["X-Frame-Options: DENY", "access-control-allow-origin: *", `+
+			`"Set-Cookie: a=1", "Set-Cookie: b=2", "X-Version: 1"]}`))
 	for _, side := range []struct{ got, want string }{
 		{fieldTexts(route.GetResponseHeaders().GetSet()), "access-control-allow-origin: *, X-Frame-Options: DENY"},
 		{fieldTexts(route.GetResponseHeaders().GetAdd()), "Set-Cookie: a=1, Set-Cookie: b=2"},
@@ -66,7 +68,8 @@ func TestResponseOnlyHeaders(t *testing.T) {
 		}
 	}
 	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", headers: ["Cache-Control: no-store"]}`), nil,
-		`5: extensions[0].config.regex_locations."/a".headers[0]: warning: is sent to the backend: write cache_control to set it in the response`)
+		`5: extensions[0].config.regex_locations."/a".headers[0]: warning: is sent to the backend: `+
+			`write cache_control to set it in the response`)
 }
 
 // Most nginx configs set these headers, which nodes add automatically.
@@ -84,7 +87,8 @@ func TestCommonNginxHeaders(t *testing.T) {
 
 func TestReturnHasNoVariables(t *testing.T) {
 	document := routing(`"/a": {return: "200 hello ${host}"}`)
-	wantProblems(t, document, nil, `5: extensions[0].config.regex_locations."/a".return: warning: ${host} is sent literally, because return has no variables: delete it, or write proxy_pass`)
+	wantProblems(t, document, nil, `5: extensions[0].config.regex_locations."/a".return: warning: `+
+		`${host} is sent literally, because return has no variables: delete it, or write proxy_pass`)
 	if got, want := only(t, document).GetRespond().GetBody(), "hello ${host}"; got != want {
 		t.Errorf("got the body %q, want %q", got, want)
 	}

@@ -7,15 +7,16 @@ import (
 
 func TestRedirectLoops(t *testing.T) {
 	for document, want := range map[string]string{
-		"path: /app, redirect: {to: /app/}":                                                       "write match: exact",
-		"path: /app, redirect: {to: /app/new}":                                                    "write match: exact",
-		"path: /, redirect: {to: /index.html}":                                                    "write match: exact",
-		"path: /a, match: exact, redirect: {to: /a}":                                              "use a different path",
-		"path: /, redirect: {to: '{path}'}":                                                       "use a different path",
-		"path: /, redirect: {to: '/new{path}'}":                                                   "use a different path",
-		"path: '^/a/(?P<x>.*)', match: regex, redirect: {to: '/a/b/{x}'}":                         "use a different path",
-		"path: /, hosts: [a.com], redirect: {to: 'http://{host}:8000{path}'}":                     "use a different path",
-		"path: /, hosts: [a.com, www.a.com], redirect: {to: 'http://www.a.com{path}'}":            "warning: \"http://www.a.com{path}\" creates a redirect loop",
+		"path: /app, redirect: {to: /app/}":                                   "write match: exact",
+		"path: /app, redirect: {to: /app/new}":                                "write match: exact",
+		"path: /, redirect: {to: /index.html}":                                "write match: exact",
+		"path: /a, match: exact, redirect: {to: /a}":                          "use a different path",
+		"path: /, redirect: {to: '{path}'}":                                   "use a different path",
+		"path: /, redirect: {to: '/new{path}'}":                               "use a different path",
+		"path: '^/a/(?P<x>.*)', match: regex, redirect: {to: '/a/b/{x}'}":     "use a different path",
+		"path: /, hosts: [a.com], redirect: {to: 'http://{host}:8000{path}'}": "use a different path",
+		"path: /, hosts: [a.com, www.a.com], redirect: {to: 'http://www.a.com{path}'}": "warning: " +
+			"\"http://www.a.com{path}\" creates a redirect loop",
 		"path: /app, methods: [GET], redirect: {to: '/app/?x=1', status: 302}":                    "write match: exact",
 		"path: /app, match: exact, redirect: {to: /app/}":                                         "",
 		"path: /, redirect: {to: 'https://{host}{path}'}":                                         "",
@@ -34,8 +35,10 @@ func TestRedirectLoops(t *testing.T) {
 			t.Errorf("%s: %q, want %q", document, got, want)
 		}
 	}
-	wantProblems(t, "server: {port: 443, reverse_proxy: [{path: /, redirect: {to: 'https://{host}{path}'}}]}\nssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}",
-		sslFiles(t), `1: server.reverse_proxy[0].redirect: warning: "https://{host}{path}" creates a redirect loop: use a different path or host, or delete the route`)
+	wantProblems(t, "server: {port: 443, reverse_proxy: [{path: /, redirect: {to: 'https://{host}{path}'}}]}\n"+
+		"ssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}",
+		sslFiles(t), `1: server.reverse_proxy[0].redirect: warning: "https://{host}{path}" creates a redirect loop: `+
+			`use a different path or host, or delete the route`)
 }
 
 // A redirect can lead to another listener that serves the same route.
@@ -54,7 +57,8 @@ func TestRedirectLoopsBetweenListeners(t *testing.T) {
 		"listeners: [main], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":         "",
 		"listeners: [internal], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":     "write match: exact",
 	} {
-		document := "server:\n  port: 443\n  http_port: 80\n  listeners: [{name: internal, port: 8081}, {name: second, port: 8082, default: true}]\n" +
+		document := "server:\n  port: 443\n  http_port: 80\n" +
+			"  listeners: [{name: internal, port: 8081}, {name: second, port: 8082, default: true}]\n" +
 			"  reverse_proxy:\n    - {" + route + "}\n" + end
 		_, problems := parse([]byte(document), memory(sslFiles(t)), today)
 		if got := joined(problems); want == "" && got != "" || !strings.Contains(got, want) {
@@ -66,12 +70,18 @@ func TestRedirectLoopsBetweenListeners(t *testing.T) {
 func TestHeadersInWrongDirection(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for written, want := range map[string]string{
-		"request_headers: {set: {Set-Cookie: a=b}}":                      "request_headers.set.Set-Cookie: warning: Set-Cookie is a response header: move it under response_headers",
-		"request_headers: {add: {Strict-Transport-Security: max-age=1}}": "request_headers.add.Strict-Transport-Security: warning: Strict-Transport-Security is a response header: move it under response_headers",
-		"request_headers: {set: {Access-Control-Allow-Origin: '*'}}":     "request_headers.set.Access-Control-Allow-Origin: warning: Access-Control-Allow-Origin is a response header: move it under response_headers",
-		"request_headers: {set: {Server: a}}":                            "request_headers.set.Server: warning: Server is a response header: move it under response_headers",
-		"response_headers: {set: {Authorization: a}}":                    "response_headers.set.Authorization: warning: Authorization is a request header: move it under request_headers",
-		"response_headers: {set: {X-A: a}, remove: [x-a]}":               "response_headers: warning: X-A is listed under both set and remove: delete one of them",
+		"request_headers: {set: {Set-Cookie: a=b}}": "request_headers.set.Set-Cookie: warning: " +
+			"Set-Cookie is a response header: move it under response_headers",
+		"request_headers: {add: {Strict-Transport-Security: max-age=1}}": "request_headers.add.Strict-Transport-Security: " +
+			"warning: Strict-Transport-Security is a response header: move it under response_headers",
+		"request_headers: {set: {Access-Control-Allow-Origin: '*'}}": "request_headers.set.Access-Control-Allow-Origin: " +
+			"warning: Access-Control-Allow-Origin is a response header: move it under response_headers",
+		"request_headers: {set: {Server: a}}": "request_headers.set.Server: warning: " +
+			"Server is a response header: move it under response_headers",
+		"response_headers: {set: {Authorization: a}}": "response_headers.set.Authorization: warning: " +
+			"Authorization is a request header: move it under request_headers",
+		"response_headers: {set: {X-A: a}, remove: [x-a]}": "response_headers: warning: " +
+			"X-A is listed under both set and remove: delete one of them",
 	} {
 		wantProblems(t, routeEntry(written), nil, at+want)
 	}

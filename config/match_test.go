@@ -18,13 +18,14 @@ func TestConditionsInRouteNames(t *testing.T) {
 		"{path: /api, headers: {X-Version: 2, accept: '*/*'}}": {
 			`/api [accept="*/*" x-version="2"]`, `/api [accept=#7994750c x-version=#d4735e3a]`,
 		},
-		"{path: /api, query: {b: '', 'a b': x}}":                           {`/api [?"a b"="x" ?b=""]`, `/api [?"a b"=#2d711642 ?b=#e3b0c442]`},
-		"{path: /api, headers: {X-A: {regex: ^a, }, X-B: {present: yes}}}": {`/api [x-a=~"^a" x-b=present]`, `/api [x-a=~#5cd67a17 x-b=present]`},
-		"{path: /api, query: {a: {present: false}}, methods: [M-SEARCH]}":  {"/api [M-SEARCH ?a=absent]", "/api [M-SEARCH ?a=absent]"},
-		"{path: /api, match: exact, hosts: [a.com], methods: [GET]}":       {"a.com = /api [GET]", "a.com = /api [GET]"},
-		"{path: '^/x( [a])?', match: regex}":                               {`~ "^/x( [a])?"`, `~ "^/x( [a])?"`},
-		"{path: '^/x', match: regex, methods: [GET]}":                      {`~ "^/x" [GET]`, `~ "^/x" [GET]`},
-		"{path: /api, headers: {X-Token: s3cret}, name: partners (v2)}":    {`/api [x-token="s3cret"]`, "partners (v2)"},
+		"{path: /api, query: {b: '', 'a b': x}}": {`/api [?"a b"="x" ?b=""]`, `/api [?"a b"=#2d711642 ?b=#e3b0c442]`},
+		"{path: /api, headers: {X-A: {regex: ^a, }, X-B: {present: yes}}}": {`/api [x-a=~"^a" x-b=present]`,
+			`/api [x-a=~#5cd67a17 x-b=present]`},
+		"{path: /api, query: {a: {present: false}}, methods: [M-SEARCH]}": {"/api [M-SEARCH ?a=absent]", "/api [M-SEARCH ?a=absent]"},
+		"{path: /api, match: exact, hosts: [a.com], methods: [GET]}":      {"a.com = /api [GET]", "a.com = /api [GET]"},
+		"{path: '^/x( [a])?', match: regex}":                              {`~ "^/x( [a])?"`, `~ "^/x( [a])?"`},
+		"{path: '^/x', match: regex, methods: [GET]}":                     {`~ "^/x" [GET]`, `~ "^/x" [GET]`},
+		"{path: /api, headers: {X-Token: s3cret}, name: partners (v2)}":   {`/api [x-token="s3cret"]`, "partners (v2)"},
 	} {
 		r := mustParse(t, routeEntry(entry), nil)
 		name := strings.Join(names(r.Routes), "|")
@@ -40,7 +41,8 @@ func TestConditionsInRouteNames(t *testing.T) {
 
 func TestLongNamesAreTruncated(t *testing.T) {
 	long := strings.Repeat("/sehr-läng", 30)
-	r := mustParse(t, "server:\n  reverse_proxy:\n    - {path: \"^("+long+")?a\", match: regex}\n    - {path: \"^("+long+")?b\", match: regex}\n", nil)
+	r := mustParse(t, "server:\n  reverse_proxy:\n    - {path: \"^("+long+")?a\", match: regex}\n    - {path: \"^("+
+		long+")?b\", match: regex}\n", nil)
 	got := names(r.Routes)
 	if len(got) != 2 {
 		t.Fatal(got)
@@ -56,23 +58,29 @@ func TestNamesOfRoutes(t *testing.T) {
 	document := func(first, second string) string {
 		return "server:\n  reverse_proxy:\n    - {port: 1, " + first + "}\n    - {port: 2, " + second + "}\n"
 	}
-	for _, one := range []string{document("path: /a, name: shop", "path: /a"), document("path: /a", "path: /a, name: shop"), document("path: /a, name: shop", "path: /a, name: shop")} {
+	for _, one := range []string{
+		document("path: /a, name: shop", "path: /a"), document("path: /a", "path: /a, name: shop"),
+		document("path: /a, name: shop", "path: /a, name: shop"),
+	} {
 		if r := mustParse(t, one, nil); strings.Join(names(r.Routes), "|") != "shop" || len(r.Pools["shop"].GetBackends()) != 2 {
 			t.Errorf("%s makes %v", one, r)
 		}
 	}
 	wantProblems(t, document("path: /a, name: shop", "path: /b, name: shop"), nil,
 		`4: server.reverse_proxy[1].name: the route on line 3 already has the name "shop": use a different name`)
-	wantProblems(t, document("path: /a, name: /b", "path: /b"), nil, `4: server.reverse_proxy[1]: the route on line 3 already has the name "/b": use a different name`)
+	wantProblems(t, document("path: /a, name: /b", "path: /b"), nil,
+		`4: server.reverse_proxy[1]: the route on line 3 already has the name "/b": use a different name`)
 	wantProblems(t, document("path: /a, name: x", "path: /a, name: y"), nil,
-		`4: server.reverse_proxy[1].name: differs from line 3, in another entry of the same route: use the same value in both, or delete one`)
+		`4: server.reverse_proxy[1].name: differs from line 3, in another entry of the same route: `+
+			`use the same value in both, or delete one`)
 	for _, name := range []string{`" a"`, `"a\tb"`, "'/x [GET]'", "none", strings.Repeat("n", 129)} {
 		if _, problems := Parse([]byte(document("path: /a, name: "+name, "path: /b")), nil); !problems.HasErrors() {
 			t.Errorf("the name %s is taken", name)
 		}
 	}
 	before := mustParse(t, document("path: /a", "path: /b"), nil)
-	if got := changesText(diff.Resources(before, mustParse(t, document("path: /a, name: shop", "path: /b"), nil))); got != "changed route shop\n  name: shop" {
+	if got := changesText(diff.Resources(before,
+		mustParse(t, document("path: /a, name: shop", "path: /b"), nil))); got != "changed route shop\n  name: shop" {
 		t.Errorf("a new name is reported as %q", got)
 	}
 }
@@ -88,7 +96,8 @@ query: {Q: {present: true}, p: {present: false}}`), nil)
 			t.Fatal(route)
 		}
 		a, b, q, p := route.Headers[0], route.Headers[1], route.Query[0], route.Query[1]
-		if a.Name != "x-a" || a.GetExact() != "1" || b.Name != "x-b" || b.GetRegex() != "^b" || q.Name != "Q" || !q.GetPresent() || p.Name != "p" {
+		if a.Name != "x-a" || a.GetExact() != "1" || b.Name != "x-b" || b.GetRegex() != "^b" || q.Name != "Q" ||
+			!q.GetPresent() || p.Name != "p" {
 			t.Error(route)
 		}
 		if c, ok := p.Condition.(*resourcev1.FieldMatch_Present); !ok || c.Present {
@@ -122,34 +131,40 @@ func TestSameConditionsOnOneHost(t *testing.T) {
 `
 	mustParse(t, fmt.Sprintf(document, "POST"), nil)
 	wantProblems(t, fmt.Sprintf(document, "GET"), nil,
-		`4: server.reverse_proxy[1].hosts: "b.com" already has a route for /a [GET] on line 3: use the same hosts in both, or delete it from one`)
+		`4: server.reverse_proxy[1].hosts: "b.com" already has a route for /a [GET] on line 3: `+
+			`use the same hosts in both, or delete it from one`)
 }
 
 func TestConditionProblems(t *testing.T) {
 	long := strings.Repeat("a", 2000)
 	for entry, want := range map[string]string{
-		"methods: []":                                   "methods: empty list: add a method, or delete methods to match every method",
-		"methods: [get]":                                `methods[0]: "get" must be uppercase, because methods are case-sensitive: write GET`,
-		"methods: ['G/T']":                              `methods[0]: "G/T" is not a method: use a method such as GET`,
-		"methods: [GÉT]":                                `methods[0]: "GÉT" is not a method: use a method such as GET`,
-		"methods: [CONNECT]":                            "methods[0]: CONNECT is never forwarded: delete it (a WebSocket over HTTP/2 is matched as GET)",
-		"methods: [GET, GET]":                           `methods[1]: warning: "GET" is listed twice`,
-		"headers: {}":                                   `headers: a mapping is not valid here: write a mapping such as {X-Version: "2"}, or delete the key`,
-		"headers: [X]":                                  `headers: a list is not valid here: write a mapping such as {X-Version: "2"}, or delete the key`,
-		"query:":                                        `query: missing value: write a mapping such as {beta: "1"}, or delete the key`,
-		"headers: {Host: a.com}":                        "headers.Host: the host is not a header: use hosts",
-		"headers: {'X A': a}":                           `headers."X A": "X A" is not a header name: use a name such as X-Version`,
-		"headers: {X-A: 1, x-a: 1}":                     "headers.x-a: duplicate key (names are case-insensitive): delete one of them",
-		"headers: {X-A: ' a'}":                          `headers.X-A: " a" has leading or trailing whitespace, which HTTP ignores: delete it`,
-		`headers: {X-A: "a\nb"}`:                        `headers.X-A: "a\nb" has a control character, which is not allowed in headers: delete it`,
-		"headers: {X-A: true}":                          `headers.X-A: true is not a string: write "true", in quotes`,
-		"headers: {X-A: {}}":                            "headers.X-A: a condition needs either regex or present: set exactly one",
-		"headers: {X-A: {regex: a, present: true}}":     "headers.X-A: a condition needs either regex or present: set exactly one",
-		"headers: {X-A: {regexp: a}}":                   "headers.X-A.regexp: unknown key: did you mean regex?",
-		"headers: {X-A: {regex: '('}}":                  `headers.X-A.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
-		"headers: {X-A: {regex: '((a{100}){100}){5}'}}": `headers.X-A.regex: "((a{100}){100}){5}" is not a regular expression (RE2): invalid repeat count in "{100}"`,
-		"query: {'': a}":                                `query."": a parameter name must be 1 to 128 bytes long, without percent-encoding`,
-		"query: {a: " + long + "}":                      "query.a: header value too long: 2000 bytes (limit 1)024",
+		"methods: []":      "methods: empty list: add a method, or delete methods to match every method",
+		"methods: [get]":   `methods[0]: "get" must be uppercase, because methods are case-sensitive: write GET`,
+		"methods: ['G/T']": `methods[0]: "G/T" is not a method: use a method such as GET`,
+		"methods: [GÉT]":   `methods[0]: "GÉT" is not a method: use a method such as GET`,
+		"methods: [CONNECT]": "methods[0]: CONNECT is never forwarded: " +
+			"delete it (a WebSocket over HTTP/2 is matched as GET)",
+		"methods: [GET, GET]": `methods[1]: warning: "GET" is listed twice`,
+		"headers: {}": `headers: a mapping is not valid here: ` +
+			`write a mapping such as {X-Version: "2"}, or delete the key`,
+		"headers: [X]": `headers: a list is not valid here: ` +
+			`write a mapping such as {X-Version: "2"}, or delete the key`,
+		"query:":                    `query: missing value: write a mapping such as {beta: "1"}, or delete the key`,
+		"headers: {Host: a.com}":    "headers.Host: the host is not a header: use hosts",
+		"headers: {'X A': a}":       `headers."X A": "X A" is not a header name: use a name such as X-Version`,
+		"headers: {X-A: 1, x-a: 1}": "headers.x-a: duplicate key (names are case-insensitive): delete one of them",
+		"headers: {X-A: ' a'}":      `headers.X-A: " a" has leading or trailing whitespace, which HTTP ignores: delete it`,
+		`headers: {X-A: "a\nb"}`: `headers.X-A: ` +
+			`"a\nb" has a control character, which is not allowed in headers: delete it`,
+		"headers: {X-A: true}":                      `headers.X-A: true is not a string: write "true", in quotes`,
+		"headers: {X-A: {}}":                        "headers.X-A: a condition needs either regex or present: set exactly one",
+		"headers: {X-A: {regex: a, present: true}}": "headers.X-A: a condition needs either regex or present: set exactly one",
+		"headers: {X-A: {regexp: a}}":               "headers.X-A.regexp: unknown key: did you mean regex?",
+		"headers: {X-A: {regex: '('}}":              `headers.X-A.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
+		"headers: {X-A: {regex: '((a{100}){100}){5}'}}": `headers.X-A.regex: ` +
+			`"((a{100}){100}){5}" is not a regular expression (RE2): invalid repeat count in "{100}"`,
+		"query: {'': a}":           `query."": a parameter name must be 1 to 128 bytes long, without percent-encoding`,
+		"query: {a: " + long + "}": "query.a: header value too long: 2000 bytes (limit 1)024",
 	} {
 		wantProblems(t, routeEntry(entry), nil, "3: server.reverse_proxy[0]."+want)
 	}

@@ -52,13 +52,16 @@ func addSchemaKeys(keys map[string]bool, path string, schema any) {
 func TestNewerOptionsInConfigs(t *testing.T) {
 	const route = "path: /a, host: b, "
 	for document, want := range map[string][]string{
-		"server: {reverse_proxy: [{" + route + "methods: [GET], timeouts: {idle: 5s}, sticky: {ttl: 1h}}]}":                  nil,
-		"server: {reverse_proxy: [{" + route + "rewrite_redirects: true, timeouts: {keep_alive: 60s}}]}":                     nil,
-		"server: {reverse_proxy: [{" + route + "rewrite_redirects: false}]}":                                                 {"rewrite_redirects"},
-		"server: {defaults: {timeouts: {keep_alive: 5s}}, reverse_proxy: [{" + route + "}]}":                                 {"timeouts.keep_alive"},
-		"server: {defaults: {error_pages: {404: a.html}}, reverse_proxy: [{" + route + "error_pages: off}]}":                 {"server.defaults.error_pages"},
-		"server: {timeouts: {keep_alive: 5s}, reverse_proxy: [{" + route + "}]}":                                             {"server.timeouts", "server.timeouts.keep_alive"},
-		"server: {reverse_proxy: [{" + route + "sticky: {same_site: strict}}, {path: /b, host: b, rewrite_redirects: off}]}": {"rewrite_redirects", "sticky.same_site", "sticky.same_site: strict"},
+		"server: {reverse_proxy: [{" + route + "methods: [GET], timeouts: {idle: 5s}, sticky: {ttl: 1h}}]}": nil,
+		"server: {reverse_proxy: [{" + route + "rewrite_redirects: true, timeouts: {keep_alive: 60s}}]}":    nil,
+		"server: {reverse_proxy: [{" + route + "rewrite_redirects: false}]}":                                {"rewrite_redirects"},
+		"server: {defaults: {timeouts: {keep_alive: 5s}}, reverse_proxy: [{" + route + "}]}":                {"timeouts.keep_alive"},
+		"server: {defaults: {error_pages: {404: a.html}}, reverse_proxy: [{" + route +
+			"error_pages: off}]}": {"server.defaults.error_pages"},
+		"server: {timeouts: {keep_alive: 5s}, reverse_proxy: [{" + route + "}]}": {"server.timeouts", "server.timeouts.keep_alive"},
+		"server: {reverse_proxy: [{" + route +
+			"sticky: {same_site: strict}}, {path: /b, host: b, rewrite_redirects: off}]}": {"rewrite_redirects",
+			"sticky.same_site", "sticky.same_site: strict"},
 	} {
 		resources, used := mustParse(t, document, map[string][]byte{"a.html": []byte("page")}), make(map[string]bool)
 		model.AddNewerOptions(used, model.KindListener, encode(t, resources.Listener))
@@ -96,7 +99,8 @@ func TestUnknownFieldsAndValuesAreRefused(t *testing.T) {
 	if err := model.CheckKnown("wasm", nil); err == nil {
 		t.Error("an unknown kind is accepted")
 	}
-	if err := model.CheckKnown(model.KindRoute, encode(t, &resourcev1.Route{Path: "/", Match: 1, Sticky: &resourcev1.Sticky{SameSite: 3}})); err != nil {
+	if err := model.CheckKnown(model.KindRoute,
+		encode(t, &resourcev1.Route{Path: "/", Match: 1, Sticky: &resourcev1.Sticky{SameSite: 3}})); err != nil {
 		t.Error(err)
 	}
 }

@@ -26,9 +26,11 @@ func TestOutlierDetection(t *testing.T) {
 		t.Errorf("an empty section is %v %s", got, problems)
 	}
 	want.ConsecutiveFailures, want.FailurePercent, want.MinimumRequests = 3, 20, 50
-	want.Interval, want.BaseEjectionTime, want.MaxEjectionTime = durationpb.New(time.Minute), durationpb.New(10*time.Minute), durationpb.New(10*time.Minute)
+	want.Interval, want.BaseEjectionTime, want.MaxEjectionTime = durationpb.New(time.Minute),
+		durationpb.New(10*time.Minute), durationpb.New(10*time.Minute)
 	want.MaxEjectionPercent, want.PanicPercent = 30, 0
-	got, problems := outliersOf(t, "{consecutive_failures: 3, failure_percent: 20, minimum_requests: 50, interval: 1m, base_ejection_time: 10m, max_ejection_percent: 30, panic_percent: 0}")
+	got, problems := outliersOf(t, "{consecutive_failures: 3, failure_percent: 20, minimum_requests: 50, interval: 1m, "+
+		"base_ejection_time: 10m, max_ejection_percent: 30, panic_percent: 0}")
 	if !proto.Equal(got, want) || problems != "" {
 		t.Errorf("%v %s", got, problems)
 	}

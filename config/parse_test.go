@@ -99,7 +99,8 @@ func TestDefaults(t *testing.T) {
 			HealthCheck: model.DefaultHealthCheck(),
 		}},
 	}
-	if !proto.Equal(r.Listener, want.Listener) || !proto.Equal(r.Routes["/"], want.Routes["/"]) || !proto.Equal(r.Pools["/"], want.Pools["/"]) {
+	if !proto.Equal(r.Listener, want.Listener) || !proto.Equal(r.Routes["/"], want.Routes["/"]) ||
+		!proto.Equal(r.Pools["/"], want.Pools["/"]) {
 		t.Errorf("got %v %v %v", r.Listener, r.Routes, r.Pools)
 	}
 }
@@ -162,9 +163,12 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 		{routeEntry("timeout: 5s"), "3: server.reverse_proxy[0].timeout: unknown key: did you mean timeouts?"},
 		{routeEntry("weight: 5"), "3: server.reverse_proxy[0].weight: does not belong here: use backends, with a weight for each"},
 		{routeEntry("backends: [{hots: a}]"), "3: server.reverse_proxy[0].backends[0].hots: unknown key: did you mean host?"},
-		{routeEntry("health_check: {intervall: 5s}"), "3: server.reverse_proxy[0].health_check.intervall: unknown key: did you mean interval?"},
-		{routeEntry("timeouts: {reponse_header: 5s}"), "3: server.reverse_proxy[0].timeouts.reponse_header: unknown key: did you mean response_header?"},
-		{routeEntry("timeouts: {per_try: 5s}"), "3: server.reverse_proxy[0].timeouts.per_try: unknown key: write connect, response_header, idle, request, websocket_idle or keep_alive"},
+		{routeEntry("health_check: {intervall: 5s}"),
+			"3: server.reverse_proxy[0].health_check.intervall: unknown key: did you mean interval?"},
+		{routeEntry("timeouts: {reponse_header: 5s}"),
+			"3: server.reverse_proxy[0].timeouts.reponse_header: unknown key: did you mean response_header?"},
+		{routeEntry("timeouts: {per_try: 5s}"), "3: server.reverse_proxy[0].timeouts.per_try: unknown key: " +
+			"write connect, response_header, idle, request, websocket_idle or keep_alive"},
 		{routeEntry("tls: {cafile: x}"), "3: server.reverse_proxy[0].tls.cafile: unknown key: did you mean ca_file?"},
 		{routeEntry("load_balancing: {polcy: x}"), "3: server.reverse_proxy[0].load_balancing.polcy: unknown key: did you mean policy?"},
 	} {
@@ -174,7 +178,8 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 
 func TestUnknownWords(t *testing.T) {
 	const entry = "3: server.reverse_proxy[0]."
-	wantProblems(t, routeEntry("load_balancing: {policy: roundrobin}"), nil, entry+`load_balancing.policy: "roundrobin" is not valid here: did you mean round_robin?`)
+	wantProblems(t, routeEntry("load_balancing: {policy: roundrobin}"), nil,
+		entry+`load_balancing.policy: "roundrobin" is not valid here: did you mean round_robin?`)
 	mustParse(t, routeEntry("max_body_bytes: 0\nload_balancing: {policy: round_robin}"), nil)
 }
 
@@ -188,7 +193,8 @@ func TestWrongTypes(t *testing.T) {
 		{"server: {port: 70000}", "1: server.port: 70000 is out of range: write an integer from 1 to 65535"},
 		{"server: {port: 0}", "1: server.port: 0 is out of range: write an integer from 1 to 65535"},
 		{"server: {port: -1}", "1: server.port: -1 is out of range: write an integer from 1 to 65535"},
-		{"server: {port: 99999999999999999999999999}", "1: server.port: 999999999999999999999999… is out of range: write an integer from 1 to 65535"},
+		{"server: {port: 99999999999999999999999999}",
+			"1: server.port: 999999999999999999999999… is out of range: write an integer from 1 to 65535"},
 		{"server: {port: 010}", "1: server.port: 010 is not a plain decimal integer: write an integer from 1 to 65535"},
 		{"server: {port: 0x50}", "1: server.port: 0x50 is not a plain decimal integer: write 80"},
 		{"server: {port: 80.5}", "1: server.port: 80.5 is not a plain decimal integer: write an integer from 1 to 65535"},
@@ -199,22 +205,31 @@ func TestWrongTypes(t *testing.T) {
 		{"server: {host: {}}", "1: server.host: a mapping is not valid here: write a host name or an IP address"},
 		{"server: {proxy_protocol: 'false'}", `1: server.proxy_protocol: "false" is a string: write false without quotes`},
 		{"server: {proxy_protocol: 1}", `1: server.proxy_protocol: "1" is not valid here: write true or false`},
-		{"server: {trusted_proxies: 10.0.0.0/8}", `1: server.trusted_proxies: "10.0.0.0/8" is not valid here: write a list such as [10.0.0.0/8]`},
-		{"server: {reverse_proxy: {path: /}}", `1: server.reverse_proxy: a mapping is not valid here: write a list in which each route begins with "- "`},
-		{"server: {reverse_proxy: [/api]}", `1: server.reverse_proxy[0]: "/api" is not valid here: write a mapping such as {path: /api, host: localhost, port: 3000}`},
-		{"server: {reverse_proxy: [~]}", `1: server.reverse_proxy[0]: missing value: write a mapping such as {path: /api, host: localhost, port: 3000}`},
-		{routeEntry("backends: [80]"), `3: server.reverse_proxy[0].backends[0]: "80" is not valid here: write HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
+		{"server: {trusted_proxies: 10.0.0.0/8}",
+			`1: server.trusted_proxies: "10.0.0.0/8" is not valid here: write a list such as [10.0.0.0/8]`},
+		{"server: {reverse_proxy: {path: /}}",
+			`1: server.reverse_proxy: a mapping is not valid here: write a list in which each route begins with "- "`},
+		{"server: {reverse_proxy: [/api]}",
+			`1: server.reverse_proxy[0]: "/api" is not valid here: write a mapping such as {path: /api, host: localhost, port: 3000}`},
+		{"server: {reverse_proxy: [~]}",
+			`1: server.reverse_proxy[0]: missing value: write a mapping such as {path: /api, host: localhost, port: 3000}`},
+		{routeEntry("backends: [80]"), `3: server.reverse_proxy[0].backends[0]: "80" is not valid here: ` +
+			`write HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("backends: []"), `3: server.reverse_proxy[0].backends: empty list: add a backend such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or delete hosts to match every host`},
-		{routeEntry("timeouts: 5s"), `3: server.reverse_proxy[0].timeouts: "5s" is not valid here: write a mapping such as {connect: 5s, response_header: 60s}`},
-		{routeEntry("hosts: {a: b}"), `3: server.reverse_proxy[0].hosts: a mapping is not valid here: write a list such as [api.example.com]`},
+		{routeEntry("timeouts: 5s"),
+			`3: server.reverse_proxy[0].timeouts: "5s" is not valid here: write a mapping such as {connect: 5s, response_header: 60s}`},
+		{routeEntry("hosts: {a: b}"),
+			`3: server.reverse_proxy[0].hosts: a mapping is not valid here: write a list such as [api.example.com]`},
 	} {
 		wantProblems(t, test.document, nil, test.want)
 	}
 }
 
 func TestYAML11Booleans(t *testing.T) {
-	for written, want := range map[string]bool{"true": true, "yes": true, "On": true, "TRUE": true, "false": false, "no": false, "OFF": false} {
+	for written, want := range map[string]bool{
+		"true": true, "yes": true, "On": true, "TRUE": true, "false": false, "no": false, "OFF": false,
+	} {
 		r := mustParse(t, routeEntry("preserve_host: "+written), nil)
 		if got := r.Routes["/"].PreserveHost; got != want {
 			t.Errorf("preserve_host: %s was read as %v", written, got)
@@ -229,8 +244,10 @@ func TestConfigWithoutRoutes(t *testing.T) {
 	const empty, files = none + "write a route", none + "set server.serve_static: true to publish its files"
 	const foreign = "this is not a PyServe configuration: write a server section"
 	for document, message := range map[string]string{
-		"server:\n": empty, "server: {}\n": empty, "server:\n  reverse_proxy:\n": empty, "server:\n  reverse_proxy: []\n": empty, "server: {}\nssl:\n": empty,
-		"{}": foreign, "version: 2\n": foreign, traefik: "not a PyServe config: looks like a Traefik configuration: add its routes under server.reverse_proxy",
+		"server:\n": empty, "server: {}\n": empty, "server:\n  reverse_proxy:\n": empty,
+		"server:\n  reverse_proxy: []\n": empty, "server: {}\nssl:\n": empty,
+		"{}": foreign, "version: 2\n": foreign,
+		traefik: "not a PyServe config: looks like a Traefik configuration: add its routes under server.reverse_proxy",
 		"server: {port: 8000}\nhttp: {static_dir: ./static}\n": files, "server: {static_dir: ./static}\n": files,
 		"server: {redirect_instructions: [{/home: /index.html}]}\nhttp: {static_dir: ./static}\n": files,
 		routing(`"__default__": {spa_fallback: true, root: ./dist}`):                              files,
@@ -240,7 +257,8 @@ func TestConfigWithoutRoutes(t *testing.T) {
 			t.Errorf("%s: %s", document, joined(problems))
 		}
 		for _, tolerance := range []Tolerance{AllowEmpty, AcceptedBefore} {
-			if r, problems := Parse([]byte(document), nil, tolerance); r == nil || !strings.Contains(joined(problems), "warning: "+message) {
+			if r, problems := Parse([]byte(document), nil, tolerance); r == nil ||
+				!strings.Contains(joined(problems), "warning: "+message) {
 				t.Errorf("%s, tolerated: %s", document, joined(problems))
 			}
 		}
@@ -266,7 +284,8 @@ ssl:
 		`6: server.reverse_proxy[0].port: "http" is not valid here: write an integer from 1 to 65535`,
 		`8: server.reverse_proxy[1].hosts[0]: "https://b.example.com/x" must contain only a host: use b.example.com, and the rest as path`,
 		`9: server.reverse_proxy[1].health_check.interval: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
-		"11: ssl.enabled: TLS needs a certificate: set cert_file to the path of a PEM file, or use acme to obtain a certificate automatically",
+		"11: ssl.enabled: TLS needs a certificate: "+
+			"set cert_file to the path of a PEM file, or use acme to obtain a certificate automatically",
 		"11: ssl.enabled: TLS needs a private key: set key_file to the path of a PEM file",
 	)
 }

@@ -46,7 +46,8 @@ func TestLocationPassword(t *testing.T) {
 			continue
 		}
 		route := r.Routes["= /docs.html"]
-		if b := r.Pools[route.Pool].GetBackends(); backend == "" && route.GetRespond().GetStatus() != 404 || backend != "" && model.BackendAddress(b[0]) != backend {
+		if b := r.Pools[route.Pool].GetBackends(); backend == "" && route.GetRespond().GetStatus() != 404 ||
+			backend != "" && model.BackendAddress(b[0]) != backend {
 			t.Errorf("%s: %v, %v", routes, route, b)
 		}
 		users, _, problems := credentials.ParseUsers(r.Files[route.Auth.GetBasic().UsersFile])
@@ -88,7 +89,8 @@ func routingOf(pattern string) string {
 
 func TestPasswordsAreNotQuoted(t *testing.T) {
 	for _, password := range []string{"“hunter2”", "hunter2\u00A0", "\u00A0hunter2", "[hunter2]", "{hunter2: 1}"} {
-		_, problems := parse([]byte(passwordDocument("{path: /}", "{/a: {auth: {type: basic, username: ann, password: "+password+"}}}")), nil, today)
+		_, problems := parse([]byte(passwordDocument("{path: /}",
+			"{/a: {auth: {type: basic, username: ann, password: "+password+"}}}")), nil, today)
 		if got := joined(problems); !problems.HasErrors() || strings.Contains(got, "hunter2") {
 			t.Errorf("%s: %s", password, got)
 		}
@@ -97,11 +99,14 @@ func TestPasswordsAreNotQuoted(t *testing.T) {
 
 func TestLocationsThatCannotBeProtected(t *testing.T) {
 	for locations, want := range map[string]string{
-		`{/a: {proxy_pass: "http://b"}}`:                                 `."/a": server.locations supports only passwords: add a route under server.reverse_proxy, or a location in a routing extension's regex_locations`,
-		"[{/docs: {auth: {password: hunter2}}}]":                         ": is not a mapping of paths: write {/docs: {auth: {type: basic, username: ann, password: …}}}",
-		"{/a: {auth: {type: digest, username: ann, password: hunter2}}}": `."/a".auth: the Python server rejects every request unless the type is basic: write type: basic`,
-		"{/a: {auth: {type: basic, username: ann}}}":                     `."/a".auth: requires a password and a username without a colon`,
-		"{a: {auth: {type: basic, username: ann, password: hunter2}}}":   `.a: "a" does not begin with "/": write "/a"`,
+		`{/a: {proxy_pass: "http://b"}}`: `."/a": server.locations supports only passwords: ` +
+			`add a route under server.reverse_proxy, or a location in a routing extension's regex_locations`,
+		"[{/docs: {auth: {password: hunter2}}}]": ": is not a mapping of paths: " +
+			"write {/docs: {auth: {type: basic, username: ann, password: …}}}",
+		"{/a: {auth: {type: digest, username: ann, password: hunter2}}}": `."/a".auth: ` +
+			`the Python server rejects every request unless the type is basic: write type: basic`,
+		"{/a: {auth: {type: basic, username: ann}}}":                   `."/a".auth: requires a password and a username without a colon`,
+		"{a: {auth: {type: basic, username: ann, password: hunter2}}}": `.a: "a" does not begin with "/": write "/a"`,
 	} {
 		wantProblems(t, passwordDocument("{path: /}", locations), nil, "3: server.locations"+want)
 		if len(MissingRestrictions([]byte(passwordDocument("{path: /}", locations)), &model.Resources{})) == 0 {
@@ -109,7 +114,8 @@ func TestLocationsThatCannotBeProtected(t *testing.T) {
 		}
 	}
 	for routes, want := range map[string]string{
-		"{path: /, hosts: [a]}":               "the route on line 2 matches some of these requests: set auth in that route, or add a route for /docs.html with the same conditions",
+		"{path: /, hosts: [a]}": "the route on line 2 matches some of these requests: " +
+			"set auth in that route, or add a route for /docs.html with the same conditions",
 		"{path: '^/(?P<x>.*)', match: regex}": "the route on line 2 matches these requests: add a route for /docs.html with auth",
 	} {
 		_, problems := parse([]byte(passwordDocument(routes, ann)), nil, today)

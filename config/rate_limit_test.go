@@ -16,8 +16,10 @@ func TestRateLimit(t *testing.T) {
 		"{requests: 5}": {Requests: 5, Per: durationpb.New(time.Second), Burst: 5, Key: byIP, Scope: onNode},
 		"{requests: 100, per: 1m, burst: 50, key: client_ip, scope: node}": {
 			Requests: 100, Per: durationpb.New(time.Minute), Burst: 50, Key: byIP, Scope: onNode},
-		"{requests: 1, key: route}": {Requests: 1, Per: durationpb.New(time.Second), Burst: 1, Key: resourcev1.RateKey_RATE_KEY_ROUTE, Scope: onNode},
-		"{requests: 1, key: route, scope: cluster}": {Requests: 1, Per: durationpb.New(time.Second), Burst: 1, Key: resourcev1.RateKey_RATE_KEY_ROUTE,
+		"{requests: 1, key: route}": {Requests: 1, Per: durationpb.New(time.Second), Burst: 1,
+			Key: resourcev1.RateKey_RATE_KEY_ROUTE, Scope: onNode},
+		"{requests: 1, key: route, scope: cluster}": {Requests: 1, Per: durationpb.New(time.Second), Burst: 1,
+			Key:   resourcev1.RateKey_RATE_KEY_ROUTE,
 			Scope: resourcev1.RateScope_RATE_SCOPE_CLUSTER},
 		"{requests: 1, key: 'header:X-Api-Key'}": {Requests: 1, Per: durationpb.New(time.Second), Burst: 1,
 			Key: resourcev1.RateKey_RATE_KEY_HEADER, Header: "x-api-key", Scope: onNode},

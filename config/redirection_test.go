@@ -32,7 +32,8 @@ func TestRedirectInstructionsBecomeRoutes(t *testing.T) {
 
 // PyServe tries redirects last.
 func TestRedirectOfAMatchedPathIsNeverUsed(t *testing.T) {
-	const instead = " matches /old/a first. To redirect anyway, write {path: /old/a, match: exact, redirect: {to: \"/new\", status: 302}} under server.reverse_proxy"
+	const instead = " matches /old/a first. To redirect anyway, write {path: /old/a, match: exact, " +
+		"redirect: {to: \"/new\", status: 302}} under server.reverse_proxy"
 	const never = `2: server.redirect_instructions[0]."/old/a": warning: is never used, even by the Python server: the route on line `
 	for _, path := range []string{"/", "/old", "/old/a", "{path: /old/a, match: exact}"} {
 		if path[0] != '{' {
@@ -51,8 +52,9 @@ func TestRedirectOfAMatchedPathIsNeverUsed(t *testing.T) {
 
 func TestRedirectInstructionProblems(t *testing.T) {
 	for written, want := range map[string]string{
-		"[{old: /new}]":           `[0].old: "old" does not begin with "/": write "/old"`,
-		"[{/old: new}]":           `[0]."/old": "new": the target is not an absolute URL or path: begin with https://, http://, / or {path}`,
+		"[{old: /new}]": `[0].old: "old" does not begin with "/": write "/old"`,
+		"[{/old: new}]": `[0]."/old": "new": the target is not an absolute URL or path: ` +
+			`begin with https://, http://, / or {path}`,
 		"[{/old: //example.com}]": `[0]."/old": "//example.com": the target begins with // and has no scheme: write https:// or http://`,
 		"[{/old: }]":              `[0]."/old": missing value: write the redirect target, such as /old: /new`,
 		"[{/old: /a b}]":          `[0]."/old": "/a b" is not a valid redirect target: write a URL or a path without spaces`,
@@ -85,7 +87,8 @@ func TestRedirectTargetsWithoutRoute(t *testing.T) {
 		}
 		wantProblems(t, redirecting("[{/a: '"+c.to+"'}]", c.rest), nil, want...)
 	}
-	if _, problems := parse([]byte(redirecting("[{/a: /b}, {/b: /a}]", "")), nil, today); !strings.Contains(joined(problems), "endless loop") {
+	if _, problems := parse([]byte(redirecting("[{/a: /b}, {/b: /a}]", "")), nil,
+		today); !strings.Contains(joined(problems), "endless loop") {
 		t.Errorf("got %q for two redirects that lead to each other, want a warning", problems)
 	}
 }

@@ -17,8 +17,10 @@ func routeWith(option string) string {
 
 func TestOriginsAreStoredAsBrowsersSendThem(t *testing.T) {
 	for written, want := range map[string]string{
-		"https://App.Example.com": "https://app.example.com", "https://a.example:443": "https://a.example", "http://a.example:80": "http://a.example",
-		"http://a.example:443": "http://a.example:443", "https://*.a.example:8443": "https://*.a.example:8443", "'http://[::1]:3000'": "http://[::1]:3000",
+		"https://App.Example.com": "https://app.example.com", "https://a.example:443": "https://a.example",
+		"http://a.example:80":  "http://a.example",
+		"http://a.example:443": "http://a.example:443", "https://*.a.example:8443": "https://*.a.example:8443",
+		"'http://[::1]:3000'":   "http://[::1]:3000",
 		"capacitor://localhost": "capacitor://localhost", "'*'": "*", "'null'": "null",
 	} {
 		got := mustParse(t, routeWith("cors: {origins: ["+written+"]}"), nil).Routes["/a"].GetCors().GetOrigins()
@@ -29,18 +31,21 @@ func TestOriginsAreStoredAsBrowsersSendThem(t *testing.T) {
 }
 
 func TestCORSWithoutOriginsIsOff(t *testing.T) {
-	if got := mustParse(t, routeWith("cors: {origins: [], methods: [], headers: [], expose: [], credentials: false, max_age: 10m}"), nil).Routes["/a"].GetCors(); got != nil {
+	if got := mustParse(t, routeWith("cors: {origins: [], methods: [], headers: [], expose: [], credentials: false, max_age: 10m}"),
+		nil).Routes["/a"].GetCors(); got != nil {
 		t.Errorf("the policy is %v", got)
 	}
 }
 
 func TestCORSProblems(t *testing.T) {
 	for option, want := range map[string]string{
-		"{}":                                                               `origins is missing: write the allowed origins`,
-		"{origins: [a.example]}":                                           `"a.example" has no scheme: write https://a.example`,
-		"{origins: ['*.a.example']}":                                       `write https://*.a.example`,
-		"{origins: [https://a.example/]}":                                  `must contain only a scheme, host and port: use https://a.example`,
-		"{origins: ['https://a.example/b?c']}":                             `must contain only a scheme, host and port: use https://a.example`,
+		"{}":                         `origins is missing: write the allowed origins`,
+		"{origins: [a.example]}":     `"a.example" has no scheme: write https://a.example`,
+		"{origins: ['*.a.example']}": `write https://*.a.example`,
+		"{origins: [https://a.example/]}": `must contain only a scheme, host and port: ` +
+			`use https://a.example`,
+		"{origins: ['https://a.example/b?c']}": `must contain only a scheme, host and port: ` +
+			`use https://a.example`,
 		"{origins: ['https://a-*.example']}":                               `has a misplaced wildcard`,
 		"{origins: ['https://']}":                                          `is not an origin`,
 		"{origins: ['*'], credentials: true}":                              `cannot be combined with the origin "*"`,
@@ -61,15 +66,18 @@ func TestCORSProblems(t *testing.T) {
 func TestCompressionForms(t *testing.T) {
 	all := []resourcev1.Coding{resourcev1.Coding_CODING_ZSTD, resourcev1.Coding_CODING_BR, resourcev1.Coding_CODING_GZIP}
 	for option, want := range map[string]*resourcev1.Compression{
-		"true": {Algorithms: all, MinBytes: 1024}, "{}": {Algorithms: all, MinBytes: 1024}, "on": {Algorithms: all, MinBytes: 1024}, "off": nil, "false": nil,
-		"{algorithms: [gzip, br], types: [Text/*, text/html, text/html], min_bytes: 0}": {Algorithms: []resourcev1.Coding{3, 2}, Types: []string{"text/*", "text/html"}},
+		"true": {Algorithms: all, MinBytes: 1024}, "{}": {Algorithms: all, MinBytes: 1024},
+		"on": {Algorithms: all, MinBytes: 1024}, "off": nil, "false": nil,
+		"{algorithms: [gzip, br], types: [Text/*, text/html, text/html], min_bytes: 0}": {Algorithms: []resourcev1.Coding{3, 2},
+			Types: []string{"text/*", "text/html"}},
 	} {
 		if got := mustParse(t, routeWith("compression: "+option), nil).Routes["/a"].GetCompression(); !proto.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", option, got, want)
 		}
 	}
 	for option, want := range map[string]string{
-		"{algorithms: []}": "empty list: add zstd", "{algorithms: [gzip, gzip]}": "is listed twice", "{algorithms: [deflate]}": "is not valid here",
+		"{algorithms: []}": "empty list: add zstd", "{algorithms: [gzip, gzip]}": "is listed twice",
+		"{algorithms: [deflate]}":             "is not valid here",
 		"{types: [text/html; charset=utf-8]}": "without parameters", "{types: ['*/*']}": "is not a media type", "5": "write true or false",
 	} {
 		if _, problems := parse([]byte(routeWith("compression: "+option)), memory(nil), today); !strings.Contains(joined(problems), want) {
@@ -80,7 +88,8 @@ func TestCompressionForms(t *testing.T) {
 
 func TestCompressionKeepsItsContentEncoding(t *testing.T) {
 	const edits = "response_headers: {set: {content-Encoding: br}}"
-	_, problems := parse([]byte("server: {defaults: {compression: true}, reverse_proxy: [{path: /a, host: b, "+edits+"}]}"), memory(nil), today)
+	_, problems := parse([]byte("server: {defaults: {compression: true}, reverse_proxy: [{path: /a, host: b, "+edits+"}]}"),
+		memory(nil), today)
 	if !strings.Contains(joined(problems), "set compression: false in this route") {
 		t.Error(joined(problems))
 	}
@@ -123,14 +132,19 @@ func TestRoutesShareTheirErrorPages(t *testing.T) {
 
 func TestErrorPageProblems(t *testing.T) {
 	files := map[string][]byte{
-		"a.html": []byte("a"), "a.png": []byte("a"), "empty.html": []byte(" \n"), "latin.html": []byte("\xe4"), "large.html": make([]byte, maxResponseBodyBytes+1),
+		"a.html": []byte("a"), "a.png": []byte("a"), "empty.html": []byte(" \n"), "latin.html": []byte("\xe4"),
+		"large.html": make([]byte, maxResponseBodyBytes+1),
 	}
 	for option, want := range map[string]string{
-		"{}": "no pages are defined", "{backend: true}": "no pages are defined", "error.html": "write a mapping", "{200: a.html}": `"200" is not an error status`,
-		"{6xx: a.html}": "is not an error status", "{502: none.html}": "cannot be read", "{502: a.png}": "must end in .html, .txt or .json", "{502: empty.html}": "is empty",
-		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "the limit is 65536", "{502: a.html, backend: 5}": "write true or false",
+		"{}": "no pages are defined", "{backend: true}": "no pages are defined", "error.html": "write a mapping",
+		"{200: a.html}": `"200" is not an error status`,
+		"{6xx: a.html}": "is not an error status", "{502: none.html}": "cannot be read",
+		"{502: a.png}": "must end in .html, .txt or .json", "{502: empty.html}": "is empty",
+		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "the limit is 65536",
+		"{502: a.html, backend: 5}": "write true or false",
 	} {
-		if _, problems := parse([]byte(routeWith("error_pages: "+option)), memory(files), today); !problems.HasErrors() || !strings.Contains(joined(problems), want) {
+		if _, problems := parse([]byte(routeWith("error_pages: "+option)), memory(files), today); !problems.HasErrors() ||
+			!strings.Contains(joined(problems), want) {
 			t.Errorf("%s:\n%s\nwant %s", option, joined(problems), want)
 		}
 	}
@@ -142,7 +156,8 @@ func TestErrorPageInTwoSpellings(t *testing.T) {
 }
 
 func TestDefaultErrorPagesApplyToUnmatchedRequests(t *testing.T) {
-	const document = "server: {defaults: {error_pages: {404: a.html, backend: true}}, reverse_proxy: [{path: /a, host: b, error_pages: off}]}"
+	const document = "server: {defaults: {error_pages: {404: a.html, backend: true}}, reverse_proxy: [{path: /a, " +
+		"host: b, error_pages: off}]}"
 	made := mustParse(t, document, map[string][]byte{"a.html": []byte("page")})
 	pages := made.Listener.GetErrorPages()
 	if len(pages) != 1 || string(made.Texts[pages[0].GetText()].GetContent()) != "page" {

@@ -32,17 +32,21 @@ func TestAccessRestrictionsAreRejected(t *testing.T) {
 		for _, kind := range []string{"security", "Security", "secruity"} {
 			wantProblems(t, extension(kind, config), nil, at+want)
 		}
-		if resources, problems := parse([]byte(extension("security", config)), nil, today, AcceptedBefore); resources != nil || strings.Contains(joined(problems), "hunter2") {
+		if resources, problems := parse([]byte(extension("security", config)), nil, today, AcceptedBefore); resources != nil ||
+			strings.Contains(joined(problems), "hunter2") {
 			t.Errorf("%s in a document that runs already: %s", config, joined(problems))
 		}
 		if len(MissingRestrictions([]byte(extension("security", config)), &model.Resources{})) == 0 {
 			t.Errorf("%s is no restriction in a stored document", config)
 		}
 	}
-	wantProblems(t, "security: {blocked_ips: [192.0.2.1]}\nserver: {reverse_proxy: [{path: /a}]}", nil, "1: security.blocked_ips: "+noAddressRules)
+	wantProblems(t, "security: {blocked_ips: [192.0.2.1]}\nserver: {reverse_proxy: [{path: /a}]}", nil,
+		"1: security.blocked_ips: "+noAddressRules)
 	wantProblems(t, extension("basic_auth", "{password: hunter2}"), nil,
-		`3: extensions[0].type: the cluster does not use the PyServe extension "basic_auth", which restricts access: restrict access on the backend, and delete the extension`)
-	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", deny: all}`), nil, `5: extensions[0].config.regex_locations."/a".deny: does not belong here: `+noAddressRules)
+		`3: extensions[0].type: the cluster does not use the PyServe extension "basic_auth", which restricts access: `+
+			`restrict access on the backend, and delete the extension`)
+	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", deny: all}`), nil,
+		`5: extensions[0].config.regex_locations."/a".deny: does not belong here: `+noAddressRules)
 }
 
 // These settings are in unused sections, or unknown to PyServe.
@@ -52,8 +56,10 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 		"http: {static_dir: ., allowed_ips: [192.0.2.1]}":                         "http.allowed_ips: " + noAddressRules,
 		"http: {admin: {basic_auth: {password: hunter2}}}":                        "http.admin.basic_auth: " + legacy.NoAuthentication,
 		"extensions: [{type: middleware, config: {a: {whitelist: [192.0.2.1]}}}]": "extensions[0].config.a.whitelist: " + noAddressRules,
-		"extensions: [{type: firewall, config: {rules: [a]}}]":                    `extensions[0].type: the cluster does not use the PyServe extension "firewall", which restricts access: restrict access on the backend, and delete the extension`,
-		"locations: {/a: {auth: {type: digest}}}":                                 `locations."/a".auth: the Python server rejects every request unless the type is basic: write type: basic`,
+		"extensions: [{type: firewall, config: {rules: [a]}}]": `extensions[0].type: the cluster does ` +
+			`not use the PyServe extension "firewall", which restricts access: restrict access on the backend, and delete the extension`,
+		"locations: {/a: {auth: {type: digest}}}": `locations."/a".auth: ` +
+			`the Python server rejects every request unless the type is basic: write type: basic`,
 	} {
 		if _, problems := parse([]byte(route+written), nil, today); !strings.HasSuffix(joined(problems), "2: "+want) {
 			t.Errorf("%s: %s", written, joined(problems))
@@ -160,8 +166,9 @@ func TestMissingRestrictionsArePerRoute(t *testing.T) {
 // Messages from package legacy.
 const (
 	noFiles        = "is not used: set server.serve_static: true to publish these files"
-	noAddressRules = "the cluster does not use this setting: replace it with ip: {allow: […], deny: […]} in server.defaults or in each route"
-	noCSRFCheck    = "nodes do not validate CSRF tokens: validate them in the application, and delete this setting"
-	noSuchRule     = "nodes do not support this access rule: restrict access on the backend, and delete the rule"
-	wholeDocument  = "a source file contains only the type and config of its extension"
+	noAddressRules = "the cluster does not use this setting: replace it with ip: " +
+		"{allow: […], deny: […]} in server.defaults or in each route"
+	noCSRFCheck   = "nodes do not validate CSRF tokens: validate them in the application, and delete this setting"
+	noSuchRule    = "nodes do not support this access rule: restrict access on the backend, and delete the rule"
+	wholeDocument = "a source file contains only the type and config of its extension"
 )

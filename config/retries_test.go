@@ -30,7 +30,8 @@ func TestRetries(t *testing.T) {
 		`{"true": [503]}`:  {Attempts: 2, Statuses: []uint32{503}, BudgetPercent: 20},
 		"{on: [connect_failure], per_try_timeout: 0s, budget_percent: 0}": {Attempts: 2, ConnectFailure: true},
 		"{attempts: 10, on: [503, connect_failure], per_try_timeout: 5s, budget_percent: 1000}": {
-			Attempts: 10, ConnectFailure: true, Statuses: []uint32{503}, PerTryTimeout: durationpb.New(5 * time.Second), BudgetPercent: 1000,
+			Attempts: 10, ConnectFailure: true, Statuses: []uint32{503}, PerTryTimeout: durationpb.New(5 * time.Second),
+			BudgetPercent: 1000,
 		},
 	} {
 		if got, problems := retriesOf(t, section); !proto.Equal(got, want) || problems != "" {

@@ -23,8 +23,9 @@ func TestRewrite(t *testing.T) {
 		`{add_prefix: /app/}`:                                   {AddPrefix: "/app"},
 		`{query: {set: {b: "{client_ip}", a: 1}, remove: [d, c]}}`: {Query: &resourcev1.QueryEdits{
 			Set: []*resourcev1.Field{field("a", "1"), field("b", "{client_ip}")}, Remove: []string{"c", "d"}}},
-		`{regex: "^/s/(.*)", to: /s, query: {set: {q: "$1"}}}`: {Regex: "^/s/(.*)", To: "/s", Query: &resourcev1.QueryEdits{Set: []*resourcev1.Field{field("q", "{1}")}}},
-		`{add_prefix: "", query: {set: {}, remove: []}}`:       nil,
+		`{regex: "^/s/(.*)", to: /s, query: {set: {q: "$1"}}}`: {Regex: "^/s/(.*)", To: "/s",
+			Query: &resourcev1.QueryEdits{Set: []*resourcev1.Field{field("q", "{1}")}}},
+		`{add_prefix: "", query: {set: {}, remove: []}}`: nil,
 		"off": nil,
 	} {
 		if got := only(t, routeEntry("rewrite: "+written)).Rewrite; !proto.Equal(got, want) {
@@ -40,18 +41,22 @@ func TestRewrite(t *testing.T) {
 func TestInvalidRewrite(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].rewrite."
 	for written, want := range map[string]string{
-		`{regex: "^/v1/(.*"}`:                 at + `regex: "^/v1/(.*" is not a regular expression (RE2): missing closing ) in "^/v1/(.*"`,
-		`{regex: "^/v1/(.*)"}`:                at + `regex: has no replacement: add one, such as to: "/{1}"`,
-		`{regex: "^v1", to: /}`:               at + `regex: warning: no path matches "^v1": every path begins with /: write "^/v1"`,
-		`{regex: "^/v1/", to: ""}`:            at + `to: "": yields "x" for the path "/v1/x", and the result does not begin with "/": add a leading "/"`,
-		`{regex: "^/v1/(.*)", to: "/{2}"}`:    at + `to: "/{2}": {2} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
-		`{to: "/$1"}`:                         at + `to: warning: $1 is not a group: write regex with a group, such as "^/old/(.*)", and {1}`,
-		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at + `to: "/s?q={1}": a path ends before "?": set parameters under query, such as query: {set: {id: "{1}"}}`,
-		`{to: "/a b"}`:                        at + `to: "/a b": contains an invalid path character: percent-encode it, as in "/a%20b"`,
-		`{to: "/a/../b"}`:                     at + `to: "/a/../b": is not a normalized path: remove . and .. segments and use uppercase percent-encodings`,
-		`{to: "{query}"}`:                     at + `to: "{query}": {query} is not allowed in a path, and the query is always forwarded: delete it`,
-		`{add_prefix: app}`:                   at + `add_prefix: "app": does not begin with "/": add a leading "/"`,
-		`{query: {set: {a: {}}}}`:             at + `query.set.a: missing file name: write {file: NAME}, or a string`,
+		`{regex: "^/v1/(.*"}`:   at + `regex: "^/v1/(.*" is not a regular expression (RE2): missing closing ) in "^/v1/(.*"`,
+		`{regex: "^/v1/(.*)"}`:  at + `regex: has no replacement: add one, such as to: "/{1}"`,
+		`{regex: "^v1", to: /}`: at + `regex: warning: no path matches "^v1": every path begins with /: write "^/v1"`,
+		`{regex: "^/v1/", to: ""}`: at +
+			`to: "": yields "x" for the path "/v1/x", and the result does not begin with "/": add a leading "/"`,
+		`{regex: "^/v1/(.*)", to: "/{2}"}`: at +
+			`to: "/{2}": {2} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
+		`{to: "/$1"}`: at + `to: warning: $1 is not a group: write regex with a group, such as "^/old/(.*)", and {1}`,
+		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at +
+			`to: "/s?q={1}": a path ends before "?": set parameters under query, such as query: {set: {id: "{1}"}}`,
+		`{to: "/a b"}`: at + `to: "/a b": contains an invalid path character: percent-encode it, as in "/a%20b"`,
+		`{to: "/a/../b"}`: at +
+			`to: "/a/../b": is not a normalized path: remove . and .. segments and use uppercase percent-encodings`,
+		`{to: "{query}"}`:         at + `to: "{query}": {query} is not allowed in a path, and the query is always forwarded: delete it`,
+		`{add_prefix: app}`:       at + `add_prefix: "app": does not begin with "/": add a leading "/"`,
+		`{query: {set: {a: {}}}}`: at + `query.set.a: missing file name: write {file: NAME}, or a string`,
 	} {
 		wantProblems(t, routeEntry("rewrite: "+written), nil, want)
 	}
@@ -60,8 +65,13 @@ func TestInvalidRewrite(t *testing.T) {
 }
 
 func TestReplacedHeaders(t *testing.T) {
-	got := only(t, routeEntry(`request_headers: {replace: {X-B: {regex: a, to: ""}, Destination: {regex: "^https://([^/]+)", to: "http://$1:{client_ip}"}}}`)).RequestHeaders
-	want := &resourcev1.FieldEdits{Replace: []*resourcev1.FieldReplacement{{Name: "Destination", Regex: "^https://([^/]+)", To: "http://{1}:{client_ip}"}, {Name: "X-B", Regex: "a"}}}
+	got := only(t, routeEntry(`request_headers: {replace: {X-B: {regex: a, to: ""}, `+
+		`Destination: {regex: "^https://([^/]+)", to: "http://$1:{client_ip}"}}}`)).RequestHeaders
+	want := &resourcev1.FieldEdits{
+		Replace: []*resourcev1.FieldReplacement{
+			{Name: "Destination", Regex: "^https://([^/]+)", To: "http://{1}:{client_ip}"}, {Name: "X-B", Regex: "a"},
+		},
+	}
 	if !proto.Equal(got, want) {
 		t.Errorf("%v", got)
 	}
@@ -70,9 +80,11 @@ func TestReplacedHeaders(t *testing.T) {
 		"{Location: {regex: a}}":              at + `.Location: regex or to is missing: set both, such as {regex: "^https:", to: "http:"}`,
 		"{Location: {regex: (, to: a}}":       at + `.Location.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
 		`{Location: {regex: a, to: "b\r\n"}}`: at + `.Location.to: in double quotes \r and \n are control characters: use single quotes`,
-		"{Location: {regex: a, to: '{1}'}}":   at + `.Location.to: "{1}": {1} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
-		"{Connection: {regex: a, to: b}}":     at + ".Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
-		"[a]":                                 at + `: a list is not valid here: write a mapping such as {Destination: {regex: "^https:", to: "http:"}}`,
+		"{Location: {regex: a, to: '{1}'}}": at +
+			`.Location.to: "{1}": {1} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
+		"{Connection: {regex: a, to: b}}": at + ".Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
+		"[a]": at +
+			`: a list is not valid here: write a mapping such as {Destination: {regex: "^https:", to: "http:"}}`,
 	} {
 		wantProblems(t, routeEntry("response_headers: {replace: "+written+"}"), nil, want)
 	}

@@ -58,11 +58,12 @@ func TestTemplates(t *testing.T) {
 
 func TestInvalidTemplates(t *testing.T) {
 	for text, want := range map[string]string{
-		"{":                          `a "{" has no "}" after it: write "{{" for a brace`,
-		"{path":                      `a "{" has no "}" after it: write "{{" for a brace`,
-		"{pth}":                      `{pth} is not a known variable: did you mean {path}? Write "{{" for a brace`,
-		"{usr}":                      `{usr} is not a known variable: did you mean {user}? Write "{{" for a brace`,
-		"{}":                         `{} is not a known variable: write {path}, {host}, {query}, {client_ip}, {user}, {query}, or "{{" for a brace`,
+		"{":     `a "{" has no "}" after it: write "{{" for a brace`,
+		"{path": `a "{" has no "}" after it: write "{{" for a brace`,
+		"{pth}": `{pth} is not a known variable: did you mean {path}? Write "{{" for a brace`,
+		"{usr}": `{usr} is not a known variable: did you mean {user}? Write "{{" for a brace`,
+		"{}": `{} is not a known variable: ` +
+			`write {path}, {host}, {query}, {client_ip}, {user}, {query}, or "{{" for a brace`,
 		"{query}":                    "{query} is both a variable and a regex group: rename the group",
 		strings.Repeat("{path}", 17): "too many variables in the template (limit 16)",
 	} {
@@ -92,37 +93,54 @@ func TestHeaderEditsAreSorted(t *testing.T) {
 func TestInvalidHeaderEdits(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for entry, want := range map[string]string{
-		"request_headers: {sett: {}}":                  at + "request_headers.sett: unknown key: did you mean set?",
-		"request_headers: [A]":                         at + "request_headers: a list is not valid here: write a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
-		"request_headers: {set: [A]}":                  at + "request_headers.set: a list is not valid here: write a mapping such as {X-Frame-Options: DENY}",
-		"request_headers: {set: {A: [b]}}":             at + `request_headers.set.A: a list is not valid here: write a value such as "nosniff"`,
-		"request_headers: {set: {'a b': c}}":           at + `request_headers.set."a b": "a b" is not a header name: use only letters, digits and hyphens`,
-		"request_headers: {set: {A: b, a: c}}":         at + "request_headers.set.a: duplicate key (names are case-insensitive): delete one of them",
-		`request_headers: {set: {A: "b\x9b31m"}}`:      at + `request_headers.set.A: warning: "b\u009b31m" contains an invisible or control character: delete it`,
-		`response_headers: {add: {A: ["b\u202e"]}}`:    at + `response_headers.add.A[0]: warning: "b\u202e" contains an invisible or control character: delete it`,
-		`request_headers: {set: {A: "b\r\nX: c"}}`:     at + `request_headers.set.A: "b\r\nX: c" has a control character, such as a line break: delete it`,
-		"request_headers: {set: {A: ' b'}}":            at + `request_headers.set.A: " b" has leading or trailing whitespace, which HTTP ignores: delete it`,
-		"request_headers: {set: {A: '{hots}'}}":        at + `request_headers.set.A: "{hots}": {hots} is not a known variable: did you mean {host}? Write "{{" for a brace`,
-		"request_headers: {set: {Connection: x}}":      at + "request_headers.set.Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
-		"request_headers: {remove: [content_length]}":  at + "request_headers.remove[0]: content_length describes the length of the body, which the proxy does not change: delete it",
-		"request_headers: {remove: [Host]}":            at + "request_headers.remove[0]: Host is required in every request and cannot be removed",
-		"request_headers: {add: {X-Forwarded-For: x}}": at + "request_headers.add.X-Forwarded-For: X-Forwarded-For is set by the proxy and cannot be repeated: move it under set",
-		"request_headers: {set: {Host: 'a b'}}":        at + `request_headers.set.Host: "a b": " " is not valid in a host: write a host, optionally with a port`,
-		"request_headers: {set: {Host: '{path}'}}":     at + `request_headers.set.Host: "{path}": {host} is the only variable allowed in Host: use {host} or a host name`,
-		"response_headers: {set: {Date: x}}":           at + "response_headers.set.Date: Date is required in every response: delete it",
+		"request_headers: {sett: {}}": at + "request_headers.sett: unknown key: did you mean set?",
+		"request_headers: [A]": at +
+			"request_headers: a list is not valid here: write a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
+		"request_headers: {set: [A]}": at +
+			"request_headers.set: a list is not valid here: write a mapping such as {X-Frame-Options: DENY}",
+		"request_headers: {set: {A: [b]}}": at + `request_headers.set.A: a list is not valid here: write a value such as "nosniff"`,
+		"request_headers: {set: {'a b': c}}": at +
+			`request_headers.set."a b": "a b" is not a header name: use only letters, digits and hyphens`,
+		"request_headers: {set: {A: b, a: c}}": at +
+			"request_headers.set.a: duplicate key (names are case-insensitive): delete one of them",
+		`request_headers: {set: {A: "b\x9b31m"}}`: at +
+			`request_headers.set.A: warning: "b\u009b31m" contains an invisible or control character: delete it`,
+		`response_headers: {add: {A: ["b\u202e"]}}`: at +
+			`response_headers.add.A[0]: warning: "b\u202e" contains an invisible or control character: delete it`,
+		`request_headers: {set: {A: "b\r\nX: c"}}`: at +
+			`request_headers.set.A: "b\r\nX: c" has a control character, such as a line break: delete it`,
+		"request_headers: {set: {A: ' b'}}": at +
+			`request_headers.set.A: " b" has leading or trailing whitespace, which HTTP ignores: delete it`,
+		"request_headers: {set: {A: '{hots}'}}": at +
+			`request_headers.set.A: "{hots}": {hots} is not a known variable: did you mean {host}? Write "{{" for a brace`,
+		"request_headers: {set: {Connection: x}}": at +
+			"request_headers.set.Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
+		"request_headers: {remove: [content_length]}": at +
+			"request_headers.remove[0]: content_length describes the length of the body, which the proxy does not change: delete it",
+		"request_headers: {remove: [Host]}": at + "request_headers.remove[0]: Host is required in every request and cannot be removed",
+		"request_headers: {add: {X-Forwarded-For: x}}": at +
+			"request_headers.add.X-Forwarded-For: X-Forwarded-For is set by the proxy and cannot be repeated: move it under set",
+		"request_headers: {set: {Host: 'a b'}}": at +
+			`request_headers.set.Host: "a b": " " is not valid in a host: write a host, optionally with a port`,
+		"request_headers: {set: {Host: '{path}'}}": at +
+			`request_headers.set.Host: "{path}": {host} is the only variable allowed in Host: use {host} or a host name`,
+		"response_headers: {set: {Date: x}}": at + "response_headers.set.Date: Date is required in every response: delete it",
 		"{request_headers: {set: {Host: x}}, preserve_host: true}": at +
 			"preserve_host: cannot be combined with Host in request_headers: delete one of them",
 	} {
 		wantProblems(t, routeEntry(entry), nil, want)
 	}
 	wantProblems(t, routeEntry("{path: /, request_headers: {set: {A: b}}}\n")+"    - {path: /, request_headers: {set: {A: c}}}\n", nil,
-		`4: server.reverse_proxy[1]: warning: localhost:80 is also on line 3 of this route: the entries are merged into one backend with weight 2`,
-		"4: server.reverse_proxy[1].request_headers: differs from line 3, in another entry of the same route: use the same value in both, or delete one")
+		`4: server.reverse_proxy[1]: warning: localhost:80 is also on line 3 of this route: `+
+			`the entries are merged into one backend with weight 2`,
+		"4: server.reverse_proxy[1].request_headers: differs from line 3, in another entry of the same route: "+
+			"use the same value in both, or delete one")
 }
 
 func TestRedirectTargets(t *testing.T) {
 	for _, to := range []string{
-		"/new", "{path}", "{path}/", "/{x}", "https://example.com", "http://{host}", "https://{host}:8443{path}?{query}", "https://a.example.com/{x}#top",
+		"/new", "{path}", "{path}/", "/{x}", "https://example.com", "http://{host}",
+		"https://{host}:8443{path}?{query}", "https://a.example.com/{x}#top",
 		"https://example.com?from={path}", "https://[::1]:80/",
 	} {
 		// Some of them redirect to their own route, which is only a warning here.
@@ -158,19 +176,21 @@ func TestResponseProblems(t *testing.T) {
 		wantProblems(t, routeEntry(`{path: "(?P<x>.)", match: regex, redirect: {to: "`+to+`"}}`), nil, at+`redirect.to: "`+to+`": `+why)
 	}
 	for entry, want := range map[string]string{
-		"redirect: {}":                               at + `redirect: to is missing: write the redirect target, such as to: "https://example.com{path}"`,
-		"redirect: {to: '/a b'}":                     at + `redirect.to: "/a b" contains an invalid URL character: percent-encode it`,
-		`redirect: {to: '/\a'}`:                      at + `redirect.to: "/\\a" contains an invalid URL character: percent-encode it`,
-		"redirect: {to: /a, status: 304}":            at + "redirect.status: 304 is not a redirect status: must be 301, 302, 303, 307 or 308",
-		"{redirect: {to: /a}, respond: {}}":          at + "respond: cannot be combined with redirect: delete one of them",
-		"{redirect: {to: /a}, host: b}":              at + "host: cannot be combined with redirect, which needs no backend: delete one of them",
-		"{respond: {}, backends: [{}]}":              at + "backends: cannot be combined with respond, which needs no backend: delete one of them",
-		"{respond: {}, strip_path: true}":            at + "strip_path: warning: is not used: respond needs no backend",
-		"respond: {status: 101}":                     at + "respond.status: 101 is out of range: write an integer from 200 to 599",
-		"respond: {status: 204, body: x}":            at + "respond.body: a response with status 204 cannot have a body: delete it",
-		"respond: {content_type: text/html}":         at + "respond.content_type: the response has no body: set body, or delete content_type",
-		`respond: {body: x, content_type: "a\r\nb"}`: at + `respond.content_type: in double quotes \r and \n are control characters: use single quotes`,
-		"max_body_bytes: -1":                         at + "max_body_bytes: -1 is out of range: write an integer from 0 to 1099511627776",
+		"redirect: {}": at +
+			`redirect: to is missing: write the redirect target, such as to: "https://example.com{path}"`,
+		"redirect: {to: '/a b'}":             at + `redirect.to: "/a b" contains an invalid URL character: percent-encode it`,
+		`redirect: {to: '/\a'}`:              at + `redirect.to: "/\\a" contains an invalid URL character: percent-encode it`,
+		"redirect: {to: /a, status: 304}":    at + "redirect.status: 304 is not a redirect status: must be 301, 302, 303, 307 or 308",
+		"{redirect: {to: /a}, respond: {}}":  at + "respond: cannot be combined with redirect: delete one of them",
+		"{redirect: {to: /a}, host: b}":      at + "host: cannot be combined with redirect, which needs no backend: delete one of them",
+		"{respond: {}, backends: [{}]}":      at + "backends: cannot be combined with respond, which needs no backend: delete one of them",
+		"{respond: {}, strip_path: true}":    at + "strip_path: warning: is not used: respond needs no backend",
+		"respond: {status: 101}":             at + "respond.status: 101 is out of range: write an integer from 200 to 599",
+		"respond: {status: 204, body: x}":    at + "respond.body: a response with status 204 cannot have a body: delete it",
+		"respond: {content_type: text/html}": at + "respond.content_type: the response has no body: set body, or delete content_type",
+		`respond: {body: x, content_type: "a\r\nb"}`: at +
+			`respond.content_type: in double quotes \r and \n are control characters: use single quotes`,
+		"max_body_bytes: -1": at + "max_body_bytes: -1 is out of range: write an integer from 0 to 1099511627776",
 	} {
 		wantProblems(t, routeEntry(entry), nil, want)
 	}
@@ -236,7 +256,9 @@ func FuzzTemplate(f *testing.F) {
 	for _, seed := range []string{"", "{path}", "{{", "a}b", "{{{host}}}", "{x}{y}", "{\x00}"} {
 		f.Add(seed)
 	}
-	names := map[model.Variable]string{model.VariablePath: "path", model.VariableHost: "host", model.VariableQuery: "query", model.VariableClientIP: "client_ip"}
+	names := map[model.Variable]string{
+		model.VariablePath: "path", model.VariableHost: "host", model.VariableQuery: "query", model.VariableClientIP: "client_ip",
+	}
 	f.Fuzz(func(t *testing.T, text string) {
 		parts, err := model.ParseTemplate(text, []string{"x", "y"})
 		if err != nil {
@@ -276,11 +298,14 @@ func headerValue(t *testing.T, document string) string {
 
 func TestNginxVariables(t *testing.T) {
 	for text, want := range map[string]string{
-		"$remote_addr": "{client_ip}", "${remote_addr}": "{client_ip}", "$host": "{host}", "for=$remote_addr;host=$host": "for={client_ip};host={host}",
-		"$uri": "{path}", "$document_uri": "{path}", "$args": "{query}", "$query_string": "{query}", "$request_uri": "{path}?{query}",
+		"$remote_addr": "{client_ip}", "${remote_addr}": "{client_ip}", "$host": "{host}",
+		"for=$remote_addr;host=$host": "for={client_ip};host={host}",
+		"$uri":                        "{path}", "$document_uri": "{path}", "$args": "{query}",
+		"$query_string": "{query}", "$request_uri": "{path}?{query}",
 		"$uri$is_args$args": "{path}?{query}", "$scheme": "http", "$scheme://${host}$uri": "http://{host}{path}",
 		// Literal text.
-		"$5": "$5", "$1.50": "$1.50", "$100": "$100", "$$": "$$", "a$": "a$", "$hosting": "$hosting", "$apr1$x": "$apr1$x", "${{host}": "${{host}",
+		"$5": "$5", "$1.50": "$1.50", "$100": "$100", "$$": "$$", "a$": "a$", "$hosting": "$hosting",
+		"$apr1$x": "$apr1$x", "${{host}": "${{host}",
 	} {
 		if got := headerValue(t, routeEntry("{request_headers: {set: {X-A: '"+text+"'}}}")); got != want {
 			t.Errorf("%s: %s, want %s", text, got, want)
@@ -295,7 +320,8 @@ func TestNginxVariables(t *testing.T) {
 
 func TestRedundantNginxHeaders(t *testing.T) {
 	for _, line := range []string{
-		"X-Forwarded-For: $proxy_add_x_forwarded_for", "X-Forwarded-For: $remote_addr", "X-Real-IP: $remote_addr", "X-Real-IP: '${remote_addr}'",
+		"X-Forwarded-For: $proxy_add_x_forwarded_for", "X-Forwarded-For: $remote_addr", "X-Real-IP: $remote_addr",
+		"X-Real-IP: '${remote_addr}'",
 		"X-Forwarded-Proto: $scheme", "X-Forwarded-Host: $http_host", "X-Request-ID: $request_id",
 	} {
 		if r := only(t, routeEntry("request_headers: {set: {"+line+"}}")); r.RequestHeaders != nil {
@@ -335,7 +361,8 @@ func TestNumberedGroups(t *testing.T) {
 	}
 	const refused = ` is not a group of the path: write match: regex and a path with groups, such as "^/old/(.*)"`
 	wantProblems(t, routeEntry("{path: /old, redirect: {to: /new/$1}}"), nil, "3: server.reverse_proxy[0].redirect.to: warning: $1"+refused)
-	wantProblems(t, routeEntry("{path: '^/old/(.)', match: regex, redirect: {to: /new/$2}}"), nil, "3: server.reverse_proxy[0].redirect.to: warning: $2"+refused)
+	wantProblems(t, routeEntry("{path: '^/old/(.)', match: regex, redirect: {to: /new/$2}}"), nil,
+		"3: server.reverse_proxy[0].redirect.to: warning: $2"+refused)
 	if r := only(t, routeEntry("{path: /old, redirect: {to: '/odata?$top=1&$filter=a'}}")); r.Redirect.To != "/odata?$top=1&$filter=a" {
 		t.Errorf("a literal dollar: %s", r.Redirect.To)
 	}

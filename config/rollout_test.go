@@ -15,11 +15,13 @@ func rolloutDocument(section string) string {
 
 func TestRolloutSettings(t *testing.T) {
 	r := mustParse(t, rolloutDocument(`{strategy: waves, waves: [2, "25%"], max_wait: 1m, on_little_traffic: stop}`), nil).Rollout
-	if r.GetStrategy() != model.RolloutWaves || strings.Join(r.GetWaves(), " ") != "2 25%" || r.GetMaxWait().AsDuration() != time.Minute || r.GetOnLittleTraffic() != model.OnLittleTrafficStop {
+	if r.GetStrategy() != model.RolloutWaves || strings.Join(r.GetWaves(), " ") != "2 25%" ||
+		r.GetMaxWait().AsDuration() != time.Minute || r.GetOnLittleTraffic() != model.OnLittleTrafficStop {
 		t.Errorf("got %v", r)
 	}
 	r = mustParse(t, rolloutDocument("{strategy: waves}"), nil).Rollout
-	if strings.Join(r.GetWaves(), " ") != "1 10% 50% 100%" || r.GetMaxWait().AsDuration() != 10*time.Minute || r.GetOnLittleTraffic() != model.OnLittleTrafficContinue {
+	if strings.Join(r.GetWaves(), " ") != "1 10% 50% 100%" || r.GetMaxWait().AsDuration() != 10*time.Minute ||
+		r.GetOnLittleTraffic() != model.OnLittleTrafficContinue {
 		t.Errorf("the defaults are %v", r)
 	}
 	if r := mustParse(t, "server: {reverse_proxy: [{path: /}]}\n", nil).Rollout; r != nil {
@@ -44,7 +46,8 @@ func TestRolloutProblems(t *testing.T) {
 }
 
 func TestDiffOfRolloutSettings(t *testing.T) {
-	old, next := mustParse(t, rolloutDocument("{strategy: waves}"), nil), mustParse(t, rolloutDocument("{strategy: waves, max_wait: 1m}"), nil)
+	old, next := mustParse(t, rolloutDocument("{strategy: waves}"), nil),
+		mustParse(t, rolloutDocument("{strategy: waves, max_wait: 1m}"), nil)
 	changes := diff.Resources(old, next)
 	if len(changes) != 1 || changes[0].Kind != model.KindRollout || strings.Join(changes[0].Details, " ") != "max_wait: 10m → 1m" {
 		t.Errorf("got %+v", changes)

@@ -84,7 +84,8 @@ func TestEveryRouteOptionIsParsedStoredAndDescribed(t *testing.T) {
 		inherited := mustParse(t, "server: {defaults: {"+o.name+": "+example+"}, reverse_proxy: [{path: /a, "+backend+"}]}", files)
 		joined := mustParse(t, "server: {reverse_proxy: [{path: /a, "+backend+"}, {path: /a, "+backend+o.name+": "+example+"}]}", files)
 		for how, r := range map[string]*model.Resources{"server.defaults": inherited, "a second entry": joined} {
-			if !proto.Equal(r.Routes["/a"], with.Routes["/a"]) || how == "server.defaults" && !proto.Equal(r.Pools["/a"], with.Pools["/a"]) {
+			if !proto.Equal(r.Routes["/a"], with.Routes["/a"]) ||
+				how == "server.defaults" && !proto.Equal(r.Pools["/a"], with.Pools["/a"]) {
 				t.Errorf("%s: set by %s, the route is %v %v", o.name, how, r.Routes["/a"], r.Pools["/a"])
 			}
 		}

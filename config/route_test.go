@@ -59,7 +59,8 @@ func TestPathProblems(t *testing.T) {
 		"/%zz":        `"/%zz" has an invalid percent-encoding: write %25 for a percent sign`,
 		"/a//":        `"/a/"` + refused + `"/a"`,
 		"/a\tb":       `"/a\tb" has a control character: delete it`,
-		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("path too long: %d bytes (limit %)d", syntax.MaxPathBytes+1, syntax.MaxPathBytes),
+		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("path too long: %d bytes (limit %)d",
+			syntax.MaxPathBytes+1, syntax.MaxPathBytes),
 	} {
 		if got, err := syntax.CheckPath(path, true); err == nil || err.Error() != want {
 			t.Errorf("%q gave %q, %v\nwant %s", path, got, err, want)
@@ -83,13 +84,17 @@ func TestRegularExpressions(t *testing.T) {
 	const path = "3: server.reverse_proxy[0].path: "
 	for _, test := range []struct{ entry, want string }{
 		{"{match: regex, path: '('}", path + `"(" is not a regular expression (RE2): missing closing ) in "("`},
-		{"{match: regex, path: '(?=a)'}", path + `"(?=a)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier route`},
+		{"{match: regex, path: '(?=a)'}",
+			path + `"(?=a)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier route`},
 		{"{match: regex, path: ''}", path + `missing value: write a regex such as "^/v[0-9]+/"`},
 		{"{match: regex}", `3: server.reverse_proxy[0].match: match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`},
-		{"{match: regex, path: '" + strings.Repeat("x{999}", 11) + "'}", path + `"x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}" compiles to more than 10000 instructions: use smaller repetitions`},
+		{"{match: regex, path: '" + strings.Repeat("x{999}", 11) + "'}",
+			path + `"x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}" compiles to more than 10000 ` +
+				`instructions: use smaller repetitions`},
 		{`{match: regex, path: "a\nb"}`, path + `in double quotes \n is a control character: use single quotes`},
 		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "regex too long: 1025 bytes (limit 1)024"},
-		{"{match: regex, path: ^/x, strip_path: true}", "3: server.reverse_proxy[0].strip_path: a regex cannot be stripped from a path: set strip_path: false, or delete the key"},
+		{"{match: regex, path: ^/x, strip_path: true}",
+			"3: server.reverse_proxy[0].strip_path: a regex cannot be stripped from a path: set strip_path: false, or delete the key"},
 		{"{match: regexp, path: ^/x}", `3: server.reverse_proxy[0].match: "regexp" is not valid here: did you mean regex?`},
 	} {
 		_, problems := Parse([]byte(routeEntry(test.entry)), nil)
@@ -142,15 +147,18 @@ func TestHosts(t *testing.T) {
 		wantProblems(t, routeEntry("host: "+written), nil, host+want)
 	}
 	for written, want := range map[string]string{
-		"'[2001:DB8::1]'": "2001:db8::1", "'2001:db8:0::1'": "2001:db8::1", "10.0.0.1": "10.0.0.1", "API.Internal": "api.internal", "my_service": "my_service", "localhost": "localhost",
+		"'[2001:DB8::1]'": "2001:db8::1", "'2001:db8:0::1'": "2001:db8::1", "10.0.0.1": "10.0.0.1",
+		"API.Internal": "api.internal", "my_service": "my_service", "localhost": "localhost",
 	} {
 		r := mustParse(t, routeEntry("host: "+written), nil)
 		if got := r.Pools["/"].Backends[0].Host; got != want {
 			t.Errorf("%s became %q, want %q", written, got, want)
 		}
 	}
-	wantProblems(t, "server: {host: '*', reverse_proxy: [{}]}", nil, `1: server.host: "*" is not an address: omit host to listen on all addresses, or use 0.0.0.0 for all IPv4 addresses`)
-	wantProblems(t, "server: {host: '0.0.0.0:80', reverse_proxy: [{}]}", nil, `1: server.host: "0.0.0.0:80" must contain only a host: use host: 0.0.0.0 and port: 80`)
+	wantProblems(t, "server: {host: '*', reverse_proxy: [{}]}", nil,
+		`1: server.host: "*" is not an address: omit host to listen on all addresses, or use 0.0.0.0 for all IPv4 addresses`)
+	wantProblems(t, "server: {host: '0.0.0.0:80', reverse_proxy: [{}]}", nil,
+		`1: server.host: "0.0.0.0:80" must contain only a host: use host: 0.0.0.0 and port: 80`)
 }
 
 func TestHostPatterns(t *testing.T) {
@@ -164,7 +172,8 @@ func TestHostPatterns(t *testing.T) {
 		"a.com/b":        `"a.com/b" must contain only a host: use a.com, and the rest as path`,
 		"$host":          `"$host" is literal text here: write the host name, or delete hosts to match every host`,
 		"Host(`a.com`)":  "\"Host(`a.com`)\" is a Traefik rule: write \"a.com\"",
-		"~^www":          `"~^www" is a regular expression, not a host name: write each host, or "*.example.com" for any subdomain of example.com`,
+		"~^www": `"~^www" is a regular expression, not a host name: ` +
+			`write each host, or "*.example.com" for any subdomain of example.com`,
 		"'a.*.com'":      `"a.*.com" has a misplaced wildcard: write "*.example.com" or the whole name`,
 		"'*example.com'": `"*example.com" has a misplaced wildcard: write "*.example.com" or the whole name`,
 		"'*.*.com'":      `"*.*.com" is not a host pattern: use only letters, digits, hyphens and dots`,
@@ -175,7 +184,8 @@ func TestHostPatterns(t *testing.T) {
 	} {
 		wantProblems(t, routeEntry("hosts: ["+written+"]"), nil, "3: server.reverse_proxy[0].hosts[0]: "+want)
 	}
-	wantProblems(t, routeEntry("{hosts: [a.com, A.com], port: 80}"), nil, `3: server.reverse_proxy[0].hosts[1]: warning: "a.com" is listed twice`)
+	wantProblems(t, routeEntry("{hosts: [a.com, A.com], port: 80}"), nil,
+		`3: server.reverse_proxy[0].hosts[1]: warning: "a.com" is listed twice`)
 	wantProblems(t, routeEntry("hosts: ["+strings.Repeat("a.com,", maxHosts)+"b.com]\nport: 80"), nil, manyTwice(maxHosts)...)
 }
 
@@ -240,10 +250,14 @@ func TestEntriesOfOneRouteMustAgree(t *testing.T) {
 		"timeouts":      {"{connect: 1s}", "{connect: 5s}"},
 		"tls":           {"{ca_file: ./ca.pem}", "{server_name: x}"},
 	} {
-		document := fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /a, host: a, port: 1, ssl: true, %s: %s}\n    - {path: /a, host: b, port: 1, ssl: true, %s: %s}\n", key, values[0], key, values[1])
-		wantProblems(t, document, files, fmt.Sprintf("4: server.reverse_proxy[1].%s: differs from line 3, in another entry of the same route: use the same value in both, or delete one", key))
+		document := fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /a, host: a, port: 1, ssl: true, %s: %s}\n"+
+			"    - {path: /a, host: b, port: 1, ssl: true, %s: %s}\n", key, values[0], key, values[1])
+		wantProblems(t, document, files,
+			fmt.Sprintf("4: server.reverse_proxy[1].%s: differs from line 3, in another entry of the same route: "+
+				"use the same value in both, or delete one", key))
 	}
-	mustParse(t, "server:\n  reverse_proxy:\n    - {path: /a, host: a, health_check: {interval: 1s}}\n    - {path: /a, host: b, health_check: {interval: 1000ms, type: tcp}}\n", nil)
+	mustParse(t, "server:\n  reverse_proxy:\n    - {path: /a, host: a, health_check: {interval: 1s}}\n"+
+		"    - {path: /a, host: b, health_check: {interval: 1000ms, type: tcp}}\n", nil)
 }
 
 func TestOverlappingHosts(t *testing.T) {
@@ -258,14 +272,16 @@ func TestOverlappingHosts(t *testing.T) {
 
 func TestDuplicateBackends(t *testing.T) {
 	document := "server:\n  reverse_proxy:\n    - {path: /a, host: A}\n    - {path: /a, host: a}\n"
-	wantProblems(t, document, nil, "4: server.reverse_proxy[1]: warning: a:80 is also on line 3 of this route: the entries are merged into one backend with weight 2")
+	wantProblems(t, document, nil,
+		"4: server.reverse_proxy[1]: warning: a:80 is also on line 3 of this route: the entries are merged into one backend with weight 2")
 	if got := outline(mustParse(t, document, nil)); got != "/a -> a:80 weight 2" {
 		t.Errorf("got %s", got)
 	}
 	wantProblems(t, routeEntry("backends:\n- {host: a, port: 443, ssl: true}\n- {host: a, port: 443}"), nil,
 		"5: server.reverse_proxy[0].backends[1]: a:443 is also on line 4 of this route, with a different ssl setting: keep one of them")
 	wantProblems(t, routeEntry("backends:\n- {host: a, weight: 600}\n- {host: a, weight: 600}"), nil,
-		"5: server.reverse_proxy[0].backends[1]: a:80 is also on line 4 of this route, and the combined weight exceeds 1000: keep one of them")
+		"5: server.reverse_proxy[0].backends[1]: "+
+			"a:80 is also on line 4 of this route, and the combined weight exceeds 1000: keep one of them")
 }
 
 func TestWeights(t *testing.T) {

@@ -29,8 +29,9 @@ func secretFilesOf(token string) map[string][]byte {
 
 func TestTextFromAFile(t *testing.T) {
 	saved := map[string]string{
-		"as it is": "Bearer abc", "with a line break": "Bearer abc\n", "by Windows": "\ufeffBearer abc\r\n", "with spaces": " Bearer abc \n\n",
-		"in UTF-16": "\xff\xfeB\x00e\x00a\x00r\x00e\x00r\x00 \x00a\x00b\x00c\x00\r\x00\n\x00",
+		"as it is": "Bearer abc", "with a line break": "Bearer abc\n", "by Windows": "\ufeffBearer abc\r\n",
+		"with spaces": " Bearer abc \n\n",
+		"in UTF-16":   "\xff\xfeB\x00e\x00a\x00r\x00e\x00r\x00 \x00a\x00b\x00c\x00\r\x00\n\x00",
 	}
 	for how, text := range saved {
 		r := mustParse(t, secretDocument, secretFilesOf(text))
@@ -63,7 +64,8 @@ func TestUnusableTextFromAFile(t *testing.T) {
 		wantProblems(t, routeEntry("request_headers: {set: {Authorization: {file: f}}}"), map[string][]byte{"f": []byte(text)}, want)
 	}
 	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {flie: f}}}"), nil, at+".flie: unknown key: did you mean file?")
-	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil, at+": missing file name: write {file: NAME}, or a string")
+	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil,
+		at+": missing file name: write {file: NAME}, or a string")
 	wantProblems(t, routeEntry("request_headers: {set: {Host: {file: f}}}"), map[string][]byte{"f": []byte("a")},
 		"3: server.reverse_proxy[0].request_headers.set.Host: Host is not secret: set it inline")
 }
@@ -71,7 +73,8 @@ func TestUnusableTextFromAFile(t *testing.T) {
 func TestLiteralCredentialCausesAWarning(t *testing.T) {
 	const warning = ": warning: anyone who can view the config can read this value: move it to a file and write {file: NAME}"
 	for _, name := range []string{"Authorization", "Cookie", "X-API-Key", "X-Auth-Token"} {
-		wantProblems(t, routeEntry("request_headers: {set: {"+name+": hunter2}}"), nil, "3: server.reverse_proxy[0].request_headers.set."+name+warning)
+		wantProblems(t, routeEntry("request_headers: {set: {"+name+": hunter2}}"), nil,
+			"3: server.reverse_proxy[0].request_headers.set."+name+warning)
 	}
 	wantProblems(t, routeEntry("request_headers: {set: {X-Api-Key: '{query}', Accept: a}}"), nil)
 }
@@ -108,7 +111,9 @@ func TestDiffHidesSecrets(t *testing.T) {
 	if text := strings.Join(lines, "\n"); !strings.Contains(text, `name "X-Zone", value "(secret)"`) {
 		t.Error(text)
 	}
-	for line, want := range map[string]string{"X-Key: k{1}": "X-Key: (secret)", "Authorization: Bearer new": "Authorization: (secret)", "Accept: a": "Accept: a"} {
+	for line, want := range map[string]string{
+		"X-Key: k{1}": "X-Key: (secret)", "Authorization: Bearer new": "Authorization: (secret)", "Accept: a": "Accept: a",
+	} {
 		if got := next.Secrets.RedactHeader(line); got != want {
 			t.Errorf("%s: %s", line, got)
 		}

@@ -36,7 +36,8 @@ func TestUnixSocketProblems(t *testing.T) {
 		"host: 'unix:/'":                     "host: the path is a directory: write a socket path such as unix:/run/app.sock",
 		"host: /run/a.sock":                  `host: "/run/a.sock" is not a host: write "unix:/run/a.sock" for the Unix socket`,
 		"host: 'unix//run/a.sock'":           `host: "unix//run/a.sock" is not a host: write "unix:/run/a.sock" for the Unix socket`,
-		"host: 'http://unix:/run/a.sock:/'":  `host: "http://unix:/run/a.sock:/" is not a host: write "unix:/run/a.sock" for the Unix socket`,
+		"host: 'http://unix:/run/a.sock:/'": `host: "http://unix:/run/a.sock:/" is not a host: ` +
+			`write "unix:/run/a.sock" for the Unix socket`,
 		"mirror: {percent: 5}":               "mirror: has no host: set the mirror backend, such as {host: 10.0.0.9, port: 8000}",
 		"mirror: {host: b, percent: 0}":      "mirror.percent: 0 is out of range: write an integer from 1 to 100",
 		"mirror: {host: 'unix:/run/a.sock'}": `mirror.host: a mirror cannot use a Unix socket: use a host name or an IP address`,

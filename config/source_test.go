@@ -30,17 +30,21 @@ func TestSourceFileProblems(t *testing.T) {
 	const at = "4: extensions[0].source: "
 	const location = "type: routing\nconfig:\n  regex_locations:\n    "
 	for text, want := range map[string]string{
-		location + `"/a": {proxypass: "http://b"}`: `./routes.yaml:4: config.regex_locations."/a".proxypass: unknown key: did you mean proxy_pass?`,
-		location + `"/a": {return: 1}`:             `./routes.yaml:4: config.regex_locations."/a".return: "1" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
-		location + `"/web/": {return: 200}`:        `./routes.yaml:4: config.regex_locations."/web/": the Python server matches this location first, but nodes would prefer the route on line 1: rewrite that route as a location, or delete it`,
-		"type: routing\nsource: ./routes.yaml\n":   "./routes.yaml:2: source: does not belong here: source files cannot be nested: inline that file's content",
-		"type: routing\nregex_locations: {}\n":     "./routes.yaml:2: regex_locations: does not belong here: move it under config",
-		"type: routing\nextensions: []\n":          "./routes.yaml:2: extensions: does not belong here: " + wholeDocument,
-		"config: {}":                               "warning: ./routes.yaml:1: has no type: write type: routing",
-		"type: routing\nconfig: {a: [}\n":          `./routes.yaml:2: a value is missing or begins with a character that needs quotes`,
-		"-----BEGIN PRIVATE KEY-----\nhunter2\n":   `"./routes.yaml" does not contain an extension: add type and config`,
-		"":                                         `"./routes.yaml" is empty: add type and config`,
-		"type: routing\nconfig: &a {x: *a}":        "./routes.yaml:2: config.x: the alias *a is recursive: replace it with a value",
+		location + `"/a": {proxypass: "http://b"}`: `./routes.yaml:4: config.regex_locations."/a".proxypass: ` +
+			`unknown key: did you mean proxy_pass?`,
+		location + `"/a": {return: 1}`: `./routes.yaml:4: config.regex_locations."/a".return: ` +
+			`"1" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
+		location + `"/web/": {return: 200}`: `./routes.yaml:4: config.regex_locations."/web/": the Python server ` +
+			`matches this location first, but nodes would prefer the route on line 1: rewrite that route as a location, or delete it`,
+		"type: routing\nsource: ./routes.yaml\n": "./routes.yaml:2: source: does not belong here: " +
+			"source files cannot be nested: inline that file's content",
+		"type: routing\nregex_locations: {}\n":   "./routes.yaml:2: regex_locations: does not belong here: move it under config",
+		"type: routing\nextensions: []\n":        "./routes.yaml:2: extensions: does not belong here: " + wholeDocument,
+		"config: {}":                             "warning: ./routes.yaml:1: has no type: write type: routing",
+		"type: routing\nconfig: {a: [}\n":        `./routes.yaml:2: a value is missing or begins with a character that needs quotes`,
+		"-----BEGIN PRIVATE KEY-----\nhunter2\n": `"./routes.yaml" does not contain an extension: add type and config`,
+		"":                                       `"./routes.yaml" is empty: add type and config`,
+		"type: routing\nconfig: &a {x: *a}":      "./routes.yaml:2: config.x: the alias *a is recursive: replace it with a value",
 	} {
 		wantProblems(t, sourced, withRoutes(text), at+want)
 		r, problems := parse([]byte(sourced), memory(withRoutes(text)), today, AcceptedBefore)
@@ -68,5 +72,6 @@ func TestShadowedLocationInAnotherSourceFile(t *testing.T) {
 	document := sourced + "  - {type: routing, source: ./more.yaml}\n"
 	files := withRoutes("type: routing\nconfig:\n  regex_locations: {\"/a\": {return: 200}}\n")
 	files["./more.yaml"] = []byte("type: routing\nconfig: {regex_locations: {\"/a\": {return: 201}}}\n")
-	wantProblems(t, document, files, `5: extensions[1].source: warning: ./more.yaml:2: config.regex_locations."/a": is never used, even by the Python server: the location on line 3 of ./routes.yaml matches all its requests`)
+	wantProblems(t, document, files, `5: extensions[1].source: warning: ./more.yaml:2: config.regex_locations."/a": `+
+		`is never used, even by the Python server: the location on line 3 of ./routes.yaml matches all its requests`)
 }

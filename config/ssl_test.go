@@ -55,16 +55,28 @@ func TestCertificateProblems(t *testing.T) {
 		cert, key []byte
 		want      []string
 	}{
-		"missing":       {nil, key, []string{certAt + `"./ssl/cert.pem" cannot be read: file does not exist`}},
-		"both missing":  {nil, nil, []string{certAt + `"./ssl/cert.pem" cannot be read: file does not exist`, keyAt + `"./ssl/key.pem" cannot be read: file does not exist`}},
-		"no PEM":        {[]byte("x"), key, []string{certAt + `"./ssl/cert.pem" contains no certificate in PEM format, which begins with -----BEGIN CERTIFICATE-----`}},
-		"broken":        {broken, key, []string{certAt + `certificate 1 in "./ssl/cert.pem" cannot be read: malformed certificate`}},
-		"swapped":       {key, cert, []string{certAt + `"./ssl/cert.pem" contains a private key, not a certificate: use the certificate file`, keyAt + `"./ssl/key.pem" contains a certificate, not a private key: use the key file`}},
-		"another's key": {cert, otherKey, []string{keyAt + `"./ssl/key.pem" is not the key of the certificate in "./ssl/cert.pem": use a matching certificate and key`}},
-		"locked key":    {cert, locked, []string{keyAt + `the key in "./ssl/key.pem" is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)`}},
-		"nonsense key":  {cert, nonsense, []string{keyAt + `the key in "./ssl/key.pem" has an unknown format: use a PKCS #8, PKCS #1 or SEC 1 key in PEM`}},
-		"too large":     {bytes.Repeat([]byte("x"), maxFileBytes+1), key, []string{certAt + `"./ssl/cert.pem" cannot be read: file too large: 1048577 bytes (limit 1)048576`}},
-		"expired":       {expired, expiredKey, []string{certAt + `warning: the certificate in "./ssl/cert.pem" expired on 2026-04-30: clients will reject it`}},
+		"missing": {nil, key, []string{certAt + `"./ssl/cert.pem" cannot be read: file does not exist`}},
+		"both missing": {nil, nil, []string{
+			certAt + `"./ssl/cert.pem" cannot be read: file does not exist`, keyAt + `"./ssl/key.pem" cannot be read: file does not exist`,
+		}},
+		"no PEM": {[]byte("x"), key,
+			[]string{certAt + `"./ssl/cert.pem" contains no certificate in PEM format, which begins with -----BEGIN CERTIFICATE-----`}},
+		"broken": {broken, key, []string{certAt + `certificate 1 in "./ssl/cert.pem" cannot be read: malformed certificate`}},
+		"swapped": {key, cert, []string{
+			certAt + `"./ssl/cert.pem" contains a private key, not a certificate: use the certificate file`,
+			keyAt + `"./ssl/key.pem" contains a certificate, not a private key: use the key file`,
+		}},
+		"another's key": {cert, otherKey, []string{
+			keyAt + `"./ssl/key.pem" is not the key of the certificate in "./ssl/cert.pem": use a matching certificate and key`,
+		}},
+		"locked key": {cert, locked,
+			[]string{keyAt + `the key in "./ssl/key.pem" is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)`}},
+		"nonsense key": {cert, nonsense,
+			[]string{keyAt + `the key in "./ssl/key.pem" has an unknown format: use a PKCS #8, PKCS #1 or SEC 1 key in PEM`}},
+		"too large": {bytes.Repeat([]byte("x"), maxFileBytes+1), key,
+			[]string{certAt + `"./ssl/cert.pem" cannot be read: file too large: 1048577 bytes (limit 1)048576`}},
+		"expired": {expired, expiredKey,
+			[]string{certAt + `warning: the certificate in "./ssl/cert.pem" expired on 2026-04-30: clients will reject it`}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			files := make(map[string][]byte)
@@ -106,13 +118,15 @@ port: 443
 ssl: true
 tls: {ca_file: ./ca.pem, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem, server_name: B.example.com, insecure_skip_verify: no}`), files)
 	got := r.Pools["/"].Tls
-	if !bytes.Equal(got.CaPem, files["./ca.pem"]) || !bytes.Equal(got.ChainPem, files["./ssl/cert.pem"]) || !bytes.Equal(got.KeyPem, files["./ssl/key.pem"]) {
+	if !bytes.Equal(got.CaPem, files["./ca.pem"]) || !bytes.Equal(got.ChainPem, files["./ssl/cert.pem"]) ||
+		!bytes.Equal(got.KeyPem, files["./ssl/key.pem"]) {
 		t.Error("a file is not what it was")
 	}
 	if got.ServerName != "b.example.com" || got.InsecureSkipVerify {
 		t.Errorf("got %q, %v", got.ServerName, got.InsecureSkipVerify)
 	}
-	r = mustParse(t, routeEntry(`{port: 443, ssl: true, tls: {ca_file: "", cert_file: "", key_file: "", server_name: "", insecure_skip_verify: false}}`), nil)
+	r = mustParse(t, routeEntry(`{port: 443, ssl: true, tls: {ca_file: "", cert_file: "", key_file: "", server_name: "", `+
+		`insecure_skip_verify: false}}`), nil)
 	if tls := r.Pools["/"].Tls; tls == nil || tls.CaPem != nil || tls.ServerName != "" {
 		t.Errorf("got %v", tls)
 	}
@@ -140,13 +154,16 @@ func TestBackendTLSProblems(t *testing.T) {
 	files := sslFiles(t)
 	const at = "3: server.reverse_proxy[0].tls"
 	for written, want := range map[string]string{
-		"port: 443, ssl: true, tls: {cert_file: ./ssl/cert.pem}":                     at + ": a client certificate requires a private key: set both cert_file and key_file, or neither",
-		"port: 443, ssl: true, tls: {ca_file: ./none.pem}":                           at + `.ca_file: "./none.pem" cannot be read: file does not exist`,
-		"port: 443, ssl: true, tls: {ca_file: ./ssl/key.pem}":                        at + `.ca_file: "./ssl/key.pem" contains a private key, not a certificate: use the certificate file`,
-		"port: 443, ssl: true, tls: {server_name: 'a:443'}":                          at + `.server_name: "a:443" must contain only a host: use a`,
-		"port: 443, ssl: true, tls: {ca_file: ./ca.pem, insecure_skip_verify: true}": at + ".ca_file: warning: is not used: insecure_skip_verify is true",
-		"tls: {ca_file: ./ca.pem}":                                                   at + ": warning: is not used: no backend of this route has ssl: true",
-		`port: 443, ssl: true, tls: {ca_file: "a\nb"}`:                               at + `.ca_file: in double quotes \n is a control character: use single quotes`,
+		"port: 443, ssl: true, tls: {cert_file: ./ssl/cert.pem}": at +
+			": a client certificate requires a private key: set both cert_file and key_file, or neither",
+		"port: 443, ssl: true, tls: {ca_file: ./none.pem}": at + `.ca_file: "./none.pem" cannot be read: file does not exist`,
+		"port: 443, ssl: true, tls: {ca_file: ./ssl/key.pem}": at +
+			`.ca_file: "./ssl/key.pem" contains a private key, not a certificate: use the certificate file`,
+		"port: 443, ssl: true, tls: {server_name: 'a:443'}": at + `.server_name: "a:443" must contain only a host: use a`,
+		"port: 443, ssl: true, tls: {ca_file: ./ca.pem, insecure_skip_verify: true}": at +
+			".ca_file: warning: is not used: insecure_skip_verify is true",
+		"tls: {ca_file: ./ca.pem}":                     at + ": warning: is not used: no backend of this route has ssl: true",
+		`port: 443, ssl: true, tls: {ca_file: "a\nb"}`: at + `.ca_file: in double quotes \n is a control character: use single quotes`,
 	} {
 		wantProblems(t, routeEntry("{"+written+"}"), files, want)
 	}
@@ -161,7 +178,8 @@ func TestEachFileIsReadOnce(t *testing.T) {
 		reads[name]++
 		return nil, errors.New("the disk is gone")
 	})
-	if got, want := joined(problems), `3: server.reverse_proxy[0].tls.ca_file: "ca.pem" cannot be read: the disk is gone`; got != want || reads["ca.pem"] != 1 {
+	if got, want := joined(problems),
+		`3: server.reverse_proxy[0].tls.ca_file: "ca.pem" cannot be read: the disk is gone`; got != want || reads["ca.pem"] != 1 {
 		t.Errorf("%d reads, problems:\n%s", reads["ca.pem"], got)
 	}
 }

@@ -46,13 +46,16 @@ func TestStoredFilesYieldSameResources(t *testing.T) {
 			t.Errorf("pool %s differs", name)
 		}
 	}
-	if !proto.Equal(made.Certificates[model.CertificateName], again.Certificates[model.CertificateName]) || len(diff.Resources(made, again)) > 0 {
+	if !proto.Equal(made.Certificates[model.CertificateName], again.Certificates[model.CertificateName]) ||
+		len(diff.Resources(made, again)) > 0 {
 		t.Errorf("the difference is %v", diff.Resources(made, again))
 	}
 }
 
 func TestInvalidConfigHasNoStoredFiles(t *testing.T) {
-	for _, document := range []string{"", "server: [", "server: {prot: 1}", "server: {}", "ssl: {enabled: false, cert_file: a, key_file: b}\nserver: {}"} {
+	for _, document := range []string{
+		"", "server: [", "server: {prot: 1}", "server: {}", "ssl: {enabled: false, cert_file: a, key_file: b}\nserver: {}",
+	} {
 		if stored := StoredFiles([]byte(document), &model.Resources{}); len(stored) > 0 {
 			t.Errorf("%q: %v", document, stored)
 		}
@@ -72,7 +75,8 @@ func TestStoredFileIsUsedWithAWarning(t *testing.T) {
 		`5: ssl.key_file: warning: "./ssl/key.pem" was not found: the control node uses its stored copy`,
 	}
 	r, problems := parse([]byte(sslDocument), func(name string) ([]byte, error) { return files[name], ErrStored }, today)
-	if joined(problems) != strings.Join(warnings, "\n") || !strings.Contains(string(r.Certificates[model.CertificateName].KeyPem), "PRIVATE KEY") {
+	if joined(problems) != strings.Join(warnings, "\n") ||
+		!strings.Contains(string(r.Certificates[model.CertificateName].KeyPem), "PRIVATE KEY") {
 		t.Errorf("problems:\n%s", joined(problems))
 	}
 	// a new certificate for the stored key

@@ -90,7 +90,8 @@ func TestHostsWithoutBackend(t *testing.T) {
 }
 
 func TestUnknownGroupsInLocations(t *testing.T) {
-	const proxy, misspelled = "proxy_pass: 'http://b', ", "{versoin} is not a group of the pattern, so it is literal text: did you mean {version}?"
+	const proxy, misspelled = "proxy_pass: 'http://b', ", "{versoin} is not a group of the pattern, so it is literal text: " +
+		"did you mean {version}?"
 	for location, want := range map[string]string{
 		proxy + "headers: ['X-V: {versoin}']":                 misspelled,
 		proxy + "headers: ['X-V: ${versoin}']":                misspelled,

@@ -16,12 +16,17 @@ func TestTimeouts(t *testing.T) {
 		resource *resourcev1.Timeouts
 		change   func(*model.Timeouts)
 	}{
-		"{connect: 10m}":         {&resourcev1.Timeouts{Connect: durationpb.New(10 * time.Minute)}, func(t *model.Timeouts) { t.Connect = 10 * time.Minute }},
-		"{connect: 1ms}":         {&resourcev1.Timeouts{Connect: durationpb.New(time.Millisecond)}, func(t *model.Timeouts) { t.Connect = time.Millisecond }},
-		"{response_header: 0s}":  {&resourcev1.Timeouts{ResponseHeader: durationpb.New(0)}, func(t *model.Timeouts) { t.ResponseHeader = 0 }},
-		"{idle: 0}":              {&resourcev1.Timeouts{Idle: durationpb.New(0)}, func(t *model.Timeouts) { t.Idle = 0 }},
-		"{idle: 1m30s}":          {&resourcev1.Timeouts{Idle: durationpb.New(90 * time.Second)}, func(t *model.Timeouts) { t.Idle = 90 * time.Second }},
-		"{request: 8784h}":       {&resourcev1.Timeouts{Request: durationpb.New(8784 * time.Hour)}, func(t *model.Timeouts) { t.Request = 8784 * time.Hour }},
+		"{connect: 10m}": {&resourcev1.Timeouts{Connect: durationpb.New(10 * time.Minute)},
+			func(t *model.Timeouts) { t.Connect = 10 * time.Minute }},
+		"{connect: 1ms}": {&resourcev1.Timeouts{Connect: durationpb.New(time.Millisecond)},
+			func(t *model.Timeouts) { t.Connect = time.Millisecond }},
+		"{response_header: 0s}": {&resourcev1.Timeouts{ResponseHeader: durationpb.New(0)},
+			func(t *model.Timeouts) { t.ResponseHeader = 0 }},
+		"{idle: 0}": {&resourcev1.Timeouts{Idle: durationpb.New(0)}, func(t *model.Timeouts) { t.Idle = 0 }},
+		"{idle: 1m30s}": {&resourcev1.Timeouts{Idle: durationpb.New(90 * time.Second)},
+			func(t *model.Timeouts) { t.Idle = 90 * time.Second }},
+		"{request: 8784h}": {&resourcev1.Timeouts{Request: durationpb.New(8784 * time.Hour)},
+			func(t *model.Timeouts) { t.Request = 8784 * time.Hour }},
 		"{websocket_idle: '0s'}": {&resourcev1.Timeouts{WebsocketIdle: durationpb.New(0)}, func(t *model.Timeouts) { t.WebSocketIdle = 0 }},
 		"{connect: 5s, request: 2s, idle: 60s}": {&resourcev1.Timeouts{Request: durationpb.New(2 * time.Second)},
 			func(t *model.Timeouts) { t.Request = 2 * time.Second }},
@@ -39,8 +44,13 @@ func TestTimeouts(t *testing.T) {
 }
 
 func TestDefaultTimeoutsMatchTheContract(t *testing.T) {
-	want := model.Timeouts{Connect: 5 * time.Second, ResponseHeader: 60 * time.Second, Idle: 60 * time.Second, Request: 0, WebSocketIdle: time.Hour, KeepAlive: time.Minute}
-	for what, route := range map[string]*resourcev1.Route{"nil": nil, "no timeouts": {}, "empty timeouts": {Timeouts: &resourcev1.Timeouts{}}} {
+	want := model.Timeouts{
+		Connect: 5 * time.Second, ResponseHeader: 60 * time.Second, Idle: 60 * time.Second, Request: 0,
+		WebSocketIdle: time.Hour, KeepAlive: time.Minute,
+	}
+	for what, route := range map[string]*resourcev1.Route{
+		"nil": nil, "no timeouts": {}, "empty timeouts": {Timeouts: &resourcev1.Timeouts{}},
+	} {
 		if got := model.TimeoutsOf(route); got != want {
 			t.Errorf("%s: got %+v, want %+v", what, got, want)
 		}

@@ -68,11 +68,12 @@ func TestUnreadableTrees(t *testing.T) {
 		"alias of itself": {"server: &s\n  a: *s\n", "2: server.a: the alias *s is recursive: replace it with a value"},
 		"merge of itself": {"server: &s\n  <<: *s\n", `2: server."<<": the alias *s is recursive: replace it with a value`},
 		"merge of text":   {"server:\n  <<: x\n", `2: server: "<<" merges only mappings: write an alias of a mapping, such as *defaults`},
-		"flow depth":      {"ssl: " + strings.Repeat("[", 100) + strings.Repeat("]", 100), "1: ssl" + strings.Repeat("[0]", 63) + ": nested too deeply"},
-		"library depth":   {strings.Repeat("[", 20000), "1: nested too deeply"},
-		"list as a key":   {"server: {}\n[a]: b\n", `2: non-string key: write "key: value", and quote text that begins with { or [`},
-		"own tag":         {"server: !!python/object {}\n", `1: server: unknown tag "!!python/object": delete it`},
-		"binary tag":      {"server: {host: !!binary aGVsbG8=}\n", `1: server.host: unknown tag "!!binary": delete it`},
+		"flow depth": {"ssl: " + strings.Repeat("[", 100) + strings.Repeat("]", 100),
+			"1: ssl" + strings.Repeat("[0]", 63) + ": nested too deeply"},
+		"library depth": {strings.Repeat("[", 20000), "1: nested too deeply"},
+		"list as a key": {"server: {}\n[a]: b\n", `2: non-string key: write "key: value", and quote text that begins with { or [`},
+		"own tag":       {"server: !!python/object {}\n", `1: server: unknown tag "!!python/object": delete it`},
+		"binary tag":    {"server: {host: !!binary aGVsbG8=}\n", `1: server.host: unknown tag "!!binary": delete it`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, problems := Parse([]byte(test.document), nil)

@@ -10,7 +10,8 @@ import (
 func TestDurations(t *testing.T) {
 	for written, want := range map[string]time.Duration{
 		"5s": 5 * time.Second, "5 s": 5 * time.Second, "5 seconds": 5 * time.Second, "1m30s": 90 * time.Second, "1m 30s": 90 * time.Second,
-		"1 minute 30 sec": 90 * time.Second, "2 Hours": 2 * time.Hour, "250 msec": 250 * time.Millisecond, "1.5 min": 90 * time.Second, ".5h": 30 * time.Minute,
+		"1 minute 30 sec": 90 * time.Second, "2 Hours": 2 * time.Hour, "250 msec": 250 * time.Millisecond,
+		"1.5 min": 90 * time.Second, ".5h": 30 * time.Minute,
 	} {
 		r := mustParse(t, routeEntry("timeouts: {request: "+written+"}"), nil)
 		if got := model.TimeoutsOf(r.Routes["/"]).Request; got != want {

@@ -86,7 +86,8 @@ func TestDecodeReturnsTheEncodedResources(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Listener.GetPort() != 8080 || len(r.DNS.GetNames()) != 1 || r.ACME.GetEmail() == "" || len(r.Routes) != 2 || r.Pools["/api"].GetBackends()[0].GetHost() != "10.0.0.1" {
+	if r.Listener.GetPort() != 8080 || len(r.DNS.GetNames()) != 1 || r.ACME.GetEmail() == "" || len(r.Routes) != 2 ||
+		r.Pools["/api"].GetBackends()[0].GetHost() != "10.0.0.1" {
 		t.Fatalf("got %v", r)
 	}
 }

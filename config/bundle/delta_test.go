@@ -32,8 +32,10 @@ func TestInvalidDeltaIsRefused(t *testing.T) {
 		"it removes what sorts between two": {removed("/b", "/c"), `"/c", which is not in its base`},
 		"it removes what sorts after all":   {removed("/d", "/e"), `"/e", which is not in its base`},
 		"it removes one twice":              {removed("/b", "/b"), `"/b", which is not in its base`},
-		"it brings one twice":               {Delta{Base: base.Digest(), Upserted: []Resource{route("/x", "1"), route("/x", "2")}}, "duplicate resource"},
-		"it brings a name that is too long": {Delta{Base: base.Digest(), Upserted: []Resource{route(strings.Repeat("x", MaxNameBytes+1), "")}}, "exceeds 65536 bytes"},
+		"it brings one twice": {Delta{Base: base.Digest(),
+			Upserted: []Resource{route("/x", "1"), route("/x", "2")}}, "duplicate resource"},
+		"it brings a name that is too long": {Delta{Base: base.Digest(),
+			Upserted: []Resource{route(strings.Repeat("x", MaxNameBytes+1), "")}}, "exceeds 65536 bytes"},
 	} {
 		if _, err := test.delta.Apply(base); err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: %v, want %q", name, err, test.want)

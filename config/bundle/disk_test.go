@@ -51,7 +51,8 @@ func pasts() []past {
 		}, 1, 0, false, false},
 		{"after a crash between the two renames", func(t *testing.T, d *Directory, path string) {
 			saved(1, 2)(t, d, path)
-			if err := errors.Join(os.Remove(filepath.Join(path, previousFile)), os.Link(filepath.Join(path, currentFile), filepath.Join(path, previousFile))); err != nil {
+			if err := errors.Join(os.Remove(filepath.Join(path, previousFile)),
+				os.Link(filepath.Join(path, currentFile), filepath.Join(path, previousFile))); err != nil {
 				t.Fatal(err)
 			}
 		}, 2, 2, true, false},
@@ -239,7 +240,8 @@ func TestPreviousBundleIsTheLastProvenOne(t *testing.T) {
 
 func TestNewerFileFormatIsReported(t *testing.T) {
 	for magic, format := range map[string]string{fileMagic: "pyserve bundle %d\n…", trialMagic: "pyserve trial %d\n…"} {
-		if _, err := unseal(magic, fmt.Appendf(nil, format, 12)); err == nil || !strings.Contains(err.Error(), "a newer version of PyServe wrote it in format 12") {
+		if _, err := unseal(magic, fmt.Appendf(nil, format, 12)); err == nil ||
+			!strings.Contains(err.Error(), "a newer version of PyServe wrote it in format 12") {
 			t.Errorf("the error is %v", err)
 		}
 		for _, other := range []string{"", "pyserve", "pyserve other 2\n", fmt.Sprintf(format, 0)} {

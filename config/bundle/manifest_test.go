@@ -29,7 +29,9 @@ func TestManifestIsVerifiedByItsDigest(t *testing.T) {
 		t.Fatal(err)
 	}
 	swapped := []Entry{entries[1], entries[0]}
-	for what, other := range map[string][]Entry{"swapped": swapped, "shorter": entries[:1], "none": nil, "twice": append(swapped, entries...)} {
+	for what, other := range map[string][]Entry{
+		"swapped": swapped, "shorter": entries[:1], "none": nil, "twice": append(swapped, entries...),
+	} {
 		if _, err := NewManifest(b.Digest(), other); !errors.Is(err, ErrManifest) {
 			t.Errorf("%s: %v", what, err)
 		}

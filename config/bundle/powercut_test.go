@@ -122,7 +122,8 @@ func TestPowerCutLeavesTheOldOrTheNewBundle(t *testing.T) {
 							t.Fatal(err)
 						}
 					}
-					p.check(t, left, fmt.Sprintf("cut %d, after step %d, %s", cuts, len(f.steps), f.steps[len(f.steps)-1]), marked, committed)
+					p.check(t, left, fmt.Sprintf("cut %d, after step %d, %s", cuts, len(f.steps), f.steps[len(f.steps)-1]),
+						marked, committed)
 				}
 			}
 			f.done = func() { cut(false) }

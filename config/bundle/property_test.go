@@ -167,7 +167,9 @@ func TestDeltaOmitsUnchangedResources(t *testing.T) {
 		base, target := drawBundle(t, "base"), drawBundle(t, "target")
 		d := Between(base, target)
 		for _, r := range d.Upserted {
-			if slices.ContainsFunc(base.resources, func(held Resource) bool { return held.Key == r.Key && bytes.Equal(held.Body, r.Body) }) {
+			if slices.ContainsFunc(base.resources, func(held Resource) bool {
+				return held.Key == r.Key && bytes.Equal(held.Body, r.Body)
+			}) {
 				t.Fatalf("%v is sent, and the base has it", r)
 			}
 		}

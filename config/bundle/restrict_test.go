@@ -12,7 +12,8 @@ import (
 func TestRestrict(t *testing.T) {
 	dir := t.TempDir()
 	modes := map[string]os.FileMode{
-		"admin.yaml": 0o600, "admin.yaml.damaged": 0o600, ".admin.yaml-12.tmp": 0o600, "identity.json-34.tmp": 0o600, "identity.json": 0o600,
+		"admin.yaml": 0o600, "admin.yaml.damaged": 0o600, ".admin.yaml-12.tmp": 0o600, "identity.json-34.tmp": 0o600,
+		"identity.json": 0o600,
 		"store/raft.db": 0o600, "peers.json": 0o644, "store-front": 0o644, "admin.yaml.txt": 0o644,
 	}
 	if err := os.Mkdir(filepath.Join(dir, "store"), 0o755); err != nil {

@@ -24,7 +24,10 @@ func TestTrialMarkIsSavedReplacedAndCleared(t *testing.T) {
 		t.Errorf("without a mark: %v, %v", mark, err)
 	}
 	digest := sample(t, 1).Digest()
-	for _, want := range []Trial{{&fleetv1.Release{Epoch: 1, Revision: 7, Digest: digest[:]}, 1}, {&fleetv1.Release{Revision: 8}, math.MaxUint64}, {&fleetv1.Release{}, 0}} {
+	for _, want := range []Trial{
+		{&fleetv1.Release{Epoch: 1, Revision: 7, Digest: digest[:]}, 1},
+		{&fleetv1.Release{Revision: 8}, math.MaxUint64}, {&fleetv1.Release{}, 0},
+	} {
 		if err := d.SaveTrial(want); err != nil {
 			t.Fatal(err)
 		}

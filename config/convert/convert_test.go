@@ -79,10 +79,12 @@ func TestConvert(t *testing.T) {
 // TestAccessRulesAreNeverLost checks that each route with backends has a policy or condition for its access rule.
 func TestAccessRulesAreNeverLost(t *testing.T) {
 	nginx := func(server, location string) string {
-		return "server {\n listen 80 default_server;\n" + server + "\n location / {\n" + location + "\n proxy_pass http://10.0.0.1;\n }\n}\n"
+		return "server {\n listen 80 default_server;\n" + server + "\n location / {\n" + location +
+			"\n proxy_pass http://10.0.0.1;\n }\n}\n"
 	}
 	haproxy := func(frontend, backend string) string {
-		return "frontend web\n mode http\n bind :80\n" + frontend + "\n default_backend b\nbackend b\n" + backend + "\n server a 10.0.0.1:80\n"
+		return "frontend web\n mode http\n bind :80\n" + frontend + "\n default_backend b\nbackend b\n" + backend +
+			"\n server a 10.0.0.1:80\n"
 	}
 	for name, text := range map[string]string{
 		"password":             nginx("", `auth_basic "x"; auth_basic_user_file users;`),
@@ -103,7 +105,8 @@ func TestAccessRulesAreNeverLost(t *testing.T) {
 		"client certificate":   nginx("ssl on; ssl_certificate a; ssl_certificate_key a; ssl_verify_client on;", ""),
 		"methods":              nginx("", "limit_except GET { deny all; }"),
 		"list of addresses":    "geo $blocked { 192.0.2.0/24 1; }\n" + nginx("if ($blocked) { return 403; }", ""),
-		"expression":           "server { listen 80 default_server; location ~ ^/(?!open) { auth_basic x; auth_basic_user_file u; proxy_pass http://10.0.0.1; } }",
+		"expression": "server { listen 80 default_server; location ~ ^/(?!open) { auth_basic x; " +
+			"auth_basic_user_file u; proxy_pass http://10.0.0.1; } }",
 		"HAProxy addresses":    haproxy("acl office src 10.0.0.0/8\nhttp-request deny unless office", ""),
 		"HAProxy blocked":      haproxy("http-request deny if { src 192.0.2.1 }", ""),
 		"HAProxy unknown":      haproxy("http-request deny if { sc_http_req_rate(0) gt 10 }", ""),
@@ -184,7 +187,9 @@ func TestHAProxyOutputIsLinear(t *testing.T) {
 
 func TestNginxRegexForAPathWithoutSlash(t *testing.T) {
 	const location = " location /a/ { proxy_pass http://10.0.0.1; } "
-	for _, rule := range []string{"rewrite ^/a$ /a/ permanent;", "location ~ ^/a$ { return 301 /a/; }", "location ~* ^/A$ { return 301 /a/; }"} {
+	for _, rule := range []string{
+		"rewrite ^/a$ /a/ permanent;", "location ~ ^/a$ { return 301 /a/; }", "location ~* ^/A$ { return 301 /a/; }",
+	} {
 		// nginx's own redirect to /a/ comes after the server's rewrites and before regex locations.
 		result, _ := mustConvert(t, "a", "server { listen 80; "+rule+location+"}", noFiles)
 		if got, want := strings.Contains(string(result.Document), "exact"), strings.HasPrefix(rule, "location"); got != want {
@@ -196,7 +201,8 @@ func TestNginxRegexForAPathWithoutSlash(t *testing.T) {
 func TestContainerPort(t *testing.T) {
 	for service, want := range map[string]string{
 		"ports: ['8443:8443', '80:8080']\n    expose: ['9000-9009']": "port: 8080", // Traefik takes the lowest
-		"expose: [3000]": "port: 3000", "ports: ['127.0.0.1:80:8000/tcp']": "port: 8000", "ports: [{target: 9000, published: 80}]": "port: 9000", "image: x": "host: s, port: 80",
+		"expose: [3000]": "port: 3000", "ports: ['127.0.0.1:80:8000/tcp']": "port: 8000",
+		"ports: [{target: 9000, published: 80}]": "port: 9000", "image: x": "host: s, port: 80",
 		"deploy: {labels: ['traefik.http.services.s.loadbalancer.server.port=5000']}": "port: 5000",
 	} {
 		text := "services:\n  s:\n    labels: ['traefik.http.routers.a.rule=PathPrefix(`/`)']\n    " + service + "\n"
@@ -230,7 +236,8 @@ func TestLabelsOfSeveralContainers(t *testing.T) {
 	)
 	result, _ := mustConvert(t, "a", text, noFiles)
 	for _, want := range []string{
-		"hosts: [s3.example.com]\n      listeners: [main]\n      backends:\n        - {host: minio, port: 9000}\n        - {host: second, port: 9002}\n",
+		"hosts: [s3.example.com]\n      listeners: [main]\n      backends:\n        - {host: minio, port: 9000}\n" +
+			"        - {host: second, port: 9002}\n",
 		"hosts: [console.example.com], listeners: [main], host: minio, port: 9001}", "http_port: 80", "https://{host}{path}",
 	} {
 		if !strings.Contains(string(result.Document), want) {
@@ -288,20 +295,21 @@ func TestUnreadable(t *testing.T) {
 		text   string
 		want   string
 	}{
-		"open block":          {Nginx, "server {\n listen 80;\n", "a:3: missing closing brace"},
-		"no semicolon":        {Nginx, "server {\n listen 80\n}", "a:3: listen 80 does not end with a semicolon"},
-		"no server":           {Nginx, "events {}", "a has no server block"},
-		"open quote":          {Nginx, "server { a 'b; }", "a:1: unterminated quoted string"},
-		"Caddy block":         {Caddy, "a.com {\n respond hi", "a:2: missing closing brace"},
-		"Caddy end":           {Caddy, "}\n", "a:1: unexpected closing brace"},
-		"YAML":                {Traefik, "a: [", "a: yaml: "},
-		"TOML":                {Traefik, "[http.routers.a]\nrule = 'x'", "a is TOML"},
-		"variable in a label": {Traefik, "services:\n  shop:\n    labels: ['traefik.http.routers.a.rule=Host(`$$a.${DOMAIN}`)']", "a:3: the label has a variable"},
-		"inherited labels":    {Traefik, "services:\n  shop:\n    extends: {service: a}", "a:2: the service shop inherits labels"},
-		"no label":            {Traefik, "services:\n  shop: {labels: [a=b]}", "a has no routers"},
-		"no router":           {Traefik, "http: {}", "a has no routers"},
-		"no frontend":         {HAProxy, "backend a\n", "a has no frontend"},
-		"HAProxy, no quote":   {HAProxy, "frontend a\n acl 'x", "a:2: unterminated quoted string"},
+		"open block":   {Nginx, "server {\n listen 80;\n", "a:3: missing closing brace"},
+		"no semicolon": {Nginx, "server {\n listen 80\n}", "a:3: listen 80 does not end with a semicolon"},
+		"no server":    {Nginx, "events {}", "a has no server block"},
+		"open quote":   {Nginx, "server { a 'b; }", "a:1: unterminated quoted string"},
+		"Caddy block":  {Caddy, "a.com {\n respond hi", "a:2: missing closing brace"},
+		"Caddy end":    {Caddy, "}\n", "a:1: unexpected closing brace"},
+		"YAML":         {Traefik, "a: [", "a: yaml: "},
+		"TOML":         {Traefik, "[http.routers.a]\nrule = 'x'", "a is TOML"},
+		"variable in a label": {Traefik,
+			"services:\n  shop:\n    labels: ['traefik.http.routers.a.rule=Host(`$$a.${DOMAIN}`)']", "a:3: the label has a variable"},
+		"inherited labels":  {Traefik, "services:\n  shop:\n    extends: {service: a}", "a:2: the service shop inherits labels"},
+		"no label":          {Traefik, "services:\n  shop: {labels: [a=b]}", "a has no routers"},
+		"no router":         {Traefik, "http: {}", "a has no routers"},
+		"no frontend":       {HAProxy, "backend a\n", "a has no frontend"},
+		"HAProxy, no quote": {HAProxy, "frontend a\n acl 'x", "a:2: unterminated quoted string"},
 	} {
 		if _, err := Convert(c.format, File{Name: "a", Text: c.text}, noFiles); err == nil || !strings.HasPrefix(err.Error(), c.want) {
 			t.Errorf("%s: the error is %v, want %s", name, err, c.want)

@@ -15,7 +15,8 @@ func TestEncodedPaths(t *testing.T) {
 		return "server { listen 80; location " + location + " { proxy_pass http://10.0.0.1; } }"
 	}
 	traefik := func(rule string) string {
-		return fmt.Sprintf("http:\n  routers: {a: {rule: %q, service: s}}\n  services: {s: {loadBalancer: {servers: [{url: 'http://10.0.0.1'}]}}}\n", rule)
+		return fmt.Sprintf("http:\n  routers: {a: {rule: %q, service: s}}\n"+
+			"  services: {s: {loadBalancer: {servers: [{url: 'http://10.0.0.1'}]}}}\n", rule)
 	}
 	haproxy := func(condition string) string {
 		return "frontend f\n bind :80\n use_backend b if { " + condition + " }\nbackend b\n server s 10.0.0.1:80\n"

@@ -75,14 +75,15 @@ func TestUnusableTokenKeys(t *testing.T) {
 		`{"error": "not found"}`:     "is not a key set",
 		`{"keys": [{"n": 1}]}`:       "key 1 is malformed",
 		`{"keys": []}`:               "has no usable signing key",
-		`{"keys": [{"kty": "RSA", "use": "enc"}]}`:                                                                                          "has no usable signing key",
-		`{"keys": [{"kty": "RSA", "n": "", "e": "AQAB"}]}`:                                                                                  "key 1 has an invalid n or e",
-		`{"keys": [{"kty": "RSA", "e": "AQAB", "n": "` + short + `"}]}`:                                                                     "key 1 has 1017 bits: must have 2048",
-		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "AA", "y": "AA"}]}`:                                                                   "key 1 has an invalid x or y",
-		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "` + base64url(make([]byte, 32)) + `", "y": "` + base64url(make([]byte, 32)) + `"}]}`: "key 1 is not a point on its curve",
-		`{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "AA"}]}`:                                                                           "key 1 has an invalid x",
-		`{"keys": [{"kty": "oct", "k": "aHVudGVyMg"}]}`:                                                                                     "key 1 has an invalid or short k",
-		`{"keys": [` + strings.Repeat(`{},`, maxTokenKeys) + `{}]}`:                                                                         "has too many keys: 101",
+		`{"keys": [{"kty": "RSA", "use": "enc"}]}`:                        "has no usable signing key",
+		`{"keys": [{"kty": "RSA", "n": "", "e": "AQAB"}]}`:                "key 1 has an invalid n or e",
+		`{"keys": [{"kty": "RSA", "e": "AQAB", "n": "` + short + `"}]}`:   "key 1 has 1017 bits: must have 2048",
+		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "AA", "y": "AA"}]}`: "key 1 has an invalid x or y",
+		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "` + base64url(make([]byte, 32)) + `", "y": "` +
+			base64url(make([]byte, 32)) + `"}]}`: "key 1 is not a point on its curve",
+		`{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "AA"}]}`:   "key 1 has an invalid x",
+		`{"keys": [{"kty": "oct", "k": "aHVudGVyMg"}]}`:             "key 1 has an invalid or short k",
+		`{"keys": [` + strings.Repeat(`{},`, maxTokenKeys) + `{}]}`: "has too many keys: 101",
 	} {
 		if keys, _, err := ParseTokenKeys([]byte(set), false); keys != nil || err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.80s: %v, want %s", set, err, want)
@@ -91,7 +92,8 @@ func TestUnusableTokenKeys(t *testing.T) {
 }
 
 func FuzzParseTokenKeys(f *testing.F) {
-	f.Add([]byte(`{"keys": [{"kty": "oct", "k": "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}, {"kty": "OKP", "crv": "Ed25519", "x": ""}]}`))
+	f.Add([]byte(`{"keys": [{"kty": "oct", "k": "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}, {"kty": "OKP", ` +
+		`"crv": "Ed25519", "x": ""}]}`))
 	f.Add([]byte(`[{"kty": "EC", "kid": 1, "crv": "P-256", "x": "+w", "key_ops": "verify"}, {"x5c": ["AA"]}]`))
 	f.Fuzz(func(t *testing.T, set []byte) {
 		for _, published := range []bool{false, true} {

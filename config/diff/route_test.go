@@ -12,7 +12,9 @@ import (
 
 func TestPoliciesAreComparedFieldByField(t *testing.T) {
 	before := &resourcev1.Retries{Attempts: 1, ConnectFailure: true, Statuses: []uint32{502}}
-	after := &resourcev1.Retries{Attempts: 2, ConnectFailure: true, Statuses: []uint32{502, 503}, PerTryTimeout: durationpb.New(5 * time.Second)}
+	after := &resourcev1.Retries{
+		Attempts: 2, ConnectFailure: true, Statuses: []uint32{502, 503}, PerTryTimeout: durationpb.New(5 * time.Second),
+	}
 	for _, c := range []struct {
 		name string
 		got  []string
@@ -26,7 +28,8 @@ func TestPoliciesAreComparedFieldByField(t *testing.T) {
 			"retries: attempts 1 → 2", "retries: statuses [502] → [502; 503]", "retries: per_try_timeout none → 5s"}},
 		{"a time", policyDetails("slow_start", durationpb.New(time.Second), durationpb.New(time.Minute)), []string{"slow_start: 1s → 1m"}},
 		{"an enum", policyDetails("load_balancing", (*resourcev1.LoadBalancing)(nil),
-			&resourcev1.LoadBalancing{Policy: resourcev1.BalancingPolicy_BALANCING_POLICY_P2C_EWMA}), []string{"load_balancing: policy p2c_ewma"}},
+			&resourcev1.LoadBalancing{Policy: resourcev1.BalancingPolicy_BALANCING_POLICY_P2C_EWMA}),
+			[]string{"load_balancing: policy p2c_ewma"}},
 		{"fields", policyDetails("request_headers", (*resourcev1.FieldEdits)(nil),
 			&resourcev1.FieldEdits{Set: []*resourcev1.Field{{Name: "x-a", Value: "b c"}}, Remove: []string{"x-d"}}),
 			[]string{`request_headers: set [name "x-a", value "b c"], remove ["x-d"]`}},

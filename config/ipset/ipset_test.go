@@ -19,13 +19,15 @@ func mustParse(t testing.TB, text string) *Set {
 }
 
 func TestContains(t *testing.T) {
-	set := mustParse(t, "10.0.0.0/8\n192.0.2.7\n192.0.2.9-192.0.2.11\n::ffff:198.51.100.0/120\n::ffff:203.0.113.5\n2001:db8::/32\n255.255.255.255\n"+
-		"ffff:ffff:ffff:ffff:ffff:ffff:ffff:fff0/124")
+	set := mustParse(t,
+		"10.0.0.0/8\n192.0.2.7\n192.0.2.9-192.0.2.11\n::ffff:198.51.100.0/120\n::ffff:203.0.113.5\n2001:db8::/32\n255.255.255.255\n"+
+			"ffff:ffff:ffff:ffff:ffff:ffff:ffff:fff0/124")
 	for address, want := range map[string]bool{
 		"10.0.0.0": true, "10.255.255.255": true, "9.255.255.255": false, "11.0.0.0": false, "::ffff:10.1.2.3": true,
 		"192.0.2.6": false, "192.0.2.7": true, "192.0.2.8": false, "192.0.2.9": true, "192.0.2.11": true, "192.0.2.12": false,
 		"198.51.100.0": true, "198.51.100.255": true, "198.51.101.0": false, "203.0.113.5": true, "203.0.113.6": false,
-		"2001:db8::": true, "2001:db8:ffff:ffff:ffff:ffff:ffff:ffff": true, "2001:db9::": false, "2001:db7:ffff::": false, "2001:db8::1%eth0": true,
+		"2001:db8::": true, "2001:db8:ffff:ffff:ffff:ffff:ffff:ffff": true, "2001:db9::": false,
+		"2001:db7:ffff::": false, "2001:db8::1%eth0": true,
 		"255.255.255.255": true, "0.0.0.0": false, "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff": true, "::": false, "::a00:1": false,
 	} {
 		if set.Contains(netip.MustParseAddr(address)) != want {

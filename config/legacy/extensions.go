@@ -31,7 +31,9 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 				}
 				e.config = syntax.OptionAt(v, v.Where())
 			}},
-		{Name: "source", Form: "file name", Doc: "instead of `config`: a YAML file with the extension's `type` and `config`, relative to the config file and uploaded with it",
+		{Name: "source", Form: "file name",
+			Doc: "instead of `config`: " +
+				"a YAML file with the extension's `type` and `config`, relative to the config file and uploaded with it",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
 				e.source.Take(v, r.AsFilePath("a YAML file"))
 			}},

@@ -34,7 +34,9 @@ const noFiles = "use root and index_file, or a route with files"
 var LocationSection = syntax.Section[*Decoder, Location]{
 	Form: `a mapping such as {proxy_pass: "http://localhost:3000"}`,
 	Keys: []syntax.Key[*Decoder, Location]{
-		{Name: "proxy_pass", Form: "URL", Doc: "the backend; a path in the URL replaces the matched part and may use the pattern's groups: `http://backend:3000/v{version}/{rest}`",
+		{Name: "proxy_pass", Form: "URL",
+			Doc: "the backend; a path in the URL replaces the matched part and may use the pattern's groups: " +
+				"`http://backend:3000/v{version}/{rest}`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
 				l.ProxyPass.Take(v, r.AsText(`a URL such as "http://localhost:3000"`))
 			}},

@@ -82,7 +82,8 @@ func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 		case user == "" || password == "" || strings.Contains(user, ":"):
 			r.Restrictf(child, "requires a password and a username without a colon")
 		default:
-			r.Warnf(child, "this password is visible to anyone who can read the config: write a route with auth: {basic: {users_file: htpasswd}}")
+			r.Warnf(child,
+				"this password is visible to anyone who can read the config: write a route with auth: {basic: {users_file: htpasswd}}")
 			file := r.Shared.AddFile(credentials.UserLine(user, password))
 			basic := &resourcev1.BasicAuth{UsersFile: file, Realm: "Restricted Area"}
 			return &resourcev1.Auth{Method: &resourcev1.Auth_Basic{Basic: basic}}

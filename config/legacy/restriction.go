@@ -46,7 +46,9 @@ var restrictionKinds = []struct {
 }
 
 // accessWords matches the names of settings and extensions that restrict access.
-var accessWords = regexp.MustCompile(`(?i)(?:^|[_-])(?:ips?|(?:allowed|blocked)ips?|auth(?:entication|orization|_basic.*)?|(?:allow|deny|block|white|black)_?list|passwords?|credentials|api_?keys?|jwt|csrf|acls?|firewall|waf|access_control|limit_req.*)(?:[_-]|$)|^(?:allow|deny|satisfy)$`)
+var accessWords = regexp.MustCompile(`(?i)(?:^|[_-])(?:ips?|(?:allowed|blocked)ips?|auth(?:entication|orization|_basic.*)?|` +
+	`(?:allow|deny|block|white|black)_?list|passwords?|credentials|api_?keys?|jwt|csrf|acls?|firewall|waf|` +
+	`access_control|limit_req.*)(?:[_-]|$)|^(?:allow|deny|satisfy)$`)
 
 // AccessAdvice returns advice for a key that looks like an access restriction, or "".
 func AccessAdvice(name string) string {

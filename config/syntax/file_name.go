@@ -33,7 +33,8 @@ func (r *Reader) FilePath(v Value, what string) (string, bool) {
 
 // pathShape matches a path but not a password, token or key. Base64 contains slashes and a JWT contains dots,
 // so a path must start with a directory or end with a common extension.
-var pathShape = regexp.MustCompile(`^(?:(?:\.\.?|~|/[A-Z]?[a-z]{3,})/[\pL\w./ -]{1,200}|[\pL\w./-]{1,200}\.(?:pem|crt|cer|der|key|ya?ml|json|txt|html?|conf))$`)
+var pathShape = regexp.MustCompile(`^(?:(?:\.\.?|~|/[A-Z]?[a-z]{3,})/[\pL\w./ -]{1,200}|` +
+	`[\pL\w./-]{1,200}\.(?:pem|crt|cer|der|key|ya?ml|json|txt|html?|conf))$`)
 
 // looksLikePath reports whether an unreadable file's name is safe to print. Users sometimes write the secret
 // itself instead of its path.

@@ -11,7 +11,8 @@ import (
 )
 
 // addressKeys matches the keys that other proxies use for a backend address.
-var addressKeys = regexp.MustCompile(`(?i)^((?:[a-z]+_?)*ur[li]|link|dial|remote|proxy_?pass|proxy(_?to)?|targets?|upstreams?|servers?|address(es)?|addr|backend|dest(ination)?|endpoints?|origin|forward(_?to)?|service|to|host_?port|host_?name|ip)$`)
+var addressKeys = regexp.MustCompile(`(?i)^((?:[a-z]+_?)*ur[li]|link|dial|remote|proxy_?pass|proxy(_?to)?|targets?|` +
+	`upstreams?|servers?|address(es)?|addr|backend|dest(ination)?|endpoints?|origin|forward(_?to)?|service|to|host_?port|host_?name|ip)$`)
 
 // AddressAdvice suggests a replacement for another proxy's address key, or returns "".
 func AddressAdvice(name string, v Value) string {

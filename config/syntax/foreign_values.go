@@ -13,7 +13,8 @@ import (
 )
 
 // Placeholder matches an unexpanded template or shell variable.
-var Placeholder = regexp.MustCompile(`\$\{[A-Za-z_][^{}]*\}|\{\{-?\s*[.$A-Za-z_][^{}":]*\}\}|\{%.*?%\}|<%.*?%>|\$\([A-Za-z_]\w*\)|\$[A-Z][A-Z0-9_]+\b|^%[A-Z][A-Z0-9_]+%$|^@[A-Z][A-Z0-9_]+@$|` + bracedVariable.String())
+var Placeholder = regexp.MustCompile(`\$\{[A-Za-z_][^{}]*\}|\{\{-?\s*[.$A-Za-z_][^{}":]*\}\}|\{%.*?%\}|<%.*?%>|` +
+	`\$\([A-Za-z_]\w*\)|\$[A-Z][A-Z0-9_]+\b|^%[A-Z][A-Z0-9_]+%$|^@[A-Z][A-Z0-9_]+@$|` + bracedVariable.String())
 
 var bracedVariable = regexp.MustCompile(`^\{(\$|env\.)[A-Za-z_][A-Za-z0-9_:]*\}$`)
 

@@ -184,7 +184,8 @@ func hostAdvice(text string) string {
 		return fmt.Sprintf("%s is not a host name: write %s to match any subdomain",
 			visible.Quote(text), visible.Quote("*."+hostPlace.ReplaceAllString(text, "")))
 	case hostSigns.MatchString(text):
-		return fmt.Sprintf(`%s is a regular expression, not a host name: write each host, or "*.example.com" for any subdomain of example.com`,
+		return fmt.Sprintf(`%s is a regular expression, not a host name: `+
+			`write each host, or "*.example.com" for any subdomain of example.com`,
 			visible.Quote(text))
 	case below && path != "" && (wild || CheckHostName(strings.ToLower(name)) == nil):
 		return fmt.Sprintf("%s must contain only a host: use %s, and the rest as path", visible.Quote(text), hostInList(name))

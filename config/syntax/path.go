@@ -53,7 +53,8 @@ func CheckPath(text string, prefix bool) (string, error) {
 		value, _, _ = strings.Cut(value, "&")
 		return "", fmt.Errorf("%s has a query: write path: %s and query: {%s: %q}", visible.Quote(text), path, name, value)
 	case strings.ContainsAny(text, "?#"):
-		return "", fmt.Errorf("%s must contain only a path: use %s", visible.Quote(text), visible.Quote(text[:strings.IndexAny(text, "?#")]))
+		return "", fmt.Errorf("%s must contain only a path: use %s", visible.Quote(text),
+			visible.Quote(text[:strings.IndexAny(text, "?#")]))
 	}
 	normal, err := NormalizePath(text)
 	if err != nil {

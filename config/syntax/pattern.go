@@ -31,12 +31,14 @@ var (
 	// expressionPart matches regex syntax that is unlikely in a path.
 	expressionPart = regexp.MustCompile(`\.[*+]|\\[a-zA-Z.]|\(\?|\[[^\]]*[-^\\][^\]]*\]|\][*+?{]|\([^)]*\|`)
 	// parameter matches {id}, {id:[0-9]+}, {*rest}, {rest...}, <int:id>, [id], [...rest], :id and *rest.
-	parameter = regexp.MustCompile(`\{(\*?)([A-Za-z_][\w-]*)(\.\.\.|[*+?])?(?::([^{}]*(?:\{[0-9,]+\}[^{}]*)?))?\}|<(?:(\w+):)?([A-Za-z_]\w*)>|\[(\.\.\.)?([A-Za-z_]\w*)\]|(^|/):([A-Za-z_]\w*)(?:\(([^()]*)\))?\??|/\*([A-Za-z_]\w*)$`)
-	star      = regexp.MustCompile(`(^|/)(\*\*?)(/|$)|/\*\.\w+$|[\w-]\*$`)
+	parameter = regexp.MustCompile(`\{(\*?)([A-Za-z_][\w-]*)(\.\.\.|[*+?])?(?::([^{}]*(?:\{[0-9,]+\}[^{}]*)?))?\}|` +
+		`<(?:(\w+):)?([A-Za-z_]\w*)>|\[(\.\.\.)?([A-Za-z_]\w*)\]|(^|/):([A-Za-z_]\w*)(?:\(([^()]*)\))?\??|/\*([A-Za-z_]\w*)$`)
+	star = regexp.MustCompile(`(^|/)(\*\*?)(/|$)|/\*\.\w+$|[\w-]\*$`)
 	// startOfSegment matches "/api*", which includes "/apis" in Caddy.
 	startOfSegment = regexp.MustCompile(`[\w-]\*$`)
 	// matcher matches a Traefik rule matcher.
-	matcher   = regexp.MustCompile("\\b(Host|HostSNI|HostRegexp|PathPrefix|PathRegexp|PathRegex|Path|Method|Headers?|HeadersRegexp|HeaderRegexp|Query|QueryRegexp|ClientIP)\\(((?:\\s*(?:`[^`]*`|'[^']*'|\"[^\"]*\")\\s*,?)+)\\)")
+	matcher = regexp.MustCompile("\\b(Host|HostSNI|HostRegexp|PathPrefix|PathRegexp|PathRegex|Path|Method|Headers?|" +
+		"HeadersRegexp|HeaderRegexp|Query|QueryRegexp|ClientIP)\\(((?:\\s*(?:`[^`]*`|'[^']*'|\"[^\"]*\")\\s*,?)+)\\)")
 	quotedArg = regexp.MustCompile("`([^`]*)`|'([^']*)'|\"([^\"]*)\"")
 	// directive matches an nginx or Caddy directive before a path.
 	directive = regexp.MustCompile(`^(?:location|handle|handle_path|route|path|path_regexp|redir|reverse_proxy|ProxyPass|Location)\s+`)
@@ -103,7 +105,8 @@ func PatternAdvice(text string, regex func(string) string) string {
 		return fmt.Sprintf(`"..." is literal text in a path: write %s for everything under it`, visible.Quote(cmp.Or(rest, "/")))
 	}
 	if paths := severalPaths(text); paths != nil {
-		return fmt.Sprintf("%s contains %d paths: write a route for each of %s", visible.Quote(text), len(paths), strings.Join(paths, " and "))
+		return fmt.Sprintf("%s contains %d paths: write a route for each of %s", visible.Quote(text), len(paths),
+			strings.Join(paths, " and "))
 	}
 	if rest, ok := strings.CutSuffix(text, "*"); ok && !strings.HasSuffix(rest, "/") &&
 		!strings.ContainsAny(rest, `*{:<.()\\[`) && startOfSegment.MatchString(text) {

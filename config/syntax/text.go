@@ -34,7 +34,8 @@ func ParseText(document []byte) (*yaml.Node, Problems) {
 
 // ownWord matches a line that starts a section of a config or source file, even if the colon is missing. In
 // other formats these words are nested or followed by "=".
-var ownWord = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extensions|include|variables)["']?\s*(?::|$)|^[\s\-{"']*(?:reverse_proxy|regex_locations)\b`)
+var ownWord = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extensions|include|variables)["']?\s*(?::|$)|` +
+	`^[\s\-{"']*(?:reverse_proxy|regex_locations)\b`)
 
 // NotAConfig is the problem for an unrelated file. It does not quote the file, which may contain secrets.
 var NotAConfig = Problem{Line: 1, Message: "this is not a PyServe configuration: write a server section"}

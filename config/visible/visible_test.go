@@ -10,7 +10,8 @@ func TestText(t *testing.T) {
 	for text, want := range map[string]string{
 		"plain\ttext\n": "plain\ttext\n", "é 日本 ✓": "é 日本 ✓", "": "",
 		"a\x1b[31mred": `a\x1b[31mred`, "\u009b31m": `\x9b31m`, "\x7f\r": `\x7f\x0d`, "a\u202egnp.exe": `a\u202egnp.exe`,
-		"pay\u200bpal\ufeff": `pay\u200bpal\ufeff`, "\u2028\u2029": `\u2028\u2029`, "\U000e0041": `\U000e0041`, "\uffff": `\uffff`, "a\xffb": `a\xffb`, "\ufffd": "\ufffd",
+		"pay\u200bpal\ufeff": `pay\u200bpal\ufeff`, "\u2028\u2029": `\u2028\u2029`, "\U000e0041": `\U000e0041`,
+		"\uffff": `\uffff`, "a\xffb": `a\xffb`, "\ufffd": "\ufffd",
 		"👩\u200d💻 می\u200cخواهم": "👩\u200d💻 می\u200cخواهم", "pay\u200dpal": `pay\u200dpal`,
 	} {
 		if got := Text(text); got != want {

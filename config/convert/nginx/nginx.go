@@ -221,7 +221,8 @@ func (c *converter) selectServer() []model.Rule {
 				isDefault = append(isDefault, socket)
 			} else if c.defaults[endpoint{socket, true}] == s {
 				unknown = append(unknown, rule([]model.Socket{socket}, c.UnknownURL(s.Source,
-					"this is the default server of port %d for IPv6 only, but nodes use one default for both address families", socket.Port)))
+					"this is the default server of port %d for IPv6 only, but nodes use one default for both address families",
+					socket.Port)))
 			}
 			if c.defaultServer(socket) != s || c.hasRival(s, hosts) {
 				named = append(named, socket)

@@ -47,26 +47,32 @@ func TestSyntaxErrors(t *testing.T) {
 			"6: unexpected content in mapping: check its indentation and quotes"},
 		"wrong indentation in a list": {"server:\n  reverse_proxy:\n    - path: /a\n    port: 1\n",
 			`4: unexpected content in list: check its indentation, and begin each item with "- "`},
-		"after a quote":                    {"server:\n  host: \"a\" b\n", "2: unexpected content in mapping: check its indentation and quotes"},
-		"two colons":                       {"server:\n  host: a: b\n", `2: unexpected ": ": quote text that contains ": ", or check the indentation`},
-		"open bracket":                     {"server:\n  trusted_proxies: [10.0.0.0/8\n  port: 80\n", `2: unclosed "[" or missing comma`},
-		"open brace":                       {"server:\n  reverse_proxy:\n    - {path: /a\n    - {path: /b}\n", `3: unclosed "{" or missing comma`},
-		"open quote":                       {"server:\n  host: \"a\n", "2: unterminated quoted string"},
-		"quote that ends at the next one":  {"server:\n  reverse_proxy:\n    - path: \"/a\n      host: a\n    - path: \"/b\"\n", "3: unterminated quoted string"},
-		"error after a quote of two lines": {"server:\n  host: 'a\n    b'\n   port: 80\n", "4: unexpected content in mapping: check its indentation and quotes"},
-		"no colon":                         {"server:\n  host a\n  port: 80\n", `2: missing colon: write "host: a"`},
-		"at sign":                          {"server:\n  host: @a\n", "2: a value begins with a character that must be quoted: @, ` or %"},
-		"bad escape":                       {"server:\n  host: \"\\q\"\n", `2: unknown escape in double quotes: write "\\" for a backslash, or use single quotes`},
-		"bare pattern":                     {"server:\n  reverse_proxy:\n    - hosts: [*.example.com]\n", `3: "*" and "&" begin aliases and anchors: quote text that begins with them`},
-		"no anchor":                        {"server:\n  host: *base\n", `2: the alias "*base" is not defined: define it with "&base" above, or quote it`},
-		"two documents":                    {"server: {}\n---\nserver: {}\n", `2: a second YAML document begins here: write one document, without "---" between its parts`},
-		"broken second":                    {"server: {}\n---\nserver: [\n", `3: a value is missing or begins with a character that needs quotes`},
+		"after a quote": {"server:\n  host: \"a\" b\n", "2: unexpected content in mapping: check its indentation and quotes"},
+		"two colons":    {"server:\n  host: a: b\n", `2: unexpected ": ": quote text that contains ": ", or check the indentation`},
+		"open bracket":  {"server:\n  trusted_proxies: [10.0.0.0/8\n  port: 80\n", `2: unclosed "[" or missing comma`},
+		"open brace":    {"server:\n  reverse_proxy:\n    - {path: /a\n    - {path: /b}\n", `3: unclosed "{" or missing comma`},
+		"open quote":    {"server:\n  host: \"a\n", "2: unterminated quoted string"},
+		"quote that ends at the next one": {"server:\n  reverse_proxy:\n    - path: \"/a\n      host: a\n    - path: \"/b\"\n",
+			"3: unterminated quoted string"},
+		"error after a quote of two lines": {"server:\n  host: 'a\n    b'\n   port: 80\n",
+			"4: unexpected content in mapping: check its indentation and quotes"},
+		"no colon": {"server:\n  host a\n  port: 80\n", `2: missing colon: write "host: a"`},
+		"at sign":  {"server:\n  host: @a\n", "2: a value begins with a character that must be quoted: @, ` or %"},
+		"bad escape": {"server:\n  host: \"\\q\"\n",
+			`2: unknown escape in double quotes: write "\\" for a backslash, or use single quotes`},
+		"bare pattern": {"server:\n  reverse_proxy:\n    - hosts: [*.example.com]\n",
+			`3: "*" and "&" begin aliases and anchors: quote text that begins with them`},
+		"no anchor": {"server:\n  host: *base\n", `2: the alias "*base" is not defined: define it with "&base" above, or quote it`},
+		"two documents": {"server: {}\n---\nserver: {}\n",
+			`2: a second YAML document begins here: write one document, without "---" between its parts`},
+		"broken second": {"server: {}\n---\nserver: [\n", `3: a value is missing or begins with a character that needs quotes`},
 	} {
 		t.Run(name, func(t *testing.T) { wantProblems(t, test.document, test.want) })
 	}
 }
 
 func TestSyntaxErrorInALargeDocument(t *testing.T) {
-	document := "server:\n  reverse_proxy:\n" + strings.Repeat("    - {path: /a}\n", 5000) + "   - {path: /b}\n" + strings.Repeat("    - {path: /a}\n", 5000)
+	document := "server:\n  reverse_proxy:\n" + strings.Repeat("    - {path: /a}\n", 5000) + "   - {path: /b}\n" +
+		strings.Repeat("    - {path: /a}\n", 5000)
 	wantProblems(t, document, "5003: unexpected content in mapping: check its indentation and quotes")
 }

@@ -31,10 +31,12 @@ ssl:
 // TestPiecesEqualTheWhole compares the trees from parsing a document whole and with each item as a piece.
 func TestPiecesEqualTheWhole(t *testing.T) {
 	comparePieces(t, routes)
-	anchors := strings.NewReplacer("server:", "x-all: &all {host: a,\n  port: 1}\nserver:", "{path: /a}", "{<<: *all, path: &a /a}", "path: /b", "path: *a\n      <<: *all", "true", "&late true\nlate: *late")
+	anchors := strings.NewReplacer("server:", "x-all: &all {host: a,\n  port: 1}\nserver:",
+		"{path: /a}", "{<<: *all, path: &a /a}", "path: /b", "path: *a\n      <<: *all", "true", "&late true\nlate: *late")
 	comparePieces(t, anchors.Replace(routes))
 	comparePieces(t, strings.Replace(routes, "port: 80", "port: &p 80", 1))
-	comparePieces(t, strings.NewReplacer("{path: /a}", "&first {path: /a}", "path: /b\n", "*first\n", "      host: |+\n        - text\n", "").Replace(routes))
+	comparePieces(t, strings.NewReplacer("{path: /a}", "&first {path: /a}", "path: /b\n", "*first\n",
+		"      host: |+\n        - text\n", "").Replace(routes))
 }
 
 func comparePieces(t *testing.T, routes string) {
@@ -58,7 +60,8 @@ func comparePieces(t *testing.T, routes string) {
 }
 
 func compare(t *testing.T, want, got *yaml.Node) {
-	if want.Kind != got.Kind || want.Value != got.Value || want.Tag != got.Tag || want.Line != got.Line || want.Column != got.Column || len(want.Content) != len(got.Content) {
+	if want.Kind != got.Kind || want.Value != got.Value || want.Tag != got.Tag || want.Line != got.Line ||
+		want.Column != got.Column || len(want.Content) != len(got.Content) {
 		t.Fatalf("got %+v, want %+v", got, want)
 	}
 	if want.Kind == yaml.AliasNode {
@@ -82,8 +85,9 @@ func TestNoSplitIfPiecesAreInterdependent(t *testing.T) {
 		"a key without a colon":        strings.Replace(routes, "{path: /a}", "? path", 1),
 		"a placeholder":                strings.Replace(routes, "/b", "{{ b }}", 1),
 		"an anchor in a later item":    strings.Replace(routes, "path: /b", "path: &b /b", 1),
-		"a second anchor of this name": strings.NewReplacer("port: 80", "port: &p 80", "path: /b", "path: &p /b", "true", "*p").Replace(routes),
-		"one item":                     "server:\n  reverse_proxy:\n    - path: /a\n",
+		"a second anchor of this name": strings.NewReplacer("port: 80", "port: &p 80", "path: /b", "path: &p /b",
+			"true", "*p").Replace(routes),
+		"one item": "server:\n  reverse_proxy:\n    - path: /a\n",
 	} {
 		if ParseInPieces([]byte(document), 1, "server", "reverse_proxy") != nil {
 			t.Errorf("%s: parsed in pieces", name)

@@ -12,7 +12,8 @@ import (
 func conflictProblem(text []byte) *Problem {
 	for _, mark := range []string{"<<<<<<< ", ">>>>>>> "} {
 		if at := bytes.Index(text, []byte(mark)); at >= 0 && (at == 0 || text[at-1] == '\n') {
-			return problemAt(text, at, "unresolved merge conflict: keep one of the two versions, and delete the lines with <<<<<<<, ======= and >>>>>>>")
+			return problemAt(text, at,
+				"unresolved merge conflict: keep one of the two versions, and delete the lines with <<<<<<<, ======= and >>>>>>>")
 		}
 	}
 	return nil
