@@ -113,7 +113,7 @@ func TestHealthCheckProblems(t *testing.T) {
 			"set type: http, or delete this key",
 		`{type: http, expected_body: ""}`: `expected_body: an empty string matches every body: ` +
 			`use a string such as "ready", or delete the key`,
-		"{type: http, expected_body: " + strings.Repeat("a", 1025) + "}": "expected_body: text too long: 1025 bytes (limit 1)024",
+		"{type: http, expected_body: " + strings.Repeat("a", 1025) + "}": "expected_body: text too long: 1025 bytes (limit 1024)",
 		"{type: none, interval: 5s}":                                     "interval: warning: is not used: type none sends no probes",
 	} {
 		wantProblems(t, routeEntry("health_check: "+written), nil, check+want)

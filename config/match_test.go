@@ -164,7 +164,7 @@ func TestConditionProblems(t *testing.T) {
 		"headers: {X-A: {regex: '((a{100}){100}){5}'}}": `headers.X-A.regex: ` +
 			`"((a{100}){100}){5}" is not a regular expression (RE2): invalid repeat count in "{100}"`,
 		"query: {'': a}":           `query."": a parameter name must be 1 to 128 bytes long, without percent-encoding`,
-		"query: {a: " + long + "}": "query.a: header value too long: 2000 bytes (limit 1)024",
+		"query: {a: " + long + "}": "query.a: value too long: 2000 bytes (limit 1024)",
 	} {
 		wantProblems(t, routeEntry(entry), nil, "3: server.reverse_proxy[0]."+want)
 	}

@@ -241,7 +241,7 @@ func TestYAML11Booleans(t *testing.T) {
 func TestConfigWithoutRoutes(t *testing.T) {
 	const traefik = "http:\n  routers:\n    api: {rule: \"PathPrefix(`/api`)\", service: api}\n"
 	const none = "the config has no routes, so every request would get 404: "
-	const empty, files = none + "write a route", none + "set server.serve_static: true to publish its files"
+	const empty, files = none + "add a route", none + "set server.serve_static: true to publish its files"
 	const foreign = "this is not a PyServe configuration: write a server section"
 	for document, message := range map[string]string{
 		"server:\n": empty, "server: {}\n": empty, "server:\n  reverse_proxy:\n": empty,

@@ -140,7 +140,7 @@ func TestErrorPageProblems(t *testing.T) {
 		"{200: a.html}": `"200" is not an error status`,
 		"{6xx: a.html}": "is not an error status", "{502: none.html}": "cannot be read",
 		"{502: a.png}": "must end in .html, .txt or .json", "{502: empty.html}": "is empty",
-		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "the limit is 65536",
+		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "(limit 65536)",
 		"{502: a.html, backend: 5}": "write true or false",
 	} {
 		if _, problems := parse([]byte(routeWith("error_pages: "+option)), memory(files), today); !problems.HasErrors() ||

@@ -59,7 +59,7 @@ func TestPathProblems(t *testing.T) {
 		"/%zz":        `"/%zz" has an invalid percent-encoding: write %25 for a percent sign`,
 		"/a//":        `"/a/"` + refused + `"/a"`,
 		"/a\tb":       `"/a\tb" has a control character: delete it`,
-		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("path too long: %d bytes (limit %)d",
+		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("path too long: %d bytes (limit %d)",
 			syntax.MaxPathBytes+1, syntax.MaxPathBytes),
 	} {
 		if got, err := syntax.CheckPath(path, true); err == nil || err.Error() != want {
@@ -92,7 +92,7 @@ func TestRegularExpressions(t *testing.T) {
 			path + `"x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}" compiles to more than 10000 ` +
 				`instructions: use smaller repetitions`},
 		{`{match: regex, path: "a\nb"}`, path + `in double quotes \n is a control character: use single quotes`},
-		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "regex too long: 1025 bytes (limit 1)024"},
+		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "regex too long: 1025 bytes (limit 1024)"},
 		{"{match: regex, path: ^/x, strip_path: true}",
 			"3: server.reverse_proxy[0].strip_path: a regex cannot be stripped from a path: set strip_path: false, or delete the key"},
 		{"{match: regexp, path: ^/x}", `3: server.reverse_proxy[0].match: "regexp" is not valid here: did you mean regex?`},

@@ -59,7 +59,7 @@ func TestUnusableTextFromAFile(t *testing.T) {
 		"hunter2\x1b[31m":         at + `: "f" has a control or invisible character: the file must contain only the value`,
 		"hunter\u200b2":           at + `: "f" has a control or invisible character: the file must contain only the value`,
 		"hunter2\xff":             at + `.file: "f" is not UTF-8: save it as UTF-8`,
-		strings.Repeat("x", 4097): at + `: "f" is too long for a header value: 4097 bytes (limit 4)096`,
+		strings.Repeat("x", 4097): at + `: "f" is too long for a header value: 4097 bytes (limit 4096)`,
 	} {
 		wantProblems(t, routeEntry("request_headers: {set: {Authorization: {file: f}}}"), map[string][]byte{"f": []byte(text)}, want)
 	}

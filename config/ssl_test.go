@@ -74,7 +74,7 @@ func TestCertificateProblems(t *testing.T) {
 		"nonsense key": {cert, nonsense,
 			[]string{keyAt + `the key in "./ssl/key.pem" has an unknown format: use a PKCS #8, PKCS #1 or SEC 1 key in PEM`}},
 		"too large": {bytes.Repeat([]byte("x"), maxFileBytes+1), key,
-			[]string{certAt + `"./ssl/cert.pem" cannot be read: file too large: 1048577 bytes (limit 1)048576`}},
+			[]string{certAt + `"./ssl/cert.pem" cannot be read: file too large: 1048577 bytes (limit 1048576)`}},
 		"expired": {expired, expiredKey,
 			[]string{certAt + `warning: the certificate in "./ssl/cert.pem" expired on 2026-04-30: clients will reject it`}},
 	} {

@@ -28,7 +28,7 @@ func TestSuspectedMistakesAreWarnings(t *testing.T) {
 		"request_headers: {set: {X-Frame-Options: SAMEORIGIN}}":                   "is a response header",
 		"{query: {q: '*'}, respond: {status: 400}}":                               `"*" is compared literally`,
 		"headers: {Accept-Version: ^2.0}":                                         `"^2.0" is compared literally`,
-		"{path: /, redirect: {to: /app/}}":                                        "redirects again",
+		"{path: /, redirect: {to: /app/}}":                                        "causing a redirect loop",
 		"methods: [WEBSOCKET]":                                                    `"WEBSOCKET" is compared literally`,
 		"{path: /logs-*, auth: false}":                                            `"*" is literal text`,
 		"{ip: {allow: [10.0.0.1]}, request_headers: {set: {X-Version: $LATEST}}}": `"$LATEST" is an unfilled placeholder`,

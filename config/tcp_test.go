@@ -19,9 +19,9 @@ func TestTCPProblems(t *testing.T) {
 		"{name: a, listen: 1, @}":             "",
 		`{name: a, listen: "[::1]:1", @}`:     "",
 		"{name: a, listener: main, @}":        "",
-		"{listen: 1, @}":                      "has no name",
-		"{name: a, @}":                        "has no port",
-		"{name: a, listen: 1}":                "has no backends",
+		"{listen: 1, @}":                      "missing route name",
+		"{name: a, @}":                        "missing port",
+		"{name: a, listen: 1}":                "missing backends",
 		"{name: a, listen: 70000, @}":         "invalid address",
 		"{name: a, listen: 8000, @}":          "the listener main also uses port 8000",
 		"{name: main, listen: 1, @}":          "is reserved",
@@ -43,7 +43,7 @@ func TestTCPProblems(t *testing.T) {
 		"{name: a, listener: main, @}" + https:                           "also serves HTTP",
 		"{name: a, listener: main, sni: [vault.example.org], @}" + https: "",
 		"{name: a, listener: main, sni: [vault.example.com], @}" + https: "warning: the certificate for *.example.com",
-		`{name: a, listener: main, sni: ["*.com"], @}` + https:           "warning: takes the connections for www.example.com",
+		`{name: a, listener: main, sni: ["*.com"], @}` + https:           "warning: captures all connections for www.example.com",
 	} {
 		document := "{server: {tcp: [" + strings.ReplaceAll(routes, "@", to) + "]}}"
 		_, problems := Parse([]byte(document), func(name string) ([]byte, error) { return files[name], nil })

@@ -81,7 +81,7 @@ func TestScanRejectsLargeSiteWithoutReadingIt(t *testing.T) {
 	if err := os.Truncate(filepath.Join(dir, "sparse"), 1<<40); err != nil {
 		t.Skip("no sparse files:", err)
 	}
-	if _, err := Scan(dir); err == nil || !strings.Contains(err.Error(), "larger than 2 GiB") {
+	if _, err := Scan(dir); err == nil || !strings.Contains(err.Error(), "exceeds 2 GiB") {
 		t.Errorf("got %v, want the size limit", err)
 	}
 }

@@ -255,9 +255,9 @@ func TestLimits(t *testing.T) {
 		aliases += "x-" + next + ": &a" + next + " [*a" + n + ", *a" + n + "]\n"
 	}
 	for want, files := range map[string]tree{
-		"more than 1000 files": many,
-		"config files exceed":  {"m": "include: [a]\n" + half, "a": half},
-		"aliases expanded":     {"m": aliases + "server: {host: *a12}"},
+		"too many config files (limit 1000)": many,
+		"config files exceed":                {"m": "include: [a]\n" + half, "a": half},
+		"expanding variables and aliases":    {"m": aliases + "server: {host: *a12}"},
 		"after expanding variables": {
 			"m": "variables: {A: " + strings.Repeat("x", 1<<16) + "}\nserver: {host: '" + strings.Repeat("${A}", 1<<16) + "'}",
 		},

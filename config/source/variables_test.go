@@ -137,7 +137,7 @@ func TestEnvSecret(t *testing.T) {
 		t.Errorf("got the secrets %v, want the value of API_TOKEN", got)
 	}
 	_, _, problems := parse(t, Options{}, "m")
-	checkProblems(t, problems, "m:1: server.reverse_proxy[0].request_headers.set.A.env: the environment variable API_TOKEN is not")
+	checkProblems(t, problems, "m:1: server.reverse_proxy[0].request_headers.set.A.env: the environment variable API_TOKEN is unset")
 
 	t.Setenv("API_TOKEN", "hunter2")
 	if r, _ := config.Parse(c.Data, nil); r != nil {

@@ -292,7 +292,7 @@ func TestCorruptBundleIsReportedUntilItIsReplaced(t *testing.T) {
 	}
 	w.send(t, &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: &fleetv1.Welcome{}}})
 	m := w.status(t, "a note", func(m *fleetv1.Status) bool { return len(m.GetNotes()) == 1 })
-	if !strings.Contains(m.GetNotes()[0], "current.bundle: the file is corrupt") || len(m.GetRefusals()) > 0 {
+	if !strings.Contains(m.GetNotes()[0], "current.bundle: corrupt file") || len(m.GetRefusals()) > 0 {
 		t.Errorf("got %v", m)
 	}
 	w.serve(t, 1, s.sign(1, 2, b), a, b)
