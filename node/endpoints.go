@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/dns"
@@ -85,19 +86,22 @@ func appendEndpoints(all []EndpointStatus, p *upstream.Pool, m upstream.Member) 
 		}
 		all = append(all, s)
 	}
-	for _, b := range m.Backend.Endpoints() {
+	listed, removed := m.Backend.Endpoints(), m.Backend.RemovedEndpoints()
+	slices.SortFunc(removed, func(a, b *upstream.Backend) int { return cmp.Compare(a.Key(), b.Key()) })
+	// An address appears twice if it was removed twice, listed again, or removed during this call.
+	removed = slices.CompactFunc(removed, func(a, b *upstream.Backend) bool { return a.Key() == b.Key() })
+	var pace bundle.Pace
+	for _, b := range listed {
+		pace.Step()
+		for ; len(removed) > 0 && removed[0].Key() <= b.Key(); removed = removed[1:] {
+			if removed[0].Key() < b.Key() {
+				add(removed[0])
+			}
+		}
 		add(b)
 	}
-	listed := len(all)
-	for _, b := range m.Backend.RemovedEndpoints() {
-		if m.Backend.EndpointByKey(b.Key()) == nil {
-			add(b)
-		}
-	}
-	if len(all) > listed {
-		// An endpoint appears twice if it was removed twice, or during this call.
-		slices.SortFunc(all, func(a, b EndpointStatus) int { return cmp.Compare(a.Key, b.Key) })
-		all = slices.CompactFunc(all, func(a, b EndpointStatus) bool { return a.Key == b.Key })
+	for _, b := range removed {
+		add(b)
 	}
 	return all
 }

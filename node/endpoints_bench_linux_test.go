@@ -3,9 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
-	"net"
 	"runtime"
-	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -62,7 +60,8 @@ func BenchmarkEndpointChurn(b *testing.B) {
 
 func churn(b *testing.B, n *Node) {
 	endpoint := func(i int) model.Endpoint {
-		return model.Endpoint{Address: fmt.Sprint(net.IPv4(127, byte(i>>16)+1, byte(i>>8), byte(i)), ":1")}
+		// Three digits per byte keep the list sorted, as a control node sends it.
+		return model.Endpoint{Address: fmt.Sprintf("127.%d.%d.%d:1", 100+i/10000, 100+i/100%100, 100+i%100)}
 	}
 	list := make([]model.Endpoint, model.MaxEndpoints)
 	for i := range list {
@@ -74,13 +73,10 @@ func churn(b *testing.B, n *Node) {
 	memory, cpu, begin := liveMemory(), processCPU(), time.Now()
 	for i := 0; b.Loop(); i++ {
 		<-tick.C
-		list = slices.Clone(list)
-		list[i%len(list)] = endpoint(len(list) + i)
+		list = append(list[1:], endpoint(len(list)+i)) // does not modify earlier lists
 		n.SetEndpoints("service:api", list)
 		if i%50 == 0 {
-			for range 3 {
-				for range n.EachBackendWithEndpoints() {
-				}
+			for range n.EachBackendWithEndpoints() {
 			}
 		}
 	}

@@ -71,12 +71,13 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 
 // addBackends lists a route's backends in a.
 func addBackends(a *fleetv1.NodeResult, r *proxy.Route) {
-	eachStatus(r, func(s BackendStatus, _ []EndpointStatus) bool {
+	add := func(s BackendStatus, _ []EndpointStatus) bool {
 		if a.BackendCount++; a.BackendCount <= maxExplainedBackends {
 			a.Backends = append(a.Backends, s.Message())
 		}
 		return true
-	})
+	}
+	eachRowOf(r, func(row statusRow) bool { return row.yieldStatus(add) })
 }
 
 // serviceFor returns the listener for a URL's port, or the main listener for 0. If no listener has the port,

@@ -116,16 +116,44 @@ func (n *Node) EachBackend() iter.Seq[BackendStatus] {
 // valid until the next iteration.
 func (n *Node) EachBackendWithEndpoints() iter.Seq2[BackendStatus, []EndpointStatus] {
 	return func(yield func(BackendStatus, []EndpointStatus) bool) {
-		g := n.live.Load()
-		if g == nil {
+		n.eachRow(func(row statusRow) bool { return row.yieldStatus(yield) })
+	}
+}
+
+// EachBackendName yields the Route and Address of each status of EachBackend, without scanning endpoints.
+func (n *Node) EachBackendName() iter.Seq2[string, string] {
+	return func(yield func(route, address string) bool) {
+		n.eachRow(func(row statusRow) bool { return yield(row.route.Name(), row.address) })
+	}
+}
+
+// EachFailOpenBackend is like EachBackend, but skips the pools that are not failing open.
+func (n *Node) EachFailOpenBackend() iter.Seq[BackendStatus] {
+	return func(yield func(BackendStatus) bool) {
+		n.eachRow(func(row statusRow) bool {
+			return !row.pool.FailsOpen() || row.yieldStatus(func(s BackendStatus, _ []EndpointStatus) bool { return yield(s) })
+		})
+	}
+}
+
+// statusRow identifies a BackendStatus.
+type statusRow struct {
+	route   *proxy.Route
+	address string
+	pool    *upstream.Pool
+	member  upstream.Member
+}
+
+func (n *Node) eachRow(yield func(statusRow) bool) {
+	g := n.live.Load()
+	if g == nil {
+		return
+	}
+	var pace bundle.Pace
+	for _, r := range g.routes {
+		pace.Step()
+		if !eachRowOf(r, yield) {
 			return
-		}
-		var pace bundle.Pace
-		for _, r := range g.routes {
-			pace.Step()
-			if !eachStatus(r, yield) {
-				return
-			}
 		}
 	}
 }
@@ -143,15 +171,10 @@ func (n *Node) Backends() []*fleetv1.BackendStatus {
 	return all
 }
 
-// eachStatus yields one route's statuses and reports whether iteration should continue. A backend listed
+// eachRowOf yields one route's rows and reports whether iteration should continue. A backend listed
 // twice in a pool is yielded once.
-func eachStatus(r *proxy.Route, yield func(BackendStatus, []EndpointStatus) bool) bool {
-	type row struct {
-		address string
-		pool    *upstream.Pool
-		member  upstream.Member
-	}
-	var split []row
+func eachRowOf(r *proxy.Route, yield func(statusRow) bool) bool {
+	var split []statusRow
 	for part, p := range r.EachPool {
 		members := p.Members()
 		if len(members) > 1 {
@@ -163,26 +186,25 @@ func eachStatus(r *proxy.Route, yield func(BackendStatus, []EndpointStatus) bool
 				address = cmp.Or(source.Key, address) // parts may differ only in their Consul tags
 			}
 			if part > 0 {
-				split = append(split, row{address, p, m})
-			} else if !yieldStatus(r, address, p, m, yield) {
+				split = append(split, statusRow{r, address, p, m})
+			} else if !yield(statusRow{r, address, p, m}) {
 				return false
 			}
 		}
 	}
-	slices.SortStableFunc(split, func(a, b row) int { return strings.Compare(a.address, b.address) })
+	slices.SortStableFunc(split, func(a, b statusRow) int { return strings.Compare(a.address, b.address) })
 	for _, s := range split {
-		if !yieldStatus(r, s.address, s.pool, s.member, yield) {
+		if !yield(s) {
 			return false
 		}
 	}
 	return true
 }
 
-func yieldStatus(
-	r *proxy.Route, address string, p *upstream.Pool, m upstream.Member, yield func(BackendStatus, []EndpointStatus) bool,
-) bool {
+func (row statusRow) yieldStatus(yield func(BackendStatus, []EndpointStatus) bool) bool {
+	p, m := row.pool, row.member
 	s := serverStatus(p, m.Backend, m.Weight)
-	s.Route, s.Address, s.HasEndpoints = r.Name(), address, m.Backend.HasEndpoints()
+	s.Route, s.Address, s.HasEndpoints = row.route.Name(), row.address, m.Backend.HasEndpoints()
 	var endpoints []EndpointStatus
 	if s.HasEndpoints {
 		buffer := endpointBuffers.Get().(*[]EndpointStatus)

@@ -19,7 +19,7 @@ func (s *session) sendStatus(scan bool) error {
 		case <-n.Changed(): // this scan includes the change
 		default:
 		}
-		s.failOpen = failOpenNote(n.EachBackend())
+		s.failOpen = failOpenNote(n.EachFailOpenBackend())
 	}
 	m := &fleetv1.Status{
 		Applied: s.agent.applied(), Listen: n.ListenAddress(), Draining: n.Draining(), Stopping: n.Stopping(),
@@ -41,7 +41,7 @@ func (s *session) sendStatus(scan bool) error {
 	if !scan && s.reported != nil {
 		return s.stream.Send(&fleetv1.FromNode{Message: &fleetv1.FromNode_Status{Status: m}})
 	}
-	return s.sendBackends(m, n.EachBackendWithEndpoints())
+	return s.sendBackends(m, n.EachBackendName(), n.EachBackendWithEndpoints())
 }
 
 // maxNamedRoutes limits the number of routes listed in a note.
@@ -71,8 +71,10 @@ const maxStatusBytes = 1 << 20
 
 // sendBackends sends m with the backends that changed since the last report, split over several messages if
 // necessary. If any backend was removed, it sends the full list.
-func (s *session) sendBackends(m *fleetv1.Status, backends iter.Seq2[node.BackendStatus, []node.EndpointStatus]) error {
-	if s.reported == nil || !s.reportedExist(backends) {
+func (s *session) sendBackends(
+	m *fleetv1.Status, names iter.Seq2[string, string], backends iter.Seq2[node.BackendStatus, []node.EndpointStatus],
+) error {
+	if s.reported == nil || !s.reportedExist(names) {
 		s.reported, m.BackendsFull = make(map[backendKey]node.BackendStatus), true
 		s.reportedEndpoints = make(map[backendKey][]node.EndpointStatus)
 	}
@@ -100,10 +102,10 @@ func (s *session) sendBackends(m *fleetv1.Status, backends iter.Seq2[node.Backen
 }
 
 // reportedExist reports whether every reported backend still exists.
-func (s *session) reportedExist(backends iter.Seq2[node.BackendStatus, []node.EndpointStatus]) bool {
+func (s *session) reportedExist(names iter.Seq2[string, string]) bool {
 	here := 0
-	for backend := range backends {
-		if _, ok := s.reported[backendKey{backend.Route, backend.Address}]; ok {
+	for route, address := range names {
+		if _, ok := s.reported[backendKey{route, address}]; ok {
 			here++
 		}
 	}

@@ -25,9 +25,9 @@ func TestEndpointChangesReproduceTheList(t *testing.T) {
 				want[strconv.Itoa(key)] = reasons[key]
 			}
 			sent.sent = nil
-			err := s.sendBackends(&fleetv1.Status{}, func(yield func(node.BackendStatus, []node.EndpointStatus) bool) {
-				yield(node.BackendStatus{Route: "/", Address: "service:api"}, list)
-			})
+			row := node.BackendStatus{Route: "/", Address: "service:api"}
+			rows := func(yield func(node.BackendStatus, []node.EndpointStatus) bool) { yield(row, list) }
+			err := s.sendBackends(&fleetv1.Status{}, namesOf(row), rows)
 			for _, b := range sent.sent[0].GetStatus().GetBackends() {
 				for _, e := range b.GetEndpoints() {
 					if got[e.GetAddress()] == e.GetReason() {

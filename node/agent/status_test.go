@@ -31,7 +31,8 @@ func TestStatusCarriesOnlyBackendsThatChanged(t *testing.T) {
 	report := func(full bool, of []node.BackendStatus) (got []*fleetv1.Status) {
 		t.Helper()
 		sent.sent = nil
-		if err := c.sendBackends(&fleetv1.Status{Listen: "x", BackendsFull: full}, withoutEndpoints(of)); err != nil {
+		m := &fleetv1.Status{Listen: "x", BackendsFull: full}
+		if err := c.sendBackends(m, namesOf(of...), withoutEndpoints(of)); err != nil {
 			t.Fatal(err)
 		}
 		for _, m := range sent.sent {
@@ -106,6 +107,16 @@ func TestScanAfterAnApplyIsNotRepeated(t *testing.T) {
 	s := &session{agent: r.Agent, stream: &recorder{}}
 	if err := s.sendStatus(true); err != nil || len(r.node.Changed()) != 0 {
 		t.Errorf("the change is still signalled after it was reported: %v", err)
+	}
+}
+
+func namesOf(backends ...node.BackendStatus) iter.Seq2[string, string] {
+	return func(yield func(route, address string) bool) {
+		for _, b := range backends {
+			if !yield(b.Route, b.Address) {
+				return
+			}
+		}
 	}
 }
 

@@ -20,14 +20,20 @@ import (
 // Backend is an upstream server with its health verdict, counters and connections, or a name that resolves to
 // several servers. It is safe for concurrent use. Backends are compared by pointer.
 type Backend struct {
-	registry  *Registry
+	// Scans of many endpoints read only the fields up to id.tcp, which should span few cache lines.
+	endpoint  *endpoint    // nil unless the backend is itself an endpoint
+	set       *endpointSet // nil unless the backend has endpoints
+	verdict   atomic.Pointer[Verdict]
+	drain     atomic.Pointer[Drain] // nil unless drained; written with Registry.mu held
+	avoided   atomic.Bool
+	responses responses
 	id        identity
+
+	registry  *Registry
 	spec      Spec
 	address   string
 	authority string
-	tls       *tls.Config  // nil without TLS
-	set       *endpointSet // nil unless the backend has endpoints
-	endpoint  *endpoint    // nil unless the backend is itself an endpoint
+	tls       *tls.Config // nil without TLS
 
 	refs int // guarded by Registry.mu
 
@@ -41,11 +47,7 @@ type Backend struct {
 	// Attempts counts completed attempts. The caller updates it, since only the caller sees the response.
 	Attempts meter.Attempts
 
-	verdict    atomic.Pointer[Verdict]
-	drain      atomic.Pointer[Drain] // nil unless drained; written with Registry.mu held
-	avoided    atomic.Bool
 	lastServed atomic.Int64 // last Options.Served call, on the registry's clock
-	responses  responses
 	latency    balance.Latency
 	began      atomic.Pointer[time.Time] // when slow start began, or nil
 
@@ -56,11 +58,9 @@ type Backend struct {
 	pools map[*Pool]struct{}
 }
 
-func newBackend(r *Registry, id identity, s Spec) *Backend {
-	b := &Backend{
-		registry: r, id: id, spec: s, address: id.address,
-		awaiting: make(chan struct{}, 1),
-	}
+// init initializes a zero Backend and returns it.
+func (b *Backend) init(r *Registry, id identity, s Spec) *Backend {
+	b.registry, b.id, b.spec, b.address, b.awaiting = r, id, s, id.address, make(chan struct{}, 1)
 	if s.Source != nil {
 		b.address = s.Source.Address
 	}
@@ -156,7 +156,9 @@ func (b *Backend) SetVerdict(v Verdict) {
 	b.mu.Lock()
 	old := b.verdict.Swap(&v)
 	var concerned []*Pool
-	proven := b.endpoint != nil && b.endpoint.unproven && old.State == Unknown
+	// An endpoint that is still being added is covered by the rebuild that adds it.
+	proven := b.endpoint != nil && b.endpoint.unproven && old.State == Unknown &&
+		b.endpoint.parent.EndpointByKey(b.endpoint.key) == b
 	if b.accepts(old.State) != b.accepts(v.State) || proven {
 		concerned = b.memberPools()
 	}

@@ -5,18 +5,21 @@ import (
 	"math"
 	"slices"
 
+	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 )
 
 // candidate is a static member or an endpoint of a member, as of one rebuild.
 type candidate struct {
 	*Backend
-	member, index int32  // positions in Pool.members and in the member's endpoints
+	member, index int32  // positions in Pool.members and in the member's endpoints; index is -1 for a member
 	weight        uint32 // relative to the member's other endpoints
 	rank          uint32 // order of preference among the member's endpoints, lowest first
 	tier          tier
 	inRotation    bool // gets new requests when healthy
 	healthy       bool // the verdict allows requests
+	isAvoided     bool
+	unresponsive  bool // has an ejection, which the pool may not apply
 }
 
 // tier orders a pool's candidates. Requests go to the first tier with a usable candidate.
@@ -33,8 +36,9 @@ const rankUnproven = 1 << 16
 
 // appendCandidates appends the pool's candidates in member order. lists holds the members' endpoints, or is nil.
 func (p *Pool) appendCandidates(all []candidate, lists []*endpointList) []candidate {
+	var pace bundle.Pace
 	for i, m := range p.members {
-		c := candidate{member: int32(i), weight: 1}
+		c := candidate{member: int32(i), index: -1, weight: 1}
 		if m.Backup {
 			c.tier = tierBackup
 		}
@@ -42,15 +46,20 @@ func (p *Pool) appendCandidates(all []candidate, lists []*endpointList) []candid
 		// its error.
 		if set := m.Backend.set; set == nil || len(lists[i].backends) == 0 && set.feed.isHost() {
 			c.Backend, c.inRotation, c.healthy = m.Backend, m.Weight > 0 && m.Backend.Drained() == nil, m.Backend.acceptsTraffic()
+			c.isAvoided, c.unresponsive = c.Avoided(), c.responses.ejection.Load() != nil
 			all = append(all, c)
 			continue
 		}
 		all = slices.Grow(all, len(lists[i].backends))
 		for j, b := range lists[i].backends {
+			if j >= maxImmediate && j%64 == 0 { // smaller sets may be rebuilt on a request's goroutine
+				pace.LongStep()
+			}
 			c, e, state, health := c, b.endpoint, b.listedAs(), b.verdict.Load().State
 			c.Backend, c.index, c.weight, c.rank, c.healthy = b, int32(j), e.weight.Load(), e.priority.Load(), b.accepts(health)
 			c.inRotation = m.Weight > 0 && b.Drained() == nil && state != model.EndpointPending &&
 				(state != model.EndpointMissing || c.healthy)
+			c.isAvoided, c.unresponsive = b.Avoided(), b.responses.ejection.Load() != nil
 			if state == model.EndpointTerminating {
 				c.tier |= tierTerminating
 			}
@@ -64,16 +73,15 @@ func (p *Pool) appendCandidates(all []candidate, lists []*endpointList) []candid
 }
 
 // preferred returns the usable candidates that get requests: each member's best-ranked candidates in the best
-// tier. It records the others in t, and overwrites usable.
-func (t *eligible) preferred(usable []candidate) []candidate {
+// tier. It records the others in t, and overwrites usable and scratch.
+func (p *Pool) preferred(t *eligible, usable, scratch []candidate, lists []*endpointList) []candidate {
 	if !slices.ContainsFunc(usable, func(c candidate) bool { return c.tier != usable[0].tier || c.rank != usable[0].rank }) {
 		return usable
 	}
 	best := slices.MinFunc(usable, func(a, b candidate) int {
 		return cmp.Or(healthyFirst(a, b), cmp.Compare(a.tier, b.tier))
 	}).tier
-	var standby []candidate
-	chosen := usable[:0]
+	chosen, standby := usable[:0], scratch[:0]
 	for rest := usable; len(rest) > 0; {
 		own := rest[:memberRun(rest)]
 		rest = rest[len(own):]
@@ -87,22 +95,35 @@ func (t *eligible) preferred(usable []candidate) []candidate {
 		if first != nil {
 			rank = first.rank
 		}
+		var keys []uint64
 		for _, c := range own {
 			if c.tier == best && c.rank == rank {
 				chosen = append(chosen, c)
 				continue
 			}
 			standby = append(standby, c)
-			if c.tier != best || c.rank%rankUnproven > rank { // another node may have seen an unproven endpoint pass
+			switch {
+			case c.tier == best && c.rank%rankUnproven <= rank: // another node may have seen an unproven endpoint pass
+			case c.index < 0:
 				t.exclude(c.Backend)
+			case keys == nil:
+				keys = make([]uint64, 0, len(own))
+				fallthrough
+			default:
+				keys = append(keys, lists[c.member].keys[c.index])
 			}
 		}
+		if keys != nil {
+			t.excludeEndpoints(p.members[own[0].member].Backend, keys)
+		}
 	}
-	slices.SortStableFunc(standby, func(a, b candidate) int {
-		return cmp.Or(cmp.Compare(a.tier, b.tier), cmp.Compare(a.rank, b.rank))
-	})
-	for _, c := range standby {
-		t.standby = append(t.standby, c.Backend)
+	order := func(a, b candidate) int { return cmp.Or(cmp.Compare(a.tier, b.tier), cmp.Compare(a.rank, b.rank)) }
+	if !slices.IsSortedFunc(standby, order) {
+		slices.SortStableFunc(standby, order)
+	}
+	t.standby = make([]*Backend, len(standby))
+	for i, c := range standby {
+		t.standby[i] = c.Backend
 	}
 	return chosen
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream/balance"
@@ -26,9 +27,7 @@ type endpoint struct {
 
 	weight, priority, state atomic.Uint32
 
-	// Guarded by feed.mu.
-	listed  uint64 // the last endpointSet.version that contained it
-	removed time.Time
+	removed time.Time // guarded by feed.mu
 }
 
 // endpointRemoved extends model.EndpointState with the state of an endpoint that its source no longer lists.
@@ -42,6 +41,7 @@ type endpointSet struct {
 
 	// Guarded by feed.mu.
 	version uint64
+	applied listing // the source of list
 	watched bool    // the parent is health checked in place of its endpoints
 	former  *totals // totals of discarded endpoints, or nil
 }
@@ -69,6 +69,13 @@ func (l *endpointList) find(key uint64) *Backend {
 	return nil
 }
 
+func (l *endpointList) at(address string) *Backend {
+	if b := l.find(balance.Hash([]byte(address))); b != nil && b.endpoint.address == address {
+		return b
+	}
+	return nil
+}
+
 func (l *endpointList) newTable() *balance.Rendezvous {
 	members := make([]balance.Member, len(l.backends))
 	for i, b := range l.backends {
@@ -77,87 +84,128 @@ func (l *endpointList) newTable() *balance.Rendezvous {
 	return balance.NewRendezvous(members)
 }
 
-// apply updates the endpoints and the pools that use them. It and the following methods require feed.mu.
-func (s *endpointSet) apply(l *listing) {
+// apply updates the endpoints and the pools that use them. It and the methods below must be called with feed.mu held.
+func (s *endpointSet) apply(l listing) {
 	old := s.list.Load()
-	s.version++
-	var added []*Backend
-	kept, changed := 0, false
-	for i, listed := range l.endpoints {
-		key := balance.Hash([]byte(listed.Address))
-		b := old.find(key)
-		if b == nil {
-			b = s.newEndpoint(listed.Address, key)
-			added = append(added, b)
-		} else if b.endpoint.listed != s.version {
-			kept++
-		}
-		var priority uint16
-		if l.priorities != nil {
-			priority = l.priorities[i]
-		}
-		changed = b.setListed(listed, priority, s.version) || changed
-	}
-	if len(l.endpoints) == 0 {
+	c := s.compare(old, l)
+	if s.applied = l; len(l.endpoints) == 0 {
 		s.setEmpty(l.reason)
 	}
-	if !changed && kept == len(old.backends) {
+	if !c.edited && len(c.added) == 0 && len(c.removed) == 0 {
 		return
 	}
-	slices.SortFunc(added, func(a, b *Backend) int { return cmp.Compare(a.endpoint.key, b.endpoint.key) })
-	added = slices.CompactFunc(added, func(a, b *Backend) bool { return a.endpoint.key == b.endpoint.key })
-	for _, b := range added {
+	s.version++
+	kept := len(old.backends) - len(c.removed)
+	for _, b := range c.added {
 		// If most endpoints are replaced at once, the first new one to pass its check would get all requests.
 		b.endpoint.unproven = kept > 0 && 2*kept >= len(old.backends)
+		b.endpoint.joined = s.version
 		if len(old.backends) == 0 {
 			b.began.Store(s.parent.began.Load())
 		}
 	}
 	r := s.parent.registry
-	r.addEndpoints(added)
-	next, removed := s.merge(old, added, kept)
+	r.addEndpoints(c.added)
+	next := old.with(c, s.version)
 	s.list.Store(next)
 	for _, p := range s.parent.lockedPools() {
 		p.rebuildNow()
 	}
-	r.removeEndpoints(removed)
+	r.removeEndpoints(c.removed)
 	s.watch(len(next.backends) == 0 && s.feed.isHost())
 }
 
-// merge returns the list with the added endpoints and without those that are no longer listed.
-func (s *endpointSet) merge(old *endpointList, added []*Backend, kept int) (next *endpointList, removed []*Backend) {
-	size := kept + len(added)
-	next = &endpointList{backends: make([]*Backend, 0, size), keys: make([]uint64, 0, size), version: s.version}
-	next.table = sync.OnceValue(next.newTable)
-	add := func(b *Backend) {
-		next.backends, next.keys = append(next.backends, b), append(next.keys, b.endpoint.key)
-		if b.listedAs() == model.EndpointTerminating {
-			next.draining = append(next.draining, b)
+// endpointChanges is the difference between two listings.
+type endpointChanges struct {
+	added, removed []*Backend // sorted by key
+	terminating    []*Backend // endpoints that have just entered this state
+	edited         bool       // some endpoint has a new weight, priority or state
+}
+
+// compare creates the endpoints that l adds, and updates those that it edits. It accesses no other endpoint, since
+// cache misses dominate the cost of a large set.
+func (s *endpointSet) compare(old *endpointList, l listing) (c endpointChanges) {
+	var pace bundle.Pace
+	for before, i, j := s.applied, 0, 0; i < len(before.endpoints) || j < len(l.endpoints); {
+		switch {
+		case i < len(before.endpoints) && j < len(l.endpoints) && before.endpoints[i].Address == l.endpoints[j].Address:
+			if before.endpoints[i] != l.endpoints[j] || before.priority(i) != l.priority(j) {
+				c.edit(old.at(l.endpoints[j].Address), l.endpoints[j], l.priority(j))
+			}
+			i, j = i+1, j+1
+		case j == len(l.endpoints) || i < len(before.endpoints) && before.endpoints[i].Address < l.endpoints[j].Address:
+			if b := old.at(before.endpoints[i].Address); b != nil {
+				c.removed = append(c.removed, b)
+			}
+			i++
+		default:
+			pace.Step()
+			if b := s.newEndpoint(l.endpoints[j].Address); old.find(b.Key()) == nil {
+				c.edit(b, l.endpoints[j], l.priority(j))
+				c.added = append(c.added, b)
+			}
+			j++
 		}
 	}
-	for _, b := range old.backends {
-		e := b.endpoint
-		for ; len(added) > 0 && added[0].endpoint.key < e.key; added = added[1:] {
-			add(added[0])
+	slices.SortFunc(c.removed, compareKeys)
+	slices.SortFunc(c.added, compareKeys)
+	c.added = slices.CompactFunc(c.added, func(a, b *Backend) bool { return a.Key() == b.Key() })
+	return c
+}
+
+func compareKeys(a, b *Backend) int { return cmp.Compare(a.endpoint.key, b.endpoint.key) }
+
+// edit stores what the source reports about an endpoint. b is nil if the address was ignored after a hash collision.
+func (c *endpointChanges) edit(b *Backend, listed model.Endpoint, priority uint16) {
+	if b == nil {
+		return
+	}
+	switch before := b.listedAs(); {
+	case before == model.EndpointPending && listed.State == model.EndpointActive:
+		b.beginSlowStart()
+	case before != model.EndpointTerminating && listed.State == model.EndpointTerminating:
+		c.terminating = append(c.terminating, b)
+	}
+	b.endpoint.weight.Store(max(listed.Weight, 1))
+	b.endpoint.priority.Store(uint32(priority))
+	b.endpoint.state.Store(uint32(listed.State))
+	c.edited = true
+}
+
+// with returns the successor of l, and marks the removed endpoints.
+func (l *endpointList) with(c endpointChanges, version uint64) *endpointList {
+	size := len(l.backends) + len(c.added) - len(c.removed)
+	next := &endpointList{backends: make([]*Backend, 0, size), keys: make([]uint64, 0, size), version: version}
+	next.table = sync.OnceValue(next.newTable)
+	add := func(b *Backend, key uint64) {
+		next.backends, next.keys = append(next.backends, b), append(next.keys, key)
+	}
+	added, removed := c.added, c.removed
+	for i, b := range l.backends {
+		for ; len(added) > 0 && added[0].Key() < l.keys[i]; added = added[1:] {
+			add(added[0], added[0].Key())
 		}
-		if e.listed == s.version {
-			add(b)
-			continue
+		if len(removed) > 0 && removed[0] == b {
+			removed = removed[1:]
+		} else {
+			add(b, l.keys[i])
 		}
-		e.state.Store(uint32(endpointRemoved))
-		e.removed = time.Now()
-		removed = append(removed, b)
 	}
 	for _, b := range added {
-		add(b)
+		add(b, b.Key())
 	}
-	for _, b := range old.draining {
-		if b.listedAs() == endpointRemoved && old.find(b.endpoint.key) != b { // the others are in removed
+	next.draining = slices.DeleteFunc(slices.Concat(l.draining, c.terminating), func(b *Backend) bool {
+		return b.listedAs() != model.EndpointTerminating && b.listedAs() != endpointRemoved
+	})
+	now := time.Now()
+	for _, b := range c.removed {
+		if b.listedAs() != model.EndpointTerminating {
 			next.draining = append(next.draining, b)
 		}
+		b.endpoint.state.Store(uint32(endpointRemoved))
+		b.endpoint.removed = now
 	}
-	next.draining = append(next.draining, removed...)
-	return next, removed
+	return next
 }
 
 // setEmpty reports a set without endpoints. A host name is left to its health check, which fails with the DNS error.
@@ -224,7 +272,9 @@ func (s *endpointSet) totals() (sum totals) {
 		sum = *s.former
 	}
 	sum.add(s.parent)
+	var pace bundle.Pace
 	for _, b := range s.parent.Endpoints() {
+		pace.Step()
 		sum.add(b)
 	}
 	for _, b := range s.parent.RemovedEndpoints() {
@@ -233,32 +283,20 @@ func (s *endpointSet) totals() (sum totals) {
 	return sum
 }
 
-func (s *endpointSet) newEndpoint(address string, key uint64) *Backend {
+func (s *endpointSet) newEndpoint(address string) *Backend {
 	parent := s.parent
-	b := newBackend(parent.registry, parent.id, parent.spec)
-	b.endpoint = &endpoint{parent: parent, address: address, key: key, joined: s.version}
+	both := &struct { // adjacent in memory, since scans read both
+		e endpoint
+		b Backend
+	}{e: endpoint{parent: parent, address: address, key: balance.Hash([]byte(address))}}
+	b := both.b.init(parent.registry, parent.id, parent.spec)
+	b.endpoint = &both.e
 	if parent.tls != nil {
 		b.tls = parent.tls.Clone()
 		b.tls.ClientSessionCache = tls.NewLRUClientSessionCache(1)
 	}
 	b.beginSlowStart()
 	return b
-}
-
-// setListed stores what the source reports about an endpoint, and reports whether that has changed.
-func (b *Backend) setListed(listed model.Endpoint, priority uint16, version uint64) (changed bool) {
-	e, weight := b.endpoint, max(listed.Weight, 1)
-	e.listed = version
-	if e.weight.Load() == weight && e.priority.Load() == uint32(priority) && b.listedAs() == listed.State {
-		return false
-	}
-	if b.listedAs() == model.EndpointPending && listed.State == model.EndpointActive {
-		b.beginSlowStart()
-	}
-	e.weight.Store(weight)
-	e.priority.Store(uint32(priority))
-	e.state.Store(uint32(listed.State))
-	return true
 }
 
 func (r *Registry) addEndpoints(added []*Backend) {

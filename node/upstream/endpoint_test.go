@@ -3,6 +3,7 @@ package upstream
 import (
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"syscall"
@@ -244,6 +245,65 @@ func TestChangesOfALargeListAreCoalesced(t *testing.T) {
 		}
 		delete(want, "10.0.1.0:80")
 		wantSelections(t, s.Pool, want)
+	})
+}
+
+func TestEndpointsFollowRandomLists(t *testing.T) {
+	withService(t, PoolOptions{}, nil, func(t *testing.T, s servicePool) {
+		random, before := rand.New(rand.NewPCG(1, 1)), map[string]*Backend{}
+		states := []model.EndpointState{model.EndpointActive, model.EndpointPending, model.EndpointTerminating}
+		for range 500 {
+			list := numbered(0, 8)
+			random.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+			list = list[:1+random.IntN(len(list))]
+			for i := range list {
+				list[i].State, list[i].Weight = states[random.IntN(len(states))], 1+random.Uint32N(2)
+			}
+			s.set(append(list, list[0]))
+			now, draining := map[string]*Backend{}, []*Backend{}
+			for _, want := range list {
+				b := s.service.EndpointAt(want.Address)
+				if b == nil || b.listedAs() != want.State || b.endpoint.weight.Load() != want.Weight {
+					t.Fatalf("list %v: %s is missing or has another state or weight", list, want.Address)
+				}
+				if old := before[want.Address]; old != nil && old != b {
+					t.Fatalf("list %v: %s was replaced", list, want.Address)
+				}
+				if now[want.Address] = b; want.State == model.EndpointTerminating {
+					draining = append(draining, b)
+				}
+			}
+			for address, b := range before {
+				if now[address] == nil {
+					draining = append(draining, b)
+				}
+			}
+			got := s.service.set.list.Load()
+			if len(got.backends) != len(list) {
+				t.Fatalf("list %v: got endpoints %v", list, addressesOf(s.service))
+			}
+			slices.SortFunc(draining, compareKeys)
+			if !slices.Equal(slices.SortedFunc(slices.Values(got.draining), compareKeys), draining) {
+				t.Fatalf("list %v: %d endpoints are draining, want %d", list, len(got.draining), len(draining))
+			}
+			before = now
+			pass(time.Second) // forgets the removed endpoints
+		}
+	})
+}
+
+func TestEndpointOnStandbyAcceptsNoStickyClients(t *testing.T) {
+	withService(t, PoolOptions{}, nil, func(t *testing.T, s servicePool) {
+		list := numbered(0, 10)
+		for i := range 5 {
+			list[i].State = model.EndpointTerminating
+		}
+		s.set(list)
+		for i, e := range list {
+			if got, want := s.AcceptsReturning(s.service.EndpointAt(e.Address)), i >= 5; got != want {
+				t.Errorf("AcceptsReturning(%v) = %t, want %t", e, got, want)
+			}
+		}
 	})
 }
 

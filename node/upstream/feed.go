@@ -3,6 +3,7 @@ package upstream
 import (
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,8 +42,37 @@ type feed struct {
 // listing is what a source has reported.
 type listing struct {
 	endpoints  []model.Endpoint
-	priorities []uint16 // parallel to endpoints; nil except for SRV records
+	priorities []uint16 // parallel to endpoints; nil if all are zero
 	reason     string   // why the list is empty, if known
+}
+
+func (l listing) priority(i int) uint16 {
+	if l.priorities == nil {
+		return 0
+	}
+	return l.priorities[i]
+}
+
+// sorted returns the listing in ascending order of address, without duplicates.
+func (l listing) sorted() listing {
+	n := 1
+	for n < len(l.endpoints) && l.endpoints[n-1].Address < l.endpoints[n].Address {
+		n++
+	}
+	if n >= len(l.endpoints) {
+		return l
+	}
+	order := make([]int, len(l.endpoints))
+	for i := range order {
+		order[i] = i
+	}
+	compare := func(i, j int) int { return strings.Compare(l.endpoints[i].Address, l.endpoints[j].Address) }
+	slices.SortFunc(order, compare)
+	out := listing{reason: l.reason}
+	for _, i := range slices.CompactFunc(order, func(i, j int) bool { return compare(i, j) == 0 }) {
+		out.endpoints, out.priorities = append(out.endpoints, l.endpoints[i]), append(out.priorities, l.priority(i))
+	}
+	return out
 }
 
 // isHost reports whether the feed tracks a host name.
@@ -176,13 +206,13 @@ func (f *feed) update() {
 	defer f.mu.Unlock()
 	next := f.pending.Swap(nil)
 	if next != nil {
-		f.list = *next
+		f.list = next.sorted()
 		f.large.Store(len(next.endpoints) > maxImmediate)
 	}
 	changed, draining, inFlight := next != nil, 0, 0
 	for _, b := range f.backends {
 		if next != nil {
-			b.set.apply(&f.list)
+			b.set.apply(f.list)
 		}
 		changed = b.set.forgetIdle() || changed
 		for _, e := range b.set.list.Load().draining {
@@ -210,7 +240,7 @@ func (f *feed) attach(b *Backend) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.backends = append(f.backends, b)
-	b.set.apply(&f.list)
+	b.set.apply(f.list)
 	if len(b.set.list.Load().draining) > 0 {
 		f.later.schedule(minPause)
 	}

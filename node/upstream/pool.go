@@ -160,7 +160,7 @@ func (p *Pool) AcceptsReturning(b *Backend) bool {
 			return false
 		}
 	}
-	return (t.failOpen || b.acceptsTraffic()) && (t.usesAvoided || !b.Avoided()) && !t.excluded[b] &&
+	return (t.failOpen || b.acceptsTraffic()) && (t.usesAvoided || !b.Avoided()) && !t.excludes(b) &&
 		(unresponsive == nil || !unresponsive.failed)
 }
 
@@ -171,6 +171,18 @@ func (p *Pool) rebuild() {
 		return
 	}
 	p.rebuildNow()
+}
+
+// scratch holds the temporary slices of a rebuild, which would otherwise be most of its garbage.
+type scratch struct{ all, usable []candidate }
+
+var scratchPool = sync.Pool{New: func() any { return new(scratch) }}
+
+func (s *scratch) release(all, usable []candidate) {
+	clear(all)
+	clear(usable)
+	s.all, s.usable = all, usable
+	scratchPool.Put(s)
 }
 
 // rebuildNow determines the eligible backends from the current endpoints and verdicts.
@@ -186,10 +198,11 @@ func (p *Pool) rebuildNow() {
 			}
 		}
 	}
-	var room [2][4]candidate // most pools need no more
-	all := p.appendCandidates(room[0][:0], lists)
+	scratch := scratchPool.Get().(*scratch)
+	all := p.appendCandidates(scratch.all[:0], lists)
 	next := &eligible{failOpen: p.mustFailOpen(all), large: p.later != nil && len(all) > maxImmediate}
-	usable := p.appendUsable(slices.Grow(room[1][:0], len(all)), next, all)
+	usable := p.appendUsable(slices.Grow(scratch.usable[:0], len(all)), next, all)
+	defer scratch.release(all, usable[:len(all)])
 	// If no healthy member is reachable, an unhealthy one may have recovered.
 	if len(usable) == 0 && !next.failOpen && p.options.PanicPercent > 0 {
 		next.failOpen = true
@@ -199,11 +212,11 @@ func (p *Pool) rebuildNow() {
 		next.failOpen, next.usesAvoided = p.mustFailOpen(all), true
 		usable = p.appendUsable(usable, next, all)
 	}
-	chosen := next.preferred(usable)
+	chosen := p.preferred(next, usable, all, lists)
 	next.backends = make([]*Backend, len(chosen))
 	for i, c := range chosen {
 		next.backends[i] = c.Backend
-		next.healthy = next.healthy || c.healthy && !c.Avoided()
+		next.healthy = next.healthy || c.healthy && !c.isAvoided
 	}
 	p.prepare(next, chosen, lists)
 	p.eligible.Store(next)
@@ -216,7 +229,7 @@ func (p *Pool) rebuildNow() {
 func (p *Pool) appendUsable(usable []candidate, t *eligible, all []candidate) []candidate {
 	t.excluded = p.ejectedMembers(all, t.failOpen)
 	for _, c := range all {
-		if c.inRotation && (t.failOpen || c.healthy) && (t.usesAvoided || !c.Avoided()) && !t.excluded[c.Backend] {
+		if c.inRotation && (t.failOpen || c.healthy) && (t.usesAvoided || !c.isAvoided) && !t.excluded[c.Backend] {
 			usable = append(usable, c)
 		}
 	}

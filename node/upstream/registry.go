@@ -147,11 +147,11 @@ type Registry struct {
 
 // identity is a Spec in comparable form.
 type identity struct {
+	tcp           bool
 	address       string // the address or Source.Key
 	tls, check    digest
 	http2         resourcev1.Http2
 	proxyProtocol resourcev1.ProxyProtocol
-	tcp           bool
 }
 
 // NewRegistry returns an empty registry. The caller closes it.
@@ -234,7 +234,7 @@ func (r *Registry) findOrAdd(id identity, s Spec) (b *Backend, fresh bool, err e
 		b.refs++
 		return b, false, nil
 	}
-	b = newBackend(r, id, s)
+	b = new(Backend).init(r, id, s)
 	if s.TLS != nil {
 		m, err := r.acquireTLS(id.tls, s)
 		if err != nil {

@@ -11,19 +11,20 @@ import (
 // eligible is the set of members that receive requests, with the policy state.
 type eligible struct {
 	backends     []*Backend
-	selector     balance.Selector  // indexes backends; nil with hash policies
-	byMember     []*Backend        // for hash policies, indexed like Pool.members; nil if ineligible
-	slowStart    *slowStart        // nil if no backend is ramping up
-	shares       *balance.Weighted // non-nil only with slowStart
-	hashed       []hashedEndpoints // parallel to byMember; nil unless a member has endpoints
-	standby      []*Backend        // usable but not preferred, best first; for retries
-	excluded     map[*Backend]bool // ejected by outlier detection, or on standby
-	unresponsive []*ejection       // ejections of unresponsive members
-	usesAvoided  bool              // backends includes avoided members as a last resort
-	failOpen     bool              // verdicts are ignored
-	healthy      bool              // backends includes a healthy, reachable member
-	large        bool              // rebuilds are coalesced
-	fallbacks    atomic.Uint64     // number of fallback selections
+	selector     balance.Selector      // indexes backends; nil with hash policies
+	byMember     []*Backend            // for hash policies, indexed like Pool.members; nil if ineligible
+	slowStart    *slowStart            // nil if no backend is ramping up
+	shares       *balance.Weighted     // non-nil only with slowStart
+	hashed       []hashedEndpoints     // parallel to byMember; nil unless a member has endpoints
+	standby      []*Backend            // usable but not preferred, best first; for retries
+	excluded     map[*Backend]bool     // ejected by outlier detection, or a member on standby
+	excludedKeys map[*Backend][]uint64 // sorted keys of the endpoints on standby, by member
+	unresponsive []*ejection           // ejections of unresponsive members
+	usesAvoided  bool                  // backends includes avoided members as a last resort
+	failOpen     bool                  // verdicts are ignored
+	healthy      bool                  // backends includes a healthy, reachable member
+	large        bool                  // rebuilds are coalesced
+	fallbacks    atomic.Uint64         // number of fallback selections
 }
 
 // hashedEndpoints holds a member's endpoints for a hash policy.
@@ -37,6 +38,27 @@ func (t *eligible) exclude(b *Backend) {
 		t.excluded = make(map[*Backend]bool)
 	}
 	t.excluded[b] = true
+}
+
+// excludeEndpoints excludes a member's endpoints by their sorted keys. A map of thousands would be too slow to build.
+func (t *eligible) excludeEndpoints(member *Backend, keys []uint64) {
+	if t.excludedKeys == nil {
+		t.excludedKeys = make(map[*Backend][]uint64)
+	}
+	if other := t.excludedKeys[member]; other != nil { // a config may list a backend twice
+		keys = append(keys, other...)
+		slices.Sort(keys)
+	}
+	t.excludedKeys[member] = keys
+}
+
+func (t *eligible) excludes(b *Backend) bool {
+	if e := b.endpoint; e != nil {
+		if _, found := slices.BinarySearch(t.excludedKeys[e.parent], e.key); found {
+			return true
+		}
+	}
+	return t.excluded[b]
 }
 
 // prepare initializes the policy state.
@@ -53,7 +75,7 @@ func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
 			}
 		}
 		for _, c := range chosen {
-			if t.byMember[c.member] = c.Configured(); c.endpoint != nil {
+			if t.byMember[c.member] = p.members[c.member].Backend; c.index >= 0 {
 				t.hashed[c.member].eligible[c.index] = true
 			}
 		}

@@ -4,6 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/pyserve/pyserve/config/bundle"
 )
 
 const (
@@ -66,7 +68,9 @@ func (s *sweeper) run(backends func(to []*Backend) []*Backend) {
 		now := time.Since(s.begin)
 		s.now.Store(int64(now))
 		all = backends(all[:0])
+		var pace bundle.Pace
 		for _, b := range all {
+			pace.Step()
 			b.conns.expire(int64(s.idleLimit(now)), int64(now))
 			b.expireShared(int64(s.idleLimit(now)))
 			b.allowTrial(now)

@@ -157,7 +157,7 @@ func (b *Backend) ejectionChanged() {
 // candidates, and never all. The limit is rounded up; otherwise, with two of three backends hung, half the
 // requests would still hang. Pools with outlier detection apply none.
 func (p *Pool) unresponsive(candidates []candidate) (silent []*ejection) {
-	isEjected := func(b candidate) bool { return b.responses.ejection.Load() != nil }
+	isEjected := func(c candidate) bool { return c.unresponsive }
 	if p.outliers.Load() != nil || !slices.ContainsFunc(candidates, isEjected) {
 		return nil
 	}

@@ -30,6 +30,13 @@ func NewRoundRobin(weights []uint32) *RoundRobin {
 	if only, ok := single(weights); ok { // fast path: most pools have one backend, and there may be many pools
 		return &RoundRobin{schedule: []uint32{only}}
 	}
+	if !slices.ContainsFunc(weights, func(w uint32) bool { return w == 0 || w != weights[0] }) { // equal weights
+		schedule := make([]uint32, len(weights))
+		for i := range schedule {
+			schedule[i] = uint32(i)
+		}
+		return &RoundRobin{schedule: schedule}
+	}
 	return &RoundRobin{schedule: spread(fit(weights))}
 }
 
@@ -130,12 +137,6 @@ func spread(slots []uint64) []uint32 {
 		n += s
 	}
 	schedule := make([]uint32, 0, n)
-	if !slices.ContainsFunc(slots, func(s uint64) bool { return s != 1 }) { // fast path: equal weights
-		for i := range slots {
-			schedule = append(schedule, uint32(i))
-		}
-		return schedule
-	}
 	// Each index waits for the slot in which its next window opens. Waiting indices are chained through link:
 	// opens[t] is 1 + the first index waiting for slot t, or 0.
 	opens, link := make([]uint32, n), make([]uint32, len(slots))
