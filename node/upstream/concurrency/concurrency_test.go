@@ -225,17 +225,11 @@ func TestSkewedLoadUsesMostOfTheLimit(t *testing.T) {
 	for _, latency := range []time.Duration{20 * time.Millisecond, 200 * time.Millisecond, 2 * time.Second} {
 		for _, others := range []float64{0, 0.5, 3, 10} {
 			t.Run(fmt.Sprint(latency, "/", others), func(t *testing.T) {
-				want := 40.0
-				if latency < 50*time.Millisecond && others == 3 {
-					// Shares cannot follow bursts shorter than a report interval. By Erlang's loss formula, three slots
-					// then carry 1.96 of three offered requests, so the ideal here is 40.6.
-					want = 37
-				}
 				simulate(t, 10, 50, 1, func(c *cluster) {
 					c.apply(c.nodes...)
 					for _, node := range []int{3, 7} {
 						c.load(time.Second+2*latency, latency, hot(node, others))
-						c.wantUsed(c.load(10*latency+time.Second, latency, hot(node, others)), want)
+						c.wantUsed(c.load(10*latency+time.Second, latency, hot(node, others)), 40)
 					}
 				})
 			})

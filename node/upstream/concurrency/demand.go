@@ -9,6 +9,9 @@ const (
 	peakDecay = 0.95
 	// negligible is the demand below which a node needs no slot.
 	negligible = 0.05
+	// burstDiscount is the part of rejected demand that is ignored if requests are shorter than a report interval.
+	// Shares cannot follow such bursts, so a slot granted for them would be idle half of the time.
+	burstDiscount = 0.5
 )
 
 // Usage is a sample of a limit's usage on this node.
@@ -45,6 +48,9 @@ func (d *demand) sample(u Usage) (average, peak uint32) {
 	}
 	d.peak = max(d.peak*peakDecay, float64(u.InFlight+u.Pending)+math.Ceil(rejected*max(duration, negligible)))
 	mean := d.inFlight + d.pending + d.rejected*duration
+	if duration < 1 {
+		mean -= burstDiscount * d.rejected * duration
+	}
 	// Round down, unless close to the next integer: a slot that is idle most of the time is better used by a
 	// busy node.
 	return slots(max(min(mean, 1), math.Floor(mean+0.2))), slots(d.peak)
