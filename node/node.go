@@ -35,6 +35,7 @@ import (
 	"github.com/pyserve/pyserve/node/telemetry/tracing"
 	"github.com/pyserve/pyserve/node/upstream"
 	"github.com/pyserve/pyserve/node/upstream/concurrency"
+	"github.com/pyserve/pyserve/node/upstream/dns"
 	"github.com/pyserve/pyserve/node/upstream/health"
 	"github.com/pyserve/pyserve/node/wire/splice"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
@@ -86,6 +87,10 @@ type Options struct {
 	// RequestQuota requests shared rate limit quota from the nodes passed to SetMembers. If nil, this is the
 	// only node.
 	RequestQuota RequestQuota
+
+	// Tests set these to replace the network; see upstream.Options.
+	resolver    dns.Resolver
+	dialContext func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // Node is a data plane. It is safe for concurrent use.
@@ -190,6 +195,7 @@ func New(o Options) (*Node, error) {
 		Logger: logger, Added: n.prober.Watch, Removed: n.prober.Unwatch, Failed: n.prober.Failed, Served: n.prober.Served,
 		Changed: n.verdictChanged, MaxConns: listener.DefaultMaxConnections(listener.MaxOpenFiles()),
 		CloseIdleServices: n.auth.CloseIdle, Draining: n.tunnels.Recheck,
+		Resolver: o.resolver, DialContext: o.dialContext,
 		EndpointsChanged: func() { n.outliers.signal(); n.recheckTCP(); n.signal() },
 	})
 	n.auth.UseDialer(n.registry.DialService)

@@ -32,7 +32,11 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 		return fw.selection.Retry(true)
 	}
 	if fw.mayRedial(f) {
-		if next := fw.selection.Retry(false); next != nil {
+		next := upstream.Fallback(f.Err)
+		if next == nil {
+			next = fw.selection.Retry(false)
+		}
+		if next != nil {
 			if !fw.prepareRetry(f) {
 				return nil
 			}
@@ -69,7 +73,8 @@ func (fw *forwarder) mayRedial(f *Failure) bool {
 		return false
 	}
 	_, dial := errors.AsType[*upstream.DialError](f.Err)
-	return dial && fw.attempt.number < min(len(fw.attempt.backend.Configured().Endpoints()), maxRedials+1) && fw.canRepeat(f)
+	untried := fw.attempt.number < len(fw.attempt.backend.Configured().Endpoints()) || upstream.Fallback(f.Err) != nil
+	return dial && untried && fw.attempt.number <= maxRedials && fw.canRepeat(f)
 }
 
 // mayFailOver reports whether another backend might succeed after f. Among local resource shortages, only

@@ -31,11 +31,12 @@ func (b *Backend) connectByName(ctx context.Context, port uint32) (conn net.Conn
 		return nil, errNoEndpoints
 	}
 	records, err := b.set.feed.watcher.Await(ctx)
-	for _, r := range records {
-		if conn, err = b.registry.options.DialContext(ctx, "tcp", withPort(r.Address.String(), port)); err == nil {
-			break
-		}
+	if err != nil {
+		return nil, err
 	}
+	conn, _, err = dialStaggered(ctx, len(records), func(ctx context.Context, i int) (net.Conn, error) {
+		return b.registry.options.DialContext(ctx, "tcp", withPort(records[i].Address.String(), port))
+	})
 	return conn, err
 }
 

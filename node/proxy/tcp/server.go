@@ -218,7 +218,9 @@ func (c *conn) connect(ctx context.Context) (*upstream.Conn, *failure) {
 			return backend, nil
 		}
 		if b = nil; len(c.attempts) < maxAttempts && ctx.Err() == nil {
-			b = c.selection.Retry(false)
+			if b = upstream.Fallback(err); b == nil {
+				b = c.selection.Retry(false)
+			}
 		}
 		if b == nil {
 			const message = "No endpoint accepted the connection."
