@@ -12,7 +12,7 @@ const (
 	// endpointsPerRow keeps a backend's row well under maxStatusBytes.
 	endpointsPerRow = 500
 	// pausePerEndpoint lengthens changePause, up to maxChangePause, because each report scans all endpoints.
-	pausePerEndpoint, maxChangePause = 50 * time.Microsecond, 2 * time.Second
+	pausePerEndpoint, maxChangePause = 100 * time.Microsecond, 2 * time.Second
 )
 
 // endpointChanges returns the endpoints that changed since the last report of a backend, and records them as

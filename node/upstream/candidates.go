@@ -35,8 +35,7 @@ const (
 const rankUnproven = 1 << 16
 
 // appendCandidates appends the pool's candidates in member order. lists holds the members' endpoints, or is nil.
-func (p *Pool) appendCandidates(all []candidate, lists []*endpointList) []candidate {
-	var pace bundle.Pace
+func (p *Pool) appendCandidates(all []candidate, lists []*endpointList, pace *bundle.Pace) []candidate {
 	for i, m := range p.members {
 		c := candidate{member: int32(i), index: -1, weight: 1}
 		if m.Backup {

@@ -87,7 +87,8 @@ func (l *endpointList) newTable() *balance.Rendezvous {
 // apply updates the endpoints and the pools that use them. It and the methods below must be called with feed.mu held.
 func (s *endpointSet) apply(l listing) {
 	old := s.list.Load()
-	c := s.compare(old, l)
+	var pace bundle.Pace
+	c := s.compare(old, l, &pace)
 	if s.applied = l; len(l.endpoints) == 0 {
 		s.setEmpty(l.reason)
 	}
@@ -109,7 +110,7 @@ func (s *endpointSet) apply(l listing) {
 	next := old.with(c, s.version)
 	s.list.Store(next)
 	for _, p := range s.parent.lockedPools() {
-		p.rebuildNow()
+		p.rebuildPaced(&pace)
 	}
 	r.removeEndpoints(c.removed)
 	s.watch(len(next.backends) == 0 && s.feed.isHost())
@@ -124,13 +125,16 @@ type endpointChanges struct {
 
 // compare creates the endpoints that l adds, and updates those that it edits. It accesses no other endpoint, since
 // cache misses dominate the cost of a large set.
-func (s *endpointSet) compare(old *endpointList, l listing) (c endpointChanges) {
-	var pace bundle.Pace
-	for before, i, j := s.applied, 0, 0; i < len(before.endpoints) || j < len(l.endpoints); {
+func (s *endpointSet) compare(old *endpointList, l listing, pace *bundle.Pace) (c endpointChanges) {
+	for before, i, j := &s.applied, 0, 0; i < len(before.endpoints) || j < len(l.endpoints); {
+		if (i+j)%128 < 2 {
+			pace.LongStep()
+		}
 		switch {
 		case i < len(before.endpoints) && j < len(l.endpoints) && before.endpoints[i].Address == l.endpoints[j].Address:
-			if before.endpoints[i] != l.endpoints[j] || before.priority(i) != l.priority(j) {
-				c.edit(old.at(l.endpoints[j].Address), l.endpoints[j], l.priority(j))
+			was, is := &before.endpoints[i], &l.endpoints[j]
+			if was.Weight != is.Weight || was.State != is.State || before.priority(i) != l.priority(j) {
+				c.edit(old.at(is.Address), *is, l.priority(j))
 			}
 			i, j = i+1, j+1
 		case j == len(l.endpoints) || i < len(before.endpoints) && before.endpoints[i].Address < l.endpoints[j].Address:
@@ -139,7 +143,6 @@ func (s *endpointSet) compare(old *endpointList, l listing) (c endpointChanges) 
 			}
 			i++
 		default:
-			pace.Step()
 			if b := s.newEndpoint(l.endpoints[j].Address); old.find(b.Key()) == nil {
 				c.edit(b, l.endpoints[j], l.priority(j))
 				c.added = append(c.added, b)

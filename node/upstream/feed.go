@@ -46,7 +46,7 @@ type listing struct {
 	reason     string   // why the list is empty, if known
 }
 
-func (l listing) priority(i int) uint16 {
+func (l *listing) priority(i int) uint16 {
 	if l.priorities == nil {
 		return 0
 	}
@@ -54,13 +54,13 @@ func (l listing) priority(i int) uint16 {
 }
 
 // sorted returns the listing in ascending order of address, without duplicates.
-func (l listing) sorted() listing {
+func (l *listing) sorted() listing {
 	n := 1
 	for n < len(l.endpoints) && l.endpoints[n-1].Address < l.endpoints[n].Address {
 		n++
 	}
 	if n >= len(l.endpoints) {
-		return l
+		return *l
 	}
 	order := make([]int, len(l.endpoints))
 	for i := range order {

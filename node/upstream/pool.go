@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/config/bundle"
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/upstream/balance"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
@@ -186,7 +187,10 @@ func (s *scratch) release(all, usable []candidate) {
 }
 
 // rebuildNow determines the eligible backends from the current endpoints and verdicts.
-func (p *Pool) rebuildNow() {
+func (p *Pool) rebuildNow() { p.rebuildPaced(new(bundle.Pace)) }
+
+// rebuildPaced is like rebuildNow, but continues the caller's pace if there are many endpoints.
+func (p *Pool) rebuildPaced(pace *bundle.Pace) {
 	p.rebuilding.Lock()
 	defer p.rebuilding.Unlock()
 	var lists []*endpointList
@@ -199,7 +203,7 @@ func (p *Pool) rebuildNow() {
 		}
 	}
 	scratch := scratchPool.Get().(*scratch)
-	all := p.appendCandidates(scratch.all[:0], lists)
+	all := p.appendCandidates(scratch.all[:0], lists, pace)
 	next := &eligible{failOpen: p.mustFailOpen(all), large: p.later != nil && len(all) > maxImmediate}
 	usable := p.appendUsable(slices.Grow(scratch.usable[:0], len(all)), next, all)
 	defer scratch.release(all, usable[:len(all)])
@@ -211,6 +215,9 @@ func (p *Pool) rebuildNow() {
 	if len(usable) == 0 {
 		next.failOpen, next.usesAvoided = p.mustFailOpen(all), true
 		usable = p.appendUsable(usable, next, all)
+	}
+	if next.large {
+		pace.LongStep()
 	}
 	chosen := p.preferred(next, usable, all, lists)
 	next.backends = make([]*Backend, len(chosen))
