@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strconv"
@@ -33,6 +34,9 @@ type endpointChurn struct {
 	// Requests through the node without and with changes.
 	Quiet    latencies `json:"quiet"`
 	Churning latencies `json:"churning"`
+	// Reference holds requests through a standalone node without the service, during the changes. They show the delay
+	// that comes from sharing the machine.
+	Reference latencies `json:"reference"`
 }
 
 const (
@@ -46,9 +50,11 @@ const (
 type fakeConsul struct {
 	size, port int
 
-	mu      sync.Mutex // guards the fields below
-	first   int
-	changed chan struct{}
+	mu    sync.Mutex // guards the fields below
+	first int
+	// instances holds the JSON of the current instances, each followed by a comma. Sent bytes are never modified.
+	instances []byte
+	changed   chan struct{}
 	// pending holds the changes that some node has not received, by the new address.
 	pending map[string]*pendingChange
 	delays  []time.Duration
@@ -64,7 +70,7 @@ func instanceHost(n int) string { return fmt.Sprintf("127.%d.%d.%d", 1+n>>16&0x7
 // ServeHTTP implements a blocking query.
 func (f *fakeConsul) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
-	first, changed := f.first, f.changed
+	first, changed, instances := f.first, f.changed, f.instances
 	f.mu.Unlock()
 	if r.FormValue("index") == strconv.Itoa(first+1) {
 		select {
@@ -74,19 +80,22 @@ func (f *fakeConsul) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		return
 	}
-	body := []byte("[")
-	for n := first; n < first+f.size; n++ {
-		body = fmt.Appendf(body, `{"Service":{"Address":%q,"Port":%d}},`, instanceHost(n), f.port)
-	}
-	body[len(body)-1] = ']'
 	w.Header().Set("X-Consul-Index", strconv.Itoa(first+1))
-	w.Write(body)
+	io.WriteString(w, "[")
+	w.Write(instances[:len(instances)-1])
+	io.WriteString(w, "]")
+}
+
+func (f *fakeConsul) appendInstance(n int) {
+	f.instances = fmt.Appendf(f.instances, `{"Service":{"Address":%q,"Port":%d}},`, instanceHost(n), f.port)
 }
 
 func (f *fakeConsul) change(nodes int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.pending[fmt.Sprintf("%s:%d", instanceHost(f.first+f.size), f.port)] = &pendingChange{time.Now(), nodes}
+	f.appendInstance(f.first + f.size)
+	_, f.instances, _ = bytes.Cut(f.instances, []byte("}},"))
 	f.first++
 	close(f.changed)
 	f.changed = make(chan struct{})
@@ -114,11 +123,15 @@ func (f *fakeConsul) delivered() (bool, error) {
 	return len(f.pending) == 0, nil
 }
 
-// measureEndpoints changes a small and a large service continuously.
+// measureEndpoints changes a small and a large service continuously. The last run has a single light node, since the
+// others delay the load generator and the backend, whose process they share.
 func (b *bench) measureEndpoints(ctx context.Context, r *report) error {
 	nodes := min(slices.Max(b.options.nodes), endpointNodes)
-	for _, e := range []endpointChurn{{Endpoints: 100, PerSecond: 5}, {Endpoints: model.MaxEndpoints, PerSecond: 100}} {
-		e.Nodes = nodes
+	for _, e := range []endpointChurn{
+		{Nodes: nodes, Endpoints: 100, PerSecond: 5},
+		{Nodes: nodes, Endpoints: model.MaxEndpoints, PerSecond: 100},
+		{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100},
+	} {
 		if err := b.measureEndpointChurn(ctx, &e); err != nil {
 			return fmt.Errorf("%d endpoints: %w", e.Endpoints, err)
 		}
@@ -135,12 +148,16 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	defer backend.close()
 	source := &fakeConsul{size: e.Endpoints, port: backend.port, changed: make(chan struct{}),
 		pending: map[string]*pendingChange{}}
+	for n := range source.size {
+		source.appendInstance(n)
+	}
 	consul, err := b.startServer(source)
 	if err != nil {
 		return err
 	}
 	defer consul.close()
-	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints), "env",
+	// In production the control node has its own machine, so it must not take a core from the node.
+	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints, "-", e.Nodes), "chrt", "--idle", "0", "env",
 		fmt.Sprint("PYSERVE_CONSUL=http://127.0.0.1:", consul.port))
 	if err != nil {
 		return err
@@ -164,11 +181,19 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	if err := awaitReady(ctx, node.process, node.admin); err != nil {
 		return err
 	}
-	return e.run(ctx, c, node, source, min(b.options.churn, maxEndpointChurn))
+	reference, err := c.startStandaloneNode(ctx, "reference", fmt.Sprintf(
+		"server: {reverse_proxy: [{path: /, health_check: {type: none}, backends: ['127.0.0.1:%d']}]}", backend.port))
+	if err != nil {
+		return err
+	}
+	defer reference.process.Kill()
+	return e.run(ctx, c, node, reference, source, min(b.options.churn, maxEndpointChurn))
 }
 
 // run measures a quiet period and then one with changes, both under load.
-func (e *endpointChurn) run(ctx context.Context, c *cluster, node *realNode, source *fakeConsul, lasts time.Duration) error {
+func (e *endpointChurn) run(
+	ctx context.Context, c *cluster, node, reference *realNode, source *fakeConsul, lasts time.Duration,
+) error {
 	var usage [2]float64 // of the node and the control node
 	period := func(d time.Duration, change func()) error {
 		began, pids := time.Now(), [2]int{node.process.PID(), c.control.PID()}
@@ -193,6 +218,7 @@ func (e *endpointChurn) run(ctx context.Context, c *cluster, node *realNode, sou
 		return nil
 	}
 	requests, began := startLoad("http://"+node.listen+"/"), time.Now()
+	others := startLoad("http://" + reference.listen + "/")
 	err := period(lasts/3, func() {})
 	e.QuietCPU = usage[0]
 	middle := time.Now()
@@ -203,11 +229,13 @@ func (e *endpointChurn) run(ctx context.Context, c *cluster, node *realNode, sou
 		}
 	}
 	samples, loadErr := requests.stop()
-	if err = cmp.Or(err, loadErr); err != nil {
+	otherSamples, otherErr := others.stop()
+	if err = cmp.Or(err, loadErr, otherErr); err != nil {
 		return err
 	}
 	e.Quiet.add(samples, began, middle)
 	e.Churning.add(samples, middle, time.Now())
+	e.Reference.add(otherSamples, middle, time.Now())
 	if err := poll(ctx, 10*time.Millisecond, source.delivered); err != nil {
 		return fmt.Errorf("wait for the last change: %w", err)
 	}
@@ -216,14 +244,15 @@ func (e *endpointChurn) run(ctx context.Context, c *cluster, node *realNode, sou
 }
 
 func endpointTable(b *bytes.Buffer, rows []endpointChurn) {
-	fmt.Fprintf(b, "\nA Consul service changes while %d nodes are connected, and one more serves %d requests per second:\n\n"+
-		"| endpoints | changes/s | to the last node, p50 / p99 ms | | node CPU, quiet / changing | node memory, half / end | "+
-		"request p99 ms, quiet / changing | control CPU |\n|---:|---:|---:|---|---:|---:|---:|---:|\n", rows[0].Nodes, loadRate)
+	fmt.Fprintf(b, "\nA Consul service changes while light nodes are connected, and a real node serves %d requests per second:\n\n"+
+		"| nodes | endpoints | changes/s | to the last node, p50 / p99 ms | | node CPU, quiet / changing | "+
+		"node memory, half / end | request p99 ms, quiet / changing / reference node | control CPU |\n"+
+		"|---:|---:|---:|---:|---|---:|---:|---:|---:|\n", loadRate)
 	for _, e := range rows {
 		p99 := harness.Quantile(e.Delays, 0.99)
-		fmt.Fprintf(b, "| %d | %d | %s / %s | %s | %.1f / %.1f %% | %s / %s | %s / %s | %.0f %% |\n",
-			e.Endpoints, e.PerSecond, ms(harness.Quantile(e.Delays, 0.5)), ms(p99), harness.Met(p99 <= endpointTarget),
-			100*e.QuietCPU, 100*e.NodeCPU, size(e.Memory[0]), size(e.Memory[1]), ms(e.Quiet.P99), ms(e.Churning.P99),
-			100*e.ControlCPU)
+		fmt.Fprintf(b, "| %d | %d | %d | %s / %s | %s | %.1f / %.1f %% | %s / %s | %s / %s / %s | %.0f %% |\n",
+			e.Nodes, e.Endpoints, e.PerSecond, ms(harness.Quantile(e.Delays, 0.5)), ms(p99),
+			harness.Met(p99 <= endpointTarget), 100*e.QuietCPU, 100*e.NodeCPU, size(e.Memory[0]), size(e.Memory[1]),
+			ms(e.Quiet.P99), ms(e.Churning.P99), ms(e.Reference.P99), 100*e.ControlCPU)
 	}
 }

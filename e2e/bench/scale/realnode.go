@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -50,6 +51,29 @@ func (c *cluster) startRealNode(ctx context.Context, name string) (*realNode, er
 		return nil, err
 	}
 	if err := c.awaitNode(ctx, n); err != nil {
+		n.process.Kill()
+		return nil, err
+	}
+	return n, nil
+}
+
+// startStandaloneNode starts a node without a control node, and waits until it serves the config.
+func (c *cluster) startStandaloneNode(ctx context.Context, name, config string) (n *realNode, err error) {
+	n = &realNode{name: name, dir: c.dir}
+	for _, address := range []*string{&n.listen, &n.admin} {
+		if *address, err = porttest.FreeAddress(); err != nil {
+			return nil, err
+		}
+	}
+	file := n.data() + ".yaml"
+	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+		return nil, err
+	}
+	n.argv = []string{c.bench.pyserve, "node", "--config", file, "--listen", n.listen, "--admin", n.admin}
+	if err := n.start(); err != nil {
+		return nil, err
+	}
+	if err := awaitReady(ctx, n.process, n.admin); err != nil {
 		n.process.Kill()
 		return nil, err
 	}
