@@ -106,7 +106,7 @@ func TestDecodeInvalid(t *testing.T) {
 		{"nothing", nil, "empty"},
 		{"another version", append([]byte{1}, good[1:]...), "version 1"},
 		{"a truncated message", good[:len(good)-1], "truncated"},
-		{"a truncated second group", append(bytes.Clone(good), 1), "the first 1: truncated"},
+		{"a truncated second group", append(bytes.Clone(good), 1), "after 1 votes: truncated"},
 		{"an empty group", none, "empty vote group"},
 		{"a reason too long", encoded(func(v *Vote) { v.Reason = strings.Repeat("x", MaxReason+1) }), "length of reason"},
 		{"a reason that is not text", encoded(func(v *Vote) { v.Reason = "\xff" }), "not UTF-8"},
