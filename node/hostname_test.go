@@ -2,11 +2,13 @@ package node
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"maps"
 	"net"
 	"net/http"
+	"net/http/cookiejar"
 	"net/http/httptest"
 	"net/netip"
 	"strings"
@@ -26,6 +28,7 @@ type hostNetwork struct {
 	addresses  []netip.Addr
 	servers    map[string]string // by address and port
 	blackholed string
+	slow       string // address whose connects take longer than the fallback delay
 }
 
 // add adds an address whose server responds with the given status and that address.
@@ -39,16 +42,27 @@ func (h *hostNetwork) add(t *testing.T, address string, status int) {
 	s.Config.Protocols.SetUnencryptedHTTP2(true)
 	s.Start()
 	t.Cleanup(s.Close)
+	h.route(address, s.Listener.Addr().String())
+}
+
+// route adds an address that leads to server.
+func (h *hostNetwork) route(address, server string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.addresses = append(h.addresses, netip.MustParseAddrPort(address).Addr())
-	h.servers[address] = s.Listener.Addr().String()
+	h.servers[address] = server
 }
 
 func (h *hostNetwork) blackhole(address string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.blackholed = address
+}
+
+func (h *hostNetwork) slowDown(address string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.slow = address
 }
 
 func (h *hostNetwork) LookupHost(context.Context, string) ([]netip.Addr, time.Duration, error) {
@@ -63,11 +77,17 @@ func (h *hostNetwork) LookupSRV(context.Context, string) ([]dns.Record, time.Dur
 
 func (h *hostNetwork) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	h.mu.Lock()
-	server, blackholed := h.servers[address], h.blackholed == address
+	server, blackholed, slow := h.servers[address], h.blackholed == address, h.slow == address
 	h.mu.Unlock()
 	if blackholed {
 		<-ctx.Done()
 		return nil, ctx.Err()
+	}
+	if slow {
+		select {
+		case <-time.After(400 * time.Millisecond):
+		case <-ctx.Done():
+		}
 	}
 	return new(net.Dialer).DialContext(ctx, network, server)
 }
@@ -109,10 +129,10 @@ func TestEachAddressOfAHostNameIsAnEndpoint(t *testing.T) {
 				}
 			}
 			wantShares("1 of 2 endpoints failing", map[string]int{good: 20})
-			e := n.Evidence("api.test:80").GetEvidence()[0] // the first row of `pyservectl why`
-			if e.GetEndpoint() != bad || !strings.Contains(e.GetStatus().GetReason(), "status 503") {
-				t.Errorf("evidence %v, want status 503 from %s", e, bad)
-			}
+			testenv.Eventually(t, "the evidence is status 503 from "+bad, func() bool {
+				e := n.Evidence("api.test:80").GetEvidence()[0] // the first row of `pyservectl why`
+				return e.GetEndpoint() == bad && strings.Contains(e.GetStatus().GetReason(), "status 503")
+			})
 			h.add(t, added, http.StatusOK)
 			wantShares("1 of 3 endpoints failing", map[string]int{good: 10, added: 10})
 		})
@@ -152,8 +172,81 @@ func TestRequestLeavesABlackholedAddress(t *testing.T) {
 			if got := host.EndpointAt(good).Counters(); got.Requests != 2 || got.ConnectFailures != 0 {
 				t.Errorf("%s has counters %+v, want 2 requests and no failed connect", good, got)
 			}
-			if got := host.EndpointAt(bad).Counters(); got.Requests != 0 || got.ConnectFailures != 1 {
-				t.Errorf("%s has counters %+v, want no request and 1 failed connect", bad, got)
+			if got := host.EndpointAt(bad).Counters(); got.Requests != 0 || got.ConnectFailures != 0 {
+				t.Errorf("%s has counters %+v, want no request and no failed connect yet", bad, got)
+			}
+		})
+	}
+}
+
+func TestTCPConnectionLeavesABlackholedAddress(t *testing.T) {
+	const good, bad = "192.0.2.1:80", "192.0.2.2:80"
+	n, h := newHostNode(t)
+	h.route(good, greeter(t, "good", nil))
+	h.route(bad, greeter(t, "bad", nil))
+	n.applyf("server: {tcp: [{name: db, listen: 1, health_check: off, timeouts: {connect: 10m}, backends: ['api.test:80']}]}")
+	pool := firstPool(n.Node)
+	testenv.Eventually(t, "both addresses are in use", func() bool { return countSelectable(pool) == 2 })
+	h.blackhole(bad)
+	for range 2 { // one for each endpoint
+		wantLine(t, n.dial("db"), "", "good")
+	}
+	host := pool.Members()[0].Backend
+	if got := host.EndpointAt(good).Counters(); got.Requests != 2 {
+		t.Errorf("%s has counters %+v, want 2 requests", good, got)
+	}
+	if got := host.EndpointAt(bad).Counters(); got.Requests != 0 || got.ConnectFailures != 0 {
+		t.Errorf("%s has counters %+v, want no request and no failed connect yet", bad, got)
+	}
+}
+
+func TestSlowAddressIsNotAbandonedForOneThatFailsTLS(t *testing.T) {
+	const slow, broken = "192.0.2.1:443", "192.0.2.2:443"
+	n, h := newHostNode(t)
+	certificate, err := tls.X509KeyPair(n.pair.ChainPEM, n.pair.KeyPEM)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, slow) }))
+	s.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}}
+	s.StartTLS()
+	t.Cleanup(s.Close)
+	h.route(slow, s.Listener.Addr().String())
+	h.add(t, broken, http.StatusOK)
+	n.applyf("server: {reverse_proxy: [{path: /, health_check: {type: none}, " +
+		"backends: [{host: api.example.com, port: 443, ssl: true}], tls: {ca_file: ca}}]}")
+	testenv.Eventually(t, "both addresses are in use", func() bool { return countSelectable(firstPool(n.Node)) == 2 })
+	h.slowDown(slow)
+	for range 2 {
+		wantBody(t, "http://"+n.ListenAddress(), slow)
+	}
+}
+
+func TestStickyAndHashedRequestsWaitForTheirAddress(t *testing.T) {
+	for _, option := range []string{"sticky: {}", "load_balancing: {policy: maglev, hash: {on: path}}"} {
+		t.Run(option, func(t *testing.T) {
+			n, h := newHostNode(t)
+			h.add(t, "192.0.2.1:80", http.StatusOK)
+			h.add(t, "192.0.2.2:80", http.StatusOK)
+			n.applyf("server: {reverse_proxy: [{path: /, backends: ['api.test:80'], health_check: {type: none}, %s}]}", option)
+			pool := firstPool(n.Node)
+			testenv.Eventually(t, "both addresses are in use", func() bool {
+				first := pool.Select(0, nil)
+				return first != nil && pool.Select(0, []*upstream.Backend{first}) != nil
+			})
+			c := client(t, nil)
+			c.Jar, _ = cookiejar.New(nil)
+			home, err := fetch(c, "http://"+n.ListenAddress())
+			if err != nil {
+				t.Fatal(err)
+			}
+			testenv.Eventually(t, "the idle connection is closed", func() bool {
+				idle := pool.Members()[0].Backend.EndpointAt(home).Take(0)
+				return idle != nil && idle.Close() == nil
+			})
+			h.slowDown(home)
+			if got, err := fetch(c, "http://"+n.ListenAddress()); got != home || err != nil {
+				t.Errorf("got %q, %v; want a response from %s", got, err, home)
 			}
 		})
 	}

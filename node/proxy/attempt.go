@@ -42,6 +42,7 @@ func (fw *forwarder) send() *Failure {
 	}
 	for {
 		f := fw.tryBackend(b)
+		b = fw.attempt.backend
 		target := fw.selection.Target
 		if f != nil {
 			fw.recordAttempt(b, f)
@@ -90,8 +91,8 @@ func (fw *forwarder) tryBackend(b *upstream.Backend) *Failure {
 		begun = time.Now()
 	}
 	f := fw.sendOnce(b)
-	fw.reportAttempt(b, f)
-	if !begun.IsZero() {
+	fw.reportAttempt(fw.attempt.backend, f)
+	if !begun.IsZero() && fw.attempt.backend == b { // after a fallback, the time includes another endpoint's stall
 		fw.reportLatency(b, time.Since(begun), f)
 	}
 	return f
@@ -134,6 +135,7 @@ func (fw *forwarder) sendOnce(b *upstream.Backend) *Failure {
 			}
 			return f
 		}
+		b = fw.attempt.backend
 		stale := fw.attempt.conn.Reused()
 		f = fw.sendRequest()
 		if f != errStaleConn {
@@ -174,7 +176,7 @@ func (fw *forwarder) closedWhileIdle(f *Failure) bool {
 var errStaleConn = &Failure{Class: ClassUpstreamBefore, unsent: true}
 
 // connect reuses an idle connection or opens a new one. sendRequest checks whether an idle connection is
-// still usable.
+// still usable. A new connection may change fw.attempt.backend.
 func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	if c := fw.login.conn; c != nil {
 		fw.login.conn = nil
@@ -204,17 +206,18 @@ func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 	if !fw.Arm(&fw.Timer, deadline.PhaseResponse, deadline.Never) {
 		return fw.dialFailure(context.Canceled)
 	}
-	open := b.OpenAs
+	open := (*upstream.Backend).OpenAs
 	switch protocol {
 	case upstream.HTTP2:
-		open = b.OpenStream
+		open = (*upstream.Backend).OpenStream
 	case upstream.Negotiated:
-		open = b.OpenNegotiated
+		open = (*upstream.Backend).OpenNegotiated
 	}
-	c, err := open(ctx, as)
+	c, err := fw.selection.Open(ctx, open, as)
 	if err != nil {
 		return fw.dialFailure(err)
 	}
+	fw.attempt.backend = c.Backend()
 	return fw.use(c)
 }
 

@@ -32,11 +32,7 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 		return fw.selection.Retry(true)
 	}
 	if fw.mayRedial(f) {
-		next := upstream.Fallback(f.Err)
-		if next == nil {
-			next = fw.selection.Retry(false)
-		}
-		if next != nil {
+		if next := fw.selection.Retry(false); next != nil {
 			if !fw.prepareRetry(f) {
 				return nil
 			}
@@ -73,7 +69,7 @@ func (fw *forwarder) mayRedial(f *Failure) bool {
 		return false
 	}
 	_, dial := errors.AsType[*upstream.DialError](f.Err)
-	untried := fw.attempt.number < len(fw.attempt.backend.Configured().Endpoints()) || upstream.Fallback(f.Err) != nil
+	untried := fw.attempt.number < len(fw.attempt.backend.Configured().Endpoints())
 	return dial && untried && fw.attempt.number <= maxRedials && fw.canRepeat(f)
 }
 

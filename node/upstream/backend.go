@@ -48,6 +48,7 @@ type Backend struct {
 	Attempts meter.Attempts
 
 	lastServed atomic.Int64 // last Options.Served call, on the registry's clock
+	dialTime   atomic.Int64 // duration of the last successful dial for a request
 	latency    balance.Latency
 	began      atomic.Pointer[time.Time] // when slow start began, or nil
 
@@ -201,19 +202,19 @@ func (b *Backend) leave(p *Pool) {
 // Dial opens a connection for a probe, including any TLS handshake and certificate verification. The caller
 // closes it. A deadline on ctx overrides Options.ConnectTimeout. Errors are of type *DialError.
 func (b *Backend) Dial(ctx context.Context) (net.Conn, error) {
-	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.connect, b.tls, 0, "") })
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls, 0, "") })
 }
 
 // DialCheck is like Dial but connects to the health check's port, if it has one.
 func (b *Backend) DialCheck(ctx context.Context) (net.Conn, error) {
-	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.connect, b.tls, b.spec.Check.GetPort(), "") })
+	return b.dialProbe(func() (net.Conn, error) { return b.dial(ctx, b.tls, b.spec.Check.GetPort(), "") })
 }
 
 // DialHTTP2 is like DialCheck but offers only "h2" in ALPN. It does not check the negotiated protocol, since a
 // server without ALPN may still speak HTTP/2.
 func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
 	return b.dialProbe(func() (net.Conn, error) {
-		return b.dial(ctx, b.connect, offerHTTP2.in(b.tls), b.spec.Check.GetPort(), "")
+		return b.dial(ctx, offerHTTP2.in(b.tls), b.spec.Check.GetPort(), "")
 	})
 }
 
@@ -222,27 +223,24 @@ func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
 func (b *Backend) dialAs(ctx context.Context, as Identity) (net.Conn, error) {
 	own := as.offer.in(b.tls)
 	if b.tls == nil || len(as.Name) == 0 {
-		return b.dial(ctx, b.connectOrYield, own, 0, as.ProxyHeader)
+		return b.dial(ctx, own, 0, as.ProxyHeader)
 	}
-	conn, err := b.dial(ctx, b.connectOrYield, as.offer.in(tlsConfigAs(b.tls, as)), 0, as.ProxyHeader)
+	conn, err := b.dial(ctx, as.offer.in(tlsConfigAs(b.tls, as)), 0, as.ProxyHeader)
 	if failed, ok := errors.AsType[*DialError](err); ok && failed.handshake && ctx.Err() == nil {
-		return b.dial(ctx, b.connectOrYield, own, 0, as.ProxyHeader)
+		return b.dial(ctx, own, 0, as.ProxyHeader)
 	}
 	return conn, err
 }
 
 // dial opens a connection, with TLS unless config is nil. A non-zero port replaces the backend's. header is
 // an Identity.ProxyHeader, which is not sent to another port.
-func (b *Backend) dial(
-	ctx context.Context, connect func(context.Context, uint32) (net.Conn, error), config *tls.Config, port uint32,
-	header string,
-) (net.Conn, error) {
+func (b *Backend) dial(ctx context.Context, config *tls.Config, port uint32, header string) (net.Conn, error) {
 	if _, given := ctx.Deadline(); !given {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, b.registry.options.ConnectTimeout)
 		defer cancel()
 	}
-	conn, err := connect(ctx, port)
+	conn, err := b.connect(ctx, port)
 	if err != nil {
 		return nil, &DialError{Address: b.Endpoint(), Err: err}
 	}

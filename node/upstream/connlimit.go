@@ -27,14 +27,17 @@ func (b *Backend) dialWithin(ctx context.Context, as Identity) (net.Conn, error)
 	if !b.reserveConn() && !b.registry.await(ctx, b.awaiting, retry) {
 		return nil, limitError(ctx, b.Address())
 	}
+	begun := time.Now()
 	conn, err := b.dialAs(ctx, as)
 	if errors.Is(err, syscall.EMFILE) && b.registry.closeIdle(true) {
 		conn, err = b.dialAs(ctx, as)
 	}
 	if err != nil {
 		b.connClosed()
+		return nil, err
 	}
-	return conn, err
+	b.dialTime.Store(int64(time.Since(begun)))
+	return conn, nil
 }
 
 // reserveConn reserves a connection slot, unless the registry's limit or the backend's share is reached.

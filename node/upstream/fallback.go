@@ -1,73 +1,117 @@
 package upstream
 
 import (
+	"bytes"
 	"context"
-	"errors"
+	"io"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/upstream/outlier"
 )
 
 const (
 	// fallbackDelay is how long a connect may be pending before another address is tried (RFC 8305 section 5).
 	fallbackDelay = 250 * time.Millisecond
-	// maxFallbacks limits the other addresses that one stalled connect tests.
+	// maxFallbacks limits the other addresses that one stalled connect races.
 	maxFallbacks = 3
 )
 
-// stalledError means that a pending connect was abandoned for another address of the same host name.
-type stalledError struct{ fallback *Backend }
+// OpenFunc is [Backend.OpenAs], [Backend.OpenStream] or [Backend.OpenNegotiated].
+type OpenFunc func(*Backend, context.Context, Identity) (*Conn, error)
 
-func (e *stalledError) Error() string {
-	return "no response, but " + e.fallback.Endpoint() + " is reachable"
-}
-
-// Fallback returns the endpoint for which Open abandoned a connect, or nil if err has another cause. The caller should
-// try it next, since the abandoned connect might have succeeded. It shares the failed endpoint's Permit.
-func Fallback(err error) *Backend {
-	if stalled, ok := errors.AsType[*stalledError](err); ok {
-		return stalled.fallback
-	}
-	return nil
-}
-
-// connectOrYield is like connect, but abandons a stalled connect once another address of the host name proves
-// reachable. It does not return that address's connection, because the request would count for the wrong endpoint.
-func (b *Backend) connectOrYield(ctx context.Context, port uint32) (net.Conn, error) {
+// OpenWithFallback opens a connection to b. If b is an address of a host name and stalls, it races the name's other
+// addresses, except those in tried, so the connection may belong to another endpoint. That endpoint shares b's Permit.
+// An error is always b's.
+//
+// A stall is not a failure: if b loses, its dial finishes in the background, and only a real error counts against it.
+func (p *Pool) OpenWithFallback(
+	ctx context.Context, b *Backend, tried []*Backend, open OpenFunc, as Identity,
+) (*Conn, error) {
 	if e := b.endpoint; e == nil || !e.parent.set.feed.isHost() || len(e.parent.Endpoints()) < 2 {
-		return b.connect(ctx, port)
+		return open(b, ctx, as)
 	}
-	race, cancel := context.WithCancel(ctx)
-	defer cancel()
-	found := make(chan *Backend, 1)
-	timer := time.AfterFunc(fallbackDelay, func() {
-		other := b.findFallback(race)
-		if found <- other; other != nil {
+	begun, timeout := time.Now(), b.registry.options.ConnectTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = deadline.Sub(begun)
+	}
+	// The dial may outlive ctx and the caller's buffers.
+	own := as
+	own.Name = bytes.Clone(as.Name)
+	dialCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
+	defer context.AfterFunc(ctx, func() {
+		if ctx.Err() == context.Canceled { // a timeout must not be reported as a cancellation
 			cancel()
 		}
+	})()
+	var conn *Conn
+	var err error
+	pending, finish := context.WithCancel(context.Background())
+	go func() {
+		defer finish()
+		defer cancel()
+		conn, err = open(b, dialCtx, own)
+	}()
+
+	// An endpoint that is always slow keeps its share of the requests.
+	stall := time.NewTimer(max(fallbackDelay, 2*time.Duration(b.dialTime.Load())))
+	defer stall.Stop()
+	select {
+	case <-pending.Done():
+		return conn, err
+	case <-stall.C:
+	}
+	others := p.fallbacksFor(b, tried)
+	other, _, otherErr := dialStaggered(pending, len(others), func(ctx context.Context, i int) (*Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout) // a shorter timeout would penalize a healthy endpoint
+		defer cancel()
+		return open(others[i], ctx, own)
 	})
-	conn, err := b.connect(race, port)
-	if timer.Stop() {
+	if otherErr != nil {
+		<-pending.Done()
 		return conn, err
 	}
-	cancel()
-	if other := <-found; other != nil && err != nil && ctx.Err() == nil {
-		b.endpoint.parent.set.feed.watcher.Refresh()
-		return nil, &stalledError{other}
-	}
-	return conn, err
+	b.registry.finishInBackground(cancel, func() {
+		if <-pending.Done(); err == nil {
+			conn.Close()
+		} else if !IsLocal(err) {
+			b.NoResponse(time.Since(begun), true)
+			p.Observe(b, outlier.NoResponse)
+			p.ObserveLatency(b, time.Since(begun), true)
+		}
+	})
+	return other, nil
 }
 
-// findFallback returns another usable endpoint that accepts a connection, or nil. It prefers the other address family.
-func (b *Backend) findFallback(ctx context.Context) *Backend {
+// finishInBackground runs wait in a goroutine. Close calls cancel and waits for that goroutine.
+func (r *Registry) finishInBackground(cancel, wait func()) {
+	stop := context.AfterFunc(r.closing, cancel)
+	r.mu.Lock()
+	closed := r.closed
+	if !closed {
+		r.abandoned.Go(func() {
+			defer stop()
+			wait()
+		})
+	}
+	r.mu.Unlock()
+	if closed {
+		wait()
+	}
+}
+
+// fallbacksFor returns the endpoints that may replace b, those of the other address family first.
+func (p *Pool) fallbacksFor(b *Backend, tried []*Backend) []*Backend {
 	var others [2][]*Backend // other family, same family
 	for _, e := range b.endpoint.parent.Endpoints() {
+		_, ejected := p.Ejection(e)
 		switch {
-		case e == b || !e.acceptsTraffic() || e.Avoided() || e.Drained() != nil || e.listedAs() != model.EndpointActive:
+		case e == b || slices.Contains(tried, e) || ejected || e.responses.ejection.Load() != nil:
+		case !e.acceptsTraffic() || e.Avoided() || e.Drained() != nil || e.listedAs() != model.EndpointActive:
+		case e.Version() == HTTP10 && b.Version() == HTTP11: // the request may be chunked
 		case strings.HasPrefix(e.Endpoint(), "[") != strings.HasPrefix(b.Endpoint(), "["):
 			others[0] = append(others[0], e)
 		default:
@@ -78,25 +122,14 @@ func (b *Backend) findFallback(ctx context.Context) *Backend {
 		rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 	}
 	all := slices.Concat(others[:]...)
-	conn, i, err := dialStaggered(ctx, min(len(all), maxFallbacks), func(ctx context.Context, i int) (net.Conn, error) {
-		if !all[i].reserveConn() {
-			return nil, limitError(ctx, all[i].Endpoint())
-		}
-		conn, err := all[i].dial(ctx, all[i].connect, nil, 0, "")
-		return counted(conn, err, all[i].connClosed)
-	})
-	if err != nil {
-		return nil
-	}
-	conn.Close()
-	return all[i]
+	return all[:min(len(all), maxFallbacks)]
 }
 
 // dialStaggered returns the first connection of n dials, and its index. Each dial starts when an earlier one has
 // failed, or fallbackDelay after the previous one.
-func dialStaggered(ctx context.Context, n int, dial func(context.Context, int) (net.Conn, error)) (net.Conn, int, error) {
+func dialStaggered[C io.Closer](ctx context.Context, n int, dial func(context.Context, int) (C, error)) (C, int, error) {
 	type result struct {
-		conn  net.Conn
+		conn  C
 		index int
 		err   error
 	}

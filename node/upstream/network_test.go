@@ -112,8 +112,9 @@ var (
 // fakeNetwork has a backend at every address. Each responds with its own address.
 type fakeNetwork struct {
 	mu     sync.Mutex
-	down   map[string]error // dial errors, by address
-	silent map[string]bool  // addresses whose dials block until their context is done
+	down   map[string]error         // dial errors, by address
+	silent map[string]bool          // addresses whose dials block until their context is done
+	slow   map[string]time.Duration // connect times, by address
 	dials  []string
 	open   map[string]int // open connections, by address
 }
@@ -131,6 +132,17 @@ func (m *fakeNetwork) dial(ctx context.Context, _, address string) (net.Conn, er
 		<-ctx.Done()
 		m.mu.Lock()
 		return nil, ctx.Err()
+	}
+	if d := m.slow[address]; d > 0 {
+		m.mu.Unlock()
+		select {
+		case <-time.After(d):
+		case <-ctx.Done():
+		}
+		m.mu.Lock()
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
 	}
 	if err := m.down[address]; err != nil {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: err}

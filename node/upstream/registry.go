@@ -129,6 +129,10 @@ type Registry struct {
 	reserved atomic.Int64 // service and probe connections counted in the reserve instead of open
 	probes   service
 
+	closing    context.Context // canceled by Close
+	beginClose context.CancelFunc
+	abandoned  sync.WaitGroup // dials that lost to a fallback; added to with mu held
+
 	nextScan, nextServiceScan atomic.Int64 // earliest next scans by makeRoom, on the sweeper's clock
 
 	// mu guards the fields below and every backend's refs. It is a leaf lock and is not held while calling
@@ -157,7 +161,9 @@ type identity struct {
 // NewRegistry returns an empty registry. The caller closes it.
 func NewRegistry(o Options) *Registry {
 	o = o.withDefaults()
+	closing, beginClose := context.WithCancel(context.Background())
 	return &Registry{
+		closing: closing, beginClose: beginClose,
 		options: o,
 		dns: dns.Options{
 			Resolver: o.Resolver, Lenient: o.lenient, Slots: make(chan struct{}, dns.MaxLookups), Random: o.Random, Dial: o.DialContext,
@@ -354,6 +360,8 @@ func (r *Registry) Close() {
 		r.remove(b)
 	}
 	r.mu.Unlock()
+	r.beginClose()
+	r.abandoned.Wait()
 	for _, b := range held {
 		r.shutDown(b)
 		b.shared.close()

@@ -218,9 +218,7 @@ func (c *conn) connect(ctx context.Context) (*upstream.Conn, *failure) {
 			return backend, nil
 		}
 		if b = nil; len(c.attempts) < maxAttempts && ctx.Err() == nil {
-			if b = upstream.Fallback(err); b == nil {
-				b = c.selection.Retry(false)
-			}
+			b = c.selection.Retry(false)
 		}
 		if b == nil {
 			const message = "No endpoint accepted the connection."
@@ -258,9 +256,11 @@ func (c *conn) attempt(ctx context.Context, b *upstream.Backend) (*upstream.Conn
 	begun, pool := time.Now(), c.route.pool
 	ctx, cancel := context.WithTimeout(ctx, c.route.timeouts.Connect)
 	defer cancel()
-	backend, err := b.OpenAs(ctx, as)
+	backend, err := c.selection.Open(ctx, (*upstream.Backend).OpenAs, as)
 	took := time.Since(begun)
-	if pool.MeasuresLatency() {
+	if err == nil && backend.Backend() != b { // took includes b's stall, so it is not the fallback's latency
+		b, c.backend = backend.Backend(), backend.Backend()
+	} else if pool.MeasuresLatency() {
 		pool.ObserveLatency(b, took, err != nil)
 	}
 	switch {

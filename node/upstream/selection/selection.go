@@ -33,6 +33,8 @@ type Selection struct {
 	// returns is set if the client's sticky backend is full. The client keeps its cookie, whichever backend
 	// responds.
 	returns bool
+	// pinned is set if the request must not leave an endpoint whose connect stalls.
+	pinned bool
 	// block is scratch space for the cookie cipher, whose arguments escape.
 	block token
 }
@@ -54,6 +56,7 @@ func (s *Selection) Begin(p *Policy, r *http1.Request, path []byte, client netip
 func (s *Selection) First(c *Cookies) (*upstream.Backend, error) {
 	own, sticky := s.home(c)
 	if sticky {
+		s.pinned = true
 		s.use(own.pool)
 		if s.admit(own.pool, own.backend) {
 			if !own.outdated {
@@ -103,6 +106,7 @@ func (s *Selection) Choose(p *upstream.Pool, b *upstream.Backend, c *Cookies) bo
 	if !s.admit(p, b) {
 		return false
 	}
+	s.pinned = true
 	s.use(p)
 	if own, sticky := s.home(c); sticky && own.backend == b && !own.outdated {
 		s.named = b
@@ -118,6 +122,21 @@ func (s *Selection) Attempt(b *upstream.Backend) {
 		s.permit, s.next = s.next, upstream.Permit{}
 	}
 	s.tried = append(s.tried, b)
+}
+
+// Open opens a connection for the current attempt. Unless the request is sticky or hashed, it may move once to another
+// address of the backend's host name; see [upstream.Pool.OpenWithFallback]. The attempt then belongs to the
+// connection's backend, and the original endpoint does not count as tried.
+func (s *Selection) Open(ctx context.Context, open upstream.OpenFunc, as upstream.Identity) (*upstream.Conn, error) {
+	current := &s.tried[len(s.tried)-1]
+	if s.pinned || s.policy.hash != nil {
+		return open(*current, ctx, as)
+	}
+	c, err := s.Pool.OpenWithFallback(ctx, *current, s.tried, open, as)
+	if err == nil && c.Backend() != *current {
+		*current, s.pinned = c.Backend(), true
+	}
+	return c, err
 }
 
 // Retry selects an untried backend. If there is none and repeat is set, it selects one that was already
@@ -160,7 +179,7 @@ func (s *Selection) End() {
 	clear(s.tried)
 	s.tried = s.tried[:0]
 	s.policy, s.request, s.path, s.Target, s.named, s.returns = nil, nil, nil, Target{}, nil, false
-	s.permit, s.next, s.full = upstream.Permit{}, upstream.Permit{}, false
+	s.permit, s.next, s.full, s.pinned = upstream.Permit{}, upstream.Permit{}, false, false
 }
 
 // Preview returns the backend that First would select, without side effects, or nil if there is none.
