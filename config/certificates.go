@@ -2,7 +2,6 @@ package config
 
 import (
 	"crypto/x509"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -140,7 +139,7 @@ func (r sslDecoder) warnSharedNames(pairs []filePair) {
 		}
 		also := ""
 		if len(lost) > 1 {
-			also = fmt.Sprintf(" and %d more names", len(lost)-1)
+			also = " and " + visible.Count(len(lost)-1, "more name")
 		}
 		winner := best[claim{lost[0], model.KeyRank(p.leaf)}]
 		r.Warnf(p.file.At, "two certificates cover %s%s: clients get %s (expires on %s) rather than %s", lost[0], also,

@@ -50,11 +50,11 @@ func TestCertificatesThatShareANameOrFile(t *testing.T) {
 		NotAfter: today.AddDate(2, 0, 0), DNSNames: []string{"A.example", "*.b.example"},
 	})
 	wantProblems(t, twoCertificates, files,
-		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more names: `+
+		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more name: `+
 			`clients get "b.pem" (expires on 2028-05-01) rather than "a.pem"`)
 	wantProblems(t, twoCertificates+"    - {cert_file: b.pem, key_file: b.key}\n  cert_file: b.pem\n  key_file: b.key\n",
 		map[string][]byte{"a.pem": files["a.pem"], "a.key": files["a.key"], "b.pem": files["b.pem"], "b.key": files["b.key"]},
-		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more names: `+
+		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more name: `+
 			`clients get "b.pem" (expires on 2028-05-01) rather than "a.pem"`,
 		`6: ssl.certificates[1].cert_file: warning: "b.pem" is listed twice: delete one of the entries`,
 		`7: ssl.certificates[2].cert_file: warning: "b.pem" is listed twice: delete one of the entries`)

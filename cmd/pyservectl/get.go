@@ -29,7 +29,7 @@ func newGetCommand(s *settings) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return errors.New("get requires a subcommand: " +
-				"config, routes, backends, services, certificates, nodes, controls or listeners")
+				"config, routes, backends, services, certificates, nodes, controls, teams or listeners")
 		},
 	}
 	cmd.AddCommand(newGetConfigCommand(s))
