@@ -4,8 +4,8 @@
 //
 // A light node implements the full node stream protocol and verifies every bundle's digest and signature, but
 // it neither compiles bundles nor listens. Light nodes share identical bundles to save memory. The command
-// stops every process it starts and uses only 127.0.0.1.
+// stops every process it starts and uses only loopback addresses.
 //
-// main parses the flags. Each scenario (apply, reconnect, swap, failover, outage, leave, churn) starts its
-// own cluster and measures several rounds. report prints the tables.
+// main parses the flags. Each scenario (apply, reconnect, swap, failover, outage, leave, endpoints, endpoint-cost,
+// churn) starts its own cluster and measures several rounds. report prints the tables.
 package main

@@ -6,9 +6,11 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -23,14 +25,16 @@ type endpointChurn struct {
 	Nodes     int `json:"nodes"`
 	Endpoints int `json:"endpoints"`
 	PerSecond int `json:"changes_per_second"`
+	// Checked is set if the node probes every endpoint.
+	Checked bool `json:"checked"`
 	// Delays holds the time from each change in the source until the last node had received it, in ascending order.
 	Delays []time.Duration `json:"delays"`
 	// The shares of one core that a real node and the control node used, and the node's share without changes.
 	NodeCPU    float64 `json:"node_cpu"`
 	QuietCPU   float64 `json:"quiet_cpu"`
 	ControlCPU float64 `json:"control_cpu"`
-	// Memory is the node's memory after the first and the second half of the run.
-	Memory [2]int64 `json:"memory"`
+	// Memory is the node's memory after each quarter of the changes.
+	Memory [4]int64 `json:"memory"`
 	// Requests through the node without and with changes.
 	Quiet    latencies `json:"quiet"`
 	Churning latencies `json:"churning"`
@@ -44,11 +48,17 @@ const (
 	endpointTarget = time.Second // p99
 	// maxEndpointChurn caps -churn for this scenario.
 	maxEndpointChurn = time.Minute
+	// lingering is the number of removed instances that still listen, since nodes learn of a removal with a delay.
+	lingering = 300
 )
 
 // fakeConsul serves one service. Its instances are the numbers first to first+size-1, so a change replaces the oldest.
 type fakeConsul struct {
 	size, port int
+	// listeners holds the listeners of the instances, oldest first. Only the goroutine that makes changes uses it.
+	listeners []net.Listener
+	server    *http.Server
+	serving   sync.WaitGroup
 
 	mu    sync.Mutex // guards the fields below
 	first int
@@ -86,11 +96,33 @@ func (f *fakeConsul) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	io.WriteString(w, "]")
 }
 
+// startInstance starts a listener at the address of instance n, and stops the oldest if too many are lingering.
+func (f *fakeConsul) startInstance(n int) error {
+	l, err := net.Listen("tcp", net.JoinHostPort(instanceHost(n), strconv.Itoa(f.port)))
+	if err != nil {
+		return err
+	}
+	f.serving.Go(func() { f.server.Serve(l) })
+	if f.listeners = append(f.listeners, l); len(f.listeners) > f.size+lingering {
+		f.listeners[0].Close()
+		f.listeners = f.listeners[1:]
+	}
+	return nil
+}
+
+func (f *fakeConsul) stopInstances() {
+	f.server.Close()
+	f.serving.Wait()
+}
+
 func (f *fakeConsul) appendInstance(n int) {
 	f.instances = fmt.Appendf(f.instances, `{"Service":{"Address":%q,"Port":%d}},`, instanceHost(n), f.port)
 }
 
-func (f *fakeConsul) change(nodes int) {
+func (f *fakeConsul) change(nodes int) error {
+	if err := f.startInstance(f.first + f.size); err != nil {
+		return err
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.pending[fmt.Sprintf("%s:%d", instanceHost(f.first+f.size), f.port)] = &pendingChange{time.Now(), nodes}
@@ -99,6 +131,7 @@ func (f *fakeConsul) change(nodes int) {
 	f.first++
 	close(f.changed)
 	f.changed = make(chan struct{})
+	return nil
 }
 
 // received records an update that a light node has received.
@@ -123,15 +156,23 @@ func (f *fakeConsul) delivered() (bool, error) {
 	return len(f.pending) == 0, nil
 }
 
-// measureEndpoints changes a small and a large service continuously. The last run has a single light node, since the
-// others delay the load generator and the backend, whose process they share.
+// measureEndpoints changes a small and a large service continuously, and then a large one with health checks.
 func (b *bench) measureEndpoints(ctx context.Context, r *report) error {
 	nodes := min(slices.Max(b.options.nodes), endpointNodes)
-	for _, e := range []endpointChurn{
-		{Nodes: nodes, Endpoints: 100, PerSecond: 5},
-		{Nodes: nodes, Endpoints: model.MaxEndpoints, PerSecond: 100},
-		{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100},
-	} {
+	return b.measureServices(ctx, r,
+		endpointChurn{Nodes: nodes, Endpoints: 100, PerSecond: 5},
+		endpointChurn{Nodes: nodes, Endpoints: model.MaxEndpoints, PerSecond: 100},
+		endpointChurn{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100, Checked: true})
+}
+
+// measureEndpointCost has a single light node, since more would delay the load generator and the instances, whose
+// process they share.
+func (b *bench) measureEndpointCost(ctx context.Context, r *report) error {
+	return b.measureServices(ctx, r, endpointChurn{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100})
+}
+
+func (b *bench) measureServices(ctx context.Context, r *report, rows ...endpointChurn) error {
+	for _, e := range rows {
 		if err := b.measureEndpointChurn(ctx, &e); err != nil {
 			return fmt.Errorf("%d endpoints: %w", e.Endpoints, err)
 		}
@@ -141,14 +182,26 @@ func (b *bench) measureEndpoints(ctx context.Context, r *report) error {
 }
 
 func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) error {
-	backend, err := b.startBackend()
+	if err := harness.CheckDescriptors(e.Endpoints+lingering+e.Nodes+1000, "raise the limit"); err != nil {
+		return err
+	}
+	// An idle connection to every instance would double the descriptors needed.
+	respond := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Connection", "close")
+		io.WriteString(w, responseBody)
+	})
+	backend, err := b.startServer(respond)
 	if err != nil {
 		return err
 	}
 	defer backend.close()
-	source := &fakeConsul{size: e.Endpoints, port: backend.port, changed: make(chan struct{}),
-		pending: map[string]*pendingChange{}}
+	source := &fakeConsul{size: e.Endpoints, port: backend.port, server: &http.Server{Handler: respond},
+		changed: make(chan struct{}), pending: map[string]*pendingChange{}}
+	defer source.stopInstances()
 	for n := range source.size {
+		if err := source.startInstance(n); err != nil {
+			return err
+		}
 		source.appendInstance(n)
 	}
 	consul, err := b.startServer(source)
@@ -156,21 +209,25 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 		return err
 	}
 	defer consul.close()
-	// In production the control node has its own machine, so it must not take a core from the node.
-	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints, "-", e.Nodes), "chrt", "--idle", "0", "env",
-		fmt.Sprint("PYSERVE_CONSUL=http://127.0.0.1:", consul.port))
+	prefix := []string{"env", fmt.Sprint("PYSERVE_CONSUL=http://127.0.0.1:", consul.port)}
+	if b.idleControl {
+		prefix = append(prefix, "chrt", "--idle", "0")
+	}
+	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints, "-", e.Nodes, "-", e.Checked), prefix...)
 	if err != nil {
 		return err
 	}
 	defer c.close()
 	c.fleet.onEndpoints = source.received
-	// Nothing listens at the instances' addresses, so they are unchecked backups in the pool that serves the load.
-	const document = "server: {reverse_proxy: [{path: /, health_check: {type: none}, " +
-		"backends: ['127.0.0.1:%d', {consul: api, backup: true}]}]}"
+	const document = "server: {reverse_proxy: [{path: /, health_check: %s, backends: [{consul: api}]}]}"
+	check := "{type: none}"
+	if e.Checked {
+		check = "{type: tcp, interval: 5s}"
+	}
 	if err := c.grow(ctx, e.Nodes); err != nil {
 		return err
 	}
-	if err := c.settle(ctx, fmt.Appendf(nil, document, backend.port)); err != nil {
+	if err := c.settle(ctx, fmt.Appendf(nil, document, check)); err != nil {
 		return err
 	}
 	node, err := c.startRealNode(ctx, "real")
@@ -180,6 +237,10 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	defer node.process.Kill()
 	if err := awaitReady(ctx, node.process, node.admin); err != nil {
 		return err
+	}
+	first := &load{url: "http://" + node.listen + "/", client: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}}
+	if err := poll(ctx, 10*time.Millisecond, func() (bool, error) { return first.get() == nil, nil }); err != nil {
+		return fmt.Errorf("wait for the node's endpoints: %w", err)
 	}
 	reference, err := c.startStandaloneNode(ctx, "reference", fmt.Sprintf(
 		"server: {reverse_proxy: [{path: /, health_check: {type: none}, backends: ['127.0.0.1:%d']}]}", backend.port))
@@ -195,7 +256,7 @@ func (e *endpointChurn) run(
 	ctx context.Context, c *cluster, node, reference *realNode, source *fakeConsul, lasts time.Duration,
 ) error {
 	var usage [2]float64 // of the node and the control node
-	period := func(d time.Duration, change func()) error {
+	period := func(d time.Duration, change func() error) error {
 		began, pids := time.Now(), [2]int{node.process.PID(), c.control.PID()}
 		var before [2]time.Duration
 		for i, pid := range pids {
@@ -203,7 +264,9 @@ func (e *endpointChurn) run(
 		}
 		every := time.Second / time.Duration(e.PerSecond)
 		for next := began; next.Sub(began) < d; next = next.Add(every) {
-			change()
+			if err := change(); err != nil {
+				return err
+			}
 			if err := harness.Sleep(ctx, time.Until(next.Add(every))); err != nil {
 				return err
 			}
@@ -219,13 +282,13 @@ func (e *endpointChurn) run(
 	}
 	requests, began := startLoad("http://"+node.listen+"/"), time.Now()
 	others := startLoad("http://" + reference.listen + "/")
-	err := period(lasts/3, func() {})
+	err := period(lasts/3, func() error { return nil })
 	e.QuietCPU = usage[0]
 	middle := time.Now()
-	for half := 0; half < len(e.Memory) && err == nil; half++ {
-		if err = period(lasts/2, func() { source.change(e.Nodes) }); err == nil {
-			e.NodeCPU, e.ControlCPU = e.NodeCPU+usage[0]/2, e.ControlCPU+usage[1]/2
-			e.Memory[half], err = proc.Memory(node.process.PID())
+	for i := 0; i < len(e.Memory) && err == nil; i++ {
+		if err = period(lasts/4, func() error { return source.change(e.Nodes) }); err == nil {
+			e.NodeCPU, e.ControlCPU = e.NodeCPU+usage[0]/4, e.ControlCPU+usage[1]/4
+			e.Memory[i], err = proc.Memory(node.process.PID())
 		}
 	}
 	samples, loadErr := requests.stop()
@@ -245,14 +308,18 @@ func (e *endpointChurn) run(
 
 func endpointTable(b *bytes.Buffer, rows []endpointChurn) {
 	fmt.Fprintf(b, "\nA Consul service changes while light nodes are connected, and a real node serves %d requests per second:\n\n"+
-		"| nodes | endpoints | changes/s | to the last node, p50 / p99 ms | | node CPU, quiet / changing | "+
-		"node memory, half / end | request p99 ms, quiet / changing / reference node | control CPU |\n"+
-		"|---:|---:|---:|---:|---|---:|---:|---:|---:|\n", loadRate)
+		"| nodes | endpoints | changes/s | checked | to the last node, p50 / p99 ms | | node CPU, quiet / changing | "+
+		"node memory, by quarter | request p99 ms, quiet / changing / reference node | control CPU |\n"+
+		"|---:|---:|---:|---|---:|---|---:|---:|---:|---:|\n", loadRate)
 	for _, e := range rows {
+		var memory []string
+		for _, m := range e.Memory {
+			memory = append(memory, size(m))
+		}
 		p99 := harness.Quantile(e.Delays, 0.99)
-		fmt.Fprintf(b, "| %d | %d | %d | %s / %s | %s | %.1f / %.1f %% | %s / %s | %s / %s / %s | %.0f %% |\n",
-			e.Nodes, e.Endpoints, e.PerSecond, ms(harness.Quantile(e.Delays, 0.5)), ms(p99),
-			harness.Met(p99 <= endpointTarget), 100*e.QuietCPU, 100*e.NodeCPU, size(e.Memory[0]), size(e.Memory[1]),
+		fmt.Fprintf(b, "| %d | %d | %d | %t | %s / %s | %s | %.1f / %.1f %% | %s | %s / %s / %s | %.0f %% |\n",
+			e.Nodes, e.Endpoints, e.PerSecond, e.Checked, ms(harness.Quantile(e.Delays, 0.5)), ms(p99),
+			harness.Met(p99 <= endpointTarget), 100*e.QuietCPU, 100*e.NodeCPU, strings.Join(memory, " / "),
 			ms(e.Quiet.P99), ms(e.Churning.P99), ms(e.Reference.P99), 100*e.ControlCPU)
 	}
 }

@@ -32,7 +32,7 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	b := &bench{options: o, dir: dir}
+	b := &bench{options: o, dir: dir, idleControl: true}
 	if b.pyserve, err = proc.BuildPyServe(ctx, dir); err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func parseFlags(args []string) (options, error) {
 	nodes := f.String("nodes", "3,100,1000", "numbers of nodes, a comma-separated `list`")
 	routes := f.String("routes", "10,10000,100000", "numbers of routes, a comma-separated `list`")
 	rounds := f.Int("rounds", 30, "number of rounds per measurement; at most 5 for restarts and 8 for swaps")
-	churn := f.Duration("churn", 10*time.Minute, "duration of the churn scenario, and up to 1m of the endpoints scenario")
+	churn := f.Duration("churn", 10*time.Minute, "duration of the churn scenario, and up to 1m of the endpoint scenarios")
 	only := f.String("only", "", "run only the scenarios that match this `regex`: "+strings.Join(scenarioNames(), ", "))
 	short := f.Bool("short", false, "a quick run: -nodes 3,100 -routes 10,10000 -rounds 5")
 	file := f.String("json", "", "write every measurement to this `file`")
@@ -130,6 +130,9 @@ type bench struct {
 	options options
 	dir     string
 	pyserve string // path of the binary
+	// idleControl runs the control node of the endpoint scenarios at idle priority, since in production it takes no core
+	// from a node. It starves on a busy machine, so tests leave this unset.
+	idleControl bool
 }
 
 // scenarios are listed in the order in which they run.
@@ -144,6 +147,7 @@ var scenarios = []struct {
 	{"outage", (*bench).measureOutages},
 	{"leave", (*bench).measureLeave},
 	{"endpoints", (*bench).measureEndpoints},
+	{"endpoint-cost", (*bench).measureEndpointCost},
 	{"churn", (*bench).measureChurn},
 }
 

@@ -82,7 +82,7 @@ func TestEveryScenario(t *testing.T) {
 		len(c.Failed) > 0 || len(c.After) != 3 || c.After[0].Goroutines == 0 {
 		t.Errorf("no node came and went, or status is wrong afterwards: %+v", c)
 	}
-	if len(r.Endpoints) != 3 || len(r.Endpoints[1].Delays) == 0 || r.Endpoints[1].Memory[1] == 0 ||
+	if len(r.Endpoints) != 4 || len(r.Endpoints[1].Delays) == 0 || r.Endpoints[1].Memory[3] == 0 ||
 		r.Endpoints[1].Churning.Count == 0 || r.Endpoints[1].Reference.Count == 0 {
 		t.Errorf("no endpoint changes were measured: %+v", r.Endpoints)
 	}
