@@ -163,7 +163,7 @@ func (c *compiler) bind(s *service, address string) {
 	}
 	p.server = connserver.New(c.proxy, p)
 	bound, err := listener.Bind(ctx, address, listener.Options{
-		Socket: socket, Hold: hold, Forwarder: c.forwarder(p),
+		Socket: socket, Hold: hold, Forwarder: c.forwarder(p), Batcher: c.batcher,
 		ConnServer: p.server, TLS: p.tls, CloseAfterResponse: c.Draining, Limit: c.limit,
 		TrustedProxies: &listener.TrustedProxies{Networks: p.proxyProtocolNetworks, Headers: &c.proxyHeaders},
 		Logger:         c.logger, SharePortWith: c.replacedSocket(address),

@@ -89,6 +89,11 @@ var metrics = []metric{
 			add(float64(s.tunnels.ToClient.Messages), "to_client")
 		}},
 
+	{"write_batches_total", counter, nil, "System calls that submitted a batch of socket writes; see --write-batching.",
+		func(s *snapshot, add addSeries) { batches, _ := s.node.batcher.Totals(); add(float64(batches)) }},
+	{"batched_writes_total", counter, nil, "Socket writes submitted in batches.",
+		func(s *snapshot, add addSeries) { _, writes := s.node.batcher.Totals(); add(float64(writes)) }},
+
 	{"access_log_written_total", counter, nil, "Requests written to the access log.",
 		func(s *snapshot, add addSeries) {
 			if l := s.node.accessLog; l != nil {

@@ -37,6 +37,7 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/concurrency"
 	"github.com/pyserve/pyserve/node/upstream/dns"
 	"github.com/pyserve/pyserve/node/upstream/health"
+	"github.com/pyserve/pyserve/node/wire/batch"
 	"github.com/pyserve/pyserve/node/wire/splice"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
@@ -58,6 +59,8 @@ type Options struct {
 	OwnPort func(listener string) string
 	// Memory is the memory budget for traffic. Nil means no limit.
 	Memory *budget.Budget
+	// WriteBatching determines when socket writes are batched.
+	WriteBatching batch.Mode
 	// Files configures the routes that serve files.
 	Files files.Options
 	// Logger is optional.
@@ -102,6 +105,7 @@ type Node struct {
 	outliers     *outliers
 	quotas       *quotaSync
 	sharer       *concurrency.Sharer
+	batcher      *batch.Batcher // nil if writes are not batched
 	tunnels      *tunnel.Set
 	proxy        *proxy.Proxy
 	tcp          *tcp.Server
@@ -170,13 +174,14 @@ func New(o Options) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	batcher := batch.New(o.WriteBatching, logger)
 	n := &Node{
 		flags: addressFlags{o.Listen, o.ListenAt, o.OwnPort}, logger: logger, registerer: o.Registerer,
 		meter: counts, accessLog: o.AccessLog, peerCapacity: o.PeerCapacity,
 		inherited: inheritedSockets{o.Inherited, o.InheritedHTTP3}, activated: o.Activated,
 		serverID:     listener.ServerIDOf(o.Name),
 		certificates: certificates.NewStore(), auth: auth.NewSet(logger), accessCache: newAccessCache(),
-		tunnels: tunnel.NewSet(tunnel.Options{Spread: o.TunnelRemovalTime}),
+		tunnels: tunnel.NewSet(tunnel.Options{Spread: o.TunnelRemovalTime, Batcher: batcher}), batcher: batcher,
 		mirrors: mirror.NewSender(), traces: tracing.NewExporter(o.Name, logger), recent: recentrequests.New(),
 		tcpChanged: make(chan struct{}, 1), changed: make(chan struct{}, 1), stopped: make(chan struct{}), created: time.Now(),
 	}
@@ -194,7 +199,7 @@ func New(o Options) (*Node, error) {
 	n.registry = upstream.NewRegistry(upstream.Options{
 		Logger: logger, Added: n.prober.Watch, Removed: n.prober.Unwatch, Failed: n.prober.Failed, Served: n.prober.Served,
 		Changed: n.verdictChanged, MaxConns: listener.DefaultMaxConnections(listener.MaxOpenFiles()),
-		CloseIdleServices: n.auth.CloseIdle, Draining: n.tunnels.Recheck,
+		CloseIdleServices: n.auth.CloseIdle, Draining: n.tunnels.Recheck, Batcher: batcher,
 		Resolver: o.resolver, DialContext: o.dialContext,
 		EndpointsChanged: func() { n.outliers.signal(); n.recheckTCP(); n.signal() },
 	})
@@ -227,6 +232,7 @@ func (n *Node) close() {
 	n.registry.Close()
 	n.auth.Close()
 	n.files.Close()
+	n.batcher.Close()
 	splice.CloseIdle() // process-wide; other nodes in the process reopen pipes as needed
 	n.meter.Unregister()
 	if n.collector != nil {

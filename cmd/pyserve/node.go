@@ -20,6 +20,7 @@ import (
 	"github.com/pyserve/pyserve/cmd/internal/daemon/logging"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/systemd"
 	"github.com/pyserve/pyserve/cmd/internal/daemon/upgrade"
+	"github.com/pyserve/pyserve/node/wire/batch"
 )
 
 type nodeOptions struct {
@@ -30,7 +31,7 @@ type nodeOptions struct {
 	accessLog, accessLogFormat, advertiseGossip     string
 	accessLogFields                                 []string
 	accessLogMaxSize, accessLogKeep                 uint
-	maxMemory                                       string
+	maxMemory, writeBatching                        string
 	allowFiles                                      []string
 	publicAddresses                                 []string
 	ephemeral, pprof                                bool
@@ -127,6 +128,8 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 			"closes them immediately")
 	f.StringVar(&o.maxMemory, "max-memory", "",
 		"memory budget for traffic, such as 1GiB (default: 5/8 of the container's limit or of the machine's memory)")
+	f.StringVar(&o.writeBatching, "write-batching", string(batch.Auto),
+		"combine socket writes into fewer system calls on Linux: auto (under load), always or off")
 	f.StringVar(&o.docker, "docker", "", "Docker socket, such as unix:///var/run/docker.sock; "+
 		"containers labeled pyserve.service=NAME become members of that service")
 	o.sources.addFlags(f)

@@ -27,6 +27,7 @@ import (
 	"github.com/pyserve/pyserve/node/agent/inspect"
 	"github.com/pyserve/pyserve/node/agent/peer"
 	"github.com/pyserve/pyserve/node/telemetry/accesslog"
+	"github.com/pyserve/pyserve/node/wire/batch"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -241,6 +242,10 @@ func (p *nodeProcess) servePeers(a *agent.Agent, name string, m *membership, log
 
 // openNode creates the node, its access log and its admin server.
 func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *membership, logger *slog.Logger) (err error) {
+	batching, err := batch.ParseMode(o.writeBatching)
+	if err != nil {
+		return fmt.Errorf("--write-batching: %w", err)
+	}
 	memoryBudget, err := memory.NewBudget(o.maxMemory, os.DirFS("/"), logger)
 	if err != nil {
 		return err
@@ -280,7 +285,7 @@ func (p *nodeProcess) openNode(o nodeOptions, registry *prometheus.Registry, m *
 	}
 	p.node, err = node.New(node.Options{
 		Name: o.name, Listen: main, ListenAt: further, OwnPort: o.ownPort, Logger: logger, Registerer: registry,
-		AccessLog: p.accessLog, Memory: memoryBudget, Files: files,
+		AccessLog: p.accessLog, Memory: memoryBudget, Files: files, WriteBatching: batching,
 		PublishVotes: m.publishVotes, PeerCapacity: m.peerCapacity, RequestQuota: m.requestQuota,
 		Inherited: inherited, InheritedHTTP3: o.predecessor.HTTP3Sockets(), Activated: o.activated,
 	})

@@ -91,6 +91,7 @@ func newConn(b *Backend, conn net.Conn) *Conn {
 		if !c.secured {
 			c.plain = below
 		}
+		below.UseBatcher(b.registry.options.Batcher)
 		c.kernel.attach(below)
 	case *net.UnixConn:
 		c.kernel.attach(below)

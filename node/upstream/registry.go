@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/upstream/dns"
+	"github.com/pyserve/pyserve/node/wire/batch"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -62,6 +63,8 @@ type Options struct {
 	// CloseIdleServices is called at the limit, at most once a second, to close idle connections from
 	// DialService.
 	CloseIdleServices func()
+	// Batcher, if non-nil, batches the writes to TCP connections.
+	Batcher *batch.Batcher
 	// Resolver resolves host names in the background. If nil, the pure Go resolver is used.
 	Resolver dns.Resolver
 	lenient  dns.Resolver // optional fallback if Resolver keeps failing

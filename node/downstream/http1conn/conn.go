@@ -45,6 +45,7 @@ type conn struct {
 	closing bool // the connection closes after the response
 	broken  bool // close with a TCP reset
 	unread  bool // unread client data remains
+	corked  bool // the kernel is holding back the end of the response; see writeLast
 	// delivers is set if the rest of the request body is forwarded after the response. It is false if no body
 	// data had arrived when the response started: the client may be a proxy that is unaware of the body and
 	// will send another client's request next.
@@ -115,6 +116,8 @@ func (c *conn) end() {
 		c.server.Forget(&c.Watch)
 		if c.broken {
 			c.reset()
+		} else if c.corked {
+			c.tcp.CloseWrite() // sends the response; Close would discard it if more input has arrived
 		}
 		c.nc.Close() // fails only if already closed
 	}

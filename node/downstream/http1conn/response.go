@@ -138,6 +138,18 @@ func (c *conn) write(b []byte) *proxy.Failure {
 	return nil
 }
 
+// writeLast writes the end of a response. If the connection is about to close, the data shares a packet with the FIN.
+func (c *conn) writeLast(b []byte) *proxy.Failure {
+	if !c.closing || c.tcp == nil || c.x.Request.Framing != http1.None {
+		return c.write(b)
+	}
+	c.corked = true
+	if _, err := c.tcp.WriteMore(b); err != nil {
+		return c.x.WriteFailure(err)
+	}
+	return nil
+}
+
 // sendFirst sends the head and the first bytes of the body in one write.
 func (c *conn) sendFirst(a *proxy.Response, how delivery) *proxy.Failure {
 	x, in, out := c.x, a.Body.Buffer(), c.in.out
@@ -152,7 +164,9 @@ func (c *conn) sendFirst(a *proxy.Response, how delivery) *proxy.Failure {
 	x.BeginResponse(a.Status)
 	x.CountSent(len(wire))
 	if how != deliverChunks {
-		if whole := in.Prepend(out, wire); whole != nil {
+		if whole := in.Prepend(out, wire); whole != nil && how == deliverData && in.Body.Done() {
+			return c.writeLast(whole)
+		} else if whole != nil {
 			return c.write(whole)
 		}
 	}

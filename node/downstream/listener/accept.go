@@ -36,6 +36,7 @@ func (l *Listener) accept() {
 				tcp.Close()
 				continue
 			}
+			tcp.UseBatcher(l.batcher)
 			l.openConns.Add(1)
 			l.limit.open.Add(1)
 			l.conns.Add(1)

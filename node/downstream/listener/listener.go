@@ -22,6 +22,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pyserve/pyserve/node/wire/batch"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
@@ -77,6 +78,8 @@ type Options struct {
 	// Forwarder, if non-nil, is called concurrently for each connection. A non-nil result is offered the connection
 	// before TLS and HTTP.
 	Forwarder func() Forwarder
+	// Batcher, if non-nil, batches the writes to clients.
+	Batcher *batch.Batcher
 	// Logger is optional.
 	Logger *slog.Logger
 	// HandshakeTimeout is the timeout for the TLS handshake and, separately, for the PROXY protocol header.
@@ -131,6 +134,7 @@ type Listener struct {
 	server           ConnServer
 	tls              func() *tls.Config
 	forwarder        func() Forwarder // may be nil
+	batcher          *batch.Batcher   // may be nil
 	logger           *slog.Logger
 	handshakeTimeout time.Duration
 
@@ -194,6 +198,7 @@ func newListener(socket *socket.Listener, o Options) *Listener {
 		tls:              o.TLS,
 		forwarder:        o.Forwarder,
 		closeAfterNext:   o.CloseAfterResponse,
+		batcher:          o.Batcher,
 		logger:           o.Logger,
 		proxies:          o.TrustedProxies,
 		hold:             o.Hold,

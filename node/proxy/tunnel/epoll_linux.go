@@ -45,6 +45,7 @@ type epollTunnel struct {
 	closeStartedAt  time.Duration // start of the graceful close, on the reactor's clock
 	slot            uint32
 	activeSinceTick bool // data was transferred since the last tick
+	batched         bool // a write is waiting in the reactor's batch
 	closing         bool
 	ended           bool
 	suspended       bool
@@ -132,7 +133,10 @@ func (e *epollTunnel) handleEvent(d direction, events uint32) {
 	case h.step == stepDone && events&unix.EPOLLERR != 0:
 		e.handleWriteError(d) // reads no longer report it, and the next write may be an hour away
 	case h.readable && !h.queued: // queued halves wait for their turn
-		e.advance(d)
+		if b := e.read(d); len(b) > 0 && !e.reactor.batch.add(e, d, b) {
+			e.receive(d, b)
+			e.queueNextRead(d)
+		}
 	}
 }
 
@@ -157,28 +161,38 @@ func (e *epollTunnel) socketError(d direction) syscall.Errno {
 
 // advance writes the pending data of a direction, and then reads and forwards once.
 func (e *epollTunnel) advance(d direction) {
+	if b := e.read(d); len(b) > 0 {
+		e.receive(d, b)
+		e.queueNextRead(d)
+	}
+}
+
+// read writes the pending data of a direction, and then reads once into the reactor's buffer. It handles EOF and errors.
+func (e *epollTunnel) read(d direction) []byte {
 	h := &e.halves[d]
 	if h.pending != nil && !e.flushPending(d) || e.ended || h.step == stepDone || !h.readable {
-		return
+		return nil
 	}
-	r := e.reactor
-	n, errno := socket.Read(uintptr(h.fd), r.buffer)
+	free := e.reactor.buffer[e.reactor.batch.used:]
+	n, errno := socket.Read(uintptr(h.fd), free)
 	switch {
 	case errno == syscall.EAGAIN:
 		h.readable, h.readToEnd = false, false
-		return
 	case errno != 0:
 		e.failDirection(d, fmt.Errorf("read from %s: %w", d.from(), os.NewSyscallError("read", errno)))
-		return
 	case n == 0:
 		e.handleEOF(d)
-		return
+	default:
+		h.readable = h.readToEnd || n == len(free)
 	}
-	h.readable = h.readToEnd || n == len(r.buffer)
-	e.receive(d, r.buffer[:n])
-	if h.readable && h.pending == nil && h.step != stepDone && !h.queued && !e.ended {
+	return free[:n]
+}
+
+// queueNextRead schedules another read if the source may have more data, since no event will announce it.
+func (e *epollTunnel) queueNextRead(d direction) {
+	if h := &e.halves[d]; h.readable && h.pending == nil && h.step != stepDone && !h.queued && !e.ended {
 		h.queued = true
-		r.queue = append(r.queue, e.event(d))
+		e.reactor.queue = append(e.reactor.queue, e.event(d))
 	}
 }
 
@@ -247,20 +261,25 @@ func (e *epollTunnel) process(d direction, b []byte) (rest []byte) {
 }
 
 func (e *epollTunnel) forward(d direction, b []byte) (rest []byte) {
-	h := &e.halves[d]
 	n, errno := e.write(d, b)
-	if n > 0 {
-		e.activeSinceTick = true
-		h.bytes.Add(uint64(n))
-		if e.webSocket {
-			h.trackFrames(b[:n])
-		}
-	}
+	e.countForwarded(d, b[:n])
 	if errno != 0 {
 		e.failDirection(d, e.writeFailure(d, errno))
 		return nil
 	}
 	return b[n:]
+}
+
+func (e *epollTunnel) countForwarded(d direction, b []byte) {
+	if len(b) == 0 {
+		return
+	}
+	h := &e.halves[d]
+	e.activeSinceTick = true
+	h.bytes.Add(uint64(len(b)))
+	if e.webSocket {
+		h.trackFrames(b)
+	}
 }
 
 func (h *half) trackFrames(b []byte) {

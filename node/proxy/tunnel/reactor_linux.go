@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pyserve/pyserve/node/wire/batch"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
@@ -37,13 +38,16 @@ const (
 // reactors holds a Set's reactors. They are created on demand and assigned tunnels round-robin.
 type reactors struct {
 	// mu guards the fields below.
-	mu    sync.Mutex
-	all   []*reactor
-	limit int // if zero, all tunnels use goroutines
-	next  int
+	mu      sync.Mutex
+	all     []*reactor
+	limit   int // if zero, all tunnels use goroutines
+	next    int
+	batcher *batch.Batcher
 }
 
-func (rs *reactors) enable() { rs.limit = min(runtime.GOMAXPROCS(0), maxReactors) }
+func (rs *reactors) enable(b *batch.Batcher) {
+	rs.limit, rs.batcher = min(runtime.GOMAXPROCS(0), maxReactors), b
+}
 
 // forNewTunnel returns a reactor, or nil if file descriptors are exhausted or stop was called.
 func (rs *reactors) forNewTunnel() *reactor {
@@ -54,7 +58,7 @@ func (rs *reactors) forNewTunnel() *reactor {
 	}
 	turn := rs.next % rs.limit
 	if turn == len(rs.all) {
-		r, err := newReactor()
+		r, err := newReactor(rs.batcher)
 		if err != nil {
 			return nil
 		}
@@ -92,6 +96,7 @@ type reactor struct {
 	served  int            // number of elements of current already served
 	ended   []*epollTunnel // tunnels to clean up after unlocking
 	buffer  []byte
+	batch   writeBatch // empty between rounds
 	events  [maxEvents]unix.EpollEvent
 }
 
@@ -108,11 +113,12 @@ type event struct {
 	generation uint32
 }
 
-func newReactor() (*reactor, error) {
+func newReactor(b *batch.Batcher) (*reactor, error) {
 	r, err := openReactor()
 	if err != nil {
 		return nil, err
 	}
+	r.batch.batcher = b
 	go r.run()
 	return r, nil
 }
@@ -173,10 +179,15 @@ func (r *reactor) round() bool {
 	n := r.poll.Poll(r.events[:])
 	for i := range n {
 		e := &r.events[i]
-		if t, d := r.lookup(event{e.Fd, uint32(e.Pad)}); t != nil {
+		t, d := r.lookup(event{e.Fd, uint32(e.Pad)})
+		if t != nil && t.batched || r.batch.full() {
+			r.batch.flush()
+		}
+		if t != nil && !t.ended {
 			t.handleEvent(d, e.Events)
 		}
 	}
+	r.batch.flush()
 	r.serveQueue()
 	more := n == maxEvents || r.served < len(r.current) || len(r.queue) > 0
 	r.unlock()

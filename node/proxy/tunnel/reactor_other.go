@@ -2,10 +2,12 @@
 
 package tunnel
 
+import "github.com/pyserve/pyserve/node/wire/batch"
+
 // reactors is a no-op on this platform.
 type reactors struct{}
 
-func (*reactors) enable() {}
+func (*reactors) enable(*batch.Batcher) {}
 
 func (*reactors) stop() {}
 

@@ -23,6 +23,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/pyserve/pyserve/node/wire/batch"
 )
 
 // ErrClosed is returned by Start after the set was closed.
@@ -51,6 +53,8 @@ type Options struct {
 	Idle time.Duration
 	// Spread is the duration over which Retain closes tunnels, starting immediately. Zero means 10 s.
 	Spread time.Duration
+	// Batcher, if non-nil, batches the reactors' writes.
+	Batcher *batch.Batcher
 }
 
 // Tunnel describes a tunnel for Start.
@@ -164,7 +168,7 @@ func NewSet(o Options) *Set {
 	if s.spread <= 0 {
 		s.spread = defaultSpread
 	}
-	s.reactors.enable()
+	s.reactors.enable(o.Batcher)
 	s.smallBuffers.New = func() any { b := make([]byte, smallBufferSize); return &b }
 	s.largeBuffers.New = func() any { b := make([]byte, largeBufferSize); return &b }
 	return s

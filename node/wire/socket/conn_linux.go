@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/wire/batch"
 )
 
 // Conn is a TCP connection. Read and Write behave like those of [net.TCPConn], except that deadline and Close
@@ -20,6 +22,8 @@ type Conn struct {
 	inqEnabled    bool            // TCP_INQ is set, for ReadMore
 	paused        bool            // see PauseReads
 	reads, writes operation
+	batcher       *batch.Batcher // may be nil
+	trip          *roundTrip     // nil until the first RoundTrip
 }
 
 // tcp is a *net.TCPConn or an *accepted.
@@ -43,27 +47,12 @@ type operation struct {
 	n        int
 	errno    syscall.Errno
 
-	stage operationStage
-	more  bool // set by WriteMore
-
-	// Used only by RoundTrip.
-	request []byte
-	sent    int
+	more bool // set by WriteMore
 
 	// Used only by ReadAtLeast.
-	least   int
 	waiting bool // SO_RCVLOWAT is set
+	least   int  // 0 for other reads
 }
-
-// operationStage identifies the type of read or the phase of a RoundTrip.
-type operationStage uint8
-
-const (
-	stageRead   operationStage = iota // Read, or RoundTrip awaiting the response
-	stageProbe                        // RoundTrip checking that the connection is idle
-	stageWrite                        // RoundTrip writing the request
-	stageGather                       // ReadAtLeast
-)
 
 // New wraps a connection. The caller must not read from or write to tcp directly afterwards.
 func New(tcp *net.TCPConn) *Conn {
@@ -72,6 +61,10 @@ func New(tcp *net.TCPConn) *Conn {
 	c.reads.callback, c.writes.callback = c.onReadable, c.onWritable
 	return c
 }
+
+// UseBatcher lets short writes share a system call with those of other connections. It must not be called
+// during a write. b may be nil.
+func (c *Conn) UseBatcher(b *batch.Batcher) { c.batcher = b }
 
 // ReadFunc calls ready immediately and then whenever data may be available, until it returns true. ready must
 // not block or use the connection.
@@ -114,23 +107,23 @@ func (c *Conn) Read(b []byte) (int, error) {
 		return 0, errPaused{}
 	}
 	o := &c.reads
-	o.buf, o.stage = b, stageRead
+	o.buf, o.least = b, 0
 	err := c.ReadFunc(o.callback)
 	o.buf = nil
-	return c.readResult(o, err)
+	return c.readResult(o.n, o.errno, err)
 }
 
 // readResult returns the result of a read. err is the error from waiting for data.
-func (c *Conn) readResult(o *operation, err error) (int, error) {
+func (c *Conn) readResult(n int, errno syscall.Errno, err error) (int, error) {
 	switch {
 	case err != nil:
 		return 0, err
-	case o.errno != 0:
-		return 0, c.opError("read", o.errno)
-	case o.n == 0:
+	case errno != 0:
+		return 0, c.opError("read", errno)
+	case n == 0:
 		return 0, io.EOF
 	}
-	return o.n, nil
+	return n, nil
 }
 
 // opError wraps errno as package net would.
@@ -160,14 +153,11 @@ func (c *Conn) write(b []byte, more bool) (int, error) {
 
 func (c *Conn) onReadable(fd uintptr) (done bool) {
 	o := &c.reads
-	switch o.stage {
-	case stageRead:
-		o.n, o.errno = Read(fd, o.buf)
-		return o.errno != syscall.EAGAIN
-	case stageGather:
+	if o.least > 0 {
 		return o.gather(fd)
 	}
-	return o.roundTrip(fd)
+	o.n, o.errno = Read(fd, o.buf)
+	return o.errno != syscall.EAGAIN
 }
 
 func (c *Conn) onWritable(fd uintptr) (done bool) {
@@ -176,6 +166,8 @@ func (c *Conn) onWritable(fd uintptr) (done bool) {
 		var n int
 		if o.more {
 			n, o.errno = writeMore(fd, o.buf[o.n:])
+		} else if p := c.batcher.Start(fd, o.buf[o.n:], nil); p != nil {
+			n, o.errno = c.batcher.Wait(p)
 		} else {
 			n, o.errno = Write(fd, o.buf[o.n:])
 		}
@@ -184,50 +176,4 @@ func (c *Conn) onWritable(fd uintptr) (done bool) {
 		}
 	}
 	return true
-}
-
-// CanRoundTrip reports whether the system supports RoundTrip.
-func (c *Conn) CanRoundTrip() bool { return true }
-
-// RoundTrip writes a request to an idle connection and reads at least one byte of the response. It saves one
-// system call over a separate liveness check, write and read.
-//
-// If the peer has already sent data or closed the connection, RoundTrip writes nothing and returns usable ==
-// false. The caller must then close the connection, because that data has been discarded.
-//
-// If wrote is less than len(request) without an error, the send buffer is full and nothing was read. The
-// caller continues with Write and Read. If wrote is 0 with an error, the peer received nothing.
-func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, err error) {
-	o := &c.reads
-	o.request, o.buf, o.sent, o.stage = request, response, 0, stageProbe
-	err = c.ReadFunc(o.callback)
-	o.request, o.buf = nil, nil
-	switch {
-	case o.stage == stageProbe:
-		return err != nil, 0, 0, err
-	case o.stage == stageWrite && err == nil && o.errno == syscall.EAGAIN:
-		return true, o.sent, 0, nil
-	case o.stage == stageWrite && err == nil && o.errno != 0:
-		return true, o.sent, 0, c.opError("write", o.errno)
-	}
-	n, err = c.readResult(o, err)
-	return true, o.sent, n, err
-}
-
-// roundTrip is the RawConn callback for RoundTrip. Package net resets the socket's readiness state only
-// before the first call, so a response that arrives between the write and the wait is not missed.
-func (o *operation) roundTrip(fd uintptr) (done bool) {
-	if o.n, o.errno = Read(fd, o.buf); o.errno != syscall.EAGAIN {
-		return true
-	}
-	o.stage = stageWrite
-	for o.sent < len(o.request) {
-		n, errno := Write(fd, o.request[o.sent:])
-		o.sent += n
-		if o.errno = errno; errno != 0 {
-			return true
-		}
-	}
-	o.stage = stageRead
-	return false
 }

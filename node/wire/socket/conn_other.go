@@ -6,6 +6,8 @@ import (
 	"errors"
 	"io"
 	"net"
+
+	"github.com/pyserve/pyserve/node/wire/batch"
 )
 
 // Conn is a thin wrapper around [net.TCPConn].
@@ -16,6 +18,9 @@ type Conn struct {
 
 // New wraps a connection.
 func New(tcp *net.TCPConn) *Conn { return &Conn{TCPConn: tcp} }
+
+// UseBatcher does nothing on this system.
+func (c *Conn) UseBatcher(*batch.Batcher) {}
 
 // Read implements [io.Reader].
 func (c *Conn) Read(b []byte) (int, error) {

@@ -12,7 +12,7 @@ import (
 // packet.
 func (c *Conn) ReadAtLeast(b []byte, least int) (int, error) {
 	o := &c.reads
-	o.buf, o.n, o.least, o.stage = b, 0, least, stageGather
+	o.buf, o.n, o.least = b, 0, least
 	err := c.ReadFunc(o.callback)
 	o.buf = nil
 	if o.waiting { // the deadline expired

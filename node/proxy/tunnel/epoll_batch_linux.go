@@ -1,0 +1,60 @@
+package tunnel
+
+import (
+	"syscall"
+
+	"github.com/pyserve/pyserve/node/wire/batch"
+)
+
+// writeBatch holds the short messages read during a round, to forward them with one system call. A tunnel must not
+// change between add and flush.
+type writeBatch struct {
+	batcher *batch.Batcher // nil if writes are not batched
+	n       int
+	used    int // bytes at the start of the reactor's buffer that hold the messages
+	entries [batch.MaxWrites]batchedWrite
+	writes  [batch.MaxWrites]*batch.Write
+}
+
+type batchedWrite struct {
+	batch.Write
+	tunnel    *epollTunnel
+	direction direction
+}
+
+// add takes over b, which was read into the reactor's buffer at offset used. It returns false if b must be forwarded
+// directly.
+func (w *writeBatch) add(e *epollTunnel, d direction, b []byte) bool {
+	if w.batcher == nil || len(b) > batch.MaxSize || e.halves[d].step != stepCopy {
+		return false
+	}
+	entry := &w.entries[w.n]
+	*entry = batchedWrite{batch.Write{FD: int(e.halves[d.opposite()].fd), Data: b}, e, d}
+	w.writes[w.n], e.batched = &entry.Write, true
+	w.n++
+	w.used += len(b)
+	return true
+}
+
+// full reports whether to flush before the next read, which gets at least half of the buffer.
+func (w *writeBatch) full() bool { return w.n == batch.MaxWrites || w.used > largeBufferSize/2 }
+
+func (w *writeBatch) flush() {
+	if w.n == 0 {
+		return
+	}
+	w.batcher.Submit(w.writes[:w.n])
+	for i := range w.entries[:w.n] {
+		entry := &w.entries[i]
+		e, d := entry.tunnel, entry.direction
+		e.batched, entry.tunnel = false, nil
+		e.countForwarded(d, entry.Data[:entry.N])
+		if entry.Errno != 0 && entry.Errno != syscall.EAGAIN {
+			e.failDirection(d, e.writeFailure(d, entry.Errno))
+		} else if rest := entry.Data[entry.N:]; len(rest) > 0 {
+			e.receive(d, rest)
+		}
+		e.queueNextRead(d)
+	}
+	w.n, w.used = 0, 0
+}

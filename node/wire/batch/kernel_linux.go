@@ -1,0 +1,181 @@
+package batch
+
+import (
+	"log/slog"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// kernel submits writes with io_submit(2). Despite that interface's name, a write to a non-blocking socket completes
+// during the call. Unlike io_uring, it is allowed by the default seccomp profiles of container runtimes.
+type kernel struct {
+	logger  *slog.Logger
+	stopped atomic.Bool // closed, or out of contexts
+
+	// mu guards the fields below.
+	mu   sync.Mutex
+	idle []*aioContext
+	open int
+}
+
+// aioContext is a kernel AIO context and the memory for one batch. They are created on demand, because destroying
+// one takes tens of milliseconds.
+type aioContext struct {
+	id       uintptr
+	requests [MaxWrites]iocb
+	pointers [MaxWrites]*iocb
+	events   [MaxWrites]ioEvent
+}
+
+// iocb is struct iocb of linux/aio_abi.h.
+type iocb struct {
+	data           uint64
+	_, _           uint32
+	opcode, _      uint16
+	fd             uint32
+	buf, length    uint64
+	offset, _      uint64
+	flags, eventFD uint32
+}
+
+const iocbCmdPwrite = 1
+
+// ioEvent is struct io_event of linux/aio_abi.h.
+type ioEvent struct {
+	data, _   uint64
+	result, _ int64
+}
+
+func (k *kernel) init(logger *slog.Logger) bool {
+	k.logger = logger
+	var id uintptr
+	// A context without events is invalid, so this only tests whether the call is available.
+	if _, _, errno := syscall.RawSyscall(unix.SYS_IO_SETUP, 0, uintptr(unsafe.Pointer(&id)), 0); errno != unix.EINVAL {
+		logger.Info("write batching is unavailable", "error", "io_setup: "+errno.Error())
+		return false
+	}
+	return true
+}
+
+func (k *kernel) usable() bool { return !k.stopped.Load() }
+
+// submit performs the first n writes. It skips the rest if the kernel rejects a request or no context is available.
+func (k *kernel) submit(writes []*Write) (n int) {
+	c := k.acquire()
+	if c == nil {
+		return 0
+	}
+	defer k.release(c)
+	for i, w := range writes {
+		c.requests[i] = iocb{
+			data: uint64(i), opcode: iocbCmdPwrite, fd: uint32(w.FD),
+			buf: uint64(uintptr(unsafe.Pointer(&w.Data[0]))), length: uint64(len(w.Data)),
+		}
+	}
+	announceWrites()
+	accepted, _, errno := syscall.RawSyscall(unix.SYS_IO_SUBMIT, c.id, uintptr(len(writes)), uintptr(unsafe.Pointer(&c.pointers)))
+	if errno != 0 {
+		if errno == unix.EPERM || errno == unix.ENOSYS {
+			k.fail("io_submit: " + errno.Error())
+		}
+		return 0
+	}
+	for left := accepted; left > 0; {
+		got, _, errno := syscall.RawSyscall6(unix.SYS_IO_GETEVENTS, c.id, left, left, uintptr(unsafe.Pointer(&c.events)), 0, 0)
+		if errno == unix.EINTR {
+			continue
+		}
+		if errno != 0 { // the results are unknown, so the connections must fail
+			k.fail("io_getevents: " + errno.Error())
+			for _, w := range writes[:accepted] {
+				w.N, w.Errno = 0, errno
+			}
+			break
+		}
+		for _, e := range c.events[:got] {
+			w := writes[e.data]
+			w.N, w.Errno = int(max(e.result, 0)), syscall.Errno(max(-e.result, 0))
+		}
+		left -= got
+	}
+	return int(accepted)
+}
+
+// acquire returns an idle or new context, or nil.
+func (k *kernel) acquire() *aioContext {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.usable() {
+		return nil
+	}
+	if last := len(k.idle) - 1; last >= 0 {
+		c := k.idle[last]
+		k.idle = k.idle[:last]
+		return c
+	}
+	if k.open > 2*runtime.GOMAXPROCS(0) { // only if goroutines were preempted while holding one
+		return nil
+	}
+	c := new(aioContext)
+	if _, _, errno := syscall.RawSyscall(unix.SYS_IO_SETUP, MaxWrites, uintptr(unsafe.Pointer(&c.id)), 0); errno != 0 {
+		k.fail("io_setup: " + errno.Error() + "; check the sysctl fs.aio-max-nr")
+		return nil
+	}
+	for i := range c.pointers {
+		c.pointers[i] = &c.requests[i]
+	}
+	k.open++
+	return c
+}
+
+func (k *kernel) release(c *aioContext) {
+	k.mu.Lock()
+	k.idle = append(k.idle, c)
+	k.mu.Unlock()
+}
+
+func (k *kernel) fail(reason string) {
+	if !k.stopped.Swap(true) {
+		k.logger.Warn("write batching is disabled", "error", reason)
+	}
+}
+
+// close waits for batches in progress and destroys all contexts.
+func (k *kernel) close() {
+	k.stopped.Store(true)
+	k.mu.Lock()
+	for len(k.idle) < k.open {
+		k.mu.Unlock()
+		runtime.Gosched()
+		k.mu.Lock()
+	}
+	all := k.idle
+	k.idle, k.open = nil, 0
+	k.mu.Unlock()
+	var destroying sync.WaitGroup
+	for _, c := range all {
+		destroying.Go(func() { syscall.Syscall(unix.SYS_IO_DESTROY, c.id, 0, 0) }) // fails only for an invalid ID
+	}
+	destroying.Wait()
+}
+
+// writeOne writes without notifying the scheduler, like package socket.
+func writeOne(fd int, data []byte) (int, syscall.Errno) {
+	announceWrites()
+	for {
+		n, _, errno := syscall.RawSyscall6(unix.SYS_SENDTO,
+			uintptr(fd), uintptr(unsafe.Pointer(&data[0])), uintptr(len(data)), unix.MSG_NOSIGNAL, 0, 0)
+		switch errno {
+		case 0:
+			return int(n), 0
+		case unix.EINTR:
+		default:
+			return 0, errno
+		}
+	}
+}

@@ -1,0 +1,71 @@
+package batch
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// queue collects a processor's next batch.
+type queue struct {
+	skip atomic.Int32 // number of writes that still bypass the queue
+
+	// mu guards the fields below.
+	mu      sync.Mutex
+	batch   *group // nil if empty
+	spare   *group
+	backoff int32
+}
+
+// group is the writes of one batch. The first is the leader's.
+type group struct {
+	n       int
+	began   time.Time
+	pending [MaxWrites]*Pending
+	writes  [MaxWrites]*Write
+}
+
+// add adds p to the batch. It reports whether p is the first write, and removes and returns the batch if it is full.
+func (q *queue) add(p *Pending) (full *group, first bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	g := q.batch
+	if g == nil {
+		if g, q.spare = q.spare, nil; g == nil {
+			g = new(group)
+		}
+		q.batch, g.began = g, time.Now()
+	}
+	g.pending[g.n], g.writes[g.n] = p, &p.Write
+	if g.n++; g.n == MaxWrites {
+		q.batch = nil
+		return g, false
+	}
+	return nil, g.n == 1
+}
+
+// takeIfLedBy removes and returns the batch, or returns nil if leader's batch has already filled up.
+func (q *queue) takeIfLedBy(leader *Pending) *group {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	g := q.batch
+	if g == nil || g.pending[0] != leader {
+		return nil
+	}
+	q.batch = nil
+	return g
+}
+
+// recycle keeps a submitted group for reuse. Each consecutive batch that did not pay off doubles the number of writes
+// that bypass the queue.
+func (q *queue) recycle(g *group, paidOff bool) {
+	g.n = 0
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.spare = g; paidOff {
+		q.backoff = 0
+		return
+	}
+	q.backoff = min(2*q.backoff+1, maxBackoff)
+	q.skip.Store(q.backoff)
+}

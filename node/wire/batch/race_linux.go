@@ -1,0 +1,9 @@
+//go:build race
+
+package batch
+
+import "syscall"
+
+// announceWrites tells the race detector that subsequent reads from sockets happen after this point. Package syscall
+// does so for every write, even a failed one.
+func announceWrites() { syscall.Write(-1, nil) }
