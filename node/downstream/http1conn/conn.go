@@ -37,6 +37,7 @@ type conn struct {
 
 	wait       *socket.Conn       // same as tcp if it can wait for data without a buffer; otherwise nil
 	ready      func(uintptr) bool // c.takeReady, bound once to avoid an allocation per wait
+	polling    bool               // the wait is likely to block, so requests are served inside it
 	got        int
 	failed     error
 	idleBuffer []byte // used if wait is nil
@@ -126,10 +127,10 @@ func (c *conn) end() {
 // waitForRequest waits for the next request. An idle connection holds no exchange and eventually releases its
 // goroutine, but its timeout keeps running.
 func (c *conn) waitForRequest() bool {
-	if !c.asleep && !c.beginIdle() {
+	if !c.asleep && (!c.beginIdle() || c.sleepEarly()) {
 		return false
 	}
-	c.asleep = false
+	c.polling, c.asleep = c.Requests() > 0 && !c.asleep, false
 	if !c.waitForBytes() {
 		if c.asleep = c.sleepRequested(); c.asleep {
 			c.Timer.Set(deadline.PhaseAsleep, c.idle)
@@ -137,6 +138,16 @@ func (c *conn) waitForRequest() bool {
 		return false
 	}
 	return c.endIdle()
+}
+
+// sleepEarly releases the goroutine after the first response, and reports whether it did. Many clients never send a
+// second request, and a burst of them would otherwise need a stack each.
+func (c *conn) sleepEarly() bool {
+	if c.wait == nil || c.Requests() != 1 {
+		return false
+	}
+	c.asleep = c.Timer.Change(deadline.PhaseIdle, deadline.PhaseAsleep, c.idle)
+	return c.asleep
 }
 
 // beginIdle starts the idle timeout.

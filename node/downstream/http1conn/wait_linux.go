@@ -13,7 +13,7 @@ func waitable(c *socket.Conn) *socket.Conn { return c }
 
 // waitReady waits until takeReady returns true.
 func (c *conn) waitReady() error {
-	if c.Requests() == 0 {
+	if !c.polling {
 		return c.wait.ReadFunc(c.ready)
 	}
 	return c.wait.WaitFunc(c.ready)
@@ -39,7 +39,7 @@ func (c *conn) takeReady(fd uintptr) bool {
 
 // readOnce reads into the buffer. more reports whether the caller must leave the poller callback.
 func (c *conn) readOnce(fd uintptr) (n int, more bool, errno syscall.Errno) {
-	if c.Requests() > 0 {
+	if c.polling {
 		return socket.ReadMore(fd, c.in.buf)
 	}
 	n, errno = socket.Read(fd, c.in.buf)

@@ -76,11 +76,10 @@ func (t *Timer) Set(p Phase, due int64) { t.due.Store(word(p, due)) }
 // Clear removes the deadline, even if it has expired.
 func (t *Timer) Clear() { t.due.Store(0) }
 
-// Change replaces the phase and deadline if the current phase is from.
-func (t *Timer) Change(from, to Phase, due int64) {
-	if seen := t.due.Load(); seen >= 0 && Phase(seen&phaseMask) == from {
-		t.due.CompareAndSwap(seen, word(to, due))
-	}
+// Change replaces the phase and deadline if the current phase is from, and reports whether it did.
+func (t *Timer) Change(from, to Phase, due int64) bool {
+	seen := t.due.Load()
+	return seen >= 0 && Phase(seen&phaseMask) == from && t.due.CompareAndSwap(seen, word(to, due))
 }
 
 // Expired reports whether the deadline has passed.

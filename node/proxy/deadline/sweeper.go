@@ -255,7 +255,8 @@ func (s *Sweeper) noteWait(w *Watch) {
 
 // place moves w to the list that determines how often it is checked.
 func (s *Sweeper) place(shard *shard, w *Watch) {
-	waits := Phase(w.Timer.due.Load()&phaseMask) == PhaseIdle
+	p, _ := w.Timer.State()
+	waits := p == PhaseIdle || p == PhaseAsleep
 	w.looks++
 	if n := w.requests.Load(); n != w.lastRequest {
 		w.lastRequest, w.looks = n, 0
@@ -278,10 +279,13 @@ func (s *Sweeper) park(shard *shard, w *Watch) {
 	shard.move(w, idle)
 	w.idleSince = s.now.Load()
 	w.parked.Store(true)
-	if Phase(w.Timer.due.Load()&phaseMask) != PhaseIdle {
+	switch p, _ := w.Timer.State(); {
+	case p == PhaseAsleep:
+		shard.move(w, asleep)
+	case p != PhaseIdle:
 		w.parked.Store(false)
 		shard.move(w, hot)
-	} else if len(shard.lists[idle]) > maxAwake && !w.frequent {
+	case len(shard.lists[idle]) > maxAwake && !w.frequent:
 		s.sleep(shard, w)
 	}
 }

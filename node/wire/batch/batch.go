@@ -21,13 +21,11 @@ const (
 	// would leave the CPU's cache while they wait.
 	MaxSize = 20 << 10
 	// A batch is submitted as soon as it has MaxWrites writes, which bounds the delay of the first.
-	MaxWrites = 32
+	MaxWrites = 64
 
 	// A batch pays off if it has at least minWrites writes that arrived at most maxGap apart on average.
-	minWrites = 3
+	minWrites = 2
 	maxGap    = 100 * time.Microsecond
-	// maxBackoff is the maximum number of writes that bypass a queue between two batches.
-	maxBackoff = 255
 )
 
 // Batcher batches writes to non-blocking sockets. It is safe for concurrent use. A nil Batcher batches nothing.

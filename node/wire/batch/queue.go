@@ -6,15 +6,18 @@ import (
 	"time"
 )
 
+// At maxMisses, one write in 256 tests whether batching pays off again.
+const freeMisses, maxMisses = 2, 10
+
 // queue collects a processor's next batch.
 type queue struct {
 	skip atomic.Int32 // number of writes that still bypass the queue
 
 	// mu guards the fields below.
-	mu      sync.Mutex
-	batch   *group // nil if empty
-	spare   *group
-	backoff int32
+	mu     sync.Mutex
+	batch  *group // nil if empty
+	spare  *group
+	misses int // recent batches that did not pay off
 }
 
 // group is the writes of one batch. The first is the leader's.
@@ -56,16 +59,18 @@ func (q *queue) takeIfLedBy(leader *Pending) *group {
 	return g
 }
 
-// recycle keeps a submitted group for reuse. Each consecutive batch that did not pay off doubles the number of writes
-// that bypass the queue.
+// recycle keeps a submitted group for reuse. If more than freeMisses batches in a row did not pay off, each further one
+// doubles the number of writes that bypass the queue.
 func (q *queue) recycle(g *group, paidOff bool) {
 	g.n = 0
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.spare = g; paidOff {
-		q.backoff = 0
+		q.misses /= 2
 		return
 	}
-	q.backoff = min(2*q.backoff+1, maxBackoff)
-	q.skip.Store(q.backoff)
+	q.misses = min(q.misses+1, maxMisses)
+	if q.misses > freeMisses {
+		q.skip.Store(1 << (q.misses - freeMisses))
+	}
 }

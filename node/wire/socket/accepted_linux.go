@@ -34,7 +34,7 @@ type polledSocket struct {
 }
 
 // try calls ready once, unless the socket is registered. done is false if the caller must wait. ready must
-// not block or use the connection.
+// not wait for the peer or use the connection.
 func (a *accepted) try(ready func(fd uintptr) bool, deadline *time.Time) (done bool, err error) {
 	if a.polled.Load() != nil {
 		return false, nil
@@ -126,12 +126,7 @@ func (a *accepted) Close() error {
 	case fd < 0:
 		return net.ErrClosed
 	}
-	// Use a raw system call to bypass the scheduler; see ../DESIGN.md. Linux closes the descriptor even on
-	// failure.
-	if _, _, errno := syscall.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0); errno != 0 {
-		return os.NewSyscallError("close", errno)
-	}
-	return nil
+	return Close(uintptr(fd))
 }
 
 func (a *accepted) SetReadDeadline(t time.Time) error {
@@ -179,11 +174,17 @@ func (a *accepted) CloseRead() error  { return a.shutdown(unix.SHUT_RD) }
 func (a *accepted) CloseWrite() error { return a.shutdown(unix.SHUT_WR) }
 
 func (a *accepted) shutdown(how int) error {
+	a.mu.Lock()
+	if a.fd >= 0 { // unlike Control, this path does not allocate
+		defer a.mu.Unlock()
+		return Shutdown(uintptr(a.fd), how)
+	}
+	a.mu.Unlock()
 	var failed error
-	if err := a.Control(func(fd uintptr) { failed = unix.Shutdown(int(fd), how) }); err != nil {
+	if err := a.Control(func(fd uintptr) { failed = Shutdown(fd, how) }); err != nil {
 		return err
 	}
-	return os.NewSyscallError("shutdown", failed)
+	return failed
 }
 
 // SetLinger is like [net.TCPConn.SetLinger].

@@ -84,7 +84,7 @@ func (l *Listener) Accept() (*Conn, error) {
 // tryAccept accepts with a raw system call. After a successful accept it polls first, because accept4
 // allocates a socket and a file even when the queue is empty.
 func (l *Listener) tryAccept(fd uintptr) (done bool) {
-	if l.accepted && !isReadable(fd) {
+	if l.accepted && !Readable(fd) {
 		l.accepted = false
 		return false
 	}
@@ -93,13 +93,6 @@ func (l *Listener) tryAccept(fd uintptr) (done bool) {
 		unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0, 0)
 	l.fd, l.errno, l.accepted = int(n), errno, errno == 0
 	return errno != syscall.EAGAIN
-}
-
-// isReadable polls fd without blocking. It returns true on error.
-func isReadable(fd uintptr) bool {
-	socket, atOnce := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}
-	n, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&socket)), 1, uintptr(unsafe.Pointer(&atOnce)), 0, 0, 0)
-	return n > 0 || errno != 0
 }
 
 func newAccepted(fd int, peer *unix.RawSockaddrAny) *Conn {

@@ -2,6 +2,7 @@ package socket
 
 import (
 	"os"
+	"sync"
 	"syscall"
 	"time"
 	"unsafe"
@@ -21,6 +22,17 @@ type Poller struct {
 	pollFunc func(fd uintptr) // a method value, created once to avoid an allocation per call
 	events   []unix.EpollEvent
 	count    int
+
+	controlMu   sync.Mutex // guards change
+	change      change
+	controlFunc func(fd uintptr) // change.apply
+}
+
+// change holds the arguments and result of epoll_ctl.
+type change struct {
+	op, fd int
+	event  unix.EpollEvent
+	errno  syscall.Errno
 }
 
 // NewPoller returns an empty Poller. name appears in errors. The caller must close the Poller.
@@ -35,7 +47,7 @@ func NewPoller(name string) (*Poller, error) {
 		return nil, os.NewSyscallError("fcntl", err)
 	}
 	p := &Poller{file: os.NewFile(uintptr(fd), name)}
-	p.pollFunc = p.poll
+	p.pollFunc, p.controlFunc = p.poll, p.change.apply
 	p.raw, err = p.file.SyscallConn()
 	if err == nil {
 		err = p.file.SetReadDeadline(time.Time{}) // fails if Go's poller rejected the descriptor
@@ -51,17 +63,25 @@ func NewPoller(name string) (*Poller, error) {
 func (p *Poller) Close() error { return p.file.Close() }
 
 // Add registers a socket for the events in e; see epoll_ctl(2).
-func (p *Poller) Add(fd int, e unix.EpollEvent) error { return p.control(unix.EPOLL_CTL_ADD, fd, &e) }
+func (p *Poller) Add(fd int, e unix.EpollEvent) error { return p.control(unix.EPOLL_CTL_ADD, fd, e) }
 
 // Remove unregisters a socket. Closing the socket does the same.
-func (p *Poller) Remove(fd int) error { return p.control(unix.EPOLL_CTL_DEL, fd, nil) }
+func (p *Poller) Remove(fd int) error { return p.control(unix.EPOLL_CTL_DEL, fd, unix.EpollEvent{}) }
 
-func (p *Poller) control(op, fd int, e *unix.EpollEvent) error {
-	var errno error
-	if err := p.raw.Control(func(poll uintptr) { errno = unix.EpollCtl(int(poll), op, fd, e) }); err != nil {
+func (p *Poller) control(op, fd int, e unix.EpollEvent) error {
+	p.controlMu.Lock()
+	defer p.controlMu.Unlock()
+	c := &p.change
+	c.op, c.fd, c.event = op, fd, e
+	if err := p.raw.Control(p.controlFunc); err != nil {
 		return err
 	}
-	return os.NewSyscallError("epoll_ctl", errno)
+	return syscallError("epoll_ctl", c.errno)
+}
+
+func (c *change) apply(poll uintptr) {
+	_, _, c.errno = syscall.RawSyscall6(unix.SYS_EPOLL_CTL,
+		poll, uintptr(c.op), uintptr(c.fd), uintptr(unsafe.Pointer(&c.event)), 0, 0)
 }
 
 // Wait calls turn immediately and after each new event, until turn returns true. Before returning false, turn

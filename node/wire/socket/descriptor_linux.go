@@ -1,0 +1,39 @@
+package socket
+
+import (
+	"os"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// The functions in this file use raw system calls to bypass the scheduler; see ../DESIGN.md.
+
+// Close closes a socket. Linux releases the descriptor even on failure.
+func Close(fd uintptr) error {
+	_, _, errno := syscall.RawSyscall(unix.SYS_CLOSE, fd, 0, 0)
+	return syscallError("close", errno)
+}
+
+// Shutdown calls shutdown(2).
+func Shutdown(fd uintptr, how int) error {
+	_, _, errno := syscall.RawSyscall(unix.SYS_SHUTDOWN, fd, uintptr(how), 0)
+	return syscallError("shutdown", errno)
+}
+
+// Readable polls fd without blocking. It returns true on error.
+func Readable(fd uintptr) bool {
+	socket, atOnce := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}
+	n, _, errno := syscall.RawSyscall6(unix.SYS_PPOLL,
+		uintptr(unsafe.Pointer(&socket)), 1, uintptr(unsafe.Pointer(&atOnce)), 0, 0, 0)
+	return n > 0 || errno != 0
+}
+
+// syscallError returns nil if errno is 0.
+func syscallError(name string, errno syscall.Errno) error {
+	if errno == 0 {
+		return nil
+	}
+	return os.NewSyscallError(name, errno)
+}
