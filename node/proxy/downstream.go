@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/pyserve/pyserve/node/proxy/deadline"
-	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
@@ -59,11 +59,13 @@ type Downstream interface {
 
 // Connection holds the state shared by all requests on a client connection.
 type Connection struct {
-	Client forwarded.Client // only Peer, Secure and Subject are set
-	Addrs  Addrs
-	Logins *Logins
-	Source Source            // the listener's table source
-	Clock  *deadline.Sweeper // watches the connection or stream
+	Peer    netip.Addr // the client, or a proxy in front of it
+	Secure  bool       // the connection uses TLS
+	Subject []byte     // of the verified client certificate, or nil
+	Addrs   Addrs
+	Logins  *Logins
+	Source  Source            // the listener's table source
+	Clock   *deadline.Sweeper // watches the connection or stream
 }
 
 // MaxBody returns the maximum size of the request body in bytes, or 0 if there is no limit.

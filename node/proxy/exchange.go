@@ -31,12 +31,11 @@ func (p *Proxy) NewExchange() *Exchange {
 	return x
 }
 
-// Attach prepares the exchange for the requests of a client connection or stream. shard selects the metrics shard.
+// Attach prepares a new or detached exchange for the requests of a client connection or stream. shard selects the metrics shard.
 func (x *Exchange) Attach(c *Connection, w *deadline.Watch, by Downstream, shard uint32) {
-	x.clientConn = clientConn{
-		Watch: w, clock: c.Clock, tables: c.Source, downstream: by, logins: c.Logins, client: c.Client, shard: shard,
-		addrs: c.Addrs,
-	}
+	x.Watch, x.clock, x.tables, x.downstream, x.logins = w, c.Clock, c.Source, by, c.Logins
+	x.shard, x.addrs = shard, c.Addrs
+	x.client.Peer, x.client.Secure, x.client.Subject = c.Peer, c.Secure, c.Subject
 }
 
 // Detach drops all references to the last request and its client. It reports false if the exchange must not be reused,

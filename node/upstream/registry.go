@@ -19,6 +19,7 @@ import (
 
 	"github.com/pyserve/pyserve/node/upstream/dns"
 	"github.com/pyserve/pyserve/node/wire/batch"
+	"github.com/pyserve/pyserve/node/wire/socket"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
@@ -73,7 +74,7 @@ type Options struct {
 	Random func(n int64) int64
 	// DialContext opens the underlying connection: "tcp" with an IP address and port, or "unix" with a path.
 	// DialService and discovered endpoints may also pass host names.
-	// It must respect ctx. If nil, a net.Dialer is used.
+	// It must respect ctx. If nil, socket.Dial is used.
 	DialContext func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
@@ -114,7 +115,7 @@ func (o Options) withDefaults() Options {
 		o.Random = rand.Int64N
 	}
 	if o.DialContext == nil {
-		o.DialContext = (&net.Dialer{}).DialContext
+		o.DialContext = socket.Dial
 	}
 	return o
 }

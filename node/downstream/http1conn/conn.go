@@ -13,7 +13,6 @@ import (
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
-	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http1"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
@@ -59,7 +58,7 @@ const idleBufferSize = 512
 func newConn(s *Server, nc net.Conn, tcp *socket.Conn, client netip.Addr, stale func() bool) *conn {
 	c := &conn{server: s, nc: nc, socket: tcp, stale: stale, number: s.numbers.Add(1)}
 	c.common = proxy.Connection{
-		Client: forwarded.Client{Peer: client}, Addrs: nc, Logins: &c.logins, Source: s.Source, Clock: s.Sweeper,
+		Peer: client, Addrs: nc, Logins: &c.logins, Source: s.Source, Clock: s.Sweeper,
 	}
 	c.ClientConn = nc
 	if tcp != nil {
@@ -69,7 +68,7 @@ func newConn(s *Server, nc net.Conn, tcp *socket.Conn, client netip.Addr, stale 
 	if plain, ok := nc.(*socket.Conn); ok {
 		c.tcp, c.wait = plain, waitable(plain)
 	} else {
-		c.common.Client.Secure, c.common.Client.Subject = tcp != nil, proxy.SubjectOf(nc)
+		c.common.Secure, c.common.Subject = tcp != nil, proxy.SubjectOf(nc)
 	}
 	if c.wait != nil {
 		c.ready, c.Sleeper = c.takeReady, c.tcp
@@ -84,7 +83,7 @@ func (c *conn) continueHTTP2() {
 	read := bytes.Clone(c.in.buf[:c.in.filled])
 	if c.Arm(&c.Timer, deadline.PhaseNone, 0) {
 		c.releaseExchange()
-		c.server.ServeHTTP2(c.nc, io.MultiReader(bytes.NewReader(read), c.nc), c.common.Client.Peer, c.stale)
+		c.server.ServeHTTP2(c.nc, io.MultiReader(bytes.NewReader(read), c.nc), c.common.Peer, c.stale)
 	}
 }
 
@@ -293,10 +292,10 @@ func (c *conn) reject(err error) {
 		return
 	}
 	c.server.Proxy.Meter.Rejected(meter.Client, int(reason))
-	if first && reason == http1.UnknownProtocol && !c.common.Client.Secure {
+	if first && reason == http1.UnknownProtocol && !c.common.Secure {
 		// A non-HTTP client cannot read a response. For HTTP/2, an invalid preface is a connection error (RFC
 		// 9113 section 3.4).
-		c.server.Proxy.Logger.Debug("connection closed", "client", c.common.Client.Peer, "error", err)
+		c.server.Proxy.Logger.Debug("connection closed", "client", c.common.Peer, "error", err)
 		return
 	}
 	c.respondRejected(reason.Status(), "The request is invalid: "+reason.String()+".", err)

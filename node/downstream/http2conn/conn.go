@@ -13,7 +13,6 @@ import (
 
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
-	"github.com/pyserve/pyserve/node/wire/forwarded"
 	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
@@ -35,7 +34,7 @@ func newConn(h *Server, nc net.Conn, r io.Reader, client netip.Addr, stale func(
 	_, secure := nc.(*tls.Conn)
 	c := &conn{server: h, stale: stale, socket: socket{Conn: nc, in: r, sweeper: h.Sweeper}}
 	c.common = proxy.Connection{
-		Client: forwarded.Client{Peer: client, Secure: secure, Subject: proxy.SubjectOf(nc)}, Addrs: nc,
+		Peer: client, Secure: secure, Subject: proxy.SubjectOf(nc), Addrs: nc,
 		Logins: new(proxy.Logins), Source: h.Source, Clock: h.Sweeper,
 	}
 	c.socket.ClientConn, c.socket.Multiplexed = nc, true

@@ -76,7 +76,7 @@ func (c *conn) serveStream(client *http2.Stream) {
 func (s *stream) end() {
 	cause := recover()
 	if cause != nil {
-		s.x.Logger.Error("panic while serving a request", "client", s.conn.common.Client.Peer,
+		s.x.Logger.Error("panic while serving a request", "client", s.conn.common.Peer,
 			"panic", cause, "stack", string(debug.Stack()))
 	}
 	s.conn.server.Forget(&s.Watch)

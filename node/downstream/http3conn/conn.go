@@ -81,7 +81,7 @@ func reject(stream *quic.Stream) {
 // fail closes the connection if err is a connError.
 func (c *conn) fail(err error) {
 	if e, ok := errors.AsType[*connError](err); ok {
-		c.server.Proxy.Logger.Debug("closing an HTTP/3 connection", "client", c.common.Client.Peer, "reason", e.reason)
+		c.server.Proxy.Logger.Debug("closing an HTTP/3 connection", "client", c.common.Peer, "reason", e.reason)
 		c.quic.CloseWithError(e.code, e.reason)
 	}
 }

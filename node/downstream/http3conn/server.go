@@ -12,7 +12,6 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/requesthead"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
-	"github.com/pyserve/pyserve/node/wire/forwarded"
 )
 
 // Per-connection limits.
@@ -69,7 +68,7 @@ func (s *Server) Serve(q *quic.Conn, client netip.Addr, stale func() bool) {
 	var logins proxy.Logins
 	defer logins.Close()
 	c := &conn{server: s, quic: q, stale: stale, idleAt: time.Now(), common: proxy.Connection{
-		Client: forwarded.Client{Peer: client, Secure: true, Subject: proxy.SubjectIn(q.ConnectionState().TLS)}, Addrs: q,
+		Peer: client, Secure: true, Subject: proxy.SubjectIn(q.ConnectionState().TLS), Addrs: q,
 		Logins: &logins, Source: s.Source, Clock: s.Sweeper,
 	}}
 	s.Track(c, func() {

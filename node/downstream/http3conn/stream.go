@@ -100,7 +100,7 @@ func (t *stream) end() {
 	cause := recover()
 	t.server.Forget(&t.Watch)
 	if cause != nil {
-		t.server.Proxy.Logger.Error("panic while serving a request", "client", t.conn.common.Client.Peer,
+		t.server.Proxy.Logger.Error("panic while serving a request", "client", t.conn.common.Peer,
 			"panic", cause, "stack", string(debug.Stack()))
 	}
 	switch {

@@ -319,8 +319,8 @@ func (e *epollTunnel) handleEOF(d direction) {
 		return
 	}
 	h.endedWithoutClose = true
-	if err := unix.Shutdown(int(e.halves[d.opposite()].fd), unix.SHUT_WR); err != nil {
-		e.close(fmt.Errorf("half-close connection to %s: %w", d.to(), os.NewSyscallError("shutdown", err)))
+	if err := socket.Shutdown(uintptr(e.halves[d.opposite()].fd), unix.SHUT_WR); err != nil {
+		e.close(fmt.Errorf("half-close connection to %s: %w", d.to(), err))
 		return
 	}
 	e.endDirection(d)

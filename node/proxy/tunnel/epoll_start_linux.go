@@ -4,11 +4,8 @@ import (
 	"cmp"
 	"io"
 	"net"
-	"os"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
@@ -81,7 +78,7 @@ func (e *epollTunnel) duplicateSockets(client, backend syscall.Conn) bool {
 		return false
 	}
 	if e.halves[toClient].fd, err = duplicateSocket(backend); err != nil {
-		unix.Close(int(e.halves[toBackend].fd))
+		socket.Close(uintptr(e.halves[toBackend].fd))
 		return false
 	}
 	return true
@@ -89,7 +86,7 @@ func (e *epollTunnel) duplicateSockets(client, backend syscall.Conn) bool {
 
 func (e *epollTunnel) closeSockets() {
 	for d := range e.halves {
-		unix.Close(int(e.halves[d].fd))
+		socket.Close(uintptr(e.halves[d].fd))
 	}
 }
 
@@ -100,11 +97,11 @@ func duplicateSocket(tcp syscall.Conn) (int32, error) {
 	}
 	dup := 0
 	if controlErr := raw.Control(func(fd uintptr) {
-		dup, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0)
+		dup, err = socket.Duplicate(fd)
 	}); controlErr != nil {
 		return 0, controlErr
 	}
-	return int32(dup), os.NewSyscallError("fcntl", err)
+	return int32(dup), err
 }
 
 // detach closes c. The connection remains open through the duplicate. If c is a counted backend connection,

@@ -18,7 +18,7 @@ import (
 type Conn struct {
 	tcp
 	raw           syscall.RawConn // raw access to tcp
-	early         *accepted       // same as tcp if it is registered lazily; otherwise nil
+	early         *lazySocket     // same as tcp if it is registered lazily; otherwise nil
 	inqEnabled    bool            // TCP_INQ is set, for ReadMore
 	paused        bool            // see PauseReads
 	reads, writes operation
@@ -26,7 +26,7 @@ type Conn struct {
 	trip          *roundTrip     // nil until the first RoundTrip
 }
 
-// tcp is a *net.TCPConn or an *accepted.
+// tcp is a *net.TCPConn or a *lazySocket.
 type tcp interface {
 	syscall.Conn
 	Close() error
@@ -84,7 +84,7 @@ func (c *Conn) WaitFunc(ready func(fd uintptr) (done bool)) error {
 	if !c.inqEnabled {
 		c.inqEnabled = true
 		// If this fails, ReadMore always reports more.
-		c.raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_INQ, 1) })
+		c.raw.Control(func(fd uintptr) { setOption(fd, unix.IPPROTO_TCP, unix.TCP_INQ, 1) })
 	}
 	return c.raw.Read(ready)
 }

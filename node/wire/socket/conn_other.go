@@ -3,6 +3,7 @@
 package socket
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -18,6 +19,11 @@ type Conn struct {
 
 // New wraps a connection.
 func New(tcp *net.TCPConn) *Conn { return &Conn{TCPConn: tcp} }
+
+// Dial calls [net.Dialer.DialContext] with default settings.
+func Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, network, address)
+}
 
 // UseBatcher does nothing on this system.
 func (c *Conn) UseBatcher(*batch.Batcher) {}

@@ -22,6 +22,18 @@ func Shutdown(fd uintptr, how int) error {
 	return syscallError("shutdown", errno)
 }
 
+// Duplicate returns a new descriptor for fd's socket.
+func Duplicate(fd uintptr) (int, error) {
+	dup, _, errno := syscall.RawSyscall(unix.SYS_FCNTL, fd, unix.F_DUPFD_CLOEXEC, 0)
+	return int(dup), syscallError("fcntl", errno)
+}
+
+// setOption sets an integer socket option that is not essential, and ignores errors.
+func setOption(fd uintptr, level, name, value int) {
+	v := int32(value)
+	syscall.RawSyscall6(unix.SYS_SETSOCKOPT, fd, uintptr(level), uintptr(name), uintptr(unsafe.Pointer(&v)), unsafe.Sizeof(v), 0)
+}
+
 // Readable polls fd without blocking. It returns true on error.
 func Readable(fd uintptr) bool {
 	socket, atOnce := unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}, unix.Timespec{}

@@ -3,7 +3,6 @@ package socket
 import (
 	"io"
 	"syscall"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -46,7 +45,4 @@ func (o *operation) gather(fd uintptr) (done bool) {
 }
 
 // setLowWater sets SO_RCVLOWAT. Failure is harmless: every packet then wakes the reader.
-func setLowWater(fd uintptr, bytes int) {
-	value := int32(bytes)
-	syscall.RawSyscall6(unix.SYS_SETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_RCVLOWAT, uintptr(unsafe.Pointer(&value)), unsafe.Sizeof(value), 0)
-}
+func setLowWater(fd uintptr, bytes int) { setOption(fd, unix.SOL_SOCKET, unix.SO_RCVLOWAT, bytes) }

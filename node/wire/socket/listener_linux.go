@@ -1,10 +1,8 @@
 package socket
 
 import (
-	"encoding/binary"
 	"net"
 	"os"
-	"strconv"
 	"syscall"
 	"time"
 	"unsafe"
@@ -73,7 +71,7 @@ func (l *Listener) Accept() (*Conn, error) {
 		}
 		switch l.errno {
 		case 0:
-			return newAccepted(l.fd, &l.peer), nil
+			return newLazy(l.fd, &l.peer), nil
 		case syscall.EINTR, syscall.ECONNABORTED: // the client has already disconnected
 		default:
 			return nil, os.NewSyscallError("accept4", l.errno)
@@ -93,27 +91,4 @@ func (l *Listener) tryAccept(fd uintptr) (done bool) {
 		unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0, 0)
 	l.fd, l.errno, l.accepted = int(n), errno, errno == 0
 	return errno != syscall.EAGAIN
-}
-
-func newAccepted(fd int, peer *unix.RawSockaddrAny) *Conn {
-	a := &accepted{fd: fd}
-	a.setRemote(peer)
-	c := &Conn{tcp: a, raw: a, early: a}
-	c.reads.callback, c.writes.callback = c.onReadable, c.onWritable
-	return c
-}
-
-func (a *accepted) setRemote(peer *unix.RawSockaddrAny) {
-	port := func(p *uint16) int { return int(binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(p))[:])) }
-	switch peer.Addr.Family {
-	case unix.AF_INET:
-		in := (*unix.RawSockaddrInet4)(unsafe.Pointer(peer))
-		a.remote.IP, a.remote.Port = a.ip[:copy(a.ip[:], in.Addr[:])], port(&in.Port)
-	case unix.AF_INET6:
-		in := (*unix.RawSockaddrInet6)(unsafe.Pointer(peer))
-		a.remote.IP, a.remote.Port = a.ip[:copy(a.ip[:], in.Addr[:])], port(&in.Port)
-		if in.Scope_id != 0 {
-			a.remote.Zone = strconv.FormatUint(uint64(in.Scope_id), 10)
-		}
-	}
 }

@@ -34,10 +34,15 @@ func (c *Conn) CanRoundTrip() bool { return true }
 //
 // If wrote is less than len(request) without an error, the send buffer is full and nothing was read. The
 // caller continues with Write and Read. If wrote is 0 with an error, the peer received nothing. After any
-// incomplete write, the read deadline may have been cleared. The connection must come from [New].
+// incomplete write, the read deadline may have been cleared.
 func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, err error) {
 	r := c.trip
 	if r == nil {
+		if c.early != nil { // its Control would otherwise hold a lock
+			if _, err := c.early.register(); err != nil {
+				return true, 0, 0, err
+			}
+		}
 		r = &roundTrip{conn: c}
 		r.run, r.callback, r.interrupt = r.wait, r.onReadable, r.interruptWait
 		c.trip = r

@@ -1,0 +1,110 @@
+package socket
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// Dial is like [net.Dialer.DialContext] with default settings. For a TCP connection to an IP address, it returns a
+// *Conn that is registered with Go's poller only when it first blocks.
+func Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	to, err := netip.ParseAddrPort(address)
+	if network != "tcp" || err != nil || to.Addr().Zone() != "" || to.Addr().IsUnspecified() || ctx.Err() != nil {
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
+	to = netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
+	c, err := dial(ctx, to)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Addr: net.TCPAddrFromAddrPort(to), Err: err}
+	}
+	return c, nil
+}
+
+// dialOptions are the socket options that package net sets.
+var dialOptions = [...]struct{ level, name, value int }{
+	{unix.IPPROTO_TCP, unix.TCP_NODELAY, 1},
+	{unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1},
+	{unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, 15},  // seconds
+	{unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 15}, // seconds
+	{unix.IPPROTO_TCP, unix.TCP_KEEPCNT, 9},
+}
+
+func dial(ctx context.Context, to netip.AddrPort) (*Conn, error) {
+	peer, size := rawAddress(to)
+	fd, _, errno := syscall.RawSyscall(unix.SYS_SOCKET,
+		uintptr(peer.Addr.Family), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if errno != 0 {
+		return nil, os.NewSyscallError("socket", errno)
+	}
+	for _, o := range dialOptions {
+		setOption(fd, o.level, o.name, o.value)
+	}
+	// Repeating connect reports the outcome of the first call.
+	connected := func(fd uintptr) bool {
+		_, _, errno = syscall.RawSyscall(unix.SYS_CONNECT, fd, uintptr(unsafe.Pointer(&peer)), size)
+		return errno != unix.EINPROGRESS && errno != unix.EALREADY && errno != unix.EINTR
+	}
+	c := newLazy(int(fd), &peer)
+	var err error
+	if !connected(fd) && !connected(fd) { // a peer on this host has usually accepted by the second call
+		err = c.awaitWritable(ctx, connected)
+	}
+	if err == nil && errno != 0 && errno != unix.EISCONN {
+		err = os.NewSyscallError("connect", errno)
+	}
+	// If nothing listens on a local port in the ephemeral range, the socket can connect to itself.
+	if err == nil && c.LocalAddr().(*net.TCPAddr).AddrPort() == to {
+		err = os.NewSyscallError("connect", unix.ECONNREFUSED)
+	}
+	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// awaitWritable calls ready whenever c may be writable, until it returns true or ctx is done.
+func (c *Conn) awaitWritable(ctx context.Context, ready func(fd uintptr) bool) error {
+	stop := context.AfterFunc(ctx, func() { c.SetWriteDeadline(time.Unix(1, 0)) })
+	err := c.raw.Write(ready)
+	switch {
+	case stop():
+		return err
+	case errors.Is(ctx.Err(), context.Canceled):
+		return ctx.Err()
+	}
+	return dialTimeout{}
+}
+
+// dialTimeout behaves like package net's error for an expired context.
+type dialTimeout struct{}
+
+func (dialTimeout) Error() string   { return "i/o timeout" }
+func (dialTimeout) Timeout() bool   { return true }
+func (dialTimeout) Temporary() bool { return true }
+func (dialTimeout) Is(err error) bool {
+	return err == context.DeadlineExceeded || err == os.ErrDeadlineExceeded
+}
+
+func rawAddress(a netip.AddrPort) (raw unix.RawSockaddrAny, size uintptr) {
+	var port uint16 // in network byte order
+	*(*[2]byte)(unsafe.Pointer(&port)) = [2]byte{byte(a.Port() >> 8), byte(a.Port())}
+	if a.Addr().Is4() {
+		*(*unix.RawSockaddrInet4)(unsafe.Pointer(&raw)) = unix.RawSockaddrInet4{
+			Family: unix.AF_INET, Port: port, Addr: a.Addr().As4(),
+		}
+		return raw, unix.SizeofSockaddrInet4
+	}
+	*(*unix.RawSockaddrInet6)(unsafe.Pointer(&raw)) = unix.RawSockaddrInet6{
+		Family: unix.AF_INET6, Port: port, Addr: a.Addr().As16(),
+	}
+	return raw, unix.SizeofSockaddrInet6
+}

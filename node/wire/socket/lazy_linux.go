@@ -1,0 +1,228 @@
+package socket
+
+import (
+	"encoding/binary"
+	"errors"
+	"net"
+	"os"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// lazySocket is a socket that is registered with Go's poller only when it first blocks. A short-lived
+// connection whose request has already arrived is never registered.
+type lazySocket struct {
+	remote net.TCPAddr
+	ip     [16]byte // backs remote.IP
+
+	polled atomic.Pointer[polledSocket] // nil until registered
+
+	// mu guards the fields below and all use of fd.
+	mu      sync.Mutex
+	fd      int // -1 once closed or registered
+	readBy  time.Time
+	writeBy time.Time // deadlines until registration; zero if unset
+}
+
+// polledSocket is a socket that is registered with Go's poller.
+type polledSocket struct {
+	file *os.File
+	raw  syscall.RawConn
+}
+
+// try calls ready once, unless the socket is registered. done is false if the caller must wait. ready must
+// not wait for the peer or use the connection.
+func (s *lazySocket) try(ready func(fd uintptr) bool, deadline *time.Time) (done bool, err error) {
+	if s.polled.Load() != nil {
+		return false, nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.fd < 0:
+		return false, nil // the wait returns the error
+	case !deadline.IsZero() && !time.Now().Before(*deadline):
+		return true, os.ErrDeadlineExceeded
+	}
+	return ready(uintptr(s.fd)), nil
+}
+
+// register registers the socket with Go's poller, if necessary.
+func (s *lazySocket) register() (*polledSocket, error) {
+	if p := s.polled.Load(); p != nil {
+		return p, nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.polled.Load(); p != nil {
+		return p, nil
+	}
+	if s.fd < 0 {
+		return nil, net.ErrClosed
+	}
+	p := &polledSocket{file: os.NewFile(uintptr(s.fd), "connection")}
+	p.raw, _ = p.file.SyscallConn() // fails only for nil
+	s.fd = -1
+	s.polled.Store(p) // published only when complete, since it is read without mu
+	// Setting the deadlines fails if the poller rejected the socket.
+	return p, errors.Join(p.file.SetReadDeadline(s.readBy), p.file.SetWriteDeadline(s.writeBy))
+}
+
+// Read implements [syscall.RawConn].
+func (s *lazySocket) Read(ready func(fd uintptr) bool) error {
+	p, err := s.register()
+	if err != nil {
+		return err
+	}
+	return closedError(p.raw.Read(ready))
+}
+
+// Write implements [syscall.RawConn].
+func (s *lazySocket) Write(ready func(fd uintptr) bool) error {
+	p, err := s.register()
+	if err != nil {
+		return err
+	}
+	return closedError(p.raw.Write(ready))
+}
+
+// Control implements [syscall.RawConn]. f must not block or use the connection.
+func (s *lazySocket) Control(f func(fd uintptr)) error {
+	s.mu.Lock()
+	if s.fd >= 0 {
+		defer s.mu.Unlock()
+		f(uintptr(s.fd))
+		return nil
+	}
+	s.mu.Unlock()
+	if p := s.polled.Load(); p != nil {
+		return closedError(p.raw.Control(f))
+	}
+	return net.ErrClosed
+}
+
+// closedError converts package os's closed-file error to net.ErrClosed.
+func closedError(err error) error {
+	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
+	}
+	return net.ErrClosed
+}
+
+// SyscallConn implements [syscall.Conn].
+func (s *lazySocket) SyscallConn() (syscall.RawConn, error) { return s, nil }
+
+func (s *lazySocket) Close() error {
+	s.mu.Lock()
+	p, fd := s.polled.Load(), s.fd
+	s.fd = -1
+	s.mu.Unlock()
+	switch {
+	case p != nil: // do not hold mu, since Close waits for Read and Write callbacks
+		return closedError(p.file.Close())
+	case fd < 0:
+		return net.ErrClosed
+	}
+	return Close(uintptr(fd))
+}
+
+func (s *lazySocket) SetReadDeadline(t time.Time) error {
+	return s.setDeadline(&s.readBy, t, (*os.File).SetReadDeadline)
+}
+
+func (s *lazySocket) SetWriteDeadline(t time.Time) error {
+	return s.setDeadline(&s.writeBy, t, (*os.File).SetWriteDeadline)
+}
+
+func (s *lazySocket) SetDeadline(t time.Time) error {
+	return errors.Join(s.SetReadDeadline(t), s.SetWriteDeadline(t))
+}
+
+func (s *lazySocket) setDeadline(early *time.Time, t time.Time, registered func(*os.File, time.Time) error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.polled.Load(); p != nil {
+		return closedError(registered(p.file, t))
+	}
+	if s.fd < 0 {
+		return net.ErrClosed
+	}
+	*early = t
+	return nil
+}
+
+func (s *lazySocket) RemoteAddr() net.Addr { return &s.remote }
+
+// LocalAddr returns an empty address if the connection is closed.
+func (s *lazySocket) LocalAddr() net.Addr {
+	local := new(net.TCPAddr)
+	s.Control(func(fd uintptr) { // fails only on a closed connection
+		switch name, _ := unix.Getsockname(int(fd)); name := name.(type) {
+		case *unix.SockaddrInet4:
+			local.IP, local.Port = name.Addr[:], name.Port
+		case *unix.SockaddrInet6:
+			local.IP, local.Port = name.Addr[:], name.Port
+		}
+	})
+	return local
+}
+
+func (s *lazySocket) CloseRead() error  { return s.shutdown(unix.SHUT_RD) }
+func (s *lazySocket) CloseWrite() error { return s.shutdown(unix.SHUT_WR) }
+
+func (s *lazySocket) shutdown(how int) error {
+	s.mu.Lock()
+	if s.fd >= 0 { // unlike Control, this path does not allocate
+		defer s.mu.Unlock()
+		return Shutdown(uintptr(s.fd), how)
+	}
+	s.mu.Unlock()
+	var failed error
+	if err := s.Control(func(fd uintptr) { failed = Shutdown(fd, how) }); err != nil {
+		return err
+	}
+	return failed
+}
+
+// SetLinger is like [net.TCPConn.SetLinger].
+func (s *lazySocket) SetLinger(seconds int) error {
+	linger := unix.Linger{Onoff: 1, Linger: int32(seconds)}
+	if seconds < 0 {
+		linger = unix.Linger{}
+	}
+	var failed error
+	err := s.Control(func(fd uintptr) { failed = unix.SetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER, &linger) })
+	if err != nil {
+		return err
+	}
+	return os.NewSyscallError("setsockopt", failed)
+}
+
+func newLazy(fd int, peer *unix.RawSockaddrAny) *Conn {
+	s := &lazySocket{fd: fd}
+	s.setRemote(peer)
+	c := &Conn{tcp: s, raw: s, early: s}
+	c.reads.callback, c.writes.callback = c.onReadable, c.onWritable
+	return c
+}
+
+func (s *lazySocket) setRemote(peer *unix.RawSockaddrAny) {
+	port := func(p *uint16) int { return int(binary.BigEndian.Uint16((*[2]byte)(unsafe.Pointer(p))[:])) }
+	switch peer.Addr.Family {
+	case unix.AF_INET:
+		in := (*unix.RawSockaddrInet4)(unsafe.Pointer(peer))
+		s.remote.IP, s.remote.Port = s.ip[:copy(s.ip[:], in.Addr[:])], port(&in.Port)
+	case unix.AF_INET6:
+		in := (*unix.RawSockaddrInet6)(unsafe.Pointer(peer))
+		s.remote.IP, s.remote.Port = s.ip[:copy(s.ip[:], in.Addr[:])], port(&in.Port)
+		if in.Scope_id != 0 {
+			s.remote.Zone = strconv.FormatUint(uint64(in.Scope_id), 10)
+		}
+	}
+}
