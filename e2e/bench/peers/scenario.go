@@ -63,6 +63,8 @@ type scenario struct {
 	workers int
 	// work generates the load of one worker; nil if open is set.
 	work worker
+	// side is optional.
+	side sideLoad
 	// open opens a connection that stays idle; nil if work is set.
 	open opener
 }
@@ -170,6 +172,7 @@ func scenarios() []scenario {
 		cacheScenarios(),
 		fileScenarios(),
 		tcpScenarios(small, closing),
+		mixedScenarios(small, closing),
 		pyserveScenarios(small),
 	)
 }

@@ -97,7 +97,10 @@ func work(ctx context.Context, s scenario, t target, j job) (result, error) {
 			r.every, r.due = step*time.Duration(s.workers), time.Now().Add(step*time.Duration(i))
 		}
 		recorders[i] = r
-		wg.Go(func() { keepWorking(s, t, r) })
+		wg.Go(func() { keepWorking(s.work, s.exchange, t, r) })
+	}
+	for range s.side.workers {
+		wg.Go(func() { keepWorking(s.side.work, s.side.exchange, t, &recorder{window: w}) })
 	}
 	res, err := w.measure(ctx, j, length)
 	wg.Wait()
@@ -110,9 +113,9 @@ func work(ctx context.Context, s scenario, t target, j job) (result, error) {
 }
 
 // keepWorking calls a worker until the load is over.
-func keepWorking(s scenario, t target, r *recorder) {
+func keepWorking(work worker, e exchange, t target, r *recorder) {
 	for r.running() {
-		if err := s.work(t, s.exchange, r); err != nil {
+		if err := work(t, e, r); err != nil {
 			r.errors.add(err)
 			time.Sleep(time.Millisecond) // throttles errors if the proxy refuses every connection
 		}

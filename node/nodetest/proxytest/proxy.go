@@ -35,6 +35,7 @@ import (
 	"github.com/pyserve/pyserve/node/source/files"
 	"github.com/pyserve/pyserve/node/telemetry/meter"
 	"github.com/pyserve/pyserve/node/upstream"
+	"github.com/pyserve/pyserve/node/wire/batch/batchtest"
 	"github.com/pyserve/pyserve/node/wire/socket"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
@@ -130,7 +131,7 @@ func Start(t testing.TB, sites ...Site) *Proxy {
 
 func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 	t.Helper()
-	p := &Proxy{Tunnels: tunnel.NewSet(tunnel.Options{}), registry: prometheus.NewRegistry()}
+	p := &Proxy{Tunnels: tunnel.NewSet(tunnel.Options{Batcher: batchtest.Batcher()}), registry: prometheus.NewRegistry()}
 	p.Table, p.Backends = newTable(t, s, sites)
 	metrics, err := meter.NewSet(meter.Options{Classes: proxy.Classes(), RejectReasons: proxy.RejectReasons()})
 	if err == nil {
@@ -183,6 +184,7 @@ func (p *Proxy) accept(l net.Listener, s Settings, serving *sync.WaitGroup) {
 		}
 		serving.Go(func() {
 			tcp := socket.New(nc.(*net.TCPConn))
+			tcp.UseBatcher(batchtest.Batcher())
 			if s.TLS == nil {
 				p.serve(tcp, s)
 				return
@@ -212,7 +214,7 @@ func (p *Proxy) serve(tcp *socket.Conn, s Settings) {
 
 func newTable(t testing.TB, s Settings, sites []Site) (*proxy.Table, []*upstream.Backend) {
 	t.Helper()
-	registry := upstream.NewRegistry(upstream.Options{DialContext: s.Dial})
+	registry := upstream.NewRegistry(upstream.Options{DialContext: s.Dial, Batcher: batchtest.Batcher()})
 	t.Cleanup(registry.Close)
 	var rules []route.Rule[*proxy.Route]
 	var restrictions proxy.Restrictions

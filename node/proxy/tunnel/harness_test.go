@@ -10,6 +10,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/node/wire/batch/batchtest"
 )
 
 var (
@@ -46,6 +48,7 @@ func closeNow(s *Set) int {
 
 // newGoroutineSet returns a Set without reactors.
 func newGoroutineSet(o Options) *Set {
+	o.Batcher = batchtest.Batcher()
 	s := NewSet(o)
 	s.reactors.stop()
 	return s

@@ -15,12 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
+	"github.com/pyserve/pyserve/node/wire/batch/batchtest"
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 // newReactorSet returns a Set that is closed at the end of the test.
 func newReactorSet(t testing.TB) *Set {
-	s := NewSet(Options{})
+	s := NewSet(Options{Batcher: batchtest.Batcher()})
 	t.Cleanup(func() { closeNow(s) })
 	return s
 }

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pyserve/pyserve/node/wire/batch/batchtest"
 )
 
 // pair returns both ends of a connection, one of them as a Conn.
@@ -31,6 +33,7 @@ func pair(t testing.TB) (*Conn, *net.TCPConn) {
 		t.Fatal(err)
 	}
 	c := New(accepted.(*net.TCPConn))
+	c.UseBatcher(batchtest.Batcher())
 	t.Cleanup(func() { c.Close(); peer.Close() })
 	return c, peer.(*net.TCPConn)
 }

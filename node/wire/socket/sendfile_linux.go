@@ -12,6 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// maxSendFile is the maximum number of bytes per call. It bounds the stall if only the ends of a range are cached.
+const maxSendFile = 2 << 20
+
 // fileTransfer holds the arguments and results of a SendFile callback.
 type fileTransfer struct {
 	callback      func(fd uintptr) (done bool)
@@ -33,11 +36,13 @@ var fileTransfers = sync.Pool{New: func() any {
 // does not change f's position. The error is io.EOF at the end of the file. It is [errors.ErrUnsupported] if only head
 // was written because the file must be copied instead.
 //
-// Set hot if reading the file will not block. The call then bypasses the scheduler, like the other socket calls.
+// If the data is in the page cache, the call bypasses the scheduler, like the other socket calls. Set hot to skip the
+// check.
 func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, hot bool) (int64, error) {
 	t := fileTransfers.Get().(*fileTransfer)
 	defer fileTransfers.Put(t)
-	t.head, t.file, t.offset, t.limit, t.hot = head, int(f.Fd()), offset, min(limit, 1<<30), hot
+	t.head, t.file, t.offset, t.limit = head, int(f.Fd()), offset, min(limit, maxSendFile)
+	t.hot = hot || isCached(t.file, offset) && isCached(t.file, offset+t.limit-1)
 	err := c.writeFunc(t.callback)
 	runtime.KeepAlive(f)
 	t.head = nil
@@ -73,4 +78,14 @@ func (t *fileTransfer) try(fd uintptr) (done bool) {
 		t.errno, _ = err.(syscall.Errno)
 	}
 	return t.errno != unix.EAGAIN
+}
+
+// isCached reports whether the byte at offset can be read without waiting for the disk. It returns false if the file
+// system cannot tell.
+func isCached(file int, offset int64) bool {
+	var b byte
+	part := unix.Iovec{Base: &b, Len: 1}
+	n, _, errno := syscall.RawSyscall6(unix.SYS_PREADV2,
+		uintptr(file), uintptr(unsafe.Pointer(&part)), 1, uintptr(offset), uintptr(offset>>32), unix.RWF_NOWAIT)
+	return errno == 0 && n == 1
 }
