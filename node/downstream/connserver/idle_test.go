@@ -99,7 +99,7 @@ func TestSetClientTimeoutsAppliesToNextIdlePeriod(t *testing.T) {
 	w := Connect(t, p)
 	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
-	p.AwaitPhase(t, deadline.PhaseIdle)
+	testenv.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 1 })
 	p.Proxy.SetClientTimeouts(time.Hour, 1) // the current idle period keeps its timeout
 	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")

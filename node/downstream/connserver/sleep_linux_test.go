@@ -41,13 +41,34 @@ func inPhase(p *Proxy, want deadline.Phase) (n int) {
 	return n
 }
 
-// used returns a client connection that has received one response.
+// used returns a client connection that has received two responses, and therefore keeps its goroutine for a while.
 func used(t *testing.T, p *Proxy) *Wire {
 	t.Helper()
 	w := Connect(t, p)
+	for range 2 {
+		w.Send(RawGet("/"))
+		w.Want("GET", 200, "GET /")
+	}
+	return w
+}
+
+func TestConnectionSleepsAfterFirstResponse(t *testing.T) {
+	slept := make(chan bool, 2)
+	p := StartWith(t, Settings{Asleep: func(tcp *socket.Conn) {
+		slept <- true
+		untilReadable(tcp)
+	}}, RootSite(Mirror(t).Port()))
+	w := Connect(t, p)
 	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
-	return w
+	testenv.Eventually(t, "the connection is asleep", func() bool {
+		if inPhase(p, deadline.PhaseIdle) > 0 && len(p.Server.IdleConns(deadline.Never)) > 0 {
+			t.Fatal("the idle connection kept its goroutine")
+		}
+		return len(slept) > 0
+	})
+	testenv.Eventually(t, "it can be closed to make room", func() bool { return p.Server.CloseIdle(1) == 1 })
+	w.Ended()
 }
 
 // lulled puts idle connections to sleep until n connections are asleep.

@@ -19,6 +19,17 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
+// earlyRequests is the number of requests that are never served inside the poller callback.
+const earlyRequests = 2
+
+// enterWait sends the early requests, whose responses must have the given body.
+func enterWait(w *Wire, body string) {
+	for range earlyRequests {
+		w.Send(RawGet("/first"))
+		w.Want("GET", 200, body)
+	}
+}
+
 // Only a later, fully buffered request may be served inside the poller callback. Any other must leave it, or
 // its reads would block forever.
 func TestRequestsAfterTheFirst(t *testing.T) {
@@ -39,8 +50,7 @@ func TestRequestsAfterTheFirst(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := Connect(t, p)
 			for range 2 { // the second time after a request that has ended the wait
-				w.Send(RawGet("/first"))
-				w.Want("GET", 200, "GET /first")
+				enterWait(w, "GET /first")
 				for i, piece := range c.pieces {
 					if i > 0 {
 						Served(t, p) // the proxy has most likely read the piece before
@@ -57,15 +67,16 @@ func TestRequestsAfterTheFirst(t *testing.T) {
 
 func TestUpgradeAfterTheFirstRequest(t *testing.T) {
 	b, _ := Scripted(t, func(w *Wire) {
-		w.Request()
-		io.WriteString(w, EmptyAnswer)
+		for range earlyRequests {
+			w.Request()
+			io.WriteString(w, EmptyAnswer)
+		}
 		w.Request()
 		io.WriteString(w, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 		io.Copy(w, w.In)
 	})
 	w := Connect(t, Start(t, RootSite(b.Port())))
-	w.Send(RawGet("/"))
-	w.Want("GET", 200, "")
+	enterWait(w, "")
 	w.Send("GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 	w.Head("HTTP/1.1 101")
 	w.Send("hello")
@@ -78,15 +89,16 @@ func TestUpgradeAfterTheFirstRequest(t *testing.T) {
 func TestTruncatedResponseAfterTheFirstRequestEndsWithReset(t *testing.T) {
 	received := make(chan struct{})
 	b, _ := Scripted(t, func(w *Wire) {
-		w.Request()
-		io.WriteString(w, EmptyAnswer)
+		for range earlyRequests {
+			w.Request()
+			io.WriteString(w, EmptyAnswer)
+		}
 		w.Request()
 		io.WriteString(w, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
 		<-received
 	})
 	w := Connect(t, Start(t, RootSite(b.Port())))
-	w.Send(RawGet("/"))
-	w.Want("GET", 200, "")
+	enterWait(w, "")
 	w.Send("GET / HTTP/1.0\r\n\r\n")
 	if _, err := nodetest.ReadHead(w.In); err != nil {
 		t.Error(err)
@@ -104,8 +116,7 @@ func TestClientEOFAfterRequestIsDetected(t *testing.T) {
 	begun := time.Now()
 	for range 100 {
 		w := Connect(t, p)
-		w.Send(RawGet("/first"))
-		w.Want("GET", 200, "GET /first")
+		enterWait(w, "GET /first")
 		w.Send(RawGet("/last"))
 		w.Conn.(*net.TCPConn).CloseWrite()
 		w.Want("GET", 200, "GET /last")
@@ -123,8 +134,7 @@ func TestFailuresAfterTheFirstRequest(t *testing.T) {
 	p := Start(t, RootSite(Mirror(t).Port()), To("/refused", ClosedPort(t)), To("/switching", switching.Port()),
 		Within(&resourcev1.Timeouts{Request: Seconds(Timeout)}, To("/silent", silent.Port())))
 	w := Connect(t, p)
-	w.Send(RawGet("/first"))
-	w.Want("GET", 200, "GET /first")
+	enterWait(w, "GET /first")
 	for path, status := range map[string]int{"/refused": 502, "/switching": 502, "/silent": 504, "/silent/again": 504} {
 		w.Send(RawGet(path))
 		if status == 504 {
@@ -157,8 +167,7 @@ func TestInterruptedRequestAfterTheFirst(t *testing.T) {
 			})
 			p := Start(t, RootSite(Mirror(t).Port()), To("/silent", b.Port()))
 			w := Connect(t, p)
-			w.Send(RawGet("/first"))
-			w.Want("GET", 200, "GET /first")
+			enterWait(w, "GET /first")
 			w.Send(RawGet("/silent"))
 			Wait(t, "the backend receives the request", arrived)
 			interrupt(p, w)
@@ -168,14 +177,14 @@ func TestInterruptedRequestAfterTheFirst(t *testing.T) {
 	}
 }
 
-// panicsLater panics for the second request, outside the code that turns a panic into an error response.
+// panicsLater panics after enterWait, outside the code that turns a panic into an error response.
 type panicsLater struct {
 	table    *proxy.Table
 	requests int
 }
 
 func (s *panicsLater) Pin() (*proxy.Table, func()) {
-	if s.requests++; s.requests > 1 {
+	if s.requests++; s.requests > earlyRequests {
 		panic("out of cheese")
 	}
 	return s.table, func() {}
@@ -202,11 +211,27 @@ func TestPanicAfterTheFirstRequest(t *testing.T) {
 		for wake := p.Server.Serve(tcp, tcp, netip.Addr{}, nil); wake != nil && wake(); {
 		}
 	}()
-	w.Send(RawGet("/first"))
-	w.Want("GET", 200, "GET /first")
-	w.Send(RawGet("/second"))
+	enterWait(w, "GET /first")
+	w.Send(RawGet("/next"))
 	w.Ended()
 	if <-panicked == nil {
 		t.Error("serving the connection did not panic")
 	}
+}
+
+// The kernel holds back the last response until the connection closes. Closing with unread input would discard it.
+func TestLastResponseSurvivesLateInput(t *testing.T) {
+	received, sent := make(chan struct{}), make(chan struct{})
+	b, _ := Scripted(t, func(w *Wire) {
+		w.Request()
+		close(received)
+		<-sent
+		io.WriteString(w, "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc")
+	})
+	w := Connect(t, Start(t, RootSite(b.Port())))
+	w.Send("GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	Wait(t, "the backend receives the request", received)
+	w.Send("\r\n")
+	close(sent)
+	w.Want("GET", 200, "abc")
 }

@@ -100,8 +100,11 @@ func (p *Proxy) timeoutIn(w *deadline.Watch, phase deadline.Phase) (due int64, o
 	}
 	for _, timer := range []*deadline.Timer{&w.Timer, &w.UploadTimer} {
 		current, at := timer.State()
-		if current == deadline.PhaseAccepted {
+		switch current {
+		case deadline.PhaseAccepted:
 			current = deadline.PhaseResponse
+		case deadline.PhaseAsleep:
+			current = deadline.PhaseIdle
 		}
 		if current == phase && !timer.Expired() {
 			due, ok = min(due, at), true

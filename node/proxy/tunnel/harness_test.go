@@ -24,6 +24,7 @@ func forEachImplementation(t *testing.T, test func(t *testing.T, newSet func(Opt
 	for name, newSet := range implementations(t) {
 		t.Run(name, func(t *testing.T) {
 			test(t, func(o Options) *Set {
+				o.Batcher = batchtest.Batcher()
 				s := newSet(o)
 				t.Cleanup(func() { closeNow(s) })
 				return s
@@ -48,7 +49,6 @@ func closeNow(s *Set) int {
 
 // newGoroutineSet returns a Set without reactors.
 func newGoroutineSet(o Options) *Set {
-	o.Batcher = batchtest.Batcher()
 	s := NewSet(o)
 	s.reactors.stop()
 	return s
