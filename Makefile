@@ -52,6 +52,8 @@ up: build ## run a local demo cluster; Ctrl-C stops it
 
 # Property tests try the same examples in every run, so a failure comes from the change. A plain `go test` tries new ones.
 test test-long test-race stress jitter: export RAPID_SEED = 1
+# Profile-guided optimization would compile every package a second time.
+test test-long test-race stress jitter e2e lint generate: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
 # Most tests wait more than they compute, so more run at once than two cores suggest. ./e2e takes longest and starts first.
 PARALLEL := -p 4 -parallel 6
 # For the race detector: all packages but the two large parsers, which have no goroutines, and those that test binaries.
@@ -154,6 +156,13 @@ bench: ## run the benchmarks COUNT (6) times and summarize them with benchstat
 bench-peers: ## benchmark against other proxies into bin/peers.md; flags: PEERS="-rounds 5"
 	@mkdir -p bin
 	go run ./e2e/bench/peers -markdown bin/peers.md $(PEERS)
+
+.PHONY: pgo
+pgo: ## refresh cmd/pyserve/default.pgo from a mix of benchmark scenarios
+	@out=$$(mktemp -d); trap 'rm -rf "$$out"' EXIT; \
+	go run ./e2e/bench/peers -proxy pyserve -rounds 1 -seconds 5 -profiles "$$out" \
+		-scenario '^(small-(64|512)|browser-64|connection-64|tls-16|http2-64|grpc-8|websocket-128)$$' && \
+	go tool pprof -proto -output cmd/pyserve/default.pgo "$$out"/*.pprof
 
 .PHONY: chaos
 chaos: ## kill and partition store leaders for CHAOS (8m), checking for lost or duplicated writes

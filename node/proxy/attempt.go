@@ -304,6 +304,10 @@ func (fw *forwarder) sendRequest() *Failure {
 		return HeadFailure(err)
 	}
 	complete, f := fw.appendBufferedBody()
+	if !idempotent(fw.Request.Method) {
+		// The backend may close an idle connection between the check and the write, and this request could not be resent.
+		fw.attempt.conn.SkipBatch()
+	}
 	switch {
 	case f != nil:
 		return f

@@ -162,6 +162,15 @@ func (c *Conn) NetConn() net.Conn {
 // Raw returns the underlying socket, or nil.
 func (c *Conn) Raw() syscall.RawConn { return c.kernel.raw }
 
+// SkipBatch makes the next write immediate; see [socket.Conn.SkipBatch].
+func (c *Conn) SkipBatch() {
+	if c.plain != nil {
+		c.plain.SkipBatch()
+	} else if below, ok := c.NetConn().(*socket.Conn); ok {
+		below.SkipBatch()
+	}
+}
+
 // CanRoundTrip reports whether RoundTrip may be called: only for plain TCP on supported systems.
 func (c *Conn) CanRoundTrip() bool { return c.plain != nil && c.plain.CanRoundTrip() }
 

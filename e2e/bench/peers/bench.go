@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"sync"
 	"syscall"
 	"time"
 
@@ -28,6 +29,7 @@ type bench struct {
 	address     string        // backend address
 	idle        int           // number of connections in the idle scenarios
 	grace       time.Duration // see job.Grace
+	profiles    string        // directory for CPU profiles, or ""
 	measured    int           // counter for naming the proxies' directories
 }
 
@@ -93,6 +95,13 @@ func (b *bench) try(ctx context.Context, p peer, s scenario, length time.Duratio
 	if err != nil {
 		return result{}, fmt.Errorf("configure %s: %w", p.name, err)
 	}
+	var admin string
+	if b.profiles != "" && p.name == pyservePeer {
+		if admin, err = porttest.FreeAddress(); err != nil {
+			return result{}, err
+		}
+		argv = append(argv, "--pprof", "--admin", admin)
+	}
 	proxy, err := proc.Start(dir, p.name, argv...)
 	if err != nil {
 		return result{}, err
@@ -109,9 +118,17 @@ func (b *bench) try(ctx context.Context, p peer, s scenario, length time.Duratio
 	} else if !correct(ctx) {
 		return result{}, fmt.Errorf("wrong responses: %w", err)
 	}
-	return b.load(ctx, job{
+	var profiling sync.WaitGroup
+	var errProfile error
+	if admin != "" {
+		file := filepath.Join(b.profiles, fmt.Sprintf("%s-%d.pprof", s.name, b.measured))
+		profiling.Go(func() { errProfile = saveProfile(ctx, admin, length, file) })
+	}
+	r, err := b.load(ctx, job{
 		Scenario: s.name, Address: listen, PID: proxy.PID(), Root: os.Getpid(), Seconds: length.Seconds(), Idle: b.idle, Grace: b.grace,
 	})
+	profiling.Wait()
+	return r, cmp.Or(err, errProfile)
 }
 
 // load runs a job in a child process, so that its CPU time is separate from the proxy's.

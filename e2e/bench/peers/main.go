@@ -52,6 +52,8 @@ type options struct {
 	before string
 	// Optional output files for the raw measurements and the tables.
 	json, markdown string
+	// Optional directory for CPU profiles.
+	profiles string
 }
 
 func parseFlags(args []string) (options, error) {
@@ -63,11 +65,12 @@ func parseFlags(args []string) (options, error) {
 	before := f.String("before", "", "also measure the earlier pyserve binary in this `file` and compare the cost")
 	file := f.String("json", "", "write every measurement to this `file`")
 	markdown := f.String("markdown", "", "also write the tables to this `file`")
+	profiles := f.String("profiles", "", "write a CPU profile of each pyserve measurement to this `directory`")
 	if err := f.Parse(args); err != nil {
 		return options{}, err
 	}
 	o := options{
-		rounds: *rounds, seconds: time.Duration(*seconds * float64(time.Second)), before: *before, json: *file, markdown: *markdown,
+		rounds: *rounds, seconds: time.Duration(*seconds * float64(time.Second)), before: *before, json: *file, markdown: *markdown, profiles: *profiles,
 	}
 	var errScenario, errProxy error
 	o.scenario, errScenario = regexp.Compile(*scenario)
@@ -119,6 +122,7 @@ func compare(ctx context.Context, o options) error {
 		return err
 	}
 	defer b.close()
+	b.profiles = o.profiles
 	r, err := b.rounds(ctx, o, peers)
 	if err != nil {
 		return err

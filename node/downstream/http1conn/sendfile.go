@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"github.com/pyserve/pyserve/node/proxy"
+	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
 // sendFile sends the head and then the body from its file, without copying through user space. If the system cannot do so,
@@ -12,8 +13,12 @@ import (
 func (c *conn) sendFile(a *proxy.Response) *proxy.Failure {
 	x, body, head := c.x, &a.Body.Buffer().Body, c.in.out
 	x.BeginResponse(a.Status)
+	cache := socket.CacheUnknown
+	if a.File.Hot {
+		cache = socket.CacheHot
+	}
 	for offset := a.File.Offset; ; head = nil {
-		n, err := c.tcp.SendFile(head, a.File.File, offset, body.Left(), a.File.Hot)
+		n, err := c.tcp.SendFile(head, a.File.File, offset, body.Left(), &cache)
 		switch {
 		case errors.Is(err, errors.ErrUnsupported) && offset == a.File.Offset:
 			return nil

@@ -187,7 +187,9 @@ func TestCloseDuringWrites(t *testing.T) {
 			}
 		})
 	}
-	runtime.Gosched()
+	for batches := uint64(0); batches == 0; batches, _ = b.Totals() {
+		runtime.Gosched()
+	}
 	b.Close()
 	writers.Wait()
 }

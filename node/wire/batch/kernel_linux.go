@@ -55,11 +55,16 @@ func (k *kernel) init(logger *slog.Logger) bool {
 	k.logger = logger
 	var id uintptr
 	// A context without events is invalid, so this only tests whether the call is available.
-	if _, _, errno := syscall.RawSyscall(unix.SYS_IO_SETUP, 0, uintptr(unsafe.Pointer(&id)), 0); errno != unix.EINVAL {
-		logger.Info("write batching is unavailable", "error", "io_setup: "+errno.Error())
-		return false
+	_, _, errno := syscall.RawSyscall(unix.SYS_IO_SETUP, 0, uintptr(unsafe.Pointer(&id)), 0)
+	switch errno {
+	case unix.EINVAL:
+		return true
+	case 0: // an emulated kernel, whose writes may complete later
+		syscall.Syscall(unix.SYS_IO_DESTROY, id, 0, 0)
+		errno = unix.ENOTSUP
 	}
-	return true
+	logger.Info("write batching is unavailable", "error", "io_setup: "+errno.Error())
+	return false
 }
 
 func (k *kernel) usable() bool { return !k.stopped.Load() }

@@ -20,6 +20,8 @@ type Conn struct {
 	raw           syscall.RawConn // raw access to tcp
 	early         *lazySocket     // same as tcp if it is registered lazily; otherwise nil
 	inqEnabled    bool            // TCP_INQ is set, for ReadMore
+	dialed        bool            // from Dial
+	urgent        bool            // see SkipBatch
 	paused        bool            // see PauseReads
 	reads, writes operation
 	batcher       *batch.Batcher // may be nil
@@ -65,6 +67,19 @@ func New(tcp *net.TCPConn) *Conn {
 // UseBatcher lets short writes share a system call with those of other connections. It must not be called
 // during a write. b may be nil.
 func (c *Conn) UseBatcher(b *batch.Batcher) { c.batcher = b }
+
+// SkipBatch makes the next Write or RoundTrip send its data without waiting for a batch. It must not be called during a
+// write.
+func (c *Conn) SkipBatch() { c.urgent = true }
+
+// startBatched is like [batch.Batcher.Start]. An unregistered socket is locked during a write, so it must not wait.
+func (c *Conn) startBatched(fd uintptr, b []byte, short func()) *batch.Pending {
+	if c.urgent || c.early != nil && c.early.polled.Load() == nil {
+		c.urgent = false
+		return nil
+	}
+	return c.batcher.Start(fd, b, short)
+}
 
 // ReadFunc calls ready immediately and then whenever data may be available, until it returns true. ready must
 // not block or use the connection.
@@ -117,7 +132,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 func (c *Conn) readResult(n int, errno syscall.Errno, err error) (int, error) {
 	switch {
 	case err != nil:
-		return 0, err
+		return 0, c.waitError("raw-read", err)
 	case errno != 0:
 		return 0, c.opError("read", errno)
 	case n == 0:
@@ -129,6 +144,14 @@ func (c *Conn) readResult(n int, errno syscall.Errno, err error) (int, error) {
 // opError wraps errno as package net would.
 func (c *Conn) opError(op string, errno syscall.Errno) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: os.NewSyscallError(op, errno)}
+}
+
+// waitError adds the peer's address to a deadline or Close error of a dialed connection, as package net does.
+func (c *Conn) waitError(op string, err error) error {
+	if !c.dialed {
+		return err
+	}
+	return &net.OpError{Op: op, Net: "tcp", Addr: c.RemoteAddr(), Err: err}
 }
 
 // Write implements [io.Writer]. It blocks until all of b is written or an error occurs.
@@ -145,7 +168,9 @@ func (c *Conn) write(b []byte, more bool) (int, error) {
 	o.buf, o.n, o.more = b, 0, more
 	err := c.writeFunc(o.callback)
 	o.buf = nil
-	if err == nil && o.errno != 0 {
+	if err != nil {
+		err = c.waitError("raw-write", err)
+	} else if o.errno != 0 {
 		err = c.opError("write", o.errno)
 	}
 	return o.n, err
@@ -166,7 +191,7 @@ func (c *Conn) onWritable(fd uintptr) (done bool) {
 		var n int
 		if o.more {
 			n, o.errno = writeMore(fd, o.buf[o.n:])
-		} else if p := c.batcher.Start(fd, o.buf[o.n:], nil); p != nil {
+		} else if p := c.startBatched(fd, o.buf[o.n:], nil); p != nil {
 			n, o.errno = c.batcher.Wait(p)
 		} else {
 			n, o.errno = Write(fd, o.buf[o.n:])

@@ -28,6 +28,9 @@ func Dial(ctx context.Context, network, address string) (net.Conn, error) {
 // UseBatcher does nothing on this system.
 func (c *Conn) UseBatcher(*batch.Batcher) {}
 
+// SkipBatch does nothing on this system.
+func (c *Conn) SkipBatch() {}
+
 // Read implements [io.Reader].
 func (c *Conn) Read(b []byte) (int, error) {
 	if c.paused {

@@ -53,6 +53,7 @@ func dial(ctx context.Context, to netip.AddrPort) (*Conn, error) {
 		return errno != unix.EINPROGRESS && errno != unix.EALREADY && errno != unix.EINTR
 	}
 	c := newLazy(int(fd), &peer)
+	c.dialed = true
 	var err error
 	if !connected(fd) && !connected(fd) { // a peer on this host has usually accepted by the second call
 		err = c.awaitWritable(ctx, connected)

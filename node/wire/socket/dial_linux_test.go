@@ -78,7 +78,10 @@ func TestDialSetsTheOptionsOfPackageNet(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer reference.Close()
-			for _, o := range dialOptions {
+			for _, o := range []struct{ level, name int }{
+				{unix.IPPROTO_TCP, unix.TCP_NODELAY}, {unix.SOL_SOCKET, unix.SO_KEEPALIVE}, {unix.IPPROTO_TCP, unix.TCP_KEEPIDLE},
+				{unix.IPPROTO_TCP, unix.TCP_KEEPINTVL}, {unix.IPPROTO_TCP, unix.TCP_KEEPCNT},
+			} {
 				read := func(c *Conn) (value int) {
 					c.raw.Control(func(fd uintptr) { value, _ = unix.GetsockoptInt(int(fd), o.level, o.name) })
 					return value

@@ -40,7 +40,7 @@ func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, e
 	if r == nil {
 		if c.early != nil { // its Control would otherwise hold a lock
 			if _, err := c.early.register(); err != nil {
-				return true, 0, 0, err
+				return true, 0, 0, c.waitError("raw-read", err)
 			}
 		}
 		r = &roundTrip{conn: c}
@@ -54,8 +54,10 @@ func (c *Conn) RoundTrip(request, response []byte) (usable bool, wrote, n int, e
 	}
 	r.request, r.response = nil, nil
 	switch {
+	case !r.probed && err != nil:
+		return true, 0, 0, c.waitError("raw-read", err)
 	case !r.probed:
-		return err != nil, 0, 0, err
+		return false, 0, 0, nil
 	case r.sent == len(request):
 		n, err = c.readResult(r.received, r.errno, err)
 		return true, r.sent, n, err
@@ -83,7 +85,7 @@ func (r *roundTrip) onReadable(fd uintptr) (done bool) {
 		return false
 	}
 	r.probed = true
-	if r.pending = r.conn.batcher.Start(fd, r.request, r.interrupt); r.pending != nil {
+	if r.pending = r.conn.startBatched(fd, r.request, r.interrupt); r.pending != nil {
 		return false
 	}
 	for r.sent < len(r.request) {

@@ -13,7 +13,7 @@ import (
 )
 
 // maxSendFile is the maximum number of bytes per call. It bounds the stall if only the ends of a range are cached.
-const maxSendFile = 2 << 20
+const maxSendFile = 1 << 20
 
 // fileTransfer holds the arguments and results of a SendFile callback.
 type fileTransfer struct {
@@ -36,13 +36,16 @@ var fileTransfers = sync.Pool{New: func() any {
 // does not change f's position. The error is io.EOF at the end of the file. It is [errors.ErrUnsupported] if only head
 // was written because the file must be copied instead.
 //
-// If the data is in the page cache, the call bypasses the scheduler, like the other socket calls. Set hot to skip the
-// check.
-func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, hot bool) (int64, error) {
+// If the data is in the page cache, the call bypasses the scheduler, like the other socket calls. If *cache is
+// CacheUnknown, SendFile checks. After a miss it stores CacheCold, because the check itself may have loaded its pages.
+func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, cache *CacheState) (int64, error) {
 	t := fileTransfers.Get().(*fileTransfer)
 	defer fileTransfers.Put(t)
 	t.head, t.file, t.offset, t.limit = head, int(f.Fd()), offset, min(limit, maxSendFile)
-	t.hot = hot || isCached(t.file, offset) && isCached(t.file, offset+t.limit-1)
+	if *cache == CacheUnknown && !(isCached(t.file, offset) && isCached(t.file, offset+t.limit-1)) {
+		*cache = CacheCold
+	}
+	t.hot = *cache != CacheCold
 	err := c.writeFunc(t.callback)
 	runtime.KeepAlive(f)
 	t.head = nil

@@ -8,7 +8,7 @@ import (
 )
 
 // SendFile writes head and returns [errors.ErrUnsupported].
-func (c *Conn) SendFile(head []byte, _ *os.File, _, _ int64, _ bool) (int64, error) {
+func (c *Conn) SendFile(head []byte, _ *os.File, _, _ int64, _ *CacheState) (int64, error) {
 	if _, err := c.Write(head); err != nil {
 		return 0, err
 	}

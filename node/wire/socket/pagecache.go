@@ -1,0 +1,10 @@
+package socket
+
+// CacheState describes whether a file is in the kernel's page cache.
+type CacheState uint8
+
+const (
+	CacheUnknown CacheState = iota
+	CacheHot                // reading the file will not block
+	CacheCold               // reading the file may block
+)

@@ -1,0 +1,67 @@
+package socket
+
+import (
+	"bytes"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestSendFileWithAndWithoutPageCache(t *testing.T) {
+	want := make([]byte, 3*maxSendFile+5)
+	rand.NewChaCha8([32]byte{}).Read(want)
+	for name, evict := range map[string]bool{"cached": false, "evicted": true} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "file")
+			if err := os.WriteFile(path, want, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			f, err := os.Open(path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer f.Close()
+			if evict {
+				f.Sync()
+				unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+			}
+			c, peer := pair(t)
+			var receiver sync.WaitGroup
+			receiver.Go(func() {
+				if got, err := io.ReadAll(peer); !bytes.Equal(got, want) {
+					t.Errorf("received %d bytes, %v, want the file's %d", len(got), err, len(want))
+				}
+			})
+			var cache CacheState
+			for offset, size := int64(0), int64(len(want)); offset < size && err == nil; {
+				var n int64
+				n, err = c.SendFile(nil, f, offset, size-offset, &cache)
+				offset += n
+			}
+			c.Close()
+			if receiver.Wait(); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+// The check fails beyond the end of the file, as it does for a page that is not cached.
+func TestSendFileRemembersCacheMiss(t *testing.T) {
+	f, err := os.CreateTemp(t.TempDir(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	f.WriteString("short")
+	c, _ := pair(t)
+	var cache CacheState
+	if n, err := c.SendFile(nil, f, 0, 100, &cache); n != 5 || cache != CacheCold {
+		t.Errorf("SendFile = %d, %v with state %d, want 5 and CacheCold", n, err, cache)
+	}
+}
