@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -154,6 +155,7 @@ func testPurgeOfManyNodes(t *testing.T) {
 		c.connected(n.name)
 	}
 	c.mustApply(o.config(1 << 20))
+	awaitQuiet(t)
 	var took []time.Duration
 	for range 11 {
 		version := fmt.Sprint(o.version.Add(1))
@@ -170,5 +172,24 @@ func testPurgeOfManyNodes(t *testing.T) {
 	t.Logf("pyservectl purge on 100 nodes: median %v, all %v", took[len(took)/2], took)
 	if took[len(took)/2] > 200*time.Millisecond {
 		t.Error("want a median of at most 200ms")
+	}
+}
+
+// awaitQuiet waits until the test's processes use less than half of the machine, so that a measurement does not include
+// their startup.
+func awaitQuiet(t *testing.T) {
+	began := time.Now()
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for last := time.Duration(0); ; <-tick.C {
+		used, err := proc.CPU(os.Getpid())
+		if err != nil || time.Since(began) > 2*time.Minute {
+			t.Fatalf("the cluster did not become quiet: %v of CPU time in the last second, error %v", used-last, err)
+		}
+		if used-last < time.Duration(runtime.NumCPU())*time.Second/2 {
+			t.Logf("quiet after %v, with %v of CPU time per second", time.Since(began).Round(time.Second), used-last)
+			return
+		}
+		last = used
 	}
 }

@@ -71,7 +71,7 @@ func (r *Reader) Text(v Value, form string) (string, bool) {
 	return "", false
 }
 
-// IsBoolForText reports whether v, which must be text, is a boolean.
+// IsBoolForText reports whether v is a boolean where a string is expected.
 func (r *Reader) IsBoolForText(v Value) bool {
 	r.observe(v, AsText)
 	return v.Node.Tag == BoolTag

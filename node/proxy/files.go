@@ -39,7 +39,7 @@ func (x *Exchange) prepareFile(r *filter.Response, out *Response) *Failure {
 	return out.Body.Fill()
 }
 
-// maxCopiedFile is the size up to which a read and one write cost less than a write and sendfile.
+// maxCopiedFile is the largest file size for which a buffered copy is cheaper than sendfile.
 const maxCopiedFile = 16 << 10
 
 // Files returns the route's file source, or nil.

@@ -183,8 +183,8 @@ func (t *eligible) unresponsiveEjection(b *Backend) *ejection {
 	return nil
 }
 
-// trial returns an ejected backend for this request to try, or nil. With a hash policy, only that backend's
-// clients try it.
+// trial returns an ejected backend to probe with this request, or nil. With a hash policy, only requests
+// that hash to that backend are used.
 func (p *Pool) trial(t *eligible, hash uint64, bounds *breaker) *Backend {
 	for _, e := range t.unresponsive {
 		b := e.backend

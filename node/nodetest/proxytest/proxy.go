@@ -330,7 +330,7 @@ func Do(t testing.TB, c *http.Client, req *http.Request) (*http.Response, string
 	return res, string(body)
 }
 
-// Lines returns the lines of a head without the final empty line.
+// Lines splits a message head into lines, omitting the terminating blank line.
 func Lines(head string) []string {
 	return strings.Split(strings.TrimSuffix(head, "\r\n\r\n"), "\r\n")
 }

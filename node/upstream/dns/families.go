@@ -54,7 +54,7 @@ func (f *families) filter(ctx context.Context, o *Options, records []Record, ret
 	return byFamily[slices.Index(f[:], true)]
 }
 
-// connectEach tests the families that are not known to work, and returns all that work.
+// connectEach probes each unverified address family and returns all reachable families.
 func connectEach(ctx context.Context, o *Options, byFamily [2][]Record, known families) families {
 	ctx, cancel := context.WithTimeout(ctx, familyTimeout)
 	defer cancel()
