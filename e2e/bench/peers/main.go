@@ -50,8 +50,8 @@ type options struct {
 	scenario, proxy *regexp.Regexp
 	// Optional path of another PyServe version to measure.
 	before string
-	// Optional output files for the raw measurements and the tables.
-	json, markdown string
+	// Optional output files for the raw measurements, the tables and the chart.
+	json, markdown, chart string
 	// Optional directory for CPU profiles.
 	profiles string
 }
@@ -65,12 +65,14 @@ func parseFlags(args []string) (options, error) {
 	before := f.String("before", "", "also measure the earlier pyserve binary in this `file` and compare the cost")
 	file := f.String("json", "", "write every measurement to this `file`")
 	markdown := f.String("markdown", "", "also write the tables to this `file`")
+	chart := f.String("chart", "", "write an SVG chart to this `file`")
 	profiles := f.String("profiles", "", "write a CPU profile of each pyserve measurement to this `directory`")
 	if err := f.Parse(args); err != nil {
 		return options{}, err
 	}
 	o := options{
-		rounds: *rounds, seconds: time.Duration(*seconds * float64(time.Second)), before: *before, json: *file, markdown: *markdown, profiles: *profiles,
+		rounds: *rounds, seconds: time.Duration(*seconds * float64(time.Second)), before: *before,
+		json: *file, markdown: *markdown, chart: *chart, profiles: *profiles,
 	}
 	var errScenario, errProxy error
 	o.scenario, errScenario = regexp.Compile(*scenario)
@@ -131,7 +133,8 @@ func compare(ctx context.Context, o options) error {
 	if err := r.writeTables(os.Stdout); err != nil {
 		return err
 	}
-	return cmp.Or(harness.WriteMarkdown(o.markdown, r.writeTables), harness.WriteJSON(o.json, r), r.failure())
+	return cmp.Or(harness.WriteMarkdown(o.markdown, r.writeTables), harness.WriteJSON(o.json, r), r.writeChart(o.chart),
+		r.failure())
 }
 
 // checkDescriptors returns an error if a proxy could not hold the idle connections of the selected scenarios.

@@ -1,6 +1,10 @@
 package main
 
 import (
+	"encoding/xml"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -119,4 +123,22 @@ func TestProgress(t *testing.T) {
 	checkContains(t, m.String(), "\n    2 × EOF")
 	checkContains(t, measurement{Failure: "exit status 3"}.String(), "FAILED: exit status 3")
 	checkContains(t, measurement{result: result{PerIdle: 3210}}.String(), "3.2 KB each")
+}
+
+func TestChart(t *testing.T) {
+	r := &report{
+		Rounds: 1, Scenarios: []scenarioNote{{Name: "small"}, {Name: "unmeasured"}},
+		Measurements: []measurement{measured(1, nginxPeer, 50), measured(1, haproxyPeer, 40), measured(1, pyservePeer, 20)},
+	}
+	file := filepath.Join(t.TempDir(), "chart.svg")
+	if err := r.writeChart(file); err != nil {
+		t.Fatal(err)
+	}
+	svg, _ := os.ReadFile(file)
+	var chart struct {
+		Texts []string `xml:"text"`
+	}
+	if err := xml.Unmarshal(svg, &chart); err != nil || !slices.Equal(chart.Texts[1:], []string{"small", "0.50"}) {
+		t.Errorf("got labels %q, %v, want small and 0.50", chart.Texts, err)
+	}
 }

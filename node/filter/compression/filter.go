@@ -20,6 +20,21 @@ type requestState struct {
 	encoder Encoder
 }
 
+func (s *requestState) Write(b []byte) (int, error) { return s.encoder.Write(b) }
+func (s *requestState) Flush() error                { return s.encoder.Flush() }
+
+// Close ends the body. It releases the encoder before the output is sent, so that the next response finds the same
+// encoder in the CPU's cache.
+func (s *requestState) Close() error {
+	if s.encoder.codec == nil {
+		return nil
+	}
+	err := s.encoder.Close()
+	s.encoder.Release()
+	s.encoder = Encoder{}
+	return err
+}
+
 func (s *requestState) Reset() {
 	if s.encoder.codec != nil {
 		s.encoder.Release()
@@ -122,5 +137,5 @@ func (p *Policy) FilterBody(c *filter.Context, dst io.Writer) filter.BodyWriter 
 		return nil
 	}
 	s.encoder = filter.Shared[Encoders](c).Start(s.coding, dst)
-	return s.encoder.codec
+	return s
 }
