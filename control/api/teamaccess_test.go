@@ -75,7 +75,7 @@ func TestTeamCallsOnlyAllowedMethods(t *testing.T) {
 
 func TestUnlistedMethodIsDeniedToTeams(t *testing.T) {
 	err := selectTeam(context.Background(), &identity.Peer{Name: "alice", ActsFor: "shop"}, "/new.Service/Method")
-	checkCode(t, err, codes.PermissionDenied, "a team may not call Method")
+	checkCode(t, err, codes.PermissionDenied, "teams cannot call Method")
 }
 
 func TestMemberCannotSelectAnotherTeam(t *testing.T) {
