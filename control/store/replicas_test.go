@@ -405,7 +405,7 @@ func writeSlowly(t *testing.T, takes time.Duration) (reported []error) {
 
 func TestDiskHangIsReportedOnce(t *testing.T) {
 	reported := writeSlowly(t, 12*time.Second)
-	if len(reported) != 1 || !strings.Contains(reported[0].Error(), "has not returned for 10s") {
+	if len(reported) != 1 || !strings.Contains(reported[0].Error(), "disk write blocked for 10s") {
 		t.Errorf("reported %v", reported)
 	}
 }
