@@ -119,6 +119,15 @@ func TestEachAddressOfAHostNameIsAnEndpoint(t *testing.T) {
 					pool := firstPool(n.Node)
 					return b.GetReason() == reason && countSelectable(pool) == len(want)
 				})
+				// A request that has to connect moves to another address if the machine stalls, so connect first.
+				connected := map[string]bool{}
+				testenv.Eventually(t, "every usable endpoint has responded", func() bool {
+					body, _ := fetch(c, "http://"+n.ListenAddress())
+					if connected[body] = true; want[body] == 0 {
+						t.Fatalf("a response came from %q, want one of %v", body, want)
+					}
+					return len(connected) == len(want)
+				})
 				got := map[string]int{}
 				for range 20 {
 					body, _ := fetch(c, "http://"+n.ListenAddress())

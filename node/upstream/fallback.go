@@ -3,6 +3,7 @@ package upstream
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"math/rand/v2"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/pyserve/pyserve/config/model"
 	"github.com/pyserve/pyserve/node/upstream/outlier"
+	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
 const (
@@ -77,7 +79,7 @@ func (p *Pool) OpenWithFallback(
 	b.registry.finishInBackground(cancel, func() {
 		if <-pending.Done(); err == nil {
 			conn.Close()
-		} else if !IsLocal(err) {
+		} else if !IsLocal(err) && !errors.Is(err, http2.ErrDeclined) {
 			b.NoResponse(time.Since(begun), true)
 			p.Observe(b, outlier.NoResponse)
 			p.ObserveLatency(b, time.Since(begun), true)
@@ -111,7 +113,8 @@ func (p *Pool) fallbacksFor(b *Backend, tried []*Backend) []*Backend {
 		switch {
 		case e == b || slices.Contains(tried, e) || ejected || e.responses.ejection.Load() != nil:
 		case !e.acceptsTraffic() || e.Avoided() || e.Drained() != nil || e.listedAs() != model.EndpointActive:
-		case e.Version() == HTTP10 && b.Version() == HTTP11: // the request may be chunked
+		case e.endpoint.unproven && e.Verdict().State == Unknown && b.Verdict().State == Healthy:
+		case e.Version() == HTTP10 && b.Version() != HTTP10: // the request may be chunked
 		case strings.HasPrefix(e.Endpoint(), "[") != strings.HasPrefix(b.Endpoint(), "["):
 			others[0] = append(others[0], e)
 		default:

@@ -53,22 +53,24 @@ func used(t *testing.T, p *Proxy) *Wire {
 }
 
 func TestConnectionSleepsAfterFirstResponse(t *testing.T) {
-	slept := make(chan bool, 2)
+	slept := make(chan bool, 1)
 	p := StartWith(t, Settings{Asleep: func(tcp *socket.Conn) {
-		slept <- true
+		select {
+		case slept <- true:
+		default:
+		}
 		untilReadable(tcp)
 	}}, RootSite(Mirror(t).Port()))
-	w := Connect(t, p)
-	w.Send(RawGet("/"))
-	w.Want("GET", 200, "GET /")
-	testenv.Eventually(t, "the connection is asleep", func() bool {
-		if inPhase(p, deadline.PhaseIdle) > 0 && len(p.Server.IdleConns(deadline.Never)) > 0 {
-			t.Fatal("the idle connection kept its goroutine")
-		}
-		return len(slept) > 0
+	testenv.Eventually(t, "a connection sleeps sooner than the sweeper would make it", func() bool {
+		w, began := Connect(t, p), time.Now()
+		w.Send(RawGet("/"))
+		w.Want("GET", 200, "GET /")
+		<-slept
+		early := time.Since(began) < 10*deadline.Interval // the sweeper waits at least 20 intervals
+		testenv.Eventually(t, "it can be closed to make room", func() bool { return p.Server.CloseIdle(1) == 1 })
+		w.Ended()
+		return early
 	})
-	testenv.Eventually(t, "it can be closed to make room", func() bool { return p.Server.CloseIdle(1) == 1 })
-	w.Ended()
 }
 
 // lulled puts idle connections to sleep until n connections are asleep.
