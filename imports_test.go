@@ -127,7 +127,8 @@ func TestConnectionsIgnoreProxyVariables(t *testing.T) {
 		}
 		ast.Inspect(f, func(n ast.Node) bool {
 			call, ok := n.(*ast.CallExpr)
-			if ok && calls(call, "grpc", "NewClient") && !slices.ContainsFunc(call.Args, func(e ast.Expr) bool { return calls(e, "grpc", "WithNoProxy") }) {
+			if ok && calls(call, "grpc", "NewClient") && !slices.ContainsFunc(call.Args,
+				func(e ast.Expr) bool { return calls(e, "grpc", "WithNoProxy") }) {
 				t.Errorf("%s: grpc.NewClient without grpc.WithNoProxy", files.Position(call.Pos()))
 			}
 			return true

@@ -310,7 +310,7 @@ func CheckSocket(at string) error {
 		return fmt.Errorf("%s is not a canonical path: use %s",
 			visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))
 	case len(at) > longestSocket:
-		return fmt.Errorf("Unix socket path too long (limit %d bytes)", longestSocket)
+		return fmt.Errorf("socket path too long (limit %d bytes)", longestSocket)
 	}
 	return nil
 }

@@ -95,7 +95,7 @@ func parseFlags(args []string) (options, error) {
 // compare runs the benchmark. The tables go to standard output, progress and errors to standard error.
 func compare(ctx context.Context, o options) error {
 	if _, err := proc.CPU(os.Getpid()); err != nil {
-		return fmt.Errorf("Linux /proc required: %w", err)
+		return fmt.Errorf("this benchmark requires /proc (Linux): %w", err)
 	}
 	dir, err := os.MkdirTemp("", "pyserve-peers-")
 	if err != nil {

@@ -164,7 +164,7 @@ func (b *bench) measure(ctx context.Context) (*report, error) {
 	r := &report{Machine: harness.ThisMachine()}
 	before, err := proc.MachineCPU()
 	if err != nil {
-		return nil, fmt.Errorf("Linux /proc required: %w", err)
+		return nil, fmt.Errorf("this benchmark requires /proc (Linux): %w", err)
 	}
 	// The control node and this process each need one descriptor per node.
 	if err := harness.CheckDescriptors(slices.Max(b.options.nodes)+200, "reduce -nodes"); err != nil {

@@ -325,7 +325,8 @@ func TestMatchedPathIsForwarded(t *testing.T) {
 // After a refused upgrade, further bytes from the client are parsed and routed as the next request
 // (RFC 9110 section 7.8).
 func TestRefusedUpgradeOpensNoTunnel(t *testing.T) {
-	refusing := nodetest.NewRecorder(t, "HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 0\r\n\r\n")
+	refusing := nodetest.NewRecorder(t,
+		"HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 0\r\n\r\n")
 	p := Start(t, To("/ws", refusing.Port()))
 	for _, version := range []string{"13", "777"} {
 		w := Connect(t, p)

@@ -53,14 +53,18 @@ func TestLargeResponsesAreSpliced(t *testing.T) {
 		body    string // sent if empty
 		spliced bool
 	}{
-		"with Content-Length":         {head: length(large), sent: large, spliced: true},
-		"large chunk":                 {head: chunked, sent: Chunk("abc") + Chunk(large) + Chunk("d") + "0\r\n\r\n", body: "abc" + large + "d", spliced: true},
-		"large chunks with trailer":   {head: chunked, sent: Chunk(large) + Chunk(large) + "0\r\nX-T: a\r\n\r\n", body: large + large, spliced: true},
-		"chunks to HTTP/1.0":          {request: "GET / HTTP/1.0\r\nHost: x\r\n\r\n", head: chunked, sent: Chunk(large) + "0\r\n\r\n", body: large, spliced: true},
+		"with Content-Length": {head: length(large), sent: large, spliced: true},
+		"large chunk": {head: chunked, sent: Chunk("abc") + Chunk(large) + Chunk("d") + "0\r\n\r\n",
+			body: "abc" + large + "d", spliced: true},
+		"large chunks with trailer": {head: chunked, sent: Chunk(large) + Chunk(large) + "0\r\nX-T: a\r\n\r\n",
+			body: large + large, spliced: true},
+		"chunks to HTTP/1.0": {request: "GET / HTTP/1.0\r\nHost: x\r\n\r\n", head: chunked, sent: Chunk(large) +
+			"0\r\n\r\n", body: large, spliced: true},
 		"until close to HTTP/1.0":     {request: "GET / HTTP/1.0\r\nHost: x\r\n\r\n", head: close, sent: large, spliced: true},
 		"until close, sent as chunks": {head: close, sent: large},
 		"small":                       {head: length(large[:splice.MinLength-1]), sent: large[:splice.MinLength-1]},
-		"small chunks":                {head: chunked, sent: strings.Repeat(Chunk(large[:1000]), 300) + "0\r\n\r\n", body: strings.Repeat(large[:1000], 300)},
+		"small chunks": {head: chunked, sent: strings.Repeat(Chunk(large[:1000]), 300) + "0\r\n\r\n",
+			body: strings.Repeat(large[:1000], 300)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pipes := kept(t)
@@ -118,9 +122,11 @@ func TestLargeUploadsAreSpliced(t *testing.T) {
 		spliced    bool
 	}{
 		"with Content-Length": {fmt.Sprintf("Content-Length: %d\r\n\r\n%s", LargeSize, large), large, true},
-		"large chunks":        {"Transfer-Encoding: chunked\r\n\r\n" + Chunk("ab") + Chunk(large) + Chunk(large) + "0\r\n\r\n", "ab" + large + large, true},
-		"with trailers":       {"Transfer-Encoding: chunked\r\n\r\n" + Chunk(large) + "0\r\nX-T: a\r\n\r\n", large, true},
-		"small":               {fmt.Sprintf("Content-Length: %d\r\n\r\n%s", splice.MinLength-1, large[:splice.MinLength-1]), large[:splice.MinLength-1], false},
+		"large chunks": {"Transfer-Encoding: chunked\r\n\r\n" + Chunk("ab") + Chunk(large) + Chunk(large) +
+			"0\r\n\r\n", "ab" + large + large, true},
+		"with trailers": {"Transfer-Encoding: chunked\r\n\r\n" + Chunk(large) + "0\r\nX-T: a\r\n\r\n", large, true},
+		"small": {fmt.Sprintf("Content-Length: %d\r\n\r\n%s", splice.MinLength-1, large[:splice.MinLength-1]),
+			large[:splice.MinLength-1], false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pipes := kept(t)
@@ -202,9 +208,10 @@ func TestTruncatedSplicedResponseDoesNotLookComplete(t *testing.T) {
 	}{
 		"with Content-Length, close": {RawGet("/"), fmt.Sprintf("Content-Length: %d\r\n\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
 		"with Content-Length, reset": {RawGet("/"), fmt.Sprintf("Content-Length: %d\r\n\r\n", 2*LargeSize), (*Wire).Reset},
-		"chunk, close":               {RawGet("/"), fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
-		"chunk, HTTP/1.0":            {ask10, fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
-		"until close, reset":         {ask10, "\r\n", (*Wire).Reset},
+		"chunk, close": {RawGet("/"), fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n", 2*LargeSize),
+			func(w *Wire) { w.Close() }},
+		"chunk, HTTP/1.0":    {ask10, fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n", 2*LargeSize), func(w *Wire) { w.Close() }},
+		"until close, reset": {ask10, "\r\n", (*Wire).Reset},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pipes, read := kept(t), make(chan struct{})

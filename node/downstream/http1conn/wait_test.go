@@ -38,11 +38,12 @@ func TestRequestsAfterTheFirst(t *testing.T) {
 		pieces []string
 		want   []string
 	}{
-		"without a body":        {[]string{RawGet("/a")}, []string{"GET /a"}},
-		"head in pieces":        {[]string{"GET /a HT", "TP/1.1\r\nHost: x\r\n\r\n"}, []string{"GET /a"}},
-		"with its body":         {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"}, []string{"POST /a abc"}},
-		"body in pieces":        {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\na", "bc"}, []string{"POST /a abc"}},
-		"chunks in pieces":      {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n", "abc\r\n0\r\n\r\n"}, []string{"POST /a abc"}},
+		"without a body": {[]string{RawGet("/a")}, []string{"GET /a"}},
+		"head in pieces": {[]string{"GET /a HT", "TP/1.1\r\nHost: x\r\n\r\n"}, []string{"GET /a"}},
+		"with its body":  {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"}, []string{"POST /a abc"}},
+		"body in pieces": {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\na", "bc"}, []string{"POST /a abc"}},
+		"chunks in pieces": {[]string{"POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n",
+			"abc\r\n0\r\n\r\n"}, []string{"POST /a abc"}},
 		"two at once":           {[]string{RawGet("/a") + RawGet("/b")}, []string{"GET /a", "GET /b"}},
 		"one and a half":        {[]string{RawGet("/a") + "GET /b HT", "TP/1.1\r\nHost: x\r\n\r\n"}, []string{"GET /a", "GET /b"}},
 		"with leading new line": {[]string{"\r\n" + RawGet("/a")}, []string{"GET /a"}},

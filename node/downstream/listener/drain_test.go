@@ -57,7 +57,8 @@ func TestDrainDeadline(t *testing.T) {
 
 func TestDrainIgnoresUpgradedConnections(t *testing.T) {
 	tunnel := make(chan net.Conn, 1)
-	l := newTestListener(t, Options{Limit: NewLimit(1, nil), ConnServer: &testServer{http1: func(conn net.Conn, _ *socket.Conn, _ func() bool) bool {
+	l := newTestListener(t, Options{Limit: NewLimit(1, nil), ConnServer: &testServer{http1: func(conn net.Conn,
+		_ *socket.Conn, _ func() bool) bool {
 		tunnel <- conn
 		return true
 	}}})

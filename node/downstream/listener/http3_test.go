@@ -218,7 +218,8 @@ func TestHTTP3ClosesWhileAClientConnects(t *testing.T) {
 	server, client := quicPair(t)
 	connecting, closing := make(chan struct{}, 1), make(chan struct{})
 	h, err := BindHTTP3(t.Context(), &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, HTTP3Options{
-		Server: &namedServer{}, TLS: func() *tls.Config { return server }, CloseAfterResponse: func() bool { return false }, Keys: func() QUICKeys { return QUICKeys{} },
+		Server: &namedServer{}, TLS: func() *tls.Config { return server }, CloseAfterResponse: func() bool { return false },
+		Keys: func() QUICKeys { return QUICKeys{} },
 		Config: func() *quic.Config {
 			connecting <- struct{}{}
 			<-closing
@@ -327,7 +328,8 @@ func TestConnectionIDs(t *testing.T) {
 	ids, next := newConnectionIDs(ServerIDOf("n1")), newConnectionIDs(ServerIDOf("n1"))
 	next.process[0] = ids.process[0] + 1
 	id, _ := ids.GenerateConnectionID()
-	if got := id.Bytes(); len(got) != ids.ConnectionIDLen() || got[0]&0xE0 != 0 || fmt.Sprintf("%x", got[1:9]) != "676b8bb84ce7267d" { // as printf %s n1 | sha256sum
+	if got := id.Bytes(); len(got) != ids.ConnectionIDLen() || got[0]&0xE0 != 0 || fmt.Sprintf("%x",
+		got[1:9]) != "676b8bb84ce7267d" { // as printf %s n1 | sha256sum
 		t.Errorf("%x", got)
 	}
 	short := append([]byte{0x40}, append(id.Bytes(), "payload"...)...)

@@ -43,7 +43,8 @@ func TestReason(t *testing.T) {
 }
 
 func TestHintAboutPrivilegedPorts(t *testing.T) {
-	if got := Hint("0.0.0.0:80", syscall.EACCES); !strings.Contains(got, "setcap cap_net_bind_service=+ep /") || !strings.Contains(got, "ip_unprivileged_port_start=80") {
+	if got := Hint("0.0.0.0:80", syscall.EACCES); !strings.Contains(got, "setcap cap_net_bind_service=+ep /") ||
+		!strings.Contains(got, "ip_unprivileged_port_start=80") {
 		t.Error(got)
 	}
 	if got := Hint("0.0.0.0:8080", syscall.EACCES); got != "" {

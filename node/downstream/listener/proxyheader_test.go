@@ -67,7 +67,8 @@ func TestProxyHeader(t *testing.T) {
 func TestProxyHeaderBeforeTLS(t *testing.T) {
 	authority := certtest.New(t)
 	server := &testServer{clients: make(chan netip.Addr, 1)}
-	l := startTestListener(t, Options{ConnServer: server, TLS: staticTLS(serverConfig(t, authority)), TrustedProxies: trustProxies("127.0.0.1/32")})
+	l := startTestListener(t, Options{ConnServer: server, TLS: staticTLS(serverConfig(t, authority)),
+		TrustedProxies: trustProxies("127.0.0.1/32")})
 	c := nodetest.Dial(t, l.Address())
 	io.WriteString(c, proxyHeader)
 	secured := tls.Client(c, &tls.Config{RootCAs: authority.Pool(), ServerName: "127.0.0.1"})

@@ -34,13 +34,12 @@ type aioContext struct {
 
 // iocb is struct iocb of linux/aio_abi.h.
 type iocb struct {
-	data           uint64
-	_, _           uint32
-	opcode, _      uint16
-	fd             uint32
-	buf, length    uint64
-	offset, _      uint64
-	flags, eventFD uint32
+	data        uint64
+	_, _        uint32
+	opcode, _   uint16
+	fd          uint32
+	buf, length uint64
+	_           [3]uint64 // offset, flags and reserved fields
 }
 
 const iocbCmdPwrite = 1

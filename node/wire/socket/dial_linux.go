@@ -55,7 +55,8 @@ func dial(ctx context.Context, to netip.AddrPort) (*Conn, error) {
 	c := newLazy(int(fd), &peer)
 	c.dialed = true
 	var err error
-	if !connected(fd) && !connected(fd) { // a peer on this host has usually accepted by the second call
+	// A peer on this host has usually accepted by the second call.
+	if done := connected(fd); !done && !connected(fd) {
 		err = c.awaitWritable(ctx, connected)
 	}
 	if err == nil && errno != 0 && errno != unix.EISCONN {
