@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/wire/batch/batchtest"
 )
 
@@ -314,6 +315,9 @@ func TestRoundTripReturnsUnwrittenRequest(t *testing.T) {
 
 func TestReadWriteAndRoundTripDoNotAllocate(t *testing.T) {
 	c, peer := pair(t)
+	if testenv.Race {
+		c.UseBatcher(nil) // the race detector makes the batcher's pools drop their contents at random
+	}
 	go io.Copy(peer, peer)
 	request, response := []byte("GET /abc"), make([]byte, 64)
 	if n := testing.AllocsPerRun(100, func() { c.Write(request); c.Read(response) }); n > 0 {
