@@ -105,7 +105,7 @@ func (r *Registry) finishInBackground(cancel, wait func()) {
 	}
 }
 
-// fallbacksFor returns the endpoints that may replace b, those of the other address family first.
+// fallbacksFor returns the endpoints that may replace b, starting with the other address family.
 func (p *Pool) fallbacksFor(b *Backend, tried []*Backend) []*Backend {
 	var others [2][]*Backend // other family, same family
 	for _, e := range b.endpoint.parent.Endpoints() {

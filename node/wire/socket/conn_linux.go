@@ -64,7 +64,7 @@ func New(tcp *net.TCPConn) *Conn {
 	return c
 }
 
-// UseBatcher lets short writes share a system call with those of other connections. It must not be called
+// UseBatcher batches short writes with other connections' writes. It must not be called
 // during a write. b may be nil.
 func (c *Conn) UseBatcher(b *batch.Batcher) { c.batcher = b }
 
