@@ -134,7 +134,7 @@ func (c *compiler) httpsRedirect(l *resourcev1.Listener) *proxy.HTTPSRedirect {
 	main := c.g.main()
 	port := int(l.GetHttpsPort())
 	if port == 0 {
-		port = main.port.Socket().Addr().(*net.TCPAddr).Port
+		port = main.port.number()
 	}
 	return &proxy.HTTPSRedirect{Port: port, Covers: func(host []byte) bool {
 		return main.tls != nil && main.tls.Covers(string(host)) || main.tcp != nil && main.tcp.Claims(host)
@@ -163,7 +163,7 @@ func (c *compiler) bind(s *service, address string) {
 	}
 	p.server = connserver.New(c.proxy, p)
 	bound, err := listener.Bind(ctx, address, listener.Options{
-		Socket: socket, Hold: hold, Forwarder: c.forwarder(p), Batcher: c.batcher,
+		Socket: socket, Hold: hold, Forwarder: c.tcp.forPort(c.lifetime, p), Batcher: c.batcher,
 		ConnServer: p.server, TLS: p.tls, CloseAfterResponse: c.Draining, Limit: c.limit,
 		TrustedProxies: &listener.TrustedProxies{Networks: p.proxyProtocolNetworks, Headers: &c.proxyHeaders},
 		Logger:         c.logger, SharePortWith: c.replacedSocket(address),

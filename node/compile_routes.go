@@ -58,6 +58,22 @@ func (g *Generation) backends() iter.Seq[*upstream.Backend] {
 	}
 }
 
+// distinctBackends yields each backend that satisfies match, once.
+func (g *Generation) distinctBackends(match func(*upstream.Backend) bool) iter.Seq[*upstream.Backend] {
+	return func(yield func(*upstream.Backend) bool) {
+		seen := make(map[*upstream.Backend]bool)
+		for b := range g.backends() {
+			if seen[b] || !match(b) {
+				continue
+			}
+			seen[b] = true
+			if !yield(b) {
+				return
+			}
+		}
+	}
+}
+
 // scratch holds reusable messages for decoding resources. Allocating one per resource would create as much
 // garbage as the bundle's size, and collecting it would slow requests.
 type scratch struct {

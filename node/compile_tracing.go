@@ -61,10 +61,10 @@ func (n *Node) Tracing() bool {
 	return live != nil && live.tracer != nil
 }
 
-// applyTracing points the exporter at the generation's collector. An unchanged collector keeps its
+// configureTracing points the exporter at the generation's collector. An unchanged collector keeps its
 // connection.
-func (n *Node) applyTracing(g, old *Generation) {
+func (g *Generation) configureTracing(old *Generation) {
 	if g.tracer != nil && (old == nil || old.tracer == nil || !proto.Equal(old.tracer.resource, g.tracer.resource)) {
-		n.traces.SetCollector(g.tracer.collector)
+		g.node.traces.SetCollector(g.tracer.collector)
 	}
 }

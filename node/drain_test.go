@@ -243,14 +243,15 @@ func TestStopWithoutClientsSkipsTheShutdownDelay(t *testing.T) {
 func TestShutdownDelayAppliesLongAfterLastClient(t *testing.T) {
 	n := newNode(t, Options{})
 	apply(t, n, 1, buildWithStopTimes(time.Minute, time.Hour).Route("/", textBackend(t, "a")))
-	soon := func() bool { return n.expectsClients(n.live.Load(), time.Now().Add(time.Hour), time.Minute) }
+	s := &shutdown{node: n, live: n.live.Load()}
+	soon := func() bool { return s.expectsClients(time.Now().Add(time.Hour), time.Minute) }
 	if soon() {
 		t.Error("a node without any client expects one")
 	}
 	c := dialKeepAlive(t, n)
 	c.get(t)
 	c.Close()
-	testenv.Eventually(t, "the client is gone", func() bool { return !n.hasClients(n.live.Load()) })
+	testenv.Eventually(t, "the client is gone", func() bool { return !s.hasClients() })
 	if !soon() {
 		t.Error("no client is expected an hour after the last one")
 	}

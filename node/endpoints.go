@@ -63,11 +63,10 @@ type EndpointStatus struct {
 
 // Message returns the status as reported to the control node.
 func (s EndpointStatus) Message() *fleetv1.EndpointStatus {
-	m := &fleetv1.EndpointStatus{Address: s.Address, State: s.State, Reason: s.Reason, InFlight: s.InFlight, Pending: s.Pending}
-	if !s.Since.IsZero() {
-		m.Since = timestamppb.New(s.Since)
+	return &fleetv1.EndpointStatus{
+		Address: s.Address, State: s.State, Reason: s.Reason, InFlight: s.InFlight, Pending: s.Pending,
+		Since: optionalTimestamp(s.Since),
 	}
-	return m
 }
 
 // appendEndpoints appends the statuses of a member's endpoints, sorted by key.

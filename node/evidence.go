@@ -108,11 +108,7 @@ func evidenceMessage(e health.Evidence, now time.Time) *fleetv1.Evidence {
 }
 
 func verdictStatus(v upstream.Verdict) *fleetv1.BackendStatus {
-	s := &fleetv1.BackendStatus{State: stateOf(v.State), Reason: text(v.Reason)}
-	if !v.Since.IsZero() {
-		s.Since = timestamppb.New(v.Since)
-	}
-	return s
+	return &fleetv1.BackendStatus{State: stateOf(v.State), Reason: text(v.Reason), Since: optionalTimestamp(v.Since)}
 }
 
 // describeCheck describes a backend's health check and use of TLS, to distinguish backends with the same

@@ -55,7 +55,7 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	if len(e.Admission) > 1 {
 		a.Policies = append(a.Policies, "order: "+strings.Join(e.Admission, ", "))
 	}
-	a.Policies = append(a.Policies, n.policiesOf(a.Route, e.Part)...)
+	a.Policies = append(a.Policies, n.live.Load().policiesOf(a.Route, e.Part)...)
 	if e.Cache != "" {
 		a.Policies = append(a.Policies, "cache lookup: "+e.Cache)
 	}
@@ -109,10 +109,9 @@ func (s *service) hasPort(port uint32) bool {
 	return port != 0 && (s.number == port || bound == strconv.Itoa(int(port)))
 }
 
-// policiesOf describes a live route's policies. For a split route it describes the given part, or the first
+// policiesOf describes a route's policies. For a split route it describes the given part, or the first
 // if part is 0.
-func (n *Node) policiesOf(name string, part int) []string {
-	g := n.live.Load()
+func (g *Generation) policiesOf(name string, part int) []string {
 	r, p := &resourcev1.Route{}, &resourcev1.Pool{}
 	if !g.decode(model.KindRoute, name, r) {
 		return nil // removed by a concurrent apply

@@ -45,7 +45,7 @@ func (n *Node) explainTCP(g *Generation, q *fleetv1.NodeCommand) *fleetv1.NodeRe
 		a.Reason = "the TCP route has no sni, so it takes the port's connections"
 	}
 	client, _ := netip.ParseAddr(headerOf(q.GetHead(), "X-Forwarded-For")) // invalid if unknown
-	switch status, why := n.tcp.Rejects(r, client.Unmap()); {
+	switch status, why := n.tcp.server.Rejects(r, client.Unmap()); {
 	case status != 0:
 		a.Status, a.Reason = uint32(status), a.Reason+"; the connection is closed: "+strings.TrimSuffix(why, ".")
 	case r.TerminatesTLS():
@@ -53,7 +53,7 @@ func (n *Node) explainTCP(g *Generation, q *fleetv1.NodeCommand) *fleetv1.NodeRe
 	default:
 		a.Reason += "; the data is forwarded unchanged"
 	}
-	a.Route, a.Policies = r.Name(), n.policiesOf(r.Name(), 0)
+	a.Route, a.Policies = r.Name(), g.policiesOf(r.Name(), 0)
 	addBackends(a, g.route(r.Name()))
 	return a
 }

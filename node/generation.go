@@ -104,8 +104,18 @@ func samePort(address, name, otherAddress, otherName string) bool {
 }
 
 // usesPort reports whether any of the generation's listeners uses p.
-func (g *Generation) usesPort(p *port) bool {
-	return slices.ContainsFunc(g.services, func(s *service) bool { return s.port == p })
+func (g *Generation) usesPort(p *port) bool { return g.onPort(p) != nil }
+
+// onPort returns the listener on a port, or nil.
+func (g *Generation) onPort(p *port) *service {
+	if g != nil {
+		for _, s := range g.services {
+			if s.port == p {
+				return s
+			}
+		}
+	}
+	return nil
 }
 
 // pin keeps the backends alive until unpin. It returns false if they were already released.

@@ -262,6 +262,6 @@ func TestStickyAndHashedRequestsWaitForTheirAddress(t *testing.T) {
 }
 
 func firstPool(n *Node) (pool *upstream.Pool) {
-	n.eachRow(func(row statusRow) bool { pool = row.pool; return false })
+	n.live.Load().eachRow(func(row statusRow) bool { pool = row.pool; return false })
 	return pool
 }

@@ -4,22 +4,88 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/quic-go/quic-go"
 
 	"github.com/pyserve/pyserve/config/model"
+	"github.com/pyserve/pyserve/node/downstream/certificates"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 	"github.com/pyserve/pyserve/node/downstream/http3conn"
 	"github.com/pyserve/pyserve/node/downstream/listener"
+	"github.com/pyserve/pyserve/node/proxy"
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
 // altSvcAge is the max age of the Alt-Svc advertisement. Every response renews it.
 const altSvcAge = time.Hour
+
+// http3Listeners tracks the node's HTTP/3 listeners across generations.
+type http3Listeners struct {
+	logger       *slog.Logger
+	proxy        *proxy.Proxy
+	certificates *certificates.Store
+	serverID     listener.ServerID
+
+	open    []*listener.HTTP3            // includes draining listeners; guarded by Node.mu
+	failure atomic.Pointer[http3Failure] // nil if all listeners have started
+}
+
+func (h *http3Listeners) config() *quic.Config {
+	_, idle := h.proxy.ClientTimeouts()
+	return http3conn.Config(idle)
+}
+
+func (h *http3Listeners) keys() listener.QUICKeys {
+	reset, token := h.certificates.QUICKeys()
+	return listener.QUICKeys{Reset: reset, Token: token}
+}
+
+// find looks up the open HTTP/3 listeners, including draining ones. same is bound to at, and other to
+// the same port on a different address. Either may be nil.
+func (h *http3Listeners) find(at *net.TCPAddr) (same, other *listener.HTTP3) {
+	h.open = slices.DeleteFunc(h.open, (*listener.HTTP3).IsClosed)
+	for _, l := range h.open {
+		if l.Address() == at.String() {
+			same = l
+		} else if l.Socket().LocalAddr().(*net.UDPAddr).Port == at.Port {
+			other = l
+		}
+	}
+	return same, other
+}
+
+// start starts g's new HTTP/3 listeners. It must run before g replaces old, which may be nil, and becomes visible
+// to other goroutines. A listener that fails to start has no HTTP/3 until retryHTTP3 succeeds.
+func (h *http3Listeners) start(g, old *Generation) {
+	var failure *http3Failure
+	for _, s := range g.services {
+		if !s.http3Bound {
+			continue
+		}
+		if err := s.http3.Start(); err != nil {
+			text := fmt.Sprintf("no HTTP/3 at %s, retrying every %v: %v", s.http3.Address(), cleanInterval, err)
+			if before := h.failure.Load(); before == nil || before.text != text {
+				h.logger.Error("cannot accept HTTP/3 connections; retrying", "listen", s.http3.Address(), "error", err)
+			}
+			failure = &http3Failure{text, s.http3.Address()}
+			s.http3.StopAccepting()
+			s.http3.Close() // Start's error is already reported
+			s.http3 = nil
+			s.withdrawHTTP3(old.onPort(s.port))
+			continue
+		}
+		h.open = append(h.open, s.http3)
+		h.logger.Info("listening for HTTP/3", "address", s.http3.Address(), "listener", model.ShownListener(s.name),
+			"quic_server_id", fmt.Sprintf("%x", h.serverID))
+	}
+	h.failure.Store(failure)
+}
 
 // bindHTTP3 opens a listener's UDP port, or reuses the live one, and advertises it.
 func (c *compiler) bindHTTP3(s *service, l *resourcev1.Listener) {
@@ -38,13 +104,13 @@ func (c *compiler) bindHTTP3(s *service, l *resourcev1.Listener) {
 		s.http3 = before.http3
 		return
 	}
-	same, other := c.openHTTP3(at)
+	same, other := c.http3.find(at)
 	ctx, cancel := context.WithTimeout(context.Background(), bindTimeout)
 	defer cancel()
 	p := s.port
 	bound, err := listener.BindHTTP3(ctx, at, listener.HTTP3Options{
-		Server: connserver.New(c.proxy, p), TLS: p.http3TLS, Config: c.quicConfig,
-		CloseAfterResponse: c.Draining, Keys: c.quicKeys, ServerID: c.serverID, Logger: c.logger, Limit: c.limit,
+		Server: connserver.New(c.proxy, p), TLS: p.http3TLS, Config: c.http3.config,
+		CloseAfterResponse: c.Draining, Keys: c.http3.keys, ServerID: c.http3.serverID, Logger: c.logger, Limit: c.limit,
 		Inherited: c.inherited.takeUDP(s.name, p.address), Replaces: same, SharePortWith: other,
 	})
 	if err != nil {
@@ -67,32 +133,6 @@ func (s *service) withdrawHTTP3(before *service) {
 	}
 }
 
-// openHTTP3 looks up the open HTTP/3 listeners, including draining ones. same is bound to at, and other to
-// the same port on a different address. Either may be nil.
-func (n *Node) openHTTP3(at *net.TCPAddr) (same, other *listener.HTTP3) {
-	n.http3 = slices.DeleteFunc(n.http3, (*listener.HTTP3).IsClosed)
-	for _, h := range n.http3 {
-		if h.Address() == at.String() {
-			same = h
-		} else if h.Socket().LocalAddr().(*net.UDPAddr).Port == at.Port {
-			other = h
-		}
-	}
-	return same, other
-}
-
-// onPort returns the listener on a port, or nil.
-func (g *Generation) onPort(p *port) *service {
-	if g != nil {
-		for _, s := range g.services {
-			if s.port == p {
-				return s
-			}
-		}
-	}
-	return nil
-}
-
 func http3Field(name string) string {
 	if name == model.ListenerName {
 		return fieldHTTP3
@@ -108,49 +148,12 @@ func reasonUDP(err error) string {
 	return err.Error()
 }
 
-func (n *Node) quicConfig() *quic.Config {
-	_, idle := n.proxy.ClientTimeouts()
-	return http3conn.Config(idle)
-}
-
-func (n *Node) quicKeys() listener.QUICKeys {
-	reset, token := n.certificates.QUICKeys()
-	return listener.QUICKeys{Reset: reset, Token: token}
-}
-
-// startHTTP3 starts a generation's new HTTP/3 listeners. It must run before the generation is visible to
-// other goroutines. A listener that fails to start has no HTTP/3 until retryHTTP3 succeeds.
-func (n *Node) startHTTP3(g *Generation) {
-	var failure *http3Failure
-	for _, s := range g.services {
-		if !s.http3Bound {
-			continue
-		}
-		if err := s.http3.Start(); err != nil {
-			text := fmt.Sprintf("no HTTP/3 at %s, retrying every %v: %v", s.http3.Address(), cleanInterval, err)
-			if before := n.http3Failure.Load(); before == nil || before.text != text {
-				n.logger.Error("cannot accept HTTP/3 connections; retrying", "listen", s.http3.Address(), "error", err)
-			}
-			failure = &http3Failure{text, s.http3.Address()}
-			s.http3.StopAccepting()
-			s.http3.Close() // Start's error is already reported
-			s.http3 = nil
-			s.withdrawHTTP3(n.live.Load().onPort(s.port))
-			continue
-		}
-		n.http3 = append(n.http3, s.http3)
-		n.logger.Info("listening for HTTP/3", "address", s.http3.Address(), "listener", model.ShownListener(s.name),
-			"quic_server_id", fmt.Sprintf("%x", n.serverID))
-	}
-	n.http3Failure.Store(failure)
-}
-
 // http3Failure records why HTTP/3 failed to start on a live listener.
 type http3Failure struct{ text, address string }
 
 // HTTP3Failure returns the reason HTTP/3 failed to start on a live listener, or "".
 func (n *Node) HTTP3Failure() string {
-	if failure := n.http3Failure.Load(); failure != nil {
+	if failure := n.http3.failure.Load(); failure != nil {
 		return failure.text
 	}
 	return ""
@@ -159,7 +162,7 @@ func (n *Node) HTTP3Failure() string {
 // retryHTTP3 reapplies the live config if HTTP/3 failed to start. This opens the missing sockets and changes
 // nothing else.
 func (n *Node) retryHTTP3() {
-	failure := n.http3Failure.Load()
+	failure := n.http3.failure.Load()
 	if failure == nil {
 		return
 	}
@@ -182,25 +185,4 @@ func (n *Node) retryHTTP3() {
 		return
 	}
 	n.serve(g)
-}
-
-// endHTTP3 drains old's HTTP/3 connections in the background, unless g has taken them over. It must be called
-// before the old generation is unpinned, and with mu held so that Stop does not miss it.
-func (n *Node) endHTTP3(old *service, g *Generation) {
-	now := g.onPort(old.port)
-	if old.http3 == nil || now != nil && now.http3 == old.http3 {
-		return
-	}
-	old.http3.StopAccepting()
-	unpin := func() {}
-	if now == nil { // pin the generation, as drainOldPort does
-		old.generation.pin()
-		unpin = old.generation.unpin
-	}
-	n.oldListeners.Go(func() {
-		defer unpin()
-		if err := old.http3.Drain(n.lifetime); err != nil {
-			n.logger.Info("closed the remaining HTTP/3 connections of an old listener", "address", old.http3.Address(), "error", err)
-		}
-	})
 }

@@ -42,7 +42,7 @@ type breakerUsage struct {
 	upstream.Occupancy // summed over the route's pools
 }
 
-func (n *Node) snapshot() *snapshot {
+func newSnapshot(n *Node) *snapshot {
 	s := &snapshot{node: n, tunnels: n.tunnels.Totals(), health: n.prober.Counters(), ejections: n.outliers.totals()}
 	live := n.live.Load()
 	if live == nil {
@@ -83,13 +83,8 @@ func occupancy(r *proxy.Route) (sum upstream.Occupancy) {
 
 // countersByAddress returns backend counters, summed over backends that share an address.
 func (g *Generation) countersByAddress() map[string]upstream.Counters {
-	seen := make(map[*upstream.Backend]bool)
 	sums := make(map[string]upstream.Counters)
-	for b := range g.backends() {
-		if seen[b] {
-			continue
-		}
-		seen[b] = true
+	for b := range g.distinctBackends(func(*upstream.Backend) bool { return true }) {
 		sum := sums[b.Address()]
 		sum.Add(b.Counters())
 		sums[b.Address()] = sum
@@ -144,7 +139,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
-	s := c.node.snapshot()
+	s := newSnapshot(c.node)
 	for i, m := range metrics {
 		m.values(s, func(value float64, labels ...string) {
 			out <- prometheus.MustNewConstMetric(c.descs[i], m.kind, value, labels...)

@@ -46,10 +46,9 @@ func endpointRequests(s *snapshot, add addSeries) {
 	if live == nil {
 		return
 	}
-	seen, sums := make(map[*upstream.Backend]bool), make(map[[2]string]uint64)
-	for b := range live.backends() {
-		if endpoints := b.Endpoints(); len(endpoints) > 0 && len(endpoints) <= maxEndpointSeries && !seen[b] {
-			seen[b] = true
+	sums := make(map[[2]string]uint64)
+	for b := range live.distinctBackends((*upstream.Backend).HasEndpoints) {
+		if endpoints := b.Endpoints(); len(endpoints) <= maxEndpointSeries {
 			for _, e := range endpoints {
 				sums[[2]string{b.Address(), e.Endpoint()}] += e.Counters().Requests
 			}

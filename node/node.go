@@ -108,7 +108,7 @@ type Node struct {
 	batcher      *batch.Batcher // nil if writes are not batched
 	tunnels      *tunnel.Set
 	proxy        *proxy.Proxy
-	tcp          *tcp.Server
+	tcp          tcpForwarder
 	mirrors      *mirror.Sender
 	traces       *tracing.Exporter
 	recent       *recentrequests.Sample
@@ -121,9 +121,8 @@ type Node struct {
 
 	proxyHeaders listener.HeaderCounter
 	limit        *listener.Limit // client connection limit
-	serverID     listener.ServerID
-	http3        []*listener.HTTP3 // open sockets, including draining ones; guarded by mu
-	http3Failure atomic.Pointer[http3Failure]
+	http3        *http3Listeners
+	oldListeners oldListeners
 
 	inherited inheritedSockets // guarded by mu
 	activated activatedSockets
@@ -139,12 +138,10 @@ type Node struct {
 	stopping      atomic.Bool                // set by Stop
 	draining      atomic.Bool                // set by Drain, cleared by Undrain
 	drainingSince time.Time                  // guarded by mu; constant once stopping
-	changed       chan struct{}              // returned by Changed; capacity 1
-	tcpChanged    chan struct{}              // see recheckTCP; capacity 1
+	changed       notifier                   // returned by Changed
 
-	generations  sync.WaitGroup // generations whose backends are not released yet
-	oldListeners sync.WaitGroup // replaced listeners that are still draining
-	background   sync.WaitGroup // goroutines for outliers, rate limits and quotas
+	generations sync.WaitGroup // generations whose backends are not released yet
+	background  sync.WaitGroup // goroutines that close waits for
 
 	// lifetime is canceled when Stop finishes or times out. This stops the background goroutines and closes
 	// the connections of replaced listeners.
@@ -179,19 +176,18 @@ func New(o Options) (*Node, error) {
 		flags: addressFlags{o.Listen, o.ListenAt, o.OwnPort}, logger: logger, registerer: o.Registerer,
 		meter: counts, accessLog: o.AccessLog, peerCapacity: o.PeerCapacity,
 		inherited: inheritedSockets{o.Inherited, o.InheritedHTTP3}, activated: o.Activated,
-		serverID:     listener.ServerIDOf(o.Name),
+		tcp: tcpForwarder{logger: logger, recheck: newNotifier()}, oldListeners: oldListeners{logger: logger},
 		certificates: certificates.NewStore(), auth: auth.NewSet(logger), accessCache: newAccessCache(),
 		tunnels: tunnel.NewSet(tunnel.Options{Spread: o.TunnelRemovalTime, Batcher: batcher}), batcher: batcher,
 		mirrors: mirror.NewSender(), traces: tracing.NewExporter(o.Name, logger), recent: recentrequests.New(),
-		tcpChanged: make(chan struct{}, 1), changed: make(chan struct{}, 1), stopped: make(chan struct{}), created: time.Now(),
+		changed: newNotifier(), stopped: make(chan struct{}), created: time.Now(),
 	}
 	n.files = files.NewLibrary(o.Files, logger)
 	n.limit = listener.NewLimit(0, n.tunnels.Len)
 	n.lifetime, n.endLifetime = context.WithCancel(context.Background())
 	n.prober = health.NewProber(health.Options{Logger: logger, Self: o.Name, Publish: o.PublishVotes})
-	n.outliers = newOutliers(n.prober, logger, n.signal)
+	n.outliers = newOutliers(n.prober, logger, n.changed.signal)
 	n.background.Go(func() { n.outliers.run(n.lifetime.Done()) })
-	n.background.Go(n.clean)
 	n.quotas = newQuotaSync(o.Name, o.RequestQuota)
 	n.background.Go(func() { n.quotas.run(n.lifetime) })
 	n.sharer = newSharer(o.Name, o.RequestQuota)
@@ -201,7 +197,7 @@ func New(o Options) (*Node, error) {
 		Changed: n.verdictChanged, MaxConns: listener.DefaultMaxConnections(listener.MaxOpenFiles()),
 		CloseIdleServices: n.auth.CloseIdle, Draining: n.tunnels.Recheck, Batcher: batcher,
 		Resolver: o.resolver, DialContext: o.dialContext,
-		EndpointsChanged: func() { n.outliers.signal(); n.recheckTCP(); n.signal() },
+		EndpointsChanged: func() { n.outliers.wake.signal(); n.tcp.recheck.signal(); n.changed.signal() },
 	})
 	n.auth.UseDialer(n.registry.DialService)
 	n.traces.UseDialer(n.registry.DialService)
@@ -216,8 +212,12 @@ func New(o Options) (*Node, error) {
 		n.close()
 		return nil, err
 	}
-	n.tcp = &tcp.Server{Proxy: n.proxy, Tunnels: n.tunnels, AccessLog: o.AccessLog}
-	n.background.Go(n.closeUnhealthy)
+	n.http3 = &http3Listeners{
+		logger: logger, proxy: n.proxy, certificates: n.certificates, serverID: listener.ServerIDOf(o.Name),
+	}
+	n.tcp.server = tcp.Server{Proxy: n.proxy, Tunnels: n.tunnels, AccessLog: o.AccessLog}
+	n.background.Go(n.clean)
+	n.background.Go(func() { n.tcp.closeUnhealthy(n.lifetime, n.live.Load) })
 	n.background.Go(func() { n.proxy.Cache().Run(n.lifetime.Done()) })
 	return n, nil
 }
@@ -323,14 +323,15 @@ func (n *Node) Apply(g *Generation) {
 
 // serve implements Apply. The caller holds mu.
 func (n *Node) serve(g *Generation) {
-	n.startHTTP3(g)
+	old := n.live.Load()
+	n.http3.start(g, old)
 	n.proxy.SetClientTimeouts(g.timeouts.RequestHeader, g.timeouts.KeepAlive)
 	n.outliers.serve(g)
 	n.quotas.setGeneration(g)
 	n.sharer.Use(g.clusterLimits())
-	n.applyTracing(g, n.live.Load())
-	g.activateSites(n.live.Load())
-	old := n.live.Swap(g)
+	g.configureTracing(old)
+	g.activateSites(old)
+	n.live.Store(g)
 	n.flags.warnUnused(n.logger, g, old)
 	n.activated.warnUnused(n.logger, g, old)
 	n.registry.StartServing()
@@ -343,30 +344,12 @@ func (n *Node) serve(g *Generation) {
 		}
 	}
 	if old != nil {
-		for _, s := range old.services {
-			n.endHTTP3(s, g)
-			if !g.usesPort(s.port) {
-				n.drainOldPort(s)
-			}
-		}
+		n.oldListeners.drain(n.lifetime, old, g)
 		old.unpin()
 	}
 	g.configureCache()
 	n.tunnels.Retain(g.keepsTunnel)
-	n.recheckTCP()
+	n.tcp.recheck.signal()
 	n.logger.Info("applied", "revision", g.release.GetRevision(), "routes", len(g.routes))
-	n.signal()
-}
-
-// drainOldPort drains a removed or moved listener's port in the background, without a timeout. It pins the
-// generation so that existing clients are served as before. It must be called before the generation is
-// unpinned, and with mu held so that Stop does not miss it.
-func (n *Node) drainOldPort(s *service) {
-	s.generation.pin()
-	n.oldListeners.Go(func() {
-		defer s.generation.unpin()
-		if err := s.port.Drain(n.lifetime); err != nil {
-			n.logger.Info("closed the remaining connections of an old listener", "address", s.port.Address(), "error", err)
-		}
-	})
+	n.changed.signal()
 }

@@ -19,7 +19,7 @@ type outliers struct {
 	prober  *health.Prober
 	logger  *slog.Logger
 	changed func()
-	wake    chan struct{} // capacity 1
+	wake    notifier
 
 	// mu guards detectors. Lock order: mu, then the prober, pool and detector locks.
 	mu        sync.Mutex
@@ -60,7 +60,7 @@ func (a poolBackend) key() (k vote.Key) {
 
 func newOutliers(p *health.Prober, logger *slog.Logger, changed func()) *outliers {
 	return &outliers{
-		prober: p, logger: logger, changed: changed, wake: make(chan struct{}, 1),
+		prober: p, logger: logger, changed: changed, wake: newNotifier(),
 		detectors: make(map[string]*detectedPool), remote: make(map[poolBackend]struct{}), ejectedFrom: make(map[string]struct{}),
 	}
 }
@@ -84,7 +84,7 @@ func (o *outliers) serve(g *Generation) {
 			o.detect(name, old, p.Pool, p.outliers)
 		}
 	}
-	o.signal()
+	o.wake.signal()
 }
 
 // detect attaches the previous pool's detector to p, or creates one. The caller holds mu.
@@ -149,14 +149,7 @@ func (o *outliers) ejected(name string, g *detectedPool, b *upstream.Backend) {
 	o.remoteMu.Lock()
 	o.ejectedFrom[name] = struct{}{}
 	o.remoteMu.Unlock()
-	o.signal()
-}
-
-func (o *outliers) signal() {
-	select {
-	case o.wake <- struct{}{}:
-	default:
-	}
+	o.wake.signal()
 }
 
 // remoteChanged records that other nodes may have ejected a backend. The caller holds the prober's lock.
@@ -164,7 +157,7 @@ func (o *outliers) remoteChanged(a poolBackend) {
 	o.remoteMu.Lock()
 	o.remote[a] = struct{}{}
 	o.remoteMu.Unlock()
-	o.signal()
+	o.wake.signal()
 }
 
 // run calls update as needed until stop is closed.

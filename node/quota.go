@@ -32,7 +32,7 @@ type quotaSync struct {
 	request RequestQuota // nil for a single node
 	seed    maphash.Seed
 	owners  *ratelimit.Owners
-	wake    chan struct{} // capacity 1
+	wake    notifier
 	calls   sync.WaitGroup
 
 	mu      sync.Mutex                   // guards the fields below
@@ -43,7 +43,7 @@ type quotaSync struct {
 func newQuotaSync(self string, call RequestQuota) *quotaSync {
 	return &quotaSync{
 		self: self, request: call, seed: maphash.MakeSeed(), owners: ratelimit.NewOwners(self),
-		wake: make(chan struct{}, 1), pending: make(map[string]bool),
+		wake: newNotifier(), pending: make(map[string]bool),
 	}
 }
 
@@ -76,10 +76,7 @@ func (q *quotaSync) setGeneration(g *Generation) {
 	defer q.mu.Unlock()
 	q.limits = limits
 	q.updateNodeCount()
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
+	q.wake.signal()
 }
 
 func (q *quotaSync) current() map[uint64]*ratelimit.Shared {

@@ -111,13 +111,13 @@ func (n *Node) Preparing() bool {
 
 // AwaitVerdicts waits up to limit for every backend's first health check result.
 func (n *Node) AwaitVerdicts(limit time.Duration) {
-	for end := time.Now().Add(limit); n.hasUnknownBackend() && time.Now().Before(end); {
+	for end := time.Now().Add(limit); anyUnknown(n.EachBackend()) && time.Now().Before(end); {
 		time.Sleep(verdictPoll)
 	}
 }
 
-func (n *Node) hasUnknownBackend() bool {
-	for b := range n.EachBackend() {
+func anyUnknown(backends iter.Seq[BackendStatus]) bool {
+	for b := range backends {
 		if b.State == fleetv1.BackendState_BACKEND_STATE_UNKNOWN {
 			return true
 		}
@@ -141,7 +141,7 @@ func (n *Node) Replace(successor func(tunnel.Suspended) bool) {
 // Adopt resumes a tunnel from another process; see [proxy.Proxy.Adopt].
 func (n *Node) Adopt(r proxy.TunnelRecord, client, backend *net.TCPConn) error {
 	if model.IsTCPKey(r.Key) {
-		return n.tcp.Adopt(r, n.live.Load().tcpRoute(r.Route), client, backend)
+		return n.tcp.server.Adopt(r, n.live.Load().tcpRoute(r.Route), client, backend)
 	}
 	var route *proxy.Route
 	if live := n.live.Load(); live != nil {

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"errors"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -137,9 +136,6 @@ func (g *Generation) successor(of *service) *service {
 	}
 	return g.services[at]
 }
-
-// number returns the bound TCP port.
-func (p *port) number() int { return p.Socket().Addr().(*net.TCPAddr).Port }
 
 func (r *replay) move(weight uint64, old, new proxy.Destination, effect fleetv1.ReplayEffect, before, after *service) {
 	k := &r.key

@@ -59,19 +59,12 @@ func (n *Node) Stopping() bool { return n.stopping.Load() }
 // Signals are coalesced.
 func (n *Node) Changed() <-chan struct{} { return n.changed }
 
-func (n *Node) signal() {
-	select {
-	case n.changed <- struct{}{}:
-	default:
-	}
-}
-
 // verdictChanged signals a health change. Package health has already logged it.
 func (n *Node) verdictChanged(b *upstream.Backend) {
 	if b.Spec().TCP && b.Verdict().State == upstream.Unhealthy {
-		n.recheckTCP()
+		n.tcp.recheck.signal()
 	}
-	n.signal()
+	n.changed.signal()
 }
 
 // BackendStatus is the state of a backend in a route.
@@ -89,11 +82,18 @@ type BackendStatus struct {
 
 // Message returns the status as reported to the control node.
 func (s BackendStatus) Message() *fleetv1.BackendStatus {
-	m := &fleetv1.BackendStatus{Route: s.Route, Address: s.Address, State: s.State, Reason: s.Reason, FailOpen: s.FailOpen}
-	if !s.Since.IsZero() {
-		m.Since = timestamppb.New(s.Since)
+	return &fleetv1.BackendStatus{
+		Route: s.Route, Address: s.Address, State: s.State, Reason: s.Reason, FailOpen: s.FailOpen,
+		Since: optionalTimestamp(s.Since),
 	}
-	return m
+}
+
+// optionalTimestamp returns nil for the zero Time.
+func optionalTimestamp(t time.Time) *timestamppb.Timestamp {
+	if t.IsZero() {
+		return nil
+	}
+	return timestamppb.New(t)
 }
 
 // endpointBuffers holds *[]EndpointStatus values, since a backend may have thousands of endpoints.
@@ -116,21 +116,21 @@ func (n *Node) EachBackend() iter.Seq[BackendStatus] {
 // valid until the next iteration.
 func (n *Node) EachBackendWithEndpoints() iter.Seq2[BackendStatus, []EndpointStatus] {
 	return func(yield func(BackendStatus, []EndpointStatus) bool) {
-		n.eachRow(func(row statusRow) bool { return row.yieldStatus(yield) })
+		n.live.Load().eachRow(func(row statusRow) bool { return row.yieldStatus(yield) })
 	}
 }
 
 // EachBackendName yields the Route and Address of each status of EachBackend, without scanning endpoints.
 func (n *Node) EachBackendName() iter.Seq2[string, string] {
 	return func(yield func(route, address string) bool) {
-		n.eachRow(func(row statusRow) bool { return yield(row.route.Name(), row.address) })
+		n.live.Load().eachRow(func(row statusRow) bool { return yield(row.route.Name(), row.address) })
 	}
 }
 
 // EachFailOpenBackend is like EachBackend, but skips the pools that are not failing open.
 func (n *Node) EachFailOpenBackend() iter.Seq[BackendStatus] {
 	return func(yield func(BackendStatus) bool) {
-		n.eachRow(func(row statusRow) bool {
+		n.live.Load().eachRow(func(row statusRow) bool {
 			return !row.pool.FailsOpen() || row.yieldStatus(func(s BackendStatus, _ []EndpointStatus) bool { return yield(s) })
 		})
 	}
@@ -144,8 +144,8 @@ type statusRow struct {
 	member  upstream.Member
 }
 
-func (n *Node) eachRow(yield func(statusRow) bool) {
-	g := n.live.Load()
+// eachRow yields the rows of all routes. g may be nil.
+func (g *Generation) eachRow(yield func(statusRow) bool) {
 	if g == nil {
 		return
 	}

@@ -18,12 +18,11 @@ const maxCloseInterval = 100 * time.Millisecond
 //
 // Retire returns an error if requests were interrupted.
 func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
-	if !n.beginStop() {
-		<-n.stopped
-		return nil
-	}
-	defer close(n.stopped)
-	live := n.live.Load()
+	return n.shutDown(func(s *shutdown) error { return s.retire(ctx, keep) })
+}
+
+func (s *shutdown) retire(ctx context.Context, keep time.Duration) error {
+	n, live := s.node, s.live
 	drain := live.clientTimeouts().Drain
 	needsVerdicts := live != nil && live.closesUnhealthy
 	if needsVerdicts {
@@ -31,7 +30,7 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 	}
 	// The ports drain without a deadline, because HTTP/2 and HTTP/3 connections must outlive the tunnels in
 	// their streams.
-	ports := n.startPortDrain(n.lifetime, live)
+	s.closePorts(n.lifetime)
 	idle := make(chan struct{}) // closed when no request remains that could become a tunnel
 	var interrupted error
 	n.background.Go(func() {
@@ -39,7 +38,7 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 		timer := time.NewTimer(drain)
 		defer timer.Stop()
 		select {
-		case <-ports.done:
+		case <-s.drained:
 		case <-timer.C:
 			if n.meter.RequestsInFlight() > 0 {
 				interrupted = context.DeadlineExceeded
@@ -53,22 +52,22 @@ func (n *Node) Retire(ctx context.Context, keep time.Duration) error {
 	if kept := n.tunnels.Len(); kept > 0 {
 		n.logger.Info("waiting for the remaining tunnels, which cannot be handed over", "tunnels", kept, "handover_timeout", keep)
 	}
-	n.awaitTunnels(ctx, keep, idle)
+	s.awaitTunnels(ctx, keep, idle)
 	if left := n.tunnels.Len(); left > 0 && ctx.Err() == nil {
 		over := min(drain, time.Duration(left)*maxCloseInterval)
 		n.logger.Info("handover timeout: closing the remaining tunnels", "tunnels", left, "over", over)
 		n.tunnels.Drain(over, nil)
-		n.awaitTunnels(ctx, over, idle)
+		s.awaitTunnels(ctx, over, idle)
 	}
 	closing, cancel := context.WithTimeout(context.Background(), drain)
 	defer cancel()
-	err := n.finishStop(closing, live, ports)
+	err := s.finish(closing)
 	<-idle
 	return errors.Join(interrupted, err)
 }
 
 // awaitTunnels waits until idle is closed and no tunnels remain, limit passes, or ctx is done.
-func (n *Node) awaitTunnels(ctx context.Context, limit time.Duration, idle <-chan struct{}) {
+func (s *shutdown) awaitTunnels(ctx context.Context, limit time.Duration, idle <-chan struct{}) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	select {
@@ -77,7 +76,7 @@ func (n *Node) awaitTunnels(ctx context.Context, limit time.Duration, idle <-cha
 	}
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	for n.tunnels.Len() > 0 && ctx.Err() == nil {
+	for s.node.tunnels.Len() > 0 && ctx.Err() == nil {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():

@@ -41,13 +41,8 @@ func (n *Node) sample(routes int, by meter.Selection) *fleetv1.Sample {
 // busiestBackends returns the backends with the most attempts, and the number of backends with at least one
 // attempt. Backends that share an address are combined.
 func (g *Generation) busiestBackends(most int) (busiest []*fleetv1.BackendCounts, used *uint32) {
-	seen := make(map[*upstream.Backend]bool)
 	sums, endpoints := make(countsByAddress), make(map[string]countsByAddress)
-	for b := range g.backends() {
-		if seen[b] || !b.Attempts.Used() && !b.HasEndpoints() {
-			continue
-		}
-		seen[b] = true
+	for b := range g.distinctBackends(func(b *upstream.Backend) bool { return b.Attempts.Used() || b.HasEndpoints() }) {
 		sums.add(b.Address(), b)
 		for _, e := range b.Endpoints() {
 			if !e.Attempts.Used() {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"crypto/tls"
+	"net"
 	"net/netip"
 	"slices"
 	"sync/atomic"
@@ -52,6 +53,9 @@ func (s *service) connections() int {
 	}
 	return s.port.Connections() + s.http3.Connections()
 }
+
+// number returns the bound TCP port.
+func (p *port) number() int { return p.Socket().Addr().(*net.TCPAddr).Port }
 
 // Pin implements [proxy.Source]. A removed listener's port holds a pin until it is drained, so its last
 // service remains valid.

@@ -1,9 +1,11 @@
 package node
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/pyserve/pyserve/config/model"
@@ -93,8 +95,15 @@ func (n *Node) IsTCPListener(name string) bool {
 	return s != nil && s.tcp != nil && !s.tcp.ServesHTTP
 }
 
-// forwarder returns the listener.Options.Forwarder of a port.
-func (n *Node) forwarder(p *port) func() listener.Forwarder {
+// tcpForwarder forwards the connections of TCP routes, and closes them when their endpoints become unhealthy.
+type tcpForwarder struct {
+	server  tcp.Server
+	logger  *slog.Logger
+	recheck notifier // wakes closeUnhealthy
+}
+
+// forPort returns the listener.Options.Forwarder of a port.
+func (f *tcpForwarder) forPort(ctx context.Context, p *port) func() listener.Forwarder {
 	table := func() *tcp.Table {
 		if s := p.serving.Load(); s != nil {
 			return s.tcp
@@ -102,7 +111,7 @@ func (n *Node) forwarder(p *port) func() listener.Forwarder {
 		return nil
 	}
 	forward := func(conn *socket.Conn, header proxyproto.Header, timeout time.Duration) bool {
-		return n.tcp.Serve(n.lifetime, table, conn, header, timeout)
+		return f.server.Serve(ctx, table, conn, header, timeout)
 	}
 	return func() listener.Forwarder {
 		if table() == nil {
@@ -112,34 +121,26 @@ func (n *Node) forwarder(p *port) func() listener.Forwarder {
 	}
 }
 
-// recheckTCP schedules closeUnhealthy. It does not block, so hooks may call it.
-func (n *Node) recheckTCP() {
-	select {
-	case n.tcpChanged <- struct{}{}:
-	default:
-	}
-}
-
-// closeUnhealthy implements on_unhealthy: close until the node stops. Generation.keepsTunnel covers the
+// closeUnhealthy implements on_unhealthy: close until ctx is done. Generation.keepsTunnel covers the
 // connections opened after a verdict.
-func (n *Node) closeUnhealthy() {
+func (f *tcpForwarder) closeUnhealthy(ctx context.Context, live func() *Generation) {
 	for {
 		select {
-		case <-n.lifetime.Done():
+		case <-ctx.Done():
 			return
-		case <-n.tcpChanged:
+		case <-f.recheck:
 		}
-		g := n.live.Load()
+		g := live()
 		if g == nil || !g.closesUnhealthy {
 			continue
 		}
-		closed := n.tunnels.CloseIf(func(owner any) bool {
+		closed := f.server.Tunnels.CloseIf(func(owner any) bool {
 			t, _ := owner.(proxy.TunnelOwner)
 			r := g.tcp[t.Route]
 			return r != nil && model.IsTCPKey(t.Key) && r.MustClose(t)
 		})
 		if closed > 0 {
-			n.logger.Info("closed TCP connections to unhealthy or removed endpoints", "connections", closed)
+			f.logger.Info("closed TCP connections to unhealthy or removed endpoints", "connections", closed)
 		}
 	}
 }
