@@ -51,7 +51,7 @@ func (a activatedSockets) hint(address string, err error) string {
 	_, port, _ := net.SplitHostPort(address)
 	for _, socket := range a {
 		if _, bound, _ := net.SplitHostPort(socket.Addr().String()); bound == port {
-			return fmt.Sprintf("; the systemd socket unit has %s: use the same address in both", socket.Addr())
+			return fmt.Sprintf("; the systemd socket unit listens on %s: configure the same address", socket.Addr())
 		}
 	}
 	return ""

@@ -94,7 +94,7 @@ func TestOtherAddressOfActivatedPort(t *testing.T) {
 	n := newNode(t, Options{Activated: []*net.TCPListener{duplicate(t, systemd)}})
 	b := nodetest.NewBuild().Route("/", textBackend(t, "served"))
 	b.Listener.Port = uint32(systemd.Addr().(*net.TCPAddr).Port)
-	want := "the systemd socket unit has " + systemd.Addr().String()
+	want := "the systemd socket unit listens on " + systemd.Addr().String()
 	for range 2 { // at the start, and while the node uses the socket
 		b.Listener.Host = ""
 		if _, err := n.Prepare(release(1), b.Bundle(t)); err == nil || !strings.Contains(err.Error(), want) {

@@ -23,8 +23,8 @@ func newAccessCache() accessCache {
 	return accessCache{make(map[string]weak.Pointer[auth.Policy]), make(map[string]weak.Pointer[ipset.Set])}
 }
 
-// tidy removes entries that no route uses.
-func (c *accessCache) tidy() {
+// prune removes entries that no route uses.
+func (c *accessCache) prune() {
 	removeUnused(c.policies)
 	removeUnused(c.lists)
 }

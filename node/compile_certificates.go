@@ -32,7 +32,7 @@ func (c *compiler) readCertificates() {
 	} else if c.previous != nil {
 		c.g.byName = c.previous.byName
 	}
-	c.warnOfExpired()
+	c.warnExpired()
 }
 
 // parseCertificate records a refusal and returns nil if the certificate is invalid.
@@ -55,7 +55,7 @@ func (c *compiler) parseCertificate(resource bundle.Resource) *certificates.Cert
 	return parsed
 }
 
-func (c *compiler) warnOfExpired() {
+func (c *compiler) warnExpired() {
 	now, section := time.Now(), c.g.section(model.KindCertificate)
 	var expired []string
 	for i, certificate := range c.g.certificates {

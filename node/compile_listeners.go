@@ -30,7 +30,7 @@ func (c *compiler) readListeners() {
 	} else if c.flags.main != "" {
 		c.addListener(model.ListenerName, &resourcev1.Listener{})
 	} else {
-		c.refusals.addf("server", "the bundle has no listener")
+		c.refusals.addf("server", "bundle has no listener")
 	}
 	for i := range section.Len() {
 		if r := section.At(i); r.Name != model.ListenerName {
@@ -78,7 +78,7 @@ func (c *compiler) trustedProxies() (trusted []netip.Prefix) {
 
 // buildServices fills in each service, except for its routing table.
 func (c *compiler) buildServices() {
-	trusted, pages := c.trustedProxies(), c.pagesWithoutRoute()
+	trusted, pages := c.trustedProxies(), c.unmatchedErrorPages()
 	for i, s := range c.g.services {
 		s.table = &proxy.Table{Listener: s.name, Trusted: trusted, ErrorPages: pages}
 		if c.g.tracer != nil {
@@ -87,16 +87,16 @@ func (c *compiler) buildServices() {
 		if c.listeners[i].GetProxyProtocol() {
 			s.proxyProtocol = trusted
 		}
-		s.tls = c.secure(c.listeners[i], s.table)
+		s.tls = c.configureTLS(c.listeners[i], s.table)
 		if c.listeners[i].GetTcp() {
 			s.tcp = &tcp.Table{}
 		}
 	}
 }
 
-// pagesWithoutRoute returns the error pages for unmatched requests, or nil. The main listener's pages apply
+// unmatchedErrorPages returns the error pages for unmatched requests, or nil. The main listener's pages apply
 // to all listeners.
-func (c *compiler) pagesWithoutRoute() *errorpage.Set {
+func (c *compiler) unmatchedErrorPages() *errorpage.Set {
 	resources := c.listeners[0].GetErrorPages()
 	if len(resources) == 0 {
 		return nil

@@ -230,7 +230,7 @@ func (c *compiler) buildRoutes(removed removedPools) {
 			c.g.mirrored = append(c.g.mirrored, r)
 		}
 	}
-	c.accessCache.tidy()
+	c.accessCache.prune()
 	c.buildTables(rules, kept)
 }
 
@@ -328,7 +328,7 @@ func (c *compiler) poolsOf(route string, r *resourcev1.Route) ([]*upstream.Pool,
 	for _, name := range names {
 		at, ok := c.g.section(model.KindPool).Find(name)
 		if !ok {
-			c.refusals.addf(fieldRoutes, "route %s: the bundle has no pool %q", route, name)
+			c.refusals.addf(fieldRoutes, "route %s: bundle has no pool %q", route, name)
 			return nil, false
 		}
 		pools = append(pools, c.g.pools[at].Pool)

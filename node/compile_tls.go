@@ -13,9 +13,9 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// secure sets a table's TLS-related headers and returns the listener's certificate selector, or nil for plain
-// HTTP.
-func (c *compiler) secure(l *resourcev1.Listener, table *proxy.Table) *certificates.Selector {
+// configureTLS sets a table's TLS-related headers and returns the listener's certificate selector, or nil for
+// plain HTTP.
+func (c *compiler) configureTLS(l *resourcev1.Listener, table *proxy.Table) *certificates.Selector {
 	table.SubjectHeader = c.listeners[0].GetClientAuth().GetSubjectHeader() // stripped on every listener
 	if age := l.GetHsts().AsDuration(); age > 0 {
 		table.HSTS = fmt.Sprintf("Strict-Transport-Security: max-age=%d\r\n", int64(age/time.Second))
@@ -28,7 +28,7 @@ func (c *compiler) secure(l *resourcev1.Listener, table *proxy.Table) *certifica
 	if name != "" {
 		at, ok := c.g.section(model.KindCertificate).Find(name)
 		if !ok {
-			c.refusals.addf(fieldCert, "the bundle has no certificate %q", name)
+			c.refusals.addf(fieldCert, "bundle has no certificate %q", name)
 			return nil
 		}
 		fallback = c.g.certificates[at]

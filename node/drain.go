@@ -44,7 +44,7 @@ func (n *Node) Undrain() error {
 	if !n.draining.Swap(false) {
 		return nil
 	}
-	n.logger.Info("no longer draining")
+	n.logger.Info("drain canceled")
 	n.tunnels.Undrain()
 	n.changed.signal()
 	return nil
@@ -67,8 +67,8 @@ func (n *Node) loggedPeerCapacity() func() int {
 		capacity := n.peerCapacity()
 		if capacity <= 0 {
 			warn.Do(func() {
-				n.logger.Warn("the other nodes have no capacity for more tunnels; "+
-					"keeping them open until there is capacity or the drain ends",
+				n.logger.Warn("other nodes are at capacity; "+
+					"keeping tunnels open until capacity is available or the drain ends",
 					"tunnels", n.tunnels.Len())
 			})
 		}

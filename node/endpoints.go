@@ -81,7 +81,7 @@ func appendEndpoints(all []EndpointStatus, p *upstream.Pool, m upstream.Member) 
 			s.Since, s.InFlight = time.Time{}, uint32(b.InFlight())
 		}
 		if !ok {
-			s.Reason = "removed; finishing its requests"
+			s.Reason = "removed; finishing in-flight requests"
 		}
 		all = append(all, s)
 	}
@@ -105,8 +105,8 @@ func appendEndpoints(all []EndpointStatus, p *upstream.Pool, m upstream.Member) 
 	return all
 }
 
-// statesByUse orders states from most to least usable.
-var statesByUse = []fleetv1.BackendState{
+// stateOrder lists the states from most to least usable.
+var stateOrder = []fleetv1.BackendState{
 	fleetv1.BackendState_BACKEND_STATE_HEALTHY, fleetv1.BackendState_BACKEND_STATE_UNKNOWN,
 	fleetv1.BackendState_BACKEND_STATE_EJECTED, fleetv1.BackendState_BACKEND_STATE_UNHEALTHY,
 	fleetv1.BackendState_BACKEND_STATE_DRAINING,
@@ -126,7 +126,7 @@ func (s *BackendStatus) summarize(endpoints []EndpointStatus) {
 			failing++
 		}
 		if best == nil || e.State == best.State && e.Since.Before(best.Since) ||
-			e.State != best.State && slices.Index(statesByUse, e.State) < slices.Index(statesByUse, best.State) {
+			e.State != best.State && slices.Index(stateOrder, e.State) < slices.Index(stateOrder, best.State) {
 			best = e
 		}
 	}

@@ -32,7 +32,7 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	for _, r := range live.routes {
 		for _, p := range r.EachPool {
 			for _, m := range p.Members() {
-				for _, b := range serversAt(m.Backend, address) {
+				for _, b := range backendsAt(m.Backend, address) {
 					if names := routes[b]; len(names) < maxEvidence && !slices.Contains(names, r.Name()) {
 						routes[b] = append(names, r.Name())
 					}
@@ -72,9 +72,9 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	return out
 }
 
-// serversAt returns b or its endpoints if b has the given address, and otherwise any endpoint of b with that
+// backendsAt returns b or its endpoints if b has the given address, and otherwise any endpoint of b with that
 // address.
-func serversAt(b *upstream.Backend, address string) []*upstream.Backend {
+func backendsAt(b *upstream.Backend, address string) []*upstream.Backend {
 	switch named := strings.EqualFold(b.Address(), address); {
 	case named && len(b.Endpoints()) > 0:
 		return b.Endpoints()

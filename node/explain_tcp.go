@@ -42,7 +42,7 @@ func (n *Node) explainTCP(g *Generation, q *fleetv1.NodeCommand) *fleetv1.NodeRe
 	case pattern != "":
 		a.Reason = "the TLS server name matches " + pattern + " in the TCP route's sni"
 	default:
-		a.Reason = "the TCP route has no sni, so it takes the port's connections"
+		a.Reason = "the TCP route has no sni, so it is the default for this port"
 	}
 	client, _ := netip.ParseAddr(headerOf(q.GetHead(), "X-Forwarded-For")) // invalid if unknown
 	switch status, why := n.tcp.server.Rejects(r, client.Unmap()); {

@@ -43,7 +43,7 @@ func TestExplainNamesRouteBackendsAndReason(t *testing.T) {
 		{"a.example.com", "/api", "/api", "/", "127.0.0.1:3001", "every host; no route for a.example.com matches the path"},
 		{
 			"b.example.com", "/v1", "~ ^/v[0-9]", "/v1", "127.0.0.1:3001",
-			"no exact path or prefix matches, and ^/v[0-9] is the first regex that does, among the routes for b.example.com",
+			"no exact path or prefix matches, and ^/v[0-9] is the first matching regex among the routes for b.example.com",
 		},
 	} {
 		a := explain(n, tt.host, tt.target)
@@ -170,8 +170,8 @@ func TestExplainDescribesBackendSelection(t *testing.T) {
 	for target, want := range map[string]string{
 		"/least":  "; least_request selects the backend",
 		"/hash":   "; maglev selects 127.0.0.1:",
-		"/sticky": "; round robin selects the backend, and the cookie lane keeps the client there",
-		"/both":   "; ring_hash selects the backend by the client's address, and the cookie lane keeps the client there",
+		"/sticky": "; round robin selects the backend, and the cookie lane pins the client to it",
+		"/both":   "; ring_hash selects the backend by the client's address, and the cookie lane pins the client to it",
 	} {
 		if got := explain(n, "x", target).GetReason(); !strings.Contains(got, want) {
 			t.Errorf("%s: %q does not contain %q", target, got, want)

@@ -22,12 +22,12 @@ func (n *Node) FailedRequest(id string) *fleetv1.FailedRequest {
 
 // latestFailures returns this node's most recent failed requests, up to limit of each kind.
 func (n *Node) latestFailures(limit int) *fleetv1.FailureRecord {
-	ofClients, others := n.proxy.LatestFailures(min(limit, maxLatestFailures))
+	clientErrors, others := n.proxy.LatestFailures(min(limit, maxLatestFailures))
 	m := &fleetv1.FailureRecord{}
 	for _, r := range others {
 		m.Failed = append(m.Failed, failedRequest(r))
 	}
-	for _, r := range ofClients {
+	for _, r := range clientErrors {
 		m.Refused = append(m.Refused, failedRequest(r))
 	}
 	return m

@@ -69,7 +69,7 @@ func (h *http3Listeners) start(g, old *Generation) {
 			continue
 		}
 		if err := s.http3.Start(); err != nil {
-			text := fmt.Sprintf("no HTTP/3 at %s, retrying every %v: %v", s.http3.Address(), cleanInterval, err)
+			text := fmt.Sprintf("HTTP/3 unavailable on %s, retrying every %v: %v", s.http3.Address(), cleanInterval, err)
 			if before := h.failure.Load(); before == nil || before.text != text {
 				h.logger.Error("cannot accept HTTP/3 connections; retrying", "listen", s.http3.Address(), "error", err)
 			}
@@ -169,7 +169,7 @@ func (n *Node) retryHTTP3() {
 	// A large config takes seconds to compile, so first check that the port is free.
 	free, err := net.ListenPacket("udp", failure.address)
 	if err != nil {
-		n.logger.Debug("cannot open the port for HTTP/3", "error", err)
+		n.logger.Debug("cannot open the HTTP/3 port", "error", err)
 		return
 	}
 	free.Close()
@@ -181,7 +181,7 @@ func (n *Node) retryHTTP3() {
 	}
 	g, err := n.compile(live.release, live.bundle)
 	if err != nil {
-		n.logger.Debug("cannot open the port for HTTP/3", "error", err)
+		n.logger.Debug("cannot open the HTTP/3 port", "error", err)
 		return
 	}
 	n.serve(g)

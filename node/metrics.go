@@ -41,7 +41,7 @@ var metrics = []metric{
 	{"client_connections_limit", gauge, nil,
 		"Maximum concurrent client connections, including tunnels. Derived from the open file limit.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.limit.Max())) }},
-	{"client_connections_free", gauge, nil, "Client connections that can still be opened before the limit is reached.",
+	{"client_connections_free", gauge, nil, "Remaining capacity for client connections.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.limit.Free())) }},
 
 	{"memory_budget_bytes", gauge, nil, "Memory budget for traffic, set by --max-memory.",
@@ -65,7 +65,7 @@ var metrics = []metric{
 		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Limit)) }},
 	{"cache_responses", gauge, nil, "Responses in the cache.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Responses)) }},
-	{"cache_evictions_total", counter, nil, "Entries removed from the cache to make room.",
+	{"cache_evictions_total", counter, nil, "Entries evicted from the cache.",
 		func(s *snapshot, add addSeries) { add(float64(s.node.proxy.Cache().Stats().Evictions)) }},
 
 	{"tunnels", gauge, nil, "Open WebSockets, other upgraded connections, and connections of TCP routes.",
@@ -188,7 +188,7 @@ var metrics = []metric{
 		forBackends(func(c upstream.Counters) uint64 { return c.Reused })},
 	{"backend_connect_failures_total", counter, []string{"backend"}, "Failed attempts to connect to the backend.",
 		forBackends(func(c upstream.Counters) uint64 { return c.ConnectFailures })},
-	{"backend_requests_total", counter, []string{"backend"}, "Requests sent to the backend. Each attempt counts.",
+	{"backend_requests_total", counter, []string{"backend"}, "Requests sent to the backend, including retries.",
 		forBackends(func(c upstream.Counters) uint64 { return c.Requests })},
 
 	{"health_probes_total", counter, []string{"kind"},
@@ -210,7 +210,7 @@ var metrics = []metric{
 			add(float64(s.health.ConnectFailures), "own_connections")
 		}},
 	{"outlier_ejections_total", counter, []string{"by"},
-		"Backends ejected by outlier detection, by cause. too_many: the backend was not ejected because too many others were.",
+		"Backends ejected by outlier detection, by cause. too_many: skipped because of max_ejection_percent.",
 		func(s *snapshot, add addSeries) {
 			add(float64(s.ejections.Own), "own_requests")
 			add(float64(s.ejections.Remote), "other_nodes")
@@ -221,7 +221,8 @@ var metrics = []metric{
 		forLimits(func(l limitUsage) float64 { return float64(l.Limited) })},
 	{"rate_limit_keys", gauge, []string{"route"}, "Keys, usually clients, tracked by the rate limit.",
 		forLimits(func(l limitUsage) float64 { return float64(l.Keys) })},
-	{"rate_limit_keys_forgotten_total", counter, []string{"route"}, "Keys evicted from the rate limit for lack of space.",
+	{"rate_limit_keys_forgotten_total", counter, []string{"route"},
+		"Keys evicted because the rate limit's table was full.",
 		forLimits(func(l limitUsage) float64 { return float64(l.Evicted) })},
 	{"rate_limit_shared_requests_total", counter, []string{"route", "by"},
 		"Requests this node allowed under a cluster-wide rate limit. owner: using quota from the key's owner. " +

@@ -20,7 +20,7 @@ func endpointCounts(s *snapshot, add addSeries) {
 		for _, e := range endpoints {
 			counts[e.State]++
 		}
-		for _, state := range statesByUse {
+		for _, state := range stateOrder {
 			add(float64(counts[state]), b.Route, b.Address, strings.ToLower(strings.TrimPrefix(state.String(), "BACKEND_STATE_")))
 		}
 	}

@@ -24,7 +24,7 @@ type outliers struct {
 	// mu guards detectors. Lock order: mu, then the prober, pool and detector locks.
 	mu        sync.Mutex
 	detectors map[string]*detectedPool
-	gone      outlier.Totals // totals of removed detectors
+	removed   outlier.Totals // totals of removed detectors
 
 	// remoteMu guards remote and ejectedFrom, the names of pools with a new ejection. It is acquired under
 	// the prober's lock, so nothing may be called while holding it.
@@ -75,7 +75,7 @@ func (o *outliers) serve(g *Generation) {
 	for name, old := range o.detectors {
 		if g.outlierPools[name] == nil {
 			o.unwatch(name, old, nil)
-			o.gone = sum(o.gone, old.detector.Totals())
+			o.removed = sum(o.removed, old.detector.Totals())
 			delete(o.detectors, name)
 		}
 	}
@@ -179,8 +179,8 @@ func (o *outliers) run(stop <-chan struct{}) {
 	}
 }
 
-// detectPause is the minimum time per endpoint between updates of a detector.
-const detectPause = 100 * time.Microsecond
+// detectorUpdateDelay is the minimum time per endpoint between updates of a detector.
+const detectorUpdateDelay = 100 * time.Microsecond
 
 // update picks up endpoint changes, applies new ejections and expires old ones. It returns when to run again,
 // or the zero Time.
@@ -202,7 +202,7 @@ func (o *outliers) update() (next time.Time) {
 	now := time.Now()
 	for name, g := range o.detectors {
 		if g.version != g.pool.EndpointsVersion() {
-			if at := g.updated.Add(time.Duration(len(g.backends)) * detectPause); !at.After(now) {
+			if at := g.updated.Add(time.Duration(len(g.backends)) * detectorUpdateDelay); !at.After(now) {
 				o.detect(name, g, g.pool, g.policy)
 			} else if next.IsZero() || at.Before(next) {
 				next = at
@@ -245,7 +245,7 @@ func sum(a, b outlier.Totals) outlier.Totals {
 func (o *outliers) totals() outlier.Totals {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	all := o.gone
+	all := o.removed
 	for _, g := range o.detectors {
 		all = sum(all, g.detector.Totals())
 	}

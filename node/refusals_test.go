@@ -60,9 +60,9 @@ func TestInvalidBundlesAreRefused(t *testing.T) {
 		"malformed certificate": {func(b *nodetest.Build) { b.Serve([]byte("x"), one.KeyPEM) },
 			Refusal{"ssl.cert_file", "failed to find any PEM data in certificate input"}},
 		"missing certificate": {func(b *nodetest.Build) { b.Listener.Certificate = "lost" },
-			Refusal{"ssl.cert_file", `the bundle has no certificate "lost"`}},
+			Refusal{"ssl.cert_file", `bundle has no certificate "lost"`}},
 		"missing pool": {func(b *nodetest.Build) { b.Routes["/"].Pool = "lost" },
-			Refusal{"server.reverse_proxy", `route /: the bundle has no pool "lost"`}},
+			Refusal{"server.reverse_proxy", `route /: bundle has no pool "lost"`}},
 		"trusted proxies": {func(b *nodetest.Build) { b.Listener.TrustedProxies = []string{"10.0.0.0"} },
 			Refusal{"server.trusted_proxies", `invalid CIDR network "10.0.0.0"`}},
 		"unknown enum value": {func(b *nodetest.Build) { b.Pools["/"].HealthCheck.Type = 99 },
@@ -71,7 +71,7 @@ func TestInvalidBundlesAreRefused(t *testing.T) {
 			Refusal{"server.reverse_proxy", "route /: strip_path: a regular expression cannot be stripped from a path"}},
 		"host of another machine": {func(b *nodetest.Build) { b.Listener.Host = "192.0.2.1" },
 			Refusal{"server.host", "cannot listen on 192.0.2.1:0: cannot assign requested address"}},
-		"no listener":   {func(b *nodetest.Build) { b.Listener = nil }, Refusal{"server", "the bundle has no listener"}},
+		"no listener":   {func(b *nodetest.Build) { b.Listener = nil }, Refusal{"server", "bundle has no listener"}},
 		"nil resources": {func(b *nodetest.Build) { b.Routes["/"] = nil; b.Pools[""] = nil; b.Certificates = nil }, Refusal{}},
 	} {
 		t.Run(name, func(t *testing.T) {

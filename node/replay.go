@@ -45,15 +45,15 @@ func (n *Node) Replay(release *fleetv1.Release) (*fleetv1.Replay, error) {
 	for weight, key := range keys {
 		r.add(uint64(weight), key)
 	}
-	r.sum()
+	r.aggregate()
 	return r.counts, nil
 }
 
 // samples reports whether request sampling is enabled.
 func (g *Generation) samples() bool { return g.main().table.Sampled != nil }
 
-// tidySample removes old keys from the sample, or all keys if sampling is disabled.
-func (n *Node) tidySample(now time.Time) {
+// pruneSample removes old keys from the sample, or all keys if sampling is disabled.
+func (n *Node) pruneSample(now time.Time) {
 	if g := n.live.Load(); g != nil && !g.samples() {
 		n.recent.Clear()
 		return
@@ -148,15 +148,15 @@ func (r *replay) move(weight uint64, old, new proxy.Destination, effect fleetv1.
 	}{{old.Route, &one.from}, {new.Route, &one.to}} {
 		if side.route != nil {
 			*side.name = text(side.route.Name())
-			known = max(known, knownPart(side.route, k.Path))
+			known = max(known, literalPrefixLen(side.route, k.Path))
 		}
 	}
 	r.moved = append(r.moved, one)
 	r.paths = append(r.paths, pathshape.Path{Path: k.Path, Known: known})
 }
 
-// knownPart returns the length of the path prefix that appears literally in the route's rule.
-func knownPart(route *proxy.Route, path []byte) int {
+// literalPrefixLen returns the length of the path prefix that appears literally in the route's rule.
+func literalPrefixLen(route *proxy.Route, path []byte) int {
 	rule, match := route.Rule()
 	if match == resourcev1.PathMatch_PATH_MATCH_REGEX || !bytes.HasPrefix(path, []byte(rule)) {
 		return 0
@@ -174,8 +174,8 @@ func shownMethod(method []byte) string {
 	return "*"
 }
 
-// sum aggregates the moved requests into groups.
-func (r *replay) sum() {
+// aggregate groups the moved requests.
+func (r *replay) aggregate() {
 	type kind struct {
 		movedRequest
 		shape string

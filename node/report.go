@@ -178,7 +178,7 @@ func eachRowOf(r *proxy.Route, yield func(statusRow) bool) bool {
 	for part, p := range r.EachPool {
 		members := p.Members()
 		if len(members) > 1 {
-			members = merged(members)
+			members = mergeMembers(members)
 		}
 		for _, m := range members {
 			address := m.Backend.Address()
@@ -234,16 +234,16 @@ func serverStatus(p *upstream.Pool, b *upstream.Backend, weight uint32) BackendS
 	return s
 }
 
-// merged deduplicates members, keeping each backend's largest weight, and sorts them by address.
-func merged(members []upstream.Member) []upstream.Member {
+// mergeMembers deduplicates members, keeping each backend's largest weight, and sorts them by address.
+func mergeMembers(members []upstream.Member) []upstream.Member {
 	members = slices.SortedFunc(slices.Values(members), func(a, b upstream.Member) int {
 		return cmp.Or(strings.Compare(a.Backend.Address(), b.Backend.Address()),
-			boolOrder(a.Backend.Spec().TLS != nil, b.Backend.Spec().TLS != nil), cmp.Compare(b.Weight, a.Weight))
+			compareBool(a.Backend.Spec().TLS != nil, b.Backend.Spec().TLS != nil), cmp.Compare(b.Weight, a.Weight))
 	})
 	return slices.CompactFunc(members, func(kept, m upstream.Member) bool { return kept.Backend == m.Backend })
 }
 
-func boolOrder(a, b bool) int {
+func compareBool(a, b bool) int {
 	switch {
 	case a == b:
 		return 0

@@ -40,7 +40,7 @@ func (n *Node) sample(routes int, by meter.Selection) *fleetv1.Sample {
 
 // busiestBackends returns the backends with the most attempts, and the number of backends with at least one
 // attempt. Backends that share an address are combined.
-func (g *Generation) busiestBackends(most int) (busiest []*fleetv1.BackendCounts, used *uint32) {
+func (g *Generation) busiestBackends(limit int) (busiest []*fleetv1.BackendCounts, used *uint32) {
 	sums, endpoints := make(countsByAddress), make(map[string]countsByAddress)
 	for b := range g.distinctBackends(func(b *upstream.Backend) bool { return b.Attempts.Used() || b.HasEndpoints() }) {
 		sums.add(b.Address(), b)
@@ -54,10 +54,10 @@ func (g *Generation) busiestBackends(most int) (busiest []*fleetv1.BackendCounts
 			endpoints[b.Address()].add(e.Endpoint(), e)
 		}
 	}
-	busiest = sums.busiest(most)
+	busiest = sums.busiest(limit)
 	for _, b := range busiest { // endpoints have a separate, shared limit
-		b.Endpoints = endpoints[b.GetAddress()].busiest(min(most, maxEndpointSeries))
-		most -= len(b.Endpoints)
+		b.Endpoints = endpoints[b.GetAddress()].busiest(min(limit, maxEndpointSeries))
+		limit -= len(b.Endpoints)
 	}
 	return busiest, proto.Uint32(uint32(len(sums)))
 }
@@ -71,18 +71,18 @@ func (sums countsByAddress) add(address string, b *upstream.Backend) {
 	}
 }
 
-func (sums countsByAddress) busiest(most int) (busiest []*fleetv1.BackendCounts) {
+func (sums countsByAddress) busiest(limit int) (busiest []*fleetv1.BackendCounts) {
 	addresses := slices.SortedFunc(maps.Keys(sums), func(a, b string) int {
 		return cmp.Or(cmp.Compare(sums[b].Requests, sums[a].Requests), cmp.Compare(a, b))
 	})
-	for _, address := range addresses[:min(len(addresses), most)] {
+	for _, address := range addresses[:min(len(addresses), limit)] {
 		busiest = append(busiest, &fleetv1.BackendCounts{Address: text(address), Counts: counts(sums[address])})
 	}
 	return busiest
 }
 
 func counts(c *meter.Counts) *fleetv1.Counts {
-	failures := c.Errors - c.NoResponse + c.Failures[brokenOff]
+	failures := c.Errors - c.NoResponse + c.Failures[upstreamAfter]
 	for status, n := range c.GRPC {
 		if proxy.FailedGRPC(status) {
 			failures += n
@@ -92,13 +92,13 @@ func counts(c *meter.Counts) *fleetv1.Counts {
 		Requests: c.Requests, Errors: c.Errors, Refused: c.ClientErrors, Received: c.Received, Sent: c.Sent,
 		Buckets:   slices.Clone(c.Buckets[:]),
 		CacheHits: c.CacheHits, CacheMisses: c.CacheMisses,
-		Failures: &failures, WithoutResponse: c.Failures[notReached] + c.Failures[internal],
+		Failures: &failures, WithoutResponse: c.Failures[upstreamBefore] + c.Failures[internal],
 	}
 }
 
 // Indexes of failure classes in meter.Counts.Failures.
 var (
-	notReached = slices.Index(proxy.Classes(), string(proxy.ClassUpstreamBefore))
-	brokenOff  = slices.Index(proxy.Classes(), string(proxy.ClassUpstreamAfter))
-	internal   = slices.Index(proxy.Classes(), string(proxy.ClassOurs))
+	upstreamBefore = slices.Index(proxy.Classes(), string(proxy.ClassUpstreamBefore))
+	upstreamAfter  = slices.Index(proxy.Classes(), string(proxy.ClassUpstreamAfter))
+	internal       = slices.Index(proxy.Classes(), string(proxy.ClassOurs))
 )

@@ -68,8 +68,9 @@ func TestStatusHasTheBackendsOfAllParts(t *testing.T) {
 		t.Error(why)
 	}
 	a := explain(n, "x", "/y")
-	if len(a.GetBackends()) != 2 || !strings.HasSuffix(a.GetReason(), "; part 1 of 2 of its split is selected, with a weight of 3 of 4") &&
-		!strings.HasSuffix(a.GetReason(), "; part 2 of 2 of its split is selected, with a weight of 1 of 4") {
+	if len(a.GetBackends()) != 2 ||
+		!strings.HasSuffix(a.GetReason(), "; split part 1 of 2 is selected (weight 3 of 4)") &&
+			!strings.HasSuffix(a.GetReason(), "; split part 2 of 2 is selected (weight 1 of 4)") {
 		t.Error(a)
 	}
 }
@@ -79,7 +80,7 @@ func TestPartWithoutPoolIsRefused(t *testing.T) {
 	b := splitBuild(3001, 3002)
 	b.Routes["/"].Split[1].Pool = "lost"
 	if _, err := n.Prepare(release(1), b.Bundle(t)); err == nil ||
-		!strings.Contains(err.Error(), `route /: the bundle has no pool "lost"`) {
+		!strings.Contains(err.Error(), `route /: bundle has no pool "lost"`) {
 		t.Error(err)
 	}
 }

@@ -12,7 +12,7 @@ const (
 	// quietPeriod replaces the shutdown delay once a node has been draining for longer than that delay. The
 	// ports may close when no connection has opened or closed for quietPeriod.
 	quietPeriod = time.Second
-	// pollInterval is the interval at which a stopping node checks for remaining clients.
+	// pollInterval is the interval at which a stopping node checks for remaining clients and tunnels.
 	pollInterval = 50 * time.Millisecond
 )
 

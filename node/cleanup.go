@@ -6,7 +6,6 @@ import (
 	"github.com/pyserve/pyserve/node/filter/ratelimit"
 )
 
-// cleanInterval is the interval between cleanups.
 const cleanInterval = 10 * time.Second
 
 // clean periodically frees idle rate limit state and old samples, and retries HTTP/3, until the node stops.
@@ -18,7 +17,7 @@ func (n *Node) clean() {
 		case <-n.lifetime.Done():
 			return
 		case now := <-tick.C:
-			n.tidySample(now)
+			n.pruneSample(now)
 			n.retryHTTP3()
 			if g := n.live.Load(); g != nil {
 				for _, r := range g.rateLimited {
