@@ -33,15 +33,15 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 		{Name: "email", Form: "email address", Doc: "the account's contact address; Let's Encrypt sends no expiry notices",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.email.Take(v, r.email) }},
 		{Name: "hosts", Form: "list of host names", Default: "[]",
-			Doc:  "names that need a certificate in addition to the routes' hosts; a wildcard needs `challenge: dns-01`",
+			Doc:  "additional names to obtain certificates for, besides the routes' hosts; wildcards require `challenge: dns-01`",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.hosts.Take(v, r.acmeHosts) }},
 		{Name: "directory", Form: "URL",
 			Doc:  "the CA's ACME directory; the default is Let's Encrypt. Changing it replaces all certificates",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.directory.Take(v, r.acmeDirectory) }},
 		{Name: "fallback", Form: "URL or section",
-			Doc:  "a second CA, used for missing or expiring certificates while the primary CA fails",
+			Doc:  "a fallback CA, used for missing or expiring certificates while the primary CA is failing",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.fallback.Take(v, r.acmeFallback) }},
-		{Name: "ca_file", Form: "file name", Doc: "PEM roots that verify the ACME server; the default is the system roots",
+		{Name: "ca_file", Form: "file name", Doc: "the PEM CA bundle used to verify the ACME server; the default is the system roots",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.caFile.Take(v, r.FileName) }},
 		{Name: "profile", Form: "name",
 			Doc:  "a certificate profile of the primary CA, such as `shortlived`. Changing it replaces all certificates",
@@ -49,7 +49,7 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 		{Name: "eab", Form: "section", Doc: "external account binding, if the CA requires it",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.eab.Take(v, r.externalAccount) }},
 		{Name: "challenge", Form: "http-01, tls-alpn-01 or dns-01", Default: model.ChallengeHTTP,
-			Doc: "how the CA validates a name: on port 80, on port 443, or with a TXT record",
+			Doc: "the challenge type: HTTP on port 80, TLS-ALPN on port 443, or a DNS TXT record",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) {
 				s.challenge.Take(v, r.AsChoice(model.ChallengeHTTP, model.ChallengeTLS, model.ChallengeDNS))
 			}},
@@ -71,7 +71,7 @@ var fallbackCASection = section[acmeDecoder, fallbackCA]{
 		{Name: "directory", Form: "URL", Doc: "the fallback CA's ACME directory; required",
 			Read: func(r acmeDecoder, v value, s *fallbackCA) { s.directory.Take(v, r.acmeDirectory) }},
 		{Name: "ca_file", Form: "file name",
-			Doc:  "PEM roots that verify its ACME server; the default is `ssl.acme.ca_file` and the system roots",
+			Doc:  "the PEM CA bundle for the fallback ACME server; the default is `ssl.acme.ca_file` and the system roots",
 			Read: func(r acmeDecoder, v value, s *fallbackCA) { s.caFile.Take(v, r.FileName) }},
 		{Name: "eab", Form: "section", Doc: "external account binding, if the fallback CA requires it",
 			Read: func(r acmeDecoder, v value, s *fallbackCA) { s.eab.Take(v, r.externalAccount) }},
@@ -88,7 +88,7 @@ func (r acmeDecoder) acmeFallback(v value) (s fallbackCA, ok bool) {
 		return s, false
 	}
 	if s.directory.Value == "" && (s.caFile.IsSet() || s.eab.IsSet()) && r.ErrorCount() == before {
-		r.Errorf(v, "directory is missing: set it to the fallback CA's ACME directory URL")
+		r.Errorf(v, "missing directory: set it to the fallback CA's ACME directory URL")
 	}
 	if s.caFile.IsSet() {
 		s.roots = r.caBundle(s.caFile)
@@ -126,7 +126,7 @@ var externalAccountSection = section[acmeDecoder, externalAccountSettings]{
 			}},
 		{Name: "hmac_file", Form: "file name", Doc: "the HMAC key in base64; relative to the config file, never sent to nodes",
 			Read: func(r acmeDecoder, v value, s *externalAccountSettings) {
-				s.hmacFile.Take(v, r.AsFilePath("a file with the HMAC key"))
+				s.hmacFile.Take(v, r.AsFilePath("the HMAC key file"))
 			}},
 	},
 }
@@ -181,7 +181,7 @@ func (r acmeDecoder) email(v value) (string, bool) {
 	local, host, ok := strings.Cut(address, "@")
 	invalid := func(c rune) bool { return c <= ' ' || c > '~' || strings.ContainsRune(`,?&<>"`, c) }
 	if !ok || local == "" || syntax.CheckHostName(strings.ToLower(host)) != nil || strings.ContainsFunc(local, invalid) {
-		r.Errorf(v, "%s is not an email address: use an address such as ops@example.com", quote(text))
+		r.Errorf(v, "%s is not an email address: expected an address such as ops@example.com", quote(text))
 		return "", false
 	}
 	return address, true
@@ -196,11 +196,11 @@ func (r acmeDecoder) acmeDirectory(v value) (string, bool) {
 	u, err := url.Parse(text)
 	switch {
 	case strings.EqualFold(text, "letsencrypt") || strings.EqualFold(text, "production"):
-		r.Errorf(v, "%s is not a URL: delete the line to use Let's Encrypt", quote(text))
+		r.Errorf(v, "%s is not a URL: remove the line to use Let's Encrypt", quote(text))
 	case strings.EqualFold(text, "staging") || strings.EqualFold(text, "letsencrypt-staging"):
-		r.Errorf(v, "%s is not a URL: write %s", quote(text), model.LetsEncryptStaging)
+		r.Errorf(v, "%s is not a URL: use %s", quote(text), model.LetsEncryptStaging)
 	case err != nil || u.Hostname() == "" || u.User != nil || u.Fragment != "" || u.Scheme != "https" && u.Scheme != "http":
-		r.Errorf(v, "%s is not an ACME directory URL: use a URL such as %s", quote(text), model.LetsEncryptStaging)
+		r.Errorf(v, "%s is not an ACME directory URL: expected a URL such as %s", quote(text), model.LetsEncryptStaging)
 	case u.Scheme == "http" && !isLoopback(u.Hostname()):
 		r.Errorf(v, "ACME requires TLS: use https://%s", strings.TrimPrefix(text, "http://"))
 	default:
@@ -249,7 +249,7 @@ func (r acmeDecoder) decode(v value) (*resourcev1.Acme, bool) {
 		Fallback: fallback.directory.Value, FallbackCaPem: fallback.roots, FallbackEab: fallback.eab.Value,
 	}
 	if out.Fallback == out.Directory {
-		r.Errorf(s.fallback.At, "is the same as the primary CA: use another CA, or delete the line")
+		r.Errorf(s.fallback.At, "is the same as the primary CA: use another CA, or remove the line")
 	}
 	r.acmeProvider(v, &s, out)
 	for _, host := range out.Hosts {
@@ -257,7 +257,7 @@ func (r acmeDecoder) decode(v value) (*resourcev1.Acme, bool) {
 		case strings.HasPrefix(host, "*.") && out.Challenge != model.ChallengeDNS:
 			r.Errorf(s.hosts.At, "%s is a wildcard: set challenge: dns-01, or list each name", quote(host))
 		case model.IsPrivateName(host) && !model.MayBePrivateCA(out):
-			r.Errorf(s.hosts.At, "%s is not a public name, so Let's Encrypt will not certify it: delete it, or use a private CA",
+			r.Errorf(s.hosts.At, "%s is not a public name, which Let's Encrypt requires: remove it, or use a private CA",
 				quote(host))
 		}
 	}
@@ -284,20 +284,20 @@ func (r acmeDecoder) checkACME(s *sslSettings, out *model.Resources) {
 	at := s.acme.At
 	names, unchecked := out.ClassifyACMENames()
 	for _, wildcard := range unchecked {
-		r.Warnf(at, "%s will get no certificate: set challenge: dns-01, or list each name", quote(wildcard))
+		r.Warnf(at, "%s will not be issued a certificate: set challenge: dns-01, or list each name", quote(wildcard))
 	}
 	if len(names) == 0 && len(unchecked) == 0 {
 		advice := "add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts"
 		if s.hasOnlyACME() {
-			r.Errorf(at, "no public name needs a certificate: %s", advice)
+			r.Errorf(at, "no public names to obtain certificates for: %s", advice)
 		} else {
-			r.Warnf(at, "has no effect, because certificate files cover all names: delete acme, or %s", advice)
+			r.Warnf(at, "has no effect, because certificate files cover all names: remove acme, or %s", advice)
 		}
 		return
 	}
 	listeners := slices.Collect(maps.Values(httpListeners(out)))
 	hasPlainHTTP := slices.ContainsFunc(listeners, func(l *resourcev1.Listener) bool { return !model.HasTLS(l) })
 	if out.ACME.GetChallenge() == model.ChallengeHTTP && !hasPlainHTTP {
-		r.Warnf(at, "http-01 needs a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01")
+		r.Warnf(at, "http-01 requires a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01")
 	}
 }

@@ -68,7 +68,7 @@ func TestACMEFallback(t *testing.T) {
 		t.Errorf("the stored files give %v, want %v", again, full.ACME)
 	}
 	wantProblems(t, document("{ca_file: b.pem}"), files,
-		"4: ssl.acme.fallback: directory is missing: set it to the fallback CA's ACME directory URL")
+		"4: ssl.acme.fallback: missing directory: set it to the fallback CA's ACME directory URL")
 }
 
 func TestACMEProblems(t *testing.T) {
@@ -79,20 +79,20 @@ func TestACMEProblems(t *testing.T) {
 	}{
 		{"shop.example.com", ready, nil},
 		{"shop.example.com", "", []string{
-			"4: ssl.acme: warning: http-01 needs a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01",
+			"4: ssl.acme: warning: http-01 requires a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01",
 		}},
 		{"", ready, []string{
-			"4: ssl.acme: no public name needs a certificate: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts",
+			"4: ssl.acme: no public names to obtain certificates for: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts",
 		}},
 		{"db.internal, 10.0.0.1, localhost", ready, []string{
-			"4: ssl.acme: no public name needs a certificate: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts",
+			"4: ssl.acme: no public names to obtain certificates for: add a name such as shop.example.com to a route's hosts or to ssl.acme.hosts",
 		}},
 		{"'*.example.com', shop.example.com", ready,
-			[]string{`4: ssl.acme: warning: "*.example.com" will get no certificate: set challenge: dns-01, or list each name`}},
+			[]string{`4: ssl.acme: warning: "*.example.com" will not be issued a certificate: set challenge: dns-01, or list each name`}},
 		{"a.example.com", ready + ", hosts: ['*.example.com']",
 			[]string{`4: ssl.acme.hosts: "*.example.com" is a wildcard: set challenge: dns-01, or list each name`}},
 		{"a.example.com", ready + ", hosts: [db.internal]", []string{
-			`4: ssl.acme.hosts: "db.internal" is not a public name, so Let's Encrypt will not certify it: delete it, or use a private CA`,
+			`4: ssl.acme.hosts: "db.internal" is not a public name, which Let's Encrypt requires: remove it, or use a private CA`,
 		}},
 		{"a.example.com", ready + ", hosts: [10.0.0.1]",
 			[]string{`4: ssl.acme.hosts[0]: "10.0.0.1" is an IP address: ssl.acme supports only host names`}},
@@ -100,12 +100,12 @@ func TestACMEProblems(t *testing.T) {
 			[]string{"4: ssl.acme.directory: ACME requires TLS: use https://ca.example/dir"}},
 		{"a.example.com", ready + ", directory: 'http://127.0.0.1:14000/dir'", nil},
 		{"a.example.com", ready + ", directory: staging",
-			[]string{`4: ssl.acme.directory: "staging" is not a URL: write ` + model.LetsEncryptStaging}},
+			[]string{`4: ssl.acme.directory: "staging" is not a URL: use ` + model.LetsEncryptStaging}},
 		{"a.example.com", ready + ", fallback: '" + model.LetsEncrypt + "'",
-			[]string{"4: ssl.acme.fallback: is the same as the primary CA: use another CA, or delete the line"}},
+			[]string{"4: ssl.acme.fallback: is the same as the primary CA: use another CA, or remove the line"}},
 		{"a.example.com", ready + ", fallback: ''", nil},
 		{"a.example.com", ready + ", email: ops",
-			[]string{`4: ssl.acme.email: "ops" is not an email address: use an address such as ops@example.com`}},
+			[]string{`4: ssl.acme.email: "ops" is not an email address: expected an address such as ops@example.com`}},
 		{"a.example.com", ready + ", eab: {key_id: '', hmac_file: ''}", nil},
 		{"a.example.com", ready + ", eab: {key_id: x}",
 			[]string{"4: ssl.acme.eab: requires both key_id and hmac_file, which the CA provides"}},
@@ -114,7 +114,7 @@ func TestACMEProblems(t *testing.T) {
 		{"a.example.com", "challenge: dns-01",
 			[]string{"4: ssl.acme: dns-01 requires a DNS provider: add a dns section with rfc2136 or hook: true"}},
 		{"a.example.com", "challenge: dns-01, dns: {resolver: 10.0.0.1}",
-			[]string{"4: ssl.acme.dns: has no DNS provider: set rfc2136 or hook: true"}},
+			[]string{"4: ssl.acme.dns: missing DNS provider: set rfc2136 or hook: true"}},
 		{"a.example.com", ready + ", dns: {hook: true}", []string{"4: ssl.acme.dns: warning: has no effect without challenge: dns-01"}},
 	} {
 		wantProblems(t, acmeDocument(c.hosts, c.settings), map[string][]byte{"wrong": []byte("s3cret!")}, c.want...)

@@ -28,9 +28,9 @@ var authSection = section[authDecoder, authSettings]{
 		{Name: "forward", Form: "section",
 			Doc:  "delegates authentication to an external service, such as oauth2-proxy, Authelia or Authentik",
 			Read: func(r authDecoder, v value, s *authSettings) { s.forward.Take(v, r.forwardAuth) }},
-		{Name: "jwt", Form: "section", Doc: "clients send a JWT in `Authorization: Bearer`",
+		{Name: "jwt", Form: "section", Doc: "JWT authentication, with the token in `Authorization: Bearer`",
 			Read: func(r authDecoder, v value, s *authSettings) { s.jwt.Take(v, r.jwtAuth) }},
-		{Name: "api_key", Form: "section", Doc: "clients send an API key",
+		{Name: "api_key", Form: "section", Doc: "API key authentication",
 			Read: func(r authDecoder, v value, s *authSettings) { s.apiKey.Take(v, r.apiKeyAuth) }},
 	},
 }
@@ -81,7 +81,7 @@ func (r authDecoder) basicAuth(v value) (*resourcev1.BasicAuth, bool) {
 		return nil, false
 	}
 	if !s.usersFile.IsSet() && r.ErrorCount() == before {
-		r.Errorf(v, "users_file is missing: set it to an htpasswd file")
+		r.Errorf(v, "missing users_file: set it to an htpasswd file")
 	}
 	out := &resourcev1.BasicAuth{UsersFile: r.nodeFile(s.usersFile, "users", r.users), Realm: s.realm.Value}
 	return out, r.ErrorCount() == before
@@ -126,7 +126,7 @@ var apiKeySection = section[authDecoder, apiKeySettings]{
 				s.header.Take(v, func(v value) (string, bool) { return r.nameOrNone(v, defaultKeyHeader) })
 			}},
 		{Name: "query", Form: "parameter name",
-			Doc: "a query parameter that can carry the key instead; it is redacted in the access log, " +
+			Doc: "an alternative query parameter for the key; it is redacted in the access log, " +
 				"but browsers and other servers may record URLs",
 			Read: func(r authDecoder, v value, s *apiKeySettings) {
 				s.query.Take(v, func(v value) (string, bool) { return r.nameOrNone(v, "api_key") })
@@ -156,7 +156,7 @@ func (r authDecoder) apiKeyAuth(v value) (*resourcev1.ApiKeyAuth, bool) {
 	switch {
 	case r.ErrorCount() > before:
 	case !s.keysFile.IsSet():
-		r.Errorf(v, "keys_file is missing: set it to a file with one NAME:KEY line per key")
+		r.Errorf(v, "missing keys_file: set it to a file with one NAME:KEY line per key")
 	case out.Header == "" && out.Query == "":
 		r.Errorf(v, "header and query are both empty: set at least one")
 	}
@@ -219,9 +219,9 @@ func (r authDecoder) checkServiceHeader(v value, name string) {
 	folded := foldHeaderName(name)
 	switch {
 	case folded == "host":
-		r.Warnf(v, "%s is never sent to the service, which receives X-Forwarded-Host instead: delete it", name)
+		r.Warnf(v, "%s is never sent to the service, which receives X-Forwarded-Host instead: remove it", name)
 	case slices.Contains(unsentServiceHeaders, folded):
-		r.Warnf(v, "%s describes the client's connection or body and is never sent to the service: delete it", name)
+		r.Warnf(v, "%s is a connection or body header and is never sent to the service: remove it", name)
 	case slices.Contains(proxyServiceHeaders, folded), folded == "proxy-authorization":
 		if strings.Contains(name, "_") {
 			r.Warnf(v, "%s is never sent to the service: use hyphens in the name", name)
@@ -252,7 +252,7 @@ func (r authDecoder) forwardAuth(v value) (*resourcev1.ForwardAuth, bool) {
 		return nil, false
 	}
 	if out.Url == "" && r.ErrorCount() == before {
-		r.Errorf(v, "url is missing: set it to the service's verification URL, such as http://127.0.0.1:4180/")
+		r.Errorf(v, "missing url: set it to the service's verification URL, such as http://127.0.0.1:4180/")
 	}
 	return out, r.ErrorCount() == before
 }
@@ -265,7 +265,7 @@ func (r authDecoder) webURL(v value) (string, bool) {
 	}
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Scheme != "https" && u.Scheme != "http" || u.Fragment != "" || u.User != nil {
-		r.Errorf(v, "%s is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/", quote(text))
+		r.Errorf(v, "%s is not an absolute HTTP URL: expected a URL such as http://127.0.0.1:4180/", quote(text))
 		return "", false
 	}
 	return text, true

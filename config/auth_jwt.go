@@ -35,9 +35,9 @@ var jwtSection = section[authDecoder, jwtSettings]{
 		{Name: "discovery_url", Form: "URL",
 			Doc:  "the provider's `" + discoveryPath + "` URL, which supplies the key set URL and the issuer",
 			Read: func(r authDecoder, v value, s *jwtSettings) { s.discoveryURL.Take(v, r.webURL) }},
-		{Name: "jwks_url", Form: "URL", Doc: "instead of `discovery_url`: the URL of the key set",
+		{Name: "jwks_url", Form: "URL", Doc: "the JWKS URL; an alternative to `discovery_url`",
 			Read: func(r authDecoder, v value, s *jwtSettings) { s.jwksURL.Take(v, r.webURL) }},
-		{Name: "jwks_file", Form: "file name", Doc: "instead of a URL: a JSON file with the key set",
+		{Name: "jwks_file", Form: "file name", Doc: "a local JWKS file; an alternative to `discovery_url` and `jwks_url`",
 			Read: func(r authDecoder, v value, s *jwtSettings) { s.jwksFile.Take(v, r.ListFileName) }},
 		{Name: "claims", Form: "mapping of claims to a value or a list of values", Default: "{}",
 			Doc: "required claims: each must equal or contain one of the values; " +
@@ -78,10 +78,10 @@ func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
 		return out, false
 	}
 	if strings.HasSuffix(out.JwksUrl, discoveryPath) {
-		r.Warnf(s.jwksURL.At, "is a discovery URL, not a key set: write discovery_url instead of jwks_url")
+		r.Warnf(s.jwksURL.At, "is a discovery URL, not a key set: use discovery_url instead of jwks_url")
 	}
 	if s.discoveryURL.IsSet() && !strings.Contains(out.DiscoveryUrl, "/.well-known/") {
-		r.Warnf(s.discoveryURL.At, "does not look like a discovery URL: write the issuer's URL followed by %s", discoveryPath)
+		r.Warnf(s.discoveryURL.At, "does not look like a discovery URL: expected the issuer's URL followed by %s", discoveryPath)
 	}
 	if out.Audience == "" && !slices.ContainsFunc(s.claims, identifiesClient) {
 		r.Warnf(v, "accepts tokens for every application of the issuer: set audience, or require client_id in claims")
@@ -99,7 +99,7 @@ func identifiesClient(c *resourcev1.ClaimMatch) bool {
 func (r authDecoder) issuers(v value) []string {
 	issuers := r.claimValues(v)
 	if v.Node.Kind == yaml.SequenceNode && slices.Contains(issuers, "") {
-		r.Errorf(v, "empty issuer: delete it")
+		r.Errorf(v, "empty issuer: remove it")
 	}
 	return slices.Compact(issuers)
 }
@@ -120,7 +120,7 @@ func (r authDecoder) claimText(v value) (string, bool) {
 	if v.Node.Kind == yaml.ScalarNode && v.Node.Tag == syntax.BoolTag {
 		return strings.ToLower(v.Node.Value), true
 	}
-	return r.Text(v, "the value that the token must have")
+	return r.Text(v, "the required claim value")
 }
 
 // claimValues reads a value or a non-empty list of values, and returns them sorted.
@@ -133,7 +133,7 @@ func (r authDecoder) claimValues(v value) (values []string) {
 	if v.Node.Kind != yaml.SequenceNode {
 		add(v)
 	} else if r.List(v, "", add); len(v.Node.Content) == 0 {
-		r.Errorf(v, "empty list rejects every token: add a value, or delete the key")
+		r.Errorf(v, "empty list rejects every token: add a value, or remove the key")
 	}
 	slices.Sort(values)
 	return values

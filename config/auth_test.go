@@ -57,7 +57,7 @@ func TestUnusableAuth(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].auth"
 	for written, want := range map[string]string{
 		"{}":          at + ": has 0 authentication methods: use one of basic, forward, jwt and api_key, or auth: off",
-		"{basic: {}}": at + ".basic: users_file is missing: set it to an htpasswd file",
+		"{basic: {}}": at + ".basic: missing users_file: set it to an htpasswd file",
 		"{basic: {users_file: ./keys}}": at +
 			`.basic.users_file: "./keys", line 1: plaintext password or DES crypt hash: run htpasswd -B for this user`,
 		"{basic: {users_file: ./blocked.txt}}": at + `.basic.users_file: "./blocked.txt" contains no users: add a user with htpasswd -B`,
@@ -69,9 +69,9 @@ func TestUnusableAuth(t *testing.T) {
 		"{api_key: {keys_file: ./blocked.txt}}": at +
 			`.api_key.keys_file: "./blocked.txt" contains no keys: add one NAME:KEY line per key`,
 		"{forward: {}}": at +
-			".forward: url is missing: set it to the service's verification URL, such as http://127.0.0.1:4180/",
+			".forward: missing url: set it to the service's verification URL, such as http://127.0.0.1:4180/",
 		"{forward: {url: 127.0.0.1:4180}}": at +
-			`.forward.url: "127.0.0.1:4180" is not an absolute HTTP URL: write a URL such as http://127.0.0.1:4180/`,
+			`.forward.url: "127.0.0.1:4180" is not an absolute HTTP URL: expected a URL such as http://127.0.0.1:4180/`,
 		"{forward: {url: 'http://a/', response_headers: [X-User, X-User, x_user]}}": at +
 			".forward.response_headers[2]: X-User and x_user are the same header for CGI and WSGI applications: keep only one",
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {X-User: sub, x_user: email}}}": at +
@@ -82,12 +82,12 @@ func TestUnusableAuth(t *testing.T) {
 		"{jwt: {jwks_url: 'https://id/'}}": at +
 			".jwt: warning: accepts tokens for every application of the issuer: set audience, or require client_id in claims",
 		"{jwt: {audience: a, jwks_file: ./keys}}": at +
-			`.jwt.jwks_file: "./keys" is not a key set: write JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`,
+			`.jwt.jwks_file: "./keys" is not a key set: expected JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`,
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}": at +
-			".jwt.claims.a: empty list rejects every token: add a value, or delete the key",
+			".jwt.claims.a: empty list rejects every token: add a value, or remove the key",
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claim_headers: {Content-Length: a}}}": at +
 			".jwt.claim_headers.Content-Length: " +
-			"Content-Length describes the length of the body, which the proxy does not change: use a different name",
+			"Content-Length controls message framing, which the proxy manages: use a different name",
 	} {
 		wantProblems(t, routeEntry("auth: "+written), accessFiles(), want)
 	}
@@ -110,12 +110,12 @@ func TestJWTIssuersAndDiscovery(t *testing.T) {
 		}
 	}
 	for written, want := range map[string]string{
-		"issuer: [], jwks_url: 'https://id/'":   ".issuer: empty list rejects every token: add a value, or delete the key",
-		"issuer: [''], jwks_url: 'https://id/'": ".issuer: empty issuer: delete it",
+		"issuer: [], jwks_url: 'https://id/'":   ".issuer: empty list rejects every token: add a value, or remove the key",
+		"issuer: [''], jwks_url: 'https://id/'": ".issuer: empty issuer: remove it",
 		"jwks_url: '" + discovery + "'": ".jwks_url: warning: is a discovery URL, not a key set: " +
-			"write discovery_url instead of jwks_url",
+			"use discovery_url instead of jwks_url",
 		"discovery_url: 'https://id/'": ".discovery_url: warning: does not look like a discovery URL: " +
-			"write the issuer's URL followed by /.well-known/openid-configuration",
+			"expected the issuer's URL followed by /.well-known/openid-configuration",
 		"jwks_url: 'https://id/', discovery_url: '" + discovery + "'": ": requires exactly one key source: " +
 			"set discovery_url, jwks_url or jwks_file",
 	} {
@@ -132,7 +132,7 @@ func TestClientClaimReplacesAudience(t *testing.T) {
 func TestQuotedAPIKeyWarning(t *testing.T) {
 	wantProblems(t, routeEntry("auth: {api_key: {keys_file: f}}"), map[string][]byte{"f": []byte(`shop: "3f2a9b1c77d04e5f"`)},
 		`3: server.reverse_proxy[0].auth.api_key.keys_file: warning: "f", line 1: the key is quoted, `+
-			`but clients must send it exactly as written: write only the key, or sha256: and the key's SHA-256`)
+			`but clients must send it exactly as written: specify only the key, or sha256: and the key's SHA-256`)
 }
 
 const accessDocument = `

@@ -35,14 +35,14 @@ var backendSection = section[backendDecoder, backend]{
 	Advise: syntax.AddressAdvice,
 	Keys: slices.Concat([]key[backendDecoder, backend]{
 		{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost",
-			Doc:  "an IPv6 address may be written with or without brackets; a socket is written as in a route",
+			Doc:  "the backend's address; brackets around IPv6 addresses are optional; Unix sockets use `unix:PATH`",
 			Read: func(r backendDecoder, v value, b *backend) { b.host.Take(v, r.backendHost) }},
-		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "with `kubernetes`, also the name of a port",
+		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "the backend's port; with `kubernetes`, also a port name",
 			Read: backendDecoder.backendPort},
 		{Name: "weight", Form: "number, 0 to 1000", Default: "1",
 			Doc:  "the share of requests, relative to the other backends and divided among its endpoints; 0 sends no new requests",
 			Read: func(r backendDecoder, v value, b *backend) { b.weight.Take(v, r.AsUint32(0, maxWeight)) }},
-		{Name: "ssl", Form: "true or false", Default: "false", Doc: "connect to this backend over TLS",
+		{Name: "ssl", Form: "true or false", Default: "false", Doc: "connects to this backend over TLS",
 			Read: func(r backendDecoder, v value, b *backend) { b.ssl.Take(v, r.Bool) }},
 		{Name: "http2", Form: "auto, true or false", Doc: "overrides the route's `http2` for this backend",
 			Read: func(r backendDecoder, v value, b *backend) {
@@ -50,7 +50,7 @@ var backendSection = section[backendDecoder, backend]{
 					b.http2.Value = resourcev1.Http2_HTTP2_AUTO // explicit, so that it overrides the route's value
 				}
 			}},
-		{Name: "backup", Form: "true or false", Default: "false", Doc: "use this backend only when no other endpoint " +
+		{Name: "backup", Form: "true or false", Default: "false", Doc: "uses this backend only when no other endpoint " +
 			"is healthy",
 			Read: func(r backendDecoder, v value, b *backend) { b.backup, _ = r.Bool(v) }},
 	}, sourceKeys),
@@ -64,7 +64,7 @@ func (r backendDecoder) http2(v value) (resourcev1.Http2, bool) {
 		return resourcev1.Http2_HTTP2_UNSPECIFIED, true
 	}
 	if v.Node.Kind != yaml.ScalarNode || v.Node.Tag != syntax.BoolTag && v.Node.Tag != syntax.StringTag {
-		r.WrongValue(v, "write auto, true or false")
+		r.WrongValue(v, "expected auto, true or false")
 		return 0, false
 	}
 	on, ok := r.Bool(v)
@@ -106,7 +106,7 @@ func (r backendDecoder) backendHost(v value) (string, bool) {
 		return text, true
 	}
 	if m := foreignSocket.FindStringSubmatch(text); m != nil && syntax.CheckSocket(m[1]) == nil {
-		r.Errorf(v, "%s is not a host: write %s for the Unix socket", quote(text), quote(model.SocketScheme+m[1]))
+		r.Errorf(v, "%s is not a host: use %s for the Unix socket", quote(text), quote(model.SocketScheme+m[1]))
 		return "", false
 	}
 	return r.Host(v, syntax.Address.Backend)

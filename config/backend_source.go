@@ -34,17 +34,17 @@ func (b *backend) ownSource() *backendSource {
 
 var sourceKeys = []key[backendDecoder, backend]{
 	{Name: "srv", Form: "DNS name",
-		Doc:  "instead of `host` and `port`: the targets of these SRV records, with their ports, weights and priorities",
+		Doc:  "discovers endpoints, with ports, weights and priorities, from SRV records; replaces `host` and `port`",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().srv.Take(v, r.srvName) }},
-	{Name: "consul", Form: "service name", Doc: "instead of `host` and `port`: the passing instances of this Consul service",
+	{Name: "consul", Form: "service name", Doc: "discovers the passing instances of a Consul service; replaces `host` and `port`",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().consul.Take(v, r.serviceName) }},
-	{Name: "tags", Form: "list of names", Doc: "with `consul`: only instances that have all of these tags",
+	{Name: "tags", Form: "list of names", Doc: "selects only Consul instances with all of these tags",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().tags.Take(v, r.tags) }},
 	{Name: "kubernetes", Form: "NAMESPACE/SERVICE",
-		Doc:  "instead of `host`: the endpoints of this Kubernetes Service; `port` is optional if it has only one",
+		Doc:  "discovers the endpoints of a Kubernetes Service; replaces `host`; `port` is optional for a single-port Service",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().kubernetes.Take(v, r.kubernetesService) }},
 	{Name: "service", Form: "service name",
-		Doc:  "instead of `host` and `port`: the members from `pyservectl service` and from Docker labels",
+		Doc:  "discovers members from `pyservectl service` and Docker labels; replaces `host` and `port`",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().service.Take(v, r.serviceName) }},
 }
 
@@ -68,7 +68,7 @@ func (r backendDecoder) serviceName(v value) (string, bool) {
 	}
 	if err := model.CheckServiceName(text); err != nil {
 		if a, ok := syntax.SplitAddress(text); ok && a.Port != "" {
-			r.Errorf(v, "%s is an address, not a service name: write %s", quote(text), a.Backend())
+			r.Errorf(v, "%s is an address, not a service name: use %s", quote(text), a.Backend())
 		} else {
 			r.Errorf(v, "%s", err)
 		}
@@ -104,7 +104,7 @@ func (r backendDecoder) kubernetesService(v value) (string, bool) {
 		return "", false
 	}
 	if namespace, name, _ := strings.Cut(text, "/"); !kubernetesLabel.MatchString(namespace) || !kubernetesLabel.MatchString(name) {
-		r.Errorf(v, "%s is not a Kubernetes Service: write NAMESPACE/SERVICE in lowercase, such as default/api", quote(text))
+		r.Errorf(v, "%s is not a Kubernetes Service: expected NAMESPACE/SERVICE in lowercase, such as default/api", quote(text))
 		return "", false
 	}
 	return text, true
@@ -122,7 +122,7 @@ func (r backendDecoder) backendPort(v value, b *backend) {
 		return
 	}
 	if !kubernetesLabel.MatchString(name) {
-		r.Errorf(v, "%s is not a port: write a number, or a name such as http", quote(name))
+		r.Errorf(v, "%s is not a port: expected a number, or a name such as http", quote(name))
 		return
 	}
 	b.source.portName = syntax.OptionAt(name, v.Where())
@@ -133,7 +133,7 @@ func (r backendDecoder) backend(v value) (b backend, ok bool) {
 	b.at = v.Where()
 	switch {
 	case syntax.IsNull(v.Node):
-		r.WrongValue(v, "write "+backendSection.Form)
+		r.WrongValue(v, "expected "+backendSection.Form)
 		return b, false
 	case v.Node.Kind == yaml.ScalarNode && v.Node.Tag == syntax.StringTag:
 		return b, r.shortForm(v, &b)
@@ -174,16 +174,16 @@ func (r backendDecoder) shortForm(v value, b *backend) bool {
 	case strings.Contains(text, "@"): // do not print a password
 		r.Errorf(v, "a backend address cannot contain credentials: set an Authorization header with request_headers")
 	case isURL && scheme != "http" && scheme != "https":
-		r.Errorf(v, "%s has an unsupported scheme: write %s, with http:// or https:// if needed", quote(text), quote(rest))
+		r.Errorf(v, "%s has an unsupported scheme: use %s, with http:// or https:// if needed", quote(text), quote(rest))
 	case !ok && discovered != "":
-		r.Errorf(v, "%s is not a backend address: write %s", quote(text), discovered)
+		r.Errorf(v, "%s is not a backend address: use %s", quote(text), discovered)
 	case !ok || !isURL && a.Port == "":
-		r.Errorf(v, `%s is not a backend address: write HOST:PORT with a port from 1 to 65535, such as 10.0.0.1:8000 or "[::1]:8000"`,
+		r.Errorf(v, `%s is not a backend address: expected HOST:PORT with a port from 1 to 65535, such as 10.0.0.1:8000 or "[::1]:8000"`,
 			quote(text))
 	case a.Path != "" || strings.ContainsAny(text, "?#"):
-		r.Errorf(v, "%s has a path or query: delete it, and use rewrite to change the forwarded path", quote(text))
+		r.Errorf(v, "%s has a path or query: remove it, and use rewrite to change the forwarded path", quote(text))
 	case !isURL && strings.Count(text, ":") > 1 && text[0] != '[':
-		r.Errorf(v, `%s is ambiguous: write an IPv6 address in brackets, such as "[::1]:8000"`, quote(text))
+		r.Errorf(v, `%s is ambiguous: enclose an IPv6 address in brackets, such as "[::1]:8000"`, quote(text))
 	default:
 		host, err := syntax.ParseHost(a.Host, syntax.Address.Backend)
 		if err != nil {
@@ -214,13 +214,13 @@ func (r backendDecoder) checkSource(b *backend) bool {
 		case kind == "":
 			kind = k.name
 		default:
-			r.Errorf(k.at, "cannot be combined with %s: delete one of them, or write two backends", kind)
+			r.Errorf(k.at, "cannot be combined with %s: remove one of them, or define two backends", kind)
 		}
 	}
 	if s.tags.IsSet() && !s.consul.IsSet() {
-		r.Errorf(s.tags.At, "applies only to consul: delete it")
+		r.Errorf(s.tags.At, "applies only to consul: remove it")
 	} else if b.port.IsSet() && kind != "kubernetes" {
-		r.Errorf(b.port.At, "cannot be combined with %s, which supplies the ports: delete it", kind)
+		r.Errorf(b.port.At, "cannot be combined with %s, which supplies the ports: remove it", kind)
 	}
 	return r.ErrorCount() == before
 }

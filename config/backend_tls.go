@@ -17,7 +17,7 @@ var tlsSection = section[backendTLSDecoder, tlsSettings]{
 	Form: "a mapping such as {ca_file: ./ca.pem}",
 	Keys: []key[backendTLSDecoder, tlsSettings]{
 		{Name: "ca_file", Form: "file name",
-			Doc:  "PEM roots that verify the backend's certificate; the default is the node's system roots",
+			Doc:  "the PEM CA bundle used to verify the backend; the default is the node's system roots",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.caFile.Take(v, r.FileName) }},
 		{Name: "cert_file", Form: "file name", Doc: "the PEM client certificate to present to the backend",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.certFile.Take(v, r.FileName) }},
@@ -30,7 +30,7 @@ var tlsSection = section[backendTLSDecoder, tlsSettings]{
 			Doc:  "disables verification of the backend's certificate",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.insecure.Take(v, r.Bool) }},
 		{Name: "renegotiation", Form: "true or false",
-			Doc:  "allow the backend to renegotiate a TLS 1.2 connection; by default only if `cert_file` is set",
+			Doc:  "allows the backend to renegotiate a TLS 1.2 connection; by default only if `cert_file` is set",
 			Read: func(r backendTLSDecoder, v value, s *tlsSettings) { s.renegotiation.Take(v, r.Bool) }},
 	},
 }
@@ -56,7 +56,7 @@ func (r backendTLSDecoder) decode(v value) (*resourcev1.BackendTls, bool) {
 	if s.caFile.IsSet() {
 		out.CaPem = r.caBundle(s.caFile)
 		if s.insecure.Value {
-			r.Warnf(s.caFile.At, "is not used: insecure_skip_verify is true")
+			r.Warnf(s.caFile.At, "has no effect: insecure_skip_verify is true")
 		}
 	}
 	if s.certFile.IsSet() != s.keyFile.IsSet() {

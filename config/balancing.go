@@ -45,10 +45,10 @@ var balancingSection = section[balancingDecoder, resourcev1.LoadBalancing]{
 				}
 			}},
 		{Name: "hash", Form: "section",
-			Doc:  "with " + hashPolicyNames() + ": the request attribute to hash; the default is the client address",
+			Doc:  "the request attribute hashed by " + hashPolicyNames() + "; the default is the client address",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) { r.hash(v, l) }},
 		{Name: "panic_percent", Form: "number, 0 to 100", Default: "1",
-			Doc: "if the percentage of healthy backends falls below this, requests go to all backends; by default, " +
+			Doc: "the panic threshold: below this percentage of healthy backends, all backends are used; by default, " +
 				"only if none is healthy; with 0, unhealthy backends are never used",
 			Read: func(r balancingDecoder, v value, l *resourcev1.LoadBalancing) {
 				l.PanicPercent = new(uint32)
@@ -93,7 +93,7 @@ func (r balancingDecoder) decode(v value) (*resourcev1.LoadBalancing, bool) {
 		return l, true
 	}
 	if l.HashOn != resourcev1.HashOn_HASH_ON_UNSPECIFIED {
-		r.Errorf(v, "hash applies only to the policies %s: use one of them, or delete hash", hashPolicyNames())
+		r.Errorf(v, "hash applies only to the policies %s: use one of them, or remove hash", hashPolicyNames())
 		return nil, false
 	}
 	if l.Policy == resourcev1.BalancingPolicy_BALANCING_POLICY_UNSPECIFIED {
@@ -121,7 +121,7 @@ func (r balancingDecoder) hash(v value, l *resourcev1.LoadBalancing) {
 		}
 	default:
 		if l.HashName != "" {
-			r.Errorf(v, "name applies only to on: header and on: cookie: use one of them, or delete name")
+			r.Errorf(v, "name applies only to on: header and on: cookie: use one of them, or remove name")
 		}
 		if l.HashOn == resourcev1.HashOn_HASH_ON_UNSPECIFIED {
 			l.HashOn = resourcev1.HashOn_HASH_ON_CLIENT_IP

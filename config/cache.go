@@ -25,7 +25,7 @@ var cacheSection = section[cacheDecoder, resourcev1.Cache]{
 	Form: "true, or a mapping such as {default_ttl: 1m}",
 	Keys: []key[cacheDecoder, resourcev1.Cache]{
 		{Name: "default_ttl", Form: "duration, 0s to 8760h", Default: "0s",
-			Doc:  "the lifetime of responses without `max-age` or `Expires`; with 0s it is derived from `Last-Modified`",
+			Doc:  "the TTL of responses without `max-age` or `Expires`; 0s derives it from `Last-Modified`",
 			Read: func(r cacheDecoder, v value, c *resourcev1.Cache) { c.DefaultTtl = r.duration(v) }},
 		{Name: "max_object_bytes", Form: "number of bytes, 1 to 1073741824", Default: "8MiB",
 			Doc: "the maximum body size to cache",
@@ -72,7 +72,7 @@ var cacheLimitsSection = section[cacheDecoder, resourcev1.CacheLimits]{
 	Form: "a mapping such as {max_bytes: 256MiB}; to enable caching, set cache: true in a route or in server.defaults",
 	Keys: []key[cacheDecoder, resourcev1.CacheLimits]{
 		{Name: "max_bytes", Form: "number of bytes, 1024 to 1099511627776", Default: "256MiB",
-			Doc:  "the size of each node's cache; it never exceeds half of the node's memory budget",
+			Doc:  "the cache size per node, capped at half of the node's memory budget",
 			Read: func(r cacheDecoder, v value, l *resourcev1.CacheLimits) { l.MaxBytes, _ = r.Bytes(v, 1<<10, 1<<40) }},
 	},
 }
@@ -83,7 +83,7 @@ func (r cacheDecoder) decode(v value) (*resourcev1.Cache, bool) {
 	c := &resourcev1.Cache{MaxObjectBytes: defaultMaxObjectBytes}
 	if !r.Recording() && v.Node.Kind == yaml.ScalarNode {
 		if d, err := time.ParseDuration(v.Node.Value); err == nil && d > 0 {
-			r.WrongValue(v, "write true, or {default_ttl: "+v.Node.Value+"}")
+			r.WrongValue(v, "use true, or {default_ttl: "+v.Node.Value+"}")
 			return nil, false
 		}
 	}

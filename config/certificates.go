@@ -65,11 +65,11 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 	}
 	if s.certFile.IsSet() || s.keyFile.IsSet() || len(all) == 0 && !s.hasInvalidList && !s.hasACME {
 		if !s.certFile.IsSet() {
-			r.Errorf(at, "TLS needs a certificate: "+
+			r.Errorf(at, "TLS requires a certificate: "+
 				"set cert_file to the path of a PEM file, or use acme to obtain a certificate automatically")
 		}
 		if !s.keyFile.IsSet() {
-			r.Errorf(at, "TLS needs a private key: set key_file to the path of a PEM file")
+			r.Errorf(at, "TLS requires a private key: set key_file to the path of a PEM file")
 		}
 		all = append([]certificateFiles{{s.certFile, s.keyFile}}, all...)
 	}
@@ -78,7 +78,7 @@ func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, 
 	for i, files := range all {
 		file := files.certFile
 		if used[file.Value] {
-			r.Warnf(file.At, "%s is listed twice: delete one of the entries", syntax.QuoteFile(file.Value))
+			r.Warnf(file.At, "%s is listed twice: remove one of the entries", syntax.QuoteFile(file.Value))
 			continue
 		}
 		used[file.Value] = true
@@ -142,7 +142,7 @@ func (r sslDecoder) warnSharedNames(pairs []filePair) {
 			also = " and " + visible.Count(len(lost)-1, "more name")
 		}
 		winner := best[claim{lost[0], model.KeyRank(p.leaf)}]
-		r.Warnf(p.file.At, "two certificates cover %s%s: clients get %s (expires on %s) rather than %s", lost[0], also,
+		r.Warnf(p.file.At, "two certificates cover %s%s: nodes serve %s (expires on %s) rather than %s", lost[0], also,
 			quote(winner.file.Value), winner.leaf.NotAfter.UTC().Format(time.DateOnly), quote(p.file.Value))
 	}
 }

@@ -56,8 +56,8 @@ func TestCertificatesThatShareANameOrFile(t *testing.T) {
 		map[string][]byte{"a.pem": files["a.pem"], "a.key": files["a.key"], "b.pem": files["b.pem"], "b.key": files["b.key"]},
 		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more name: `+
 			`clients get "b.pem" (expires on 2028-05-01) rather than "a.pem"`,
-		`6: ssl.certificates[1].cert_file: warning: "b.pem" is listed twice: delete one of the entries`,
-		`7: ssl.certificates[2].cert_file: warning: "b.pem" is listed twice: delete one of the entries`)
+		`6: ssl.certificates[1].cert_file: warning: "b.pem" is listed twice: remove one of the entries`,
+		`7: ssl.certificates[2].cert_file: warning: "b.pem" is listed twice: remove one of the entries`)
 }
 
 func TestIncompleteCertificateList(t *testing.T) {
@@ -66,9 +66,9 @@ func TestIncompleteCertificateList(t *testing.T) {
 		"[{cert_file: a.pem}]": "2: ssl.certificates[0]: missing private key: set key_file to the path of a PEM file",
 		"[{key_file: a.key}]":  "2: ssl.certificates[0]: missing certificate: set cert_file to the path of a PEM file",
 		"[a.pem]": `2: ssl.certificates[0]: "a.pem" is not valid here: ` +
-			`write a mapping such as {cert_file: shop.pem, key_file: shop.key}`,
+			`expected a mapping such as {cert_file: shop.pem, key_file: shop.key}`,
 		"a.pem": `2: ssl.certificates: "a.pem" is not valid here: ` +
-			`write a list such as [{cert_file: shop.pem, key_file: shop.key}]`,
+			`use a list such as [{cert_file: shop.pem, key_file: shop.key}]`,
 	} {
 		_, problems := parse([]byte(begin+list+"}"), nil, today)
 		if len(problems) == 0 || problems[0].String() != want {

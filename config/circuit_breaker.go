@@ -47,7 +47,7 @@ var circuitBreakerSection = section[breakerDecoder, breakerSettings]{
 				s.timeout.Take(v, r.AsDuration(minPendingTimeout, maxPendingTimeout))
 			}},
 		{Name: "scope", Form: "node or cluster", Default: "node",
-			Doc: "node: max_connections and max_requests apply to each node; cluster: to all nodes together",
+			Doc: "whether `max_connections` and `max_requests` apply per node or cluster-wide",
 			Read: func(r breakerDecoder, v value, s *breakerSettings) {
 				s.scope.Take(v, r.AsChoice("node", "cluster"))
 			}},
@@ -69,16 +69,16 @@ func (r breakerDecoder) decode(v value) (*resourcev1.CircuitBreaker, bool) {
 	switch {
 	case out.MaxConnections == 0 && out.MaxRequests == 0:
 		if out.MaxPending > 0 {
-			r.Warnf(s.pending.At, "is not used: without max_connections or max_requests, no requests are queued")
+			r.Warnf(s.pending.At, "has no effect: without max_connections or max_requests, no requests are queued")
 		}
 		if s.scope.IsSet() {
-			r.Warnf(s.scope.At, "is not used: set max_connections or max_requests")
+			r.Warnf(s.scope.At, "has no effect: set max_connections or max_requests")
 		}
 		return nil, true
 	case out.MaxPending > 0:
 		out.PendingTimeout = durationpb.New(s.timeout.Or(defaultPending))
 	case s.timeout.IsSet():
-		r.Warnf(s.timeout.At, "is not used: max_pending is 0, so no requests are queued")
+		r.Warnf(s.timeout.At, "has no effect: max_pending is 0, so no requests are queued")
 	}
 	return out, true
 }

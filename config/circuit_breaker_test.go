@@ -29,14 +29,14 @@ func TestCircuitBreaker(t *testing.T) {
 func TestCircuitBreakerProblems(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].circuit_breaker"
 	for written, want := range map[string]string{
-		"5":                       `: "5" is not valid here: write a mapping such as {max_requests: 1000, max_pending: 100}`,
-		"{max_requests: -1}":      ".max_requests: -1 is out of range: write an integer from 0 to 1000000",
-		"{max_connections: many}": `.max_connections: "many" is not valid here: write an integer from 0 to 1000000`,
-		"{max_requests: 1, max_pending: 1, pending_timeout: 0s}": `.pending_timeout: "0s" is out of range: write a duration from 1ms to 1h`,
+		"5":                       `: "5" is not valid here: expected a mapping such as {max_requests: 1000, max_pending: 100}`,
+		"{max_requests: -1}":      ".max_requests: -1 is out of range: expected an integer from 0 to 1000000",
+		"{max_connections: many}": `.max_connections: "many" is not valid here: expected an integer from 0 to 1000000`,
+		"{max_requests: 1, max_pending: 1, pending_timeout: 0s}": `.pending_timeout: "0s" is out of range: expected a duration from 1ms to 1h`,
 		"{max_request: 1}": ".max_request: unknown key: did you mean max_requests?",
-		"{max_pending: 1}": ".max_pending: warning: is not used: " +
+		"{max_pending: 1}": ".max_pending: warning: has no effect: " +
 			"without max_connections or max_requests, no requests are queued",
-		"{max_requests: 1, pending_timeout: 1s}": ".pending_timeout: warning: is not used: max_pending is 0, so no requests are queued",
+		"{max_requests: 1, pending_timeout: 1s}": ".pending_timeout: warning: has no effect: max_pending is 0, so no requests are queued",
 	} {
 		wantProblems(t, routeEntry("circuit_breaker: "+written), nil, at+want)
 	}

@@ -45,8 +45,8 @@ func TestClientTimeouts(t *testing.T) {
 func TestClientTimeoutProblems(t *testing.T) {
 	wantProblems(t, "server:\n  reverse_proxy: [{}]\n  timeouts:\n    keep_alive: 61m\n    request_header: 0s\n"+
 		"    drain: -1s\n    shutdown_delay: 5\n", nil,
-		`4: server.timeouts.keep_alive: "61m" is out of range: write a duration from 1ms to 1h`,
-		`5: server.timeouts.request_header: "0s" is out of range: write a duration from 1ms to 10m`,
-		`6: server.timeouts.drain: "-1s" is out of range: write a duration from 0s to 24h`,
-		`7: server.timeouts.shutdown_delay: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`)
+		`4: server.timeouts.keep_alive: "61m" is out of range: expected a duration from 1ms to 1h`,
+		`5: server.timeouts.request_header: "0s" is out of range: expected a duration from 1ms to 10m`,
+		`6: server.timeouts.drain: "-1s" is out of range: expected a duration from 0s to 24h`,
+		`7: server.timeouts.shutdown_delay: 5 has no unit: use "5s" for seconds (valid units are ms, s, m and h)`)
 }

@@ -31,7 +31,7 @@ var compressionSection = section[compressionDecoder, compressionSettings]{
 	Form: "true, or a mapping such as {algorithms: [gzip]}",
 	Keys: []key[compressionDecoder, compressionSettings]{
 		{Name: "algorithms", Form: "list of zstd, br and gzip", Default: "[zstd, br, gzip]",
-			Doc:  "the algorithms in order of preference; the client's preference wins",
+			Doc:  "the algorithms in order of preference; the client's preference takes precedence",
 			Read: func(r compressionDecoder, v value, s *compressionSettings) { s.algorithms.Take(v, r.codings) }},
 		{Name: "types", Form: "list of media types", Default: "[]",
 			Doc: "the media types to compress, such as `text/*`; " +
@@ -96,7 +96,7 @@ func (r compressionDecoder) codings(v value) ([]resourcev1.Coding, bool) {
 		switch coding := codingOf(word); {
 		case !ok:
 		case slices.Contains(out, coding):
-			r.Errorf(item, "%s is listed twice: delete one of them", word)
+			r.Errorf(item, "%s is listed twice: remove one of them", word)
 		default:
 			out = append(out, coding)
 		}
@@ -117,7 +117,7 @@ func (r compressionDecoder) compressedType(v value) (string, bool) {
 	major, minor, _ := strings.Cut(text, "/")
 	if strings.ContainsAny(text, "; ") || strings.Contains(major, "*") || strings.Contains(minor, "*") && minor != "*" {
 		r.Errorf(v, "%s is not a media type: "+
-			"use a type without parameters, such as application/json, or text/* for all text types", quote(text))
+			"expected a type without parameters, such as application/json, or text/* for all text types", quote(text))
 		return "", false
 	}
 	return text, true

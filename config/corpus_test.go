@@ -135,7 +135,7 @@ func (c corpus) check(t *testing.T, one corpusCase, version, want string) {
 		return
 	case "start":
 		if resources != nil {
-			t.Fatal("the config is valid: delete its exception")
+			t.Fatal("the config is valid: remove its exception")
 		}
 		resources, problems = config.Parse([]byte(one.Config), c.file, config.AcceptedBefore)
 	}
@@ -151,7 +151,7 @@ func (c corpus) check(t *testing.T, one corpusCase, version, want string) {
 	}
 	switch got := b.Digest().String(); {
 	case one.exception == "changed" && got == want:
-		t.Error("the resources are unchanged: delete the exception")
+		t.Error("the resources are unchanged: remove the exception")
 	case one.exception != "changed" && got != want:
 		t.Errorf("got digest %s, want %s as in %s, for:\n%s\ngot routes %v", got, want, version, one.Config, resources.Routes)
 	}

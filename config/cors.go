@@ -69,7 +69,7 @@ func (r corsDecoder) decode(v value) (*resourcev1.Cors, bool) {
 		return nil, true // equivalent to omitting cors
 	}
 	if !s.origins.IsSet() {
-		r.Errorf(v, `origins is missing: write the allowed origins, such as [https://app.example.com], or ["*"] for every site`)
+		r.Errorf(v, `missing origins: list the allowed origins, such as [https://app.example.com], or ["*"] for every site`)
 		return nil, false
 	}
 	out := &resourcev1.Cors{
@@ -116,7 +116,7 @@ func (r corsDecoder) orWildcard(one func(value) (string, bool)) func(value) (str
 func (r corsDecoder) headerName(v value) (string, bool) {
 	name, ok := r.Text(v, "a header name such as X-Request-ID")
 	if ok && (!syntax.IsToken(name) || len(name) > maxHeaderNameBytes) {
-		r.Errorf(v, "%s is not a header name: use a name such as X-Request-ID", quote(name))
+		r.Errorf(v, "%s is not a header name: expected a name such as X-Request-ID", quote(name))
 		return "", false
 	}
 	return strings.ToLower(name), ok
@@ -137,13 +137,13 @@ func (r corsDecoder) origin(v value) (string, bool) {
 	address, ok := syntax.SplitAddress(scheme + "://" + domain)
 	switch {
 	case !hasScheme:
-		r.Errorf(v, "%s has no scheme: write https://%s, or http:// for plain HTTP", quote(written), text)
+		r.Errorf(v, "%s has no scheme: use https://%s, or http:// for plain HTTP", quote(written), text)
 	case strings.Contains(domain, "*"):
 		r.Errorf(v, "%s has a misplaced wildcard: use a pattern such as https://*.example.com, which matches any subdomain",
 			quote(written))
 	case !ok || !isScheme(scheme):
 		r.Errorf(v, "%s is not an origin: "+
-			"use a scheme, a host and an optional port, such as https://app.example.com", quote(written))
+			"expected a scheme, a host and an optional port, such as https://app.example.com", quote(written))
 	default:
 		name := address.Host
 		if strings.Contains(name, ":") {

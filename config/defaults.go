@@ -74,7 +74,7 @@ func (g *routeGroup) inherit(r *reader, defaults *entry) {
 	}
 	if toBackend && g.preserveHost.Value && setsHost(g.requestHeaders.Value) {
 		r.Errorf(g.preserveHost.At, "cannot be combined with Host in request_headers of server.defaults: "+
-			"set request_headers here too, or delete this key")
+			"set request_headers here too, or remove this key")
 	}
 	if isRegex && (fromDefaults(g.requestHeaders.At) || fromDefaults(g.responseHeaders.At) || fromDefaults(g.rewrite.At)) {
 		g.checkInherited(r, defaults.templates)

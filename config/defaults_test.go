@@ -72,21 +72,21 @@ func TestProblemsInDefaultsAreReportedOnce(t *testing.T) {
 	}
 	for _, c := range []struct{ document, problem string }{
 		{document("timeouts: {idle: 5}", "{path: /a}", "{path: /b}"),
-			`2: server.defaults.timeouts.idle: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`},
+			`2: server.defaults.timeouts.idle: 5 has no unit: use "5s" for seconds (valid units are ms, s, m and h)`},
 		{document("preserve_hosts: true", "{path: /a}", "{path: /b}"),
 			"2: server.defaults.preserve_hosts: unknown key: did you mean preserve_host?"},
 		{document("host: a", "{path: /a}", "{path: /b}"),
-			"2: server.defaults.host: does not belong here: set it in each route that needs it"},
+			"2: server.defaults.host: misplaced key: set it in each route that needs it"},
 		{document("redirect: {to: /}", "{path: /a}"),
-			"2: server.defaults.redirect: does not belong here: set it in each route that needs it"},
+			"2: server.defaults.redirect: misplaced key: set it in each route that needs it"},
 		{document("request_headers: {set: {A: '{user}'}}", "{path: /a}", "{path: /b}"),
 			`2: server.defaults.request_headers.set.A: "{user}": {user} is not a known variable: ` +
-				`write {path}, {host}, {query}, {client_ip}, or "{{" for a brace`},
+				`use {path}, {host}, {query}, {client_ip}, or "{{" for a literal brace`},
 		{document("preserve_host: true, request_headers: {set: {Host: a}}", "{path: /a}", "{path: /b}"),
-			"2: server.defaults.preserve_host: cannot be combined with Host in request_headers: delete one of them"},
+			"2: server.defaults.preserve_host: cannot be combined with Host in request_headers: remove one of them"},
 		{document("request_headers: {set: {Host: a}}", "{path: /a}", "{path: /b, preserve_host: true}"),
 			"5: server.reverse_proxy[1].preserve_host: cannot be combined with Host in request_headers of server.defaults: " +
-				"set request_headers here too, or delete this key"},
+				"set request_headers here too, or remove this key"},
 		{document("request_headers: {set: {A: '{host}'}}", "{path: /a}", "{path: '^/(?P<host>.)', match: regex}"),
 			`5: server.reverse_proxy[1].path: "{host}", which server.defaults uses on line 2: ` +
 				`{host} is both a variable and a regex group: rename the group`},

@@ -50,11 +50,11 @@ func (r responseDecoder) redirect(v value, e *entry) (*resourcev1.Redirect, bool
 	switch to := s.to.Value; {
 	case r.ErrorCount() > before:
 	case !s.to.IsSet():
-		r.Errorf(v, `to is missing: write the redirect target, such as to: "https://example.com{path}"`)
+		r.Errorf(v, `missing to: set the redirect target, such as to: "https://example.com{path}"`)
 	case len(to) > syntax.MaxRedirectBytes:
 		r.Errorf(s.to.At, "redirect target too long: %d bytes (limit %d)", len(to), syntax.MaxRedirectBytes)
 	case backReference.MatchString(to):
-		r.Errorf(s.to.At, `%s is not a group here: write $%s`, backReference.FindString(to), backReference.FindString(to)[1:])
+		r.Errorf(s.to.At, `%s is not a group here: use $%s`, backReference.FindString(to), backReference.FindString(to)[1:])
 	case strings.ContainsFunc(to, syntax.NotInURL):
 		r.Errorf(s.to.At, "%s contains an invalid URL character: percent-encode it", quote(to))
 	default:
@@ -124,11 +124,11 @@ func (r responseDecoder) respond(v value) (*resourcev1.Respond, bool) {
 		r.Errorf(s.body.At, "body too large: %d bytes (limit %d); serve it from a backend",
 			len(out.Body), maxResponseBodyBytes)
 	case bare && out.Body != "":
-		r.Errorf(s.body.At, "a response with status %d cannot have a body: delete it", out.Status)
+		r.Errorf(s.body.At, "a response with status %d cannot have a body: remove it", out.Status)
 	case out.Body != "":
 		out.ContentType = s.media.Or("text/plain; charset=utf-8")
 	case s.media.IsSet():
-		r.Errorf(s.media.At, "the response has no body: set body, or delete content_type")
+		r.Errorf(s.media.At, "the response has no body: set body, or remove content_type")
 	}
 	return out, r.ErrorCount() == before
 }
@@ -156,22 +156,22 @@ func (r *reader) checkDirectResponse(e *entry) {
 		name, at = "respond", e.respond.At
 	}
 	if e.redirect.IsSet() && e.respond.IsSet() {
-		r.Errorf(at, "cannot be combined with redirect: delete one of them")
+		r.Errorf(at, "cannot be combined with redirect: remove one of them")
 	}
 	if e.files.IsSet() && at.IsSet() {
-		r.Errorf(e.files.At, "cannot be combined with %s: delete one of them", name)
+		r.Errorf(e.files.At, "cannot be combined with %s: remove one of them", name)
 	} else if e.files.IsSet() {
 		name = "files"
 	}
 	for _, at := range e.backendKeys() {
 		if at.IsSet() {
-			r.Errorf(at, "cannot be combined with %s, which needs no backend: delete one of them", name)
+			r.Errorf(at, "cannot be combined with %s, which does not use a backend: remove one of them", name)
 		}
 	}
 	for i := range routeOptions {
 		o := &routeOptions[i]
 		if own := o.value(e.policies); own.IsSet() && !o.appliesTo(e.policies) {
-			r.Warnf(own, "is not used: %s needs no backend", name)
+			r.Warnf(own, "has no effect: %s does not use a backend", name)
 		}
 	}
 }

@@ -41,7 +41,7 @@ var dnsSection = section[dnsDecoder, dnsSettings]{
 	Form: "a mapping with names and rfc2136, or with names and hook: true",
 	Keys: append([]key[dnsDecoder, dnsSettings]{
 		{Name: "names", Form: "list of host names",
-			Doc:  "the names whose A and AAAA records the leader points at the serving nodes' public addresses",
+			Doc:  "the names to manage; the leader sets their A and AAAA records to the serving nodes' public addresses",
 			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.names.Take(v, r.dnsNames) }},
 		{Name: "ttl", Form: "duration, 1s to 24h", Default: "30s", Doc: "the TTL of the records",
 			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.ttl.Take(v, r.dnsTTL) }},
@@ -51,9 +51,9 @@ var dnsSection = section[dnsDecoder, dnsSettings]{
 // dnsProviderKeys returns the keys of dnsProviderSettings for a section that contains them.
 func dnsProviderKeys[T any](in func(*T) *dnsProviderSettings) []key[dnsDecoder, T] {
 	return []key[dnsDecoder, T]{
-		{Name: "rfc2136", Form: "section", Doc: "send dynamic updates to the zone's primary server",
+		{Name: "rfc2136", Form: "section", Doc: "sends dynamic updates to the zone's primary server",
 			Read: func(r dnsDecoder, v value, s *T) { in(s).rfc2136.Take(v, r.dnsUpdate) }},
-		{Name: "hook", Form: "true or false", Default: "false", Doc: "run the control node's `--dns-hook` program",
+		{Name: "hook", Form: "true or false", Default: "false", Doc: "runs the control node's `--dns-hook` program",
 			Read: func(r dnsDecoder, v value, s *T) { in(s).hook.Take(v, r.Bool) }},
 	}
 }
@@ -62,9 +62,9 @@ func dnsProviderKeys[T any](in func(*T) *dnsProviderSettings) []key[dnsDecoder, 
 func (r dnsDecoder) dnsProvider(at located, s dnsProviderSettings) *resourcev1.DnsProvider {
 	switch {
 	case s.hook.Value && s.rfc2136.IsSet():
-		r.Errorf(s.hook.At, "cannot be used with rfc2136: delete one of them")
+		r.Errorf(s.hook.At, "cannot be combined with rfc2136: remove one of them")
 	case !s.hook.Value && !s.rfc2136.IsSet():
-		r.Errorf(at, "has no DNS provider: set rfc2136 or hook: true")
+		r.Errorf(at, "missing DNS provider: set rfc2136 or hook: true")
 	default:
 		return &resourcev1.DnsProvider{Hook: s.hook.Value, Rfc2136: s.rfc2136.Value}
 	}
@@ -78,7 +78,7 @@ func (r dnsDecoder) decode(v value) (*resourcev1.DnsRecords, bool) {
 		return nil, false
 	}
 	if len(s.names.Value) == 0 {
-		r.Errorf(v, "names is missing: list the public host names, such as [www.example.com]")
+		r.Errorf(v, "missing names: list the public host names, such as [www.example.com]")
 	}
 	provider := r.dnsProvider(v, s.provider)
 	if zone := provider.GetRfc2136().GetZone(); zone != "" {
@@ -153,9 +153,9 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 		option *option[string]
 		advice string
 	}{
-		{&s.server, "server is missing: set it to the address of the zone's primary server"},
-		{&s.zone, "zone is missing: set it to the zone to update, such as example.com"},
-		{&s.secretFile, "secret_file is missing: set it to the TSIG key file"},
+		{&s.server, "missing server: set it to the address of the zone's primary server"},
+		{&s.zone, "missing zone: set it to the zone to update, such as example.com"},
+		{&s.secretFile, "missing secret_file: set it to the TSIG key file"},
 	} {
 		if !needed.option.IsSet() {
 			r.Errorf(v, "%s", needed.advice)
@@ -182,7 +182,7 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	r.compareWithKey(&s.key, key.Name, s.secretFile.Value)
 	r.compareWithKey(&s.algorithm, key.Algorithm, s.secretFile.Value)
 	if out.Key = cmp.Or(out.Key, key.Name); out.Key == "" {
-		r.Errorf(v, "key is missing: set it to the key name as configured on the server")
+		r.Errorf(v, "missing key: set it to the key name as configured on the server")
 	}
 	out.Algorithm = cmp.Or(key.Algorithm, out.Algorithm)
 	out.SecretSha256 = r.keepControlSecret(data)
@@ -192,7 +192,7 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 // compareWithKey reports a value that differs between the config and the key file.
 func (r dnsDecoder) compareWithKey(written *option[string], inFile, file string) {
 	if written.IsSet() && inFile != "" && written.Value != inFile {
-		r.Errorf(written.At, "%s has %s: use the same value here, or delete the line", quote(file), quote(inFile))
+		r.Errorf(written.At, "%s specifies %s: use the same value here, or remove the line", quote(file), quote(inFile))
 	}
 }
 
@@ -225,7 +225,7 @@ func (r dnsDecoder) dnsServer(v value) (string, bool) {
 		_, err = net.LookupPort("tcp", port)
 	}
 	if err != nil || strings.Trim(port, "0123456789") != "" || port == "0" {
-		r.Errorf(v, "%s is not a valid server address: write HOST or HOST:PORT", quote(text))
+		r.Errorf(v, "%s is not a valid server address: expected HOST or HOST:PORT", quote(text))
 		return "", false
 	}
 	return net.JoinHostPort(host, port), true

@@ -108,25 +108,25 @@ func TestDNSRecords(t *testing.T) {
 func TestDNSProblems(t *testing.T) {
 	files := map[string][]byte{"tsig.key": []byte(tsigKeygen), "secret": []byte(tsigSecret), "text": []byte("PRIVATE")}
 	for section, want := range map[string]string{
-		"{hook: true}":             "names is missing: list the public host names, such as [www.example.com]",
-		"{names: [a.example.com]}": "has no DNS provider: set rfc2136 or hook: true",
+		"{hook: true}":             "missing names: list the public host names, such as [www.example.com]",
+		"{names: [a.example.com]}": "missing DNS provider: set rfc2136 or hook: true",
 		"{names: [a.example.com], hook: true, rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}": "2: server.dns.hook: " +
-			"cannot be used with rfc2136: delete one of them",
+			"cannot be combined with rfc2136: remove one of them",
 		"{names: [192.0.2.1], hook: true}": `"192.0.2.1" is an IP address: use a host name`,
 		"{names: [a.example.org], rfc2136: {server: a, zone: example.com, secret_file: tsig.key}}": "" +
 			`"a.example.org" is not in zone "example.com": remove the name, or correct the zone`,
 		"{names: [a.example.com], rfc2136: {server: 'a:b', zone: example.com, secret_file: tsig.key}}": "" +
-			`"a:b" is not a valid server address: write HOST or HOST:PORT`,
-		"{names: [a.example.com], rfc2136: {server: a, zone: example.com}}": "secret_file is missing: set it to the TSIG key file",
+			`"a:b" is not a valid server address: expected HOST or HOST:PORT`,
+		"{names: [a.example.com], rfc2136: {server: a, zone: example.com}}": "missing secret_file: set it to the TSIG key file",
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: secret}}": "" +
-			"key is missing: set it to the key name as configured on the server",
+			"missing key: set it to the key name as configured on the server",
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: text}}": "" +
 			`"text" is not a TSIG key: expected a base64 secret or the output of tsig-keygen`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, key: other}}": "" +
-			`"tsig.key" has "edge": use the same value here, or delete the line`,
+			`"tsig.key" has "edge": use the same value here, or remove the line`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, algorithm: hmac-sha256}}": "" +
-			`"tsig.key" has "hmac-sha512": use the same value here, or delete the line`,
-		"{names: [a.example.com], ttl: 0s, hook: true}": `"0s" is out of range: write a duration from 1s to 24h`,
+			`"tsig.key" has "hmac-sha512": use the same value here, or remove the line`,
+		"{names: [a.example.com], ttl: 0s, hook: true}": `"0s" is out of range: expected a duration from 1s to 24h`,
 	} {
 		_, problems := parse([]byte(dnsDocument(section)), memory(files), today)
 		if len(problems) != 1 || !strings.HasSuffix(problems[0].String(), want) {

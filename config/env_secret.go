@@ -20,7 +20,7 @@ var envName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
 func CheckEnvName(name string) error {
 	switch {
 	case !envName.MatchString(name):
-		return errors.New("invalid environment variable name: write only the name, such as API_TOKEN, without $")
+		return errors.New("invalid environment variable name: use only the name, such as API_TOKEN, without $")
 	case strings.HasPrefix(strings.ToUpper(name), "PYSERVE_"): // Windows ignores case
 		return errors.New("names that begin with PYSERVE_ are reserved, because they may hold the cluster's credentials")
 	}

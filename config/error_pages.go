@@ -21,7 +21,7 @@ import (
 // pageTypes maps file extensions to the media types of error pages.
 var pageTypes = map[string]string{".html": "text/html", ".htm": "text/html", ".txt": "text/plain", ".json": "application/json"}
 
-const pagesForm = "write a mapping such as {404: not-found.html, 5xx: error.html}"
+const pagesForm = "expected a mapping such as {404: not-found.html, 5xx: error.html}"
 
 // statusKey matches an error status such as 404, or a class such as 5xx.
 var statusKey = regexp.MustCompile(`^[45]([0-9][0-9]|[xX][xX])$`)
@@ -56,7 +56,7 @@ func (r errorPagesDecoder) decode(v value) (*resourcev1.ErrorPages, bool) {
 		page, ok := r.errorPage(child, strings.ToLower(name.Value))
 		if ok && slices.ContainsFunc(out.Pages,
 			func(p *resourcev1.ErrorPage) bool { return p.First == page.First && p.Last == page.Last }) {
-			r.Errorf(syntax.PlaceOf(name, child.Step), "duplicate key (names are case-insensitive): delete one of them")
+			r.Errorf(syntax.PlaceOf(name, child.Step), "duplicate key (names are case-insensitive): remove one of them")
 		} else if ok {
 			out.Pages = append(out.Pages, page)
 		}

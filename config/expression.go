@@ -118,9 +118,9 @@ func unmatchable(expression string) string {
 	for i, part := range parts {
 		switch {
 		case part.Op == resyntax.OpEndText && slices.ContainsFunc(parts[i+1:], needsText):
-			return `"$" matches only the end of the path: write \$ for a dollar sign`
+			return `"$" matches only the end of the path: use \$ for a dollar sign`
 		case part.Op == resyntax.OpBeginText && slices.ContainsFunc(parts[:i], needsText):
-			return `"^" matches only the beginning of the path: write it first, or write a separate regex for each path`
+			return `"^" matches only the beginning of the path: move it to the start, or use a separate regex for each path`
 		}
 	}
 	if len(parts) > 1 && parts[0].Op == resyntax.OpBeginText && parts[1].Op == resyntax.OpLiteral && parts[1].Rune[0] != '/' {
@@ -128,7 +128,7 @@ func unmatchable(expression string) string {
 			return fmt.Sprintf("a path has no scheme or host: use hosts, and begin the regex with ^/ instead of %s",
 				quote(expression[:len(expression)-len(rest)]))
 		}
-		return fmt.Sprintf("every path begins with /: write %s", quote("^/"+strings.TrimPrefix(expression, "^")))
+		return fmt.Sprintf("every path begins with /: use %s", quote("^/"+strings.TrimPrefix(expression, "^")))
 	}
 	missing := foreignCharacter(parsed)
 	place := bracePlaceholder.FindStringSubmatch(expression)
@@ -136,16 +136,16 @@ func unmatchable(expression string) string {
 	case missing == "":
 		return ""
 	case missing == "{" && place != nil:
-		return fmt.Sprintf("%s is literal text in a regex: write (?P<%s>[^/]+)", quote(place[0]), place[1])
+		return fmt.Sprintf("%s is literal text in a regex: use (?P<%s>[^/]+)", quote(place[0]), place[1])
 	case missing == "?":
 		return `a path does not include the query: add the parameters as conditions under query`
 	case missing == "#":
-		return `clients do not send "#" or the fragment after it: delete both`
+		return `clients do not send URL fragments: remove "#" and what follows`
 	case missing[0] == '%':
-		return fmt.Sprintf("percent-encodings must be uppercase: write %s instead of %s", strings.ToUpper(missing), missing)
+		return fmt.Sprintf("percent-encodings must be uppercase: use %s instead of %s", strings.ToUpper(missing), missing)
 	}
 	encoded, _ := syntax.NormalizeEncoding(missing)
-	return fmt.Sprintf("%s is percent-encoded in a path: write %s", quote(missing), encoded)
+	return fmt.Sprintf("%s is percent-encoded in a path: use %s", quote(missing), encoded)
 }
 
 // needsText reports whether e must consume at least one character. False negatives are possible.

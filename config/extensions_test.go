@@ -60,8 +60,8 @@ func TestUnusedKeysOfLocations(t *testing.T) {
 	const location = "extensions[0].config.regex_locations."
 	const unserved = ": warning: has neither proxy_pass nor return: its requests get 404 unless a route of server.reverse_proxy matches"
 	wantProblems(t, string(document), nil,
-		"1: version: warning: the cluster does not use the version",
-		"6: server.proxy_timeout: warning: the cluster does not use this setting: set timeout in a location, or timeouts in a route",
+		"1: version: warning: the version is ignored",
+		"6: server.proxy_timeout: warning: unsupported setting: set timeout in a location, or timeouts in a route",
 		"12: "+location+"__default__"+unserved,
 		"13: "+location+"__default__.spa_fallback: warning: "+noFiles,
 		"14: "+location+"__default__.root: warning: "+noFiles,
@@ -69,7 +69,7 @@ func TestUnusedKeysOfLocations(t *testing.T) {
 		"16: "+location+"__default__.exclude_patterns: warning: "+noFiles,
 		"24: "+location+`"~*\\.(js|css)$"`+unserved,
 		"25: "+location+`"~*\\.(js|css)$".root: warning: `+noFiles,
-		`41: extensions[2].type: warning: the cluster does not use the PyServe extension "monitoring"`,
+		`41: extensions[2].type: warning: unsupported PyServe extension "monitoring"`,
 	)
 }
 
@@ -168,54 +168,54 @@ func TestLocationProblems(t *testing.T) {
 		`"~(?<=/a)/b": ` + back: `"~(?<=/a)/b": ` +
 			`"(?<=/a)/b" has a lookaround, which RE2 does not support: match the excluded paths in an earlier location`,
 		`'~^/(\w+)/\1': ` + back: `"~^/(\\w+)/\\1": ` +
-			`"^/(\\w+)/\\1" has a backreference, which RE2 does not support: write out the alternatives`,
+			`"^/(\\w+)/\\1" has a backreference, which RE2 does not support: list the alternatives`,
 		`'~^/(?P<a>x)(?P=a)': ` + back: `"~^/(?P<a>x)(?P=a)": ` +
-			`"^/(?P<a>x)(?P=a)" has a backreference, which RE2 does not support: write out the alternatives`,
+			`"^/(?P<a>x)(?P=a)" has a backreference, which RE2 does not support: list the alternatives`,
 		`'~^/a++': ` + back: `"~^/a++": ` +
 			`"^/a++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
-		`'~^/a\Z': ` + back: `"~^/a\\Z": "^/a\\Z" has \Z: write \z`,
+		`'~^/a\Z': ` + back: `"~^/a\\Z": "^/a\\Z" has \Z, which RE2 does not support: use \z`,
 		`'~^/(a': ` + back:  `"~^/(a": "^/(a" is not a regular expression (RE2): missing closing ) in "^/(a"`,
 		`"api": ` + back: `api: is not a pattern: ` +
-			`write "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`,
-		`"/{x}": {proxy_pass: "http://b/y"}`: `"/{x}": "{x}" is literal text in a path: write "~^/(?P<x>[^/]+)$"`,
-		`"/a/*/b": ` + back:                  `"/a/*/b": warning: "*" is literal text in a path: write "~^/a/[^/]*/b$"`,
-		`"^/a": ` + back:                     `"^/a": "^/a" is a regular expression: write "~^/a"`,
+			`use "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`,
+		`"/{x}": {proxy_pass: "http://b/y"}`: `"/{x}": "{x}" is literal text in a path: use "~^/(?P<x>[^/]+)$"`,
+		`"/a/*/b": ` + back:                  `"/a/*/b": warning: "*" is literal text in a path: use "~^/a/[^/]*/b$"`,
+		`"^/a": ` + back:                     `"^/a": "^/a" is a regular expression: use "~^/a"`,
 		`"~^/a/(.*)": {proxy_pass: "http://b/$2"}`: `"~^/a/(.*)".proxy_pass: warning: ` +
-			`$2 is not a group of the pattern: write a pattern with groups, such as "~^/old/(.*)"`,
+			`$2 is not a group of the pattern: use a pattern with groups, such as "~^/old/(.*)"`,
 		`"=/a": {return: 301 /a}`: `"=/a".return: warning: redirects to itself (/a): use a different target`,
-		`"=api": ` + back:         `"=api": "api" does not begin with "/": write "/api"`,
-		`"/a/../b": ` + back:      `"/a/../b": "/a/../b" is not a normalized path: write "/b"`,
+		`"=api": ` + back:         `"=api": "api" does not begin with "/": use "/api"`,
+		`"/a/../b": ` + back:      `"/a/../b": "/a/../b" is not a normalized path: use "/b"`,
 		`"/a": {proxy_pass: backend}`: `"/a".proxy_pass: "backend" is not a backend URL: ` +
 			`use a URL such as "http://localhost:3000"`,
-		`"/a": {proxy_pass: "ws://b"}`:         `"/a".proxy_pass: "ws://b" is not a backend URL: use a URL such as "http://localhost:3000"`,
+		`"/a": {proxy_pass: "ws://b"}`:         `"/a".proxy_pass: "ws://b" is not a backend URL: expected a URL such as "http://localhost:3000"`,
 		`"/a": {proxy_pass: "http://b:99999"}`: `"/a".proxy_pass: "99999" is not a port: must be a number from 1 to 65535`,
 		`"/a": {proxy_pass: "http://b?x=1"}`: `"/a".proxy_pass: ` +
-			`"http://b?x=1" must contain only a scheme, host, port and path: delete the rest`,
+			`"http://b?x=1" must contain only a scheme, host, port and path: remove the rest`,
 		`"~^/v(?P<n>[0-9])": {proxy_pass: "http://b{n}:1"}`: `"~^/v(?P<n>[0-9])".proxy_pass: ` +
-			`"http://b{n}:1" lets the request select the backend: write one location per backend`,
+			`"http://b{n}:1" lets the request select the backend: define one location per backend`,
 		`"~a": {proxy_pass: "http://b/c"}`: `"~a".proxy_pass: ambiguous path replacement: ` +
 			`begin the regex with ^, or capture a group such as (?P<rest>.*) and use {rest} here`,
 		`"/a": {proxy_pass: "http://b/c/../d"}`: `"/a".proxy_pass: "/c/../d{rest}": ` +
 			`is not a normalized path: remove . and .. segments and percent-encode special characters`,
 		`"~^/f/(?P<path>.*)$": {proxy_pass: "http://b/{path}"}`: `"~^/f/(?P<path>.*)$".proxy_pass: "/{path}": ` +
 			`{path} is both a variable and a regex group: rename the group`,
-		`"/a": {return: OK}`:    `"/a".return: "OK" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
-		`"/a": {return: 700 x}`: `"/a".return: "700 x" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
+		`"/a": {return: OK}`:    `"/a".return: "OK" does not begin with a status from 200 to 599: expected a value such as "200 OK"`,
+		`"/a": {return: 700 x}`: `"/a".return: "700 x" does not begin with a status from 200 to 599: expected a value such as "200 OK"`,
 		`"/a": {return: 301 Moved Permanently}`: `"/a".return: ` +
-			`"301 Moved Permanently" has no valid redirect target: use a value such as "301 https://example.com/"`,
-		`"/a": {return: 200, proxy_pass: "http://b"}`:  `"/a".return: cannot be combined with proxy_pass: delete one of them`,
-		`"/a": {proxy_pass: "http://b", headers: [A]}`: `"/a".headers[0]: "A" has no colon: write a line such as "X-Frame-Options: DENY"`,
+			`"301 Moved Permanently" has no valid redirect target: expected a value such as "301 https://example.com/"`,
+		`"/a": {return: 200, proxy_pass: "http://b"}`:  `"/a".return: cannot be combined with proxy_pass: remove one of them`,
+		`"/a": {proxy_pass: "http://b", headers: [A]}`: `"/a".headers[0]: "A" has no colon: expected a line such as "X-Frame-Options: DENY"`,
 		`"/a": {proxy_pass: "http://b", headers: ["Content-Length: 1"]}`: `"/a".headers[0]: ` +
-			`Content-Length describes the length of the body, which the proxy does not change: delete it`,
+			`Content-Length controls message framing, which the proxy manages: remove it`,
 		`"/a": {proxy_pass: "http://b", timeout: 5s}`: `"/a".timeout: ` +
-			`"5s" is not a number of seconds from 0.001 to 3.16224e+07: use a value such as 30`,
+			`"5s" is not a number of seconds from 0.001 to 3.16224e+07: expected a value such as 30`,
 		`"/a": {proxypass: "http://b"}`:      `"/a".proxypass: unknown key: did you mean proxy_pass?`,
-		`"/a": {return: 200 ok, timeout: 5}`: `"/a".timeout: warning: is not used: return needs no backend`,
-		`"/a": {return: 404, content_type: text/html}`: `"/a".content_type: warning: is not used: ` +
+		`"/a": {return: 200 ok, timeout: 5}`: `"/a".timeout: warning: has no effect: return does not use a backend`,
+		`"/a": {return: 404, content_type: text/html}`: `"/a".content_type: warning: has no effect: ` +
 			`a content type applies only to return with a body`,
-		`"/a": {proxy_pass: "http://b", content_type: text/html}`: `"/a".content_type: warning: is not used: ` +
+		`"/a": {proxy_pass: "http://b", content_type: text/html}`: `"/a".content_type: warning: has no effect: ` +
 			`a content type applies only to return with a body`,
-		`"/a": {return: 301 /b, content_type: text/html}`: `"/a".content_type: warning: is not used: ` +
+		`"/a": {return: 301 /b, content_type: text/html}`: `"/a".content_type: warning: has no effect: ` +
 			`a content type applies only to return with a body`,
 		`'~^/[a]++': ` + back: `"~^/[a]++": ` +
 			`"^/[a]++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
@@ -302,7 +302,7 @@ func TestRoutesFollowLocations(t *testing.T) {
 
 func TestShadowedLocationIsReported(t *testing.T) {
 	wantProblems(t, routing(`"/": {return: 200 a}`+"\n"+`"__default__": {return: 200 b}`), nil,
-		"6: extensions[0].config.regex_locations.__default__: warning: is never used, even by the Python server: "+
+		"6: extensions[0].config.regex_locations.__default__: warning: is unreachable, even in the Python server: "+
 			"the location on line 5 matches all its requests")
 }
 

@@ -27,8 +27,8 @@ func TestFault(t *testing.T) {
 func TestInvalidFault(t *testing.T) {
 	for section, want := range map[string]string{
 		"{percent: 5}":               "fault: has no effect: set delay, abort or both, such as {delay: 200ms, abort: 503}",
-		"{abort: 200}":               "fault.abort: 200 is out of range: write an integer from 400 to 599",
-		"{abort: 503, percent: 101}": "fault.percent: 101 is out of range: write an integer from 0 to 100",
+		"{abort: 200}":               "fault.abort: 200 is out of range: expected an integer from 400 to 599",
+		"{abort: 503, percent: 101}": "fault.percent: 101 is out of range: expected an integer from 0 to 100",
 	} {
 		wantProblems(t, "server: {reverse_proxy: [{path: /a, host: b, fault: "+section+"}]}", nil, "1: server.reverse_proxy[0]."+want)
 	}

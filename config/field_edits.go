@@ -28,7 +28,7 @@ type fieldRules map[string]string
 
 const (
 	reasonHopByHop  = "is a hop-by-hop header, which the proxy handles"
-	reasonFraming   = "describes the length of the body, which the proxy does not change"
+	reasonFraming   = "controls message framing, which the proxy manages"
 	reasonHandshake = "is required for the WebSocket handshake"
 )
 
@@ -92,7 +92,7 @@ func (r headerDecoder) decode(v value, e *entry, request bool) (*resourcev1.Fiel
 	}
 	for _, f := range edits.Set {
 		if slices.Contains(edits.Remove, strings.ToLower(f.Name)) {
-			r.Warnf(v, "%s is listed under both set and remove: delete one of them", f.Name)
+			r.Warnf(v, "%s is listed under both set and remove: remove one of them", f.Name)
 		}
 	}
 	if len(edits.Set)+len(edits.Add)+len(edits.Remove)+len(edits.Replace) == 0 {
@@ -108,7 +108,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 		return nil
 	}
 	if v.Node.Kind != yaml.MappingNode {
-		r.WrongValue(v, "write a mapping such as {X-Frame-Options: DENY}")
+		r.WrongValue(v, "expected a mapping such as {X-Frame-Options: DENY}")
 		return nil
 	}
 	var out []*resourcev1.Field
@@ -119,7 +119,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 		}
 		same := func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name.Value) }
 		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // a longer list is rejected below
-			r.Errorf(at, "duplicate key (names are case-insensitive): delete one of them")
+			r.Errorf(at, "duplicate key (names are case-insensitive): remove one of them")
 			continue
 		}
 		r.checkSide(at, name.Value, e.request)
@@ -138,7 +138,7 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 			}
 			if text, ok := r.fieldValue(item, name.Value, e); ok {
 				if e.request && model.IsCredential(name.Value, text) {
-					r.Warnf(item, "anyone who can view the config can read this value: move it to a file and write {file: NAME}")
+					r.Warnf(item, "this value is visible to anyone who can read the config: move it to a file and use {file: NAME}")
 				}
 				field := &resourcev1.Field{Name: name.Value, Value: text}
 				use := &e.entry.templates[len(e.entry.templates)-1]
@@ -216,7 +216,7 @@ func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add boo
 	case len(name) > maxHeaderNameBytes:
 		r.Errorf(at, "header name too long: %d bytes (limit %d)", len(name), maxHeaderNameBytes)
 	case fixed:
-		r.Errorf(at, "%s %s: delete it", name, reason)
+		r.Errorf(at, "%s %s: remove it", name, reason)
 	case add && e.request && slices.Contains(replacedFields, folded):
 		r.Errorf(at, "%s is set by the proxy and cannot be repeated: move it under set", name)
 	default:
@@ -245,10 +245,10 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 		r.Errorf(v, "header value too long: %d bytes (limit %d)", len(text), maxHeaderValueBytes)
 		return "", false
 	case strings.ContainsFunc(text, syntax.IsControl):
-		r.Errorf(v, "%s has a control character, such as a line break: delete it", syntax.QuoteUnlessSecret(v, text))
+		r.Errorf(v, "%s contains a control character, such as a line break: remove it", syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	case strings.Trim(text, " \t") != text:
-		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: delete it", syntax.QuoteUnlessSecret(v, text))
+		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: remove it", syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	}
 	r.WarnOfInvisible(v, text)
@@ -264,13 +264,13 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 // or query.
 func checkHostTemplate(t model.Template) error {
 	if len(t) == 0 {
-		return errors.New("missing value: write the host to send to the backend")
+		return errors.New("missing value: expected the host to send to the backend")
 	}
 	for _, part := range t {
 		switch part.Variable {
 		case model.NoVariable:
 			if c := strings.IndexFunc(part.Literal, syntax.NotInHost); c >= 0 {
-				return fmt.Errorf("%s is not valid in a host: write a host, optionally with a port", quote(part.Literal[c:c+1]))
+				return fmt.Errorf("%s is not valid in a host: expected a host, optionally with a port", quote(part.Literal[c:c+1]))
 			}
 		case model.VariableHost:
 		default:
@@ -283,7 +283,7 @@ func checkHostTemplate(t model.Template) error {
 // checkHostEdit rejects an entry with preserve_host that also sets Host.
 func (r *reader) checkHostEdit(e *entry) {
 	if e.preserveHost.Value && setsHost(e.requestHeaders.Value) {
-		r.Errorf(e.preserveHost.At, "cannot be combined with Host in request_headers: delete one of them")
+		r.Errorf(e.preserveHost.At, "cannot be combined with Host in request_headers: remove one of them")
 	}
 }
 

@@ -35,7 +35,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 		return nil
 	}
 	if v.Node.Kind != yaml.MappingNode {
-		r.WrongValue(v, `write a mapping such as {Destination: {regex: "^https:", to: "http:"}}`)
+		r.WrongValue(v, `expected a mapping such as {Destination: {regex: "^https:", to: "http:"}}`)
 		return nil
 	}
 	var out []*resourcev1.FieldReplacement
@@ -50,7 +50,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 		}
 		same := func(f *resourcev1.FieldReplacement) bool { return strings.EqualFold(f.Name, name.Value) }
 		if len(out) <= maxEdits && slices.ContainsFunc(out, same) { // a longer list is rejected below
-			r.Errorf(at, "duplicate key (names are case-insensitive): delete one of them")
+			r.Errorf(at, "duplicate key (names are case-insensitive): remove one of them")
 			continue
 		}
 		if one := r.replacement(child, e); one != nil {
@@ -74,7 +74,7 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 	}
 	switch to := s.to.Value; {
 	case !s.regex.IsSet() || !s.to.IsSet():
-		r.Errorf(v, `regex or to is missing: set both, such as {regex: "^https:", to: "http:"}`)
+		r.Errorf(v, `missing regex or to: set both, such as {regex: "^https:", to: "http:"}`)
 		return nil
 	case !r.CheckRegex(s.regex.At, s.regex.Value):
 		return nil
@@ -82,7 +82,7 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 		r.Errorf(s.to.At, "header value too long: %d bytes (limit %d)", len(to), maxHeaderValueBytes)
 		return nil
 	case strings.ContainsFunc(to, syntax.IsControl):
-		r.Errorf(s.to.At, "%s has a control character, such as a line break: delete it", quote(to))
+		r.Errorf(s.to.At, "%s contains a control character, such as a line break: remove it", quote(to))
 		return nil
 	}
 	one := &resourcev1.FieldReplacement{Regex: s.regex.Value, To: s.to.Value}

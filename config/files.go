@@ -59,7 +59,7 @@ type Files func(name string) ([]byte, error)
 // ErrStored means that a file is missing locally, but the control node stored it during an earlier apply. If
 // [Files] returns it without content, the resources contain the file name as a placeholder and can be used
 // only to validate the rest of the config.
-var ErrStored = errors.New("only the control node has the file")
+var ErrStored = errors.New("file stored only on the control node")
 
 // ErrNotSent means that a control node has no file of that name.
 var ErrNotSent = errors.New("file neither sent with the config nor stored on the control node")
@@ -148,7 +148,7 @@ func ReadFile(path string, stdin io.Reader) (text []byte, files Files, err error
 		text, err = readAtMost(path, yamltext.MaxBytes+1)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("cannot read the configuration: %w", err)
+		return nil, nil, fmt.Errorf("cannot read the config: %w", err)
 	}
 	return text, func(name string) ([]byte, error) {
 		if !filepath.IsAbs(name) {

@@ -10,7 +10,7 @@ import (
 )
 
 func TestAddressKeysOfOtherProxies(t *testing.T) {
-	const at, key = "3: server.reverse_proxy[0].", ": unknown key: write "
+	const at, key = "3: server.reverse_proxy[0].", ": unknown key: use "
 	for written, want := range map[string]string{
 		"url: http://10.0.0.1:8000":           `url` + key + `host and port: "host: 10.0.0.1, port: 8000"`,
 		"proxy_pass: https://user:hunter2@a/": `proxy_pass` + key + `host and port: "host: a, port: 443, ssl: true"`,
@@ -41,7 +41,7 @@ func TestKeysForAnchors(t *testing.T) {
 		t.Error(err)
 	}
 	wantProblems(t, ".common: &c {port: 1}\nserver: {reverse_proxy: [*c]}", nil,
-		"1: \".common\": unknown key: write x-common for a section that only holds an anchor")
+		"1: \".common\": unknown key: use x-common for an anchor-only section")
 	wantProblems(t, "x-a: &a {port: 1}\nx-b: &b {host: b}\n"+routeEntry("<<: *a\n<<: *b"), nil,
 		`6: server.reverse_proxy[0]: duplicate "<<", first on line 5: use a single key with a list, such as <<: [*a, *b]`)
 	wantProblems(t, "server: {x-a: 1}", nil, "1: server.x-a: "+nearestServerKeys("x-a"))
@@ -50,31 +50,31 @@ func TestKeysForAnchors(t *testing.T) {
 func TestKeysOfOtherProxies(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for written, want := range map[string]string{
-		"location: /a":                 at + "location: unknown key: write path",
-		"pathPrefix: /a":               at + "pathPrefix: unknown key: write path",
-		"server_name: a.example.com":   at + "server_name: unknown key: write hosts",
-		"client_max_body_size: 1m":     at + "client_max_body_size: unknown key: write max_body_bytes",
-		"proxy_read_timeout: 60s":      at + "proxy_read_timeout: unknown key: write timeouts: {response_header: 60s}",
-		"panic_percent: 0":             at + "panic_percent: unknown key: write load_balancing: {panic_percent: 0}",
-		"lb_policy: first":             at + "lb_policy: unknown key: write load_balancing: {policy: round_robin}",
-		"health_check: {uri: /health}": at + "health_check.uri: unknown key: write path",
+		"location: /a":                 at + "location: unknown key: use path",
+		"pathPrefix: /a":               at + "pathPrefix: unknown key: use path",
+		"server_name: a.example.com":   at + "server_name: unknown key: use hosts",
+		"client_max_body_size: 1m":     at + "client_max_body_size: unknown key: use max_body_bytes",
+		"proxy_read_timeout: 60s":      at + "proxy_read_timeout: unknown key: use timeouts: {response_header: 60s}",
+		"panic_percent: 0":             at + "panic_percent: unknown key: use load_balancing: {panic_percent: 0}",
+		"lb_policy: first":             at + "lb_policy: unknown key: use load_balancing: {policy: round_robin}",
+		"health_check: {uri: /health}": at + "health_check.uri: unknown key: use path",
 	} {
 		wantProblems(t, routeEntry(written), nil, want)
 	}
 	wantProblems(t, "server: {listen: 80, routes: []}", nil,
-		"1: server.listen: unknown key: write host and port", "1: server.routes: unknown key: write reverse_proxy")
+		"1: server.listen: unknown key: use host and port", "1: server.routes: unknown key: use reverse_proxy")
 	wantProblems(t, "server:\nroutes: []\nssl: {certificate: a.pem, private_key: a.key}", nil,
-		"2: routes: unknown key: write server: {reverse_proxy: []}",
-		"3: ssl.certificate: unknown key: write cert_file", "3: ssl.private_key: unknown key: write key_file")
+		"2: routes: unknown key: use server: {reverse_proxy: []}",
+		"3: ssl.certificate: unknown key: use cert_file", "3: ssl.private_key: unknown key: use key_file")
 }
 
 func TestAdviceForMisplacedOptions(t *testing.T) {
 	for written, want := range map[string]string{
-		"service: api":              "service: unknown key: write backends: [{service: api}]",
-		"kubernetes: shop/api":      "kubernetes: unknown key: write backends: [{kubernetes: shop/api}]",
-		"service: 'api:3000'":       `service: unknown key: write host and port: "host: api, port: 3000"`,
-		"backends: ['service:api']": `backends[0]: "service:api" is not a backend address: write {service: api}`,
-		"cache: 5m":                 `cache: "5m" is not valid here: write true, or {default_ttl: 5m}`,
+		"service: api":              "service: unknown key: use backends: [{service: api}]",
+		"kubernetes: shop/api":      "kubernetes: unknown key: use backends: [{kubernetes: shop/api}]",
+		"service: 'api:3000'":       `service: unknown key: use host and port: "host: api, port: 3000"`,
+		"backends: ['service:api']": `backends[0]: "service:api" is not a backend address: use {service: api}`,
+		"cache: 5m":                 `cache: "5m" is not valid here: use true, or {default_ttl: 5m}`,
 	} {
 		_, problems := Parse([]byte("server: {reverse_proxy: [{path: /, "+written+"}]}"), nil)
 		if got := fmt.Sprint(problems); !strings.Contains(got, want) {

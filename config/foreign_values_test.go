@@ -57,7 +57,7 @@ func TestJSONEscapes(t *testing.T) {
 // yaml.v3 treats some characters as line breaks that editors do not, which ends a comment early.
 func TestUnicodeLineSeparators(t *testing.T) {
 	document := "server:\n  port: 80 # plain\u2028  host: a\n  reverse_proxy: [{}]\n"
-	wantProblems(t, document, nil, "2: warning: invisible line separator (U+2028) in this line: delete it")
+	wantProblems(t, document, nil, "2: warning: invisible line separator (U+2028) in this line: remove it")
 }
 
 // Quoted text, comments and block scalars remain unchanged.
@@ -71,15 +71,15 @@ func TestOddCharactersInQuotedText(t *testing.T) {
 
 func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
 	const at, filled = "3: server.reverse_proxy[0].", " is an unfilled placeholder: " +
-		"write the value, or declare it under variables and write \"${NAME}\" in quotes"
+		"use the value, or declare it under variables and use \"${NAME}\" in quotes"
 	for written, want := range map[string]string{
-		"{path: /api\u00a0}":              at + `path: unexpected no-break space (U+00A0) after "/api": delete it`,
-		"path: /a\u200bb":                 at + `path: unexpected zero-width space (U+200B) after "/a": delete it`,
-		"{match: regex, path: \u2009^/a}": at + `path: warning: unexpected wide space (U+2009) before "^/a": delete it`,
+		"{path: /api\u00a0}":              at + `path: unexpected no-break space (U+00A0) after "/api": remove it`,
+		"path: /a\u200bb":                 at + `path: unexpected zero-width space (U+200B) after "/a": remove it`,
+		"{match: regex, path: \u2009^/a}": at + `path: warning: unexpected wide space (U+2009) before "^/a": remove it`,
 		"path: “/shop”":                   at + `path: unexpected smart quote (U+201C) before "/shop": use the ASCII character (")`,
 		"{hosts: [‘a.example.com’], port: 1}": at +
 			`hosts[0]: unexpected smart quote (U+2018) before "a.example.com": use the ASCII character (')`,
-		"po\u200brt: 80": at[:len(at)-1] + ": unexpected zero-width space (U+200B) in this key: delete it",
+		"po\u200brt: 80": at[:len(at)-1] + ": unexpected zero-width space (U+200B) in this key: remove it",
 		"“port”: 80": at[:len(at)-1] +
 			`: unexpected smart quote (U+201C) before this key: use the ASCII character (")`,
 		"{path: /a, port：80}": at[:len(at)-1] +

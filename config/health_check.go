@@ -44,7 +44,7 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 	Form: "a mapping such as {type: http, path: /healthz}",
 	Keys: []key[healthCheckDecoder, checkSettings]{
 		{Name: "type", Form: "tcp, http, grpc, websocket or none", Default: "tcp",
-			Doc: "tcp: a connection succeeds (with `ssl`, including the handshake); http: " +
+			Doc: "tcp: a connection succeeds (including the TLS handshake, with `ssl`); http: " +
 				"GET `path` returns an expected status; grpc: the gRPC health service returns SERVING; websocket: " +
 				"a WebSocket opens at `path` and the backend responds to a ping; none: no probes, always healthy",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
@@ -56,7 +56,7 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.path.Take(v, r.probePath) }},
 		{Name: "port", Form: "number, 1 to 65535", Doc: "the port to probe; the default is the endpoint's port",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.port.Take(v, r.Port) }},
-		{Name: "interval", Form: "duration, 100ms to 1h", Default: "5s", Doc: "the time between probes of a backend",
+		{Name: "interval", Form: "duration, 100ms to 1h", Default: "5s", Doc: "the interval between probes",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) {
 				s.interval.Take(v, r.AsDuration(minProbeInterval, maxProbeInterval))
 			}},
@@ -77,7 +77,7 @@ var healthCheckSection = section[healthCheckDecoder, checkSettings]{
 			Doc:  "the expected statuses, such as 200, 2xx, \"200,204\" or \"200-299,404\"; requires type http",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.statuses.Take(v, r.statuses) }},
 		{Name: "expected_body", Form: "text, at most 1 KiB",
-			Doc:  "text that the first 64 KiB of the response body must contain, case-sensitive; only with type http",
+			Doc:  "text that the first 64 KiB of the response body must contain, case-sensitive; requires type http",
 			Read: func(r healthCheckDecoder, v value, s *checkSettings) { s.body.Take(v, r.expectedBody) }},
 	},
 }
@@ -132,11 +132,11 @@ func (r healthCheckDecoder) decode(v value) (*resourcev1.HealthCheck, bool) {
 func (s *checkSettings) rejectKeys(r healthCheckDecoder, kind string) {
 	if s.path.IsSet() && (kind == "tcp" || kind == "none") {
 		r.Errorf(s.path.At, "applies only to type: http, grpc and websocket, but the type is %s: "+
-			"use one of them, or delete this key", kind)
+			"use one of them, or remove this key", kind)
 	}
 	for _, at := range []place{s.statuses.At, s.body.At} {
 		if at.IsSet() && kind != "http" {
-			r.Errorf(at, "applies only to type: http, but the type is %s: set type: http, or delete this key", kind)
+			r.Errorf(at, "applies only to type: http, but the type is %s: set type: http, or remove this key", kind)
 		}
 	}
 }
@@ -148,7 +148,7 @@ func (r healthCheckDecoder) grpcService(at place, path string) {
 	if service, _, method := strings.Cut(name, "/"); method && service != "" {
 		r.Errorf(at, `%s must contain only a service name: use "/%s"`, quote(path), service)
 	} else if strings.ContainsAny(name, "/?%") {
-		r.Errorf(at, `%s is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`, quote(path))
+		r.Errorf(at, `%s is not a gRPC service name: expected "/" and the name, such as "/shop.Cart"`, quote(path))
 	}
 }
 
@@ -156,14 +156,14 @@ func (r healthCheckDecoder) grpcService(at place, path string) {
 // path unchanged.
 func (r healthCheckDecoder) escapes(at place, path string) {
 	if _, err := url.ParseRequestURI(path); err != nil {
-		r.Errorf(at, "%s has an invalid percent-encoding: write %%25 for a percent sign", quote(path))
+		r.Errorf(at, "%s has an invalid percent-encoding: use %%25 for a percent sign", quote(path))
 	}
 }
 
 func (s *checkSettings) warnUnused(r healthCheckDecoder) {
 	for _, at := range []place{s.interval.At, s.timeout.At, s.healthy.At, s.unhealthy.At, s.port.At} {
 		if at.IsSet() {
-			r.Warnf(at, "is not used: type none sends no probes")
+			r.Warnf(at, "has no effect: type none sends no probes")
 		}
 	}
 }
@@ -177,7 +177,7 @@ func (r healthCheckDecoder) probePath(v value) (string, bool) {
 	notTarget := func(c rune) bool { return c <= ' ' || c >= 0x7F || c == '#' }
 	switch {
 	case !strings.HasPrefix(path, "/"):
-		r.Errorf(v, `%s does not begin with "/": write a path such as "/healthz"`, quote(path))
+		r.Errorf(v, `%s does not begin with "/": expected a path such as "/healthz"`, quote(path))
 	case strings.ContainsFunc(path, notTarget):
 		r.Errorf(v, "%s contains invalid characters: percent-encode them", quote(path))
 	case len(path) > syntax.MaxPathBytes:
@@ -194,7 +194,7 @@ func (r healthCheckDecoder) expectedBody(v value) (string, bool) {
 	switch {
 	case !ok:
 	case text == "":
-		r.Errorf(v, `an empty string matches every body: use a string such as "ready", or delete the key`)
+		r.Errorf(v, `an empty string matches every body: use a string such as "ready", or remove the key`)
 	case len(text) > maxExpectedBodyBytes:
 		r.Errorf(v, "text too long: %d bytes (limit %d)", len(text), maxExpectedBodyBytes)
 	default:
@@ -215,7 +215,7 @@ func (r healthCheckDecoder) statuses(v value) ([]*resourcev1.StatusRange, bool) 
 	for part := range strings.SplitSeq(text, ",") {
 		one, err := parseStatusRange(strings.TrimSpace(part))
 		if err != nil {
-			r.Errorf(v, "%s: write %s", err, form)
+			r.Errorf(v, "%s: expected %s", err, form)
 			return nil, false
 		}
 		ranges = append(ranges, one)

@@ -68,40 +68,40 @@ func TestHealthChecks(t *testing.T) {
 
 func TestHealthCheckProblems(t *testing.T) {
 	const check = "3: server.reverse_proxy[0].health_check."
-	const statuses = `: write statuses such as 200, "200,204" or "200-399"`
+	const statuses = `: use statuses such as 200, "200,204" or "200-399"`
 	for written, want := range map[string]string{
-		"{interval: 5}":               `interval: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
-		"{interval: 0.5}":             `interval: 0.5 has no unit: write "0.5s" for seconds (valid units are ms, s, m and h)`,
-		"{interval: 5ticks}":          `interval: "5ticks" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"{interval: 5 M}":             `interval: "5 M" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"{interval: 50ms}":            `interval: "50ms" is out of range: write a duration from 100ms to 1h`,
-		"{interval: -5s}":             `interval: "-5s" is out of range: write a duration from 100ms to 1h`,
-		"{interval: 2h}":              `interval: "2h" is out of range: write a duration from 100ms to 1h`,
-		"{interval: }":                `interval: missing value: write a duration with a unit, such as "5s"`,
-		"{interval: [5s]}":            `interval: a list is not valid here: write a duration with a unit, such as "5s"`,
+		"{interval: 5}":               `interval: 5 has no unit: use "5s" for seconds (valid units are ms, s, m and h)`,
+		"{interval: 0.5}":             `interval: 0.5 has no unit: use "0.5s" for seconds (valid units are ms, s, m and h)`,
+		"{interval: 5ticks}":          `interval: "5ticks" is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`,
+		"{interval: 5 M}":             `interval: "5 M" is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`,
+		"{interval: 50ms}":            `interval: "50ms" is out of range: expected a duration from 100ms to 1h`,
+		"{interval: -5s}":             `interval: "-5s" is out of range: expected a duration from 100ms to 1h`,
+		"{interval: 2h}":              `interval: "2h" is out of range: expected a duration from 100ms to 1h`,
+		"{interval: }":                `interval: missing value: expected a duration with a unit, such as "5s"`,
+		"{interval: [5s]}":            `interval: a list is not valid here: expected a duration with a unit, such as "5s"`,
 		"{interval: 1s, timeout: 2s}": "timeout: 2s is longer than the interval: must be at most 1s",
-		"{timeout: 1ms}":              `timeout: "1ms" is out of range: write a duration from 10ms to 1h`,
-		"{healthy_threshold: 0}":      "healthy_threshold: 0 is out of range: write an integer from 1 to 100",
-		"{unhealthy_threshold: 101}":  "unhealthy_threshold: 101 is out of range: write an integer from 1 to 100",
+		"{timeout: 1ms}":              `timeout: "1ms" is out of range: expected a duration from 10ms to 1h`,
+		"{healthy_threshold: 0}":      "healthy_threshold: 0 is out of range: expected an integer from 1 to 100",
+		"{unhealthy_threshold: 101}":  "unhealthy_threshold: 101 is out of range: expected an integer from 1 to 100",
 		"{type: htpp}":                `type: "htpp" is not valid here: did you mean http?`,
-		"{type: smtp}":                `type: "smtp" is not valid here: write tcp, http, grpc, websocket or none`,
+		"{type: smtp}":                `type: "smtp" is not valid here: expected tcp, http, grpc, websocket or none`,
 		"{path: /up}": "path: applies only to type: http, grpc and websocket, but the type is tcp: " +
-			"use one of them, or delete this key",
+			"use one of them, or remove this key",
 		"{type: none, path: /up}": "path: applies only to type: " +
-			"http, grpc and websocket, but the type is none: use one of them, or delete this key",
+			"http, grpc and websocket, but the type is none: use one of them, or remove this key",
 		"{type: grpc, expected_status: 200}": "expected_status: applies only to type: http, but the type is grpc: " +
-			"set type: http, or delete this key",
+			"set type: http, or remove this key",
 		"{type: websocket, expected_status: 101}": "expected_status: applies only to type: " +
-			"http, but the type is websocket: set type: http, or delete this key",
-		"{type: grpc, path: shop.Cart}":        `path: "shop.Cart" does not begin with "/": write a path such as "/healthz"`,
+			"http, but the type is websocket: set type: http, or remove this key",
+		"{type: grpc, path: shop.Cart}":        `path: "shop.Cart" does not begin with "/": expected a path such as "/healthz"`,
 		"{type: grpc, path: /shop.Cart/Check}": `path: "/shop.Cart/Check" must contain only a service name: use "/shop.Cart"`,
-		"{type: grpc, path: //}":               `path: "//" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
-		`{type: grpc, path: "/a?b"}`:           `path: "/a?b" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
-		"{type: grpc, path: /a%20b}":           `path: "/a%20b" is not a gRPC service name: write "/" and the name, such as "/shop.Cart"`,
-		"{type: websocket, path: /100%}":       `path: "/100%" has an invalid percent-encoding: write %25 for a percent sign`,
+		"{type: grpc, path: //}":               `path: "//" is not a gRPC service name: expected "/" and the name, such as "/shop.Cart"`,
+		`{type: grpc, path: "/a?b"}`:           `path: "/a?b" is not a gRPC service name: expected "/" and the name, such as "/shop.Cart"`,
+		"{type: grpc, path: /a%20b}":           `path: "/a%20b" is not a gRPC service name: expected "/" and the name, such as "/shop.Cart"`,
+		"{type: websocket, path: /100%}":       `path: "/100%" has an invalid percent-encoding: use %25 for a percent sign`,
 		"{type: none, expected_status: 200}": "expected_status: applies only to type: http, but the type is none: " +
-			"set type: http, or delete this key",
-		"{type: http, path: up}":                 `path: "up" does not begin with "/": write a path such as "/healthz"`,
+			"set type: http, or remove this key",
+		"{type: http, path: up}":                 `path: "up" does not begin with "/": expected a path such as "/healthz"`,
 		"{type: http, path: /a b}":               `path: "/a b" contains invalid characters: percent-encode them`,
 		"{type: http, expected_status: OK}":      `expected_status: "OK" is not a status` + statuses,
 		"{type: http, expected_status: 2yy}":     `expected_status: "2yy" is not a status` + statuses,
@@ -110,11 +110,11 @@ func TestHealthCheckProblems(t *testing.T) {
 		"{type: http, expected_status: 300-200}": `expected_status: "300-200" is an inverted range` + statuses,
 		`{type: http, expected_status: "200,"}`:  `expected_status: "" is not a status` + statuses,
 		"{type: grpc, expected_body: ok}": "expected_body: applies only to type: http, but the type is grpc: " +
-			"set type: http, or delete this key",
+			"set type: http, or remove this key",
 		`{type: http, expected_body: ""}`: `expected_body: an empty string matches every body: ` +
-			`use a string such as "ready", or delete the key`,
+			`use a string such as "ready", or remove the key`,
 		"{type: http, expected_body: " + strings.Repeat("a", 1025) + "}": "expected_body: text too long: 1025 bytes (limit 1024)",
-		"{type: none, interval: 5s}":                                     "interval: warning: is not used: type none sends no probes",
+		"{type: none, interval: 5s}":                                     "interval: warning: has no effect: type none sends no probes",
 	} {
 		wantProblems(t, routeEntry("health_check: "+written), nil, check+want)
 	}

@@ -49,7 +49,7 @@ func (r ipDecoder) decode(v value) (*resourcev1.AddressFilter, bool) {
 	case r.ErrorCount() > before:
 		return nil, false
 	case s.allow.IsSet() && len(out.Allow) == 0 && !s.allowFile.IsSet():
-		r.Errorf(s.allow.At, "an empty list would allow every client: add a network, or delete the key")
+		r.Errorf(s.allow.At, "an empty list would allow every client: add a network, or remove the key")
 		return nil, false
 	case len(out.Allow)+len(out.Deny) == 0 && !s.allowFile.IsSet() && !s.denyFile.IsSet():
 		return nil, true

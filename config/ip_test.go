@@ -26,10 +26,10 @@ func TestAddressFilter(t *testing.T) {
 	}
 	const at = "3: server.reverse_proxy[0].ip"
 	wantProblems(t, routeEntry("ip: {allow: []}"), nil,
-		at+".allow: an empty list would allow every client: add a network, or delete the key")
+		at+".allow: an empty list would allow every client: add a network, or remove the key")
 	wantProblems(t, routeEntry("ip: {allow_file: ./blocked.txt}"), files,
 		at+`.allow_file: "./blocked.txt" contains no addresses: add the addresses of the allowed clients`)
 	wantProblems(t, routeEntry("ip: {deny_file: f}"), map[string][]byte{"f": []byte("10.0.0.1\r\n10.0.0.1/8\r\nhunter2")},
-		at+`.deny_file: "f", line 2: has host bits set: write 10.0.0.0/8, or the address alone`,
-		at+`.deny_file: "f", line 3: is not an address: use an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24`)
+		at+`.deny_file: "f", line 2: has host bits set: use 10.0.0.0/8, or omit the prefix length`,
+		at+`.deny_file: "f", line 3: is not an address: expected an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24`)
 }

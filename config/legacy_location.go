@@ -42,7 +42,7 @@ func (l *location) entry(r *reader) *entry {
 	}
 	switch {
 	case l.Return.IsSet() && l.ProxyPass.IsSet():
-		r.Errorf(l.Return.At, "cannot be combined with proxy_pass: delete one of them")
+		r.Errorf(l.Return.At, "cannot be combined with proxy_pass: remove one of them")
 	case l.Return.IsSet():
 		l.applyReturn(r, e)
 	case l.ProxyPass.IsSet():
@@ -65,16 +65,16 @@ func (l *location) entry(r *reader) *entry {
 // warnUnused warns about settings that have no effect on this location.
 func (l *location) warnUnused(r *reader, e *entry) {
 	if l.Timeout.IsSet() && l.Return.IsSet() {
-		r.Warnf(l.Timeout.At, "is not used: return needs no backend")
+		r.Warnf(l.Timeout.At, "has no effect: return does not use a backend")
 	}
 	if l.Root.IsSet() && !l.ServesFiles() {
-		r.Warnf(l.Root.At, "is not used: the location has proxy_pass or return")
+		r.Warnf(l.Root.At, "has no effect: the location has proxy_pass or return")
 	}
 	if l.Body.IsSet() && !e.respond.IsSet() {
-		r.Warnf(l.Body.At, "is not used: it applies only to a non-redirect return")
+		r.Warnf(l.Body.At, "has no effect: it applies only to a non-redirect return")
 	}
 	if l.ContentType.IsSet() && e.respond.Value.GetBody() == "" {
-		r.Warnf(l.ContentType.At, "is not used: a content type applies only to return with a body")
+		r.Warnf(l.ContentType.At, "has no effect: a content type applies only to return with a body")
 	}
 }
 
@@ -91,7 +91,7 @@ func (l *location) prefix(r *reader, e *entry) {
 		return
 	}
 	if !strings.HasPrefix(text, "/") {
-		r.Errorf(l.At, `is not a pattern: write "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`)
+		r.Errorf(l.At, `is not a location pattern: expected "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`)
 		return
 	}
 	path, err := syntax.CheckPath(text, false)
@@ -119,12 +119,12 @@ func (l *location) applyReturn(r *reader, e *entry) {
 	redirects := slices.Contains(redirectStatuses, uint32(status))
 	switch {
 	case err != nil || status < 200 || status > 599:
-		r.Errorf(l.Return.At, `%s does not begin with a status from 200 to 599: use a value such as "200 OK"`,
+		r.Errorf(l.Return.At, `%s does not begin with a status from 200 to 599: expected a value such as "200 OK"`,
 			quote(l.Return.Value))
 	case redirects:
 		to := keepQuery(l.template(r, l.Return.At, text, e))
 		if strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes {
-			r.Errorf(l.Return.At, `%s has no valid redirect target: use a value such as "301 https://example.com/"`,
+			r.Errorf(l.Return.At, `%s has no valid redirect target: expected a value such as "301 https://example.com/"`,
 				quote(l.Return.Value))
 			return
 		}
@@ -135,7 +135,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 		e.redirect = syntax.OptionAt(&resourcev1.Redirect{To: to, Status: uint32(status)}, l.Return.At)
 	default:
 		if name := syntax.NginxVariableIn(text); name != "" {
-			r.Warnf(l.Return.At, "%s is sent literally, because return has no variables: delete it, or write proxy_pass", name)
+			r.Warnf(l.Return.At, "%s is sent literally, because return has no variables: remove it, or use proxy_pass", name)
 		}
 		l.warnGroupsInBody(r, text, e)
 		answer := &resourcev1.Respond{Status: uint32(status)}
@@ -153,7 +153,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 func (l *location) warnGroupsInBody(r *reader, text string, e *entry) {
 	for _, word := range wordsInBraces(text) {
 		if visible.Nearest(word, e.groups()) != "" {
-			r.Warnf(l.Return.At, "{%s} is sent literally, because return has no variables: write a route with respond", word)
+			r.Warnf(l.Return.At, "{%s} is sent literally, because return has no variables: define a route with respond", word)
 			return
 		}
 	}
@@ -182,20 +182,20 @@ var nginxNames = map[string]string{"path": "$uri", "host": "$host", "query": "$a
 func (l *location) warnUnknownGroups(r *reader, at place, text string, e *entry) {
 	groups := e.groups()
 	if group := syntax.GroupReference.FindString(text); group != "" {
-		r.Warnf(at, `%s is not a group of the pattern: write a pattern with groups, such as "~^/old/(.*)"`, group)
+		r.Warnf(at, `%s is not a group of the pattern: use a pattern with groups, such as "~^/old/(.*)"`, group)
 		return
 	}
 	for _, word := range wordsInBraces(text) {
-		advice := "write (?P<" + visible.ShortWord(word) + ">…) in the pattern"
+		advice := "use (?P<" + visible.ShortWord(word) + ">…) in the pattern"
 		switch guess := visible.Nearest(word, groups); {
 		case slices.Contains(groups, word):
 			continue
 		case guess != "":
 			advice = "did you mean {" + guess + "}?"
 		case nginxNames[word] != "":
-			advice = "write " + nginxNames[word]
+			advice = "use " + nginxNames[word]
 		case len(word) == 1 && word >= "1" && word <= "9":
-			advice = "write $" + word
+			advice = "use $" + word
 		}
 		r.Warnf(at, "{%s} is not a group of the pattern, so it is literal text: %s", visible.ShortWord(word), advice)
 	}
@@ -220,7 +220,7 @@ func (l *location) applyHeaders(r *reader, e *entry) {
 			e.preserveHost = syntax.OptionAt(true, line.At.Where())
 		default:
 			if into == request && strings.EqualFold(line.Name, "Cache-Control") {
-				r.Warnf(line.At, "is sent to the backend: write cache_control to set it in the response")
+				r.Warnf(line.At, "is sent to the backend: use cache_control to set it in the response")
 			}
 			l.setField(r, into, line.At, line.Name, l.template(r, line.At.Where(), line.Value, e))
 		}

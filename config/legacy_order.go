@@ -55,7 +55,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 	var moved []*routeGroup
 	for _, e := range located {
 		if other, ok := routes.byKey[e.key()]; ok {
-			r.Errorf(e.at, "matches the same requests as the route on %s: delete one of them", r.LineOf(other.first.at))
+			r.Errorf(e.at, "matches the same requests as the route on %s: remove one of them", r.LineOf(other.first.at))
 			continue
 		}
 		shadow, ok := paths.shadowing(e)
@@ -71,7 +71,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 				refuse = r.Refusef // 0.1.0 accepted this, but it leaves the backend unprotected
 			}
 			refuse(e.at, "the Python server matches this location first, but nodes would prefer the route on %s: "+
-				"rewrite that route as a location, or delete it", r.LineOf(shadow.at))
+				"rewrite that route as a location, or remove it", r.LineOf(shadow.at))
 		}
 		entries = append(entries, e)
 	}
@@ -88,7 +88,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 			s.addMoved(routes, moved)
 		}
 		if other, ok := routes.byKey[e.key()]; ok {
-			r.Warnf(e.at, "is never used, even by the Python server: the location on %s matches all its requests", r.LineOf(other.first.at))
+			r.Warnf(e.at, "is unreachable, even in the Python server: the location on %s matches all its requests", r.LineOf(other.first.at))
 			continue
 		}
 		routes.add(e)

@@ -31,13 +31,13 @@ func (l *location) applyProxyPass(r *reader, e *entry) {
 	}
 	switch {
 	case !ok || scheme != "http" && scheme != "https":
-		r.Errorf(l.ProxyPass.At, `%s is not a backend URL: use a URL such as "http://localhost:3000"`, quote(whole))
+		r.Errorf(l.ProxyPass.At, `%s is not a backend URL: expected a URL such as "http://localhost:3000"`, quote(whole))
 		return
 	case strings.ContainsAny(authority, "{$"):
-		r.Errorf(l.ProxyPass.At, "%s lets the request select the backend: write one location per backend", quote(whole))
+		r.Errorf(l.ProxyPass.At, "%s lets the request select the backend: define one location per backend", quote(whole))
 		return
 	case strings.ContainsAny(rest, "?#@"):
-		r.Errorf(l.ProxyPass.At, "%s must contain only a scheme, host, port and path: delete the rest", quote(whole))
+		r.Errorf(l.ProxyPass.At, "%s must contain only a scheme, host, port and path: remove the rest", quote(whole))
 		return
 	}
 	b, ok := l.backendAt(r, scheme, authority)
@@ -81,7 +81,7 @@ func (l *location) backendAt(r *reader, scheme, authority string) (b backend, ok
 	}
 	u, err := url.Parse(scheme + "://" + authority)
 	if err != nil || u.Host == "" {
-		r.Errorf(at, "%s has an invalid host or port: write a URL such as \"http://localhost:3000\"",
+		r.Errorf(at, "%s has an invalid host or port: expected a URL such as \"http://localhost:3000\"",
 			quote(scheme+"://"+authority))
 		return b, false
 	}
@@ -172,7 +172,7 @@ func checkForwardPath(t model.Template) error {
 		case model.VariableGroup:
 			sample.WriteByte('x')
 		default:
-			return errors.New("the path may contain only {path} and the pattern's groups: delete the other variables")
+			return errors.New("the path may contain only {path} and the pattern's groups: remove the other variables")
 		}
 	}
 	text := sample.String()

@@ -30,7 +30,7 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 	}
 	for _, one := range all {
 		if last[one.Path] != one.At {
-			s.r.Warnf(one.At, "is not used: %s is also on %s, and the last one takes precedence",
+			s.r.Warnf(one.At, "has no effect: %s is also defined on %s, and the last entry takes precedence",
 				one.Path, s.r.LineOf(last[one.Path]))
 			continue
 		}
@@ -41,8 +41,8 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 			at, taken = paths.find(one.Path)
 		}
 		if taken {
-			s.r.Warnf(one.At, "is never used, even by the Python server: "+
-				"the route on %s matches %s first. To redirect anyway, write %s under server.reverse_proxy",
+			s.r.Warnf(one.At, "is unreachable, even in the Python server: "+
+				"the route on %s matches %s first. To redirect anyway, add %s under server.reverse_proxy",
 				s.r.LineOf(at), one.Path, fmt.Sprintf("{path: %s, match: exact, redirect: {to: %q, status: 302}}",
 					one.Path, one.To))
 			continue
@@ -60,9 +60,9 @@ func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 		case to != "" && !served(to):
 			entries[one.Path].isDeadEnd = true
 			s.r.Warnf(one.At, "redirects to %s, which no route matches: "+
-				"write a route, or set server.serve_static: true to publish static_dir", to)
+				"add a route, or set server.serve_static: true to publish static_dir", to)
 		case to == one.Path || to != "" && next[to] == one.Path:
-			s.r.Warnf(one.At, "redirects back to %s in an endless loop: use a different target", one.Path)
+			s.r.Warnf(one.At, "redirects back to %s in a loop: use a different target", one.Path)
 		}
 	}
 }

@@ -51,7 +51,7 @@ func (s *staticSettings) readHTTP(r *reader, key place, http value) {
 		if name.Value == "static_dir" {
 			s.dir.Take(v, r.AsFilePath("a directory"))
 		} else {
-			r.Warnf(v, "the cluster does not use this Python server setting")
+			r.Warnf(v, "this Python server setting is ignored")
 		}
 	}
 }

@@ -33,7 +33,7 @@ var sslSection = section[sslDecoder, sslSettings]{
 	Form: "a mapping with enabled, cert_file and key_file",
 	Keys: []key[sslDecoder, sslSettings]{
 		{Name: "enabled", Form: "true or false", Default: "false",
-			Doc:  "enables TLS on `server.port` (1.2 or later, with HTTP/1.1 and HTTP/2)",
+			Doc:  "enables TLS on `server.port` (TLS 1.2 or later, with HTTP/1.1 and HTTP/2)",
 			Read: func(r sslDecoder, v value, s *sslSettings) { s.enabled.Take(v, r.Bool) }},
 		{Name: "cert_file", Form: "file name",
 			Doc: "the PEM certificate, followed by its intermediates; relative to the config file and uploaded with it. " +
@@ -123,7 +123,7 @@ var clientAuthSection = section[sslDecoder, clientAuth]{
 			Read: func(r sslDecoder, v value, c *clientAuth) {
 				c.mode.TakeUnlessOff(r, v, "off", r.AsChoice("off", "request", "require"))
 			}},
-		{Name: "ca_file", Form: "file name", Doc: "PEM roots that verify client certificates",
+		{Name: "ca_file", Form: "file name", Doc: "the PEM CA bundle used to verify client certificates",
 			Read: func(r sslDecoder, v value, c *clientAuth) { c.caFile.Take(v, r.FileName) }},
 		{Name: "subject_header", Form: "header name", Default: defaultSubjectHeader,
 			Doc: "the header that carries the client certificate's subject, such as `CN=alice,O=Example`. " +
@@ -139,11 +139,11 @@ func (r sslDecoder) clientAuth(v value) (clientAuth, bool) {
 	clientAuthSection.Read(r, v, &c)
 	switch isOn := c.mode.IsSet() && c.mode.Value != "off"; {
 	case isOn && !c.caFile.IsSet():
-		r.Errorf(c.mode.At, "needs a CA to verify client certificates: set ca_file")
+		r.Errorf(c.mode.At, "requires a CA to verify client certificates: set ca_file")
 	case isOn:
 		c.ca = r.caBundle(c.caFile)
 	case c.caFile.IsSet() && !c.mode.IsSet():
-		r.Warnf(c.caFile.At, "is not used: set mode: request or require")
+		r.Warnf(c.caFile.At, "has no effect: set mode: request or require")
 	}
 	return c, r.ErrorCount() == before
 }

@@ -44,11 +44,11 @@ func TestSubjectHeaderIsReservedWithoutClientCertificates(t *testing.T) {
 func TestTLSSettingProblems(t *testing.T) {
 	files := sslFiles(t)
 	for settings, want := range map[string]string{
-		"min_version: TLSv1.2":             `min_version: "TLSv1.2" is not valid here: write 1.2 or 1.3`,
+		"min_version: TLSv1.2":             `min_version: "TLSv1.2" is not valid here: expected 1.2 or 1.3`,
 		"min_version: 1.1":                 `min_version: "1.1" is not valid here: did you mean 1.2?`,
-		"hsts: 1":                          `hsts: 1 has no unit: write "1s" for seconds (valid units are ms, s, m and h)`,
-		"client_auth: {mode: require}":     "client_auth.mode: needs a CA to verify client certificates: set ca_file",
-		"client_auth: {ca_file: ./ca.pem}": "client_auth.ca_file: warning: is not used: set mode: request or require",
+		"hsts: 1":                          `hsts: 1 has no unit: use "1s" for seconds (valid units are ms, s, m and h)`,
+		"client_auth: {mode: require}":     "client_auth.mode: requires a CA to verify client certificates: set ca_file",
+		"client_auth: {ca_file: ./ca.pem}": "client_auth.ca_file: warning: has no effect: set mode: request or require",
 		"client_auth: {mode: request, ca_file: ./ca.pem, subject_header: X_Forwarded-For}": `client_auth.subject_header: ` +
 			`"X_Forwarded-For" is a reserved header: use a name such as X-Client-Subject`,
 		"client_auth: {mode: request, ca_file: ./ca.pem, subject_header: a b}": `client_auth.subject_header: ` +

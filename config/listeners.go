@@ -51,7 +51,7 @@ var listenersSection = section[listenerDecoder, listenerSettings]{
 		{Name: "proxy_protocol", Form: "true or false", Default: "false", Doc: "see `server.proxy_protocol`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.proxyProtocol.Take(v, r.Bool) }},
 		{Name: "default", Form: "true or false", Default: "false",
-			Doc:  "the listener also serves routes that do not set `listeners`",
+			Doc:  "also serves routes that do not set `listeners`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.isDefault.Take(v, r.Bool) }},
 		{Name: "http3", Form: "true or false", Default: "false", Doc: "see `server.http3`",
 			Read: func(r listenerDecoder, v value, l *listenerSettings) { l.http3.Take(v, r.Bool) }},
@@ -63,10 +63,10 @@ func (r listenerDecoder) checkHTTP3(on, proxyProtocol option[bool], tls bool, en
 	switch {
 	case !on.Value:
 	case !tls:
-		r.Errorf(on.At, "HTTP/3 requires TLS, which this listener lacks: %s, or delete http3", enable)
+		r.Errorf(on.At, "HTTP/3 requires TLS on this listener: %s, or remove http3", enable)
 	case proxyProtocol.Value:
 		r.Errorf(on.At, "HTTP/3 does not support the PROXY protocol, so nodes would mistake the proxy for the client: "+
-			"delete http3 or proxy_protocol")
+			"remove http3 or proxy_protocol")
 	}
 }
 
@@ -75,7 +75,7 @@ func (r listenerDecoder) decode(v value) ([]listenerSettings, bool) {
 	ok := r.List(v, "a list such as [{name: internal, port: 8081}]", func(item value) {
 		l := listenerSettings{at: item.Where()}
 		if syntax.IsNull(item.Node) {
-			r.WrongValue(item, "write "+listenersSection.Form)
+			r.WrongValue(item, "expected "+listenersSection.Form)
 			return
 		}
 		if !listenersSection.Read(r, item, &l) {
@@ -138,7 +138,7 @@ func (r matchDecoder) routeListeners(v value) ([]string, bool) {
 		}
 	})
 	if len(names) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "empty list: add a listener, or delete listeners")
+		r.Errorf(v, "empty list: add a listener, or remove listeners")
 	}
 	slices.Sort(names)
 	return names, r.ErrorCount() == before
@@ -156,13 +156,13 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 			HttpsPort: s.httpsPort.Value,
 		}
 		if out.Listener.Certificate == "" {
-			r.Errorf(s.httpPort.At, "redirects to https, but ssl is off: enable it with ssl: {enabled: "+
+			r.Errorf(s.httpPort.At, "redirects to HTTPS, but TLS is disabled: enable it with ssl: {enabled: "+
 				"true}, or use server.port for plain HTTP")
 		}
 		ports.add(model.PlainListenerName, s.httpPort, plain)
 		further[model.PlainListenerName] = plain
 	} else if s.httpsPort.IsSet() && !s.http3.Value {
-		r.Warnf(s.httpsPort.At, "is not used: it applies only to http_port redirects and HTTP/3")
+		r.Warnf(s.httpsPort.At, "has no effect: it applies only to http_port redirects and HTTP/3")
 	}
 	for _, l := range s.listeners.Value {
 		resource := &resourcev1.Listener{
@@ -171,10 +171,10 @@ func (r listenerDecoder) addListeners(s *serverSettings, out *model.Resources, c
 		}
 		if l.ssl.Value {
 			if resource.Certificate = model.CertificateName; !certificate {
-				r.Errorf(l.ssl.At, "TLS needs a certificate: set cert_file and key_file in the ssl section")
+				r.Errorf(l.ssl.At, "TLS requires a certificate: set cert_file and key_file in the ssl section")
 			}
 		}
-		r.checkHTTP3(l.http3, l.proxyProtocol, l.ssl.Value, "write ssl: true")
+		r.checkHTTP3(l.http3, l.proxyProtocol, l.ssl.Value, "set ssl: true")
 		if l.proxyProtocol.Value && len(s.trustedProxies.Value) == 0 {
 			r.Errorf(l.proxyProtocol.At, "requires trusted_proxies: list the addresses of the proxies that send the header")
 		}
@@ -273,5 +273,5 @@ func listenerAdvice(name string, all map[string]*resourcev1.Listener) string {
 	if near := visible.Nearest(name, names); near != "" {
 		return fmt.Sprintf(": did you mean %s?", near)
 	}
-	return fmt.Sprintf(": write %s, or add it to server.listeners", visible.OneOf(names))
+	return fmt.Sprintf(": use %s, or add it to server.listeners", visible.OneOf(names))
 }

@@ -84,17 +84,17 @@ func TestHTTP3(t *testing.T) {
 	}
 	const withProxy = "server:\n  trusted_proxies: [10.0.0.1]\n  proxy_protocol: true\n  http3: true\n  reverse_proxy: [{}]\n"
 	wantProblems(t, withProxy+ssl, files, "4: server.http3: HTTP/3 does not support the PROXY protocol, "+
-		"so nodes would mistake the proxy for the client: delete http3 or proxy_protocol")
+		"so nodes would mistake the proxy for the client: remove http3 or proxy_protocol")
 }
 
 func TestInvalidListeners(t *testing.T) {
 	const route = "  reverse_proxy: [{}]\n"
 	for _, c := range []struct{ server, want string }{
-		{"  http_port: 80\n" + route, "2: server.http_port: redirects to https, but ssl is off: enable it with ssl: " +
+		{"  http_port: 80\n" + route, "2: server.http_port: redirects to HTTPS, but TLS is disabled: enable it with ssl: " +
 			"{enabled: true}, or use server.port for plain HTTP"},
-		{"  https_port: 80\n" + route, "2: server.https_port: warning: is not used: it applies only to http_port redirects and HTTP/3"},
+		{"  https_port: 80\n" + route, "2: server.https_port: warning: has no effect: it applies only to http_port redirects and HTTP/3"},
 		{"  http3: true\n" + route,
-			"2: server.http3: HTTP/3 requires TLS, which this listener lacks: enable it with ssl: {enabled: true}, or delete http3"},
+			"2: server.http3: HTTP/3 requires TLS on this listener: enable it with ssl: {enabled: true}, or remove http3"},
 		{"  listeners: [{name: x, port: 8000}]\n" + route,
 			"2: server.listeners[0].port: the listener main also uses port 8000, the default of server.port: use a different port"},
 		{"  listeners: [{name: x, port: 1}, {name: y, port: 1, host: 10.0.0.1}]\n" + route,
@@ -110,22 +110,22 @@ func TestInvalidListeners(t *testing.T) {
 		{"  listeners: [{name: 'a=b', port: 1}]\n" + route,
 			`2: server.listeners[0].name: "a=b" is not a valid name: use up to 64 letters, digits, dots, underscores and hyphens`},
 		{"  listeners: [{name: x, port: 1, ssl: true}]\n" + route,
-			"2: server.listeners[0].ssl: TLS needs a certificate: set cert_file and key_file in the ssl section"},
+			"2: server.listeners[0].ssl: TLS requires a certificate: set cert_file and key_file in the ssl section"},
 		{"  listeners: [{name: x, port: 1, proxy_protocol: true}]\n" + route,
 			"2: server.listeners[0].proxy_protocol: requires trusted_proxies: list the addresses of the proxies that send the header"},
 		{"  listeners: [{name: x, port: 1, http3: true}]\n" + route,
-			"2: server.listeners[0].http3: HTTP/3 requires TLS, which this listener lacks: write ssl: true, or delete http3"},
+			"2: server.listeners[0].http3: HTTP/3 requires TLS on this listener: set ssl: true, or remove http3"},
 		{"  reverse_proxy: [{listeners: [http]}]\n",
 			`2: server.reverse_proxy[0].listeners: unknown listener "http": set server.http_port, or use another name`},
 		{"  reverse_proxy: [{listeners: [intrnal]}]\n  listeners: [{name: internal, port: 1}]\n",
 			`2: server.reverse_proxy[0].listeners: unknown listener "intrnal": did you mean internal?`},
-		{"  reverse_proxy: [{listeners: []}]\n", "2: server.reverse_proxy[0].listeners: empty list: add a listener, or delete listeners"},
+		{"  reverse_proxy: [{listeners: []}]\n", "2: server.reverse_proxy[0].listeners: empty list: add a listener, or remove listeners"},
 		{"  reverse_proxy: [{}, {listeners: [main]}]\n",
 			"2: server.reverse_proxy[1].listeners: the listener main already serves the route on line 2 by default, " +
 				"and both match the same requests: set listeners there too"},
 		{"  reverse_proxy: [{listeners: [x]}, {listeners: [x, main]}]\n  listeners: [{name: x, port: 1}]\n",
 			"2: server.reverse_proxy[1].listeners: the listener x already has a route for / on line 2: " +
-				"use the same listeners in both, or delete it from one"},
+				"use the same listeners in both, or remove it from one"},
 	} {
 		var want []string
 		if c.want != "" {

@@ -69,7 +69,7 @@ func TestResponseOnlyHeaders(t *testing.T) {
 	}
 	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", headers: ["Cache-Control: no-store"]}`), nil,
 		`5: extensions[0].config.regex_locations."/a".headers[0]: warning: is sent to the backend: `+
-			`write cache_control to set it in the response`)
+			`use cache_control to set it in the response`)
 }
 
 // Most nginx configs set these headers, which nodes add automatically.
@@ -88,7 +88,7 @@ func TestCommonNginxHeaders(t *testing.T) {
 func TestReturnHasNoVariables(t *testing.T) {
 	document := routing(`"/a": {return: "200 hello ${host}"}`)
 	wantProblems(t, document, nil, `5: extensions[0].config.regex_locations."/a".return: warning: `+
-		`${host} is sent literally, because return has no variables: delete it, or write proxy_pass`)
+		`${host} is sent literally, because return has no variables: remove it, or use proxy_pass`)
 	if got, want := only(t, document).GetRespond().GetBody(), "hello ${host}"; got != want {
 		t.Errorf("got the body %q, want %q", got, want)
 	}
@@ -103,5 +103,5 @@ func TestLocationBody(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", body: a}`), nil,
-		`5: extensions[0].config.regex_locations."/a".body: warning: is not used: it applies only to a non-redirect return`)
+		`5: extensions[0].config.regex_locations."/a".body: warning: has no effect: it applies only to a non-redirect return`)
 }

@@ -26,10 +26,10 @@ func (s *routeSet) warnLoops(listeners map[string]*resourcev1.Listener) {
 			if !s.loops(g, at, listeners, &steps) {
 				continue
 			}
-			advice := "creates a redirect loop: use a different path or host, or delete the route"
+			advice := "creates a redirect loop: use a different path or host, or remove the route"
 			if plain := !strings.Contains(to.To, "{"); plain && g.first.match.Or("prefix") == "prefix" &&
 				strings.Trim(to.To, "/") != strings.Trim(g.first.path.Or("/"), "/") || to.To == g.first.path.Value+"/" {
-				advice = "also matches this route, causing a redirect loop: write match: exact"
+				advice = "also matches this route, causing a redirect loop: set match: exact"
 			}
 			s.r.Warnf(g.redirect.At, "%s %s", quote(to.To), advice)
 			break

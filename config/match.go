@@ -37,7 +37,7 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 		switch {
 		case !ok:
 		case len(methods) == maxMethods:
-			r.Errorf(item, "too many methods (limit %d): delete methods to match every method", maxMethods)
+			r.Errorf(item, "too many methods (limit %d): remove methods to match every method", maxMethods)
 		case slices.Contains(methods, method):
 			r.Warnf(item, "%s is listed twice", quote(method))
 		default:
@@ -48,7 +48,7 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 		return nil, r.ErrorCount() == before
 	}
 	if len(methods) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "empty list: add a method, or delete methods to match every method")
+		r.Errorf(v, "empty list: add a method, or remove methods to match every method")
 	}
 	slices.Sort(methods)
 	return methods, r.ErrorCount() == before
@@ -70,7 +70,7 @@ func (r matchDecoder) fieldMatches(
 ) ([]*resourcev1.FieldMatch, bool) {
 	before := r.ErrorCount()
 	if v.Node.Kind != yaml.MappingNode || len(v.Node.Content) == 0 {
-		r.WrongValue(v, "write "+form+", or delete the key")
+		r.WrongValue(v, "expected "+form+"; set it or remove the key")
 		return nil, false
 	}
 	var out []*resourcev1.FieldMatch
@@ -83,7 +83,7 @@ func (r matchDecoder) fieldMatches(
 			r.Errorf(at, "too many conditions (limit %d)", maxFieldMatches)
 			return nil, false
 		case slices.ContainsFunc(out, func(other *resourcev1.FieldMatch) bool { return other.Name == m.Name }):
-			r.Errorf(at, "duplicate key (names are case-insensitive): delete one of them")
+			r.Errorf(at, "duplicate key (names are case-insensitive): remove one of them")
 		default:
 			out = append(out, m)
 		}
@@ -97,13 +97,13 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 	instead := map[string]string{":authority": "hosts", ":path": "path", ":method": "methods"}[m.Name]
 	switch {
 	case instead != "":
-		r.Errorf(at, "%s is not a header: write %s", name, instead)
+		r.Errorf(at, "%s is not a header: use %s", name, instead)
 		return nil, false
 	case !syntax.IsToken(name) || len(name) > maxMatchNameBytes:
-		r.Errorf(at, "%s is not a header name: use a name such as X-Version", quote(name))
+		r.Errorf(at, "%s is not a header name: expected a name such as X-Version", quote(name))
 		return nil, false
 	case m.Name == "host":
-		r.Errorf(at, "the host is not a header: use hosts")
+		r.Errorf(at, "Host cannot be matched as a header: use hosts")
 		return nil, false
 	}
 	if !r.condition(v, m) {
@@ -112,9 +112,9 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 	exact := m.GetExact()
 	switch {
 	case strings.ContainsFunc(exact, func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7F }):
-		r.Errorf(v, "%s has a control character, which is not allowed in headers: delete it", quote(exact))
+		r.Errorf(v, "%s contains a control character, which is not allowed in headers: remove it", quote(exact))
 	case strings.Trim(exact, " \t") != exact:
-		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: delete it", quote(exact))
+		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: remove it", quote(exact))
 	default:
 		r.WarnOfInvisible(v, exact)
 		return m, true
@@ -150,7 +150,7 @@ var conditionSection = section[matchDecoder, condition]{
 // condition reads an exact value, or the long form of a condition.
 func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
 	if r.IsBoolForText(v) {
-		r.Errorf(v, "%s is not a string: write %q, in quotes", v.Node.Value, v.Node.Value)
+		r.Errorf(v, "%s is not a string: quote it as %q", v.Node.Value, v.Node.Value)
 		return false
 	}
 	if v.Node.Kind != yaml.MappingNode {
@@ -172,7 +172,7 @@ func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
 	case r.ErrorCount() > before:
 		return false
 	case c.regex.IsSet() == c.present.IsSet():
-		r.Errorf(v, "a condition needs either regex or present: set exactly one")
+		r.Errorf(v, "a condition requires either regex or present: set exactly one")
 		return false
 	case c.regex.IsSet():
 		m.Condition = &resourcev1.FieldMatch_Regex{Regex: c.regex.Value}
@@ -190,9 +190,9 @@ func (r matchDecoder) checkExact(v value, text string) {
 	}
 	switch {
 	case text == "*":
-		r.Unmatchedf(v, `"*" is compared literally: write {present: true} to match every value`)
+		r.Unmatchedf(v, `"*" is compared literally: use {present: true} to match every value`)
 	case strings.HasPrefix(expression, "^"):
-		r.Unmatchedf(v, "%s is compared literally: write {regex: '%s'}", quote(text), strings.ReplaceAll(expression, "'", "''"))
+		r.Unmatchedf(v, "%s is compared literally: use {regex: '%s'}", quote(text), strings.ReplaceAll(expression, "'", "''"))
 	}
 }
 

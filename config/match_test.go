@@ -72,7 +72,7 @@ func TestNamesOfRoutes(t *testing.T) {
 		`4: server.reverse_proxy[1]: the route on line 3 already has the name "/b": use a different name`)
 	wantProblems(t, document("path: /a, name: x", "path: /a, name: y"), nil,
 		`4: server.reverse_proxy[1].name: differs from line 3, in another entry of the same route: `+
-			`use the same value in both, or delete one`)
+			`use the same value in both, or remove one`)
 	for _, name := range []string{`" a"`, `"a\tb"`, "'/x [GET]'", "none", strings.Repeat("n", 129)} {
 		if _, problems := Parse([]byte(document("path: /a, name: "+name, "path: /b")), nil); !problems.HasErrors() {
 			t.Errorf("the name %s is taken", name)
@@ -132,33 +132,33 @@ func TestSameConditionsOnOneHost(t *testing.T) {
 	mustParse(t, fmt.Sprintf(document, "POST"), nil)
 	wantProblems(t, fmt.Sprintf(document, "GET"), nil,
 		`4: server.reverse_proxy[1].hosts: "b.com" already has a route for /a [GET] on line 3: `+
-			`use the same hosts in both, or delete it from one`)
+			`use the same hosts in both, or remove it from one`)
 }
 
 func TestConditionProblems(t *testing.T) {
 	long := strings.Repeat("a", 2000)
 	for entry, want := range map[string]string{
-		"methods: []":      "methods: empty list: add a method, or delete methods to match every method",
-		"methods: [get]":   `methods[0]: "get" must be uppercase, because methods are case-sensitive: write GET`,
-		"methods: ['G/T']": `methods[0]: "G/T" is not a method: use a method such as GET`,
-		"methods: [GÉT]":   `methods[0]: "GÉT" is not a method: use a method such as GET`,
+		"methods: []":      "methods: empty list: add a method, or remove methods to match every method",
+		"methods: [get]":   `methods[0]: "get" must be uppercase, because methods are case-sensitive: use GET`,
+		"methods: ['G/T']": `methods[0]: "G/T" is not a method: expected a token such as GET`,
+		"methods: [GÉT]":   `methods[0]: "GÉT" is not a method: expected a token such as GET`,
 		"methods: [CONNECT]": "methods[0]: CONNECT is never forwarded: " +
-			"delete it (a WebSocket over HTTP/2 is matched as GET)",
+			"remove it (a WebSocket over HTTP/2 is matched as GET)",
 		"methods: [GET, GET]": `methods[1]: warning: "GET" is listed twice`,
 		"headers: {}": `headers: a mapping is not valid here: ` +
-			`write a mapping such as {X-Version: "2"}, or delete the key`,
+			`expected a mapping such as {X-Version: "2"}, or remove the key`,
 		"headers: [X]": `headers: a list is not valid here: ` +
-			`write a mapping such as {X-Version: "2"}, or delete the key`,
-		"query:":                    `query: missing value: write a mapping such as {beta: "1"}, or delete the key`,
-		"headers: {Host: a.com}":    "headers.Host: the host is not a header: use hosts",
-		"headers: {'X A': a}":       `headers."X A": "X A" is not a header name: use a name such as X-Version`,
-		"headers: {X-A: 1, x-a: 1}": "headers.x-a: duplicate key (names are case-insensitive): delete one of them",
-		"headers: {X-A: ' a'}":      `headers.X-A: " a" has leading or trailing whitespace, which HTTP ignores: delete it`,
+			`expected a mapping such as {X-Version: "2"}, or remove the key`,
+		"query:":                    `query: missing value: expected a mapping such as {beta: "1"}; set it or remove the key`,
+		"headers: {Host: a.com}":    "headers.Host: Host cannot be matched as a header: use hosts",
+		"headers: {'X A': a}":       `headers."X A": "X A" is not a header name: expected a name such as X-Version`,
+		"headers: {X-A: 1, x-a: 1}": "headers.x-a: duplicate key (names are case-insensitive): remove one of them",
+		"headers: {X-A: ' a'}":      `headers.X-A: " a" has leading or trailing whitespace, which HTTP ignores: remove it`,
 		`headers: {X-A: "a\nb"}`: `headers.X-A: ` +
-			`"a\nb" has a control character, which is not allowed in headers: delete it`,
-		"headers: {X-A: true}":                      `headers.X-A: true is not a string: write "true", in quotes`,
-		"headers: {X-A: {}}":                        "headers.X-A: a condition needs either regex or present: set exactly one",
-		"headers: {X-A: {regex: a, present: true}}": "headers.X-A: a condition needs either regex or present: set exactly one",
+			`"a\nb" contains a control character, which is not allowed in headers: remove it`,
+		"headers: {X-A: true}":                      `headers.X-A: true is not a string: use "true", in quotes`,
+		"headers: {X-A: {}}":                        "headers.X-A: a condition requires either regex or present: set exactly one",
+		"headers: {X-A: {regex: a, present: true}}": "headers.X-A: a condition requires either regex or present: set exactly one",
 		"headers: {X-A: {regexp: a}}":               "headers.X-A.regexp: unknown key: did you mean regex?",
 		"headers: {X-A: {regex: '('}}":              `headers.X-A.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
 		"headers: {X-A: {regex: '((a{100}){100}){5}'}}": `headers.X-A.regex: ` +

@@ -39,7 +39,7 @@ func (r mirrorDecoder) decode(v value) (*resourcev1.Mirror, bool) {
 		return nil, false
 	}
 	if m.Host == "" {
-		r.Errorf(v, "has no host: set the mirror backend, such as {host: 10.0.0.9, port: 8000}")
+		r.Errorf(v, "missing host: set the mirror backend, such as {host: 10.0.0.9, port: 8000}")
 		return nil, false
 	}
 	return m, true

@@ -26,7 +26,7 @@ func TestEveryNewerOptionIsAConfigKey(t *testing.T) {
 		key, _, _ := strings.Cut(option, ": ")
 		last := key[strings.LastIndex(key, ".")+1:]
 		if !keys[key] && !keys["server.reverse_proxy."+key] && !slices.Contains(declared, last) {
-			t.Errorf("%s is not a key of the config file: write the key in fieldKeys, or in the option's declaration", option)
+			t.Errorf("%s is not a key of the config file: use the key in fieldKeys, or in the option's declaration", option)
 		}
 	}
 }

@@ -53,13 +53,13 @@ var outlierSection = section[outlierDecoder, resourcev1.OutlierDetection]{
 				r.CountInto(v, maxMinimumRequests, &o.MinimumRequests)
 			}},
 		{Name: "interval", Form: "duration, 1s to 1h", Default: "10s",
-			Doc: "the period over which `failure_percent` is measured; " +
-				"each period without an ejection shortens the next ejection by `base_ejection_time`",
+			Doc: "the window over which `failure_percent` is measured; " +
+				"each window without an ejection shortens the next ejection by `base_ejection_time`",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.DurationInto(v, minOutlierWindow, maxOutlierWindow, &o.Interval)
 			}},
 		{Name: "base_ejection_time", Form: "duration, 100ms to 24h", Default: "30s",
-			Doc: "the duration of the first ejection; the second lasts twice as long, the third three times, and so on",
+			Doc: "the base ejection duration, multiplied by the number of ejections",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) {
 				r.DurationInto(v, minEjection, maxEjection, &o.BaseEjectionTime)
 			}},
@@ -75,7 +75,7 @@ var outlierSection = section[outlierDecoder, resourcev1.OutlierDetection]{
 				r.CountInto(v, 100, &o.MaxEjectionPercent)
 			}},
 		{Name: "panic_percent", Form: "number, 0 to 100", Default: "0",
-			Doc: "ejections are ignored if, together with failed health checks, " +
+			Doc: "the panic threshold: ejections are ignored if, together with failed health checks, " +
 				"they would leave no backends or less than this percentage",
 			Read: func(r outlierDecoder, v value, o *resourcev1.OutlierDetection) { r.CountInto(v, 100, &o.PanicPercent) }},
 	},
@@ -93,12 +93,12 @@ func (r outlierDecoder) decode(v value) (*resourcev1.OutlierDetection, bool) {
 	case o.MaxEjectionTime == nil:
 		o.MaxEjectionTime = durationpb.New(max(base, defaultMaxEjection))
 	case o.MaxEjectionTime.AsDuration() < base:
-		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time (%s): increase it, or delete max_ejection_time",
+		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time (%s): increase it, or remove max_ejection_time",
 			visible.Duration(base))
 		return nil, false
 	}
 	if o.ConsecutiveFailures == 0 && o.FailurePercent == 0 {
-		r.Warnf(v, "ejects no backends: set consecutive_failures or failure_percent, or delete the section")
+		r.Warnf(v, "ejects no backends: set consecutive_failures or failure_percent, or remove the section")
 	}
 	return o, true
 }

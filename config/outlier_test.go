@@ -42,7 +42,7 @@ func TestOutlierDetectionProblems(t *testing.T) {
 		"{consecutive_failures: 0}":                        "ejects no backends",
 		"{base_ejection_time: 10m, max_ejection_time: 1m}": "shorter than base_ejection_time (10m)",
 		"{base_ejection_tim: 10m}":                         "did you mean base_ejection_time?",
-		"5":                                                "write a mapping such as {consecutive_failures: 5",
+		"5":                                                "expected a mapping such as {consecutive_failures: 5",
 		"{interval: 10ms}":                                 `"10ms" is out of range`,
 	} {
 		if _, problems := outliersOf(t, section); !strings.Contains(problems, want) {

@@ -49,7 +49,7 @@ func NamedFiles(document []byte) []string {
 		if !isFileMarker(name) {
 			names = append(names, name)
 		}
-		return nil, errors.New("only the name is needed")
+		return nil, errors.New("file content not requested")
 	}, time.Now())
 	return names
 }
@@ -144,7 +144,7 @@ type documentSettings struct {
 	redirects []legacy.Redirect
 }
 
-const notUsed = "the cluster does not use this section"
+const notUsed = "this section is ignored"
 
 var documentSection = section[*reader, documentSettings]{
 	Form:         "sections, such as server:",
@@ -164,7 +164,7 @@ var documentSection = section[*reader, documentSettings]{
 				r.defaultGuards = r.guardsOfDefaults(v) // the defaults may follow the routes
 				serverSection.Read(r, v, &d.server)
 			}},
-		{Name: "ssl", Form: "section", Doc: "TLS between clients and nodes",
+		{Name: "ssl", Form: "section", Doc: "TLS settings for client connections",
 			Read: func(r *reader, v value, d *documentSettings) {
 				d.ssl.Take(v, func(v value) (s sslSettings, ok bool) {
 					return s, sslSection.Read(sslDecoder{r.fileReader}, v, &s)
@@ -185,7 +185,7 @@ var documentSection = section[*reader, documentSettings]{
 		{Name: "backlog", Use: syntax.Unused, Note: notUsed},
 		{Name: "security", Use: syntax.Unused, Note: notUsed,
 			Read: func(r *reader, v value, d *documentSettings) { r.legacy.Security(v, &d.security.Security) }},
-		{Name: "version", Use: syntax.Unused, Note: "the cluster does not use the version"},
+		{Name: "version", Use: syntax.Unused, Note: "the version is ignored"},
 		{Name: "reverse_proxy", Use: syntax.Misplaced, Note: "move it under server"},
 		{Name: "tcp", Use: syntax.Misplaced, Note: "move it under server"},
 		{Name: "trusted_proxies", Use: syntax.Misplaced, Note: "move it under server"},
@@ -262,7 +262,7 @@ var serverSection = section[*reader, serverSettings]{
 			Read: func(r *reader, v value, s *serverSettings) {
 				s.tracing.TakeUnlessOff(r, v, nil, tracingDecoder{r.fileReader}.decode)
 			}},
-		{Name: "rollout", Form: "section", Doc: "how a new config is rolled out to the nodes; see [rollouts](../guides/rollouts.md)",
+		{Name: "rollout", Form: "section", Doc: "the rollout strategy for new configs; see [rollouts](../guides/rollouts.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.rollout.Take(v, rolloutDecoder{r.Reader}.decode) }},
 		{Name: "defaults", Form: "route options", Doc: "default options for routes that do not set them",
 			Read: func(r *reader, v value, s *serverSettings) { s.defaults.Take(v, r.defaults) }},
@@ -275,10 +275,10 @@ var serverSection = section[*reader, serverSettings]{
 			Doc: "the Python server's redirects: " +
 				"requests for the exact path get a 302 redirect, unless a route or location matches",
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.Redirects(v, &s.redirects) }},
-		{Name: "backlog", Use: syntax.Unused, Note: "the cluster does not use this Python server setting"},
-		{Name: "proxy_timeout", Use: syntax.Unused, Note: "the cluster does not use this setting: " +
+		{Name: "backlog", Use: syntax.Unused, Note: "this Python server setting is ignored"},
+		{Name: "proxy_timeout", Use: syntax.Unused, Note: "unsupported setting: " +
 			"set timeout in a location, or timeouts in a route"},
-		{Name: "default_root", Use: syntax.Unused, Note: "the cluster does not use this Python server setting"},
+		{Name: "default_root", Use: syntax.Unused, Note: "this Python server setting is ignored"},
 		{Name: "locations", Use: syntax.Unused, Note: legacy.NoAuthentication,
 			Read: func(r *reader, v value, s *serverSettings) { r.legacy.PasswordLocations(v, &s.passwords) }},
 		{Name: "serve_static", Form: "true or false", Default: "false",
@@ -291,7 +291,7 @@ var serverSection = section[*reader, serverSettings]{
 					r.static.dir.Take(v, r.AsFilePath("a directory"))
 				}
 			}},
-		{Name: "templates_dir", Use: syntax.Unused, Note: "the cluster does not use this Python server setting"},
+		{Name: "templates_dir", Use: syntax.Unused, Note: "this Python server setting is ignored"},
 		{Name: "ssl", Use: syntax.Misplaced, Note: "move it to the top level, next to server"},
 	},
 }
@@ -416,7 +416,7 @@ func (r *reader) rejectEmpty(top value) {
 		cause, advice = foreignFile(is), writeRoutes
 	case !slices.ContainsFunc(documentSection.Keys,
 		func(k key[*reader, documentSettings]) bool { return k.Use == syntax.Supported && top.Has(k.Name) }):
-		cause, advice = "this is not a PyServe configuration", "write a server section"
+		cause, advice = "not a PyServe config", "add a server section"
 	case legacy.ServesFiles(top):
 		advice = "set server.serve_static: true to publish its files"
 	}

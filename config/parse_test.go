@@ -53,16 +53,16 @@ func TestPyServeDocExamples(t *testing.T) {
 	}{
 		"overview": {want: "/api -> localhost:3000\n/socket.io -> example.com:443 ssl\n/ws -> localhost:8080"},
 		"http": {want: "/api -> api.internal:8000", problems: []string{
-			"7: server.reverse_proxy[0].websocket: warning: is not used, because nodes detect upgrades by their headers: delete it"}},
+			"7: server.reverse_proxy[0].websocket: warning: has no effect, because nodes detect upgrades by their headers: remove it"}},
 		"websocket": {want: "/ws -> ws.example.com:8080", problems: []string{
-			"7: server.reverse_proxy[0].websocket: warning: is not used, because nodes detect upgrades by their headers: delete it"}},
+			"7: server.reverse_proxy[0].websocket: warning: has no effect, because nodes detect upgrades by their headers: remove it"}},
 		"ssl":     {want: "/secure -> secure.example.com:443 ssl"},
 		"gateway": {want: "/api/v1 -> api.internal:8000\n/api/v2 -> api.internal:8001\n/auth -> auth.internal:3000"},
 		"chat": {want: "/ws/chat -> chat.internal:8080\n/ws/notifications -> notifications.internal:8081", problems: []string{
-			"6: server.reverse_proxy[0].websocket: warning: is not used, because nodes detect upgrades by their headers: delete it",
-			"10: server.reverse_proxy[1].websocket: warning: is not used, because nodes detect upgrades by their headers: delete it"}},
+			"6: server.reverse_proxy[0].websocket: warning: has no effect, because nodes detect upgrades by their headers: remove it",
+			"10: server.reverse_proxy[1].websocket: warning: has no effect, because nodes detect upgrades by their headers: remove it"}},
 		"mixed": {want: "/api -> api.example.com:443 ssl\n/realtime -> ws.example.com:443 ssl", problems: []string{
-			"10: server.reverse_proxy[1].websocket: warning: is not used, because nodes detect upgrades by their headers: delete it"}},
+			"10: server.reverse_proxy[1].websocket: warning: has no effect, because nodes detect upgrades by their headers: remove it"}},
 	}
 	files := sslFiles(t)
 	found, err := filepath.Glob("testdata/pyserve/*.yaml")
@@ -126,15 +126,15 @@ func TestUnusedSections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const section = "warning: the cluster does not use this section"
-	const setting = "warning: the cluster does not use this Python server setting"
+	const section = "warning: this section is ignored"
+	const setting = "warning: this Python server setting is ignored"
 	wantProblems(t, string(document), nil,
-		"1: version: warning: the cluster does not use the version",
+		"1: version: warning: the version is ignored",
 		"3: http: "+section+", except for static_dir with server.serve_static: true",
 		"10: server.backlog: "+setting,
 		"11: server.default_root: "+setting,
 		`13: server.redirect_instructions[0]."/start": warning: redirects to /index.html, which no route matches: `+
-			`write a route, or set server.serve_static: true to publish static_dir`,
+			`add a route, or set server.serve_static: true to publish static_dir`,
 		"23: logging: "+section+": use --log-format and --log-level on the nodes",
 	)
 }
@@ -147,11 +147,11 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 	for _, test := range []struct{ document, want string }{
 		{"serevr: {}", "1: serevr: unknown key: did you mean server?"},
 		{"Server: {}", "1: Server: unknown key: did you mean server?"},
-		{"frobnicate: {}", "1: this is not a PyServe configuration: write a server section"},
-		{"server: {}\nfrobnicate: {}", "2: frobnicate: unknown key: write cluster, include, variables, server, ssl or extensions"},
+		{"frobnicate: {}", "1: not a PyServe config: add a server section"},
+		{"server: {}\nfrobnicate: {}", "2: frobnicate: unknown key: use cluster, include, variables, server, ssl or extensions"},
 		{"loging: {}", "1: loging: unknown key: did you mean logging?"},
-		{"reverse_proxy: []", "1: reverse_proxy: does not belong here: move it under server"},
-		{"server: {ssl: {}}", "1: server.ssl: does not belong here: move it to the top level, next to server"},
+		{"reverse_proxy: []", "1: reverse_proxy: misplaced key: move it under server"},
+		{"server: {ssl: {}}", "1: server.ssl: misplaced key: move it to the top level, next to server"},
 		{"server: {prot: 1}", "1: server.prot: unknown key: did you mean port?"},
 		{"server: {trusted-proxies: []}", "1: server.trusted-proxies: unknown key: did you mean trusted_proxies?"},
 		{"server: {'a b': 1}", `1: server."a b": ` + nearestServerKeys("a b")},
@@ -161,14 +161,14 @@ func TestUnknownAndMisplacedKeys(t *testing.T) {
 		{"ssl: {certfile: x}", "1: ssl.certfile: unknown key: did you mean cert_file?"},
 		{routeEntry("helth_check: {}"), "3: server.reverse_proxy[0].helth_check: unknown key: did you mean health_check?"},
 		{routeEntry("timeout: 5s"), "3: server.reverse_proxy[0].timeout: unknown key: did you mean timeouts?"},
-		{routeEntry("weight: 5"), "3: server.reverse_proxy[0].weight: does not belong here: use backends, with a weight for each"},
+		{routeEntry("weight: 5"), "3: server.reverse_proxy[0].weight: misplaced key: use backends, with a weight for each"},
 		{routeEntry("backends: [{hots: a}]"), "3: server.reverse_proxy[0].backends[0].hots: unknown key: did you mean host?"},
 		{routeEntry("health_check: {intervall: 5s}"),
 			"3: server.reverse_proxy[0].health_check.intervall: unknown key: did you mean interval?"},
 		{routeEntry("timeouts: {reponse_header: 5s}"),
 			"3: server.reverse_proxy[0].timeouts.reponse_header: unknown key: did you mean response_header?"},
 		{routeEntry("timeouts: {per_try: 5s}"), "3: server.reverse_proxy[0].timeouts.per_try: unknown key: " +
-			"write connect, response_header, idle, request, websocket_idle or keep_alive"},
+			"use connect, response_header, idle, request, websocket_idle or keep_alive"},
 		{routeEntry("tls: {cafile: x}"), "3: server.reverse_proxy[0].tls.cafile: unknown key: did you mean ca_file?"},
 		{routeEntry("load_balancing: {polcy: x}"), "3: server.reverse_proxy[0].load_balancing.polcy: unknown key: did you mean policy?"},
 	} {
@@ -185,42 +185,42 @@ func TestUnknownWords(t *testing.T) {
 
 func TestWrongTypes(t *testing.T) {
 	for _, test := range []struct{ document, want string }{
-		{"just text", "1: this is not a PyServe configuration: write a server section"},
-		{"[1, 2]", "1: this is not a PyServe configuration: write a server section"},
-		{"server: 5", `1: server: "5" is not valid here: write a mapping with host, port and reverse_proxy`},
-		{"server: {port: '080'}", `1: server.port: "080" is not valid here: write an integer from 1 to 65535`},
-		{"server: {port: eighty}", `1: server.port: "eighty" is not valid here: write an integer from 1 to 65535`},
-		{"server: {port: 70000}", "1: server.port: 70000 is out of range: write an integer from 1 to 65535"},
-		{"server: {port: 0}", "1: server.port: 0 is out of range: write an integer from 1 to 65535"},
-		{"server: {port: -1}", "1: server.port: -1 is out of range: write an integer from 1 to 65535"},
+		{"just text", "1: not a PyServe config: add a server section"},
+		{"[1, 2]", "1: not a PyServe config: add a server section"},
+		{"server: 5", `1: server: "5" is not valid here: expected a mapping with host, port and reverse_proxy`},
+		{"server: {port: '080'}", `1: server.port: "080" is not valid here: expected an integer from 1 to 65535`},
+		{"server: {port: eighty}", `1: server.port: "eighty" is not valid here: expected an integer from 1 to 65535`},
+		{"server: {port: 70000}", "1: server.port: 70000 is out of range: expected an integer from 1 to 65535"},
+		{"server: {port: 0}", "1: server.port: 0 is out of range: expected an integer from 1 to 65535"},
+		{"server: {port: -1}", "1: server.port: -1 is out of range: expected an integer from 1 to 65535"},
 		{"server: {port: 99999999999999999999999999}",
-			"1: server.port: 999999999999999999999999… is out of range: write an integer from 1 to 65535"},
-		{"server: {port: 010}", "1: server.port: 010 is not a plain decimal integer: write an integer from 1 to 65535"},
-		{"server: {port: 0x50}", "1: server.port: 0x50 is not a plain decimal integer: write 80"},
-		{"server: {port: 80.5}", "1: server.port: 80.5 is not a plain decimal integer: write an integer from 1 to 65535"},
-		{"server: {port: }", "1: server.port: missing value: write an integer from 1 to 65535"},
-		{"server: {port: [80]}", "1: server.port: a list is not valid here: write an integer from 1 to 65535"},
-		{"server: {host: true}", `1: server.host: "true" is not valid here: write a host name or an IP address`},
-		{"server: {host: }", "1: server.host: missing value: write a host name or an IP address, or delete the key"},
-		{"server: {host: {}}", "1: server.host: a mapping is not valid here: write a host name or an IP address"},
-		{"server: {proxy_protocol: 'false'}", `1: server.proxy_protocol: "false" is a string: write false without quotes`},
-		{"server: {proxy_protocol: 1}", `1: server.proxy_protocol: "1" is not valid here: write true or false`},
+			"1: server.port: 999999999999999999999999… is out of range: expected an integer from 1 to 65535"},
+		{"server: {port: 010}", "1: server.port: 010 is not a plain decimal integer: expected an integer from 1 to 65535"},
+		{"server: {port: 0x50}", "1: server.port: 0x50 is not a plain decimal integer: use 80"},
+		{"server: {port: 80.5}", "1: server.port: 80.5 is not a plain decimal integer: expected an integer from 1 to 65535"},
+		{"server: {port: }", "1: server.port: missing value: expected an integer from 1 to 65535"},
+		{"server: {port: [80]}", "1: server.port: a list is not valid here: expected an integer from 1 to 65535"},
+		{"server: {host: true}", `1: server.host: "true" is not valid here: expected a host name or an IP address`},
+		{"server: {host: }", "1: server.host: missing value: expected a host name or an IP address; set it or remove the key"},
+		{"server: {host: {}}", "1: server.host: a mapping is not valid here: expected a host name or an IP address"},
+		{"server: {proxy_protocol: 'false'}", `1: server.proxy_protocol: "false" is a string: use false without quotes`},
+		{"server: {proxy_protocol: 1}", `1: server.proxy_protocol: "1" is not valid here: expected true or false`},
 		{"server: {trusted_proxies: 10.0.0.0/8}",
-			`1: server.trusted_proxies: "10.0.0.0/8" is not valid here: write a list such as [10.0.0.0/8]`},
+			`1: server.trusted_proxies: "10.0.0.0/8" is not valid here: expected a list such as [10.0.0.0/8]`},
 		{"server: {reverse_proxy: {path: /}}",
-			`1: server.reverse_proxy: a mapping is not valid here: write a list in which each route begins with "- "`},
+			`1: server.reverse_proxy: a mapping is not valid here: expected a list in which each route begins with "- "`},
 		{"server: {reverse_proxy: [/api]}",
-			`1: server.reverse_proxy[0]: "/api" is not valid here: write a mapping such as {path: /api, host: localhost, port: 3000}`},
+			`1: server.reverse_proxy[0]: "/api" is not valid here: expected a mapping such as {path: /api, host: localhost, port: 3000}`},
 		{"server: {reverse_proxy: [~]}",
-			`1: server.reverse_proxy[0]: missing value: write a mapping such as {path: /api, host: localhost, port: 3000}`},
+			`1: server.reverse_proxy[0]: missing value: expected a mapping such as {path: /api, host: localhost, port: 3000}`},
 		{routeEntry("backends: [80]"), `3: server.reverse_proxy[0].backends[0]: "80" is not valid here: ` +
-			`write HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
+			`use HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("backends: []"), `3: server.reverse_proxy[0].backends: empty list: add a backend such as {host: 10.0.0.1, port: 8000}`},
-		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or delete hosts to match every host`},
+		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or remove hosts to match every host`},
 		{routeEntry("timeouts: 5s"),
-			`3: server.reverse_proxy[0].timeouts: "5s" is not valid here: write a mapping such as {connect: 5s, response_header: 60s}`},
+			`3: server.reverse_proxy[0].timeouts: "5s" is not valid here: expected a mapping such as {connect: 5s, response_header: 60s}`},
 		{routeEntry("hosts: {a: b}"),
-			`3: server.reverse_proxy[0].hosts: a mapping is not valid here: write a list such as [api.example.com]`},
+			`3: server.reverse_proxy[0].hosts: a mapping is not valid here: expected a list such as [api.example.com]`},
 	} {
 		wantProblems(t, test.document, nil, test.want)
 	}
@@ -242,7 +242,7 @@ func TestConfigWithoutRoutes(t *testing.T) {
 	const traefik = "http:\n  routers:\n    api: {rule: \"PathPrefix(`/api`)\", service: api}\n"
 	const none = "the config has no routes, so every request would get 404: "
 	const empty, files = none + "add a route", none + "set server.serve_static: true to publish its files"
-	const foreign = "this is not a PyServe configuration: write a server section"
+	const foreign = "not a PyServe config: add a server section"
 	for document, message := range map[string]string{
 		"server:\n": empty, "server: {}\n": empty, "server:\n  reverse_proxy:\n": empty,
 		"server:\n  reverse_proxy: []\n": empty, "server: {}\nssl:\n": empty,
@@ -278,15 +278,15 @@ func TestAllProblemsAreReported(t *testing.T) {
 ssl:
   enabled: true
 `, nil,
-		"2: server.port: 99999 is out of range: write an integer from 1 to 65535",
-		`4: server.reverse_proxy[0].path: "api" does not begin with "/": write "/api"`,
+		"2: server.port: 99999 is out of range: expected an integer from 1 to 65535",
+		`4: server.reverse_proxy[0].path: "api" does not begin with "/": use "/api"`,
 		`5: server.reverse_proxy[0].host: "http://x:3000" must contain only a host: use host: x and port: 3000`,
-		`6: server.reverse_proxy[0].port: "http" is not valid here: write an integer from 1 to 65535`,
-		`8: server.reverse_proxy[1].hosts[0]: "https://b.example.com/x" must contain only a host: use b.example.com, and the rest as path`,
-		`9: server.reverse_proxy[1].health_check.interval: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
-		"11: ssl.enabled: TLS needs a certificate: "+
+		`6: server.reverse_proxy[0].port: "http" is not valid here: expected an integer from 1 to 65535`,
+		`8: server.reverse_proxy[1].hosts[0]: "https://b.example.com/x" must contain only a host: use b.example.com, and put the rest in path`,
+		`9: server.reverse_proxy[1].health_check.interval: 5 has no unit: use "5s" for seconds (valid units are ms, s, m and h)`,
+		"11: ssl.enabled: TLS requires a certificate: "+
 			"set cert_file to the path of a PEM file, or use acme to obtain a certificate automatically",
-		"11: ssl.enabled: TLS needs a private key: set key_file to the path of a PEM file",
+		"11: ssl.enabled: TLS requires a private key: set key_file to the path of a PEM file",
 	)
 }
 

@@ -16,7 +16,7 @@ func TestPrefixesWithAStar(t *testing.T) {
 	}
 	r, problems := parse([]byte(routeEntry("path: /api/*")), nil, today, AcceptedBefore)
 	if want := `3: server.reverse_proxy[0].path: warning: "*" is literal text, as in 0.1.0: ` +
-		`write "/api" to match everything under it`; joined(problems) != want || r.Routes["/api/*"] == nil {
+		`use "/api" to match everything under it`; joined(problems) != want || r.Routes["/api/*"] == nil {
 		t.Errorf("in a document that runs already: %s", joined(problems))
 	}
 }
@@ -68,36 +68,36 @@ func TestAdviceForPatterns(t *testing.T) {
 func TestPathsOfOtherPrograms(t *testing.T) {
 	for path, want := range map[string]string{
 		"/${PREFIX}/api": `"${PREFIX}" is an unfilled placeholder: ` +
-			`write the value, or declare it under variables and write "${NAME}" in quotes`,
+			`use the value, or declare it under variables and use "${NAME}" in quotes`,
 		"/{{ prefix }}/api": `"{{ prefix }}" is an unfilled placeholder: ` +
-			`write the value, or declare it under variables and write "${NAME}" in quotes`,
-		" /shop": `" /shop" has spaces or quotes around the path: write "/shop"`,
-		"/a|/b":  `"/a|/b" contains 2 paths: write a route for each of /a and /b`,
-		"/a /b":  `"/a /b" contains 2 paths: write a route for each of /a and /b`,
+			`use the value, or declare it under variables and use "${NAME}" in quotes`,
+		" /shop": `" /shop" has spaces or quotes around the path: use "/shop"`,
+		"/a|/b":  `"/a|/b" contains 2 paths: add a route for each of /a and /b`,
+		"/a /b":  `"/a /b" contains 2 paths: add a route for each of /a and /b`,
 		"/api*": `warning: "*" is literal text in a path: ` +
-			`write "/api" to match the whole subtree, or match: regex and path: '^/api'`,
-		"= /health":          `"= /health" is an nginx location: write match: exact and path: /health`,
-		"^~ /api":            `"^~ /api" is an nginx location: write "/api"`,
-		"GET /api":           `"GET /api" has a method before the path: write methods: [GET] and path: /api`,
-		"GET,POST:/api":      `"GET,POST:/api" has a method before the path: write methods: [GET, POST] and path: /api`,
-		"/a, /b":             `"/a, /b" contains 2 paths: write a route for each of /a and /b`,
+			`use "/api" to match the whole subtree, or match: regex and path: '^/api'`,
+		"= /health":          `"= /health" is an nginx location: use match: exact and path: /health`,
+		"^~ /api":            `"^~ /api" is an nginx location: use "/api"`,
+		"GET /api":           `"GET /api" has a method before the path: use methods: [GET] and path: /api`,
+		"GET,POST:/api":      `"GET,POST:/api" has a method before the path: use methods: [GET, POST] and path: /api`,
+		"/a, /b":             `"/a, /b" contains 2 paths: add a route for each of /a and /b`,
 		"handle_path /api/*": `"handle_path /api/*" must contain only a path: use "/api"`,
-		"location ~ ^/x":     `"~ ^/x" is a regular expression: write match: regex and path: '^/x'`,
-		"@api":               `"@api" is a Caddy named matcher: write its path`,
-		"!/api":              `"!/api" is a negated path: write one route for "/api" and another for all other paths`,
-		"/api/...":           `warning: "..." is literal text in a path: write "/api" for everything under it`,
-		"/$1":                `warning: "$1" is literal text in a path: write the request path, or "/" to match every path`,
-		"$request_uri":       `"$request_uri" is literal text in a path: write the request path, or "/" to match every path`,
-		"a.example.com/api":  `"a.example.com/api" begins with a host: write hosts: [a.example.com] and path: /api`,
-		"Host(`a.com`) && PathPrefix(`/api`)": "\"Host(`a.com`) && PathPrefix(`/api`)\" is a Traefik rule: write hosts: " +
+		"location ~ ^/x":     `"~ ^/x" is a regular expression: use match: regex and path: '^/x'`,
+		"@api":               `"@api" is a Caddy named matcher: use its path`,
+		"!/api":              `"!/api" is a negated path: add one route for "/api" and another for all other paths`,
+		"/api/...":           `warning: "..." is literal text in a path: use "/api" for everything under it`,
+		"/$1":                `warning: "$1" is literal text in a path: use the request path, or "/" to match every path`,
+		"$request_uri":       `"$request_uri" is literal text in a path: use the request path, or "/" to match every path`,
+		"a.example.com/api":  `"a.example.com/api" begins with a host: use hosts: [a.example.com] and path: /api`,
+		"Host(`a.com`) && PathPrefix(`/api`)": "\"Host(`a.com`) && PathPrefix(`/api`)\" is a Traefik rule: use hosts: " +
 			"[a.com] and path: /api",
-		"PathPrefix(`/api`)":    "\"PathPrefix(`/api`)\" is a Traefik rule: write \"/api\"",
-		"Host(`a.example.com`)": "\"Host(`a.example.com`)\" is a Traefik rule: write hosts: [a.example.com]",
+		"PathPrefix(`/api`)":    "\"PathPrefix(`/api`)\" is a Traefik rule: use \"/api\"",
+		"Host(`a.example.com`)": "\"Host(`a.example.com`)\" is a Traefik rule: use hosts: [a.example.com]",
 	} {
 		wantProblems(t, routeEntry(`path: "`+path+`"`), nil, "3: server.reverse_proxy[0].path: "+want)
 	}
 	wantProblems(t, routeEntry("{path: /api/*, match: exact}"), nil,
-		`3: server.reverse_proxy[0].path: warning: "/api/*" is a prefix: write match: prefix and path: /api`)
+		`3: server.reverse_proxy[0].path: warning: "/api/*" is a prefix: use match: prefix and path: /api`)
 }
 
 func TestPathsThatLookLikePatterns(t *testing.T) {
@@ -159,9 +159,9 @@ func TestStatusesInClassesAndRanges(t *testing.T) {
 		}
 	}
 	const at = "3: server.reverse_proxy[0].retries.on[0]: "
-	wantProblems(t, routeEntry("retries: {on: [2xx]}"), nil, at+`"2xx" is not an error status: write statuses from 400 to 599`)
+	wantProblems(t, routeEntry("retries: {on: [2xx]}"), nil, at+`"2xx" is not an error status: expected statuses from 400 to 599`)
 	wantProblems(t, routeEntry("retries: {on: [never]}"), nil,
-		at+`"never" is not valid here: write connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable`)
+		at+`"never" is not valid here: expected connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable`)
 	check := checkOf(t, routeEntry("health_check: {type: http, expected_status: 2xx}"))
 	if s := check.ExpectedStatuses; len(s) != 1 || s[0].First != 200 || s[0].Last != 299 {
 		t.Errorf("expected_status: %v", s)

@@ -55,7 +55,7 @@ func (r *fileReader) readKeyPair(certFile, keyFile option[string]) keyPair {
 	pair := keyPair{encodeCertificates(certificates), pem.EncodeToMemory(key), certificates[0]}
 	if _, err := tls.X509KeyPair(pair.chain, pair.key); err != nil {
 		if strings.Contains(err.Error(), "does not match") {
-			r.Errorf(keyFile.At, "%s is not the key of the certificate in %s: use a matching certificate and key",
+			r.Errorf(keyFile.At, "%s does not match the certificate in %s: use a matching certificate and key",
 				quote(keyFile.Value), quote(certFile.Value))
 		} else {
 			r.Errorf(keyFile.At, "the key in %s has an unknown format: use a PKCS #8, PKCS #1 or SEC 1 key in PEM",

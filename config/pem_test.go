@@ -98,7 +98,7 @@ func TestPEMProblems(t *testing.T) {
 			want: certAt + `"./ssl/cert.pem" contains a certificate request, not a certificate: use the certificate file issued by the CA`},
 		"empty": {cert: "\n", want: certAt + `"./ssl/cert.pem" is empty: it must contain a certificate in PEM format`},
 		"dashes of a word processor": {cert: strings.ReplaceAll(leaf, "-----", "—–"),
-			want: certAt + `"./ssl/cert.pem" has no line -----BEGIN CERTIFICATE-----: use five hyphens on each side`},
+			want: certAt + `"./ssl/cert.pem" is missing the line -----BEGIN CERTIFICATE-----: use five hyphens on each side`},
 		"PKCS #12": {cert: "\x30\x82\x03\x00\x02\x01\x03", want: certAt +
 			`"./ssl/cert.pem" is in a binary format such as PKCS #12: convert it to PEM (openssl pkcs12 -in … -nodes -out …)`},
 		"trusted certificate": {cert: leaf + strings.ReplaceAll(other, " CERT", " TRUSTED CERT"),

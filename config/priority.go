@@ -20,7 +20,7 @@ func (r matchDecoder) priority(v value) (int32, bool) {
 	}
 	n, err := strconv.ParseInt(v.Node.Value, 10, 32)
 	if v.Node.Kind != yaml.ScalarNode || err != nil || n < -most || strconv.FormatInt(n, 10) != v.Node.Value {
-		r.WrongValue(v, "write an integer from -2147483647 to 2147483647, such as 10")
+		r.WrongValue(v, "expected an integer from -2147483647 to 2147483647, such as 10")
 		return 0, false
 	}
 	return int32(n), true

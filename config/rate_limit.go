@@ -31,11 +31,11 @@ type rateLimitDecoder struct{ *syntax.Reader }
 var rateLimitSection = section[rateLimitDecoder, rateSettings]{
 	Form: "a mapping such as {requests: 100, per: 1s}",
 	Keys: []key[rateLimitDecoder, rateSettings]{
-		{Name: "requests", Form: "number, 1 to 1000000", Doc: "the number of requests allowed in each period; required",
+		{Name: "requests", Form: "number, 1 to 1000000", Doc: "the number of requests allowed per period; required",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.requests.Take(v, r.AsUint32(1, model.MaxRateRequests))
 			}},
-		{Name: "per", Form: "duration, 100ms to 24h", Default: "1s", Doc: "the length of the period",
+		{Name: "per", Form: "duration, 100ms to 24h", Default: "1s", Doc: "the rate limit period",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.per.Take(v, r.AsDuration(minRatePeriod, maxRatePeriod))
 			}},
@@ -45,10 +45,10 @@ var rateLimitSection = section[rateLimitDecoder, rateSettings]{
 				s.burst.Take(v, r.AsUint32(1, model.MaxRateRequests))
 			}},
 		{Name: "key", Form: "client_ip, route or header:NAME", Default: "client_ip",
-			Doc:  "what the limit applies to: each client address (/64 for IPv6), each header value, or the whole route",
+			Doc:  "the rate limit key: the client address (/64 for IPv6), a header value, or the whole route",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) { s.key.Take(v, r.rateKey) }},
 		{Name: "scope", Form: "node or cluster", Default: "node",
-			Doc: "node: the limit applies to each node; cluster: it is shared by all nodes",
+			Doc: "whether the limit applies per node or cluster-wide",
 			Read: func(r rateLimitDecoder, v value, s *rateSettings) {
 				s.scope.Take(v, r.AsChoice("node", "cluster"))
 			}},
@@ -69,10 +69,10 @@ func (r rateLimitDecoder) rateKey(v value) (string, bool) {
 	case isHeader && len(name) <= maxHeaderNameBytes && syntax.IsToken(name):
 		return headerKey + strings.ToLower(name), true
 	case isHeader:
-		r.Errorf(v, "%s is not a header name: use a name such as %sX-Api-Key", quote(name), headerKey)
+		r.Errorf(v, "%s is not a header name: expected a name such as %sX-Api-Key", quote(name), headerKey)
 		return "", false
 	default:
-		r.Errorf(v, "%s is not valid here: write client_ip, route or header:NAME", quote(word))
+		r.Errorf(v, "%s is not valid here: expected client_ip, route or header:NAME", quote(word))
 		return "", false
 	}
 	return word, true
@@ -84,7 +84,7 @@ func (r rateLimitDecoder) decode(v value) (*resourcev1.RateLimit, bool) {
 		return nil, false
 	}
 	if !s.requests.IsSet() {
-		r.Errorf(v, "requests is missing: write a mapping such as {requests: 100, per: 1s}")
+		r.Errorf(v, "missing requests: expected a mapping such as {requests: 100, per: 1s}")
 		return nil, false
 	}
 	per, burst := s.per.Or(time.Second), s.burst.Or(s.requests.Value)

@@ -130,7 +130,7 @@ func (f *reach) check(g *routeGroup) {
 		at = g.first.at
 	}
 	if slices.Contains(f.r.advised, g.first) {
-		f.r.Warnf(at, "that regex would be unreachable: %s", f.advice(g, by))
+		f.r.Warnf(at, "the suggested regex would be unreachable: %s", f.advice(g, by))
 		return
 	}
 	// A shadowed route with auth or ip leaves the backend unprotected. If a prefix route shadows it, this is
@@ -290,7 +290,7 @@ func (f *reach) advice(g, by *routeGroup) string {
 		return fmt.Sprintf("the route on %s matches all its requests with priority %d", line, by.priority())
 	case by.place(site{}) == g.place(site{}):
 		if len(g.first.methods.Value) > 0 && len(by.first.methods.Value) > 0 {
-			return fmt.Sprintf("the route on %s takes precedence for %s: remove those methods from it, or delete this route",
+			return fmt.Sprintf("the route on %s takes precedence for %s: remove those methods from it, or remove this route",
 				line, strings.Join(shared(g, by), " and "))
 		}
 		return fmt.Sprintf("the route on %s takes precedence for the same requests: "+
@@ -298,20 +298,20 @@ func (f *reach) advice(g, by *routeGroup) string {
 	case by.first.match.Value == "regex":
 		return fmt.Sprintf("the regex on %s takes precedence for the same requests: move this route above it", line)
 	case by.first.match.Value == "exact":
-		return fmt.Sprintf("the route on %s matches exactly this path: delete one of them", line)
+		return fmt.Sprintf("the route on %s matches exactly this path: remove one of them", line)
 	case path == "/":
 		move := ", and move it below this one"
 		if below {
 			move = ""
 		}
 		return fmt.Sprintf("the route on %s has the prefix /, and prefixes are matched before regexes: "+
-			"write match: regex and path: '^/' there%s", line, move)
+			"use match: regex and path: '^/' there%s", line, move)
 	}
 	literal := regexPrefixOf(g.first.path.Value).literal
 	longer := literal[:strings.LastIndexByte(literal, '/')]
 	if len(longer) > len(path) {
 		return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: "+
-			"write match: prefix, path: %s and strip_path: false", line, path, longer)
+			"use match: prefix, path: %s and strip_path: false", line, path, longer)
 	}
 	return fmt.Sprintf("the route on %s has the prefix %s, and prefixes are matched before regexes: "+
 		"use a separate route for each longer prefix, such as %s/v1", line, path, path)

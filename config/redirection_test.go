@@ -32,9 +32,9 @@ func TestRedirectInstructionsBecomeRoutes(t *testing.T) {
 
 // PyServe tries redirects last.
 func TestRedirectOfAMatchedPathIsNeverUsed(t *testing.T) {
-	const instead = " matches /old/a first. To redirect anyway, write {path: /old/a, match: exact, " +
+	const instead = " matches /old/a first. To redirect anyway, add {path: /old/a, match: exact, " +
 		"redirect: {to: \"/new\", status: 302}} under server.reverse_proxy"
-	const never = `2: server.redirect_instructions[0]."/old/a": warning: is never used, even by the Python server: the route on line `
+	const never = `2: server.redirect_instructions[0]."/old/a": warning: is unreachable, even in the Python server: the route on line `
 	for _, path := range []string{"/", "/old", "/old/a", "{path: /old/a, match: exact}"} {
 		if path[0] != '{' {
 			path = "{path: " + path + "}"
@@ -52,26 +52,26 @@ func TestRedirectOfAMatchedPathIsNeverUsed(t *testing.T) {
 
 func TestRedirectInstructionProblems(t *testing.T) {
 	for written, want := range map[string]string{
-		"[{old: /new}]": `[0].old: "old" does not begin with "/": write "/old"`,
+		"[{old: /new}]": `[0].old: "old" does not begin with "/": use "/old"`,
 		"[{/old: new}]": `[0]."/old": "new": the target is not an absolute URL or path: ` +
 			`begin with https://, http://, / or {path}`,
-		"[{/old: //example.com}]": `[0]."/old": "//example.com": the target begins with // and has no scheme: write https:// or http://`,
-		"[{/old: }]":              `[0]."/old": missing value: write the redirect target, such as /old: /new`,
-		"[{/old: /a b}]":          `[0]."/old": "/a b" is not a valid redirect target: write a URL or a path without spaces`,
-		"[/old]":                  `[0]: "/old" is not valid here: write a path and its target, such as /old: /new`,
-		"/old":                    `: "/old" is not valid here: write a list such as [/old: /new]`,
+		"[{/old: //example.com}]": `[0]."/old": "//example.com": the target begins with // and has no scheme: use https:// or http://`,
+		"[{/old: }]":              `[0]."/old": missing value: expected the redirect target, such as /old: /new`,
+		"[{/old: /a b}]":          `[0]."/old": "/a b" is not a valid redirect target: expected a URL or a path without spaces`,
+		"[/old]":                  `[0]: "/old" is not valid here: expected a path and its target, such as /old: /new`,
+		"/old":                    `: "/old" is not valid here: expected a list such as [/old: /new]`,
 	} {
 		document := redirecting(written, "  reverse_proxy: [{path: /a}]")
-		wantProblems(t, document, nil, "2: server.redirect_instructions"+strings.Replace(want, ": ", ": warning: is not used: ", 1))
+		wantProblems(t, document, nil, "2: server.redirect_instructions"+strings.Replace(want, ": ", ": warning: has no effect: ", 1))
 	}
 	wantProblems(t, redirecting("[{/old: /a}, {/old: /b}]", "  reverse_proxy: [{path: /b}]"), nil,
-		`2: server.redirect_instructions[0]."/old": warning: is not used: /old is also on line 2, and the last one takes precedence`)
+		`2: server.redirect_instructions[0]."/old": warning: has no effect: /old is also on line 2, and the last one takes precedence`)
 }
 
 func TestRedirectTargetsWithoutRoute(t *testing.T) {
 	const at = `2: server.redirect_instructions[0]."/a": `
 	const nowhere = at + "warning: redirects to /b, which no route matches: " +
-		"write a route, or set server.serve_static: true to publish static_dir"
+		"add a route, or set server.serve_static: true to publish static_dir"
 	for _, c := range []struct{ to, rest, want string }{
 		{"/b", "", nowhere},
 		{"/b?x=1#y", "  reverse_proxy: [{path: /bc}]\n", nowhere},
@@ -79,7 +79,7 @@ func TestRedirectTargetsWithoutRoute(t *testing.T) {
 		{"/b/c", "  reverse_proxy: [{path: /b}]\n", ""},
 		{"/b", routing(`"__default__": {proxy_pass: "http://b"}`), ""},
 		{"https://example.com/b", "", ""},
-		{"/a", "", at + "warning: redirects back to /a in an endless loop: use a different target"},
+		{"/a", "", at + "warning: redirects back to /a in a loop: use a different target"},
 	} {
 		var want []string
 		if c.want != "" {

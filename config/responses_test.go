@@ -39,9 +39,9 @@ func TestCORSWithoutOriginsIsOff(t *testing.T) {
 
 func TestCORSProblems(t *testing.T) {
 	for option, want := range map[string]string{
-		"{}":                         `origins is missing: write the allowed origins`,
-		"{origins: [a.example]}":     `"a.example" has no scheme: write https://a.example`,
-		"{origins: ['*.a.example']}": `write https://*.a.example`,
+		"{}":                         `missing origins: list the allowed origins`,
+		"{origins: [a.example]}":     `"a.example" has no scheme: use https://a.example`,
+		"{origins: ['*.a.example']}": `use https://*.a.example`,
 		"{origins: [https://a.example/]}": `must contain only a scheme, host and port: ` +
 			`use https://a.example`,
 		"{origins: ['https://a.example/b?c']}": `must contain only a scheme, host and port: ` +
@@ -53,7 +53,7 @@ func TestCORSProblems(t *testing.T) {
 		"{origins: ['null'], credentials: true}":                           `cannot be combined with the origin "null"`,
 		"{origins: [https://a.example], credentials: true, expose: ['*']}": `browsers treat "*" as a literal header name`,
 		"{origins: [https://a.example], headers: [a b:]}":                  `is not a header name`,
-		"{origins: [https://a.example], methods: [get]}":                   `write GET`,
+		"{origins: [https://a.example], methods: [get]}":                   `use GET`,
 		"{origins: [https://a.example], max_age: 600}":                     `has no unit`,
 	} {
 		_, problems := parse([]byte(routeWith("cors: "+option)), memory(nil), today)
@@ -78,7 +78,7 @@ func TestCompressionForms(t *testing.T) {
 	for option, want := range map[string]string{
 		"{algorithms: []}": "empty list: add zstd", "{algorithms: [gzip, gzip]}": "is listed twice",
 		"{algorithms: [deflate]}":             "is not valid here",
-		"{types: [text/html; charset=utf-8]}": "without parameters", "{types: ['*/*']}": "is not a media type", "5": "write true or false",
+		"{types: [text/html; charset=utf-8]}": "without parameters", "{types: ['*/*']}": "is not a media type", "5": "expected true or false",
 	} {
 		if _, problems := parse([]byte(routeWith("compression: "+option)), memory(nil), today); !strings.Contains(joined(problems), want) {
 			t.Errorf("%s:\n%s\nwant %s", option, joined(problems), want)
@@ -136,12 +136,12 @@ func TestErrorPageProblems(t *testing.T) {
 		"large.html": make([]byte, maxResponseBodyBytes+1),
 	}
 	for option, want := range map[string]string{
-		"{}": "no pages are defined", "{backend: true}": "no pages are defined", "error.html": "write a mapping",
+		"{}": "no pages are defined", "{backend: true}": "no pages are defined", "error.html": "use a mapping",
 		"{200: a.html}": `"200" is not an error status`,
-		"{6xx: a.html}": "is not an error status", "{502: none.html}": "cannot be read",
+		"{6xx: a.html}": "is not an error status", "{502: none.html}": "unreadable",
 		"{502: a.png}": "must end in .html, .txt or .json", "{502: empty.html}": "is empty",
 		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "(limit 65536)",
-		"{502: a.html, backend: 5}": "write true or false",
+		"{502: a.html, backend: 5}": "expected true or false",
 	} {
 		if _, problems := parse([]byte(routeWith("error_pages: "+option)), memory(files), today); !problems.HasErrors() ||
 			!strings.Contains(joined(problems), want) {
@@ -152,7 +152,7 @@ func TestErrorPageProblems(t *testing.T) {
 
 func TestErrorPageInTwoSpellings(t *testing.T) {
 	wantProblems(t, routeWith("error_pages: {5xx: a.html, 5XX: b.html}"), map[string][]byte{"a.html": []byte("a"), "b.html": []byte("b")},
-		"1: server.reverse_proxy[0].error_pages.5XX: duplicate key (names are case-insensitive): delete one of them")
+		"1: server.reverse_proxy[0].error_pages.5XX: duplicate key (names are case-insensitive): remove one of them")
 }
 
 func TestDefaultErrorPagesApplyToUnmatchedRequests(t *testing.T) {

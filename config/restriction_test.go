@@ -16,7 +16,7 @@ func extension(kind, config string) string {
 func TestAccessRestrictionsAreRejected(t *testing.T) {
 	const at = "4: extensions[0].config."
 	rate := func(limit string) string {
-		return "the cluster does not use this setting: replace it with rate_limit: {" + limit + "} in server.defaults or in each route"
+		return "unsupported setting: replace it with rate_limit: {" + limit + "} in server.defaults or in each route"
 	}
 	for config, want := range map[string]string{
 		"{allowed_ips: [192.0.2.1]}":                          "allowed_ips: " + noAddressRules,
@@ -43,10 +43,10 @@ func TestAccessRestrictionsAreRejected(t *testing.T) {
 	wantProblems(t, "security: {blocked_ips: [192.0.2.1]}\nserver: {reverse_proxy: [{path: /a}]}", nil,
 		"1: security.blocked_ips: "+noAddressRules)
 	wantProblems(t, extension("basic_auth", "{password: hunter2}"), nil,
-		`3: extensions[0].type: the cluster does not use the PyServe extension "basic_auth", which restricts access: `+
-			`restrict access on the backend, and delete the extension`)
+		`3: extensions[0].type: unsupported PyServe extension "basic_auth", which restricts access: `+
+			`restrict access on the backend, and remove the extension`)
 	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", deny: all}`), nil,
-		`5: extensions[0].config.regex_locations."/a".deny: does not belong here: `+noAddressRules)
+		`5: extensions[0].config.regex_locations."/a".deny: misplaced key: `+noAddressRules)
 }
 
 // These settings are in unused sections, or unknown to PyServe.
@@ -57,9 +57,9 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 		"http: {admin: {basic_auth: {password: hunter2}}}":                        "http.admin.basic_auth: " + legacy.NoAuthentication,
 		"extensions: [{type: middleware, config: {a: {whitelist: [192.0.2.1]}}}]": "extensions[0].config.a.whitelist: " + noAddressRules,
 		"extensions: [{type: firewall, config: {rules: [a]}}]": `extensions[0].type: the cluster does ` +
-			`not use the PyServe extension "firewall", which restricts access: restrict access on the backend, and delete the extension`,
+			`not use the PyServe extension "firewall", which restricts access: restrict access on the backend, and remove the extension`,
 		"locations: {/a: {auth: {type: digest}}}": `locations."/a".auth: ` +
-			`the Python server rejects every request unless the type is basic: write type: basic`,
+			`the Python server rejects every request unless the type is basic: set type: basic`,
 	} {
 		if _, problems := parse([]byte(route+written), nil, today); !strings.HasSuffix(joined(problems), "2: "+want) {
 			t.Errorf("%s: %s", written, joined(problems))
@@ -94,10 +94,10 @@ func TestSettingsWithoutAccessRestrictions(t *testing.T) {
 		"{ip_filtering: {enabled: false, whitelist: [192.0.2.1]}}":      "",
 		"{ip_filtering: {enabled: off, whitelist: [192.0.2.1]}}":        "",
 		"{ip_filtering: {whitelist: [], blacklist: []}, allowed_ips: }": "",
-		"{cors_policy: {enabled: true, origins: ['*']}}": "cors_policy: warning: the cluster does not use this setting: " +
-			"write cors: {origins: […]} in server.defaults or in each route",
-		"{headers: {X-Frame-Options: DENY}}": "headers: warning: the cluster does not use this setting: " +
-			"write response_headers: {set: {X-Frame-Options: DENY}} or similar in server.defaults",
+		"{cors_policy: {enabled: true, origins: ['*']}}": "cors_policy: warning: unsupported setting: " +
+			"use cors: {origins: […]} in server.defaults or in each route",
+		"{headers: {X-Frame-Options: DENY}}": "headers: warning: unsupported setting: " +
+			"use response_headers: {set: {X-Frame-Options: DENY}} or similar in server.defaults",
 	} {
 		if want == "" {
 			wantProblems(t, extension("security", config), nil)
@@ -165,10 +165,10 @@ func TestMissingRestrictionsArePerRoute(t *testing.T) {
 
 // Messages from package legacy.
 const (
-	noFiles        = "is not used: set server.serve_static: true to publish these files"
-	noAddressRules = "the cluster does not use this setting: replace it with ip: " +
+	noFiles        = "has no effect: set server.serve_static: true to publish these files"
+	noAddressRules = "unsupported setting: replace it with ip: " +
 		"{allow: […], deny: […]} in server.defaults or in each route"
-	noCSRFCheck   = "nodes do not validate CSRF tokens: validate them in the application, and delete this setting"
-	noSuchRule    = "nodes do not support this access rule: restrict access on the backend, and delete the rule"
+	noCSRFCheck   = "nodes do not validate CSRF tokens: validate them in the application, and remove this setting"
+	noSuchRule    = "nodes do not support this access rule: restrict access on the backend, and remove the rule"
 	wholeDocument = "a source file contains only the type and config of its extension"
 )

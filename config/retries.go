@@ -125,13 +125,13 @@ func (r retriesDecoder) retriedStatuses(v value) (first, last uint32, ok bool) {
 	case err == nil && statuses.First >= minRetryStatus:
 		return statuses.First, statuses.Last, true
 	case err == nil:
-		r.Errorf(v, "%s is not an error status: write statuses from %d to %d",
+		r.Errorf(v, "%s is not an error status: expected statuses from %d to %d",
 			quote(v.Node.Value), minRetryStatus, maxRetryStatus)
 	case guess != "":
 		r.Errorf(v, "%s is not valid here: did you mean %s?", quote(v.Node.Value), guess)
 	default:
 		r.Errorf(v, "%s is not valid here: "+
-			"write connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable",
+			"expected connect_failure, statuses such as 503, 5xx or 502-504, or gRPC statuses such as unavailable",
 			quote(v.Node.Value))
 	}
 	return 0, 0, false

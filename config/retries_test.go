@@ -45,17 +45,17 @@ func TestRetries(t *testing.T) {
 
 func TestRetriesProblems(t *testing.T) {
 	for section, want := range map[string]string{
-		"{attempts: 11}":         "11 is out of range: write an integer from 0 to 10",
-		"{on: [200]}":            "200 is out of range: write an integer from 400 to 599",
+		"{attempts: 11}":         "11 is out of range: expected an integer from 0 to 10",
+		"{on: [200]}":            "200 is out of range: expected an integer from 400 to 599",
 		"{on: [conect_failure]}": "did you mean connect_failure?",
-		"{on: 503}":              "write a list such as [connect_failure, 503]",
+		"{on: 503}":              "use a list such as [connect_failure, 503]",
 		"{on: []}":               "empty list disables retries: set attempts: 0 if that is intended",
 		"{on: [503, 503]}":       "503 is listed twice",
-		"{per_try_timeout: 5}":   `write "5s" for seconds`,
+		"{per_try_timeout: 5}":   `use "5s" for seconds`,
 		"{per_try_timeout: 1us}": "or 0s for no limit",
 		"{budget_percents: 20}":  "did you mean budget_percent?",
 		"{budget_percent: 1001}": "from 0 to 1000",
-		"2":                      "write a mapping such as {attempts: 2, on: [connect_failure, 503]}",
+		"2":                      "expected a mapping such as {attempts: 2, on: [connect_failure, 503]}",
 	} {
 		if _, problems := retriesOf(t, section); !strings.Contains(problems, want) {
 			t.Errorf("%s: %q does not say %q", section, problems, want)

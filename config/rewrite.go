@@ -33,7 +33,7 @@ var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 	Form: `a mapping such as {regex: "^/v1/(.*)", to: "/{1}"}`,
 	Keys: []key[rewriteDecoder, rewriteSettings]{
 		{Name: "regex", Form: "RE2 regex",
-			Doc: "the first match in the path is replaced by `to`; without `regex`, `to` replaces the whole path",
+			Doc: "the regex whose first match in the path is replaced by `to`; without `regex`, `to` replaces the whole path",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.regex.Take(v, r.AsText(`a regex such as "^/v1/(.*)"`))
 			}},
@@ -42,7 +42,7 @@ var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.to.Take(v, r.AsTemplate(`a path such as "/{1}"`))
 			}},
-		{Name: "add_prefix", Form: "path template", Doc: "prepended to the path after the replacement",
+		{Name: "add_prefix", Form: "path template", Doc: "a prefix added to the path after the replacement",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.prefix.Take(v, r.AsTemplate("a path such as /app"))
 			}},
@@ -79,7 +79,7 @@ func (r rewriteDecoder) parameters(v value, q *queryEdits) {
 		return
 	}
 	if v.Node.Kind != yaml.MappingNode {
-		r.WrongValue(v, "write a mapping such as {lang: en}")
+		r.WrongValue(v, "expected a mapping such as {lang: en}")
 		return
 	}
 	q.templates = make(map[*resourcev1.Field]place)
@@ -115,7 +115,7 @@ func (r rewriteDecoder) decode(v value, e *entry) (*resourcev1.Rewrite, bool) {
 			return nil, false
 		}
 		if !s.to.IsSet() {
-			r.Errorf(s.regex.At, `has no replacement: add one, such as to: "/{1}"`)
+			r.Errorf(s.regex.At, `missing replacement: add one, such as to: "/{1}"`)
 		}
 		if why := unmatchable(out.Regex); why != "" {
 			r.Warnf(s.regex.At, "no path matches %s: %s", quote(out.Regex), why)
@@ -153,14 +153,14 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 		switch part.Variable {
 		case model.NoVariable:
 			if i := strings.IndexAny(part.Literal, "?#"); i >= 0 {
-				return fmt.Errorf(`a path ends before %s: set parameters under query, such as query: {set: {id: "{1}"}}`,
+				return fmt.Errorf(`a path cannot contain %s: set parameters under query, such as query: {set: {id: "{1}"}}`,
 					quote(part.Literal[i:i+1]))
 			}
 			sample.WriteString(part.Literal)
 		case model.VariablePath:
 			sample.WriteString("/x")
 		case model.VariableQuery:
-			return errors.New("{query} is not allowed in a path, and the query is always forwarded: delete it")
+			return errors.New("{query} is not allowed in a path, and the query is always forwarded: remove it")
 		default:
 			sample.WriteByte('x')
 		}
@@ -228,6 +228,6 @@ func (r *reader) warnStripped(e *entry) {
 		return
 	}
 	if literal := regexPrefixOf(e.rewrite.Value.Regex).literal; literal == path || strings.HasPrefix(literal, path+"/") {
-		r.Warnf(e.rewrite.At, "strip_path has already removed %s: write strip_path: false, or a regex without it", path)
+		r.Warnf(e.rewrite.At, "strip_path has already removed %s: set strip_path: false, or use a regex without it", path)
 	}
 }

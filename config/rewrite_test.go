@@ -42,26 +42,26 @@ func TestInvalidRewrite(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].rewrite."
 	for written, want := range map[string]string{
 		`{regex: "^/v1/(.*"}`:   at + `regex: "^/v1/(.*" is not a regular expression (RE2): missing closing ) in "^/v1/(.*"`,
-		`{regex: "^/v1/(.*)"}`:  at + `regex: has no replacement: add one, such as to: "/{1}"`,
-		`{regex: "^v1", to: /}`: at + `regex: warning: no path matches "^v1": every path begins with /: write "^/v1"`,
+		`{regex: "^/v1/(.*)"}`:  at + `regex: missing replacement: add one, such as to: "/{1}"`,
+		`{regex: "^v1", to: /}`: at + `regex: warning: no path matches "^v1": every path begins with /: use "^/v1"`,
 		`{regex: "^/v1/", to: ""}`: at +
 			`to: "": yields "x" for the path "/v1/x", and the result does not begin with "/": add a leading "/"`,
 		`{regex: "^/v1/(.*)", to: "/{2}"}`: at +
-			`to: "/{2}": {2} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
-		`{to: "/$1"}`: at + `to: warning: $1 is not a group: write regex with a group, such as "^/old/(.*)", and {1}`,
+			`to: "/{2}": {2} is not a known variable: name the group, such as (?P<id>.*), and use {id}`,
+		`{to: "/$1"}`: at + `to: warning: $1 is not a group: set regex with a group, such as "^/old/(.*)", and use {1}`,
 		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at +
-			`to: "/s?q={1}": a path ends before "?": set parameters under query, such as query: {set: {id: "{1}"}}`,
+			`to: "/s?q={1}": a path cannot contain "?": set parameters under query, such as query: {set: {id: "{1}"}}`,
 		`{to: "/a b"}`: at + `to: "/a b": contains an invalid path character: percent-encode it, as in "/a%20b"`,
 		`{to: "/a/../b"}`: at +
 			`to: "/a/../b": is not a normalized path: remove . and .. segments and use uppercase percent-encodings`,
-		`{to: "{query}"}`:         at + `to: "{query}": {query} is not allowed in a path, and the query is always forwarded: delete it`,
+		`{to: "{query}"}`:         at + `to: "{query}": {query} is not allowed in a path, and the query is always forwarded: remove it`,
 		`{add_prefix: app}`:       at + `add_prefix: "app": does not begin with "/": add a leading "/"`,
-		`{query: {set: {a: {}}}}`: at + `query.set.a: missing file name: write {file: NAME}, or a string`,
+		`{query: {set: {a: {}}}}`: at + `query.set.a: missing file name: expected {file: NAME}, or a string`,
 	} {
 		wantProblems(t, routeEntry("rewrite: "+written), nil, want)
 	}
 	wantProblems(t, routeEntry(`{path: /v1, rewrite: {regex: "^/v1/(.*)", to: "/{1}"}}`), nil,
-		"3: server.reverse_proxy[0].rewrite: warning: strip_path has already removed /v1: write strip_path: false, or a regex without it")
+		"3: server.reverse_proxy[0].rewrite: warning: strip_path has already removed /v1: set strip_path: false, or use a regex without it")
 }
 
 func TestReplacedHeaders(t *testing.T) {
@@ -77,14 +77,14 @@ func TestReplacedHeaders(t *testing.T) {
 	}
 	const at = "3: server.reverse_proxy[0].response_headers.replace"
 	for written, want := range map[string]string{
-		"{Location: {regex: a}}":              at + `.Location: regex or to is missing: set both, such as {regex: "^https:", to: "http:"}`,
+		"{Location: {regex: a}}":              at + `.Location: missing regex or to: set both, such as {regex: "^https:", to: "http:"}`,
 		"{Location: {regex: (, to: a}}":       at + `.Location.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
 		`{Location: {regex: a, to: "b\r\n"}}`: at + `.Location.to: in double quotes \r and \n are control characters: use single quotes`,
 		"{Location: {regex: a, to: '{1}'}}": at +
-			`.Location.to: "{1}": {1} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}`,
-		"{Connection: {regex: a, to: b}}": at + ".Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
+			`.Location.to: "{1}": {1} is not a known variable: name the group, such as (?P<id>.*), and use {id}`,
+		"{Connection: {regex: a, to: b}}": at + ".Connection: Connection is a hop-by-hop header, which the proxy handles: remove it",
 		"[a]": at +
-			`: a list is not valid here: write a mapping such as {Destination: {regex: "^https:", to: "http:"}}`,
+			`: a list is not valid here: expected a mapping such as {Destination: {regex: "^https:", to: "http:"}}`,
 	} {
 		wantProblems(t, routeEntry("response_headers: {replace: "+written+"}"), nil, want)
 	}

@@ -58,12 +58,12 @@ func TestTemplates(t *testing.T) {
 
 func TestInvalidTemplates(t *testing.T) {
 	for text, want := range map[string]string{
-		"{":     `a "{" has no "}" after it: write "{{" for a brace`,
-		"{path": `a "{" has no "}" after it: write "{{" for a brace`,
-		"{pth}": `{pth} is not a known variable: did you mean {path}? Write "{{" for a brace`,
-		"{usr}": `{usr} is not a known variable: did you mean {user}? Write "{{" for a brace`,
+		"{":     `unclosed "{": use "{{" for a literal brace`,
+		"{path": `unclosed "{": use "{{" for a literal brace`,
+		"{pth}": `{pth} is not a known variable: did you mean {path}? Use "{{" for a literal brace`,
+		"{usr}": `{usr} is not a known variable: did you mean {user}? Use "{{" for a literal brace`,
 		"{}": `{} is not a known variable: ` +
-			`write {path}, {host}, {query}, {client_ip}, {user}, {query}, or "{{" for a brace`,
+			`use {path}, {host}, {query}, {client_ip}, {user}, {query}, or "{{" for a literal brace`,
 		"{query}":                    "{query} is both a variable and a regex group: rename the group",
 		strings.Repeat("{path}", 17): "too many variables in the template (limit 16)",
 	} {
@@ -95,38 +95,38 @@ func TestInvalidHeaderEdits(t *testing.T) {
 	for entry, want := range map[string]string{
 		"request_headers: {sett: {}}": at + "request_headers.sett: unknown key: did you mean set?",
 		"request_headers: [A]": at +
-			"request_headers: a list is not valid here: write a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
+			"request_headers: a list is not valid here: expected a mapping such as {set: {X-Frame-Options: DENY}, remove: [Server]}",
 		"request_headers: {set: [A]}": at +
-			"request_headers.set: a list is not valid here: write a mapping such as {X-Frame-Options: DENY}",
-		"request_headers: {set: {A: [b]}}": at + `request_headers.set.A: a list is not valid here: write a value such as "nosniff"`,
+			"request_headers.set: a list is not valid here: expected a mapping such as {X-Frame-Options: DENY}",
+		"request_headers: {set: {A: [b]}}": at + `request_headers.set.A: a list is not valid here: expected a value such as "nosniff"`,
 		"request_headers: {set: {'a b': c}}": at +
 			`request_headers.set."a b": "a b" is not a header name: use only letters, digits and hyphens`,
 		"request_headers: {set: {A: b, a: c}}": at +
-			"request_headers.set.a: duplicate key (names are case-insensitive): delete one of them",
+			"request_headers.set.a: duplicate key (names are case-insensitive): remove one of them",
 		`request_headers: {set: {A: "b\x9b31m"}}`: at +
-			`request_headers.set.A: warning: "b\u009b31m" contains an invisible or control character: delete it`,
+			`request_headers.set.A: warning: "b\u009b31m" contains an invisible or control character: remove it`,
 		`response_headers: {add: {A: ["b\u202e"]}}`: at +
-			`response_headers.add.A[0]: warning: "b\u202e" contains an invisible or control character: delete it`,
+			`response_headers.add.A[0]: warning: "b\u202e" contains an invisible or control character: remove it`,
 		`request_headers: {set: {A: "b\r\nX: c"}}`: at +
-			`request_headers.set.A: "b\r\nX: c" has a control character, such as a line break: delete it`,
+			`request_headers.set.A: "b\r\nX: c" contains a control character, such as a line break: remove it`,
 		"request_headers: {set: {A: ' b'}}": at +
-			`request_headers.set.A: " b" has leading or trailing whitespace, which HTTP ignores: delete it`,
+			`request_headers.set.A: " b" has leading or trailing whitespace, which HTTP ignores: remove it`,
 		"request_headers: {set: {A: '{hots}'}}": at +
-			`request_headers.set.A: "{hots}": {hots} is not a known variable: did you mean {host}? Write "{{" for a brace`,
+			`request_headers.set.A: "{hots}": {hots} is not a known variable: did you mean {host}? Use "{{" for a literal brace`,
 		"request_headers: {set: {Connection: x}}": at +
-			"request_headers.set.Connection: Connection is a hop-by-hop header, which the proxy handles: delete it",
+			"request_headers.set.Connection: Connection is a hop-by-hop header, which the proxy handles: remove it",
 		"request_headers: {remove: [content_length]}": at +
-			"request_headers.remove[0]: content_length describes the length of the body, which the proxy does not change: delete it",
+			"request_headers.remove[0]: content_length controls message framing, which the proxy manages: remove it",
 		"request_headers: {remove: [Host]}": at + "request_headers.remove[0]: Host is required in every request and cannot be removed",
 		"request_headers: {add: {X-Forwarded-For: x}}": at +
 			"request_headers.add.X-Forwarded-For: X-Forwarded-For is set by the proxy and cannot be repeated: move it under set",
 		"request_headers: {set: {Host: 'a b'}}": at +
-			`request_headers.set.Host: "a b": " " is not valid in a host: write a host, optionally with a port`,
+			`request_headers.set.Host: "a b": " " is not valid in a host: expected a host, optionally with a port`,
 		"request_headers: {set: {Host: '{path}'}}": at +
 			`request_headers.set.Host: "{path}": {host} is the only variable allowed in Host: use {host} or a host name`,
-		"response_headers: {set: {Date: x}}": at + "response_headers.set.Date: Date is required in every response: delete it",
+		"response_headers: {set: {Date: x}}": at + "response_headers.set.Date: Date is required in every response: remove it",
 		"{request_headers: {set: {Host: x}}, preserve_host: true}": at +
-			"preserve_host: cannot be combined with Host in request_headers: delete one of them",
+			"preserve_host: cannot be combined with Host in request_headers: remove one of them",
 	} {
 		wantProblems(t, routeEntry(entry), nil, want)
 	}
@@ -134,7 +134,7 @@ func TestInvalidHeaderEdits(t *testing.T) {
 		`4: server.reverse_proxy[1]: warning: localhost:80 is also on line 3 of this route: `+
 			`the entries are merged into one backend with weight 2`,
 		"4: server.reverse_proxy[1].request_headers: differs from line 3, in another entry of the same route: "+
-			"use the same value in both, or delete one")
+			"use the same value in both, or remove one")
 }
 
 func TestRedirectTargets(t *testing.T) {
@@ -158,7 +158,7 @@ func TestResponseProblems(t *testing.T) {
 	const first = "the target is not an absolute URL or path: begin with https://, http://, / or {path}"
 	const host = "{host} is the only variable allowed in the host: add a / before other variables"
 	for to, why := range map[string]string{
-		"//example.com":              "the target begins with // and has no scheme: write https:// or http://",
+		"//example.com":              "the target begins with // and has no scheme: use https:// or http://",
 		"example.com":                first,
 		"ftp://example.com":          first,
 		"javascript:alert(1)":        first,
@@ -170,32 +170,32 @@ func TestResponseProblems(t *testing.T) {
 		"https://{x}.example.com":    host,
 		"https://example.com{x}":     host,
 		"https://example.com{query}": host,
-		"https://user@example.com/":  `"@" is not valid in a host: write https://, a host and a path`,
-		"/{xx}":                      `{xx} is not a known variable: did you mean {x}? Write "{{" for a brace`,
+		"https://user@example.com/":  `"@" is not valid in a host: expected https://, a host and a path`,
+		"/{xx}":                      `{xx} is not a known variable: did you mean {x}? Use "{{" for a literal brace`,
 	} {
 		wantProblems(t, routeEntry(`{path: "(?P<x>.)", match: regex, redirect: {to: "`+to+`"}}`), nil, at+`redirect.to: "`+to+`": `+why)
 	}
 	for entry, want := range map[string]string{
 		"redirect: {}": at +
-			`redirect: to is missing: write the redirect target, such as to: "https://example.com{path}"`,
+			`redirect: missing to: set the redirect target, such as to: "https://example.com{path}"`,
 		"redirect: {to: '/a b'}":             at + `redirect.to: "/a b" contains an invalid URL character: percent-encode it`,
 		`redirect: {to: '/\a'}`:              at + `redirect.to: "/\\a" contains an invalid URL character: percent-encode it`,
 		"redirect: {to: /a, status: 304}":    at + "redirect.status: 304 is not a redirect status: must be 301, 302, 303, 307 or 308",
-		"{redirect: {to: /a}, respond: {}}":  at + "respond: cannot be combined with redirect: delete one of them",
-		"{redirect: {to: /a}, host: b}":      at + "host: cannot be combined with redirect, which needs no backend: delete one of them",
-		"{respond: {}, backends: [{}]}":      at + "backends: cannot be combined with respond, which needs no backend: delete one of them",
-		"{respond: {}, strip_path: true}":    at + "strip_path: warning: is not used: respond needs no backend",
-		"respond: {status: 101}":             at + "respond.status: 101 is out of range: write an integer from 200 to 599",
-		"respond: {status: 204, body: x}":    at + "respond.body: a response with status 204 cannot have a body: delete it",
-		"respond: {content_type: text/html}": at + "respond.content_type: the response has no body: set body, or delete content_type",
+		"{redirect: {to: /a}, respond: {}}":  at + "respond: cannot be combined with redirect: remove one of them",
+		"{redirect: {to: /a}, host: b}":      at + "host: cannot be combined with redirect, which does not use a backend: remove one of them",
+		"{respond: {}, backends: [{}]}":      at + "backends: cannot be combined with respond, which does not use a backend: remove one of them",
+		"{respond: {}, strip_path: true}":    at + "strip_path: warning: has no effect: respond does not use a backend",
+		"respond: {status: 101}":             at + "respond.status: 101 is out of range: expected an integer from 200 to 599",
+		"respond: {status: 204, body: x}":    at + "respond.body: a response with status 204 cannot have a body: remove it",
+		"respond: {content_type: text/html}": at + "respond.content_type: the response has no body: set body, or remove content_type",
 		`respond: {body: x, content_type: "a\r\nb"}`: at +
 			`respond.content_type: in double quotes \r and \n are control characters: use single quotes`,
-		"max_body_bytes: -1": at + "max_body_bytes: -1 is out of range: write an integer from 0 to 1099511627776",
+		"max_body_bytes: -1": at + "max_body_bytes: -1 is out of range: expected an integer from 0 to 1099511627776",
 	} {
 		wantProblems(t, routeEntry(entry), nil, want)
 	}
 	wantProblems(t, routeEntry("{path: /, redirect: {to: 'http://a'}}")+"    - {path: /, port: 81}\n", nil,
-		"3: server.reverse_proxy[0].redirect: another entry of this route has a backend: delete one of them")
+		"3: server.reverse_proxy[0].redirect: another entry of this route has a backend: remove one of them")
 }
 
 func TestProxyProtocolNeedsTrustedProxies(t *testing.T) {
@@ -285,7 +285,7 @@ func TestViaCanOnlyBeRemovedFromRequests(t *testing.T) {
 	if r := only(t, routeEntry("request_headers: {remove: [Via]}")); !slices.Equal(r.RequestHeaders.GetRemove(), []string{"via"}) {
 		t.Errorf("request_headers: %v", r.RequestHeaders)
 	}
-	const refused = "Via is set by the proxy, which uses it to detect loops: delete it"
+	const refused = "Via is set by the proxy, which uses it to detect loops: remove it"
 	wantProblems(t, routeEntry("request_headers: {set: {Via: a}}"), nil, "3: server.reverse_proxy[0].request_headers.set.Via: "+refused)
 	wantProblems(t, routeEntry("request_headers: {add: {Via: a}}"), nil, "3: server.reverse_proxy[0].request_headers.add.Via: "+refused)
 }
@@ -333,11 +333,11 @@ func TestRedundantNginxHeaders(t *testing.T) {
 func TestUnsupportedNginxVariables(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].request_headers.set.X-A: "
 	for text, why := range map[string]string{
-		"$http_host":     "write {host} and the port, or preserve_host: true to forward the Host header",
+		"$http_host":     "use {host} with a literal port, or preserve_host: true to forward the Host header",
 		"$http_x_user":   "it is forwarded unchanged: omit it",
-		"$server_name":   "write the name, or {host} for the requested host",
-		"$upstream_addr": "write a literal, {path}, {host}, {query} or {client_ip}",
-		"$time_local":    "write a literal, {path}, {host}, {query} or {client_ip}",
+		"$server_name":   "use a literal host name, or {host} for the requested host",
+		"$upstream_addr": "use a literal, {path}, {host}, {query} or {client_ip}",
+		"$time_local":    "use a literal, {path}, {host}, {query} or {client_ip}",
 	} {
 		document := routeEntry("request_headers: {set: {X-A: secret" + text + "}}")
 		wantProblems(t, document, nil, at+"warning: nginx's "+text+" is not supported, so it is literal text: "+why)
@@ -359,7 +359,7 @@ func TestNumberedGroups(t *testing.T) {
 			t.Errorf("%s to %s: %s to %s", c.path, c.to, r.Path, r.Redirect.To)
 		}
 	}
-	const refused = ` is not a group of the path: write match: regex and a path with groups, such as "^/old/(.*)"`
+	const refused = ` is not a group of the path: use match: regex and a path with groups, such as "^/old/(.*)"`
 	wantProblems(t, routeEntry("{path: /old, redirect: {to: /new/$1}}"), nil, "3: server.reverse_proxy[0].redirect.to: warning: $1"+refused)
 	wantProblems(t, routeEntry("{path: '^/old/(.)', match: regex, redirect: {to: /new/$2}}"), nil,
 		"3: server.reverse_proxy[0].redirect.to: warning: $2"+refused)

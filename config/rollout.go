@@ -39,7 +39,7 @@ var rolloutSection = section[rolloutDecoder, rolloutSettings]{
 			Doc:  "the cumulative number of nodes with the new config in each wave; the remaining nodes follow the last wave",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) { s.waves.Take(v, r.waves) }},
 		{Name: "max_wait", Form: "duration, 10s to 24h", Default: "10m",
-			Doc: "how long a wave waits for enough traffic to compare the nodes",
+			Doc: "the maximum time to wait in each wave for enough traffic to compare nodes",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) {
 				s.maxWait.Take(v, r.AsDuration(10*time.Second, 24*time.Hour))
 			}},
@@ -49,7 +49,7 @@ var rolloutSection = section[rolloutDecoder, rolloutSettings]{
 				s.onLittleTraffic.Take(v, r.AsChoice(model.OnLittleTrafficContinue, model.OnLittleTrafficStop))
 			}},
 		{Name: "max_removed_percent", Form: "number, 0 to 100",
-			Doc: "an apply that removes a larger percentage of the routes requires `--yes`; " +
+			Doc: "the maximum percentage of routes that an apply may remove without `--yes`; " +
 				"if the active and new configs differ, the lower value applies",
 			Read: func(r rolloutDecoder, v value, s *rolloutSettings) { s.maxRemovedPercent.Take(v, r.AsUint32(0, 100)) }},
 	},
@@ -85,7 +85,7 @@ func (r rolloutDecoder) waves(v value) ([]string, bool) {
 			return
 		}
 		if _, _, ok := model.ParseWave(text); !ok {
-			r.Errorf(item, "%s is not a wave size: write %s", quote(text), form)
+			r.Errorf(item, "%s is not a wave size: expected %s", quote(text), form)
 			return
 		}
 		sizes = append(sizes, text)
@@ -105,7 +105,7 @@ func (r rolloutDecoder) waves(v value) ([]string, bool) {
 		return nil, false
 	}
 	if len(sizes) == 0 {
-		r.Errorf(v, "empty list: add the wave sizes, or delete the key")
+		r.Errorf(v, "empty list: add the wave sizes, or remove the key")
 		return nil, false
 	}
 	return sizes, true

@@ -32,11 +32,11 @@ func TestRolloutSettings(t *testing.T) {
 func TestRolloutProblems(t *testing.T) {
 	for section, want := range map[string]string{
 		"{strategy: wave}":       `"wave" is not valid here: did you mean waves?`,
-		"{waves: [0]}":           `"0" is not a wave size: write a number of nodes such as 1, or a percentage such as "10%"`,
+		"{waves: [0]}":           `"0" is not a wave size: expected a number of nodes such as 1, or a percentage such as "10%"`,
 		"{waves: [101%]}":        `"101%" is not a wave size`,
 		"{waves: [1, 50%, 10%]}": "10% follows 50%: each wave must be larger than the previous one",
-		"{waves: []}":            "empty list: add the wave sizes, or delete the key",
-		"{max_wait: 1s}":         `"1s" is out of range: write a duration from 10s to 24h`,
+		"{waves: []}":            "empty list: add the wave sizes, or remove the key",
+		"{max_wait: 1s}":         `"1s" is out of range: expected a duration from 10s to 24h`,
 	} {
 		_, problems := Parse([]byte(rolloutDocument(section)), nil)
 		if len(problems) != 1 || !strings.Contains(problems[0].Message, want) {

@@ -109,7 +109,7 @@ var entrySection = section[*reader, entry]{
 // routeAdvice returns the message for an unknown key of a route that names a backend, or "".
 func routeAdvice(key string, v value) string {
 	if advice := discoveryAdvice(key, v.Node.Value); advice != "" {
-		return "unknown key: write backends: [" + advice + "]"
+		return "unknown key: use backends: [" + advice + "]"
 	}
 	return syntax.AddressAdvice(key, v)
 }
@@ -147,21 +147,21 @@ var destinationKeys = []key[*reader, entry]{
 			e.ownConditions().headers.Take(v, matchDecoder{r.Reader}.headerMatches)
 		}},
 	{Name: "query", Form: "mapping of names to conditions",
-		Doc: "matches only requests with these query parameters; conditions are written as in `headers`",
+		Doc: "matches only requests with these query parameters; the syntax is the same as for `headers`",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().query.Take(v, matchDecoder{r.Reader}.queryMatches)
 		}},
 	{Name: "priority", Form: "integer, may be negative", Default: "0",
-		Doc: "among matching routes, the highest priority wins: see [Precedence](#precedence)",
+		Doc: "the matching route with the highest priority is selected; see [Precedence](#precedence)",
 		Read: func(r *reader, v value, e *entry) {
 			e.ownConditions().priority.Take(v, matchDecoder{r.Reader}.priority)
 		}},
 	{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost",
-		Doc:  "the backend; a Unix socket is written `unix:/run/app.sock`, without a port, and is local to each node",
+		Doc:  "the backend's address; a Unix socket, such as `unix:/run/app.sock`, has no port and is local to each node",
 		Read: func(r *reader, v value, e *entry) { e.single[0].host.Take(v, backendDecoder{r.Reader}.backendHost) }},
 	{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "the backend's port",
 		Read: func(r *reader, v value, e *entry) { e.single[0].port.Take(v, r.Port) }},
-	{Name: "ssl", Form: "true or false", Default: "false", Doc: "connect to the backend over TLS",
+	{Name: "ssl", Form: "true or false", Default: "false", Doc: "connects to the backend over TLS",
 		Read: func(r *reader, v value, e *entry) { e.single[0].ssl.Take(v, r.Bool) }},
 	{Name: "backends", Form: "list of backends", Doc: "multiple backends, instead of `host`, `port` and `ssl`",
 		Read: func(r *reader, v value, e *entry) { e.backends.Take(v, backendDecoder{r.Reader}.backends) }},
@@ -172,7 +172,7 @@ var destinationKeys = []key[*reader, entry]{
 
 // formerKeys are unsupported keys, reported with a suggested replacement.
 var formerKeys = []key[*reader, entry]{
-	{Name: "websocket", Use: syntax.Unused, Note: "is not used, because nodes detect upgrades by their headers: delete it"},
+	{Name: "websocket", Use: syntax.Unused, Note: "has no effect, because nodes detect upgrades by their headers: remove it"},
 	{Name: "weight", Use: syntax.Misplaced, Note: "use backends, with a weight for each"},
 }
 
@@ -210,7 +210,7 @@ func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 		return nil, r.ErrorCount() == before
 	}
 	if len(hosts) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "empty list: add a host, or delete hosts to match every host")
+		r.Errorf(v, "empty list: add a host, or remove hosts to match every host")
 	}
 	slices.Sort(hosts)
 	return hosts, r.ErrorCount() == before
@@ -222,7 +222,7 @@ func (r *reader) entry(v value) (*entry, bool) {
 	before := r.ErrorCount()
 	e := newEntry(v.Where())
 	if syntax.IsNull(v.Node) {
-		r.WrongValue(v, "write "+entrySection.Form)
+		r.WrongValue(v, "expected "+entrySection.Form)
 		return nil, false
 	}
 	r.Guarded = r.guardsOf(v, r.defaultGuards) != guards{}
@@ -258,7 +258,7 @@ func (r *reader) entry(v value) (*entry, bool) {
 		b := &e.backends.Value[i]
 		if _, socket := syntax.SocketPath(b.host.Value); socket {
 			if b.port.IsSet() {
-				r.Errorf(b.port.At, "a Unix socket has no port: delete port")
+				r.Errorf(b.port.At, "a Unix socket has no port: remove port")
 			}
 		} else if b.ssl.Value && !b.port.IsSet() && b.source == nil {
 			r.Warnf(b.ssl.At, "the port defaults to 80 even with TLS: set port: 443, or port: 80 if that is intended")
@@ -273,14 +273,14 @@ func (r *reader) checkPath(e *entry) {
 		if !r.Tolerates(AcceptedBefore) {
 			text = plain
 		} else {
-			r.Warnf(e.path.At, `"*" is literal text, as in 0.1.0: write %s to match everything under it`, quote(plain))
+			r.Warnf(e.path.At, `"*" is literal text, as in 0.1.0: use %s to match everything under it`, quote(plain))
 		}
 	}
 	path, err := syntax.CheckPath(text, prefix)
 	if plain, star := syntax.PlainPrefix(text); !star || !prefix {
 		advice := syntax.PatternAdvice(text, func(expression string) string { return r.advise(e, expression) })
 		if star && e.path.At != e.at {
-			advice = fmt.Sprintf("%s is a prefix: write match: prefix and path: %s", quote(text), plain)
+			advice = fmt.Sprintf("%s is a prefix: use match: prefix and path: %s", quote(text), plain)
 		}
 		if advice != "" {
 			if err != nil {
@@ -318,10 +318,10 @@ func (r *reader) advise(e *entry, expression string) string {
 
 func (r *reader) checkRegex(e *entry) {
 	if e.stripPath.Value {
-		r.Errorf(e.stripPath.At, "a regex cannot be stripped from a path: set strip_path: false, or delete the key")
+		r.Errorf(e.stripPath.At, "a regex cannot be stripped from a path: set strip_path: false, or remove the key")
 	}
 	if !e.path.IsSet() {
-		r.Errorf(e.match.At, `match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`)
+		r.Errorf(e.match.At, `match: regex requires a pattern: set path, such as path: "^/v[0-9]+/"`)
 		return
 	}
 	if r.CheckRegex(e.path.At, e.path.Value) {
@@ -332,7 +332,7 @@ func (r *reader) checkRegex(e *entry) {
 }
 
 func (r *reader) rejectBackendKeys(e *entry) {
-	const message = "cannot be combined with backends: set it in backends, or delete backends"
+	const message = "cannot be combined with backends: set it in backends, or remove backends"
 	for _, at := range e.single[0].written() {
 		if at.IsSet() {
 			r.Errorf(at, message)

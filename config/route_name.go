@@ -52,9 +52,9 @@ func (r matchDecoder) routeName(v value) (string, bool) {
 	case len(name) > maxRouteNameBytes:
 		r.Errorf(v, "name too long: %d bytes (limit %d)", len(name), maxRouteNameBytes)
 	case strings.TrimSpace(name) != name || strings.ContainsFunc(name, func(c rune) bool { return !unicode.IsPrint(c) }):
-		r.Errorf(v, "%s is not a valid name: use a name such as shop", quote(name))
+		r.Errorf(v, "%s is not a valid name: expected a name such as shop", quote(name))
 	case strings.HasSuffix(name, "]"):
-		r.Errorf(v, `%s ends with "]", like generated names: use a different name`, quote(name))
+		r.Errorf(v, `%s ends with "]", which is reserved for generated names: use a different name`, quote(name))
 	case name == "none":
 		r.Errorf(v, `"none" is reserved for unmatched requests: use a different name`)
 	default:

@@ -90,7 +90,7 @@ type routeOption struct {
 
 // routeOptions lists the options in the order of the reference documentation.
 var routeOptions = []routeOption{
-	{name: "strip_path", form: "true or false", initial: "true", about: "`/api/x` is forwarded as `/x`; false for match regex",
+	{name: "strip_path", form: "true or false", initial: "true", about: "strips the matched prefix: `/api/x` is forwarded as `/x`; false with `match: regex`",
 		value:     func(p *policies) syntax.Setting { return &p.stripPath },
 		read:      func(r *reader, v value, e *entry) { e.stripPath.Take(v, r.Bool) },
 		withFiles: true},
@@ -192,7 +192,7 @@ var routeOptions = []routeOption{
 		read: func(r *reader, v value, e *entry) {
 			e.tls.TakeUnlessOff(r, v, &resourcev1.BackendTls{}, backendTLSDecoder{r.fileReader}.decode)
 		}},
-	{name: "load_balancing", form: "section", about: "how backends are selected",
+	{name: "load_balancing", form: "section", about: "the load balancing policy",
 		value: func(p *policies) syntax.Setting { return &p.balancing },
 		read: func(r *reader, v value, e *entry) {
 			e.balancing.TakeUnlessOff(r, v, nil, balancingDecoder{r.Reader}.decode)
@@ -230,7 +230,7 @@ var routeOptions = []routeOption{
 		value: func(p *policies) syntax.Setting { return &p.grpcWeb },
 		read:  func(r *reader, v value, e *entry) { e.grpcWeb.Take(v, r.Bool) }},
 	{name: "buffering", form: "section",
-		about: "reads the whole request body before contacting a backend; by default the body is streamed",
+		about: "buffers the whole request body before contacting a backend; by default the body is streamed",
 		value: func(p *policies) syntax.Setting { return &p.buffering },
 		read: func(r *reader, v value, e *entry) {
 			e.buffering.TakeUnlessOff(r, v, nil, bufferingDecoder{r.Reader}.decode)
@@ -247,7 +247,7 @@ var routeOptions = []routeOption{
 		},
 		withoutBackend: true},
 	{name: "compression", form: "section, or true",
-		about: "compresses response bodies for clients that accept it; disabled by default",
+		about: "compresses response bodies according to `Accept-Encoding`; disabled by default",
 		value: func(p *policies) syntax.Setting { return &p.compression },
 		read: func(r *reader, v value, e *entry) {
 			e.compression.TakeUnlessOff(r, v, nil, compressionDecoder{r.Reader}.decode)
@@ -271,7 +271,7 @@ var routeOptions = []routeOption{
 		value:          func(p *policies) syntax.Setting { return &p.securityHeaders },
 		read:           func(r *reader, v value, e *entry) { e.securityHeaders.Take(v, r.Bool) },
 		withoutBackend: true},
-	{name: "fault", form: "section", about: "delays or aborts requests, to test clients; disabled by default",
+	{name: "fault", form: "section", about: "injects delays or errors for testing; disabled by default",
 		value: func(p *policies) syntax.Setting { return &p.fault },
 		read: func(r *reader, v value, e *entry) {
 			e.fault.TakeUnlessOff(r, v, nil, faultDecoder{r.Reader}.decode)
@@ -347,7 +347,7 @@ func agree(r *reader, have, other syntax.Setting) {
 		have.Assign(other)
 	case !have.Equal(other):
 		r.Errorf(other, "differs from line %d, in another entry of the same route: "+
-			"use the same value in both, or delete one", have.Where().Line)
+			"use the same value in both, or remove one", have.Where().Line)
 	}
 }
 

@@ -198,12 +198,12 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 		if other := s.claimant(claim{rule, at}); other != nil {
 			if !slices.Equal(other.first.listeners.Value, e.listeners.Value) {
 				s.r.Errorf(e.listeners.At, "the listener %s already has a route for %s on line %d: "+
-					"use the same listeners in both, or delete it from one",
+					"use the same listeners in both, or remove it from one",
 					model.ShownListener(at.listener), rule, other.first.at.Line)
 				return false
 			}
 			s.r.Errorf(e.hosts.At, "%s already has a route for %s on line %d: "+
-				"use the same hosts in both, or delete it from one",
+				"use the same hosts in both, or remove it from one",
 				quote(at.host), rule, other.first.at.Line)
 			return false
 		}
@@ -263,7 +263,7 @@ func (g *routeGroup) join(r *reader, e *entry) {
 		g.policies.join(r, e.policies)
 	}
 	if own := g.directResponse(); own.IsSet() && len(g.backends) > 0 {
-		r.Errorf(own, "another entry of this route has a backend: delete one of them")
+		r.Errorf(own, "another entry of this route has a backend: remove one of them")
 	}
 }
 
@@ -279,7 +279,7 @@ func (g *routeGroup) warnShared(r *reader) {
 	first := model.BackendAddress(g.backends[0].resource())
 	if slices.ContainsFunc(g.backends, func(b backend) bool { return model.BackendAddress(b.resource()) != first }) {
 		r.Warnf(g.secondEntry, "matches the same requests as the entry on line %d; nodes balance across both backends, "+
-			"whereas the Python server uses only the first: delete this entry, or list both under backends",
+			"whereas the Python server uses only the first: remove this entry, or list both under backends",
 			g.first.at.Line)
 	}
 }
@@ -325,7 +325,7 @@ func (s *routeSet) resources(out *model.Resources) {
 		}
 		if g.tls.IsSet() && !fromDefaults(g.tls.At) &&
 			!slices.ContainsFunc(g.backends, func(b backend) bool { return b.ssl.Value }) && !g.directResponse().IsSet() {
-			s.r.Warnf(g.tls.At, "is not used: no backend of this route has ssl: true")
+			s.r.Warnf(g.tls.At, "has no effect: no backend of this route has ssl: true")
 		}
 		if g.secondEntry.IsSet() && s.defaults == nil {
 			g.warnShared(s.r)
@@ -372,7 +372,7 @@ func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *reso
 	g.policies.store(pool.ProtoReflect(), poolFields)
 	if pool.SlowStart != nil && pool.LoadBalancing.GetHashOn() != resourcev1.HashOn_HASH_ON_UNSPECIFIED {
 		if !fromDefaults(g.slowStart.At) {
-			r.Warnf(g.slowStart.At, "is not used with %s, because a changing weight would remap clients",
+			r.Warnf(g.slowStart.At, "has no effect with %s, because a changing weight would remap clients",
 				model.FormatEnum(pool.LoadBalancing.Policy.Descriptor(), pool.LoadBalancing.Policy.Number()))
 		}
 		pool.SlowStart = nil
@@ -385,7 +385,7 @@ func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *reso
 	switch {
 	case weights > 0:
 	case g.first.split.IsSet():
-		r.Warnf(g.backends[0].at, "every backend of this part has weight 0: the other parts get its requests")
+		r.Warnf(g.backends[0].at, "every backend of this part has weight 0: its requests go to the other parts")
 	default:
 		r.Warnf(g.first.at, "every backend has weight 0: all requests will get 503")
 	}
@@ -436,17 +436,17 @@ func (b *backend) resource() *resourcev1.Backend {
 func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int) {
 	switch sum := have.Weight + more.Weight; {
 	case have.Tls != more.Tls:
-		r.Errorf(b.at, "%s is also on line %d of this route, with a different ssl setting: keep one of them",
+		r.Errorf(b.at, "%s is already listed on line %d of this route, with a different ssl setting: keep only one",
 			model.BackendAddress(have), first)
 	case have.Backup != more.Backup || model.DiscoveryKey(have) != model.DiscoveryKey(more):
-		r.Errorf(b.at, "%s is also on line %d of this route, with a different backup, tags or port: keep one of them, or use split",
+		r.Errorf(b.at, "%s is already listed on line %d of this route, with a different backup, tags or port: keep only one, or use split",
 			model.BackendAddress(have), first)
 	case sum > maxWeight:
-		r.Errorf(b.at, "%s is also on line %d of this route, and the combined weight exceeds %d: keep one of them",
+		r.Errorf(b.at, "%s is already listed on line %d of this route, and the combined weight exceeds %d: keep only one",
 			model.BackendAddress(have), first, maxWeight)
 	default:
 		have.Weight = sum
-		r.Warnf(b.at, "%s is also on line %d of this route: the entries are merged into one backend with weight %d",
+		r.Warnf(b.at, "%s is already listed on line %d of this route: the entries are merged into one backend with weight %d",
 			model.BackendAddress(have), first, sum)
 	}
 }

@@ -36,13 +36,13 @@ func TestRouteNames(t *testing.T) {
 }
 
 func TestPathProblems(t *testing.T) {
-	const refused = " is not a normalized path: write "
+	const refused = " is not a normalized path: use "
 	for path, want := range map[string]string{
-		"":            `missing value: write a path that begins with "/"`,
-		"api":         `"api" does not begin with "/": write "/api"`,
-		"~ ^/x":       `"~ ^/x" does not begin with "/": for a regex, write match: regex and put the regex in path`,
-		"http://x/a":  `"http://x/a" is a URL: write hosts: [x] and path: /a`,
-		"/a?b=c":      `"/a?b=c" has a query: write path: /a and query: {b: "c"}`,
+		"":            `missing value: expected a path that begins with "/"`,
+		"api":         `"api" does not begin with "/": use "/api"`,
+		"~ ^/x":       `"~ ^/x" does not begin with "/": for a regex, set match: regex and put the regex in path`,
+		"http://x/a":  `"http://x/a" is a URL: use hosts: [x] and path: /a`,
+		"/a?b=c":      `"/a?b=c" has a query: use path: /a and query: {b: "c"}`,
 		"/a#b":        `"/a#b" must contain only a path: use "/a"`,
 		"/a/../b":     `"/a/../b"` + refused + `"/b"`,
 		"/a/./b":      `"/a/./b"` + refused + `"/a/b"`,
@@ -55,10 +55,10 @@ func TestPathProblems(t *testing.T) {
 		"/a b":        `"/a b"` + refused + `"/a%20b"`,
 		"/café":       `"/café"` + refused + `"/caf%C3%A9"`,
 		`/a\b`:        `"/a\\b"` + refused + `"/a%5Cb"`,
-		"/100%":       `"/100%" has an invalid percent-encoding: write %25 for a percent sign`,
-		"/%zz":        `"/%zz" has an invalid percent-encoding: write %25 for a percent sign`,
+		"/100%":       `"/100%" has an invalid percent-encoding: use %25 for a percent sign`,
+		"/%zz":        `"/%zz" has an invalid percent-encoding: use %25 for a percent sign`,
 		"/a//":        `"/a/"` + refused + `"/a"`,
-		"/a\tb":       `"/a\tb" has a control character: delete it`,
+		"/a\tb":       `"/a\tb" contains a control character: remove it`,
 		"/" + strings.Repeat("a", syntax.MaxPathBytes): fmt.Sprintf("path too long: %d bytes (limit %d)",
 			syntax.MaxPathBytes+1, syntax.MaxPathBytes),
 	} {
@@ -86,15 +86,15 @@ func TestRegularExpressions(t *testing.T) {
 		{"{match: regex, path: '('}", path + `"(" is not a regular expression (RE2): missing closing ) in "("`},
 		{"{match: regex, path: '(?=a)'}",
 			path + `"(?=a)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier route`},
-		{"{match: regex, path: ''}", path + `missing value: write a regex such as "^/v[0-9]+/"`},
-		{"{match: regex}", `3: server.reverse_proxy[0].match: match: regex needs a pattern: write path, such as path: "^/v[0-9]+/"`},
+		{"{match: regex, path: ''}", path + `missing value: expected a regex such as "^/v[0-9]+/"`},
+		{"{match: regex}", `3: server.reverse_proxy[0].match: match: regex requires a pattern: set path, such as path: "^/v[0-9]+/"`},
 		{"{match: regex, path: '" + strings.Repeat("x{999}", 11) + "'}",
 			path + `"x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}" compiles to more than 10000 ` +
 				`instructions: use smaller repetitions`},
 		{`{match: regex, path: "a\nb"}`, path + `in double quotes \n is a control character: use single quotes`},
 		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "regex too long: 1025 bytes (limit 1024)"},
 		{"{match: regex, path: ^/x, strip_path: true}",
-			"3: server.reverse_proxy[0].strip_path: a regex cannot be stripped from a path: set strip_path: false, or delete the key"},
+			"3: server.reverse_proxy[0].strip_path: a regex cannot be stripped from a path: set strip_path: false, or remove the key"},
 		{"{match: regexp, path: ^/x}", `3: server.reverse_proxy[0].match: "regexp" is not valid here: did you mean regex?`},
 	} {
 		_, problems := Parse([]byte(routeEntry(test.entry)), nil)
@@ -131,17 +131,17 @@ func TestHosts(t *testing.T) {
 		"x:3000":                `"x:3000" must contain only a host: use host: x and port: 3000`,
 		"x/api":                 `"x/api" must contain only a host: use host: x`,
 		"'[::1]:80'":            `"[::1]:80" must contain only a host: use host: ::1 and port: 80`,
-		"x:99999":               `"x:99999" is not a host: write a host name or an IP address, without scheme, port or path`,
-		"'::zz'":                `"::zz" is not a host: write a host name or an IP address, without scheme, port or path`,
-		"10.0.0.256":            `"10.0.0.256" is not an IPv4 address: write four numbers from 0 to 255`,
-		"10.0":                  `"10.0" is not an IPv4 address: write four numbers from 0 to 255`,
-		"fe80::1%eth0":          `"fe80::1%eth0" has a machine-specific IPv6 zone: write the address without %eth0`,
+		"x:99999":               `"x:99999" is not a host: expected a host name or an IP address, without scheme, port or path`,
+		"'::zz'":                `"::zz" is not a host: expected a host name or an IP address, without scheme, port or path`,
+		"10.0.0.256":            `"10.0.0.256" is not an IPv4 address: expected four numbers from 0 to 255`,
+		"10.0":                  `"10.0" is not an IPv4 address: expected four numbers from 0 to 255`,
+		"fe80::1%eth0":          `"fe80::1%eth0" has a machine-specific IPv6 zone: remove %eth0`,
 		"a..b":                  `"a..b" is not a host name: labels must not be empty`,
 		"-a":                    `"-a" is not a host name: labels must not start or end with "-"`,
 		"a b":                   `"a b" is not a host name: use only letters, digits, hyphens and dots`,
 		"example.com.":          `"example.com." is not a host name: remove the trailing dot: "example.com"`,
 		"bücher.de":             `"bücher.de" is not a host name: use the ASCII form of international names, which begins with xn--`,
-		"''":                    `missing value: write a host name or an IP address`,
+		"''":                    `missing value: expected a host name or an IP address`,
 		strings.Repeat("a", 64): fmt.Sprintf("%q is not a host name: labels must be at most 63 characters long", strings.Repeat("a", 64)),
 	} {
 		wantProblems(t, routeEntry("host: "+written), nil, host+want)
@@ -163,24 +163,24 @@ func TestHosts(t *testing.T) {
 
 func TestHostPatterns(t *testing.T) {
 	for written, want := range map[string]string{
-		".example.com":   `".example.com" begins with a dot: write "example.com", "*.example.com" or both`,
-		"'*.a.com:443'":  `"*.a.com:443" has a port: write "*.a.com", which matches every port`,
-		"':8080'":        `":8080" is a port, not a host: delete hosts to match every host`,
-		"'{x}.a.com'":    `"{x}.a.com" is not a host name: write "*.a.com" to match any subdomain`,
-		"'**.a.com'":     `"**.a.com" is not a host name: write "*.a.com" to match any subdomain`,
+		".example.com":   `".example.com" begins with a dot: use "example.com", "*.example.com" or both`,
+		"'*.a.com:443'":  `"*.a.com:443" has a port: use "*.a.com", which matches every port`,
+		"':8080'":        `":8080" is a port, not a host: remove hosts to match every host`,
+		"'{x}.a.com'":    `"{x}.a.com" is not a host name: use "*.a.com" to match any subdomain`,
+		"'**.a.com'":     `"**.a.com" is not a host name: use "*.a.com" to match any subdomain`,
 		"http://*.a.com": `"http://*.a.com" must contain only a host: use "*.a.com"`,
-		"a.com/b":        `"a.com/b" must contain only a host: use a.com, and the rest as path`,
-		"$host":          `"$host" is literal text here: write the host name, or delete hosts to match every host`,
-		"Host(`a.com`)":  "\"Host(`a.com`)\" is a Traefik rule: write \"a.com\"",
+		"a.com/b":        `"a.com/b" must contain only a host: use a.com, and put the rest in path`,
+		"$host":          `"$host" is literal text here: use a host name, or remove hosts to match every host`,
+		"Host(`a.com`)":  "\"Host(`a.com`)\" is a Traefik rule: use \"a.com\"",
 		"~^www": `"~^www" is a regular expression, not a host name: ` +
-			`write each host, or "*.example.com" for any subdomain of example.com`,
-		"'a.*.com'":      `"a.*.com" has a misplaced wildcard: write "*.example.com" or the whole name`,
-		"'*example.com'": `"*example.com" has a misplaced wildcard: write "*.example.com" or the whole name`,
+			`list each host, or "*.example.com" for any subdomain of example.com`,
+		"'a.*.com'":      `"a.*.com" has a misplaced wildcard: use "*.example.com" or the whole name`,
+		"'*example.com'": `"*example.com" has a misplaced wildcard: use "*.example.com" or the whole name`,
 		"'*.*.com'":      `"*.*.com" is not a host pattern: use only letters, digits, hyphens and dots`,
 		"'*.'":           `"*." is not a host pattern: labels must not be empty`,
 		"a.com:80":       `"a.com:80" must contain only a host: use a.com`,
 		"https://a.com/": `"https://a.com/" must contain only a host: use a.com`,
-		"true":           `"true" is not valid here: write a host such as api.example.com or "*.example.com"`,
+		"true":           `"true" is not valid here: expected a host such as api.example.com or "*.example.com"`,
 	} {
 		wantProblems(t, routeEntry("hosts: ["+written+"]"), nil, "3: server.reverse_proxy[0].hosts[0]: "+want)
 	}
@@ -202,10 +202,10 @@ func manyTwice(n int) []string {
 
 func TestTrustedProxies(t *testing.T) {
 	for written, want := range map[string]string{
-		"10.0.0.1/8":  `"10.0.0.1/8" has host bits set: write 10.0.0.0/8, or the address alone`,
-		"10.0.0.0/33": `"10.0.0.0/33" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
-		"example.com": `"example.com" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
-		"''":          `"" is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
+		"10.0.0.1/8":  `"10.0.0.1/8" has host bits set: use 10.0.0.0/8, or omit the prefix length`,
+		"10.0.0.0/33": `"10.0.0.0/33" is not a network: expected a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
+		"example.com": `"example.com" is not a network: expected a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
+		"''":          `"" is not a network: expected a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address`,
 	} {
 		wantProblems(t, "server: {trusted_proxies: ["+written+"], reverse_proxy: [{}]}", nil, "1: server.trusted_proxies[0]: "+want)
 	}
@@ -254,7 +254,7 @@ func TestEntriesOfOneRouteMustAgree(t *testing.T) {
 			"    - {path: /a, host: b, port: 1, ssl: true, %s: %s}\n", key, values[0], key, values[1])
 		wantProblems(t, document, files,
 			fmt.Sprintf("4: server.reverse_proxy[1].%s: differs from line 3, in another entry of the same route: "+
-				"use the same value in both, or delete one", key))
+				"use the same value in both, or remove one", key))
 	}
 	mustParse(t, "server:\n  reverse_proxy:\n    - {path: /a, host: a, health_check: {interval: 1s}}\n"+
 		"    - {path: /a, host: b, health_check: {interval: 1000ms, type: tcp}}\n", nil)
@@ -267,7 +267,7 @@ func TestOverlappingHosts(t *testing.T) {
     - {path: /a, port: 80, hosts: [z.com, y.com]}
     - {path: /a, port: 80, hosts: ["*.com"]}
     - {path: /a}
-`, nil, `4: server.reverse_proxy[1].hosts: "y.com" already has a route for /a on line 3: use the same hosts in both, or delete it from one`)
+`, nil, `4: server.reverse_proxy[1].hosts: "y.com" already has a route for /a on line 3: use the same hosts in both, or remove it from one`)
 }
 
 func TestDuplicateBackends(t *testing.T) {
@@ -278,21 +278,21 @@ func TestDuplicateBackends(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	wantProblems(t, routeEntry("backends:\n- {host: a, port: 443, ssl: true}\n- {host: a, port: 443}"), nil,
-		"5: server.reverse_proxy[0].backends[1]: a:443 is also on line 4 of this route, with a different ssl setting: keep one of them")
+		"5: server.reverse_proxy[0].backends[1]: a:443 is also on line 4 of this route, with a different ssl setting: keep only one")
 	wantProblems(t, routeEntry("backends:\n- {host: a, weight: 600}\n- {host: a, weight: 600}"), nil,
 		"5: server.reverse_proxy[0].backends[1]: "+
-			"a:80 is also on line 4 of this route, and the combined weight exceeds 1000: keep one of them")
+			"a:80 is also on line 4 of this route, and the combined weight exceeds 1000: keep only one")
 }
 
 func TestWeights(t *testing.T) {
 	wantProblems(t, routeEntry("backends: [{weight: 1001}]"), nil,
-		"3: server.reverse_proxy[0].backends[0].weight: 1001 is out of range: write an integer from 0 to 1000")
+		"3: server.reverse_proxy[0].backends[0].weight: 1001 is out of range: expected an integer from 0 to 1000")
 	wantProblems(t, routeEntry("backends: [{host: a, weight: 0}, {host: b, weight: 0}]"), nil,
 		"3: server.reverse_proxy[0]: warning: every backend has weight 0: all requests will get 503")
 }
 
 func TestBackendsReplaceHost(t *testing.T) {
-	const message = ": cannot be combined with backends: set it in backends, or delete backends"
+	const message = ": cannot be combined with backends: set it in backends, or remove backends"
 	wantProblems(t, routeEntry("host: a\nport: 1\nssl: false\nbackends: [{host: b}]"), nil,
 		"3: server.reverse_proxy[0].host"+message, "4: server.reverse_proxy[0].port"+message, "5: server.reverse_proxy[0].ssl"+message)
 }

@@ -16,7 +16,7 @@ func Schema() []byte {
 	document := r.Schema(func(v value) { documentSection.Read(r, v, new(documentSettings)) })
 	document = withVariables(document)
 	document["$schema"] = "http://json-schema.org/draft-07/schema#"
-	document["title"] = "The config file of a PyServe cluster"
+	document["title"] = "PyServe cluster config"
 	out, err := json.MarshalIndent(document, "", "  ")
 	if err != nil {
 		panic(err) // shapes contain only JSON types

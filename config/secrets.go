@@ -21,11 +21,11 @@ var secretSection = section[*fileReader, secretSettings]{
 	Form: "a string, {file: NAME}, {env: NAME} or {literal: TEXT}",
 	Keys: []key[*fileReader, secretSettings]{
 		{Name: "file", Form: "file name",
-			Doc: "the file that contains the value; relative to the config file and uploaded with it",
+			Doc: "the file containing the value; relative to the config file and uploaded with it",
 			Read: func(r *fileReader, v value, s *secretSettings) {
-				s.file.Take(v, r.AsFilePath("a file with the text"))
+				s.file.Take(v, r.AsFilePath("a text file"))
 			}},
-		{Name: "env", Form: "name", Doc: "the variable in pyservectl's environment that contains the value",
+		{Name: "env", Form: "name", Doc: "the environment variable containing the value; read by pyservectl",
 			Read: func(r *fileReader, v value, s *secretSettings) { s.env.Take(v, r.envSecretName) }},
 	},
 }
@@ -50,7 +50,7 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	case !ok:
 		return "", false
 	case strings.EqualFold(name, "Host"):
-		r.Errorf(v, "Host is not secret: set it inline")
+		r.Errorf(v, "Host cannot be a secret: set it inline")
 	case isFileMarker(text):
 		return text, true
 	case text == "":
@@ -60,7 +60,7 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	case strings.ContainsAny(text, "\r\n"):
 		r.Errorf(v, "%s has multiple lines: a header value must be a single line", secretSource(file))
 	case !visible.Is(text):
-		r.Errorf(v, "%s has a control or invisible character: the file must contain only the value", secretSource(file))
+		r.Errorf(v, "%s contains a control or invisible character: the file must contain only the value", secretSource(file))
 	default:
 		return text, true
 	}
@@ -93,12 +93,12 @@ func (r *fileReader) secret(v value) (text, file string, ok bool) {
 	read := r.textOf
 	switch {
 	case s.file.IsSet() && s.env.IsSet():
-		r.Errorf(v, "has both file and env: delete one of them")
+		r.Errorf(v, "has both file and env: remove one of them")
 		return "", "", false
 	case s.env.IsSet():
 		s.file, read = s.env, r.envText
 	case !s.file.IsSet():
-		r.Errorf(v, "missing file name: write {file: NAME}, or a string")
+		r.Errorf(v, "missing file name: expected {file: NAME}, or a string")
 		return "", "", false
 	}
 	file = s.file.Value

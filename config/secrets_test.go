@@ -56,8 +56,8 @@ func TestUnusableTextFromAFile(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                        at + `: "f" is empty: add the value`,
 		"hunter2\nsecond":         at + `: "f" has multiple lines: a header value must be a single line`,
-		"hunter2\x1b[31m":         at + `: "f" has a control or invisible character: the file must contain only the value`,
-		"hunter\u200b2":           at + `: "f" has a control or invisible character: the file must contain only the value`,
+		"hunter2\x1b[31m":         at + `: "f" contains a control or invisible character: the file must contain only the value`,
+		"hunter\u200b2":           at + `: "f" contains a control or invisible character: the file must contain only the value`,
 		"hunter2\xff":             at + `.file: "f" is not UTF-8: save it as UTF-8`,
 		strings.Repeat("x", 4097): at + `: "f" is too long for a header value: 4097 bytes (limit 4096)`,
 	} {
@@ -65,13 +65,13 @@ func TestUnusableTextFromAFile(t *testing.T) {
 	}
 	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {flie: f}}}"), nil, at+".flie: unknown key: did you mean file?")
 	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil,
-		at+": missing file name: write {file: NAME}, or a string")
+		at+": missing file name: expected {file: NAME}, or a string")
 	wantProblems(t, routeEntry("request_headers: {set: {Host: {file: f}}}"), map[string][]byte{"f": []byte("a")},
-		"3: server.reverse_proxy[0].request_headers.set.Host: Host is not secret: set it inline")
+		"3: server.reverse_proxy[0].request_headers.set.Host: Host cannot be a secret: set it inline")
 }
 
 func TestLiteralCredentialCausesAWarning(t *testing.T) {
-	const warning = ": warning: anyone who can view the config can read this value: move it to a file and write {file: NAME}"
+	const warning = ": warning: this value is visible to anyone who can read the config: move it to a file and use {file: NAME}"
 	for _, name := range []string{"Authorization", "Cookie", "X-API-Key", "X-Auth-Token"} {
 		wantProblems(t, routeEntry("request_headers: {set: {"+name+": hunter2}}"), nil,
 			"3: server.reverse_proxy[0].request_headers.set."+name+warning)

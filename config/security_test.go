@@ -101,8 +101,8 @@ func TestPyServeSecurityHeaders(t *testing.T) {
 		t.Error("the route's own changes are gone")
 	}
 	wantProblems(t, secured("{path: /a}", `{security_headers: {headers: {Date: x}}}`), nil,
-		"2: extensions[0].config.security_headers: warning: is ignored until this is corrected",
-		"2: extensions[0].config.security_headers.headers.Date: warning: Date is required in every response: delete it")
+		"2: extensions[0].config.security_headers: warning: is ignored until the problem is fixed",
+		"2: extensions[0].config.security_headers.headers.Date: warning: Date is required in every response: remove it")
 }
 
 func TestPyServeAddressFilter(t *testing.T) {
@@ -138,7 +138,7 @@ func TestInvalidSecuritySettingsAreIgnored(t *testing.T) {
 		document := []byte(secured("{path: /a}", config))
 		r, problems := parse(document, nil, today)
 		if r == nil || r.Routes["/a"].Cors != nil || r.Routes["/a"].ResponseHeaders != nil ||
-			!strings.Contains(joined(problems), "is ignored until this is corrected") {
+			!strings.Contains(joined(problems), "is ignored until the problem is fixed") {
 			t.Errorf("%s: %s", config, joined(problems))
 		}
 	}

@@ -30,19 +30,19 @@ func TestBackendsOnUnixSockets(t *testing.T) {
 func TestUnixSocketProblems(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
 	for written, want := range map[string]string{
-		"port: 80\nhost: 'unix:/run/a.sock'": "port: a Unix socket has no port: delete port",
-		"host: 'unix:run/a.sock'":            `host: "unix:run/a.sock" is not an absolute path: use a path such as unix:/run/app.sock`,
+		"port: 80\nhost: 'unix:/run/a.sock'": "port: a Unix socket has no port: remove port",
+		"host: 'unix:run/a.sock'":            `host: "unix:run/a.sock" is not an absolute path: expected a path such as unix:/run/app.sock`,
 		"host: 'unix:///run/a.sock'":         `host: "unix:///run/a.sock" is not a canonical path: use "unix:/run/a.sock"`,
-		"host: 'unix:/'":                     "host: the path is a directory: write a socket path such as unix:/run/app.sock",
-		"host: /run/a.sock":                  `host: "/run/a.sock" is not a host: write "unix:/run/a.sock" for the Unix socket`,
-		"host: 'unix//run/a.sock'":           `host: "unix//run/a.sock" is not a host: write "unix:/run/a.sock" for the Unix socket`,
+		"host: 'unix:/'":                     "host: the path is a directory: expected a socket path such as unix:/run/app.sock",
+		"host: /run/a.sock":                  `host: "/run/a.sock" is not a host: use "unix:/run/a.sock" for the Unix socket`,
+		"host: 'unix//run/a.sock'":           `host: "unix//run/a.sock" is not a host: use "unix:/run/a.sock" for the Unix socket`,
 		"host: 'http://unix:/run/a.sock:/'": `host: "http://unix:/run/a.sock:/" is not a host: ` +
-			`write "unix:/run/a.sock" for the Unix socket`,
-		"mirror: {percent: 5}":               "mirror: has no host: set the mirror backend, such as {host: 10.0.0.9, port: 8000}",
-		"mirror: {host: b, percent: 0}":      "mirror.percent: 0 is out of range: write an integer from 1 to 100",
+			`use "unix:/run/a.sock" for the Unix socket`,
+		"mirror: {percent: 5}":               "mirror: missing host: set the mirror backend, such as {host: 10.0.0.9, port: 8000}",
+		"mirror: {host: b, percent: 0}":      "mirror.percent: 0 is out of range: expected an integer from 1 to 100",
 		"mirror: {host: 'unix:/run/a.sock'}": `mirror.host: a mirror cannot use a Unix socket: use a host name or an IP address`,
-		"buffering: {max_bytes: 1GiB}":       `buffering.max_bytes: "1GiB" is out of range: write a number of bytes from 0 to 67108864`,
-		"buffering: true":                    `buffering: "true" is not valid here: write a mapping such as {max_bytes: 1MiB}`,
+		"buffering: {max_bytes: 1GiB}":       `buffering.max_bytes: "1GiB" is out of range: expected a number of bytes from 0 to 67108864`,
+		"buffering: true":                    `buffering: "true" is not valid here: expected a mapping such as {max_bytes: 1MiB}`,
 	} {
 		wantProblems(t, routeEntry(written), nil, at+want)
 	}

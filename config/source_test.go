@@ -33,14 +33,14 @@ func TestSourceFileProblems(t *testing.T) {
 		location + `"/a": {proxypass: "http://b"}`: `./routes.yaml:4: config.regex_locations."/a".proxypass: ` +
 			`unknown key: did you mean proxy_pass?`,
 		location + `"/a": {return: 1}`: `./routes.yaml:4: config.regex_locations."/a".return: ` +
-			`"1" does not begin with a status from 200 to 599: use a value such as "200 OK"`,
+			`"1" does not begin with a status from 200 to 599: expected a value such as "200 OK"`,
 		location + `"/web/": {return: 200}`: `./routes.yaml:4: config.regex_locations."/web/": the Python server ` +
-			`matches this location first, but nodes would prefer the route on line 1: rewrite that route as a location, or delete it`,
-		"type: routing\nsource: ./routes.yaml\n": "./routes.yaml:2: source: does not belong here: " +
+			`matches this location first, but nodes would prefer the route on line 1: rewrite that route as a location, or remove it`,
+		"type: routing\nsource: ./routes.yaml\n": "./routes.yaml:2: source: misplaced key: " +
 			"source files cannot be nested: inline that file's content",
-		"type: routing\nregex_locations: {}\n":   "./routes.yaml:2: regex_locations: does not belong here: move it under config",
-		"type: routing\nextensions: []\n":        "./routes.yaml:2: extensions: does not belong here: " + wholeDocument,
-		"config: {}":                             "warning: ./routes.yaml:1: has no type: write type: routing",
+		"type: routing\nregex_locations: {}\n":   "./routes.yaml:2: regex_locations: misplaced key: move it under config",
+		"type: routing\nextensions: []\n":        "./routes.yaml:2: extensions: misplaced key: " + wholeDocument,
+		"config: {}":                             "warning: ./routes.yaml:1: missing type: set type: routing",
 		"type: routing\nconfig: {a: [}\n":        `./routes.yaml:2: a value is missing or begins with a character that needs quotes`,
 		"-----BEGIN PRIVATE KEY-----\nhunter2\n": `"./routes.yaml" does not contain an extension: add type and config`,
 		"":                                       `"./routes.yaml" is empty: add type and config`,
@@ -54,7 +54,7 @@ func TestSourceFileProblems(t *testing.T) {
 	}
 	wantProblems(t, sourced, nil, at+`"./routes.yaml" cannot be read: file does not exist`)
 	wantProblems(t, sourced+"    config: {}\n", withRoutes("type: routing"),
-		"5: extensions[0].config: warning: overrides source, but the Python server reads only the file: delete one of them")
+		"5: extensions[0].config: warning: overrides source, but the Python server reads only the file: remove one of them")
 }
 
 func TestAccessRestrictionsInASourceFile(t *testing.T) {
@@ -73,5 +73,5 @@ func TestShadowedLocationInAnotherSourceFile(t *testing.T) {
 	files := withRoutes("type: routing\nconfig:\n  regex_locations: {\"/a\": {return: 200}}\n")
 	files["./more.yaml"] = []byte("type: routing\nconfig: {regex_locations: {\"/a\": {return: 201}}}\n")
 	wantProblems(t, document, files, `5: extensions[1].source: warning: ./more.yaml:2: config.regex_locations."/a": `+
-		`is never used, even by the Python server: the location on line 3 of ./routes.yaml matches all its requests`)
+		`is unreachable, even in the Python server: the location on line 3 of ./routes.yaml matches all its requests`)
 }

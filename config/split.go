@@ -37,12 +37,12 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 			p := part{at: item.Where()}
 			switch {
 			case syntax.IsNull(item.Node):
-				r.WrongValue(item, "write "+splitSection.Form)
+				r.WrongValue(item, "expected "+splitSection.Form)
 			case len(parts) == model.MaxParts:
 				r.Errorf(item, "too many parts (limit %d)", model.MaxParts)
 			case splitSection.Read(r, item, &p):
 				if !p.backends.IsSet() && r.ErrorCount() == before {
-					r.Errorf(item, "this part has no backends: write %s", splitSection.Form)
+					r.Errorf(item, "this part has no backends: expected %s", splitSection.Form)
 				}
 				parts = append(parts, p)
 			}
@@ -62,7 +62,7 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 
 // takeSplit collects the backends of all parts into the entry.
 func (r *reader) takeSplit(e *entry) {
-	const message = "cannot be combined with split: delete it"
+	const message = "cannot be combined with split: remove it"
 	for _, at := range append(e.single[0].written(), e.backends.At) {
 		if at.IsSet() {
 			r.Errorf(at, message)

@@ -57,17 +57,17 @@ func TestSplitProblems(t *testing.T) {
 	for entry, want := range map[string]string{
 		"split: []": "split: empty list: add a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 		"split: [{weight: 5}]": "split[0]: this part has no backends: " +
-			"write a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
+			"expected a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
 		"split: [{wieght: 5}]":    "split[0].wieght: unknown key: did you mean weight?",
-		"split: [{weight: 1001}]": "split[0].weight: 1001 is out of range: write an integer from 0 to 1000",
+		"split: [{weight: 1001}]": "split[0].weight: 1001 is out of range: expected an integer from 0 to 1000",
 		"split: [~]": "split[0]: missing value: " +
-			"write a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
-		"{port: 1, split: [{backends: [{port: 2}]}]}": "port: cannot be combined with split: delete it",
+			"expected a mapping such as {weight: 95, backends: [{host: 10.0.0.1, port: 8000}]}",
+		"{port: 1, split: [{backends: [{port: 2}]}]}": "port: cannot be combined with split: remove it",
 		"{respond: {status: 200}, split: [{backends: [{port: 2}]}]}": "split: cannot be combined " +
-			"with respond, which needs no backend: delete one of them",
+			"with respond, which does not use a backend: remove one of them",
 		"split: [{weight: 0, backends: [{port: 2}]}]": "split: warning: every part has weight 0: all requests will get 503",
 		"split: [{backends: [{port: 2, weight: 0}]}]": "split[0].backends[0]: " +
-			"warning: every backend of this part has weight 0: the other parts get its requests",
+			"warning: every backend of this part has weight 0: its requests go to the other parts",
 		"split: [{backends: [{port: 2}]}, {backends: [{port: 3}, {port: 2}]}]": "split[1].backends[1]: " +
 			"localhost:2 is also in part 1, on line 3: keep it in only one part",
 		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: too many parts (limit 32)",

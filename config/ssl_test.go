@@ -67,7 +67,7 @@ func TestCertificateProblems(t *testing.T) {
 			keyAt + `"./ssl/key.pem" contains a certificate, not a private key: use the key file`,
 		}},
 		"another's key": {cert, otherKey, []string{
-			keyAt + `"./ssl/key.pem" is not the key of the certificate in "./ssl/cert.pem": use a matching certificate and key`,
+			keyAt + `"./ssl/key.pem" does not match the certificate in "./ssl/cert.pem": use a matching certificate and key`,
 		}},
 		"locked key": {cert, locked,
 			[]string{keyAt + `the key in "./ssl/key.pem" is encrypted with a passphrase: decrypt it (openssl pkey -in … -out …)`}},
@@ -161,8 +161,8 @@ func TestBackendTLSProblems(t *testing.T) {
 			`.ca_file: "./ssl/key.pem" contains a private key, not a certificate: use the certificate file`,
 		"port: 443, ssl: true, tls: {server_name: 'a:443'}": at + `.server_name: "a:443" must contain only a host: use a`,
 		"port: 443, ssl: true, tls: {ca_file: ./ca.pem, insecure_skip_verify: true}": at +
-			".ca_file: warning: is not used: insecure_skip_verify is true",
-		"tls: {ca_file: ./ca.pem}":                     at + ": warning: is not used: no backend of this route has ssl: true",
+			".ca_file: warning: has no effect: insecure_skip_verify is true",
+		"tls: {ca_file: ./ca.pem}":                     at + ": warning: has no effect: no backend of this route has ssl: true",
 		`port: 443, ssl: true, tls: {ca_file: "a\nb"}`: at + `.ca_file: in double quotes \n is a control character: use single quotes`,
 	} {
 		wantProblems(t, routeEntry("{"+written+"}"), files, want)

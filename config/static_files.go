@@ -38,7 +38,7 @@ var filesSection = section[filesDecoder, filesSettings]{
 		{Name: "dir", Form: "directory", Doc: "the directory to serve; relative to the config file and uploaded with it",
 			Read: func(r filesDecoder, v value, s *filesSettings) { s.dir.Take(v, r.AsFilePath("a directory")) }},
 		{Name: "node_dir", Form: "absolute path",
-			Doc:  "instead of `dir`: a directory on each node, within that node's `--allow-files`",
+			Doc:  "a directory on each node, within that node's `--allow-files`; an alternative to `dir`",
 			Read: func(r filesDecoder, v value, s *filesSettings) { s.nodeDir.Take(v, r.nodeDir) }},
 		{Name: "index", Form: "file name", Default: defaultIndex, Doc: "the file served for directory requests",
 			Read: func(r filesDecoder, v value, s *filesSettings) { s.index.Take(v, r.index) }},
@@ -68,16 +68,16 @@ func (r filesDecoder) decode(v value) (*resourcev1.Files, bool) {
 	}
 	switch {
 	case s.dir.IsSet() && s.nodeDir.IsSet():
-		r.Errorf(s.nodeDir.At, "cannot be combined with dir: delete one of them")
+		r.Errorf(s.nodeDir.At, "cannot be combined with dir: remove one of them")
 	case s.dir.IsSet():
 		out.Site = r.site(s.dir)
 		if keep := s.keepPrevious.Or(defaultKeepPrevious); keep > 0 {
 			out.KeepPrevious = durationpb.New(keep)
 		}
 	case !s.nodeDir.IsSet():
-		r.Errorf(v, "has no directory: set dir or node_dir")
+		r.Errorf(v, "missing directory: set dir or node_dir")
 	case s.keepPrevious.IsSet():
-		r.Warnf(s.keepPrevious.At, "is not used: node_dir has no revisions")
+		r.Warnf(s.keepPrevious.At, "has no effect: node_dir has no revisions")
 	}
 	return out, r.ErrorCount() == before
 }
@@ -114,7 +114,7 @@ func (r filesDecoder) cacheControl(v value) (rules []*resourcev1.CacheControlRul
 		case !strings.HasPrefix(pattern, "/") && !strings.HasPrefix(pattern, "*"), len(pattern) > website.MaxPathBytes:
 			r.Errorf(child, `invalid pattern %s: must start with "/" or "*"`, quote(pattern))
 		case strings.Contains(pattern, "{"):
-			r.Errorf(child, `invalid pattern %s: "*" is the only wildcard; write one pattern per alternative`, quote(pattern))
+			r.Errorf(child, `invalid pattern %s: "*" is the only wildcard; use one pattern per alternative`, quote(pattern))
 		case text == "", len(text) > maxHeaderValueBytes, !visible.Is(text), strings.ContainsAny(text, "\r\n"):
 			r.Errorf(child, "invalid Cache-Control value %s", quote(text))
 		case len(rules) == maxCacheRules:

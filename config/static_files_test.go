@@ -16,7 +16,7 @@ func TestFilesProblems(t *testing.T) {
 		`files: {node_dir: /a, cache_control: {/a: "a\r\nb"}}`: "invalid Cache-Control value",
 		"files: {node_dir: /a}, host: b":                       "cannot be combined with files",
 		"files: {node_dir: /a}, respond: {}":                   "cannot be combined with respond",
-		"files: {node_dir: /a}, retries: {attempts: 1}":        "is not used: files needs no backend",
+		"files: {node_dir: /a}, retries: {attempts: 1}":        "has no effect: files does not use a backend",
 	} {
 		_, problems := Parse([]byte("server: {reverse_proxy: [{path: /, "+route+"}]}"), nil)
 		if got := fmt.Sprint(problems); !strings.Contains(got, want) {

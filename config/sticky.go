@@ -28,13 +28,13 @@ var stickySection = section[stickyDecoder, resourcev1.Sticky]{
 				}
 			}},
 		{Name: "ttl", Form: "duration, 1s to 9600h",
-			Doc: "the cookie's lifetime; by default it lasts until the browser is closed",
+			Doc: "the cookie's lifetime; the default is a session cookie",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) {
 				r.DurationInto(v, minStickyTTL, maxStickyTTL, &s.Ttl)
 			}},
 		{Name: "same_site", Form: "lax, strict or none", Default: "lax",
-			Doc: "which cross-site requests carry the cookie: lax: only top-level navigations; strict: none; none: " +
-				"all HTTPS requests, including from frames",
+			Doc: "the `SameSite` attribute; cross-site, `strict` never sends the cookie, `lax` only on top-level navigations, " +
+				"and `none` on all HTTPS requests, including from frames",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) { r.sameSite(v, &s.SameSite) }},
 	},
 }

@@ -52,7 +52,7 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 				"share an address",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.listen.Take(v, r.listen) }},
 		{Name: "listener", Form: "name",
-			Doc:  "instead of `listen`: shares the port of `main` or of an entry in `server.listeners`",
+			Doc:  "the listener whose port is shared: `main` or an entry in `server.listeners`; an alternative to `listen`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.listener.Take(v, listenerDecoder{r.Reader}.listenerName) }},
 		{Name: "sni", Form: "list of hosts",
 			Doc:  "matches only TLS connections for these server names; `\"*.example.com\"` matches any subdomain",
@@ -62,9 +62,9 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 				"set the backend's `ssl`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.ssl.Take(v, r.Bool) }},
 		{Name: "proxy_protocol", Form: "true or false",
-			Doc:  "with `listen`: expects a PROXY protocol header from trusted proxies; the default is `server.proxy_protocol`",
+			Doc:  "expects a PROXY protocol header from trusted proxies; requires `listen`; the default is `server.proxy_protocol`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.acceptsProxy.Take(v, r.Bool) }},
-		{Name: "backends", Form: "list of backends", Doc: "as in an HTTP route, except that `port` is required with `host`",
+		{Name: "backends", Form: "list of backends", Doc: "the backends; as in an HTTP route, but `host` requires `port`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) {
 				if !r.RecordsShape(v, func() shape { return optionShape("backends") }) {
 					t.backends.Take(v, backendDecoder{r.Reader}.backends)
@@ -79,13 +79,13 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 		sharedOption("send_proxy_protocol", ""),
 		sharedOption("ip", ""),
 		sharedOption("tls", ""),
-		sharedOption("load_balancing", "how backends are selected; only the client address can be hashed"),
+		sharedOption("load_balancing", "the load balancing policy; only the client address can be hashed"),
 		sharedOption("slow_start", ""),
 		sharedOption("outlier_detection", "ejects endpoints that do not accept connections"),
 		sharedOption("circuit_breaker", "limits concurrent connections; the default is no limit"),
 		{Name: "host", Use: syntax.Misplaced, Note: "use listen for the node address and backends for the upstream addresses"},
 		{Name: "port", Use: syntax.Misplaced, Note: "use listen for the node port and backends for the upstream ports"},
-		{Name: "hosts", Use: syntax.Misplaced, Note: "write sni"},
+		{Name: "hosts", Use: syntax.Misplaced, Note: "use sni"},
 	},
 }
 
@@ -157,11 +157,11 @@ func (r tcpDecoder) listen(v value) (at listenAddress, ok bool) {
 	}
 	number, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || number == 0 || strings.Contains(host, ":") && host[0] != '[' {
-		r.Errorf(v, "invalid address %s: write %s, with a port from 1 to 65535", quote(text), form)
+		r.Errorf(v, "invalid address %s: expected %s, with a port from 1 to 65535", quote(text), form)
 		return at, false
 	}
 	if at.port = uint32(number); host == "*" {
-		r.Errorf(v, `"*" is not an address: write %d for server.host, or 0.0.0.0:%[1]d for all IPv4 addresses`, number)
+		r.Errorf(v, `"*" is not an address: use %d for server.host, or 0.0.0.0:%[1]d for all IPv4 addresses`, number)
 		return at, false
 	}
 	if host != "" {
@@ -189,7 +189,7 @@ func (r tcpDecoder) routes(v value) (all tcpRoutes) {
 		t := &tcpRoute{entry: *newEntry(item.Where())}
 		switch {
 		case syntax.IsNull(item.Node):
-			r.WrongValue(item, "write "+tcpSection.Form)
+			r.WrongValue(item, "expected "+tcpSection.Form)
 		case !tcpSection.ReadValid(r, item, t) || !r.check(t):
 		case len(all) == maxTCPRoutes:
 			r.Errorf(item, "too many TCP routes (limit %d)", maxTCPRoutes)
@@ -210,7 +210,7 @@ func (r tcpDecoder) check(t *tcpRoute) bool {
 	case !t.listen.IsSet() && !t.listener.IsSet():
 		r.Errorf(t.at, "missing port: set listen, such as listen: 5432, or listener and sni")
 	case t.listen.IsSet() && t.listener.IsSet():
-		r.Errorf(t.listener.At, "cannot be combined with listen: delete one of them")
+		r.Errorf(t.listener.At, "cannot be combined with listen: remove one of them")
 	case t.listener.IsSet() && t.acceptsProxy.IsSet():
 		r.Errorf(t.acceptsProxy.At, "cannot be combined with listener: set it for the listener")
 	}
@@ -219,24 +219,24 @@ func (r tcpDecoder) check(t *tcpRoute) bool {
 	}
 	for _, b := range t.backends.Value {
 		if _, socket := syntax.SocketPath(b.host.Value); socket && b.port.IsSet() {
-			r.Errorf(b.port.At, "a Unix socket has no port: delete port")
+			r.Errorf(b.port.At, "a Unix socket has no port: remove port")
 		} else if !socket && b.source == nil && !b.port.IsSet() {
 			r.Errorf(b.at, "missing backend port")
 		}
 		if b.http2.IsSet() {
-			r.Errorf(b.http2.At, "applies only to HTTP routes: delete it")
+			r.Errorf(b.http2.At, "applies only to HTTP routes: remove it")
 		}
 	}
 	if l := t.balancing.Value; l.GetHashOn() > resourcev1.HashOn_HASH_ON_CLIENT_IP {
-		r.Errorf(t.balancing.At, "a TCP route can hash only the client address: delete hash")
+		r.Errorf(t.balancing.At, "a TCP route can hash only the client address: remove hash")
 	} else if l.GetPanicPercent() > 0 {
-		r.Errorf(t.balancing.At, "TCP routes never use unhealthy backends: delete panic_percent")
+		r.Errorf(t.balancing.At, "TCP routes never use unhealthy backends: remove panic_percent")
 	}
 	if t.onUnhealthy.Value == "close" && t.check.Value.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
 		r.Warnf(t.onUnhealthy.At, "without a health check, this applies only to removed endpoints")
 	}
 	if t.tls.IsSet() && !slices.ContainsFunc(t.backends.Value, func(b backend) bool { return b.ssl.Value }) {
-		r.Warnf(t.tls.At, "is not used: no backend of this route has ssl: true")
+		r.Warnf(t.tls.At, "has no effect: no backend of this route has ssl: true")
 	}
 	return r.ErrorCount() == before
 }

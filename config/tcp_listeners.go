@@ -57,7 +57,7 @@ func (r listenerDecoder) addTCPListeners(
 		}
 		if t.ssl.Value {
 			if l.Certificate = model.CertificateName; !certificate {
-				r.Errorf(t.ssl.At, "TLS needs a certificate: set cert_file and key_file, or acme, in the ssl section")
+				r.Errorf(t.ssl.At, "TLS requires a certificate: set cert_file and key_file, or acme, in the ssl section")
 			}
 		}
 	}
@@ -74,7 +74,7 @@ func (r tcpDecoder) checkSharedPorts(routes tcpRoutes, certificates []filePair, 
 			if other := owners[[2]string{listener, host}]; other != "" && host == "" {
 				r.Errorf(t.listener.At, "the route %s also uses this port: use a different port, or set sni", other)
 			} else if other != "" {
-				r.Errorf(t.sni.At, "the route %s also matches %s on this port: delete it from one of them", other, host)
+				r.Errorf(t.sni.At, "the route %s also matches %s on this port: remove it from one of them", other, host)
 			}
 			owners[[2]string{listener, host}] = t.name.Value
 		}

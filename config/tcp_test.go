@@ -26,7 +26,7 @@ func TestTCPProblems(t *testing.T) {
 		"{name: a, listen: 8000, @}":          "the listener main also uses port 8000",
 		"{name: main, listen: 1, @}":          "is reserved",
 		"{name: a, listener: b, sni: [x], @}": `unknown listener "b"`,
-		"{name: a, listen: 1, ssl: true, @}":  "TLS needs a certificate",
+		"{name: a, listen: 1, ssl: true, @}":  "TLS requires a certificate",
 
 		"{name: a, listen: 1, backends: [{host: db}]}":                                  "missing backend port",
 		"{name: a, listen: 1, sni: [10.0.0.1], @}":                                      "is an IP address",

@@ -35,7 +35,7 @@ func (r *reader) checkOtherVariables(at place, text string) {
 			break
 		}
 	}
-	r.Suspectf(at, at, "%s is literal text here: write %s", quote(found), write)
+	r.Suspectf(at, at, "%s is literal text here: use %s", quote(found), write)
 }
 
 // redirectPlaceholder matches other programs' placeholders in a redirect target, as in "/new/:splat" and "/new/*".
@@ -71,7 +71,7 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 		return "{" + name + "}", true
 	}
 	if variable, ours := model.VariableNames[name]; ours && variable.IsReserved() {
-		r.Warnf(at, "$%s is literal text here: write {%s}", name, name)
+		r.Warnf(at, "$%s is literal text here: use {%s}", name, name)
 		return "", false
 	}
 	if name == "scheme" && r.scheme != "" {
@@ -182,8 +182,8 @@ func (r *reader) translate(use *templateUse, e *entry) {
 	isRedirect := e.redirect.Value != nil && use.into == &e.redirect.Value.To
 	r.checkOtherVariables(use.at, use.text)
 	if place := redirectPlaceholder.FindStringSubmatch(use.text); place != nil && isRedirect {
-		r.Warnf(use.at, `%s is literal text here: write {path}, or `+
-			`use match: regex with a group, such as "^/old/(?P<rest>.*)", and write {rest}`, quote(place[1]))
+		r.Warnf(use.at, `%s is literal text here: use {path}, or `+
+			`set match: regex with a group, such as "^/old/(?P<rest>.*)", and use {rest}`, quote(place[1]))
 	}
 	text := r.fromNginx(use.at, use.text, e, nil)
 	switch {
@@ -196,9 +196,9 @@ func (r *reader) translate(use *templateUse, e *entry) {
 	switch group := syntax.GroupReference.FindString(text); {
 	case group == "" || syntax.InCredential(use.at):
 	case isRedirect || use.isHeader && e.match.Value == "regex":
-		r.Warnf(use.at, `%s is not a group of the path: write match: regex and a path with groups, such as "^/old/(.*)"`, group)
+		r.Warnf(use.at, `%s is not a group of the path: use match: regex and a path with groups, such as "^/old/(.*)"`, group)
 	case !use.isHeader:
-		r.Warnf(use.at, `%s is not a group: write regex with a group, such as "^/old/(.*)", and {1}`, group)
+		r.Warnf(use.at, `%s is not a group: set regex with a group, such as "^/old/(.*)", and use {1}`, group)
 	}
 	*use.into, use.text = text, text
 }
@@ -225,7 +225,7 @@ func (r *reader) checkTemplates(e *entry) {
 		}
 		if err != nil {
 			if syntax.InCredential(use.at) {
-				err = errors.New(`write "{{" for a brace, or put the value in a file and write {file: NAME}`)
+				err = errors.New(`use "{{" for a literal brace, or put the value in a file and use {file: NAME}`)
 			}
 			r.Errorf(use.at, "%s: %s", syntax.QuoteUnlessSecret(use.at, use.text), err)
 		}

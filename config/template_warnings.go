@@ -38,7 +38,7 @@ func (r *reader) warnBodyVariables(at place, respond *resourcev1.Respond, groups
 			}
 		case codeBefore.MatchString(before), codeAfter.MatchString(after), isScript && operandBefore.MatchString(before),
 			name == "path" && strings.HasSuffix(before, "/"):
-			r.Warnf(at, "{%s} in the body is expanded as a variable: write body: {literal: TEXT} to send the text as written", name)
+			r.Warnf(at, "{%s} in the body is expanded as a variable: use body: {literal: TEXT} to send the text as written", name)
 			return
 		}
 	}
@@ -48,7 +48,7 @@ func (r *reader) warnBodyVariables(at place, respond *resourcev1.Respond, groups
 // it appears in a credential, in prose, inside a word, or after another program's escape character.
 func (r *reader) warnHeaderVariables(at place, text string, e *entry) {
 	if syntax.InCredential(at) && syntax.NginxVariable.FindString(text) != text {
-		r.Warnf(at, "a $ in the value is expanded as a variable: write {literal: TEXT} or {file: "+
+		r.Warnf(at, "a $ in the value is expanded as a variable: use {literal: TEXT} or {file: "+
 			"NAME} to send the text as written")
 		return
 	}
@@ -63,7 +63,7 @@ func (r *reader) warnHeaderVariables(at place, text string, e *entry) {
 			}
 		}
 		if accidentalBefore.MatchString(before) && !strings.Contains(text, "://") || strings.HasPrefix(after, " ") {
-			r.Warnf(at, "%s is expanded as a variable: write %s if that is intended, or {literal: "+
+			r.Warnf(at, "%s is expanded as a variable: use %s if that is intended, or {literal: "+
 				"TEXT} to send the text as written", found, template)
 			return
 		}

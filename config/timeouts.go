@@ -31,16 +31,16 @@ var timeoutsSection = section[timeoutsDecoder, model.Timeouts]{
 				"gRPC calls can wait longer than the default",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.ResponseHeader) }},
 		{Name: "idle", Form: "duration, 1ms to 8784h, or 0s", Default: "60s",
-			Doc:  "how long a request or response body may stall; 0s means no limit",
+			Doc:  "the idle timeout while reading or writing a request or response body; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.Idle) }},
 		{Name: "request", Form: "duration, 1ms to 8784h, or 0s", Default: "0s",
 			Doc:  "the timeout from the request headers to the last byte of the response; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.Request) }},
 		{Name: "websocket_idle", Form: "duration, 1ms to 8784h, or 0s", Default: "1h",
-			Doc:  "how long an upgraded connection may be idle in both directions; 0s means no limit",
+			Doc:  "the idle timeout for upgraded connections, reset by traffic in either direction; 0s means no limit",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) { r.timeLimit(v, &t.WebSocketIdle) }},
 		{Name: "keep_alive", Form: "duration, 0s to 1h", Default: "60s",
-			Doc: "how long an idle backend connection is kept; set it below the backend's idle timeout; " +
+			Doc: "the keep-alive timeout for idle backend connections; set it below the backend's idle timeout; " +
 				"0s opens a new connection for each request",
 			Read: func(r timeoutsDecoder, v value, t *model.Timeouts) {
 				if d, ok := r.Duration(v, 0, maxKeepAlive); ok {
@@ -70,7 +70,7 @@ func (r timeoutsDecoder) timeLimit(v value, into *time.Duration) {
 	switch {
 	case !ok:
 	case d > 0 && d < model.MinTimeout:
-		r.Errorf(v, "%s is out of range: write a duration from %s to %s, or 0s for no limit",
+		r.Errorf(v, "%s is out of range: expected a duration from %s to %s, or 0s for no limit",
 			quote(v.Node.Value), visible.Duration(model.MinTimeout), visible.Duration(model.MaxTimeout))
 	default:
 		*into = d
@@ -93,7 +93,7 @@ var clientTimeoutsSection = section[timeoutsDecoder, model.ClientTimeouts]{
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
 				r.clientTimeout(v, model.MinTimeout, maxRequestHeaderTimeout, &t.RequestHeader)
 			}},
-		{Name: "keep_alive", Form: "duration, 1ms to 1h", Default: "90s", Doc: "how long an idle client connection is kept",
+		{Name: "keep_alive", Form: "duration, 1ms to 1h", Default: "90s", Doc: "the keep-alive timeout for idle client connections",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
 				r.clientTimeout(v, model.MinTimeout, maxKeepAlive, &t.KeepAlive)
 			}},

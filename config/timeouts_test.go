@@ -73,27 +73,27 @@ func TestExplicitDefaultTimeoutsEqualOmitted(t *testing.T) {
 }
 
 func TestTimeoutProblems(t *testing.T) {
-	const limits = `: write a duration from 1ms to 8784h, or 0s for no limit`
+	const limits = `: expected a duration from 1ms to 8784h, or 0s for no limit`
 	for written, want := range map[string]string{
-		"{connect: 5}":           `connect: 5 has no unit: write "5s" for seconds (valid units are ms, s, m and h)`,
-		"{connect: 0s}":          `connect: "0s" is out of range: write a duration from 1ms to 10m`,
-		"{connect: 0}":           `connect: "0" is out of range: write a duration from 1ms to 10m`,
-		"{connect: -5s}":         `connect: "-5s" is out of range: write a duration from 1ms to 10m`,
-		"{connect: 601s}":        `connect: "601s" is out of range: write a duration from 1ms to 10m`,
-		"{connect: }":            `connect: missing value: write a duration with a unit, such as "5s"`,
-		"{response_header: -1s}": `response_header: "-1s" is out of range: write a duration from 0s to 8784h`,
+		"{connect: 5}":           `connect: 5 has no unit: use "5s" for seconds (valid units are ms, s, m and h)`,
+		"{connect: 0s}":          `connect: "0s" is out of range: expected a duration from 1ms to 10m`,
+		"{connect: 0}":           `connect: "0" is out of range: expected a duration from 1ms to 10m`,
+		"{connect: -5s}":         `connect: "-5s" is out of range: expected a duration from 1ms to 10m`,
+		"{connect: 601s}":        `connect: "601s" is out of range: expected a duration from 1ms to 10m`,
+		"{connect: }":            `connect: missing value: expected a duration with a unit, such as "5s"`,
+		"{response_header: -1s}": `response_header: "-1s" is out of range: expected a duration from 0s to 8784h`,
 		"{response_header: 1us}": `response_header: "1us" is out of range` + limits,
-		"{idle: 8785h}":          `idle: "8785h" is out of range: write a duration from 0s to 8784h`,
+		"{idle: 8785h}":          `idle: "8785h" is out of range: expected a duration from 0s to 8784h`,
 		"{idle: 999999ns}":       `idle: "999999ns" is out of range` + limits,
-		"{request: never}":       `request: "never" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"{websocket_idle: 1w}":   `websocket_idle: "1w" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"{websocket_idle: [1h]}": `websocket_idle: a list is not valid here: write a duration with a unit, such as "5s"`,
+		"{request: never}":       `request: "never" is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`,
+		"{websocket_idle: 1w}":   `websocket_idle: "1w" is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`,
+		"{websocket_idle: [1h]}": `websocket_idle: a list is not valid here: expected a duration with a unit, such as "5s"`,
 	} {
 		wantProblems(t, routeEntry("timeouts: "+written), nil, "3: server.reverse_proxy[0].timeouts."+want)
 	}
 	wantProblems(t, routeEntry("path: /a\ntimeouts:\n  connect: 1\n  idle: -1s"), nil,
-		`5: server.reverse_proxy[0].timeouts.connect: 1 has no unit: write "1s" for seconds (valid units are ms, s, m and h)`,
-		`6: server.reverse_proxy[0].timeouts.idle: "-1s" is out of range: write a duration from 0s to 8784h`)
+		`5: server.reverse_proxy[0].timeouts.connect: 1 has no unit: use "1s" for seconds (valid units are ms, s, m and h)`,
+		`6: server.reverse_proxy[0].timeouts.idle: "-1s" is out of range: expected a duration from 0s to 8784h`)
 }
 
 func TestEntryTimeoutsApplyToTheRoute(t *testing.T) {

@@ -54,13 +54,13 @@ var tracingSection = section[tracingDecoder, tracingSettings]{
 			Doc:  "headers for the collector, such as an API key",
 			Read: func(r tracingDecoder, v value, s *tracingSettings) { s.headers.Take(v, r.tracingHeaders) }},
 		{Name: "ca_file", Form: "file name",
-			Doc:  "PEM roots that verify the collector's certificate; the default is the node's system roots",
+			Doc:  "the PEM CA bundle used to verify the collector; the default is the node's system roots",
 			Read: func(r tracingDecoder, v value, s *tracingSettings) { s.caFile.Take(v, r.FileName) }},
 		{Name: "percent", Form: "number, 0 to 100", Default: "100",
 			Doc:  "the percentage of traces to sample; fractions such as 0.1 are allowed",
 			Read: func(r tracingDecoder, v value, s *tracingSettings) { s.percent.Take(v, r.percentage) }},
 		{Name: "continue_traces", Form: "true or false", Default: "true",
-			Doc: "continue the traces and sampling decisions of `trusted_proxies`; " +
+			Doc: "continues the traces and sampling decisions of `trusted_proxies`; " +
 				"set false if such a proxy passes its clients' `traceparent` through",
 			Read: func(r tracingDecoder, v value, s *tracingSettings) { s.continueTraces.Take(v, r.Bool) }},
 		{Name: "service", Form: "text", Default: model.DefaultTracingService, Doc: "the `service.name` of the spans",
@@ -82,13 +82,13 @@ func (r tracingDecoder) decode(v value) (*resourcev1.Tracing, bool) {
 		return nil, false
 	}
 	if !s.endpoint.IsSet() {
-		r.Errorf(v, "endpoint is missing: set it to the collector's URL, such as http://10.0.0.5:4317")
+		r.Errorf(v, "missing endpoint: set it to the collector's URL, such as http://10.0.0.5:4317")
 		return nil, false
 	}
 	protocol := s.protocol.Or(protocolGRPC)
 	endpoint := r.endpoint(s.endpoint, protocol)
 	if s.caFile.IsSet() && endpoint.Scheme != "https" {
-		r.Errorf(s.caFile.At, "requires TLS: use https in endpoint, or delete ca_file")
+		r.Errorf(s.caFile.At, "requires TLS: use https in endpoint, or remove ca_file")
 	}
 	return &resourcev1.Tracing{
 		Endpoint: endpoint.String(), Protocol: protocol, Headers: s.headers.Value, CaPem: authorities,
@@ -108,7 +108,7 @@ func (r tracingDecoder) collectorURL(v value) (*url.URL, bool) {
 		r.Errorf(v, "the URL exposes a password to anyone who can read the config: "+
 			"use a header, such as {Authorization: {file: NAME}}")
 	case err != nil || u.Hostname() == "" || u.Scheme != "https" && u.Scheme != "http" || u.RawQuery != "" || u.Fragment != "":
-		r.Errorf(v, "%s is not a valid collector URL: write a URL such as http://10.0.0.5:4317", quote(text))
+		r.Errorf(v, "%s is not a valid collector URL: expected a URL such as http://10.0.0.5:4317", quote(text))
 	default:
 		return u, true
 	}
@@ -124,7 +124,7 @@ func (r tracingDecoder) endpoint(written option[*url.URL], protocol string) *url
 			u.Path += pathOTLP
 		}
 	} else if u.Path = strings.TrimSuffix(u.Path, "/"); u.Path != "" {
-		r.Errorf(written.At, "gRPC does not use the URL path: delete it, or set protocol: http")
+		r.Errorf(written.At, "gRPC does not use the URL path: remove it, or set protocol: http")
 	}
 	switch {
 	case u.Port() == other:
@@ -144,7 +144,7 @@ func (r tracingDecoder) percentage(v value) (float64, bool) {
 	}
 	n, err := strconv.ParseFloat(strings.TrimSuffix(v.Node.Value, "%"), 64)
 	if v.Node.Kind != yaml.ScalarNode || err != nil || !(n >= 0 && n <= 100) {
-		r.WrongValue(v, "write a number from 0 to 100, such as 0.5")
+		r.WrongValue(v, "expected a number from 0 to 100, such as 0.5")
 		return 0, false
 	}
 	return n, true
@@ -157,7 +157,7 @@ func (r tracingDecoder) tracingHeaders(v value) ([]*resourcev1.Field, bool) {
 		return nil, true
 	}
 	if v.Node.Kind != yaml.MappingNode {
-		r.WrongValue(v, "write a mapping such as {Authorization: {file: collector-key}}")
+		r.WrongValue(v, "expected a mapping such as {Authorization: {file: collector-key}}")
 		return nil, false
 	}
 	var out []*resourcev1.Field
@@ -166,11 +166,11 @@ func (r tracingDecoder) tracingHeaders(v value) ([]*resourcev1.Field, bool) {
 		switch {
 		case !syntax.IsToken(name.Value), strings.HasPrefix(field.Name, "grpc-"),
 			slices.Contains([]string{"host", "content-type", "content-length", "connection", "te"}, field.Name):
-			r.Errorf(syntax.PlaceOf(name, item.Step), "%s cannot be set here: write a header such as Authorization",
+			r.Errorf(syntax.PlaceOf(name, item.Step), "%s cannot be set here: expected a header such as Authorization",
 				quote(name.Value))
 			continue
 		case slices.ContainsFunc(out, func(f *resourcev1.Field) bool { return f.Name == field.Name }):
-			r.Errorf(syntax.PlaceOf(name, item.Step), "duplicate key (names are case-insensitive): delete one of them")
+			r.Errorf(syntax.PlaceOf(name, item.Step), "duplicate key (names are case-insensitive): remove one of them")
 			continue
 		}
 		var ok bool
@@ -198,7 +198,7 @@ func (r tracingDecoder) tracingHeader(v value, name string) (string, bool) {
 		r.Errorf(v, "invalid header value: must be at most %d printable ASCII characters", maxHeaderValueBytes)
 		return "", false
 	case model.IsCredential(name, text):
-		r.Warnf(v, "anyone who can view the config can read this value: move it to a file and write {file: NAME}")
+		r.Warnf(v, "this value is visible to anyone who can read the config: move it to a file and use {file: NAME}")
 	}
 	return text, true
 }

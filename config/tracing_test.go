@@ -40,23 +40,23 @@ func TestTracing(t *testing.T) {
 
 func TestTracingProblems(t *testing.T) {
 	for section, want := range map[string]string{
-		"{}":                 "2: server.tracing: endpoint is missing: set it to the collector's URL, such as http://10.0.0.5:4317",
-		"{endpoint: c:4317}": `2: server.tracing.endpoint: "c:4317" is not a valid collector URL: write a URL such as http://10.0.0.5:4317`,
+		"{}":                 "2: server.tracing: missing endpoint: set it to the collector's URL, such as http://10.0.0.5:4317",
+		"{endpoint: c:4317}": `2: server.tracing.endpoint: "c:4317" is not a valid collector URL: expected a URL such as http://10.0.0.5:4317`,
 		`{endpoint: "http://me:s3cret@c"}`: "2: server.tracing.endpoint: " +
 			"the URL exposes a password to anyone who can read the config: use a header, such as {Authorization: {file: NAME}}",
-		`{endpoint: "http://c/v1/traces"}`: "2: server.tracing.endpoint: gRPC does not use the URL path: delete it, or set protocol: http",
+		`{endpoint: "http://c/v1/traces"}`: "2: server.tracing.endpoint: gRPC does not use the URL path: remove it, or set protocol: http",
 		`{endpoint: "http://c:4318"}`:      "2: server.tracing.endpoint: warning: port 4318 is the default for protocol: http",
 		`{endpoint: "http://c", percent: 101}`: `2: server.tracing.percent: "101" is not valid here: ` +
-			`write a number from 0 to 100, such as 0.5`,
+			`expected a number from 0 to 100, such as 0.5`,
 		`{endpoint: "http://c", percent: NaN}`: `2: server.tracing.percent: "NaN" is not valid here: ` +
-			`write a number from 0 to 100, such as 0.5`,
+			`expected a number from 0 to 100, such as 0.5`,
 		`{endpoint: "http://c", headers: {Host: a}}`: `2: server.tracing.headers.Host: ` +
-			`"Host" cannot be set here: write a header such as Authorization`,
+			`"Host" cannot be set here: expected a header such as Authorization`,
 		`{endpoint: "http://c", headers: {X-A: a, x-a: b}}`: "2: server.tracing.headers.x-a: " +
-			"duplicate key (names are case-insensitive): delete one of them",
+			"duplicate key (names are case-insensitive): remove one of them",
 		`{endpoint: "http://c", headers: {Authorization: s3}}`: "2: server.tracing.headers.Authorization: warning: " +
-			"anyone who can view the config can read this value: move it to a file and write {file: NAME}",
-		`{endpoint: "http://c", ca_file: ca.pem}`: "2: server.tracing.ca_file: requires TLS: use https in endpoint, or delete ca_file",
+			"this value is visible to anyone who can read the config: move it to a file and use {file: NAME}",
+		`{endpoint: "http://c", ca_file: ca.pem}`: "2: server.tracing.ca_file: requires TLS: use https in endpoint, or remove ca_file",
 	} {
 		if _, problems := parse([]byte(tracingDocument(section)),
 			func(string) ([]byte, error) { return storedSample(t)["ca.pem"], nil }, today); joined(problems) != want {

@@ -20,15 +20,15 @@ func TestEmptyConfigs(t *testing.T) {
 
 func TestDuplicateKeysNameBothLines(t *testing.T) {
 	wantProblems(t, "server:\n  port: 80\n  host: a\n  port: 81\n", nil,
-		`4: server: duplicate key "port", first on line 2: keep one of them`)
+		`4: server: duplicate key "port", first on line 2: keep only one`)
 	wantProblems(t, routeEntry("path: /a\nport: 1\npath: /b"), nil,
-		`5: server.reverse_proxy[0]: duplicate key "path", first on line 3: keep one of them, or begin a new route with "- "`)
+		`5: server.reverse_proxy[0]: duplicate key "path", first on line 3: keep only one, or begin a new route with "- "`)
 	var many strings.Builder
 	for i := range 40 {
 		fmt.Fprintf(&many, "k%d: 1\n", i)
 	}
 	_, problems := Parse([]byte("http:\n  "+strings.ReplaceAll(many.String(), "\n", "\n  ")+"k3: 2\n"), nil)
-	if got, want := problems[1].String(), `42: http: duplicate key "k3", first on line 5: keep one of them`; got != want {
+	if got, want := problems[1].String(), `42: http: duplicate key "k3", first on line 5: keep only one`; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -64,16 +64,16 @@ func TestUnreadableTrees(t *testing.T) {
 		bomb += fmt.Sprintf("%c: &%c [%s]\n", i, i, strings.TrimSuffix(strings.Repeat(fmt.Sprintf("*%c,", i-1), 10), ","))
 	}
 	for name, test := range map[string]struct{ document, want string }{
-		"alias bomb":      {"server: {}\n" + bomb, "8: g: more than 6,000,000 values with all aliases expanded: use fewer aliases"},
+		"alias bomb":      {"server: {}\n" + bomb, "8: g: more than 6,000,000 values after alias expansion: use fewer aliases"},
 		"alias of itself": {"server: &s\n  a: *s\n", "2: server.a: the alias *s is recursive: replace it with a value"},
 		"merge of itself": {"server: &s\n  <<: *s\n", `2: server."<<": the alias *s is recursive: replace it with a value`},
-		"merge of text":   {"server:\n  <<: x\n", `2: server: "<<" merges only mappings: write an alias of a mapping, such as *defaults`},
+		"merge of text":   {"server:\n  <<: x\n", `2: server: "<<" merges only mappings: expected an alias of a mapping, such as *defaults`},
 		"flow depth": {"ssl: " + strings.Repeat("[", 100) + strings.Repeat("]", 100),
 			"1: ssl" + strings.Repeat("[0]", 63) + ": nested too deeply"},
 		"library depth": {strings.Repeat("[", 20000), "1: nested too deeply"},
-		"list as a key": {"server: {}\n[a]: b\n", `2: non-string key: write "key: value", and quote text that begins with { or [`},
-		"own tag":       {"server: !!python/object {}\n", `1: server: unknown tag "!!python/object": delete it`},
-		"binary tag":    {"server: {host: !!binary aGVsbG8=}\n", `1: server.host: unknown tag "!!binary": delete it`},
+		"list as a key": {"server: {}\n[a]: b\n", `2: non-string key: use "key: value", and quote text that begins with { or [`},
+		"own tag":       {"server: !!python/object {}\n", `1: server: unknown tag "!!python/object": remove it`},
+		"binary tag":    {"server: {host: !!binary aGVsbG8=}\n", `1: server.host: unknown tag "!!binary": remove it`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, problems := Parse([]byte(test.document), nil)

@@ -23,11 +23,11 @@ func TestDurations(t *testing.T) {
 	}
 	const at = "3: server.reverse_proxy[0].timeouts.request: "
 	for written, want := range map[string]string{
-		"500":            `500 has no unit: write "500s" for seconds (valid units are ms, s, m and h)`,
-		"5M":             `"5M" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"1:30":           `"1:30" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"5 weeks":        `"5 weeks" is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`,
-		"999999999 days": `"999999999 days" is out of range: write a duration from 0s to 8784h`,
+		"500":            `500 has no unit: use "500s" for seconds (valid units are ms, s, m and h)`,
+		"5M":             `"5M" is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`,
+		"1:30":           `"1:30" is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`,
+		"5 weeks":        `"5 weeks" is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`,
+		"999999999 days": `"999999999 days" is out of range: expected a duration from 0s to 8784h`,
 	} {
 		wantProblems(t, routeEntry("timeouts: {request: "+written+"}"), nil, at+want)
 	}
@@ -47,12 +47,12 @@ func TestByteSizes(t *testing.T) {
 	}
 	const at = "3: server.reverse_proxy[0].max_body_bytes: "
 	for written, want := range map[string]string{
-		"10MB":            `"10MB" is ambiguous (10000000 or 10485760 bytes): write the number, or "10MiB"`,
-		"5 k":             `"5 k" is ambiguous (5000 or 5120 bytes): write the number, or "5KiB"`,
-		"1.5MiB":          `"1.5MiB" is not an integer: use a value such as 10485760 or "10MiB"`,
-		"10.000.000":      `"10.000.000" is not valid here: write an integer from 0 to 1099511627776`,
-		"10 acres":        `"10 acres" is not a number of bytes: use a value such as 10485760 or "10MiB"`,
-		"99999999999 TiB": `"99999999999 TiB" is out of range: write a number of bytes from 0 to 1099511627776`,
+		"10MB":            `"10MB" is ambiguous (10000000 or 10485760 bytes): use a byte count, or "10MiB"`,
+		"5 k":             `"5 k" is ambiguous (5000 or 5120 bytes): use a byte count, or "5KiB"`,
+		"1.5MiB":          `"1.5MiB" is not an integer: expected a value such as 10485760 or "10MiB"`,
+		"10.000.000":      `"10.000.000" is not valid here: expected an integer from 0 to 1099511627776`,
+		"10 acres":        `"10 acres" is not a byte size: expected a value such as 10485760 or "10MiB"`,
+		"99999999999 TiB": `"99999999999 TiB" is out of range: expected a number of bytes from 0 to 1099511627776`,
 	} {
 		wantProblems(t, routeEntry("max_body_bytes: "+written), nil, at+want)
 	}
@@ -63,26 +63,26 @@ func TestPortsInQuotes(t *testing.T) {
 	if r.Listener.Port != 8443 || outline(r) != "/ -> localhost:3000" {
 		t.Errorf("got %d, %s", r.Listener.Port, outline(r))
 	}
-	wantProblems(t, "server: {port: '70000'}", nil, "1: server.port: 70000 is out of range: write an integer from 1 to 65535")
+	wantProblems(t, "server: {port: '70000'}", nil, "1: server.port: 70000 is out of range: expected an integer from 1 to 65535")
 }
 
 func TestNumberFormats(t *testing.T) {
 	for written, want := range map[string]string{
-		"8_080":   "8_080 is not a plain decimal integer: write 8080",
-		"1e3":     "1e3 is not a plain decimal integer: write 1000",
-		"0x1F90":  "0x1F90 is not a plain decimal integer: write 8080",
-		"8080.0":  "8080.0 is not a plain decimal integer: write 8080",
-		"+8080":   "+8080 is not a plain decimal integer: write 8080",
-		"'8,080'": `"8,080" is not valid here: write 8080`,
-		"':8080'": `":8080" is not valid here: write 8080`,
-		"' 8080'": `" 8080" is not valid here: write 8080`,
-		"80/tcp":  `"80/tcp" is not valid here: write 80`,
-		"80;":     `"80;" is not valid here: write 80`,
-		"010":     "010 is not a plain decimal integer: write an integer from 1 to 65535",
-		"10.000":  "10.000 is not a plain decimal integer: write an integer from 1 to 65535",
-		"80.5":    "80.5 is not a plain decimal integer: write an integer from 1 to 65535",
-		"80-90":   `"80-90" is not valid here: write an integer from 1 to 65535`,
-		"1e9":     "1e9 is not a plain decimal integer: write an integer from 1 to 65535",
+		"8_080":   "8_080 is not a plain decimal integer: use 8080",
+		"1e3":     "1e3 is not a plain decimal integer: use 1000",
+		"0x1F90":  "0x1F90 is not a plain decimal integer: use 8080",
+		"8080.0":  "8080.0 is not a plain decimal integer: use 8080",
+		"+8080":   "+8080 is not a plain decimal integer: use 8080",
+		"'8,080'": `"8,080" is not valid here: use 8080`,
+		"':8080'": `":8080" is not valid here: use 8080`,
+		"' 8080'": `" 8080" is not valid here: use 8080`,
+		"80/tcp":  `"80/tcp" is not valid here: use 80`,
+		"80;":     `"80;" is not valid here: use 80`,
+		"010":     "010 is not a plain decimal integer: expected an integer from 1 to 65535",
+		"10.000":  "10.000 is not a plain decimal integer: expected an integer from 1 to 65535",
+		"80.5":    "80.5 is not a plain decimal integer: expected an integer from 1 to 65535",
+		"80-90":   `"80-90" is not valid here: expected an integer from 1 to 65535`,
+		"1e9":     "1e9 is not a plain decimal integer: expected an integer from 1 to 65535",
 	} {
 		wantProblems(t, routeEntry("port: "+written), nil, "3: server.reverse_proxy[0].port: "+want)
 	}

@@ -25,7 +25,7 @@ const fileMagic = "pyserve bundle 1\n"
 func Marshal(release *fleetv1.Release, b *Bundle) ([]byte, error) {
 	head, err := proto.Marshal(release)
 	if err != nil {
-		return nil, fmt.Errorf("encode the release: %w", err)
+		return nil, fmt.Errorf("encode release: %w", err)
 	}
 	out := make([]byte, 0, b.fileBytes()+len(head)) // growing the slice would triple the garbage
 	out = appendField(append(out, fileMagic...), head)
@@ -112,7 +112,7 @@ func Unmarshal(data []byte) (*fleetv1.Release, *Bundle, error) {
 	}
 	release := &fleetv1.Release{}
 	if err := proto.Unmarshal(r.bytes(maxReleaseBytes), release); err != nil {
-		return nil, nil, fmt.Errorf("decode the release: %w", err)
+		return nil, nil, fmt.Errorf("decode release: %w", err)
 	}
 	count := r.uvarint(MaxResources)
 	resources := make([]Resource, 0, min(count, uint64(len(r.rest)/3)))

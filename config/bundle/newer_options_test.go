@@ -65,7 +65,7 @@ func TestUnknownOptionsAndFieldsAreRefused(t *testing.T) {
 	unknown := protowire.AppendVarint(protowire.AppendTag(nil, 999, protowire.VarintType), 1)
 	for want, b := range map[string]*Bundle{
 		"`later`": with(t, b, Resource{Key{model.KindOption, "later"}, nil}),
-		`route "/new": the resource has field 999 of Route`: with(t, b, Resource{Key{model.KindRoute, "/new"}, unknown}),
+		`route "/new": resource has field 999 of Route`: with(t, b, Resource{Key{model.KindRoute, "/new"}, unknown}),
 	} {
 		if _, err := b.Decode(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)

@@ -13,7 +13,7 @@ import (
 const releaseMagic = "pyserve release 1\n"
 
 // ErrSignature means that the release was not signed by the expected key.
-var ErrSignature = errors.New("the release is not signed by this cluster's control node")
+var ErrSignature = errors.New("release not signed by this cluster's control node")
 
 // Sign returns a signed release for a bundle digest.
 func Sign(key ed25519.PrivateKey, epoch, revision uint64, digest Digest) *fleetv1.Release {

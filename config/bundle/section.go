@@ -102,14 +102,14 @@ func (b *Bundle) MissingOptions(known []string) []string {
 // node must never serve a partial bundle.
 func (b *Bundle) CheckSupported() error {
 	if missing := b.MissingOptions(model.NewerOptions()); missing != nil {
-		return fmt.Errorf("the bundle needs `%s`, %w", strings.Join(missing, "`, `"), model.ErrNewerVersion)
+		return fmt.Errorf("bundle requires `%s`, %w", strings.Join(missing, "`, `"), model.ErrNewerVersion)
 	}
 	for i := range b.resources {
 		switch r := &b.resources[i]; r.Kind {
 		case model.KindRoute, model.KindPool, model.KindCertificate, model.KindListener, model.KindDNS,
 			model.KindRollout, model.KindACME, model.KindFile, model.KindText, model.KindOption:
 		default:
-			return fmt.Errorf("the bundle contains a resource of kind %.64q, %w", r.Kind, model.ErrNewerVersion)
+			return fmt.Errorf("bundle contains a resource of kind %.64q, %w", r.Kind, model.ErrNewerVersion)
 		}
 	}
 	return nil

@@ -31,7 +31,7 @@ type Trial struct {
 func (t Trial) marshal() ([]byte, error) {
 	head, err := proto.Marshal(t.Release)
 	if err != nil {
-		return nil, fmt.Errorf("encode the release: %w", err)
+		return nil, fmt.Errorf("encode release: %w", err)
 	}
 	return seal(binary.AppendUvarint(appendField([]byte(trialMagic), head), t.Tries)), nil
 }
@@ -43,7 +43,7 @@ func unmarshalTrial(data []byte) (*Trial, error) {
 	}
 	t := &Trial{Release: &fleetv1.Release{}}
 	if err := proto.Unmarshal(r.bytes(maxReleaseBytes), t.Release); err != nil {
-		return nil, fmt.Errorf("decode the release: %w", err)
+		return nil, fmt.Errorf("decode release: %w", err)
 	}
 	t.Tries = r.uvarint(math.MaxUint64)
 	return t, r.end()
@@ -73,11 +73,11 @@ func (d *Directory) SaveTrial(t Trial) error {
 	}
 	file, err := d.writeTemporary(data)
 	if err != nil {
-		return fmt.Errorf("write the trial mark: %w", err)
+		return fmt.Errorf("write trial marker: %w", err)
 	}
 	if err := d.replace(file, trialFile); err != nil {
 		d.fs.remove(file)
-		return fmt.Errorf("write the trial mark: %w", err)
+		return fmt.Errorf("write trial marker: %w", err)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (d *Directory) ClearTrial() error {
 		err = d.fs.sync(d.path)
 	}
 	if err != nil {
-		return fmt.Errorf("remove the trial mark: %w", err)
+		return fmt.Errorf("remove trial marker: %w", err)
 	}
 	return nil
 }

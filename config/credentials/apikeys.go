@@ -40,7 +40,7 @@ func ParseAPIKeys(file []byte) (keys *APIKeys, warnings, errors []error) {
 		case isHashed:
 			decoded, err := hex.DecodeString(digits)
 			if err != nil || len(decoded) != len(sum) {
-				wrong.add(number, "invalid hash after %s: write 64 hexadecimal digits, or the key itself", hashedKey)
+				wrong.add(number, "invalid hash after %s: expected 64 hexadecimal digits, or the key itself", hashedKey)
 				continue
 			}
 			sum = [sha256.Size]byte(decoded)
@@ -53,7 +53,7 @@ func ParseAPIKeys(file []byte) (keys *APIKeys, warnings, errors []error) {
 		default:
 			sum = sha256.Sum256([]byte(key))
 			if mistake := keyMistake(key); mistake != "" {
-				suspect.add(number, "%s, but clients must send it exactly as written: write only the key, "+
+				suspect.add(number, "%s, but clients must send it exactly as written: specify only the key, "+
 					"or %s and the key's SHA-256", mistake, hashedKey)
 			}
 		}
@@ -87,7 +87,7 @@ func keyMistake(key string) string {
 	case placeholder.MatchString(key):
 		return "the key looks like a variable or placeholder"
 	case strings.ContainsAny(key, ":#"):
-		return "the key seems to include a comment"
+		return "the key appears to include a comment"
 	case strings.ContainsAny(key, ",;"):
 		return "the key contains a list separator"
 	}

@@ -48,7 +48,7 @@ const (
 	maxRSABits   = 8192 // bounds the verification time
 )
 
-var errNoKeySet = errors.New(`is not a key set: write JSON such as ` +
+var errNoKeySet = errors.New(`is not a key set: expected JSON such as ` +
 	`{"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`)
 
 // curves maps a crv parameter to its curve and algorithm.
@@ -108,7 +108,7 @@ func (k *jwk) parse() (TokenKey, error) {
 			return key, errors.New("has an invalid n or e")
 		}
 		if bits := n.BitLen(); bits < minRSABits || bits > maxRSABits {
-			return key, fmt.Errorf("has %d bits: must have %d to %d", bits, minRSABits, maxRSABits)
+			return key, fmt.Errorf("has %d bits: expected %d to %d", bits, minRSABits, maxRSABits)
 		}
 		key.Public = &rsa.PublicKey{N: n, E: int(e.Int64())}
 		key.Algorithms = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512"}
@@ -136,7 +136,7 @@ func (k *jwk) parse() (TokenKey, error) {
 	case k.Kind == "oct":
 		secret, err := decode(k.Secret)
 		if err != nil || len(secret) < 32 { // RFC 7518 section 3.2
-			return key, errors.New("has an invalid or short k: an HMAC secret needs at least 32 bytes")
+			return key, errors.New("has an invalid or short k: an HMAC secret requires at least 32 bytes")
 		}
 		key.Secret, key.Algorithms = secret, []string{"HS256", "HS384", "HS512"}
 	}

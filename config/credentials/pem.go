@@ -143,7 +143,7 @@ func DescribeMissing(data []byte, blocks []PEMBlock, wanted, begin string) strin
 	case len(bytes.TrimSpace(data)) == 0:
 		return "is empty: it must contain a " + wanted + " in PEM format"
 	case strings.Contains(string(data), strings.Trim(begin, "-")):
-		return "has no line " + begin + ": use five hyphens on each side"
+		return "is missing the line " + begin + ": use five hyphens on each side"
 	case len(data) > 1 && data[0] == 0x30 && data[1] >= 0x80:
 		return "is in a binary format such as PKCS #12: convert it to PEM (openssl pkcs12 -in … -nodes -out …)"
 	}

@@ -48,7 +48,7 @@ func ParseUsers(file []byte) (users *Users, warnings, errors []error) {
 			wrong.add(number, "invalid user name: too long, or contains an invisible character")
 			continue
 		case first != 0:
-			wrong.add(number, "duplicate of the user on line %d: delete one entry", first)
+			wrong.add(number, "duplicate of the user on line %d: remove one entry", first)
 			continue
 		}
 		matches, isWeak, err := parseHash(strings.TrimSpace(hash))

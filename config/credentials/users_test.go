@@ -92,7 +92,7 @@ func TestUnusableUsers(t *testing.T) {
 		hash:                        "line 1: malformed entry: expected NAME:HASH, as written by htpasswd -B",
 		"a\x01" + hash:              "line 1: invalid user name: too long, or contains an invisible character",
 		"\u200bann" + hash:          "line 1: invalid user name: too long, or contains an invisible character",
-		"ann" + hash + "ann" + hash: "line 2: duplicate of the user on line 1: delete one entry",
+		"ann" + hash + "ann" + hash: "line 2: duplicate of the user on line 1: remove one entry",
 	} {
 		if _, _, wrong := ParseUsers([]byte(text)); len(wrong) != 1 || wrong[0].Error() != want {
 			t.Errorf("%q: %v", text, wrong)

@@ -21,8 +21,8 @@ type VersionError struct {
 }
 
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("a newer version of PyServe wrote it in format %d, but this version reads only format %d: "+
-		"start the newer version again", e.Version, e.Known)
+	return fmt.Sprintf("written by a newer version of PyServe in format %d, but this version supports only format %d: "+
+		"run the newer version", e.Version, e.Known)
 }
 
 // Check returns a [VersionError] if version exceeds known. Zero means unversioned.

@@ -58,7 +58,7 @@ func expiry(chain []byte) string {
 			return "expires " + certificate.NotAfter.UTC().Format(time.DateOnly)
 		}
 	}
-	return "cannot be read"
+	return "unreadable"
 }
 
 // listenerTLSDetails describes the changed TLS settings, or a new listener's non-default settings.

@@ -93,7 +93,7 @@ func backendName(b *resourcev1.Backend) string {
 
 func http2Text(m resourcev1.Http2) string {
 	if m == resourcev1.Http2_HTTP2_UNSPECIFIED {
-		return "as the route"
+		return "inherited"
 	}
 	return model.FormatEnum(m.Descriptor(), m.Number())
 }

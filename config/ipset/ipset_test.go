@@ -62,13 +62,13 @@ func TestListFormats(t *testing.T) {
 
 func TestProblemsNameTheLine(t *testing.T) {
 	for text, want := range map[string]string{
-		"10.0.0.1/8":              `1: has host bits set: write 10.0.0.0/8, or the address alone`,
-		"# a\r\n\r\n10.0.0.0/33":  `3: is not a network: use a CIDR prefix such as 192.0.2.0/24 or 2001:db8::/32`,
-		"10.0.0.1\n010.0.0.1":     `2: is not an address: use an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24`,
-		"fe80::1%eth0":            `1: is not an address: use an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24`,
+		"10.0.0.1/8":              `1: has host bits set: use 10.0.0.0/8, or omit the prefix length`,
+		"# a\r\n\r\n10.0.0.0/33":  `3: is not a network: expected a CIDR prefix such as 192.0.2.0/24 or 2001:db8::/32`,
+		"10.0.0.1\n010.0.0.1":     `2: is not an address: expected an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24`,
+		"fe80::1%eth0":            `1: is not an address: expected an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24`,
 		"10.0.0.9-10.0.0.1":       `1: is an inverted range: put the lower address first`,
 		"10.0.0.1-::1":            `1: is an inverted range: put the lower address first`,
-		"example.com\n10.0.0.0/8": `1: is not an address: use an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24`,
+		"example.com\n10.0.0.0/8": `1: is not an address: expected an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24`,
 	} {
 		set, problems := Parse([]byte(text))
 		if set != nil || len(problems) != 1 || problems[0].Error() != "line "+want {

@@ -59,10 +59,10 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 	}
 	network, err := netip.ParsePrefix(text)
 	if err != nil {
-		return first, last, errors.New("is not a network: use a CIDR prefix such as 192.0.2.0/24 or 2001:db8::/32")
+		return first, last, errors.New("is not a network: expected a CIDR prefix such as 192.0.2.0/24 or 2001:db8::/32")
 	}
 	if network != network.Masked() { // the user may have meant a single address
-		return first, last, fmt.Errorf("has host bits set: write %s, or the address alone", network.Masked())
+		return first, last, fmt.Errorf("has host bits set: use %s, or omit the prefix length", network.Masked())
 	}
 	const mappedBits = 96 // prefix length of ::ffff:0:0/96
 	if a := network.Addr(); a.Is4In6() && network.Bits() >= mappedBits {
@@ -74,7 +74,7 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 func parseAddress(text string) (netip.Addr, error) {
 	a, err := netip.ParseAddr(text)
 	if err != nil || a.Zone() != "" {
-		return netip.Addr{}, errors.New("is not an address: use an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24")
+		return netip.Addr{}, errors.New("is not an address: expected an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24")
 	}
 	return a.Unmap(), nil
 }

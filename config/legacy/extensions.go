@@ -19,10 +19,10 @@ type extensionSettings struct {
 var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 	Form: "a mapping such as {type: routing, config: {regex_locations: {}}}",
 	Keys: []syntax.Key[*Decoder, extensionSettings]{
-		{Name: "type", Form: "routing", Doc: "other extension types are ignored with a warning, " +
+		{Name: "type", Form: "routing", Doc: "the extension type; other types are ignored with a warning, " +
 			"or rejected if they restrict access",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) { e.kind.Take(v, r.AsText("routing")) }},
-		{Name: "config", Form: "section", Doc: "for type routing: the `regex_locations`",
+		{Name: "config", Form: "section", Doc: "the extension's settings; for type routing, `regex_locations`",
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
 				if r.RecordsShape(v, func() syntax.Shape {
 					return syntax.Shape{"anyOf": []syntax.Shape{routingSection.Shape(r), {"type": "object"}}}
@@ -42,7 +42,7 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 	},
 }
 
-const notSwitchable = "both the Python server and the cluster ignore this key: to disable an extension, delete it"
+const notSwitchable = "both the Python server and the cluster ignore this key: to disable an extension, remove it"
 
 var routingSection = syntax.Section[*Decoder, []*Location]{
 	Form: `a mapping such as {regex_locations: {"=/health": {return: "200 OK"}}}`,
@@ -50,7 +50,7 @@ var routingSection = syntax.Section[*Decoder, []*Location]{
 		{Name: "regex_locations", Form: "mapping of patterns to locations", Doc: "the locations, keyed by path pattern",
 			Read: func(r *Decoder, v syntax.Value, s *[]*Location) { r.locations(v, s) }},
 		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
-		{Name: "locations", Use: syntax.Misplaced, Note: "write regex_locations"},
+		{Name: "locations", Use: syntax.Misplaced, Note: "use regex_locations"},
 	},
 }
 
@@ -63,7 +63,7 @@ func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Securi
 		}
 		switch kind := r.extensionKind(&e); {
 		case !e.kind.IsSet():
-			r.Errorf(item, "has no type: write type: routing")
+			r.Errorf(item, "missing type: set type: routing")
 		case kind == "routing":
 			if config := r.sourced(&e); config.IsSet() {
 				routingSection.Read(r, config.Value, into)
@@ -74,13 +74,13 @@ func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Securi
 			}
 		case kind != "" && (AccessAdvice(kind) != "" || restrictionBy(kind) != "" && restrictionBy(kind) != noSuchRule):
 			if !e.config.IsSet() || r.IsActive(e.config.Value) {
-				r.Restrictf(e.kind.At, "the cluster does not use the PyServe extension %s, which restricts access: "+
-					"restrict access on the backend, and delete the extension",
+				r.Restrictf(e.kind.At, "unsupported PyServe extension %s, which restricts access: "+
+					"restrict access on the backend, and remove the extension",
 					visible.Quote(kind))
 			}
 		case kind != "" && kind != "caching" && kind != "monitoring" && e.config.IsSet() && r.RejectRestrictions(e.config.Value):
 		case kind != "":
-			r.Warnf(e.kind.At, "the cluster does not use the PyServe extension %s", visible.Quote(kind))
+			r.Warnf(e.kind.At, "unsupported PyServe extension %s", visible.Quote(kind))
 		}
 	})
 }
@@ -98,7 +98,7 @@ func (r *Decoder) extensionKind(e *extensionSettings) string {
 	case kind == "routing" || !routes && guess != "security":
 		return kind
 	case routes:
-		r.Warnf(e.kind.At, "%s is not an extension, so it is not used: did you mean routing?", visible.Quote(kind))
+		r.Warnf(e.kind.At, "%s is not a known extension and is ignored: did you mean routing?", visible.Quote(kind))
 		return ""
 	}
 	return guess
@@ -110,7 +110,7 @@ func (r *Decoder) locations(v syntax.Value, into *[]*Location) {
 	case syntax.IsNull(v.Node):
 		return
 	case v.Node.Kind != yaml.MappingNode:
-		r.WrongValue(v, `write a mapping such as {"=/health": {return: "200 OK"}}`)
+		r.WrongValue(v, `expected a mapping such as {"=/health": {return: "200 OK"}}`)
 		return
 	}
 	for name, child := range v.Entries() {
@@ -150,10 +150,10 @@ func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
 		if e.kind.Value == "routing" {
 			report = r.Warnf
 		}
-		report(e.config.At, "overrides source, but the Python server reads only the file: delete one of them")
+		report(e.config.At, "overrides source, but the Python server reads only the file: remove one of them")
 		return e.config
 	case e.kind.Value == "routing" && r.Tolerates(WithoutSources):
-		r.Warnf(e.source.At, "%s is not used, because its locations conflict with this config: run pyservectl validate for details",
+		r.Warnf(e.source.At, "%s is ignored, because its locations conflict with this config: run pyservectl validate for details",
 			visible.Quote(e.source.Value))
 		return syntax.Option[syntax.Value]{}
 	}
@@ -163,7 +163,7 @@ func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
 	}
 	var inner extensionSettings
 	if top := (syntax.Value{Node: syntax.Resolve(root)}); sourceSection.Read(r, top, &inner) && !inner.kind.IsSet() {
-		r.Warnf(top, "has no type: write type: %s", e.kind.Value)
+		r.Warnf(top, "missing type: set type: %s", e.kind.Value)
 	}
 	return inner.config
 }

@@ -41,13 +41,13 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 				l.ProxyPass.Take(v, r.AsText(`a URL such as "http://localhost:3000"`))
 			}},
 		{Name: "return", Form: "status with a text or redirect target",
-			Doc: "a response without a backend: `200 OK`, `404`, `301 https://example.com/`",
+			Doc: "a fixed response: `200 OK`, `404`, `301 https://example.com/`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) {
 				l.Return.Take(v, r.AsText(`a status and a string such as "200 OK"`))
 			}},
 		{Name: "body", Form: "text", Doc: "the response body, instead of the text in `return`",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.Body.Take(v, r.AsText("a string such as OK")) }},
-		{Name: "content_type", Form: "media type", Default: "text/plain", Doc: "the type of the response body",
+		{Name: "content_type", Form: "media type", Default: "text/plain", Doc: "the media type of the response body",
 			Read: func(r *Decoder, v syntax.Value, l *Location) { l.ContentType.Take(v, r.MediaType) }},
 		{Name: "headers", Form: "list of \"Name: value\"",
 			Doc: "headers added to the backend request, or to the response with `return` or if response-only (such as " +
@@ -66,13 +66,13 @@ var LocationSection = syntax.Section[*Decoder, Location]{
 		{Name: "auth_basic", Use: syntax.Misplaced, Note: NoAuthentication},
 		{Name: "allow", Use: syntax.Misplaced, Note: noAddressRules},
 		{Name: "deny", Use: syntax.Misplaced, Note: noAddressRules},
-		{Name: "add_header", Use: syntax.Misplaced, Note: `write headers, a list such as ["X-Frame-Options: DENY"]`},
-		{Name: "proxy_set_header", Use: syntax.Misplaced, Note: `write headers, a list such as ["X-Client: $remote_addr"]`},
-		{Name: "proxy_connect_timeout", Use: syntax.Misplaced, Note: "write timeout, in seconds"},
-		{Name: "proxy_read_timeout", Use: syntax.Misplaced, Note: "write timeout, in seconds"},
-		{Name: "proxy_send_timeout", Use: syntax.Misplaced, Note: "write timeout, in seconds"},
-		{Name: "expires", Use: syntax.Misplaced, Note: "write cache_control, such as max-age=3600"},
-		{Name: "rewrite", Use: syntax.Misplaced, Note: `write the path in proxy_pass, such as "http://backend:3000/new/"`},
+		{Name: "add_header", Use: syntax.Misplaced, Note: `use headers, as in ["X-Frame-Options: DENY"]`},
+		{Name: "proxy_set_header", Use: syntax.Misplaced, Note: `use headers, as in ["X-Client: $remote_addr"]`},
+		{Name: "proxy_connect_timeout", Use: syntax.Misplaced, Note: "use timeout, in seconds"},
+		{Name: "proxy_read_timeout", Use: syntax.Misplaced, Note: "use timeout, in seconds"},
+		{Name: "proxy_send_timeout", Use: syntax.Misplaced, Note: "use timeout, in seconds"},
+		{Name: "expires", Use: syntax.Misplaced, Note: "use cache_control, such as max-age=3600"},
+		{Name: "rewrite", Use: syntax.Misplaced, Note: `put the path in proxy_pass, such as "http://backend:3000/new/"`},
 		{Name: "alias", Use: syntax.Misplaced, Note: noFiles},
 		{Name: "try_files", Use: syntax.Misplaced, Note: noFiles},
 	},
@@ -86,7 +86,7 @@ func (r *Decoder) seconds(v syntax.Value) (time.Duration, bool) {
 	}
 	n, err := strconv.ParseFloat(text, 64)
 	if least := model.MinTimeout.Seconds(); err != nil || !(n >= least && n <= model.MaxTimeout.Seconds()) {
-		r.Errorf(v, "%s is not a number of seconds from %v to %v: use a value such as 30",
+		r.Errorf(v, "%s is not a number of seconds from %v to %v: expected a value such as 30",
 			visible.Quote(text), least, model.MaxTimeout.Seconds())
 		return 0, false
 	}
@@ -112,15 +112,15 @@ var pythonOnly = []struct {
 }{
 	{regexp.MustCompile(`\(\?<?[=!]`), false,
 		"has a lookaround, which RE2 does not support: match the excluded paths in an earlier location"},
-	{regexp.MustCompile(`\\[1-9]`), true, "has a backreference, which RE2 does not support: write out the alternatives"},
-	{regexp.MustCompile(`\(\?P=`), false, "has a backreference, which RE2 does not support: write out the alternatives"},
-	{regexp.MustCompile(`\(\?\(`), false, "has a conditional group, which RE2 does not support: write a location for each case"},
+	{regexp.MustCompile(`\\[1-9]`), true, "has a backreference, which RE2 does not support: list the alternatives"},
+	{regexp.MustCompile(`\(\?P=`), false, "has a backreference, which RE2 does not support: list the alternatives"},
+	{regexp.MustCompile(`\(\?\(`), false, "has a conditional group, which RE2 does not support: add a location for each case"},
 	{regexp.MustCompile(`\(\?>|[*+?}]\+`), false,
 		"has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>"},
-	{regexp.MustCompile(`\(\?#`), false, "has a comment: delete it"},
-	{regexp.MustCompile(`\(\?[ims]*[aLux]`), false, "has a flag that RE2 does not support: write only i, m and s"},
-	{regexp.MustCompile(`\\Z`), true, `has \Z: write \z`},
-	{regexp.MustCompile(`\{,[0-9]+\}`), false, "has a repetition without a minimum: write {0,n}"},
+	{regexp.MustCompile(`\(\?#`), false, "contains a regex comment: remove it"},
+	{regexp.MustCompile(`\(\?[ims]*[aLux]`), false, "has a flag that RE2 does not support: use only i, m and s"},
+	{regexp.MustCompile(`\\Z`), true, `has \Z, which RE2 does not support: use \z`},
+	{regexp.MustCompile(`\{,[0-9]+\}`), false, "has a repetition without a minimum: use {0,n}"},
 }
 
 // CheckPython reports Python-only regex syntax and returns false if there is any.
@@ -186,7 +186,7 @@ func (r *Decoder) headerLines(v syntax.Value) []headerLine {
 		}
 		name, rest, colon := strings.Cut(text, ":")
 		if !colon {
-			r.Errorf(item, "%s has no colon: write %s", visible.Quote(text), form)
+			r.Errorf(item, "%s has no colon: expected %s", visible.Quote(text), form)
 			return
 		}
 		out = append(out, headerLine{item, name, strings.TrimSpace(rest)})

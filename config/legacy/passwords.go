@@ -38,7 +38,7 @@ var passwordSection = syntax.Section[*Decoder, passwordSettings]{
 func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 	if v.Node.Kind != yaml.MappingNode {
 		if r.IsActive(v) {
-			r.Restrictf(v, "is not a mapping of paths: write {/docs: {auth: {type: basic, username: ann, password: …}}}")
+			r.Restrictf(v, "is not a mapping of paths: expected {/docs: {auth: {type: basic, username: ann, password: …}}}")
 		}
 		return
 	}
@@ -68,7 +68,7 @@ func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 	}
 	for name, child := range v.Entries() {
 		if name.Value != "auth" {
-			r.Warnf(syntax.PlaceOf(name, child.Step), "is not used: server.locations supports only passwords")
+			r.Warnf(syntax.PlaceOf(name, child.Step), "has no effect: server.locations supports only passwords")
 			continue
 		}
 		var s passwordSettings
@@ -78,12 +78,12 @@ func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 		user, password := s.username.Value, s.password.Value
 		switch {
 		case s.kind.Value != "basic":
-			r.Restrictf(child, "the Python server rejects every request unless the type is basic: write type: basic")
+			r.Restrictf(child, "the Python server rejects every request unless the type is basic: set type: basic")
 		case user == "" || password == "" || strings.Contains(user, ":"):
 			r.Restrictf(child, "requires a password and a username without a colon")
 		default:
 			r.Warnf(child,
-				"this password is visible to anyone who can read the config: write a route with auth: {basic: {users_file: htpasswd}}")
+				"this password is visible to anyone who can read the config: define a route with auth: {basic: {users_file: htpasswd}}")
 			file := r.Shared.AddFile(credentials.UserLine(user, password))
 			basic := &resourcev1.BasicAuth{UsersFile: file, Realm: "Restricted Area"}
 			return &resourcev1.Auth{Method: &resourcev1.Auth_Basic{Basic: basic}}

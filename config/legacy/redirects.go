@@ -31,12 +31,12 @@ func (r *Decoder) Redirects(v syntax.Value, into *[]Redirect) {
 		return
 	}
 	if v.Node.Kind != yaml.SequenceNode {
-		r.Warnf(v, "is not used: %s", syntax.WrongValueMessage(v.Node, "write "+redirectionForm))
+		r.Warnf(v, "has no effect: %s", syntax.WrongValueMessage(v.Node, "expected "+redirectionForm))
 		return
 	}
 	for _, item := range v.Items() {
 		if item.Node.Kind != yaml.MappingNode {
-			r.Warnf(item, "is not used: %s", syntax.WrongValueMessage(item.Node, "write a path and its target, such as /old: /new"))
+			r.Warnf(item, "has no effect: %s", syntax.WrongValueMessage(item.Node, "expected a path and its target, such as /old: /new"))
 			continue
 		}
 		r.redirectionPairs(item, into)
@@ -53,18 +53,18 @@ func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
 		to := strings.ReplaceAll(child.Node.Value, "{", "{{")
 		switch {
 		case err != nil:
-			r.Warnf(at, "is not used: %s", err)
+			r.Warnf(at, "has no effect: %s", err)
 		case child.Node.Kind != yaml.ScalarNode || to == "":
-			r.Warnf(at, "is not used: %s", syntax.WrongValueMessage(child.Node, "write the redirect target, such as "+path+": /new"))
+			r.Warnf(at, "has no effect: %s", syntax.WrongValueMessage(child.Node, "expected the redirect target, such as "+path+": /new"))
 		case strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes:
-			r.Warnf(at, "is not used: %s is not a valid redirect target: write a URL or a path without spaces",
+			r.Warnf(at, "has no effect: %s is not a valid redirect target: expected a URL or a path without spaces",
 				visible.Quote(child.Node.Value))
 		case len(*into) == maxRedirections:
-			r.Warnf(at, "is not used: too many redirects (limit %d); write the rest as routes with redirect", maxRedirections)
+			r.Warnf(at, "has no effect: too many redirects (limit %d); define the rest as routes with redirect", maxRedirections)
 			return
 		default:
 			if err := syntax.CheckRedirect(model.Template{{Literal: child.Node.Value}}); err != nil {
-				r.Warnf(at, "is not used: %s: %s", visible.Quote(child.Node.Value), err)
+				r.Warnf(at, "has no effect: %s: %s", visible.Quote(child.Node.Value), err)
 				continue
 			}
 			*into = append(*into, Redirect{at, path, to})

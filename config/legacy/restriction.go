@@ -19,11 +19,11 @@ const (
 )
 
 const (
-	noAddressRules = "the cluster does not use this setting: replace it with ip: {allow: […], deny: " +
+	noAddressRules = "unsupported setting: replace it with ip: {allow: […], deny: " +
 		"[…]} in server.defaults or in each route"
-	NoAuthentication = "the cluster does not use this setting: replace it with auth in server.defaults or in each route"
-	noCSRFCheck      = "nodes do not validate CSRF tokens: validate them in the application, and delete this setting"
-	noSuchRule       = "nodes do not support this access rule: restrict access on the backend, and delete the rule"
+	NoAuthentication = "unsupported setting: replace it with auth in server.defaults or in each route"
+	noCSRFCheck      = "nodes do not validate CSRF tokens: validate them in the application, and remove this setting"
+	noSuchRule       = "nodes do not support this access rule: restrict access on the backend, and remove the rule"
 )
 
 // restrictionKinds classifies security settings by a substring of their name. The first match wins.

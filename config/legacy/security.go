@@ -65,7 +65,7 @@ func (r *Decoder) securityPolicy(name string, v syntax.Value, into *Security) bo
 // once calls read for the first occurrence of a setting and rejects duplicates.
 func (r *Decoder) once(name string, v syntax.Value, into *Security, read func(syntax.Value, *Security)) {
 	if first, again := into.read[name]; again {
-		r.Errorf(v, "is also on %s: merge the two", r.LineOf(first))
+		r.Errorf(v, "is also set on %s: merge both sections", r.LineOf(first))
 		return
 	}
 	if into.read == nil {
@@ -119,7 +119,7 @@ func (r *Decoder) rateLimiting(v syntax.Value, into *Security) {
 		return
 	}
 	if s.rules.Value.Node.Kind != yaml.MappingNode {
-		r.WrongValue(s.rules.Value, "write a mapping such as {/api/: {requests_per_minute: 30}}")
+		r.WrongValue(s.rules.Value, "expected a mapping such as {/api/: {requests_per_minute: 30}}")
 		return
 	}
 	for name, child := range s.rules.Value.Entries() {
@@ -161,7 +161,7 @@ func (r *Decoder) securityHeaders(v syntax.Value, into *Security) {
 				into.Headers = headers
 			}
 		default:
-			r.Errorf(syntax.PlaceOf(name, child.Step), "unknown key: write enabled or headers")
+			r.Errorf(syntax.PlaceOf(name, child.Step), "unknown key: expected enabled or headers")
 		}
 	}
 }
@@ -215,9 +215,9 @@ func (r *Decoder) Security(v syntax.Value, into *Security) {
 		at, advice := syntax.PlaceOf(name, child.Step), restrictionBy(name.Value)
 		switch advice {
 		case "":
-			r.Warnf(at, "the cluster does not use this setting: write %s", responseHeadersFor(child))
+			r.Warnf(at, "unsupported setting: use %s", responseHeadersFor(child))
 		case "rate":
-			r.Restrictf(at, "the cluster does not use this setting: replace it with %s in server.defaults or in each route",
+			r.Restrictf(at, "unsupported setting: replace it with %s in server.defaults or in each route",
 				rateLimitFor(child))
 		default:
 			r.Restrictf(at, "%s", advice)

@@ -3,7 +3,7 @@ package legacy
 import "github.com/pyserve/pyserve/config/syntax"
 
 // NotServed is the warning for a key that needs server.serve_static.
-const NotServed = "is not used: set server.serve_static: true to publish these files"
+const NotServed = "has no effect: set server.serve_static: true to publish these files"
 
 // ReadsStatic reports whether the static file setting v should be decoded. It warns if the setting is ignored.
 func (r *Decoder) ReadsStatic(v syntax.Value) bool {

@@ -202,14 +202,14 @@ func AddNewerOptions(used map[string]bool, kind Kind, body []byte) {
 
 // ErrNewerVersion means that data comes from a newer version. Its text completes the message of the wrapping
 // error.
-var ErrNewerVersion = errors.New("which this version does not know: upgrade it")
+var ErrNewerVersion = errors.New("which this version does not support: upgrade PyServe")
 
 // CheckKnown returns [ErrNewerVersion] if an encoded resource has an unknown field or enum value at any
 // depth. Such a resource must not be served, because the field may be an access rule.
 func CheckKnown(kind Kind, body []byte) error {
 	m := known().messages[kind]
 	if m == nil {
-		return fmt.Errorf("the resource has kind %.64q, %w", kind, ErrNewerVersion)
+		return fmt.Errorf("resource has kind %.64q, %w", kind, ErrNewerVersion)
 	}
 	return m.check(body, func(string) {})
 }
@@ -228,7 +228,7 @@ func (m *knownMessage) check(body []byte, use func(option string)) error {
 		}
 		f := m.fields[number]
 		if f == nil {
-			return fmt.Errorf("the resource has field %d of %s, %w", number, m.name, ErrNewerVersion)
+			return fmt.Errorf("resource has field %d of %s, %w", number, m.name, ErrNewerVersion)
 		}
 		if f.option != "" {
 			use(f.option)
@@ -258,7 +258,7 @@ func (f *knownField) check(of *knownMessage, wireType protowire.Type, value []by
 		}
 		option, ok := f.values[int32(number)]
 		if !ok {
-			return fmt.Errorf("the resource has value %d of %s.%s, %w", int32(number), of.name, f.name, ErrNewerVersion)
+			return fmt.Errorf("resource has value %d of %s.%s, %w", int32(number), of.name, f.name, ErrNewerVersion)
 		}
 		if option != "" {
 			use(option)

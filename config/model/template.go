@@ -86,7 +86,7 @@ func ParseTemplate(text string, groups []string) (Template, error) {
 		part, err := variablePart(name, groups)
 		switch {
 		case !closed:
-			return nil, errors.New(`a "{" has no "}" after it: write "{{" for a brace`)
+			return nil, errors.New(`unclosed "{": use "{{" for a literal brace`)
 		case err != nil:
 			return nil, err
 		}
@@ -119,18 +119,18 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 		return TemplatePart{Variable: variable}, nil
 	}
 	if strings.Trim(name, "0123456789") == "" && name != "" {
-		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: give the group a name, such as (?P<id>.*), and write {id}",
+		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: name the group, such as (?P<id>.*), and use {id}",
 			visible.ShortWord(name))
 	}
 	if same := otherNames[strings.ToLower(name)]; same != "" {
-		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: write %s", visible.ShortWord(name), same)
+		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: use %s", visible.ShortWord(name), same)
 	}
 	names := append([]string{"path", "host", "query", "client_ip"}, groups...)
 	if guess := visible.Nearest(name, names); guess != "" {
-		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? Write "{{" for a brace`,
+		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? Use "{{" for a literal brace`,
 			visible.ShortWord(name), guess)
 	}
-	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: write {%s}, or "{{" for a brace`,
+	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: use {%s}, or "{{" for a literal brace`,
 		visible.ShortWord(name), strings.Join(names, "}, {"))
 }
 

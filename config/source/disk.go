@@ -141,7 +141,7 @@ const maxMatches = 10 * MaxFiles
 // every level and reports unreadable directories, whose routes would otherwise disappear.
 func (d disk) glob(dir, pattern string) ([]string, error) {
 	if strings.Contains(pattern, "**") {
-		return nil, errors.New("** is not supported: write one * for each directory level")
+		return nil, errors.New("** is not supported: use one * for each directory level")
 	}
 	paths := []string{dir}
 	if filepath.IsAbs(pattern) {

@@ -172,7 +172,7 @@ func (j *joiner) merge(into, from *yaml.Node, parent string) {
 		switch isNew := syntax.IsNull(have); {
 		case syntax.IsNull(node):
 		case !isNew && (have.Kind != node.Kind || node.Kind == yaml.ScalarNode):
-			j.errorf(name.Line, path, "is also set at %s: keep one of them", j.files.position(have.Line))
+			j.errorf(name.Line, path, "is also set at %s: keep only one", j.files.position(have.Line))
 		case node.Kind == yaml.ScalarNode:
 			*have = *node
 			have.Line = name.Line

@@ -82,7 +82,7 @@ func Load(paths []string, o Options) (*Config, error) {
 		return nil, err
 	}
 	if err := l.load(paths); err != nil {
-		return nil, fmt.Errorf("cannot read the configuration: %w", err)
+		return nil, fmt.Errorf("cannot read the config: %w", err)
 	}
 	return c, nil
 }

@@ -103,7 +103,7 @@ func dotenvValue(text string, afterSpace bool) (value, rest string, err error) {
 			value = value[:at[0]]
 		}
 		if value = strings.TrimSpace(value); yamltext.IsInSmartQuotes(value) {
-			return "", "", errors.New(`the value is in smart quotes: use ASCII quotes (")`)
+			return "", "", errors.New(`value in smart quotes: use ASCII quotes (")`)
 		}
 		return value, rest, nil
 	}
@@ -152,7 +152,7 @@ func parseYAMLValues(text string) (map[string]string, error) {
 		case duplicate:
 			return nil, &lineError{name.Line, "duplicate name"}
 		case node.Style == 0 && yamltext.IsInSmartQuotes(node.Value):
-			return nil, &lineError{name.Line, `the value is in smart quotes: use ASCII quotes (")`}
+			return nil, &lineError{name.Line, `value in smart quotes: use ASCII quotes (")`}
 		case syntax.IsNull(node):
 			values[name.Value] = ""
 		default:

@@ -103,7 +103,7 @@ func (l *loader) declare(mapping *yaml.Node) {
 			d.initial = reference.ReplaceAllStringFunc(d.initial, func(escaped string) string { return escaped[1:] })
 			l.variables.declared[name.Value] = d
 		case d.hasDefault && d.initial != first.initial:
-			l.errorf(name.Line, path, "has a different default at %s: keep one of them", l.files.position(first.line))
+			l.errorf(name.Line, path, "has a different default at %s: keep only one", l.files.position(first.line))
 		}
 	}
 }
@@ -144,7 +144,7 @@ func (v *variables) value(name string) (string, error) {
 		ok = value != "" // CI systems set missing variables to ""
 		if ok && v.trust == Published && (credentialName.MatchString(name) || credentialValue.MatchString(value)) {
 			return "", fmt.Errorf("the environment variable looks like a credential, and plans show variable values: "+
-				"write {env: %s} for a secret, or pass a public value with --var", name)
+				"use {env: %s} for a secret, or pass a public value with --var", name)
 		}
 	}
 	switch d := v.declared[name]; {
@@ -158,7 +158,7 @@ func (v *variables) value(name string) (string, error) {
 	case value == "" && !d.hasDefault:
 		return "", errors.New("required variable is empty")
 	case !utf8.ValidString(value):
-		return "", errors.New("the value is not valid UTF-8")
+		return "", errors.New("value is not valid UTF-8")
 	}
 	return value, nil
 }
@@ -203,9 +203,9 @@ func (l *loader) substitute(v syntax.Value) (text string, ok bool) {
 		case l.full || l.errors > syntax.MaxProblems:
 		case !variableName.MatchString(name):
 			l.errorf(node.Line, v.Step.String(), "shell syntax such as ${NAME:-default} is not supported: "+
-				"write ${NAME}, and its default under variables")
+				"use ${NAME}, and declare its default under variables")
 		case l.variables.declared[name] == nil:
-			l.errorf(node.Line, v.Step.String(), "undeclared variable %s (write $%s for literal text): %s", found, found,
+			l.errorf(node.Line, v.Step.String(), "undeclared variable %s (use $%s for literal text): %s", found, found,
 				l.variables.undeclared(name))
 		default:
 			value, known := l.resolve(name)

@@ -107,7 +107,7 @@ func TestVariableFiles(t *testing.T) {
 		"A='1\n2'\nhunter2":      "f:3: expected NAME=VALUE",
 		"A=1\nB=\"hunter2\nC=1":  "f:2: B: missing closing quote",
 		"A='hunter2'x":           "f:1: A: unexpected text",
-		"A=“hunter2”":            "f:1: A: the value is in smart quotes",
+		"A=“hunter2”":            "f:1: A: value in smart quotes",
 		"A: 1\nB: {C: hunter2}":  "f:2: expected NAME: VALUE",
 		"A: 1\nA: hunter2":       "f:2: duplicate name",
 		"A: 1\nB: *hunter2 \"\n": "f:2: invalid YAML",

@@ -24,7 +24,7 @@ func (r *Reader) FilePath(v Value, what string) (string, bool) {
 		return "", false
 	}
 	if len(name) > 4096 || strings.ContainsFunc(name, func(c rune) bool { return c < ' ' || c == 0x7F }) {
-		r.Errorf(v, "invalid file name: write the path of %s, not its content", what)
+		r.Errorf(v, "invalid file name: expected the path of %s, not its content", what)
 		// Avoid also reporting the key as missing. Names with a NUL are reserved for the parser.
 		return strings.ReplaceAll(name, "\x00", ""), r.suspected[spotOf(v)] != nil
 	}
@@ -56,7 +56,7 @@ func Unreadable(name string, err error) string {
 	if looksLikePath(name) {
 		return fmt.Sprintf("%s cannot be read: %s", visible.Quote(name), err)
 	}
-	return fmt.Sprintf("the file cannot be read: %s; write its path, not its content "+
+	return fmt.Sprintf("the file cannot be read: %s; specify its path, not its content "+
 		"(the value is not shown, because it may be a secret)", err)
 }
 
@@ -84,7 +84,7 @@ func withoutSecrets(text []byte, p yamltext.Problem) string {
 		}
 	}
 	if inPEM {
-		return "inline PEM block is not valid YAML: save it to a file, and write that file's path"
+		return "inline PEM block is not valid YAML: save it to a file, and specify the file's path"
 	}
 	for _, m := range fileKeyValue.FindAllSubmatch(line, -1) {
 		value := strings.TrimSpace(string(m[1]))

@@ -27,15 +27,15 @@ func AddressAdvice(name string, v Value) string {
 			}
 		}
 		if len(all) == len(v.Node.Content) && len(all) > 0 {
-			return "unknown key: write backends: [" + strings.Join(all, ", ") + "]"
+			return "unknown key: use backends: [" + strings.Join(all, ", ") + "]"
 		}
-		return "unknown key: write backends, a list such as [{host: 10.0.0.1, port: 8000}]"
+		return "unknown key: use backends, as in [{host: 10.0.0.1, port: 8000}]"
 	}
 	a, ok := writtenAddress(v.Node)
 	if !ok {
-		return `unknown key: write host and port, such as "host: 10.0.0.1, port: 8000"`
+		return `unknown key: use host and port, such as "host: 10.0.0.1, port: 8000"`
 	}
-	advice := fmt.Sprintf(`unknown key: write host and port: "%s"`, a.keys())
+	advice := fmt.Sprintf(`unknown key: use host and port: "%s"`, a.keys())
 	if a.Path != "" {
 		advice += fmt.Sprintf("; the path %s is dropped, because the backend receives the request's path", visible.Quote(a.Path))
 	}

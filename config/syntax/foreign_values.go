@@ -44,7 +44,7 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 	switch found := placeholderIn(text); {
 	case found != "" && !(template && braceVariable.MatchString(found)) && (!mayBeSecret(v) || isOnlyPlaceholder(text, found)):
 		if mayBeSecret(v) && bareVariable.MatchString(found) {
-			r.Suspectf(v, at, "the value looks like an unfilled placeholder: write the value, or {env: NAME} for a secret")
+			r.Suspectf(v, at, "the value looks like an unfilled placeholder: replace it with the value, or {env: NAME} for a secret")
 		} else {
 			r.Suspectf(v, at, "%s", yamltext.Unfilled(found))
 		}
@@ -57,7 +57,7 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 	case space >= 0:
 		c, size := utf8.DecodeRuneInString(text[space:])
 		name, plain, _ := yamltext.OddCharacter(c)
-		where, advice := "after "+QuoteUnlessSecret(v, text[:space]), "delete it"
+		where, advice := "after "+QuoteUnlessSecret(v, text[:space]), "remove it"
 		switch {
 		case space == 0:
 			where = "before " + QuoteUnlessSecret(v, text[size:])
@@ -129,7 +129,7 @@ func oddKey(name string) string {
 		switch {
 		case !ok:
 		case plain == "":
-			return fmt.Sprintf("unexpected %s in this key: delete it", odd)
+			return fmt.Sprintf("unexpected %s in this key: remove it", odd)
 		case i == 0:
 			return fmt.Sprintf("unexpected %s before this key: use the ASCII character (%s)", odd, quotedSpace(plain))
 		default:

@@ -26,22 +26,22 @@ var NginxTemplates = map[string]string{
 
 const (
 	passesAnyway = "it is forwarded unchanged: omit it"
-	nameIt       = "write the name, or {host} for the requested host"
+	nameIt       = "use a literal host name, or {host} for the requested host"
 )
 
 // nginxOnly maps unsupported nginx variables to advice. A name ending in "_" is a prefix.
 var nginxOnly = map[string]string{
-	"http_host":                 "write {host} and the port, or preserve_host: true to forward the Host header",
+	"http_host":                 "use {host} with a literal port, or preserve_host: true to forward the Host header",
 	"server_name":               nameIt,
 	"hostname":                  nameIt,
-	"proxy_host":                "write the backend's host literally",
-	"proxy_port":                "write the backend's port literally",
-	"server_port":               "write the port literally",
+	"proxy_host":                "specify the backend's host",
+	"proxy_port":                "specify the backend's port",
+	"server_port":               "specify the port",
 	"proxy_add_x_forwarded_for": "it is already sent as X-Forwarded-For: omit it",
 	"request_id":                "it is already sent as X-Request-ID: omit it",
 	"http_":                     passesAnyway,
 	"cookie_":                   passesAnyway,
-	"arg_":                      "write {query} for the whole query",
+	"arg_":                      "use {query} for the whole query",
 
 	"remote_user": "", "remote_port": "", "request": "", "request_method": "", "request_body": "",
 	"request_time": "", "request_length": "", "server_addr": "", "server_protocol": "", "status": "",
@@ -62,5 +62,5 @@ func NginxAdvice(name string) (advice string, ok bool) {
 	for end := len(name); end > 0 && !ok; end = strings.LastIndexByte(name[:end-1], '_') + 1 {
 		advice, ok = nginxOnly[name[:end]]
 	}
-	return cmp.Or(advice, "write a literal, {path}, {host}, {query} or {client_ip}"), ok
+	return cmp.Or(advice, "use a literal, {path}, {host}, {query} or {client_ip}"), ok
 }

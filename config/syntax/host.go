@@ -50,11 +50,11 @@ func (a Address) Backend() string {
 // text also has a scheme, port or path, the error includes advise's suggestion.
 func ParseHost(text string, advise func(Address) string) (string, error) {
 	if text == "" {
-		return "", errors.New("missing value: write a host name or an IP address")
+		return "", errors.New("missing value: expected a host name or an IP address")
 	}
 	if ip, err := netip.ParseAddr(unbracket(text)); err == nil {
 		if ip.Zone() != "" {
-			return "", fmt.Errorf("%s has a machine-specific IPv6 zone: write the address without %%%s",
+			return "", fmt.Errorf("%s has a machine-specific IPv6 zone: remove %%%s",
 				visible.Quote(text), ip.Zone())
 		}
 		return ip.String(), nil
@@ -63,10 +63,10 @@ func ParseHost(text string, advise func(Address) string) (string, error) {
 		if a, ok := SplitAddress(text); ok {
 			return "", fmt.Errorf("%s must contain only a host: use %s", visible.Quote(text), advise(a))
 		}
-		return "", fmt.Errorf("%s is not a host: write a host name or an IP address, without scheme, port or path", visible.Quote(text))
+		return "", fmt.Errorf("%s is not a host: expected a host name or an IP address, without scheme, port or path", visible.Quote(text))
 	}
 	if strings.Trim(text, "0123456789.") == "" {
-		return "", fmt.Errorf("%s is not an IPv4 address: write four numbers from 0 to 255", visible.Quote(text))
+		return "", fmt.Errorf("%s is not an IPv4 address: expected four numbers from 0 to 255", visible.Quote(text))
 	}
 	name := strings.ToLower(text)
 	if err := CheckHostName(name); err != nil {
@@ -173,26 +173,26 @@ func hostAdvice(text string) string {
 	wild := strings.HasPrefix(name, "*.") && CheckHostName(strings.ToLower(name[2:])) == nil
 	switch {
 	case hostCall.MatchString(text):
-		return fmt.Sprintf("%s is a Traefik rule: write %s", visible.Quote(text), visible.Quote(hostCall.FindStringSubmatch(text)[1]))
+		return fmt.Sprintf("%s is a Traefik rule: use %s", visible.Quote(text), visible.Quote(hostCall.FindStringSubmatch(text)[1]))
 	case NginxVariableIn(text) != "":
-		return fmt.Sprintf("%s is literal text here: write the host name, or delete hosts to match every host", visible.Quote(text))
+		return fmt.Sprintf("%s is literal text here: use a host name, or remove hosts to match every host", visible.Quote(text))
 	case name == "" && isPort:
-		return fmt.Sprintf("%s is a port, not a host: delete hosts to match every host", visible.Quote(text))
+		return fmt.Sprintf("%s is a port, not a host: remove hosts to match every host", visible.Quote(text))
 	case strings.HasPrefix(text, ".") && CheckHostName(strings.ToLower(text[1:])) == nil:
-		return fmt.Sprintf(`%s begins with a dot: write %s, "*.%s" or both`, visible.Quote(text), visible.Quote(text[1:]), text[1:])
+		return fmt.Sprintf(`%s begins with a dot: use %s, "*.%s" or both`, visible.Quote(text), visible.Quote(text[1:]), text[1:])
 	case hostPlace.MatchString(text) && CheckHostName(strings.ToLower(hostPlace.ReplaceAllString(text, ""))) == nil:
-		return fmt.Sprintf("%s is not a host name: write %s to match any subdomain",
+		return fmt.Sprintf("%s is not a host name: use %s to match any subdomain",
 			visible.Quote(text), visible.Quote("*."+hostPlace.ReplaceAllString(text, "")))
 	case hostSigns.MatchString(text):
 		return fmt.Sprintf(`%s is a regular expression, not a host name: `+
-			`write each host, or "*.example.com" for any subdomain of example.com`,
+			`list each host, or "*.example.com" for any subdomain of example.com`,
 			visible.Quote(text))
 	case below && path != "" && (wild || CheckHostName(strings.ToLower(name)) == nil):
-		return fmt.Sprintf("%s must contain only a host: use %s, and the rest as path", visible.Quote(text), hostInList(name))
+		return fmt.Sprintf("%s must contain only a host: use %s, and put the rest in path", visible.Quote(text), hostInList(name))
 	case wild && scheme:
 		return fmt.Sprintf("%s must contain only a host: use %s", visible.Quote(text), visible.Quote(name))
 	case wild && isPort:
-		return fmt.Sprintf("%s has a port: write %s, which matches every port", visible.Quote(text), visible.Quote(name))
+		return fmt.Sprintf("%s has a port: use %s, which matches every port", visible.Quote(text), visible.Quote(name))
 	}
 	return ""
 }
@@ -222,7 +222,7 @@ func (r *Reader) HostPattern(v Value) (string, bool) {
 		host, err := ParseHost(text, Address.HostOnly)
 		if err != nil {
 			if strings.Contains(text, "*") {
-				err = fmt.Errorf(`%s has a misplaced wildcard: write "*.example.com" or the whole name`, visible.Quote(text))
+				err = fmt.Errorf(`%s has a misplaced wildcard: use "*.example.com" or the whole name`, visible.Quote(text))
 			}
 			r.Errorf(v, "%s", err)
 		}
@@ -255,10 +255,10 @@ func (r *Reader) network(v Value) (netip.Prefix, bool) {
 	network, err := netip.ParsePrefix(text)
 	switch {
 	case err != nil:
-		r.Errorf(v, "%s is not a network: use a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address", visible.Quote(text))
+		r.Errorf(v, "%s is not a network: expected a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address", visible.Quote(text))
 		return netip.Prefix{}, false
 	case network != network.Masked():
-		r.Errorf(v, "%s has host bits set: write %s, or the address alone", visible.Quote(text), network.Masked())
+		r.Errorf(v, "%s has host bits set: use %s, or omit the prefix length", visible.Quote(text), network.Masked())
 		return netip.Prefix{}, false
 	}
 	return network, true
@@ -301,11 +301,11 @@ func CheckSocket(at string) error {
 	clean := path.Clean("/" + strings.TrimSuffix(at, ":"))
 	switch {
 	case !strings.HasPrefix(at, "/"):
-		return fmt.Errorf("%s is not an absolute path: use a path such as unix:/run/app.sock", visible.Quote(model.SocketScheme+at))
+		return fmt.Errorf("%s is not an absolute path: expected a path such as unix:/run/app.sock", visible.Quote(model.SocketScheme+at))
 	case strings.ContainsFunc(at, func(c rune) bool { return c < ' ' || c == 0x7F }):
-		return fmt.Errorf("%s has a control character: delete it", visible.Quote(model.SocketScheme+at))
+		return fmt.Errorf("%s contains a control character: remove it", visible.Quote(model.SocketScheme+at))
 	case clean == "/":
-		return errors.New("the path is a directory: write a socket path such as unix:/run/app.sock")
+		return errors.New("the path is a directory: expected a socket path such as unix:/run/app.sock")
 	case clean != at:
 		return fmt.Errorf("%s is not a canonical path: use %s",
 			visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))

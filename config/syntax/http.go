@@ -34,7 +34,7 @@ func (r *Reader) MediaType(v Value) (string, bool) {
 	major, minor, slash := strings.Cut(strings.TrimSpace(kind), "/")
 	if !slash || !IsToken(major) || !IsToken(minor) || len(text) > 256 || strings.Trim(text, " \t") != text ||
 		strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c >= 0x7F }) {
-		r.Errorf(v, "%s is not a media type: use a type such as application/json", visible.Quote(text))
+		r.Errorf(v, "%s is not a media type: expected a type such as application/json", visible.Quote(text))
 		return "", false
 	}
 	return text, true
@@ -43,7 +43,7 @@ func (r *Reader) MediaType(v Value) (string, bool) {
 // WarnOfInvisible warns about invisible or control characters in a header value.
 func (r *Reader) WarnOfInvisible(v Value, text string) {
 	if !visible.Is(text) {
-		r.Warnf(v, "%s contains an invisible or control character: delete it", QuoteUnlessSecret(v, text))
+		r.Warnf(v, "%s contains an invisible or control character: remove it", QuoteUnlessSecret(v, text))
 	}
 }
 
@@ -82,13 +82,13 @@ func (r *Reader) Method(v Value) (string, bool) {
 	upper := strings.ToUpper(method)
 	switch {
 	case !IsToken(method) || len(method) > longestMethod:
-		r.Errorf(v, "%s is not a method: use a method such as GET", visible.Quote(method))
+		r.Errorf(v, "%s is not a method: expected a token such as GET", visible.Quote(method))
 	case upper != method:
-		r.Errorf(v, "%s must be uppercase, because methods are case-sensitive: write %s", visible.Quote(method), upper)
+		r.Errorf(v, "%s must be uppercase, because methods are case-sensitive: use %s", visible.Quote(method), upper)
 	case method == "CONNECT":
-		r.Errorf(v, "CONNECT is never forwarded: delete it (a WebSocket over HTTP/2 is matched as GET)")
+		r.Errorf(v, "CONNECT is never forwarded: remove it (a WebSocket over HTTP/2 is matched as GET)")
 	case strings.ContainsAny(method, "*|!") || method == "ANY" || method == "ALL" || method == "WEBSOCKET":
-		r.Unmatchedf(v, "%s is compared literally: write a list such as [GET, POST], or delete methods to match every method",
+		r.Unmatchedf(v, "%s is compared literally: use a list such as [GET, POST], or remove methods to match every method",
 			visible.Quote(method))
 		return method, true
 	default:

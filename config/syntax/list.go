@@ -14,7 +14,7 @@ func (r *Reader) EachPair(v Value, form string, read func(name string, child Val
 	}
 	if v.Node.Kind != yaml.MappingNode {
 		if !r.Recording() {
-			r.WrongValue(v, "write "+form)
+			r.WrongValue(v, "expected "+form)
 		}
 		return
 	}
@@ -85,7 +85,7 @@ func (r *Reader) List(v Value, form string, item func(Value)) bool {
 		return true
 	}
 	if v.Node.Kind != yaml.SequenceNode {
-		r.WrongValue(v, "write "+form)
+		r.WrongValue(v, "expected "+form)
 		return false
 	}
 	for _, child := range v.Items() {

@@ -30,28 +30,28 @@ const (
 func CheckPath(text string, prefix bool) (string, error) {
 	switch {
 	case text == "":
-		return "", errors.New(`missing value: write a path that begins with "/"`)
+		return "", errors.New(`missing value: expected a path that begins with "/"`)
 	case len(text) > MaxPathBytes:
 		return "", fmt.Errorf("path too long: %d bytes (limit %d)", len(text), MaxPathBytes)
 	case text[0] != '/' && strings.Contains(text, "://"):
 		if u, err := url.Parse(text); err == nil && u.Hostname() != "" {
-			return "", fmt.Errorf("%s is a URL: write hosts: [%s] and path: %s",
+			return "", fmt.Errorf("%s is a URL: use hosts: [%s] and path: %s",
 				visible.Quote(text), u.Hostname(), cmp.Or(u.EscapedPath(), "/"))
 		}
-		return "", fmt.Errorf(`%s is a URL: write its path alone, such as "/api"`, visible.Quote(text))
+		return "", fmt.Errorf(`%s is a URL: use only its path, such as "/api"`, visible.Quote(text))
 	case strings.HasPrefix(text, "~"):
-		return "", fmt.Errorf("%s does not begin with \"/\": for a regex, write match: regex and put the regex in path",
+		return "", fmt.Errorf("%s does not begin with \"/\": for a regex, set match: regex and put the regex in path",
 			visible.Quote(text))
 	case text[0] != '/' && hostBefore(text) != "":
 		host := hostBefore(text)
-		return "", fmt.Errorf("%s begins with a host: write hosts: [%s] and path: %s", visible.Quote(text), host, text[len(host):])
+		return "", fmt.Errorf("%s begins with a host: use hosts: [%s] and path: %s", visible.Quote(text), host, text[len(host):])
 	case text[0] != '/':
-		return "", fmt.Errorf("%s does not begin with \"/\": write %s", visible.Quote(text), visible.Quote("/"+text))
+		return "", fmt.Errorf("%s does not begin with \"/\": use %s", visible.Quote(text), visible.Quote("/"+text))
 	case strings.Contains(text, "=") && strings.Contains(text, "?"):
 		path, query, _ := strings.Cut(text, "?")
 		name, value, _ := strings.Cut(query, "=")
 		value, _, _ = strings.Cut(value, "&")
-		return "", fmt.Errorf("%s has a query: write path: %s and query: {%s: %q}", visible.Quote(text), path, name, value)
+		return "", fmt.Errorf("%s has a query: use path: %s and query: {%s: %q}", visible.Quote(text), path, name, value)
 	case strings.ContainsAny(text, "?#"):
 		return "", fmt.Errorf("%s must contain only a path: use %s", visible.Quote(text),
 			visible.Quote(text[:strings.IndexAny(text, "?#")]))
@@ -68,7 +68,7 @@ func CheckPath(text string, prefix bool) (string, error) {
 		}
 	}
 	if normal != text {
-		return "", fmt.Errorf("%s is not a normalized path: write %s", visible.Quote(text), visible.Quote(normal))
+		return "", fmt.Errorf("%s is not a normalized path: use %s", visible.Quote(text), visible.Quote(normal))
 	}
 	return normal, nil
 }
@@ -121,7 +121,7 @@ func NormalizeEncoding(text string) (string, error) {
 			n, err := strconv.ParseUint(text[i+1:min(i+3, len(text))], 16, 8)
 			decoded := byte(n)
 			if err != nil || i+3 > len(text) {
-				return "", fmt.Errorf(`%s has an invalid percent-encoding: write %%25 for a percent sign`, visible.Quote(text))
+				return "", fmt.Errorf(`%s has an invalid percent-encoding: use %%25 for a percent sign`, visible.Quote(text))
 			}
 			i += 2
 			if model.IsUnreserved(decoded) {
@@ -130,7 +130,7 @@ func NormalizeEncoding(text string) (string, error) {
 				b.Write([]byte{'%', upperHex[decoded>>4], upperHex[decoded&0xF]})
 			}
 		case c < ' ' || c == 0x7F:
-			return "", fmt.Errorf("%s has a control character: delete it", visible.Quote(text))
+			return "", fmt.Errorf("%s contains a control character: remove it", visible.Quote(text))
 		case model.IsUnreserved(c) || strings.IndexByte("/:@!$&'()*+,;=", c) >= 0:
 			b.WriteByte(c)
 		default:
@@ -146,15 +146,15 @@ var lookaround = regexp.MustCompile(`\(\?<?[=!]`)
 func checkExpression(text string) (int, error) {
 	switch {
 	case text == "":
-		return 0, errors.New(`missing value: write a regex such as "^/v[0-9]+/"`)
+		return 0, errors.New(`missing value: expected a regex such as "^/v[0-9]+/"`)
 	case len(text) > longestExpression:
 		return 0, fmt.Errorf("regex too long: %d bytes (limit %d)", len(text), longestExpression)
 	case strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c == 0x7F }):
-		return 0, fmt.Errorf(`%s has a control character: write it as an escape such as \n`, visible.Quote(text))
+		return 0, fmt.Errorf(`%s contains a control character: use an escape such as \n`, visible.Quote(text))
 	}
 	parsed, err := resyntax.Parse(text, resyntax.Perl)
 	if prefix, star := PlainPrefix(text); err != nil && star {
-		return 0, fmt.Errorf("%s is a prefix: write match: prefix and path: %s", visible.Quote(text), prefix)
+		return 0, fmt.Errorf("%s is a prefix: use match: prefix and path: %s", visible.Quote(text), prefix)
 	}
 	if err != nil && lookaround.MatchString(text) {
 		return 0, fmt.Errorf("%s has a lookaround, which RE2 does not support: match the excluded paths in an earlier route",

@@ -61,14 +61,14 @@ func PatternAdvice(text string, regex func(string) string) string {
 	case unfilled.MatchString(text):
 		return yamltext.Unfilled(unfilled.FindString(text))
 	case trimmed != text && strings.HasPrefix(trimmed, "/"):
-		return fmt.Sprintf("%s has spaces or quotes around the path: write %s", visible.Quote(text), visible.Quote(trimmed))
+		return fmt.Sprintf("%s has spaces or quotes around the path: use %s", visible.Quote(text), visible.Quote(trimmed))
 	case matcher.MatchString(text):
 		return ruleAdvice(text, regex)
 	case withMethod.MatchString(text):
 		found := withMethod.FindStringSubmatch(text)
 		methods := strings.FieldsFunc(found[1], func(c rune) bool { return strings.ContainsRune(", |", c) })
 		path, _ := PlainPrefix(found[2])
-		return fmt.Sprintf("%s has a method before the path: write methods: [%s] and path: %s",
+		return fmt.Sprintf("%s has a method before the path: use methods: [%s] and path: %s",
 			visible.Quote(text), strings.Join(methods, ", "), path)
 	case directive.MatchString(text):
 		rest := directive.ReplaceAllString(text, "")
@@ -76,41 +76,41 @@ func PatternAdvice(text string, regex func(string) string) string {
 		return cmp.Or(PatternAdvice(path, regex),
 			fmt.Sprintf("%s must contain only a path: use %s", visible.Quote(text), visible.Quote(path)))
 	case strings.HasPrefix(text, "$") && NginxVariableIn(text) != "":
-		return fmt.Sprintf(`%s is literal text in a path: write the request path, or "/" to match every path`, visible.Quote(text))
+		return fmt.Sprintf(`%s is literal text in a path: use the request path, or "/" to match every path`, visible.Quote(text))
 	case strings.HasPrefix(text, "@"):
-		return fmt.Sprintf("%s is a Caddy named matcher: write its path", visible.Quote(text))
+		return fmt.Sprintf("%s is a Caddy named matcher: use its path", visible.Quote(text))
 	case strings.HasPrefix(text, "!"):
-		return fmt.Sprintf("%s is a negated path: write one route for %s and another for all other paths",
+		return fmt.Sprintf("%s is a negated path: add one route for %s and another for all other paths",
 			visible.Quote(text), visible.Quote(strings.TrimSpace(text[1:])))
 	case strings.HasPrefix(text, "*") && !strings.Contains(text[1:], "*"):
-		return fmt.Sprintf(`"*" is literal text in a path: write %s`, regex(starsOf(text[1:])+"$"))
+		return fmt.Sprintf(`"*" is literal text in a path: use %s`, regex(starsOf(text[1:])+"$"))
 	case strings.HasPrefix(text, "^~"):
-		return fmt.Sprintf("%s is an nginx location: write %s", visible.Quote(text), visible.Quote(strings.TrimSpace(text[2:])))
+		return fmt.Sprintf("%s is an nginx location: use %s", visible.Quote(text), visible.Quote(strings.TrimSpace(text[2:])))
 	case strings.HasPrefix(text, "="):
-		return fmt.Sprintf("%s is an nginx location: write match: exact and path: %s", visible.Quote(text), strings.TrimSpace(text[1:]))
+		return fmt.Sprintf("%s is an nginx location: use match: exact and path: %s", visible.Quote(text), strings.TrimSpace(text[1:]))
 	case strings.HasPrefix(text, "~*"):
-		return fmt.Sprintf("%s is a regular expression: write %s", visible.Quote(text), regex("(?i)"+strings.TrimSpace(text[2:])))
+		return fmt.Sprintf("%s is a regular expression: use %s", visible.Quote(text), regex("(?i)"+strings.TrimSpace(text[2:])))
 	case strings.HasPrefix(text, "~"):
-		return fmt.Sprintf("%s is a regular expression: write %s", visible.Quote(text), regex(strings.TrimSpace(text[1:])))
+		return fmt.Sprintf("%s is a regular expression: use %s", visible.Quote(text), regex(strings.TrimSpace(text[1:])))
 	case strings.HasPrefix(text, "^"):
-		return fmt.Sprintf("%s is a regular expression: write %s", visible.Quote(text), regex(text))
+		return fmt.Sprintf("%s is a regular expression: use %s", visible.Quote(text), regex(text))
 	case !strings.HasPrefix(text, "/"):
 		return ""
 	}
 	if name := NginxVariableIn(text); name != "" || GroupReference.MatchString(text) {
-		return fmt.Sprintf("%s is literal text in a path: write the request path, or %s to match every path",
+		return fmt.Sprintf("%s is literal text in a path: use the request path, or %s to match every path",
 			visible.Quote(cmp.Or(name, GroupReference.FindString(text))), visible.Quote("/"))
 	}
 	if rest, ok := strings.CutSuffix(text, "/..."); ok {
-		return fmt.Sprintf(`"..." is literal text in a path: write %s for everything under it`, visible.Quote(cmp.Or(rest, "/")))
+		return fmt.Sprintf(`"..." is literal text in a path: use %s for everything under it`, visible.Quote(cmp.Or(rest, "/")))
 	}
 	if paths := severalPaths(text); paths != nil {
-		return fmt.Sprintf("%s contains %d paths: write a route for each of %s", visible.Quote(text), len(paths),
+		return fmt.Sprintf("%s contains %d paths: add a route for each of %s", visible.Quote(text), len(paths),
 			strings.Join(paths, " and "))
 	}
 	if rest, ok := strings.CutSuffix(text, "*"); ok && !strings.HasSuffix(rest, "/") &&
 		!strings.ContainsAny(rest, `*{:<.()\\[`) && startOfSegment.MatchString(text) {
-		return fmt.Sprintf(`"*" is literal text in a path: write %s to match the whole subtree, or %s`,
+		return fmt.Sprintf(`"*" is literal text in a path: use %s to match the whole subtree, or %s`,
 			visible.Quote(rest), regex("^"+starsOf(rest)))
 	}
 	if named := parameter.MatchString(text); named || star.MatchString(text) {
@@ -118,7 +118,7 @@ func PatternAdvice(text string, regex func(string) string) string {
 		if found := parameter.FindString(text); named {
 			what = visible.Quote(strings.TrimPrefix(found, "/")) + " is literal text in a path"
 		}
-		return what + ": write " + regex(expressionOf(text))
+		return what + ": use " + regex(expressionOf(text))
 	}
 	if choices.MatchString(text) {
 		rest, expression := text, ""
@@ -126,11 +126,11 @@ func PatternAdvice(text string, regex func(string) string) string {
 			expression += starsOf(rest[:m[0]]) + "(" + strings.ReplaceAll(starsOf(rest[m[2]:m[3]]), ",", "|") + ")"
 			rest = rest[m[1]:]
 		}
-		return fmt.Sprintf("%s is literal text in a path: write %s",
+		return fmt.Sprintf("%s is literal text in a path: use %s",
 			visible.Quote(choices.FindString(text)), regex("^"+expression+starsOf(rest)+"(/|$)"))
 	}
 	if expressionPart.MatchString(text) {
-		return fmt.Sprintf("%s is a regular expression: write %s", visible.Quote(text), regex("^"+text))
+		return fmt.Sprintf("%s is a regular expression: use %s", visible.Quote(text), regex("^"+text))
 	}
 	return ""
 }
@@ -157,7 +157,7 @@ func ruleAdvice(text string, regex func(string) string) string {
 			case "Host", "HostSNI":
 				hosts = append(hosts, value)
 			case "HostRegexp":
-				return fmt.Sprintf(`%s is a Traefik rule: write hosts, such as "*.example.com" for any subdomain of example.com`,
+				return fmt.Sprintf(`%s is a Traefik rule: use hosts, such as "*.example.com" for any subdomain of example.com`,
 					visible.Quote(text))
 			case "Method":
 				methods = append(methods, value)
@@ -186,9 +186,9 @@ func ruleAdvice(text string, regex func(string) string) string {
 		keys = append(keys, paths[0])
 	}
 	if keys == nil {
-		return fmt.Sprintf("%s is a Traefik rule: write path, hosts, methods, headers and query", visible.Quote(text))
+		return fmt.Sprintf("%s is a Traefik rule: use path, hosts, methods, headers and query", visible.Quote(text))
 	}
-	return fmt.Sprintf("%s is a Traefik rule: write %s", visible.Quote(text), strings.Join(keys, " and "))
+	return fmt.Sprintf("%s is a Traefik rule: use %s", visible.Quote(text), strings.Join(keys, " and "))
 }
 
 // severalPaths splits "/a|/b", "/a, /b" or "/a /b". It returns nil for a single path.

@@ -16,7 +16,7 @@ const MaxRedirectBytes = 4096
 // become the target's scheme or host.
 func CheckRedirect(t model.Template) error {
 	if len(t) == 0 {
-		return errors.New("missing value: write the redirect target")
+		return errors.New("missing value: expected the redirect target")
 	}
 	if t[0].Variable == model.VariablePath {
 		return nil
@@ -28,7 +28,7 @@ func CheckRedirect(t model.Template) error {
 	_, authority, absolute := strings.Cut(first, "://")
 	switch {
 	case strings.HasPrefix(first, "//"):
-		return errors.New("the target begins with // and has no scheme: write https:// or http://")
+		return errors.New("the target begins with // and has no scheme: use https:// or http://")
 	case strings.HasPrefix(first, "/"):
 		return nil
 	case absolute && (strings.HasPrefix(first, "https://") || strings.HasPrefix(first, "http://")):
@@ -50,7 +50,7 @@ func checkAuthority(t model.Template) error {
 				host = host[:end]
 			}
 			if c := strings.IndexFunc(host, NotInHost); c >= 0 {
-				return fmt.Errorf("%s is not valid in a host: write https://, a host and a path", visible.Quote(host[c:c+1]))
+				return fmt.Errorf("%s is not valid in a host: expected https://, a host and a path", visible.Quote(host[c:c+1]))
 			}
 			if named = named || host != ""; end >= 0 {
 				return authorityEnds(named)

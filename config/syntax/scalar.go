@@ -65,9 +65,9 @@ func (r *Reader) Text(v Value, form string) (string, bool) {
 		}
 	}
 	if IsNull(v.Node) {
-		form += ", or delete the key"
+		form += "; set it or remove the key"
 	}
-	r.WrongValue(v, "write "+form)
+	r.WrongValue(v, "expected "+form)
 	return "", false
 }
 
@@ -101,17 +101,17 @@ func (r *Reader) Bool(v Value) (bool, bool) {
 			if plain {
 				return true, true
 			}
-			r.Errorf(v, "%s is a string: write true without quotes", visible.Quote(v.Node.Value))
+			r.Errorf(v, "%s is a string: use true without quotes", visible.Quote(v.Node.Value))
 			return false, false
 		case "false", "no", "off":
 			if plain {
 				return false, true
 			}
-			r.Errorf(v, "%s is a string: write false without quotes", visible.Quote(v.Node.Value))
+			r.Errorf(v, "%s is a string: use false without quotes", visible.Quote(v.Node.Value))
 			return false, false
 		}
 	}
-	r.WrongValue(v, "write true or false")
+	r.WrongValue(v, "expected true or false")
 	return false, false
 }
 
@@ -133,10 +133,10 @@ func (r *Reader) Uint64(v Value, least, most uint64) (uint64, bool) {
 	if decimal && n >= least && n <= most {
 		return n, true
 	}
-	form := fmt.Sprintf("write an integer from %d to %d", least, most)
+	form := fmt.Sprintf("expected an integer from %d to %d", least, most)
 	isNumber := v.Node.Tag == IntegerTag || v.Node.Tag == floatTag
 	if meant, ok := meantNumber(written); ok && !decimal && meant >= least && meant <= most {
-		form = fmt.Sprintf("write %d", meant)
+		form = fmt.Sprintf("use %d", meant)
 	}
 	switch {
 	case v.Node.Kind != yaml.ScalarNode:
@@ -162,18 +162,18 @@ func (r *Reader) Duration(v Value, least, most time.Duration) (time.Duration, bo
 	}
 	written := v.Node.Value
 	if v.Node.Kind != yaml.ScalarNode || IsNull(v.Node) {
-		r.WrongValue(v, `write a duration with a unit, such as "5s"`)
+		r.WrongValue(v, `expected a duration with a unit, such as "5s"`)
 		return 0, false
 	}
 	d, ok := parseTime(written)
 	switch bare := strings.Trim(written, "0123456789.") == ""; {
 	case bare && written != "0" && written != "":
-		r.Errorf(v, `%s has no unit: write "%ss" for seconds (valid units are ms, s, m and h)`,
+		r.Errorf(v, `%s has no unit: use "%ss" for seconds (valid units are ms, s, m and h)`,
 			visible.ShortWord(written), visible.ShortWord(written))
 	case !ok:
-		r.Errorf(v, `%s is not a duration: write a number and a unit (ms, s, m or h), such as "5s"`, visible.Quote(written))
+		r.Errorf(v, `%s is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`, visible.Quote(written))
 	case d < least || d > most:
-		r.Errorf(v, "%s is out of range: write a duration from %s to %s",
+		r.Errorf(v, "%s is out of range: expected a duration from %s to %s",
 			visible.Quote(written), visible.Duration(least), visible.Duration(most))
 	default:
 		return d, true
@@ -199,7 +199,7 @@ func (r *Reader) Choice(v Value, words []string) (string, bool) {
 	if guess := visible.Nearest(word, words); guess != "" {
 		r.Errorf(v, "%s is not valid here: did you mean %s?", visible.Quote(word), guess)
 	} else {
-		r.Errorf(v, "%s is not valid here: write %s", visible.Quote(word), form)
+		r.Errorf(v, "%s is not valid here: expected %s", visible.Quote(word), form)
 	}
 	return "", false
 }

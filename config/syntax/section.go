@@ -58,7 +58,7 @@ func (s *Section[D, T]) Read(d D, v Value, into *T) bool {
 		return true
 	}
 	if v.Node.Kind != yaml.MappingNode {
-		r.WrongValue(v, "write "+s.Form)
+		r.WrongValue(v, "expected "+s.Form)
 		return false
 	}
 	for name, node := range Pairs(v.Node) {
@@ -87,7 +87,7 @@ func (s *Section[D, T]) Read(d D, v Value, into *T) bool {
 		case k.Use == Unused:
 			r.Warnf(PlaceOf(name, child.Step), "%s", k.Note)
 		default:
-			r.Errorf(PlaceOf(name, child.Step), "does not belong here: %s", k.Note)
+			r.Errorf(PlaceOf(name, child.Step), "misplaced key: %s", k.Note)
 		}
 	}
 	return true
@@ -129,11 +129,11 @@ func (s *Section[D, T]) unknown(r *Reader, name string, v Value) string {
 		}
 	}
 	if s.AnchorPrefix != "" && v.Node.Anchor != "" {
-		return fmt.Sprintf("unknown key: write %s%s for a section that only holds an anchor",
+		return fmt.Sprintf("unknown key: use %s%s for an anchor-only section",
 			s.AnchorPrefix, strings.TrimLeft(strings.ToLower(name), ".x-_"))
 	}
 	if write := foreignKey(name, here); write != "" {
-		return "unknown key: write " + write
+		return "unknown key: use " + write
 	}
 	if guess := visible.Nearest(name, near); guess != "" {
 		return fmt.Sprintf("unknown key: did you mean %s?", guess)
@@ -144,7 +144,7 @@ func (s *Section[D, T]) unknown(r *Reader, name string, v Value) string {
 	if len(here) > maxListedKeys {
 		return "unknown key: the closest matches are " + strings.Join(visible.Closest(name, here, 3), ", ")
 	}
-	return fmt.Sprintf("unknown key: write %s", visible.OneOf(here))
+	return fmt.Sprintf("unknown key: use %s", visible.OneOf(here))
 }
 
 func (s *Section[D, T]) Knows(name string) bool {

@@ -38,7 +38,7 @@ var ownWord = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extensions|i
 	`^[\s\-{"']*(?:reverse_proxy|regex_locations)\b`)
 
 // NotAConfig is the problem for an unrelated file. It does not quote the file, which may contain secrets.
-var NotAConfig = Problem{Line: 1, Message: "this is not a PyServe configuration: write a server section"}
+var NotAConfig = Problem{Line: 1, Message: "not a PyServe config: add a server section"}
 
 // WithoutContent replaces syntax errors that quote text with [NotAConfig] if text may be a secret file passed
 // by mistake.

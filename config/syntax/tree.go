@@ -91,7 +91,7 @@ func (c *treeCheck) node(node *yaml.Node, depth int) extent {
 		inner := c.node(child, depth+1)
 		c.path = path
 		if total.nodes += inner.nodes; total.nodes > maxNodes {
-			c.refuse(child, "more than 6,000,000 values with all aliases expanded: use fewer aliases")
+			c.refuse(child, "more than 6,000,000 values after alias expansion: use fewer aliases")
 			total.nodes = maxNodes // prevent overflow
 		}
 		total.depth = max(total.depth, inner.depth)
@@ -130,10 +130,10 @@ func (c *treeCheck) tag(node *yaml.Node) {
 	case nullTag, BoolTag, StringTag, IntegerTag, floatTag, timestampTag, sequenceTag, mappingTag:
 	default:
 		if last := len(c.path) - 1; last >= 0 && IsFileKey(Place{Step: &c.path[last]}) {
-			c.errorf(node, `the value begins with "!", which starts a YAML tag: write the path of a file`)
+			c.errorf(node, `the value begins with "!", which starts a YAML tag: expected a file path`)
 			return
 		}
-		c.errorf(node, "unknown tag %s: delete it", visible.Quote(node.Tag))
+		c.errorf(node, "unknown tag %s: remove it", visible.Quote(node.Tag))
 	}
 }
 
@@ -148,7 +148,7 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 		written := mapping.Content[i]
 		name := Resolve(written)
 		if name == nil || name.Kind != yaml.ScalarNode {
-			c.errorf(written, "non-string key: write \"key: value\", and quote text that begins with { or [")
+			c.errorf(written, "non-string key: use \"key: value\", and quote text that begins with { or [")
 			continue
 		}
 		if name.Tag == mergeTag {
@@ -167,7 +167,7 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 			c.errorf(written, `duplicate "<<", first on line %d: use a single key with a list, such as <<: [*a, *b]`, first.Line)
 		case first != nil && oddKey(name.Value) != "": // the odd character is reported instead
 		case first != nil:
-			c.errorf(written, "duplicate key %s, first on line %d: keep one of them%s",
+			c.errorf(written, "duplicate key %s, first on line %d: keep only one%s",
 				visible.Quote(name.Value), first.Line%sourceLines, c.orNewItem())
 		}
 	}
@@ -206,7 +206,7 @@ func (c *treeCheck) merge(node *yaml.Node) {
 	}
 	for _, source := range sources {
 		if Resolve(source).Kind != yaml.MappingNode {
-			c.refuse(source, `"<<" merges only mappings: write an alias of a mapping, such as *defaults`)
+			c.refuse(source, `"<<" merges only mappings: expected an alias of a mapping, such as *defaults`)
 		}
 	}
 }

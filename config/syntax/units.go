@@ -108,7 +108,7 @@ func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 		return r.Uint64(v, least, most)
 	}
 	if strings.Contains(m[0], ".") {
-		r.Errorf(v, `%s is not an integer: use a value such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
+		r.Errorf(v, `%s is not an integer: expected a value such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
 		return 0, false
 	}
 	n, _ := strconv.ParseUint(m[1], 10, 64)
@@ -128,15 +128,15 @@ func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 		written := n
 		decimal := times(unit, 1000)
 		n = written
-		r.Errorf(v, `%s is ambiguous (%d or %d bytes): write the number, or "%d%siB"`,
+		r.Errorf(v, `%s is ambiguous (%d or %d bytes): use a byte count, or "%d%siB"`,
 			visible.Quote(v.Node.Value), decimal, times(unit, 1024), written, strings.ToUpper(unit[:1]))
 		return 0, false
 	case !strings.EqualFold(unit, "b") && !strings.EqualFold(unit, "byte") && !strings.EqualFold(unit, "bytes"):
-		r.Errorf(v, `%s is not a number of bytes: use a value such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
+		r.Errorf(v, `%s is not a byte size: expected a value such as 10485760 or "10MiB"`, visible.Quote(v.Node.Value))
 		return 0, false
 	}
 	if n < least || n > most {
-		r.Errorf(v, "%s is out of range: write a number of bytes from %d to %d", visible.Quote(v.Node.Value), least, most)
+		r.Errorf(v, "%s is out of range: expected a number of bytes from %d to %d", visible.Quote(v.Node.Value), least, most)
 		return 0, false
 	}
 	return n, true

@@ -74,7 +74,7 @@ func LineSeparators(document []byte) []Problem {
 	for _, c := range "\u2028\u2029\u0085" {
 		if at := bytes.IndexRune(text, c); at >= 0 {
 			name, _, _ := OddCharacter(c)
-			problems = append(problems, *problemAt(text, at, "invisible %s in this line: delete it", name))
+			problems = append(problems, *problemAt(text, at, "invisible %s in this line: remove it", name))
 		}
 	}
 	return problems
@@ -83,5 +83,5 @@ func LineSeparators(document []byte) []Problem {
 // Unfilled returns the message for an unexpanded placeholder.
 func Unfilled(placeholder string) string {
 	return visible.Quote(placeholder) +
-		` is an unfilled placeholder: write the value, or declare it under variables and write "${NAME}" in quotes`
+		` is an unfilled placeholder: replace it with the value, or declare it under variables and use "${NAME}" in quotes`
 }

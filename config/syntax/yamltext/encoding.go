@@ -59,7 +59,7 @@ func commentOutMarkers(text []byte) ([]byte, *Problem) {
 			first = false
 		case bytes.HasPrefix(line, []byte("%YAML")):
 			return nil, &Problem{Line: number, Column: 1, Message: visible.Quote(string(content)) +
-				" is not supported: write %YAML 1.2, or delete the line"}
+				" is not supported: use %YAML 1.2, or remove the line"}
 		case line[0] != '%':
 			at = len(text)
 		}
@@ -119,7 +119,7 @@ func checkText(document []byte) *Problem {
 				windows1252Hint(document[at]))
 		}
 		if c == 0xFEFF {
-			return problemAt(document, at, "invisible byte order mark (U+FEFF): delete it")
+			return problemAt(document, at, "invisible byte order mark (U+FEFF): remove it")
 		}
 		if !isPrintable(c) {
 			return problemAt(document, at, "character U+%04X is not allowed in a config: check that this is a text file", c)

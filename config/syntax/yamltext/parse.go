@@ -102,7 +102,7 @@ func singleDocument(text []byte) (*yaml.Node, *Problem, error) {
 			only = root.Content[0]
 		case !isNull(root.Content[0]):
 			return nil, &Problem{Line: root.Line, Column: root.Column,
-				Message: `a second YAML document begins here: write one document, without "---" between its parts`}, nil
+				Message: `multiple YAML documents: use a single document, without "---" separators`}, nil
 		}
 	}
 }

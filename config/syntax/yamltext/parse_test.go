@@ -27,7 +27,7 @@ func TestDocumentsThatAreNotText(t *testing.T) {
 		"latin 1":   {"server:\n  host: caf\xe9\n", "2: byte 0xE9 is not valid UTF-8 ('é' in Windows-1252): save the file as UTF-8"},
 		"UTF-16":    {"\xff\xfes\x00s", "1: the file is truncated UTF-16: save it as UTF-8"},
 		"UTF-32":    {"\xff\xfe\x00\x00s\x00\x00\x00", "1: the file is UTF-32: save it as UTF-8"},
-		"late BOM":  {"a: \uFEFF", "1: invisible byte order mark (U+FEFF): delete it"},
+		"late BOM":  {"a: \uFEFF", "1: invisible byte order mark (U+FEFF): remove it"},
 	} {
 		t.Run(name, func(t *testing.T) { wantProblems(t, test.document, test.want) })
 	}
@@ -56,15 +56,15 @@ func TestSyntaxErrors(t *testing.T) {
 			"3: unterminated quoted string"},
 		"error after a quote of two lines": {"server:\n  host: 'a\n    b'\n   port: 80\n",
 			"4: unexpected content in mapping: check its indentation and quotes"},
-		"no colon": {"server:\n  host a\n  port: 80\n", `2: missing colon: write "host: a"`},
+		"no colon": {"server:\n  host a\n  port: 80\n", `2: missing colon: use "host: a"`},
 		"at sign":  {"server:\n  host: @a\n", "2: a value begins with a character that must be quoted: @, ` or %"},
 		"bad escape": {"server:\n  host: \"\\q\"\n",
-			`2: unknown escape in double quotes: write "\\" for a backslash, or use single quotes`},
+			`2: unknown escape in double quotes: use "\\" for a backslash, or use single quotes`},
 		"bare pattern": {"server:\n  reverse_proxy:\n    - hosts: [*.example.com]\n",
 			`3: "*" and "&" begin aliases and anchors: quote text that begins with them`},
 		"no anchor": {"server:\n  host: *base\n", `2: the alias "*base" is not defined: define it with "&base" above, or quote it`},
 		"two documents": {"server: {}\n---\nserver: {}\n",
-			`2: a second YAML document begins here: write one document, without "---" between its parts`},
+			`2: multiple YAML documents: use a single document, without "---" separators`},
 		"broken second": {"server: {}\n---\nserver: [\n", `3: a value is missing or begins with a character that needs quotes`},
 	} {
 		t.Run(name, func(t *testing.T) { wantProblems(t, test.document, test.want) })

@@ -13,7 +13,7 @@ func conflictProblem(text []byte) *Problem {
 	for _, mark := range []string{"<<<<<<< ", ">>>>>>> "} {
 		if at := bytes.Index(text, []byte(mark)); at >= 0 && (at == 0 || text[at-1] == '\n') {
 			return problemAt(text, at,
-				"unresolved merge conflict: keep one of the two versions, and delete the lines with <<<<<<<, ======= and >>>>>>>")
+				"unresolved merge conflict: keep one of the two versions, and remove the lines with <<<<<<<, ======= and >>>>>>>")
 		}
 	}
 	return nil
@@ -55,16 +55,16 @@ func missingPunctuation(document []byte, line int, reason string) *Problem {
 	column := len(text) - len(strings.TrimLeft(text, " -")) + 1
 	text = strings.TrimSpace(text)
 	if m := noSpaceAfterDash.FindStringSubmatch(text); m != nil {
-		return &Problem{Line: line, Column: column, Message: "missing space after the hyphen: write " + visible.Quote("- "+m[1])}
+		return &Problem{Line: line, Column: column, Message: "missing space after the hyphen: use " + visible.Quote("- "+m[1])}
 	}
 	text = strings.TrimLeft(strings.TrimPrefix(text, "- "), " ")
 	message := ""
 	if m := noSpaceAfterColon.FindStringSubmatch(text); m != nil {
-		message = "missing space after the colon: write " + visible.Quote(m[1]+": "+m[2])
+		message = "missing space after the colon: use " + visible.Quote(m[1]+": "+m[2])
 	} else if m := equalsSign.FindStringSubmatch(text); m != nil {
-		message = `"=" is not a colon: write ` + visible.Quote(m[1]+": "+m[2])
+		message = `"=" is not a colon: use ` + visible.Quote(m[1]+": "+m[2])
 	} else if m := noColon.FindStringSubmatch(text); m != nil {
-		message = "missing colon: write " + visible.Quote(m[1]+":"+m[2])
+		message = "missing colon: use " + visible.Quote(m[1]+":"+m[2])
 	} else {
 		return nil
 	}

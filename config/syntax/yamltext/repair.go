@@ -119,7 +119,7 @@ func (r *repairer) next() {
 		}
 		r.keep(1)
 	case (c == ']' || c == '}') && r.flow == 0 && r.content == r.at-r.began:
-		r.replace(1, "", `"`+string(c)+`" has no opening bracket: delete it`)
+		r.replace(1, "", `"`+string(c)+`" has no matching opening bracket: remove it`)
 	case (c == ']' || c == '}') && r.flow > 0:
 		r.flow--
 		r.keep(1)
@@ -146,7 +146,7 @@ func (r *repairer) space(c byte) {
 		r.out.WriteByte(' ')
 		r.at++
 	case r.text[max(r.at-1, 0)] == '-' && r.flow == 0:
-		r.replace(1, " ", `unexpected tab after "-": write a space`)
+		r.replace(1, " ", `unexpected tab after "-": use a space`)
 	default:
 		r.keep(1)
 	}
@@ -161,7 +161,7 @@ func (r *repairer) comment() bool {
 	end := lineLength(rest)
 	switch {
 	case bytes.HasPrefix(rest, []byte("//")):
-		r.replace(end, "", `"//" does not begin a comment: write "#"`)
+		r.replace(end, "", `"//" does not begin a comment: use "#"`)
 		return true
 	case !bytes.HasPrefix(rest, []byte("/*")):
 		return false
@@ -171,7 +171,7 @@ func (r *repairer) comment() bool {
 		end = i + len("*/")
 	}
 	lines := bytes.Count(rest[:end], []byte("\n"))
-	r.replace(end, strings.Repeat("\n", lines), `"/*" does not begin a comment: write "#" before each line`)
+	r.replace(end, strings.Repeat("\n", lines), `"/*" does not begin a comment: begin each line with "#"`)
 	if r.line += lines; lines > 0 {
 		r.began = bytes.LastIndexByte(r.text[:r.at], '\n') + 1
 	}
@@ -209,7 +209,7 @@ func (r *repairer) odd() {
 		if !r.start && !colon && !bytes.HasPrefix(rest[size:], []byte(":")) {
 			break
 		}
-		where, advice := "", "delete it"
+		where, advice := "", "remove it"
 		if colon {
 			where = " after " + after
 		}
@@ -231,7 +231,7 @@ func (r *repairer) odd() {
 		r.start = true
 		return
 	case plain == "-" && r.start && bytes.HasPrefix(rest[size:], []byte(" ")):
-		r.replace(size, plain, "unexpected "+name+`: write a hyphen and a space ("- ")`)
+		r.replace(size, plain, "unexpected "+name+`: use a hyphen and a space ("- ")`)
 		return
 	case IsSmartQuote(c) && r.start:
 		line := rest[size:lineLength(rest)]

@@ -34,11 +34,11 @@ var syntaxErrors = []syntaxError{
 	{"mapping values are not allowed in this context", false, false,
 		`unexpected ": ": quote text that contains ": ", or check the indentation`},
 	{"block sequence entries are not allowed in this context", false, false, `unexpected "- ": begin a list on its own line`},
-	{"could not find expected ':'", false, false, `missing colon after the key: write "key: value"`},
+	{"could not find expected ':'", false, false, `missing colon after the key: use "key: value"`},
 	{"found character that cannot start any token", false, false,
 		"a value begins with a character that must be quoted: @, ` or %"},
 	{"found unexpected end of stream", false, false, "unterminated quoted string"},
-	{"found unknown escape character", false, false, `unknown escape in double quotes: write "\\" for a backslash, or use single quotes`},
+	{"found unknown escape character", false, false, `unknown escape in double quotes: use "\\" for a backslash, or use single quotes`},
 	{"did not find expected alphabetic or numeric character", false, false,
 		`"*" and "&" begin aliases and anchors: quote text that begins with them`},
 	{"exceeded max depth", false, false, "nested too deeply"},
@@ -52,7 +52,7 @@ func syntaxProblem(document []byte, err error) *Problem {
 		line, _ = strconv.Atoi(m[1])
 		reason = reason[len(m[0]):]
 	}
-	message := "not YAML: " + reason
+	message := "invalid YAML: " + reason
 	for _, form := range syntaxErrors {
 		if !strings.Contains(reason, form.contains) {
 			continue
