@@ -33,7 +33,8 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 		{Name: "email", Form: "email address", Doc: "the account's contact address; Let's Encrypt sends no expiry notices",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.email.Take(v, r.email) }},
 		{Name: "hosts", Form: "list of host names", Default: "[]",
-			Doc:  "additional names to obtain certificates for, besides the routes' hosts; wildcards require `challenge: dns-01`",
+			Doc: "additional names to obtain certificates for, besides the routes' hosts; " +
+				"wildcards require `challenge: dns-01`",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.hosts.Take(v, r.acmeHosts) }},
 		{Name: "directory", Form: "URL",
 			Doc:  "the CA's ACME directory; the default is Let's Encrypt. Changing it replaces all certificates",
@@ -41,7 +42,8 @@ var acmeSection = section[acmeDecoder, acmeSettings]{
 		{Name: "fallback", Form: "URL or section",
 			Doc:  "a fallback CA, used for missing or expiring certificates while the primary CA is failing",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.fallback.Take(v, r.acmeFallback) }},
-		{Name: "ca_file", Form: "file name", Doc: "the PEM CA bundle used to verify the ACME server; the default is the system roots",
+		{Name: "ca_file", Form: "file name",
+			Doc:  "the PEM CA bundle used to verify the ACME server; the default is the system roots",
 			Read: func(r acmeDecoder, v value, s *acmeSettings) { s.caFile.Take(v, r.FileName) }},
 		{Name: "profile", Form: "name",
 			Doc:  "a certificate profile of the primary CA, such as `shortlived`. Changing it replaces all certificates",
@@ -71,7 +73,8 @@ var fallbackCASection = section[acmeDecoder, fallbackCA]{
 		{Name: "directory", Form: "URL", Doc: "the fallback CA's ACME directory; required",
 			Read: func(r acmeDecoder, v value, s *fallbackCA) { s.directory.Take(v, r.acmeDirectory) }},
 		{Name: "ca_file", Form: "file name",
-			Doc:  "the PEM CA bundle for the fallback ACME server; the default is `ssl.acme.ca_file` and the system roots",
+			Doc: "the PEM CA bundle for the fallback ACME server; " +
+				"the default is `ssl.acme.ca_file` and the system roots",
 			Read: func(r acmeDecoder, v value, s *fallbackCA) { s.caFile.Take(v, r.FileName) }},
 		{Name: "eab", Form: "section", Doc: "external account binding, if the fallback CA requires it",
 			Read: func(r acmeDecoder, v value, s *fallbackCA) { s.eab.Take(v, r.externalAccount) }},
@@ -257,7 +260,8 @@ func (r acmeDecoder) decode(v value) (*resourcev1.Acme, bool) {
 		case strings.HasPrefix(host, "*.") && out.Challenge != model.ChallengeDNS:
 			r.Errorf(s.hosts.At, "%s is a wildcard: set challenge: dns-01, or list each name", quote(host))
 		case model.IsPrivateName(host) && !model.MayBePrivateCA(out):
-			r.Errorf(s.hosts.At, "%s is not a public name, which Let's Encrypt requires: remove it, or use a private CA",
+			r.Errorf(s.hosts.At, "%s is not a public name, which Let's Encrypt requires: "+
+				"remove it, or use a private CA",
 				quote(host))
 		}
 	}
@@ -298,6 +302,7 @@ func (r acmeDecoder) checkACME(s *sslSettings, out *model.Resources) {
 	listeners := slices.Collect(maps.Values(httpListeners(out)))
 	hasPlainHTTP := slices.ContainsFunc(listeners, func(l *resourcev1.Listener) bool { return !model.HasTLS(l) })
 	if out.ACME.GetChallenge() == model.ChallengeHTTP && !hasPlainHTTP {
-		r.Warnf(at, "http-01 requires a plain HTTP listener for port 80: set server.http_port: 80, or challenge: tls-alpn-01")
+		r.Warnf(at, "http-01 requires a plain HTTP listener for port 80: "+
+			"set server.http_port: 80, or challenge: tls-alpn-01")
 	}
 }

@@ -136,7 +136,7 @@ var apiKeySection = section[authDecoder, apiKeySettings]{
 	},
 }
 
-// nameOrNone reads a possibly empty name.
+// nameOrNone reads a name that may be empty.
 func (r authDecoder) nameOrNone(v value, example string) (string, bool) {
 	if v.Node.Value == "" && v.Node.Tag == syntax.StringTag {
 		return "", true

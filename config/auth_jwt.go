@@ -37,7 +37,8 @@ var jwtSection = section[authDecoder, jwtSettings]{
 			Read: func(r authDecoder, v value, s *jwtSettings) { s.discoveryURL.Take(v, r.webURL) }},
 		{Name: "jwks_url", Form: "URL", Doc: "the JWKS URL; an alternative to `discovery_url`",
 			Read: func(r authDecoder, v value, s *jwtSettings) { s.jwksURL.Take(v, r.webURL) }},
-		{Name: "jwks_file", Form: "file name", Doc: "a local JWKS file; an alternative to `discovery_url` and `jwks_url`",
+		{Name: "jwks_file", Form: "file name",
+			Doc:  "a local JWKS file; an alternative to `discovery_url` and `jwks_url`",
 			Read: func(r authDecoder, v value, s *jwtSettings) { s.jwksFile.Take(v, r.ListFileName) }},
 		{Name: "claims", Form: "mapping of claims to a value or a list of values", Default: "{}",
 			Doc: "required claims: each must equal or contain one of the values; " +
@@ -81,7 +82,8 @@ func (r authDecoder) jwtAuth(v value) (*resourcev1.JwtAuth, bool) {
 		r.Warnf(s.jwksURL.At, "is a discovery URL, not a key set: use discovery_url instead of jwks_url")
 	}
 	if s.discoveryURL.IsSet() && !strings.Contains(out.DiscoveryUrl, "/.well-known/") {
-		r.Warnf(s.discoveryURL.At, "does not look like a discovery URL: expected the issuer's URL followed by %s", discoveryPath)
+		r.Warnf(s.discoveryURL.At, "does not look like a discovery URL: expected the issuer's URL followed by %s",
+			discoveryPath)
 	}
 	if out.Audience == "" && !slices.ContainsFunc(s.claims, identifiesClient) {
 		r.Warnf(v, "accepts tokens for every application of the issuer: set audience, or require client_id in claims")

@@ -37,7 +37,8 @@ var backendSection = section[backendDecoder, backend]{
 		{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost",
 			Doc:  "the backend's address; brackets around IPv6 addresses are optional; Unix sockets use `unix:PATH`",
 			Read: func(r backendDecoder, v value, b *backend) { b.host.Take(v, r.backendHost) }},
-		{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "the backend's port; with `kubernetes`, also a port name",
+		{Name: "port", Form: "number, 1 to 65535", Default: "80",
+			Doc:  "the backend's port; with `kubernetes`, also a port name",
 			Read: backendDecoder.backendPort},
 		{Name: "weight", Form: "number, 0 to 1000", Default: "1",
 			Doc:  "the share of requests, relative to the other backends and divided among its endpoints; 0 sends no new requests",
@@ -50,8 +51,9 @@ var backendSection = section[backendDecoder, backend]{
 					b.http2.Value = resourcev1.Http2_HTTP2_AUTO // explicit, so that it overrides the route's value
 				}
 			}},
-		{Name: "backup", Form: "true or false", Default: "false", Doc: "uses this backend only when no other endpoint " +
-			"is healthy",
+		{Name: "backup", Form: "true or false", Default: "false",
+			Doc: "uses this backend only when no other endpoint " +
+				"is healthy",
 			Read: func(r backendDecoder, v value, b *backend) { b.backup, _ = r.Bool(v) }},
 	}, sourceKeys),
 }

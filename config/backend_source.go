@@ -36,12 +36,14 @@ var sourceKeys = []key[backendDecoder, backend]{
 	{Name: "srv", Form: "DNS name",
 		Doc:  "discovers endpoints, with ports, weights and priorities, from SRV records; replaces `host` and `port`",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().srv.Take(v, r.srvName) }},
-	{Name: "consul", Form: "service name", Doc: "discovers the passing instances of a Consul service; replaces `host` and `port`",
+	{Name: "consul", Form: "service name",
+		Doc:  "discovers the passing instances of a Consul service; replaces `host` and `port`",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().consul.Take(v, r.serviceName) }},
 	{Name: "tags", Form: "list of names", Doc: "selects only Consul instances with all of these tags",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().tags.Take(v, r.tags) }},
 	{Name: "kubernetes", Form: "NAMESPACE/SERVICE",
-		Doc:  "discovers the endpoints of a Kubernetes Service; replaces `host`; `port` is optional for a single-port Service",
+		Doc: "discovers the endpoints of a Kubernetes Service; replaces `host`; " +
+			"`port` is optional for a single-port Service",
 		Read: func(r backendDecoder, v value, b *backend) { b.ownSource().kubernetes.Take(v, r.kubernetesService) }},
 	{Name: "service", Form: "service name",
 		Doc:  "discovers members from `pyservectl service` and Docker labels; replaces `host` and `port`",
@@ -104,7 +106,8 @@ func (r backendDecoder) kubernetesService(v value) (string, bool) {
 		return "", false
 	}
 	if namespace, name, _ := strings.Cut(text, "/"); !kubernetesLabel.MatchString(namespace) || !kubernetesLabel.MatchString(name) {
-		r.Errorf(v, "%s is not a Kubernetes Service: expected NAMESPACE/SERVICE in lowercase, such as default/api", quote(text))
+		r.Errorf(v, "%s is not a Kubernetes Service: expected NAMESPACE/SERVICE in lowercase, such as default/api",
+			quote(text))
 		return "", false
 	}
 	return text, true
@@ -174,11 +177,13 @@ func (r backendDecoder) shortForm(v value, b *backend) bool {
 	case strings.Contains(text, "@"): // do not print a password
 		r.Errorf(v, "a backend address cannot contain credentials: set an Authorization header with request_headers")
 	case isURL && scheme != "http" && scheme != "https":
-		r.Errorf(v, "%s has an unsupported scheme: use %s, with http:// or https:// if needed", quote(text), quote(rest))
+		r.Errorf(v, "%s has an unsupported scheme: use %s, with http:// or https:// if needed",
+			quote(text), quote(rest))
 	case !ok && discovered != "":
 		r.Errorf(v, "%s is not a backend address: use %s", quote(text), discovered)
 	case !ok || !isURL && a.Port == "":
-		r.Errorf(v, `%s is not a backend address: expected HOST:PORT with a port from 1 to 65535, such as 10.0.0.1:8000 or "[::1]:8000"`,
+		r.Errorf(v, `%s is not a backend address: `+
+			`expected HOST:PORT with a port from 1 to 65535, such as 10.0.0.1:8000 or "[::1]:8000"`,
 			quote(text))
 	case a.Path != "" || strings.ContainsAny(text, "?#"):
 		r.Errorf(v, "%s has a path or query: remove it, and use rewrite to change the forwarded path", quote(text))

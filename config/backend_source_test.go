@@ -40,7 +40,7 @@ func TestBackendKinds(t *testing.T) {
 
 func TestInvalidBackends(t *testing.T) {
 	for written, want := range map[string]string{
-		`api`:                                     "use HOST:PORT",
+		`api`:                                     "expected HOST:PORT",
 		`api:0`:                                   "a port from 1 to 65535",
 		`"::1:80"`:                                "[::1]:8000",
 		`"http://a:80/v1"`:                        "has a path",

@@ -51,11 +51,11 @@ func TestCertificatesThatShareANameOrFile(t *testing.T) {
 	})
 	wantProblems(t, twoCertificates, files,
 		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more name: `+
-			`clients get "b.pem" (expires on 2028-05-01) rather than "a.pem"`)
+			`nodes serve "b.pem" (expires on 2028-05-01) rather than "a.pem"`)
 	wantProblems(t, twoCertificates+"    - {cert_file: b.pem, key_file: b.key}\n  cert_file: b.pem\n  key_file: b.key\n",
 		map[string][]byte{"a.pem": files["a.pem"], "a.key": files["a.key"], "b.pem": files["b.pem"], "b.key": files["b.key"]},
 		`5: ssl.certificates[0].cert_file: warning: two certificates cover a.example and 1 more name: `+
-			`clients get "b.pem" (expires on 2028-05-01) rather than "a.pem"`,
+			`nodes serve "b.pem" (expires on 2028-05-01) rather than "a.pem"`,
 		`6: ssl.certificates[1].cert_file: warning: "b.pem" is listed twice: remove one of the entries`,
 		`7: ssl.certificates[2].cert_file: warning: "b.pem" is listed twice: remove one of the entries`)
 }
@@ -68,7 +68,7 @@ func TestIncompleteCertificateList(t *testing.T) {
 		"[a.pem]": `2: ssl.certificates[0]: "a.pem" is not valid here: ` +
 			`expected a mapping such as {cert_file: shop.pem, key_file: shop.key}`,
 		"a.pem": `2: ssl.certificates: "a.pem" is not valid here: ` +
-			`use a list such as [{cert_file: shop.pem, key_file: shop.key}]`,
+			`expected a list such as [{cert_file: shop.pem, key_file: shop.key}]`,
 	} {
 		_, problems := parse([]byte(begin+list+"}"), nil, today)
 		if len(problems) == 0 || problems[0].String() != want {

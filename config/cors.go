@@ -69,7 +69,8 @@ func (r corsDecoder) decode(v value) (*resourcev1.Cors, bool) {
 		return nil, true // equivalent to omitting cors
 	}
 	if !s.origins.IsSet() {
-		r.Errorf(v, `missing origins: list the allowed origins, such as [https://app.example.com], or ["*"] for every site`)
+		r.Errorf(v, `missing origins: `+
+			`list the allowed origins, such as [https://app.example.com], or ["*"] for every site`)
 		return nil, false
 	}
 	out := &resourcev1.Cors{

@@ -10,7 +10,8 @@ import (
 // defaultsSection declares server.defaults, the options that routes inherit.
 var defaultsSection = section[*reader, entry]{
 	Form: "a mapping such as {preserve_host: true}",
-	Keys: slices.Concat(optionKeys(false), asMisplaced(destinationKeys), asMisplaced(optionKeys(true)), asMisplaced(formerKeys)),
+	Keys: slices.Concat(optionKeys(false), asMisplaced(destinationKeys), asMisplaced(optionKeys(true)),
+		asMisplaced(unsupportedKeys)),
 }
 
 func asMisplaced(keys []key[*reader, entry]) []key[*reader, entry] {

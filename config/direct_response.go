@@ -54,7 +54,8 @@ func (r responseDecoder) redirect(v value, e *entry) (*resourcev1.Redirect, bool
 	case len(to) > syntax.MaxRedirectBytes:
 		r.Errorf(s.to.At, "redirect target too long: %d bytes (limit %d)", len(to), syntax.MaxRedirectBytes)
 	case backReference.MatchString(to):
-		r.Errorf(s.to.At, `%s is not a group here: use $%s`, backReference.FindString(to), backReference.FindString(to)[1:])
+		r.Errorf(s.to.At, `%s is not a group here: use $%s`,
+			backReference.FindString(to), backReference.FindString(to)[1:])
 	case strings.ContainsFunc(to, syntax.NotInURL):
 		r.Errorf(s.to.At, "%s contains an invalid URL character: percent-encode it", quote(to))
 	default:

@@ -41,7 +41,8 @@ var dnsSection = section[dnsDecoder, dnsSettings]{
 	Form: "a mapping with names and rfc2136, or with names and hook: true",
 	Keys: append([]key[dnsDecoder, dnsSettings]{
 		{Name: "names", Form: "list of host names",
-			Doc:  "the names to manage; the leader sets their A and AAAA records to the serving nodes' public addresses",
+			Doc: "the names to manage; " +
+				"the leader sets their A and AAAA records to the serving nodes' public addresses",
 			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.names.Take(v, r.dnsNames) }},
 		{Name: "ttl", Form: "duration, 1s to 24h", Default: "30s", Doc: "the TTL of the records",
 			Read: func(r dnsDecoder, v value, s *dnsSettings) { s.ttl.Take(v, r.dnsTTL) }},

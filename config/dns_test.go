@@ -38,7 +38,7 @@ func TestTSIGKeyFiles(t *testing.T) {
 	}
 	for file, want := range map[string]string{
 		"": "has no secret",
-		tsigKeygen + strings.ReplaceAll(tsigKeygen, "c2V", "d2V"): "contains several keys",
+		tsigKeygen + strings.ReplaceAll(tsigKeygen, "c2V", "d2V"): "contains multiple keys",
 		"key edge {};":           "has no secret",
 		"s3cret!":                "is not a TSIG key",
 		"key edge { secret x; }": "is not a TSIG key",
@@ -123,9 +123,9 @@ func TestDNSProblems(t *testing.T) {
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: text}}": "" +
 			`"text" is not a TSIG key: expected a base64 secret or the output of tsig-keygen`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, key: other}}": "" +
-			`"tsig.key" has "edge": use the same value here, or remove the line`,
+			`"tsig.key" specifies "edge": use the same value here, or remove the line`,
 		"{names: [a.example.com], rfc2136: {server: a, zone: example.com, secret_file: tsig.key, algorithm: hmac-sha256}}": "" +
-			`"tsig.key" has "hmac-sha512": use the same value here, or remove the line`,
+			`"tsig.key" specifies "hmac-sha512": use the same value here, or remove the line`,
 		"{names: [a.example.com], ttl: 0s, hook: true}": `"0s" is out of range: expected a duration from 1s to 24h`,
 	} {
 		_, problems := parse([]byte(dnsDocument(section)), memory(files), today)

@@ -120,7 +120,8 @@ func unmatchable(expression string) string {
 		case part.Op == resyntax.OpEndText && slices.ContainsFunc(parts[i+1:], needsText):
 			return `"$" matches only the end of the path: use \$ for a dollar sign`
 		case part.Op == resyntax.OpBeginText && slices.ContainsFunc(parts[:i], needsText):
-			return `"^" matches only the beginning of the path: move it to the start, or use a separate regex for each path`
+			return `"^" matches only the beginning of the path: ` +
+				`move it to the start, or use a separate regex for each path`
 		}
 	}
 	if len(parts) > 1 && parts[0].Op == resyntax.OpBeginText && parts[1].Op == resyntax.OpLiteral && parts[1].Rune[0] != '/' {
@@ -142,7 +143,8 @@ func unmatchable(expression string) string {
 	case missing == "#":
 		return `clients do not send URL fragments: remove "#" and what follows`
 	case missing[0] == '%':
-		return fmt.Sprintf("percent-encodings must be uppercase: use %s instead of %s", strings.ToUpper(missing), missing)
+		return fmt.Sprintf("percent-encodings must be uppercase: use %s instead of %s",
+			strings.ToUpper(missing), missing)
 	}
 	encoded, _ := syntax.NormalizeEncoding(missing)
 	return fmt.Sprintf("%s is percent-encoded in a path: use %s", quote(missing), encoded)

@@ -175,8 +175,8 @@ func TestLocationProblems(t *testing.T) {
 			`"^/a++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
 		`'~^/a\Z': ` + back: `"~^/a\\Z": "^/a\\Z" has \Z, which RE2 does not support: use \z`,
 		`'~^/(a': ` + back:  `"~^/(a": "^/(a" is not a regular expression (RE2): missing closing ) in "^/(a"`,
-		`"api": ` + back: `api: is not a pattern: ` +
-			`use "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`,
+		`"api": ` + back: `api: is not a location pattern: ` +
+			`expected "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`,
 		`"/{x}": {proxy_pass: "http://b/y"}`: `"/{x}": "{x}" is literal text in a path: use "~^/(?P<x>[^/]+)$"`,
 		`"/a/*/b": ` + back:                  `"/a/*/b": warning: "*" is literal text in a path: use "~^/a/[^/]*/b$"`,
 		`"^/a": ` + back:                     `"^/a": "^/a" is a regular expression: use "~^/a"`,
@@ -186,7 +186,7 @@ func TestLocationProblems(t *testing.T) {
 		`"=api": ` + back:         `"=api": "api" does not begin with "/": use "/api"`,
 		`"/a/../b": ` + back:      `"/a/../b": "/a/../b" is not a normalized path: use "/b"`,
 		`"/a": {proxy_pass: backend}`: `"/a".proxy_pass: "backend" is not a backend URL: ` +
-			`use a URL such as "http://localhost:3000"`,
+			`expected a URL such as "http://localhost:3000"`,
 		`"/a": {proxy_pass: "ws://b"}`:         `"/a".proxy_pass: "ws://b" is not a backend URL: expected a URL such as "http://localhost:3000"`,
 		`"/a": {proxy_pass: "http://b:99999"}`: `"/a".proxy_pass: "99999" is not a port: must be a number from 1 to 65535`,
 		`"/a": {proxy_pass: "http://b?x=1"}`: `"/a".proxy_pass: ` +

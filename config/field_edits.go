@@ -138,7 +138,8 @@ func (r headerDecoder) fields(v value, e *fieldEdits, add bool) []*resourcev1.Fi
 			}
 			if text, ok := r.fieldValue(item, name.Value, e); ok {
 				if e.request && model.IsCredential(name.Value, text) {
-					r.Warnf(item, "this value is visible to anyone who can read the config: move it to a file and use {file: NAME}")
+					r.Warnf(item, "this value is visible to anyone who can read the config: "+
+						"move it to a file and use {file: NAME}")
 				}
 				field := &resourcev1.Field{Name: name.Value, Value: text}
 				use := &e.entry.templates[len(e.entry.templates)-1]
@@ -245,10 +246,12 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 		r.Errorf(v, "header value too long: %d bytes (limit %d)", len(text), maxHeaderValueBytes)
 		return "", false
 	case strings.ContainsFunc(text, syntax.IsControl):
-		r.Errorf(v, "%s contains a control character, such as a line break: remove it", syntax.QuoteUnlessSecret(v, text))
+		r.Errorf(v, "%s contains a control character, such as a line break: remove it",
+			syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	case strings.Trim(text, " \t") != text:
-		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: remove it", syntax.QuoteUnlessSecret(v, text))
+		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: remove it",
+			syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	}
 	r.WarnOfInvisible(v, text)
@@ -270,7 +273,8 @@ func checkHostTemplate(t model.Template) error {
 		switch part.Variable {
 		case model.NoVariable:
 			if c := strings.IndexFunc(part.Literal, syntax.NotInHost); c >= 0 {
-				return fmt.Errorf("%s is not valid in a host: expected a host, optionally with a port", quote(part.Literal[c:c+1]))
+				return fmt.Errorf("%s is not valid in a host: expected a host, optionally with a port",
+					quote(part.Literal[c:c+1]))
 			}
 		case model.VariableHost:
 		default:

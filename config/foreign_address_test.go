@@ -22,7 +22,7 @@ func TestAddressKeysOfOtherProxies(t *testing.T) {
 		"backend: a:1":                          `backend` + key + `host and port: "host: a, port: 1"`,
 		"target: {}":                            `target` + key + `host and port, such as "host: 10.0.0.1, port: 8000"`,
 		"servers: ['a:1', {url: 'http://b:2'}]": `servers` + key + `backends: [{host: a, port: 1}, {host: b, port: 2}]`,
-		"upstreams: []":                         `upstreams` + key + `backends, a list such as [{host: 10.0.0.1, port: 8000}]`,
+		"upstreams: []":                         `upstreams` + key + `backends, as in [{host: 10.0.0.1, port: 8000}]`,
 		"backends: [{address: 'a:1'}]":          `backends[0].address` + key + `host and port: "host: a, port: 1"`,
 		"host: http://user:hunter2@a:1":         `host: "http://…@a:1" must contain only a host: use host: a and port: 1`,
 	} {

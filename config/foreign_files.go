@@ -10,11 +10,11 @@ import (
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
-// ownSection matches a top-level section that is specific to PyServe.
-var ownSection = regexp.MustCompile(`(?m)^"?(?:server|ssl|extensions)"?\s*:`)
+// nativeSection matches a top-level section that is specific to PyServe.
+var nativeSection = regexp.MustCompile(`(?m)^"?(?:server|ssl|extensions)"?\s*:`)
 
-// otherTexts recognizes files that are not YAML or contain several YAML documents. The first match wins.
-var otherTexts = []struct {
+// foreignTextPatterns recognizes files that are not YAML or contain several YAML documents. The first match wins.
+var foreignTextPatterns = []struct {
 	has *regexp.Regexp
 	is  string
 }{
@@ -29,8 +29,8 @@ var otherTexts = []struct {
 	{regexp.MustCompile(`(?m)^apiVersion:[^\n]*\n(?:[^\n]*\n)*?kind:`), "a Kubernetes manifest"},
 }
 
-// otherKeys recognizes YAML files by a top-level key and, if the below field is set, one of its child keys.
-var otherKeys = []struct {
+// foreignTopKeys recognizes YAML files by a top-level key and, if the below field is set, one of its child keys.
+var foreignTopKeys = []struct {
 	key   string
 	below []string
 	is    string
@@ -46,12 +46,12 @@ var otherKeys = []struct {
 	{"services", nil, "a Docker Compose file"},
 }
 
-// otherProgram describes the file type if top looks like another program's config. Otherwise it returns "".
-func otherProgram(top value) string {
+// foreignFileType describes the file type if top looks like another program's config. Otherwise it returns "".
+func foreignFileType(top value) string {
 	if top.Has("server") || top.Has("extensions") {
 		return ""
 	}
-	for _, other := range otherKeys {
+	for _, other := range foreignTopKeys {
 		for name, child := range top.Entries() {
 			if name.Value != other.key || other.below != nil && child.Node.Kind != yaml.MappingNode {
 				continue
@@ -74,13 +74,13 @@ const writeRoutes = "add its routes under server.reverse_proxy"
 // foreignFile returns the error message for another program's file. The argument describes the file type.
 func foreignFile(is string) string { return "not a PyServe config: looks like " + is }
 
-// otherText returns a problem if the text looks like another program's config and is not a YAML mapping.
-func otherText(document []byte) Problems {
+// foreignText returns a problem if the text looks like another program's config and is not a YAML mapping.
+func foreignText(document []byte) Problems {
 	text, p := yamltext.Readable(document)
-	if p != nil || ownSection.Match(text) {
+	if p != nil || nativeSection.Match(text) {
 		return nil
 	}
-	for _, other := range otherTexts {
+	for _, other := range foreignTextPatterns {
 		if other.has.Match(text) {
 			return Problems{{Line: 1, Message: foreignFile(other.is) + ": " + writeRoutes}}
 		}
@@ -94,7 +94,7 @@ func (r *reader) rejectForeignConfig(top value) bool {
 		if documentSection.Knows(name.Value) {
 			continue
 		}
-		if is := otherProgram(top); is != "" {
+		if is := foreignFileType(top); is != "" {
 			r.Errorf(top, "%s: %s", foreignFile(is), writeRoutes)
 			return true
 		}
@@ -124,7 +124,7 @@ func resemblesConfig(top value) bool {
 
 // foreignTree returns the problem for a file that contains no known top-level key.
 func foreignTree(document []byte, root *yaml.Node) Problems {
-	if other := otherText(document); other != nil {
+	if other := foreignText(document); other != nil {
 		return other
 	}
 	r := newReader(nil, time.Time{})

@@ -71,7 +71,7 @@ func TestOddCharactersInQuotedText(t *testing.T) {
 
 func TestOddCharactersAndPlaceholdersInValues(t *testing.T) {
 	const at, filled = "3: server.reverse_proxy[0].", " is an unfilled placeholder: " +
-		"use the value, or declare it under variables and use \"${NAME}\" in quotes"
+		"replace it with the value, or declare it under variables and use \"${NAME}\" in quotes"
 	for written, want := range map[string]string{
 		"{path: /api\u00a0}":              at + `path: unexpected no-break space (U+00A0) after "/api": remove it`,
 		"path: /a\u200bb":                 at + `path: unexpected zero-width space (U+200B) after "/a": remove it`,

@@ -68,7 +68,7 @@ func TestHealthChecks(t *testing.T) {
 
 func TestHealthCheckProblems(t *testing.T) {
 	const check = "3: server.reverse_proxy[0].health_check."
-	const statuses = `: use statuses such as 200, "200,204" or "200-399"`
+	const statuses = `: expected statuses such as 200, "200,204" or "200-399"`
 	for written, want := range map[string]string{
 		"{interval: 5}":               `interval: 5 has no unit: use "5s" for seconds (valid units are ms, s, m and h)`,
 		"{interval: 0.5}":             `interval: 0.5 has no unit: use "0.5s" for seconds (valid units are ms, s, m and h)`,

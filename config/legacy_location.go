@@ -91,7 +91,8 @@ func (l *location) prefix(r *reader, e *entry) {
 		return
 	}
 	if !strings.HasPrefix(text, "/") {
-		r.Errorf(l.At, `is not a location pattern: expected "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`)
+		r.Errorf(l.At, `is not a location pattern: `+
+			`expected "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`)
 		return
 	}
 	path, err := syntax.CheckPath(text, false)
@@ -124,7 +125,8 @@ func (l *location) applyReturn(r *reader, e *entry) {
 	case redirects:
 		to := keepQuery(l.template(r, l.Return.At, text, e))
 		if strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes {
-			r.Errorf(l.Return.At, `%s has no valid redirect target: expected a value such as "301 https://example.com/"`,
+			r.Errorf(l.Return.At, `%s has no valid redirect target: `+
+				`expected a value such as "301 https://example.com/"`,
 				quote(l.Return.Value))
 			return
 		}
@@ -135,7 +137,8 @@ func (l *location) applyReturn(r *reader, e *entry) {
 		e.redirect = syntax.OptionAt(&resourcev1.Redirect{To: to, Status: uint32(status)}, l.Return.At)
 	default:
 		if name := syntax.NginxVariableIn(text); name != "" {
-			r.Warnf(l.Return.At, "%s is sent literally, because return has no variables: remove it, or use proxy_pass", name)
+			r.Warnf(l.Return.At, "%s is sent literally, because return has no variables: remove it, or use proxy_pass",
+				name)
 		}
 		l.warnGroupsInBody(r, text, e)
 		answer := &resourcev1.Respond{Status: uint32(status)}
@@ -153,7 +156,8 @@ func (l *location) applyReturn(r *reader, e *entry) {
 func (l *location) warnGroupsInBody(r *reader, text string, e *entry) {
 	for _, word := range wordsInBraces(text) {
 		if visible.Nearest(word, e.groups()) != "" {
-			r.Warnf(l.Return.At, "{%s} is sent literally, because return has no variables: define a route with respond", word)
+			r.Warnf(l.Return.At, "{%s} is sent literally, because return has no variables: define a route with respond",
+				word)
 			return
 		}
 	}

@@ -88,7 +88,8 @@ func (s *locationSet) addTo(routes *routeSet) {
 			s.addMoved(routes, moved)
 		}
 		if other, ok := routes.byKey[e.key()]; ok {
-			r.Warnf(e.at, "is unreachable, even in the Python server: the location on %s matches all its requests", r.LineOf(other.first.at))
+			r.Warnf(e.at, "is unreachable, even in the Python server: the location on %s matches all its requests",
+				r.LineOf(other.first.at))
 			continue
 		}
 		routes.add(e)

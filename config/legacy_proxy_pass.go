@@ -31,10 +31,12 @@ func (l *location) applyProxyPass(r *reader, e *entry) {
 	}
 	switch {
 	case !ok || scheme != "http" && scheme != "https":
-		r.Errorf(l.ProxyPass.At, `%s is not a backend URL: expected a URL such as "http://localhost:3000"`, quote(whole))
+		r.Errorf(l.ProxyPass.At, `%s is not a backend URL: expected a URL such as "http://localhost:3000"`,
+			quote(whole))
 		return
 	case strings.ContainsAny(authority, "{$"):
-		r.Errorf(l.ProxyPass.At, "%s lets the request select the backend: define one location per backend", quote(whole))
+		r.Errorf(l.ProxyPass.At, "%s lets the request select the backend: define one location per backend",
+			quote(whole))
 		return
 	case strings.ContainsAny(rest, "?#@"):
 		r.Errorf(l.ProxyPass.At, "%s must contain only a scheme, host, port and path: remove the rest", quote(whole))

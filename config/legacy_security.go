@@ -22,15 +22,15 @@ func (s *routeSet) covering(path string) *routeGroup {
 	return nil
 }
 
-// tooMany reports whether checking the given number of paths against all routes is too expensive. Regex routes
+// tooExpensive reports whether checking the given number of paths against all routes is too expensive. Regex routes
 // are weighted more heavily.
-func (s *routeSet) tooMany(paths int) bool {
+func (s *routeSet) tooExpensive(paths int) bool {
 	return paths*(len(s.groups)+100*int(s.regexes)) > maxReachSteps
 }
 
-// particular returns a route that matches only some requests for path. A route added for the path alone would
+// partialMatch returns a route that matches only some requests for path. A route added for the path alone would
 // miss those requests.
-func (s *routeSet) particular(path string) *routeGroup {
+func (s *routeSet) partialMatch(path string) *routeGroup {
 	return s.firstGroup(func(g *routeGroup) bool {
 		e := g.first
 		return (len(e.hosts.Value) > 0 || len(e.listeners.Value) > 0 || e.conditions().Count() > 0 || g.priority() != 0) &&
@@ -90,13 +90,13 @@ func (s *routeSet) narrow(parent *routeGroup, path, match string, at place) *rou
 // That server protects only its static files; since a backend now serves them, the route must enforce the
 // password.
 func (s *routeSet) protect(locations []legacy.PasswordLocation) {
-	if s.tooMany(len(locations)) {
+	if s.tooExpensive(len(locations)) {
 		s.r.Restrictf(locations[0].At, "too many locations and routes to compare: set auth in the routes")
 		return
 	}
 	for _, l := range locations {
 		auth := syntax.OptionAt(l.Auth, l.At)
-		if other := s.particular(l.Path); other != nil {
+		if other := s.partialMatch(l.Path); other != nil {
 			s.r.Restrictf(l.At, "the route on %s matches some of these requests: set auth in that route, "+
 				"or add a route for %s with the same conditions", s.r.LineOf(other.first.at), l.Path)
 			continue
@@ -211,16 +211,16 @@ func (s *securitySettings) addHeaders(g *routeGroup) {
 
 // narrow adds a route for each rule that covers only part of an existing route.
 func (s *securitySettings) narrow(routes *routeSet) {
-	if routes.tooMany(len(s.Rules)) {
+	if routes.tooExpensive(len(s.Rules)) {
 		routes.r.Restrictf(s.Rules[0].At, "too many rules and routes to compare: set rate_limit in the routes")
 		return
 	}
 	for _, rule := range s.Rules {
-		parent, particular := routes.covering(rule.Path), routes.particular(rule.Path)
+		parent, partialMatch := routes.covering(rule.Path), routes.partialMatch(rule.Path)
 		switch {
-		case particular != nil:
+		case partialMatch != nil:
 			routes.r.Restrictf(rule.At, "the route on %s matches only some of these requests: "+
-				"set rate_limit in that route and in a route for %s", routes.r.LineOf(particular.first.at), rule.Path)
+				"set rate_limit in that route and in a route for %s", routes.r.LineOf(partialMatch.first.at), rule.Path)
 		case parent == nil:
 			s.warnPartial(routes, rule)
 		case parent.first.path.Or("/") != rule.Path:

@@ -142,7 +142,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 		!l.GetAdditional().GetDefault() {
 		return false
 	}
-	if s.rivalled(g, path, steps) {
+	if s.mayBeOutranked(g, path, steps) {
 		return false
 	}
 	if g.priority() != 0 {
@@ -156,7 +156,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 	}
 	for _, rule := range matchingRules(path) {
 		for _, at := range sites {
-			if s.alike[claim{rule, at}] > 0 && g.place(at).rule != rule {
+			if s.conditionalCounts[claim{rule, at}] > 0 && g.place(at).rule != rule {
 				return false
 			}
 			if by := s.claimant(claim{rule, at}); by != nil {
@@ -164,7 +164,7 @@ func (s *routeSet) serves(g *routeGroup, at site, l *resourcev1.Listener, path s
 			}
 		}
 		if g.place(own).rule == rule {
-			return s.alike[claim{rule, own}] == 1
+			return s.conditionalCounts[claim{rule, own}] == 1
 		}
 	}
 	if g.first.match.Value != "regex" {

@@ -7,9 +7,9 @@ import (
 
 func TestRedirectLoops(t *testing.T) {
 	for document, want := range map[string]string{
-		"path: /app, redirect: {to: /app/}":                                   "use match: exact",
-		"path: /app, redirect: {to: /app/new}":                                "use match: exact",
-		"path: /, redirect: {to: /index.html}":                                "use match: exact",
+		"path: /app, redirect: {to: /app/}":                                   "set match: exact",
+		"path: /app, redirect: {to: /app/new}":                                "set match: exact",
+		"path: /, redirect: {to: /index.html}":                                "set match: exact",
 		"path: /a, match: exact, redirect: {to: /a}":                          "use a different path",
 		"path: /, redirect: {to: '{path}'}":                                   "use a different path",
 		"path: /, redirect: {to: '/new{path}'}":                               "use a different path",
@@ -17,7 +17,7 @@ func TestRedirectLoops(t *testing.T) {
 		"path: /, hosts: [a.com], redirect: {to: 'http://{host}:8000{path}'}": "use a different path",
 		"path: /, hosts: [a.com, www.a.com], redirect: {to: 'http://www.a.com{path}'}": "warning: " +
 			"\"http://www.a.com{path}\" creates a redirect loop",
-		"path: /app, methods: [GET], redirect: {to: '/app/?x=1', status: 302}":                    "use match: exact",
+		"path: /app, methods: [GET], redirect: {to: '/app/?x=1', status: 302}":                    "set match: exact",
 		"path: /app, match: exact, redirect: {to: /app/}":                                         "",
 		"path: /, redirect: {to: 'https://{host}{path}'}":                                         "",
 		"path: /, redirect: {to: 'https://www.a.com{path}'}":                                      "",
@@ -55,7 +55,7 @@ func TestRedirectLoopsBetweenListeners(t *testing.T) {
 		"redirect: {to: 'http://{host}:8082{path}'}":                                        "creates a redirect loop",
 		"redirect: {to: /x}}\n    - {path: /x, listeners: [main, second], host: a, port: 1": "",
 		"listeners: [main], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":         "",
-		"listeners: [internal], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":     "use match: exact",
+		"listeners: [internal], redirect: {to: /x}}\n    - {path: /x, host: a, port: 1":     "set match: exact",
 	} {
 		document := "server:\n  port: 443\n  http_port: 80\n" +
 			"  listeners: [{name: internal, port: 8081}, {name: second, port: 8082, default: true}]\n" +

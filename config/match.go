@@ -192,7 +192,8 @@ func (r matchDecoder) checkExact(v value, text string) {
 	case text == "*":
 		r.Unmatchedf(v, `"*" is compared literally: use {present: true} to match every value`)
 	case strings.HasPrefix(expression, "^"):
-		r.Unmatchedf(v, "%s is compared literally: use {regex: '%s'}", quote(text), strings.ReplaceAll(expression, "'", "''"))
+		r.Unmatchedf(v, "%s is compared literally: use {regex: '%s'}",
+			quote(text), strings.ReplaceAll(expression, "'", "''"))
 	}
 }
 

@@ -146,9 +146,9 @@ func TestConditionProblems(t *testing.T) {
 			"remove it (a WebSocket over HTTP/2 is matched as GET)",
 		"methods: [GET, GET]": `methods[1]: warning: "GET" is listed twice`,
 		"headers: {}": `headers: a mapping is not valid here: ` +
-			`expected a mapping such as {X-Version: "2"}, or remove the key`,
+			`expected a mapping such as {X-Version: "2"}; set it or remove the key`,
 		"headers: [X]": `headers: a list is not valid here: ` +
-			`expected a mapping such as {X-Version: "2"}, or remove the key`,
+			`expected a mapping such as {X-Version: "2"}; set it or remove the key`,
 		"query:":                    `query: missing value: expected a mapping such as {beta: "1"}; set it or remove the key`,
 		"headers: {Host: a.com}":    "headers.Host: Host cannot be matched as a header: use hosts",
 		"headers: {'X A': a}":       `headers."X A": "X A" is not a header name: expected a name such as X-Version`,
@@ -156,7 +156,7 @@ func TestConditionProblems(t *testing.T) {
 		"headers: {X-A: ' a'}":      `headers.X-A: " a" has leading or trailing whitespace, which HTTP ignores: remove it`,
 		`headers: {X-A: "a\nb"}`: `headers.X-A: ` +
 			`"a\nb" contains a control character, which is not allowed in headers: remove it`,
-		"headers: {X-A: true}":                      `headers.X-A: true is not a string: use "true", in quotes`,
+		"headers: {X-A: true}":                      `headers.X-A: true is not a string: quote it as "true"`,
 		"headers: {X-A: {}}":                        "headers.X-A: a condition requires either regex or present: set exactly one",
 		"headers: {X-A: {regex: a, present: true}}": "headers.X-A: a condition requires either regex or present: set exactly one",
 		"headers: {X-A: {regexp: a}}":               "headers.X-A.regexp: unknown key: did you mean regex?",

@@ -93,7 +93,8 @@ func (r outlierDecoder) decode(v value) (*resourcev1.OutlierDetection, bool) {
 	case o.MaxEjectionTime == nil:
 		o.MaxEjectionTime = durationpb.New(max(base, defaultMaxEjection))
 	case o.MaxEjectionTime.AsDuration() < base:
-		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time (%s): increase it, or remove max_ejection_time",
+		r.Errorf(v, "max_ejection_time is shorter than base_ejection_time (%s): "+
+			"increase it, or remove max_ejection_time",
 			visible.Duration(base))
 		return nil, false
 	}

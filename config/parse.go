@@ -112,7 +112,7 @@ func syntaxProblems(document []byte, problems Problems) Problems {
 	if separators := syntax.SeparatorProblems(document); separators != nil {
 		return separators
 	}
-	if other := otherText(document); other != nil {
+	if other := foreignText(document); other != nil {
 		return other
 	}
 	return syntax.WithoutContent(document, problems)
@@ -262,7 +262,8 @@ var serverSection = section[*reader, serverSettings]{
 			Read: func(r *reader, v value, s *serverSettings) {
 				s.tracing.TakeUnlessOff(r, v, nil, tracingDecoder{r.fileReader}.decode)
 			}},
-		{Name: "rollout", Form: "section", Doc: "the rollout strategy for new configs; see [rollouts](../guides/rollouts.md)",
+		{Name: "rollout", Form: "section",
+			Doc:  "the rollout strategy for new configs; see [rollouts](../guides/rollouts.md)",
 			Read: func(r *reader, v value, s *serverSettings) { s.rollout.Take(v, rolloutDecoder{r.Reader}.decode) }},
 		{Name: "defaults", Form: "route options", Doc: "default options for routes that do not set them",
 			Read: func(r *reader, v value, s *serverSettings) { s.defaults.Take(v, r.defaults) }},
@@ -320,7 +321,7 @@ func (r *reader) routes(v value) (*routeSet, bool) {
 	return set, ok
 }
 
-// document reads an entire config.
+// document reads the top level of a config.
 func (r *reader) document(top value) *model.Resources {
 	var d documentSettings
 	if !documentSection.Read(r, top, &d) {
@@ -411,7 +412,7 @@ func (r *reader) document(top value) *model.Resources {
 // another program's config, a truncated file, or a Python server config that only serves files.
 func (r *reader) rejectEmpty(top value) {
 	cause, advice := "the config has no routes, so every request would get 404", "add a route"
-	switch is := otherProgram(top); {
+	switch is := foreignFileType(top); {
 	case is != "":
 		cause, advice = foreignFile(is), writeRoutes
 	case !slices.ContainsFunc(documentSection.Keys,

@@ -214,7 +214,7 @@ func TestWrongTypes(t *testing.T) {
 		{"server: {reverse_proxy: [~]}",
 			`1: server.reverse_proxy[0]: missing value: expected a mapping such as {path: /api, host: localhost, port: 3000}`},
 		{routeEntry("backends: [80]"), `3: server.reverse_proxy[0].backends[0]: "80" is not valid here: ` +
-			`use HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
+			`expected HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("backends: []"), `3: server.reverse_proxy[0].backends: empty list: add a backend such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or remove hosts to match every host`},
 		{routeEntry("timeouts: 5s"),

@@ -102,7 +102,7 @@ func TestLocationsThatCannotBeProtected(t *testing.T) {
 		`{/a: {proxy_pass: "http://b"}}`: `."/a": server.locations supports only passwords: ` +
 			`add a route under server.reverse_proxy, or a location in a routing extension's regex_locations`,
 		"[{/docs: {auth: {password: hunter2}}}]": ": is not a mapping of paths: " +
-			"use {/docs: {auth: {type: basic, username: ann, password: …}}}",
+			"expected {/docs: {auth: {type: basic, username: ann, password: …}}}",
 		"{/a: {auth: {type: digest, username: ann, password: hunter2}}}": `."/a".auth: ` +
 			`the Python server rejects every request unless the type is basic: set type: basic`,
 		"{/a: {auth: {type: basic, username: ann}}}":                   `."/a".auth: requires a password and a username without a colon`,

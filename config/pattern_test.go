@@ -68,9 +68,9 @@ func TestAdviceForPatterns(t *testing.T) {
 func TestPathsOfOtherPrograms(t *testing.T) {
 	for path, want := range map[string]string{
 		"/${PREFIX}/api": `"${PREFIX}" is an unfilled placeholder: ` +
-			`use the value, or declare it under variables and use "${NAME}" in quotes`,
+			`replace it with the value, or declare it under variables and use "${NAME}" in quotes`,
 		"/{{ prefix }}/api": `"{{ prefix }}" is an unfilled placeholder: ` +
-			`use the value, or declare it under variables and use "${NAME}" in quotes`,
+			`replace it with the value, or declare it under variables and use "${NAME}" in quotes`,
 		" /shop": `" /shop" has spaces or quotes around the path: use "/shop"`,
 		"/a|/b":  `"/a|/b" contains 2 paths: add a route for each of /a and /b`,
 		"/a /b":  `"/a /b" contains 2 paths: add a route for each of /a and /b`,

@@ -50,8 +50,8 @@ func (s *routeSet) indexPriorities() priorityIndex {
 
 func (g *routeGroup) priority() int32 { return g.first.priority.Value }
 
-// hiding returns a higher-priority route that matches every request that g matches, or nil if none is known.
-func (index priorityIndex) hiding(g *routeGroup) (by *routeGroup) {
+// shadowing returns a higher-priority route that matches every request that g matches, or nil if none is known.
+func (index priorityIndex) shadowing(g *routeGroup) (by *routeGroup) {
 	if index == nil {
 		return nil
 	}
@@ -87,9 +87,9 @@ func (index priorityIndex) above(priority int32, rules []string, of site) *route
 	return nil
 }
 
-// rivalled reports whether path is also matched by a route that may outrank g by priority. It ignores hosts
+// mayBeOutranked reports whether path is also matched by a route that may outrank g by priority. It ignores hosts
 // and conditions, and returns true once steps is exhausted.
-func (s *routeSet) rivalled(g *routeGroup, path string, steps *int) bool {
+func (s *routeSet) mayBeOutranked(g *routeGroup, path string, steps *int) bool {
 	return s.prioritized && slices.ContainsFunc(s.groups, func(other *routeGroup) bool {
 		if *steps--; other.order > 0 {
 			*steps -= 100

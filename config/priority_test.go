@@ -31,7 +31,7 @@ func TestPrioritiesSeparateRoutes(t *testing.T) {
 }
 
 func TestPriorityProblems(t *testing.T) {
-	const invalid, hidden = "use an integer", "unreachable route"
+	const invalid, hidden = "expected an integer", "unreachable route"
 	for routes, want := range map[string]string{
 		"{priority: 1.5}":        invalid,
 		"{priority: high}":       invalid,

@@ -109,7 +109,7 @@ func (s *routeSet) checkUnreached() {
 }
 
 func (f *reach) check(g *routeGroup) {
-	if by := f.priorities.hiding(g); by != nil && !slices.Contains(f.r.advised, g.first) {
+	if by := f.priorities.shadowing(g); by != nil && !slices.Contains(f.r.advised, g.first) {
 		f.r.Warnf(g.first.at, "unreachable route: the route on %s matches all its requests with priority %d",
 			f.r.LineOf(by.first.at), by.priority())
 		return
@@ -119,11 +119,11 @@ func (f *reach) check(g *routeGroup) {
 	}
 	var by *routeGroup
 	for _, at := range g.first.sites() {
-		winner := f.winner(g, at)
-		if winner == nil {
+		shadowingRoute := f.shadowingRoute(g, at)
+		if shadowingRoute == nil {
 			return
 		}
-		by = cmp.Or(by, winner)
+		by = cmp.Or(by, shadowingRoute)
 	}
 	at := g.first.path.At
 	if !at.IsSet() {
@@ -143,10 +143,10 @@ func (f *reach) check(g *routeGroup) {
 	report(at, "unreachable route: %s", f.advice(g, by))
 }
 
-// winner returns a route that shadows g on a listener and host, or nil if none is known.
-func (f *reach) winner(g *routeGroup, of site) *routeGroup {
+// shadowingRoute returns a route that shadows g on a listener and host, or nil if none is known.
+func (f *reach) shadowingRoute(g *routeGroup, of site) *routeGroup {
 	if at := g.place(of); f.wide[at] {
-		if by := f.samePathWinner(g, f.conditional[at]); by != nil {
+		if by := f.shadowingSamePath(g, f.conditional[at]); by != nil {
 			return by
 		}
 	}
@@ -158,7 +158,7 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 		begins = regexPrefixOf(g.first.path.Value)
 	}
 	const exact, prefix = resourcev1.PathMatch_PATH_MATCH_EXACT, resourcev1.PathMatch_PATH_MATCH_PREFIX
-	if by := f.winnerAt(g, g.placeFor(exact, begins.literal, of)); by != nil && begins.only {
+	if by := f.shadowingRouteAt(g, g.placeFor(exact, begins.literal, of)); by != nil && begins.only {
 		return by
 	}
 	end := len(begins.literal)
@@ -166,11 +166,11 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 		end = strings.LastIndexByte(begins.literal, '/')
 	}
 	for ; end > 0; end = strings.LastIndexByte(begins.literal[:end], '/') {
-		if by := f.winnerAt(g, g.placeFor(prefix, begins.literal[:end], of)); by != nil {
+		if by := f.shadowingRouteAt(g, g.placeFor(prefix, begins.literal[:end], of)); by != nil {
 			return by
 		}
 	}
-	if by := f.winnerAt(g, g.placeFor(prefix, "/", of)); by != nil {
+	if by := f.shadowingRouteAt(g, g.placeFor(prefix, "/", of)); by != nil {
 		return by
 	}
 	rank, ranked := f.first[g.place(of)]
@@ -193,8 +193,8 @@ func (f *reach) winner(g *routeGroup, of site) *routeGroup {
 	return nil
 }
 
-// winnerAt returns an exact or prefix route at the given place whose conditions subsume g's, or nil.
-func (f *reach) winnerAt(g *routeGroup, at claim) *routeGroup {
+// shadowingRouteAt returns an exact or prefix route at the given place whose conditions subsume g's, or nil.
+func (f *reach) shadowingRouteAt(g *routeGroup, at claim) *routeGroup {
 	f.steps += len(at.rule)
 	if f.steps > maxReachSteps {
 		return nil
@@ -210,9 +210,9 @@ func (f *reach) winnerAt(g *routeGroup, at claim) *routeGroup {
 	return nil
 }
 
-// samePathWinner returns a route with the same path that shadows g. Several routes may jointly cover g's
+// shadowingSamePath returns a route with the same path that shadows g. Several routes may jointly cover g's
 // methods.
-func (f *reach) samePathWinner(g *routeGroup, all []*routeGroup) *routeGroup {
+func (f *reach) shadowingSamePath(g *routeGroup, all []*routeGroup) *routeGroup {
 	conditions := g.first.conditions()
 	if conditions.Count() == 0 {
 		return nil
@@ -290,7 +290,8 @@ func (f *reach) advice(g, by *routeGroup) string {
 		return fmt.Sprintf("the route on %s matches all its requests with priority %d", line, by.priority())
 	case by.place(site{}) == g.place(site{}):
 		if len(g.first.methods.Value) > 0 && len(by.first.methods.Value) > 0 {
-			return fmt.Sprintf("the route on %s takes precedence for %s: remove those methods from it, or remove this route",
+			return fmt.Sprintf("the route on %s takes precedence for %s: "+
+				"remove those methods from it, or remove this route",
 				line, strings.Join(shared(g, by), " and "))
 		}
 		return fmt.Sprintf("the route on %s takes precedence for the same requests: "+

@@ -65,7 +65,7 @@ func TestRedirectInstructionProblems(t *testing.T) {
 		wantProblems(t, document, nil, "2: server.redirect_instructions"+strings.Replace(want, ": ", ": warning: has no effect: ", 1))
 	}
 	wantProblems(t, redirecting("[{/old: /a}, {/old: /b}]", "  reverse_proxy: [{path: /b}]"), nil,
-		`2: server.redirect_instructions[0]."/old": warning: has no effect: /old is also on line 2, and the last one takes precedence`)
+		`2: server.redirect_instructions[0]."/old": warning: has no effect: /old is also defined on line 2, and the last entry takes precedence`)
 }
 
 func TestRedirectTargetsWithoutRoute(t *testing.T) {
@@ -88,7 +88,7 @@ func TestRedirectTargetsWithoutRoute(t *testing.T) {
 		wantProblems(t, redirecting("[{/a: '"+c.to+"'}]", c.rest), nil, want...)
 	}
 	if _, problems := parse([]byte(redirecting("[{/a: /b}, {/b: /a}]", "")), nil,
-		today); !strings.Contains(joined(problems), "endless loop") {
+		today); !strings.Contains(joined(problems), "in a loop") {
 		t.Errorf("got %q for two redirects that lead to each other, want a warning", problems)
 	}
 }

@@ -136,9 +136,9 @@ func TestErrorPageProblems(t *testing.T) {
 		"large.html": make([]byte, maxResponseBodyBytes+1),
 	}
 	for option, want := range map[string]string{
-		"{}": "no pages are defined", "{backend: true}": "no pages are defined", "error.html": "use a mapping",
+		"{}": "no pages are defined", "{backend: true}": "no pages are defined", "error.html": "expected a mapping",
 		"{200: a.html}": `"200" is not an error status`,
-		"{6xx: a.html}": "is not an error status", "{502: none.html}": "unreadable",
+		"{6xx: a.html}": "is not an error status", "{502: none.html}": "cannot be read",
 		"{502: a.png}": "must end in .html, .txt or .json", "{502: empty.html}": "is empty",
 		"{502: latin.html}": "save it as UTF-8", "{502: large.html}": "(limit 65536)",
 		"{502: a.html, backend: 5}": "expected true or false",

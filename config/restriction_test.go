@@ -56,8 +56,8 @@ func TestAccessRestrictionsInUnusedSections(t *testing.T) {
 		"http: {static_dir: ., allowed_ips: [192.0.2.1]}":                         "http.allowed_ips: " + noAddressRules,
 		"http: {admin: {basic_auth: {password: hunter2}}}":                        "http.admin.basic_auth: " + legacy.NoAuthentication,
 		"extensions: [{type: middleware, config: {a: {whitelist: [192.0.2.1]}}}]": "extensions[0].config.a.whitelist: " + noAddressRules,
-		"extensions: [{type: firewall, config: {rules: [a]}}]": `extensions[0].type: the cluster does ` +
-			`not use the PyServe extension "firewall", which restricts access: restrict access on the backend, and remove the extension`,
+		"extensions: [{type: firewall, config: {rules: [a]}}]": `extensions[0].type: ` +
+			`unsupported PyServe extension "firewall", which restricts access: restrict access on the backend, and remove the extension`,
 		"locations: {/a: {auth: {type: digest}}}": `locations."/a".auth: ` +
 			`the Python server rejects every request unless the type is basic: set type: basic`,
 	} {

@@ -48,7 +48,7 @@ func TestRetriesProblems(t *testing.T) {
 		"{attempts: 11}":         "11 is out of range: expected an integer from 0 to 10",
 		"{on: [200]}":            "200 is out of range: expected an integer from 400 to 599",
 		"{on: [conect_failure]}": "did you mean connect_failure?",
-		"{on: 503}":              "use a list such as [connect_failure, 503]",
+		"{on: 503}":              "expected a list such as [connect_failure, 503]",
 		"{on: []}":               "empty list disables retries: set attempts: 0 if that is intended",
 		"{on: [503, 503]}":       "503 is listed twice",
 		"{per_try_timeout: 5}":   `use "5s" for seconds`,

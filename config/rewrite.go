@@ -33,7 +33,8 @@ var rewriteSection = section[rewriteDecoder, rewriteSettings]{
 	Form: `a mapping such as {regex: "^/v1/(.*)", to: "/{1}"}`,
 	Keys: []key[rewriteDecoder, rewriteSettings]{
 		{Name: "regex", Form: "RE2 regex",
-			Doc: "the regex whose first match in the path is replaced by `to`; without `regex`, `to` replaces the whole path",
+			Doc: "the regex whose first match in the path is replaced by `to`; " +
+				"without `regex`, `to` replaces the whole path",
 			Read: func(r rewriteDecoder, v value, s *rewriteSettings) {
 				s.regex.Take(v, r.AsText(`a regex such as "^/v1/(.*)"`))
 			}},
@@ -153,7 +154,8 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 		switch part.Variable {
 		case model.NoVariable:
 			if i := strings.IndexAny(part.Literal, "?#"); i >= 0 {
-				return fmt.Errorf(`a path cannot contain %s: set parameters under query, such as query: {set: {id: "{1}"}}`,
+				return fmt.Errorf(`a path cannot contain %s: `+
+					`set parameters under query, such as query: {set: {id: "{1}"}}`,
 					quote(part.Literal[i:i+1]))
 			}
 			sample.WriteString(part.Literal)
@@ -228,6 +230,7 @@ func (r *reader) warnStripped(e *entry) {
 		return
 	}
 	if literal := regexPrefixOf(e.rewrite.Value.Regex).literal; literal == path || strings.HasPrefix(literal, path+"/") {
-		r.Warnf(e.rewrite.At, "strip_path has already removed %s: set strip_path: false, or use a regex without it", path)
+		r.Warnf(e.rewrite.At, "strip_path has already removed %s: set strip_path: false, or use a regex without it",
+			path)
 	}
 }

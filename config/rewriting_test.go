@@ -131,7 +131,7 @@ func TestInvalidHeaderEdits(t *testing.T) {
 		wantProblems(t, routeEntry(entry), nil, want)
 	}
 	wantProblems(t, routeEntry("{path: /, request_headers: {set: {A: b}}}\n")+"    - {path: /, request_headers: {set: {A: c}}}\n", nil,
-		`4: server.reverse_proxy[1]: warning: localhost:80 is also on line 3 of this route: `+
+		`4: server.reverse_proxy[1]: warning: localhost:80 is already listed on line 3 of this route: `+
 			`the entries are merged into one backend with weight 2`,
 		"4: server.reverse_proxy[1].request_headers: differs from line 3, in another entry of the same route: "+
 			"use the same value in both, or remove one")

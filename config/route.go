@@ -13,8 +13,7 @@ import (
 
 const (
 	// maxHosts is the maximum number of hosts per route.
-	maxHosts = 200
-	// maxWeight is the maximum backend weight.
+	maxHosts  = 200
 	maxWeight = 1000
 )
 
@@ -101,7 +100,7 @@ func newPathEntry(at place, match, path string) *entry {
 // entrySection declares the keys of a route.
 var entrySection = section[*reader, entry]{
 	Form: "a mapping such as {path: /api, host: localhost, port: 3000}",
-	Keys: slices.Concat(destinationKeys, optionKeys(false), optionKeys(true), formerKeys),
+	Keys: slices.Concat(destinationKeys, optionKeys(false), optionKeys(true), unsupportedKeys),
 
 	Advise: routeAdvice,
 }
@@ -157,7 +156,8 @@ var destinationKeys = []key[*reader, entry]{
 			e.ownConditions().priority.Take(v, matchDecoder{r.Reader}.priority)
 		}},
 	{Name: "host", Form: "host name, IP address or Unix socket", Default: "localhost",
-		Doc:  "the backend's address; a Unix socket, such as `unix:/run/app.sock`, has no port and is local to each node",
+		Doc: "the backend's address; " +
+			"a Unix socket, such as `unix:/run/app.sock`, has no port and is local to each node",
 		Read: func(r *reader, v value, e *entry) { e.single[0].host.Take(v, backendDecoder{r.Reader}.backendHost) }},
 	{Name: "port", Form: "number, 1 to 65535", Default: "80", Doc: "the backend's port",
 		Read: func(r *reader, v value, e *entry) { e.single[0].port.Take(v, r.Port) }},
@@ -170,9 +170,10 @@ var destinationKeys = []key[*reader, entry]{
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().split.Take(v, backendDecoder{r.Reader}.split) }},
 }
 
-// formerKeys are unsupported keys, reported with a suggested replacement.
-var formerKeys = []key[*reader, entry]{
-	{Name: "websocket", Use: syntax.Unused, Note: "has no effect, because nodes detect upgrades by their headers: remove it"},
+// unsupportedKeys are unsupported keys, reported with a suggested replacement.
+var unsupportedKeys = []key[*reader, entry]{
+	{Name: "websocket", Use: syntax.Unused,
+		Note: "has no effect, because nodes detect upgrades by their headers: remove it"},
 	{Name: "weight", Use: syntax.Misplaced, Note: "use backends, with a weight for each"},
 }
 

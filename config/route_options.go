@@ -84,13 +84,14 @@ type routeOption struct {
 	withFiles bool
 	// perRoute is set if the option is not allowed in server.defaults.
 	perRoute bool
-	// emptyAgrees is set if an empty value never conflicts with another entry of the same route.
-	emptyAgrees bool
+	// emptyNeverConflicts is set if an empty value never conflicts with another entry of the same route.
+	emptyNeverConflicts bool
 }
 
 // routeOptions lists the options in the order of the reference documentation.
 var routeOptions = []routeOption{
-	{name: "strip_path", form: "true or false", initial: "true", about: "strips the matched prefix: `/api/x` is forwarded as `/x`; false with `match: regex`",
+	{name: "strip_path", form: "true or false", initial: "true",
+		about:     "strips the matched prefix: `/api/x` is forwarded as `/x`; false with `match: regex`",
 		value:     func(p *policies) syntax.Setting { return &p.stripPath },
 		read:      func(r *reader, v value, e *entry) { e.stripPath.Take(v, r.Bool) },
 		withFiles: true},
@@ -147,7 +148,7 @@ var routeOptions = []routeOption{
 				return headerDecoder{r.fileReader}.decode(v, e, true)
 			})
 		},
-		emptyAgrees: true},
+		emptyNeverConflicts: true},
 	{name: "response_headers", form: "section", about: "edits response headers, including for `redirect` and `respond`",
 		value: func(p *policies) syntax.Setting { return &p.responseHeaders },
 		read: func(r *reader, v value, e *entry) {
@@ -155,7 +156,7 @@ var routeOptions = []routeOption{
 				return headerDecoder{r.fileReader}.decode(v, e, false)
 			})
 		},
-		emptyAgrees: true, withoutBackend: true},
+		emptyNeverConflicts: true, withoutBackend: true},
 	{name: "redirect", form: "section", about: "redirects to another URL instead of using a backend",
 		value: func(p *policies) syntax.Setting { return &p.redirect },
 		read: func(r *reader, v value, e *entry) {
@@ -329,7 +330,7 @@ func (p *policies) join(r *reader, other *policies) {
 		o := &routeOptions[i]
 		have, more := o.value(p), o.value(other)
 		switch {
-		case !o.emptyAgrees || !more.IsSet():
+		case !o.emptyNeverConflicts || !more.IsSet():
 			agree(r, have, more)
 		case have.IsEmpty():
 			have.Assign(more)

@@ -53,8 +53,8 @@ type routeSet struct {
 	// claims maps each rule and site to its route. Routes that match every site are found in byKey instead;
 	// see claimant.
 	claims map[claim]*routeGroup
-	// alike counts the conditional routes for each path and host.
-	alike               map[claim]int
+	// conditionalCounts counts the conditional routes for each path and host.
+	conditionalCounts   map[claim]int
 	regexes             uint32
 	backends, nameBytes int
 	full                bool
@@ -74,7 +74,7 @@ type site struct {
 
 func newRouteSet(r *reader) *routeSet {
 	return &routeSet{r: r, byKey: make(map[string]*routeGroup), byName: make(map[string]*routeGroup),
-		claims: make(map[claim]*routeGroup), alike: make(map[claim]int)}
+		claims: make(map[claim]*routeGroup), conditionalCounts: make(map[claim]int)}
 }
 
 // add adds an entry as a new route, or adds its backends to an existing one.
@@ -162,7 +162,7 @@ func (s *routeSet) rename(group *routeGroup, e *entry) {
 // claimedHosts returns the hosts that an entry matches. The empty host matches every request.
 func (e *entry) claimedHosts() []string {
 	if len(e.hosts.Value) == 0 {
-		return everyone
+		return wildcardList
 	}
 	return e.hosts.Value
 }
@@ -174,7 +174,7 @@ func (e *entry) sites() []site {
 	}
 	listeners := e.listeners.Value
 	if len(listeners) == 0 {
-		listeners = everyone
+		listeners = wildcardList
 	}
 	all := make([]site, 0, len(listeners)*max(1, len(e.hosts.Value)))
 	for _, listener := range listeners {
@@ -185,8 +185,8 @@ func (e *entry) sites() []site {
 	return all
 }
 
-// everyone is the list that matches any listener or host.
-var everyone = []string{""}
+// wildcardList is the wildcard list, which matches any listener or host.
+var wildcardList = []string{""}
 
 // everySite is the list that matches any site.
 var everySite = []site{{}}
@@ -216,7 +216,7 @@ func (s *routeSet) countConditional(e *entry) bool {
 	path := model.RuleText(nil, e.pathMatch(), e.path.Or("/"), "")
 	for _, of := range e.sites() {
 		at := claim{path, of}
-		if s.alike[at]++; s.alike[at] > maxConditionalRoutes {
+		if s.conditionalCounts[at]++; s.conditionalCounts[at] > maxConditionalRoutes {
 			s.r.Errorf(e.at, "%s has more than %d conditional routes, which slows matching: remove some, "+
 				"or use different paths or hosts",
 				path, maxConditionalRoutes)
@@ -309,7 +309,7 @@ func (s *routeSet) resources(out *model.Resources) {
 		s.security.applyTo(g)
 	}
 	s.sharedCookies()
-	s.byKey, s.byName, s.claims, s.alike = nil, nil, nil, nil
+	s.byKey, s.byName, s.claims, s.conditionalCounts = nil, nil, nil, nil
 	out.Routes, out.Pools = make(map[string]*resourcev1.Route, len(s.groups)), make(map[string]*resourcev1.Pool, len(s.groups))
 	for i, g := range s.groups {
 		s.groups[i] = nil // release memory as the resources grow
@@ -439,14 +439,17 @@ func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int
 		r.Errorf(b.at, "%s is already listed on line %d of this route, with a different ssl setting: keep only one",
 			model.BackendAddress(have), first)
 	case have.Backup != more.Backup || model.DiscoveryKey(have) != model.DiscoveryKey(more):
-		r.Errorf(b.at, "%s is already listed on line %d of this route, with a different backup, tags or port: keep only one, or use split",
+		r.Errorf(b.at, "%s is already listed on line %d of this route, with a different backup, tags or port: "+
+			"keep only one, or use split",
 			model.BackendAddress(have), first)
 	case sum > maxWeight:
-		r.Errorf(b.at, "%s is already listed on line %d of this route, and the combined weight exceeds %d: keep only one",
+		r.Errorf(b.at, "%s is already listed on line %d of this route, and the combined weight exceeds %d: "+
+			"keep only one",
 			model.BackendAddress(have), first, maxWeight)
 	default:
 		have.Weight = sum
-		r.Warnf(b.at, "%s is already listed on line %d of this route: the entries are merged into one backend with weight %d",
+		r.Warnf(b.at, "%s is already listed on line %d of this route: "+
+			"the entries are merged into one backend with weight %d",
 			model.BackendAddress(have), first, sum)
 	}
 }

@@ -273,15 +273,15 @@ func TestOverlappingHosts(t *testing.T) {
 func TestDuplicateBackends(t *testing.T) {
 	document := "server:\n  reverse_proxy:\n    - {path: /a, host: A}\n    - {path: /a, host: a}\n"
 	wantProblems(t, document, nil,
-		"4: server.reverse_proxy[1]: warning: a:80 is also on line 3 of this route: the entries are merged into one backend with weight 2")
+		"4: server.reverse_proxy[1]: warning: a:80 is already listed on line 3 of this route: the entries are merged into one backend with weight 2")
 	if got := outline(mustParse(t, document, nil)); got != "/a -> a:80 weight 2" {
 		t.Errorf("got %s", got)
 	}
 	wantProblems(t, routeEntry("backends:\n- {host: a, port: 443, ssl: true}\n- {host: a, port: 443}"), nil,
-		"5: server.reverse_proxy[0].backends[1]: a:443 is also on line 4 of this route, with a different ssl setting: keep only one")
+		"5: server.reverse_proxy[0].backends[1]: a:443 is already listed on line 4 of this route, with a different ssl setting: keep only one")
 	wantProblems(t, routeEntry("backends:\n- {host: a, weight: 600}\n- {host: a, weight: 600}"), nil,
 		"5: server.reverse_proxy[0].backends[1]: "+
-			"a:80 is also on line 4 of this route, and the combined weight exceeds 1000: keep only one")
+			"a:80 is already listed on line 4 of this route, and the combined weight exceeds 1000: keep only one")
 }
 
 func TestWeights(t *testing.T) {

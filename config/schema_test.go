@@ -120,7 +120,7 @@ func TestSchemaAcceptsValidDocuments(t *testing.T) {
 // structural returns the first error that is not about a missing file. The configs here have no files.
 func structural(problems Problems) string {
 	for _, p := range problems {
-		if !p.Warning && !strings.Contains(p.Message, "unreadable") && !strings.HasSuffix(p.Message, "is unset or empty") {
+		if !p.Warning && !strings.Contains(p.Message, "cannot be read") && !strings.HasSuffix(p.Message, "is unset or empty") {
 			return p.String()
 		}
 	}

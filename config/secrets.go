@@ -60,7 +60,8 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	case strings.ContainsAny(text, "\r\n"):
 		r.Errorf(v, "%s has multiple lines: a header value must be a single line", secretSource(file))
 	case !visible.Is(text):
-		r.Errorf(v, "%s contains a control or invisible character: the file must contain only the value", secretSource(file))
+		r.Errorf(v, "%s contains a control or invisible character: the file must contain only the value",
+			secretSource(file))
 	default:
 		return text, true
 	}

@@ -146,7 +146,7 @@ func TestInvalidSecuritySettingsAreIgnored(t *testing.T) {
 
 func TestSecuritySettingsInTwoPlaces(t *testing.T) {
 	document := secured("{path: /a}", "{ip_filtering: {whitelist: [10.0.0.1]}}") + "security: {ip_filtering: {blacklist: [10.0.0.2]}}\n"
-	wantProblems(t, document, nil, "3: security.ip_filtering: is also on line 2: merge the two")
+	wantProblems(t, document, nil, "3: security.ip_filtering: is also set on line 2: merge both sections")
 	if len(MissingRestrictions([]byte(document),
 		mustParse(t, "server: {reverse_proxy: [{path: /a, ip: {allow: [10.0.0.1]}}]}", nil))) == 0 {
 		t.Error("the mistake is not about access")

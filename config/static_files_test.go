@@ -8,7 +8,7 @@ import (
 
 func TestFilesProblems(t *testing.T) {
 	for route, want := range map[string]string{
-		"files: {}":                                            "has no directory",
+		"files: {}":                                            "missing directory",
 		"files: {dir: a, node_dir: /a}":                        "cannot be combined with dir",
 		"files: {node_dir: a}":                                 "must be an absolute path",
 		"files: {node_dir: /a, index: ../a}":                   "must not contain a slash",

@@ -33,7 +33,8 @@ var stickySection = section[stickyDecoder, resourcev1.Sticky]{
 				r.DurationInto(v, minStickyTTL, maxStickyTTL, &s.Ttl)
 			}},
 		{Name: "same_site", Form: "lax, strict or none", Default: "lax",
-			Doc: "the `SameSite` attribute; cross-site, `strict` never sends the cookie, `lax` only on top-level navigations, " +
+			Doc: "the `SameSite` attribute; " +
+				"cross-site, `strict` never sends the cookie, `lax` only on top-level navigations, " +
 				"and `none` on all HTTPS requests, including from frames",
 			Read: func(r stickyDecoder, v value, s *resourcev1.Sticky) { r.sameSite(v, &s.SameSite) }},
 	},

@@ -52,7 +52,8 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 				"share an address",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.listen.Take(v, r.listen) }},
 		{Name: "listener", Form: "name",
-			Doc:  "the listener whose port is shared: `main` or an entry in `server.listeners`; an alternative to `listen`",
+			Doc: "the listener whose port is shared: " +
+				"`main` or an entry in `server.listeners`; an alternative to `listen`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.listener.Take(v, listenerDecoder{r.Reader}.listenerName) }},
 		{Name: "sni", Form: "list of hosts",
 			Doc:  "matches only TLS connections for these server names; `\"*.example.com\"` matches any subdomain",
@@ -62,9 +63,11 @@ var tcpSection = section[tcpDecoder, tcpRoute]{
 				"set the backend's `ssl`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.ssl.Take(v, r.Bool) }},
 		{Name: "proxy_protocol", Form: "true or false",
-			Doc:  "expects a PROXY protocol header from trusted proxies; requires `listen`; the default is `server.proxy_protocol`",
+			Doc: "expects a PROXY protocol header from trusted proxies; requires `listen`; " +
+				"the default is `server.proxy_protocol`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) { t.acceptsProxy.Take(v, r.Bool) }},
-		{Name: "backends", Form: "list of backends", Doc: "the backends; as in an HTTP route, but `host` requires `port`",
+		{Name: "backends", Form: "list of backends",
+			Doc: "the backends; as in an HTTP route, but `host` requires `port`",
 			Read: func(r tcpDecoder, v value, t *tcpRoute) {
 				if !r.RecordsShape(v, func() shape { return optionShape("backends") }) {
 					t.backends.Take(v, backendDecoder{r.Reader}.backends)

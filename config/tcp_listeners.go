@@ -57,7 +57,8 @@ func (r listenerDecoder) addTCPListeners(
 		}
 		if t.ssl.Value {
 			if l.Certificate = model.CertificateName; !certificate {
-				r.Errorf(t.ssl.At, "TLS requires a certificate: set cert_file and key_file, or acme, in the ssl section")
+				r.Errorf(t.ssl.At, "TLS requires a certificate: "+
+					"set cert_file and key_file, or acme, in the ssl section")
 			}
 		}
 	}
@@ -103,7 +104,7 @@ func (r tcpDecoder) checkSharedPorts(routes tcpRoutes, certificates []filePair, 
 
 func hostsOrAll(hosts []string) []string {
 	if len(hosts) == 0 {
-		return everyone
+		return wildcardList
 	}
 	return hosts
 }

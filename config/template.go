@@ -196,7 +196,8 @@ func (r *reader) translate(use *templateUse, e *entry) {
 	switch group := syntax.GroupReference.FindString(text); {
 	case group == "" || syntax.InCredential(use.at):
 	case isRedirect || use.isHeader && e.match.Value == "regex":
-		r.Warnf(use.at, `%s is not a group of the path: use match: regex and a path with groups, such as "^/old/(.*)"`, group)
+		r.Warnf(use.at, `%s is not a group of the path: use match: regex and a path with groups, such as "^/old/(.*)"`,
+			group)
 	case !use.isHeader:
 		r.Warnf(use.at, `%s is not a group: set regex with a group, such as "^/old/(.*)", and use {1}`, group)
 	}

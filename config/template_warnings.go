@@ -38,7 +38,8 @@ func (r *reader) warnBodyVariables(at place, respond *resourcev1.Respond, groups
 			}
 		case codeBefore.MatchString(before), codeAfter.MatchString(after), isScript && operandBefore.MatchString(before),
 			name == "path" && strings.HasSuffix(before, "/"):
-			r.Warnf(at, "{%s} in the body is expanded as a variable: use body: {literal: TEXT} to send the text as written", name)
+			r.Warnf(at, "{%s} in the body is expanded as a variable: "+
+				"use body: {literal: TEXT} to send the text as written", name)
 			return
 		}
 	}

@@ -93,7 +93,8 @@ var clientTimeoutsSection = section[timeoutsDecoder, model.ClientTimeouts]{
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
 				r.clientTimeout(v, model.MinTimeout, maxRequestHeaderTimeout, &t.RequestHeader)
 			}},
-		{Name: "keep_alive", Form: "duration, 1ms to 1h", Default: "90s", Doc: "the keep-alive timeout for idle client connections",
+		{Name: "keep_alive", Form: "duration, 1ms to 1h", Default: "90s",
+			Doc: "the keep-alive timeout for idle client connections",
 			Read: func(r timeoutsDecoder, v value, t *model.ClientTimeouts) {
 				r.clientTimeout(v, model.MinTimeout, maxKeepAlive, &t.KeepAlive)
 			}},

@@ -241,7 +241,7 @@ func TestPreviousBundleIsTheLastProvenOne(t *testing.T) {
 func TestNewerFileFormatIsReported(t *testing.T) {
 	for magic, format := range map[string]string{fileMagic: "pyserve bundle %d\n…", trialMagic: "pyserve trial %d\n…"} {
 		if _, err := unseal(magic, fmt.Appendf(nil, format, 12)); err == nil ||
-			!strings.Contains(err.Error(), "a newer version of PyServe wrote it in format 12") {
+			!strings.Contains(err.Error(), "written by a newer version of PyServe in format 12") {
 			t.Errorf("the error is %v", err)
 		}
 		for _, other := range []string{"", "pyserve", "pyserve other 2\n", fmt.Sprintf(format, 0)} {

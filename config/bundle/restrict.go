@@ -24,7 +24,7 @@ func Restrict(logger *slog.Logger, dir string, names ...string) error {
 			info.Mode().Perm().String())
 	}
 	for _, entry := range entries {
-		if !slices.ContainsFunc(names, func(name string) bool { return isFormOf(entry.Name(), name) }) {
+		if !slices.ContainsFunc(names, func(name string) bool { return isVariantOf(entry.Name(), name) }) {
 			continue
 		}
 		path := filepath.Join(dir, entry.Name())
@@ -48,8 +48,8 @@ func writableByOthers(dir fs.FileMode) bool {
 	return dir&others != 0 && dir&fs.ModeSticky == 0
 }
 
-// isFormOf reports whether file is name, its ".damaged" copy or its temporary file.
-func isFormOf(file, name string) bool {
+// isVariantOf reports whether file is name itself, its ".damaged" copy or its temporary file.
+func isVariantOf(file, name string) bool {
 	rest, ok := strings.CutPrefix(strings.TrimPrefix(file, "."), name)
 	return ok && (rest == "" || rest == ".damaged" || strings.HasPrefix(rest, "-") && strings.HasSuffix(rest, ".tmp"))
 }

@@ -20,7 +20,7 @@ const trialMagic = "pyserve trial 1\n"
 // maxReleaseBytes is the maximum size of a release in a file.
 const maxReleaseBytes = 1 << 10
 
-// Trial marks a release that is being served but has not yet proven stable.
+// Trial marks a release that is being served but has not yet proved stable.
 type Trial struct {
 	Release *fleetv1.Release
 	// Tries is the number of activations since the node's last clean stop: one more than the number of

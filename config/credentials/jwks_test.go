@@ -77,7 +77,7 @@ func TestUnusableTokenKeys(t *testing.T) {
 		`{"keys": []}`:               "has no usable signing key",
 		`{"keys": [{"kty": "RSA", "use": "enc"}]}`:                        "has no usable signing key",
 		`{"keys": [{"kty": "RSA", "n": "", "e": "AQAB"}]}`:                "key 1 has an invalid n or e",
-		`{"keys": [{"kty": "RSA", "e": "AQAB", "n": "` + short + `"}]}`:   "key 1 has 1017 bits: must have 2048",
+		`{"keys": [{"kty": "RSA", "e": "AQAB", "n": "` + short + `"}]}`:   "key 1 has 1017 bits: expected 2048",
 		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "AA", "y": "AA"}]}`: "key 1 has an invalid x or y",
 		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "` + base64url(make([]byte, 32)) + `", "y": "` +
 			base64url(make([]byte, 32)) + `"}]}`: "key 1 is not a point on its curve",

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// PEMBlock is a possibly invalid PEM block.
+// PEMBlock is a PEM block, which may be invalid.
 type PEMBlock struct {
 	Kind string // for example "CERTIFICATE"
 	DER  []byte
@@ -77,7 +77,6 @@ func cleanPEM(data []byte) string {
 	return strings.NewReplacer("\uFEFF", "", "\u200B", "", "\u00A0", " ", `\r`, "", `\n`, "\n").Replace(string(data))
 }
 
-// decode decodes a block's body.
 func (b *PEMBlock) decode(body string) {
 	var encoded strings.Builder
 	for line := range strings.Lines(body) {

@@ -53,7 +53,7 @@ func ParseAddress(address string) (string, error) {
 	return net.JoinHostPort(strings.ToLower(host), strconv.FormatUint(port, 10)), nil
 }
 
-// Normalize sorts endpoints by address, in place. Of duplicates, it keeps the one most eligible for requests.
+// Normalize sorts endpoints by address, in place. Among duplicates, it keeps the most eligible state.
 func Normalize(endpoints []model.Endpoint) []model.Endpoint {
 	slices.SortFunc(endpoints, func(a, b model.Endpoint) int {
 		if order := strings.Compare(a.Address, b.Address); order != 0 {
@@ -93,7 +93,7 @@ func Backends(b *bundle.Bundle) map[string]*resourcev1.Backend {
 	return backends
 }
 
-// usesDiscovery reports whether b may have such backends, without decoding its pools.
+// usesDiscovery reports whether b may have discovered backends, without decoding its pools.
 func usesDiscovery(b *bundle.Bundle) bool {
 	options := b.Section(model.KindOption)
 	for i := range options.Len() {

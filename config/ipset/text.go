@@ -74,7 +74,8 @@ func parseRange(text string) (first, last netip.Addr, err error) {
 func parseAddress(text string) (netip.Addr, error) {
 	a, err := netip.ParseAddr(text)
 	if err != nil || a.Zone() != "" {
-		return netip.Addr{}, errors.New("is not an address: expected an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24")
+		return netip.Addr{}, errors.New("is not an address: " +
+			"expected an IP address such as 192.0.2.1, or a network such as 192.0.2.0/24")
 	}
 	return a.Unmap(), nil
 }

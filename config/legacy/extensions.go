@@ -37,19 +37,19 @@ var ExtensionSection = syntax.Section[*Decoder, extensionSettings]{
 			Read: func(r *Decoder, v syntax.Value, e *extensionSettings) {
 				e.source.Take(v, r.AsFilePath("a YAML file"))
 			}},
-		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
+		{Name: "enabled", Use: syntax.Unused, Note: enabledIgnored},
 		{Name: "regex_locations", Use: syntax.Misplaced, Note: "move it under config"},
 	},
 }
 
-const notSwitchable = "both the Python server and the cluster ignore this key: to disable an extension, remove it"
+const enabledIgnored = "both the Python server and the cluster ignore this key: to disable an extension, remove it"
 
 var routingSection = syntax.Section[*Decoder, []*Location]{
 	Form: `a mapping such as {regex_locations: {"=/health": {return: "200 OK"}}}`,
 	Keys: []syntax.Key[*Decoder, []*Location]{
 		{Name: "regex_locations", Form: "mapping of patterns to locations", Doc: "the locations, keyed by path pattern",
 			Read: func(r *Decoder, v syntax.Value, s *[]*Location) { r.locations(v, s) }},
-		{Name: "enabled", Use: syntax.Unused, Note: notSwitchable},
+		{Name: "enabled", Use: syntax.Unused, Note: enabledIgnored},
 		{Name: "locations", Use: syntax.Misplaced, Note: "use regex_locations"},
 	},
 }
@@ -65,11 +65,11 @@ func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Securi
 		case !e.kind.IsSet():
 			r.Errorf(item, "missing type: set type: routing")
 		case kind == "routing":
-			if config := r.sourced(&e); config.IsSet() {
+			if config := r.extensionConfig(&e); config.IsSet() {
 				routingSection.Read(r, config.Value, into)
 			}
 		case kind == "security":
-			if config := r.sourced(&e); config.IsSet() {
+			if config := r.extensionConfig(&e); config.IsSet() {
 				r.Security(config.Value, security)
 			}
 		case kind != "" && (AccessAdvice(kind) != "" || restrictionBy(kind) != "" && restrictionBy(kind) != noSuchRule):
@@ -140,8 +140,8 @@ var sourceSection = syntax.Section[*Decoder, extensionSettings]{
 
 const wholeDocument = "a source file contains only the type and config of its extension"
 
-// sourced returns an extension's config, either inline or from its source file.
-func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
+// extensionConfig returns an extension's config, either inline or from its source file.
+func (r *Decoder) extensionConfig(e *extensionSettings) syntax.Option[syntax.Value] {
 	switch {
 	case !e.source.IsSet():
 		return e.config
@@ -153,7 +153,8 @@ func (r *Decoder) sourced(e *extensionSettings) syntax.Option[syntax.Value] {
 		report(e.config.At, "overrides source, but the Python server reads only the file: remove one of them")
 		return e.config
 	case e.kind.Value == "routing" && r.Tolerates(WithoutSources):
-		r.Warnf(e.source.At, "%s is ignored, because its locations conflict with this config: run pyservectl validate for details",
+		r.Warnf(e.source.At, "%s is ignored, because its locations conflict with this config: "+
+			"run pyservectl validate for details",
 			visible.Quote(e.source.Value))
 		return syntax.Option[syntax.Value]{}
 	}

@@ -38,7 +38,8 @@ var passwordSection = syntax.Section[*Decoder, passwordSettings]{
 func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 	if v.Node.Kind != yaml.MappingNode {
 		if r.IsActive(v) {
-			r.Restrictf(v, "is not a mapping of paths: expected {/docs: {auth: {type: basic, username: ann, password: …}}}")
+			r.Restrictf(v, "is not a mapping of paths: "+
+				"expected {/docs: {auth: {type: basic, username: ann, password: …}}}")
 		}
 		return
 	}
@@ -83,7 +84,8 @@ func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 			r.Restrictf(child, "requires a password and a username without a colon")
 		default:
 			r.Warnf(child,
-				"this password is visible to anyone who can read the config: define a route with auth: {basic: {users_file: htpasswd}}")
+				"this password is visible to anyone who can read the config: "+
+					"define a route with auth: {basic: {users_file: htpasswd}}")
 			file := r.Shared.AddFile(credentials.UserLine(user, password))
 			basic := &resourcev1.BasicAuth{UsersFile: file, Realm: "Restricted Area"}
 			return &resourcev1.Auth{Method: &resourcev1.Auth_Basic{Basic: basic}}

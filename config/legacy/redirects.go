@@ -36,7 +36,8 @@ func (r *Decoder) Redirects(v syntax.Value, into *[]Redirect) {
 	}
 	for _, item := range v.Items() {
 		if item.Node.Kind != yaml.MappingNode {
-			r.Warnf(item, "has no effect: %s", syntax.WrongValueMessage(item.Node, "expected a path and its target, such as /old: /new"))
+			r.Warnf(item, "has no effect: %s", syntax.WrongValueMessage(item.Node, "expected a path and its target, "+
+				"such as /old: /new"))
 			continue
 		}
 		r.redirectionPairs(item, into)
@@ -55,12 +56,14 @@ func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
 		case err != nil:
 			r.Warnf(at, "has no effect: %s", err)
 		case child.Node.Kind != yaml.ScalarNode || to == "":
-			r.Warnf(at, "has no effect: %s", syntax.WrongValueMessage(child.Node, "expected the redirect target, such as "+path+": /new"))
+			r.Warnf(at, "has no effect: %s", syntax.WrongValueMessage(child.Node, "expected the redirect target, "+
+				"such as "+path+": /new"))
 		case strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes:
 			r.Warnf(at, "has no effect: %s is not a valid redirect target: expected a URL or a path without spaces",
 				visible.Quote(child.Node.Value))
 		case len(*into) == maxRedirections:
-			r.Warnf(at, "has no effect: too many redirects (limit %d); define the rest as routes with redirect", maxRedirections)
+			r.Warnf(at, "has no effect: too many redirects (limit %d); define the rest as routes with redirect",
+				maxRedirections)
 			return
 		default:
 			if err := syntax.CheckRedirect(model.Template{{Literal: child.Node.Value}}); err != nil {

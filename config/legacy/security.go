@@ -75,7 +75,6 @@ func (r *Decoder) once(name string, v syntax.Value, into *Security, read func(sy
 	read(v, into)
 }
 
-// ipFiltering reads ip_filtering.
 func (r *Decoder) ipFiltering(v syntax.Value, into *Security) {
 	into.Ip.Take(translated(v, map[string]string{"enabled": "", "whitelist": "allow", "blacklist": "deny"}), r.Shared.IP)
 }
@@ -104,7 +103,7 @@ var rateLimitingSection = syntax.Section[*Decoder, rateLimitingSettings]{
 	},
 }
 
-// defaultRequests is the default requests_per_minute.
+// defaultRequests is the default of requests_per_minute.
 const defaultRequests = 60
 
 func (r *Decoder) rateLimiting(v syntax.Value, into *Security) {

@@ -42,7 +42,7 @@ const (
 )
 
 // DiscoveryKey identifies the endpoint list that the control plane supplies for b. It is the backend's address plus
-// any tags or port, or "" if nodes find the endpoints themselves.
+// any tags or port, or "" if nodes resolve the endpoints themselves.
 func DiscoveryKey(b *resourcev1.Backend) string {
 	switch {
 	case len(b.GetConsul().GetTags()) > 0:

@@ -119,7 +119,8 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 		return TemplatePart{Variable: variable}, nil
 	}
 	if strings.Trim(name, "0123456789") == "" && name != "" {
-		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: name the group, such as (?P<id>.*), and use {id}",
+		return TemplatePart{}, fmt.Errorf("{%s} is not a known variable: "+
+			"name the group, such as (?P<id>.*), and use {id}",
 			visible.ShortWord(name))
 	}
 	if same := otherNames[strings.ToLower(name)]; same != "" {
@@ -127,7 +128,8 @@ func variablePart(name string, groups []string) (TemplatePart, error) {
 	}
 	names := append([]string{"path", "host", "query", "client_ip"}, groups...)
 	if guess := visible.Nearest(name, names); guess != "" {
-		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: did you mean {%s}? Use "{{" for a literal brace`,
+		return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: `+
+			`did you mean {%s}? Use "{{" for a literal brace`,
 			visible.ShortWord(name), guess)
 	}
 	return TemplatePart{}, fmt.Errorf(`{%s} is not a known variable: use {%s}, or "{{" for a literal brace`,

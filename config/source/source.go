@@ -39,7 +39,7 @@ type Trust uint8
 const (
 	// Trusted configs can read any file, and any environment variable except PYSERVE_*.
 	Trusted Trust = iota
-	// Published is for output that others will read. Variable values are shown, so environment variables that
+	// Published is for output that is shared. Variable values are shown, so environment variables that
 	// look like credentials are rejected.
 	Published
 	// Untrusted configs cannot read the environment, hidden files, or files outside the working directory.

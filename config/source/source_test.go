@@ -202,7 +202,7 @@ func TestProblemsNameTheirFileAndLine(t *testing.T) {
 		"no match":      {tree{"m": a + "include: [d/*]"}, []string{`m:4: include: warning: no file matches "d/*"`}},
 		"double star":   {tree{"m": a + "include: ['**/a']"}, []string{`m:4: include: cannot read "**/a": ** is not supported`}},
 		"device":        {tree{"m": a + "include: [" + os.DevNull + "]"}, []string{"m:4: include: cannot read /dev/null: not a"}},
-		"not a config":  {tree{"m": a + "include: [b]", "b": "password: hunter2"}, []string{"b:1: this is not a PyServe"}},
+		"not a config":  {tree{"m": a + "include: [b]", "b": "password: hunter2"}, []string{"b:1: not a PyServe"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			test.files.enter(t)

@@ -77,7 +77,7 @@ func parseDotenv(text string) (map[string]string, error) {
 	return values, nil
 }
 
-// oddCharacterIn names the first character of text that a word processor or web page may have introduced.
+// oddCharacterIn names the first invisible or ASCII-lookalike character in text.
 func oddCharacterIn(text string) string {
 	for _, c := range text {
 		if name, _, ok := yamltext.OddCharacter(c); ok {
@@ -126,7 +126,7 @@ func dotenvValue(text string, afterSpace bool) (value, rest string, err error) {
 	return "", "", errors.New("missing closing quote")
 }
 
-// parseYAMLValues parses a mapping of names to scalarsand preserves their text: 010 and 1.10 are unchanged.
+// parseYAMLValues parses a mapping of names to scalars and preserves their text: 010 and 1.10 are unchanged.
 func parseYAMLValues(text string) (map[string]string, error) {
 	values := map[string]string{}
 	if blank.MatchString(text) {

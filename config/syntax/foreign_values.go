@@ -44,12 +44,13 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 	switch found := placeholderIn(text); {
 	case found != "" && !(template && braceVariable.MatchString(found)) && (!mayBeSecret(v) || isOnlyPlaceholder(text, found)):
 		if mayBeSecret(v) && bareVariable.MatchString(found) {
-			r.Suspectf(v, at, "the value looks like an unfilled placeholder: replace it with the value, or {env: NAME} for a secret")
+			r.Suspectf(v, at, "the value looks like an unfilled placeholder: "+
+				"replace it with the value, or {env: NAME} for a secret")
 		} else {
 			r.Suspectf(v, at, "%s", yamltext.Unfilled(found))
 		}
 	case v.Node.Style&yaml.DoubleQuotedStyle != 0 && strings.ContainsFunc(text, IsControl) && !strings.Contains(text, "-----BEGIN"):
-		r.Suspectf(v, at, "%s", controlsIn(text))
+		r.Suspectf(v, at, "%s", explainControls(text))
 	case yamltext.IsSmartQuote(first):
 		name, plain, _ := yamltext.OddCharacter(first)
 		r.Suspectf(v, at, "unexpected %s before %s: use the ASCII character (%s)",
@@ -100,8 +101,8 @@ func scalarOrBraced(node *yaml.Node) (string, bool) {
 	return node.Value, node.Kind == yaml.ScalarNode
 }
 
-// controlsIn explains the control characters in a double-quoted string such as "C:\temp" or "^/api\b".
-func controlsIn(text string) string {
+// explainControls explains the control characters in a double-quoted string such as "C:\temp" or "^/api\b".
+func explainControls(text string) string {
 	var escapes []string
 	for _, c := range text {
 		i := strings.IndexRune("\x00\a\b\t\n\v\f\r\x1b", c)

@@ -25,22 +25,22 @@ var NginxTemplates = map[string]string{
 }
 
 const (
-	passesAnyway = "it is forwarded unchanged: omit it"
-	nameIt       = "use a literal host name, or {host} for the requested host"
+	forwardedUnchanged = "it is forwarded unchanged: omit it"
+	useHostName        = "use a literal host name, or {host} for the requested host"
 )
 
 // nginxOnly maps unsupported nginx variables to advice. A name ending in "_" is a prefix.
 var nginxOnly = map[string]string{
 	"http_host":                 "use {host} with a literal port, or preserve_host: true to forward the Host header",
-	"server_name":               nameIt,
-	"hostname":                  nameIt,
+	"server_name":               useHostName,
+	"hostname":                  useHostName,
 	"proxy_host":                "specify the backend's host",
 	"proxy_port":                "specify the backend's port",
 	"server_port":               "specify the port",
 	"proxy_add_x_forwarded_for": "it is already sent as X-Forwarded-For: omit it",
 	"request_id":                "it is already sent as X-Request-ID: omit it",
-	"http_":                     passesAnyway,
-	"cookie_":                   passesAnyway,
+	"http_":                     forwardedUnchanged,
+	"cookie_":                   forwardedUnchanged,
 	"arg_":                      "use {query} for the whole query",
 
 	"remote_user": "", "remote_port": "", "request": "", "request_method": "", "request_body": "",

@@ -16,8 +16,8 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// longestHost is the maximum length of a DNS name (RFC 1035 section 2.3.4).
-const longestHost = 253
+// maxHostBytes is the maximum length of a DNS name (RFC 1035 section 2.3.4).
+const maxHostBytes = 253
 
 // Address is a backend address parsed from a URL or host:port.
 type Address struct {
@@ -63,7 +63,8 @@ func ParseHost(text string, advise func(Address) string) (string, error) {
 		if a, ok := SplitAddress(text); ok {
 			return "", fmt.Errorf("%s must contain only a host: use %s", visible.Quote(text), advise(a))
 		}
-		return "", fmt.Errorf("%s is not a host: expected a host name or an IP address, without scheme, port or path", visible.Quote(text))
+		return "", fmt.Errorf("%s is not a host: expected a host name or an IP address, without scheme, port or path",
+			visible.Quote(text))
 	}
 	if strings.Trim(text, "0123456789.") == "" {
 		return "", fmt.Errorf("%s is not an IPv4 address: expected four numbers from 0 to 255", visible.Quote(text))
@@ -113,8 +114,8 @@ func SplitAddress(text string) (Address, bool) {
 // CheckHostName validates a lowercase host name. Unlike RFC 952, it allows underscores, which container
 // networks use.
 func CheckHostName(name string) error {
-	if len(name) > longestHost {
-		return fmt.Errorf("must be at most %d characters long", longestHost)
+	if len(name) > maxHostBytes {
+		return fmt.Errorf("must be at most %d characters long", maxHostBytes)
 	}
 	if trimmed, dotted := strings.CutSuffix(name, "."); dotted && trimmed != "" {
 		return fmt.Errorf("remove the trailing dot: %s", visible.Quote(trimmed))
@@ -155,10 +156,10 @@ func (r *Reader) Host(v Value, advise func(Address) string) (string, bool) {
 }
 
 var (
-	// hostPlace matches the first label of "{tenant}.example.com".
-	hostPlace = regexp.MustCompile(`^(?:\{[^{}]*\}|<[^<>]*>|\*\*|:\w+)\.`)
-	hostSigns = regexp.MustCompile(`^[~^]|[\\()+$]`)
-	hostCall  = regexp.MustCompile("^Host\\([`'\"]([^`'\"]*)[`'\"]\\)$")
+	// hostPlaceholder matches the first label of "{tenant}.example.com".
+	hostPlaceholder = regexp.MustCompile(`^(?:\{[^{}]*\}|<[^<>]*>|\*\*|:\w+)\.`)
+	hostSigns       = regexp.MustCompile(`^[~^]|[\\()+$]`)
+	hostCall        = regexp.MustCompile("^Host\\([`'\"]([^`'\"]*)[`'\"]\\)$")
 )
 
 // hostAdvice suggests a replacement for another proxy's host pattern, or returns "".
@@ -173,22 +174,27 @@ func hostAdvice(text string) string {
 	wild := strings.HasPrefix(name, "*.") && CheckHostName(strings.ToLower(name[2:])) == nil
 	switch {
 	case hostCall.MatchString(text):
-		return fmt.Sprintf("%s is a Traefik rule: use %s", visible.Quote(text), visible.Quote(hostCall.FindStringSubmatch(text)[1]))
+		return fmt.Sprintf("%s is a Traefik rule: use %s",
+			visible.Quote(text), visible.Quote(hostCall.FindStringSubmatch(text)[1]))
 	case NginxVariableIn(text) != "":
-		return fmt.Sprintf("%s is literal text here: use a host name, or remove hosts to match every host", visible.Quote(text))
+		return fmt.Sprintf("%s is literal text here: use a host name, or remove hosts to match every host",
+			visible.Quote(text))
 	case name == "" && isPort:
 		return fmt.Sprintf("%s is a port, not a host: remove hosts to match every host", visible.Quote(text))
 	case strings.HasPrefix(text, ".") && CheckHostName(strings.ToLower(text[1:])) == nil:
-		return fmt.Sprintf(`%s begins with a dot: use %s, "*.%s" or both`, visible.Quote(text), visible.Quote(text[1:]), text[1:])
-	case hostPlace.MatchString(text) && CheckHostName(strings.ToLower(hostPlace.ReplaceAllString(text, ""))) == nil:
+		return fmt.Sprintf(`%s begins with a dot: use %s, "*.%s" or both`,
+			visible.Quote(text), visible.Quote(text[1:]), text[1:])
+	case hostPlaceholder.MatchString(text) &&
+		CheckHostName(strings.ToLower(hostPlaceholder.ReplaceAllString(text, ""))) == nil:
 		return fmt.Sprintf("%s is not a host name: use %s to match any subdomain",
-			visible.Quote(text), visible.Quote("*."+hostPlace.ReplaceAllString(text, "")))
+			visible.Quote(text), visible.Quote("*."+hostPlaceholder.ReplaceAllString(text, "")))
 	case hostSigns.MatchString(text):
 		return fmt.Sprintf(`%s is a regular expression, not a host name: `+
 			`list each host, or "*.example.com" for any subdomain of example.com`,
 			visible.Quote(text))
 	case below && path != "" && (wild || CheckHostName(strings.ToLower(name)) == nil):
-		return fmt.Sprintf("%s must contain only a host: use %s, and put the rest in path", visible.Quote(text), hostInList(name))
+		return fmt.Sprintf("%s must contain only a host: use %s, and put the rest in path",
+			visible.Quote(text), hostInList(name))
 	case wild && scheme:
 		return fmt.Sprintf("%s must contain only a host: use %s", visible.Quote(text), visible.Quote(name))
 	case wild && isPort:
@@ -222,7 +228,8 @@ func (r *Reader) HostPattern(v Value) (string, bool) {
 		host, err := ParseHost(text, Address.HostOnly)
 		if err != nil {
 			if strings.Contains(text, "*") {
-				err = fmt.Errorf(`%s has a misplaced wildcard: use "*.example.com" or the whole name`, visible.Quote(text))
+				err = fmt.Errorf(`%s has a misplaced wildcard: use "*.example.com" or the whole name`,
+					visible.Quote(text))
 			}
 			r.Errorf(v, "%s", err)
 		}
@@ -255,7 +262,8 @@ func (r *Reader) network(v Value) (netip.Prefix, bool) {
 	network, err := netip.ParsePrefix(text)
 	switch {
 	case err != nil:
-		r.Errorf(v, "%s is not a network: expected a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address", visible.Quote(text))
+		r.Errorf(v, "%s is not a network: expected a CIDR prefix such as 10.0.0.0/8 or fd00::/8, or an address",
+			visible.Quote(text))
 		return netip.Prefix{}, false
 	case network != network.Masked():
 		r.Errorf(v, "%s has host bits set: use %s, or omit the prefix length", visible.Quote(text), network.Masked())
@@ -290,8 +298,8 @@ func (r *Reader) Networks(v Value) ([]netip.Prefix, bool) {
 	return slices.Compact(out), ok
 }
 
-// longestSocket is the maximum Unix socket path length on Linux and macOS, in bytes.
-const longestSocket = 103
+// maxSocketPathBytes is the maximum Unix socket path length on Linux and macOS, in bytes.
+const maxSocketPathBytes = 103
 
 // SocketPath returns the path of a "unix:" host.
 func SocketPath(host string) (string, bool) { return strings.CutPrefix(host, model.SocketScheme) }
@@ -301,7 +309,8 @@ func CheckSocket(at string) error {
 	clean := path.Clean("/" + strings.TrimSuffix(at, ":"))
 	switch {
 	case !strings.HasPrefix(at, "/"):
-		return fmt.Errorf("%s is not an absolute path: expected a path such as unix:/run/app.sock", visible.Quote(model.SocketScheme+at))
+		return fmt.Errorf("%s is not an absolute path: expected a path such as unix:/run/app.sock",
+			visible.Quote(model.SocketScheme+at))
 	case strings.ContainsFunc(at, func(c rune) bool { return c < ' ' || c == 0x7F }):
 		return fmt.Errorf("%s contains a control character: remove it", visible.Quote(model.SocketScheme+at))
 	case clean == "/":
@@ -309,8 +318,8 @@ func CheckSocket(at string) error {
 	case clean != at:
 		return fmt.Errorf("%s is not a canonical path: use %s",
 			visible.Quote(model.SocketScheme+at), visible.Quote(model.SocketScheme+clean))
-	case len(at) > longestSocket:
-		return fmt.Errorf("socket path too long (limit %d bytes)", longestSocket)
+	case len(at) > maxSocketPathBytes:
+		return fmt.Errorf("socket path too long (limit %d bytes)", maxSocketPathBytes)
 	}
 	return nil
 }

@@ -70,8 +70,8 @@ func IsResponseHeader(name string) bool {
 	})
 }
 
-// longestMethod is the maximum method length that nodes accept, in bytes.
-const longestMethod = 64
+// maxMethodBytes is the maximum method length that nodes accept, in bytes.
+const maxMethodBytes = 64
 
 // Method reads an HTTP method. Methods are case-sensitive (RFC 9110 section 9.1), so it requires uppercase.
 func (r *Reader) Method(v Value) (string, bool) {
@@ -81,14 +81,15 @@ func (r *Reader) Method(v Value) (string, bool) {
 	}
 	upper := strings.ToUpper(method)
 	switch {
-	case !IsToken(method) || len(method) > longestMethod:
+	case !IsToken(method) || len(method) > maxMethodBytes:
 		r.Errorf(v, "%s is not a method: expected a token such as GET", visible.Quote(method))
 	case upper != method:
 		r.Errorf(v, "%s must be uppercase, because methods are case-sensitive: use %s", visible.Quote(method), upper)
 	case method == "CONNECT":
 		r.Errorf(v, "CONNECT is never forwarded: remove it (a WebSocket over HTTP/2 is matched as GET)")
 	case strings.ContainsAny(method, "*|!") || method == "ANY" || method == "ALL" || method == "WEBSOCKET":
-		r.Unmatchedf(v, "%s is compared literally: use a list such as [GET, POST], or remove methods to match every method",
+		r.Unmatchedf(v, "%s is compared literally: "+
+			"use a list such as [GET, POST], or remove methods to match every method",
 			visible.Quote(method))
 		return method, true
 	default:

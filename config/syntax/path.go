@@ -17,12 +17,12 @@ import (
 const (
 	// MaxPathBytes limits the length of a route's path.
 	MaxPathBytes = 4 << 10
-	// longestExpression limits the length of a regex, in bytes.
-	longestExpression = 1 << 10
-	// largestExpression and largestExpressions limit the compiled instructions per regex and per config. A
+	// maxRegexBytes limits the length of a regex, in bytes.
+	maxRegexBytes = 1 << 10
+	// maxRegexInsts and maxTotalRegexInsts limit the compiled instructions per regex and per config. A
 	// short regex such as (x{99}){99} compiles to thousands of instructions, which every node keeps in
 	// memory.
-	largestExpression, largestExpressions = 10_000, 1_000_000
+	maxRegexInsts, maxTotalRegexInsts = 10_000, 1_000_000
 )
 
 // CheckPath validates the path of a prefix or exact route. A non-normalized path would not match as intended,
@@ -44,14 +44,16 @@ func CheckPath(text string, prefix bool) (string, error) {
 			visible.Quote(text))
 	case text[0] != '/' && hostBefore(text) != "":
 		host := hostBefore(text)
-		return "", fmt.Errorf("%s begins with a host: use hosts: [%s] and path: %s", visible.Quote(text), host, text[len(host):])
+		return "", fmt.Errorf("%s begins with a host: use hosts: [%s] and path: %s",
+			visible.Quote(text), host, text[len(host):])
 	case text[0] != '/':
 		return "", fmt.Errorf("%s does not begin with \"/\": use %s", visible.Quote(text), visible.Quote("/"+text))
 	case strings.Contains(text, "=") && strings.Contains(text, "?"):
 		path, query, _ := strings.Cut(text, "?")
 		name, value, _ := strings.Cut(query, "=")
 		value, _, _ = strings.Cut(value, "&")
-		return "", fmt.Errorf("%s has a query: use path: %s and query: {%s: %q}", visible.Quote(text), path, name, value)
+		return "", fmt.Errorf("%s has a query: use path: %s and query: {%s: %q}",
+			visible.Quote(text), path, name, value)
 	case strings.ContainsAny(text, "?#"):
 		return "", fmt.Errorf("%s must contain only a path: use %s", visible.Quote(text),
 			visible.Quote(text[:strings.IndexAny(text, "?#")]))
@@ -121,7 +123,8 @@ func NormalizeEncoding(text string) (string, error) {
 			n, err := strconv.ParseUint(text[i+1:min(i+3, len(text))], 16, 8)
 			decoded := byte(n)
 			if err != nil || i+3 > len(text) {
-				return "", fmt.Errorf(`%s has an invalid percent-encoding: use %%25 for a percent sign`, visible.Quote(text))
+				return "", fmt.Errorf(`%s has an invalid percent-encoding: use %%25 for a percent sign`,
+					visible.Quote(text))
 			}
 			i += 2
 			if model.IsUnreserved(decoded) {
@@ -147,8 +150,8 @@ func checkExpression(text string) (int, error) {
 	switch {
 	case text == "":
 		return 0, errors.New(`missing value: expected a regex such as "^/v[0-9]+/"`)
-	case len(text) > longestExpression:
-		return 0, fmt.Errorf("regex too long: %d bytes (limit %d)", len(text), longestExpression)
+	case len(text) > maxRegexBytes:
+		return 0, fmt.Errorf("regex too long: %d bytes (limit %d)", len(text), maxRegexBytes)
 	case strings.ContainsFunc(text, func(c rune) bool { return c < ' ' || c == 0x7F }):
 		return 0, fmt.Errorf(`%s contains a control character: use an escape such as \n`, visible.Quote(text))
 	}
@@ -168,8 +171,9 @@ func checkExpression(text string) (int, error) {
 		return 0, fmt.Errorf("%s is not a regular expression (RE2): %s", visible.Quote(text), reason)
 	}
 	size := expressionSize(parsed)
-	if size > largestExpression {
-		return 0, fmt.Errorf("%s compiles to more than %d instructions: use smaller repetitions", visible.Quote(text), largestExpression)
+	if size > maxRegexInsts {
+		return 0, fmt.Errorf("%s compiles to more than %d instructions: use smaller repetitions",
+			visible.Quote(text), maxRegexInsts)
 	}
 	return size, nil
 }
@@ -199,8 +203,9 @@ func (r *Reader) CheckRegex(at Located, text string) bool {
 		r.Errorf(at, "%s", err)
 		return false
 	}
-	if r.expressions += size; r.expressions > largestExpressions && r.expressions-size <= largestExpressions {
-		r.Errorf(at, "regexes compile to more than %d instructions in total: use fewer or smaller regexes", largestExpressions)
+	if r.expressions += size; r.expressions > maxTotalRegexInsts && r.expressions-size <= maxTotalRegexInsts {
+		r.Errorf(at, "regexes compile to more than %d instructions in total: use fewer or smaller regexes",
+			maxTotalRegexInsts)
 		return false
 	}
 	return true

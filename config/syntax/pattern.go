@@ -61,7 +61,8 @@ func PatternAdvice(text string, regex func(string) string) string {
 	case unfilled.MatchString(text):
 		return yamltext.Unfilled(unfilled.FindString(text))
 	case trimmed != text && strings.HasPrefix(trimmed, "/"):
-		return fmt.Sprintf("%s has spaces or quotes around the path: use %s", visible.Quote(text), visible.Quote(trimmed))
+		return fmt.Sprintf("%s has spaces or quotes around the path: use %s",
+			visible.Quote(text), visible.Quote(trimmed))
 	case matcher.MatchString(text):
 		return ruleAdvice(text, regex)
 	case withMethod.MatchString(text):
@@ -76,22 +77,27 @@ func PatternAdvice(text string, regex func(string) string) string {
 		return cmp.Or(PatternAdvice(path, regex),
 			fmt.Sprintf("%s must contain only a path: use %s", visible.Quote(text), visible.Quote(path)))
 	case strings.HasPrefix(text, "$") && NginxVariableIn(text) != "":
-		return fmt.Sprintf(`%s is literal text in a path: use the request path, or "/" to match every path`, visible.Quote(text))
+		return fmt.Sprintf(`%s is literal text in a path: use the request path, or "/" to match every path`,
+			visible.Quote(text))
 	case strings.HasPrefix(text, "@"):
 		return fmt.Sprintf("%s is a Caddy named matcher: use its path", visible.Quote(text))
 	case strings.HasPrefix(text, "!"):
 		return fmt.Sprintf("%s is a negated path: add one route for %s and another for all other paths",
 			visible.Quote(text), visible.Quote(strings.TrimSpace(text[1:])))
 	case strings.HasPrefix(text, "*") && !strings.Contains(text[1:], "*"):
-		return fmt.Sprintf(`"*" is literal text in a path: use %s`, regex(starsOf(text[1:])+"$"))
+		return fmt.Sprintf(`"*" is literal text in a path: use %s`, regex(globToRegex(text[1:])+"$"))
 	case strings.HasPrefix(text, "^~"):
-		return fmt.Sprintf("%s is an nginx location: use %s", visible.Quote(text), visible.Quote(strings.TrimSpace(text[2:])))
+		return fmt.Sprintf("%s is an nginx location: use %s",
+			visible.Quote(text), visible.Quote(strings.TrimSpace(text[2:])))
 	case strings.HasPrefix(text, "="):
-		return fmt.Sprintf("%s is an nginx location: use match: exact and path: %s", visible.Quote(text), strings.TrimSpace(text[1:]))
+		return fmt.Sprintf("%s is an nginx location: use match: exact and path: %s",
+			visible.Quote(text), strings.TrimSpace(text[1:]))
 	case strings.HasPrefix(text, "~*"):
-		return fmt.Sprintf("%s is a regular expression: use %s", visible.Quote(text), regex("(?i)"+strings.TrimSpace(text[2:])))
+		return fmt.Sprintf("%s is a regular expression: use %s",
+			visible.Quote(text), regex("(?i)"+strings.TrimSpace(text[2:])))
 	case strings.HasPrefix(text, "~"):
-		return fmt.Sprintf("%s is a regular expression: use %s", visible.Quote(text), regex(strings.TrimSpace(text[1:])))
+		return fmt.Sprintf("%s is a regular expression: use %s",
+			visible.Quote(text), regex(strings.TrimSpace(text[1:])))
 	case strings.HasPrefix(text, "^"):
 		return fmt.Sprintf("%s is a regular expression: use %s", visible.Quote(text), regex(text))
 	case !strings.HasPrefix(text, "/"):
@@ -102,7 +108,8 @@ func PatternAdvice(text string, regex func(string) string) string {
 			visible.Quote(cmp.Or(name, GroupReference.FindString(text))), visible.Quote("/"))
 	}
 	if rest, ok := strings.CutSuffix(text, "/..."); ok {
-		return fmt.Sprintf(`"..." is literal text in a path: use %s for everything under it`, visible.Quote(cmp.Or(rest, "/")))
+		return fmt.Sprintf(`"..." is literal text in a path: use %s for everything under it`,
+			visible.Quote(cmp.Or(rest, "/")))
 	}
 	if paths := severalPaths(text); paths != nil {
 		return fmt.Sprintf("%s contains %d paths: add a route for each of %s", visible.Quote(text), len(paths),
@@ -111,23 +118,24 @@ func PatternAdvice(text string, regex func(string) string) string {
 	if rest, ok := strings.CutSuffix(text, "*"); ok && !strings.HasSuffix(rest, "/") &&
 		!strings.ContainsAny(rest, `*{:<.()\\[`) && startOfSegment.MatchString(text) {
 		return fmt.Sprintf(`"*" is literal text in a path: use %s to match the whole subtree, or %s`,
-			visible.Quote(rest), regex("^"+starsOf(rest)))
+			visible.Quote(rest), regex("^"+globToRegex(rest)))
 	}
 	if named := parameter.MatchString(text); named || star.MatchString(text) {
 		what := `"*" is literal text in a path`
 		if found := parameter.FindString(text); named {
 			what = visible.Quote(strings.TrimPrefix(found, "/")) + " is literal text in a path"
 		}
-		return what + ": use " + regex(expressionOf(text))
+		return what + ": use " + regex(patternToRegex(text))
 	}
 	if choices.MatchString(text) {
 		rest, expression := text, ""
 		for m := choices.FindStringSubmatchIndex(rest); m != nil; m = choices.FindStringSubmatchIndex(rest) {
-			expression += starsOf(rest[:m[0]]) + "(" + strings.ReplaceAll(starsOf(rest[m[2]:m[3]]), ",", "|") + ")"
+			expression += globToRegex(rest[:m[0]]) +
+				"(" + strings.ReplaceAll(globToRegex(rest[m[2]:m[3]]), ",", "|") + ")"
 			rest = rest[m[1]:]
 		}
 		return fmt.Sprintf("%s is literal text in a path: use %s",
-			visible.Quote(choices.FindString(text)), regex("^"+expression+starsOf(rest)+"(/|$)"))
+			visible.Quote(choices.FindString(text)), regex("^"+expression+globToRegex(rest)+"(/|$)"))
 	}
 	if expressionPart.MatchString(text) {
 		return fmt.Sprintf("%s is a regular expression: use %s", visible.Quote(text), regex("^"+text))
@@ -157,7 +165,8 @@ func ruleAdvice(text string, regex func(string) string) string {
 			case "Host", "HostSNI":
 				hosts = append(hosts, value)
 			case "HostRegexp":
-				return fmt.Sprintf(`%s is a Traefik rule: use hosts, such as "*.example.com" for any subdomain of example.com`,
+				return fmt.Sprintf(`%s is a Traefik rule: `+
+					`use hosts, such as "*.example.com" for any subdomain of example.com`,
 					visible.Quote(text))
 			case "Method":
 				methods = append(methods, value)
@@ -211,8 +220,8 @@ var converters = map[string]string{
 	"uuid": "[0-9A-Fa-f-]+", "guid": "[0-9A-Fa-f-]+",
 }
 
-// expressionOf translates a path with parameters and wildcards into a regex.
-func expressionOf(path string) string {
+// patternToRegex translates a path with parameters and wildcards into a regex.
+func patternToRegex(path string) string {
 	var out strings.Builder
 	seen := []string{"path", "host", "query", "client_ip"}
 	group := func(name, inner string) string {
@@ -234,7 +243,7 @@ func expressionOf(path string) string {
 			}
 			return path[found[2*i]:found[2*i+1]]
 		}
-		out.WriteString(starsOf(path[:found[0]]))
+		out.WriteString(globToRegex(path[:found[0]]))
 		inner := cmp.Or(converters[part(4)+part(5)], part(4)+part(11), "[^/]+")
 		switch {
 		case part(3) == "?" || path[found[1]-1] == '?':
@@ -250,11 +259,11 @@ func expressionOf(path string) string {
 		out.WriteString(group(part(2)+part(6)+part(8)+part(10)+part(12), inner))
 		path = path[found[1]:]
 	}
-	return "^" + out.String() + starsOf(path) + "$"
+	return "^" + out.String() + globToRegex(path) + "$"
 }
 
-// starsOf translates a glob into a regex: "*" matches within a segment, "**" across segments.
-func starsOf(text string) string {
+// globToRegex translates a glob into a regex: "*" matches within a segment, "**" across segments.
+func globToRegex(text string) string {
 	normal, err := NormalizeEncoding(text)
 	if err != nil {
 		normal = text

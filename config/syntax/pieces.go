@@ -72,7 +72,7 @@ func parseAhead(pieces *yamltext.Pieces) <-chan piece {
 
 // checkPiece reports whether [CheckTree] would accept the routes and the node count is well below maxNodes.
 func (r *Reader) checkPiece(nodes []*yaml.Node) bool {
-	c := treeCheck{r: &Reader{}, anchored: make(map[*yaml.Node]extent), apart: true}
+	c := treeCheck{r: &Reader{}, anchored: make(map[*yaml.Node]extent), externalAnchors: true}
 	for _, node := range nodes {
 		r.nodes += c.node(node, routeDepth).nodes
 	}
@@ -82,5 +82,5 @@ func (r *Reader) checkPiece(nodes []*yaml.Node) bool {
 // InPieces reports whether the routes were omitted from the tree.
 func (r *Reader) InPieces() bool { return r.pieces != nil }
 
-// NeedsWhole reports whether the config must be parsed again as a whole. Everything read so far is then invalid.
+// NeedsWhole reports whether the config must be parsed again as a whole. If so, all results so far are invalid.
 func (r *Reader) NeedsWhole() bool { return r.needsWhole }

@@ -50,7 +50,8 @@ func checkAuthority(t model.Template) error {
 				host = host[:end]
 			}
 			if c := strings.IndexFunc(host, NotInHost); c >= 0 {
-				return fmt.Errorf("%s is not valid in a host: expected https://, a host and a path", visible.Quote(host[c:c+1]))
+				return fmt.Errorf("%s is not valid in a host: expected https://, a host and a path",
+					visible.Quote(host[c:c+1]))
 			}
 			if named = named || host != ""; end >= 0 {
 				return authorityEnds(named)

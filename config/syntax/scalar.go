@@ -135,7 +135,7 @@ func (r *Reader) Uint64(v Value, least, most uint64) (uint64, bool) {
 	}
 	form := fmt.Sprintf("expected an integer from %d to %d", least, most)
 	isNumber := v.Node.Tag == IntegerTag || v.Node.Tag == floatTag
-	if meant, ok := meantNumber(written); ok && !decimal && meant >= least && meant <= most {
+	if meant, ok := guessNumber(written); ok && !decimal && meant >= least && meant <= most {
 		form = fmt.Sprintf("use %d", meant)
 	}
 	switch {
@@ -171,7 +171,8 @@ func (r *Reader) Duration(v Value, least, most time.Duration) (time.Duration, bo
 		r.Errorf(v, `%s has no unit: use "%ss" for seconds (valid units are ms, s, m and h)`,
 			visible.ShortWord(written), visible.ShortWord(written))
 	case !ok:
-		r.Errorf(v, `%s is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`, visible.Quote(written))
+		r.Errorf(v, `%s is not a duration: expected a number and a unit (ms, s, m or h), such as "5s"`,
+			visible.Quote(written))
 	case d < least || d > most:
 		r.Errorf(v, "%s is out of range: expected a duration from %s to %s",
 			visible.Quote(written), visible.Duration(least), visible.Duration(most))

@@ -32,9 +32,9 @@ func ParseText(document []byte) (*yaml.Node, Problems) {
 	return nil, r.Problems()
 }
 
-// ownWord matches a line that starts a section of a config or source file, even if the colon is missing. In
+// sectionKey matches a line that starts a section of a config or source file, even if the colon is missing. In
 // other formats these words are nested or followed by "=".
-var ownWord = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extensions|include|variables)["']?\s*(?::|$)|` +
+var sectionKey = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extensions|include|variables)["']?\s*(?::|$)|` +
 	`^[\s\-{"']*(?:reverse_proxy|regex_locations)\b`)
 
 // NotAConfig is the problem for an unrelated file. It does not quote the file, which may contain secrets.
@@ -44,7 +44,8 @@ var NotAConfig = Problem{Line: 1, Message: "not a PyServe config: add a server s
 // by mistake.
 func WithoutContent(text []byte, problems Problems) Problems {
 	quotes := func(p Problem) bool { return strings.Contains(p.Message, `"`) }
-	if readable, _ := yamltext.DecodeUTF16(text); !slices.ContainsFunc(problems, quotes) || ownWord.Match(readable) {
+	if readable, _ := yamltext.DecodeUTF16(text); !slices.ContainsFunc(problems, quotes) ||
+		sectionKey.Match(readable) {
 		return problems
 	}
 	return Problems{NotAConfig}

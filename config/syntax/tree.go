@@ -29,8 +29,8 @@ type treeCheck struct {
 	anchored map[*yaml.Node]extent
 	// path is the key path of the current node.
 	path []step
-	// apart is set if aliases may refer to already checked nodes outside the tree.
-	apart bool
+	// externalAnchors is set if aliases may refer to already checked nodes outside the tree.
+	externalAnchors bool
 	// refused is set if following aliases might not terminate, or might visit too many nodes.
 	refused bool
 }
@@ -108,7 +108,7 @@ func (c *treeCheck) node(node *yaml.Node, depth int) extent {
 
 func (c *treeCheck) alias(node *yaml.Node, depth int) extent {
 	inner, finished := c.anchored[node.Alias]
-	if !finished && c.apart {
+	if !finished && c.externalAnchors {
 		inner, finished = c.node(node.Alias, depth), true
 	}
 	switch {
@@ -168,14 +168,14 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 		case first != nil && oddKey(name.Value) != "": // the odd character is reported instead
 		case first != nil:
 			c.errorf(written, "duplicate key %s, first on line %d: keep only one%s",
-				visible.Quote(name.Value), first.Line%sourceLines, c.orNewItem())
+				visible.Quote(name.Value), first.Line%sourceLines, c.newItemHint())
 		}
 	}
 }
 
-// orNewItem returns a hint about a missing "- ", which merges two list items into one mapping with duplicate
+// newItemHint returns a hint about a missing "- ", which merges two list items into one mapping with duplicate
 // keys.
-func (c *treeCheck) orNewItem() string {
+func (c *treeCheck) newItemHint() string {
 	last := len(c.path) - 1
 	if last < 0 || c.path[last].index == noIndex {
 		return ""

@@ -65,9 +65,9 @@ var (
 	dotted     = regexp.MustCompile(`\.[0-9]{3}$`)
 )
 
-// meantNumber guesses the intended value of a number such as 8_080 or 1e3. It rejects the ambiguous 010 and
+// guessNumber guesses the intended value of a number such as 8_080 or 1e3. It rejects the ambiguous 010 and
 // 10.000.
-func meantNumber(text string) (uint64, bool) {
+func guessNumber(text string) (uint64, bool) {
 	if dotted.MatchString(text) {
 		return 0, false
 	}
@@ -136,7 +136,8 @@ func (r *Reader) Bytes(v Value, least, most uint64) (uint64, bool) {
 		return 0, false
 	}
 	if n < least || n > most {
-		r.Errorf(v, "%s is out of range: expected a number of bytes from %d to %d", visible.Quote(v.Node.Value), least, most)
+		r.Errorf(v, "%s is out of range: expected a number of bytes from %d to %d",
+			visible.Quote(v.Node.Value), least, most)
 		return 0, false
 	}
 	return n, true

@@ -83,5 +83,6 @@ func LineSeparators(document []byte) []Problem {
 // Unfilled returns the message for an unexpanded placeholder.
 func Unfilled(placeholder string) string {
 	return visible.Quote(placeholder) +
-		` is an unfilled placeholder: replace it with the value, or declare it under variables and use "${NAME}" in quotes`
+		` is an unfilled placeholder: ` +
+		`replace it with the value, or declare it under variables and use "${NAME}" in quotes`
 }

@@ -155,7 +155,8 @@ func isSelfContained(node *yaml.Node) bool {
 		return false
 	}
 	for i, child := range node.Content {
-		if !isSelfContained(child) || node.Kind == yaml.MappingNode && i%2 == 1 && isLate(node.Content[i-1], child) {
+		if !isSelfContained(child) ||
+			node.Kind == yaml.MappingNode && i%2 == 1 && hasLatePosition(node.Content[i-1], child) {
 			return false
 		}
 	}
@@ -182,9 +183,9 @@ func hasAnchor(node *yaml.Node) bool {
 	return node != nil && (node.Anchor != "" || slices.ContainsFunc(node.Content, hasAnchor))
 }
 
-// isLate reports whether an omitted value, as in "? key", takes its position from the following text, which
+// hasLatePosition reports whether an omitted value, as in "? key", takes its position from the following text, which
 // may be in another piece.
-func isLate(key, value *yaml.Node) bool {
+func hasLatePosition(key, value *yaml.Node) bool {
 	return value.Kind == yaml.ScalarNode && value.Value == "" && value.Line > key.Line
 }
 

@@ -13,7 +13,8 @@ func conflictProblem(text []byte) *Problem {
 	for _, mark := range []string{"<<<<<<< ", ">>>>>>> "} {
 		if at := bytes.Index(text, []byte(mark)); at >= 0 && (at == 0 || text[at-1] == '\n') {
 			return problemAt(text, at,
-				"unresolved merge conflict: keep one of the two versions, and remove the lines with <<<<<<<, ======= and >>>>>>>")
+				"unresolved merge conflict: "+
+					"keep one of the two versions, and remove the lines with <<<<<<<, ======= and >>>>>>>")
 		}
 	}
 	return nil
@@ -55,7 +56,8 @@ func missingPunctuation(document []byte, line int, reason string) *Problem {
 	column := len(text) - len(strings.TrimLeft(text, " -")) + 1
 	text = strings.TrimSpace(text)
 	if m := noSpaceAfterDash.FindStringSubmatch(text); m != nil {
-		return &Problem{Line: line, Column: column, Message: "missing space after the hyphen: use " + visible.Quote("- "+m[1])}
+		return &Problem{Line: line, Column: column, Message: "missing space after the " +
+			"hyphen: use " + visible.Quote("- "+m[1])}
 	}
 	text = strings.TrimLeft(strings.TrimPrefix(text, "- "), " ")
 	message := ""

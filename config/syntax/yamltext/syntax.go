@@ -38,7 +38,8 @@ var syntaxErrors = []syntaxError{
 	{"found character that cannot start any token", false, false,
 		"a value begins with a character that must be quoted: @, ` or %"},
 	{"found unexpected end of stream", false, false, "unterminated quoted string"},
-	{"found unknown escape character", false, false, `unknown escape in double quotes: use "\\" for a backslash, or use single quotes`},
+	{"found unknown escape character", false, false, `unknown escape in double quotes: ` +
+		`use "\\" for a backslash, or use single quotes`},
 	{"did not find expected alphabetic or numeric character", false, false,
 		`"*" and "&" begin aliases and anchors: quote text that begins with them`},
 	{"exceeded max depth", false, false, "nested too deeply"},
@@ -112,12 +113,12 @@ var valueInQuotes = regexp.MustCompile(`(?:[:\-,][ \t]+|[\[{])("[^"\n]*|'[^'\n]*
 
 // unclosedQuote returns the line on which a quoted string starts if it is not closed until the offending
 // line, or 0.
-func unclosedQuote(document []byte, faulty int) int {
+func unclosedQuote(document []byte, errorLine int) int {
 	open, quote, number := 0, byte(0), 0
 	for line := range bytes.Lines(document) {
 		number++
 		if open > 0 && bytes.IndexByte(line, quote) >= 0 {
-			if number == faulty {
+			if number == errorLine {
 				return open
 			}
 			open = 0
@@ -126,7 +127,7 @@ func unclosedQuote(document []byte, faulty int) int {
 		if m := valueInQuotes.FindSubmatch(bytes.TrimSuffix(line, []byte("\n"))); open == 0 && m != nil {
 			open, quote = number, m[1][0]
 		}
-		if number == faulty {
+		if number == errorLine {
 			break
 		}
 	}
