@@ -27,7 +27,7 @@ func parseAdvertised(flag, value string) (a advertised, err error) {
 	}
 	ip := net.ParseIP(a.host)
 	if a.host == "" || ip == nil && strings.ContainsAny(a.host, ":/ ,") || ip != nil && ip.IsUnspecified() {
-		return a, fmt.Errorf("--%s: %q is not a reachable address: use HOST or HOST:PORT", flag, value)
+		return a, fmt.Errorf("--%s: %q is not a reachable address: expected HOST or HOST:PORT", flag, value)
 	}
 	return a, nil
 }
@@ -83,7 +83,7 @@ func gossipAdvertise(flag, bind, host string) (string, error) {
 	}
 	bound, _, err := net.SplitHostPort(bind)
 	if err != nil {
-		return "", fmt.Errorf("--gossip: %q is not host:port", bind)
+		return "", fmt.Errorf("--gossip: invalid address %q: expected HOST:PORT", bind)
 	}
 	if ip := net.ParseIP(bound); bound == "" || ip != nil && ip.IsUnspecified() {
 		return host, nil
@@ -103,7 +103,7 @@ func raftAdvertise(flag, bind, host string) (string, error) {
 	}
 	bound, port, err := net.SplitHostPort(bind)
 	if err != nil {
-		return "", fmt.Errorf("--raft: %q is not host:port", bind)
+		return "", fmt.Errorf("--raft: invalid address %q: expected HOST:PORT", bind)
 	}
 	if port == "0" {
 		return "", nil

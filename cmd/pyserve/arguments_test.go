@@ -31,7 +31,7 @@ func TestPathVariablesAreGuarded(t *testing.T) {
 			t.Chdir(t.TempDir())
 			useFreePorts(t)
 			t.Setenv("PYSERVE_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")), argumentstest.Secrets[0])
-			if got, want := argumentstest.Run(t, newRoot(), "node"), "--"+name+" takes a path"; !strings.HasPrefix(got, want) {
+			if got, want := argumentstest.Run(t, newRoot(), "node"), "--"+name+" expects a path"; !strings.HasPrefix(got, want) {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		})

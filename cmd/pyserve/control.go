@@ -32,7 +32,7 @@ type controlOptions struct {
 	forgetAfter                                                            time.Duration
 	sources                                                                sourceOptions
 
-	// localDashboard makes the open dashboard show everything, but only for loopback Host headers.
+	// localDashboard lifts the restrictions of the open dashboard, but only for loopback Host headers.
 	localDashboard bool
 }
 
@@ -49,7 +49,7 @@ The first start creates three files in --data-dir, readable only by their owner:
   admin.yaml     the context file for pyservectl
 
 With --join, the control node joins an existing cluster as a replica. Three control nodes tolerate
-one failure, five tolerate two. Later starts need neither --join nor the token.
+one failure, five tolerate two. Restarts require neither --join nor the token.
 
 With --bootstrap-expect N, all control nodes start with the same command: list them in --join, and
 put a pre-shared token (openssl rand -hex 32) in --control-token-file. Once N are running, one
@@ -100,16 +100,17 @@ replicated to it is lost. Never restart the other control nodes with their old d
 	f.StringVar(&o.advertiseRaft, "advertise-raft", "",
 		"HOST or HOST:PORT to advertise for replication (default: the --advertise host and the --raft port)")
 	f.StringVar(&o.join, "join", "", "comma-separated addresses of control nodes to join as a replica")
-	f.StringVar(&o.tokenFile, "token-file", "", "file containing the control token, for --join")
+	f.StringVar(&o.tokenFile, "token-file", "", "file containing the control token, used with --join")
 	f.IntVar(&o.bootstrapExpect, "bootstrap-expect", 0,
 		"number of control nodes to wait for before creating the cluster (--join may include this control node)")
 	f.StringVar(&o.joinTokenFile, "join-token-file", "",
-		"file containing a pre-shared join token, for the first start; generate it with: openssl rand -hex 32")
-	f.StringVar(&o.controlTokenFile, "control-token-file", "", "file containing a pre-shared control token, for the first start")
+		"file containing a pre-shared join token, read on first start; generate it with: openssl rand -hex 32")
+	f.StringVar(&o.controlTokenFile, "control-token-file", "",
+		"file containing a pre-shared control token, read on first start")
 	f.StringVar(&o.maxSiteStorage, "max-site-storage", "10GiB",
-		"disk quota for uploaded sites; sites from the oldest revisions are deleted first")
+		"disk quota for uploaded sites; sites from the oldest revisions are evicted first")
 	f.DurationVar(&o.forgetAfter, "forget-after", time.Hour,
-		"time after which a disconnected node is dropped from status and convergence checks; it can still reconnect")
+		"time until a disconnected node is omitted from status and convergence checks; it can still reconnect")
 	f.StringVar(&o.dnsHook, "dns-hook", "", "program that updates DNS records if the config sets hook: true; "+
 		"called as PROGRAM present|cleanup NAME VALUE or PROGRAM set NAME TYPE TTL VALUE...")
 	o.sources.addFlags(f)

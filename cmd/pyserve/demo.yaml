@@ -3,7 +3,7 @@
 server:
   host: 127.0.0.1
   port: 8080
-  defaults: {preserve_host: true} # backends see the public host, as redirects and browsers' WebSockets need
+  defaults: {preserve_host: true} # redirects and browser WebSockets require the public host name
   reverse_proxy:
     - path: /api          # /api/hello is forwarded as /hello, to one of two backends
       backends:

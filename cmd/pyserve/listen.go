@@ -60,7 +60,7 @@ func parseListen(flag string) (main string, further map[string]string, err error
 		}
 		if _, taken := further[name]; taken {
 			return "", nil,
-				fmt.Errorf("--listen has two addresses for listener %s: use NAME=HOST:PORT for additional listeners", name)
+				fmt.Errorf("--listen: duplicate address for listener %s: use NAME=HOST:PORT for additional listeners", name)
 		}
 		further[name] = address
 	}

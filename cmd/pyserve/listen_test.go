@@ -16,8 +16,8 @@ func TestParseListen(t *testing.T) {
 		"http=:80":                                      " map[http::80] <nil>",
 		"here":                                          `invalid address "here"`,
 		"=:80":                                          `invalid address "=:80"`,
-		":80,:81":                                       "two addresses for listener main",
-		":80,x=:1,x=:2":                                 "two addresses for listener x",
+		":80,:81":                                       "duplicate address for listener main",
+		":80,x=:1,x=:2":                                 "duplicate address for listener x",
 		":80,":                                          `invalid address ""`,
 	} {
 		main, further, err := parseListen(flag)

@@ -68,7 +68,7 @@ func TestAdvertisedAddress(t *testing.T) {
 		{"control.example.com", "0.0.0.0:7400", "control.example.com:7400", ""},
 		{"10.0.0.9:17400", "0.0.0.0:7400", "10.0.0.9:17400", ""},
 		{"10.0.0.9:0", "0.0.0.0:7400", "", `--advertise: invalid port in "10.0.0.9:0": must be between 1 and 65535`},
-		{"0.0.0.0", "0.0.0.0:7400", "", `--advertise: "0.0.0.0" is not a reachable address: use HOST or HOST:PORT`},
+		{"0.0.0.0", "0.0.0.0:7400", "", `--advertise: "0.0.0.0" is not a reachable address: expected HOST or HOST:PORT`},
 		{"http://c1", "0.0.0.0:7400", "", `--advertise: invalid port in "http://c1": must be between 1 and 65535`},
 	} {
 		listening, err := net.ResolveTCPAddr("tcp", tt.listening)
@@ -109,7 +109,7 @@ func TestGossipAdvertise(t *testing.T) {
 		{":7946", "10.0.0.9", "10.0.0.9", ""},
 		{"[::]:7946", "10.0.0.9", "10.0.0.9", ""},
 		{"node.example.com:7946", "10.0.0.9", "", ""},
-		{"7946", "10.0.0.9", "", `--gossip: "7946" is not host:port`},
+		{"7946", "10.0.0.9", "", `--gossip: invalid address "7946": expected HOST:PORT`},
 	} {
 		got, err := gossipAdvertise("", tt.bind, tt.host)
 		if got != tt.want || (err == nil) != (tt.problem == "") || err != nil && err.Error() != tt.problem {
@@ -269,7 +269,7 @@ func TestUpRefusesForeignDataDir(t *testing.T) {
 	if err := os.MkdirAll(filepath.Join(foreign, "control"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := claim(foreign, false); err == nil || !strings.Contains(err.Error(), "did not create") {
+	if _, err := claim(foreign, false); err == nil || !strings.Contains(err.Error(), "not created by pyserve up") {
 		t.Errorf("the error is %v", err)
 	}
 	own := filepath.Join(root, "own")

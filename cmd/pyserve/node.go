@@ -56,7 +56,7 @@ func newNodeCommand(log *logging.Options) *cobra.Command {
 		Long: `Run a node, which proxies HTTP and WebSocket traffic according to the cluster's config.
 
 The first start requires a join token: pass its file with --token-file, or set PYSERVE_JOIN_TOKEN.
-Later starts need neither the token nor a running control node: the node serves its last config
+Restarts require neither the token nor a running control node: the node serves its last config
 while it reconnects.
 
 SIGUSR2 upgrades the node in place. It starts the executable now installed at the same path, which
@@ -101,7 +101,7 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&o.controls, "control", []string{"127.0.0.1:7400"}, "comma-separated control node addresses")
-	f.StringVar(&o.tokenFile, "token-file", "", "file containing the join token, for the first start")
+	f.StringVar(&o.tokenFile, "token-file", "", "file containing the join token, read on first start")
 	f.StringVar(&o.name, "name", defaultName(), "name of this node, unique in the cluster")
 	f.StringVar(&o.dataDir, "data-dir", "", "directory for the node's identity and last config (default ./data/NAME)")
 	f.Var(&listenFlag{list: &o.listen}, "listen", "listen address, overriding server.host and server.port; "+
@@ -122,14 +122,15 @@ and keeps the remaining WebSockets until they close or --handover-timeout expire
 		"comma-separated access log fields, such as time,client,status,trace_id (default: all)")
 	f.UintVar(&o.accessLogMaxSize, "access-log-max-size", 0,
 		"size in MiB at which the access log is rotated to FILE.full.1 (default: no rotation)")
-	f.UintVar(&o.accessLogKeep, "access-log-keep", 5, "number of rotated access logs to keep, with --access-log-max-size")
+	f.UintVar(&o.accessLogKeep, "access-log-keep", 5,
+		"number of rotated access logs to keep; used with --access-log-max-size")
 	f.DurationVar(&o.handoverTimeout, "handover-timeout", time.Hour,
 		"grace period after SIGUSR2 for tunnels that stay in the old process, such as WebSockets over TLS; 0 "+
 			"closes them immediately")
 	f.StringVar(&o.maxMemory, "max-memory", "",
 		"memory budget for traffic, such as 1GiB (default: 5/8 of the container's limit or of the machine's memory)")
 	f.StringVar(&o.writeBatching, "write-batching", string(batch.Auto),
-		"combine socket writes into fewer system calls on Linux: auto (under load), always or off")
+		"batch socket writes into fewer system calls on Linux: auto (under load), always or off")
 	f.StringVar(&o.docker, "docker", "", "Docker socket, such as unix:///var/run/docker.sock; "+
 		"containers labeled pyserve.service=NAME become members of that service")
 	o.sources.addFlags(f)

@@ -13,7 +13,7 @@ import (
 	"github.com/pyserve/pyserve/node/source/files"
 )
 
-const allowFilesUsage = "comma-separated local directories that files.node_dir may serve from (default: none)"
+const allowFilesUsage = "comma-separated local directories allowed in files.node_dir (default: none)"
 
 // filesOptions opens the node's site store. A standalone node without --data-dir uses a temporary directory,
 // created only if the config has a site.
@@ -49,6 +49,6 @@ func importSites(store *sitestore.Store, sites *config.Sites) error {
 // collectSites deletes the files that a standalone node no longer serves.
 func (p *nodeProcess) collectSites(logger *slog.Logger) {
 	if err := p.sites.Collect(p.node.SitesInUse); err != nil {
-		logger.Warn("cannot delete unused site files", "error", err)
+		logger.Warn("cannot remove unused site files", "error", err)
 	}
 }

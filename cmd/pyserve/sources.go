@@ -18,10 +18,10 @@ type sourceOptions struct {
 }
 
 func (o *sourceOptions) addFlags(f *pflag.FlagSet) {
-	f.StringVar(&o.consul.URL, "consul", "", "URL of Consul's HTTP API, for consul backends")
+	f.StringVar(&o.consul.URL, "consul", "", "URL of Consul's HTTP API; required for consul backends")
 	f.StringVar(&o.consul.TokenFile, "consul-token-file", "", "file containing Consul's ACL token")
 	f.StringVar(&o.consul.CAFile, "consul-ca-file", "", "PEM file with the CA certificate for Consul's API")
-	f.StringVar(&o.kubernetes, "kubernetes", "", "kubeconfig file or in-cluster, for kubernetes backends")
+	f.StringVar(&o.kubernetes, "kubernetes", "", "kubeconfig file or in-cluster; required for kubernetes backends")
 }
 
 // open validates the flags and returns the configured sources.

@@ -64,7 +64,7 @@ func (p *nodeProcess) reloader(ctx context.Context, local *localDiscovery, file 
 		defer p.collectSites(logger)
 		if err := p.serveFile(ctx, local, file, revision, logger); err != nil {
 			logger.Error("config rejected; keeping the current config", "error", err)
-			systemd.NotifyStatus("The last reload failed, see the log. Serving the previous config.", logger)
+			systemd.NotifyStatus("Reload failed; serving the previous config. See the log for details.", logger)
 			return
 		}
 		systemd.NotifyStatus("Serving "+file.String(), logger)
@@ -77,7 +77,7 @@ func parseFile(c *source.Config, starting bool, logger *slog.Logger) (*model.Res
 	resources, problems := c.Parse(c.ReadFile)
 	if resources == nil && starting {
 		if tolerated, warnings := c.Parse(c.ReadFile, config.AcceptedBefore); tolerated != nil {
-			logger.Warn("serving the file in compatibility mode; a reload will reject it", "error", problemsError(problems))
+			logger.Warn("config loaded in compatibility mode; a reload will reject it", "error", problemsError(problems))
 			resources, problems = tolerated, warnings
 		}
 	}

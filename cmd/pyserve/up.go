@@ -44,7 +44,7 @@ func newUpCommand(log *logging.Options) *cobra.Command {
 		Use:   "up [CONFIG]",
 		Short: "Run a test cluster on this machine",
 		Long: `Run a test cluster on this machine, with one control node and several nodes. Without CONFIG, it also
-starts two demo backends, applies a config for them and sends a little traffic until you apply
+starts two demo backends, applies a config for them and generates light traffic until you apply
 another config. Press Ctrl-C to stop everything.
 
 The default data directory, ./data, is deleted on exit. A directory given with --data-dir is kept
@@ -75,7 +75,7 @@ and can be reused.`,
 	f.StringVar(&o.dataDir, "data-dir", "./data", "directory for the cluster's state")
 	f.BoolVar(&o.browser, "browser", true, "open the dashboard in your browser, if the output is a terminal")
 	f.IntVar(&o.port, "port", 8080,
-		"port of the first node, incremented for each additional node; 0 picks free ports for everything")
+		"port of the first node, incremented for each additional node; 0 selects free ports for all listeners")
 	f.StringSliceVar(&o.allowFiles, "allow-files", nil, allowFilesUsage)
 	o.config.registerVariables(cmd.Flags())
 	return cmd
@@ -205,7 +205,7 @@ func (u *up) claimDataDir() error {
 	}
 	mark := filepath.Join(dir, dataDirMarker)
 	if _, missing := os.Stat(mark); missing != nil && len(entries) > 0 {
-		return fmt.Errorf("--data-dir: %s contains files that pyserve up did not create; use another directory", dir)
+		return fmt.Errorf("--data-dir: %s contains files not created by pyserve up; use another directory", dir)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		u.removeDataDirOnExit()
@@ -267,7 +267,7 @@ func (u *up) stopNodes(ctx context.Context) error {
 	for _, p := range u.nodes {
 		stopping.Go(func() {
 			if err := p.undo.Run(ctx); err != nil {
-				u.logger.Warn("a node did not stop in time", "error", err)
+				u.logger.Warn("timed out stopping a node", "error", err)
 			}
 		})
 	}
@@ -365,7 +365,7 @@ func (u *up) printInstructions() {
 			fmt.Fprintf(&b, "  node n%-3d   %s://%s%s\n", i+1, scheme, l.GetListen(), name)
 		}
 	}
-	fmt.Fprintf(&b, "  dashboard   http://%s/\n\nTry these in another terminal, in the same directory:\n\n",
+	fmt.Fprintf(&b, "  dashboard   http://%s/\n\nTry these commands in another terminal, in the same directory:\n\n",
 		u.control.adminAddress)
 	if u.demo {
 		fmt.Fprintf(&b, "  curl -i http://%s/api/hello\n", first)

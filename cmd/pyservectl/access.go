@@ -57,7 +57,7 @@ func (s *settings) revoke(
 		return err
 	})
 	if errors.As(err, new(client.ConnectionError)) {
-		return fmt.Errorf("%w; the revocation may not have taken effect: repeat the command", err)
+		return fmt.Errorf("%w; the revocation may not have taken effect: retry the command", err)
 	}
 	return err
 }
@@ -87,7 +87,7 @@ func restrictToOwner(out io.Writer) error {
 		return nil // a terminal, a pipe, or already restricted
 	}
 	if err := f.Chmod(0o600); err != nil {
-		return fmt.Errorf("the output is a secret, but other users can read the file: %w", err)
+		return fmt.Errorf("cannot restrict permissions of the output file, which would contain a secret: %w", err)
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ func newApplyCommand(s *settings) *cobra.Command {
 		Long: `Apply a config to the cluster. FILE replaces the entire active config.
 
 Every connected node first prepares the config. If any node fails, the command prints the reason and
-nothing changes. Otherwise all nodes switch to it, and the command exits with code 0.
+nothing changes. Otherwise all nodes activate it, and the command exits with code 0.
 
 With --strategy waves, one node switches first, then 10%, 50% and all nodes. After each wave, the
 control node compares the updated nodes with the rest. If they have more errors or higher latency,
@@ -110,7 +110,7 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 }
 
 // withRolloutTimeout bounds an apply. The control node waits up to --timeout in each of two phases; the
-// deadline adds a margin to receive the result, which names the late nodes.
+// deadline adds a margin to receive the result, which names the nodes that timed out.
 //
 // Calling unlimited removes the deadline, for a rollout in waves.
 func (s *settings) withRolloutTimeout(ctx context.Context) (_ context.Context, unlimited, cancel func()) {
@@ -153,7 +153,7 @@ func (s *settings) apply(cmd *cobra.Command, d *document, flags applyFlags) erro
 	})
 	err = timeoutError(cmd, ctx, err)
 	if errors.As(err, new(client.ConnectionError)) {
-		return fmt.Errorf("%w; pyservectl status shows whether the revision was stored", err)
+		return fmt.Errorf("%w; run pyservectl status to check whether the revision was stored", err)
 	}
 	return err
 }

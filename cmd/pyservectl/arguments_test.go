@@ -31,12 +31,12 @@ func TestPathsAreGuarded(t *testing.T) {
 func TestContextContentIsNotPrinted(t *testing.T) {
 	for _, secret := range argumentstest.Secrets {
 		got := argumentstest.Run(t, newRoot(), "status", "--context", secret)
-		if want := "--context takes a path"; !strings.HasPrefix(got, want) {
+		if want := "--context expects a path"; !strings.HasPrefix(got, want) {
 			t.Errorf("--context %q: got %q, want %q", secret, got, want)
 		}
 		t.Setenv("PYSERVE_CONTEXT", secret)
 		got = argumentstest.Run(t, newRoot(), "status")
-		if want := "PYSERVE_CONTEXT takes a path"; !strings.HasPrefix(got, want) {
+		if want := "PYSERVE_CONTEXT expects a path"; !strings.HasPrefix(got, want) {
 			t.Errorf("PYSERVE_CONTEXT=%q: got %q, want %q", secret, got, want)
 		}
 	}

@@ -100,8 +100,8 @@ confirmation, unless --yes is given.
 
 The backup's revisions replace the current revisions, and every node switches to the restored
 config. Newer revisions are lost. Nodes, contexts, tokens and the audit log are merged: a restore
-never removes an audit entry, undoes a revocation or revives a used token. After a total loss,
-revocations newer than the backup are gone; repeat them.
+never removes an audit entry, undoes a revocation or reinstates a used token. If the cluster was
+rebuilt after a total loss, repeat any revocations made since the backup.
 
 A backup that is corrupt, belongs to another cluster or has an unsupported format is rejected, and
 nothing changes.
@@ -255,7 +255,7 @@ func callError(ctx context.Context, err error) error {
 	return client.RPCError(err)
 }
 
-var errNotConfirmed = errors.New("not restored: nothing was changed")
+var errNotConfirmed = errors.New("restore canceled: nothing was changed")
 
 // sendBackup sends the file in parts and marks the last one.
 func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []byte) error {
@@ -295,7 +295,7 @@ func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
 		if more := n - len(p.GetReturning()); more > 0 {
 			names += fmt.Sprintf(" and %d more", more)
 		}
-		fmt.Fprintf(to, "nodes that will be registered again: %s\n", names)
+		fmt.Fprintf(to, "nodes to re-register: %s\n", names)
 	}
 	m := p.GetMerge()
 	if m.GetAuditEntries() > 0 {
@@ -303,10 +303,10 @@ func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
 			m.GetContexts(), m.GetRevocations(), m.GetTokens(), m.GetAuditEntries())
 	}
 	if names := m.GetRevokedNodes(); len(names) > 0 {
-		fmt.Fprintf(to, "nodes that stay revoked or removed: %s\n", strings.Join(names, ", "))
+		fmt.Fprintf(to, "nodes that remain revoked or removed: %s\n", strings.Join(names, ", "))
 	}
 	if ids := m.GetRevokedTokens(); len(ids) > 0 {
-		fmt.Fprintf(to, "tokens that stay revoked or expired: %s\n", strings.Join(ids, ", "))
+		fmt.Fprintf(to, "tokens that remain revoked or expired: %s\n", strings.Join(ids, ", "))
 	}
 	for _, warning := range restoreWarnings(p) {
 		fmt.Fprintln(to, "warning:", warning)
@@ -317,7 +317,7 @@ func printPlan(to io.Writer, p *operatorv1.RestorePlan) {
 func restoreWarnings(p *operatorv1.RestorePlan) []string {
 	if p.GetMerge() == nil {
 		return []string{
-			"the control node is older than 0.3.0: it registers revoked nodes again, and ignores the backup's " +
+			"the control node is older than 0.3.0: it re-registers revoked nodes and ignores the backup's " +
 				"contexts, revocations, tokens and audit log. Upgrade it before you restore",
 		}
 	}
@@ -334,7 +334,7 @@ func revisionText(revision uint64, digest string) string {
 // confirm asks for confirmation at the terminal. Without a terminal it returns an error that names --yes.
 func confirm(in io.Reader, out io.Writer, question string) (bool, error) {
 	if !output.IsTerminal(in) {
-		return false, errors.New("without a terminal, confirm with --yes")
+		return false, errors.New("cannot prompt without a terminal: confirm with --yes")
 	}
 	fmt.Fprint(out, question+" Type yes: ")
 	line, err := bufio.NewReader(in).ReadString('\n')

@@ -30,7 +30,7 @@ Control nodes replace their own admin.yaml and token files.`,
   pyservectl ca status
   pyservectl ca rotate --finish`,
 	}
-	const status = "Show the cluster CA and the nodes still awaiting a certificate from it"
+	const status = "Show the cluster CA and the rotation status"
 	return authorityRotation(s).command(s, "ca", "Rotate the cluster CA", rotate, status)
 }
 

@@ -16,7 +16,7 @@ func newCertificateCommand(s *settings) *cobra.Command {
 	return group("certificate", "Manage ACME certificates", example, &cobra.Command{
 		Use: "renew NAME", ValidArgsFunction: s.completeOne(certificateNames),
 		Short: "Order a new ACME certificate now",
-		Long: `Order a new ACME certificate now, even if the current one is not due or the name is waiting for a retry.
+		Long: `Order a new ACME certificate now, even if renewal is not due or a failed order is in backoff.
 
 The command returns without waiting for the CA; "pyservectl get certificates NAME" shows the result. Nodes serve the
 current certificate until the new one is issued. The order counts toward the CA's rate limits.

@@ -16,7 +16,7 @@ import (
 
 func newClusterCommand(s *settings) *cobra.Command {
 	const example = `  pyservectl cluster rename production`
-	return group("cluster", "Name the cluster", example, &cobra.Command{
+	return group("cluster", "Manage the cluster name", example, &cobra.Command{
 		Use:   "rename NAME",
 		Short: "Set the cluster's name",
 		Long: `Set the cluster's name, which status, plan, apply and the dashboard show. A config with "cluster: NAME"

@@ -68,9 +68,9 @@ Each role includes the permissions of the roles listed above it:
 			})
 		},
 	}
-	create.Flags().StringVar(&role, "role", "", "viewer, planner, editor, operator or admin; required")
-	create.Flags().Var(&team, "team", "confine the context to this `TEAM`; the role must be viewer, planner or editor")
-	create.Flags().DurationVar(&ttl, "ttl", 90*24*time.Hour, "lifetime, at most two years")
+	create.Flags().StringVar(&role, "role", "", "role to grant: viewer, planner, editor, operator or admin (required)")
+	create.Flags().Var(&team, "team", "restrict the context to this `TEAM`; the role must be viewer, planner or editor")
+	create.Flags().DurationVar(&ttl, "ttl", 90*24*time.Hour, "validity period, at most two years")
 	return group("context", "Create, list and revoke contexts for users and programs",
 		`  pyservectl context create alice --role editor > alice.yaml
   pyservectl context list

@@ -29,7 +29,7 @@ from a control node using your context.`,
 			return dashboard.Serve(cmd.Context(), s.dialer, port, open, cmd.OutOrStdout())
 		},
 	}
-	cmd.Flags().IntVar(&port, "port", 0, "port to listen on at 127.0.0.1; 0 picks a free port")
+	cmd.Flags().IntVar(&port, "port", 0, "loopback port to listen on; 0 selects a free port")
 	cmd.Flags().BoolVar(&open, "browser", true, "open the page in your browser")
 	return cmd
 }

@@ -180,7 +180,7 @@ func (s *settings) checkWithCluster(cmd *cobra.Command, d *document, tolerate ..
 			return client.RPCError(err)
 		})
 		if err != nil {
-			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot check whether the cluster has stored the missing files:", err)
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot check the cluster for the missing files:", err)
 		}
 		if d.untrusted {
 			d.fillEnvSecrets()
@@ -201,7 +201,7 @@ func (d *document) fillEnvSecrets() {
 			delete(d.readErrors, name)
 			d.files[name] = []byte("placeholder-for-" + variable)
 			d.source.Problems = append(d.source.Problems, source.Problem{Problem: config.Problem{
-				Warning: true, Message: "{env: " + variable + "} is new: set the environment variable when you apply",
+				Warning: true, Message: "{env: " + variable + "} is new: set the environment variable before applying",
 			}})
 		}
 	}
@@ -226,7 +226,7 @@ func newDiffCommand(s *settings) *cobra.Command {
 		Long: `Compare a config with the active config. The comparison is semantic: it lists the routes,
 certificates and listeners that would be created, changed or removed.
 
-Exit code 0 means that there are no differences, and 1 that there are.`,
+The exit code is 0 if the configs are equivalent, and 1 if they differ.`,
 		Example: `  pyservectl diff config.yaml
   pyservectl diff config.yaml --revision 7
   pyservectl get config --revision 9 | pyservectl diff - --revision 7`,

@@ -30,8 +30,8 @@ func newDrainCommand(s *settings) *cobra.Command {
 	request := &operatorv1.DrainRequest{}
 	cmd := &cobra.Command{
 		Use: "drain NODE", ValidArgsFunction: s.completeOne(nodeNames),
-		Short: "Move clients off a node before maintenance",
-		Long: `Move clients off a node before maintenance. While the node is draining:
+		Short: "Drain a node before maintenance",
+		Long: `Drain a node before maintenance. While the node is draining:
   - /readyz returns 503, so that load balancers stop using it;
   - each response tells the client to open a new connection;
   - WebSockets are closed with code 1001, spread evenly over --deadline.
@@ -42,9 +42,8 @@ The command waits until no requests or WebSockets remain. Exit code 1 means that
 the deadline.
 
 Without --force, at most a quarter of the nodes drain at a time, and never the last serving node;
-the command waits up to --timeout for its turn. A drained node counts toward this limit until it is
-undrained or restarted. So does a node that is stopping after SIGTERM, although it does not wait its
-turn.`,
+the command waits up to --timeout for a free slot. A drained node counts toward this limit until it is
+undrained or restarted. A node that is stopping after SIGTERM also counts, but never waits for a slot.`,
 		Example: `  pyservectl drain n1 && ssh n1 systemctl restart pyserve-node
   pyservectl drain n1 --deadline 10m
   pyservectl undrain n1`,
@@ -110,7 +109,7 @@ func drainLine(node string, m *operatorv1.DrainEvent) string {
 	}
 	line := fmt.Sprintf("%s: draining, %s left", node, describeRemaining(m))
 	if m.GetNoRoom() {
-		line += "; the other nodes are full, so WebSockets stay open until there is room or the deadline is near"
+		line += "; other nodes are at capacity, so WebSockets stay open until capacity frees up or the deadline nears"
 	}
 	return line
 }
@@ -158,7 +157,7 @@ func newUndrainCommand(s *settings) *cobra.Command {
 				if s.output.Structured() {
 					return s.output.Print(cmd.OutOrStdout(), map[string]string{"undrained": args[0]})
 				}
-				_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s: accepts clients again\n", args[0])
+				_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s: back in service\n", args[0])
 				return err
 			})
 		},

@@ -23,7 +23,7 @@ rollbacks and backend health changes. Each control node keeps about the last 1,0
 With -f, the command prints new events until interrupted and reconnects if the connection is lost.
 Events lost to a slow reader or a control node restart are reported as "missed".
 
-With -o json, each event is one line; with -o yaml, one document.`,
+-o json prints one line per event, and -o yaml one document per event.`,
 		Example: `  pyservectl events
   pyservectl events -f
   pyservectl events -f -o json | jq 'select(.kind == "backend-down")'`,
@@ -31,7 +31,7 @@ With -o json, each event is one line; with -o yaml, one document.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return s.events(cmd, request) },
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&request.Follow, "follow", "f", false, "keep printing new events until interrupted")
+	f.BoolVarP(&request.Follow, "follow", "f", false, "stream new events until interrupted")
 	f.Uint32Var(&request.Limit, "limit", 100, "start with the last `N` events; 0 shows all")
 	return cmd
 }

@@ -26,7 +26,7 @@ the listener. A bare path means a request to the main listener without a host. S
 to simulate a client address, and Content-Length to simulate a body size. For TCP routes, use
 tcp://HOST:PORT, where HOST is the TLS server name, if any.
 
-Exit code 1 means that no route matches; the reason then names the closest route.`,
+Exit code 1 means that no route matches; the output then names the closest route.`,
 		Example: `  pyservectl explain http://shop.example.com/api/users?x=1
   pyservectl explain POST /api/users -H 'Host: shop.example.com'
   pyservectl explain GET /admin -H 'X-Forwarded-For: 192.0.2.7'

@@ -45,11 +45,11 @@ func newGetCommand(s *settings) *cobra.Command {
 		{"routes", "route", "Show the active routes", report.GetRoutes, routeNames},
 		{"backends", "backend", "Show the backends and their health", report.GetBackends, backendAddresses},
 		{"services", "service", "Show the services and their members", report.GetServices, serviceNames},
-		{"certificates", "certificate", "Show the certificates that nodes serve", report.GetCertificates, certificateNames},
+		{"certificates", "certificate", "Show the TLS certificates", report.GetCertificates, certificateNames},
 		{"nodes", "node", "Show the nodes", nodes, nodeNames},
 		{"controls", "control", "Show the control nodes", report.GetControls, controlNames},
 		{"teams", "team", "Show the teams and their grants", report.GetTeams, teamNames},
-		{"listeners", "listener", "Show the addresses that nodes listen on", report.GetListeners, listenerNames},
+		{"listeners", "listener", "Show the nodes' listen addresses", report.GetListeners, listenerNames},
 	} {
 		sub := &cobra.Command{
 			Use: kind.name + " [NAME...]", Aliases: []string{kind.singular}, Short: kind.short,
@@ -58,7 +58,8 @@ func newGetCommand(s *settings) *cobra.Command {
 		}
 		s.runGetter(sub, kind.get)
 		if kind.name == "nodes" {
-			sub.Flags().BoolVar(&allNodes, "all", false, "also show nodes that disconnected long ago")
+			sub.Flags().BoolVar(&allNodes, "all", false,
+				"include nodes disconnected for longer than the control node's --forget-after")
 		}
 		cmd.AddCommand(sub)
 	}
@@ -85,7 +86,7 @@ func newGetConfigCommand(s *settings) *cobra.Command {
 // runGetter makes cmd print the result of get, once or, with -w, on every change.
 func (s *settings) runGetter(cmd *cobra.Command, get getter) {
 	watch := false
-	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep watching until interrupted")
+	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "watch for changes until interrupted")
 	cmd.RunE = func(cmd *cobra.Command, names []string) error {
 		if watch {
 			return s.watch(cmd, get, names)

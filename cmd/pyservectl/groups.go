@@ -9,7 +9,7 @@ import (
 
 // commandGroups arranges the top-level commands in the help.
 var commandGroups = []struct{ title, commands string }{
-	{"Write a config:", "validate convert schema"},
+	{"Prepare a config:", "validate convert schema"},
 	{"Change the config:", "diff plan apply rollout rollback history"},
 	{"Inspect and troubleshoot:", "status get explain why top events dashboard"},
 	{"Manage traffic:", "service backend maintenance purge certificate"},

@@ -48,7 +48,7 @@ A rollback creates a new revision with the old content and applies it as usual: 
 prepares it first, and nothing changes if any node fails. All nodes then switch at once.
 Intermediate revisions stay in the history, so a rollback can itself be rolled back.
 
-During a rollout in waves, a rollback without REV aborts the rollout and returns all nodes to the
+During a rollout in waves, a rollback without REV aborts the rollout and reverts all nodes to the
 active revision.`,
 		Example: `  pyservectl rollback
   pyservectl rollback 7 --message "shop v2 loses carts"

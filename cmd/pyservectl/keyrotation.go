@@ -104,7 +104,7 @@ func callToRotate[Request any, Summary keySummary, Response interface {
 			return keyOutput{}, err
 		}
 		if response.GetRunning() {
-			fmt.Fprintln(cmd.ErrOrStderr(), "a rotation is already running; watching it")
+			fmt.Fprintln(cmd.ErrOrStderr(), "a rotation is already in progress; waiting for it to finish")
 		}
 		return newKeyOutput(response.GetKey()), nil
 	}
@@ -115,7 +115,7 @@ func callToRotate[Request any, Summary keySummary, Response interface {
 func keyRotation(s *settings, texts keyTexts, rotate, get, cancel keyCall) rotation[keyOutput] {
 	return rotation[keyOutput]{
 		start: rotate, get: get, end: cancel, settled: keyOutput.settled,
-		endFlag: "cancel", endUsage: "withdraw the new key; possible only while it is being distributed",
+		endFlag: "cancel", endUsage: "cancel the rotation; possible only while the new key is being distributed",
 		print: func(out io.Writer, k keyOutput) error {
 			return s.output.Show(out, output.View{Value: k, Names: []string{k.Key}, Table: output.Lines(k.lines(texts)...)})
 		},
@@ -170,7 +170,7 @@ encrypts with the new key before the second step.`,
   pyservectl gossip status
   pyservectl gossip rotate --cancel`,
 	}
-	const status = "Show the gossip encryption key and the members not yet using it"
+	const status = "Show the gossip encryption key ID and the rotation status"
 	texts := keyTexts{
 		pendingControls: waitsForControls,
 		uses:            "gossip is encrypted with", replaces: " in gossip",
@@ -204,7 +204,7 @@ If the first step is stuck because a member cannot receive the key, --cancel wit
   pyservectl release status
   pyservectl release rotate --cancel`,
 	}
-	const status = "Show the revision signing key and the members not yet trusting it"
+	const status = "Show the revision signing key ID and the rotation status"
 	texts := keyTexts{
 		pendingControls: waitsForControls,
 		uses:            "revisions are signed with", replaces: " for revisions",
@@ -239,11 +239,11 @@ If the first step is stuck because a control node cannot receive the key, --canc
   pyservectl seal status
   pyservectl seal rotate --cancel`,
 	}
-	const status = "Show the storage encryption key and the control nodes not yet using it"
+	const status = "Show the storage encryption key ID and the rotation status"
 	texts := keyTexts{
 		pendingControls: waitsForControls,
 		uses:            "storage is encrypted with",
-		unfinished:      "these control nodes still have data to re-encrypt, and must be running to do so",
+		unfinished:      "these control nodes must be running to finish re-encrypting their data",
 	}
 	return keyRotation(s, texts,
 		callToRotate(rotate, operatorv1.AccessClient.RotateSealKey),

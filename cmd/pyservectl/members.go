@@ -21,7 +21,7 @@ func newNodeCommand(s *settings) *cobra.Command {
 		Aliases: []string{"forget"}, ValidArgsFunction: s.completeOne(nodeNames),
 		Short: "Remove a node from the cluster",
 		Long: `Remove a node from the cluster: disconnect it, revoke its certificate and remove it from status. Use
-this for a compromised node, or for a decommissioned node that keeps the cluster from converging.
+this for a compromised node, or for a decommissioned node that prevents convergence.
 
 The node serves its last config until it is stopped, and it still has the gossip keys; see
 "pyservectl gossip rotate". A new node can join under the same name with a join token.`,
@@ -76,7 +76,7 @@ If the machine may have been compromised, rotate the keys as described in docs/g
 				if s.output.Structured() {
 					return s.output.Print(cmd.OutOrStdout(), map[string]string{"removed": args[0]})
 				}
-				if _, err := fmt.Fprintf(cmd.OutOrStdout(), "removed control %s\n", args[0]); err != nil {
+				if _, err := fmt.Fprintf(cmd.OutOrStdout(), "removed control node %s\n", args[0]); err != nil {
 					return err
 				}
 				has := "the cluster's keys and an admin context"
@@ -84,7 +84,7 @@ If the machine may have been compromised, rotate the keys as described in docs/g
 					has = "the cluster's keys, an admin context and the tokens " + output.Printable(strings.Join(tokens, ", "))
 				}
 				fmt.Fprintf(cmd.ErrOrStderr(), "delete its data directory, which contains %s; if it may have been "+
-					"compromised, replace them, starting with: pyservectl ca rotate\n", has)
+					"compromised, rotate these secrets, starting with: pyservectl ca rotate\n", has)
 				return nil
 			})
 		},

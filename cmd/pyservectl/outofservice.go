@@ -19,7 +19,7 @@ import (
 )
 
 func newBackendCommand(s *settings) *cobra.Command {
-	return group("backend", "Take a backend out of rotation, or put it back", `  pyservectl backend drain 10.0.0.3:8000`,
+	return group("backend", "Drain and undrain backends", `  pyservectl backend drain 10.0.0.3:8000`,
 		newBackendDrainCommand(s), newBackendUndrainCommand(s))
 }
 
@@ -50,7 +50,7 @@ drained, or not yet on every connected node.`,
 			})
 		},
 	}
-	cmd.Flags().StringVarP(&request.Message, "message", "m", "", "reason to show to other operators")
+	cmd.Flags().StringVarP(&request.Message, "message", "m", "", "reason for the drain, shown to other operators")
 	cmd.Flags().BoolVar(&request.Force, "force", false, "drain even if a route has no other healthy backend")
 	return cmd
 }
@@ -65,7 +65,7 @@ func newBackendUndrainCommand(s *settings) *cobra.Command {
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				m, err := c.UndrainBackend(ctx, &operatorv1.UndrainBackendRequest{Address: args[0]})
 				return s.printDelivery(cmd, map[string]any{"undrained": args[0]},
-					[]string{args[0] + ": gets requests again"}, m.GetDelivery(), err)
+					[]string{args[0] + ": back in rotation"}, m.GetDelivery(), err)
 			})
 		},
 	}
@@ -185,7 +185,7 @@ func (s *settings) printDelivery(
 	}
 	if late := d.GetWaiting(); len(late) > 0 {
 		fmt.Fprintf(cmd.ErrOrStderr(),
-			"pyservectl: no confirmation from %s yet; they will apply the change when they can\n",
+			"pyservectl: no confirmation from %s yet; the change remains pending\n",
 			output.Printable(strings.Join(late, ", ")))
 	}
 	if old := d.GetUnsupported(); len(old) > 0 {

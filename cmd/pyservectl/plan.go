@@ -28,8 +28,8 @@ requests, and counts those that would get a different route, different backends 
 path patterns such as /users/* are shown, never individual requests. It also lists the routes whose
 traffic split would change. -o markdown formats the result as a pull request comment.
 
-Exit code 0 means that there are no differences, and 1 that there are or that an apply would be
-refused. With --detailed-exitcode: 0 no changes, 1 refused, 2 could not run, 3 changes.`,
+The exit code is 0 if there are no changes, and 1 if there are changes or an apply would be rejected.
+With --detailed-exitcode: 0 no changes, 1 rejected, 2 could not run, 3 changes.`,
 		Example: `  pyservectl plan config.yaml
   pyservectl plan config.yaml -o json
   pyservectl plan config.yaml --var-file staging.env --untrusted --detailed-exitcode -o markdown`,
@@ -54,7 +54,7 @@ refused. With --detailed-exitcode: 0 no changes, 1 refused, 2 could not run, 3 c
 	file.register(cmd)
 	cmd.Flags().BoolVar(&detailed, "detailed-exitcode", false, "exit with code 3 instead of 1 if there are changes")
 	cmd.Flags().BoolVar(&untrusted, "untrusted", false,
-		"for pull requests: do not let the config read the environment, hidden files or files outside the working directory")
+		"deny access to the environment, hidden files and files outside the working directory; for pull requests")
 	return cmd
 }
 

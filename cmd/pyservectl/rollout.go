@@ -14,7 +14,7 @@ import (
 
 func newRolloutCommand(s *settings) *cobra.Command {
 	status := &cobra.Command{
-		Use: "status", Short: "Show the latest rollout in waves",
+		Use: "status", Short: "Show the status of the latest rollout in waves",
 		Example: "  pyservectl rollout status\n  pyservectl rollout status -o json", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
@@ -28,12 +28,12 @@ func newRolloutCommand(s *settings) *cobra.Command {
 	}
 	return group("rollout", "Monitor and control a rollout in waves",
 		"  pyservectl rollout status\n  pyservectl rollout abort", status,
-		s.rolloutAction("pause", "Hold the rollout at the current wave; a regression still rolls it back",
+		s.rolloutAction("pause", "Pause the rollout at the current wave; a regression still triggers a rollback",
 			operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE),
 		s.rolloutAction("resume", "Continue a paused rollout", operatorv1.RolloutAction_ROLLOUT_ACTION_RESUME),
 		s.rolloutAction("promote", "Apply the revision to all remaining nodes immediately",
 			operatorv1.RolloutAction_ROLLOUT_ACTION_PROMOTE),
-		s.rolloutAction("abort", "Abort the rollout and return all nodes to the active revision",
+		s.rolloutAction("abort", "Abort the rollout and revert all nodes to the active revision",
 			operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT),
 	)
 }
@@ -57,7 +57,7 @@ func (s *settings) rolloutAction(name, about string, action operatorv1.RolloutAc
 // started in the meantime.
 func changeError(err error) error {
 	if errors.As(err, new(client.ConnectionError)) {
-		return fmt.Errorf("%w; pyservectl rollout status shows whether the rollout has changed", err)
+		return fmt.Errorf("%w; run pyservectl rollout status to check whether the change took effect", err)
 	}
 	return err
 }

@@ -10,7 +10,7 @@ import (
 
 func TestRolloutActionAfterLostConnection(t *testing.T) {
 	if err := changeError(client.ConnectionError{Reason: "EOF"}); !strings.Contains(err.Error(),
-		"EOF; pyservectl rollout status shows") {
+		"EOF; run pyservectl rollout status") {
 		t.Errorf("the error is %v", err)
 	}
 	refused := errors.New("no revision is being rolled out")

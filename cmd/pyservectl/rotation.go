@@ -84,7 +84,7 @@ func (r rotation[S]) run(ctx context.Context, cmd *cobra.Command, c operatorv1.A
 		switch {
 		case ctx.Err() != nil: // print the last state
 		case err != nil:
-			return fmt.Errorf("the rotation has started and is still running: %w", client.RPCError(err))
+			return fmt.Errorf("the rotation is still in progress: %w", client.RPCError(err))
 		default:
 			state = next
 		}

@@ -18,7 +18,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-const ttlUsage = "remove the members after this time unless they are added again (default: never)"
+const ttlUsage = "time after which the members expire unless added again (default: never)"
 
 func newServiceCommand(s *settings) *cobra.Command {
 	return group("service", "Change the members of a service without a new revision", `  pyservectl service add api 10.0.0.3:8000

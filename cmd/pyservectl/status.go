@@ -16,12 +16,12 @@ func newStatusCommand(s *settings) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the state of each node and the cluster's problems",
-		Long: `Show the state of each node, as the control node and gossip report it, and the cluster's problems:
+		Long: `Show the state of each node, as reported by the control node and gossip, and the cluster's problems:
 no leader, a failed or expiring certificate, a route without a healthy backend, or a route in
 maintenance.
 
-Exit code 0 means that the cluster has converged: every node serves the active revision. Exit code 1
-means that it has not or, with --strict, that there are problems.
+The exit code is 0 if the cluster has converged, meaning that every node serves the active revision,
+and 1 otherwise. With --strict, any problem also results in exit code 1.
 
 Nodes that have been disconnected for longer than the control node's --forget-after, by default an
 hour, are shown only with --all. They can reconnect at any time.`,
@@ -36,8 +36,8 @@ hour, are shown only with --all. They can reconnect at any time.`,
 			return s.status(cmd, all, strict)
 		},
 	}
-	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep watching until interrupted")
-	cmd.Flags().BoolVar(&all, "all", false, "also show nodes that disconnected long ago")
+	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "watch for changes until interrupted")
+	cmd.Flags().BoolVar(&all, "all", false, "include nodes disconnected for longer than the control node's --forget-after")
 	cmd.Flags().BoolVar(&strict, "strict", false, "also exit with code 1 if there are problems")
 	cmd.MarkFlagsMutuallyExclusive("watch", "all")
 	return cmd

@@ -49,7 +49,7 @@ func (t *teamName) Set(name string) error {
 }
 
 func newTeamCommand(s *settings) *cobra.Command {
-	return group("team", "Create, update and delete teams, which manage their own routes",
+	return group("team", "Create, update and delete teams",
 		`  pyservectl team create shop --hosts 'shop.example.com,*.shop.example.com'
   pyservectl context create alice --role editor --team shop > alice.yaml
   pyservectl get teams`, newTeamCreateCommand(s), newTeamUpdateCommand(s), newTeamDeleteCommand(s))
@@ -60,7 +60,7 @@ func registerGrant(cmd *cobra.Command, g *operatorv1.Grant) {
 	f.StringSliceVar(&g.Hosts, "hosts", nil, "host names and wildcards that the team may serve, `HOST[,...]`")
 	f.StringSliceVar(&g.Paths, "paths", nil, "limit the team to these path prefixes of its hosts, `PREFIX[,...]`")
 	f.StringSliceVar(&g.Backends, "backends", nil, "networks and host names that the team's routes may contact, "+
-		"`CIDR[,...]` (default: any address but the cluster's own ports)")
+		"`CIDR[,...]` (default: any address except the cluster's ports)")
 	f.StringSliceVar(&g.Allow, "allow", nil, "additional resources the team may use, `KIND:NAME[,...]`: "+
 		"unix:DIR, dir:DIR, srv:NAME, consul:NAME, kubernetes:NAMESPACE/NAME; names may contain *")
 }
@@ -96,8 +96,8 @@ func newTeamUpdateCommand(s *settings) *cobra.Command {
 		Long: `Change a team's grant. Each flag replaces its list, and an empty value clears it. Other lists are
 unchanged.
 
-Exit code 1 means that the team's routes or services would be outside the new grant, or that it
-overlaps another team's.`,
+Exit code 1 means that the team's routes or services would be outside the new grant, or that the
+grant overlaps another team's.`,
 		Example: `  pyservectl team update shop --hosts shop.example.com,shop.example.org
   pyservectl team update shop --allow 'kubernetes:shop/*' --backends ''`,
 		Args: cobra.ExactArgs(1),
@@ -122,8 +122,8 @@ func newTeamDeleteCommand(s *settings) *cobra.Command {
 	return &cobra.Command{
 		Use:   "delete NAME",
 		Short: "Delete a team and its routes",
-		Long: `Delete a team. A new revision removes its routes, its services are removed, and its contexts are
-revoked. A rollback does not restore them; to keep the config, run "get config --team NAME" first.`,
+		Long: `Delete a team. This removes its routes in a new revision, removes its services and revokes its
+contexts. A rollback does not restore them; to keep the config, run "get config --team NAME" first.`,
 		Example: `  pyservectl team delete shop`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

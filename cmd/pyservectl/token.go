@@ -65,7 +65,7 @@ name for any token.`,
 	f.StringVar(&pattern, "node-pattern", "", "allowed node names, with the wildcards * and ? (default: any)")
 	// --control is taken by the global flag for control node addresses.
 	f.BoolVar(&forControl, "for-control", false, "create a token for control nodes instead of nodes")
-	f.BoolVar(&replace, "replace", false, "allow taking over the name of a disconnected node")
+	f.BoolVar(&replace, "replace", false, "allow a new node to replace a disconnected node of the same name")
 	return cmd
 }
 
@@ -78,7 +78,7 @@ func (s *settings) createToken(
 	}
 	if request.GetReplace() && !m.GetSummary().GetReplace() {
 		fmt.Fprintln(cmd.ErrOrStderr(), "warning: this control node runs an older version, in which every token "+
-			"can replace nodes; after an upgrade, this token cannot")
+			"can replace nodes; this token loses that permission after an upgrade")
 	}
 	if err := s.printNewToken(cmd, m); err != nil {
 		return lostSecret("token", m.GetSummary().GetId(), err)

@@ -52,7 +52,7 @@ flight, and WS the number of WebSockets. -o wide disables shortening.`,
 	f := cmd.Flags()
 	f.DurationVar(&o.interval, "interval", 2*time.Second, "sampling interval")
 	f.IntVar(&o.limit, "limit", 20, "maximum number of routes and of backends to show")
-	f.BoolVarP(&o.watch, "watch", "w", false, "keep watching until you press q or Ctrl-C")
+	f.BoolVarP(&o.watch, "watch", "w", false, "refresh continuously; press q or Ctrl-C to quit")
 	return cmd
 }
 

@@ -27,7 +27,7 @@ With BACKEND, a backend or endpoint from "get backends", show one node's view of
 when it last changed, which nodes probe it, what each last reported and which reports counted. A
 backend with several health checks is shown once per check.
 
-Exit code 1 means that no node knows the request, or that no route has this backend.`,
+Exit code 1 means that no node has a record of the request, or that no route has this backend.`,
 		Example: `  pyservectl why 01d4d24dafbb51723b77a4d3710e1532
   pyservectl why 10.0.0.1:8000
   pyservectl why api.internal:443 --node n1 -o json`,

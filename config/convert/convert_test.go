@@ -296,7 +296,7 @@ func TestUnreadable(t *testing.T) {
 		want   string
 	}{
 		"open block":   {Nginx, "server {\n listen 80;\n", "a:3: missing closing brace"},
-		"no semicolon": {Nginx, "server {\n listen 80\n}", "a:3: listen 80 does not end with a semicolon"},
+		"no semicolon": {Nginx, "server {\n listen 80\n}", "a:3: missing semicolon after listen 80"},
 		"no server":    {Nginx, "events {}", "a has no server block"},
 		"open quote":   {Nginx, "server { a 'b; }", "a:1: unterminated quoted string"},
 		"Caddy block":  {Caddy, "a.com {\n respond hi", "a:2: missing closing brace"},
@@ -304,8 +304,8 @@ func TestUnreadable(t *testing.T) {
 		"YAML":         {Traefik, "a: [", "a: yaml: "},
 		"TOML":         {Traefik, "[http.routers.a]\nrule = 'x'", "a is TOML"},
 		"variable in a label": {Traefik,
-			"services:\n  shop:\n    labels: ['traefik.http.routers.a.rule=Host(`$$a.${DOMAIN}`)']", "a:3: the label has a variable"},
-		"inherited labels":  {Traefik, "services:\n  shop:\n    extends: {service: a}", "a:2: the service shop inherits labels"},
+			"services:\n  shop:\n    labels: ['traefik.http.routers.a.rule=Host(`$$a.${DOMAIN}`)']", "a:3: label contains a variable"},
+		"inherited labels":  {Traefik, "services:\n  shop:\n    extends: {service: a}", "a:2: service shop inherits labels"},
 		"no label":          {Traefik, "services:\n  shop: {labels: [a=b]}", "a has no routers"},
 		"no router":         {Traefik, "http: {}", "a has no routers"},
 		"no frontend":       {HAProxy, "backend a\n", "a has no frontend"},
@@ -342,7 +342,7 @@ func TestInclude(t *testing.T) {
 		}
 	}
 	want := "[backend:4: proxy_cache x: use cache, with default_ttl for proxy_cache_valid and key for proxy_cache_key " +
-		"nginx.conf:3: include gone.conf: cannot read the file, which may have access rules]"
+		"nginx.conf:3: include gone.conf: cannot read the file, which may contain access rules]"
 	if got := fmt.Sprint(result.Findings); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}

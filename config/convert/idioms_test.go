@@ -79,7 +79,7 @@ func TestInheritedBlockListIsProcessedOnce(t *testing.T) {
 
 func TestSyntaxErrorHidesValues(t *testing.T) {
 	_, err := Convert(Nginx, File{Name: "a", Text: "server { proxy_set_header X-Key s3cret }"}, noFiles)
-	if got, want := fmt.Sprint(err), "a:1: proxy_set_header X-Key does not end with a semicolon"; got != want {
+	if got, want := fmt.Sprint(err), "a:1: missing semicolon after proxy_set_header X-Key"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

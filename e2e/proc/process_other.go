@@ -4,6 +4,5 @@ package proc
 
 import "syscall"
 
-// OwnGroup starts a child in its own process group. It exists so that the package compiles: measuring needs Linux's
-// /proc.
+// OwnGroup starts a child in its own process group. It exists only for compilation; measurements require Linux.
 func OwnGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

@@ -26,7 +26,7 @@ type stat struct {
 func parseStat(line string) (stat, error) {
 	open, end := strings.IndexByte(line, '('), strings.LastIndexByte(line, ')')
 	if open < 0 || end < open {
-		return stat{}, fmt.Errorf("%q has no name in parentheses", line)
+		return stat{}, fmt.Errorf("malformed stat line %q: missing command name", line)
 	}
 	pid, err := strconv.Atoi(strings.TrimSpace(line[:open]))
 	if err != nil {
@@ -34,7 +34,7 @@ func parseStat(line string) (stat, error) {
 	}
 	fields := strings.Fields(line[end+1:]) // starts with field 3, the state
 	if len(fields) < 15 {
-		return stat{}, fmt.Errorf("%q has too few fields", line)
+		return stat{}, fmt.Errorf("malformed stat line %q: too few fields", line)
 	}
 	s := stat{pid: pid}
 	if s.parent, err = strconv.Atoi(fields[1]); err != nil {
@@ -193,7 +193,7 @@ func parseKilobytes(text, name string) (int64, error) {
 		if value, ok := strings.CutPrefix(line, name+":"); ok {
 			number, ok := strings.CutSuffix(strings.TrimSpace(value), " kB")
 			if !ok {
-				return 0, fmt.Errorf("%q is not in kB", line)
+				return 0, fmt.Errorf("malformed line %q: expected a value in kB", line)
 			}
 			kilobytes, err := strconv.ParseInt(strings.TrimSpace(number), 10, 32)
 			return kilobytes << 10, err
@@ -217,7 +217,7 @@ func parseMachineCPU(text string) (sum time.Duration, err error) {
 	line, _, _ := strings.Cut(text, "\n")
 	fields := strings.Fields(line)
 	if len(fields) < 8 || fields[0] != "cpu" {
-		return 0, fmt.Errorf("/proc/stat begins with %q", line)
+		return 0, fmt.Errorf("unexpected first line in /proc/stat: %q", line)
 	}
 	for i, field := range fields[1:8] {
 		ticks, err := strconv.ParseInt(field, 10, 48)

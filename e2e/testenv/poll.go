@@ -41,6 +41,6 @@ func problemOf(ok func() bool) func() string {
 		if ok() {
 			return ""
 		}
-		return "the condition is false"
+		return "condition not met"
 	}
 }

@@ -36,7 +36,7 @@ func Releases(t testing.TB) []Release {
 // the commit; see [Unavailable].
 func Commit(t testing.TB, version string) string {
 	t.Helper()
-	Long(t, "needs the source of release "+version)
+	Long(t, "requires the source of release "+version)
 	releases := Releases(t)
 	i := slices.IndexFunc(releases, func(r Release) bool { return r.Version == version })
 	if i < 0 {

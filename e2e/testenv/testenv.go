@@ -15,7 +15,7 @@ import (
 func Long(t testing.TB, reason string) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("in make test-all: " + reason)
+		t.Skip("runs only in make test-all: " + reason)
 	}
 }
 
@@ -23,7 +23,7 @@ func Long(t testing.TB, reason string) {
 func Soak(t testing.TB) {
 	t.Helper()
 	if os.Getenv("SOAK") == "" {
-		t.Skip("in make soak")
+		t.Skip("runs only in make soak")
 	}
 }
 
@@ -60,8 +60,8 @@ func Tool(t testing.TB, name string) string {
 // Root marks the test as [Long] and skips it unless it runs as root.
 func Root(t testing.TB, purpose string) {
 	t.Helper()
-	Long(t, "needs root "+purpose)
+	Long(t, "requires root "+purpose)
 	if os.Geteuid() != 0 {
-		Unavailable(t, "needs root %s", purpose)
+		Unavailable(t, "requires root %s", purpose)
 	}
 }

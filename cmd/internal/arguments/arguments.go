@@ -84,7 +84,7 @@ func unknownSubcommand(cmd *cobra.Command, name string) error {
 // a flag.
 func hideContent(cmd *cobra.Command, err error) error {
 	if content.MatchString(err.Error()) {
-		return fmt.Errorf("an argument looks like file content and is not shown; pass the file name instead; usage: %s",
+		return fmt.Errorf("argument looks like file content (redacted); pass a file name instead; usage: %s",
 			cmd.UseLine())
 	}
 	return err

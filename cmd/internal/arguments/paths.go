@@ -104,8 +104,8 @@ func (g *guard) values(name string, values []string, access Access) {
 func placeholder(name string) string { return "<hidden value of " + name + ">" }
 
 func notAPath(name string) error {
-	return fmt.Errorf("%s takes a path, but the value is not an existing file and may be a secret, so it is not shown; "+
-		"pass the file's name instead of its content", name)
+	return fmt.Errorf("%s expects a path, but the value is not an existing file (redacted, as it may be a secret); "+
+		"pass the file name instead of its content", name)
 }
 
 const (

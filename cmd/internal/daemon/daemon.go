@@ -58,7 +58,7 @@ func CloseListener(l net.Listener) func(context.Context) error {
 
 // LogDrainTimeout reports requests that were aborted at the end of a drain.
 func LogDrainTimeout(logger *slog.Logger, reason error) {
-	logger.Warn("drain timeout: closed the remaining requests; see server.timeouts.drain", "reason", reason)
+	logger.Warn("drain timeout: aborted the remaining requests; see server.timeouts.drain", "reason", reason)
 }
 
 // RunInBackground calls run in a goroutine. The returned function cancels it and waits for it to return.

@@ -23,7 +23,7 @@ import (
 
 // cookiePrefix is the prefix of the session cookie's name. The cookie proves that the browser opened the
 // printed URL, which keeps out other local users and other sites. The port is appended because cookies are
-// shared across ports, so two dashboards would overwrite each other's.
+// shared across ports, so two dashboards would otherwise collide.
 const cookiePrefix = "pyservectl-dashboard-"
 
 // Serve serves the dashboard on a loopback port until ctx is done. It prints the URL to out and, if open is set, opens

@@ -107,7 +107,7 @@ func (v *verdict) addChecked(c *cluster) {
 			_, effect, _ := strings.Cut(p.Message, ": ")
 			v.add(levelBad, p.Kind, "The control nodes have no leader", effect, "nodes")
 		case p.Subject == "":
-			v.add(levelWarn, p.Kind, "More problems of kind "+p.Kind, p.Message, "routes")
+			v.add(levelWarn, p.Kind, "More "+p.Kind+" problems", p.Message, "routes")
 		case p.Kind == "certificate":
 			l, what := levelWarn, "needs attention"
 			switch {

@@ -1,10 +1,10 @@
-# An example. Check a copy with "pyservectl validate", and serve it with "pyservectl apply".
+# Example config. Check a copy with "pyservectl validate" and deploy it with "pyservectl apply".
 server:
   host: 0.0.0.0
   port: 80
   defaults: {preserve_host: true}   # backends see the public host name
   reverse_proxy:
-    - path: /api                    # /api/users goes to /users of one of the backends
+    - path: /api                    # /api/users is forwarded as /users to one of the backends
       backends:
         - {host: 127.0.0.1, port: 3000}
         - {host: 127.0.0.1, port: 3001}

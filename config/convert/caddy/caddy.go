@@ -70,7 +70,7 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 		}
 	}
 	if len(sites) == 0 {
-		return nil, errors.New(file.Name + " has no site")
+		return nil, errors.New(file.Name + " has no site block")
 	}
 	if err := r.addSites(sites, missing); err != nil {
 		return nil, err
@@ -107,7 +107,7 @@ func (r *reader) globalOptions(block []*model.Directive) {
 			r.serverOptions(d)
 		case !model.OneOf(d.Name, `debug admin log grace_period shutdown_delay storage persist_config metrics
 			skip_install_trust`):
-			r.Listf(d.Source, "the global option %s is not converted", d.Name)
+			r.Listf(d.Source, "global option %s is not converted", d.Name)
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (r *reader) serverOptions(servers *model.Directive) {
 			r.Listf(d.Source, "%s is not converted: set server.trusted_proxies and server.proxy_protocol", d.Name)
 		case !model.OneOf(d.Name, `name metrics log_credentials trace trusted_proxies_strict enable_full_duplex
 			keepalive_interval`):
-			r.Listf(d.Source, "the server option %s is not converted", d.Name)
+			r.Listf(d.Source, "server option %s is not converted", d.Name)
 		}
 	}
 }

@@ -28,8 +28,8 @@ func singlePageIndex(s *step) (index string, ok bool) {
 	return "", true
 }
 
-// keepsTried reports whether a step may follow try_files, which makes the path depend on the files present.
-func keepsTried(s *step) bool {
+// mayFollowTryFiles reports whether a step may follow try_files, which makes the path depend on the files present.
+func mayFollowTryFiles(s *step) bool {
 	return s.matcher == nil && model.OneOf(s.Name, "file_server encode route root")
 }
 
@@ -51,7 +51,7 @@ func (r *reader) fileServer(s *step, req request) []model.Rule {
 		}
 	}
 	if s.Has("browse") {
-		r.Listf(s.Source, "file_server: nodes do not list directories")
+		r.Listf(s.Source, "file_server: directory listings are not supported")
 	}
 	if req.tried != nil {
 		if index, _ := singlePageIndex(req.tried); index != "" {
@@ -59,7 +59,7 @@ func (r *reader) fileServer(s *step, req request) []model.Rule {
 		}
 	}
 	if !ok || req.lost != nil || strings.Contains(files.Dir, "{") {
-		r.Listf(s.Source, "file_server is not converted in this form: set the route's files")
+		r.Listf(s.Source, "this form of file_server is not converted: set files on the route")
 		return []model.Rule{{At: s.Source, Do: model.Status(http.StatusNotImplemented)}}
 	}
 	files.Dir = path.Clean(cmp.Or(files.Dir, "."))

@@ -24,7 +24,7 @@ func (r *reader) match(lines []*model.Directive, req request) *model.Cond {
 	var all []*model.Cond
 	for _, d := range lines {
 		if slices.ContainsFunc(d.Args, placeholder.MatchString) && d.Name != "not" {
-			add(d.Name, r.Unknown(d.Source, "the matcher %s has a placeholder", d.Name))
+			add(d.Name, r.Unknown(d.Source, "matcher %s: placeholders are not supported", d.Name))
 			continue
 		}
 		switch d.Name {
@@ -73,7 +73,7 @@ func (r *reader) match(lines []*model.Directive, req request) *model.Cond {
 				alternatives[d.Name] = nil // the last line wins
 				add(d.Name, map[string]*model.Cond{"https": req.tls, "http": model.Not(req.tls)}[d.Arg(0)])
 			} else {
-				all = append(all, r.Unknown(d.Source, "the matcher %s is not converted", strings.Fields(d.Name + " ?")[0]))
+				all = append(all, r.Unknown(d.Source, "matcher %s is not converted", strings.Fields(d.Name + " ?")[0]))
 			}
 		}
 	}
@@ -115,7 +115,7 @@ func (r *reader) matchPath(d *model.Directive, regex string, req request) *model
 	case ok:
 		return c
 	case req.path.Unchanged():
-		return r.UnknownURL(d.Source, "%s: the pattern is not converted", d.Name)
+		return r.UnknownURL(d.Source, "%s: unsupported pattern", d.Name)
 	}
 	return r.UnknownURL(d.Source, "%s: this pattern cannot be matched after a rewrite", d.Name)
 }
@@ -125,7 +125,8 @@ func (r *reader) matchHost(d *model.Directive, host string, req request) *model.
 	case !isHost(host) || slices.Contains(req.edited, "Host"):
 		return r.UnknownURL(d.Source, "host %s is not converted", host)
 	case strings.HasPrefix(host, "*"):
-		return model.And(model.Hosts(host), r.UnknownURL(d.Source, "host %s: nodes cannot match exactly one label", host))
+		return model.And(model.Hosts(host),
+			r.UnknownURL(d.Source, "host %s: single-label wildcards are not supported", host))
 	}
 	return model.Hosts(host)
 }
@@ -136,7 +137,7 @@ func (r *reader) matchAddress(d *model.Directive) *model.Cond {
 	case !ok:
 		return r.Unknown(d.Source, "%s: invalid network", d.Name)
 	case d.Name == "remote_ip" && r.hiddenPeer || d.Name == "client_ip" && r.hiddenClient:
-		return r.Unknown(d.Source, "%s: behind trusted proxies, nodes compare a different address", d.Name)
+		return r.Unknown(d.Source, "%s: behind trusted proxies, nodes match a different client address", d.Name)
 	}
 	return model.Clients(networks...)
 }
@@ -155,7 +156,7 @@ func parseNetworks(words []string) (all []netip.Prefix, ok bool) {
 
 func (r *reader) matchHeader(d *model.Directive, name string, value *model.Pattern, req request) *model.Cond {
 	if name = http.CanonicalHeaderKey(name); name == "Host" || slices.Contains(req.edited, name) {
-		return r.Unknown(d.Source, "%s %s: routes cannot match Host or an edited header", d.Name, name)
+		return r.Unknown(d.Source, "%s %s: routes cannot match Host or a modified header", d.Name, name)
 	}
 	return r.AnyHeader(d.Source, name, value, r.guards)
 }

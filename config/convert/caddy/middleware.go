@@ -50,17 +50,17 @@ func (r *reader) middleware(s *step, when *model.Cond, req *request) []model.Rul
 			return closed("forward_auth is converted only with uri and copy_headers, and before rewrites: set auth.forward")
 		}
 		if req.edited != nil {
-			r.Listf(s.Source, "forward_auth: the service gets the client's headers without earlier edits")
+			r.Listf(s.Source, "forward_auth: the auth service receives the client's unmodified headers")
 		}
 		rule.With.Auth = model.Map{"forward": auth}
 		copied, _ := auth["response_headers"].([]string)
 		req.edited = slices.Concat(req.edited, copied)
 	case "basic_auth", "basicauth":
-		return closed("%s: write the users to a file as NAME:HASH lines, and set auth.basic.users_file", s.Name)
+		return closed("%s: move the users to a file of NAME:HASH lines and set auth.basic.users_file", s.Name)
 	case "import":
 		return closed("import %s: no such snippet or file", s.Arg(0))
 	default:
-		return closed("%s is not converted, and may affect access", s.Name)
+		return closed("%s is not converted and may affect access control", s.Name)
 	}
 	return []model.Rule{rule}
 }
@@ -148,7 +148,7 @@ func (r *reader) responseEdit(at model.Source, args []string, req request) []mod
 	e, ok := parseEdit(args, req)
 	switch {
 	case !ok:
-		r.Listf(at, "the edit of %s is not converted: set response_headers", e.Name)
+		r.Listf(at, "operation on header %s is not converted: set response_headers", e.Name)
 	case e.Op != model.Remove || !strings.EqualFold(e.Name, "Via"): // nodes add no Via to responses
 		return []model.HeaderEdit{e}
 	}

@@ -112,7 +112,7 @@ func parse(file model.File) ([]*model.Directive, error) {
 			d.Block, open = []*model.Directive{}, append(open, d)
 		}
 		if len(open) > maxDepth {
-			return nil, fmt.Errorf("%s:%d: blocks are nested more than %d deep", file.Name, l.number, maxDepth)
+			return nil, fmt.Errorf("%s:%d: block nesting exceeds %d levels", file.Name, l.number, maxDepth)
 		}
 	}
 	if len(open) > 1 {

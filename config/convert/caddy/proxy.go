@@ -24,7 +24,7 @@ func (r *reader) proxy(s *step, req request) *model.Action {
 	for _, text := range upstreams {
 		b, ok := parseUpstream(text)
 		if !ok {
-			r.Listf(s.Source, "reverse_proxy: an upstream has a variable or is not a single address")
+			r.Listf(s.Source, "reverse_proxy: each upstream must be a single address without variables")
 			return model.Status(http.StatusNotImplemented)
 		}
 		if a.Backends = append(a.Backends, b); strings.HasPrefix(text, "h2c://") {
@@ -37,7 +37,7 @@ func (r *reader) proxy(s *step, req request) *model.Action {
 	}
 	for _, d := range s.Block {
 		if !r.proxyOption(d, a, req) {
-			r.Listf(d.Source, "%s is not converted in this form, and may affect access", d.Name)
+			r.Listf(d.Source, "this form of %s is not converted and may affect access control", d.Name)
 			return model.Status(http.StatusForbidden)
 		}
 	}
@@ -124,7 +124,7 @@ func (r *reader) proxyOption(d *model.Directive, a *model.Action, req request) b
 	case model.OneOf(d.Name, `to flush_interval lb_try_duration lb_try_interval lb_retries fail_duration max_fails stream_timeout
 		stream_close_delay health_passes health_fails`) || strings.HasPrefix(d.Name, "@"):
 	default:
-		r.Listf(d.Source, "the reverse_proxy option %s is not converted", d.Name)
+		r.Listf(d.Source, "reverse_proxy option %s is not converted", d.Name)
 	}
 	return true
 }
@@ -154,7 +154,7 @@ func (r *reader) transport(transport *model.Directive, a *model.Action) {
 			section(a, "timeouts")[timeoutKeys[d.Name]] = d.Arg(0)
 		case !model.OneOf(d.Name, `tls versions keepalive keepalive_idle_conns read_buffer write_buffer compression
 			write_timeout`):
-			r.Listf(d.Source, "the transport option %s is not converted", d.Name)
+			r.Listf(d.Source, "transport option %s is not converted", d.Name)
 		}
 	}
 }

@@ -44,7 +44,7 @@ func (r *reader) siteRules(b *binding) (rules []model.Rule) {
 			case option.Name == "client_auth":
 				rules = append(rules, r.Close(option.Source, "client_auth is not converted: set ssl.client_auth"))
 			default:
-				r.Listf(option.Source, "the TLS option %s is not converted: see docs/reference/tls.md", option.Name)
+				r.Listf(option.Source, "TLS option %s is not converted: see docs/reference/tls.md", option.Name)
 			}
 		}
 	}
@@ -73,7 +73,7 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 		if r.budget--; r.budget < 0 {
 			return append(rules, r.Close(s.Source, "the site has too many combinations of blocks and rewrites"))
 		}
-		if tried := req.tried; tried != nil && !keepsTried(s) {
+		if tried := req.tried; tried != nil && !mayFollowTryFiles(s) {
 			req.tried = nil
 			_, req = r.rewrite(tried, req)
 		}
@@ -156,7 +156,7 @@ func (r *reader) rewrite(s *step, req request) (applies *model.Cond, _ request) 
 		applies, path, ok = path.Replace(s.Arg(1), s.Arg(2))
 	}
 	if !ok {
-		lost := r.Close(s.Source, "%s is not converted in this form: set the route's rewrite", s.Name)
+		lost := r.Close(s.Source, "this form of %s is not converted: set rewrite on the route", s.Name)
 		req.lost = &lost
 		return nil, req
 	}
@@ -179,7 +179,7 @@ func (r *reader) respond(s *step, req request) []model.Rule {
 		if rules, ok := r.redirect(s, req); ok {
 			return rules
 		}
-		r.Listf(s.Source, "redir: the target or status is not converted")
+		r.Listf(s.Source, "redir: unsupported target or status")
 	case "abort":
 		action = model.Status(http.StatusForbidden)
 	case "respond", "error":
@@ -240,12 +240,12 @@ func (r *reader) fixedResponse(s *step, req request) *model.Action {
 	if statusCode.MatchString(status) {
 		action.Respond.Status, _ = strconv.Atoi(status)
 	} else if status != "" {
-		r.Listf(s.Source, "%s: the status is not converted", s.Name)
+		r.Listf(s.Source, "%s: unsupported status", s.Name)
 		return model.Status(http.StatusForbidden)
 	}
 	text, ok := template(body, req.keepsPath())
 	if !ok {
-		r.Listf(s.Source, "respond: the body has a placeholder that is not converted")
+		r.Listf(s.Source, "respond: unsupported placeholder in the body")
 		text = model.Literal(body)
 	}
 	if action.Respond.Body = text; json.Valid([]byte(body)) && strings.ContainsAny(body[:1], "{[") {

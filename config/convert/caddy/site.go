@@ -46,7 +46,7 @@ func (r *reader) address(site *model.Directive, text string) (address, error) {
 		a.port = r.httpPort
 	}
 	if m[3] != "" && m[3] != strconv.Itoa(a.port) || strings.Contains(scheme, "{") {
-		r.Listf(site.Source, "%s: the scheme or port is unknown; port %d is assumed", text, a.port)
+		r.Listf(site.Source, "%s: unknown scheme or port; assuming port %d", text, a.port)
 	}
 	hasTLS := slices.ContainsFunc(site.Block, func(d *model.Directive) bool { return d.Name == "tls" })
 	a.tls = scheme == "https" || scheme != "http" && a.port != r.httpPort && (a.host != "" || a.port == r.httpsPort || hasTLS)
@@ -152,7 +152,7 @@ func (r *reader) bindHosts(site *model.Directive) (hosts []string) {
 	for _, d := range binds {
 		for _, host := range d.Args {
 			if !isIP(host) {
-				r.Listf(d.Source, "%s %s: only IP addresses are converted; 127.0.0.1 is assumed", d.Name, host)
+				r.Listf(d.Source, "%s %s: only IP addresses are converted; assuming 127.0.0.1", d.Name, host)
 				host = "127.0.0.1"
 			}
 			if host = strings.Trim(host, "[]"); netip.MustParseAddr(host).IsUnspecified() {
@@ -186,7 +186,7 @@ func (r *reader) certificate(site *model.Directive, a address) {
 	switch {
 	case slices.Contains(r.autoHTTPS, "off") || slices.Contains(r.autoHTTPS, "disable_certs"):
 	case internal || a.unknown || strings.HasPrefix(a.host, "*"):
-		r.Listf(site.Source, "%s needs a certificate: see docs/guides/acme.md", cmp.Or(a.host, "this site"))
+		r.Listf(site.Source, "%s requires a certificate: see docs/guides/acme.md", cmp.Or(a.host, "this site"))
 	default:
 		if r.SSL.ACME == nil {
 			r.SSL.ACME = model.Map{}
@@ -215,7 +215,8 @@ func (r *reader) addSites(sites, missing []*model.Directive) error {
 	for i, b := range bindings {
 		if wildcards := b.wildcards(); len(wildcards) > 0 && b.redirect == "" {
 			// Deeper subdomains belong to later sites, whose access rules must still apply.
-			deeper := r.UnknownURL(b.site.Source, "%s matches any number of labels here, but only one in Caddy", wildcards[0])
+			deeper := r.UnknownURL(b.site.Source,
+				"%s matches any number of labels in PyServe, but only one in Caddy", wildcards[0])
 			when := model.And(r.On(b.site.Source, b.sockets...), model.Hosts(wildcards...), deeper)
 			r.Rules = append(r.Rules, model.Rule{At: b.site.Source, When: when, Block: rules[i+1:]})
 		}
@@ -236,7 +237,8 @@ func (r *reader) bindingRule(b *binding) model.Rule {
 		hosts = nil
 	}
 	if b.unknown {
-		hosts = model.Or(hosts, r.UnknownURL(b.site.Source, "the site address has a variable or a path: replace %s", b.hosts[0]))
+		hosts = model.Or(hosts, r.UnknownURL(b.site.Source,
+			"site address contains a variable or a path: replace %s", b.hosts[0]))
 	}
 	rule := model.Rule{At: b.site.Source, When: model.And(r.On(b.site.Source, b.sockets...), hosts)}
 	if b.redirect != "" {

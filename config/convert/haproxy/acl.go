@@ -81,7 +81,7 @@ func (p *proxy) named(rule *directive, name string) *model.Cond {
 	case predefined[name] != "" && !(p.front.tcp && name == "HTTP"):
 		return p.test(rule, strings.Fields(predefined[name]))
 	}
-	return p.Unknown(rule.Source, "the ACL %s is not supported", name)
+	return p.Unknown(rule.Source, "ACL %s is not supported", name)
 }
 
 // test is an ACL expression: a sample fetch, a matching method and patterns.
@@ -135,10 +135,10 @@ func (p *proxy) parseTest(words []string) (t test, ok bool) {
 // test converts an ACL expression. Messages omit the patterns, which may be secrets.
 func (p *proxy) test(d *directive, words []string) *model.Cond {
 	name := strings.Join(words[:min(1, len(words))], "")
-	unknown := func() *model.Cond { return p.Unknown(d.Source, "this condition on %s is not supported", name) }
+	unknown := func() *model.Cond { return p.Unknown(d.Source, "unsupported condition on %s", name) }
 	t, ok := p.parseTest(words)
 	if !ok {
-		return p.Unknown(d.Source, "this condition on %s has an unsupported form or an unreadable pattern file", name)
+		return p.Unknown(d.Source, "condition on %s: unsupported form or unreadable pattern file", name)
 	}
 	if t.method == "" {
 		t.method = "str"
@@ -153,7 +153,7 @@ func (p *proxy) test(d *directive, words []string) *model.Cond {
 			return cond
 		}
 	case isHeader && p.changed[t.argument] || isPath && p.changed[pathKey]:
-		return p.Unknown(d.Source, "%s is tested after a rule has changed it, but routes see the original request", name)
+		return p.Unknown(d.Source, "%s is modified by an earlier rule, but routes match the original request", name)
 	case isHeader && t.argument == "host":
 		return p.hostTest(d, t)
 	case t.converters != "":
@@ -233,7 +233,7 @@ func (p *proxy) hostTest(d *directive, t test) *model.Cond {
 	}
 	if !exact {
 		sufficient = append(sufficient, p.UnknownURL(d.Source,
-			`this %q match of the host is not exact: routes match names and "*.name" only`, t.method))
+			`%q host match is approximate: routes match only exact names and "*.name"`, t.method))
 	}
 	return model.Or(sufficient...)
 }

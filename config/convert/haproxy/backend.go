@@ -44,7 +44,7 @@ func (p *proxy) forward(frontend *proxy) []model.Rule {
 	return append(rules, model.Rule{At: s.Source, Do: a})
 }
 
-// servers adds the section's servers to the actionand returns their combined options. If a server cannot be
+// servers adds the section's servers to the action and returns their combined options. If a server cannot be
 // converted, it returns the line and the reason.
 func (p *proxy) servers(a *model.Action) (all []string, _ *directive, problem string) {
 	var defaults []string
@@ -85,7 +85,7 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 		}
 		var ok bool
 		if b.Host, b.Port, ok = splitAddress(address); !ok || has("redir") {
-			return "the server needs a fixed host and port"
+			return "server must have a fixed host and port"
 		}
 	}
 	b.Backup = has("backup")
@@ -96,7 +96,7 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 		version = "v2"
 	}
 	if a.Backends != nil && a.Other["send_proxy_protocol"] != version {
-		return "all servers of a route need the same send-proxy option"
+		return "all servers of a route must use the same send-proxy option"
 	} else if version != nil {
 		a.Set("send_proxy_protocol", version)
 	}
@@ -117,12 +117,12 @@ func (p *proxy) server(d *directive, options []string, a *model.Action) (problem
 	if after(options, "proto") == "h2" {
 		a.Set("http2", true)
 	} else if has("proto") && after(options, "proto") != "h1" {
-		return "the protocol is not supported"
+		return "unsupported protocol"
 	}
 	if b.SSL {
 		section := p.serverTLS(options)
 		if other, ok := a.Other["tls"]; ok && !reflect.DeepEqual(other, section) {
-			return "all servers of a route need the same TLS options"
+			return "all servers of a route must use the same TLS options"
 		}
 		a.Set("tls", section)
 	}
@@ -161,13 +161,13 @@ func (p *proxy) balance(a *model.Action) {
 		case "hdr":
 			a.Set("load_balancing", model.Map{"policy": "maglev", "hash": model.Map{"on": "header", "name": argument}})
 		default:
-			p.Listf(d.Source, "%s: not supported, so the policy is round_robin", d)
+			p.Listf(d.Source, "%s: not supported; using round_robin", d)
 		}
 	}
 	if d := p.section.last("cookie"); d != nil && d.Has("insert") {
 		a.Set("sticky", model.Map{"cookie": d.Arg(0)})
 	} else if d != nil {
-		p.Listf(d.Source, "%s: nodes cannot use the application's cookie: use sticky", d)
+		p.Listf(d.Source, "%s: application cookies are not supported: use sticky", d)
 	}
 }
 
@@ -216,7 +216,8 @@ func (p *proxy) healthCheck(a *model.Action, options []string) {
 		check["port"], _ = strconv.Atoi(ports[0]) // validation reports 0
 		a.Set("health_check", check)
 	} else if ports != nil {
-		p.Listf(p.section.Source, "%s: port is not converted: all servers of a route need the same check port", p.section)
+		p.Listf(p.section.Source,
+			"%s: port is not converted: all servers of a route must use the same check port", p.section)
 	}
 	d := p.section.last("option", "httpchk")
 	if d == nil {

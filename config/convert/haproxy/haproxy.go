@@ -133,11 +133,11 @@ func (c *converter) bind(s *section) {
 	case s.last("disabled") != nil:
 		return
 	case mode == "" && len(s.lines) == len(s.Block):
-		c.Listf(s.Source, "%s: no mode and no defaults: assuming mode http", s)
+		c.Listf(s.Source, "%s: no mode or defaults section; assuming mode http", s)
 	case mode == "" || mode == "tcp":
 		s.tcp = true
 	case mode != "http":
-		c.Listf(s.Source, "%s: omitted: mode %s is not supported", s, mode)
+		c.Listf(s.Source, "%s is omitted: mode %s is not supported", s, mode)
 		return
 	}
 	s.binds = map[*directive][]model.Socket{}
@@ -149,7 +149,7 @@ func (c *converter) bind(s *section) {
 			}
 			host, port, ok := splitAddress(rest)
 			if !ok || c.uncertain[d] || !model.OneOf(family, "ipv4 ipv6 quic4 quic6") {
-				c.Listf(d.Source, "%s: omitted: nodes listen on a fixed address and a single port", d)
+				c.Listf(d.Source, "%s is omitted: expected a fixed address and a single port", d)
 				continue
 			}
 			options := model.SocketOptions{
@@ -175,7 +175,7 @@ func (c *converter) bind(s *section) {
 		}
 	}
 	if s.last("bind") == nil && s.Name == "frontend" {
-		c.Listf(s.Source, "%s: omitted: no bind line", s)
+		c.Listf(s.Source, "%s is omitted: no bind line", s)
 	}
 }
 
@@ -204,7 +204,7 @@ func (c *converter) bindOptions(d *directive) (problem string) {
 			problem = word + " is not supported"
 		case word != "crt":
 		case name == "" || strings.HasSuffix(name, "/") || model.OneOf(path.Base(name), "certs certs.d ssl private"):
-			c.Listf(d.Source, "crt %s: add each file of this directory to ssl.certificates", name)
+			c.Listf(d.Source, "crt %s: add each file in this directory to ssl.certificates", name)
 		default:
 			c.SSL.AddCertificate(name, name)
 		}
@@ -223,7 +223,7 @@ func (c *converter) bindOptions(d *directive) (problem string) {
 	if mode == "" || ca == "" || slices.ContainsFunc(c.tlsBinds, func(other *directive) bool {
 		return after(other.Args, "verify") != verify || after(other.Args, "ca-file") != ca
 	}) {
-		return "ssl.client_auth needs one CA file and one mode for all listeners"
+		return "ssl.client_auth requires the same CA file and mode for all listeners"
 	}
 	c.SSL.ClientAuth = model.Map{"mode": mode, "ca_file": c.file("ca-base", ca)}
 	return problem

@@ -84,7 +84,7 @@ func (p *proxy) requestRules() []model.Rule {
 	}
 	rules = append(rules, p.ruleSet(s.all("http-request"), 0)...)
 	if d := cmp.Or(s.last("stats", "uri"), s.last("stats")); d != nil {
-		p.Listf(d.Source, "stats %s: nodes have no statistics page: use /metrics on the admin address", d.Arg(0))
+		p.Listf(d.Source, "stats %s: the statistics page is not supported: use /metrics on the admin address", d.Arg(0))
 		if uri := s.value("stats", "uri"); strings.HasPrefix(uri, "/") && !strings.Contains(uri, "?") {
 			when := model.Path(model.Raw.Prefix(uri))
 			rules = append(rules, model.Rule{At: d.Source, When: when, Do: model.Status(http.StatusNotImplemented)})
@@ -158,7 +158,7 @@ func (p *proxy) action(d, a *directive, when *model.Cond) model.Rule {
 		p.Listf(d.Source, "%s: use cache: true", d)
 		return model.Rule{}
 	case "auth":
-		problem = "write the users to a file and use auth.basic"
+		problem = "move the users to a file and use auth.basic"
 	}
 	if rule.Do == nil && rule.With == nil {
 		rule.Block = p.close(d, problem)
@@ -237,7 +237,7 @@ func (p *proxy) redirect(d *directive, args []string, when *model.Cond) model.Ru
 		}
 	}
 	if !ok {
-		return model.Rule{At: d.Source, When: when, Block: p.close(d, "the target or an option is not supported: use redirect")}
+		return model.Rule{At: d.Source, When: when, Block: p.close(d, "unsupported target or option: use redirect")}
 	}
 	return model.Rule{At: d.Source, When: when, Do: &model.Action{Redirect: &model.Redirect{To: to, Status: status}}}
 }
@@ -255,7 +255,7 @@ func (p *proxy) headerEdit(d, a *directive) (_ []model.HeaderEdit, ok bool) {
 	}
 	if edit.Value, ok = p.template(a.Arg(2)); !ok && isRequest {
 		// Remove the header so that the client's value cannot reach the backend.
-		p.Listf(d.Source, "%s %s: the value is not supported, so the header is removed", a.Arg(0), edit.Name)
+		p.Listf(d.Source, "%s %s: unsupported value, so the header is removed", a.Arg(0), edit.Name)
 		return []model.HeaderEdit{edit}, true
 	}
 	isForwarded := isRequest && model.OneOf(name, "x-forwarded-for x-forwarded-proto x-forwarded-host x-real-ip")
@@ -283,7 +283,7 @@ func (p *proxy) responseRules(keyword string) (rules []model.Rule) {
 		}
 		switch name := d.Arg(0); {
 		case model.OneOf(name, "deny silent-drop return redirect") || strings.HasPrefix(name, "lua."):
-			rules = append(rules, p.close(d, "nodes cannot withhold a response")...)
+			rules = append(rules, p.close(d, "denying or replacing a response is not supported")...)
 			continue
 		case name == "capture" || strings.HasPrefix(name, "set-var"):
 			continue

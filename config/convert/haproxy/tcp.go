@@ -185,7 +185,7 @@ func (p *proxy) tcpHealthCheck(a *model.Action, options []string) (rules []model
 	case len(a.Backends) > 1:
 		rules = p.closeTCP(unconverted[0], "the check may select the primary: use an HTTP health_check")
 	default:
-		p.Listf(unconverted[0].Source, "%s: not converted: nodes perform only a TCP connect check", unconverted[0].Name)
+		p.Listf(unconverted[0].Source, "%s is not converted: nodes perform only a TCP connect check", unconverted[0].Name)
 	}
 	return rules
 }

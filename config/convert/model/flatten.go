@@ -111,7 +111,7 @@ func (f *flattener) rule(r *Rule, rest *entry) *entry {
 	if list, ok := f.bounded(certain, f.body(r, rest), otherwise); ok {
 		return list
 	}
-	why := findingf(r.At, "this rule needs too many routes in combination with the following rules: simplify the conditions")
+	why := findingf(r.At, "this rule and the following rules expand to too many routes: simplify the conditions")
 	f.config.list(why)
 	return f.failClosed(r, r.When.necessary(), why, true, rest)
 }
@@ -140,7 +140,7 @@ func (f *flattener) body(r *Rule, rest *entry) *entry {
 		case conflict != "":
 			o = closedBy(findingf(r.At, "a route can have only one %s: combine them", conflict))
 		case r.With.Auth != nil && e.denied != nil:
-			o.action, o.why = action, findingf(r.At, "nodes check the client's address first, "+
+			o.action, o.why = action, findingf(r.At, "nodes check the client address first, "+
 				"so some clients get 403 instead of 401")
 		default:
 			o.action = action
@@ -219,7 +219,7 @@ func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all 
 		both, exact := r.intersect(&e.region)
 		o := outcomeOf(e)
 		if !exact && !o.closed {
-			o = closedBy(findingf(o.at, "two regexes apply to these requests and cannot be combined: use a single regex"))
+			o = closedBy(findingf(o.at, "cannot combine two regexes that match the same requests: use a single regex"))
 		}
 		all = append(all, entry{region: both, outcome: o})
 		// Entries hidden by a closed entry are kept so that its comment can list them.
@@ -259,7 +259,7 @@ func byClient(clients *addressSet, in, out outcome) outcome {
 	if !out.action.usesPath() && in.action.usesPath() {
 		in, out, clients = out, in, clients.complement()
 	}
-	out.why = findingf(at, "routes cannot be selected by the client's address: one route serves all clients or responds 403")
+	out.why = findingf(at, "routing by client address is not supported: a route can only allow or deny a client")
 	if in.action.usesPath() && in.action.Auth == nil {
 		return keep(out, in, out.denied.union(in.denied.intersect(clients)))
 	}

@@ -23,7 +23,8 @@ func (c *Config) AnyHeader(at Source, name string, value *Pattern, guards bool) 
 	if line, err := Regex(text); err == nil && !innerAnchor.MatchString(value.regex) {
 		return Header(name, line)
 	}
-	return Or(Header(name, value), And(Header(name, nil), c.Unknown(at, "nodes join the lines of a repeated %s header", name)))
+	repeated := c.Unknown(at, "nodes match repeated %s headers as a single joined value", name)
+	return Or(Header(name, value), And(Header(name, nil), repeated))
 }
 
 // AnyQuery is like [Query] but for a proxy that compares each value of a repeated parameter. See

@@ -170,7 +170,8 @@ func (r *route) validate(c *Config) {
 		if path.covers(redirect.Groups) || r.path == nil {
 			r.path = newPattern(kindRegex, redirect.Groups.lead, redirect.Groups.regex)
 		} else {
-			r.outcome = closedBy(findingf(r.at, "the redirect uses regex groups, but only some of the regex's paths reach it"))
+			r.outcome = closedBy(findingf(r.at,
+				"redirect uses capture groups, but the route covers only some paths matching the regex"))
 		}
 	}
 	for {

@@ -144,12 +144,12 @@ func (c *Config) decide(p *tcpPort, name string) *tcpSection {
 			denied = denied.union(may)
 		case must == nil: // an unknown condition only selects a backend, and has been listed
 			if may != nil && r.When.testsTLS() {
-				c.Listf(r.At, "skipped for clients without a known server name: a TCP route cannot test for TLS")
+				c.Listf(r.At, "skipped for clients without a known server name: TCP routes cannot detect TLS")
 			}
 		default:
 			goesElsewhere := func(other TCPRule) bool { return other.Do != nil && other.Do != r.Do }
 			if must != allAddresses && slices.ContainsFunc(p.rules, goesElsewhere) {
-				c.Listf(r.At, "a TCP route cannot select backends by the client's address: other clients are denied")
+				c.Listf(r.At, "TCP routes cannot select backends by client address: other clients are denied")
 			}
 			s := &tcpSection{Name: r.Name, SSL: r.TLS, Backends: r.Do.Backends, Options: maps.Clone(r.Do.Other), at: r.At}
 			if denied = denied.union(must.complement()); denied == allAddresses {

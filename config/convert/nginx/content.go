@@ -62,7 +62,7 @@ func (r request) access() (rules []model.Rule, refusesAll bool) {
 	switch {
 	case denied == nil || !hasPassword:
 	case file == "" || strings.Contains(file+realm.Arg(0), "$"):
-		rules = append(rules, r.close(realm, "auth.basic needs a fixed users_file and realm")...)
+		rules = append(rules, r.close(realm, "auth.basic requires a fixed users_file and realm")...)
 	default:
 		auth := model.Map{"basic": model.Map{"users_file": file, "realm": realm.Arg(0)}}
 		rules = append(rules, model.Rule{At: realm.Source, With: &model.Options{Auth: auth}})
@@ -84,7 +84,7 @@ func (r request) pass() *directive { return r.own("proxy_pass grpc_pass") }
 func (r request) handler() []model.Rule {
 	try, pass := r.own("try_files"), r.pass()
 	if try != nil && pass != nil {
-		return r.close(try, "nodes cannot test for file existence")
+		return r.close(try, "file existence checks are not supported")
 	}
 	if pass != nil {
 		return r.proxy(pass)
@@ -107,7 +107,7 @@ func (r request) handler() []model.Rule {
 			return r.do(a)
 		}
 	}
-	r.Listf(r.block.Source, "%s: not converted: set the route's files, or put a web server behind it", r.block)
+	r.Listf(r.block.Source, "%s is not converted: set files on the route, or forward to a web server", r.block)
 	return r.do(model.Status(http.StatusNotImplemented))
 }
 
@@ -130,7 +130,7 @@ func (r request) withHeaders(a *model.Action) *model.Action {
 			a.Respond.ContentType = d.Arg(1)
 		default:
 			if a.Backends != nil && !always && model.OneOf(strings.ToLower(name), "cache-control expires") {
-				r.Listf(d.Source, "%s: nodes also add it to the backend's error responses", d)
+				r.Listf(d.Source, "%s: nodes also add this header to backend error responses", d)
 			}
 			a.Response = append(a.Response, model.HeaderEdit{Op: model.Add, Name: name, Value: value})
 		}

@@ -41,22 +41,22 @@ var advice = map[string]string{
 	"proxy_cache":             "use cache, with default_ttl for proxy_cache_valid and key for proxy_cache_key",
 	"error_page":              "use error_pages",
 	"proxy_intercept_errors":  "use error_pages with backend: true",
-	"proxy_cookie_path":       "nodes translate cookie paths; for other changes use response_headers.replace",
+	"proxy_cookie_path":       "cookie paths are rewritten automatically; for other changes use response_headers.replace",
 	"proxy_cookie_domain":     "use response_headers.replace",
 	"proxy_cookie_flags":      "use response_headers.replace",
-	"proxy_bind":              "nodes choose their own source address",
+	"proxy_bind":              "setting the source address is not supported",
 	"expires":                 "set Cache-Control in response_headers",
 	"more_set_headers":        "use response_headers",
 	"more_clear_headers":      "use response_headers",
 	"limit_conn":              "use circuit_breaker or rate_limit",
-	"limit_rate":              "nodes do not limit bandwidth",
-	"limit_rate_after":        "nodes do not limit bandwidth",
+	"limit_rate":              "bandwidth limiting is not supported",
+	"limit_rate_after":        "bandwidth limiting is not supported",
 	"mirror":                  "use mirror",
-	"sub_filter":              "nodes do not modify bodies",
+	"sub_filter":              "body rewriting is not supported",
 	"brotli":                  "use compression",
-	"server_name_in_redirect": "redirects keep the client's host",
-	"ssl_conf_command":        "nodes do not use OpenSSL",
-	"mail":                    "nodes have no mail proxy: use server.tcp",
+	"server_name_in_redirect": "redirects use the request's Host header",
+	"ssl_conf_command":        "OpenSSL commands are not supported",
+	"mail":                    "mail proxying is not supported: use server.tcp",
 }
 
 func isIgnored(name string) bool {
@@ -83,7 +83,7 @@ func (c *converter) unsupported(block []*directive) (rules []model.Rule) {
 				c.Listf(d.Source, "%s: %s", d, advice[d.Name])
 			}
 		case d.Name == "include":
-			rules = append(rules, c.Close(d.Source, "%s: cannot read the file, which may have access rules", d))
+			rules = append(rules, c.Close(d.Source, "%s: cannot read the file, which may contain access rules", d))
 		case d.Arg(0) == "off":
 			c.Listf(d.Source, "%s: unsupported directive", d)
 		default: // omit the arguments, which may be secrets

@@ -40,7 +40,7 @@ func (r request) files(try *directive) *model.Action {
 		return nil
 	}
 	if r.scope.value("autoindex") == "on" {
-		r.Listf(r.scope.find("autoindex").Source, "autoindex: nodes do not list directories")
+		r.Listf(r.scope.find("autoindex").Source, "autoindex: directory listings are not supported")
 	}
 	r.options("", a)
 	return r.withHeaders(a)

@@ -217,7 +217,7 @@ func (c *converter) pathRegex(d *directive, text string, fold bool) (*model.Cond
 			return model.Path(p), &pathRegex{p, text, e.SubexpNames()}
 		}
 	}
-	unknown := c.UnknownURL(d.Source, "%s: the regex is not supported: rewrite it in RE2 syntax", d)
+	unknown := c.UnknownURL(d.Source, "%s: unsupported regex: use RE2 syntax", d)
 	if wider, err := model.Decoded.Regex(flags + lookaround.ReplaceAllString(text, "(?:)")); err == nil {
 		return model.And(model.Path(wider), unknown), nil
 	}

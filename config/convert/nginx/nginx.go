@@ -67,7 +67,7 @@ func Read(file model.File, included model.Included) (*model.Config, error) {
 	} else if streams == nil && slices.ContainsFunc(http.own("server"), isStreamServer) {
 		streams, http = []*directive{{Block: top}}, &scope{}
 	} else if http.own("server") == nil && http.own("location") != nil {
-		c.Listf(start, "the locations have no server block: they apply to all hosts on port 80")
+		c.Listf(start, "locations outside a server block apply to all hosts on port 80")
 		http = &scope{block: []*directive{{Source: start, Name: "server", Block: top}}}
 	}
 	c.collect(http)
@@ -150,7 +150,7 @@ func (c *converter) listenAddress(d *directive) (at endpoint, ok bool) {
 	}
 	host, port, ok := splitAddress(address, 80)
 	if !ok || strings.HasPrefix(address, "unix:") || d.Has("udp") {
-		c.Listf(d.Source, "%s: nodes listen only on single TCP ports", d)
+		c.Listf(d.Source, "%s: only a single TCP port is supported", d)
 		return at, false
 	}
 	at = endpoint{model.Socket{Host: host, Port: port}, strings.Contains(host, ":")}
@@ -179,7 +179,7 @@ func (c *converter) defaultServer(socket model.Socket) *server {
 	return c.defaults[endpoint{socket, true}]
 }
 
-// hosts splits the server names into hosts, which nodes can match, and patterns, which they cannot.
+// hosts splits the server names into supported hosts and unsupported patterns.
 func (s *server) hosts() (hosts, patterns []string) {
 	for _, name := range s.names {
 		switch lower := strings.ToLower(name); {
@@ -224,7 +224,7 @@ func (c *converter) selectServer() []model.Rule {
 					"this is the default server of port %d for IPv6 only, but nodes use one default for both address families",
 					socket.Port)))
 			}
-			if c.defaultServer(socket) != s || c.hasRival(s, hosts) {
+			if c.defaultServer(socket) != s || c.hasOverlappingServer(s, hosts) {
 				named = append(named, socket)
 			}
 		}
@@ -233,7 +233,7 @@ func (c *converter) selectServer() []model.Rule {
 			continue
 		}
 		hosts = slices.DeleteFunc(hosts, func(host string) bool {
-			contested := strings.HasPrefix(host, "*") && c.hasRival(s, []string{host})
+			contested := strings.HasPrefix(host, "*") && c.hasOverlappingServer(s, []string{host})
 			if contested {
 				wildcards[len(host)] = append(wildcards[len(host)], rule(named, model.Hosts(host)))
 			}
@@ -242,7 +242,7 @@ func (c *converter) selectServer() []model.Rule {
 		exact = append(exact, rule(named, model.Hosts(hosts...)))
 		for _, name := range patterns {
 			unknown = append(unknown, rule(named, c.UnknownURL(s.scope.find("server_name").Source,
-				`server_name %s: hosts must be names or "*.name": list them and convert again`, name)))
+				`server_name %s: expected an exact name or "*.name": list the hosts and convert again`, name)))
 		}
 	}
 	for length := 255; length > 0; length-- {
@@ -251,8 +251,8 @@ func (c *converter) selectServer() []model.Rule {
 	return slices.Concat(exact, unknown, fallback)
 }
 
-// hasRival reports whether another server on one of s's sockets may match one of the hosts.
-func (c *converter) hasRival(s *server, hosts []string) bool {
+// hasOverlappingServer reports whether another server on one of s's sockets may match one of the hosts.
+func (c *converter) hasOverlappingServer(s *server, hosts []string) bool {
 	covers := func(a, b string) bool { return a == b || strings.HasPrefix(a, "*") && strings.HasSuffix(b, a[1:]) }
 	for _, other := range c.servers {
 		shared := func(at model.Socket) bool { return slices.Contains(other.sockets, at) }
@@ -316,7 +316,7 @@ func (c *converter) tls(s *server) (rules []model.Rule) {
 		if mode != "" && ca != "" && uniform("ssl_verify_client") && uniform("ssl_client_certificate") {
 			c.SSL.ClientAuth = model.Map{"mode": mode, "ca_file": ca}
 		} else {
-			closeTLS(d, "ssl.client_auth needs one CA file and one mode for all hosts")
+			closeTLS(d, "ssl.client_auth requires the same CA file and mode for all hosts")
 		}
 	}
 	return rules

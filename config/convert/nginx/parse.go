@@ -37,7 +37,7 @@ func parse(file model.File) ([]*directive, error) {
 // block reads directives up to the closing brace, or to the end of the file at depth 0.
 func (p *parser) block(depth int) ([]*directive, error) {
 	if depth > maxDepth {
-		return nil, fmt.Errorf("blocks are nested more than %d deep", maxDepth)
+		return nil, fmt.Errorf("block nesting exceeds %d levels", maxDepth)
 	}
 	var all []*directive
 	for {
@@ -61,7 +61,7 @@ func (p *parser) block(depth int) ([]*directive, error) {
 		case end == '{':
 			d.Block, err = p.block(depth + 1)
 		case end != ';':
-			err = fmt.Errorf("%s does not end with a semicolon", strings.TrimSpace(d.Name+" "+d.Arg(0)))
+			err = fmt.Errorf("missing semicolon after %s", strings.TrimSpace(d.Name+" "+d.Arg(0)))
 		}
 		if err != nil {
 			return nil, err
@@ -185,7 +185,7 @@ func (c *converter) include(all []*directive, depth int) (out []*directive, err 
 		case err != nil || !strings.ContainsAny(pattern, "*?["):
 			out = append(out, d)
 		case !model.OneOf(path.Base(path.Dir(pattern)), "conf.d default.d sites-enabled modules-enabled modules"):
-			c.Listf(d.Source, "%s: no file matches: check that no access rules are missing", d)
+			c.Listf(d.Source, "%s: no matching files: check that no access rules are missing", d)
 		}
 		for _, f := range files {
 			inner, err := parse(f)

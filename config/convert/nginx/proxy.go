@@ -19,7 +19,7 @@ var passURL = regexp.MustCompile(`(?s)^(?:(\w+)://)?(unix:[^:$]*|[^/$?]*):?(.*)$
 func (r request) proxy(pass *directive) []model.Rule {
 	for _, name := range []string{"proxy_pass_request_headers", "proxy_pass_request_body"} {
 		if d := r.scope.find(name); d != nil && d.Arg(0) == "off" {
-			return r.close(d, "nodes forward the whole request")
+			return r.close(d, "request headers and body are always forwarded")
 		}
 	}
 	isPort := func(d *directive) bool { return d.Arg(1) == "$server_port" }
@@ -164,7 +164,7 @@ func (r request) hash(d *directive) model.Map {
 		return model.Map{"on": "client_ip"}
 	}
 	if !model.OneOf(key, "$uri $request_uri") {
-		r.Listf(d.Source, "%s: the key is not supported, so the path is hashed", d)
+		r.Listf(d.Source, "%s: unsupported key; hashing the path instead", d)
 	}
 	return model.Map{"on": "path"}
 }
@@ -176,7 +176,7 @@ func headerName(variable string) string {
 func (r request) upstreamServer(d *directive, useTLS bool) (model.Backend, bool) {
 	b, ok := backendAt(d.Arg(0), useTLS, false)
 	if !ok {
-		r.Listf(d.Source, "%s: omitted: only servers with a fixed address are converted", d)
+		r.Listf(d.Source, "%s is omitted: only servers with a fixed address are converted", d)
 		return b, false
 	}
 	b.Backup = d.Has("backup")
@@ -239,7 +239,7 @@ func (r request) requestHeaders(module string, a *model.Action) {
 		case sentByNodes[name] == "" && strings.EqualFold(text, "$http_"+strings.ReplaceAll(name, "-", "_")):
 			edit.Op = ""
 		case missing != "" && (name == "host" || sentByNodes[name] != ""):
-			r.Listf(d.Source, "%s: %s is not supported, so nodes send their own value: see trusted_proxies", d, missing)
+			r.Listf(d.Source, "%s: %s is not supported, so nodes send their default value: see trusted_proxies", d, missing)
 			edit.Op = ""
 		case missing != "": // remove the header so that the client's value cannot reach the backend
 			r.Listf(d.Source, "%s %s: %s is not supported, so the header is removed", d.Name, d.Arg(0), missing)
@@ -290,7 +290,7 @@ func (r request) options(module string, a *model.Action) {
 		if d.Arg(0) == "off" {
 			a.Set("rewrite_redirects", false)
 		} else if d.Arg(0) != "default" {
-			r.Listf(d.Source, "%s: nodes translate the backend's own URLs; for others use response_headers.replace", d)
+			r.Listf(d.Source, "%s: backend URLs are rewritten automatically; for other URLs use response_headers.replace", d)
 		}
 	}
 	if r.scope.value("limit_req_dry_run") == "on" {
@@ -300,7 +300,7 @@ func (r request) options(module string, a *model.Action) {
 		if limit := r.rateLimit(d); limit != nil && i == 0 {
 			a.Set("rate_limit", limit)
 		} else {
-			r.Listf(d.Source, "%s: not converted: a route has one rate_limit, by client address or header", d)
+			r.Listf(d.Source, "%s is not converted: a route supports one rate_limit, keyed by client address or header", d)
 		}
 	}
 }

@@ -128,7 +128,7 @@ func (r request) redirect(d *directive, target string, status int, appendQuery b
 	rest, endsWithQuery := strings.CutSuffix(to, "?{query}")
 	switch {
 	case appendQuery && endsWithQuery:
-		r.Listf(d.Source, `%s: nginx appends the query a second time, and nodes do not`, d)
+		r.Listf(d.Source, `%s: nginx appends the query twice, but nodes append it once`, d)
 	case appendQuery && strings.Contains(to, "?"):
 		r.Listf(d.Source, `%s: the target ends with "&" for requests without a query`, d)
 		to += "&{query}"
@@ -201,7 +201,7 @@ func (r *request) condition(d *directive) *model.Cond {
 	case len(args) == 1: // true unless empty or "0"
 		return model.Not(model.Or(r.compare(d, args[0], "=", ""), r.compare(d, args[0], "=", "0")))
 	case len(args) != 3 || !model.OneOf(args[1], "= != ~ ~* !~ !~*"):
-		return r.Unknown(d.Source, "%s: the condition is not supported", d)
+		return r.Unknown(d.Source, "%s: unsupported condition", d)
 	}
 	operator, negated := strings.CutPrefix(args[1], "!")
 	cond := r.compare(d, args[0], operator, args[2])
@@ -213,7 +213,7 @@ func (r *request) condition(d *directive) *model.Cond {
 
 // compare returns the condition that a variable equals a value (operator =) or matches a regex (~ and ~*).
 func (r *request) compare(d *directive, variable, operator, value string) *model.Cond {
-	const unsupported = "if: this condition on %s is not supported" // omits the value, which may be a secret
+	const unsupported = "if: unsupported condition on %s" // omits the value, which may be a secret
 	isRegex, regex := operator != "=", value
 	if isRegex {
 		r.groups = nil

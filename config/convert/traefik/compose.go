@@ -25,13 +25,13 @@ func (r *reader) compose(services *node) (*node, error) {
 		provider := root.get("providers", name)
 		exposes = exposes && (provider.get("exposedByDefault") == nil || provider.isTrue("exposedByDefault"))
 		if constraints := provider.get("constraints"); constraints != nil {
-			r.listf(constraints, "constraints are not evaluated: delete the routes of the containers that they exclude")
+			r.listf(constraints, "constraints are not evaluated: remove the routes of excluded containers")
 		}
 	}
 	var implicit []*node // containers without traefik.enable, with their routers
 	for _, service := range services.all() {
 		if service.get("extends") != nil {
-			return nil, fmt.Errorf("%s:%d: the service %s inherits labels: convert the output of \"docker compose config\"",
+			return nil, fmt.Errorf("%s:%d: service %s inherits labels: convert the output of \"docker compose config\"",
 				r.file, service.line, service.name)
 		}
 		labels := &node{}
@@ -41,7 +41,7 @@ func (r *reader) compose(services *node) (*node, error) {
 				continue
 			}
 			if composeVariable.MatchString(label.name + "=" + label.text) {
-				return nil, fmt.Errorf("%s:%d: the label has a variable: convert the output of \"docker compose config\"",
+				return nil, fmt.Errorf("%s:%d: label contains a variable: convert the output of \"docker compose config\"",
 					r.file, label.line)
 			}
 			labels.ensure(label.line, path[1:]...).text = strings.ReplaceAll(label.text, "$$", "$")
@@ -128,7 +128,7 @@ func (r *reader) containerServices(root, service, labels *node, protocol string)
 		port := cmp.Or(server.value("port"), exposedPort(service))
 		if port == "" && server.get("url") == nil {
 			port = "80"
-			r.listf(service, "the port of %s is not in this file; 80 is assumed", service.name)
+			r.listf(service, "no port for %s in this file; assuming 80", service.name)
 		}
 		url := cmp.Or(server.value("url"), fmt.Sprintf("%s://%s:%s", cmp.Or(server.value("scheme"), "http"), service.name, port))
 		servers := root.ensure(service.line, protocol, "services", b.name, "loadBalancer", "servers")
@@ -153,7 +153,7 @@ func (r *reader) containerServices(root, service, labels *node, protocol string)
 func (r *reader) merge(parent, n *node) {
 	own := parent.ensure(n.line, n.name)
 	if own.text != "" && n.text != "" && own.text != n.text {
-		r.listf(n, "another container sets %s differently, which Traefik rejects; the first value is used", n.name)
+		r.listf(n, "conflicting values for %s across containers, which Traefik rejects; using the first", n.name)
 	}
 	own.text = cmp.Or(own.text, n.text)
 	for _, child := range n.children {

@@ -56,7 +56,7 @@ func (r *reader) addEntryPoints(routers, tcpRouters []*node) (all []*entryPoint)
 		// An entry point may be private, so an unknown one must not share a public port.
 		if e.socket.Port == 0 || slices.ContainsFunc(r.entryPoints, func(o *entryPoint) bool { return o.socket == e.socket }) {
 			e.socket = model.Socket{Host: "127.0.0.1", Port: 18000 + len(r.entryPoints)}
-			r.listf(at, "the address of the entry point %s is unknown; 127.0.0.1:%d is assumed", name, e.socket.Port)
+			r.listf(at, "unknown address for entry point %s; assuming 127.0.0.1:%d", name, e.socket.Port)
 		}
 		r.entryPoints = append(r.entryPoints, e)
 	}
@@ -117,7 +117,7 @@ func (r *reader) serves(e *entryPoint, router *node) (_ *model.Cond, ok bool) {
 	case !e.tls || e.options != nil:
 		return nil, false
 	}
-	const format = "the router %s has no tls, so it serves HTTPS only if the static configuration enables TLS on %s"
+	const format = "router %s has no tls section, so it serves HTTPS only if the static configuration enables TLS on %s"
 	if isDefault {
 		return model.And(on, r.UnknownURL(r.at(router), format, router.name, e.name)), true
 	}

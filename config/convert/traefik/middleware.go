@@ -67,7 +67,7 @@ func (r *reader) rules(chain []*node, req request) (rules []model.Rule) {
 			changed.path = path
 			if !ok {
 				rules = append(rules,
-					r.closef(m, "%s is not converted in this form or after this rewrite: set the route's rewrite", m.name))
+					r.closef(m, "%s is not converted in this form or after this rewrite: set rewrite on the route", m.name))
 			} else if when == nil || model.Not(when) != nil {
 				rules = append(rules, model.Rule{At: r.at(m), When: when, Block: r.rules(chain[i+1:], changed)})
 			}
@@ -109,7 +109,7 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 	o := &model.Options{}
 	switch m.key() {
 	case "":
-		return r.closef(m, "the middleware %s is not in this file, and may affect access: copy it here", m.text)
+		return r.closef(m, "middleware %s is defined elsewhere and may affect access control: add it to this file", m.text)
 	case "ipallowlist", "ipwhitelist":
 		return r.allowList(m)
 	case "basicauth":
@@ -129,7 +129,7 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 				"forwardAuth is converted only with address and lists of headers, and before rewrites: set auth.forward")
 		}
 		if req.edited != nil {
-			r.listf(m, "forwardAuth: the service gets the client's headers without earlier edits")
+			r.listf(m, "forwardAuth: the auth service receives the client's unmodified headers")
 		}
 		forward := model.Map{"url": m.value("address")}
 		lists := map[string]string{"response_headers": "authResponseHeaders", "request_headers": "authRequestHeaders"}
@@ -141,7 +141,7 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 		o.Auth = model.Map{"forward": forward}
 	case "headers":
 		if hosts := m.get("allowedHosts"); hosts != nil {
-			return r.closef(hosts, "allowedHosts is not converted: set the route's hosts")
+			return r.closef(hosts, "allowedHosts is not converted: set hosts on the route")
 		}
 		r.headers(m, o, req)
 	case "ratelimit":
@@ -160,7 +160,7 @@ func (r *reader) middleware(m *node, req *request) model.Rule {
 	case "errors", "circuitbreaker", "inflightreq", "grpcweb":
 		r.listf(m, "%s is not converted: see error_pages, circuit_breaker and grpc_web", m.name)
 	default:
-		return r.closef(m, "%s is not converted, and may affect access or routing", m.name)
+		return r.closef(m, "%s is not converted and may affect access or routing", m.name)
 	}
 	return model.Rule{At: r.at(m), With: o}
 }

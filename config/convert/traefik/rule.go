@@ -27,7 +27,7 @@ func (r *reader) parseRule(rule *node, tcp bool) *model.Cond {
 	p.negated = slices.Contains(p.tokens, "!")
 	c := p.or(0)
 	if p.failed || len(p.tokens) > 0 {
-		return r.Unknown(p.at, "the router's rule is missing or invalid")
+		return r.Unknown(p.at, "missing or invalid router rule")
 	}
 	return c
 }
@@ -120,11 +120,11 @@ func (p *ruleParser) matcher(name, arg string) *model.Cond {
 		return p.hostRegex(arg)
 	case "path", "pathprefix":
 		if before, _, hasVariable := strings.Cut(arg, "{"); hasVariable || !strings.HasPrefix(arg, "/") {
-			unknown := p.UnknownURL(p.at, "the path %s is not a literal: use PathRegexp", arg)
+			unknown := p.UnknownURL(p.at, "path %s is not a literal: use PathRegexp", arg)
 			return model.And(model.Path(clientPath.Spelling.Prefix("/"+strings.TrimPrefix(before, "/"))), unknown)
 		}
 		if strings.Contains(reservedEncoding.ReplaceAllString(arg, ""), "%") {
-			return p.UnknownURL(p.at, "the path %s encodes a character that Traefik decodes before matching", arg)
+			return p.UnknownURL(p.at, "path %s encodes a character that Traefik decodes before matching", arg)
 		}
 		if name == "path" {
 			return model.Path(clientPath.Spelling.Exact(arg))
@@ -141,7 +141,7 @@ func (p *ruleParser) matcher(name, arg string) *model.Cond {
 			return model.Clients(network)
 		}
 	}
-	return p.Unknown(p.at, "the matcher %s(%s) is not converted", name, arg)
+	return p.Unknown(p.at, "matcher %s(%s) is not converted", name, arg)
 }
 
 func (p *ruleParser) hostRegex(regex string) *model.Cond {
@@ -177,5 +177,5 @@ func (p *ruleParser) valueMatcher(name string, args []string) *model.Cond {
 	case model.OneOf(name, "header headers headerregexp headersregexp") && !strings.EqualFold(args[0], "Host"):
 		return p.AnyHeader(p.at, http.CanonicalHeaderKey(args[0]), value, guards)
 	}
-	return p.Unknown(p.at, "the matcher %s is not converted in this form", name)
+	return p.Unknown(p.at, "this form of matcher %s is not converted", name)
 }

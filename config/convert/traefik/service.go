@@ -18,10 +18,10 @@ func (r *reader) service(router *node) *model.Action {
 	case name == "noop@internal":
 		return model.Status(http.StatusTeapot)
 	case len(balancer.get("servers").all()) == 0 || name == withoutProvider(name)+"@internal":
-		r.listf(router, "the router %s has no load balancer in this file: set its backends", router.name)
+		r.listf(router, "router %s has no load balancer in this file: set backends on the route", router.name)
 		return model.Status(http.StatusNotImplemented)
 	case service.get("middlewares") != nil:
-		r.listf(service.get("middlewares"), "the middlewares of a service are not converted, and may affect access")
+		r.listf(service.get("middlewares"), "service middlewares are not converted and may affect access control")
 		return model.Status(http.StatusForbidden)
 	}
 	a := &model.Action{}
@@ -32,7 +32,7 @@ func (r *reader) service(router *node) *model.Action {
 	for _, server := range balancer.get("servers").all() {
 		b, ok := parseServer(server, a)
 		if !ok {
-			r.listf(server, "the server's URL is invalid or has preservePath: set host, port and rewrite")
+			r.listf(server, "server URL is invalid or uses preservePath: set host, port and rewrite")
 			return model.Status(http.StatusNotImplemented)
 		}
 		a.Backends = append(a.Backends, b)

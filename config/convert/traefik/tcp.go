@@ -43,7 +43,7 @@ func (r *reader) addTCPRouters(entryPoints []*entryPoint, routers []*node) {
 func (r *reader) tcpRules(router *node) (rules []model.TCPRule) {
 	closef := func(n *node, format string, args ...any) { rules = append(rules, r.CloseTCP(r.at(n), format, args...)) }
 	if other := router.otherThan("rule rulesyntax service middlewares entrypoints tls priority"); other != nil {
-		closef(other, "the router option %s is not converted", other.name)
+		closef(other, "router option %s is not converted", other.name)
 	}
 	terminates := router.enabled("tls") && !router.isTrue("tls", "passthrough")
 	if terminates {
@@ -60,7 +60,8 @@ func (r *reader) tcpRules(router *node) (rules []model.TCPRule) {
 		case len(m.all()) == 1 && ok:
 			rules = append(rules, model.TCPRule{At: r.at(m), When: model.Not(allowed)})
 		default:
-			closef(router.get("middlewares"), "the middleware %s is unknown or not in this file, and may affect access", name)
+			closef(router.get("middlewares"),
+				"middleware %s is unknown or defined elsewhere, and may affect access control", name)
 		}
 	}
 	rules = append(rules, model.TCPRule{At: r.at(router), Name: router.name, TLS: terminates, Do: r.tcpService(router)})
@@ -103,7 +104,7 @@ func (p *ruleParser) tcpMatcher(name string, args []string) *model.Cond {
 			return clients
 		}
 	}
-	return p.Unknown(p.at, "this use of the matcher %s is not supported in a TCP route", name)
+	return p.Unknown(p.at, "this form of matcher %s is not supported in a TCP route", name)
 }
 
 // tcpService converts a router's load balancer, or returns nil.
@@ -114,13 +115,13 @@ func (r *reader) tcpService(router *node) *model.Action {
 		host, digits, _ := net.SplitHostPort(server.value("address")) // an error leaves digits empty
 		port, err := strconv.Atoi(digits)
 		if err != nil {
-			r.listf(server, "the server's address must be HOST:PORT")
+			r.listf(server, "server address must be HOST:PORT")
 			return nil
 		}
 		a.Backends = append(a.Backends, model.Backend{Host: host, Port: port, SSL: server.isTrue("tls")})
 	}
 	if a.Backends == nil {
-		r.listf(router, "the router %s has no load balancer in this file: set its backends", router.name)
+		r.listf(router, "router %s has no load balancer in this file: set backends on the route", router.name)
 		return nil
 	}
 	a.Set("health_check", false)

@@ -73,7 +73,7 @@ func Read(file model.File, _ model.Included) (*model.Config, error) {
 	r.Settings = r.root.leaves()
 	for _, section := range r.root.all() {
 		if section.key() == "udp" {
-			r.listf(section, "%s is not converted: nodes do not proxy UDP", section.name)
+			r.listf(section, "%s is not converted: UDP proxying is not supported", section.name)
 		}
 	}
 	r.addCertificates()
@@ -151,7 +151,7 @@ func (r *reader) routerGuards(router *node) bool {
 func (r *reader) routerCondition(router, rule *node) *model.Cond {
 	when := model.And(r.parseRule(rule, false), r.exposed[router.name])
 	if other := router.otherThan("rule rulesyntax service middlewares entrypoints tls priority observability"); other != nil {
-		return model.And(when, r.Unknown(r.at(other), "the router option %s is not converted", other.name))
+		return model.And(when, r.Unknown(r.at(other), "router option %s is not converted", other.name))
 	}
 	if text := router.value("priority"); text != "" {
 		if _, err := strconv.Atoi(text); err != nil {
@@ -177,7 +177,7 @@ func (r *reader) routerRules(router *node) (rules []model.Rule) {
 		rules = append(rules, model.Rule{At: r.at(router), When: served, Block: block})
 	}
 	if rules == nil {
-		r.listf(router, "the router %s is omitted: its tls setting matches none of its entry points", router.name)
+		r.listf(router, "router %s is omitted: its tls setting matches none of its entry points", router.name)
 	}
 	return rules
 }
@@ -210,7 +210,7 @@ func (r *reader) tlsOptions(tls *node) []model.Rule {
 		return []model.Rule{r.closef(options.get("clientAuth"), "clientAuth is not converted: set ssl.client_auth")}
 	case options == nil && name != "default":
 		return []model.Rule{r.closef(tls.get("options"),
-			"the TLS options %s are not in this file, and may require client certificates", name)}
+			"TLS options %s are defined elsewhere and may require client certificates", name)}
 	}
 	if options.value("minVersion") == "VersionTLS13" {
 		r.listf(options.get("minVersion"), "minVersion is not converted: set ssl.min_version")
@@ -233,7 +233,7 @@ func (r *reader) entryRedirect(e *entryPoint) (_ model.Rule, priority int, ok bo
 	} else if socket, ok := parseAddress(options.value("to")); ok {
 		port = socket.Port
 	} else {
-		r.listf(options, "the entry point %s is not in this file; port 443 is assumed", options.value("to"))
+		r.listf(options, "entry point %s is not defined in this file; assuming port 443", options.value("to"))
 	}
 	permanent := options.get("permanent") == nil || options.isTrue("permanent")
 	to := schemeTarget(cmp.Or(options.value("scheme"), "https"), strconv.Itoa(port))

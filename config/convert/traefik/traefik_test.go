@@ -34,7 +34,7 @@ func withRouter(options string) string {
 }
 
 func TestRules(t *testing.T) {
-	const invalid = "rule is missing or invalid"
+	const invalid = "missing or invalid router rule"
 	for rule, want := range map[string]string{
 		"Host(`A.test`, \"b.test\")":        "hosts: [a.test, b.test]",
 		"HostRegexp(`^.+\\.a\\.test$`)":     "hosts: ['*.a.test']",
@@ -84,7 +84,7 @@ func TestFindings(t *testing.T) {
 	for text, want := range map[string]string{
 		twice("{rateLimit: {average: 1}}"):               "only one rate_limit",
 		twice(`{addPrefix: {prefix: '/{{ env "A" }}'}}`): "templates",
-		"services:\n" + container("a") + container("b"):  "another container sets rule",
+		"services:\n" + container("a") + container("b"):  "conflicting values for rule",
 
 		withRouter(rule+"tls: {}") + "tls: {options: {default: {sniStrict: true, minVersion: VersionTLS13}}}": "sniStrict",
 	} {

@@ -22,7 +22,7 @@ type node struct {
 // decode resolves aliases and merge keys. budget bounds their expansion.
 func decode(y *yaml.Node, name string, line int, budget *int, depth int) (*node, error) {
 	if *budget--; *budget < 0 || depth > maxDepth {
-		return nil, errors.New("the YAML is nested too deeply or has too many aliases")
+		return nil, errors.New("YAML is nested too deeply or has too many aliases")
 	}
 	if y.Kind == yaml.AliasNode {
 		y = y.Alias

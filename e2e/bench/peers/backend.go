@@ -82,7 +82,7 @@ func runBackend(ctx context.Context, args []string) error {
 	defer cancel()
 	shared := newBackend()
 	ended := make(chan error, manyBackends)
-	addresses := append(furtherBackends(args[0], manyBackends-1), args[0])
+	addresses := append(extraBackends(args[0], manyBackends-1), args[0])
 	for _, address := range addresses {
 		l, err := net.Listen("tcp", address)
 		if err != nil {

@@ -89,7 +89,7 @@ func (b *bench) try(ctx context.Context, p peer, s scenario, length time.Duratio
 		Dir: dir, Listen: listen, Backend: b.address, Workers: runtime.NumCPU(), Root: os.Geteuid() == 0,
 		TLS: s.tls, HTTP3: s.http3, GRPC: s.grpc, Routes: s.routes, Policies: s.policies,
 		Gzip: s.gzip, Option: s.option, AccessLog: s.accessLog,
-		More: furtherBackends(b.address, s.backends), certificate: b.certificate, Cache: s.cache, Site: s.workload == "file",
+		More: extraBackends(b.address, s.backends), certificate: b.certificate, Cache: s.cache, Site: s.workload == "file",
 		TCP: s.tcp,
 	})
 	if err != nil {

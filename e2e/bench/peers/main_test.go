@@ -125,7 +125,7 @@ func TestConfigs(t *testing.T) {
 		}
 		s := setup{
 			Dir: t.TempDir(), Backend: "127.0.0.1:1", Routes: sc.routes, Policies: sc.policies,
-			Option: sc.option, More: furtherBackends("127.0.0.1:1", sc.backends),
+			Option: sc.option, More: extraBackends("127.0.0.1:1", sc.backends),
 		}
 		file, err := s.configure("pyserve.yaml")
 		if err != nil {

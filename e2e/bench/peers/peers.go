@@ -75,8 +75,8 @@ type setup struct {
 	certificate
 }
 
-// furtherBackends returns n additional addresses of the backend at address.
-func furtherBackends(address string, n int) (all []string) {
+// extraBackends returns n additional addresses of the backend at address.
+func extraBackends(address string, n int) (all []string) {
 	_, port, _ := net.SplitHostPort(address)
 	for i := range n {
 		all = append(all, fmt.Sprintf("127.0.%d.%d:%s", 1+i/250, 1+i%250, port))

@@ -208,7 +208,7 @@ func (r *report) others() float64 {
 func (r *report) failure() error {
 	for _, m := range r.Measurements {
 		if m.Failure != "" || m.errorCount() > 0 {
-			return errors.New("some responses were wrong or missing: see the errors below the tables")
+			return errors.New("some responses were incorrect or missing: see the errors below the tables")
 		}
 	}
 	return nil

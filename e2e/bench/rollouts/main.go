@@ -29,7 +29,7 @@ func run(ctx context.Context, args []string) error {
 	var o options
 	f := flag.NewFlagSet("rollouts", flag.ContinueOnError)
 	f.IntVar(&o.nodes, "nodes", 20, "number of nodes")
-	f.IntVar(&o.rounds, "rounds", 20, "rollouts of each broken revision")
+	f.IntVar(&o.rounds, "rounds", 20, "number of rollouts per broken revision")
 	f.IntVar(&o.harmless, "harmless", 200, "number of rollouts of harmless revisions (30 s each)")
 	f.Float64Var(&o.rate, "rate", 1000, "target requests per second across all nodes; the table shows the measured rate")
 	f.StringVar(&o.programs, "programs", "", "`directory` containing pyserve and pyservectl (default: build them)")
@@ -38,7 +38,7 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	if f.NArg() > 0 || o.nodes < 2 || o.rounds < 0 || o.harmless < 0 || o.rate <= 0 {
-		return errors.New("usage: need at least 2 nodes, a positive rate and no positional arguments")
+		return errors.New("invalid arguments: expected at least 2 nodes, a positive rate and no positional arguments")
 	}
 	dir, err := os.MkdirTemp("", "pyserve-rollouts-")
 	if err != nil {

@@ -29,7 +29,7 @@ type endpointChurn struct {
 	Checked bool `json:"checked"`
 	// Delays holds the time from each change in the source until the last node had received it, in ascending order.
 	Delays []time.Duration `json:"delays"`
-	// The shares of one core that a real node and the control node used, and the node's share without changes.
+	// CPU usage, as a fraction of one core, of a real node, the control node, and the node without changes.
 	NodeCPU    float64 `json:"node_cpu"`
 	QuietCPU   float64 `json:"quiet_cpu"`
 	ControlCPU float64 `json:"control_cpu"`
@@ -38,8 +38,8 @@ type endpointChurn struct {
 	// Requests through the node without and with changes.
 	Quiet    latencies `json:"quiet"`
 	Churning latencies `json:"churning"`
-	// Reference holds requests through a standalone node without the service, during the changes. They show the delay
-	// that comes from sharing the machine.
+	// Reference holds requests through a standalone node without the service, during the changes. They show the latency
+	// caused by CPU contention.
 	Reference latencies `json:"reference"`
 }
 
@@ -65,7 +65,7 @@ type fakeConsul struct {
 	// instances holds the JSON of the current instances, each followed by a comma. Sent bytes are never modified.
 	instances []byte
 	changed   chan struct{}
-	// pending holds the changes that some node has not received, by the new address.
+	// pending holds the changes not yet delivered to every node, keyed by the new address.
 	pending map[string]*pendingChange
 	delays  []time.Duration
 }
@@ -165,8 +165,8 @@ func (b *bench) measureEndpoints(ctx context.Context, r *report) error {
 		endpointChurn{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100, Checked: true})
 }
 
-// measureEndpointCost has a single light node, since more would delay the load generator and the instances, whose
-// process they share.
+// measureEndpointCost uses a single light node, because light nodes share a process with the load generator and the
+// instances and would delay them.
 func (b *bench) measureEndpointCost(ctx context.Context, r *report) error {
 	return b.measureServices(ctx, r, endpointChurn{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100})
 }

@@ -130,7 +130,7 @@ func (f *lightFleet) invalidBundles() error {
 	if len(f.invalid) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%d bundles failed verification; the first: %w", len(f.invalid), f.invalid[0])
+	return fmt.Errorf("%d bundles failed verification; first error: %w", len(f.invalid), f.invalid[0])
 }
 
 func (f *lightFleet) close() { f.each(f.nodes, (*lightNode).disconnect) }
@@ -185,8 +185,8 @@ func poll(ctx context.Context, every time.Duration, check func() (bool, error)) 
 	}
 }
 
-// enrolAtOnce is the number of concurrent enrollments.
-const enrolAtOnce = 16
+// enrollConcurrency is the number of concurrent enrollments.
+const enrollConcurrency = 16
 
 // grow enrolls nodes until the fleet has count of them. trust verifies the control node's certificate.
 func (f *lightFleet) grow(ctx context.Context, count int, token string, trust *tls.Config) error {
@@ -198,7 +198,7 @@ func (f *lightFleet) grow(ctx context.Context, count int, token string, trust *t
 	client := fleetv1.NewEnrollmentClient(conn)
 	first := len(f.nodes)
 	nodes, errs := make([]*lightNode, count-first), make([]error, count-first)
-	slots := make(chan struct{}, enrolAtOnce)
+	slots := make(chan struct{}, enrollConcurrency)
 	var group sync.WaitGroup
 	for i := range nodes {
 		slots <- struct{}{}

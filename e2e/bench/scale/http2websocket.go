@@ -1,4 +1,4 @@
-//lint:file-ignore SA1019 http.Transport rejects the field :protocol, which extended CONNECT needs.
+//lint:file-ignore SA1019 http.Transport rejects the :protocol pseudo-header, which extended CONNECT needs.
 
 package main
 

@@ -133,7 +133,7 @@ func (l *load) stop() ([]sample, error) {
 	l.group.Wait()
 	l.client.CloseIdleConnections()
 	if l.failed > 0 {
-		return nil, fmt.Errorf("%d of %d requests failed, the last: %w", l.failed, len(l.samples), l.lastError)
+		return nil, fmt.Errorf("%d of %d requests failed; last error: %w", l.failed, len(l.samples), l.lastError)
 	}
 	return l.samples, nil
 }

@@ -61,12 +61,13 @@ const maxNodes = 5000
 
 func parseFlags(args []string) (options, error) {
 	f := flag.NewFlagSet("scale", flag.ContinueOnError)
-	nodes := f.String("nodes", "3,100,1000", "numbers of nodes, a comma-separated `list`")
-	routes := f.String("routes", "10,10000,100000", "numbers of routes, a comma-separated `list`")
+	nodes := f.String("nodes", "3,100,1000", "comma-separated `list` of node counts")
+	routes := f.String("routes", "10,10000,100000", "comma-separated `list` of route counts")
 	rounds := f.Int("rounds", 30, "number of rounds per measurement; at most 5 for restarts and 8 for swaps")
-	churn := f.Duration("churn", 10*time.Minute, "duration of the churn scenario, and up to 1m of the endpoint scenarios")
+	churn := f.Duration("churn", 10*time.Minute,
+		"duration of the churn scenario, and of the endpoint scenarios (capped at 1m)")
 	only := f.String("only", "", "run only the scenarios that match this `regex`: "+strings.Join(scenarioNames(), ", "))
-	short := f.Bool("short", false, "a quick run: -nodes 3,100 -routes 10,10000 -rounds 5")
+	short := f.Bool("short", false, "shorthand for -nodes 3,100 -routes 10,10000 -rounds 5")
 	file := f.String("json", "", "write every measurement to this `file`")
 	markdown := f.String("markdown", "", "also write the tables to this `file`")
 	if err := f.Parse(args); err != nil {
@@ -130,8 +131,8 @@ type bench struct {
 	options options
 	dir     string
 	pyserve string // path of the binary
-	// idleControl runs the control node of the endpoint scenarios at idle priority, since in production it takes no core
-	// from a node. It starves on a busy machine, so tests leave this unset.
+	// idleControl runs the control node of the endpoint scenarios at idle priority, since in production it does not
+	// compete with nodes for CPU. It starves on a busy machine, so tests leave this unset.
 	idleControl bool
 }
 

@@ -128,7 +128,8 @@ func (f *failovers) table(b *bytes.Buffer) {
 
 func (a applies) String() string {
 	committed := sorted(a.Rounds, func(r applyRound) time.Duration { return r.Committed })
-	return fmt.Sprintf("%d nodes, one route of %d: p50 %s ms, p99 %s ms, %s, %s ms of control's CPU time", a.Nodes, a.Routes,
+	return fmt.Sprintf("%d nodes, one route of %d: p50 %s ms, p99 %s ms, %s, %s ms of control node CPU time",
+		a.Nodes, a.Routes,
 		ms(harness.Quantile(committed, 0.5)), ms(harness.Quantile(committed, 0.99)),
 		size(median(a.Rounds, func(r applyRound) int64 { return r.Bytes })), ms(a.CPU))
 }

@@ -68,7 +68,7 @@ func (d *Dialer) contextFile(warnings io.Writer) (string, error) {
 		return contextData, nil
 	}
 	for _, v := range variables.FindMisspelled(os.Environ(), []string{"CONTEXT", "CONTEXT_DATA"}) {
-		fmt.Fprintf(warnings, "warning: the environment variable %s has no effect; did you mean %s?\n", v.Name, v.Similar)
+		fmt.Fprintf(warnings, "warning: ignoring unknown environment variable %s; did you mean %s?\n", v.Name, v.Similar)
 	}
 	var places []string
 	if home, err := os.UserHomeDir(); err == nil {
@@ -153,7 +153,7 @@ func (d *Dialer) checkServer(address string, server peer.Peer, warnings io.Write
 	}
 	if !d.usingNode {
 		d.usingNode = true
-		fmt.Fprintf(warnings, "using the node at %s: it reports its own state, and other members' state from gossip\n", address)
+		fmt.Fprintf(warnings, "using the node at %s; the state of other members comes from gossip\n", address)
 	}
 	return nil
 }
@@ -277,7 +277,7 @@ func connectError(address, file string, err error) error {
 		return fmt.Errorf("the certificate of the control node at %s is not valid yet: check the clocks of both "+
 			"machines: %s", address, message)
 	case strings.Contains(message, "expired"):
-		return fmt.Errorf("the certificate in %s or of the control node at %s has expired, or a clock is wrong: %s",
+		return fmt.Errorf("certificate expired in %s or on the control node at %s, or a clock is wrong: %s",
 			file, address, message)
 	case strings.Contains(message, "first record does not look like a TLS handshake"):
 		return fmt.Errorf("the server at %s is not a control node: use a control node's --listen address, port "+
@@ -304,7 +304,7 @@ func RPCError(err error) error {
 			return errors.New(s.Message() + "; an admin can create a context with that role: pyservectl context create")
 		}
 		if s.Code() == codes.Unimplemented && strings.Contains(s.Message(), " for service ") { // gRPC's own text
-			return errors.New("the control node does not support this command and needs an upgrade: " + s.Message())
+			return errors.New("this command requires a newer control node: " + s.Message())
 		}
 		return errors.New(s.Message())
 	}

@@ -110,14 +110,14 @@ func PrintContexts(f output.Format, out io.Writer, contexts []Context, revokedNa
 func contextTable(out io.Writer, contexts []Context, revokedNames []string) error {
 	var rows [][]string
 	for _, c := range contexts {
-		state := "good"
+		state := "valid"
 		switch {
 		case c.Revoked:
 			state = "revoked"
 		case c.Refused:
-			state = "ended by ca rotate"
+			state = "invalidated by ca rotate"
 		case c.EndsWithRotation:
-			state = "good until ca rotate --finish"
+			state = "valid until ca rotate --finish"
 		}
 		rows = append(rows, []string{c.Name, strings.TrimSuffix(c.Role+"@"+c.Team, "@"), c.Issued, c.Expires, state, c.Author})
 	}

@@ -47,7 +47,7 @@ func FollowApply(ctx context.Context, f output.Format, stream ApplyStream, v *Ap
 				return errors.New("interrupted; the rollout continues: see pyservectl rollout status, or stop it " +
 					"with pyservectl rollout abort")
 			}
-			return errors.New("interrupted; pyservectl status shows which revision is active")
+			return errors.New("interrupted; run pyservectl status to check the active revision")
 		}
 		if err != nil {
 			return client.RPCError(err)

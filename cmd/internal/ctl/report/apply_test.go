@@ -64,7 +64,7 @@ func TestApplyOutput(t *testing.T) {
 				"1 node; these nodes are disconnected and will update when they reconnect: n2\n", "", false,
 		},
 		"no node": {
-			nil, 1, "", "applied: revision 4 (abababababab), no node is connected; nodes will serve it when they " +
+			nil, 1, "", "applied: revision 4 (abababababab), no node is connected; nodes will update when they " +
 				"connect\n", "", false,
 		},
 		"unchanged, no node involved": {
@@ -89,7 +89,7 @@ func TestApplyOutput(t *testing.T) {
 			3, "node n2 refuses it: port in use",
 			"node n2: refused: port in use\n",
 			"refused, nothing was changed: node n2 refuses it: port in use; revision 4 (abababababab) is " +
-				"active\nto apply it to the other nodes anyway, add --skip n2\n", true,
+				"active\nto apply the config to the remaining nodes, add --skip n2\n", true,
 		},
 		"one node is skipped": {
 			[]*operatorv1.ApplyEvent{nodeEvent("n1", committed, ""), nodeEvent("n2", skipped, "port in use"),
@@ -99,7 +99,7 @@ func TestApplyOutput(t *testing.T) {
 		},
 		"no node is connected": {
 			[]*operatorv1.ApplyEvent{nodeEvent("n1", away, "")}, 1, "",
-			"node n1: away\napplied: revision 4 (abababababab), no node is connected; these will serve it when " +
+			"node n1: away\napplied: revision 4 (abababababab), no node is connected; these nodes will update when " +
 				"they reconnect: n1\n", "", false,
 		},
 		"every connected node is skipped": {
@@ -113,7 +113,7 @@ func TestApplyOutput(t *testing.T) {
 		},
 		"dry run": {
 			[]*operatorv1.ApplyEvent{nodeEvent("n1", prepared, "")}, 5, "",
-			"dry run: 1 node could serve it; nothing was changed, revision 4 (abababababab) is active\n", "", false,
+			"dry run: config accepted by 1 node; nothing was changed, revision 4 (abababababab) is active\n", "", false,
 		},
 		"detached": {nil, 6, "", "stored: revision 4 (abababababab); nodes are updating: see pyservectl status -w\n", "", false},
 		"warning": {
@@ -160,13 +160,13 @@ func printChanges(created int, all bool) string {
 // Thousands of created routes must not hide a removal.
 func TestLongChangeListIsSummarized(t *testing.T) {
 	out := printChanges(MaxListedChanges, false)
-	want := fmt.Sprintf("- route /x removed\nand more: %d routes created; -o wide shows all\nnode n1: serving\n",
+	want := fmt.Sprintf("- route /x removed\nnot shown: %d routes created; use -o wide to list all\nnode n1: serving\n",
 		MaxListedChanges-maxChangesPerAction)
 	if strings.Count(out, "route /x created") != maxChangesPerAction || strings.Count(out, want) != 1 {
 		t.Errorf("printed\n%s", out)
 	}
 	if out := printChanges(MaxListedChanges, true); strings.Count(out, "route /x") != MaxListedChanges+1 ||
-		strings.Contains(out, "and more") {
+		strings.Contains(out, "not shown") {
 		t.Errorf("printed\n%s", out)
 	}
 }
@@ -174,7 +174,7 @@ func TestLongChangeListIsSummarized(t *testing.T) {
 func TestShortChangeListIsComplete(t *testing.T) {
 	out := printChanges(MaxListedChanges-1, false)
 	if strings.Count(out, "route /x created\n") != MaxListedChanges-1 ||
-		!strings.Contains(out, "- route /x removed\nnode n1: serving\n") || strings.Contains(out, "and more") {
+		!strings.Contains(out, "- route /x removed\nnode n1: serving\n") || strings.Contains(out, "not shown") {
 		t.Errorf("printed\n%s", out)
 	}
 }
@@ -256,7 +256,7 @@ func TestApplyInWavesExplainsProgress(t *testing.T) {
 		})
 		want := "running: wave 1 of 4, 1 of 3 nodes serve revision 2; comparing\nrunning: wave 1 of 4, 1 of 3 " +
 			"nodes serve revision 2; too little traffic yet\n" +
-			"done: revision 2 has reached all waves; 9 requests are too few to compare any route\n"
+			"done: revision 2 has completed all waves; 9 requests are too few to compare any route\n"
 		if out.String() != want {
 			t.Errorf("printed %q", out.String())
 		}

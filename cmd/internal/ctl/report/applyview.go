@@ -114,7 +114,7 @@ func (v *ApplyView) handle(event *operatorv1.ApplyEvent) {
 			v.changes.add(c)
 		}
 	case *operatorv1.ApplyEvent_WaitingFor:
-		fmt.Fprintf(v.errors, "waiting for the rollout of revision %d to end\n", e.WaitingFor)
+		fmt.Fprintf(v.errors, "waiting for the rollout of revision %d to finish\n", e.WaitingFor)
 		if v.onWaves != nil {
 			v.onWaves()
 		}
@@ -243,7 +243,7 @@ func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
 		}
 		fmt.Fprintf(v.out, "unchanged: %s, %s\n", revision, v.servedBy())
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN:
-		fmt.Fprintf(v.out, "dry run: %s could serve it; nothing was changed, %s is active\n",
+		fmt.Fprintf(v.out, "dry run: config accepted by %s; nothing was changed, %s is active\n",
 			output.Count(len(v.nodesIn("prepared")), "node"), revision)
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED:
 		fmt.Fprintf(v.out, "stored: %s; nodes are updating: see pyservectl status -w\n", revision)
@@ -264,7 +264,7 @@ func (v *ApplyView) finish(r *operatorv1.ApplyResult) {
 func (v *ApplyView) hintSkip() {
 	failed := v.nodesIn("refused", "timed out")
 	if len(failed) > 0 && len(v.nodesIn("prepared", "offered")) > 0 {
-		fmt.Fprintf(v.errors, "to apply it to the other nodes anyway, add --skip %s\n",
+		fmt.Fprintf(v.errors, "to apply the config to the remaining nodes, add --skip %s\n",
 			output.Printable(strings.Join(failed, ",")))
 	}
 }
@@ -277,12 +277,12 @@ func (v *ApplyView) servedBy() string {
 		return fmt.Sprintf("served by %s, but not by %s", output.Count(serving, "node"),
 			strings.Join(append(skipped, away...), ", "))
 	case len(away) > 0 && serving == 0:
-		return "no node is connected; these will serve it when they reconnect: " + strings.Join(away, ", ")
+		return "no node is connected; these nodes will update when they reconnect: " + strings.Join(away, ", ")
 	case len(away) > 0:
 		return fmt.Sprintf("served by %s; these nodes are disconnected and will update when they reconnect: %s",
 			output.Count(serving, "node"), strings.Join(away, ", "))
 	case serving == 0:
-		return "no node is connected; nodes will serve it when they connect"
+		return "no node is connected; nodes will update when they connect"
 	}
 	return fmt.Sprintf("served by %s", output.Count(serving, "node"))
 }

@@ -118,7 +118,7 @@ func PrintAudit(f output.Format, w, notes io.Writer, anchor audit.Anchor, entrie
 	if f.Structured() || f == "name" {
 		return nil
 	}
-	_, err := fmt.Fprintf(notes, "the chain of entries %d to %d is intact; the latest hash is %s\n",
+	_, err := fmt.Fprintf(notes, "hash chain of entries %d to %d is intact; the latest hash is %s\n",
 		out.First, out.Last, out.Hash)
 	return err
 }

@@ -114,7 +114,7 @@ func (l *changeList) end() {
 		}
 	}
 	if len(parts) > 0 {
-		fmt.Fprintf(l.out, "and more: %s; -o wide shows all\n", strings.Join(parts, ", "))
+		fmt.Fprintf(l.out, "not shown: %s; use -o wide to list all\n", strings.Join(parts, ", "))
 	}
 	clear(l.omitted)
 }

@@ -92,7 +92,7 @@ func (p *EventPrinter) Print(m *operatorv1.WatchEventsResponse) error {
 			}
 			if p.reconnected = false; lost {
 				events = append(events, Event{Kind: "missed",
-					Message: "the control node changed or the connection was down too long: events after " +
+					Message: "control node change or prolonged disconnection: events after " +
 						p.last.GetTime().AsTime().Format(time.RFC3339) + " may be missing"})
 			}
 		}

@@ -53,7 +53,7 @@ func GetConfig(ctx context.Context, c *client.Conn, wanted uint64) (output.View,
 		return output.View{}, err
 	}
 	if revision == 0 {
-		return output.View{}, errors.New("nothing was applied yet")
+		return output.View{}, errors.New("no config has been applied yet")
 	}
 	return output.View{
 		Value: map[string]any{"revision": revision, "digest": digest, "document": document.String()},

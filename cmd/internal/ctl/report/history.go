@@ -80,7 +80,7 @@ func printHistory(f output.Format, out io.Writer, h History) error {
 
 func historyTable(f output.Format, out io.Writer, h History) error {
 	if len(h.Revisions) == 0 {
-		_, err := fmt.Fprintln(out, "nothing was applied yet: pyservectl apply FILE")
+		_, err := fmt.Fprintln(out, "no config has been applied yet: run pyservectl apply FILE")
 		return err
 	}
 	var rows [][]string

@@ -40,7 +40,7 @@ func TestHistoryTable(t *testing.T) {
 	}
 	out.Reset()
 	if err := printHistory("table", &out, History{}); err != nil ||
-		out.String() != "nothing was applied yet: pyservectl apply FILE\n" {
+		out.String() != "no config has been applied yet: run pyservectl apply FILE\n" {
 		t.Errorf("for an empty input: %q, %v", out.String(), err)
 	}
 }

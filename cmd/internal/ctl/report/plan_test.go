@@ -62,16 +62,16 @@ func TestPlanOutput(t *testing.T) {
 		no        bool
 	}{
 		"moved requests": {dryRun, "",
-			[]*operatorv1.ApplyEvent{ready, replayEvent(busyHour(), &operatorv1.NodeReplay{Name: "n1"})}, `1 node could serve it
+			[]*operatorv1.ApplyEvent{ready, replayEvent(busyHour(), &operatorv1.NodeReplay{Name: "n1"})}, `config accepted by 1 node
 of 48,210 sampled requests from the last hour 211 would be routed differently, 0.44 % of the traffic:
       209 from /api to /api/v2: GET /api/v2/users/*, POST *.example.com/api/v2/orders
         2 would get 404: GET /health
-12 cannot be decided, 0.025 % of the traffic: routing depends on credentials, addresses or values that are not sampled
+12 cannot be evaluated, 0.025 % of the traffic: routing depends on credentials, addresses or values that are not sampled
 `, "", true},
 		"nothing moves": {dryRun, "", []*operatorv1.ApplyEvent{ready, nodeEvent("n2", away, "its connection ended"),
 			replayEvent(&fleetv1.Replay{Sampled: 7, Weight: 7, Span: durationpb.New(90 * time.Second)},
 				&operatorv1.NodeReplay{Name: "n1", Failure: "its version does not sample requests"})},
-			`1 node could serve it
+			`config accepted by 1 node
 node n2: away: its connection ended
 requests to node n1 are not included: its version does not sample requests
 of 7 sampled requests from the last 2 minutes none would be routed differently
@@ -79,10 +79,10 @@ of 7 sampled requests from the last 2 minutes none would be routed differently
 		"no requests": {dryRun, "", []*operatorv1.ApplyEvent{
 			ready, replayEvent(&fleetv1.Replay{}, &operatorv1.NodeReplay{Name: "n1", Off: true}),
 		},
-			"1 node could serve it\nrequests to node n1 are not included: its config has request_sample: " +
-				"false\nthere are no recent requests to compare\n", "", true},
+			"config accepted by 1 node\nrequests to node n1 are not included: sampling is disabled (request_sample: " +
+				"false)\nno recent requests to compare\n", "", true},
 		"older control": {
-			dryRun, "", []*operatorv1.ApplyEvent{ready}, "1 node could serve it\n",
+			dryRun, "", []*operatorv1.ApplyEvent{ready}, "config accepted by 1 node\n",
 			"recent requests were not compared: the control node runs an older version\n", true,
 		},
 		"refused": {refusedOutcome, "node n1 refuses it: port in use",
@@ -110,7 +110,7 @@ func TestPlanListsTheLargestMovesFirst(t *testing.T) {
 	out, _, _ := planOf(t, "table", 5, "", replayEvent(sum))
 	if !strings.Contains(out, " 83 would be routed differently, 8 % ") ||
 		!strings.Contains(out, "       12 from / to aaaaaaaaaaaa: GET /x\n       11 ") ||
-		!strings.Contains(out, "        8 others: -o wide shows more\n") {
+		!strings.Contains(out, "        8 others; use -o wide to list more\n") {
 		t.Errorf("printed\n%s", out)
 	}
 	if out, _, _ = planOf(t, "wide", 5, "", replayEvent(sum)); strings.Count(out, " from / to ") != 12 ||
@@ -140,8 +140,8 @@ func TestLargePlanIsSummarized(t *testing.T) {
 	const want = `~ route /r0 changed
 ~ route /r1 changed
 ~ route /r2 changed
-and more: 497 routes changed; -o wide shows all
-1 node could serve it
+not shown: 497 routes changed; use -o wide to list all
+config accepted by 1 node
 of 10,000 sampled requests from the last minute 1,200 would be routed differently, 12 % of the traffic:
       700 would get 404: GET /gone/*
       500 to other backends: GET /r0, GET /r1, GET /r2, …

@@ -20,7 +20,7 @@ const maxBlockBytes = 18_000
 // mention users, load images or spoof the verdict.
 func (v *PlanView) printMarkdown(r *operatorv1.ApplyResult) error {
 	var b, problems, changes, effects bytes.Buffer
-	title := "PyServe plan of " + codeSpan(v.file)
+	title := "PyServe plan for " + codeSpan(v.file)
 	if name := v.result.Cluster; name != "" {
 		title += " for " + codeSpan(name)
 	}

@@ -22,7 +22,7 @@ func TestMarkdownKeepsConfigTextInCodeBlocks(t *testing.T) {
 		}}})
 	}
 	_ = showPlan(Markdown, v, &operatorv1.ApplyResult{Outcome: operatorv1.ApplyOutcome_APPLY_OUTCOME_DRY_RUN, Revision: 7})
-	if want := "### PyServe plan of `a'.yaml` for `production`\n\n**5000 to create, "; !strings.HasPrefix(out.String(), want) {
+	if want := "### PyServe plan for `a'.yaml` for `production`\n\n**5000 to create, "; !strings.HasPrefix(out.String(), want) {
 		t.Errorf("got %.200q, want the prefix %q", out.String(), want)
 	}
 	if out.Len() > 65_536 || !strings.Contains(out.String(), "more lines") {

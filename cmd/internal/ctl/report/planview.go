@@ -179,7 +179,7 @@ func (v *PlanView) plan(r *operatorv1.ApplyResult) planOutput {
 // skipReason returns the reason a node's requests were not replayed, or "".
 func skipReason(n *operatorv1.NodeReplay) string {
 	if n.GetOff() {
-		return "its config has request_sample: false"
+		return "sampling is disabled (request_sample: false)"
 	}
 	return n.GetFailure()
 }
@@ -203,9 +203,9 @@ func (v *PlanView) finish(r *operatorv1.ApplyResult, all bool) {
 // printNodes prints how many nodes could serve the config, and lists the others.
 func (v *PlanView) printNodes() {
 	if n := len(v.nodesIn("prepared")); n > 0 {
-		fmt.Fprintf(v.out, "%s could serve it\n", output.Count(n, "node"))
+		fmt.Fprintf(v.out, "config accepted by %s\n", output.Count(n, "node"))
 	} else {
-		fmt.Fprintln(v.out, "no connected node could serve it")
+		fmt.Fprintln(v.out, "no connected node accepted the config")
 	}
 	for _, n := range v.result.Nodes {
 		if n.Phase != "prepared" {
@@ -230,7 +230,7 @@ func (v *PlanView) printTraffic(all bool) {
 	}
 	sum := v.replay.GetSum()
 	if sum.GetSampled() == 0 {
-		fmt.Fprintln(v.out, "there are no recent requests to compare")
+		fmt.Fprintln(v.out, "no recent requests to compare")
 		return
 	}
 	lines := movedLines(sum, describeMove)
@@ -265,14 +265,14 @@ func (v *PlanView) printTraffic(all bool) {
 		fmt.Fprintf(v.out, "%9s %s: %s\n", output.Thousands(l.count), l.what, l.examples(all))
 	}
 	if unlisted > 0 {
-		hint := ": -o wide shows more"
+		hint := "; use -o wide to list more"
 		if all {
 			hint = ""
 		}
 		fmt.Fprintf(v.out, "%9s others%s\n", output.Thousands(unlisted), hint)
 	}
 	if n := sum.GetUndecided(); n > 0 {
-		fmt.Fprintf(v.out, "%s cannot be decided, %s of the traffic: routing depends on credentials, addresses or "+
+		fmt.Fprintf(v.out, "%s cannot be evaluated, %s of the traffic: routing depends on credentials, addresses or "+
 			"values that are not sampled\n",
 			output.Thousands(n), percent(sum.GetUndecidedWeight(), sum.GetWeight()))
 	}

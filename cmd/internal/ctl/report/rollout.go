@@ -64,9 +64,9 @@ func DescribeRollout(m *operatorv1.RolloutStatus) string {
 	}
 	switch m.GetState() {
 	case "":
-		return "no revision has been rolled out in waves yet: pyservectl apply --strategy waves FILE"
+		return "no revision has been rolled out in waves yet: run pyservectl apply --strategy waves FILE"
 	case "done":
-		return fmt.Sprintf("done: revision %d has reached all waves%s", m.GetRevision(), reason)
+		return fmt.Sprintf("done: revision %d has completed all waves%s", m.GetRevision(), reason)
 	case "rolled_back", "aborted":
 		if m.GetNew() > 0 {
 			reason = fmt.Sprintf(", still served by %d of %s%s", m.GetNew(), output.Count(int(m.GetNew()+m.GetOld()),

@@ -250,14 +250,14 @@ func disconnectedHint(status Status) []string {
 func statusSummary(status Status, p output.Painter) string {
 	switch {
 	case status.Revision == 0:
-		return p.Paint(output.Yellow, "nothing was applied yet: pyservectl apply FILE")
+		return p.Paint(output.Yellow, "no config has been applied yet: run pyservectl apply FILE")
 	case status.Converged:
 		return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest),
-			p.Paint(output.Green, "converged, every node serves it"))
+			p.Paint(output.Green, "converged, served by every node"))
 	case !slices.ContainsFunc(status.Nodes, func(n nodeStatus) bool { return n.State != "left" }):
 		return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest),
-			p.Paint(output.Yellow, "no node is available to serve it"))
+			p.Paint(output.Yellow, "no node is available"))
 	}
 	return fmt.Sprintf("revision %d (%s): %s", status.Revision, output.ShortDigest(status.Digest),
-		p.Paint(output.Yellow, "not converged, not every node serves it"))
+		p.Paint(output.Yellow, "not converged, not served by every node"))
 }

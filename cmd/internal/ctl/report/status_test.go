@@ -117,11 +117,11 @@ func TestStatusTable(t *testing.T) {
 	for format, want := range map[string]string{
 		"table": "NAME  STATE     REVISION  LISTEN          GOSSIP  AGE  NOTE\nn1    ready     3         " +
 			"127.0.0.1:8081  alive   -\nn2    rejected  0         -               -       -    server.port: in use " +
-			"\\x1b[31mred\n\nrevision 3 (abababababab): converged, every node serves it\n",
+			"\\x1b[31mred\n\nrevision 3 (abababababab): converged, served by every node\n",
 		"wide": "NAME  STATE     REVISION  DIGEST        LISTEN          GOSSIP  AGE  VERSION  NOTE\nn1    ready  " +
 			"   3         abababababab  127.0.0.1:8081  alive   -    v1\nn2    rejected  0         -             - " +
 			"              -       -    -        server.port: in use \\x1b[31mred\n\nrevision 3 (abababababab): " +
-			"converged, every node serves it\n",
+			"converged, served by every node\n",
 		"name": "n1\nn2\n",
 	} {
 		var out bytes.Buffer
@@ -160,14 +160,14 @@ func TestStatusSummary(t *testing.T) {
 		status Status
 		want   string
 	}{
-		{Status{}, "nothing was applied yet: pyservectl apply FILE"},
-		{Status{Revision: 2, Digest: "abc"}, "revision 2 (abc): no node is available to serve it"},
+		{Status{}, "no config has been applied yet: run pyservectl apply FILE"},
+		{Status{Revision: 2, Digest: "abc"}, "revision 2 (abc): no node is available"},
 		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{State: "left"}}},
-			"revision 2 (abc): no node is available to serve it"},
+			"revision 2 (abc): no node is available"},
 		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{}}},
-			"revision 2 (abc): not converged, not every node serves it"},
+			"revision 2 (abc): not converged, not served by every node"},
 		{Status{Revision: 2, Digest: "abc", Nodes: []nodeStatus{{}}, Converged: true},
-			"revision 2 (abc): converged, every node serves it"},
+			"revision 2 (abc): converged, served by every node"},
 	} {
 		if got := statusSummary(tt.status, false); got != tt.want {
 			t.Errorf("got %q, want %q", got, tt.want)

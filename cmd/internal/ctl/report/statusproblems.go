@@ -39,7 +39,7 @@ var problemChecks = []struct {
 	{"maintenance", "maintenance", checkMaintenance},
 }
 
-var errLeaderUnknown = errors.New("a node does not know whether its control node has a leader")
+var errLeaderUnknown = errors.New("leader state is not available from a node")
 
 // AddProblems runs all checks. An unsupported check becomes a note, and a failed check becomes a problem.
 // Checks run concurrently because each call blocks for a second when there is no leader.
@@ -53,7 +53,7 @@ func (o *Status) AddProblems(ctx context.Context, c operatorv1.OperatorClient) {
 	for i, check := range problemChecks {
 		switch err := errs[i]; {
 		case status.Code(err) == codes.Unimplemented:
-			o.Notes = append(o.Notes, fmt.Sprintf("%s was not checked: the server runs an older release", check.kind))
+			o.Notes = append(o.Notes, fmt.Sprintf("%s was not checked: the server runs an older version", check.kind))
 		case errors.Is(err, errLeaderUnknown):
 			o.Notes = append(o.Notes, fmt.Sprintf("%s was not checked: %v", check.kind, err))
 		case err != nil:
@@ -62,7 +62,8 @@ func (o *Status) AddProblems(ctx context.Context, c operatorv1.OperatorClient) {
 		}
 		for n, p := range found[i] {
 			if n == maxProblemsPerKind {
-				message := fmt.Sprintf("and %s more: pyservectl %s", output.Thousands(uint64(len(found[i])-n)), check.listing)
+				message := fmt.Sprintf("and %s more: see pyservectl %s",
+					output.Thousands(uint64(len(found[i])-n)), check.listing)
 				o.Problems = append(o.Problems, statusProblem{check.kind, "", message})
 				break
 			}

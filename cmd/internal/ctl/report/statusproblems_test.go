@@ -162,7 +162,7 @@ func TestStatusProblems(t *testing.T) {
 		"node with a control": {
 			&listingServer{controls: []*operatorv1.ControlSummary{{}, {Reachable: true}}}, "note: no_leader was not checked",
 		},
-		"older release": {
+		"older version": {
 			&listingServer{certificateErr: status.Error(codes.Unimplemented, "")}, "note: certificate was not checked",
 		},
 		"failed check": {
@@ -210,9 +210,9 @@ func TestStatusProblemsAreBounded(t *testing.T) {
 	if err := PrintStatus("table", &out, o); err != nil {
 		t.Fatal(err)
 	}
-	want := `problem (route_down): and 9,980 more: pyservectl get backends
+	want := `problem (route_down): and 9,980 more: see pyservectl get backends
 problem (maintenance): route shop\x1b[2J is in maintenance until 1970-01-01T00:00:00Z
-revision 3 (abababababab): converged, every node serves it; see the problems above
+revision 3 (abababababab): converged, served by every node; see the problems above
 `
 	if !strings.HasSuffix(out.String(), want) {
 		t.Errorf("got\n%s\nwant the suffix\n%s", out.String(), want)

@@ -62,7 +62,7 @@ func TopOf(before, after map[string]*operatorv1.NodeSample, limit int) Top {
 			was := before[name].GetSample()
 			seconds := sample.GetAt().AsDuration().Seconds() - was.GetAt().AsDuration().Seconds()
 			if was == nil || seconds <= 0 {
-				row.Note = "new or restarted; rates follow with the next sample"
+				row.Note = "new or restarted; waiting for the next sample"
 			} else {
 				var d rateSum
 				d.add(was.GetAll(), sample.GetAll(), seconds)

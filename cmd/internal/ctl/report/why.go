@@ -147,7 +147,7 @@ func printWhyBackend(out io.Writer, w whyOutput, b whyBackend) error {
 	line("decided", decision(b))
 	line("probers", strings.Join(b.Probers, ", "))
 	if b.Refused != "" {
-		line("avoided", "by this node, because its requests could not connect: "+b.Refused)
+		line("avoided", "by this node after a connection failure: "+b.Refused)
 	}
 	line("node", fmt.Sprintf("%s, revision %d, knows %d nodes, %s", w.Node, w.Revision, b.Members, b.Role))
 	if b.Own != nil {
@@ -221,7 +221,7 @@ type failedAttempt struct {
 func WhyRequest(ctx context.Context, f output.Format, c *client.Conn, id string, out, notes io.Writer) error {
 	m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: id})
 	if status.Code(err) == codes.NotFound {
-		fmt.Fprintf(notes, "pyservectl: %v; for a backend, pass HOST:PORT\n", client.RPCError(err))
+		fmt.Fprintf(notes, "pyservectl: %v; to query a backend, pass HOST:PORT\n", client.RPCError(err))
 		return ErrNegative
 	}
 	if err != nil {

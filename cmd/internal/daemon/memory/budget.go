@@ -42,7 +42,7 @@ func NewBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, 
 	limit, ok := ParseSize(flag)
 	switch {
 	case !ok:
-		return nil, fmt.Errorf("--max-memory %q is invalid: use an integer with the unit MiB or GiB, such as 512MiB", flag)
+		return nil, fmt.Errorf("invalid --max-memory %q: expected an integer in MiB or GiB, such as 512MiB", flag)
 	case limit < minBudget:
 		return nil, fmt.Errorf("--max-memory must be at least %dMiB, not %s", minBudget>>20, flag)
 	case limit > available/4*3:

@@ -18,7 +18,7 @@ func ActivatedSockets() ([]*net.TCPListener, error) {
 	}
 	count, err := strconv.Atoi(os.Getenv("LISTEN_FDS"))
 	if err != nil {
-		return nil, fmt.Errorf("invalid LISTEN_FDS %q: want a number", os.Getenv("LISTEN_FDS"))
+		return nil, fmt.Errorf("invalid LISTEN_FDS %q: expected an integer", os.Getenv("LISTEN_FDS"))
 	}
 	return tcpSockets(firstActivated, count)
 }

@@ -41,7 +41,7 @@ func Notify(state string) error {
 // predecessor failed to pass it on.
 func NotifyReady(logger *slog.Logger) {
 	if err := Notify(fmt.Sprintf("MAINPID=%d\nREADY=1", os.Getpid())); err != nil {
-		logger.Warn("cannot notify systemd that this process is ready", "error", err)
+		logger.Warn("cannot notify systemd of readiness", "error", err)
 	}
 }
 
@@ -58,7 +58,7 @@ func ExtendStopTimeout(limit time.Duration, logger *slog.Logger) {
 // service keeps running.
 func NotifyStopping(logger *slog.Logger) {
 	if err := Notify("STOPPING=1"); err != nil {
-		logger.Warn("cannot notify systemd that this process is stopping", "error", err)
+		logger.Warn("cannot notify systemd of shutdown", "error", err)
 	}
 }
 
@@ -105,7 +105,7 @@ func watchdogInterval(replacesAnother bool) (time.Duration, error) {
 	}
 	microseconds, err := strconv.ParseInt(limit, 10, 64)
 	if err != nil || microseconds <= 0 {
-		return 0, fmt.Errorf("invalid WATCHDOG_USEC %q: want a number of microseconds", limit)
+		return 0, fmt.Errorf("invalid WATCHDOG_USEC %q: expected a number of microseconds", limit)
 	}
 	return time.Duration(microseconds) * time.Microsecond / 3, nil
 }

@@ -187,7 +187,7 @@ func (u *Upgrader) Wait() {
 		systemd.NotifyStopping(u.logger)
 		if s := u.stopSignal; s != nil {
 			if err := s.Raise(); err != nil {
-				u.logger.Warn("cannot tell replaced processes to close their tunnels", "error", err)
+				u.logger.Warn("cannot signal replaced processes to close their tunnels", "error", err)
 			}
 		}
 	}
@@ -255,7 +255,7 @@ func (u *Upgrader) startNext(ctx context.Context) (*handover.Successor, error) {
 		err = await(next, messageReady)
 	}
 	if !stop() {
-		err = fmt.Errorf("the new process was not ready: %w", context.Cause(ctx))
+		err = fmt.Errorf("new process did not become ready: %w", context.Cause(ctx))
 	}
 	if err != nil {
 		return nil, next.Stop(err)
@@ -271,7 +271,7 @@ func await(next *handover.Successor, kind string) error {
 	}
 	m.Close()
 	if m.Kind != kind {
-		return fmt.Errorf("the new process sent %q instead of %q", m.Kind, kind)
+		return fmt.Errorf("unexpected message %q from the new process, expected %q", m.Kind, kind)
 	}
 	return nil
 }

@@ -95,7 +95,7 @@ function renderFrame(current) {
     h(
       'footer',
       h('span', { title: feeds.connection?.control }, status(live)),
-      h('button.button.square', { onclick: toggleTheme, 'aria-label': 'Switch between light and dark' }, icon('theme')),
+      h('button.button.square', { onclick: toggleTheme, 'aria-label': 'Toggle dark mode' }, icon('theme')),
     ),
   );
   patch(

@@ -38,7 +38,7 @@ function disconnect() {
 
 function fail() {
   disconnect();
-  link.lost = 'The dashboard server does not respond. If it was restarted, open the URL that it printed.';
+  link.lost = 'The dashboard server is not responding. If it was restarted, open its new URL.';
   timer = setTimeout(connect, 1000);
   changed();
 }

@@ -31,9 +31,9 @@ import (
 const nonroot = 65532
 
 func main() {
-	programs := flag.String("programs", "", "directory with the binaries in one subdirectory per architecture")
+	programs := flag.String("programs", "", "directory containing the binaries, one subdirectory per architecture")
 	out := flag.String("out", "", "output directory")
-	seconds := flag.Int64("time", 0, "Unix time of the image and all its files")
+	seconds := flag.Int64("time", 0, "Unix timestamp for the image and its files")
 	version := flag.String("version", "", "version of the binaries")
 	flag.Parse()
 	digest, err := write(*out, *programs, *version, time.Unix(*seconds, 0).UTC(), flag.Args())

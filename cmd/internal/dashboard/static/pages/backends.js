@@ -102,7 +102,7 @@ export function backendsPage() {
     return [
       header({
         title: 'Backends',
-        about: 'A backend is an entry in the config. Its endpoints are the addresses behind it.',
+        about: 'A backend is an entry in the config. Its endpoints are the addresses it resolves to.',
       }),
       problemsAt('backends'),
       render({

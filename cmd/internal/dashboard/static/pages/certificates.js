@@ -8,7 +8,7 @@ import { list } from '../ui/table.js';
 export function certificatesPage() {
   const render = list('certificate', c => `${c.names} ${c.issuer} ${c.state} ${c.source} serial ${c.serial}`);
   return () => [
-    header({ title: 'Certificates', about: 'The certificates that nodes serve, and those being ordered.' }),
+    header({ title: 'Certificates', about: 'Active and pending TLS certificates.' }),
     render({
       rows: worstFirst(feeds.certificates, c => healthOf(c.state)),
       none: empty(

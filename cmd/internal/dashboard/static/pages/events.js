@@ -51,7 +51,7 @@ export function eventFeed(events, most) {
 export function eventsPage() {
   const render = list('event', e => `${e.kind} ${e.subject} ${e.message} ${e.team ?? ''}`);
   return () => [
-    header({ title: 'Events', about: 'What the control node has seen since it started, newest first.' }),
+    header({ title: 'Events', about: 'Cluster events since the control node started, newest first.' }),
     problemsAt('events'),
     render({
       rows: feeds.events,

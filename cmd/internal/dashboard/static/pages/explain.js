@@ -52,7 +52,12 @@ export function explainBox(signal) {
   return () => {
     if (restricted)
       return {
-        view: h('p.dim', 'To explain a request, run ', h('code', 'pyservectl dashboard'), '. This page needs no login.'),
+        view: h(
+          'p.dim',
+          'This dashboard is unauthenticated. To explain a request, run ',
+          h('code', 'pyservectl dashboard'),
+          '.',
+        ),
       };
     const target = parameter('url').replace(/^(?!\/|\w+:\/\/)(?=.)/i, 'http://');
     const { value, error } = target

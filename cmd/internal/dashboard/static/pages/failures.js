@@ -140,7 +140,7 @@ export function failuresPage() {
         none: empty(
           'ok',
           kind === 'failed' ? 'No failed requests' : 'No client errors',
-          'Nodes remember them until they restart.',
+          'Nodes keep this list until they restart.',
         ),
         columns: [
           { title: 'Status', sort: f => f.status, cell: code },

@@ -165,7 +165,7 @@ export function mapPage(signal) {
     const found = all && matching(all, routeText).sort((a, b) => (b.name === route) - (a.name === route));
     const shown = found?.slice(0, maxRoutes);
     return [
-      header({ title: 'Map', about: 'How requests travel from listeners to endpoints. Enter a URL to see its path.' }),
+      header({ title: 'Map', about: 'Request flow from listeners to endpoints. Enter a URL to trace its route.' }),
       view,
       card(
         {},

@@ -36,7 +36,7 @@ const controls = () =>
 export function nodesPage() {
   const render = list('node', n => `${n.name} ${n.state} ${n.listen} ${n.version} ${n.note}`);
   return () => [
-    header({ title: 'Nodes', about: 'Nodes serve the traffic. Control nodes store the config and send it to them.' }),
+    header({ title: 'Nodes', about: 'Nodes serve traffic. Control nodes store and distribute the config.' }),
     problemsAt('nodes'),
     render({
       rows: worstFirst(feeds.status?.nodes, n => healthOf(n.state)),

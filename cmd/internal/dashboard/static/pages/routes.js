@@ -27,7 +27,7 @@ import { problemsAt } from './problems.js';
 
 const parent = { title: 'Routes', href: 'routes' };
 
-export const noRoutes = () => empty('routes', 'No routes yet', 'Add some with ', h('code', 'pyservectl apply FILE'), '.');
+export const noRoutes = () => empty('routes', 'No routes yet', 'Add routes with ', h('code', 'pyservectl apply FILE'), '.');
 
 export const routeText = r =>
   `${r.name} ${r.match} ${r.path} ${r.hosts} ${r.backends} ${r.answer} ${r.team ?? ''} ${routeHealth(r.name).label}`;
@@ -37,7 +37,7 @@ export const policyList = lines =>
   facts(
     lines.map(line => {
       const [, key, value] = line.match(/^(.*?)(?:: (.*))?$/s);
-      return [h('code', key), value ?? dim('value not shown without login')];
+      return [h('code', key), value ?? dim('value hidden without authentication')];
     }),
   );
 
@@ -47,7 +47,7 @@ export function routesPage() {
     const rows = rankedRoutes(),
       hits = r => format.hitRatio(routeRates(r.name));
     return [
-      header({ title: 'Routes', about: 'Routes in trouble come first, then the busiest.' }),
+      header({ title: 'Routes', about: 'Sorted by health, then by traffic.' }),
       render({
         rows,
         none: noRoutes(),

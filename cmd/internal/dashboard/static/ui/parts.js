@@ -64,9 +64,9 @@ export const omitted = what =>
   empty(
     'certificates',
     `${what} not shown here`,
-    'This page needs no login. Run ',
+    'This dashboard is unauthenticated. Run ',
     h('code', 'pyservectl dashboard'),
-    ' to see everything.',
+    ' for full access.',
   );
 
 export const notFound = (kind, name, parent) => [
@@ -83,7 +83,7 @@ export const facts = pairs =>
 
 // result renders a query of live.js in each of its states.
 export const result = (query, render) =>
-  query.error ? empty('warn', 'Could not load this', query.error) : query.value ? render(query.value) : loading();
+  query.error ? empty('warn', 'Failed to load', query.error) : query.value ? render(query.value) : loading();
 
 // segments is a group of links of which one is current.
 export const segments = (label, choices) =>
