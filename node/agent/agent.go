@@ -79,7 +79,7 @@ type Options struct {
 	PublicAddresses []string
 	// AdminPort is the port of the node's admin address, which teams must not use as a backend.
 	AdminPort uint32
-	// Docker optionally supplies the containers to report. The agent then refuses a bundle that uses its socket.
+	// Docker optionally supplies the containers to report. The agent then rejects a bundle that uses its socket.
 	Docker *docker.Watcher
 	// Token is an optional join token, used to enroll again after an ephemeral node was unregistered, or
 	// after a control node lost its data and created a new cluster.
@@ -154,7 +154,7 @@ func New(o Options) (*Agent, error) {
 		return nil, err
 	}
 	if err := saveReleaseKey(o.DataDir, releaseKeyFile, o.Identity.ReleaseKey); err != nil {
-		o.Logger.Warn("cannot save the release key; this node needs it to serve from disk if its identity file is corrupted",
+		o.Logger.Warn("cannot save the release key; it is required to serve from disk if the identity file is corrupt",
 			"error", err)
 	}
 	boot := make([]byte, 8)
@@ -169,7 +169,7 @@ func New(o Options) (*Agent, error) {
 		a.disk.epoch = mark.Release.GetEpoch() // a trial mark implies that the release was served
 	}
 	a.identity.Store(o.Identity)
-	a.warnOfReleaseKeys()
+	a.checkKeysFile()
 	a.disconnectedSince, a.started = o.Now(), o.Now()
 	return a, nil
 }
@@ -300,7 +300,7 @@ func (a *Agent) Run(ctx context.Context) {
 // logConnectionError logs an error unless it repeats the previous one for that address.
 func (a *Agent) logConnectionError(address string, err error) {
 	if _, until := a.identity.Load().Lifetime(); a.options.Now().After(until) {
-		err = fmt.Errorf("%w; the node's certificate expired on %s, and will be renewed when a control node accepts it",
+		err = fmt.Errorf("%w; the node's certificate expired on %s and will be renewed when a control node accepts it",
 			err, until.Format(time.DateOnly))
 	}
 	if a.loggedErrors[address] != err.Error() {
@@ -317,9 +317,9 @@ const maxMessageBytes = bundle.MaxBytes + 1<<20
 // node need not wait after each one. With a dynamic window, gRPC would send a ping for nearly every message.
 const streamWindow = 4 << 20
 
-// forgetDelay is the time a control node may need to unregister a disconnected ephemeral node. A rejection
+// unregisterDelay is the time a control node may need to unregister a disconnected ephemeral node. A rejection
 // within this time after reconnecting is not a revocation.
-const forgetDelay = 5 * time.Second
+const unregisterDelay = 5 * time.Second
 
 // runSession opens a stream and serves it until it fails or ctx is done.
 func (a *Agent) runSession(ctx context.Context, to *established) error {
@@ -355,7 +355,7 @@ func (a *Agent) runSession(ctx context.Context, to *established) error {
 	// Defer to the control node on expiry, since its clock may be ahead of ours.
 	a.certificateRejected = status.Code(err) == codes.Unauthenticated
 	a.unregistered = status.Code(err) == codes.PermissionDenied
-	a.revoked = a.revoked || a.unregistered && !c.welcomed.IsZero() && a.options.Now().Sub(c.welcomed) > forgetDelay
+	a.revoked = a.revoked || a.unregistered && !c.welcomed.IsZero() && a.options.Now().Sub(c.welcomed) > unregisterDelay
 	if status.Code(err) == codes.AlreadyExists {
 		a.identityInUse()
 	}

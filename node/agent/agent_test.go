@@ -310,7 +310,7 @@ func TestCertificateIsRenewedInStreamAtHalfLifetime(t *testing.T) {
 		t.Errorf("%d renewals were tried within 2 s", n)
 	}
 	s.failRenews.Store(false)
-	s.clock.advance(renewalPause)
+	s.clock.advance(renewalBackoff)
 	testenv.Eventually(t, "renewed", func() bool {
 		w.next(t)
 		return r.identity.Load() != before

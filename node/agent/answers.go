@@ -19,9 +19,9 @@ import (
 const (
 	answersName   = "dns.json"
 	answersFormat = 1
-	// Changed answers are saved at most every answersPause. Unchanged ones are saved every answersRefresh, so
+	// Changed answers are saved at most every answersInterval. Unchanged ones are saved every answersRefresh, so
 	// that their age is approximately right after a restart.
-	answersPause, answersRefresh = time.Second, 10 * time.Minute
+	answersInterval, answersRefresh = time.Second, 10 * time.Minute
 )
 
 // answersFile holds the last DNS answers for backends, for a node that restarts while DNS is unreachable.
@@ -66,7 +66,7 @@ func (a *Agent) keepAnswers(stop <-chan struct{}) {
 	if a.answers.path == "" { // Boot was not called
 		return
 	}
-	ticker := time.NewTicker(answersPause)
+	ticker := time.NewTicker(answersInterval)
 	defer ticker.Stop()
 	for {
 		select {

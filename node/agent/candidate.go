@@ -30,12 +30,12 @@ func isOlder(offered, served *fleetv1.Release) bool {
 func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback bool) (*candidate, []*fleetv1.Refusal) {
 	switch served := a.applied(); {
 	case release.GetEpoch() < a.disk.epoch:
-		return nil, refusal("", fmt.Errorf("the bundle has epoch %d, but the node has already served epoch %d: "+
-			"the control node has lost its newer data; pyservectl restore starts a higher epoch", release.GetEpoch(), a.disk.epoch))
+		return nil, refusal("", fmt.Errorf("bundle epoch %d is older than the node's epoch %d: "+
+			"the control node has lost data; run pyservectl restore to start a new epoch",
+			release.GetEpoch(), a.disk.epoch))
 	case isOlder(release, served):
-		return nil, refusal("", fmt.Errorf("the node serves revision %d of the same epoch, "+
-			"which this control node does not have: it has lost data; "+
-			"restore a backup to start a new epoch", served.GetRevision()))
+		return nil, refusal("", fmt.Errorf("the node already serves newer revision %d of the same epoch: "+
+			"the control node has lost data; restore a backup to start a new epoch", served.GetRevision()))
 	}
 	if failed := a.disk.trial.failed(); failed != nil && sameRelease(failed, release) {
 		return nil, refusal("", crashError{release.GetRevision()})
@@ -49,7 +49,7 @@ func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback boo
 	c.staged, c.stageErr = a.disk.stage(release, b, c.tries)
 	if c.stageErr != nil && !c.rollback && !a.hasContent(release) {
 		a.options.Node.Discard(generation)
-		return nil, refusal("--data-dir", withDiskAdvice(c.stageErr))
+		return nil, refusal("--data-dir", withDiskHint(c.stageErr))
 	}
 	return c, nil
 }

@@ -3,11 +3,11 @@ package agent
 import "time"
 
 const (
-	// copyProof is the uptime after which a rejection proves that the identity was copied. A control node
+	// copyMinUptime is the uptime after which a rejection proves that the identity was copied. A control node
 	// rejects a process only if another process with the same identity sent a message in the last 5 s. By
 	// then the sender cannot be our predecessor, which released the data directory lock before this process
 	// started.
-	copyProof = 10 * time.Second
+	copyMinUptime = 10 * time.Second
 	// inUsePause bounds the delay after such a rejection. It is short, so that a copy is detected quickly.
 	inUsePause = 2 * time.Second
 )
@@ -15,11 +15,12 @@ const (
 // identityInUse handles a rejection caused by another process with the same identity.
 func (a *Agent) identityInUse() {
 	a.pause.overrideNext(inUsePause)
-	if a.copied || a.options.Now().Sub(a.started) < copyProof {
+	if a.copied || a.options.Now().Sub(a.started) < copyMinUptime {
 		return // after a power failure, the previous process may still appear connected
 	}
-	a.options.Logger.Error("another process uses this node's identity, so this node is not ready and gets no changes; "+
-		"was its data directory copied? To make this a separate node, start it with a unique --name and a join token",
+	a.options.Logger.Error("node identity is in use by another process; "+
+		"this node is not ready and receives no updates; "+
+		"if the data directory was copied, start this node with a unique --name and a join token",
 		"node", a.identity.Load().Name)
 	a.setCopied(true)
 }

@@ -28,12 +28,12 @@ func TestOnlyALateRefusalProvesACopy(t *testing.T) {
 	if refuseCopy(t, s) || copied.Load() {
 		t.Fatal("a node that has just started takes itself for a copy")
 	}
-	clock.advance(copyProof)
+	clock.advance(copyMinUptime)
 	refuseCopy(t, s)
 	if !refuseCopy(t, s) || !copied.Load() {
 		t.Error("a node that was refused long after its start does not take itself for a copy")
 	}
-	if !a.log.Has("another process uses this node's identity") {
+	if !a.log.Has("node identity is in use by another process") {
 		t.Errorf("the log has no reason:\n%s", a.log)
 	}
 	s.welcome(t)

@@ -104,8 +104,8 @@ func (a *Agent) RunDegraded(ctx context.Context, why error) {
 	again := time.NewTicker(degradedLogInterval)
 	defer again.Stop()
 	for {
-		a.options.Logger.Error("this node cannot connect to a control node: it serves its last known good bundle "+
-			"and receives no changes until it is enrolled again", "reason", why)
+		a.options.Logger.Error("cannot connect to a control node; serving the last known good bundle "+
+			"without updates until the node is re-enrolled", "reason", why)
 		select {
 		case <-again.C:
 		case <-ctx.Done():

@@ -30,8 +30,8 @@ type unsaved struct {
 	next    time.Time // time of the next attempt
 }
 
-// savePause is the delay between attempts to save the active release.
-const savePause = 30 * time.Second
+// saveRetryDelay is the delay between attempts to save the active release.
+const saveRetryDelay = 30 * time.Second
 
 // load returns the bundle to boot from: the current one, or the previous one if the current one is corrupt or
 // has crashed the process too often. A crashing bundle is still returned if there is no alternative.
@@ -133,7 +133,7 @@ func (a *Agent) save(staged *bundle.Staged, release *fleetv1.Release, b *bundle.
 }
 
 func (a *Agent) reportUnsaved(release *fleetv1.Release, b *bundle.Bundle, err error) {
-	a.disk.unsaved = &unsaved{release, b, err, a.options.Now().Add(savePause)}
+	a.disk.unsaved = &unsaved{release, b, err, a.options.Now().Add(saveRetryDelay)}
 	a.options.Logger.Error("cannot save the served revision; retrying",
 		"revision", release.GetRevision(), "on_disk", a.disk.stored.GetRevision(), "error", err)
 }
@@ -172,35 +172,35 @@ func (a *Agent) notes() []string {
 	m := &a.disk
 	switch {
 	case m.skipped != nil && m.stored == nil:
-		notes = append(notes, fmt.Sprintf("no usable bundle on its disk: %v", m.skipped))
+		notes = append(notes, fmt.Sprintf("no usable bundle on disk: %v", m.skipped))
 	case m.skipped != nil:
-		notes = append(notes, fmt.Sprintf("the newest bundle on its disk is not usable, "+
-			"so the node serves the previous bundle until a control node sends another: %v", m.skipped))
+		notes = append(notes, fmt.Sprintf("newest bundle on disk is unusable; "+
+			"serving the previous bundle until a control node sends a new one: %v", m.skipped))
 	}
 	if u := m.unsaved; u != nil {
-		notes = append(notes, fmt.Sprintf("revision %d is not saved on its disk, "+
-			"and a restart without a control node would serve %s: %v",
+		notes = append(notes, fmt.Sprintf("revision %d is not saved on disk; "+
+			"a restart without a control node would serve %s: %v",
 			u.release.GetRevision(), m.describeStored(u.release), u.reason))
 	}
 	notes = append(notes, a.issuedNotes()...)
 	notes = append(notes, a.endpoints.file.notes()...)
 	if a.foreign {
-		notes = append(notes, "serves the last configuration of its previous cluster")
+		notes = append(notes, "serving the last configuration of its previous cluster")
 	}
 	if limit := a.options.Node.AtConnectionLimit(); limit > 0 {
-		notes = append(notes, fmt.Sprintf("at its limit of %d client connections: closing idle connections to make room; "+
+		notes = append(notes, fmt.Sprintf("reached the limit of %d client connections; closing idle connections;  "+
 			"raise the open file limit (ulimit -n)", limit))
 	}
 	if failure := a.options.Node.HTTP3Failure(); failure != "" {
 		notes = append(notes, failure)
 	}
 	if a.sourcePeer != "" {
-		notes = append(notes, fmt.Sprintf("revision %d came from peer %s, because no control node was reachable",
+		notes = append(notes, fmt.Sprintf("revision %d was fetched from peer %s because no control node was reachable",
 			a.options.Node.Applied().GetRevision(), a.sourcePeer))
 	}
 	if failed := m.trial.failed(); failed != nil && sameRelease(failed, a.options.Node.Applied()) {
-		notes = append(notes, fmt.Sprintf("its process crashed %d times within %s of serving revision %d; "+
-			"it still serves it, because no older revision is on disk", maxCrashes, trialTime, failed.GetRevision()))
+		notes = append(notes, fmt.Sprintf("process crashed %d times within %s of serving revision %d; "+
+			"cannot fall back: no older revision on disk", maxCrashes, trialTime, failed.GetRevision()))
 	}
 	for i := range notes {
 		notes[i] = sanitize(notes[i])

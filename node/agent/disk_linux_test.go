@@ -55,7 +55,7 @@ func TestFullDiskIsARefusalUntilThereIsSpace(t *testing.T) {
 	r.passTrial(t, s)
 	filler := fill(t, r.dir)
 	for nonce := range uint64(3) {
-		checkRefused(t, w.offer(t, nonce+2, s.sign(1, 2, b), a, b), nonce+2, "--data-dir", "no space left on device; free some disk space")
+		checkRefused(t, w.offer(t, nonce+2, s.sign(1, 2, b), a, b), nonce+2, "--data-dir", "no space left on device; free disk space")
 		if r.revision() != 1 {
 			t.Errorf("the node serves revision %d", r.revision())
 		}
@@ -141,7 +141,7 @@ func TestIssuedCertificatesAreServedWithAFullDisk(t *testing.T) {
 	w.serve(t, 1, s.sign(1, 1, b), nil, b)
 	filler := fill(t, r.dir)
 	status := w.issue(t, 1, &fleetv1.Issued{Stored: []*fleetv1.IssuedEntry{challengeWith(t, "one")}})
-	if notes := strings.Join(status.GetNotes(), "\n"); !strings.Contains(notes, "issued certificates are not saved on its disk") ||
+	if notes := strings.Join(status.GetNotes(), "\n"); !strings.Contains(notes, "issued certificates are not saved on disk") ||
 		!strings.Contains(notes, "no space left on device") {
 		t.Errorf("the notes are %q", notes)
 	}

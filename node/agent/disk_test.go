@@ -227,7 +227,7 @@ func TestCrashingBundleIsServedIfThereIsNoOther(t *testing.T) {
 	r.run()
 	w = s.welcome(t)
 	m := w.status(t, "a note", func(m *fleetv1.Status) bool { return len(m.GetNotes()) > 0 })
-	if !strings.Contains(m.GetNotes()[0], "no older revision is on disk") || len(m.GetRefusals()) > 0 {
+	if !strings.Contains(m.GetNotes()[0], "no older revision on disk") || len(m.GetRefusals()) > 0 {
 		t.Errorf("got %v", m)
 	}
 	r.passTrial(t, s)
@@ -258,7 +258,7 @@ func TestFallbackKeepsTheEpoch(t *testing.T) {
 	r = boot(t, s, r.crash(t))
 	r = boot(t, s, r.crash(t)).run()
 	w = s.welcome(t)
-	checkRefused(t, w.offer(t, 1, s.sign(1, 7, b), a, b), 1, "", "epoch 1, but the node has already served epoch 2")
+	checkRefused(t, w.offer(t, 1, s.sign(1, 7, b), a, b), 1, "", "epoch 1 is older than the node's epoch 2")
 	if r.revision() != 1 {
 		t.Errorf("the node serves revision %d", r.revision())
 	}
@@ -271,7 +271,7 @@ func TestCorruptTrialMarkIsIgnored(t *testing.T) {
 	dir := r.crash(t)
 	damage(t, dir, "trial.mark")
 	r = boot(t, s, dir)
-	if r.revision() != 2 || !r.log.Has("ignored a corrupt trial mark") {
+	if r.revision() != 2 || !r.log.Has("ignoring corrupt trial mark") {
 		t.Errorf("the node serves revision %d; the log says %s", r.revision(), r.log)
 	}
 }
@@ -330,7 +330,7 @@ func TestTwoCorruptBundlesAreReported(t *testing.T) {
 	boot(t, s, dir).run()
 	w := s.welcome(t)
 	m := w.status(t, "a note", func(m *fleetv1.Status) bool { return len(m.GetNotes()) == 1 })
-	if !strings.Contains(m.GetNotes()[0], "no usable bundle on its disk") {
+	if !strings.Contains(m.GetNotes()[0], "no usable bundle on disk") {
 		t.Errorf("got %v", m)
 	}
 }
@@ -349,10 +349,10 @@ func TestUnsavedBundleIsReportedAndSavedLater(t *testing.T) {
 	}
 	w.commit(t, 1)
 	m := w.status(t, "a note", func(m *fleetv1.Status) bool { return len(m.GetNotes()) == 1 })
-	if !strings.Contains(m.GetNotes()[0], "revision 1 is not saved on its disk") || !proto.Equal(m.GetApplied(), release) {
+	if !strings.Contains(m.GetNotes()[0], "revision 1 is not saved on disk") || !proto.Equal(m.GetApplied(), release) {
 		t.Errorf("got %v", m)
 	}
-	s.clock.advance(savePause)
+	s.clock.advance(saveRetryDelay)
 	testenv.Eventually(t, "it was tried again", func() bool {
 		w.next(t)
 		return strings.Count(r.log.String(), "cannot save the served revision") > 1
@@ -360,7 +360,7 @@ func TestUnsavedBundleIsReportedAndSavedLater(t *testing.T) {
 	if err := os.Mkdir(bundles, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	s.clock.advance(savePause)
+	s.clock.advance(saveRetryDelay)
 	w.status(t, "no note", func(m *fleetv1.Status) bool { return len(m.GetNotes()) == 0 })
 	if r = boot(t, s, r.crash(t)); r.revision() != 1 {
 		t.Errorf("after a restart the node serves revision %d", r.revision())

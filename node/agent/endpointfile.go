@@ -49,7 +49,7 @@ func (f *endpointFile) read() (_ *fleetv1.EndpointUpdate, modified time.Time, er
 	}
 	m, err := decodeEndpointFile(data)
 	if err != nil {
-		f.err = keepsFile(err)
+		f.err = newerVersionError(err)
 		return nil, modified, fmt.Errorf("%s: %w", endpointFileName, err)
 	}
 	f.size = len(data)
@@ -79,7 +79,7 @@ func (f *endpointFile) due(now time.Time) bool {
 
 // write replaces the file, unless a newer version wrote it, and records the result in f.
 func (f *endpointFile) write(m *fleetv1.EndpointUpdate, now time.Time) {
-	if f.written = now; keepsFile(f.err) != nil {
+	if f.written = now; newerVersionError(f.err) != nil {
 		return
 	}
 	data, err := proto.MarshalOptions{}.MarshalAppend(fmt.Appendf(nil, endpointFormat, endpointVersion), m)
@@ -102,6 +102,6 @@ func (f *endpointFile) notes() []string {
 	if f.err == nil || !f.unsaved {
 		return nil
 	}
-	return []string{"endpoint lists are not saved on its disk, and a restart without a control node would use older ones: " +
+	return []string{"endpoint lists are not saved on disk; a restart without a control node would use stale lists: " +
 		f.err.Error()}
 }

@@ -103,7 +103,7 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	if err != nil {
 		return nil, err
 	}
-	pin, err := authorityHash(token)
+	pin, err := tokenCAHash(token)
 	if err != nil {
 		return nil, &RefusedError{Reason: err.Error()}
 	}
@@ -131,12 +131,13 @@ func enrollAt(ctx context.Context, control *established, keyPEM string, request 
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unauthenticated, codes.AlreadyExists, codes.InvalidArgument, codes.PermissionDenied, codes.Unimplemented:
-		return nil, &RefusedError{Reason: fmt.Sprintf("the control node at %s refuses to enroll node %q: %s",
+		return nil, &RefusedError{Reason: fmt.Sprintf("control node at %s refused to enroll node %q: %s",
 			address, o.Name, status.Convert(err).Message())}
 	default:
 		if wrong := wrongControl.Load(); wrong != nil {
 			return nil, &RefusedError{
-				Reason: fmt.Sprintf("the control node at %s did not create this join token: %v", address, *wrong), foreign: true,
+				Reason:  fmt.Sprintf("join token was not issued by the control node at %s: %v", address, *wrong),
+				foreign: true,
 			}
 		}
 		return nil, plainError(err)
@@ -170,7 +171,7 @@ func (a *Agent) enrollAgain(ctx context.Context, control *established) error {
 // checkToken validates the syntax of a join token.
 func checkToken(token string) error {
 	if preshared.IsPinned(token) {
-		_, err := authorityHash(token)
+		_, err := tokenCAHash(token)
 		return err
 	}
 	if _, err := preshared.Parse(preshared.Join, token); err != nil {
@@ -201,15 +202,15 @@ func pinnedToken(ctx context.Context, control *established, token string) (strin
 	return chosen.Pinned(proved.GetAuthority()), nil
 }
 
-// authorityHash extracts the CA certificate hash from a join token.
-func authorityHash(token string) (string, error) {
+// tokenCAHash extracts the CA certificate hash from a join token.
+func tokenCAHash(token string) (string, error) {
 	fields := strings.Split(strings.TrimSpace(token), ".")
 	if len(fields) != 4 {
 		return "", errors.New("invalid join token: want four fields separated by dots; " +
 			"use the whole line of the control node's join-token file")
 	}
 	if fields[0] == "psc1" {
-		return "", errors.New("this is a control token; a node joins with the token in the control node's join-token file")
+		return "", errors.New("cannot join with a control token: use the token in the control node's join-token file")
 	}
 	raw, err := hex.DecodeString(fields[3])
 	if err != nil || len(raw) != sha256.Size || fields[0] != "psj1" {

@@ -127,8 +127,8 @@ func TestRejectedEnrollmentIsNotRetried(t *testing.T) {
 	testenv.Eventually(t, "connected", func() bool { return c.Status.Nodes().GetNodes()[0].GetState() == "joining" })
 	for name, tt := range map[string]struct{ token, node, want string }{
 		"no token":          {"", "n1", "invalid join token"},
-		"a control token":   {c.token(t, control.ControlTokenFile), "n1", "this is a control token"},
-		"another cluster's": {other.token(t, control.JoinTokenFile), "n1", "did not create this join token"},
+		"a control token":   {c.token(t, control.ControlTokenFile), "n1", "cannot join with a control token"},
+		"another cluster's": {other.token(t, control.JoinTokenFile), "n1", "join token was not issued by"},
 		"a wrong secret": {
 			strings.Join([]string{fields[0], fields[1], strings.Repeat("A", 43), fields[3]}, "."), "n1",
 			"the token does not belong to this cluster",

@@ -82,7 +82,7 @@ func LoadIdentity(dataDir string) (*Identity, error) {
 		return nil, fmt.Errorf("read node identity: %w", err)
 	}
 	if info.Size() > maxIdentityBytes {
-		return nil, damagedError(path, fmt.Errorf("unexpected size: %d bytes", info.Size()))
+		return nil, corruptError(path, fmt.Errorf("unexpected size: %d bytes", info.Size()))
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -90,7 +90,7 @@ func LoadIdentity(dataDir string) (*Identity, error) {
 	}
 	id, err := parseIdentity(data)
 	if err != nil {
-		return nil, damagedError(path, err)
+		return nil, corruptError(path, err)
 	}
 	if keys, err := loadReleaseKeys(dataDir); err == nil && keys.Cluster == id.ClusterID { // New logs any error
 		id.releaseKeys = keys
@@ -98,11 +98,11 @@ func LoadIdentity(dataDir string) (*Identity, error) {
 	return id, nil
 }
 
-func damagedError(path string, how error) error {
+func corruptError(path string, how error) error {
 	if errors.As(how, new(*datafile.VersionError)) {
 		return fmt.Errorf("cannot read %s: %w", path, how)
 	}
-	return fmt.Errorf("%s is corrupt (%w); to enroll the node again, run pyservectl node revoke with its name, "+
+	return fmt.Errorf("%s is corrupt (%w); to re-enroll the node, run pyservectl node revoke NAME, "+
 		"remove the file and start the node with a join token", path, how)
 }
 

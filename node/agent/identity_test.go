@@ -204,13 +204,13 @@ func TestTokenCAHash(t *testing.T) {
 		"with a line's end":   {good + "\n", ""},
 		"empty":               {"", "four fields"},
 		"five fields":         {good + ".x", "four fields"},
-		"a control token":     {joinToken(t, s.authority, identity.TokenControl), "this is a control token"},
+		"a control token":     {joinToken(t, s.authority, identity.TokenControl), "cannot join with a control token"},
 		"another prefix":      {"psx1" + strings.TrimPrefix(good, "psj1"), "malformed"},
 		"a short hash":        {good[:len(good)-2], "malformed"},
 		"a hash that is none": {good[:len(good)-1] + "x", "malformed"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			pin, err := authorityHash(tt.token)
+			pin, err := tokenCAHash(tt.token)
 			switch {
 			case tt.want == "" && (err != nil || pin != fields[3]):
 				t.Errorf("got %q, %v", pin, err)
@@ -228,7 +228,7 @@ func FuzzCAHash(f *testing.F) {
 	f.Add("psj1.a.b." + strings.Repeat("A", 64))
 	f.Add("psc1...")
 	f.Fuzz(func(t *testing.T, token string) {
-		pin, err := authorityHash(token)
+		pin, err := tokenCAHash(token)
 		if err != nil {
 			return
 		}

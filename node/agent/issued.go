@@ -54,7 +54,7 @@ func (a *Agent) loadIssued() {
 	m, err := readIssued(a.options.DataDir)
 	if err != nil {
 		a.options.Logger.Error("cannot use the issued certificates on disk; waiting for a control node", "reason", err)
-		a.issued.saveFailed = keepsFile(err)
+		a.issued.saveFailed = newerVersionError(err)
 	}
 	if len(m.GetStored()) > 0 {
 		a.useIssued(entriesOf(m), m.GetVersion())
@@ -230,7 +230,7 @@ func decodeIssued[M any, P interface {
 // saveIssued writes the file if it is stale. Unless now is set, it respects [issuedSaveInterval].
 func (a *Agent) saveIssued(now bool) {
 	state := &a.issued
-	if !state.unsaved || keepsFile(state.saveFailed) != nil {
+	if !state.unsaved || newerVersionError(state.saveFailed) != nil {
 		return
 	}
 	size := 0
@@ -254,8 +254,8 @@ func (a *Agent) saveIssued(now bool) {
 // issuedNotes returns the problems with issued certificates to show in the node's status.
 func (a *Agent) issuedNotes() (notes []string) {
 	if err := a.issued.saveFailed; err != nil && a.issued.unsaved {
-		notes = append(notes, fmt.Sprintf("issued certificates are not saved on its disk, "+
-			"and a restart without a control node would serve older ones: %v", err))
+		notes = append(notes, fmt.Sprintf("issued certificates are not saved on disk; "+
+			"a restart without a control node would serve older certificates: %v", err))
 	}
 	if err := a.issued.invalid; err != nil {
 		notes = append(notes, fmt.Sprintf("cannot use some issued entries: %s",

@@ -72,9 +72,9 @@ func writeIssued(dataDir string, entries map[string][]byte, version *fleetv1.Iss
 	return datafile.WriteFile(filepath.Join(dataDir, issuedFile), append(data, sum[:]...))
 }
 
-// keepsFile returns err if it indicates that a newer version wrote the file, and nil otherwise. Such a file
+// newerVersionError returns err if it indicates that a newer version wrote the file, and nil otherwise. Such a file
 // must not be overwritten.
-func keepsFile(err error) error {
+func newerVersionError(err error) error {
 	if errors.As(err, new(*datafile.VersionError)) {
 		return err
 	}

@@ -15,8 +15,8 @@ import (
 )
 
 // errForeignControl is returned if a control node's certificate was issued by an untrusted CA.
-var errForeignControl = errors.New("this control node belongs to another cluster, or has lost its data and created a new one; " +
-	"to join it, start the node with its join token")
+var errForeignControl = errors.New("control node belongs to another cluster or was reinitialized after data loss; " +
+	"to join its cluster, start the node with its join token")
 
 // controlCredentials returns the node's TLS credentials. Each handshake sets to.foreign if the peer's CA is
 // untrusted.
@@ -52,7 +52,7 @@ func (a *Agent) joinCluster(ctx context.Context, control *established, err error
 		return err // the token belongs to the old cluster too
 	}
 	if enrolErr != nil {
-		return fmt.Errorf("%w; its join token does not work either: %w", err, enrolErr)
+		return fmt.Errorf("%w; enrollment with the join token also failed: %w", err, enrolErr)
 	}
 	fresh.unknown = old.unknown
 	a.mu.Lock()

@@ -133,10 +133,10 @@ func (s *session) prepareBundle(o *offer, b *bundle.Bundle) error {
 	return s.sendPrepared(nonce, nil)
 }
 
-// withDiskAdvice adds advice to a disk-full error.
-func withDiskAdvice(err error) error {
+// withDiskHint adds a hint to a disk-full error.
+func withDiskHint(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return fmt.Errorf("%w; free some disk space and apply again", err)
+		return fmt.Errorf("%w; free disk space and apply again", err)
 	}
 	return err
 }

@@ -24,10 +24,10 @@ type Peer struct {
 }
 
 const (
-	// awayTime is the time the control nodes must be unreachable before the node fetches from peers. It
-	// exceeds most restarts. A node without a bundle waits only emptyAwayTime.
-	awayTime      = 5 * time.Second
-	emptyAwayTime = time.Second
+	// peerFallbackDelay is the time the control nodes must be unreachable before the node fetches from peers. It
+	// exceeds most restarts. A node without a bundle waits only emptyFallbackDelay.
+	peerFallbackDelay  = 5 * time.Second
+	emptyFallbackDelay = time.Second
 	// followInterval is the peer polling interval. followJitter spreads out nodes that see a new revision at
 	// the same time.
 	followInterval = 500 * time.Millisecond
@@ -127,12 +127,12 @@ func (a *Agent) followPeers(ctx context.Context) {
 	}
 }
 
-// controlAway reports whether the control nodes have been unreachable long enough to use peers. The caller
+// controlUnreachable reports whether the control nodes have been unreachable long enough to use peers. The caller
 // holds mu.
-func (a *Agent) controlAway() bool {
-	wait := awayTime
+func (a *Agent) controlUnreachable() bool {
+	wait := peerFallbackDelay
 	if a.appliedBundle == nil {
-		wait = emptyAwayTime
+		wait = emptyFallbackDelay
 	}
 	return !a.replaced && !a.disconnectedSince.IsZero() && a.options.Now().Sub(a.disconnectedSince) >= wait
 }
@@ -142,7 +142,7 @@ func (f *peerFollower) poll(ctx context.Context) {
 	a := f.agent
 	now := a.options.Now()
 	a.mu.Lock()
-	away := a.controlAway()
+	away := a.controlUnreachable()
 	a.mu.Unlock()
 	if keys := a.identity.Load().ReleaseKeys(); !slices.EqualFunc(f.keys, keys, bytes.Equal) {
 		clear(f.distrusted) // their releases may have been signed with a key that was unknown until now
@@ -258,7 +258,7 @@ func (f *peerFollower) serve(fetched *peer.Fetched) bool {
 	a := f.agent
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.controlAway() || a.checkReleaseLocked(fetched.Release) != nil {
+	if !a.controlUnreachable() || a.checkReleaseLocked(fetched.Release) != nil {
 		return false
 	}
 	var ready *candidate
@@ -278,7 +278,7 @@ func (f *peerFollower) serve(fetched *peer.Fetched) bool {
 	}
 	a.sourcePeer = fetched.From
 	a.peers.add("served")
-	a.options.Logger.Info("fetched the revision from a peer, because no control node is reachable",
+	a.options.Logger.Info("fetched the revision from a peer because no control node is reachable",
 		"revision", fetched.Release.GetRevision(), "peer", fetched.From, "resources", fetched.Bodies, "bytes", fetched.Bytes)
 	return true
 }

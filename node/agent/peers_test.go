@@ -127,7 +127,7 @@ func TestNewerRevisionIsFetchedFromAPeerWhileControlIsDown(t *testing.T) {
 	if r.revision() != 1 {
 		t.Fatalf("it begins with revision %d", r.revision())
 	}
-	s.clock.advance(awayTime - time.Second)
+	s.clock.advance(peerFallbackDelay - time.Second)
 	testenv.Eventually(t, "control is tried", func() bool { return r.log.Has("no connection to control") })
 	if n2.requests.Load() > 0 {
 		t.Error("the peer gets a request too soon")
@@ -193,7 +193,8 @@ func TestStatusNotesARevisionFromAPeer(t *testing.T) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		notes := r.notes()
-		return len(notes) == 1 && notes[0] == "revision 7 came from peer n2, because no control node was reachable"
+		return len(notes) == 1 &&
+			notes[0] == "revision 7 was fetched from peer n2 because no control node was reachable"
 	})
 }
 
@@ -217,7 +218,7 @@ func TestInvalidReleasesOfPeersAreRejectedAndCounted(t *testing.T) {
 				n.Revision = 9
 			}
 			r := newDisconnectedAgent(t, s, dataDirWith(t, s.sign(1, 5, a), a), peersOf(n)).run()
-			s.clock.advance(awayTime)
+			s.clock.advance(peerFallbackDelay)
 			testenv.Eventually(t, "it is counted", func() bool {
 				s.clock.advance(100 * time.Millisecond)
 				return r.PeerFetches()[result] > 0
@@ -262,7 +263,7 @@ func TestPeerWithAnotherEpochOrAnOlderRevisionIsNotContacted(t *testing.T) {
 	old, epoch, newer := s.newPeer(t, "n2", s.sign(1, 4, b), b), s.newPeer(t,
 		"n3", s.sign(2, 9, b), b), s.newPeer(t, "n4", s.sign(1, 6, b), b)
 	r := newDisconnectedAgent(t, s, dataDirWith(t, s.sign(1, 5, a), a), peersOf(old, epoch, newer)).run()
-	s.clock.advance(awayTime)
+	s.clock.advance(peerFallbackDelay)
 	testenv.Eventually(t, "revision 6", func() bool { return r.revision() == 6 })
 	if old.requests.Load() > 0 || epoch.requests.Load() > 0 {
 		t.Errorf("requests: %d to the older peer, %d to the one of another epoch", old.requests.Load(), epoch.requests.Load())
@@ -278,7 +279,7 @@ func TestUnservableReleaseIsNotFetchedAgainForAWhile(t *testing.T) {
 	}
 	n2 := s.newPeer(t, "n2", s.sign(1, 7, bad), bad)
 	r := newDisconnectedAgent(t, s, "", peersOf(n2)).run()
-	s.clock.advance(emptyAwayTime)
+	s.clock.advance(emptyFallbackDelay)
 	testenv.Eventually(t, "a refusal", func() bool { return r.PeerFetches()["refused"] == 1 })
 	before := n2.requests.Load()
 	testenv.Eventually(t, "it gets another request", func() bool {
@@ -324,7 +325,7 @@ func TestCrashingReleaseIsNotFetchedFromAPeer(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := newDisconnectedAgent(t, s, dir, peersOf(s.newPeer(t, "n2", bad, b))).run()
-	s.clock.advance(awayTime)
+	s.clock.advance(peerFallbackDelay)
 	testenv.Eventually(t, "a refusal", func() bool { return r.PeerFetches()["refused"] == 1 })
 	if r.revision() != 1 {
 		t.Errorf("the node serves revision %d", r.revision())

@@ -177,9 +177,9 @@ func (s *session) changeReleaseKeys(m *fleetv1.ReleaseKeys) error {
 	return s.sendStatus(false)
 }
 
-// warnOfReleaseKeys logs a warning if the file is unreadable. The node then trusts only the identity's key
+// checkKeysFile logs a warning if the file is unreadable. The node then trusts only the identity's key
 // until it receives the others.
-func (a *Agent) warnOfReleaseKeys() {
+func (a *Agent) checkKeysFile() {
 	if _, err := loadReleaseKeys(a.options.DataDir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		a.options.Logger.Warn("cannot read the replaced release keys; "+
 			"without a control node, this node cannot serve bundles signed with them", "error", err)

@@ -41,7 +41,7 @@ func (a *Agent) renew(ctx context.Context, conn *grpc.ClientConn, id *Identity) 
 	a.renewed = a.options.Now()
 	// Certificates are backdated by skew.Tolerance.
 	if ahead := a.renewed.Sub(from.Add(skew.Tolerance)); ahead.Abs() > skew.Tolerance {
-		a.options.Logger.Warn("this machine's clock differs from the control node's: synchronize them",
+		a.options.Logger.Warn("clock skew between this node and the control node; synchronize the clocks",
 			"ahead", ahead.Round(time.Second))
 	}
 	a.options.Logger.Info("renewed the node's certificate", "until", until)

@@ -181,7 +181,7 @@ func TestClockAheadCausesOneRenewal(t *testing.T) {
 	if n := s.renewals.Load(); n != 1 {
 		t.Errorf("%d renewals within 3 s", n)
 	}
-	if !r.log.Has("this machine's clock differs from the control node's") {
+	if !r.log.Has("clock skew between this node and the control node") {
 		t.Error("the log does not have the cause")
 	}
 	s.clock.advance(renewalInterval)

@@ -37,22 +37,22 @@ func (a *Agent) Freeze(ctx context.Context) error {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("the control node is changing the configuration: %w", context.Cause(ctx))
+			return fmt.Errorf("configuration change in progress: %w", context.Cause(ctx))
 		}
 	}
 	if u := a.disk.unsaved; u != nil && !sameContent(u.release, a.disk.stored) {
 		a.mu.Unlock()
-		return fmt.Errorf("revision %d is not saved on disk, and the new process would start with the previous revision: %w",
+		return fmt.Errorf("revision %d is not saved on disk; the new process would load the previous revision: %w",
 			u.release.GetRevision(), u.reason)
 	}
-	if a.saveIssued(true); a.issued.unsaved && keepsFile(a.issued.saveFailed) == nil {
+	if a.saveIssued(true); a.issued.unsaved && newerVersionError(a.issued.saveFailed) == nil {
 		defer a.mu.Unlock()
-		return fmt.Errorf("issued certificates are not saved on disk, and the new process would start with older ones: %w",
+		return fmt.Errorf("issued certificates are not saved on disk; the new process would load a stale copy: %w",
 			a.issued.saveFailed)
 	}
-	if a.saveEndpoints(true); a.endpoints.file.unsaved && keepsFile(a.endpoints.file.err) == nil {
+	if a.saveEndpoints(true); a.endpoints.file.unsaved && newerVersionError(a.endpoints.file.err) == nil {
 		defer a.mu.Unlock()
-		return fmt.Errorf("endpoint lists are not saved on disk, and the new process would start with older ones: %w",
+		return fmt.Errorf("endpoint lists are not saved on disk; the new process would load a stale copy: %w",
 			a.endpoints.file.err)
 	}
 	a.disk.trial.pause() // starting the successor is not a crash

@@ -100,7 +100,7 @@ func TestRollbackWithAFullDisk(t *testing.T) {
 			}
 
 			makeRoom()
-			s.clock.advance(savePause)
+			s.clock.advance(saveRetryDelay)
 			_ = r.locked(func() error { r.retrySave(); return nil })
 			r.stop()
 			if got := boot(t, s, r.dir).node.Applied(); !sameRelease(got, offered) {
@@ -119,7 +119,8 @@ func TestFullDiskRefusesAllButRollbacks(t *testing.T) {
 	checkRefused(t, w.offer(t, 3, s.sign(1, 3, next), nil, next), 3, "--data-dir", "no space left")
 	checkRefused(t, w.offer(t, 4, s.sign(2, 3, next), nil, next), 4, "--data-dir", "no space left")
 	checkRefused(t, w.offerRollback(t, 5, newFakeControl(t).sign(2, 1, old), old), 5, "", "not signed")
-	checkRefused(t, w.offerRollback(t, 6, s.sign(1, 1, old), old), 6, "", "it has lost data")
+	checkRefused(t, w.offerRollback(t, 6, s.sign(1, 1, old), old), 6, "",
+		"of the same epoch: the control node has lost data")
 
 	checkPrepared(t, w.offerRollback(t, 7, s.sign(1, 3, old), old), 7)
 	w.abort(t, 7)

@@ -53,8 +53,8 @@ const (
 	changePause = 100 * time.Millisecond
 	// leaveTimeout is the timeout for delivering the Leaving message.
 	leaveTimeout = 2 * time.Second
-	// renewalPause is the delay after a failed certificate renewal.
-	renewalPause = 10 * time.Minute
+	// renewalBackoff is the delay after a failed certificate renewal.
+	renewalBackoff = 10 * time.Minute
 	// renewalInterval is the minimum delay between routine renewals. If the node's clock is ahead by half a
 	// certificate's lifetime, every new certificate looks due.
 	renewalInterval = time.Hour
@@ -226,7 +226,7 @@ type redirected struct {
 	spread *durationpb.Duration // period over which nodes should reconnect, or nil
 }
 
-func (*redirected) Error() string { return "control is stopping" }
+func (*redirected) Error() string { return "control node is stopping" }
 
 func (s *session) handle(ctx context.Context, m *fleetv1.ToNode) error {
 	switch m := m.GetMessage().(type) {
@@ -292,7 +292,7 @@ func (s *session) welcome(ctx context.Context, m *fleetv1.Welcome) error {
 	a.connected.Store(true)
 	clear(a.loggedErrors)
 	a.setCopied(false)
-	a.options.Logger.Info("connected to control", "control", m.GetControlName(), "address", s.control.Address)
+	a.options.Logger.Info("connected to control node", "control", m.GetControlName(), "address", s.control.Address)
 	id := *a.identity.Load()
 	known := slices.Equal(id.GossipSeeds, m.GetGossipSeeds())
 	if keys := m.GetGossipKeys(); len(keys) > 0 && s.updateKeys(&id, keys) {
@@ -333,8 +333,7 @@ func (s *session) updateControls(endpoints []string) {
 func (s *session) saveIdentity(id *Identity) {
 	err := id.save(s.agent.options.DataDir)
 	if err != nil && !s.agent.identityUnsaved {
-		s.agent.options.Logger.Error("cannot save the node's identity and the cluster addresses; "+
-			"retrying, since the next start needs them",
+		s.agent.options.Logger.Error("cannot save the node's identity and the cluster addresses; retrying",
 			"error", err)
 	}
 	s.agent.identityUnsaved = err != nil
@@ -365,8 +364,9 @@ func (s *session) renewIfDue(ctx context.Context, id *Identity) bool {
 	}
 	renewed, err := s.renew(ctx, id)
 	if err != nil {
-		s.nextRenewal = now.Add(renewalPause)
-		s.agent.options.Logger.Error("cannot renew the node's certificate; retrying", "in", renewalPause, "error", err)
+		s.nextRenewal = now.Add(renewalBackoff)
+		s.agent.options.Logger.Error("cannot renew the node's certificate; retrying",
+			"in", renewalBackoff, "error", err)
 	}
 	return renewed
 }

@@ -164,7 +164,7 @@ func TestNodeNeverGoesBackToALowerEpoch(t *testing.T) {
 	s, r, w := newConnectedAgent(t)
 	a, b := bundleOf(t, "/a"), bundleOf(t, "/b")
 	w.serve(t, 1, s.sign(3, 5, a), nil, a)
-	checkRefused(t, w.offer(t, 2, s.sign(2, 9, b), nil, b), 2, "", "epoch 2, but the node has already served epoch 3")
+	checkRefused(t, w.offer(t, 2, s.sign(2, 9, b), nil, b), 2, "", "epoch 2 is older than the node's epoch 3")
 	w.serve(t, 3, s.sign(4, 1, b), nil, b)
 	r.stop()
 
@@ -176,7 +176,7 @@ func TestNodeNeverGoesBackToALowerEpoch(t *testing.T) {
 	defer taken.Close()
 	newTestAgent(t, s, testOptions{dir: r.dir, listen: taken.Addr().String()}).run()
 	again := s.welcome(t)
-	checkRefused(t, again.offer(t, 1, s.sign(3, 5, a), nil, a), 1, "", "epoch 3, but the node has already served epoch 4")
+	checkRefused(t, again.offer(t, 1, s.sign(3, 5, a), nil, a), 1, "", "epoch 3 is older than the node's epoch 4")
 }
 
 func TestRedirectIsNotLoggedAsAnError(t *testing.T) {
@@ -219,7 +219,7 @@ func TestNodeNeverGoesBackToAnOlderRevision(t *testing.T) {
 	s, r, w := newConnectedAgent(t)
 	a, b := bundleOf(t, "/a"), bundleOf(t, "/b")
 	w.serve(t, 1, s.sign(1, 5, a), nil, a)
-	checkRefused(t, w.offer(t, 2, s.sign(1, 4, b), nil, b), 2, "", "the node serves revision 5 of the same epoch")
+	checkRefused(t, w.offer(t, 2, s.sign(1, 4, b), nil, b), 2, "", "already serves newer revision 5 of the same epoch")
 	if r.revision() != 5 {
 		t.Errorf("serves revision %d", r.revision())
 	}

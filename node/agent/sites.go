@@ -45,7 +45,7 @@ func (k *siteKeeper) fetch(ctx context.Context, ids []site.ID, from sitestore.Se
 			if ctx.Err() == nil { // an interrupted transfer is kept for the next attempt
 				k.requestCollection()
 			}
-			return fmt.Errorf("cannot fetch site %s: %w", id.Short(), withDiskAdvice(err))
+			return fmt.Errorf("cannot fetch site %s: %w", id.Short(), withDiskHint(err))
 		}
 	}
 	k.requestCollection()
@@ -83,7 +83,7 @@ func (a *Agent) sitesInUse() []site.ID {
 	}
 	_, _, _, _ = a.disk.directory.Load(func(_ *fleetv1.Release, b *bundle.Bundle) error {
 		ids = append(ids, b.Sites()...)
-		return errors.New("visit the previous bundle too")
+		return errors.New("continue with the previous bundle")
 	})
 	return ids
 }

@@ -62,7 +62,7 @@ func failOpenNote(backends iter.Seq[node.BackendStatus]) []string {
 	if routes == nil {
 		return nil
 	}
-	return []string{sanitize("unhealthy backends are in use because too few are healthy: " + strings.Join(routes, ", "))}
+	return []string{sanitize("too few healthy backends; routing to unhealthy backends: " + strings.Join(routes, ", "))}
 }
 
 // maxStatusBytes is the maximum size of the backend data in one Status. It is well under the control node's 4

@@ -37,7 +37,7 @@ func openTrial(directory *bundle.Directory, now func() time.Time, logger *slog.L
 	t := &trial{directory: directory, now: now, logger: logger}
 	mark, err := directory.Trial()
 	if err != nil {
-		logger.Error("ignored a corrupt trial mark: earlier crashes do not count", "reason", err)
+		logger.Error("ignoring corrupt trial mark; crash count reset", "reason", err)
 		return t
 	}
 	t.mark = mark
@@ -116,7 +116,8 @@ func (t *trial) save(tries uint64) {
 }
 
 func (t *trial) logSaveError(release *fleetv1.Release, err error) {
-	t.logger.Error("cannot count crashes of this revision", "revision", release.GetRevision(), "error", err)
+	t.logger.Error("cannot write the trial mark; crashes of this revision will not be counted",
+		"revision", release.GetRevision(), "error", err)
 }
 
 // watch ends each trial after trialTime. It runs until ctx is done.
@@ -143,7 +144,7 @@ func (t *trial) endWhenDue() {
 	}
 	if err := t.directory.ClearTrial(); err != nil {
 		t.since = t.now() // retry after another trialTime
-		t.logger.Error("cannot remove the trial mark of a revision that has passed its trial",
+		t.logger.Error("cannot remove the trial mark of a stable revision",
 			"revision", t.mark.Release.GetRevision(), "error", err)
 		return
 	}
@@ -183,7 +184,7 @@ func sameRelease(a, b *fleetv1.Release) bool {
 type crashError struct{ revision uint64 }
 
 func (e crashError) Error() string {
-	return fmt.Sprintf("this node's process crashed %d times within %s of serving revision %d; "+
-		"the node rejects it until another revision is applied, or the node is stopped and started",
+	return fmt.Sprintf("node crashed %d times within %s of serving revision %d; "+
+		"the revision is rejected until another is applied or the node is stopped and started",
 		maxCrashes, trialTime, e.revision)
 }

@@ -268,7 +268,7 @@ func TestExplainChecksFewPasswords(t *testing.T) {
 			t.Fatalf("explanation %d: %+v", i, e)
 		}
 	}
-	if e := explain(annsLogin + "\r\n"); e.Status == 401 || len(e.Open) != 1 || !strings.Contains(e.Open[0], "at most 10") {
+	if e := explain(annsLogin + "\r\n"); e.Status == 401 || len(e.Open) != 1 || !strings.Contains(e.Open[0], "limited to 10") {
 		t.Errorf("the eleventh password: %+v", e)
 	}
 	if e := explain(""); e.Status != 401 {

@@ -191,7 +191,7 @@ func (fw *forwarder) connect(b *upstream.Backend, kept bool) *Failure {
 			return fw.use(c)
 		}
 	}
-	if protocol != upstream.HTTP2 && kept && fw.route.keepAlive != notKept {
+	if protocol != upstream.HTTP2 && kept && fw.route.keepAlive != noKeepAlive {
 		if c := b.TakeAs(fw.route.keepAlive, as); c != nil {
 			return fw.use(c)
 		}
@@ -280,7 +280,7 @@ func (fw *forwarder) endBackend(fine bool) {
 		fw.attempt.conn.Keep(fw.attempt.keepAlive)
 	case fw.attempt.private:
 		fw.login.keep(&fw.attempt)
-	case fw.attempt.keepAlive == notKept:
+	case fw.attempt.keepAlive == noKeepAlive:
 		fw.attempt.conn.Close()
 	default:
 		fw.attempt.conn.Keep(fw.attempt.keepAlive)

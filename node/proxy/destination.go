@@ -56,7 +56,7 @@ func (t *Table) Destination(k *recentrequests.Key) (d Destination) {
 		d.Route = found
 	}
 	if d.Route != nil && t.Restrictions.restricted {
-		other, err := t.otherReading(found, k.Host, k.Path, k, method)
+		other, err := t.conflictingRoute(found, k.Host, k.Path, k, method)
 		d.ambiguous, d.unsure = other != nil, err != nil || k.Unsure()
 	}
 	return d

@@ -142,9 +142,9 @@ func parseExplained(r *http1.Request, head []byte) *Failure {
 	case errors.As(err, &reason):
 		return refused(reason.Status(), "The request is invalid: "+reason.String()+".", err)
 	case n == 0:
-		return refused(http.StatusBadRequest, "The request's head does not end.", nil)
+		return refused(http.StatusBadRequest, "The request headers are incomplete.", nil)
 	case n < len(head):
-		return refused(http.StatusBadRequest, "The request's head ends before its fields do.", nil)
+		return refused(http.StatusBadRequest, "The request has data after the end of the headers.", nil)
 	}
 	return nil
 }
@@ -159,7 +159,7 @@ func (e *Explanation) refused(f *Failure) {
 // decided records the route and how it was found.
 func (e *Explanation) decided(x *Exchange) {
 	if x.result.headSent {
-		e.Status, e.Message = x.result.status, "The proxy itself responds."
+		e.Status, e.Message = x.result.status, "The request is not forwarded."
 	}
 	e.Path, e.Route = string(x.ctx.Target.Path), x.route
 	if x.ctx.Target.Path == nil {
@@ -170,7 +170,7 @@ func (e *Explanation) decided(x *Exchange) {
 	e.Steps = x.table.Routes.Trace(host, x.ctx.Target.Matched, x.compared())
 	if last := len(e.Steps) - 1; e.Route != nil && last >= 0 && e.Steps[last].Value != e.Route &&
 		cors.Announced(&x.Request) != nil {
-		e.Steps, e.Open = nil, append(e.Open, "a preflight does not show whether the request will meet the route's conditions")
+		e.Steps, e.Open = nil, append(e.Open, "route conditions cannot be evaluated for a preflight request")
 	}
 	if e.Route == nil {
 		e.Near, _, _ = x.table.Routes.Lookup(host, bytes.ToLower(x.ctx.Target.Path), &x.Request)
@@ -189,13 +189,13 @@ func (e *Explanation) served(x *Exchange) *Failure {
 		}
 		location, redirects := r.Header.Get("location")
 		size := max(int64(len(r.Body)), r.Length)
-		e.Status, e.Message = r.Status, fmt.Sprintf("The route itself responds, with a body of %d bytes.", size)
+		e.Status, e.Message = r.Status, fmt.Sprintf("The route serves a body of %d bytes.", size)
 		if redirects {
 			e.Message = "The route redirects to " + string(location)
 		}
 		f := x.respond(r)
 		if size == 0 && len(r.Body) > 0 {
-			e.Message = "The route itself responds, with its error page."
+			e.Message = "The route serves its custom error page."
 		}
 		e.Own = f == nil
 		return f
@@ -211,7 +211,7 @@ func (e *Explanation) skips(x *Exchange, name string, step any) bool {
 	}
 	reason := explainer.SkipReason(&x.ctx)
 	if reason != "" {
-		e.Open = append(e.Open, name+" was not applied, because "+reason)
+		e.Open = append(e.Open, name+" was not applied because "+reason)
 	}
 	return reason != ""
 }
@@ -234,7 +234,7 @@ func (e *Explanation) selectBackend(x *Exchange) *Failure {
 	e.Method, e.Target, e.Fields = requestLine[0], requestLine[1], lines[1:]
 	e.Authority = strings.TrimPrefix(e.Fields[0], "Host: ")
 	if limit := x.bodyLimit(); limit > 0 && x.Request.Framing == http1.Chunked {
-		e.Open = append(e.Open, fmt.Sprintf("a body of more than %d bytes gets 413", limit))
+		e.Open = append(e.Open, fmt.Sprintf("a body larger than %d bytes is rejected with 413", limit))
 	}
 	if !eligible {
 		return unavailable(selection.ErrNoBackend)
@@ -250,7 +250,7 @@ func (e *Explanation) filtered(x *Exchange) (refusal *Failure) {
 			continue
 		}
 		if r := f.filter.FilterRequest(&x.ctx); r != nil {
-			e.EndedBy, e.Status, e.Message = f.key, r.Status, "The proxy itself responds."
+			e.EndedBy, e.Status, e.Message = f.key, r.Status, "The request is not forwarded."
 			refusal = x.respond(r)
 		}
 	}

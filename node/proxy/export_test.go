@@ -14,10 +14,10 @@ const (
 	Headroom          = http1.Headroom
 	MaxInterims       = maxInterims
 	MaxKept           = maxKept
-	MaxLaps           = maxLaps
+	MaxLaps           = maxHops
 	MaxMeasured       = maxMeasured
 	NoRoute           = noRoute
-	NotKept           = notKept
+	NotKept           = noKeepAlive
 )
 
 var BindsConnection = bindsConnection

@@ -98,7 +98,7 @@ func (u *upload) interruption(err error) *Failure {
 	case deadline.CauseClientGone:
 		return &Failure{Class: ClassClient, Err: errClientGone}
 	case deadline.CauseDrain:
-		return &Failure{Class: ClassOurs, Err: errors.New("aborted at the end of a drain")}
+		return &Failure{Class: ClassOurs, Err: errors.New("aborted by drain timeout")}
 	case deadline.CauseRequest:
 		return &Failure{Class: ClassUpstreamBefore, Status: http.StatusGatewayTimeout, timeout: true,
 			Message: "The request timed out.", Err: err}

@@ -73,9 +73,9 @@ func (r *Route) MayShareHost(other *Route) bool {
 	return false
 }
 
-// fileReading returns a path as a file source interprets it, or nil if it has no escapes. Routing distinguishes
+// filePath returns a path as a file source interprets it, or nil if it has no escapes. Routing distinguishes
 // "%40" from "@", but they name the same file.
-func fileReading(path []byte) []byte {
+func filePath(path []byte) []byte {
 	if bytes.IndexByte(path, '%') < 0 {
 		return nil
 	}

@@ -28,9 +28,9 @@ func isGRPC(r *http1.Request) bool {
 	return len(rest) == 0 || bytes.IndexByte([]byte("+; "), rest[0]) >= 0
 }
 
-// namesMethod reports whether stripping a prefix would leave at most the method of a gRPC path, /SERVICE/METHOD. The
+// isBareMethod reports whether stripping a prefix would leave at most the method of a gRPC path, /SERVICE/METHOD. The
 // service name must not be stripped.
-func namesMethod(rest []byte) bool { return bytes.Count(rest, []byte("/")) < 2 }
+func isBareMethod(rest []byte) bool { return bytes.Count(rest, []byte("/")) < 2 }
 
 // isCall reports whether the request is forwarded as a gRPC call.
 func (req *request) isCall() bool { return req.webCall != grpcweb.None || isGRPC(&req.Request) }

@@ -20,15 +20,15 @@ type HTTPSRedirect struct {
 // explicitly list the listener are exempt, as are requests that reached a trusted proxy over HTTPS, which
 // would otherwise loop.
 func (x *Exchange) redirectsToHTTPS(found *Route) bool {
-	return x.table.redirectsToHTTPS(found) && !x.cameEncrypted()
+	return x.table.redirectsToHTTPS(found) && !x.forwardedHTTPS()
 }
 
 func (t *Table) redirectsToHTTPS(found *Route) bool {
 	return t.HTTPS != nil && (found == nil || found.listeners == nil)
 }
 
-// cameEncrypted reports whether a trusted proxy received the request over HTTPS.
-func (req *request) cameEncrypted() bool {
+// forwardedHTTPS reports whether a trusted proxy received the request over HTTPS.
+func (req *request) forwardedHTTPS() bool {
 	return req.client.Trusted && req.client.HTTPS()
 }
 

@@ -9,8 +9,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// notKept is the keep-alive time of a route that does not reuse backend connections.
-const notKept = time.Duration(-1)
+// noKeepAlive is the keep-alive time of a route that does not reuse backend connections.
+const noKeepAlive = time.Duration(-1)
 
 // newKeepAlive returns the idle timeout of a route's backend connections, or 0 for package upstream's default.
 func newKeepAlive(t *resourcev1.Timeouts) time.Duration {
@@ -19,7 +19,7 @@ func newKeepAlive(t *resourcev1.Timeouts) time.Duration {
 	case d == nil:
 		return 0
 	case d.AsDuration() <= 0:
-		return notKept
+		return noKeepAlive
 	}
 	return d.AsDuration()
 }

@@ -48,7 +48,7 @@ func (x *Exchange) checkMaintenance() *Failure {
 	f := refused(http.StatusServiceUnavailable,
 		"This site is in maintenance until "+m.Until.UTC().Format("15:04 MST on 2 January 2006")+".", nil)
 	f.header = header.Buf
-	f.setting = "none: pyservectl maintenance end " + x.route.name + " opens the route"
+	f.setting = "none: run pyservectl maintenance end " + x.route.name + " to reopen the route"
 	return f
 }
 

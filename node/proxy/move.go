@@ -22,7 +22,7 @@ type destination struct {
 	ended  bool  // the upload goroutine has stopped writing
 }
 
-var errNotKept = errors.New("body too large to buffer for a retry")
+var errNotReplayable = errors.New("body too large to buffer for a retry")
 
 // write saves part of the body for a retry and sends it. After a write error, it saves the data without
 // sending it.
@@ -47,9 +47,9 @@ func (d *destination) end() *upstream.Conn {
 	return d.conn
 }
 
-// canLeave reports whether the upload can continue on another connection, which requires a copy of all data
+// isReplayable reports whether the upload can continue on another connection, which requires a copy of all data
 // sent so far.
-func (u *upload) canLeave() bool {
+func (u *upload) isReplayable() bool {
 	if !u.running {
 		return false
 	}
@@ -62,7 +62,7 @@ func (u *upload) canLeave() bool {
 // failure, or nil. The backend must have rejected the request unprocessed, or been unreachable while the
 // upload was already waiting.
 func (u *upload) canMove(f *Failure) bool {
-	return f != nil && (f.refused || f.unsent && u.to.leaving) && u.canLeave()
+	return f != nil && (f.refused || f.unsent && u.to.leaving) && u.isReplayable()
 }
 
 // moveUpload continues the upload on the attempt's connection, after the request head.
@@ -80,7 +80,7 @@ func (fw *forwarder) moveUpload() *Failure {
 		return f
 	}
 	if !u.kept.whole.Load() {
-		return fw.attemptFailure(errNotKept, false)
+		return fw.attemptFailure(errNotReplayable, false)
 	}
 	_, err := fw.attempt.conn.Write(u.kept.wire)
 	u.outcome = uploadOutcome{complete: err == nil, backend: err}

@@ -21,14 +21,16 @@ func (t *Table) findByPath(host, path []byte, r route.Request, method []byte) (f
 		return found, path, ok, err
 	}
 	other, exists, err := t.find(host, bare, r, method)
-	if err != nil || !exists || other == found || ok && (strings.Contains(found.path, ";") || !other.restrictsLike(found)) {
+	if err != nil || !exists || other == found ||
+		ok && (strings.Contains(found.path, ";") || !other.hasRestrictionsOf(found)) {
 		return found, path, ok, err
 	}
 	return other, bare, true, nil
 }
 
-// restrictsLike reports whether r has all of other's restrictions. A route that responds with 404 counts as no route.
-func (r *Route) restrictsLike(other *Route) bool {
+// hasRestrictionsOf reports whether r has all of other's restrictions. A route that responds with 404
+// counts as no route.
+func (r *Route) hasRestrictionsOf(other *Route) bool {
 	if other.refuses() {
 		return r.refuses() || other.fixedStatus == http.StatusNotFound
 	}

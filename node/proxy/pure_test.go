@@ -23,10 +23,10 @@ func exchangeOf(t testing.TB, fields string) *Exchange {
 func TestCountLaps(t *testing.T) {
 	x := exchangeOf(t,
 		"Via: 1.1 pyserve, 1.0 fred\r\nVia: 2.0 pyserve (comment)\r\nVia: 1.1 pyserver\r\nvia: pyserve\r\nVia: 1.1 \t pyserve\tx\r\n")
-	if n := countLaps(&x.Request); n != 3 {
+	if n := countHops(&x.Request); n != 3 {
 		t.Errorf("%d laps, want 3", n)
 	}
-	if n := countLaps(&exchangeOf(t, "").Request); n != 0 {
+	if n := countHops(&exchangeOf(t, "").Request); n != 0 {
 		t.Errorf("%d laps for a request without Via", n)
 	}
 }
@@ -63,7 +63,7 @@ func TestAppendLessForwards(t *testing.T) {
 	for value, want := range map[string]string{
 		"3": "Max-Forwards: 2\r\n", "1": "Max-Forwards: 0\r\n", "0": "", "x": "", "99999999999": "",
 	} {
-		if got := string(appendLessForwards(nil, []byte(value))); got != want {
+		if got := string(appendMaxForwards(nil, []byte(value))); got != want {
 			t.Errorf("%q: %q", value, got)
 		}
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxLaps is the maximum number of times a request may pass through PyServe. A route that points back to its
+// maxHops is the maximum number of times a request may pass through PyServe. A route that points back to its
 // own listener would otherwise loop until the head is too large, using one connection per pass.
-const maxLaps = 16
+const maxHops = 16
 
 // translator converts the request head for a backend, and the backend's response header for the client.
 type translator struct {
@@ -150,7 +150,7 @@ func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
 			continue
 		case http1.MaxForwards:
 			if r.Method == http1.TRACE || r.Method == http1.OPTIONS {
-				out = appendLessForwards(out, r.Value(i))
+				out = appendMaxForwards(out, r.Value(i))
 				continue
 			}
 		case http1.Expect:
@@ -163,8 +163,8 @@ func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
 	return out
 }
 
-// appendLessForwards appends the decremented Max-Forwards, which checkMaxForwards has validated.
-func appendLessForwards(out, value []byte) []byte {
+// appendMaxForwards appends the decremented Max-Forwards, which checkMaxForwards has validated.
+func appendMaxForwards(out, value []byte) []byte {
 	n, err := strconv.ParseUint(string(value), 10, 31)
 	if err != nil || n == 0 {
 		return out
@@ -224,8 +224,8 @@ func offersUpgrade(r *http1.Request) bool {
 	return false
 }
 
-// countLaps returns the number of times the request has passed through PyServe.
-func countLaps(r *http1.Request) int {
+// countHops returns the number of times the request has passed through PyServe.
+func countHops(r *http1.Request) int {
 	n := 0
 	for i := r.Find(http1.Via, 0); i >= 0; i = r.Find(http1.Via, i+1) {
 		for element, rest := http1.NextElement(r.Value(i)); element != nil; element, rest = http1.NextElement(rest) {

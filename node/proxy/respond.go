@@ -190,7 +190,7 @@ func (x *Exchange) relayResponse(r *filter.Response) *Failure {
 		return nil
 	}
 	x.streamed = Response{
-		Status: r.Status, Reason: a.ReasonPhrase(), Header: r.Header.Buf, Dated: isDated(a), Framing: a.Framing,
+		Status: r.Status, Reason: a.ReasonPhrase(), Header: r.Header.Buf, Dated: forwardsDate(a), Framing: a.Framing,
 		Body: &x.backend, Upstream: a,
 	}
 	if r.Status == http.StatusSwitchingProtocols {
@@ -199,8 +199,8 @@ func (x *Exchange) relayResponse(r *filter.Response) *Failure {
 	return x.stream(r, &x.streamed)
 }
 
-// isDated reports whether the backend's Date header is forwarded.
-func isDated(a *http1.Response) bool {
+// forwardsDate reports whether the backend's Date header is forwarded.
+func forwardsDate(a *http1.Response) bool {
 	i := a.Find(http1.Date, 0)
 	return i >= 0 && !a.List()[i].Hop
 }

@@ -55,10 +55,10 @@ func (rec *recorder) loggable(target []byte) []byte {
 	return target
 }
 
-// checkSpelling rejects a path that the backend may interpret as belonging to a route with different
+// checkAmbiguity rejects a path that the backend may interpret as belonging to a route with different
 // restrictions. Otherwise //admin or /a%2F..%2Fadmin would reach the protected /admin through a public route.
-func (x *Exchange) checkSpelling(host, path []byte) *Failure {
-	other, err := x.table.otherReading(x.route, host, path, &x.Request, cors.Announced(&x.Request))
+func (x *Exchange) checkAmbiguity(host, path []byte) *Failure {
+	other, err := x.table.conflictingRoute(x.route, host, path, &x.Request, cors.Announced(&x.Request))
 	switch {
 	case err != nil:
 		return refused(http.StatusRequestHeaderFieldsTooLarge, "The request is too long to be compared with the routes.", err)
@@ -71,15 +71,15 @@ func (x *Exchange) checkSpelling(host, path []byte) *Failure {
 	return f
 }
 
-// otherReading returns a route with different restrictions that matches another interpretation of the path,
+// conflictingRoute returns a route with different restrictions that matches another interpretation of the path,
 // or nil. method is the method that a preflight announces.
-func (t *Table) otherReading(found *Route, host, path []byte, r route.Request, method []byte) (*Route, error) {
+func (t *Table) conflictingRoute(found *Route, host, path []byte, r route.Request, method []byte) (*Route, error) {
 	var readings [4][]byte
 	if isAmbiguous(path) {
-		readings = [4][]byte{withoutParameters(path), plainPath(path, false), plainPath(path, true)}
+		readings = [4][]byte{withoutParameters(path), lenientPath(path, false), lenientPath(path, true)}
 	}
 	if found.files != nil {
-		readings[3] = fileReading(path)
+		readings[3] = filePath(path)
 	}
 	for _, reading := range readings {
 		if reading == nil {
@@ -105,11 +105,11 @@ func isAmbiguous(path []byte) bool {
 		bytes.Contains(path, []byte("%3B")) || bytes.IndexByte(path, ';') >= 0
 }
 
-// plainPath returns a path as the most lenient backends interpret it: %2F and %5C are slashes, empty segments
+// lenientPath returns a path as the most lenient backends interpret it: %2F and %5C are slashes, empty segments
 // and parameters such as ";v=1" or "%3Bv=1" are removed, and dot segments are resolved. Most backends remove
 // empty segments first, so /a//../b becomes /b. With countsEmpty they are removed last, as in RFC 3986
 // section 5.2.4, which yields /a/b.
-func plainPath(path []byte, countsEmpty bool) []byte {
+func lenientPath(path []byte, countsEmpty bool) []byte {
 	path = bytes.ReplaceAll(bytes.ReplaceAll(path, []byte("%2F"), rootPath), []byte("%5C"), rootPath)
 	path = bytes.ReplaceAll(path, []byte("%3B"), []byte(";"))
 	out := make([]byte, 0, len(path)+1)

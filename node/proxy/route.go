@@ -80,7 +80,7 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Reso
 		return nil, err
 	}
 	if r.GetStripPath() && r.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX {
-		return nil, errors.New("strip_path: a regular expression cannot be stripped from a path")
+		return nil, errors.New("strip_path: not supported with a regex path")
 	}
 	prefix := cmp.Or(r.GetStripPrefix(), r.GetPath())
 	if !strings.HasPrefix(r.GetPath(), prefix) {

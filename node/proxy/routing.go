@@ -66,7 +66,7 @@ func (x *Exchange) lookUp() *Failure {
 	if body := x.challenges.Response(path); body != nil && (r.Method == http1.GET || r.Method == http1.HEAD) {
 		return x.respondToChallenge(body)
 	}
-	if r.Has(http1.Via) && countLaps(&x.Request) >= maxLaps {
+	if r.Has(http1.Via) && countHops(&x.Request) >= maxHops {
 		return refused(http.StatusLoopDetected, "Proxy loop detected.", errors.New("loop"))
 	}
 	host := route.CanonicalHost(x.hostBuffer, r.Authority())
@@ -97,14 +97,14 @@ func (x *Exchange) lookUp() *Failure {
 		x.webCall = grpcweb.Of(r)
 	}
 	x.ctx.Call = x.isCall()
-	if found.stripPath && !(x.ctx.Call && namesMethod(routed[len(found.prefix):])) {
+	if found.stripPath && !(x.ctx.Call && isBareMethod(routed[len(found.prefix):])) {
 		x.ctx.Target.Stripped = len(found.prefix)
 		x.ctx.Target.Prefix = routed[:x.ctx.Target.Stripped]
 		x.ctx.Target.SentPrefix = x.ctx.Target.Prefix
 	}
 	x.ctx.Target.Upgrade = r.Upgrade && offersUpgrade(&x.Request)
 	if x.table.Restrictions.restricted {
-		if f := x.checkSpelling(host, path); f != nil {
+		if f := x.checkAmbiguity(host, path); f != nil {
 			return f
 		}
 	}

@@ -21,7 +21,7 @@ func (rec *recorder) key() *recentrequests.Key {
 	r := &rec.Request
 	k := &recentrequests.Key{
 		Listener: []byte(rec.table.Listener), Method: r.MethodName(), Announced: cors.Announced(r),
-		Host: rec.ctx.Target.Host, Path: rec.ctx.Target.Path, Encrypted: rec.cameEncrypted(),
+		Host: rec.ctx.Target.Host, Path: rec.ctx.Target.Path, Encrypted: rec.forwardedHTTPS(),
 	}
 	for i := range r.Len() {
 		k.AddField(rec.table.Sampled, r.Name(i), r.Value(i))

@@ -44,7 +44,7 @@ func (rec *recorder) logForeignOrigin(status int) {
 	if _, ok := rec.failures.Admit(kind, slog.LevelWarn, time.Now()); !ok {
 		return
 	}
-	rec.Logger.Warn("backend refused a WebSocket, probably because its Origin differs from the Host "+
+	rec.Logger.Warn("backend rejected a WebSocket handshake, probably because its Origin differs from the Host "+
 		"sent to the backend: set preserve_host: true",
 		"route", rec.route.name, "backend", rec.backend.attempt.backend.Address(), "status", status,
 		"origin", string(rec.Request.Get(http1.Origin)), "host", sent, "request_id", string(rec.client.RequestID))

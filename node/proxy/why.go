@@ -105,7 +105,7 @@ func (rec *recorder) recordBackendError() {
 	if b.Configured() != b {
 		name += " (" + b.Endpoint() + ")"
 	}
-	one.Message = fmt.Sprintf("The backend %s itself responded with %d.", name, rec.result.status)
+	one.Message = fmt.Sprintf("The backend %s responded with status %d.", name, rec.result.status)
 	rec.recent.Add(one, false)
 }
 
@@ -126,7 +126,7 @@ func recorded(text string) string {
 	return strings.ToValidUTF8(text, "\uFFFD")
 }
 
-// settingFor returns the config key that would change a failure, or "".
+// settingFor returns the config key responsible for a failure, or "".
 func (rec *recorder) settingFor(f *Failure) string {
 	switch {
 	case f.setting != "":
@@ -140,7 +140,7 @@ func (rec *recorder) settingFor(f *Failure) string {
 	case errors.Is(f.Err, upstream.ErrFull), errors.Is(f.Err, upstream.ErrPendingTimeout), errors.Is(f.Err, selection.ErrBusy):
 		return "circuit_breaker"
 	case f.Status == http.StatusServiceUnavailable && f.Class == ClassUpstreamBefore:
-		return "health_check, if the backends work: see pyservectl get backends"
+		return "health_check, if the backends are up; see pyservectl get backends"
 	case rec.closedForOrigin(f):
 		return "preserve_host"
 	case f.timeout && rec.route != nil:

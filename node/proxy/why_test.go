@@ -32,8 +32,8 @@ func TestFailedRequestsAreExplained(t *testing.T) {
 	}{
 		{"/slow/x?key=secret", "did not respond in time", "timeouts.response_header", http.StatusGatewayTimeout, 1},
 		{"/dead", "could not be reached", "", http.StatusBadGateway, 1},
-		{"/retried", "itself responded with 503", "", http.StatusServiceUnavailable, 1},
-		{"/broken", "itself responded with 503", "", http.StatusServiceUnavailable, 0},
+		{"/retried", "responded with status 503", "", http.StatusServiceUnavailable, 1},
+		{"/broken", "responded with status 503", "", http.StatusServiceUnavailable, 0},
 		{"/missing", "No route", "server.reverse_proxy", http.StatusNotFound, 0},
 	} {
 		response, _ := Get(t, http.DefaultClient, p.URL(c.path))

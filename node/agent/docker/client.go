@@ -20,7 +20,7 @@ const (
 
 var errNotFound = errors.New("not found")
 
-// client makes the few calls to the Docker Engine API that the watcher needs.
+// client is a minimal Docker Engine API client.
 type client struct {
 	transport *http.Transport
 	prefix    string // "/v1.41"; empty before negotiate

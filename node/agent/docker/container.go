@@ -120,7 +120,7 @@ func (c *container) port() (string, error) {
 	slices.Sort(published)
 	switch ports := slices.Compact(published); len(ports) {
 	case 0:
-		return "", errors.New("no TCP port exposed: publish one, or set the label " + portLabel)
+		return "", errors.New("no TCP port exposed: publish a port or set the label " + portLabel)
 	case 1:
 		return ports[0], nil
 	default:

@@ -266,8 +266,8 @@ func (w *Watcher) describe(m *member) *fleetv1.Container {
 func (w *Watcher) logChanges(old, next *fleetv1.DockerReport) {
 	switch {
 	case next.GetError() != "" && old.GetError() == "":
-		w.logger.Warn("cannot read from Docker; keeping the last containers and retrying", "socket", w.socket, "error",
-			next.GetError())
+		w.logger.Warn("cannot read from Docker; keeping the last container list and retrying",
+			"socket", w.socket, "error", next.GetError())
 	case next.GetError() == "" && (old.GetError() != "" || !old.GetListed()):
 		w.logger.Info("connected to Docker", "socket", w.socket, "api", w.client.prefix[2:], "containers",
 			len(next.GetContainers()))

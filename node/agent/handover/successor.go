@@ -84,7 +84,7 @@ func Start(ctx context.Context, program string, arguments []string, parent Paren
 	s.command.ExtraFiles = []*os.File{theirs, os.Stderr}
 	wait := func() { s.command.Wait() }
 	if parent == ParentOfThis {
-		s.command.SysProcAttr, wait = sibling(), conn.awaitEndOfPeer
+		s.command.SysProcAttr, wait = sibling(), conn.awaitPeerClose
 	}
 	if err := s.run(wait); err != nil {
 		conn.Close()
@@ -152,7 +152,7 @@ func (s *Successor) receiveHello() error {
 	m, err := s.Receive()
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return fmt.Errorf("the program does not support handover: no message within %s", helloTimeout)
+		return fmt.Errorf("new binary does not support handover: no message within %s", helloTimeout)
 	case errors.Is(err, io.EOF):
 		return err
 	case err != nil:
@@ -164,7 +164,8 @@ func (s *Successor) receiveHello() error {
 		return fmt.Errorf("unexpected first message from the new process: %q", m.Kind)
 	}
 	if !slices.Contains(h.Versions, Version) {
-		return fmt.Errorf("the program %s does not support handover version %d, only %v", h.Program, Version, h.Versions)
+		return fmt.Errorf("new binary %s does not support handover version %d (supported: %v)",
+			h.Program, Version, h.Versions)
 	}
 	s.Program = h.Program
 	return nil
@@ -214,7 +215,7 @@ func (s *Successor) awaitEnd() {
 func (s *Successor) kill() {
 	s.command.Process.Kill()                              // fails only if it has exited
 	s.output.SetReadDeadline(time.Now().Add(time.Second)) // its children may keep the pipe open
-	// Children may also hold the connection. Both calls together unblock awaitEndOfPeer.
+	// Children may also hold the connection. Both calls together unblock awaitPeerClose.
 	s.unix.CloseRead()
 	s.unix.CloseWrite()
 }

@@ -27,9 +27,9 @@ func ReleaseOutput() error {
 // sibling returns attributes that give a new process the same parent as this one.
 func sibling() *syscall.SysProcAttr { return &syscall.SysProcAttr{Cloneflags: syscall.CLONE_PARENT} }
 
-// awaitEndOfPeer blocks, without reading, until the other process closes the connection or exits. It
+// awaitPeerClose blocks, without reading, until the other process closes the connection or exits. It
 // substitutes for wait(2), which only a parent can use. The connection must not be closed meanwhile.
-func (c *Conn) awaitEndOfPeer() {
+func (c *Conn) awaitPeerClose() {
 	raw, err := c.unix.SyscallConn()
 	if err != nil {
 		return // closed

@@ -15,6 +15,6 @@ func socketPair() (ours, theirs *os.File, err error) {
 // ReleaseOutput is never needed on this system.
 func ReleaseOutput() error { return nil }
 
-// sibling and awaitEndOfPeer are never called, since there is no socketPair.
+// sibling and awaitPeerClose are never called, since there is no socketPair.
 func sibling() *syscall.SysProcAttr { return nil }
-func (*Conn) awaitEndOfPeer()       {}
+func (*Conn) awaitPeerClose()       {}

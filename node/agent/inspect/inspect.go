@@ -151,7 +151,7 @@ func (s *Service) ownStatus(release *fleetv1.Release) *operatorv1.NodeStatus {
 	case s.options.Node.Draining():
 		row.State = "draining"
 	case release == nil:
-		row.State, row.Note = "joining", "has nothing to serve yet"
+		row.State, row.Note = "joining", "no configuration yet"
 	}
 	if s.options.Connected() == "" {
 		row.Note = strings.TrimPrefix(row.Note+"; not connected to a control node", "; ")
@@ -323,11 +323,11 @@ func (s *Service) otherNodeError(name string) error {
 	for _, member := range s.options.Members() {
 		if member.Node && member.Name == name {
 			return status.Errorf(codes.FailedPrecondition,
-				"this is node %s, which explains only its own decisions: ask %s with --control %s",
+				"node %s cannot explain requests for other nodes: query %s with --control %s",
 				s.options.Name, name, member.Address)
 		}
 	}
-	return status.Errorf(codes.NotFound, "node %s does not know of a node named %s", s.options.Name, name)
+	return status.Errorf(codes.NotFound, "node %s has no peer named %s", s.options.Name, name)
 }
 
 // ListControls returns the known control nodes by address. Clients also use it to test the connection.

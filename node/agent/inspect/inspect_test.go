@@ -99,7 +99,7 @@ func TestStatusCombinesTheNodeAndGossip(t *testing.T) {
 	d := newTestService(t)
 	m, err := d.GetStatus(t.Context(), &operatorv1.GetStatusRequest{})
 	if err != nil || m.GetConverged() || len(m.GetNodes()) != 1 || m.GetNodes()[0].GetState() != "joining" ||
-		m.GetNodes()[0].GetNote() != "has nothing to serve yet; not connected to a control node" {
+		m.GetNodes()[0].GetNote() != "no configuration yet; not connected to a control node" {
 		t.Fatalf("before anything is served: %v, %v", m, err)
 	}
 	digest := d.serve(t)
@@ -201,7 +201,7 @@ func TestExplainBackendCoversOnlyItsOwnNode(t *testing.T) {
 		t.Errorf("of a backend that there is not: %v, %v", m, err)
 	}
 	d.members = []Member{{Name: "n2", Address: "10.0.0.9:7946"}, {Name: "n2", Node: true, Address: "10.0.0.2:7946"}}
-	for name, want := range map[string]string{"n2": "ask n2 with --control 10.0.0.2:7946", "n3": "does not know of a node named n3"} {
+	for name, want := range map[string]string{"n2": "query n2 with --control 10.0.0.2:7946", "n3": "has no peer named n3"} {
 		if _, err := d.ExplainBackend(t.Context(), &operatorv1.ExplainBackendRequest{Address: backend, Node: name}); err == nil ||
 			!strings.Contains(err.Error(), want) {
 			t.Errorf("asked for what %s thinks: %v, want %q", name, err, want)

@@ -73,7 +73,7 @@ func clientTLS(id Identity, node string, now func() time.Time) *tls.Config {
 		VerifyConnection: func(state tls.ConnectionState) error {
 			role, name, err := identityOf(state, id.ClusterID)
 			if err == nil && (role != roleNode || name != node) {
-				err = fmt.Errorf("found %s %s instead of node %s", role, name, node)
+				err = fmt.Errorf("certificate identifies %s %s, want node %s", role, name, node)
 			}
 			return err
 		},

@@ -359,7 +359,7 @@ func TestNodeWithAnotherNameIsRejected(t *testing.T) {
 	h.set(sign(a, 1, 7, b), b)
 	node, _ := serving(t, enrol(t, a, "n2"), "n3", h, nil)
 	_, failed, err := fetchWith(t, enrol(t, a, "n1"), nil, node)
-	if err == nil || !strings.Contains(failed["n3"].Error(), "found node n2 instead of node n3") {
+	if err == nil || !strings.Contains(failed["n3"].Error(), "identifies node n2, want node n3") {
 		t.Errorf("%v, failures: %v", err, failed)
 	}
 }

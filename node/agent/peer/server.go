@@ -140,7 +140,7 @@ func authorize(ctx context.Context, cluster, method string) error {
 	case !member && strings.HasPrefix(method, "/"+operatorv1.Operator_ServiceDesc.ServiceName+"/"):
 		return nil
 	}
-	return status.Errorf(codes.PermissionDenied, "a certificate with role %s may not call %s here", role, method)
+	return status.Errorf(codes.PermissionDenied, "role %s is not allowed to call %s on a node", role, method)
 }
 
 // callerOf returns the role and name in the caller's certificate.
@@ -190,7 +190,7 @@ func (s *Server) Head(context.Context, *peerv1.HeadRequest) (*peerv1.HeadRespons
 	release, _ := s.options.Bundle()
 	if release == nil {
 		return nil, status.Error(codes.NotFound,
-			"this node offers no bundle: it serves none, or it is connected to a control node")
+			"no bundle available: node has no configuration or is connected to a control node")
 	}
 	return &peerv1.HeadResponse{Release: release}, nil
 }
@@ -199,7 +199,7 @@ func (s *Server) Head(context.Context, *peerv1.HeadRequest) (*peerv1.HeadRespons
 func (s *Server) startTransfer(digest []byte) (b *bundle.Bundle, end func(), err error) {
 	release, b := s.options.Bundle()
 	if release == nil || string(release.GetDigest()) != string(digest) {
-		return nil, nil, status.Error(codes.NotFound, "this node does not serve that bundle")
+		return nil, nil, status.Error(codes.NotFound, "bundle not found on this node")
 	}
 	select {
 	case s.transfers <- struct{}{}:

@@ -27,7 +27,7 @@ func (s siteServer) Fetch(m *sitev1.FetchRequest, stream sitev1.Sites_FetchServe
 	}
 	defer end()
 	if !slices.Contains(b.Sites(), site.ID(m.GetSite())) {
-		return status.Error(codes.NotFound, "this node does not serve that site")
+		return status.Error(codes.NotFound, "site not found on this node")
 	}
 	return s.server.options.Sites.Serve(m, stream)
 }

@@ -166,8 +166,8 @@ func (t *stream) nextFrame() error {
 	return nil
 }
 
-// readBeginning reads a short body that arrives with the headers.
-func (t *stream) readBeginning() error {
+// readShortBody reads a short body that arrives with the headers.
+func (t *stream) readShortBody() error {
 	head := &t.r.head
 	if head.ExpectsContinue() || head.Protocol() != nil || t.declared > maxEarly || t.r.frames.left > 0 {
 		return nil
@@ -201,7 +201,7 @@ func (t *stream) readEarly(d time.Duration, most int) error {
 
 func (t *stream) EndsWithin(d time.Duration, most int) bool {
 	t.Rewind(false)
-	return !t.sendsLong && t.readEarly(d, most) == nil && t.ended && t.r.trailer.Count() == 0
+	return !t.mayStream && t.readEarly(d, most) == nil && t.ended && t.r.trailer.Count() == 0
 }
 
 func (t *stream) Rewind(unframed bool) { t.in.unframed, t.in.given = unframed, false }
@@ -216,7 +216,7 @@ func (t *stream) Buffered() (wire []byte, done bool, err error) {
 	}
 	in.given = true
 	if t.isRaw() {
-		return in.early, t.isWhole(), t.x.CheckSize(t.received)
+		return in.early, t.bodyComplete(), t.x.CheckSize(t.received)
 	}
 	in.last = in.last[:0]
 	if len(in.early) > 0 {
@@ -231,8 +231,8 @@ func (t *stream) Buffered() (wire []byte, done bool, err error) {
 // isRaw reports whether the body is forwarded without chunking.
 func (t *stream) isRaw() bool { return t.length != requesthead.Unknown || t.in.unframed }
 
-// isWhole reports whether the whole body has been received.
-func (t *stream) isWhole() bool { return t.ended || t.received == t.length }
+// bodyComplete reports whether the whole body has been received.
+func (t *stream) bodyComplete() bool { return t.ended || t.received == t.length }
 
 // ReadMore reads the body, and adds chunk framing if its length is unknown.
 func (t *stream) ReadMore() (wire []byte, done bool, err error) {
@@ -254,7 +254,7 @@ func (t *stream) ReadMore() (wire []byte, done bool, err error) {
 		if !t.ended && t.received == t.length {
 			t.awaitEnd()
 		}
-		return room[:n], t.isWhole(), nil
+		return room[:n], t.bodyComplete(), nil
 	}
 	var trailers *requesthead.Trailers
 	if t.ended {

@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	// lastRequests is the grace period after the first GOAWAY, for requests already in transit.
-	lastRequests = time.Second
-	// deliveryTime is the linger time after a connection's last response. It is needed because quic-go does
+	// goAwayGrace is the grace period after the first GOAWAY, for requests already in transit.
+	goAwayGrace = time.Second
+	// lingerTime is the linger time after a connection's last response. It is needed because quic-go does
 	// not report delivery.
-	deliveryTime = 3 * time.Second
+	lingerTime = 3 * time.Second
 	// goAwayTime is the time allowed for the final GOAWAY to arrive before the connection is closed.
 	goAwayTime = 250 * time.Millisecond
 	// lastStream is the highest client stream ID. A GOAWAY with this ID announces a graceful shutdown (RFC
@@ -112,7 +112,7 @@ func (c *conn) leave() {
 	c.requests--
 	c.idleAt = time.Now()
 	if c.requests == 0 && c.refusing {
-		c.after(deliveryTime, c.close)
+		c.after(lingerTime, c.close)
 	}
 }
 
@@ -125,7 +125,7 @@ func (c *conn) after(d time.Duration, step func()) {
 }
 
 // GoAway starts a graceful shutdown. In-flight requests are served, as are those arriving within
-// lastRequests.
+// goAwayGrace.
 func (c *conn) GoAway() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,7 +134,7 @@ func (c *conn) GoAway() {
 	}
 	c.leaving = true
 	c.sendGoAway(lastStream)
-	c.after(lastRequests, c.refuse)
+	c.after(goAwayGrace, c.refuse)
 }
 
 // refuse sends the final GOAWAY, rejects new requests, and closes the connection once it is idle.
@@ -147,7 +147,7 @@ func (c *conn) refuse() {
 	c.leaving, c.refusing = true, true
 	c.sendGoAway(c.next)
 	if c.requests == 0 {
-		c.after(max(goAwayTime, deliveryTime-time.Since(c.idleAt)), c.close)
+		c.after(max(goAwayTime, lingerTime-time.Since(c.idleAt)), c.close)
 	}
 }
 

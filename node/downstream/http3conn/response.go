@@ -140,7 +140,7 @@ func (t *stream) SendOwn(status int, fields, body []byte) error {
 // ContinueUpload completes the response first, because some clients wait for it.
 func (t *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 	t.complete()
-	if t.length < 0 && t.sendsLong || !t.x.ContinuesUpload() {
+	if t.length < 0 && t.mayStream || !t.x.ContinuesUpload() {
 		return 0, false
 	}
 	t.delivers = true

@@ -45,14 +45,14 @@ func NewServer(p *proxy.Proxy, source proxy.Source, s *deadline.Sweeper, leaving
 	}
 }
 
-// leastIdle is the minimum QUIC idle timeout. Clients awaiting a response send packets only occasionally
+// minIdleTimeout is the minimum QUIC idle timeout. Clients awaiting a response send packets only occasionally
 // (every 15 seconds for Chrome).
-const leastIdle = 30 * time.Second
+const minIdleTimeout = 30 * time.Second
 
-// Config returns the QUIC config for new connections, with an idle timeout of at least leastIdle.
+// Config returns the QUIC config for new connections, with an idle timeout of at least minIdleTimeout.
 func Config(idle time.Duration) *quic.Config {
 	return &quic.Config{
-		MaxIdleTimeout:     max(idle, leastIdle),
+		MaxIdleTimeout:     max(idle, minIdleTimeout),
 		MaxIncomingStreams: maxRequests, MaxIncomingUniStreams: maxUniStreams,
 		InitialStreamReceiveWindow: firstWindow, MaxStreamReceiveWindow: maxWindow,
 		InitialConnectionReceiveWindow: connectionWindow, MaxConnectionReceiveWindow: connectionWindow,

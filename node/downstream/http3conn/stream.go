@@ -34,8 +34,8 @@ type stream struct {
 	received int64 // body bytes received
 	trailed  bool  // trailers were received
 	ended    bool  // the whole request was received
-	// sendsLong is set if the client may stream until the response ends, as in gRPC.
-	sendsLong bool
+	// mayStream is set if the client may stream until the response ends, as in gRPC.
+	mayStream bool
 
 	tunneled bool  // a tunnel owns the stream
 	sent     int64 // response body bytes sent
@@ -166,7 +166,7 @@ func (t *stream) respondTimeout(err error) *proxy.Failure {
 // handle serves the request. It returns any failure, or an error if the stream must be reset without a
 // response.
 func (t *stream) handle() (*proxy.Failure, error) {
-	err := t.readBeginning()
+	err := t.readShortBody()
 	if !t.Arm(&t.Timer, deadline.PhaseNone, 0) {
 		return t.respondTimeout(err), nil
 	}
@@ -192,7 +192,7 @@ func (t *stream) parse() error {
 	if r.Framing == http1.Length {
 		t.length = r.ContentLength
 	}
-	t.sendsLong = r.Has(http1.Trailer) || r.Has(http1.TE)
+	t.mayStream = r.Has(http1.Trailer) || r.Has(http1.TE)
 	return nil
 }
 

@@ -11,7 +11,7 @@ const maxPause = 2 * time.Second
 // quarter of its size per round trip. So the request claims the size that the window may have reached, and
 // throttles its reads while the claim is denied.
 func (t *stream) limitWindow(n int) {
-	if t.isWhole() || t.declared > 0 && t.declared <= maxEarly {
+	if t.bodyComplete() || t.declared > 0 && t.declared <= maxEarly {
 		return
 	}
 	most := int64(maxWindow)

@@ -73,16 +73,16 @@ func (p *Policy) SkipReason(c *filter.Context) string {
 	hasHeader := func(name string) bool { return c.Request.Lookup(name, 0) >= 0 }
 	switch {
 	case p.UsesService():
-		return "the authentication service decides"
-	case !p.Lacks(hasHeader, func(string) bool { return hasQuery }) && !filter.Shared[explainedLogins](c).allow():
-		return "this node checks at most 10 passwords, keys and tokens a minute for explain"
+		return "it requires a call to the authentication service"
+	case !p.Lacks(hasHeader, func(string) bool { return hasQuery }) && !filter.Shared[explainLimiter](c).allow():
+		return "explain is limited to 10 credential checks per minute on each node"
 	}
 	return ""
 }
 
-// explainedLogins limits the credential checks made by explain. These bypass rate limits, so a read-only
+// explainLimiter limits the credential checks made by explain. These bypass rate limits, so a read-only
 // operator could otherwise guess passwords.
-type explainedLogins struct {
+type explainLimiter struct {
 	mu     sync.Mutex
 	minute time.Time // start of the current window
 	count  int
@@ -90,7 +90,7 @@ type explainedLogins struct {
 
 const maxExplainedLogins = 10
 
-func (l *explainedLogins) allow() bool {
+func (l *explainLimiter) allow() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if now := time.Now(); now.Sub(l.minute) >= time.Minute {

@@ -9,7 +9,7 @@ import (
 
 func TestExplainedLoginsAreCountedByMinute(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		var l explainedLogins
+		var l explainLimiter
 		for range 2 {
 			for range maxExplainedLogins {
 				if !l.allow() {

@@ -18,8 +18,8 @@ const (
 	fetchPause = 30 * time.Second
 	// firstFetchPause replaces fetchPause until the first successful fetch.
 	firstFetchPause = 2 * time.Second
-	// keepFor is how long stale keys remain in use while the issuer is unavailable.
-	keepFor = 24 * time.Hour
+	// maxStaleAge is how long stale keys remain in use while the issuer is unavailable.
+	maxStaleAge = 24 * time.Hour
 )
 
 // keySource identifies a key set. Exactly one field is set.
@@ -58,10 +58,10 @@ func (s *keySet) get(now time.Time) (*fetchedKeys, error) {
 	keys := s.current.Load()
 	switch {
 	case !s.source.isRemote() || keys != nil && now.Sub(keys.fetched) < refreshAfter:
-	case keys != nil && now.Sub(keys.fetched) < keepFor:
+	case keys != nil && now.Sub(keys.fetched) < maxStaleAge:
 		s.startFetch(now)
 	default:
-		if keys = s.refresh(now); keys == nil || now.Sub(keys.fetched) >= keepFor {
+		if keys = s.refresh(now); keys == nil || now.Sub(keys.fetched) >= maxStaleAge {
 			return nil, errors.New("cannot fetch the issuer's keys")
 		}
 	}

@@ -159,7 +159,7 @@ func TestKeysAreKeptWhileTheIssuerIsDown(t *testing.T) {
 	withIssuer(t, func(t *testing.T, p *Policy, i *issuer) {
 		use(t, p)
 		i.set = ""
-		for begun := time.Now(); time.Since(begun) < keepFor-time.Hour; time.Sleep(time.Hour) {
+		for begun := time.Now(); time.Since(begun) < maxStaleAge-time.Hour; time.Sleep(time.Hour) {
 			if refusal := use(t, p); refusal != nil {
 				t.Fatalf("after %s: %v", time.Since(begun), refusal.Err)
 			}

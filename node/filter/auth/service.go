@@ -184,7 +184,7 @@ func (f *forwardAuth) identity(h http.Header) (Identity, *Refusal) {
 		if http1.CheckValue(field.Value) != nil {
 			return Identity{}, serviceFailure(fmt.Errorf("invalid value for header %s", name))
 		}
-		if identity.User == "" && namesUser(name) {
+		if identity.User == "" && isUserHeader(name) {
 			identity.User = string(field.Value)
 		}
 		identity.Fields = append(identity.Fields, field)
@@ -192,15 +192,15 @@ func (f *forwardAuth) identity(h http.Header) (Identity, *Refusal) {
 	return identity, nil
 }
 
-// namesUser reports whether a header conventionally holds the user name, such as Remote-User, X-Auth-Request-User or
+// isUserHeader reports whether a header conventionally holds the user name, such as Remote-User, X-Auth-Request-User or
 // X-authentik-username.
-func namesUser(field string) bool {
+func isUserHeader(field string) bool {
 	field = strings.ToLower(field)
 	return strings.HasSuffix(field, "-user") || strings.HasSuffix(field, "-username")
 }
 
-// notFromService lists the hop-by-hop response headers and the headers that the proxy sets itself.
-var notFromService = []string{
+// droppedHeaders lists the hop-by-hop response headers and the headers that the proxy sets itself.
+var droppedHeaders = []string{
 	"Alt-Svc", "Connection", "Content-Length", "Date", "Keep-Alive", "Proxy-Connection", "Te", "Trailer",
 	"Transfer-Encoding", "Upgrade",
 }
@@ -208,7 +208,7 @@ var notFromService = []string{
 // responseLines encodes the service's response headers for the client.
 func responseLines(h http.Header) (out []byte) {
 	for _, name := range slices.Sorted(maps.Keys(h)) {
-		if slices.Contains(notFromService, name) {
+		if slices.Contains(droppedHeaders, name) {
 			continue
 		}
 		for _, value := range h[name] {

@@ -49,7 +49,7 @@ func (e Encoder) Release() {
 	e.pool.Put(e.codec)
 }
 
-// windowBits is the base 2 logarithm of the zstd and Brotli window size in bytes, which determines their memory use.
+// windowBits is the base-2 logarithm of the zstd and Brotli window size in bytes, which determines their memory use.
 const windowBits = 17
 
 // Memory returns the size of an encoder in bytes.

@@ -72,17 +72,17 @@ func (p *Policy) Allows(origin []byte) bool {
 func (s site) has(origin []byte) bool {
 	rest, isScheme := bytes.CutPrefix(origin, []byte(s.scheme))
 	name, isBelow := bytes.CutSuffix(rest, []byte(s.domain))
-	return isScheme && isBelow && len(name) > 0 && bytes.IndexFunc(name, notInName) < 0
+	return isScheme && isBelow && len(name) > 0 && bytes.IndexFunc(name, invalidInHost) < 0
 }
 
-// notInName reports whether c is invalid in a host name. It keeps an origin with a path from matching by its suffix.
-func notInName(c rune) bool {
+// invalidInHost reports whether c is invalid in a host name. It keeps an origin with a path from matching by suffix.
+func invalidInHost(c rune) bool {
 	return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' && c != '.' && c != '_'
 }
 
 const (
-	methodAsked  = "access-control-request-method"
-	headersAsked = "access-control-request-headers"
+	requestMethod  = "access-control-request-method"
+	requestHeaders = "access-control-request-headers"
 )
 
 // Announced returns the method that a preflight announces, or nil if r is not a preflight.
@@ -90,7 +90,7 @@ func Announced(r *http1.Request) []byte {
 	if r.Method != http1.OPTIONS || !r.Has(http1.Origin) {
 		return nil
 	}
-	if method := r.EndToEnd(methodAsked); len(method) > 0 {
+	if method := r.EndToEnd(requestMethod); len(method) > 0 {
 		return method
 	}
 	return nil
@@ -104,8 +104,8 @@ func (p *Policy) AppendPreflight(out []byte, r *http1.Request) (_ []byte, allowe
 		return out, false
 	}
 	out = p.appendOrigin(out, r)
-	out = appendList(out, "Access-Control-Allow-Methods: ", p.methods, r, methodAsked)
-	out = appendList(out, "Access-Control-Allow-Headers: ", p.headers, r, headersAsked)
+	out = appendList(out, "Access-Control-Allow-Methods: ", p.methods, r, requestMethod)
+	out = appendList(out, "Access-Control-Allow-Headers: ", p.headers, r, requestHeaders)
 	out = append(append(out, "Access-Control-Max-Age: "...), p.maxAge...)
 	return append(out, "\r\nVary: Origin, Access-Control-Request-Method, Access-Control-Request-Headers\r\n"...), true
 }

@@ -36,7 +36,7 @@ func (a Actual) Value(i int) []byte {
 
 // announces reports whether an announced header name satisfies match.
 func (a Actual) announces(match func(header string) bool) bool {
-	for i := a.Request.Lookup(headersAsked, 0); i >= 0; i = a.Request.Lookup(headersAsked, i+1) {
+	for i := a.Request.Lookup(requestHeaders, 0); i >= 0; i = a.Request.Lookup(requestHeaders, i+1) {
 		for name, rest := http1.NextElement(a.Request.Value(i)); name != nil; name, rest = http1.NextElement(rest) {
 			if match(string(name)) {
 				return true

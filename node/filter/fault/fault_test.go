@@ -99,7 +99,7 @@ func TestExplain(t *testing.T) {
 		t.Errorf("got %+v, want 503 by fault", e)
 	}
 	p = Start(t, site(&resourcev1.Fault{Abort: 503, Percent: 10}))
-	want := []string{"fault was not applied, because it affects a random 10% of requests"}
+	want := []string{"fault was not applied because it affects a random 10% of requests"}
 	if e := p.Proxy.Explain(p, []byte(RawGet("/")), false); !slices.Equal(e.Open, want) {
 		t.Errorf("got %q, want %q", e.Open, want)
 	}

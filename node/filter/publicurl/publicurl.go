@@ -90,7 +90,7 @@ func (m *Mapping) appendRewritten(out, rest []byte) []byte {
 		}
 		if forwarded, ok := m.Forward(public); ok &&
 			(bytes.Equal(forwarded, path) || isRoot && bytes.Equal(forwarded, append(path, '/'))) {
-			return append(append(out, public...), behindPath(rest)...)
+			return append(append(out, public...), queryAndFragment(rest)...)
 		}
 	}
 	if len(m.PublicHost) == 0 && (len(rest) == 0 || rest[0] != '/') {
@@ -159,7 +159,7 @@ func (m *Mapping) AppendBackend(out, ref []byte) []byte {
 	if len(rest) != len(ref) {
 		out = append(append(append(out, m.BackendScheme...), "://"...), m.BackendHost...)
 	}
-	return append(append(out, path...), behindPath(rest)...)
+	return append(append(out, path...), queryAndFragment(rest)...)
 }
 
 // forward maps a public path to the backend's, or reports false if it is outside the route.
@@ -180,8 +180,8 @@ func (m *Mapping) forward(path []byte) ([]byte, bool) {
 	return path, true
 }
 
-// behindPath returns the query and fragment that follow the path in rest.
-func behindPath(rest []byte) []byte {
+// queryAndFragment returns the query and fragment that follow the path in rest.
+func queryAndFragment(rest []byte) []byte {
 	if end := bytes.IndexAny(rest, "?#"); end >= 0 {
 		return rest[end:]
 	}

@@ -107,7 +107,7 @@ func (f *Filter) FilterRequest(c *filter.Context) *filter.Response {
 }
 
 // SkipReason implements [filter.Explainer].
-func (f *Filter) SkipReason(*filter.Context) string { return "it counts requests" }
+func (f *Filter) SkipReason(*filter.Context) string { return "it would count against the limit" }
 
 // FilterResponse replaces the backend's rate limit headers with the client's quota
 // (draft-ietf-httpapi-ratelimit-headers). A 429 that this filter did not generate describes another limit and

@@ -204,7 +204,7 @@ func (w *Watch) unpark() {
 	defer w.shard.mu.Unlock()
 	if w.parked.Load() {
 		w.parked.Store(false)
-		w.frequent = w.looks <= sleepLooks
+		w.frequent = w.looks <= sleepChecks
 		w.shard.move(w, hot)
 	}
 }

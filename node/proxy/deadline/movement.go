@@ -13,7 +13,7 @@ import (
 // movement tracks the progress of a watch's bodies. It is guarded by shard.mu.
 type movement struct {
 	main, upload progress
-	lastLook     int64
+	lastCheck    int64
 	compared     int64 // when the counters were sampled; reset by a completed read or write
 	client       Traffic
 	backend      Traffic
@@ -47,7 +47,7 @@ func (c *Carrier) Blocked(d time.Duration) bool {
 }
 
 // renewed reports whether t was re-armed since the last check, and whether it holds a body deadline.
-func (p *progress) renewed(t *Timer, lastLook int64) (renewed, active bool) {
+func (p *progress) renewed(t *Timer, lastCheck int64) (renewed, active bool) {
 	due := t.due.Load()
 	switch Phase(due & phaseMask) {
 	case PhaseBody, PhaseUpload, PhaseAccepted:
@@ -56,7 +56,7 @@ func (p *progress) renewed(t *Timer, lastLook int64) (renewed, active bool) {
 	if !active || due == p.due {
 		return false, active
 	}
-	p.due, p.span = due, due>>phaseBits-lastLook
+	p.due, p.span = due, due>>phaseBits-lastCheck
 	return true, true
 }
 
@@ -71,9 +71,9 @@ func (p *progress) extend(t *Timer, now int64) {
 // followBodies extends the deadlines of both bodies while bytes move in either direction.
 func (s *Sweeper) followBodies(w *Watch) {
 	m, now := &w.movement, s.now.Load()
-	main, response := m.main.renewed(&w.Timer, m.lastLook)
-	upload, request := m.upload.renewed(&w.UploadTimer, m.lastLook)
-	m.lastLook = now
+	main, response := m.main.renewed(&w.Timer, m.lastCheck)
+	upload, request := m.upload.renewed(&w.UploadTimer, m.lastCheck)
+	m.lastCheck = now
 	if !response && !request {
 		return
 	}

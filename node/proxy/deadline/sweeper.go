@@ -18,12 +18,12 @@ const (
 	slowSweeps = 5
 	idleSweeps = 20
 	shardCount = 16
-	// A connection releases its goroutine after sleepLooks idle checks (one to two seconds). Once a shard has
+	// A connection releases its goroutine after sleepChecks idle checks (one to two seconds). Once a shard has
 	// maxAwake idle goroutines, additional connections release theirs immediately, unless their last pause
 	// was short. A burst of new connections thus needs few stacks, while a client that sends a request every
 	// second keeps its goroutine.
-	sleepLooks = 2
-	maxAwake   = 64
+	sleepChecks = 2
+	maxAwake    = 64
 )
 
 // Indexes into shard.lists.
@@ -122,7 +122,7 @@ func (s *Sweeper) Cutting() bool { return s.cutAll.Load() }
 func (s *Sweeper) Watch(w *Watch, number uint32) {
 	w.shard = &s.shards[number%shardCount]
 	w.RequestEnd.Store(Never)
-	w.movement.lastLook = s.now.Load()
+	w.movement.lastCheck = s.now.Load()
 	w.shard.mu.Lock()
 	defer w.shard.mu.Unlock()
 	w.shard.add(w, hot)
@@ -268,7 +268,7 @@ func (s *Sweeper) place(shard *shard, w *Watch) {
 		shard.move(w, slow)
 	case w.list == slow && (waits || w.looks == 0):
 		shard.move(w, hot)
-	case w.list == idle && w.looks > sleepLooks:
+	case w.list == idle && w.looks > sleepChecks:
 		s.sleep(shard, w)
 	}
 }

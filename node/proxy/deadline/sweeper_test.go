@@ -32,7 +32,7 @@ func watched(n int) (*Sweeper, *shard) {
 
 func TestIdleConnectionSleepsAfterASecond(t *testing.T) {
 	s, shard := watched(1)
-	for range sleepLooks*idleSweeps - 1 {
+	for range sleepChecks*idleSweeps - 1 {
 		s.sweep()
 	}
 	if len(shard.lists[idle]) != 1 {
@@ -73,7 +73,7 @@ func TestConnectionWithAFrequentClientStaysAwake(t *testing.T) {
 	if soon.list != idle {
 		t.Errorf("the connection with a frequent client is in list %d", soon.list)
 	}
-	for range sleepLooks * idleSweeps {
+	for range sleepChecks * idleSweeps {
 		s.sweep()
 	}
 	_, crowd := watched(maxAwake) // all the others are asleep by now

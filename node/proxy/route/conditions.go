@@ -68,7 +68,7 @@ func (c *expressions) fields(what string, from []*resourcev1.FieldMatch) ([]cond
 		case *resourcev1.FieldMatch_Present:
 			one.present = match.Present
 		default:
-			return nil, &RuleError{Field: what, Reason: m.GetName() + ": the match has no condition"}
+			return nil, &RuleError{Field: what, Reason: m.GetName() + ": missing condition"}
 		}
 		made = append(made, one)
 	}

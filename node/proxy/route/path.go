@@ -7,7 +7,7 @@ import (
 )
 
 // ErrAboveRoot is returned by NormalizePath for a path with too many ".." segments.
-var ErrAboveRoot = errors.New("path climbs above the root")
+var ErrAboveRoot = errors.New("path escapes the root")
 
 // NormalizePath normalizes raw, a request path without its query, for both matching and forwarding (RFC 3986
 // section 6.2.2):

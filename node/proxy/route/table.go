@@ -179,7 +179,8 @@ func (t *Table[T]) forEachHost(r *Rule[T], enter func(host string, c *hostRules)
 		}
 		c := t.rulesOf(key)
 		if !enter(key, c.levelFor(r.Conditions.Priority)) {
-			return &RuleError{Field: "path", Reason: fmt.Sprintf("%q is a duplicate for the same host, match and conditions", r.Path)}
+			return &RuleError{Field: "path",
+				Reason: fmt.Sprintf("duplicate path %q with the same host, match and conditions", r.Path)}
 		}
 		t.setRules(key, c)
 	}

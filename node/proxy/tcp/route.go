@@ -97,7 +97,7 @@ func (r *Route) Keeps(owner proxy.TunnelOwner) bool {
 }
 
 // MustClose reports whether on_unhealthy: close applies to a connection. It uses this revision's health check, and
-// includes endpoints that are no longer listed, since nothing would notice their demotion.
+// includes endpoints that are no longer listed, since their demotion would go undetected.
 func (r *Route) MustClose(owner proxy.TunnelOwner) bool {
 	if !r.closeUnhealthy || owner.Backend == nil {
 		return false

@@ -172,7 +172,7 @@ func (s *Server) admit(r *Route, client netip.Addr) *failure {
 	}
 	if s.Proxy.InMaintenance(r.name, client) {
 		return &failure{http.StatusServiceUnavailable, proxy.ClassClient, "The route is in maintenance.",
-			"none: pyservectl maintenance end " + r.name + " opens the route", nil}
+			"none: run pyservectl maintenance end " + r.name + " to reopen the route", nil}
 	}
 	return nil
 }

@@ -105,7 +105,7 @@ type failure struct {
 func unavailable(err error) *failure {
 	if errors.Is(err, selection.ErrNoBackend) {
 		return &failure{http.StatusServiceUnavailable, proxy.ClassUpstreamBefore, "No endpoint is healthy.",
-			"health_check, if the backends work: see pyservectl get backends", nil}
+			"health_check, if the backends are up; see pyservectl get backends", nil}
 	}
 	return &failure{http.StatusServiceUnavailable, proxy.ClassUpstreamBefore, "Too many connections are open.",
 		"circuit_breaker", err}

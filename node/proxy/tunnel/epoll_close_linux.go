@@ -98,8 +98,8 @@ func (e *epollTunnel) closeIfReset() bool {
 		if !h.hasError || h.pending == nil {
 			continue
 		}
-		if fault := e.socketError(d); fault != 0 {
-			e.close(fmt.Errorf("read from %s: %w", d.from(), fault))
+		if sockErr := e.socketError(d); sockErr != 0 {
+			e.close(fmt.Errorf("read from %s: %w", d.from(), sockErr))
 			return true
 		}
 	}

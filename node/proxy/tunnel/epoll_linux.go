@@ -145,8 +145,8 @@ func (e *epollTunnel) handleWriteError(d direction) {
 	if e.closing {
 		return // the close timeouts apply
 	}
-	if fault := e.socketError(d); fault != 0 {
-		e.close(fmt.Errorf("write to %s: %w", d.from(), fault))
+	if sockErr := e.socketError(d); sockErr != 0 {
+		e.close(fmt.Errorf("write to %s: %w", d.from(), sockErr))
 	}
 }
 

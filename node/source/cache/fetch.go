@@ -92,7 +92,7 @@ func (t *transaction) fetch() *filter.Response {
 		return r
 	}
 	if e, marker := t.newEntry(r.Status, &r.Header, requested); e == nil || !t.startFill(r, marker, e) {
-		t.giveUp(r.Status)
+		t.skipStore(r.Status)
 	}
 	if t.ownValidators && t.conditional && r.Status == http.StatusOK && t.notModified(&r.Header) {
 		r.Status, r.Length = http.StatusNotModified, 0
@@ -171,8 +171,8 @@ func (t *transaction) startFill(r *filter.Response, marker, e *entry) bool {
 	return true
 }
 
-// giveUp handles a response that is not stored.
-func (t *transaction) giveUp(status int) {
+// skipStore handles a response that is not stored.
+func (t *transaction) skipStore(status int) {
 	if status >= http.StatusInternalServerError { // the next response may be cacheable again
 		t.flight.finish(failed)
 		return
@@ -205,7 +205,7 @@ func (t *transaction) freshen(update *filter.Response, requested time.Time) *fil
 		t.stored = t.store.commit(t.pending, marker, e)
 		t.flight.finish(retry)
 	} else {
-		t.giveUp(old.status)
+		t.skipStore(old.status)
 	}
 	t.result = meter.CacheRevalidated
 	return t.respondWith(old.status, h.Buf, old.body) // with this client's own headers, such as Set-Cookie
@@ -217,7 +217,7 @@ func (t *transaction) completeInBackground(r *filter.Response, requested time.Ti
 	e, _ := t.newEntry(http.StatusOK, &r.Header, requested)
 	size, sized := completeLength(&r.Header)
 	if e == nil || e.lifetime == 0 || !sized || size > t.maxObject() || t.flight == nil || !t.detach() {
-		t.giveUp(r.Status)
+		t.skipStore(r.Status)
 	}
 }
 

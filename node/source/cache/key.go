@@ -31,7 +31,7 @@ func (rt *Route) appendQuery(out, query []byte, present bool) []byte {
 	separator := byte('?')
 	for parameter := range bytes.SplitSeq(query, []byte("&")) {
 		for part := range bytes.SplitSeq(parameter, []byte(";")) { // some backends also split at semicolons
-			if mayName(part, rt.query) {
+			if mayMatch(part, rt.query) {
 				out, separator = append(append(out, separator), parameter...), '&'
 				break
 			}
@@ -40,9 +40,9 @@ func (rt *Route) appendQuery(out, query []byte, present bool) []byte {
 	return out
 }
 
-// mayName reports whether a backend could read a name=value pair as one of names. Backends differ in decoding,
+// mayMatch reports whether a backend could read a name=value pair as one of names. Backends differ in decoding,
 // case and array syntax, and any spelling outside the key would let a client poison the cache.
-func mayName(pair []byte, names []string) bool {
+func mayMatch(pair []byte, names []string) bool {
 	name, _, _ := bytes.Cut(pair, []byte("="))
 	if bytes.ContainsAny(name, "%+") {
 		decoded, err := url.QueryUnescape(string(name))
@@ -171,7 +171,7 @@ func (rt *Route) keysCookie(cookie []byte) bool {
 		return false
 	}
 	for part := range bytes.FieldsFuncSeq(cookie, isSeparator) {
-		if mayName(part, rt.cookies) {
+		if mayMatch(part, rt.cookies) {
 			return true
 		}
 	}

@@ -120,7 +120,7 @@ func (s *Store) charge(n int64) {
 	s.memory.AddCached(n)
 }
 
-// admits reports whether a body of the given size may be filled. Large bodies are refused while requests hold more
+// admits reports whether a body of the given size may be filled. Large bodies are rejected while requests hold more
 // than half of the store, so that slow clients cannot displace all other responses.
 func (s *Store) admits(size int64) bool { return size <= smallBody || s.held.Load() <= s.limit()/2 }
 

@@ -39,7 +39,7 @@ func newDirectory(path string, allowed []string) (*directory, error) {
 		}
 		return d, nil
 	}
-	return nil, fmt.Errorf("%s is not below this node's --allow-files", path)
+	return nil, fmt.Errorf("%s is outside this node's --allow-files directories", path)
 }
 
 func below(parent, path string) (relative string, ok bool) {
@@ -47,7 +47,7 @@ func below(parent, path string) (relative string, ok bool) {
 	return relative, err == nil && filepath.IsLocal(relative)
 }
 
-var errOutside = errors.New("is a symlink that leaves this node's --allow-files")
+var errOutside = errors.New("is a symlink to a path outside this node's --allow-files directories")
 
 func (d *directory) openRoot() (*os.Root, error) {
 	allowed, err := os.OpenRoot(d.allowed)
@@ -75,19 +75,19 @@ func (d *directory) openRoot() (*os.Root, error) {
 	return allowed.OpenRoot(relative)
 }
 
-// escapes reports whether os.Root refused a path. That error is not exported, but all others come from the system.
+// escapes reports whether os.Root rejected a path. That error is not exported, but all others come from the system.
 func escapes(err error) bool { return err != nil && !errors.As(err, new(syscall.Errno)) }
 
 func (d *directory) open(q *request) (found bool, err error) {
 	if q.root == nil {
 		if q.root, err = d.openRoot(); err != nil {
-			return false, unlessMissing(err)
+			return false, ignoreNotFound(err)
 		}
 	}
 	name := string(q.name)
 	f, err := q.root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // opening a FIFO would block
 	if err != nil {
-		return false, unlessMissing(err)
+		return false, ignoreNotFound(err)
 	}
 	info, err := f.Stat()
 	if err != nil || !info.Mode().IsRegular() {
@@ -116,8 +116,8 @@ func isCompressed(kind string) bool {
 	return strings.HasPrefix(kind, "video/")
 }
 
-// unlessMissing returns nil for the errors that mean 404.
-func unlessMissing(err error) error {
+// ignoreNotFound returns nil for errors that map to 404.
+func ignoreNotFound(err error) error {
 	for _, missing := range []error{fs.ErrNotExist, syscall.ENOTDIR, syscall.ENAMETOOLONG, syscall.ELOOP, syscall.ENXIO} {
 		if errors.Is(err, missing) {
 			return nil

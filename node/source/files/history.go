@@ -217,6 +217,7 @@ func (h *history) save() {
 	}
 	if err != nil {
 		os.Remove(h.file) // a stale file could undo a purge
-		h.logger.Warn("cannot save the site history; a restart will forget the previous revision's files", "error", err)
+		h.logger.Warn("cannot save the site history; the previous revision's files will not be served after a restart",
+			"error", err)
 	}
 }

@@ -35,27 +35,30 @@ var fields = []field{
 	number("status", "response status; 0 if the request was aborted without a response", func(r *record) int64 { return r.status }),
 	number("received", "request body bytes", func(r *record) int64 { return r.received }),
 	number("sent", "response body bytes", func(r *record) int64 { return r.sent }),
-	{name: "took", about: "seconds from the request head to the end of the response, or to the upgrade",
+	{name: "took", about: "seconds from receiving the request headers to the end of the response, or to the upgrade",
 		append: func(dst []byte, r *record) []byte { return appendSeconds(dst, r.took) }},
 	{name: "upstream_took", about: "seconds until the backend started responding, over all attempts",
 		append: func(dst []byte, r *record) []byte { return appendSeconds(dst, r.upstreamTook) }},
-	text("route", "the route's name; `none` without a route", func(r *record) *value { return &r.route }),
-	text("backend", "the last backend, as configured; empty if the node itself responded", func(r *record) *value { return &r.backend }),
-	text("request_id", "`X-Request-ID`, which error pages show and `pyservectl why` finds", func(r *record) *value { return &r.id }),
+	text("route", "route name; `none` if no route matched", func(r *record) *value { return &r.route }),
+	text("backend", "last backend tried, as configured; empty if the proxy generated the response",
+		func(r *record) *value { return &r.backend }),
+	text("request_id", "`X-Request-ID`, as shown on error pages and accepted by `pyservectl why`",
+		func(r *record) *value { return &r.id }),
 	text("user_agent", "", func(r *record) *value { return &r.userAgent }),
 	text("referer", "", func(r *record) *value { return &r.referer }),
-	text("class", "why the request failed: `client`, `upstream_before_bytes`, `upstream_after_bytes` or `ours`; empty if it did not",
+	text("class",
+		"failure class: `client`, `upstream_before_bytes`, `upstream_after_bytes` or `ours`; empty on success",
 		func(r *record) *value { return &r.class }),
 	number("retries", "attempts after the first", func(r *record) int64 { return r.retries }),
 	number("part", "1-based part of the route's `split`; 0 without a split", func(r *record) int64 { return r.part }),
 	text("user", "authenticated user name", func(r *record) *value { return &r.user }),
-	text("grpc_status", "the status of a gRPC call, such as `UNAVAILABLE`", func(r *record) *value { return &r.grpcStatus }),
-	text("listener", "the listener that accepted the client", func(r *record) *value { return &r.listener }),
-	text("trace_id", "the ID of the [trace](../guides/tracing.md); empty if `server.tracing` is off",
+	text("grpc_status", "gRPC status, such as `UNAVAILABLE`", func(r *record) *value { return &r.grpcStatus }),
+	text("listener", "listener that accepted the connection", func(r *record) *value { return &r.listener }),
+	text("trace_id", "[trace](../guides/tracing.md) ID; empty if `server.tracing` is off",
 		func(r *record) *value { return &r.traceID }),
 	text("cache", "`hit`, `stale`, `revalidated`, `miss` or `bypass`; empty if the route has no cache",
 		func(r *record) *value { return &r.cache }),
-	text("endpoint", "the address of the last backend's endpoint", func(r *record) *value { return &r.endpoint }),
+	text("endpoint", "address of the last endpoint tried", func(r *record) *value { return &r.endpoint }),
 }
 
 // ParseFields validates field names for Options.Fields.
@@ -67,7 +70,7 @@ func ParseFields(names []string) error {
 			for _, f := range fields {
 				all = append(all, f.name)
 			}
-			return fmt.Errorf("unknown access log field %q; choose from %s", name, strings.Join(all, ", "))
+			return fmt.Errorf("unknown access log field %q: must be one of %s", name, strings.Join(all, ", "))
 		}
 		if seen[name] {
 			return fmt.Errorf("field %q is listed twice", name)

@@ -49,7 +49,8 @@ func newWriter(l *Log, o Options) *writer {
 	w.file, _ = o.Writer.(*File)
 	if w.file != nil {
 		if _, err := w.file.current(); errors.Is(err, errNoReader) {
-			w.logger.Warn("the access log is a FIFO without a reader; entries are queued until it has one", "path", w.file.path)
+			w.logger.Warn("the access log is a FIFO without a reader; queuing entries until a reader opens it",
+				"path", w.file.path)
 		}
 	}
 	return w

@@ -12,7 +12,8 @@ var (
 	requestsDesc = prometheus.NewDesc("pyserve_requests_total",
 		"Completed requests, by status class.", []string{"route", "code_class"}, nil)
 	secondsDesc = prometheus.NewDesc("pyserve_request_seconds",
-		"Time from the request head to the end of the response, or to the upgrade.", []string{"route"}, nil)
+		"Time from receiving the request headers to the end of the response, or to the upgrade.",
+		[]string{"route"}, nil)
 	bytesDesc = prometheus.NewDesc("pyserve_request_bytes_total",
 		"Bytes of request and response bodies, received from and sent to clients.", []string{"route", "direction"}, nil)
 	retriesDesc = prometheus.NewDesc("pyserve_retries_total",
@@ -26,7 +27,7 @@ var (
 	failuresDesc = prometheus.NewDesc("pyserve_request_failures_total",
 		"Requests that were not forwarded completely, by cause.", []string{"route", "class"}, nil)
 	inFlightDesc = prometheus.NewDesc("pyserve_requests_in_flight",
-		"Requests in progress, tunnels excluded.", nil, nil)
+		"Requests in progress, excluding tunnels.", nil, nil)
 	rejectedDesc = prometheus.NewDesc("pyserve_rejected_messages_total",
 		"Messages rejected because they violate the protocol or its limits, by sender.", []string{"side", "reason"}, nil)
 	connectionsDesc = prometheus.NewDesc("pyserve_client_connections",

@@ -130,7 +130,7 @@ func TestEndedSumsAllShards(t *testing.T) {
 # TYPE pyserve_request_bytes_total counter
 pyserve_request_bytes_total{direction="received",route="/api"} 15
 pyserve_request_bytes_total{direction="sent",route="/api"} 1100
-# HELP pyserve_request_seconds Time from the request head to the end of the response, or to the upgrade.
+# HELP pyserve_request_seconds Time from receiving the request headers to the end of the response, or to the upgrade.
 # TYPE pyserve_request_seconds histogram
 pyserve_request_seconds_bucket{route="/api",le="0.001"} 2
 pyserve_request_seconds_bucket{route="/api",le="0.0025"} 3
@@ -196,7 +196,7 @@ pyserve_client_connections 1
 # HELP pyserve_client_connections_total Client connections accepted.
 # TYPE pyserve_client_connections_total counter
 pyserve_client_connections_total 3
-# HELP pyserve_requests_in_flight Requests in progress, tunnels excluded.
+# HELP pyserve_requests_in_flight Requests in progress, excluding tunnels.
 # TYPE pyserve_requests_in_flight gauge
 pyserve_requests_in_flight 1
 `)
@@ -246,7 +246,7 @@ func TestNegativeValuesCountAsZero(t *testing.T) {
 }
 
 func TestHistogramMatchesPrometheus(t *testing.T) {
-	const help = "Time from the request head to the end of the response, or to the upgrade."
+	const help = "Time from receiving the request headers to the end of the response, or to the upgrade."
 	histogram := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "pyserve_request_seconds", Help: help,
 		Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},

@@ -25,7 +25,7 @@ const (
 
 const (
 	logRetry    = "cannot export traces; retrying"
-	logDropped  = "cannot export traces; pyserve_trace_spans_dropped_total counts the dropped spans"
+	logDropped  = "cannot export traces; dropping spans (see pyserve_trace_spans_dropped_total)"
 	logRejected = "the trace collector rejected some spans"
 	logWarning  = "the trace collector sent a warning"
 )

@@ -23,8 +23,8 @@ func ParseMode(name string) (Mode, error) {
 	return "", fmt.Errorf("must be %s, %s or %s", Auto, Always, Off)
 }
 
-// New returns a Batcher, or nil if the mode is Off or the system does not support batching. The reason for the latter
-// is logged, as is a later failure. The caller must call Close.
+// New returns a Batcher, or nil if the mode is Off or the system does not support batching. Missing support and later
+// failures are logged. The caller must call Close.
 func New(mode Mode, logger *slog.Logger) *Batcher {
 	if mode == Off {
 		return nil

@@ -28,7 +28,7 @@ var (
 	// ErrNeedsHTTP1 means that the server sent HTTP_1_1_REQUIRED. It wraps [ErrUnprocessed].
 	ErrNeedsHTTP1 = fmt.Errorf("server requires HTTP/1.1: %w", ErrUnprocessed)
 	// ErrNotHTTP2 means that the server responded with another protocol.
-	ErrNotHTTP2 = errors.New("server does not speak HTTP/2")
+	ErrNotHTTP2 = errors.New("server does not support HTTP/2")
 	// ErrHeaderTooLarge means that the request was not sent because its headers exceed the server's limit.
 	ErrHeaderTooLarge = errors.New("request headers exceed the server's limit")
 	// ErrClosed means that Close was called.
@@ -62,13 +62,13 @@ const (
 	// initialStreams is the concurrency limit if the server announces none. It is the minimum recommended by
 	// RFC 9113 section 6.5.2.
 	initialStreams = 100
-	// longSilence is the period of server inactivity after which a request timeout retires the connection.
-	longSilence = time.Second
-	// longStall is the grace period for an exhausted connection send window, after which new requests use
+	// silenceTimeout is the period of server inactivity after which a request timeout retires the connection.
+	silenceTimeout = time.Second
+	// stallGrace is the grace period for an exhausted connection send window, after which new requests use
 	// other connections. A few unread uploads may be blocking the window.
-	longStall = 100 * time.Millisecond
-	// longRefusal is the grace period before replacing a connection on which the server refuses every stream.
-	longRefusal = time.Second
+	stallGrace = 100 * time.Millisecond
+	// refusalGrace is the grace period before replacing a connection on which the server refuses every stream.
+	refusalGrace = time.Second
 )
 
 // RequestLimit estimates a server's limit on requests per connection, such as nginx's keepalive_requests. It
@@ -156,7 +156,7 @@ func (c *Client) Open(conn *Conn) error {
 		return cmp.Or(c.unusable, ErrRetired)
 	case limit > 0 && c.requests >= limit:
 		return ErrFull
-	case c.reserved >= int(c.maxStreams), c.sendWindow == 0 && time.Since(c.stalledSince) >= longStall:
+	case c.reserved >= int(c.maxStreams), c.sendWindow == 0 && time.Since(c.stalledSince) >= stallGrace:
 		return ErrFull
 	}
 	c.reserved++
@@ -259,7 +259,7 @@ func (c *Client) receiveResponse(id uint32) {
 func (c *Client) receiveRefusal() {
 	if c.refusedSince.IsZero() {
 		c.refusedSince = time.Now()
-	} else if time.Since(c.refusedSince) >= longRefusal {
+	} else if time.Since(c.refusedSince) >= refusalGrace {
 		c.retire()
 	}
 }

@@ -308,7 +308,7 @@ func TestInterruptedStreams(t *testing.T) {
 	conn.SetDeadline(time.Unix(1, 0))
 	waiting.Wait()
 	c.mu.Lock()
-	c.silentSince = c.silentSince.Add(-longSilence)
+	c.silentSince = c.silentSince.Add(-silenceTimeout)
 	c.mu.Unlock()
 	conn.Close()
 	if !c.Retired() {

@@ -204,7 +204,7 @@ func (c *endpoint) handleWindowUpdate(h frameHeader, payload []byte) error {
 	return nil
 }
 
-// flood counts peer frames that cost work without advancing any request.
+// flood counts peer frames that consume resources without advancing any request.
 type flood struct {
 	count int
 	since time.Time

@@ -102,22 +102,22 @@ const (
 	// idleBuffer is the buffer size for a connection without streams. It fits a typical request head, and TLS
 	// buffers any excess.
 	idleBuffer = 512
-	// usualBuffer is the buffer size under moderate load.
-	usualBuffer = 4 << 10
+	// defaultBuffer is the buffer size under moderate load.
+	defaultBuffer = 4 << 10
 	// readBuffer holds a frame of maxFrameSize, and most of the next.
 	readBuffer = 2 * maxFrameSize
 )
 
 // Buffers are pooled because lightly used connections resize often.
 var (
-	usualBuffers = sync.Pool{New: func() any { return new([usualBuffer]byte) }}
+	usualBuffers = sync.Pool{New: func() any { return new([defaultBuffer]byte) }}
 	readBuffers  = sync.Pool{New: func() any { return new([readBuffer]byte) }}
 )
 
 func newBuffer(size int) []byte {
 	switch size {
-	case usualBuffer:
-		return usualBuffers.Get().(*[usualBuffer]byte)[:]
+	case defaultBuffer:
+		return usualBuffers.Get().(*[defaultBuffer]byte)[:]
 	case readBuffer:
 		return readBuffers.Get().(*[readBuffer]byte)[:]
 	}
@@ -127,8 +127,8 @@ func newBuffer(size int) []byte {
 // recycle returns a buffer to its pool.
 func recycle(buf []byte) {
 	switch len(buf) {
-	case usualBuffer:
-		usualBuffers.Put((*[usualBuffer]byte)(buf))
+	case defaultBuffer:
+		usualBuffers.Put((*[defaultBuffer]byte)(buf))
 	case readBuffer:
 		readBuffers.Put((*[readBuffer]byte)(buf))
 	}
@@ -142,8 +142,8 @@ func (in *input) room(n int, quiet func() bool) []byte {
 	switch {
 	case size == 0:
 		size = idleBuffer
-	case small && size < usualBuffer && n <= usualBuffer:
-		size = usualBuffer
+	case small && size < defaultBuffer && n <= defaultBuffer:
+		size = defaultBuffer
 	case small:
 		size = readBuffer
 	case size > idleBuffer && len(rest) == 0 && quiet():

@@ -241,7 +241,7 @@ func TestClientThatIgnoresGoAway(t *testing.T) {
 	s.GoAway()
 	p.await(func(f library.Frame) bool { return f.Header().Type == library.FrameGoAway })
 	s.mu.Lock()
-	s.left = s.left.Add(-2 * lateRequests)
+	s.left = s.left.Add(-2 * goAwayGrace)
 	s.mu.Unlock()
 	for id := uint32(3); id < 9; id += 2 {
 		p.request(id, true)

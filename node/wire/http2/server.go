@@ -21,10 +21,10 @@ const (
 	// goAwayTimeout is the time to wait after GOAWAY for requests still in transit, once no request is
 	// active.
 	goAwayTimeout = time.Second
-	// lateRequests is the grace period for new requests after GOAWAY, which the client may read late. Later
+	// goAwayGrace is the grace period for new requests after GOAWAY, which the client may read late. Later
 	// requests are refused and must be retried on another connection.
-	lateRequests = 10 * time.Second
-	maxStreamID  = 1<<31 - 1
+	goAwayGrace = 10 * time.Second
+	maxStreamID = 1<<31 - 1
 	// rememberedResets is the number of recently reset streams whose in-flight frames are ignored. All
 	// streams may be reset at once.
 	rememberedResets = MaxStreams
@@ -53,7 +53,7 @@ type Server struct {
 	waiting    []*Stream // queued requests; see isBusy
 	leaving    bool      // GOAWAY was sent
 	left       time.Time // when GOAWAY was sent
-	refuses    bool      // new requests are refused; see lateRequests
+	refuses    bool      // new requests are refused; see goAwayGrace
 	lastServed uint32    // highest stream ID accepted before refusing
 	resets     []uint32  // ring buffer of recently reset stream IDs
 	reset      int       // position in resets
@@ -209,7 +209,7 @@ func (c *Server) receive(id uint32, in *section) error {
 	case id <= c.last:
 		return nil
 	}
-	if c.leaving && !c.refuses && time.Since(c.left) > lateRequests {
+	if c.leaving && !c.refuses && time.Since(c.left) > goAwayGrace {
 		c.refuses, c.lastServed = true, c.last
 		c.writer.out = appendGoAway(c.writer.out, c.last, NoError)
 	}

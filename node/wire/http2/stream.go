@@ -359,7 +359,7 @@ const maxLateEnds = 100
 
 // Close closes the stream, resetting it if the request or response is incomplete. A body counts as complete
 // once it reaches its Content-Length, because many servers send END_STREAM slightly later and treat resets as
-// an attack. If the response timed out and the server has been silent for longSilence, the connection is
+// an attack. If the response timed out and the server has been silent for silenceTimeout, the connection is
 // retired as possibly dead.
 //
 // free reports whether the connection no longer references the stream.
@@ -385,7 +385,7 @@ func (s *Stream) Close() (free bool) {
 		delete(c.streams, s.id)
 		c.writer.out = appendReset(c.writer.out, s.id, Cancel)
 		c.flush()
-		if passed(s.receiveBy) && !c.silentSince.IsZero() && time.Since(c.silentSince) >= longSilence {
+		if passed(s.receiveBy) && !c.silentSince.IsZero() && time.Since(c.silentSince) >= silenceTimeout {
 			c.retired, c.unusable = true, errUnused
 		}
 	}
