@@ -23,6 +23,8 @@ const (
 	// distrustInterval.
 	distrustInterval  = 250 * time.Millisecond
 	maxFrequentChecks = 64
+	// A lone node with more than maxBurst backends spreads their probes over the whole interval.
+	maxBurst = 100
 )
 
 // role is a node's part in probing a backend.
@@ -98,7 +100,7 @@ func (p *Prober) SetMembers(names []string) {
 	}
 	p.members = members
 	for _, w := range p.watches {
-		w.wakeUp()
+		w.task.wakeUp()
 	}
 }
 
@@ -165,7 +167,7 @@ func (p *Prober) addVotes(votes []vote.Vote, now time.Time) (refused int) {
 	changed, refused := p.table.Merge(votes, now)
 	for _, key := range changed {
 		if w := p.byKey[key]; w != nil {
-			w.wakeUp()
+			w.task.wakeUp()
 		} else if notify := p.ejectionWatchers[key]; notify != nil {
 			notify()
 		}
@@ -227,10 +229,13 @@ func (p *Prober) inputsFor(w *watch, own upstream.Verdict, now time.Time) (input
 }
 
 // nextProbe returns the next probe time, given the start of the previous probe.
-func (p *Prober) nextProbe(w *watch, begin time.Time) time.Time {
+func (p *Prober) nextProbe(w *watch, begin time.Time, first bool) time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.votersOn(w) < 2 {
+		if first && len(p.watches) > maxBurst { // jitter alone would repeat the initial burst for minutes
+			return begin.Add(w.interval - p.random(w.interval))
+		}
 		return begin.Add(p.jitter(w.interval))
 	}
 	rank, _ := p.members.Rank(w.key, p.self)

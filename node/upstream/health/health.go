@@ -1,5 +1,5 @@
-// Package health runs active health checks and sets backend verdicts. One goroutine per backend connects the
-// way requests do, with the same TLS settings, and applies the check's thresholds. A check is TCP (connect),
+// Package health runs active health checks and sets backend verdicts. Probes connect the way requests do,
+// with the same TLS settings, and their results pass through the check's thresholds. A check is TCP (connect),
 // HTTP (expect a status), gRPC (call the health service) or WebSocket (ping).
 //
 // In a cluster, three nodes probe each backend and publish votes, and all nodes follow the majority; see
@@ -51,7 +51,7 @@ type Prober struct {
 	counts  counts
 
 	// mu guards the fields below and the marked fields of watch. It is not held while waiting for a
-	// goroutine, setting a verdict or publishing.
+	// probe, setting a verdict or publishing.
 	mu                 sync.Mutex
 	watches            map[*upstream.Backend]*watch
 	byKey              map[vote.Key]*watch
@@ -112,18 +112,13 @@ func (p *Prober) Watch(b *upstream.Backend) {
 	if p.closed || p.watches[b] != nil {
 		return
 	}
-	ctx, cancel := context.WithCancel(p.ctx)
-	w := newWatch(b, cancel)
+	w := p.startWatch(b)
 	p.watches[b], p.byKey[w.key] = w, w
 	p.table.Expect(w.key)
-	go func() {
-		defer close(w.done)
-		w.run(ctx, p)
-	}()
 }
 
-// Unwatch stops probing b and waits for its goroutine. No verdict is set afterwards. It must not be called from
-// upstream.Options.Changed, because that goroutine may be running the hook.
+// Unwatch stops probing b and waits for a running probe. No verdict is set afterwards. It must not be called from
+// upstream.Options.Changed, because the probe's goroutine may be running the hook.
 func (p *Prober) Unwatch(b *upstream.Backend) {
 	p.mu.Lock()
 	w := p.watches[b]
@@ -133,14 +128,12 @@ func (p *Prober) Unwatch(b *upstream.Backend) {
 		p.table.Forget(w.key)
 	}
 	p.mu.Unlock()
-	if w == nil {
-		return
+	if w != nil {
+		w.close()
 	}
-	w.cancel()
-	<-w.done
 }
 
-// Close stops all probes and waits for their goroutines to exit.
+// Close stops all probes and waits for them.
 func (p *Prober) Close() {
 	p.mu.Lock()
 	p.closed = true
@@ -149,7 +142,7 @@ func (p *Prober) Close() {
 	p.mu.Unlock()
 	p.cancel()
 	for _, w := range watches {
-		<-w.done
+		w.close()
 	}
 }
 
@@ -176,7 +169,7 @@ func (p *Prober) Failed(b *upstream.Backend, err error) {
 	p.logger.Log(p.ctx, level, "avoiding backend: a request could not connect",
 		"backend", b.Address(), "endpoint", b.Endpoint(), "reason", reason)
 	w.applyAvoid(p)
-	w.wakeUp()
+	w.task.wakeUp()
 }
 
 // Served records a successful request to an unhealthy backend and, if this node probes it, triggers a probe.
@@ -186,7 +179,7 @@ func (p *Prober) Served(b *upstream.Backend) {
 	defer p.mu.Unlock()
 	if w := p.watches[b]; w != nil {
 		w.served = true
-		w.wakeUp()
+		w.task.wakeUp()
 	}
 }
 

@@ -66,8 +66,8 @@ type inputs struct {
 	own upstream.Verdict
 }
 
-// probeState decides whether this node probes a backend and which verdict applies. It has no clock or lock; a
-// single goroutine drives it.
+// probeState decides whether this node probes a backend and which verdict applies. It has no clock and is not
+// safe for concurrent use.
 type probeState struct {
 	interval time.Duration
 	verdict  upstream.Verdict

@@ -32,9 +32,8 @@ type watch struct {
 	key      vote.Key
 	interval time.Duration
 
-	wake   chan struct{} // signals changed inputs; capacity 1
-	cancel context.CancelFunc
-	done   chan struct{} // closed when the goroutine exits
+	task  task   // woken when its inputs change
+	close func() // cancels a running probe and waits for it
 
 	// Guarded by Prober.mu.
 	verdict        upstream.Verdict
@@ -57,22 +56,25 @@ type publishedVote struct {
 	at   time.Time
 }
 
-func newWatch(b *upstream.Backend, cancel context.CancelFunc) *watch {
-	return &watch{
-		backend: b, local: b.Spec().Socket != "", key: b.Identity(), interval: intervalOf(b), verdict: b.Verdict(),
-		wake: make(chan struct{}, 1), cancel: cancel, done: make(chan struct{}),
+// startWatch starts watching b. The caller holds p.mu.
+func (p *Prober) startWatch(b *upstream.Backend) *watch {
+	w := &watch{backend: b, local: b.Spec().Socket != "", key: b.Identity(), interval: intervalOf(b), verdict: b.Verdict()}
+	t := &watchLoop{
+		watch: w, target: newTarget(b), state: probeState{interval: w.interval, verdict: w.verdict, eager: b.Spec().TCP},
 	}
+	ctx, cancel := context.WithCancel(p.ctx)
+	w.close = func() {
+		cancel()
+		w.task.stop()
+		p.stopProbing(w)
+		t.target.close()
+	}
+	w.task.start(func() time.Time { return t.step(ctx, p) })
+	return w
 }
 
 func intervalOf(b *upstream.Backend) time.Duration {
 	return max(time.Millisecond, cmp.Or(max(0, b.Spec().Check.GetInterval().AsDuration()), defaultInterval))
-}
-
-func (w *watch) wakeUp() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
 }
 
 // applyAvoid updates whether pools avoid the backend. It holds the lock so that the newest value wins, which
@@ -83,7 +85,7 @@ func (w *watch) applyAvoid(p *Prober) {
 	w.backend.Avoid(w.connectFailure.reason != "")
 }
 
-// watchLoop is the state of a watch's goroutine.
+// watchLoop is the state that only a watch's task uses.
 type watchLoop struct {
 	*watch
 	target     *target
@@ -146,37 +148,18 @@ func (t *watchLoop) probeAfterSuccess(p *Prober, now time.Time) {
 	}
 }
 
-// run is the watch's goroutine. Probes never overlap; if one overruns the interval, the next starts
+// step probes if it is time, and returns when to run again. If a probe overruns the interval, the next starts
 // immediately.
-func (w *watch) run(ctx context.Context, p *Prober) {
-	t := watchLoop{watch: w, target: newTarget(w.backend), state: probeState{interval: w.interval, verdict: w.backend.Verdict()}}
-	t.state.eager = w.backend.Spec().TCP
-	defer t.target.close()
-	defer p.stopProbing(w)
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-timer.C:
-		case <-w.wake:
+func (t *watchLoop) step(ctx context.Context, p *Prober) (next time.Time) {
+	now := time.Now()
+	t.probeAfterSuccess(p, now)
+	if t.due(now) {
+		if !t.probe(ctx, p) {
+			return time.Time{}
 		}
-		now := time.Now()
-		t.probeAfterSuccess(p, now)
-		if t.due(now) {
-			if !t.probe(ctx, p) {
-				return
-			}
-			now = time.Now()
-		}
-		until := t.update(p, now)
-		if until.IsZero() {
-			timer.Stop()
-			continue
-		}
-		timer.Reset(max(0, time.Until(until)))
+		now = time.Now()
 	}
+	return t.update(p, now)
 }
 
 // due reports whether it is time for a probe.
@@ -208,7 +191,7 @@ func (t *watchLoop) probe(ctx context.Context, p *Prober) bool {
 		p.logLocalFailure(reason, now)
 	}
 	if regular {
-		t.nextProbe = p.nextProbe(t.watch, begin)
+		t.nextProbe = p.nextProbe(t.watch, begin, !t.hasResult)
 		if t.nextProbe.Before(now) {
 			t.nextProbe = now
 		}
