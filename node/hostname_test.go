@@ -231,13 +231,14 @@ func TestSlowAddressIsNotAbandonedForOneThatFailsTLS(t *testing.T) {
 	}
 }
 
-func TestStickyAndHashedRequestsWaitForTheirAddress(t *testing.T) {
+func TestStickyAndHashedRequestsLeaveABlackholedAddressAndReturn(t *testing.T) {
 	for _, option := range []string{"sticky: {}", "load_balancing: {policy: maglev, hash: {on: path}}"} {
 		t.Run(option, func(t *testing.T) {
 			n, h := newHostNode(t)
 			h.add(t, "192.0.2.1:80", http.StatusOK)
 			h.add(t, "192.0.2.2:80", http.StatusOK)
-			n.applyf("server: {reverse_proxy: [{path: /, backends: ['api.test:80'], health_check: {type: none}, %s}]}", option)
+			n.applyf("server: {reverse_proxy: [{path: /, backends: ['api.test:80'], health_check: {type: none}, "+
+				"timeouts: {connect: 1m}, %s}]}", option) // exceeds the client's timeout
 			pool := firstPool(n.Node)
 			testenv.Eventually(t, "both addresses are in use", func() bool {
 				first := pool.Select(0, nil)
@@ -253,10 +254,16 @@ func TestStickyAndHashedRequestsWaitForTheirAddress(t *testing.T) {
 				idle := pool.Members()[0].Backend.EndpointAt(home).Take(0)
 				return idle != nil && idle.Close() == nil
 			})
-			h.slowDown(home)
-			if got, err := fetch(c, "http://"+n.ListenAddress()); got != home || err != nil {
-				t.Errorf("got %q, %v; want a response from %s", got, err, home)
+			h.blackhole(home)
+			began := time.Now()
+			if got, err := fetch(c, "http://"+n.ListenAddress()); got == home || err != nil || time.Since(began) < time.Second {
+				t.Errorf("got %q, %v after %v; want the other address after over 1s", got, err, time.Since(began))
 			}
+			h.blackhole("")
+			testenv.Eventually(t, "the client is back on "+home, func() bool {
+				got, _ := fetch(c, "http://"+n.ListenAddress())
+				return got == home
+			})
 		})
 	}
 }

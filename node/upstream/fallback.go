@@ -18,6 +18,9 @@ import (
 const (
 	// fallbackDelay is how long a connect may be pending before another address is tried (RFC 8305 section 5).
 	fallbackDelay = 250 * time.Millisecond
+	// affinityDelay replaces fallbackDelay for sticky and hashed requests. It outlasts one lost SYN, which is
+	// retransmitted after a second (RFC 6298 section 2.1).
+	affinityDelay = time.Second + fallbackDelay
 	// maxFallbacks limits the other addresses that one stalled connect races.
 	maxFallbacks = 3
 )
@@ -27,11 +30,11 @@ type OpenFunc func(*Backend, context.Context, Identity) (*Conn, error)
 
 // OpenWithFallback opens a connection to b. If b is an address of a host name and stalls, it races the name's other
 // addresses, except those in tried, so the connection may belong to another endpoint. That endpoint shares b's Permit.
-// An error is always b's.
+// An error is always b's. affinity delays the race, for a request that should stay on b.
 //
 // A stall is not a failure: if b loses, its dial finishes in the background, and only a real error counts against it.
 func (p *Pool) OpenWithFallback(
-	ctx context.Context, b *Backend, tried []*Backend, open OpenFunc, as Identity,
+	ctx context.Context, b *Backend, tried []*Backend, affinity bool, open OpenFunc, as Identity,
 ) (*Conn, error) {
 	if e := b.endpoint; e == nil || !e.parent.set.feed.isHost() || len(e.parent.Endpoints()) < 2 {
 		return open(b, ctx, as)
@@ -58,8 +61,12 @@ func (p *Pool) OpenWithFallback(
 		conn, err = open(b, dialCtx, own)
 	}()
 
+	delay := fallbackDelay
+	if affinity {
+		delay = affinityDelay
+	}
 	// An endpoint that is always slow keeps its share of the requests.
-	stall := time.NewTimer(max(fallbackDelay, 2*time.Duration(b.dialTime.Load())))
+	stall := time.NewTimer(max(delay, 2*time.Duration(b.dialTime.Load())))
 	defer stall.Stop()
 	select {
 	case <-pending.Done():

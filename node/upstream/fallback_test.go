@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/upstream/outlier"
+	"github.com/pyserve/pyserve/node/wire/http2"
 )
 
 func (m *fakeNetwork) blackhole(addresses ...string) {
@@ -22,7 +23,8 @@ const addressV4, addressV6, otherV6 = "10.0.0.1:80", "[fd00::1]:80", "[fd00::2]:
 // fallbackPool is a pool of one host name with three addresses, which ejects an endpoint after one failure.
 type fallbackPool struct {
 	*namedBackend
-	pool *Pool
+	pool     *Pool
+	affinity bool
 }
 
 func withFallbackPool(t *testing.T, test func(*testing.T, fallbackPool)) {
@@ -36,7 +38,7 @@ func withFallbackPool(t *testing.T, test func(*testing.T, fallbackPool)) {
 		d := outlier.New()
 		d.Update(outlier.Policy{Consecutive: 1, BaseEjection: time.Hour, MaxEjection: time.Hour, MaxEjectionPercent: 100}, ids)
 		p.DetectOutliers(d, 0, func(*Backend) {})
-		test(t, fallbackPool{n, p})
+		test(t, fallbackPool{namedBackend: n, pool: p})
 	})
 }
 
@@ -46,7 +48,7 @@ func (p fallbackPool) wantOpen(t *testing.T, want string, wantTook time.Duration
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	begin, got := time.Now(), ""
-	c, err := p.pool.OpenWithFallback(ctx, p.EndpointAt(addressV6), tried, (*Backend).OpenAs, Identity{})
+	c, err := p.pool.OpenWithFallback(ctx, p.EndpointAt(addressV6), tried, p.affinity, (*Backend).OpenAs, Identity{})
 	if err == nil {
 		got = c.Backend().Endpoint()
 		c.Close()
@@ -157,5 +159,56 @@ func TestFirstRequestSkipsABlackholedAddress(t *testing.T) {
 		if got, want := n.reach(t), time.Second+250*time.Millisecond; got != want {
 			t.Errorf("connected after %v, want %v", got, want)
 		}
+	})
+}
+
+func TestAffinityOutlastsALostPacketButNotABlackhole(t *testing.T) {
+	withFallbackPool(t, func(t *testing.T, p fallbackPool) {
+		p.affinity = true
+		p.slow = map[string]time.Duration{addressV6: 1100 * time.Millisecond}
+		p.wantOpen(t, addressV6, 1100*time.Millisecond)
+	})
+	withFallbackPool(t, func(t *testing.T, p fallbackPool) {
+		p.affinity = true
+		p.blackhole(addressV6)
+		p.wantOpen(t, addressV4, 1250*time.Millisecond)
+	})
+}
+
+func TestFallbackSkipsEndpointsThatMayNotServeTheRequest(t *testing.T) {
+	for name, spoil := range map[string]func(*Backend){
+		"unproven": func(b *Backend) { b.endpoint.unproven = true; b.SetVerdict(Verdict{}) },
+		"HTTP/1.0": func(b *Backend) { b.RecordVersion(0) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFallbackPool(t, func(t *testing.T, p fallbackPool) {
+				for b := range p.pool.Endpoints {
+					b.SetVerdict(Verdict{State: Healthy})
+				}
+				spoil(p.EndpointAt(addressV4))
+				p.blackhole(addressV6)
+				p.wantOpen(t, otherV6, fallbackDelay)
+			})
+		})
+	}
+}
+
+func TestAbandonedConnectThatDeclinesHTTP2IsNotAFailure(t *testing.T) {
+	withFallbackPool(t, func(t *testing.T, p fallbackPool) {
+		slow := p.EndpointAt(addressV6)
+		open := func(b *Backend, ctx context.Context, as Identity) (*Conn, error) {
+			if b != slow {
+				return b.OpenAs(ctx, as)
+			}
+			<-time.After(time.Second)
+			return nil, http2.ErrDeclined
+		}
+		c, err := p.pool.OpenWithFallback(t.Context(), slow, nil, false, open, Identity{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Close()
+		pass(time.Second)
+		p.wantFailures(t, 0)
 	})
 }

@@ -33,8 +33,9 @@ type Selection struct {
 	// returns is set if the client's sticky backend is full. The client keeps its cookie, whichever backend
 	// responds.
 	returns bool
-	// pinned is set if the request must not leave an endpoint whose connect stalls.
-	pinned bool
+	// sticky is set if the client's cookie chose the backend, and pinned if the request must not leave an endpoint
+	// whose connect stalls.
+	sticky, pinned bool
 	// block is scratch space for the cookie cipher, whose arguments escape.
 	block token
 }
@@ -56,7 +57,7 @@ func (s *Selection) Begin(p *Policy, r *http1.Request, path []byte, client netip
 func (s *Selection) First(c *Cookies) (*upstream.Backend, error) {
 	own, sticky := s.home(c)
 	if sticky {
-		s.pinned = true
+		s.sticky = true
 		s.use(own.pool)
 		if s.admit(own.pool, own.backend) {
 			if !own.outdated {
@@ -124,16 +125,19 @@ func (s *Selection) Attempt(b *upstream.Backend) {
 	s.tried = append(s.tried, b)
 }
 
-// Open opens a connection for the current attempt. Unless the request is sticky or hashed, it may move once to another
-// address of the backend's host name; see [upstream.Pool.OpenWithFallback]. The attempt then belongs to the
-// connection's backend, and the original endpoint does not count as tried.
+// Open opens a connection for the current attempt. The request may move once to another address of the backend's host
+// name; see [upstream.Pool.OpenWithFallback]. The attempt then belongs to the connection's backend, and the original
+// endpoint does not count as tried. A sticky client keeps its cookie, since a stall is not a failure.
 func (s *Selection) Open(ctx context.Context, open upstream.OpenFunc, as upstream.Identity) (*upstream.Conn, error) {
 	current := &s.tried[len(s.tried)-1]
-	if s.pinned || s.policy.hash != nil {
+	if s.pinned {
 		return open(*current, ctx, as)
 	}
-	c, err := s.Pool.OpenWithFallback(ctx, *current, s.tried, open, as)
+	c, err := s.Pool.OpenWithFallback(ctx, *current, s.tried, s.sticky || s.policy.hash != nil, open, as)
 	if err == nil && c.Backend() != *current {
+		if s.named == *current {
+			s.named = c.Backend()
+		}
 		*current, s.pinned = c.Backend(), true
 	}
 	return c, err
@@ -179,7 +183,7 @@ func (s *Selection) End() {
 	clear(s.tried)
 	s.tried = s.tried[:0]
 	s.policy, s.request, s.path, s.Target, s.named, s.returns = nil, nil, nil, Target{}, nil, false
-	s.permit, s.next, s.full, s.pinned = upstream.Permit{}, upstream.Permit{}, false, false
+	s.permit, s.next, s.full, s.sticky, s.pinned = upstream.Permit{}, upstream.Permit{}, false, false, false
 }
 
 // Preview returns the backend that First would select, without side effects, or nil if there is none.
