@@ -52,7 +52,10 @@ func prepareDirectory(dir string) error {
 type Lock struct{ file *os.File }
 
 // Close releases the lock.
-func (l *Lock) Close() error { return l.file.Close() }
+func (l *Lock) Close() error {
+	// Closing the file is not enough: a child process shares the descriptor between fork and exec.
+	return errors.Join(syscall.Flock(int(l.file.Fd()), syscall.LOCK_UN), l.file.Close())
+}
 
 // Acquire locks dir, creating it if necessary. It fails if another process holds the lock.
 func Acquire(dir string) (*Lock, error) {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -133,6 +134,25 @@ func TestSecondOpenOfADirectoryFailsClearly(t *testing.T) {
 	openIn(t, dir)
 }
 
+// A child process holds a duplicate of each descriptor between fork and exec.
+func TestLockIsReleasedDespiteADuplicateDescriptor(t *testing.T) {
+	dir := t.TempDir()
+	for range 2 {
+		lock, err := Acquire(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		duplicate, err := syscall.Dup(int(lock.file.Fd()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer syscall.Close(duplicate)
+		if err := lock.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 func TestServerKeepsItsIDWhenTheControlIsRenamed(t *testing.T) {
 	dir := t.TempDir()
 	s := openIn(t, dir)
@@ -247,7 +267,7 @@ func TestCorruptFilesAreAnErrorAndNotAPanic(t *testing.T) {
 		want string
 	}{
 		"snapshot damaged": {func(dir string) error {
-			return overwrite(snapshotState(t, dir), 20, []byte{0xff, 0xff})
+			return overwrite(snapshotState(t, dir), 20, bytes.Repeat([]byte{0xff}, 8))
 		}, "move it away"},
 		"snapshot cut": {func(dir string) error { return os.Truncate(snapshotState(t, dir), 30) }, "move it away"},
 		"log missing":  {func(dir string) error { return os.Remove(filepath.Join(dir, logFile)) }, "raft.db is missing"},
