@@ -131,8 +131,8 @@ func (u *Upgrader) Start() {
 			u.logger.Info("stopped the new process because the node is stopping")
 			return
 		case err != nil:
+			u.running.Store(false) // first, so that a SIGUSR2 sent in response to the log line is accepted
 			u.logger.Error("cannot replace this process; continuing to serve", "program", u.program, "reason", err)
-			u.running.Store(false)
 			return
 		}
 		close(u.replaced)
