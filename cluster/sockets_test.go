@@ -181,8 +181,9 @@ func TestNewValidatesOptions(t *testing.T) {
 
 // TestPeersDoNotNoticeAReplacement restarts a member at the same address, as a replacement process does.
 func TestPeersDoNotNoticeAReplacement(t *testing.T) {
-	a := startWithSockets(t, socketOptions(t, "a"))
-	options := socketOptions(t, "b")
+	first, options := socketOptions(t, "a"), socketOptions(t, "b")
+	first.Timing, options.Timing = gossip.Timing{}, gossip.Timing{} // short intervals cause false deaths on a busy machine
+	a := startWithSockets(t, first)
 	options.Seeds = []string{a.Address()}
 	b := startWithSockets(t, options)
 	testenv.Within(t, 10*time.Second, "b alive", func() bool { return view(a) == "a alive, b alive" })

@@ -34,7 +34,7 @@ func TestRotationFinishesWhenNoCertificateNeedsTheOldCA(t *testing.T) {
 	me := func() identity.Peer {
 		return identity.Peer{Role: identity.RoleAdmin, Name: "admin", CAHash: c.ca.Hash()}
 	}
-	n := &fleettest.Node{Name: "n1"}
+	n := &fleettest.Node{Name: "n1", IgnoreIssued: true} // a confirmation would overwrite the reported CA
 	join(t, c, n)
 	enrol(t, c, "n2")
 	testenv.Eventually(t, "connected", func() bool { return c.fleet.Connected("n1") })

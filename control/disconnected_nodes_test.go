@@ -39,7 +39,7 @@ func TestDisconnectedNodeDoesNotBlockAnApply(t *testing.T) {
 // before the node exits.
 func TestStoppingNodeDoesNotBlockAnApply(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
-	stays, stops := &fleettest.Node{Name: "stays"}, &fleettest.Node{Name: "stops"}
+	stays, stops := &fleettest.Node{Name: "stays"}, &fleettest.Node{Name: "stops", IgnoreIssued: true}
 	join(t, c, stays, stops)
 	mustApply(t, c, document(1))
 	stops.SetRefuse(func(*fleetv1.Release) []*fleetv1.Refusal {
@@ -94,7 +94,9 @@ func TestApplyNamesDisconnectedNodesAndDoesNotWaitForThem(t *testing.T) {
 
 // An apply right after startup waits for previously connected nodes.
 func TestApplyAfterAStartWaitsForNodesToReconnect(t *testing.T) {
-	c := start(t, optionsFor(t.TempDir()))
+	o := optionsFor(t.TempDir())
+	o.Now = newClock().Now // a slow start must not use up the reconnect grace period
+	c := start(t, o)
 	n := &fleettest.Node{Name: "n1"}
 	join(t, c, n)
 	n.Close()

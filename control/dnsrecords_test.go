@@ -77,12 +77,12 @@ func joinAddresses(addresses []netip.Addr) string {
 }
 
 func TestRecordsFollowTheNodes(t *testing.T) {
-	var now clock
+	now := newClock()
 	var gossip sync.Map // the state of each node
 	gossip.Store("n1", "alive")
 	gossip.Store("n2", "alive")
 	o := optionsFor(t.TempDir())
-	o.Now = now.now
+	o.Now = now.Now
 	o.Members = func() (members []Member) {
 		for name, state := range gossip.Range {
 			members = append(members, Member{Name: name.(string), State: state.(string)})
@@ -92,7 +92,8 @@ func TestRecordsFollowTheNodes(t *testing.T) {
 	c := start(t, o)
 	z := &zone{records: map[string]string{}}
 	r := newPublisher(c, z)
-	n1, n2 := &fleettest.Node{Name: "n1"}, &fleettest.Node{Name: "n2"}
+	// The nodes send only the test's reports.
+	n1, n2 := &fleettest.Node{Name: "n1", IgnoreIssued: true}, &fleettest.Node{Name: "n2", IgnoreIssued: true}
 	join(t, c, n1, n2)
 	mustApply(t, c, dnsDocument("www.example.com, taken.example.com"))
 	z.records["taken.example.com A"] = "192.0.2.99"

@@ -147,7 +147,9 @@ func TestDrainAfterAStartWaitsForTheReportsOfAllNodes(t *testing.T) {
 
 func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
 	t.Parallel()
-	c := start(t, optionsFor(t.TempDir()))
+	o := optionsFor(t.TempDir())
+	o.Now = newClock().Now // these nodes do not report their drains, so the drains would expire
+	c := start(t, o)
 	drainable := joinDrainable(t, c, "n1", "n2", "n3")
 	mustApply(t, c, document(1))
 	detached := func(m *operatorv1.DrainRequest) { m.Detach = true }

@@ -117,6 +117,7 @@ func TestNodesFollowEachRestoreOfABackup(t *testing.T) {
 func TestForceSingleAndLostDiskBeginDifferentEpochs(t *testing.T) {
 	t.Parallel()
 	o := optionsFor(t.TempDir())
+	o.Now = newClock().Now // all epochs begin in the same second, so their order is random
 	c, n := run(t, o), &fleettest.Node{Name: "n1"}
 	mustApply(t, c, document(1))
 	peer := enrol(t, c, "n1")

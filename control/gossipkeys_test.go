@@ -167,6 +167,7 @@ func TestGossipKeyRotationWaitsForADisconnectedNodeForALimitedTime(t *testing.T)
 	c := start(t, o)
 	n1, n2, n3 := newKeyNode("n1"), newKeyNode("n2"), newKeyNode("n3")
 	join(t, c, n1.Node, n2.Node, n3.Node)
+	testenv.Eventually(t, "all have the first key", settled(c))
 	if err := n3.Leave(); err != nil {
 		t.Fatal(err)
 	}

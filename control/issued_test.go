@@ -69,7 +69,9 @@ func TestWaitsForNodesThatMayReconnect(t *testing.T) {
 }
 
 func TestNodesOfAFollowerAreKnownWhenItHasReportedAll(t *testing.T) {
-	c := start(t, optionsFor(t.TempDir()))
+	o := optionsFor(t.TempDir())
+	o.Now = newClock().Now // the leader expects a follower for only 1.5 s after its election
+	c := start(t, o)
 	putEntry(t, c, "challenge/a", "a")
 	server := store.Server{ID: "c2/1", Name: "c2", RaftAddress: "127.0.0.1:7503", Endpoint: "127.0.0.1:7500", Joined: time.Now()}
 	if err := c.store.Membership.PutServer(t.Context(), server); err != nil {

@@ -275,8 +275,12 @@ func TestRenewRequiresTheRegisteredKey(t *testing.T) {
 	}
 	peer := peerOf(t, "n1", issued.GetCertificate())
 	fresh, err := c.Nodes.Renew(peer, requestFor(t, key))
-	if err != nil || peerOf(t, "n1", fresh.GetCertificate()) != peer {
-		t.Fatalf("renewed for another identity (%v)", err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	renewed := peerOf(t, "n1", fresh.GetCertificate())
+	if renewed.KeyHash != peer.KeyHash || renewed.Expires.Before(peer.Expires) {
+		t.Fatalf("renewed as %+v, want the key of %+v and no earlier expiry", renewed, peer)
 	}
 	_, err = c.Nodes.Renew(peer, requestFor(t, newKey(t)))
 	errorIs(t, err, nodes.ErrNotRegistered)

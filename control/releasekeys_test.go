@@ -177,6 +177,7 @@ func TestReleaseKeyWaitsForOlderNodes(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n1, old := newTrustingNode("n1"), &fleettest.Node{Name: "old"}
 	join(t, c, n1.Node, old)
+	testenv.Eventually(t, "n1 has the first key", func() bool { return len(n1.story()) > 0 })
 	step := stepByStep(t, c)
 	before := rotateReleaseKey(t, c)
 	step()

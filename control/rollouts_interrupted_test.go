@@ -31,8 +31,17 @@ func TestCommitTimeoutNamesTheNodeAndKeepsTheRevision(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	good, slow := &fleettest.Node{Name: "good"}, &fleettest.Node{Name: "slow", IgnoreCommits: true}
 	join(t, c, good, slow)
-	result, _ := apply(t, c, document(1), shortTimeout())
+	o := &operatorv1.ApplyOptions{}
+	result, err := c.Rollouts.Apply(t.Context(), "admin", document(1), o, func(e *operatorv1.ApplyEvent) {
+		if e.GetNode().GetPhase() == operatorv1.NodePhase_NODE_PHASE_PREPARED {
+			o.Timeout = shortTimeout().GetTimeout() // applies only to the commit, since the preparation has started
+		}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
 	checkOutcome(t, result, incomplete, 1, "node slow did not confirm in time that it serves the revision")
+	testenv.Eventually(t, "good serves the revision", func() bool { return good.Applied() != nil })
 	checkRevision(t, c, 1, good)
 	if row := c.Status.Nodes().GetNodes()[1]; row.GetName() != "slow" || row.GetState() != "joining" {
 		t.Errorf("status shows %v", row)

@@ -7,15 +7,15 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/pyserve/pyserve/e2e/testenv"
 )
 
 // wrapped returns a program that runs a shell script, in which "$P" is the pyserve under test.
 func (c *cluster) wrapped(script string) string {
 	c.t.Helper()
-	path := c.write("wrapper", fmt.Sprintf("#!/bin/sh\nP='%s'\n%s\n", programs.pyserve, script))
-	if err := os.Chmod(path, 0o700); err != nil {
-		c.t.Fatal(err)
-	}
+	path := filepath.Join(c.dir, "wrapper")
+	testenv.WriteExecutable(c.t, path, fmt.Appendf(nil, "#!/bin/sh\nP='%s'\n%s\n", programs.pyserve, script))
 	return path
 }
 

@@ -1,12 +1,22 @@
 package e2e
 
 import (
+	"io/fs"
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
+
+// liveDir is the data directory of a running daemon. It hides temporary files, which may disappear at any time.
+type liveDir struct{ fs.FS }
+
+func (d liveDir) ReadDir(name string) ([]fs.DirEntry, error) {
+	entries, err := fs.ReadDir(d.FS, name)
+	return slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return strings.HasSuffix(e.Name(), ".tmp") }), err
+}
 
 // TestCopiedDataDirectory starts nodes from copies of one data directory, like machines cloned from an image.
 func TestCopiedDataDirectory(t *testing.T) {
@@ -15,7 +25,7 @@ func TestCopiedDataDirectory(t *testing.T) {
 	c.mustApply(route("/", newBackend(t, "b").port))
 	copied := func(to string) *daemon {
 		d := c.addNode(to)
-		if err := os.CopyFS(d.dataDir, os.DirFS(c.node("n1").dataDir)); err != nil {
+		if err := os.CopyFS(d.dataDir, liveDir{os.DirFS(c.node("n1").dataDir)}); err != nil {
 			t.Fatal(err)
 		}
 		return d
@@ -57,7 +67,7 @@ func TestCopiedDataDirectory(t *testing.T) {
 	})
 	t.Run("without a token", func(t *testing.T) {
 		args := c.nodeArgs("n3", filepath.Join(c.dir, "n3"), "")
-		if err := os.CopyFS(filepath.Join(c.dir, "n3"), os.DirFS(c.node("n1").dataDir)); err != nil {
+		if err := os.CopyFS(filepath.Join(c.dir, "n3"), liveDir{os.DirFS(c.node("n1").dataDir)}); err != nil {
 			t.Fatal(err)
 		}
 		pyserve(t, nil, args...).expectOneLine(t, `belongs to node "n1"`, "join token")

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pyserve/pyserve/node/nodetest/certtest"
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // The default leaves room for an overloaded machine.
@@ -31,7 +32,7 @@ func TestDashboardNamesIncidents(t *testing.T) {
 	t.Cleanup(flaky.Close)
 	stable, doomedPort := newBackend(t, "stable"), freePort(t)
 	doomed := backendProcess(t, "doomed", doomedPort)
-	consul := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	consul := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.FormValue("index") == "7" { // a blocking query
 			<-r.Context().Done()
 			return
@@ -39,6 +40,9 @@ func TestDashboardNamesIncidents(t *testing.T) {
 		w.Header().Set("X-Consul-Index", "7")
 		fmt.Fprintf(w, `[{"Node": {"Address": "127.0.0.1"}, "Service": {"Address": "127.0.0.1", "Port": %d}}]`, stable.port)
 	}))
+	consul.Listener.Close()
+	consul.Listener = porttest.Listen(t) // must refuse connections once it is closed
+	consul.Start()
 	t.Cleanup(consul.Close)
 
 	c := &cluster{t: t, dir: t.TempDir(), controlFlags: []string{"--consul", consul.URL}}

@@ -99,7 +99,7 @@ func TestExplainMatchesForwarding(t *testing.T) {
 
 	// explain reports an unresponsive node and selects a connected one.
 	c.node("n1").signal(t, syscall.SIGSTOP)
-	c.ctl("explain", "GET", "http://a/api", "--node", "n1", "--timeout", "1s").expect(t, 2, "in time")
+	c.ctl("explain", "GET", "http://a/api", "--node", "n1", "--timeout", "3s").expect(t, 2, "in time")
 	c.node("n1").signal(t, syscall.SIGCONT)
 	c.node("n1").kill()
 	c.statusShows("n1 gone", func(s status) bool { return s.row("n1").State == "disconnected" })

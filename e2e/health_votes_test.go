@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/pyserve/pyserve/node/nodetest/porttest"
 )
 
 // doorbell is a backend that counts connections and closes them.
@@ -18,10 +20,7 @@ type doorbell struct {
 
 func newDoorbell(t *testing.T) *doorbell {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := porttest.Listen(t) // must refuse connections once it is closed
 	d := &doorbell{listener: l}
 	ended := make(chan struct{})
 	go func() {

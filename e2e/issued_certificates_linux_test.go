@@ -24,6 +24,9 @@ func TestIssuedCertificatesNeedNoControl(t *testing.T) {
 	for i := 1; i <= 3; i++ {
 		c.start(c.addNode(fmt.Sprintf("n%d", i)))
 	}
+	for _, n := range c.nodes {
+		c.connected(n.name)
+	}
 	replaced, killed, proving := c.nodes[0], c.nodes[1], c.nodes[2]
 	authority := pebble.Start(t, pebble.Options{TLSPort: int(netip.MustParseAddrPort(proving.listen).Port())})
 	ca, err := os.ReadFile(authority.CAFile)
@@ -51,6 +54,10 @@ func TestIssuedCertificatesNeedNoControl(t *testing.T) {
 	if orders := authority.Orders(); orders != 1 {
 		t.Errorf("there were %d orders for one name", orders)
 	}
+	// A node serves a certificate before it has stored it, but reports it only afterwards.
+	eventually(t, "all nodes have stored the certificate", func() string {
+		return c.ctl("get", "certificates", "-o", "json").problem(0, []string{`"n1"`, `"n2"`, `"n3"`})
+	})
 	for _, d := range controls {
 		d.kill()
 	}

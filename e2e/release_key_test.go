@@ -40,7 +40,8 @@ func TestReleaseKeyRotation(t *testing.T) {
 		rotated := make(chan result, 1)
 		go func() { rotated <- c.ctl(append([]string{"release", "rotate", "--timeout", "5s"}, everywhere...)...) }()
 		time.Sleep(delay) // time of the crash, deliberately unsynchronized
-		leader := controls[slices.IndexFunc(controls, func(d *daemon) bool { return d.name == c.leader(everywhere...) })]
+		name := c.leader(everywhere...)
+		leader := controls[slices.IndexFunc(controls, func(d *daemon) bool { return d.name == name })]
 		leader.kill()
 		<-rotated // regardless of the result, the rotation has either started or changed nothing
 		c.start(leader)
@@ -103,11 +104,11 @@ func TestCommandsAfterATheft(t *testing.T) {
 	document := route("/", newBackend(t, "b").port)
 	c.mustApply(document)
 	c.write("config.yaml", document)
+	c3.stop(t)
 	stolen := filepath.Join(c.dir, "stolen")
 	if err := os.CopyFS(stolen, os.DirFS(c3.dataDir)); err != nil {
 		t.Fatal(err)
 	}
-	c3.stop(t)
 
 	_, text, _ := strings.Cut(read(t, "../docs/guides/rotate-keys.md"), "## After a compromise\n")
 	_, text, _ = strings.Cut(text, "```sh\n")

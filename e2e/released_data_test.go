@@ -3,6 +3,7 @@ package e2e
 import (
 	"flag"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -26,7 +27,16 @@ func TestReleasedData(t *testing.T) {
 	}
 	c := &cluster{t: t, dir: t.TempDir()}
 	runTar(t, "-xzf", releasedData, "-C", c.dir)
+	archived, err := os.Stat(filepath.Join(c.dir, "control", "identity", "ca.crt"))
+	if err != nil {
+		t.Fatal(err)
+	}
 	c.begin()
+	c.ctl("context", "create", "dave", "--role", "viewer").must(t, 0)
+	contexts := []string{"dave"}
+	if time.Since(archived.ModTime()) < 89*24*time.Hour { // a context expires after 90 days, and is then not listed
+		contexts = append(contexts, "carol")
+	}
 	before := c.status()
 	if before.Revision < 70 || c.history()[0].Message != "the last one" {
 		t.Errorf("the data has %+v", before)
@@ -49,7 +59,7 @@ func TestReleasedData(t *testing.T) {
 		t.Errorf("the release has %+v, want revision %d", after, before.Revision+70)
 	}
 	c.ctl("token", "list").must(t, 0, token, "edge-*")
-	c.ctl("context", "list").must(t, 0, "carol")
+	c.ctl("context", "list").must(t, 0, contexts...)
 	c.ctl("audit").must(t, 0, fmt.Sprintf("revision %d, digest", before.Revision+70)) // every hash is valid, too
 	c.ctl("rollback", fmt.Sprint(before.Revision), "--detach").must(t, 0)
 	c.ctl("get", "config").must(t, 0, "/last")

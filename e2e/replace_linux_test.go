@@ -78,6 +78,7 @@ func startReplaceableBy(t *testing.T, cmd *exec.Cmd, files map[string]string, fl
 		<-ended
 		if r.pid != cmd.Process.Pid {
 			syscall.Kill(r.pid, syscall.SIGKILL)
+			awaitEnd(t, r.pid) // it may still be writing to its directory
 		}
 		checkSane(t, "the node", r.log(t))
 		if t.Failed() {

@@ -38,7 +38,8 @@ func TestSealKeyRotationSurvivesKilledLeaders(t *testing.T) {
 		rotated := make(chan result, 1)
 		go func() { rotated <- c.ctl(append([]string{"seal", "rotate", "--timeout", "5s"}, everywhere...)...) }()
 		time.Sleep(delay) // time of the crash, deliberately unsynchronized
-		leader := controls[slices.IndexFunc(controls, func(d *daemon) bool { return d.name == c.leader(everywhere...) })]
+		name := c.leader(everywhere...)
+		leader := controls[slices.IndexFunc(controls, func(d *daemon) bool { return d.name == name })]
 		leader.kill()
 		<-rotated // regardless of the result, the rotation has either started or changed nothing
 		c.start(leader)

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/pem"
 	"fmt"
 	"io/fs"
@@ -112,12 +113,11 @@ func TestSecretFilesAreReadableByTheOwnerOnly(t *testing.T) {
 			if err != nil || entry.IsDir() {
 				return err
 			}
-			info, err := entry.Info()
-			if err != nil {
-				return err
-			}
-			data, err := os.ReadFile(path)
-			if err != nil {
+			info, errInfo := entry.Info()
+			data, errRead := os.ReadFile(path)
+			if err := cmp.Or(errInfo, errRead); os.IsNotExist(err) {
+				return nil // a temporary file
+			} else if err != nil {
 				return err
 			}
 			if strings.Contains(string(data), "PRIVATE KEY") && info.Mode().Perm()&0o077 != 0 {

@@ -40,6 +40,12 @@ func TestSignalsThatDoNotStopADaemon(t *testing.T) {
 		d.logs(t, "signal received")
 	}
 	c.control.logs(t, "SIGUSR2 is not supported")
+	eventually(t, "the node reopens its access log", func() string { // until then, entries go to the old file
+		if _, err := os.Stat(log); err != nil {
+			return err.Error()
+		}
+		return ""
+	})
 	get(t, client, "http://"+n.listen+"/after").received(t)
 	eventually(t, "the new log file contains the new request", func() string {
 		lines, err := os.ReadFile(log)

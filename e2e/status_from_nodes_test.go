@@ -18,6 +18,9 @@ func TestNodesServeStatusWithoutControl(t *testing.T) {
 	want := c.converged()
 	for _, n := range c.nodes {
 		c.ready(n)
+		eventually(t, n.name+" knows the others", func() string { // the control node may be its only seed
+			return c.ctl("--control", n.gossip, "get", "nodes", "-o", "name").problem(0, []string{"n1", "n2", "n3"})
+		})
 	}
 	c.control.kill()
 	for _, n := range c.nodes {

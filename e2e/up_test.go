@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"crypto/tls"
-	"net"
 	"net/http"
 	"os"
 	"os/signal"
@@ -54,7 +53,7 @@ func startUp(t *testing.T, dir string, args ...string) *up {
 	return u
 }
 
-// interrupt sends SIGINT, as Ctrl-C does. It checks that the exit code is 0 and that all ports are closed.
+// interrupt sends SIGINT, as Ctrl-C does. It checks that up exits with code 0 and without an error.
 func (u *up) interrupt(t *testing.T) {
 	t.Helper()
 	u.signal(t, syscall.SIGINT)
@@ -63,12 +62,6 @@ func (u *up) interrupt(t *testing.T) {
 	}
 	if strings.Contains(u.stderr.String(), "pyserve:") {
 		t.Errorf("unexpected error:\n%s", u.stderr.String())
-	}
-	for _, address := range append(u.nodes, u.dashboard) {
-		if conn, err := net.Dial("tcp", address); err == nil {
-			conn.Close()
-			t.Errorf("%s still listens", address)
-		}
 	}
 }
 

@@ -143,10 +143,13 @@ func TestControlsAreListedWithTheirRoles(t *testing.T) {
 	if err != nil || len(local.GetControls()) != 3 || local.GetControls()[1].GetReachable() {
 		t.Errorf("c3 itself lists %v, %v", local, err)
 	}
-	admin, err := identity.LoadContext(filepath.Join(c1.dir, control.AdminFile))
-	if err != nil || !slices.Equal(admin.Endpoints, []string{c1.address, c2.address, c3.address}) {
-		t.Errorf("the admin context has the endpoints %v, %v", admin.Endpoints, err)
-	}
+	testenv.Eventually(t, "the admin context has all endpoints", func() bool {
+		admin, err := identity.LoadContext(filepath.Join(c1.dir, control.AdminFile))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return slices.Equal(admin.Endpoints, []string{c1.address, c2.address, c3.address})
+	})
 }
 
 func TestWithoutALeaderReadsWorkAndWritesFail(t *testing.T) {
@@ -156,8 +159,8 @@ func TestWithoutALeaderReadsWorkAndWritesFail(t *testing.T) {
 		t.Fatal(err)
 	}
 	testenv.Eventually(t, "c3 has it", func() bool { return c3.control.Status.Nodes().GetRevision() == 1 })
+	c2.stop() // before the leader, or it could elect c3
 	c1.stop()
-	c2.stop()
 	status, err := c3.operators(t).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
 	if err != nil || status.GetRevision() != 1 {
 		t.Errorf("got %v, %v", status, err)
@@ -339,13 +342,14 @@ func TestRunningControlIsNotReplacedRightAfterAnElection(t *testing.T) {
 		o.Logger = log.Logger().With("control", o.Name)
 		o.Now = func() time.Time { return time.Now().Add(-time.Duration(behind.Load())) }
 	})
-	if err := c1.control.HandOver(deadline(t)); err != nil {
-		t.Fatal(err)
-	}
 	var leader *member
 	testenv.Eventually(t, "another leads", func() bool {
+		// Repeated, because on a busy machine the transfer can time out, or c1 can win the election that follows.
+		if err := c1.control.HandOver(deadline(t)); err != nil {
+			t.Log(err)
+		}
 		for _, m := range []*member{c2, c3} {
-			if log.Has(`"this control node is now the leader" control=` + m.name) {
+			if log.Has(`"this control node is now the leader" control=`+m.name) && m.control.Leadership.IsLeader() {
 				leader = m
 			}
 		}

@@ -71,7 +71,9 @@ func TestRestoreStartsAHigherEpochOnAllControls(t *testing.T) {
 		}
 		for _, name := range []string{"c1", "c2", "c3"} {
 			s := c.get(name)
-			testenv.Eventually(t, name+" follows", func() bool { return s.Active().Release.GetEpoch() > 1 })
+			testenv.Eventually(t, name+" follows", func() bool {
+				return s.Active() != nil && s.Active().Release.GetEpoch() > 1
+			})
 			n1, ok1 := s.Node("n1")
 			n2, ok2 := s.Node("n2")
 			_, token := s.Token("t1")

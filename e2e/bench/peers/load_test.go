@@ -40,11 +40,17 @@ func TestPercentile(t *testing.T) {
 // loadOn sends a short load to an address. It measures the test process's CPU time and memory.
 func loadOn(t *testing.T, scenario, address string) result {
 	t.Helper()
+	return loadFor(t, scenario, address, 0.1)
+}
+
+func loadFor(t *testing.T, scenario, address string, seconds float64) result {
+	t.Helper()
 	if _, err := proc.Memory(os.Getpid()); err != nil {
 		testenv.Unavailable(t, "needs Linux: %v", err)
 	}
 	r, err := runLoad(t.Context(), job{
-		Scenario: scenario, Address: address, PID: os.Getpid(), Root: os.Getpid(), Seconds: 0.1, Idle: 10, Grace: time.Minute,
+		Scenario: scenario, Address: address, PID: os.Getpid(), Root: os.Getpid(),
+		Seconds: seconds, Idle: 10, Grace: time.Minute,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -66,6 +72,10 @@ func TestLoadOnTheBackendWithoutAProxy(t *testing.T) {
 			continue
 		}
 		r := loadOn(t, s.name, l.Addr().String())
+		// On a busy machine, a short window may contain no response.
+		for seconds := 1.0; s.work != nil && r.Requests == 0 && len(r.Errors) == 0 && seconds <= 16; seconds *= 4 {
+			r = loadFor(t, s.name, l.Addr().String(), seconds)
+		}
 		if len(r.Errors) > 0 || s.work != nil && r.Requests == 0 {
 			t.Errorf("%s: %+v", s.name, r)
 		}
