@@ -214,7 +214,7 @@ func TestDashboardInABrowser(t *testing.T) {
 	d.shows(".sidebar footer", "Live")
 	d.holds(hasTraffic)
 	server.stop(t)
-	d.shows("#lost", "The dashboard server does not respond")
+	d.shows("#lost", "The dashboard server is not responding")
 }
 
 func checkDashboardRollout(c *cluster, d dashboardTab, document string) {
@@ -264,7 +264,7 @@ func TestDashboardAtTheAdminAddress(t *testing.T) {
 	d.shows("main", "1 of 10,000 routes", "127.0.0.1:14711")
 	for _, page := range []string{"failures", "revision?number=1", "map"} {
 		d.visit(page)
-		d.shows("main", "This page needs no login")
+		d.shows("main", "This dashboard is unauthenticated")
 	}
 	d.checkErrors()
 }

@@ -284,7 +284,7 @@ func TestDrainAndUndrain(t *testing.T) {
 	c.ctl("drain", "n2").expect(t, 1, "no other node is serving")
 	c.mustApply(fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: %d, strip_path: false}\n", backend.port))
 	c.ctl("drain", "n9").expect(t, 2, "node n9 is not connected, and no node of that name is enrolled")
-	c.ctl("undrain", "n1").must(t, 0, "accepts clients again")
+	c.ctl("undrain", "n1").must(t, 0, "back in service")
 	c.ready(n1)
 	c.ctl("events").must(t, 0, "node-draining", "node-undrained")
 	c.ctl("audit").must(t, 0, "Drain", "Undrain")

@@ -49,7 +49,7 @@ func TestNodesJoinAfterAnApply(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	c.apply(route("/", newBackend(t, "b").port)).must(t, 0, "applied: revision 1", "no node is connected")
-	c.ctl("status").expect(t, 1, "no node is available to serve it")
+	c.ctl("status").expect(t, 1, "no node is available")
 	for _, name := range []string{"n1", "n2"} {
 		n := c.addNode(name)
 		c.start(n)

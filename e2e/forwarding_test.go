@@ -45,7 +45,7 @@ server:
 `, api.port, users.port, docs.port, socket.port, heavy.port, light.port, freePort(t)))
 	for _, want := range []string{
 		"+ route /api created", "node n1: serving", "node n2: serving", "node n3: serving", "applied: revision 1", "served by 3 nodes",
-		"warning: is not used, because nodes detect upgrades by their headers: delete it",
+		"warning: has no effect, because nodes detect upgrades by their headers: remove it",
 	} {
 		r.expect(t, 0, want)
 	}

@@ -48,7 +48,7 @@ func TestHistoryAndRollback(t *testing.T) {
 			}
 		}
 	}
-	c.ctl("history").expect(t, 0, "nothing was applied yet")
+	c.ctl("history").expect(t, 0, "no config has been applied yet")
 	c.ctl("rollback").expect(t, 1, "refused, nothing was changed: nothing was applied yet")
 
 	one, two := "# comments are kept\n"+route("/one", b.port), route("/two", b.port)
@@ -57,7 +57,7 @@ func TestHistoryAndRollback(t *testing.T) {
 	c.mustApply(two)
 	original := c.history()[1]
 
-	c.ctl("rollback", "--dry-run").expect(t, 0, "+ route /one created", "- route /two removed", "dry run: 2 nodes could serve it")
+	c.ctl("rollback", "--dry-run").expect(t, 0, "+ route /one created", "- route /two removed", "dry run: config accepted by 2 nodes")
 	c.ctl("rollback", "1", "--expect-revision", "1").expect(t, 1, "revision 2 is active, not 1 as expected")
 	c.ctl("rollback").must(t, 0, "+ route /one created", "- route /two removed", "node n1: serving",
 		"node n2: serving", "applied: revision 3", "served by 2 nodes")

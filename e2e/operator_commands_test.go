@@ -19,8 +19,8 @@ func TestOperatorCommands(t *testing.T) {
 	client := newClient(t, nil, false)
 
 	t.Run("before the first apply", func(t *testing.T) {
-		c.ctl("status").expect(t, 1, "nothing was applied yet", "joining")
-		c.ctl("get", "config").expect(t, 2, "nothing was applied yet")
+		c.ctl("status").expect(t, 1, "no config has been applied yet", "joining")
+		c.ctl("get", "config").expect(t, 2, "no config has been applied yet")
 		c.ctl("get", "routes", "-o", "json").expect(t, 0, `"routes": []`)
 		for _, n := range c.nodes {
 			if code := probe(n.admin, "/readyz"); code != http.StatusServiceUnavailable {
@@ -36,7 +36,7 @@ func TestOperatorCommands(t *testing.T) {
 		c.ctl("diff", one).expect(t, 1, "+ route /one created")
 	})
 	t.Run("a dry run changes nothing", func(t *testing.T) {
-		c.ctl("apply", "--dry-run", one).expect(t, 0, "dry run: 2 nodes could serve it")
+		c.ctl("apply", "--dry-run", one).expect(t, 0, "dry run: config accepted by 2 nodes")
 		if s := c.status(); s.Revision != 0 {
 			t.Errorf("the revision is %d", s.Revision)
 		}
@@ -111,7 +111,7 @@ func TestOperatorCommands(t *testing.T) {
 				t.Errorf("%s: with a drained backend, the route returns %d", n.name, r.status)
 			}
 		}
-		c.ctl("backend", "undrain", b.address()).expect(t, 0, "gets requests again, on 2 nodes")
+		c.ctl("backend", "undrain", b.address()).expect(t, 0, "back in rotation, on 2 nodes")
 		c.ctl("maintenance", "/two", "--for", "1h").expect(t, 0, "closed until", "on 2 nodes")
 		c.ctl("maintenance").expect(t, 0, "/two", "admin")
 		c.ctl("maintenance", "end", "/two").expect(t, 0, "/two: open, on 2 nodes")

@@ -153,7 +153,7 @@ func TestUpRefusesForeignDataDirectories(t *testing.T) {
 		t.Fatal(err)
 	}
 	runToEnd(t, command{name: "up", program: programs.pyserve, args: []string{"up", "--port", "0"}, dir: dir}, "").
-		expectOneLine(t, "--data-dir", "did not create")
+		expectOneLine(t, "--data-dir", "not created by pyserve up")
 	if _, err := os.Stat(mine); err != nil {
 		t.Error(err)
 	}

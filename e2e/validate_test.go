@@ -46,7 +46,7 @@ func TestInvalidConfigsAreRejected(t *testing.T) {
 			"3: ssl.cert_file: ", "4: ssl.key_file: ", "nowhere.pem",
 		}},
 		{"certificate and key that do not match", "ssl:\n  enabled: true\n  cert_file: ./cert.pem\n  key_file: ./other-key.pem\n", []string{
-			"4: ssl.key_file: ", "is not the key of the certificate",
+			"4: ssl.key_file: ", "does not match the certificate",
 		}},
 		{"an alias bomb", aliasBomb(), []string{"alias"}},
 		{"values out of range", "server:\n  port: 70000\n  trusted_proxies: [10.0.0.0/40]\n  reverse_proxy:\n" +
@@ -73,7 +73,7 @@ func TestInvalidConfigsAreRejected(t *testing.T) {
 	t.Run("unreadable", func(t *testing.T) {
 		for _, path := range []string{filepath.Join(c.dir, "nowhere.yaml"), t.TempDir()} {
 			for _, command := range []string{"validate", "apply", "diff"} {
-				c.ctl(command, path).expect(t, 2, "cannot read the configuration", path)
+				c.ctl(command, path).expect(t, 2, "cannot read the config", path)
 			}
 		}
 	})

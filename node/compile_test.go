@@ -199,14 +199,14 @@ func TestMalformedBundleIsRefused(t *testing.T) {
 		},
 		"pool":         {bundle.Resource{Key: bundle.Key{Kind: "pool", Name: "/a"}, Body: damaged}, `decode pool "/a": `},
 		"route":        {bundle.Resource{Key: bundle.Key{Kind: "route", Name: "/a"}, Body: damaged}, `decode route "/a": `},
-		"unknown kind": {bundle.Resource{Key: bundle.Key{Kind: "wasm", Name: "x"}}, `the bundle contains a resource of kind "wasm"`},
+		"unknown kind": {bundle.Resource{Key: bundle.Key{Kind: "wasm", Name: "x"}}, `bundle contains a resource of kind "wasm"`},
 		"unknown option": {
 			bundle.Resource{Key: bundle.Key{Kind: "option", Name: "later"}},
-			"the bundle needs `later`, which this version does not know",
+			"bundle requires `later`, which this version does not support",
 		},
 		"unknown field": {
 			bundle.Resource{Key: bundle.Key{Kind: "route", Name: "/a"}, Body: []byte{0x80, 0x7d, 1}},
-			`decode route "/a": the resource has field 2000 of Route`,
+			`decode route "/a": resource has field 2000 of Route`,
 		},
 		"another listener": {
 			bundle.Resource{Key: bundle.Key{Kind: "listener", Name: "other"}},

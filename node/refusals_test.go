@@ -66,7 +66,7 @@ func TestInvalidBundlesAreRefused(t *testing.T) {
 		"trusted proxies": {func(b *nodetest.Build) { b.Listener.TrustedProxies = []string{"10.0.0.0"} },
 			Refusal{"server.trusted_proxies", `invalid CIDR network "10.0.0.0"`}},
 		"unknown enum value": {func(b *nodetest.Build) { b.Pools["/"].HealthCheck.Type = 99 },
-			Refusal{"", `decode pool "/": the resource has value 99 of HealthCheck.type, which this version does not know: upgrade it`}},
+			Refusal{"", `decode pool "/": resource has value 99 of HealthCheck.type, which this version does not support: upgrade PyServe`}},
 		"strip_path with a regular expression": {func(b *nodetest.Build) { b.Routes["/"].Match = resourcev1.PathMatch_PATH_MATCH_REGEX },
 			Refusal{"server.reverse_proxy", "route /: strip_path: a regular expression cannot be stripped from a path"}},
 		"host of another machine": {func(b *nodetest.Build) { b.Listener.Host = "192.0.2.1" },

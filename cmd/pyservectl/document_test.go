@@ -46,7 +46,7 @@ func TestValidateIsOffline(t *testing.T) {
 		t.Errorf("printed %q, %v", out, err)
 	}
 	if _, _, err := run(t, "", "validate", filepath.Join(dir, "gone.yaml")); err == nil ||
-		errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), "cannot read the configuration") {
+		errors.Is(err, report.ErrNegative) || !strings.Contains(err.Error(), "cannot read the config") {
 		t.Errorf("the error is %v", err)
 	}
 }

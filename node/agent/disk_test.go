@@ -317,7 +317,7 @@ func TestBundleOfANewerVersionIsSkipped(t *testing.T) {
 		t.Errorf("the node serves revision %d; the log says %s", r.revision(), r.log)
 	}
 	m := s.welcome(t).status(t, "a note", func(m *fleetv1.Status) bool { return len(m.GetNotes()) == 1 })
-	if !strings.Contains(m.GetNotes()[0], "the bundle needs `from-the-future`") {
+	if !strings.Contains(m.GetNotes()[0], "bundle requires `from-the-future`") {
 		t.Errorf("got %v", m)
 	}
 }

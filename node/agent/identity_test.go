@@ -348,7 +348,7 @@ func TestNewerIdentityFormatIsReported(t *testing.T) {
 	}
 	changeIdentity(t, dir, func(keys map[string]any) { keys["version"], keys["name"] = 2, []int{1} })
 	_, err := LoadIdentity(dir)
-	if err == nil || !strings.Contains(err.Error(), "a newer version of PyServe wrote it") || strings.Contains(err.Error(), "remove it") {
+	if err == nil || !strings.Contains(err.Error(), "written by a newer version of PyServe") || strings.Contains(err.Error(), "remove it") {
 		t.Errorf("the error is %v", err)
 	}
 }

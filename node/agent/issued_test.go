@@ -203,7 +203,7 @@ func TestCorruptIssuedCertificatesFile(t *testing.T) {
 		kept    bool
 	}{
 		"damaged": {good[:len(good)-1], "checksum", false},
-		"newer":   {newer, "a newer version of PyServe wrote it", true},
+		"newer":   {newer, "written by a newer version of PyServe", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if err := os.WriteFile(path, test.content, 0o600); err != nil {

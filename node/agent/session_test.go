@@ -315,7 +315,7 @@ func TestLargeResourceArrives(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	checkRefused(t, w.offer(t, 1, s.sign(1, 1, b), nil, b), 1, "", `of kind "novelty", which this version does not know`)
+	checkRefused(t, w.offer(t, 1, s.sign(1, 1, b), nil, b), 1, "", `of kind "novelty", which this version does not support`)
 }
 
 func TestOversizeBundleIsRejected(t *testing.T) {

@@ -235,7 +235,7 @@ func TestNewerFileFormatsAreReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := LoadContext(path)
-	if err == nil || !strings.Contains(err.Error(), path+": a newer version of PyServe wrote it") {
+	if err == nil || !strings.Contains(err.Error(), path+": written by a newer version of PyServe") {
 		t.Errorf("got %v", err)
 	}
 	if err := SaveEndpoints(path, []string{"127.0.0.1:2"}); err == nil {
@@ -250,7 +250,7 @@ func TestNewerFileFormatsAreReported(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "identity", versionFile), []byte("2\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(Options{Dir: dir}); err == nil || !strings.Contains(err.Error(), "a newer version of PyServe wrote it") {
+	if _, err := Open(Options{Dir: dir}); err == nil || !strings.Contains(err.Error(), "written by a newer version of PyServe") {
 		t.Errorf("got %v", err)
 	}
 	if err := os.Remove(filepath.Join(dir, "identity", versionFile)); err != nil {

@@ -93,8 +93,8 @@ func TestRejectedRoutesAreUnreachable(t *testing.T) {
 
 var (
 	otherLine = regexp.MustCompile(`on line (\d+)`)
-	newPath   = regexp.MustCompile(`write (match: \w+)(?:,| and) path: ('(?:[^']|'')*'|[^ ,]+)( and strip_path: false)?( there)?`)
-	plainPath = regexp.MustCompile(`(?:write|use) "(\^?/[^"]*)"`)
+	newPath   = regexp.MustCompile(`use (match: \w+)(?:,| and) path: ('(?:[^']|'')*'|[^ ,]+)( and strip_path: false)?( there)?`)
+	plainPath = regexp.MustCompile(`use "(\^?/[^"]*)"`)
 	oldPath   = regexp.MustCompile(`path: ("[^"]*"|'(?:[^']|'')*'|[^ ,]+)(, match: \w+)?`)
 )
 
