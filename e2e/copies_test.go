@@ -48,7 +48,7 @@ func TestCopiedDataDirectory(t *testing.T) {
 			}
 			return "/readyz is 200"
 		})
-		twin.logs(t, "another process uses this node's identity")
+		twin.logs(t, "node identity is in use by another process")
 		s := c.statusShows("the copy", func(s status) bool { return strings.Contains(s.row("n1").Note, "data directory was copied") })
 		if !s.Converged || probe(c.node("n1").admin, "/readyz") != http.StatusOK {
 			t.Errorf("the copy disturbs the node: %+v", s)

@@ -204,7 +204,7 @@ func TestNodeWithAFullDiskRefusesARevision(t *testing.T) {
 	next := manyRoutes("/a", b.port, 1)
 	refused := func() {
 		t.Helper()
-		c.apply(next).expect(t, 1, "node n1", "nothing was changed", n1.dataDir, "no space left on device", "free some disk space")
+		c.apply(next).expect(t, 1, "node n1", "nothing was changed", n1.dataDir, "no space left on device", "free disk space")
 		now.check(c)
 		if s := c.status(); s.row("n1").Revision != 1 || s.row("n2").Revision != 1 || !s.Converged {
 			t.Errorf("the status is %+v", s)

@@ -93,7 +93,7 @@ func TestExplainMatchesForwarding(t *testing.T) {
 	}
 	c.ctl("explain", "GET", "http://a/api/x").
 		expect(t, 0, "route", "/api", "forward", "GET /x, Host: "+b.address(), "backends", b.address(), "node", "revision 1")
-	c.ctl("explain", "GET", "http://a/../x").expect(t, 1, "400", "climbs above the root")
+	c.ctl("explain", "GET", "http://a/../x").expect(t, 1, "400", "escapes the root")
 	c.ctl("explain", "GET", "http://a/", "--node", "n9").expect(t, 2, "node n9 is not connected, and no node of that name is enrolled")
 	c.ctl("explain", "GET", "ftp://a/").expect(t, 2, "is not supported: use http:// or https://")
 

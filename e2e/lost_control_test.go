@@ -26,7 +26,7 @@ func TestNodeJoinsAControlThatLostItsData(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.restartControl()
-	n.logs(t, "this control node belongs to another cluster, or has lost its data and created a new one; to join it, "+
+	n.logs(t, "control node belongs to another cluster or was reinitialized after data loss; to join its cluster, "+
 		"start the node with its join token")
 	serves()
 

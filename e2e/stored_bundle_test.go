@@ -85,7 +85,7 @@ func TestCorruptBundleIsSkipped(t *testing.T) {
 		t.Errorf("after the restart of control: %+v", got)
 	}
 	get(t, client, "http://"+n.listen+"/new/x").received(t)
-	c.control.logs(t, "the newest bundle on its disk is not usable")
+	c.control.logs(t, "newest bundle on disk is unusable")
 
 	// The latest bundle is back on disk.
 	c.control.stop(t)

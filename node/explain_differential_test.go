@@ -151,8 +151,8 @@ func TestExplainReportsUnknowns(t *testing.T) {
 	n := startExplainedNode(t)
 	for _, tt := range []struct{ line, headers, want string }{
 		{"POST /limited", "Content-Length: 11\r\n", "rate_limit was not applied"},
-		{"POST /small", "Transfer-Encoding: chunked\r\n", "a body of more than 10 bytes gets 413"},
-		{"POST /buffered", "Transfer-Encoding: chunked\r\n", "a body of more than 2048 bytes gets 413"},
+		{"POST /small", "Transfer-Encoding: chunked\r\n", "a body larger than 10 bytes is rejected with 413"},
+		{"POST /buffered", "Transfer-Encoding: chunked\r\n", "a body larger than 2048 bytes is rejected with 413"},
 		{"POST /closed", "Content-Type: application/grpc\r\n", "gRPC status 14"},
 	} {
 		head := tt.line + " HTTP/1.1\r\nHost: a\r\n" + tt.headers + "\r\n"

@@ -132,7 +132,7 @@ func TestExplainDescribesProxyResponse(t *testing.T) {
 		t.Errorf("the backends are %v", a.GetBackends())
 	}
 	for target, reason := range map[string]string{
-		"/../x": "the proxy responds directly with 400: The path of the request is not valid: path climbs above the root",
+		"/../x": "the proxy responds directly with 400: The path of the request is not valid: path escapes the root",
 		"/a b":  "the proxy responds directly with 400: The request is invalid: ",
 	} {
 		if a := explain(n, "x", target); a.GetStatus() != 400 ||

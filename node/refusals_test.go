@@ -68,7 +68,7 @@ func TestInvalidBundlesAreRefused(t *testing.T) {
 		"unknown enum value": {func(b *nodetest.Build) { b.Pools["/"].HealthCheck.Type = 99 },
 			Refusal{"", `decode pool "/": resource has value 99 of HealthCheck.type, which this version does not support: upgrade PyServe`}},
 		"strip_path with a regular expression": {func(b *nodetest.Build) { b.Routes["/"].Match = resourcev1.PathMatch_PATH_MATCH_REGEX },
-			Refusal{"server.reverse_proxy", "route /: strip_path: a regular expression cannot be stripped from a path"}},
+			Refusal{"server.reverse_proxy", "route /: strip_path: not supported with a regex path"}},
 		"host of another machine": {func(b *nodetest.Build) { b.Listener.Host = "192.0.2.1" },
 			Refusal{"server.host", "cannot listen on 192.0.2.1:0: cannot assign requested address"}},
 		"no listener":   {func(b *nodetest.Build) { b.Listener = nil }, Refusal{"server", "bundle has no listener"}},
