@@ -17,13 +17,13 @@ const lookupTimeout = 3 * time.Second
 func validateHostPort(address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
-		return fmt.Errorf("%q is not host:port", address)
+		return fmt.Errorf("invalid address %q: expected host:port", address)
 	}
 	if host == "" {
-		return fmt.Errorf("%q has no host", address)
+		return fmt.Errorf("missing host in address %q", address)
 	}
 	if number, err := strconv.ParseUint(port, 10, 16); err != nil || number == 0 {
-		return fmt.Errorf("%q must have a port between 1 and 65535", address)
+		return fmt.Errorf("invalid address %q: port must be between 1 and 65535", address)
 	}
 	return nil
 }
@@ -32,10 +32,10 @@ func validateHostPort(address string) error {
 func validateBind(bind, advertise string) error {
 	host, port, err := net.SplitHostPort(bind)
 	if err != nil {
-		return fmt.Errorf("option Bind: %q is not host:port", bind)
+		return fmt.Errorf("option Bind: invalid address %q: expected host:port", bind)
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return fmt.Errorf("option Bind: %q must have a port between 0 and 65535", bind)
+		return fmt.Errorf("option Bind: invalid address %q: port must be between 0 and 65535", bind)
 	}
 	if advertise == "" {
 		if unspecified(host) {

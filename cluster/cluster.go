@@ -257,7 +257,6 @@ func (c *Cluster) announceLoop(ctx context.Context, g *gossip.Gossip) {
 	}
 }
 
-// aliveAddresses returns the addresses of the live members.
 func (c *Cluster) aliveAddresses() []string {
 	var addresses []string
 	for _, m := range c.Members() {

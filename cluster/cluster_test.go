@@ -246,11 +246,11 @@ func TestNameConflictIsLoggedOnce(t *testing.T) {
 		before := w.log.count("")
 		w.start(3, named("n2"), seeds(1))
 		time.Sleep(5 * time.Minute)
-		text := "two members have the same name; the second one is ignored until the first is gone: rename it"
+		text := "duplicate member name; ignoring the second member until the first leaves; rename it"
 		if got := w.log.count(text); got != 1 {
 			t.Errorf("logged %d times, want once, in\n%s", got, w.log.buf.String()[before-1:])
 		}
-		if w.log.count("another member has the same name as this one") == 0 {
+		if w.log.count("another member uses this member's name") == 0 {
 			t.Error("the conflict is not logged by the members with the same name")
 		}
 	})

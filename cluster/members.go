@@ -119,18 +119,18 @@ func (c *Cluster) logChange(change state.Change) {
 	case state.Alive:
 		text = "member joined"
 		if change.Before.Gone() {
-			text = "member is back"
+			text = "member rejoined"
 		}
 	case state.Dead:
-		level, text = slog.LevelWarn, "member is dead: it stopped responding without leaving"
+		level, text = slog.LevelWarn, "member is dead: stopped responding to probes"
 		if change.Unreachable {
-			text = "member is dead again, soon after it returned: if it is running, others cannot reach it; " +
-				"open its gossip port for UDP and TCP, and behind NAT set its --advertise-gossip"
+			text = "member is flapping and may be unreachable from other members; " +
+				"open its gossip port for UDP and TCP, and set --advertise-gossip if it is behind NAT"
 		}
 	case state.Left:
 		text = "member left"
 	default:
-		level, text = slog.LevelDebug, "member is no longer listed"
+		level, text = slog.LevelDebug, "member removed from the list"
 	}
 	c.options.Logger.Log(context.Background(), level, text, "member", m.Name, "role", m.Role.String(), "address", m.Address)
 }
@@ -148,9 +148,9 @@ func (c *Cluster) logConflict(logged map[gossip.Conflict]time.Time, conflict gos
 	if err != nil {
 		return
 	}
-	text, advice := "two members have the same name; the second one is ignored until the first is gone: ", "rename it"
+	text, advice := "duplicate member name; ignoring the second member until the first leaves; ", "rename it"
 	if name == c.options.Name && role == c.options.Role {
-		text, advice = "another member has the same name as this one; others may see only one of them: ", "rename one"
+		text, advice = "another member uses this member's name; peers may see only one of them; ", "rename one"
 	}
 	if role == state.RoleControl { // control node names are unique within a cluster
 		advice = "if both are running, a control node's data directory was copied " +

@@ -61,8 +61,8 @@ type Options struct {
 	HandleTLS func(net.Conn)
 	// Logger, if non-nil, receives membership changes.
 	Logger *slog.Logger
-	// RejoinInterval is the interval between attempts to join missing members, with 25% jitter. Zero means 15
-	// s. A member without peers initially retries faster.
+	// RejoinInterval is the interval between attempts to join missing members, with 25% jitter. Zero means
+	// 15 s. A member without peers initially retries faster.
 	RejoinInterval time.Duration
 	// Transport, if non-nil, replaces the UDP and TCP sockets in tests.
 	Transport gossip.Transport

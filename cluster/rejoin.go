@@ -194,7 +194,7 @@ func (f *joinFailures) record(address string, err error, alone bool) {
 	before := f.last[address]
 	if err == nil {
 		delete(f.last, address)
-		f.logger.Debug("joined a member", "address", address)
+		f.logger.Debug("joined gossip peer", "address", address)
 		return
 	}
 	kind := unreachable
@@ -212,5 +212,5 @@ func (f *joinFailures) record(address string, err error, alone bool) {
 	if kind != before && (alone || kind != unreachable) {
 		level = slog.LevelWarn
 	}
-	f.logger.Log(context.Background(), level, "cannot join a member; retrying", "error", err)
+	f.logger.Log(context.Background(), level, "cannot join gossip peer; retrying", "error", err)
 }

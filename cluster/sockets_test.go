@@ -154,22 +154,22 @@ func TestStopFailsIfNoMemberWasNotified(t *testing.T) {
 
 func TestNewValidatesOptions(t *testing.T) {
 	for want, change := range map[string]func(*Options){
-		"option Name":                   func(o *Options) { o.Name = "a/b" },
-		"option Role":                   func(o *Options) { o.Role = 0 },
-		"option ClusterID":              func(o *Options) { o.ClusterID = "" },
-		"option Keys: ":                 func(o *Options) { o.Keys = nil },
-		"option Keys[1]":                func(o *Options) { o.Keys = [][]byte{key, key[:16]} },
-		"option Key: ":                  func(o *Options) { o.Key = nil },
-		"option Issuers":                func(o *Options) { o.Issuers = nil },
-		"option Voucher":                func(o *Options) { o.Voucher = bytes.Repeat([]byte{1}, voucher.Size) },
-		"does not match Options.Key":    func(o *Options) { o.Key = issuer },
-		"option Seeds[0]":               func(o *Options) { o.Seeds = []string{"10.0.0.1"} },
-		"option RejoinInterval":         func(o *Options) { o.RejoinInterval = -1 },
-		"option Bind":                   func(o *Options) { o.Bind = "127.0.0.1" },
-		"option Bind: \"a:x\"":          func(o *Options) { o.Bind = "a:x" },
-		"option Advertise: required":    func(o *Options) { o.Bind = ":7946" },
-		"option Advertise: \"0.0.0.0\"": func(o *Options) { o.Advertise = "0.0.0.0" },
-		"option Advertise: \"a:0\"":     func(o *Options) { o.Advertise = "a:0" },
+		"option Name":                               func(o *Options) { o.Name = "a/b" },
+		"option Role":                               func(o *Options) { o.Role = 0 },
+		"option ClusterID":                          func(o *Options) { o.ClusterID = "" },
+		"option Keys: ":                             func(o *Options) { o.Keys = nil },
+		"option Keys[1]":                            func(o *Options) { o.Keys = [][]byte{key, key[:16]} },
+		"option Key: ":                              func(o *Options) { o.Key = nil },
+		"option Issuers":                            func(o *Options) { o.Issuers = nil },
+		"option Voucher":                            func(o *Options) { o.Voucher = bytes.Repeat([]byte{1}, voucher.Size) },
+		"does not match Options.Key":                func(o *Options) { o.Key = issuer },
+		"option Seeds[0]":                           func(o *Options) { o.Seeds = []string{"10.0.0.1"} },
+		"option RejoinInterval":                     func(o *Options) { o.RejoinInterval = -1 },
+		"option Bind":                               func(o *Options) { o.Bind = "127.0.0.1" },
+		"option Bind: invalid address \"a:x\"":      func(o *Options) { o.Bind = "a:x" },
+		"option Advertise: required":                func(o *Options) { o.Bind = ":7946" },
+		"option Advertise: \"0.0.0.0\"":             func(o *Options) { o.Advertise = "0.0.0.0" },
+		"option Advertise: invalid address \"a:0\"": func(o *Options) { o.Advertise = "a:0" },
 	} {
 		options := socketOptions(t, "a")
 		change(&options)

@@ -136,7 +136,7 @@ func (v *verifier) verifyNewMetadata(
 		return nil, &rejection{malformed, err}
 	}
 	if len(m.Voucher) == 0 {
-		return nil, reject(unvouched, "member has no voucher: it runs an older version or is not part of the cluster")
+		return nil, reject(unvouched, "member has no voucher (older version, or not part of the cluster)")
 	}
 	next := &verifiedMember{raw: m.Voucher, metadata: metadata, address: address, sequence: m.Sequence}
 	if known != nil && bytes.Equal(known.raw, m.Voucher) {
@@ -196,7 +196,6 @@ func (v *verifier) endpoint(o Origin) string {
 	return m.Facts.Endpoint
 }
 
-// forget removes a member.
 func (v *verifier) forget(o Origin) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

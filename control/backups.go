@@ -124,7 +124,7 @@ func abbreviateNames(names []string) []string {
 func (b *Backups) warnings(r *store.Restoration) (warnings []string) {
 	add := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
 	if r.Info.Format < store.BackupFormat {
-		add("the backup uses format %d (release 0.1.0 or 0.2.0). It lacks the release key's ID, so the restore cannot "+
+		add("backup format %d (release 0.1.0 or 0.2.0) lacks the release key ID, so the restore cannot "+
 			"check that identity/%s is current", r.Info.Format, identity.ReleaseFile)
 		if !r.HasEntries {
 			add("the backup also lacks ACME certificates and accounts, backend drains and maintenance: " +
@@ -197,7 +197,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 		return nil, err
 	}
 	if err := b.outOfService.ReleaseNames(ctx, renamed); err != nil {
-		b.logger.Warn("a route stays in maintenance because it reuses the former name of a route in maintenance", "error", err)
+		b.logger.Warn("route inherits maintenance mode from a renamed route", "error", err)
 	}
 	result := &operatorv1.RestoreResult{Epoch: epoch}
 	if active := b.store.Active(); active != nil {
@@ -209,7 +209,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	}
 	// The backup may have invalidated admin.yaml, which the operator's next command needs.
 	if err := errors.Join(b.caRotation.Apply(), b.admin.Ensure()); err != nil {
-		return nil, fmt.Errorf("the backup was restored, but the data directory cannot be updated: %w", err)
+		return nil, fmt.Errorf("backup restored, but cannot update the data directory: %w", err)
 	}
 	return result, nil
 }

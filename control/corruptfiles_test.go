@@ -40,12 +40,12 @@ func TestCorruptFilesAreReplacedAndSetAside(t *testing.T) {
 		"half a context":      {AdminFile, func(b []byte) []byte { return b[:len(b)/2] }, "incomplete context"},
 		"an empty context":    {AdminFile, func([]byte) []byte { return nil }, "empty file"},
 		"zeros for a context": {AdminFile, func(b []byte) []byte { return make([]byte, len(b)) }, "incomplete context"},
-		"half a token":        {JoinTokenFile, func(b []byte) []byte { return b[:len(b)/2] }, "the token is malformed"},
-		"an empty token":      {ControlTokenFile, func([]byte) []byte { return nil }, "the token is malformed"},
+		"half a token":        {JoinTokenFile, func(b []byte) []byte { return b[:len(b)/2] }, "malformed token"},
+		"an empty token":      {ControlTokenFile, func([]byte) []byte { return nil }, "malformed token"},
 		"another secret":      {JoinTokenFile, otherSecret, "its secret does not match token "},
 		"the other kind's file": {JoinTokenFile,
 			func(b []byte) []byte { return []byte(strings.Replace(string(b), "psj1", "psc1", 1)) },
-			"a join token enrolls only nodes"},
+			"nodes require a join token"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var damaged []byte

@@ -30,7 +30,7 @@ func TestDisconnectedNodeDoesNotBlockAnApply(t *testing.T) {
 		t.Fatal(err)
 	}
 	checkOutcome(t, result, appliedOutcome, 1, "")
-	if got := s.of("goes"); !slices.Equal(got, []string{"offered", "away: its connection ended"}) {
+	if got := s.of("goes"); !slices.Equal(got, []string{"offered", "away: connection closed"}) {
 		t.Errorf("the events are %v", got)
 	}
 }
@@ -49,7 +49,7 @@ func TestStoppingNodeDoesNotBlockAnApply(t *testing.T) {
 	for revision := range uint64(2) {
 		result, s := apply(t, c, document(1, 2+int(revision)), nil)
 		checkOutcome(t, result, appliedOutcome, 2+revision, "")
-		if got := s.of("stops"); !slices.Equal(got, []string{"offered", "away: it is stopping"}) {
+		if got := s.of("stops"); !slices.Equal(got, []string{"offered", "away: node is stopping"}) {
 			t.Errorf("the events are %v", got)
 		}
 	}

@@ -98,7 +98,7 @@ func TestDrainWaitsUntilTheNodeHasNoClients(t *testing.T) {
 	for _, force := range []bool{false, true} {
 		_, err = drain(c, "n9", func(m *operatorv1.DrainRequest) { m.Force = force })
 		errorIs(t, err, fleet.ErrNotConnected)
-		if !strings.Contains(err.Error(), "no node of that name is enrolled") {
+		if !strings.Contains(err.Error(), "is not enrolled") {
 			t.Errorf("the error for an unknown node is %v", err)
 		}
 	}
@@ -161,7 +161,7 @@ func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
 	if len(events) != 1 || strings.Join(events[0].GetWaitingFor(), ",") != "n1" || drainable["n2"].drains() {
 		t.Errorf("got %v", events)
 	}
-	if !strings.Contains(err.Error(), "node n2 is not drained: n1 is draining, until it is restarted or undrained") {
+	if !strings.Contains(err.Error(), "node n2: concurrent drain limit reached (n1 is draining until restarted") {
 		t.Errorf("the error is %q", err)
 	}
 	// A second drain of the same node only changes its deadline.
@@ -174,7 +174,7 @@ func TestOneNodeInFourDrainsAndNeverTheLastServingOne(t *testing.T) {
 	}
 	_, err = drain(c, "n3", detached)
 	errorIs(t, err, nodes.ErrDrainRefused)
-	if !strings.Contains(err.Error(), "no other node is serving") {
+	if !strings.Contains(err.Error(), "no other node is available") {
 		t.Errorf("got %v", err)
 	}
 	// A queued drain starts when another finishes.

@@ -32,7 +32,7 @@ const (
 
 // ErrAbandoned means that this control node has left a cluster that lost its quorum before it was ever used.
 // The caller should restart to join or create another cluster.
-var ErrAbandoned = errors.New("this control node's cluster was lost before it was used")
+var ErrAbandoned = errors.New("cluster was lost before its first use")
 
 // HasCluster reports whether the data directory permanently belongs to a cluster.
 func HasCluster(dataDir string) bool {
@@ -65,8 +65,8 @@ func beginFirstStart(o Options) error {
 		case err != nil:
 			return err
 		case token != nil && token.Issued:
-			return fmt.Errorf("the %s token was issued by another cluster, "+
-				"but a new cluster needs a pre-shared token: openssl rand -hex 32", kind)
+			return fmt.Errorf("%s token was issued by another cluster; "+
+				"a new cluster requires a pre-shared token (openssl rand -hex 32)", kind)
 		}
 	}
 	return datafile.WriteFile(filepath.Join(o.DataDir, firstStartFile), nil)
@@ -89,7 +89,7 @@ func prepareBootstrap(o Options) error {
 		if err != nil {
 			return err
 		}
-		o.Logger.Info("moved the files of a former cluster aside", "to", aside)
+		o.Logger.Info("moved the previous cluster's files aside", "to", aside)
 		exists = false
 	}
 	if exists {
@@ -116,7 +116,7 @@ func findCluster(ctx context.Context, o Options) (serverID string, err error) {
 	if err := removeMarker(o, joiningFile); err != nil {
 		return "", err
 	}
-	o.Logger.Info("all control nodes are present and none has a cluster; creating it")
+	o.Logger.Info("all expected control nodes are present; bootstrapping a new cluster")
 	return "", beginFirstStart(o)
 }
 

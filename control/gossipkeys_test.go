@@ -245,7 +245,7 @@ func TestGossipKeysThatControlCannotApplyAreNotSentToNodes(t *testing.T) {
 	testenv.Eventually(t, "n1 follows", settled(c))
 	refuse.Store(true)
 	if _, _, err := c.GossipKeys.Rotate(t.Context()); err == nil ||
-		!strings.Contains(err.Error(), "has started and is waiting for this control node, which will retry") ||
+		!strings.Contains(err.Error(), "started, but this control node cannot apply the new key and will retry") ||
 		!strings.Contains(err.Error(), "not now") {
 		t.Errorf("got %v", err)
 	}
@@ -337,7 +337,7 @@ func TestGossipKeyInUseCannotBeCancelled(t *testing.T) {
 	testenv.Eventually(t, "n1 follows", settled(c))
 	rotateKey(t, c)
 	testenv.Eventually(t, "it is used", func() bool { return c.GossipKeys.Status().Stage == keyring.Use })
-	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, access.ErrGossipKey) || !strings.Contains(err.Error(), "no unused new") {
+	if _, err := c.GossipKeys.Cancel(t.Context()); !errors.Is(err, access.ErrGossipKey) || !strings.Contains(err.Error(), "no pending") {
 		t.Errorf("got %v", err)
 	}
 	checkStageStays(t, c, keyring.Use)

@@ -88,7 +88,7 @@ func TestDrainedBackendsAreListedWithoutTheirRoutes(t *testing.T) {
 		t.Fatalf("the backends are %v, %v", rows, err)
 	}
 	if got := rows[1]; got.GetAddress() != "a:1" || got.GetRoute() != "" || got.GetState() != "draining" ||
-		got.GetReason() != "not in the configuration; drained by alice: new disk" {
+		got.GetReason() != "not in the config; drained by alice: new disk" {
 		t.Errorf("the drained one is %v", got)
 	}
 	if _, err := c.OutOfService.DrainBackend(t.Context(), &operatorv1.DrainBackendRequest{Address: "a:1"},

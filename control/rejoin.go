@@ -21,12 +21,12 @@ import (
 func (c *Control) joinAgain(ctx context.Context) error {
 	o := c.options
 	if !c.hasOwnCluster() {
-		o.Logger.Info("this control node has joined before; --join and --token-file are no longer needed")
+		o.Logger.Info("this control node has already joined; --join and --token-file are no longer needed")
 		return nil
 	}
 	token, err := o.Replication.JoinToken()
 	if err != nil {
-		o.Logger.Warn("--join has no effect: this control node has a cluster of its own, "+
+		o.Logger.Warn("--join has no effect: this control node already has a cluster, "+
 			"and the other cluster cannot be identified without its control token", "error", err)
 		return nil
 	}
@@ -39,7 +39,7 @@ func (c *Control) joinAgain(ctx context.Context) error {
 		return nil
 	}
 	if state := c.describeState(); state != "" {
-		err := fmt.Errorf("--join: this control node has a cluster of its own, with %s; nothing was changed. "+
+		err := fmt.Errorf("--join: this control node already has a cluster, with %s; nothing was changed. "+
 			"To keep its config, start it without --join, "+
 			"run `pyservectl get config > config.yaml`, and stop it. Then move %s away and start it again with --join and --token-file. "+
 			"Apply config.yaml to the joined cluster, and enroll the nodes there", state, o.DataDir)
@@ -89,7 +89,7 @@ func (c *Control) describeState() string {
 	}
 	for _, issued := range c.store.Contexts() {
 		if issued.Name != access.AdminName {
-			parts = append(parts, "the context of "+issued.Name)
+			parts = append(parts, "context "+issued.Name)
 		}
 	}
 	return strings.Join(parts, ", ")
@@ -124,7 +124,7 @@ func finishMove(o Options) error {
 		for _, name := range []string{JoinTokenFile, ControlTokenFile, AdminFile, "peers.json", identity.DirectoryName} {
 			err := os.Rename(filepath.Join(o.DataDir, name), filepath.Join(aside, name))
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return fmt.Errorf("move former cluster aside: %w", err)
+				return fmt.Errorf("move previous cluster aside: %w", err)
 			}
 		}
 	}

@@ -65,7 +65,7 @@ func TestPlanSumsNodeReports(t *testing.T) {
 			Rest: &fleetv1.MovedRequests{Count: 3, Weight: 3},
 		},
 		Nodes: []*operatorv1.NodeReplay{
-			{Name: "n1", Sampled: 10}, {Name: "n2", Sampled: 20}, {Name: "n3", Failure: "its version does not sample requests"},
+			{Name: "n1", Sampled: 10}, {Name: "n2", Sampled: 20}, {Name: "n3", Failure: "node is too old to sample requests"},
 		},
 	}
 	if !proto.Equal(got, want) {

@@ -48,7 +48,7 @@ func TestJournalHasRevisionsAndRollbacks(t *testing.T) {
 	if got := journalOf(c, "revision"); !slices.Equal(got, want) {
 		t.Errorf("the journal has\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
-	if got := journalOf(c, "control"); !slices.Equal(got, []string{"control-started c1 nothing was applied yet"}) {
+	if got := journalOf(c, "control"); !slices.Equal(got, []string{"control-started c1 no config applied yet"}) {
 		t.Errorf("the journal has %v", got)
 	}
 	if err := c.Stop(); err != nil {
@@ -64,7 +64,7 @@ func TestJournalHasRefusedRevisions(t *testing.T) {
 	c := start(t, optionsFor(t.TempDir()))
 	n1 := &fleettest.Node{Name: "n1"}
 	join(t, c, n1)
-	if got := journalOf(c, "node-enrolled"); len(got) != 1 || !strings.HasPrefix(got[0], "node-enrolled n1 by the token ") ||
+	if got := journalOf(c, "node-enrolled"); len(got) != 1 || !strings.HasPrefix(got[0], "node-enrolled n1 with token ") ||
 		strings.Contains(got[0], joinToken(t, c)) {
 		t.Errorf("the journal has %v", got)
 	}
@@ -106,7 +106,7 @@ func TestJournalContinuesAfterARestore(t *testing.T) {
 	testenv.Eventually(t, "the restore is in the journal", func() bool { return len(journalOf(c, "revision")) == 4 })
 	mustApply(t, c, document(4))
 	want := []string{
-		fmt.Sprintf("revision-restored revision 1 it begins epoch %d: a backup was restored, --force-single was used, "+
+		fmt.Sprintf("revision-restored revision 1 starts epoch %d: a backup was restored, --force-single was used, "+
 			"or nodes served revisions that the control node had lost", result.GetEpoch()),
 		"revision-applied revision 2 by admin",
 	}

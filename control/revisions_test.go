@@ -96,10 +96,10 @@ func TestRollbackIsRefused(t *testing.T) {
 		result, _ := rollback(t, c, number, o)
 		checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED, active, reason)
 	}
-	refused(0, nil, 0, "nothing was applied yet")
-	refused(1, nil, 0, "nothing was applied yet")
+	refused(0, nil, 0, "no config applied yet")
+	refused(1, nil, 0, "no config applied yet")
 	mustApply(t, c, document(1))
-	refused(0, nil, 1, "there is no revision before revision 1")
+	refused(0, nil, 1, "no revision before revision 1")
 	refused(7, nil, 1, "revision 7 not found")
 	mustApply(t, c, document(2))
 	refused(1, &operatorv1.ApplyOptions{ExpectRevision: 1}, 2, "revision 2 is active, not 1 as expected")

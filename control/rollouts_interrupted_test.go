@@ -19,8 +19,8 @@ func TestPrepareTimeoutNamesTheNodeAndChangesNothing(t *testing.T) {
 	good, slow := &fleettest.Node{Name: "good"}, &fleettest.Node{Name: "slow", IgnoreOffers: true}
 	join(t, c, good, slow)
 	result, s := apply(t, c, document(1), shortTimeout())
-	checkOutcome(t, result, refused, 0, "node slow did not report in time whether it can serve the revision")
-	if got := s.of("slow"); got[len(got)-1] != "timed_out: did not report in time whether it can serve the revision" {
+	checkOutcome(t, result, refused, 0, "node slow timed out preparing the revision")
+	if got := s.of("slow"); got[len(got)-1] != "timed_out: timed out preparing the revision" {
 		t.Errorf("the events are %v", got)
 	}
 	checkRevision(t, c, 0, good, slow)
@@ -40,7 +40,7 @@ func TestCommitTimeoutNamesTheNodeAndKeepsTheRevision(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	checkOutcome(t, result, incomplete, 1, "node slow did not confirm in time that it serves the revision")
+	checkOutcome(t, result, incomplete, 1, "node slow timed out activating the revision")
 	testenv.Eventually(t, "good serves the revision", func() bool { return good.Applied() != nil })
 	checkRevision(t, c, 1, good)
 	if row := c.Status.Nodes().GetNodes()[1]; row.GetName() != "slow" || row.GetState() != "joining" {

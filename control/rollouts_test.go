@@ -267,7 +267,7 @@ func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Revisions.CheckRestrictions(slog.New(slog.DiscardHandler))
-	if !strings.Contains(strings.Join(c.Status.Nodes().GetNotes(), "\n"), "revision 2 does not restrict access") {
+	if !strings.Contains(strings.Join(c.Status.Nodes().GetNotes(), "\n"), "revision 2 does not enforce") {
 		t.Errorf("the notes are %q", c.Status.Nodes().GetNotes())
 	}
 	mustApply(t, c, document(1)) // the same routes, without the restriction
@@ -276,7 +276,7 @@ func TestRollbackDoesNotLiftRestrictions(t *testing.T) {
 	}
 	result, _ := rollback(t, c, 2, nil)
 	if result.GetOutcome() != operatorv1.ApplyOutcome_APPLY_OUTCOME_REFUSED ||
-		!strings.Contains(result.GetReason(), "revision 2 restricts access") {
+		!strings.Contains(result.GetReason(), "revision 2 was applied without the access restrictions") {
 		t.Errorf("got %v", result)
 	}
 	if active := c.store.Active().Number; active != 3 {
@@ -336,7 +336,7 @@ func TestSameRequestCreatesOneRevision(t *testing.T) {
 	mustApply(t, c, document(2))
 	result, _ = apply(t, c, document(1), once)
 	checkOutcome(t, result, operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, 2,
-		"it was stored as revision 1, and revision 2 has since replaced it")
+		"stored as revision 1, but since superseded by revision 2")
 	checkRevision(t, c, 2, n)
 	if _, err := c.Rollouts.Apply(t.Context(), "admin", document(3), &operatorv1.ApplyOptions{RequestId: []byte("short")},
 		s.emit); !errors.Is(err, store.ErrInvalid) {

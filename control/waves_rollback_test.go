@@ -119,7 +119,7 @@ func TestBrokenWaveIsRolledBackWithAFullDisk(t *testing.T) {
 			fill(w, t)
 			w.breakWave()
 			awaitReturn(t, w.Control, w.nodes...)
-			const want = "route /p2 fails; this is not recorded yet: the control node's disk rejects writes"
+			const want = "route /p2 fails; rollback not recorded yet: the control node's disk rejects writes"
 			if got := w.Waves.Status().GetReason(); !strings.HasPrefix(got, want) {
 				t.Errorf("reason: got %q, want prefix %q", got, want)
 			}
@@ -173,7 +173,7 @@ func TestUnrecordedRollbackSurvivesARestart(t *testing.T) {
 	testenv.Eventually(t, "the other nodes follow", func() bool {
 		return w.Waves.HasUnrecordedEnd() && others[0].Applied().GetEpoch() == w.Waves.Active().Release.GetEpoch()
 	})
-	want := "node " + with[0].Name + " is disconnected and may still serve it"
+	want := "node " + with[0].Name + " is disconnected and may still serve the revision"
 	testenv.Eventually(t, "the reason has: "+want, func() bool { return strings.Contains(w.Waves.Status().GetReason(), want) })
 	if err := w.Stop(); err != nil {
 		t.Fatal(err)
@@ -200,7 +200,7 @@ func TestRolloutStatusNamesANodeThatRefusesTheRollback(t *testing.T) {
 	with, _ := withNew(w.nodes, 2)
 	with[0].SetRefuse(func(*fleetv1.Release) []*fleetv1.Refusal { return []*fleetv1.Refusal{{Reason: "no space"}} })
 	w.breakWave()
-	want := "route /p2 fails; node " + with[0].Name + " refuses the rollback and still serves it: no space"
+	want := "route /p2 fails; node " + with[0].Name + " rejected the rollback and still serves the revision: no space"
 	testenv.Eventually(t, "the reason is: "+want, func() bool { return w.Waves.Status().GetReason() == want })
 }
 

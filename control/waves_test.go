@@ -122,7 +122,7 @@ func TestWavesReachEveryNode(t *testing.T) {
 	checkOutcome(t, result, appliedOutcome, 2, "")
 	checkRevision(t, c, 2, nodes...)
 	if got := eventsOf(c, journal.RolloutWave); !slices.Equal(got, []string{
-		"wave 1 of 3: 1 of 4 nodes get it", "wave 2 of 3: 2 of 4 nodes get it",
+		"wave 1 of 3: updating 1 of 4 nodes", "wave 2 of 3: updating 2 of 4 nodes",
 	}) {
 		t.Errorf("the events are %q", got)
 	}

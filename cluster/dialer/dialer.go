@@ -83,7 +83,7 @@ func CheckAddress(address string) error {
 	if _, _, err := net.SplitHostPort(host); err != nil {
 		host = net.JoinHostPort(strings.Trim(host, "[]"), "7400")
 	}
-	return fmt.Errorf("%q is not host:port: use an address such as %s", address, host)
+	return fmt.Errorf("%q is not host:port; use an address such as %s", address, host)
 }
 
 // Dial connects to a host:port address, resolving the name on every call. Multiple addresses are raced in

@@ -74,10 +74,10 @@ func TestRace(t *testing.T) {
 func TestCheckAddress(t *testing.T) {
 	for address, want := range map[string]string{
 		"10.0.0.1:7400": "", "c1.example:7400": "", "[::1]:7400": "",
-		"c1.example":          `"c1.example" is not host:port: use an address such as c1.example:7400`,
-		"::1":                 `"::1" is not host:port: use an address such as [::1]:7400`,
-		"http://c1.example/":  `"http://c1.example/" is not host:port: use an address such as c1.example:7400`,
-		"https://10.0.0.1:99": `"https://10.0.0.1:99" is not host:port: use an address such as 10.0.0.1:99`,
+		"c1.example":          `"c1.example" is not host:port; use an address such as c1.example:7400`,
+		"::1":                 `"::1" is not host:port; use an address such as [::1]:7400`,
+		"http://c1.example/":  `"http://c1.example/" is not host:port; use an address such as c1.example:7400`,
+		"https://10.0.0.1:99": `"https://10.0.0.1:99" is not host:port; use an address such as 10.0.0.1:99`,
 	} {
 		if err := CheckAddress(address); (err == nil) != (want == "") || err != nil && err.Error() != want {
 			t.Errorf("%s: %v", address, err)

@@ -161,7 +161,7 @@ func (g *Gossip) initMetadata(config *memberlist.Config) (err error) {
 	return nil
 }
 
-// closeTransport closes the sockets after a failed start.
+// closeTransport closes the sockets after a failed Start.
 func (g *Gossip) closeTransport() error {
 	g.log.close()
 	g.stop()

@@ -52,7 +52,6 @@ func (b *inbox) putMessage(message []byte) {
 	b.messages = b.put(b.messages, message, MaxMessage, maxInbox)
 }
 
-// putState queues a copy of a state.
 func (b *inbox) putState(state []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -51,7 +51,7 @@ func (g *Gossip) announceLeaving(ctx context.Context, metadata []byte) error {
 	spread, cancel := context.WithTimeout(ctx, spreadRounds*g.interval)
 	defer cancel()
 	if err := g.notifyDirectly(spread); err != nil {
-		g.options.Logger.Debug("could not notify any member of the shutdown directly", "reason", err)
+		g.options.Logger.Debug("cannot notify any member of the shutdown directly", "reason", err)
 	}
 	<-spread.Done()
 	return ctx.Err()

@@ -64,7 +64,7 @@ func (r *Roster) Merge(seen []Member, now time.Time) (changes []Change, stale in
 		changes = r.put(changes, m, now)
 	}
 	for key, m := range r.members {
-		if !present[key] && (!m.State.Gone() || r.settles(key)) {
+		if !present[key] && (!m.State.Gone() || r.isSettling(key)) {
 			m.State = Dead
 			changes = r.put(changes, m, now)
 		}
@@ -108,8 +108,8 @@ func (r *Roster) put(changes []Change, m Member, now time.Time) []Change {
 	return append(changes, Change{Member: m, Before: old.State, Unreachable: m.State == Dead && r.returns[key].failed})
 }
 
-// settles reports whether a member has returned but is still listed as dead.
-func (r *Roster) settles(key Origin) bool {
+// isSettling reports whether a member has returned but is still listed as dead.
+func (r *Roster) isSettling(key Origin) bool {
 	back := r.returns[key]
 	return back.failed && !back.at.IsZero() && r.members[key].State == Dead
 }
@@ -145,7 +145,7 @@ func (r *Roster) settle(key Origin, old, m Member, now time.Time) Liveness {
 func (r *Roster) forget(changes []Change, now time.Time) []Change {
 	var gone []Member
 	for key, m := range r.members {
-		if m.State.Gone() && !r.settles(key) {
+		if m.State.Gone() && !r.isSettling(key) {
 			gone = append(gone, m)
 		}
 	}

@@ -351,7 +351,7 @@ func checkRoster(t *rapid.T, r *Roster, seen []Member, limit int) {
 	gone, part := 0, 0
 	members := r.Members()
 	for i, m := range members {
-		if m.State.Gone() && !r.settles(Origin{m.Role, m.Name}) {
+		if m.State.Gone() && !r.isSettling(Origin{m.Role, m.Name}) {
 			gone++
 		} else {
 			part++

@@ -21,7 +21,7 @@ import (
 )
 
 // ErrRotation is returned when a CA rotation cannot be finished yet.
-var ErrRotation = errors.New("the rotation cannot be finished")
+var ErrRotation = errors.New("cannot finish the rotation")
 
 // CARotation rotates the cluster CA. During a rotation both CAs are trusted, and the new CA issues node and
 // user certificates.
@@ -144,10 +144,10 @@ func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus
 	controls := a.presence.DisconnectedControls()
 	switch {
 	case len(status.Pending) > 0:
-		return status, fmt.Errorf("%w: these nodes still have certificates from the old CA and will renew them automatically: %s",
+		return status, fmt.Errorf("%w: waiting for nodes to renew certificates issued by the old CA: %s",
 			ErrRotation, strings.Join(status.Pending, ", "))
 	case len(controls) > 0:
-		return status, fmt.Errorf("%w: these control nodes are disconnected and could not reconnect afterwards: %s; "+
+		return status, fmt.Errorf("%w: disconnected control nodes would be locked out: %s; "+
 			"start them, or remove them with pyservectl control remove", ErrRotation, strings.Join(controls, ", "))
 	case caller.CAHash != a.ca.Hash():
 		return status, fmt.Errorf("%w: your context was issued by the old CA and would become invalid; "+

@@ -17,7 +17,7 @@ import (
 )
 
 // ErrContextRevoked is returned to a user whose certificate was revoked.
-var ErrContextRevoked = errors.New("the context was revoked; an admin can create a new one (pyservectl context create)")
+var ErrContextRevoked = errors.New("context was revoked; ask an admin to run pyservectl context create")
 
 // defaultContextLifetime applies when a request specifies no lifetime.
 const defaultContextLifetime = 90 * 24 * time.Hour

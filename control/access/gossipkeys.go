@@ -14,7 +14,7 @@ import (
 )
 
 // ErrGossipKey is returned when the gossip key cannot currently be rotated.
-var ErrGossipKey = errors.New("the gossip key was not changed")
+var ErrGossipKey = errors.New("gossip key was not changed")
 
 // GossipKeys rotates the gossip encryption key, which all nodes and control nodes share.
 type GossipKeys struct {

@@ -216,8 +216,8 @@ func (r *keyRotation) Rotate(ctx context.Context) (status KeyStatus, running boo
 		return status, running, err
 	}
 	if err := r.apply(); err != nil {
-		return status, false, fmt.Errorf("the rotation has started and is waiting for this control node, "+
-			"which will retry: %w", err)
+		return status, false, fmt.Errorf("rotation started, but this control node cannot apply the new key "+
+			"and will retry: %w", err)
 	}
 	return status, false, nil
 }
@@ -235,7 +235,7 @@ func (r *keyRotation) begin(ctx context.Context) (status KeyStatus, running bool
 	}
 	audit.Describe(ctx, "new key %s is distributed", r.keyID(fresh))
 	if names := r.unavailable(); len(names) > 0 {
-		return status, false, fmt.Errorf("%w: these control nodes are disconnected or too old to rotate keys: %s; "+
+		return status, false, fmt.Errorf("%w: some control nodes are disconnected or too old to rotate keys: %s; "+
 			"start or upgrade them, or remove them with pyservectl control remove",
 			r.failure, strings.Join(names, ", "))
 	}
@@ -264,20 +264,20 @@ func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
 	stored, ring := r.stored(), r.ring()
 	next, err := ring.Cancel(r.options.Now())
 	if err != nil {
-		return KeyStatus{}, fmt.Errorf("%w: there is no unused new %s", r.failure, r.name)
+		return KeyStatus{}, fmt.Errorf("%w: no pending %s to cancel", r.failure, r.name)
 	}
 	audit.Describe(ctx, "new key %s is withdrawn", r.keyID(ring.Keys[len(ring.Keys)-1]))
 	err = r.replace(ctx, next, stored)
 	if errors.Is(err, store.ErrConflict) {
-		return KeyStatus{}, fmt.Errorf("%w: all members already have the new key and are starting to use it", r.failure)
+		return KeyStatus{}, fmt.Errorf("%w: all members are already switching to the new key", r.failure)
 	}
 	if err != nil {
 		return KeyStatus{}, err
 	}
 	if r.apply != nil {
 		if err := r.apply(); err != nil {
-			return r.statusOf(next), fmt.Errorf("the new key is withdrawn, but not yet on this control node, "+
-				"which will retry: %w", err)
+			return r.statusOf(next), fmt.Errorf("rotation canceled, but this control node cannot remove the new key "+
+				"and will retry: %w", err)
 		}
 	}
 	return r.statusOf(next), nil

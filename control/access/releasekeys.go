@@ -19,7 +19,7 @@ import (
 )
 
 // ErrReleaseKey is returned when the release key cannot currently be rotated.
-var ErrReleaseKey = errors.New("the release key was not changed")
+var ErrReleaseKey = errors.New("release key was not changed")
 
 // Epochs starts a new epoch, re-signing the active revision with the current release key.
 type Epochs interface {
@@ -162,7 +162,7 @@ func (k *ReleaseKeys) resign(ctx context.Context) bool {
 	defer cancel()
 	if err := k.epochs.Begin(attempt, k.epochs.Next()); err != nil {
 		if ctx.Err() == nil {
-			k.options.Logger.Warn("cannot sign the active revision with the new key; retrying", "error", err)
+			k.options.Logger.Warn("cannot re-sign the active revision with the new key; retrying", "error", err)
 		}
 		return false
 	}

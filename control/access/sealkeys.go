@@ -17,7 +17,7 @@ import (
 )
 
 // ErrSealKey is returned when the storage encryption key cannot currently be rotated.
-var ErrSealKey = errors.New("the storage encryption key was not changed")
+var ErrSealKey = errors.New("storage encryption key was not changed")
 
 // SealKeys rotates the storage encryption key, which only control nodes hold. In the final stage,
 // [keyring.Settled], pending control nodes are still re-encrypting their data.
@@ -69,7 +69,7 @@ func (k *SealKeys) rotating() bool {
 // receive data encrypted with the old key.
 func (k *SealKeys) CheckJoin() error {
 	if k.rotating() {
-		return fmt.Errorf("the storage encryption key is being rotated; "+
+		return fmt.Errorf("storage encryption key rotation in progress; "+
 			"restart this control node when pyservectl seal status shows one key: %w", ErrSealKey)
 	}
 	return nil
@@ -133,7 +133,8 @@ func (k *SealKeys) apply(ctx context.Context) error {
 	}
 	if ring.Stage == keyring.Settled {
 		k.journal.Add(journal.KeyRotated, identity.SealFile,
-			fmt.Sprintf("control %s stores everything with key %s", k.options.Name, keyring.KeyID(ring.Keys[0])))
+			fmt.Sprintf("control node %s re-encrypted its data with key %s",
+				k.options.Name, keyring.KeyID(ring.Keys[0])))
 		k.logger.Info("all data on this disk is encrypted with the current key", "key", keyring.KeyID(ring.Keys[0]))
 	}
 	k.fleet.SetSealDigest(ring.Digest())
@@ -170,6 +171,6 @@ func (k *SealKeys) advanceRotation(ctx context.Context) {
 	attempt, cancel := context.WithTimeout(ctx, rotationTimeout)
 	defer cancel()
 	if err := k.store.Replica.PadLog(attempt); err != nil && ctx.Err() == nil {
-		k.logger.Warn("cannot extend the log; retrying", "error", err)
+		k.logger.Warn("cannot append to the log; retrying", "error", err)
 	}
 }

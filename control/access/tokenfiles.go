@@ -72,7 +72,7 @@ func (t *Tokens) quarantineIfCorrupt(path, id string, invalid error) {
 	case known:
 		quarantine(t.options.Logger, path, "its secret does not match token "+id)
 	default:
-		t.options.Logger.Info("a token file in the data directory holds a revoked token; writing a new one",
+		t.options.Logger.Info("token file contains a revoked token; replacing it",
 			"file", path, "id", id)
 	}
 }
@@ -154,7 +154,7 @@ func (t *Tokens) presharedToken(ctx context.Context, kind identity.TokenKind, cu
 		return token, nil
 	}
 	if !first {
-		t.options.Logger.Warn("the pre-shared token is not registered in the cluster: "+
+		t.options.Logger.Warn("pre-shared token is not registered: "+
 			"the file has changed since the cluster's first start, or the token was revoked. "+
 			"Existing tokens are unaffected; use pyservectl token create to add more", "kind", kind.String())
 		return "", nil

@@ -129,7 +129,8 @@ func (t *Tokens) Exists(id string) bool {
 // any; the next start writes a new token there.
 func (t *Tokens) Revoke(ctx context.Context, id string) (revoked store.Token, file string, err error) {
 	if len(id) > identity.MaxTokenID { // possibly a secret; keep it out of the error and the audit trail
-		return store.Token{}, "", fmt.Errorf("pass the token's ID, as shown by pyservectl token list: %w", store.ErrTokenNotFound)
+		return store.Token{}, "", fmt.Errorf("expected a token ID from pyservectl token list: %w",
+			store.ErrTokenNotFound)
 	}
 	audit.Describe(ctx, "token %.80q", id)
 	revoked, known := t.store.Token(id)

@@ -46,7 +46,7 @@ func TestTokensOverTheWire(t *testing.T) {
 		t.Errorf("revoked: %v, %v", m, err)
 	}
 	_, err = c.RevokeToken(deadline(t), &operatorv1.RevokeTokenRequest{Id: id})
-	checkCode(t, err, codes.NotFound, "there is no such token")
+	checkCode(t, err, codes.NotFound, "no such token")
 	for what, request := range map[string]*operatorv1.CreateTokenRequest{
 		"no kind":         {},
 		"a negative time": {Kind: operatorv1.TokenKind_TOKEN_KIND_JOIN, Ttl: durationpb.New(-time.Second)},
@@ -106,7 +106,7 @@ func TestRevokedNodeLosesItsStreamAndAccess(t *testing.T) {
 	s := newSite(t)
 	c := operatorv1.NewAccessClient(s.operator(t))
 	_, err := c.RevokeNode(deadline(t), &operatorv1.RevokeNodeRequest{Name: "n1"})
-	checkCode(t, err, codes.NotFound, "no node of that name")
+	checkCode(t, err, codes.NotFound, "node is not registered")
 
 	node := fleetv1.NewFleetClient(s.node(t, "n1"))
 	stream, err := node.Connect(deadline(t))

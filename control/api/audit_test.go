@@ -103,7 +103,7 @@ func TestAuditTrailHasCalls(t *testing.T) {
 		t.Fatal("revoked nothing")
 	}
 	if e := s.last(t, "admin"); e.GetMethod() != "RevokeToken" ||
-		!strings.Contains(e.GetOutcome(), "there is no such token") || !strings.Contains(e.GetWhat(), "nothing") {
+		!strings.Contains(e.GetOutcome(), "no such token") || !strings.Contains(e.GetWhat(), "nothing") {
 		t.Errorf("the entry is %v", e)
 	}
 	s.user(t, identity.RoleViewer)
@@ -168,7 +168,7 @@ func TestDeniedCallsAreAuditedButBounded(t *testing.T) {
 	_, err := viewer.RevokeNode(deadline(t), &operatorv1.RevokeNodeRequest{Name: "n1"})
 	checkCode(t, err, codes.PermissionDenied, "needs the role admin")
 	if e := s.last(t, "a-viewer"); e.GetMethod() != "RevokeNode" || e.GetRole() != "viewer" ||
-		e.GetOutcome() != "a-viewer has the role viewer, and RevokeNode needs the role admin" {
+		e.GetOutcome() != "a-viewer has the role viewer, but RevokeNode needs the role admin" {
 		t.Errorf("the entry is %v", e)
 	}
 	if _, err := viewer.ListTokens(deadline(t), &operatorv1.ListTokensRequest{}); err == nil {

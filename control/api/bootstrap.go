@@ -85,7 +85,7 @@ type starting struct {
 func (s *starting) ProveToken(ctx context.Context, m *fleetv1.ProveTokenRequest) (*fleetv1.ProveTokenResponse, error) {
 	state := s.state()
 	if m.GetTokenId() != s.token.ID || state == bootstrap.Unknown { // e.g. a node's join token
-		return nil, status.Error(codes.Unavailable, "this control node is starting and does not serve a cluster yet")
+		return nil, status.Error(codes.Unavailable, "control node is starting and has no cluster yet")
 	}
 	proof, err := prove(ctx, m, s.token.Hash())
 	if err != nil {
@@ -105,7 +105,7 @@ func NewStartingServer(name, instance string, token preshared.Token, state func(
 		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true,
 		GetCertificate: func(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			if h.ServerName != preshared.ServerName {
-				return nil, errors.New("this control node does not serve a cluster yet")
+				return nil, errors.New("control node has no cluster yet")
 			}
 			return certificate, nil
 		},
@@ -221,9 +221,9 @@ func JoinPreshared(
 	proved, err := token.Verify(proving, address, dialer.Dial)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("--join: the control node at %s: %w", address, err)
+		return nil, fmt.Errorf("--join: control node at %s: %w", address, err)
 	case len(proved.GetAuthority()) == 0:
-		return nil, fmt.Errorf("--join: the control node at %s does not serve a cluster yet", address)
+		return nil, fmt.Errorf("--join: control node at %s has no cluster yet", address)
 	}
 	return Join(ctx, address, token.Pinned(proved.GetAuthority()), m)
 }

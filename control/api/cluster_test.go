@@ -166,7 +166,7 @@ func TestWithoutALeaderReadsWorkAndWritesFail(t *testing.T) {
 		t.Errorf("got %v, %v", status, err)
 	}
 	_, err = apply(t, c3.operators(t), document(part("", sample))...)
-	checkCode(t, err, codes.FailedPrecondition, "there is no leader")
+	checkCode(t, err, codes.FailedPrecondition, "no leader: too few control nodes")
 }
 
 func TestOnlyControlsMayForwardCalls(t *testing.T) {
@@ -329,7 +329,7 @@ func TestWithoutALeaderAnUnknownNodeIsNotRefusedAsRevoked(t *testing.T) {
 		return status.Code(err) != codes.PermissionDenied
 	})
 	// Like a node whose enrollment this control node has not applied yet.
-	checkCode(t, err, codes.Unavailable, "cannot determine whether the node is registered")
+	checkCode(t, err, codes.Unavailable, "cannot verify the node's registration")
 }
 
 // Right after the election, the new leader is not yet connected to the other follower.

@@ -79,7 +79,7 @@ func TestRevokedContextIsRefusedByEveryControlAndItsStreamsEnd(t *testing.T) {
 		for err == nil {
 			_, err = watch.Recv()
 		}
-		checkCode(t, err, codes.Unauthenticated, "alice: the context was revoked")
+		checkCode(t, err, codes.Unauthenticated, "alice: context was revoked")
 	}
 	for _, m := range members {
 		conn := alice(m.site)
@@ -151,7 +151,7 @@ func TestControlReplacesItsRevokedAdminContext(t *testing.T) {
 		t.Fatal(err)
 	}
 	revoke(t, s, "admin")
-	checkCode(t, listControls(t, before), codes.Unauthenticated, "the context was revoked")
+	checkCode(t, listControls(t, before), codes.Unauthenticated, "context was revoked")
 	testenv.Eventually(t, "the context is replaced", func() bool {
 		made, err := identity.LoadContext(filepath.Join(s.dir, control.AdminFile))
 		return err == nil && made.Certificate != old.Certificate
@@ -183,7 +183,7 @@ func TestCallerRevokedDuringAnUploadChangesNothing(t *testing.T) {
 	for err == nil {
 		_, err = stream.Recv()
 	}
-	checkCode(t, err, codes.Unauthenticated, "the context was revoked")
+	checkCode(t, err, codes.Unauthenticated, "context was revoked")
 	if n := s.control.Status.Nodes().GetRevision(); n != 0 {
 		t.Errorf("control is at revision %d", n)
 	}

@@ -25,7 +25,7 @@ import (
 var (
 	// errTooLarge and errMalformed report messages that pyservectl never sends.
 	errTooLarge  = errors.New("too large")
-	errMalformed = errors.New("malformed call")
+	errMalformed = errors.New("malformed request")
 )
 
 // statusCodes maps errors to gRPC status codes. Unlisted errors map to Internal.

@@ -63,7 +63,7 @@ func TestEventsAreFollowed(t *testing.T) {
 	}
 	s.control.EndStreams()
 	_, err := stream.Recv()
-	checkCode(t, err, codes.Unavailable, "control is stopping")
+	checkCode(t, err, codes.Unavailable, "control node is stopping")
 }
 
 func TestFollowingEventsEndsWithItsCaller(t *testing.T) {

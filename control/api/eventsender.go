@@ -138,7 +138,7 @@ func (s *eventSender) finish() error {
 			return context.Cause(s.ctx)
 		case <-read.C:
 			s.fail(errSlowCaller)
-			return fmt.Errorf("%w: nothing read for %s", errSlowCaller, readTimeout)
+			return fmt.Errorf("%w: read stalled for %s", errSlowCaller, readTimeout)
 		case <-all.C:
 			s.fail(errSlowCaller)
 			return fmt.Errorf("%w: response not fully read within %s", errSlowCaller, finishTimeout)

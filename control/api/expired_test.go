@@ -61,10 +61,10 @@ func TestExpiredNodeIsRenewedOnlyWithTheRegisteredKey(t *testing.T) {
 	_, _, another := s.enrolled(t, "n2")
 	clock.advance(48 * time.Hour)
 	_, err := fleetv1.NewFleetClient(old).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: another})
-	checkCode(t, err, codes.PermissionDenied, "renewed for its own key")
+	checkCode(t, err, codes.PermissionDenied, "key does not match the certificate")
 	s.node(t, "n1") // another machine enrolls under the same name
 	_, err = fleetv1.NewFleetClient(old).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: request})
-	checkCode(t, err, codes.PermissionDenied, "now belongs to another key")
+	checkCode(t, err, codes.PermissionDenied, "another machine has enrolled under this node name")
 	if _, err := s.control.Nodes.Revoke(t.Context(), "n1"); err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +78,7 @@ func TestNodeThatExpiredLongAgoIsNotRenewed(t *testing.T) {
 	conn, _, request := s.enrolled(t, "n1")
 	clock.advance(31*24*time.Hour + time.Minute)
 	_, err := fleetv1.NewFleetClient(conn).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: request})
-	checkCode(t, err, codes.Unauthenticated, "too long ago to be renewed")
+	checkCode(t, err, codes.Unauthenticated, "past the renewal grace period")
 }
 
 func TestExpiredOperatorIsRefused(t *testing.T) {
@@ -87,9 +87,9 @@ func TestExpiredOperatorIsRefused(t *testing.T) {
 	conn := s.operator(t)
 	clock.advance(3 * 365 * 24 * time.Hour)
 	_, err := operatorv1.NewOperatorClient(conn).GetStatus(deadline(t), &operatorv1.GetStatusRequest{})
-	checkCode(t, err, codes.Unauthenticated, "the certificate of admin expired on")
+	checkCode(t, err, codes.Unauthenticated, "certificate for admin expired on")
 	_, err = fleetv1.NewFleetClient(conn).Renew(deadline(t), &fleetv1.RenewRequest{})
-	checkCode(t, err, codes.Unauthenticated, "the certificate of admin expired on")
+	checkCode(t, err, codes.Unauthenticated, "certificate for admin expired on")
 }
 
 // The control node's certificate is valid for a day. The server must present a new one without a restart.

@@ -41,8 +41,8 @@ const (
 )
 
 // errNoLeader is returned for mutating calls while there is no leader.
-var errNoLeader = errors.New("there is no leader because too few control nodes are reachable: " +
-	"nothing can be changed until a majority is back (pyservectl get controls)")
+var errNoLeader = errors.New("no leader: too few control nodes are reachable; " +
+	"changes are rejected until a majority is available (see pyservectl get controls)")
 
 // isForwarded reports whether another control node forwarded the call.
 func isForwarded(ctx context.Context) bool {
@@ -110,7 +110,7 @@ func (i interceptor) forwardTo(
 	}
 	if isForwarded(ctx) {
 		if by == leaderOnly {
-			reason := "the leader has just stepped down"
+			reason := "leader stepped down"
 			if err := i.control.Leadership.DiskError(); err != nil {
 				reason += ": " + err.Error()
 			}

@@ -94,15 +94,16 @@ func (i interceptor) checkExpiry(from identity.Peer, method string) error {
 	expired := from.Expires.UTC().Format(time.RFC3339)
 	switch {
 	case from.Role != identity.RoleNode:
-		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s", from.Name, expired)
+		return status.Errorf(codes.Unauthenticated, "certificate for %s expired on %s", from.Name, expired)
 	case now.Sub(from.Expires) > identity.RenewGrace:
 		return status.Errorf(codes.Unauthenticated,
-			"the certificate of %s expired on %s, too long ago to be renewed; "+
+			"certificate for %s expired on %s and is past the renewal grace period; "+
 				"to re-enroll the node, run pyservectl node revoke %s, "+
 				"remove identity.json from its data directory and start it with a join token",
 			from.Name, expired, from.Name)
 	case method != fleetv1.Fleet_Renew_FullMethodName:
-		return status.Errorf(codes.Unauthenticated, "the certificate of %s expired on %s; renew it first", from.Name, expired)
+		return status.Errorf(codes.Unauthenticated, "certificate for %s expired on %s; renew it first",
+			from.Name, expired)
 	}
 	return nil
 }
@@ -111,12 +112,12 @@ func permissionError(from identity.Peer, need identity.Role, method string) erro
 	if from.Role.IsUser() && need.IsUser() {
 		alternative := ""
 		if from.Role == identity.RoleViewer && mayCall(identity.RolePlanner, need, method) {
-			alternative = " (planner for a plan)"
+			alternative = " (or planner, to plan only)"
 		}
-		return status.Errorf(codes.PermissionDenied, "%s has the role %s, and %s needs the role %s%s", from.Name,
+		return status.Errorf(codes.PermissionDenied, "%s has the role %s, but %s needs the role %s%s", from.Name,
 			from.Role, path.Base(method), need, alternative)
 	}
-	return status.Errorf(codes.PermissionDenied, "the certificate of %s does not permit calling %s", from.Name, method)
+	return status.Errorf(codes.PermissionDenied, "%s is not authorized to call %s", from.Name, method)
 }
 
 // identify returns the identity in the connection's client certificate.

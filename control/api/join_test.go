@@ -23,7 +23,7 @@ func TestRefusedJoinReturnsTheReason(t *testing.T) {
 	other := newMember(t, "c9", nil)
 	newMember(t, "c2", c1)
 	for text, try := range map[string]struct{ name, token string }{
-		"a join token enrolls only nodes":          {"c4", c1.token(t, control.JoinTokenFile)},
+		"nodes require a join token":               {"c4", c1.token(t, control.JoinTokenFile)},
 		"belongs to another cluster":               {"c4", other.token(t, control.ControlTokenFile)},
 		"a control node with that name is running": {"c2", ""},
 	} {
@@ -49,7 +49,7 @@ func TestFailedJoinIsRetriedWithSingleUseToken(t *testing.T) {
 	if _, err := startMemberIn(t, dir, "c2", c1, made.GetToken()); err == nil || !strings.Contains(err.Error(), "the address is taken") {
 		t.Fatalf("got %v", err)
 	}
-	if _, err := startMember(t, "c3", c1, made.GetToken()); err == nil || !strings.Contains(err.Error(), "used up") {
+	if _, err := startMember(t, "c3", c1, made.GetToken()); err == nil || !strings.Contains(err.Error(), "no uses left") {
 		t.Errorf("another one by the same token: %v", err)
 	}
 	if _, err := startMemberIn(t, dir, "c2", c1, made.GetToken()); err != nil {

@@ -41,7 +41,7 @@ func TestGossipKeyRotationOverTheWire(t *testing.T) {
 	_, err = operatorv1.NewAccessClient(s.user(t, identity.RoleOperator)).CancelGossipKey(deadline(t), &operatorv1.CancelGossipKeyRequest{})
 	checkCode(t, err, codes.PermissionDenied, "admin")
 	_, err = admin.CancelGossipKey(deadline(t), &operatorv1.CancelGossipKeyRequest{})
-	checkCode(t, err, codes.FailedPrecondition, "no unused new")
+	checkCode(t, err, codes.FailedPrecondition, "no pending")
 	var lines []string
 	_, entries := s.control.Audit.Entries()
 	for _, e := range entries {

@@ -60,7 +60,7 @@ func (p *Peers) Close() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
-	p.setAside()
+	p.retireConnections()
 	var problems []error
 	for _, conn := range p.replaced {
 		problems = append(problems, conn.Close())
@@ -69,8 +69,8 @@ func (p *Peers) Close() error {
 	return errors.Join(problems...)
 }
 
-// setAside moves all connections to replaced. The caller must hold mu.
-func (p *Peers) setAside() {
+// retireConnections moves all connections to replaced. The caller must hold mu.
+func (p *Peers) retireConnections() {
 	p.replaced = slices.AppendSeq(p.replaced, maps.Values(p.conns))
 	for _, conns := range p.shared {
 		for _, shared := range conns {
@@ -89,7 +89,7 @@ func (p *Peers) replaceConnections() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.setAside()
+	p.retireConnections()
 }
 
 func (p *Peers) closeReplaced() {
@@ -262,8 +262,8 @@ func Join(ctx context.Context, address, token string, m *fleetv1.JoinRequest) (*
 	}
 	select {
 	case err := <-wrong:
-		return nil, fmt.Errorf("--join: the control node at %s does not belong to the token's cluster: %w", address, err)
+		return nil, fmt.Errorf("--join: control node at %s does not belong to the token's cluster: %w", address, err)
 	default:
-		return nil, fmt.Errorf("--join: the control node at %s: %s", address, status.Convert(err).Message())
+		return nil, fmt.Errorf("--join: control node at %s: %s", address, status.Convert(err).Message())
 	}
 }

@@ -27,9 +27,9 @@ const (
 	connWindow   = 4 << 20
 )
 
-// responseTime is the grace period for connections after their CA is removed. It lets the call that removed
+// closeGracePeriod is the grace period for connections after their CA is removed. It lets the call that removed
 // the CA receive its response.
-const responseTime = time.Second
+const closeGracePeriod = time.Second
 
 // NewServer returns the gRPC server for a started control node. tlsConfig comes from
 // [control.Control.ServerTLS]. peers is nil if there are no other control nodes.
@@ -38,7 +38,7 @@ func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *
 	accepted := newConnections(tlsConfig, i.keepsConnection)
 	c.CARotation.OnRemoved(func() {
 		peers.replaceConnections()
-		time.AfterFunc(responseTime, func() {
+		time.AfterFunc(closeGracePeriod, func() {
 			accepted.closeInvalid()
 			peers.closeReplaced()
 		})

@@ -124,9 +124,9 @@ func TestPermissionsOfEachRole(t *testing.T) {
 					checkCode(t, err, codes.Unauthenticated, "a client certificate from this cluster is required")
 				case who.role.IsUser() && need.IsUser():
 					checkCode(t, err, codes.PermissionDenied,
-						fmt.Sprintf("has the role %s, and %s needs the role %s", who.role, path.Base(m.name), need))
+						fmt.Sprintf("has the role %s, but %s needs the role %s", who.role, path.Base(m.name), need))
 				default:
-					checkCode(t, err, codes.PermissionDenied, "does not permit calling "+m.name)
+					checkCode(t, err, codes.PermissionDenied, "is not authorized to call "+m.name)
 				}
 			})
 		}

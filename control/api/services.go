@@ -60,7 +60,7 @@ func (o *operator) Apply(stream grpc.BidiStreamingServer[operatorv1.ApplyRequest
 	}
 	options := first.GetOptions()
 	if options == nil {
-		return fmt.Errorf("the first message of Apply must be its options: %w", errMalformed)
+		return fmt.Errorf("first Apply message must contain the options: %w", errMalformed)
 	}
 	if from := caller(stream.Context()); !options.GetDryRun() && !from.Role.Includes(identity.RoleEditor) {
 		return permissionError(from, identity.RoleEditor, operatorv1.Operator_Apply_FullMethodName)

@@ -94,14 +94,14 @@ func TestApplyRefusesMalformedCalls(t *testing.T) {
 		code     codes.Code
 		text     string
 	}{
-		"no options": {document(part("", sample))[1:], codes.InvalidArgument, "the first message of Apply must be its options"},
+		"no options": {document(part("", sample))[1:], codes.InvalidArgument, "first Apply message must contain the options"},
 		"a message of 2 KiB": {
 			[]*operatorv1.ApplyRequest{options(&operatorv1.ApplyOptions{Message: strings.Repeat("m", 2<<10)})},
 			codes.ResourceExhausted, "--message exceeds 1024 bytes",
 		},
 		"options twice": {append(document(part("", sample)), options(&operatorv1.ApplyOptions{})),
 			codes.InvalidArgument, "contains no config data"},
-		"an upload of 33 MiB":  {large, codes.ResourceExhausted, "limited to 32 MiB"},
+		"an upload of 33 MiB":  {large, codes.ResourceExhausted, "exceeds 32 MiB"},
 		"one message of 5 MiB": {document(part("", strings.Repeat("x", 5<<20))), codes.ResourceExhausted, "larger than max"},
 		"nothing at all":       {nil, codes.Unknown, "EOF"},
 	} {
@@ -265,7 +265,7 @@ func TestWatchStatusSendsChangesAndEndsWithControl(t *testing.T) {
 		t.Errorf("the stop took %s", took)
 	}
 	_, err = stream.Recv()
-	checkCode(t, err, codes.Unavailable, "control is stopping")
+	checkCode(t, err, codes.Unavailable, "control node is stopping")
 }
 
 func TestWatchStatusEndsWithItsCaller(t *testing.T) {
@@ -315,7 +315,7 @@ func TestRefusedEnrollmentReturnsTheReason(t *testing.T) {
 		return err
 	}
 	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: token, Name: "n1", CertificateRequest: request}),
-		codes.AlreadyExists, "the name is taken")
+		codes.AlreadyExists, "name is in use")
 	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: "psj1.a.b.c", Name: "n2", CertificateRequest: request}),
 		codes.InvalidArgument, "malformed")
 	checkCode(t, enroll(&fleetv1.EnrollRequest{Token: token, Name: "n/2", CertificateRequest: request}),
@@ -325,5 +325,5 @@ func TestRefusedEnrollmentReturnsTheReason(t *testing.T) {
 		t.Error("a changed token was accepted")
 	}
 	_, err = fleetv1.NewFleetClient(conn).Renew(deadline(t), &fleetv1.RenewRequest{CertificateRequest: request})
-	checkCode(t, err, codes.PermissionDenied, "renewed for its own key")
+	checkCode(t, err, codes.PermissionDenied, "key does not match the certificate")
 }

@@ -32,7 +32,7 @@ func receiveDocument(next func() (*operatorv1.FilePart, error)) (control.Documen
 		name, data := part.GetName(), part.GetData()
 		size += len(data) + len(name)
 		if _, known := d.Files[name]; size > maxUpload || name != "" && !known && len(d.Files) == maxFiles {
-			return d, fmt.Errorf("a config and its files are limited to %d MiB and %d files: %w", maxUpload>>20,
+			return d, fmt.Errorf("config upload exceeds %d MiB or %d files: %w", maxUpload>>20,
 				maxFiles, errTooLarge)
 		}
 		if name == "" {

@@ -126,7 +126,8 @@ func (p *DNSPublisher) Update(ctx context.Context) {
 	gossip := replication.GossipStates(p.o.Members)
 	addresses, complete := servingAddresses(p.o.Presence.Nodes(), gossip, p.o.Fleet.Silent, p.o.Now())
 	if len(addresses) == 0 {
-		p.setProblem("no node serves at a publishable address; the records are unchanged: see pyserve node --public-address")
+		p.setProblem("no serving node has a publishable address; records left unchanged " +
+			"(see pyserve node --public-address)")
 		return
 	}
 	next := map[dnsrecords.Family][]netip.Addr{}

@@ -71,7 +71,7 @@ func (c *Inventory) fromFiles(nodes []fleet.Node) []*operatorv1.CertificateSumma
 			row := model.SummarizeCertificate(leaf, model.CertificateFromFile, c.o.Now())
 			row.Nodes = servedBy[digest] // shared by all rows of the revision
 			if digest != active {
-				row.Reason = fmt.Sprintf("from revision %d, which these nodes still serve", revisions[digest])
+				row.Reason = fmt.Sprintf("from revision %d, still served by these nodes", revisions[digest])
 			}
 			rows[string(leaf.Raw)] = row
 		}

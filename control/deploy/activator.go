@@ -27,7 +27,7 @@ type Activator struct {
 
 // NewActivator returns an Activator and records the named control node's start in the journal.
 func NewActivator(o Options, name string, r *Revisions, e *Epochs, out *OutOfService, w *waves.Tracker) *Activator {
-	log := &revisionLog{journal: o.Journal, inWaves: w.HasEpoch, signsAgain: func() bool {
+	log := &revisionLog{journal: o.Journal, inWaves: w.HasEpoch, onlyResigns: func() bool {
 		ring, err := o.Store.ReleaseKeys()
 		return err == nil && ring != nil && ring.Stage == keyring.Use
 	}}
@@ -65,7 +65,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 		return false, fmt.Errorf("store revision %d (pyservectl status shows whether it was stored): %w", revision, err)
 	}
 	if err := a.outOfService.ReleaseNames(ctx, renamed); err != nil {
-		a.logger.Warn("a route stays in maintenance because it reuses the former name of a route in maintenance", "error", err)
+		a.logger.Warn("route inherits maintenance mode from a renamed route", "error", err)
 	}
 	return false, nil
 }

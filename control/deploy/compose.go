@@ -50,7 +50,7 @@ func (r *Revisions) join(own *teams.Config, files config.Files) (teams.State, *m
 			clusterFiles = r.filesOf(Document{})
 		}
 		if cluster.DefaultAccess, err = config.DefaultAccess(cluster.Document, clusterFiles); err != nil {
-			message := fmt.Sprintf("cannot read the access control that teams inherit (%v): "+
+			message := fmt.Sprintf("cannot read the access control settings inherited by teams (%v): "+
 				"an admin must apply the cluster's config with its files", err)
 			return nil, nil, config.Problems{{Line: 1, Message: message}}, nil
 		}
@@ -79,7 +79,7 @@ func (r *Revisions) check(own *teams.Config) ([]teams.Problem, error) {
 func (r *Revisions) reservedNames(cluster *model.Resources) (problems []teams.Problem) {
 	for name := range cluster.Routes {
 		if team := r.teams.Owner(name); team != "" {
-			message := fmt.Sprintf("names that start with %q are reserved for team %s", team+"/", team)
+			message := fmt.Sprintf("names starting with %q are reserved for team %s", team+"/", team)
 			problems = append(problems, teams.Problem{Route: name, Message: message})
 		}
 	}

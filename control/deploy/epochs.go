@@ -169,7 +169,7 @@ func (e *Epochs) FixFutureEpoch(ctx context.Context) {
 	if !e.store.IsLeader() {
 		return
 	}
-	e.options.Logger.Warn("a node serves a future epoch because a clock is or was wrong; starting a higher epoch",
+	e.options.Logger.Warn("node serves a future epoch, caused by clock skew; starting a higher epoch",
 		"epoch", e.NewestServed().GetEpoch())
 	if err := e.supersedeServed(ctx); err != nil {
 		e.options.Logger.Error("cannot start a higher epoch; retrying", "error", err)

@@ -96,7 +96,7 @@ func checkRemovals(removed, routes int, active, next model.Guards) (message stri
 	removes := fmt.Sprintf("this removes %d of %s", removed, visible.Count(routes, "route"))
 	switch {
 	case limit != nil && 100*removed > int(*limit)*routes:
-		return fmt.Sprintf("%s, more than server.rollout.max_removed_percent (%d): apply it with --yes if that is intended",
+		return fmt.Sprintf("%s, more than server.rollout.max_removed_percent (%d): use --yes to confirm",
 			removes, *limit), true
 	case limit == nil && 2*removed > routes:
 		return removes + "; set server.rollout.max_removed_percent to refuse such changes without --yes", false

@@ -25,7 +25,7 @@ import (
 
 var (
 	// ErrNotInConfiguration is returned for a backend or route that is not in the active config.
-	ErrNotInConfiguration = errors.New("not in the active configuration")
+	ErrNotInConfiguration = errors.New("not in the active config")
 	// ErrInService is returned if a backend is not drained or a route is not in maintenance.
 	ErrInService = errors.New("nothing was changed")
 	// ErrLastBackend is returned if a drain would leave a route without a working backend.
@@ -122,12 +122,12 @@ func checkDrain(rows []*operatorv1.BackendSummary, isDrained func(address string
 		}
 	}
 	if len(routes) == 0 {
-		return fmt.Errorf("backend %.300q: %w; to list the backends, run: pyservectl get backends", address,
+		return fmt.Errorf("backend %.300q: %w; see pyservectl get backends", address,
 			ErrNotInConfiguration)
 	}
 	for _, row := range rows { // in display order
 		if route := row.GetRoute(); routes[route] && !works[route] && !force {
-			return fmt.Errorf("backend %s is not drained: %s has no other working backend, "+
+			return fmt.Errorf("cannot drain backend %s: %s has no other working backend, "+
 				"so its requests would get 503: %w", address, route, ErrLastBackend)
 		}
 	}
@@ -174,7 +174,8 @@ func (o *OutOfService) BeginMaintenance(
 ) (*operatorv1.BeginMaintenanceResponse, error) {
 	lasts := m.GetLasts().AsDuration()
 	if lasts <= 0 || lasts > maxMaintenance {
-		return nil, fmt.Errorf("%w: maintenance can last up to %s, not %s", store.ErrInvalid, maxMaintenance, lasts)
+		return nil, fmt.Errorf("%w: maintenance duration must be at most %s, got %s",
+			store.ErrInvalid, maxMaintenance, lasts)
 	}
 	allow, err := networks(m.GetAllow())
 	if err != nil {
@@ -185,7 +186,7 @@ func (o *OutOfService) BeginMaintenance(
 		return nil, err
 	}
 	if r.Routes[m.GetRoute()] == nil {
-		return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", m.GetRoute(),
+		return nil, fmt.Errorf("route %.300q: %w; see pyservectl get routes", m.GetRoute(),
 			ErrNotInConfiguration)
 	}
 	o.RemoveExpired(ctx)
@@ -226,7 +227,7 @@ func networks(texts []string) (out []string, err error) {
 			network, err = address.Prefix(address.BitLen())
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%w: %.100q is neither an IP address nor a network such as 10.0.0.0/8", store.ErrInvalid, text)
+			return nil, fmt.Errorf("%w: %.100q is not an IP address or CIDR such as 10.0.0.0/8", store.ErrInvalid, text)
 		}
 		if network.Addr().Is4In6() && network.Bits() >= 96 { // IPv4-mapped client addresses are matched as IPv4
 			network = netip.PrefixFrom(network.Addr().Unmap(), network.Bits()-96)

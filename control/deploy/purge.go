@@ -51,7 +51,7 @@ func (p *Purges) Purge(
 	for _, route := range m.GetRoutes() {
 		routes = append(routes, o.revisions.partsOf(route)...)
 		if !strings.HasPrefix(route, routePrefix) || !hasRoute(o.store.Active(), route) {
-			return nil, fmt.Errorf("route %.300q: %w; to list the routes, run: pyservectl get routes", route,
+			return nil, fmt.Errorf("route %.300q: %w; see pyservectl get routes", route,
 				ErrNotInConfiguration)
 		}
 	}
@@ -76,7 +76,7 @@ func checkPurge(m *operatorv1.PurgeRequest) error {
 	selectors := len(m.GetUrls()) + len(m.GetPrefixes()) + len(m.GetTags()) + len(m.GetRoutes())
 	switch {
 	case m.GetAll() == (selectors > 0):
-		return errors.New("a purge must specify either all or at least one URL, prefix, tag or route")
+		return errors.New("purge requires either all or at least one URL, prefix, tag or route")
 	case proto.Size(m) > maxPurgeBytes:
 		return fmt.Errorf("purge too large (limit %d KiB): split it, or use a prefix or tag", maxPurgeBytes>>10)
 	case len(m.GetPrefixes()) > maxPurgePrefixes:

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// replaysAtOnce limits concurrent replays, since each response may hold maxReplayed entries.
-	replaysAtOnce = 16
+	// maxConcurrentReplays limits concurrent replays, since each response may hold maxReplayed entries.
+	maxConcurrentReplays = 16
 	// maxReplayed is the maximum number of rerouted request groups in a result. The rest are aggregated.
 	maxReplayed = 1000
 )
@@ -32,7 +32,7 @@ func (r *Rollouts) replay(
 	var (
 		mu      sync.Mutex // guards sum
 		group   sync.WaitGroup
-		running = make(chan struct{}, replaysAtOnce)
+		running = make(chan struct{}, maxConcurrentReplays)
 	)
 	for i, name := range names {
 		running <- struct{}{}
@@ -44,7 +44,7 @@ func (r *Rollouts) replay(
 			case err != nil:
 				one.Failure = err.Error()
 			case result.GetReplay() == nil:
-				one.Failure = "its version does not sample requests"
+				one.Failure = "node is too old to sample requests"
 			}
 			mu.Lock()
 			defer mu.Unlock()

@@ -12,8 +12,8 @@ import (
 // revisionLog writes revision events to the journal, once per revision.
 type revisionLog struct {
 	journal *journal.Journal
-	// signsAgain reports whether a new epoch merely re-signs the revision after a release key rotation.
-	signsAgain func() bool
+	// onlyResigns reports whether a new epoch merely re-signs the revision after a release key rotation.
+	onlyResigns func() bool
 	// inWaves reports whether the change from epoch before to epoch was caused by a wave rollout, which logs
 	// its own events.
 	inWaves func(before, epoch uint64) bool
@@ -26,7 +26,7 @@ type revisionLog struct {
 
 // start logs this control node's start and active revision. Call it before the other methods.
 func (l *revisionLog) start(controlName string, active *store.Snapshot) {
-	text := "nothing was applied yet"
+	text := "no config applied yet"
 	if active != nil {
 		l.epoch, l.newest = active.Release.GetEpoch(), active.Number
 		text = fmt.Sprintf("revision %d is active", active.Number)
@@ -45,9 +45,9 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 		return
 	}
 	l.epoch, l.newest = epoch, active.Number
-	if before > 0 && epoch > before && again && l.signsAgain() {
+	if before > 0 && epoch > before && again && l.onlyResigns() {
 		l.journal.Add(journal.KeyRotated, journal.Revision(active.Number),
-			fmt.Sprintf("it is signed with the new release key, in epoch %d", epoch))
+			fmt.Sprintf("re-signed with the new release key in epoch %d", epoch))
 		return
 	}
 	inWaves := before > 0 && epoch > before && l.inWaves(before, epoch)
@@ -56,7 +56,7 @@ func (l *revisionLog) activated(active *store.Snapshot) {
 	}
 	if before > 0 && epoch > before && !inWaves {
 		l.journal.Add(journal.RevisionRestored, journal.Revision(active.Number),
-			fmt.Sprintf("it begins epoch %d: a backup was restored, --force-single was used, "+
+			fmt.Sprintf("starts epoch %d: a backup was restored, --force-single was used, "+
 				"or nodes served revisions that the control node had lost", epoch))
 		return
 	}

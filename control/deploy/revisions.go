@@ -21,7 +21,7 @@ import (
 )
 
 // ErrNoRevision is returned for a revision that does not exist or has been pruned to its history entry.
-var ErrNoRevision = errors.New("pyservectl history lists all revisions")
+var ErrNoRevision = errors.New("see pyservectl history")
 
 // Revisions provides read-only access to the stored revisions.
 type Revisions struct {
@@ -149,9 +149,9 @@ func (r *Revisions) CheckRestrictions(logger *slog.Logger) {
 // otherwise.
 func (r *Revisions) RestrictionNote() string {
 	if one := r.unrestricted.Load(); one != nil && one == r.store.Active() {
-		return fmt.Sprintf("revision %d does not restrict access as its config specifies, "+
-			"because an earlier version applied it: pyservectl get config > FILE, "+
-			"fix what pyservectl validate FILE reports, and apply it", one.Number)
+		return fmt.Sprintf("revision %d does not enforce the access restrictions in its config, "+
+			"because an older version applied it; run pyservectl get config > FILE, "+
+			"fix the errors from pyservectl validate FILE, and reapply", one.Number)
 	}
 	return ""
 }

@@ -110,7 +110,7 @@ func (r *Rollouts) rollOut(
 		r.fleet.Withdraw(target)
 		withdrawSites()
 		if conflict {
-			return r.refused("another revision was stored in the meantime"), nil
+			return r.refused("another revision was committed concurrently"), nil
 		}
 		return nil, err
 	}

@@ -138,14 +138,14 @@ func (r *Rollouts) apply(
 	}
 	if old := strings.Join(r.releasedControls(), ", "); old != "" {
 		if options := encoded.MissingOptions(nil); options != nil && !r.revisions.activeHasNewerOptions() {
-			return r.refused(fmt.Sprintf("control node %s runs an older version. "+
-				"As the leader, it could not replace a revision with `%s`: upgrade it, or apply without that option",
+			return r.refused(fmt.Sprintf("control node %s runs an older version "+
+				"and, as leader, could not replace a revision that uses `%s`: upgrade it, or apply without that option",
 				old, strings.Join(options, "`, `"))), nil
 		}
 		if len(resources.Secrets) > 0 {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: &operatorv1.Problem{
-				Warning: true, Message: fmt.Sprintf("control node %s runs an older version, "+
-					"and its explain output shows file contents to every viewer: upgrade it", old),
+				Warning: true, Message: fmt.Sprintf("control node %s runs an older version "+
+					"whose explain output exposes file contents to viewers: upgrade it", old),
 			}}})
 		}
 	}
@@ -203,7 +203,7 @@ func (r *Rollouts) RollbackFor(
 		return r.refused(reason), nil
 	}
 	if active == nil {
-		return r.refused("nothing was applied yet"), nil
+		return r.refused("no config applied yet"), nil
 	}
 	parent, shared := active.Parent, team != "" || teams.IsJoined(active.Document)
 	if shared {
@@ -212,15 +212,15 @@ func (r *Rollouts) RollbackFor(
 			return nil, err
 		}
 		if own == nil {
-			return r.refused(fmt.Sprintf("team %s has applied nothing yet", team)), nil
+			return r.refused(fmt.Sprintf("team %s has not applied a config yet", team)), nil
 		}
 		parent = own.Parent
 	}
 	switch number = cmp.Or(number, parent); {
 	case number == 0 && shared:
-		return r.refused("there is no earlier version of this config"), nil
+		return r.refused("no earlier version of this config"), nil
 	case number == 0:
-		return r.refused(fmt.Sprintf("there is no revision before revision %d", active.Number)), nil
+		return r.refused(fmt.Sprintf("no revision before revision %d", active.Number)), nil
 	case number == active.Number:
 		result, err := r.confirmActive(ctx, o, emit)
 		if result.GetOutcome() == operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED {
@@ -248,9 +248,9 @@ func (r *Rollouts) RollbackFor(
 		for _, p := range problems {
 			emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: problemMessage(p)}})
 		}
-		return r.refused(fmt.Sprintf("revision %d restricts access in its config, "+
-			"but was applied without those restrictions: pyservectl get config --revision %d > FILE, "+
-			"fix what pyservectl validate FILE reports, and apply it", old.Number, old.Number)), nil
+		return r.refused(fmt.Sprintf("revision %d was applied without the access restrictions "+
+			"in its config; run pyservectl get config --revision %d > FILE, "+
+			"fix the errors from pyservectl validate FILE, and reapply", old.Number, old.Number)), nil
 	}
 	message := o.GetMessage()
 	if message == "" {
@@ -313,7 +313,7 @@ func (r *Rollouts) resume(
 	ctx context.Context, number uint64, o *operatorv1.ApplyOptions, emit func(*operatorv1.ApplyEvent),
 ) (*operatorv1.ApplyResult, error) {
 	if active := r.revisions.activeNumber(); number != active {
-		reason := fmt.Sprintf("it was stored as revision %d, and revision %d has since replaced it", number, active)
+		reason := fmt.Sprintf("stored as revision %d, but since superseded by revision %d", number, active)
 		return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED, reason), nil
 	}
 	if err := r.presence.AwaitNodes(ctx); err != nil {

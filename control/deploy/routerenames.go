@@ -118,7 +118,7 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resource
 		if next.Routes[name] != nil && !needed[name] && !hasRoute(o.store.Active(), name) && slices.ContainsFunc(closed, isCopy) {
 			lastKey = MaintenancePrefix + name
 			if err := o.put(audit.WithoutNote(ctx), lastKey, nil); err != nil {
-				return nil, fmt.Errorf("open route %q: %w", name, err)
+				return nil, fmt.Errorf("end maintenance of route %q: %w", name, err)
 			}
 		}
 	}

@@ -44,7 +44,7 @@ func newSiteRollout(m *sites.Manager, f *fleet.Fleet, active *store.Snapshot, ta
 func (s siteRollout) secure(ctx context.Context, dryRun bool) error {
 	for _, id := range s.added {
 		if err := s.manager.Obtain(ctx, id); err != nil {
-			return fmt.Errorf("a site's files are no longer stored; apply the config with its directory (%w)", err)
+			return fmt.Errorf("site files are no longer stored; reapply the config to upload them (%w)", err)
 		}
 		if dryRun {
 			continue

@@ -14,7 +14,7 @@ import (
 var ErrInvalidQuery = errors.New("invalid request")
 
 // ErrNoServingNode is returned when no connected node is serving a config.
-var ErrNoServingNode = errors.New("no connected node serves a configuration")
+var ErrNoServingNode = errors.New("no connected node serves a config")
 
 // ErrCommandFailed is returned when a node fails to execute a command.
 var ErrCommandFailed = errors.New("did not execute the command")
@@ -43,7 +43,7 @@ func (c Commands) withReason(name string, err error) error {
 		return err
 	}
 	if _, enrolled := c.store.Node(name); !enrolled {
-		return fmt.Errorf("%w, and no node of that name is enrolled", err)
+		return fmt.Errorf("%w and is not enrolled", err)
 	}
 	return fmt.Errorf("%w: start it, or try again when pyservectl status shows it as ready", err)
 }

@@ -70,7 +70,7 @@ func (d *Drains) Start(ctx context.Context, m *operatorv1.DrainRequest, emit fun
 		return fmt.Errorf("%w: drain deadline %s is not between 0 and %s", store.ErrInvalid, deadline, maxDrainDeadline)
 	}
 	if err := d.presence.awaitReports(ctx); err != nil {
-		return fmt.Errorf("node %s is not drained: %w", m.GetNode(), err)
+		return fmt.Errorf("cannot drain node %s: %w", m.GetNode(), err)
 	}
 	load, err := d.begin(ctx, m, emit)
 	if err != nil {
@@ -113,7 +113,7 @@ func (d *Drains) begin(
 			if ctx.Err() != nil {
 				return nil, context.Cause(ctx)
 			}
-			return nil, fmt.Errorf("node %s is not drained: %s, and no more nodes may drain at the same time: %w",
+			return nil, fmt.Errorf("cannot drain node %s: concurrent drain limit reached (%s): %w",
 				m.GetNode(), alreadyDraining(draining), ErrDrainRefused)
 		}
 	}
@@ -121,9 +121,9 @@ func (d *Drains) begin(
 
 func alreadyDraining(nodes []string) string {
 	if len(nodes) == 1 {
-		return nodes[0] + " is draining, until it is restarted or undrained"
+		return nodes[0] + " is draining until restarted or undrained"
 	}
-	return strings.Join(nodes, ", ") + " are draining, until they are restarted or undrained"
+	return strings.Join(nodes, ", ") + " are draining until restarted or undrained"
 }
 
 // tryBegin sends the command if the node may drain now. Otherwise it returns the nodes that are draining.
@@ -174,7 +174,7 @@ func (d *Drains) blockedBy(name string) (draining []string, err error) {
 	case !found:
 		return nil, d.commands.withReason(name, fmt.Errorf("node %s %w", name, fleet.ErrNotConnected))
 	case serving == 0:
-		return nil, fmt.Errorf("node %s is not drained: no other node is serving to take over its clients: %w", name,
+		return nil, fmt.Errorf("cannot drain node %s: no other node is available to take over its clients: %w", name,
 			ErrDrainRefused)
 	case len(draining) < max(1, connected/drainShare):
 		return nil, nil

@@ -18,22 +18,22 @@ import (
 
 var (
 	// ErrNameTaken is returned when the name is in use by a connected node.
-	ErrNameTaken = errors.New("the name is taken by a connected node; give each node a unique --name")
+	ErrNameTaken = errors.New("name is in use by a connected node; give each node a unique --name")
 	// ErrNameReserved is returned when the name belongs to a disconnected node and the token does not permit
 	// replacing that node.
-	ErrNameReserved = errors.New("the name belongs to a disconnected node")
+	ErrNameReserved = errors.New("name belongs to a disconnected node")
 	// ErrSimilarName is returned when a registered node's name differs only in case. Node names are used as
 	// file and host names, which may be case-insensitive.
 	ErrSimilarName = errors.New("names that differ only in case collide in DNS and on some file systems; " +
-		"give the node another --name, or revoke the other one first: pyservectl node revoke NAME")
+		"use a different --name, or first revoke the existing node with pyservectl node revoke NAME")
 	// ErrRevoked is returned to a node that has a valid certificate but is no longer registered.
-	ErrRevoked = errors.New("the node's registration was revoked; " +
+	ErrRevoked = errors.New("node registration was revoked; " +
 		"to re-enroll it, remove identity.json from its data directory and start it with a join token")
 	// ErrNotRegistered is returned to a node whose name was enrolled again with another key.
-	ErrNotRegistered = errors.New("the node's name now belongs to another key: another machine was enrolled under it; " +
+	ErrNotRegistered = errors.New("another machine has enrolled under this node name; " +
 		"remove this node's data directory and enroll it under a unique --name")
 	// ErrNodeNotFound is returned for an unregistered node name.
-	ErrNodeNotFound = errors.New("no node of that name is registered")
+	ErrNodeNotFound = errors.New("node is not registered")
 )
 
 // Tokens looks up and redeems join tokens.
@@ -92,7 +92,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	if known, ok := n.store.Node(name); ok && known.KeyHash != hash {
 		if err := n.presence.Await(ctx, n.presence.NodeWait(), func() bool { return n.presence.mayReconnect(name) }); err != nil {
-			return nil, fmt.Errorf("wait for the node with that name: %w", err)
+			return nil, fmt.Errorf("check whether node name is in use: %w", err)
 		}
 		if n.leadership.IsFollower() { // the new leader knows whether the node is connected
 			return nil, replication.ErrNotLeader
@@ -113,10 +113,10 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	// saved its identity has lost its key.
 	free := replaced.Ephemeral || n.presence.neverConnected(replaced) || !n.presence.lists(name)
 	if held && !free && !replaces {
-		return nil, fmt.Errorf("%q: %w. If this machine replaces that node, or lost its data directory, "+
-			"run this and start the node again: pyservectl node revoke %s. "+
-			"A token from `pyservectl token create --replace` needs no revocation. "+
-			"Otherwise give this node another --name", name, ErrNameReserved, name)
+		return nil, fmt.Errorf("%q: %w; if this machine replaces that node or lost its data directory, "+
+			"run pyservectl node revoke %s and restart the node, "+
+			"or use a token from pyservectl token create --replace; "+
+			"otherwise use a different --name", name, ErrNameReserved, name)
 	}
 	// Skip registered nodes, whose names may predate this check.
 	if _, known := n.store.Node(name); !known {
@@ -131,9 +131,9 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	if err := n.tokens.RedeemForNode(ctx, token, store.Node{Name: name, KeyHash: hash, Enrolled: n.options.Now()}); err != nil {
 		return nil, err
 	}
-	n.journal.Add(journal.NodeEnrolled, name, "by the token "+identity.TokenID(token))
+	n.journal.Add(journal.NodeEnrolled, name, "with token "+identity.TokenID(token))
 	if held {
-		n.journal.Add(journal.NodeReplaced, name, "another machine took over the name; the previous one lost access")
+		n.journal.Add(journal.NodeReplaced, name, "another machine took over the name; the previous machine lost access")
 		n.options.Logger.Warn("another machine took over a node's name", "node", name, "token", identity.TokenID(token))
 	}
 	n.options.Logger.Info("node enrolled", "node", name, "token", identity.TokenID(token))
@@ -150,7 +150,7 @@ func (n *Registry) Renew(peer identity.Peer, request []byte) (*fleetv1.Identity,
 		return nil, fmt.Errorf("%w: %w", store.ErrInvalid, err)
 	}
 	if hash, err := identity.KeyHash(issued.GetCertificate()); err != nil || hash != peer.KeyHash {
-		return nil, fmt.Errorf("%q: a certificate can only be renewed for its own key: %w", peer.Name, ErrNotRegistered)
+		return nil, fmt.Errorf("%q: renewal request key does not match the certificate: %w", peer.Name, ErrNotRegistered)
 	}
 	return issued, nil
 }
@@ -187,7 +187,7 @@ func (n *Registry) CheckRegistered(peer identity.Peer) error {
 	switch {
 	case !ok && !n.store.IsLeader() && n.leadership.Leader() == "":
 		// Without a leader, the local store may be stale.
-		return fmt.Errorf("%q: there is no leader, and this control node cannot determine whether the node is registered: %w",
+		return fmt.Errorf("%q: cannot verify the node's registration without a leader: %w",
 			peer.Name, replication.ErrNotLeader)
 	case !ok:
 		return fmt.Errorf("%q: %w", peer.Name, ErrRevoked)

@@ -12,7 +12,7 @@ import (
 
 // ErrCannotFollow ends the node streams of a follower that cannot write to disk. Its nodes would otherwise
 // prepare a revision and never be told to commit it.
-var ErrCannotFollow = errors.New("this control node cannot write to its disk, so it cannot follow the leader; " +
+var ErrCannotFollow = errors.New("this control node cannot replicate because it cannot write to its disk; " +
 	"connect to another control node")
 
 // Serve serves the stream of a registered node until the stream ends or the node is revoked.

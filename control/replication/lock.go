@@ -8,7 +8,7 @@ import (
 )
 
 // ErrInterrupted is the cancellation cause when an apply preempts a dry run.
-var ErrInterrupted = errors.New("an apply has started; try again when it has finished")
+var ErrInterrupted = errors.New("interrupted by an apply; try again when it has finished")
 
 // Lock serializes applies, restores and control node joins, so that the active revision is stable for the
 // holder. Dry runs also hold it, because nodes prepare one bundle at a time, but are preempted by any other

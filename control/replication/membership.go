@@ -123,7 +123,7 @@ func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 	}
 	disconnected := func() bool { return slices.Contains(m.presence.DisconnectedControls(), name) }
 	if err := m.presence.Await(ctx, m.presence.ControlWait(), disconnected); err != nil {
-		return fmt.Errorf("wait for the control node with that name: %w", err)
+		return fmt.Errorf("check whether control node name is in use: %w", err)
 	}
 	for _, f := range m.fleet.Followers() {
 		if server, ok := m.store.Replica.Server(f.ID); ok && server.Name == name {
@@ -152,7 +152,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	if slices.ContainsFunc(m.store.Replica.Servers(), func(s store.Server) bool { return s.Name == name }) {
 		// Revoke first, so that a partial failure leaves no valid certificate.
 		if err := m.revokeCertificate(audit.WithoutNote(ctx), name); err != nil {
-			return nil, fmt.Errorf("control node %q was not removed: revoke its certificate: %w", name, err)
+			return nil, fmt.Errorf("remove control node %q: revoke certificate: %w", name, err)
 		}
 	}
 	for _, t := range m.store.Tokens() {
@@ -163,7 +163,7 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	err = m.store.Membership.Remove(ctx, name)
 	switch {
 	case errors.Is(err, store.ErrServerNotFound):
-		return nil, fmt.Errorf("%q: %w; pyservectl get controls lists them", name, ErrControlNotFound)
+		return nil, fmt.Errorf("%q: %w; see pyservectl get controls", name, ErrControlNotFound)
 	case errors.Is(err, store.ErrNotLeader):
 		return nil, fmt.Errorf("%w: %w", ErrNotLeader, err)
 	case err == nil:
@@ -197,7 +197,7 @@ func (m *Membership) Check(peer identity.Peer) error {
 		return fmt.Errorf("%q: %w", peer.Name, ErrRemoved)
 	}
 	// A follower may not have applied a rejoin yet, and ErrRemoved would make the peer exit.
-	return fmt.Errorf("%q: %w, and its state lists the peer as removed", peer.Name, ErrNotLeader)
+	return fmt.Errorf("%q: %w and lists the peer as removed", peer.Name, ErrNotLeader)
 }
 
 // UpdateAddresses stores the addresses announced by a peer. name comes from the peer's certificate.
@@ -211,7 +211,7 @@ func (m *Membership) UpdateAddresses(ctx context.Context, name string, r *replic
 	case !ok && m.store.IsLeader():
 		return fmt.Errorf("%q: %w", name, ErrRemoved)
 	case !ok: // a follower may not have applied the join yet
-		return fmt.Errorf("%q: %w, and does not know the peer", name, ErrNotLeader)
+		return fmt.Errorf("%q: %w and has no record of the peer", name, ErrNotLeader)
 	case known.Name != name:
 		return fmt.Errorf("%q: %w", name, ErrControlNotFound)
 	}

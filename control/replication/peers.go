@@ -11,14 +11,14 @@ import (
 var (
 	// ErrRemoved is returned to a control node that is no longer a cluster member.
 	ErrRemoved = errors.New("this control node was removed from the cluster (pyservectl control remove), " +
-		"and its --data-dir cannot be reused: " +
+		"and its --data-dir cannot be reused; " +
 		"to add it again, move that directory away and start it with --join and a control token")
 	// ErrDuplicateIdentity is returned to a control node whose identity is in use by another process.
-	ErrDuplicateIdentity = errors.New("another control node with the same identity is running, " +
-		"because this --data-dir is a copy of its directory: delete the copy; " +
+	ErrDuplicateIdentity = errors.New("another control node with the same identity is running: " +
+		"this --data-dir is a copy and must be removed; " +
 		"to add a control node, start it with --join, a control token and an empty --data-dir")
 	// ErrUnreachable is returned when a peer cannot be reached.
-	ErrUnreachable = errors.New("the control node cannot be reached")
+	ErrUnreachable = errors.New("control node is unreachable")
 )
 
 // Peers sends requests to other control nodes. Package api implements it over gRPC.

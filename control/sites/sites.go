@@ -30,7 +30,7 @@ const leaseTime = 15 * time.Minute
 
 var (
 	// ErrFull means that a site exceeds the storage limit.
-	ErrFull = errors.New("the site storage is full")
+	ErrFull = errors.New("site storage is full")
 	// ErrInvalid means that a client sent a malformed manifest.
 	ErrInvalid = errors.New("invalid upload")
 )

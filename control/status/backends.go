@@ -80,7 +80,7 @@ func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*oper
 		if err := proto.Unmarshal(e.Value, m); err != nil || configured[m.GetAddress()] {
 			continue
 		}
-		reason := "not in the configuration; drained by " + m.GetAuthor()
+		reason := "not in the config; drained by " + m.GetAuthor()
 		rows = append(rows, &operatorv1.BackendSummary{
 			Address: m.GetAddress(), State: "draining", Reason: strings.TrimSuffix(reason+": "+m.GetMessage(), ": "),
 			Since: m.GetSince(),

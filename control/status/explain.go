@@ -68,14 +68,15 @@ func (q *Queries) ExplainBackend(
 ) (*operatorv1.ExplainBackendResponse, error) {
 	_, _, err := net.SplitHostPort(m.GetAddress())
 	if err != nil && !model.IsBackendName(m.GetAddress()) || len(m.GetAddress()) > maxBackendAddress {
-		return nil, fmt.Errorf("%w: a backend must be host:port or an address shown by get backends", nodes.ErrInvalidQuery)
+		return nil, fmt.Errorf("%w: backend must be host:port or an address from pyservectl get backends",
+			nodes.ErrInvalidQuery)
 	}
 	name, result, err := q.send(ctx, m.GetNode(), &fleetv1.NodeCommand{Backend: m.GetAddress()})
 	if err != nil {
 		return nil, err
 	}
 	if result.GetVerdicts() == nil {
-		return nil, fmt.Errorf("node %s %w: its version does not support it", name, nodes.ErrCommandFailed)
+		return nil, fmt.Errorf("node %s %w: not supported by its version", name, nodes.ErrCommandFailed)
 	}
 	return &operatorv1.ExplainBackendResponse{
 		Node: name, Revision: result.GetRevision(), Backends: result.GetVerdicts().GetEvidence(),
@@ -121,7 +122,7 @@ func explainCommand(m *operatorv1.ExplainRequest) (*fleetv1.NodeCommand, error) 
 	scheme, host, target := splitURL(m.GetUrl())
 	tcp := scheme == "tcp" || scheme == "tls"
 	if scheme != "http" && scheme != "https" && !tcp {
-		return nil, fmt.Errorf("%w: %s:// is not supported: use http:// or https://, or tcp:// for a TCP route",
+		return nil, fmt.Errorf("%w: unsupported scheme %s://; use http:// or https://, or tcp:// for a TCP route",
 			nodes.ErrInvalidQuery, scheme)
 	}
 	if _, _, err := net.SplitHostPort(host); err != nil && tcp {

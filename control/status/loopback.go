@@ -25,7 +25,7 @@ func noteLoopbackGossip(m *operatorv1.GetStatusResponse, nodes []fleet.Node, con
 		host, _, _ := net.SplitHostPort(c.Endpoint)
 		hosts[host] = true
 	}
-	const advice = "gossip at %s cannot be reached from other machines: start it with --gossip HOST:PORT"
+	const advice = "gossip address %s is unreachable from other machines; set --gossip HOST:PORT"
 	for _, n := range nodes {
 		address := n.Status.GetGossipAddress()
 		i := slices.IndexFunc(m.GetNodes(), func(row *operatorv1.NodeStatus) bool { return row.GetName() == n.Name })
@@ -40,7 +40,7 @@ func noteLoopbackGossip(m *operatorv1.GetStatusResponse, nodes []fleet.Node, con
 	}
 	for _, c := range controls {
 		if len(hosts) > 1 && isLoopback(c.GossipAddress) {
-			m.Notes = append(m.Notes, "control "+c.Name+": "+fmt.Sprintf(advice, c.GossipAddress))
+			m.Notes = append(m.Notes, "control node "+c.Name+": "+fmt.Sprintf(advice, c.GossipAddress))
 		}
 	}
 }

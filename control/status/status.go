@@ -144,7 +144,7 @@ func (s *Status) versionNote() string {
 		return ""
 	}
 	slices.Sort(old)
-	return fmt.Sprintf("new features require upgrading control node %s (cluster version %d, then %d)",
+	return fmt.Sprintf("new features require upgrading control node %s (raises the cluster version from %d to %d)",
 		strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
 }
 
@@ -185,7 +185,7 @@ func nodeStatus(n fleet.Node, active *store.Snapshot, gossip string) *operatorv1
 		row.Gossip, row.Note = withoutGossip(n, note)
 	case gossip == "dead" && n.Connected:
 		row.Note = joinNotes(note, fmt.Sprintf("gossip at %s does not respond: "+
-			"open that port for TCP and UDP, and behind NAT set --advertise-gossip",
+			"open that port for TCP and UDP, and set --advertise-gossip if behind NAT",
 			n.Status.GetGossipAddress()))
 	}
 	return row
@@ -218,7 +218,7 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 	case !n.Connected && n.Since.IsZero():
 		return "disconnected", "not connected since this control node started"
 	case !n.Connected:
-		return "disconnected", "its connection ended"
+		return "disconnected", "connection closed"
 	case n.Rejected || behind && len(n.Refusals) > 0:
 		return "rejected", n.Reason()
 	case n.Status.GetStopping():
@@ -226,18 +226,18 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 	case n.Status.GetDraining():
 		return "draining", ""
 	case n.Applied == nil && active == nil:
-		return "joining", "no configuration yet: pyservectl apply FILE"
+		return "joining", "no config yet; run pyservectl apply FILE"
 	case n.Applied == nil:
-		return "joining", "receiving its first configuration"
+		return "joining", "receiving its first config"
 	case active == nil && n.Applied.GetRevision() > 0:
-		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: the control node has lost its revisions; "+
-			"restore a backup, or apply a configuration",
+		return "ready", fmt.Sprintf("still serving revision %d of epoch %d: the control node has lost its revisions; "+
+			"restore a backup or apply a config",
 			n.Applied.GetRevision(), n.Applied.GetEpoch())
 	case n.Refused != 0:
 		return "ready", fmt.Sprintf("refused revision %d, which no node serves: %s", n.Refused, n.Reason())
 	case behind && n.Ahead(active.Release):
-		return "ready", fmt.Sprintf("serves revision %d of epoch %d and keeps it: "+
-			"the control node has lost the revisions after %d; restore a newer backup, or apply a configuration",
+		return "ready", fmt.Sprintf("still serving revision %d of epoch %d: "+
+			"the control node has lost the revisions after %d; restore a newer backup or apply a config",
 			n.Applied.GetRevision(), n.Applied.GetEpoch(), active.Number)
 	case behind:
 		return "ready", fmt.Sprintf("updating to revision %d", active.Number)

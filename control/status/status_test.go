@@ -34,10 +34,10 @@ func TestNodeState(t *testing.T) {
 		"left":                  {fleet.Node{Left: true}, active, "left", ""},
 		"left, and had refused": {fleet.Node{Left: true, Rejected: true, Refusals: why}, active, "left", ""},
 		"gone": {fleet.Node{Applied: release(5), Since: time.Now()},
-			active, "disconnected", "its connection ended"},
+			active, "disconnected", "connection closed"},
 		"never there":          {fleet.Node{}, active, "disconnected", "not connected since this control node started"},
-		"new, nothing applied": {fleet.Node{Connected: true}, nil, "joining", "no configuration yet: pyservectl apply FILE"},
-		"new":                  {fleet.Node{Connected: true}, active, "joining", "receiving its first configuration"},
+		"new, nothing applied": {fleet.Node{Connected: true}, nil, "joining", "no config yet; run pyservectl apply FILE"},
+		"new":                  {fleet.Node{Connected: true}, active, "joining", "receiving its first config"},
 		"new and refuses": {fleet.Node{Connected: true, Refused: 5, Rejected: true, Refusals: why},
 			active, "rejected", "server.port: in use"},
 		"new and reports what stands there": {fleet.Node{Connected: true, Refusals: why}, active, "rejected", "server.port: in use"},
@@ -45,8 +45,8 @@ func TestNodeState(t *testing.T) {
 		"serves, and reports an old reason": {fleet.Node{Connected: true, Applied: release(5), Refusals: why}, active, "ready", ""},
 		"on its way":                        {fleet.Node{Connected: true, Applied: release(4)}, active, "ready", "updating to revision 5"},
 		"serves what control lost": {fleet.Node{Connected: true, Applied: release(9)}, active, "ready",
-			"serves revision 9 of epoch 1 and keeps it: the control node has lost the revisions after 5; " +
-				"restore a newer backup, or apply a configuration"},
+			"still serving revision 9 of epoch 1: the control node has lost the revisions after 5; " +
+				"restore a newer backup or apply a config"},
 		"refuses what is active": {fleet.Node{Connected: true, Applied: release(4),
 			Refused: 5, Rejected: true, Refusals: why}, active, "rejected", "server.port: in use"},
 		"refused a proposal": {fleet.Node{Connected: true, Applied: release(5), Refused: 6, Refusals: why},
@@ -55,8 +55,8 @@ func TestNodeState(t *testing.T) {
 			Status: &fleetv1.Status{Draining: true}}, active, "draining", ""},
 		"drains before it served": {fleet.Node{Connected: true, Status: &fleetv1.Status{Draining: true}}, active, "draining", ""},
 		"serves, and control knows nothing": {fleet.Node{Connected: true, Applied: release(5)}, nil, "ready",
-			"serves revision 5 of epoch 1 and keeps it: the control node has lost its revisions; restore a backup, " +
-				"or apply a configuration"},
+			"still serving revision 5 of epoch 1: the control node has lost its revisions; restore a backup " +
+				"or apply a config"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if state, note := nodeState(tt.node, tt.active); state != tt.state || note != tt.note {
@@ -73,15 +73,16 @@ func TestNodeGossipAndNotes(t *testing.T) {
 		want   string
 		note   string
 	}{
-		{fleet.Node{Connected: true}, "alive", "alive", "no configuration yet: pyservectl apply FILE"},
+		{fleet.Node{Connected: true}, "alive", "alive", "no config yet; run pyservectl apply FILE"},
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}}, "", "suspect", "not yet seen by gossip"},
-		{fleet.Node{Connected: true}, "", "suspect", "no configuration yet: pyservectl apply FILE"},
+		{fleet.Node{Connected: true}, "", "suspect", "no config yet; run pyservectl apply FILE"},
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{GossipAddress: "172.17.0.2:7946"}},
 			"dead", "dead",
-			"gossip at 172.17.0.2:7946 does not respond: open that port for TCP and UDP, and behind NAT set --advertise-gossip"},
-		{fleet.Node{Since: time.Now()}, "", "dead", "its connection ended"},
-		{fleet.Node{Since: time.Now()}, "dead", "dead", "its connection ended"},
-		{fleet.Node{Since: time.Now()}, "suspect", "suspect", "its connection ended"},
+			"gossip at 172.17.0.2:7946 does not respond: " +
+				"open that port for TCP and UDP, and set --advertise-gossip if behind NAT"},
+		{fleet.Node{Since: time.Now()}, "", "dead", "connection closed"},
+		{fleet.Node{Since: time.Now()}, "dead", "dead", "connection closed"},
+		{fleet.Node{Since: time.Now()}, "suspect", "suspect", "connection closed"},
 		{fleet.Node{Left: true}, "", "left", ""},
 		// A node's notes are shown only while it is connected, since they may be stale afterwards.
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{Notes: []string{"a", "b"}}},
@@ -89,7 +90,7 @@ func TestNodeGossipAndNotes(t *testing.T) {
 		{fleet.Node{Connected: true, Applied: &fleetv1.Release{}, Status: &fleetv1.Status{Notes: []string{"a"}}}, "", "suspect", "a"},
 		{fleet.Node{Connected: true, Rejected: true, Refusals: []*fleetv1.Refusal{{Reason: "no"}},
 			Status: &fleetv1.Status{Notes: []string{"a"}}}, "alive", "alive", "no; a"},
-		{fleet.Node{Since: time.Now(), Status: &fleetv1.Status{Notes: []string{"a"}}}, "", "dead", "its connection ended"},
+		{fleet.Node{Since: time.Now(), Status: &fleetv1.Status{Notes: []string{"a"}}}, "", "dead", "connection closed"},
 	} {
 		if row := nodeStatus(tt.node, nil, tt.gossip); row.GetGossip() != tt.want || row.GetNote() != tt.note {
 			t.Errorf("%+v seen as %q: got %s (%s), want %s (%s)", tt.node, tt.gossip, row.GetGossip(), row.GetNote(), tt.want, tt.note)

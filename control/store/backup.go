@@ -38,11 +38,11 @@ const (
 // Errors for a rejected backup. The store is unchanged.
 var (
 	// ErrInvalidBackup means that a file is corrupt or not a backup.
-	ErrInvalidBackup = errors.New("not a complete backup")
+	ErrInvalidBackup = errors.New("invalid backup")
 	// ErrForeignBackup means that a backup belongs to another cluster.
-	ErrForeignBackup = errors.New("the backup belongs to another cluster")
+	ErrForeignBackup = errors.New("backup belongs to another cluster")
 	// ErrBackupKey means that a backup is encrypted with a different key.
-	ErrBackupKey = errors.New("the backup is corrupt or encrypted with another key; if it predates the last key rotation, " +
+	ErrBackupKey = errors.New("backup is corrupt or encrypted with another key; if it predates the last key rotation, " +
 		"restore it with --seal-key FILE, using the identity/seal.key that was saved with it")
 )
 
@@ -133,7 +133,7 @@ func infoOf(h *storev1.BackupHeader) BackupInfo {
 // [ErrInvalidBackup] for a corrupt file, and also fails if the format is too new.
 func CheckBackup(from io.Reader, size int64) (BackupInfo, error) {
 	if size < int64(len(backupMagic)+sha256.Size) {
-		return BackupInfo{}, fmt.Errorf("%w: only %d bytes", ErrInvalidBackup, size)
+		return BackupInfo{}, fmt.Errorf("%w: too short (%d bytes)", ErrInvalidBackup, size)
 	}
 	sum := sha256.New()
 	r := bufio.NewReader(io.TeeReader(io.LimitReader(from, size-sha256.Size), sum))
@@ -209,7 +209,7 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 		return nil, err
 	}
 	if info.Cluster != cluster {
-		return nil, fmt.Errorf("%w (%s; this is %s): start a control node with a copy of that cluster's "+
+		return nil, fmt.Errorf("%w (%s, not %s): start a control node with a copy of that cluster's "+
 			"identity directory in an empty --data-dir", ErrForeignBackup, info.Cluster, cluster)
 	}
 	if _, err := from.Seek(0, io.SeekStart); err != nil {

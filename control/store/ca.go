@@ -24,7 +24,7 @@ const (
 
 func casFrom(all []*storev1.Authority) ([]CA, error) {
 	if len(all) == 0 || len(all) > maxCAs {
-		return nil, fmt.Errorf("a cluster must have 1 to %d CAs, got %d", maxCAs, len(all))
+		return nil, fmt.Errorf("cluster must have 1 to %d CAs, got %d", maxCAs, len(all))
 	}
 	var out []CA
 	for _, m := range all {
@@ -39,7 +39,7 @@ func casFrom(all []*storev1.Authority) ([]CA, error) {
 
 func (a *CA) check() error {
 	if len(a.Certificate) == 0 || len(a.Key) == 0 || len(a.Certificate)+len(a.Key) > maxCABytes {
-		return errors.New("a CA needs a certificate and a key of at most 16 KiB in total")
+		return errors.New("CA requires a certificate and a key of at most 16 KiB in total")
 	}
 	return nil
 }

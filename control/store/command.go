@@ -19,7 +19,7 @@ import (
 const maxCommandBytes = 2 * bundle.MaxBytes
 
 // errTooNew means that a newer version wrote the data. Skipping the command would make this replica diverge.
-var errTooNew = errors.New("written by a newer version of this program: " +
+var errTooNew = errors.New("written by a newer version of pyserve; " +
 	"install that version and restart this control node; its data is intact")
 
 // encodeCommand encodes and encrypts a command, which may contain private keys. Encryption also serves as the

@@ -87,7 +87,8 @@ func lockDirectory(dir string) (*os.File, error) {
 			return nil, fmt.Errorf("lock data directory %s: %w", dir, err)
 		}
 		holder, _ := io.ReadAll(io.LimitReader(f, 20))
-		return nil, fmt.Errorf("the data directory %s is in use by another process (%s)", dir, strings.TrimSpace(string(holder)))
+		return nil, fmt.Errorf("data directory %s is in use by another process (%s)",
+			dir, strings.TrimSpace(string(holder)))
 	}
 	// The PID is used only in the error message above.
 	if err := f.Truncate(0); err == nil {

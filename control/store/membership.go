@@ -62,7 +62,7 @@ func (m Membership) Remove(ctx context.Context, name string) error {
 			continue
 		}
 		if server.ID == m.replica.id {
-			return errors.New("the leader cannot remove itself: stop it, and remove it once another control node is the leader")
+			return errors.New("cannot remove the leader; stop it, wait for a new leader and try again")
 		}
 		return m.remove(ctx, server.ID)
 	}

@@ -125,7 +125,7 @@ func TestSecondOpenOfADirectoryFailsClearly(t *testing.T) {
 	s := openIn(t, dir)
 	for range 2 {
 		_, err := Open(t.Context(), Options{Dir: dir, Name: "c1", Key: testKey})
-		want := fmt.Sprintf("the data directory %s is in use by another process (pid %d)", dir, os.Getpid())
+		want := fmt.Sprintf("data directory %s is in use by another process (pid %d)", dir, os.Getpid())
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Fatalf("got %v, want %q", err, want)
 		}

@@ -133,7 +133,7 @@ func (r *Replica) startRaft(ctx context.Context, members []raft.Server) error {
 
 func (r *Replica) listen() (net.Listener, error) {
 	if r.options.Network == nil {
-		return nil, errors.New("the cluster has several control nodes, but no network is configured")
+		return nil, errors.New("cluster has multiple control nodes, but no network is configured")
 	}
 	return r.options.Network.Listen()
 }
@@ -153,9 +153,9 @@ func (r *Replica) awaitLeadership(ctx context.Context, timeout time.Duration) er
 		select {
 		case <-changed:
 		case <-timer.C:
-			return r.withDiskError(errors.New("the store did not become the leader"))
+			return r.withDiskError(errors.New("store failed to acquire leadership"))
 		case <-ctx.Done():
-			return r.withDiskError(fmt.Errorf("the store did not become the leader: %w", ctx.Err()))
+			return r.withDiskError(fmt.Errorf("store failed to acquire leadership: %w", ctx.Err()))
 		}
 	}
 }
@@ -210,7 +210,7 @@ func (r *Replica) awaitCatchUp(ctx context.Context) error {
 func (r *Replica) DiskError() error { return r.storage.diskError() }
 
 func (r *Replica) warnNoLeader() {
-	r.logger.Warn("no majority of the control nodes is reachable; serving the stored config read-only")
+	r.logger.Warn("cannot reach a majority of the control nodes; serving the stored config read-only")
 }
 
 // reportNoLeader calls OnNoLeader if there is no leader. noQuorum is true if too few peers were reachable for

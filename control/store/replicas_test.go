@@ -154,7 +154,7 @@ func TestWithoutAMajorityReadsWorkAndWritesFail(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond+time.Microsecond) // between two attempts
 		defer cancel()
 		err := left.PutNode(ctx, Node{Name: "n1", Enrolled: someTime})
-		if err == nil || !strings.Contains(err.Error(), "there is no leader, so nothing was changed") {
+		if err == nil || !strings.Contains(err.Error(), "no leader; nothing was changed") {
 			t.Errorf("got %v", err)
 		}
 		if left.Active().Number != 1 {

@@ -66,7 +66,7 @@ func (s *Store) committedRevision(request RequestID) (Revision, error) {
 		select {
 		case <-changed:
 		case <-timer.C:
-			return Revision{}, errors.New("the revision is committed, but has not reached this control node yet")
+			return Revision{}, errors.New("revision is committed but not yet replicated to this control node")
 		}
 	}
 }

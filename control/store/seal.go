@@ -157,7 +157,7 @@ func (k *sealer) seal(buf []byte) []byte {
 // open decrypts the output of seal. It does not modify data.
 func (k *sealer) open(data []byte) ([]byte, error) {
 	if len(data) < commandHead+tagBytes {
-		return nil, fmt.Errorf("corrupt data: only %d bytes", len(data))
+		return nil, fmt.Errorf("corrupt data: too short (%d bytes)", len(data))
 	}
 	key, err := k.keyOf(data)
 	if err != nil {

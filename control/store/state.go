@@ -23,7 +23,7 @@ var (
 	// ErrNotFound means that the revision never existed.
 	ErrNotFound = errors.New("no such revision")
 	// ErrNotKept means that the revision is too old and only its summary remains.
-	ErrNotKept = errors.New("the revision is too old: only its summary is kept")
+	ErrNotKept = errors.New("revision is too old: only its summary is kept")
 )
 
 type sum = [sha256.Size]byte

@@ -74,7 +74,7 @@ func (s *storage) watchHang(limit time.Duration, hung func(error)) {
 		}
 		now := s.age()
 		if s.hangs(now, limit) && !delayed(now-last, interval) {
-			hung(fmt.Errorf("disk write blocked for %s: this control node can neither lead nor follow", limit))
+			hung(fmt.Errorf("disk write blocked for %s: this control node cannot take part in replication", limit))
 			return
 		}
 		last = now

@@ -33,7 +33,7 @@ const (
 )
 
 // ErrClosed is returned by writes after Close.
-var ErrClosed = errors.New("the store is closed")
+var ErrClosed = errors.New("store is closed")
 
 // Options configure a store.
 type Options struct {

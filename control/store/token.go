@@ -32,13 +32,13 @@ type Token struct {
 // Errors for a rejected token.
 var (
 	// ErrTokenNotFound means that the token does not exist or was revoked.
-	ErrTokenNotFound = errors.New("there is no such token; it may have been revoked")
+	ErrTokenNotFound = errors.New("no such token; it may have been revoked")
 	// ErrTokenExpired means that the token has expired.
-	ErrTokenExpired = errors.New("the token has expired")
+	ErrTokenExpired = errors.New("token has expired")
 	// ErrTokenExhausted means that the token has reached its maximum number of uses.
-	ErrTokenExhausted = errors.New("the token is used up")
+	ErrTokenExhausted = errors.New("token has no uses left")
 	// ErrTokenName means that the name does not match the token's pattern.
-	ErrTokenName = errors.New("the token is not valid for this name")
+	ErrTokenName = errors.New("token not valid for this name")
 	// ErrTokenKind means that the token is of the wrong kind.
 	ErrTokenKind = errors.New("wrong token kind")
 )
@@ -54,16 +54,16 @@ func (t *Token) Validate(kind, name string, at time.Time) error {
 		return ErrTokenKind
 	}
 	if !t.Expires.IsZero() && !at.Before(t.Expires) {
-		return fmt.Errorf("%w: it was valid until %s", ErrTokenExpired, t.Expires.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w (valid until %s)", ErrTokenExpired, t.Expires.UTC().Format(time.RFC3339))
 	}
 	if t.MaxUses > 0 && t.Uses >= t.MaxUses {
-		return fmt.Errorf("%w: its use limit is %d", ErrTokenExhausted, t.MaxUses)
+		return fmt.Errorf("%w (limit %d)", ErrTokenExhausted, t.MaxUses)
 	}
 	if t.Pattern == "" {
 		return nil
 	}
 	if fits, err := path.Match(t.Pattern, name); err != nil || !fits {
-		return fmt.Errorf("%w: it allows names like %s, not %.80q", ErrTokenName, t.Pattern, name)
+		return fmt.Errorf("%w: pattern %s does not match %.80q", ErrTokenName, t.Pattern, name)
 	}
 	return nil
 }

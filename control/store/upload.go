@@ -17,8 +17,8 @@ const (
 	// minUploadBytes is the size above which a revision is uploaded in parts. Smaller revisions remain
 	// readable by versions without upload support.
 	minUploadBytes = 1 << 20
-	// partBytes is the size of a part. Other writes wait for at most one part, a quarter of a second at 1
-	// MB/s.
+	// partBytes is the size of a part. Other writes wait for at most one part, a quarter of a second at
+	// 1 MB/s.
 	partBytes = 256 << 10
 	// uploadVersion is the first command and snapshot version that supports uploads.
 	uploadVersion = 7
@@ -31,7 +31,7 @@ type upload struct {
 	size  int      // total size of parts
 }
 
-var errPartsMissing = errors.New("parts of the revision are missing")
+var errPartsMissing = errors.New("incomplete revision upload")
 
 // addPart stores a part. The first part of a new upload discards the current one, which bounds memory use.
 func (s *state) addPart(c *storev1.UploadPart) error {

@@ -115,7 +115,7 @@ func (r *Replica) checkVersion(version uint32) error {
 			old = append(old, fmt.Sprintf("%s (%s)", server.Name, server.Version))
 		}
 	}
-	return refused{fmt.Errorf("%w: this change needs a newer version of pyserve on %s; "+
+	return refused{fmt.Errorf("%w: this change requires a newer version of pyserve on %s; "+
 		"if a control node is permanently gone, run pyservectl control remove NAME",
 		ErrTooOld, strings.Join(old, ", "))}
 }

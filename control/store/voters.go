@@ -187,7 +187,7 @@ func (r *Replica) enableNetwork(ctx context.Context) error {
 }
 
 // errWritesPaused means that writes are already paused or the store is closing.
-var errWritesPaused = errors.New("the store is closing or has paused writes; try again")
+var errWritesPaused = errors.New("store is closing or has paused writes; try again")
 
 // pauseWrites waits for in-flight writes and blocks new ones until resume is called. It fails if e is no
 // longer the running engine or a write does not finish in time.

@@ -102,7 +102,7 @@ func noLeaderError(err error, maybeStored bool) error {
 	if maybeStored {
 		return fmt.Errorf("lost contact with the leader; the change may still be applied: %w", err)
 	}
-	return fmt.Errorf("there is no leader, so nothing was changed: %w", err)
+	return fmt.Errorf("no leader; nothing was changed: %w", err)
 }
 
 func (r *Replica) leaderWait() time.Duration {
@@ -210,7 +210,7 @@ func (r *Replica) await(ctx context.Context, begin func(*raft.Raft) raft.Future)
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("the disk or a majority of the control nodes did not respond in time; "+
+		return fmt.Errorf("timed out waiting for the disk or a majority of the control nodes; "+
 			"the change may still be applied: %w", ctx.Err())
 	}
 }

@@ -71,7 +71,7 @@ func (g Grant) CheckAddress(c *Cluster, host string, port uint32) error {
 	host, ip := canonicalAddress(host)
 	switch {
 	case c.owns(host, ip, port):
-		return fmt.Errorf("%s is one of the cluster's own ports", address)
+		return fmt.Errorf("%s uses a port reserved for the cluster", address)
 	case len(g.Backends) == 0 || g.listsName(host):
 		return nil
 	case !ip.IsValid():

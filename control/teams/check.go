@@ -92,7 +92,7 @@ func resourceBytes(r *model.Resources) (size int) {
 
 func checkFields(m proto.Message) (errs []error) {
 	for _, path := range unusableFields(m.ProtoReflect()) {
-		errs = append(errs, fmt.Errorf("a team cannot use %s", path))
+		errs = append(errs, fmt.Errorf("%s is not allowed in a team config", path))
 	}
 	return errs
 }
@@ -147,7 +147,7 @@ func (g Grant) checkRoute(c *Cluster, route *resourcev1.Route) (errs []error) {
 
 func (g Grant) checkBackend(c *Cluster, b *resourcev1.Backend, probePort uint32) error {
 	if probePort != 0 && b.GetHost() == "" && (c.listeners[probePort] || c.management[probePort]) {
-		return fmt.Errorf("health_check: port %d is one of the cluster's own ports", probePort)
+		return fmt.Errorf("health_check: port %d is reserved for the cluster", probePort)
 	}
 	switch {
 	case b.GetSocket() != "":

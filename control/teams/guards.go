@@ -104,7 +104,8 @@ func (c *clusterRules) assignGuards(rules []*rule, errorf func(route, format str
 				rules = append(rules, &part)
 				own.add(&part)
 			default:
-				errorf(t.name, "could take requests for %s from the cluster's route %q without its auth or ip: "+
+				errorf(t.name, "could capture requests for %s from the cluster's route %q, "+
+					"bypassing its auth or ip options; "+
 					"change the hosts, path, conditions or priority of either route", t.host, g.name)
 			}
 		}
@@ -157,8 +158,7 @@ func shields(x ruleIndex, t, g *rule) bool {
 	return false
 }
 
-// intersect returns a filter that admits only the clients that both a and b admit, or nil if no single filter
-// can. b may be nil.
+// intersect returns the intersection of two filters, or nil if a single filter cannot express it. b may be nil.
 func intersect(a, b *resourcev1.AddressFilter) *resourcev1.AddressFilter {
 	if b == nil || proto.Equal(a, b) {
 		return a

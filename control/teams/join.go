@@ -28,7 +28,7 @@ func (s State) Join(changed string) (*model.Resources, []Problem) {
 	j.tcp = cluster.Resources.TCPClaims()
 	for name := range cluster.Resources.Routes {
 		if team := s.Owner(name); team != "" {
-			j.errorf(name, "names that start with %q are reserved for team %s", team+"/", team)
+			j.errorf(name, "names starting with %q are reserved for team %s", team+"/", team)
 		}
 	}
 	for _, team := range slices.Sorted(maps.Keys(s))[1:] {
@@ -111,7 +111,7 @@ func (j *joiner) warnOfTCPRoutes(r *model.Resources) {
 		for _, host := range r.Routes[name].GetHosts() {
 			for _, l := range shared {
 				if tcp := j.tcp.Route(l, host); tcp != "" && (model.HasTLS(all[l]) || j.tcp.Route(l, "") != "") {
-					j.warnf(name, "the cluster's TCP route %q takes the connections for %s on listener %s",
+					j.warnf(name, "the cluster's TCP route %q intercepts connections for %s on listener %s",
 						tcp, host, model.ShownListener(l))
 				}
 			}

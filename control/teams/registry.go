@@ -16,7 +16,7 @@ import (
 
 var (
 	// ErrNotFound is returned for an unknown team.
-	ErrNotFound = errors.New("pyservectl get teams lists the teams")
+	ErrNotFound = errors.New("see pyservectl get teams")
 	// ErrRefused is returned when a change to a team conflicts with the cluster's state.
 	ErrRefused = errors.New("nothing was changed")
 	// ErrOutsideGrant is returned when a call refers to an object that the team does not own.
@@ -88,11 +88,11 @@ func (r Registry) Put(ctx context.Context, t Team) error {
 	}
 	key := store.TeamPrefix + t.Name
 	if len(all) >= maxTeams && r.Store.Entry(key) == nil {
-		return fmt.Errorf("the cluster already has %d teams; %w", maxTeams, ErrRefused)
+		return fmt.Errorf("too many teams (limit %d); %w", maxTeams, ErrRefused)
 	}
 	for _, other := range all {
 		if shared := t.Overlap(other.Grant); shared != "" && other.Name != t.Name {
-			return fmt.Errorf("the grant overlaps team %s's grant at %s; %w", other.Name, shared, ErrRefused)
+			return fmt.Errorf("grant overlaps team %s's grant at %s; %w", other.Name, shared, ErrRefused)
 		}
 	}
 	value, err := proto.Marshal(&storev1.Team{

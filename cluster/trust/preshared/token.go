@@ -100,7 +100,7 @@ func Parse(kind Kind, text string) (Token, error) {
 	}
 	switch {
 	case err != nil:
-		return Token{}, fmt.Errorf("a pre-shared token must be random bytes in hexadecimal or base64; %s", advice)
+		return Token{}, fmt.Errorf("pre-shared token must be random bytes in hexadecimal or base64; %s", advice)
 	case len(secret) < minBytes:
 		return Token{}, fmt.Errorf("pre-shared token too short: %d bytes, want %d random bytes; %s",
 			len(secret), minBytes, advice)
@@ -144,7 +144,7 @@ func (t Token) Pinned(authority []byte) string {
 func (t Token) Hash() [32]byte { return sha256.Sum256(t.Secret[:]) }
 
 // ErrNotProved means that the peer does not know the token.
-var ErrNotProved = errors.New("the token does not belong to this cluster, or was revoked")
+var ErrNotProved = errors.New("token does not belong to this cluster or was revoked")
 
 // Prove verifies a client's proof and returns the server's proof, or [ErrNotProved]. hash is the SHA-256 hash
 // of the token's secret. The client goes first, so that unauthenticated clients cannot collect material for

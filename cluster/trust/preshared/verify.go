@@ -56,12 +56,12 @@ func (t Token) Verify(
 	case status.Code(err) == codes.Unauthenticated:
 		return nil, &RefusedError{status.Convert(err).Message()}
 	case status.Code(err) == codes.Unimplemented:
-		return nil, &RefusedError{"its version does not support pre-shared tokens; " +
-			"use the whole line of its join-token or control-token file"}
+		return nil, &RefusedError{"this version does not support pre-shared tokens; " +
+			"use the full token from its join-token or control-token file"}
 	case err != nil:
 		return nil, errors.New(status.Convert(err).Message())
 	case !hmac.Equal(response.GetProof(), want):
-		return nil, &RefusedError{"it does not know the token"}
+		return nil, &RefusedError{"token not recognized"}
 	}
 	return response, nil
 }

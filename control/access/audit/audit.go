@@ -127,7 +127,7 @@ type BrokenError struct {
 }
 
 func (e *BrokenError) Error() string {
-	return fmt.Sprintf("the audit trail is broken at entry %d: %s", e.Sequence, e.Reason)
+	return fmt.Sprintf("audit trail is broken at entry %d: %s", e.Sequence, e.Reason)
 }
 
 // Verify checks that entries form an unbroken chain from anchor. Any error is a [*BrokenError].
@@ -137,12 +137,13 @@ func Verify(anchor Anchor, entries []Entry) error {
 		switch {
 		case e.Sequence != before.Sequence+1:
 			return &BrokenError{
-				before.Sequence + 1, fmt.Sprintf("the entry is missing (entry %d follows entry %d)", e.Sequence, before.Sequence),
+				before.Sequence + 1,
+				fmt.Sprintf("entry is missing (entry %d follows entry %d)", e.Sequence, before.Sequence),
 			}
 		case e.Previous != before.Hash:
 			return &BrokenError{e.Sequence, "previous hash does not match the preceding entry"}
 		case e.Hash != e.sum():
-			return &BrokenError{e.Sequence, "the entry was modified"}
+			return &BrokenError{e.Sequence, "entry was modified"}
 		}
 		before = Anchor{e.Sequence, e.Hash}
 	}

@@ -89,7 +89,7 @@ func Open(o Options) (*CA, error) {
 		return nil, err
 	}
 	if !made && o.MustExist {
-		return nil, fmt.Errorf("the cluster's identity is missing: %s; restore it from a backup", d.path())
+		return nil, fmt.Errorf("cluster identity is missing: %s; restore it from a backup", d.path())
 	}
 	if !made {
 		if err := a.create(); err != nil {
@@ -105,7 +105,7 @@ func Open(o Options) (*CA, error) {
 		return nil, err
 	}
 	if expires := a.ca.NotAfter; a.now().After(expires) {
-		return nil, fmt.Errorf("the cluster CA in %s expired on %s", d.path(), expires.Format(time.DateOnly))
+		return nil, fmt.Errorf("cluster CA in %s expired on %s", d.path(), expires.Format(time.DateOnly))
 	}
 	return a, nil
 }

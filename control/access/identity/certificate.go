@@ -147,7 +147,7 @@ func (a *CA) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
 			return i.certificate, nil
 		}
 	}
-	return nil, fmt.Errorf("client certificate is not from cluster %s or is not valid yet", a.clusterID)
+	return nil, fmt.Errorf("client certificate was not issued by cluster %s or is not yet valid", a.clusterID)
 }
 
 func (a *CA) identityURI(role, name string) *url.URL {
@@ -222,7 +222,7 @@ func (a *CA) IssueMember(
 	name string, role Role, team string, csrDER []byte, lifetime time.Duration, after time.Time,
 ) ([]byte, error) {
 	if team != "" && !role.AllowsTeam() {
-		return nil, fmt.Errorf("a team's role must be viewer, planner or editor, not %s", role)
+		return nil, fmt.Errorf("team role must be viewer, planner or editor, not %s", role)
 	}
 	if !role.IsUser() {
 		return nil, fmt.Errorf("%s is not a user role", role)

@@ -163,7 +163,7 @@ func ContextFromText(variable, text string) (*Context, error) {
 	}
 	c, err := parseContext(data)
 	if err != nil {
-		return nil, fmt.Errorf("invalid %s: %w; it must hold the output of pyservectl context create", variable, err)
+		return nil, fmt.Errorf("invalid %s: %w; expected the output of pyservectl context create", variable, err)
 	}
 	return c, nil
 }
@@ -264,10 +264,10 @@ func parseContext(data []byte) (*Context, error) {
 
 func (c *Context) check() error {
 	if c.Cluster == "" {
-		return errors.New("cluster is missing")
+		return errors.New("missing cluster ID")
 	}
 	if len(c.Endpoints) == 0 {
-		return errors.New("endpoints is missing: list the control node addresses as host:port")
+		return errors.New("missing endpoints: list the control node addresses as host:port")
 	}
 	for _, endpoint := range c.Endpoints {
 		if _, port, err := net.SplitHostPort(endpoint); err != nil || port == "" {

@@ -169,13 +169,13 @@ func (d keyDirectory) load(a *CA) error {
 		path := filepath.Join(d.path(), file.name)
 		data, err := d.read(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("the cluster's identity is incomplete: %s is missing; restore it from a backup", path)
+			return fmt.Errorf("cluster identity is incomplete: %s is missing; restore it from a backup", path)
 		}
 		if err == nil {
 			err = file.load(a, data)
 		}
 		if err != nil {
-			return fmt.Errorf("the cluster's identity is corrupt: %s: %w", path, err)
+			return fmt.Errorf("cluster identity is corrupt: %s: %w", path, err)
 		}
 	}
 	return nil
@@ -209,7 +209,8 @@ func (d keyDirectory) read(path string) ([]byte, error) {
 		return nil, err
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 {
-		d.logger.Warn("a secret file was readable by others; changing its mode to 0600", "file", path, "mode", mode.String())
+		d.logger.Warn("secret file is readable by other users; changing its mode to 0600",
+			"file", path, "mode", mode.String())
 		if err := f.Chmod(0o600); err != nil {
 			return nil, err
 		}
@@ -324,7 +325,7 @@ func decodePEMs(blockType string, data []byte, limit int) (blocks [][]byte, err 
 	for n := 0; n == 0 || len(rest) > 0; n++ {
 		block, after := pem.Decode(rest)
 		if block == nil || block.Type != blockType || n == limit {
-			return nil, fmt.Errorf("want 1 to %d PEM blocks of type %q and nothing else", limit, blockType)
+			return nil, fmt.Errorf("expected 1 to %d PEM blocks of type %q and no other data", limit, blockType)
 		}
 		blocks, rest = append(blocks, block.Bytes), bytes.TrimSpace(after)
 	}

@@ -64,7 +64,7 @@ func (d keyDirectory) replace(next keyDirectory, received *CA) error {
 			return err
 		}
 		if own.clusterID != received.clusterID {
-			return fmt.Errorf("%s is the identity of another cluster, %s; give this control node a separate --data-dir",
+			return fmt.Errorf("%s belongs to another cluster (%s); use a separate --data-dir for this control node",
 				d.path(), own.clusterID)
 		}
 		return nil
@@ -132,7 +132,7 @@ func JoinTLS(token string) (*tls.Config, error) {
 }
 
 // ErrOtherCluster means that a control node does not belong to the cluster that issued the token.
-var ErrOtherCluster = errors.New("the control node belongs to another cluster, not the one that issued the token")
+var ErrOtherCluster = errors.New("control node belongs to another cluster and did not issue the token")
 
 func verifyPinned(state tls.ConnectionState, pin string) error {
 	at := slices.IndexFunc(state.PeerCertificates, func(c *x509.Certificate) bool {

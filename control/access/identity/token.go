@@ -58,9 +58,9 @@ type TokenRecord struct {
 
 // Errors for a rejected token.
 var (
-	ErrTokenMalformed = errors.New("the token is malformed: it must be the whole line of the join-token or control-token file")
-	ErrTokenUnknown   = errors.New("the token does not belong to this cluster, or was revoked")
-	ErrTokenKind      = errors.New("a join token enrolls only nodes, and a control token only control nodes")
+	ErrTokenMalformed = errors.New("malformed token: expected the whole line from the join-token or control-token file")
+	ErrTokenUnknown   = errors.New("token does not belong to this cluster or was revoked")
+	ErrTokenKind      = errors.New("wrong token kind: nodes require a join token, control nodes a control token")
 )
 
 const (

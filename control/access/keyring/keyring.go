@@ -73,7 +73,7 @@ func (r Ring) Check() error {
 	case r.Stage > Use:
 		return fmt.Errorf("unknown key rotation stage %d", r.Stage)
 	case r.Stage != Settled && len(r.Keys) < 2:
-		return errors.New("a gossip key rotation needs an old and a new key")
+		return errors.New("gossip key rotation requires an old and a new key")
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func KeyID(key []byte) string {
 }
 
 // ErrInProgress means that a key rotation is in progress.
-var ErrInProgress = errors.New("a gossip key rotation is already in progress")
+var ErrInProgress = errors.New("gossip key rotation already in progress")
 
 // Begin returns the ring that distributes a fresh key. It returns [ErrInProgress] during a rotation.
 func (r Ring) Begin(fresh []byte, now time.Time) (Ring, error) {
@@ -104,7 +104,7 @@ func (r Ring) Begin(fresh []byte, now time.Time) (Ring, error) {
 }
 
 // ErrNothingToCancel means that there is no new key, or that members may already be encrypting with it.
-var ErrNothingToCancel = errors.New("there is no unused new gossip key")
+var ErrNothingToCancel = errors.New("no pending gossip key")
 
 // Cancel returns the ring without the new key. This is safe only in the Install stage, when no member uses
 // the key yet; otherwise it returns [ErrNothingToCancel].

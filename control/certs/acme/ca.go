@@ -44,7 +44,7 @@ func (e *Engine) newClient(ca CA) *caClient {
 	}
 }
 
-// accountKey returns the account's store key.
+// accountKey returns the key of the account's store entry.
 func (c *caClient) accountKey() string {
 	h := sha256.Sum256([]byte(c.Directory + "\n" + c.KeyID))
 	return accountPrefix + hex.EncodeToString(h[:16])

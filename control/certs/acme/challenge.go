@@ -159,7 +159,7 @@ func (j *job) withdrawChallenge(ctx context.Context) error {
 	}
 	if provider := j.settings.DNS.Provider; provider != nil {
 		if err := provider.Cleanup(ctx, m.GetRecordName(), m.GetRecordValue()); err != nil {
-			j.options.Logger.Warn("cannot remove a challenge's TXT record; the leftover record is harmless",
+			j.options.Logger.Warn("cannot remove challenge TXT record; the leftover record is harmless",
 				"record", m.GetRecordName(), "error", err)
 		}
 	}

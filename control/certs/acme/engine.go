@@ -93,7 +93,7 @@ func (e *Engine) wakeUp() {
 }
 
 // ErrNotManaged is returned by [Engine.Renew] for a name that is not in the settings.
-var ErrNotManaged = errors.New("ssl.acme does not manage a certificate with this name")
+var ErrNotManaged = errors.New("certificate is not managed by ssl.acme")
 
 // Renew schedules an immediate order for a name and resets its backoff. It does not wait for the order or
 // interrupt one that is in progress.
@@ -218,7 +218,7 @@ func (e *Engine) retireAt(name string) time.Time {
 	if _, err := e.entry(orderPrefix + name).read(order); err != nil || order.GetUnneededSince() == nil {
 		return time.Time{}
 	}
-	return order.GetUnneededSince().AsTime().Add(keepUnneeded)
+	return order.GetUnneededSince().AsTime().Add(unusedRetention)
 }
 
 // renewAt returns the time of the next job for a name that needs a certificate. The caller must hold mu.

@@ -114,7 +114,7 @@ func (e *challengeError) explain(key string, nodes []netip.Addr) string {
 	case e.problem.Type == rfc8555.ProblemTypeDNS:
 		return "the CA cannot resolve the name: create a DNS record that points to the nodes (" + detail + ")"
 	case len(e.late) > 0:
-		return fmt.Sprintf("validation failed, and these nodes had not received the challenge: %s (%s)",
+		return fmt.Sprintf("validation failed before the challenge reached these nodes: %s (%s)",
 			strings.Join(e.late, ", "), detail)
 	}
 	port, got := "80", "the CA got the wrong response"
@@ -137,11 +137,10 @@ func (e *challengeError) explain(key string, nodes []netip.Addr) string {
 	case !slices.Contains(nodes, address):
 		return got + ", which is not a node of this cluster; point the name's DNS record to the nodes"
 	}
-	return fmt.Sprintf("%s, which is a node; check that port %s of that address reaches the node and nothing else (%s)",
+	return fmt.Sprintf("%s, which is a node; check that port %s of that address is routed only to that node (%s)",
 		got, port, detail)
 }
 
-// firstAddress returns the first IP address in text.
 func firstAddress(text string) netip.Addr {
 	for _, word := range addressInDetail.FindAllString(text, -1) {
 		if a, err := netip.ParseAddr(word); err == nil {
@@ -171,5 +170,5 @@ func explainOutage(host, key string, err error) string {
 		return fmt.Sprintf("cannot reach the CA %s: allow outgoing HTTPS from every control node, or set HTTPS_PROXY (%s)",
 			host, shorten(err.Error()))
 	}
-	return fmt.Sprintf("%s does not respond like an ACME server: check %s.directory (%s)", host, key, shorten(err.Error()))
+	return fmt.Sprintf("%s is not an ACME server: check %s.directory (%s)", host, key, shorten(err.Error()))
 }

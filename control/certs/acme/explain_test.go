@@ -31,9 +31,9 @@ func TestExplain(t *testing.T) {
 			"the CA got no response from 203.0.113.9, which is not a node of this cluster; point the name's DNS record to the nodes"},
 		{refused(HTTP01, "connection", "198.51.100.1: Fetching "+path+": Connection refused"),
 			"the CA got no response from 198.51.100.1, which is a node; " +
-				"check that port 80 of that address reaches the node and nothing else"},
+				"check that port 80 of that address is routed only to that node"},
 		{refused(HTTP01, "connection", "198.51.100.1: Fetching "+path+": Connection refused", "n2"),
-			"these nodes had not received the challenge: n2"},
+			"before the challenge reached these nodes: n2"},
 		{refused(TLSALPN01, "unauthorized", `2001:db8::1: Cannot negotiate ALPN protocol "acme-tls/1" for tls-alpn-01 challenge`),
 			"from 2001:db8::1, which is a node; check that port 443"},
 		{refused(HTTP01, "dns", "DNS problem: NXDOMAIN looking up A for shop.example.com"),
@@ -69,7 +69,7 @@ func TestExplainOutage(t *testing.T) {
 	}{
 		{context.DeadlineExceeded, "cannot reach the CA ca.example"},
 		{errors.New("invalid character '<' looking for beginning of value"),
-			"ca.example does not respond like an ACME server: check ssl.acme.directory"},
+			"ca.example is not an ACME server: check ssl.acme.directory"},
 		{rfc8555.Problem{Status: 503, Detail: "The service is down for maintenance"}, "is unavailable: The service is down"},
 	} {
 		if got := explainOutage("ca.example", "ssl.acme", c.err); !strings.Contains(got, c.want) || !isOutage(c.err) {

@@ -53,10 +53,10 @@ func TestMalformedResponses(t *testing.T) {
 	}{
 		{func(r *http.Request) *http.Response {
 			return respond(r, 200, "text/html", strings.NewReader("<h1>It works!</h1>"))
-		}, "does not respond like an ACME server: check ssl.acme.directory"},
+		}, "is not an ACME server: check ssl.acme.directory"},
 		{func(r *http.Request) *http.Response {
 			return respond(r, 200, "application/json", strings.NewReader("{}"))
-		}, "does not respond like an ACME server"},
+		}, "is not an ACME server"},
 		{func(r *http.Request) *http.Response { return respond(r, 200, "application/json", body) }, "larger than 1024 KiB"},
 		{func(r *http.Request) *http.Response {
 			return respond(r, 503, "application/problem+json",

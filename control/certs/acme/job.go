@@ -16,9 +16,9 @@ const (
 	attemptTimeout = 20 * time.Minute
 	// storeRetry is the delay after a failed write, for example to a full disk.
 	storeRetry = 30 * time.Second
-	// keepUnneeded is the retention period for a certificate that no route uses, so that a rollback needs no
+	// unusedRetention is the retention period for a certificate that no route uses, so that a rollback needs no
 	// new order.
-	keepUnneeded = 7 * 24 * time.Hour
+	unusedRetention = 7 * 24 * time.Hour
 )
 
 // job is one attempt to bring a name's certificate up to date.
@@ -126,7 +126,7 @@ func (j *job) upgradeLegacyEntry(ctx context.Context) error {
 func (j *job) saveProgress(ctx context.Context) error { return j.orderEntry.write(ctx, j.progress) }
 
 // retire abandons the order for a name that no longer needs a certificate, and removes the certificate after
-// keepUnneeded.
+// unusedRetention.
 func (j *job) retire(ctx context.Context) error {
 	if err := j.withdrawChallenge(ctx); err != nil {
 		return err
@@ -135,7 +135,7 @@ func (j *job) retire(ctx context.Context) error {
 	if since == nil {
 		since = timestamppb.New(now)
 	}
-	if j.cert != nil && now.Before(j.cert.leaf.NotAfter) && now.Before(since.AsTime().Add(keepUnneeded)) {
+	if j.cert != nil && now.Before(j.cert.leaf.NotAfter) && now.Before(since.AsTime().Add(unusedRetention)) {
 		return j.orderEntry.write(ctx, &storev1.AcmeOrder{UnneededSince: since})
 	}
 	if err := j.certEntry.write(ctx, nil); err != nil {

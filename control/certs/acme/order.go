@@ -180,7 +180,7 @@ func (j *job) complete(
 			continue
 		}
 		if err := sleep(ctx, wait); err != nil {
-			return order, nameErrorf("the order is still %q after %v", order.Status, attemptTimeout)
+			return order, nameErrorf("order is still %q after %v", order.Status, attemptTimeout)
 		}
 		wait = orderPoll
 		if order, err = j.ca.api.GetOrder(ctx, account, order); err != nil {

@@ -245,7 +245,7 @@ func TestUnneededCertificates(t *testing.T) {
 	e, stop := f.run()
 	testenv.Eventually(f.t, "the mark", func() bool { return f.order("shop.example.com").GetUnneededSince() != nil })
 	stop()
-	if s := e.States(); len(s) != 1 || !strings.Contains(s[0].Reason, "no route needs it; it will be removed on ") {
+	if s := e.States(); len(s) != 1 || !strings.Contains(s[0].Reason, "not used by any route; it will be removed on ") {
 		t.Errorf("states: %+v", s)
 	}
 
@@ -261,7 +261,7 @@ func TestUnneededCertificates(t *testing.T) {
 	_, stop = f.run()
 	testenv.Eventually(f.t, "the second mark", func() bool { return f.order("shop.example.com").GetUnneededSince() != nil })
 	stop()
-	offset.Store(int64(keepUnneeded + time.Minute))
+	offset.Store(int64(unusedRetention + time.Minute))
 	f.run()
 	testenv.Eventually(f.t, "the removal", func() bool {
 		return len(f.store.Get(CertificatePrefix+"shop.example.com")) == 0 && f.store.Get(orderPrefix+"shop.example.com") == nil

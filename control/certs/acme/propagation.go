@@ -30,18 +30,18 @@ func (j *job) awaitPropagation(ctx context.Context, r resolver, name, value stri
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil && waited >= uncheckedDelay:
-			j.options.Logger.Warn("cannot check a challenge's TXT record; requesting validation anyway",
+			j.options.Logger.Warn("cannot check challenge TXT record; requesting validation anyway",
 				"record", name, "error", err)
 			return nil
 		case err != nil:
 		case missing == nil && unchecked == nil:
 			return nil
 		case missing == nil:
-			j.options.Logger.Warn("cannot check a challenge's TXT record on some name servers; see ssl.acme.dns.resolver",
+			j.options.Logger.Warn("cannot check challenge TXT record on some name servers; see ssl.acme.dns.resolver",
 				"record", name, "servers", strings.Join(unchecked, ", "), "waiting", partlyCheckedDelay)
 			return sleep(ctx, partlyCheckedDelay)
 		case waited >= propagationTimeout:
-			return nameErrorf("the TXT record %s has not reached these name servers after %v: %s",
+			return nameErrorf("TXT record %s has not propagated to these name servers after %v: %s",
 				name, propagationTimeout, strings.Join(missing, ", "))
 		}
 		if err := sleep(ctx, propagationPoll); err != nil {

@@ -58,9 +58,9 @@ func (e *Engine) States() []State {
 		case !needed[name] && !s.Issued:
 			continue
 		case !needed[name]:
-			s.Reason = "no route needs it"
+			s.Reason = "not used by any route"
 			if since := order.GetUnneededSince(); since != nil {
-				s.Reason += "; it will be removed on " + since.AsTime().Add(keepUnneeded).Format(time.DateOnly)
+				s.Reason += "; it will be removed on " + since.AsTime().Add(unusedRetention).Format(time.DateOnly)
 			}
 		case order.GetReason() != "":
 			s.Failed, s.Reason = true, order.GetReason()

@@ -94,7 +94,7 @@ func TestUpdateWithBIND(t *testing.T) {
 		change func(u *Update)
 		want   string
 	}{
-		{func(u *Update) { u.Secret = otherSecret }, `the secret of key "Edge" does not match`},
+		{func(u *Update) { u.Secret = otherSecret }, `wrong secret for key "Edge"`},
 		{func(u *Update) { u.Key = "unknown" }, `unknown key "unknown"`},
 		{func(u *Update) { u.Algorithm = "hmac-sha512" }, "with algorithm hmac-sha512"},
 		{func(u *Update) { u.Key = "guest" }, `key "guest" may not change this name`},

@@ -92,7 +92,7 @@ func (u *Update) swap(ctx context.Context, name string, family Family, current [
 }
 
 // errPrerequisite is returned when an update's prerequisites are not met.
-var errPrerequisite = errors.New("the records keep changing concurrently")
+var errPrerequisite = errors.New("too many concurrent record updates")
 
 // addresses queries a name's addresses. It returns a [TakenError] if the response is a CNAME record.
 func (u *Update) addresses(ctx context.Context, name string, family Family) ([]netip.Addr, error) {
@@ -186,17 +186,17 @@ func (u *Update) refused(response *dns.Msg, name string) error {
 	case dns.RcodeBadKey:
 		reason = fmt.Sprintf("unknown key %q with algorithm %s: check key and algorithm against the server's config", u.Key, u.Algorithm)
 	case dns.RcodeBadSig:
-		reason = fmt.Sprintf("the secret of key %q does not match: copy it again", u.Key)
+		reason = fmt.Sprintf("wrong secret for key %q: check it against the server's config", u.Key)
 	case dns.RcodeBadTime:
 		reason = "clock skew with this control node exceeds five minutes: synchronize the clocks"
 	case dns.RcodeNotAuth, dns.RcodeNotZone:
-		reason = fmt.Sprintf("not the primary server for zone %q: correct server or zone", u.Zone)
+		reason = fmt.Sprintf("not the primary server for zone %q: check the server and zone settings", u.Zone)
 	case dns.RcodeRefused:
 		reason = fmt.Sprintf("key %q may not change this name: allow it in the server's update policy", u.Key)
 	default:
 		reason = cmp.Or(dns.RcodeToString[code], fmt.Sprintf("error %d", code))
 	}
-	return fmt.Errorf("the DNS server %s refused to update %s: %s", u.Server, name, reason)
+	return fmt.Errorf("DNS server %s refused to update %s: %s", u.Server, name, reason)
 }
 
 func header(name string, kind uint16, ttl time.Duration) dns.RR_Header {

@@ -173,9 +173,9 @@ func (r *Rollout) Expire() []string {
 
 func (r *Rollout) timeoutNote() string {
 	if r.committing {
-		return "did not confirm in time that it serves the revision"
+		return "timed out activating the revision"
 	}
-	return "did not report in time whether it can serve the revision"
+	return "timed out preparing the revision"
 }
 
 // State returns a node's state and note.

@@ -18,8 +18,8 @@ import (
 )
 
 // ErrNoRollout is returned by Change if no wave rollout is running.
-var ErrNoRollout = errors.New("no revision is being rolled out in waves: " +
-	"pyservectl rollout status shows how the latest rollout ended, pyservectl apply --strategy waves starts one")
+var ErrNoRollout = errors.New("no wave rollout in progress; " +
+	"see pyservectl rollout status for the last result, or start one with pyservectl apply --strategy waves")
 
 var StateNames = map[storev1.RolloutState]string{
 	storev1.RolloutState_ROLLOUT_STATE_RUNNING: "running", storev1.RolloutState_ROLLOUT_STATE_PAUSED: "paused",
@@ -62,7 +62,7 @@ func (w *Runner) waitingFor() string {
 	reason, _ := w.waiting.Load().(string)
 	diskErr := w.store.Replica.DiskError()
 	if !w.options.Leadership.DirectsNodes() {
-		reason = "no leader can be reached, so the nodes are neither compared nor rolled back"
+		reason = "no leader; node comparison and automatic rollback are suspended"
 	} else if diskErr != nil {
 		reason = strings.TrimPrefix(reason+"; "+"the next wave cannot start", "; ")
 	}
@@ -136,7 +136,7 @@ func (w *Runner) change(ctx context.Context, team string, action operatorv1.Roll
 	audit.Describe(ctx, "revision %d, wave %d", r.GetRevision().GetRelease().GetRevision(), wave)
 	switch action {
 	case operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE:
-		w.waiting.Store("it is paused")
+		w.waiting.Store("rollout is paused")
 		return w.put(ctx, r, func(next *storev1.Rollout) { next.State = storev1.RolloutState_ROLLOUT_STATE_PAUSED })
 	case operatorv1.RolloutAction_ROLLOUT_ACTION_RESUME:
 		w.waiting.Store("")
@@ -160,8 +160,8 @@ func (w *Runner) Note() string {
 	if s.GetWave() == 0 {
 		stage = "before the first wave"
 	}
-	return fmt.Sprintf("revision %d is being rolled out in waves: %d of %d nodes serve it, %s: pyservectl rollout status",
-		s.GetRevision(), s.GetNew(), s.GetNew()+s.GetOld(), stage)
+	return fmt.Sprintf("revision %d is being rolled out in waves: %d of %d nodes serve it, %s; "+
+		"see pyservectl rollout status", s.GetRevision(), s.GetNew(), s.GetNew()+s.GetOld(), stage)
 }
 
 // Start stores a fully prepared revision as a wave rollout. The caller must hold the rollout lock.

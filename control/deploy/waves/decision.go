@@ -126,12 +126,12 @@ type Decision struct {
 }
 
 const (
-	// shortestWave is the minimum wave duration. It lets crashes surface before more nodes receive the revision.
-	shortestWave = 3 * time.Second
-	// usualWave is the duration of a comparison under heavy traffic.
-	usualWave = 30 * time.Second
-	// followTime is the timeout for a node to activate its wave's revision.
-	followTime = time.Minute
+	// minWaveDuration is the minimum wave duration. It lets crashes surface before more nodes receive the revision.
+	minWaveDuration = 3 * time.Second
+	// typicalWaveDuration is the duration of a comparison under heavy traffic.
+	typicalWaveDuration = 30 * time.Second
+	// activationTimeout is the timeout for a node to activate its wave's revision.
+	activationTimeout = time.Minute
 )
 
 // Next returns the next action.
@@ -145,16 +145,16 @@ func (w Policy) Next(m Snapshot) Decision {
 	case m.Verdict == Worse:
 		return Decision{Action: RollBack, Reason: m.Finding}
 	case m.Paused:
-		return Decision{Reason: "it is paused"}
+		return Decision{Reason: "rollout is paused"}
 	}
 	for _, n := range m.Members {
 		switch {
-		case n.Health == Reconnecting, n.New && n.Health == Updating && m.Elapsed < followTime:
+		case n.Health == Reconnecting, n.New && n.Health == Updating && m.Elapsed < activationTimeout:
 			return Decision{Reason: "waiting for node " + n.Name}
 		case n.New && n.Health == Updating:
 			return Decision{
 				Action: RollBack,
-				Reason: fmt.Sprintf("node %s did not serve the revision within %s", n.Name, followTime),
+				Reason: fmt.Sprintf("node %s did not serve the revision within %s", n.Name, activationTimeout),
 			}
 		}
 	}
@@ -163,7 +163,7 @@ func (w Policy) Next(m Snapshot) Decision {
 		return Decision{Reason: "no node is connected"}
 	case m.count(true) == 0: // first wave, or this wave's nodes were stopped and need replacing
 		return w.expand(m)
-	case m.Elapsed < shortestWave, m.Verdict == Inconclusive && m.Elapsed < min(usualWave, w.MaxWait):
+	case m.Elapsed < minWaveDuration, m.Verdict == Inconclusive && m.Elapsed < min(typicalWaveDuration, w.MaxWait):
 		return Decision{Reason: "comparing the nodes" + m.details()}
 	case m.Verdict == Inconclusive && m.Elapsed < w.MaxWait:
 		next := "the next wave begins"

@@ -82,14 +82,14 @@ func (w *Runner) health(r *storev1.Rollout, n fleet.Node, isNew, alone bool) (He
 	case !n.Connected && isNew && alone:
 		return Reconnecting, ""
 	case !n.Connected && isNew && replication.GossipStates(w.options.Members)[n.Name] == "alive":
-		return Failed, "disconnected from the control node after it received the revision, and did not reconnect, " +
-			"though gossip sees it: the network may be partitioned"
+		return Failed, "disconnected from the control node after receiving the revision " +
+			"but is still alive in gossip; the network may be partitioned"
 	case !n.Connected && isNew:
-		return Failed, "disconnected after it received the revision, and did not reconnect: it may have crashed"
+		return Failed, "disconnected after receiving the revision and did not reconnect; it may have crashed"
 	case !n.Connected:
 		return Excluded, ""
 	case isNew && w.processes[n.Name].crashed:
-		return Failed, "crashed after it received the revision"
+		return Failed, "crashed after receiving the revision"
 	case isNew && n.Rejected && n.Refused == release.GetRevision() && slices.Contains(r.GetSkip(), n.Name):
 		return Excluded, ""
 	case isNew && n.Rejected && n.Refused == release.GetRevision():

@@ -50,8 +50,8 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 		return err
 	}
 	w.options.Journal.AddFor(r.GetRevision().GetTeam(), journal.RolloutEnded, journal.Revision(number),
-		fmt.Sprintf("nodes return to revision %d: %s", active, reason))
-	w.logger.Warn("aborted a wave rollout; the nodes roll back to the active revision", "revision", number, "reason", reason)
+		fmt.Sprintf("rolling back to revision %d: %s", active, reason))
+	w.logger.Warn("wave rollout aborted; rolling back to the active revision", "revision", number, "reason", reason)
 	if err != nil || !w.options.Leadership.DirectsNodes() { // recordEnd or the next leader does the rest
 		return nil
 	}
@@ -109,7 +109,7 @@ func (w *Runner) rollBackUnrecorded(ctx context.Context, ended *storev1.Rollout,
 	w.unrecorded.Store(&unrecordedEnd{ended, release, context.WithoutCancel(ctx)})
 	w.fleet.SetTarget(&fleet.Target{Release: release, Bundle: active.Bundle})
 	w.fleet.DropCandidate()
-	w.logger.Warn("rolling back the nodes now, and recording it when writes succeed again", "error", cause)
+	w.logger.Warn("rolling back nodes; the rollback will be recorded when writes resume", "error", cause)
 	return true
 }
 
@@ -132,7 +132,7 @@ func (w *Runner) recordEnd() error {
 // unrecordedNote returns a status note if the end of the rollout has not been stored yet.
 func (w *Runner) unrecordedNote() []string {
 	if err := w.store.Replica.DiskError(); err != nil && w.unrecorded.Load() != nil {
-		return []string{"this is not recorded yet: " + err.Error()}
+		return []string{"rollback not recorded yet: " + err.Error()}
 	}
 	return nil
 }
@@ -157,13 +157,14 @@ func stuckNodes(nodes []fleet.Node, release *fleetv1.Release) (notes []string) {
 		switch {
 		case !n.Serves(release) || n.Left:
 		case !n.Connected:
-			notes = append(notes, fmt.Sprintf("node %s is disconnected and may still serve it", n.Name))
+			notes = append(notes, fmt.Sprintf("node %s is disconnected and may still serve the revision", n.Name))
 		case n.Rejected:
-			notes = append(notes, fmt.Sprintf("node %s refuses the rollback and still serves it: %s", n.Name, n.Reason()))
+			notes = append(notes, fmt.Sprintf("node %s rejected the rollback and still serves the revision: %s",
+				n.Name, n.Reason()))
 		}
 	}
 	if more := len(notes) - maxStuckNodes; more > 0 {
-		return append(notes[:maxStuckNodes], fmt.Sprintf("and %d more: pyservectl status", more))
+		return append(notes[:maxStuckNodes], fmt.Sprintf("and %d more; see pyservectl status", more))
 	}
 	return notes
 }

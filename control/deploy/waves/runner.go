@@ -26,8 +26,8 @@ type Runner struct {
 	options Options
 
 	changing sync.Mutex // held while a step is decided and stored; guards the fields below
-	// of identifies the rollout that the fields processes, compare, compared and served describe.
-	of        []byte
+	// rolloutID identifies the rollout described by processes, compare, compared and served.
+	rolloutID []byte
 	processes processes
 	compare   func([]evidence.Sample) evidence.Result
 	compared  comparison
@@ -52,9 +52,9 @@ func NewRunner(t *Tracker, o Options) *Runner {
 func (w *Runner) Run(ctx context.Context) {
 	nodesChanged, stop := w.fleet.Watch()
 	defer stop()
-	looks := make(chan comparison, 1)
-	var looking sync.WaitGroup
-	defer looking.Wait()
+	results := make(chan comparison, 1)
+	var sampling sync.WaitGroup
+	defer sampling.Wait()
 	schedule := sampleSchedule{interval: w.options.Interval}
 	for {
 		stored := w.store.Changed()
@@ -76,8 +76,8 @@ func (w *Runner) Run(ctx context.Context) {
 				schedule.end()
 				continue
 			}
-			looking.Go(func() { looks <- w.sampleAndCompare(ctx, r) })
-		case found := <-looks:
+			sampling.Go(func() { results <- w.sampleAndCompare(ctx, r) })
+		case found := <-results:
 			schedule.end()
 			w.record(found)
 		case <-ctx.Done():
@@ -93,29 +93,29 @@ func (w *Runner) sampleAndCompare(ctx context.Context, r *storev1.Rollout) compa
 	w.changing.Lock()
 	defer w.changing.Unlock()
 	w.begin(r)
-	return comparison{w.of, began, w.compare(samples)}
+	return comparison{w.rolloutID, began, w.compare(samples)}
 }
 
 // record stores a comparison's result, unless another rollout has started in the meantime.
 func (w *Runner) record(found comparison) {
 	w.changing.Lock()
 	defer w.changing.Unlock()
-	if string(found.of) == string(w.of) {
+	if string(found.rolloutID) == string(w.rolloutID) {
 		w.compared = found
 	}
 }
 
 // begin resets the per-rollout state if r is a new rollout. The caller must hold w.changing.
 func (w *Runner) begin(r *storev1.Rollout) {
-	if id := r.GetRevision().GetRelease().GetSignature(); string(id) != string(w.of) {
-		w.of, w.processes, w.compare, w.compared, w.served = id, processes{}, w.options.NewComparison(), comparison{}, time.Time{}
+	if id := r.GetRevision().GetRelease().GetSignature(); string(id) != string(w.rolloutID) {
+		w.rolloutID, w.processes, w.compare, w.compared, w.served = id, processes{}, w.options.NewComparison(), comparison{}, time.Time{}
 	}
 }
 
 // step selects and executes the next action; a failed action is retried on the next call. It reports whether
 // to sample the nodes immediately, because the comparison excludes requests between a node's update and its
 // next sample.
-func (w *Runner) step(ctx context.Context) (lookNow bool) {
+func (w *Runner) step(ctx context.Context) (sampleNow bool) {
 	w.changing.Lock()
 	defer w.changing.Unlock()
 	r := w.Latest()
@@ -218,7 +218,7 @@ func (w *Runner) expand(ctx context.Context, r *storev1.Rollout, m Snapshot, d D
 	w.served, w.sampleNow = time.Time{}, false
 	w.FollowStore()
 	wave, total := w.progress(next)
-	text := fmt.Sprintf("wave %d of %d: %d of %d nodes get it", wave, total, len(chosen), len(all))
+	text := fmt.Sprintf("wave %d of %d: updating %d of %d nodes", wave, total, len(chosen), len(all))
 	revision := r.GetRevision()
 	w.options.Journal.AddFor(revision.GetTeam(), journal.RolloutWave, journal.Revision(revision.GetRelease().GetRevision()), text)
 	w.logger.Info("starting the next wave", "revision", r.GetRevision().GetRelease().GetRevision(), "wave", wave,

@@ -22,9 +22,9 @@ const (
 
 // comparison is the result of one comparison of the nodes.
 type comparison struct {
-	of     []byte // rollout identifier; see Runner.of
-	began  time.Time
-	result evidence.Result
+	rolloutID []byte
+	began     time.Time
+	result    evidence.Result
 }
 
 // takeSamples returns the counters of the connected nodes, each labeled as updated or not. It omits nodes

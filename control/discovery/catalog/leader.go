@@ -153,7 +153,7 @@ func (l *leader) pass(ctx context.Context) (deferred bool) {
 	for _, w := range due {
 		if w.err != nil {
 			l.notBefore[w.key] = now.Add(time.Second)
-			failures[w.key] = failure{"cannot store the list: " + w.err.Error(), l.Now()}
+			failures[w.key] = failure{"cannot store the endpoint list: " + w.err.Error(), l.Now()}
 			continue
 		}
 		l.notBefore[w.key] = now.Add(time.Duration(w.size) * time.Second / listWriteRate)
@@ -258,7 +258,7 @@ func (l *leader) setFailures(next map[string]failure, writes, due []*write) {
 	}
 	for key := range l.failures {
 		if _, ok := next[key]; !ok {
-			l.Journal.Add(journal.DiscoveryRecovered, key, "the list is no longer stale")
+			l.Journal.Add(journal.DiscoveryRecovered, key, "endpoint list is no longer stale")
 		}
 	}
 	l.failures = next

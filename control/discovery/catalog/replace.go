@@ -61,7 +61,7 @@ func (c *Catalog) Replace(
 		response.Open, err = c.awaitDrained(ctx, &fleetv1.EndpointQuery{Key: ch.key, Addresses: removed}, drain)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the members were replaced, but the old ones may still have requests: %w", err)
+		return nil, fmt.Errorf("members replaced, but the old members may still have requests in flight: %w", err)
 	}
 	return response, nil
 }
@@ -146,7 +146,7 @@ func withoutPending(members []*storev1.Member) ([]*storev1.Member, error) {
 func (c *Catalog) awaitHealthy(ctx context.Context, ch change, wait time.Duration) error {
 	deadline := time.Now().Add(wait)
 	for {
-		obstacle := c.healthObstacle(ctx, ch)
+		obstacle := c.unhealthyReason(ctx, ch)
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
@@ -155,7 +155,7 @@ func (c *Catalog) awaitHealthy(ctx context.Context, ch change, wait time.Duratio
 		case obstacle == "":
 			return nil
 		case !time.Now().Before(deadline):
-			return fmt.Errorf("the new members were not healthy within %s (%s): %w", wait, obstacle, ErrNotReplaced)
+			return fmt.Errorf("new members did not become healthy within %s (%s): %w", wait, obstacle, ErrNotReplaced)
 		}
 		if err := c.pause(ctx); err != nil {
 			return err
@@ -163,8 +163,8 @@ func (c *Catalog) awaitHealthy(ctx context.Context, ch change, wait time.Duratio
 	}
 }
 
-// healthObstacle returns a reason the addresses are not ready for traffic, or "".
-func (c *Catalog) healthObstacle(ctx context.Context, ch change) string {
+// unhealthyReason returns a reason the addresses are not ready for traffic, or "".
+func (c *Catalog) unhealthyReason(ctx context.Context, ch change) string {
 	if c.inUse()[ch.key] == nil {
 		return ""
 	}

@@ -49,7 +49,7 @@ func New(o Options) (*Source, error) {
 	config := &tls.Config{}
 	if o.CAFile != "" {
 		if !strings.HasPrefix(o.URL, "https://") {
-			return nil, errors.New("a CA file requires an https:// URL")
+			return nil, errors.New("CA file requires an https:// URL")
 		}
 		pem, err := os.ReadFile(o.CAFile)
 		if err == nil {

@@ -189,7 +189,7 @@ func (w *watcher) publish(ctx context.Context) error {
 	// Slices contain only target ports. A number may be the Service's port instead, as in an Ingress.
 	if number, err := strconv.Atoi(w.service.GetPort()); err == nil && w.someSliceLacksPort() {
 		if err := w.lookUpPortName(ctx, number); err != nil {
-			return fmt.Errorf("the pods have no port %d, and the Service lookup failed: %v", number, withStatusMessage(err))
+			return fmt.Errorf("pods have no port %d, and the Service lookup failed: %v", number, withStatusMessage(err))
 		}
 	}
 	endpoints, err := endpointsOf(w.slices, w.service.GetPort(), w.portName)

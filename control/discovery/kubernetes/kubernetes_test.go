@@ -130,8 +130,8 @@ func TestEndpointsOf(t *testing.T) {
 		{"admin", []string{two + "," + v4, with("")}, "10.0.0.1:81"},
 		{"81", []string{two + "," + v4}, "10.0.0.1:81"},
 		{"90", []string{v4}, "10.0.0.1:90"},
-		{"", []string{two + "," + v4}, `error: the backend needs a port; the endpoints have ["admin 81/TCP" "http 80/TCP"]`},
-		{"web", []string{two + "," + v4}, `error: no TCP port "web"; the endpoints have ["admin 81/TCP" "http 80/TCP"]`},
+		{"", []string{two + "," + v4}, `error: backend requires a port; available ports: ["admin 81/TCP" "http 80/TCP"]`},
+		{"web", []string{two + "," + v4}, `error: no TCP port "web"; available ports: ["admin 81/TCP" "http 80/TCP"]`},
 	} {
 		all := make(map[string]*slice)
 		for i, text := range c.slices {

@@ -108,9 +108,9 @@ func endpointsOf(all map[string]*slice, want string, portName *string) ([]model.
 	if populated && !matched {
 		ports := slices.Sorted(maps.Keys(offered))
 		if want == "" {
-			return nil, fmt.Errorf("the backend needs a port; the endpoints have %q", ports)
+			return nil, fmt.Errorf("backend requires a port; available ports: %q", ports)
 		}
-		return nil, fmt.Errorf("no TCP port %q; the endpoints have %q", want, ports)
+		return nil, fmt.Errorf("no TCP port %q; available ports: %q", want, ports)
 	}
 	endpoints := make([]model.Endpoint, 0, len(states))
 	for _, address := range slices.Sorted(maps.Keys(states)) {

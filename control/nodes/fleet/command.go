@@ -18,7 +18,7 @@ var (
 	// ErrBusy means that too many commands to the node are pending.
 	ErrBusy = errors.New("has too many pending commands")
 	// ErrDisconnected means that the node's stream ended before it returned the result.
-	ErrDisconnected = errors.New("disconnected before it responded")
+	ErrDisconnected = errors.New("disconnected before responding")
 )
 
 const (
@@ -123,7 +123,7 @@ func (s *session) handleResult(m *fleetv1.NodeResult) {
 	delete(s.commands, m.GetId())
 	m.Backends = m.Backends[:min(len(m.Backends), maxResultBackends)]
 	if proto.Size(m) > maxResultBytes {
-		m = &fleetv1.NodeResult{Id: m.GetId(), Reason: "the node's result is too large to display"}
+		m = &fleetv1.NodeResult{Id: m.GetId(), Reason: "node result too large to display"}
 	}
 	c.result <- m
 }

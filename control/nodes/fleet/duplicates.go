@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// copyMemory is the period for which a duplicate identity is reported after its last connection attempt.
+	// duplicateRetention is the period for which a duplicate identity is reported after its last connection attempt.
 	// The duplicate retries within seconds, but possibly against another control node.
-	copyMemory = 30 * time.Second
+	duplicateRetention = 30 * time.Second
 	// maxCopies limits the duplicate identities tracked locally and per follower.
 	maxCopies = 1000
 )
@@ -31,7 +31,7 @@ type copies map[string]copiedIdentity
 // add records a duplicate and reports whether it is new.
 func (c copies) add(name, address string, now time.Time) (fresh bool) {
 	for known, copied := range c {
-		if now.Sub(copied.last) > copyMemory {
+		if now.Sub(copied.last) > duplicateRetention {
 			delete(c, known)
 		}
 	}
@@ -64,7 +64,7 @@ func DuplicateNote(address string) string {
 	if address == "" {
 		address = "another address"
 	}
-	return "a second process uses its identity, at " + address + ": its data directory was copied; that process is not ready"
+	return "a second process at " + address + " uses a copy of this node's data directory and is not ready"
 }
 
 // DuplicateIdentities maps the name of each duplicated node to the second process's address.
@@ -74,7 +74,7 @@ func (f *Fleet) DuplicateIdentities() map[string]string {
 	out := map[string]string{}
 	add := func(c copies) {
 		for name, copied := range c {
-			if f.options.Now().Sub(copied.last) <= copyMemory {
+			if f.options.Now().Sub(copied.last) <= duplicateRetention {
 				out[name] = copied.address
 			}
 		}
@@ -92,7 +92,7 @@ func (f *Fleet) copyReports() []*replicav1.CopiedIdentity {
 	defer f.mu.Unlock()
 	var out []*replicav1.CopiedIdentity
 	for name, copied := range f.copies {
-		if f.options.Now().Sub(copied.last) <= copyMemory {
+		if f.options.Now().Sub(copied.last) <= duplicateRetention {
 			out = append(out, &replicav1.CopiedIdentity{Node: name, Address: copied.address})
 		}
 	}

@@ -39,12 +39,12 @@ func TestCopyIsReportedWhileItTries(t *testing.T) {
 	withFleet(t, Options{Journal: events}, func(t *testing.T, f *Fleet) {
 		for range 3 {
 			connectCopy(f)
-			advance(copyMemory / 2)
+			advance(duplicateRetention / 2)
 		}
 		if _, known := f.DuplicateIdentities()["a"]; !known {
 			t.Error("the copy is not reported")
 		}
-		advance(copyMemory)
+		advance(duplicateRetention)
 		if recent, _ := events.Recent(10); len(recent) != 1 || recent[0].Kind != journal.NodeCopied {
 			t.Errorf("the events are %v, want one for the copy", recent)
 		}

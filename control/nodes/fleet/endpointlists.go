@@ -73,7 +73,7 @@ func (s *session) endpointListsUpdate() func() error {
 // endpointsPerPart is the target number of endpoints in an EndpointUpdate. A list is never split.
 const endpointsPerPart = 5000
 
-// update returns the messages that bring a node from has to l.
+// update returns the messages that update a node's lists, given in has, to l.
 func (l *endpointLists) update(has *endpointLists) (parts []*fleetv1.ToNode) {
 	part, size := &fleetv1.EndpointUpdate{}, 0
 	flush := func() {

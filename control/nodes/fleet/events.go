@@ -10,7 +10,7 @@ import (
 )
 
 func connectMessage(s *session) string {
-	serving := "serving nothing yet"
+	serving := "no config yet"
 	if s.applied != nil {
 		serving = fmt.Sprintf("serving revision %d", s.applied.GetRevision())
 	}

@@ -110,7 +110,7 @@ func TestNodeThatLacksAnOptionIsNotOfferedTheBundle(t *testing.T) {
 		checkProgress(t, f, "older", one, rollout.Committed)
 
 		f.Propose(two)
-		const reason = "its version does not support `auth`: upgrade the node, or apply without it"
+		const reason = "node version does not support `auth`: upgrade the node, or apply without it"
 		if state, note := f.Progress("older", two); state != rollout.Refused || note != reason {
 			t.Errorf("right after the proposal, the state is %d, %q", state, note)
 		}

@@ -254,7 +254,7 @@ func (c *leaderClient) proposeIncoming() {
 		}
 	}
 	if err != nil {
-		c.fleet.options.Logger.Error("cannot rebuild the bundle that the leader proposed",
+		c.fleet.options.Logger.Error("cannot rebuild the leader's proposed bundle",
 			"revision", in.head.GetRelease().GetRevision(), "error", err)
 		return // the nodes time out, which aborts the apply
 	}

@@ -19,7 +19,7 @@ var (
 	// ErrFollowerHello means that the stream did not begin with an Attendance message.
 	ErrFollowerHello = errors.New("follower stream did not begin with an Attendance message")
 	// ErrSuperseded means that the follower opened another stream.
-	ErrSuperseded = errors.New("the control node opened a newer stream")
+	ErrSuperseded = errors.New("superseded by a newer stream from the same control node")
 	// ErrLeadershipLost means that this control node is no longer the leader.
 	ErrLeadershipLost = errors.New("this control node is no longer the leader")
 )
@@ -131,7 +131,7 @@ func (f *Fleet) removeFollower(fl *follower) {
 	if f.followers[fl.id] == fl {
 		delete(f.followers, fl.id)
 		fl.disconnectNodes()
-		f.options.Journal.Add(journal.ControlGone, fl.name, "its connection ended: "+context.Cause(fl.ctx).Error())
+		f.options.Journal.Add(journal.ControlGone, fl.name, "connection closed: "+context.Cause(fl.ctx).Error())
 		f.notify()
 	}
 }

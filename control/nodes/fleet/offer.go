@@ -186,7 +186,7 @@ func (s *session) refuseUnsupported(target *Target) (log func()) {
 	if len(missing) > 1 {
 		without = "them"
 	}
-	reason := fmt.Sprintf("its version does not support `%s`: upgrade the node, or apply without %s",
+	reason := fmt.Sprintf("node version does not support `%s`: upgrade the node, or apply without %s",
 		strings.Join(missing, "`, `"), without)
 	log = s.refuse(target, boundRefusals([]*fleetv1.Refusal{{Reason: reason}}))
 	s.refused.retry = s.fleet.options.Now().Add(untilReconnect)

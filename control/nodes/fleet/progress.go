@@ -54,7 +54,7 @@ func (f *Fleet) progress(name string, t *Target) (rollout.State, string) {
 	return rollout.Offered, ""
 }
 
-const stoppingNote = "it is stopping"
+const stoppingNote = "node is stopping"
 
 const maxListedRefusals = 10
 

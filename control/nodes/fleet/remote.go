@@ -76,9 +76,9 @@ func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, conn
 			fmt.Sprintf("to control node %s, version %s, serving revision %d", fl.name, r.GetVersion(), r.GetApplied().GetRevision()))
 	case old == nil || !old.report.GetConnected():
 	case !r.GetConnected() && r.GetLeft():
-		f.options.Journal.Add(journal.NodeLeft, name, "it shut down gracefully")
+		f.options.Journal.Add(journal.NodeLeft, name, "shut down gracefully")
 	case !r.GetConnected():
-		f.options.Journal.Add(journal.NodeDisconnected, name, "its stream to control node "+fl.name+" ended")
+		f.options.Journal.Add(journal.NodeDisconnected, name, "connection to control node "+fl.name+" closed")
 	case r.GetRefused() != 0 && r.GetRefused() != old.report.GetRefused():
 		f.options.Journal.Add(journal.NodeRefused, name,
 			fmt.Sprintf("revision %d: %s", r.GetRefused(), describeRefusals(r.GetRefusals())))
@@ -209,7 +209,7 @@ func (f *Fleet) DisconnectReason(name string) string {
 // disconnectReason is DisconnectReason for callers that hold mu.
 func (f *Fleet) disconnectReason(name string) string {
 	if n, ok := f.disconnected[name]; ok && n.LostControl != "" {
-		return fmt.Sprintf("it was connected to control node %s, which disconnected", n.LostControl)
+		return fmt.Sprintf("was connected to control node %s, which disconnected", n.LostControl)
 	}
-	return "its connection ended"
+	return "connection closed"
 }

@@ -58,16 +58,16 @@ type session struct {
 // Errors that end a node's stream. The node logs them too.
 var (
 	// ErrClosed means that this control node is shutting down.
-	ErrClosed = errors.New("control is stopping")
+	ErrClosed = errors.New("control node is stopping")
 	// ErrReplaced means that the node opened another stream.
-	ErrReplaced = errors.New("the node opened a newer stream")
+	ErrReplaced = errors.New("superseded by a newer stream from the same node")
 	// ErrDuplicateIdentity means that two running processes share a node's identity.
 	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; " +
-		"was its data directory copied? Enroll each node separately")
+		"enroll each node separately instead of copying its data directory")
 	// ErrHello means that the stream did not begin with Hello.
 	ErrHello = errors.New("stream did not begin with Hello")
 	// ErrStalled means that the node did not receive a message within SendTimeout.
-	ErrStalled = errors.New("the node did not receive a message in time")
+	ErrStalled = errors.New("timed out sending a message to the node")
 )
 
 const (
@@ -202,9 +202,9 @@ func (f *Fleet) removeSession(s *session, reason error) (left bool) {
 	last.Connected, last.Left, last.Since = false, s.leaving, f.options.Now()
 	f.disconnected[s.name] = last
 	if s.leaving {
-		f.options.Journal.Add(journal.NodeLeft, s.name, "it shut down gracefully")
+		f.options.Journal.Add(journal.NodeLeft, s.name, "shut down gracefully")
 	} else {
-		f.options.Journal.Add(journal.NodeDisconnected, s.name, "its connection ended: "+reason.Error())
+		f.options.Journal.Add(journal.NodeDisconnected, s.name, "connection closed: "+reason.Error())
 	}
 	f.notify()
 	return s.leaving

@@ -21,7 +21,7 @@ import (
 // State describes a control node's cluster membership on disk.
 type State int32
 
-// The states, in the order in which they occur.
+// States, in chronological order.
 const (
 	Unknown State = iota // disk not read yet
 	Empty                // not in any cluster
@@ -170,7 +170,7 @@ func (b *Bootstrap) next(ctx context.Context) decision {
 		return again
 	}
 	if !slices.Equal(processes(first), processes(second)) {
-		return decision{reason: "the control nodes are changing"}
+		return decision{reason: "the set of control nodes is still changing"}
 	}
 	return d
 }
@@ -216,15 +216,15 @@ func (b *Bootstrap) decide(peers []Peer) decision {
 	first := slices.Min(keys(names))
 	switch {
 	case len(members) > 0 && slices.ContainsFunc(members, func(m Peer) bool { return !bytes.Equal(m.CAHash, members[0].CAHash) }):
-		return decision{reason: "found two clusters, and this control node cannot determine which to join: " +
+		return decision{reason: "found two clusters and cannot determine which to join; " +
 			"move the --data-dir of one cluster away"}
 	case len(members) > 0:
 		return decision{action: joinCluster, members: members}
 	case len(missing) > 0:
 		return decision{reason: strings.Join(missing, "; ")}
 	case o.JoinOnly:
-		return decision{reason: "the control token was issued by a cluster, but no control node belongs to one. " +
-			"If that cluster is lost, choose another token: openssl rand -hex 32"}
+		return decision{reason: "the control token was issued by an existing cluster, " +
+			"but no control node belongs to it; if that cluster is lost, generate a new token with openssl rand -hex 32"}
 	case len(names) < o.Expect:
 		return decision{reason: fmt.Sprintf("--join reaches %d control nodes, but --bootstrap-expect is %d", len(names), o.Expect)}
 	case b.State() == Joining:

@@ -378,7 +378,7 @@ func TestDecide(t *testing.T) {
 func TestControlWithJoinTokenDoesNotBootstrap(t *testing.T) {
 	b := New(Options{Name: "c0", Instance: "0", Expect: 1, JoinOnly: true})
 	b.SetState(Empty)
-	if d := b.decide(nil); d.action != wait || !strings.Contains(d.reason, "issued by a cluster") {
+	if d := b.decide(nil); d.action != wait || !strings.Contains(d.reason, "issued by an existing cluster") {
 		t.Errorf("got %+v", d)
 	}
 }

@@ -25,11 +25,11 @@ func (c *Comparison) Observe(samples []Sample) Result {
 	}
 	c.beginWave(samples)
 	others := c.othersHistory(samples)
-	looks := map[string]*observation{}
+	observations := map[string]*observation{}
 	for i := range samples {
-		c.count(&samples[i], others, looks)
+		c.count(&samples[i], others, observations)
 	}
-	for name, l := range looks {
+	for name, l := range observations {
 		if c.started {
 			c.routes[name].add(l, others[name])
 		}
@@ -85,7 +85,7 @@ func (c *Comparison) othersHistory(samples []Sample) map[string]*history {
 }
 
 // count adds a node's counts since its previous sample to the pending observations.
-func (c *Comparison) count(s *Sample, others map[string]*history, looks map[string]*observation) {
+func (c *Comparison) count(s *Sample, others map[string]*history, observations map[string]*observation) {
 	n := c.nodes[s.Node]
 	if n == nil {
 		n = newNode(s)
@@ -96,18 +96,20 @@ func (c *Comparison) count(s *Sample, others map[string]*history, looks map[stri
 		}
 	}
 	if n.comparable(s) {
-		c.countRoute(n, allRequests, s.All, others, looks)
+		c.countRoute(n, allRequests, s.All, others, observations)
 		for name, now := range s.Routes {
 			if _, known := n.counts[name]; known || !n.partial {
-				c.countRoute(n, name, now, others, looks)
+				c.countRoute(n, name, now, others, observations)
 			}
 		}
 	}
 	n.follow(s)
 }
 
-func (c *Comparison) countRoute(n *node, name string, now Counts, others map[string]*history, looks map[string]*observation) {
-	l, r := looks[name], c.routes[name]
+func (c *Comparison) countRoute(
+	n *node, name string, now Counts, others map[string]*history, observations map[string]*observation,
+) {
+	l, r := observations[name], c.routes[name]
 	if r == nil {
 		r = newRoute()
 		c.routes[name] = r
@@ -117,7 +119,7 @@ func (c *Comparison) countRoute(n *node, name string, now Counts, others map[str
 	}
 	if l == nil {
 		l = &observation{}
-		looks[name] = l
+		observations[name] = l
 		r.chooseSlow(others[name])
 	}
 	counted := now.since(n.counts[name]).tally(r.slow)

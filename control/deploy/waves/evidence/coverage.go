@@ -39,6 +39,6 @@ func (c *Comparison) coverage(limit float64, sufficient bool) string {
 	if more := len(few) - namedRoutes; more > 0 {
 		names += fmt.Sprintf(" and %d more", more)
 	}
-	return fmt.Sprintf("%s; %d of %d routes with traffic were compared, with too few requests for %s", served, compared,
+	return fmt.Sprintf("%s; %d of %d routes with traffic were compared; too few requests for %s", served, compared,
 		compared+len(few), names)
 }

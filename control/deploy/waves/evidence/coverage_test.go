@@ -13,7 +13,7 @@ func TestReasonDescribesTheComparison(t *testing.T) {
 		want  string
 	}{
 		{rate: 100, want: `^\d+ requests on nodes with the new revision; every route with traffic was compared$`},
-		{rate: 300, quiet: 5, want: `; 5 of 10 routes with traffic were compared, with too few requests for /5, /6, /7 and 2 more$`},
+		{rate: 300, quiet: 5, want: `; 5 of 10 routes with traffic were compared; too few requests for /5, /6, /7 and 2 more$`},
 		{rate: 0.3, want: `^\d+ requests on nodes with the new revision; no route had enough traffic to compare$`},
 		{rate: 1e-9, want: `^no requests on nodes with the new revision, so nothing was compared$`},
 	} {

@@ -3,7 +3,7 @@ package evidence
 // earlyCounts holds a route's counts since the first node was updated, including incomplete observations. It
 // detects a completely broken route within two seconds; the sequential test would need several more.
 type earlyCounts struct {
-	looks int
+	samples int
 	// failing is the number of samples with bad requests on updated nodes.
 	failing [measures]int
 	// These tallies have the same meaning as the corresponding fields of route.
@@ -14,16 +14,16 @@ const (
 	// missingRequests is the minimum shortfall of good requests for an outright failure. In a small cluster,
 	// a few idle clients can cause a smaller shortfall.
 	missingRequests = 8
-	// outrightLooks is the minimum number of samples that must show failures, so that a blip while a node
+	// minFailingSamples is the minimum number of samples that must show failures, so that a blip while a node
 	// switches revisions cannot decide the verdict.
-	outrightLooks = 2
-	// leftovers is the share of expected requests that may still succeed because they started on the old
+	minFailingSamples = 2
+	// inFlightShare is the share of expected requests that may still succeed because they started on the old
 	// revision.
-	leftovers = 0.1
+	inFlightShare = 0.1
 )
 
 func (s *earlyCounts) add(l *observation, others *history) {
-	s.looks++
+	s.samples++
 	for m, bad := range l.updated.bad {
 		if bad > 0 {
 			s.failing[m]++
@@ -41,10 +41,10 @@ func (s *earlyCounts) add(l *observation, others *history) {
 // other nodes.
 func (s *earlyCounts) additional(m Metric) float64 { return s.updated.bad[m] - s.expected.bad[m] }
 
-// lasts reports whether the updated nodes had bad requests in at least half of the samples, as they would
+// persists reports whether the updated nodes had bad requests in at least half of the samples, as they would
 // with a broken revision. This rules out a scanner that is briefly a quiet route's only client.
-func (s *earlyCounts) lasts(m Metric) bool {
-	return s.failing[m] >= outrightLooks && 2*s.failing[m] >= s.looks
+func (s *earlyCounts) persists(m Metric) bool {
+	return s.failing[m] >= minFailingSamples && 2*s.failing[m] >= s.samples
 }
 
 // failsOutright reports whether nearly all requests have failed since the update, although they succeeded
@@ -52,8 +52,8 @@ func (s *earlyCounts) lasts(m Metric) bool {
 // client removes no good requests, and a pause in traffic adds no bad ones.
 func (s *earlyCounts) failsOutright(m Metric) bool {
 	expected := s.expected.served()
-	return s.lasts(m) && expected >= missingRequests && s.updated.served() <= leftovers*expected &&
-		s.additional(m) >= expected/2 && s.updated.rate(m) > 1-leftovers && s.usual.rate(m) < 0.5
+	return s.persists(m) && expected >= missingRequests && s.updated.served() <= inFlightShare*expected &&
+		s.additional(m) >= expected/2 && s.updated.rate(m) > 1-inFlightShare && s.usual.rate(m) < 0.5
 }
 
 // outright returns the busiest route that fails outright, or nil.

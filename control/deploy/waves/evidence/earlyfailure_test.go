@@ -38,7 +38,7 @@ func TestPauseInGoodRequestsIsNotAFailure(t *testing.T) {
 		"they always failed on the node":  {count(10, 10), count(20, 0), count(10, 9), false},
 	} {
 		var s earlyCounts
-		for range outrightLooks { // half of the other nodes' traffic is expected
+		for range minFailingSamples { // half of the other nodes' traffic is expected
 			s.add(&observation{updated: half(test.updated), others: half(test.others), usual: half(test.usual), volume: 1},
 				&history{volume: 2})
 		}

@@ -17,7 +17,7 @@ func (c *Comparison) finding(s *suspicion) Result {
 		}
 	}
 	r := Result{Route: s.name, Metric: s.measure, Updated: s.updated.share(s.measure), Others: s.others.share(s.measure)}
-	r.Reason = s.sentence(&r)
+	r.Reason = s.message(&r)
 	return r
 }
 
@@ -62,7 +62,7 @@ func (c *Comparison) lostRoute() (worst Result, ok bool) {
 	}
 	rejected := 0.0
 	for _, name := range []string{allRequests, unrouted} {
-		if r := c.routes[name]; r != nil && r.start.lasts(ClientErrors) {
+		if r := c.routes[name]; r != nil && r.start.persists(ClientErrors) {
 			rejected = max(rejected, r.start.additional(ClientErrors))
 		}
 	}
@@ -91,15 +91,15 @@ func (c *Comparison) lost(route string) Result {
 func nameOf(route string) string {
 	switch route {
 	case allRequests:
-		return "all routes together"
+		return "all routes combined"
 	case unrouted:
 		return "requests without a route"
 	}
 	return "route " + route
 }
 
-// sentence formats a result's figures as a message.
-func (s *suspicion) sentence(r *Result) string {
+// message formats a result's figures as a message.
+func (s *suspicion) message(r *Result) string {
 	what := map[Metric]string{Errors: "failed", ClientErrors: "got a 4xx status", Slow: "were slow"}[r.Metric]
 	if r.Metric == Errors && s.updated.noResponse > s.updated.bad[Errors]/2 {
 		what = "failed without a backend response"

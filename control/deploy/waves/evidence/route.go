@@ -8,9 +8,9 @@ const (
 	// unknownShare is the accepted share of errors when there is no baseline.
 	unknownShare = 0.25
 	// If the other nodes served fewer than fewRequests requests, their share of bad requests cannot be
-	// estimated, so up to maxLooks samples are merged into one observation.
-	fewRequests = 20
-	maxLooks    = 10
+	// estimated, so up to maxMergedSamples samples are merged into one observation.
+	fewRequests      = 20
+	maxMergedSamples = 10
 	// minHistory is the number of requests needed to choose a slow threshold.
 	minHistory = 100
 	// maxHandicap limits the allowance for a node that has always been worse than the others.
@@ -48,7 +48,7 @@ type route struct {
 
 // observation holds both groups' counts for a route over the same period.
 type observation struct {
-	looks           int
+	samples         int
 	updated, others tally
 	usual           tally
 	// volume is the updated nodes' expected good requests per second, assuming the pre-rollout traffic
@@ -81,13 +81,13 @@ func (r *route) beginWave() {
 func (r *route) add(l *observation, others *history) {
 	r.start.add(l, others)
 	p := &r.pending
-	p.looks++
+	p.samples++
 	p.updated.add(l.updated)
 	p.others.add(l.others)
 	p.usual.add(l.usual)
 	p.volume = l.volume
 	known := others != nil && others.Requests > 0
-	if p.updated.requests == 0 && p.looks < maxLooks || known && p.others.requests < fewRequests && p.looks < maxLooks {
+	if p.samples < maxMergedSamples && (p.updated.requests == 0 || known && p.others.requests < fewRequests) {
 		return
 	}
 	if p.updated.requests > 0 {

@@ -23,7 +23,7 @@ func (t *timeline) add(observed tally) {
 	t.last++
 }
 
-// merge merges adjacent periods.
+// merge halves the resolution by combining adjacent periods.
 func (t *timeline) merge() {
 	for i := range t.periods {
 		if i%2 == 0 {
