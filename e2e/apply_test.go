@@ -114,7 +114,7 @@ func TestApplyNamesANodeThatHangs(t *testing.T) {
 	b := newBackend(t, "b")
 	c.mustApply(route("/one", b.port))
 	c.node("n2").signal(t, syscall.SIGSTOP)
-	c.apply(route("/two", b.port), "--timeout", "2s").expect(t, 1, "node n2", "in time", "nothing was changed", "revision 1")
+	c.apply(route("/two", b.port), "--timeout", "2s").expect(t, 1, "node n2", "timed out preparing", "nothing was changed", "revision 1")
 	client := newClient(t, nil, false)
 	get(t, client, "http://"+c.node("n1").listen+"/one/x").received(t)
 	c.node("n2").signal(t, syscall.SIGCONT)

@@ -72,7 +72,7 @@ func TestIdentityWithThreeControls(t *testing.T) {
 	}
 	n1 := launch(t, command{name: "n1", program: programs.pyserve, args: args("n1", c3, token)})
 	c.connected("n1")
-	pyserve(t, nil, args("n2", c2, token)...).expectOneLine(t, "refuses", "used up")
+	pyserve(t, nil, args("n2", c2, token)...).expectOneLine(t, "refuses", "no uses left")
 	n2 := launch(t, command{name: "n2", program: programs.pyserve, args: args("n2", c2, c.joinToken())})
 	c.connected("n2")
 
@@ -110,7 +110,7 @@ func TestIdentityWithThreeControls(t *testing.T) {
 	c.connected("n1")
 	c.connected("n2")
 	at(c4, "node", "revoke", "n1").must(t, 0, "node n1 revoked")
-	n1.logs(t, "the node's registration was revoked")
+	n1.logs(t, "node registration was revoked")
 	for _, d := range []*daemon{c1, c2, c3, c4} {
 		r := at(d, "audit").must(t, 0, "RotateAuthority", "FinishRotation", "RevokeNode", "Enroll", "is intact")
 		if strings.Contains(r.stdout, "control (control)  RevokeNode") {

@@ -72,7 +72,7 @@ func TestOneCommandStartsEveryControl(t *testing.T) {
 		d.logs(t, "waiting for the other control nodes")
 	}
 	c.start(controls[0])
-	first.logs(t, "none has a cluster; creating it")
+	first.logs(t, "bootstrapping a new cluster")
 	first.kill()
 	c.start(first)
 	c.oneCluster(controls)

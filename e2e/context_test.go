@@ -75,11 +75,11 @@ func TestRevokedContext(t *testing.T) {
 	first := create("alice.yaml")
 	with(first).must(t, 0)
 	c.ctl("context", "revoke", "alice").must(t, 0, "context alice revoked")
-	with(first).expect(t, 2, "alice: the context was revoked")
+	with(first).expect(t, 2, "alice: context was revoked")
 	second := create("alice-2.yaml")
 	c.control.kill()
 	c.restartControl()
-	with(first).expect(t, 2, "alice: the context was revoked")
+	with(first).expect(t, 2, "alice: context was revoked")
 	with(second).must(t, 0)
 	var list struct {
 		Contexts []struct {

@@ -114,7 +114,7 @@ func TestControlsOfThreeVersions(t *testing.T) {
 			return
 		}
 		if c.leads(controls...).program == later {
-			c.ctl("token", "revoke", token).expect(t, 2, "needs a newer version of pyserve on")
+			c.ctl("token", "revoke", token).expect(t, 2, "requires a newer version of pyserve on")
 		}
 		c.ctl("status").expect(t, 0, "require upgrading control")
 	})
@@ -146,7 +146,7 @@ func TestControlsOfThreeVersions(t *testing.T) {
 		c3.program = program
 		for range 2 {
 			c.start(c3)
-			if code := c3.wait(t); code != 2 || !strings.Contains(c3.stderr.String(), "written by a newer version of this program") {
+			if code := c3.wait(t); code != 2 || !strings.Contains(c3.stderr.String(), "written by a newer version of pyserve") {
 				t.Errorf("the earlier control ends with %d:\n%s", code, tail(c3.stderr.String()))
 			}
 		}

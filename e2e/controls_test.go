@@ -208,7 +208,7 @@ func TestLostMajority(t *testing.T) {
 	c2.kill()
 	// Without a majority the configuration can be read but not changed.
 	c.ctl("get", "config").must(t, 0, "/a")
-	c.apply(route("/b", b.port)).expect(t, 2, "there is no leader")
+	c.apply(route("/b", b.port)).expect(t, 2, "no leader")
 	c3.stop(t)
 	c3.flags = []string{"--force-single"}
 	c.start(c3)
@@ -245,7 +245,7 @@ func TestControlsRestartOneByOne(t *testing.T) {
 	if !c.up(c2) {
 		t.Fatalf("c2 did not start alone:\n%s", tail(c2.stderr.String()))
 	}
-	c.apply(route("/b", b.port)).expect(t, 2, "there is no leader")
+	c.apply(route("/b", b.port)).expect(t, 2, "no leader")
 	c.start(c3)
 	if !c.up(c3) {
 		t.Fatalf("c3 did not start:\n%s", tail(c3.stderr.String()))
@@ -290,7 +290,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	data[len(data)/2] ^= 1
-	c.ctl("restore", "--yes", c.write("damaged.backup", string(data))).expect(t, 2, "not a complete backup")
+	c.ctl("restore", "--yes", c.write("damaged.backup", string(data))).expect(t, 2, "invalid backup")
 	c.ctl("restore", "--yes", file).must(t, 0, "contains revision 1", "replaces revision 3", "restored: revision 1", "epoch 2")
 	if s := c.converged(); s.Revision != 1 {
 		t.Errorf("the status is %+v", s)
@@ -304,7 +304,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Errorf("the status is %+v", s)
 	}
 	foreign := newCluster(t)
-	foreign.ctl("restore", "--yes", file).expect(t, 2, "the backup belongs to another cluster")
+	foreign.ctl("restore", "--yes", file).expect(t, 2, "backup belongs to another cluster")
 }
 
 // TestControlChangesItsAddresses restarts a control node on new addresses, which the rest of the cluster must
@@ -362,7 +362,7 @@ func TestControlWithItsOwnClusterJoins(t *testing.T) {
 	if code := second.wait(t); code != 2 {
 		t.Errorf("a control with a revision ended with %d", code)
 	}
-	for _, text := range []string{"cluster of its own, with revision 1", "get config > config.yaml", second.dataDir + " away"} {
+	for _, text := range []string{"already has a cluster, with revision 1", "get config > config.yaml", second.dataDir + " away"} {
 		if !strings.Contains(second.stderr.String(), text) {
 			t.Errorf("%q is missing in\n%s", text, tail(second.stderr.String()))
 		}
@@ -403,7 +403,7 @@ func TestRevocationWhileTheLeaderHangs(t *testing.T) {
 	leader := c.leads(controls...)
 	controls = slices.DeleteFunc(controls, func(d *daemon) bool { return d == leader })
 	followers := "--control=" + controls[0].listen + "," + controls[1].listen
-	c.ctl("node", "revoke", "n9", followers).must(t, 2, "no node of that name") // opens the connection to the leader
+	c.ctl("node", "revoke", "n9", followers).must(t, 2, "node is not registered") // opens the connection to the leader
 	leader.signal(t, syscall.SIGSTOP)
 	defer leader.signal(t, syscall.SIGCONT)
 	c.ctl("node", "revoke", "n1", followers).must(t, 0, "node n1 revoked")

@@ -49,7 +49,7 @@ func TestCopiedDataDirectory(t *testing.T) {
 			return "/readyz is 200"
 		})
 		twin.logs(t, "node identity is in use by another process")
-		s := c.statusShows("the copy", func(s status) bool { return strings.Contains(s.row("n1").Note, "data directory was copied") })
+		s := c.statusShows("the copy", func(s status) bool { return strings.Contains(s.row("n1").Note, "copy of this node's data directory") })
 		if !s.Converged || probe(c.node("n1").admin, "/readyz") != http.StatusOK {
 			t.Errorf("the copy disturbs the node: %+v", s)
 		}

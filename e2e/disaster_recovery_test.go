@@ -90,12 +90,12 @@ func (f accessFixture) check(c *cluster) {
 	t := c.t
 	t.Helper()
 	c.ctlWithContext(f.alice, "history").expect(t, 0)
-	c.ctlWithContext(f.bob, "history").expect(t, 2, "the context was revoked")
+	c.ctlWithContext(f.bob, "history").expect(t, 2, "context was revoked")
 	used, revoked := c.addNode("n2", "--token-file", f.usedToken), c.addNode("n3", "--token-file", f.revokedToken)
 	c.start(used)
 	c.start(revoked)
 	c.start(c.addNode("edge-1", "--token-file", f.validToken))
-	used.logs(t, "the token is used up")
+	used.logs(t, "token has no uses left")
 	revoked.logs(t, "was revoked")
 	c.connected("edge-1")
 	c.connected("n1")
@@ -143,7 +143,7 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 	// The cluster has no record of a context that is newer than the backup.
 	c.ctlWithContext(carol, "history").expect(t, 0)
 	c.ctl("context", "revoke", "carol").expect(t, 0, "context carol revoked", "no record")
-	c.ctlWithContext(carol, "history").expect(t, 2, "the context was revoked")
+	c.ctlWithContext(carol, "history").expect(t, 2, "context was revoked")
 	c.ctl("context", "list").expect(t, 0, "carol")
 }
 
@@ -173,8 +173,8 @@ func TestRestoreKeepsRevocationsOfRelease(t *testing.T) {
 		c.version, c.control.program = binaries{}, ""
 		c.restartControl()
 		c.ctl("restore", "--yes", "old.backup").must(t, 0)
-		c.ctl("token", "revoke", token).expect(t, 2, "there is no such token")
-		c.ctl("node", "revoke", "n1").expect(t, 2, "no node of that name")
+		c.ctl("token", "revoke", token).expect(t, 2, "no such token")
+		c.ctl("node", "revoke", "n1").expect(t, 2, "node is not registered")
 	})
 }
 

@@ -281,9 +281,9 @@ func TestDrainAndUndrain(t *testing.T) {
 	if code := probe(n1.listen, "/"); code != http.StatusOK {
 		t.Errorf("a new request to the drained node returns %d", code)
 	}
-	c.ctl("drain", "n2").expect(t, 1, "no other node is serving")
+	c.ctl("drain", "n2").expect(t, 1, "no other node is available")
 	c.mustApply(fmt.Sprintf("server:\n  reverse_proxy:\n    - {path: /, host: 127.0.0.1, port: %d, strip_path: false}\n", backend.port))
-	c.ctl("drain", "n9").expect(t, 2, "node n9 is not connected, and no node of that name is enrolled")
+	c.ctl("drain", "n9").expect(t, 2, "node n9 is not connected and is not enrolled")
 	c.ctl("undrain", "n1").must(t, 0, "back in service")
 	c.ready(n1)
 	c.ctl("events").must(t, 0, "node-draining", "node-undrained")

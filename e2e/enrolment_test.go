@@ -23,7 +23,7 @@ func TestNodeWithoutItsDiskEnrollsAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.start(n)
-	n.logs(t, "run this and start the node again: pyservectl node revoke n1")
+	n.logs(t, "run pyservectl node revoke n1 and restart the node")
 	if code := n.wait(t); code != 2 {
 		t.Errorf("exit code %d of the refused node", code)
 	}
@@ -35,7 +35,7 @@ func TestNodeWithoutItsDiskEnrollsAgain(t *testing.T) {
 
 	n.dataDir = old
 	c.start(n)
-	n.logs(t, "now belongs to another key")
+	n.logs(t, "another machine has enrolled under this node name")
 	// The node with the old key is rejected but still serves its bundle.
 	c.ready(n)
 	get(t, newClient(t, nil, false), "http://"+n.listen+"/x").received(t)
@@ -126,7 +126,7 @@ func TestRefusedEnrollments(t *testing.T) {
 	t.Run("a name in use", func(t *testing.T) {
 		pyserve(t, nil, "node", "--name", "n1", "--data-dir", filepath.Join(t.TempDir(), "n1"), "--control", c.control.listen,
 			"--token-file", c.joinToken(), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--gossip", "127.0.0.1:0").
-			expectOneLine(t, `"n1"`, "taken by a connected node")
+			expectOneLine(t, `"n1"`, "in use by a connected node")
 	})
 	t.Run("invalid names", func(t *testing.T) {
 		for _, name := range []string{"", "../n1", "a b", strings.Repeat("x", 200)} {
@@ -180,7 +180,7 @@ func TestJoinTokens(t *testing.T) {
 		name: "edge-1", program: programs.pyserve, args: c.nodeArgs("edge-1", filepath.Join(t.TempDir(), "edge-1"), file),
 	})
 	c.connected("edge-1")
-	refused("edge-2", file, "refuses", "used up")
+	refused("edge-2", file, "refuses", "no uses left")
 
 	var made tokenRow
 	r = c.ctl("token", "create", "--ttl", "1s", "-o", "json").must(t, 0)
@@ -209,7 +209,7 @@ func TestJoinTokens(t *testing.T) {
 	id := strings.Split(string(data), ".")[1]
 	c.ctl("token", "revoke", id).must(t, 0, "token "+id+" revoked", "join-token", "next start")
 	refused("edge-2", c.joinToken(), "refuses", "revoked")
-	c.ctl("token", "revoke", id).expect(t, 2, "there is no such token")
+	c.ctl("token", "revoke", id).expect(t, 2, "no such token")
 	c.control.stop(t)
 	c.restartControl()
 	second := launch(t, command{
@@ -230,9 +230,9 @@ func TestRevokedNode(t *testing.T) {
 	if s := c.status(); !s.Converged || len(s.Nodes) != 1 {
 		t.Errorf("the status is %+v", s)
 	}
-	n2.logs(t, "the node's registration was revoked")
+	n2.logs(t, "node registration was revoked")
 	get(t, newClient(t, nil, false), "http://"+n2.listen+"/x").received(t)
-	c.ctl("node", "revoke", "n2").expect(t, 2, "no node of that name")
+	c.ctl("node", "revoke", "n2").expect(t, 2, "node is not registered")
 	n2.stop(t)
 	if err := os.Remove(filepath.Join(n2.dataDir, "identity.json")); err != nil {
 		t.Fatal(err)

@@ -56,9 +56,9 @@ func TestEvents(t *testing.T) {
 			return fmt.Sprintf("%+v", all)
 		})
 	}
-	expectEvent("control-started", "control", "nothing was applied yet")
+	expectEvent("control-started", "control", "no config applied yet")
 	expectEvent("node-enrolled", "n1", "")
-	expectEvent("node-connected", "n1", "serving nothing yet")
+	expectEvent("node-connected", "n1", "no config yet")
 
 	backend, closeBackend := hold(t) // the health check only connects
 	listen := freePort(t)
@@ -78,7 +78,7 @@ func TestEvents(t *testing.T) {
 	expectEvent("node-connected", "n2", "")
 	c.converged()
 	n2.kill()
-	expectEvent("node-disconnected", "n2", "its connection ended")
+	expectEvent("node-disconnected", "n2", "connection closed")
 	c.start(n2)
 	expectEvent("node-connected", "n2", "serving revision 3")
 	n2.stop(t)

@@ -37,7 +37,7 @@ func TestExplainMatchesForwarding(t *testing.T) {
 	c := newCluster(t, "n1", "n2")
 	b := newBackend(t, "b")
 	client := newClient(t, nil, false)
-	c.ctl("explain", "GET", "http://a/").expect(t, 2, "no connected node serves a configuration")
+	c.ctl("explain", "GET", "http://a/").expect(t, 2, "no connected node serves a config")
 	c.mustApply(fmt.Sprintf(`server:
   host: 127.0.0.1
   reverse_proxy:
@@ -94,8 +94,8 @@ func TestExplainMatchesForwarding(t *testing.T) {
 	c.ctl("explain", "GET", "http://a/api/x").
 		expect(t, 0, "route", "/api", "forward", "GET /x, Host: "+b.address(), "backends", b.address(), "node", "revision 1")
 	c.ctl("explain", "GET", "http://a/../x").expect(t, 1, "400", "escapes the root")
-	c.ctl("explain", "GET", "http://a/", "--node", "n9").expect(t, 2, "node n9 is not connected, and no node of that name is enrolled")
-	c.ctl("explain", "GET", "ftp://a/").expect(t, 2, "is not supported: use http:// or https://")
+	c.ctl("explain", "GET", "http://a/", "--node", "n9").expect(t, 2, "node n9 is not connected and is not enrolled")
+	c.ctl("explain", "GET", "ftp://a/").expect(t, 2, "unsupported scheme ftp://; use http:// or https://")
 
 	// explain reports an unresponsive node and selects a connected one.
 	c.node("n1").signal(t, syscall.SIGSTOP)

@@ -78,7 +78,7 @@ func TestGossipKeyRotation(t *testing.T) {
 		len(fresh) != 1 || fresh[0] == old[0] {
 		t.Errorf("%+v after %+v; %d keys in control's file", after, before, len(fresh))
 	}
-	c.ctl("gossip", "rotate", "--cancel").expect(t, 2, "there is no unused new gossip key")
+	c.ctl("gossip", "rotate", "--cancel").expect(t, 2, "no pending gossip key")
 	c.allAlive("n1", "n2")
 	c.start(c.node("n3"))
 	c.connected("n3")

@@ -49,11 +49,11 @@ func TestHistoryAndRollback(t *testing.T) {
 		}
 	}
 	c.ctl("history").expect(t, 0, "no config has been applied yet")
-	c.ctl("rollback").expect(t, 1, "refused, nothing was changed: nothing was applied yet")
+	c.ctl("rollback").expect(t, 1, "refused, nothing was changed: no config applied yet")
 
 	one, two := "# comments are kept\n"+route("/one", b.port), route("/two", b.port)
 	c.apply(one, "--message", "the first").must(t, 0)
-	c.ctl("rollback").expect(t, 1, "there is no revision before revision 1")
+	c.ctl("rollback").expect(t, 1, "no revision before revision 1")
 	c.mustApply(two)
 	original := c.history()[1]
 

@@ -45,7 +45,7 @@ func TestPullRequestJob(t *testing.T) {
 	run(planner, append(plan, "--untrusted", "-o", "markdown")...).expect(t, 3, "2 to create", "{env: API_TOKEN} is new")
 	run(planner, "apply").expect(t, 2, "has the role planner", "needs the role editor")
 	job(t, c.dir, planner, "rollback").expect(t, 2, "needs the role editor")
-	run([]string{contextData(c, "v", "--role", "viewer"), planner[1]}, plan...).expect(t, 2, "planner for a plan")
+	run([]string{contextData(c, "v", "--role", "viewer"), planner[1]}, plan...).expect(t, 2, "planner, to plan only")
 
 	run(editor, "apply", "-m", "first").must(t, 0, "cluster: staging", "applied")
 	if got := get(t, newClient(t, nil, false), "http://"+c.node("n1").listen+"/api"); !strings.Contains(got.body, secret) {

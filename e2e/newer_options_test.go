@@ -30,7 +30,7 @@ func TestOptionThatAnOlderNodeLacksIsRefused(t *testing.T) {
 	c.mustApply(route("/one", b.port))
 	serves("/one", "new", "old")
 
-	const reason = "its version does not support `rewrite_redirects`: upgrade the node, or apply without it"
+	const reason = "node version does not support `rewrite_redirects`: upgrade the node, or apply without it"
 	c.apply(withNewerOption("/two", b.port)).expect(t, 1, "node old refuses it: "+reason, "--skip old")
 	if s := c.status(); !s.Converged || s.Revision != 1 {
 		t.Errorf("after the refusal, status is %+v", s)

@@ -108,7 +108,7 @@ func TestNodeRenewsARecentlyExpiredCertificate(t *testing.T) {
 	expire(t, c, n, 3*24*time.Hour)
 	c.ctl("node", "revoke", "n1").must(t, 0, "node n1 revoked")
 	c.start(n)
-	n.logs(t, "the node's registration was revoked")
+	n.logs(t, "node registration was revoked")
 	if s := c.status(); len(s.Nodes) != 0 {
 		t.Errorf("the status is %+v", s)
 	}

@@ -109,7 +109,7 @@ func TestServiceReplace(t *testing.T) {
 			t.Fatalf("%s has served no request", name)
 		}
 	}
-	c.ctl("service", "replace", "api", local(freePort(t)), "--wait", "1s").must(t, 1, "not healthy within 1s",
+	c.ctl("service", "replace", "api", local(freePort(t)), "--wait", "1s").must(t, 1, "did not become healthy within 1s",
 		"nothing was changed")
 	hasMembers(t, c.ctl, address+"/command")
 	traffic.finish(t)
@@ -118,7 +118,7 @@ func TestServiceReplace(t *testing.T) {
 		t.Errorf("revision = %d, want 1", s.Revision)
 	}
 	c.ctl("events").must(t, 0, "service-changed", "added "+address)
-	c.ctl("audit").must(t, 0, "ReplaceMembers", "service api: "+address, "not healthy")
+	c.ctl("audit").must(t, 0, "ReplaceMembers", "service api: "+address, "did not become healthy")
 }
 
 func TestServiceReplaceDrains(t *testing.T) {

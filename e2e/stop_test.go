@@ -107,7 +107,7 @@ func TestControlStopsDuringAWatch(t *testing.T) {
 	shown := len(p.stdout.String())
 	c.restartControl()
 	eventually(t, "status -w shows the status again", func() string {
-		if !strings.Contains(p.stderr.String(), "control is stopping; reconnecting") {
+		if !strings.Contains(p.stderr.String(), "control node is stopping; reconnecting") {
 			return "the reason is missing: " + p.stderr.String()
 		}
 		if !strings.Contains(p.stdout.String()[shown:], "converged") {

@@ -62,7 +62,7 @@ func TestTeams(t *testing.T) {
 		}
 	}
 	for _, own := range []string{n.listen, n.admin, n.gossip, c.control.listen, c.control.admin} {
-		shop("apply", c.teamFile("shop", backendOptions(port(own)))).expect(t, 1, "own ports")
+		shop("apply", c.teamFile("shop", backendOptions(port(own)))).expect(t, 1, "reserved for the cluster")
 	}
 	blog("apply", c.teamFile("blog", "host: 10.0.0.1")).expect(t, 1, "outside the team's backends")
 	shop("get", "config", "--team", "blog").expect(t, 2, "belongs to team shop")
@@ -106,7 +106,7 @@ func TestTeamsHaveTheirOwnServicesAndCaches(t *testing.T) {
 
 	shop("service", "add", "api", b.address()).must(t, 0)
 	shop("service", "add", "api", "127.0.0.2:80").expect(t, 1, "outside the team's backends")
-	shop("service", "replace", "api", n.admin).expect(t, 1, "own ports")
+	shop("service", "replace", "api", n.admin).expect(t, 1, "reserved for the cluster")
 	blog("service", "remove", "shop/api", b.address()).expect(t, 2, "outside the team's grant")
 	if r := blog("get", "services").must(t, 0, "api"); strings.Contains(r.stdout, b.address()) {
 		t.Errorf("get services shows another team's member:\n%s", r.stdout)

@@ -131,10 +131,10 @@ func TestRejectedEnrollmentIsNotRetried(t *testing.T) {
 		"another cluster's": {other.token(t, control.JoinTokenFile), "n1", "join token was not issued by"},
 		"a wrong secret": {
 			strings.Join([]string{fields[0], fields[1], strings.Repeat("A", 43), fields[3]}, "."), "n1",
-			"the token does not belong to this cluster",
+			"token does not belong to this cluster",
 		},
 		"a token that is cut":  {strings.Join([]string{fields[0], fields[1], "AAAA", fields[3]}, "."), "n1", "malformed"},
-		"a name that is taken": {good, "taken", "the name is taken by a connected node"},
+		"a name that is taken": {good, "taken", "name is in use by a connected node"},
 		"a name that is none":  {good, "n/1", "may contain"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -307,5 +307,5 @@ func TestNodeWithATakenNameIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := newTestAgent(t, newFakeControl(t), testOptions{identity: old, controls: []string{c.address}}).run()
-	testenv.Eventually(t, "logged", func() bool { return r.log.Has("the node's name now belongs to another key") })
+	testenv.Eventually(t, "logged", func() bool { return r.log.Has("another machine has enrolled under this node name") })
 }

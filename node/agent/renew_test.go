@@ -67,7 +67,7 @@ func TestErrorForALongExpiredCertificateHasTheRemedy(t *testing.T) {
 	clock.advance(32 * 24 * time.Hour)
 	r.run()
 	testenv.Eventually(t, "logged", func() bool {
-		return r.log.Has("too long ago to be renewed; to re-enroll the node, run pyservectl node revoke n1, remove identity.json")
+		return r.log.Has("renewal grace period; to re-enroll the node, run pyservectl node revoke n1, remove identity.json")
 	})
 }
 
@@ -78,7 +78,7 @@ func TestRevokedNodeCannotRenewAnExpiredCertificate(t *testing.T) {
 	}
 	clock.advance(3 * 24 * time.Hour)
 	r.run()
-	testenv.Eventually(t, "logged", func() bool { return r.log.Has("the node's registration was revoked") })
+	testenv.Eventually(t, "logged", func() bool { return r.log.Has("node registration was revoked") })
 }
 
 func TestRenewalIsSpreadOverATenthOfLifetime(t *testing.T) {
@@ -235,7 +235,7 @@ func TestRegistrationOfAnEphemeralNodeEndsWhileItReturns(t *testing.T) {
 
 	clock.advance(time.Minute) // from now on, only an operator could have removed it
 	revoke()
-	testenv.Eventually(t, "logged", func() bool { return r.log.Has("the node's registration was revoked") })
+	testenv.Eventually(t, "logged", func() bool { return r.log.Has("node registration was revoked") })
 	time.Sleep(100 * time.Millisecond)
 	if c.Nodes.Registered("n1") {
 		t.Error("a revoked node enrolled again")

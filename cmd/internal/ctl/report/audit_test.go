@@ -42,7 +42,7 @@ func TestAuditLimitStillVerifiesAll(t *testing.T) {
 	entries[0].What = "nothing at all" // an entry that --limit hides
 	out, errs, err = auditOutputOf("table", 2, anchor, entries)
 	if !errors.Is(err, ErrNegative) ||
-		!strings.Contains(errs, "the audit trail is broken at entry 1: the entry was modified") || !strings.Contains(out, "revision 3") {
+		!strings.Contains(errs, "audit trail is broken at entry 1: entry was modified") || !strings.Contains(out, "revision 3") {
 		t.Errorf("%v\n%s%s", err, out, errs)
 	}
 }
