@@ -16,6 +16,13 @@ func (f *Server) WatchedConnections() (n int) {
 	return n
 }
 
+// IdleHTTP1Connections returns the number of HTTP/1 connections that are known to be idle.
+func (f *Server) IdleHTTP1Connections() int {
+	idle, done := f.http1.IdleConns(deadline.Never)
+	defer done()
+	return len(idle)
+}
+
 // IdleHTTP2Connections returns the number of HTTP/2 connections without a request.
 func (f *Server) IdleHTTP2Connections() int { return len(f.http2.IdleConns(deadline.Never)) }
 

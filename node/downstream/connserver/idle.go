@@ -17,10 +17,9 @@ const minIdle = 100 * time.Millisecond
 // and HTTP/3 clients are sent GOAWAY. It returns the number closed, without waiting.
 func (f *Server) CloseIdle(n int) int {
 	latest := f.Now() - int64(minIdle)
-	idle := append(f.http2.IdleConns(latest), f.http3.IdleConns(latest)...)
-	for _, c := range f.IdleConns(latest) {
-		idle = append(idle, multiplex.IdleConn{Since: c.Since, Close: c.Close})
-	}
+	idle, done := f.http1.IdleConns(latest)
+	defer done()
+	idle = append(append(idle, f.http2.IdleConns(latest)...), f.http3.IdleConns(latest)...)
 	slices.SortFunc(idle, func(a, b multiplex.IdleConn) int { return cmp.Compare(a.Since, b.Since) })
 	closed := 0
 	for _, c := range idle {

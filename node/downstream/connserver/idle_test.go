@@ -9,7 +9,6 @@ import (
 	"github.com/pyserve/pyserve/e2e/testenv"
 	"github.com/pyserve/pyserve/node/downstream/connserver"
 	. "github.com/pyserve/pyserve/node/nodetest/proxytest"
-	"github.com/pyserve/pyserve/node/proxy/deadline"
 )
 
 // closeOldest waits until CloseIdle closes a connection, and checks that minIdle has passed by then.
@@ -29,7 +28,7 @@ func TestCloseIdleClosesOldestFirst(t *testing.T) {
 		<-release
 		w.Send(Sized("late"))
 	})
-	p := Start(t, To("/", Mirror(t).Port()), To("/busy", busy.Port()))
+	p := StartWith(t, sleepy, To("/", Mirror(t).Port()), To("/busy", busy.Port()))
 	working := Connect(t, p)
 	working.Send(RawGet("/busy"))
 	<-arrived
@@ -41,13 +40,13 @@ func TestCloseIdleClosesOldestFirst(t *testing.T) {
 		idle = append(idle, w)
 		before := p.Server.Now()
 		testenv.Eventually(t, "the server's clock advances", func() bool { return p.Server.Now() > before })
-		testenv.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == len(idle) })
+		testenv.Eventually(t, "the connection is idle", func() bool { return p.Server.IdleHTTP1Connections() == len(idle) })
 	}
 	closeOldest(t, p)
 	idle[0].Ended()
 	idle[1].Send(RawGet("/"))
 	idle[1].Want("GET", 200, "GET /")
-	testenv.Eventually(t, "both connections are idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 2 })
+	testenv.Eventually(t, "both connections are idle", func() bool { return p.Server.IdleHTTP1Connections() == 2 })
 	closed := 0
 	testenv.Eventually(t, "the other two connections are closed", func() bool {
 		closed += p.Server.CloseIdle(10)
@@ -88,7 +87,7 @@ func TestCloseIdleAfterTimeoutsAreShortened(t *testing.T) {
 	w := Connect(t, p)
 	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
-	testenv.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 1 })
+	testenv.Eventually(t, "the connection is idle", func() bool { return p.Server.IdleHTTP1Connections() == 1 })
 	p.Proxy.SetClientTimeouts(time.Second, 2*time.Second)
 	closeOldest(t, p)
 	w.Ended()
@@ -99,7 +98,7 @@ func TestSetClientTimeoutsAppliesToNextIdlePeriod(t *testing.T) {
 	w := Connect(t, p)
 	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")
-	testenv.Eventually(t, "the connection is idle", func() bool { return len(p.Server.IdleConns(deadline.Never)) == 1 })
+	testenv.Eventually(t, "the connection is idle", func() bool { return p.Server.IdleHTTP1Connections() == 1 })
 	p.Proxy.SetClientTimeouts(time.Hour, 1) // the current idle period keeps its timeout
 	w.Send(RawGet("/"))
 	w.Want("GET", 200, "GET /")

@@ -88,6 +88,7 @@ func (f *Server) enter() {
 		f.sweeping = done
 		f.SyncClock() // the clock was stopped
 		f.swept.Go(func() { f.Run(done) })
+		f.swept.Go(func() { f.http1.SweepSleepers(done) })
 		f.swept.Go(func() { f.proxy.SummarizeFailures(done) }) // separate goroutine, because logging may block
 	}
 }
@@ -96,7 +97,7 @@ func (f *Server) exit() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.open--
-	f.rest()
+	f.stopSweeperIfDrained()
 	if f.open > 0 {
 		return
 	}
@@ -106,8 +107,8 @@ func (f *Server) exit() {
 	}
 }
 
-// rest stops the sweeper once a draining server has no connections. The caller holds mu.
-func (f *Server) rest() {
+// stopSweeperIfDrained stops the sweeper once a draining server has no connections. The caller holds mu.
+func (f *Server) stopSweeperIfDrained() {
 	if f.open == 0 && f.leaving.Load() && f.sweeping != nil {
 		close(f.sweeping)
 		f.swept.Wait()
@@ -124,7 +125,7 @@ func (f *Server) DisableKeepAlives() {
 	f.GoAway()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.rest()
+	f.stopSweeperIfDrained()
 }
 
 // GoAway sends GOAWAY on the current HTTP/2 and HTTP/3 connections. In-flight requests complete, and later
@@ -132,6 +133,12 @@ func (f *Server) DisableKeepAlives() {
 func (f *Server) GoAway() {
 	f.http2.Leave()
 	f.http3.Leave()
+}
+
+// CutRequests interrupts all requests and closes idle HTTP/1 connections from now on. Tunnels are not affected.
+func (f *Server) CutRequests() {
+	f.Sweeper.CutRequests()
+	f.http1.CloseSleepers()
 }
 
 // lastRequests is a drain's grace period for idle connections. Closing them immediately would lose requests
@@ -152,10 +159,12 @@ func (f *Server) Drain(ctx context.Context) error {
 		case <-f.last:
 		case <-timer.C:
 			f.EndIdle()
+			f.http1.CloseSleepers()
 			f.GoAway() // catch connections that missed the first GoAway
 		case <-over:
 			over, cut = nil, true
 			f.CutAll()
+			f.http1.CloseSleepers()
 			f.http2.Cut()
 			f.http3.Cut()
 		}

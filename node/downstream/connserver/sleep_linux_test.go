@@ -5,9 +5,11 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"golang.org/x/net/http2"
 	"golang.org/x/sys/unix"
 
 	"github.com/pyserve/pyserve/e2e/testenv"
@@ -73,12 +75,20 @@ func TestConnectionSleepsAfterFirstResponse(t *testing.T) {
 	})
 }
 
-// lulled puts idle connections to sleep until n connections are asleep.
-func lulled(t *testing.T, p *Proxy, n int) {
+// asleep returns the number of sleeping connections, or 0 while the sweeper still checks an idle one.
+func asleep(p *Proxy) int {
+	if inPhase(p, deadline.PhaseIdle) > 0 {
+		return 0
+	}
+	return p.Server.IdleHTTP1Connections()
+}
+
+// putToSleep puts idle connections to sleep until n connections are asleep.
+func putToSleep(t *testing.T, p *Proxy, n int) {
 	t.Helper()
 	testenv.Eventually(t, "the connections are asleep", func() bool {
 		p.Server.SleepAll()
-		return inPhase(p, deadline.PhaseAsleep) == n
+		return asleep(p) == n
 	})
 }
 
@@ -87,7 +97,7 @@ func TestSleepingConnectionIsServedAgain(t *testing.T) {
 	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	w := used(t, p)
 	for range 2 {
-		testenv.Eventually(t, "the connection is asleep", func() bool { return inPhase(p, deadline.PhaseAsleep) == 1 })
+		testenv.Eventually(t, "the connection is asleep", func() bool { return asleep(p) == 1 })
 		w.Send(RawGet("/"))
 		w.Want("GET", 200, "GET /")
 	}
@@ -100,16 +110,30 @@ func TestSleepingConnectionIsServedAgain(t *testing.T) {
 }
 
 func TestSleepDoesNotExtendIdleTimeout(t *testing.T) {
-	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
+	var sleeps atomic.Int32
+	wakeAtOnce := Settings{Asleep: func(*socket.Conn) { sleeps.Add(1) }}
+	p := StartWith(t, wakeAtOnce, RootSite(Mirror(t).Port()))
 	used(t, p)
-	var before, after int64
-	testenv.Eventually(t, "the connection is idle", func() bool {
+	idleDeadline := func() (due int64) {
+		testenv.Eventually(t, "the connection is idle after its second request", func() bool {
+			phase, requests := deadline.PhaseNone, uint32(0)
+			p.Server.Each(func(w *deadline.Watch) { phase, due = w.Timer.State(); requests = w.Requests() })
+			return phase == deadline.PhaseIdle && requests > 0
+		})
+		return due
+	}
+	before, slept := idleDeadline(), sleeps.Load()
+	p.Advance(deadline.Interval)
+	testenv.Eventually(t, "the connection has slept", func() bool {
+		p.Server.SleepAll()
+		return sleeps.Load() > slept
+	})
+	var after int64
+	testenv.Eventually(t, "the connection is awake", func() bool {
 		phase := deadline.PhaseNone
-		p.Server.Each(func(w *deadline.Watch) { phase, before = w.Timer.State() })
+		p.Server.Each(func(w *deadline.Watch) { phase, after = w.Timer.State() })
 		return phase == deadline.PhaseIdle
 	})
-	lulled(t, p, 1)
-	p.Server.Each(func(w *deadline.Watch) { _, after = w.Timer.State() })
 	if before != after {
 		t.Errorf("deadline %v before sleep, %v after", before, after)
 	}
@@ -118,11 +142,64 @@ func TestSleepDoesNotExtendIdleTimeout(t *testing.T) {
 func TestSleepingConnectionIsClosedAfterIdleTimeout(t *testing.T) {
 	t.Parallel()
 	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
+	p.Proxy.SetClientTimeouts(time.Hour, time.Hour)
+	once, twice := Connect(t, p), used(t, p)
+	once.Send(RawGet("/"))
+	once.Want("GET", 200, "GET /")
+	putToSleep(t, p, 2)
+	p.Advance(time.Hour / 2)
+	testenv.Eventually(t, "both connections have released their state", func() bool {
+		return p.Server.WatchedConnections() == 0
+	})
+	if n := asleep(p); n != 2 {
+		t.Fatalf("%d connections asleep after half the idle timeout, want 2", n)
+	}
+	p.Advance(time.Hour / 2)
+	once.Ended()
+	twice.Ended()
+	testenv.Eventually(t, "the connections are no longer counted", func() bool {
+		return Metric(t, p, "pyserve_client_connections") == 0
+	})
+}
+
+func TestCutRequestsClosesSleepingConnections(t *testing.T) {
+	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	w := used(t, p)
-	lulled(t, p, 1)
-	p.Server.Each(func(w *deadline.Watch) { w.Timer.Set(deadline.PhaseAsleep, 1) }) // a deadline in the past
+	putToSleep(t, p, 1)
+	p.Server.CutRequests()
 	w.Ended()
-	testenv.Eventually(t, "the connection is no longer counted", func() bool { return Metric(t, p, "pyserve_client_connections") == 0 })
+}
+
+// Sleeping connections take turns with pooled state, but each must keep its own address and history.
+func TestSleepingConnectionsKeepTheirIdentity(t *testing.T) {
+	backend, _ := Scripted(t, func(w *Wire) {
+		for r, _, ok := w.Request(); ok; r, _, ok = w.Request() {
+			io.WriteString(w, Sized(r.Header.Get("X-Real-IP")))
+		}
+	})
+	p := StartWith(t, sleepy, RootSite(backend.Port()))
+	request := func(w *Wire) {
+		t.Helper()
+		w.Send(RawGet("/"))
+		w.Want("GET", 200, w.LocalAddr().(*net.TCPAddr).IP.String())
+	}
+	var clients []*Wire
+	for i := range byte(8) {
+		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1+i)}}
+		c, err := dialer.Dial("tcp", p.Address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		clients = append(clients, NewWire(t, c))
+		request(clients[i])
+		putToSleep(t, p, len(clients))
+	}
+	for _, w := range clients[1:] {
+		request(w)
+	}
+	clients[0].Send(http2.ClientPreface) // valid only before the first request
+	clients[0].Head("HTTP/1.1 ")
 }
 
 func TestClientCloseIsDetectedDuringSleep(t *testing.T) {
@@ -133,7 +210,7 @@ func TestClientCloseIsDetectedDuringSleep(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 			w := used(t, p)
-			lulled(t, p, 1)
+			putToSleep(t, p, 1)
 			end(w.Conn.(*net.TCPConn))
 			testenv.Eventually(t, "the connection is no longer counted", func() bool { return p.Server.OpenConnections() == 0 })
 		})
@@ -144,7 +221,7 @@ func TestDrainServesLastRequestOfSleepingConnection(t *testing.T) {
 	t.Parallel()
 	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	comes, sleeps := used(t, p), used(t, p)
-	lulled(t, p, 2)
+	putToSleep(t, p, 2)
 	end := drained(p, time.Minute)
 	testenv.Eventually(t, "the drain begins", p.Server.IsLeaving)
 	comes.Send(RawGet("/"))
@@ -161,7 +238,7 @@ func TestDrainServesLastRequestOfSleepingConnection(t *testing.T) {
 func TestEndOfDrainClosesSleepingConnections(t *testing.T) {
 	p := StartWith(t, sleepy, RootSite(Mirror(t).Port()))
 	w := used(t, p)
-	lulled(t, p, 1)
+	putToSleep(t, p, 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := p.Server.Drain(ctx); err == nil {

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/netip"
 	"time"
 
 	"github.com/pyserve/pyserve/node/proxy"
@@ -17,22 +16,18 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// conn is an HTTP/1 client connection. It runs one exchange at a time.
+// conn is the pooled state of an HTTP/1 client connection that is being served. It runs one exchange at a time.
 type conn struct {
 	deadline.Watch
-	server   *Server
+	*session
 	nc       net.Conn
 	tcp      *socket.Conn // nc as a TCP connection; nil with TLS
-	socket   *socket.Conn // the underlying TCP connection, or nil
-	stale    func() bool
-	number   uint32
-	tunneled bool // a tunnel owns the connection
-	asleep   bool // the connection is idle and has no goroutine
+	tunneled bool         // a tunnel owns the connection
+	asleep   bool         // the connection is idle and has no goroutine
 
 	common proxy.Connection
 	x      *proxy.Exchange // nil while the connection is idle
 	in     *input          // buffers of the current exchange
-	logins proxy.Logins
 
 	wait       *socket.Conn       // same as tcp if it can wait for data without a buffer; otherwise nil
 	ready      func(uintptr) bool // c.takeReady, bound once to avoid an allocation per wait
@@ -40,7 +35,6 @@ type conn struct {
 	got        int
 	failed     error
 	idleBuffer []byte // used if wait is nil
-	idle       int64  // idle deadline
 
 	closing bool // the connection closes after the response
 	broken  bool // close with a TCP reset
@@ -55,27 +49,44 @@ type conn struct {
 // idleBufferSize is the buffer size for idle connections that cannot be polled.
 const idleBufferSize = 512
 
-func newConn(s *Server, nc net.Conn, tcp *socket.Conn, client netip.Addr, stale func() bool) *conn {
-	c := &conn{server: s, nc: nc, socket: tcp, stale: stale, number: s.numbers.Add(1)}
-	c.common = proxy.Connection{
-		Peer: client, Addrs: nc, Logins: &c.logins, Source: s.Source, Clock: s.Sweeper,
-	}
-	c.ClientConn = nc
-	if tcp != nil {
-		c.Socket, _ = tcp.SyscallConn() // if closed, the first read reports it
+func newConn() *conn {
+	c := new(conn)
+	c.ready = c.takeReady
+	return c
+}
+
+// acquireConn takes a conn from the pool and registers it with the sweeper.
+func (s *Server) acquireConn(owner *session, nc net.Conn) *conn {
+	c := s.conns.Get().(*conn)
+	c.session, c.nc, c.ClientConn = owner, nc, nc
+	c.common = proxy.Connection{Peer: c.peer, Addrs: nc, Logins: &c.logins, Source: s.Source, Clock: s.Sweeper}
+	if c.socket != nil {
+		c.Socket, _ = c.socket.SyscallConn() // if closed, the first read reports it
 		c.Counters = c.Socket
 	}
 	if plain, ok := nc.(*socket.Conn); ok {
 		c.tcp, c.wait = plain, waitable(plain)
 	} else {
-		c.common.Secure, c.common.Subject = tcp != nil, proxy.SubjectOf(nc)
+		c.common.Secure, c.common.Subject = c.socket != nil, proxy.SubjectOf(nc)
 	}
 	if c.wait != nil {
-		c.ready, c.Sleeper = c.takeReady, c.tcp
+		c.Sleeper = c.tcp
 	} else {
 		c.idleBuffer = make([]byte, idleBufferSize)
 	}
+	s.Watch(&c.Watch, c.number)
 	return c
+}
+
+// release unregisters c, clears it and returns it to the pool.
+func (c *conn) release() {
+	s, ready := c.server, c.ready
+	s.Forget(&c.Watch)
+	if s.idleScans.Load() == 0 { // otherwise a result of IdleConns may refer to c
+		*c = conn{}
+		c.ready = ready
+		s.conns.Put(c)
+	}
 }
 
 // continueHTTP2 serves HTTP/2 to a client that has sent its preface (RFC 9113 section 3.3).
@@ -87,26 +98,28 @@ func (c *conn) continueHTTP2() {
 	}
 }
 
-// serve handles the connection until it closes or releases its goroutine. If sleeps is true, call serve again
-// when data arrives.
+// serve handles the connection until it closes or goes to sleep. The caller must not use c afterwards.
 func (c *conn) serve() (sleeps bool) {
+	returned := false
 	defer func() {
-		if !sleeps { // must run even after a panic, or a drain would hang
-			c.end()
-			c.server.Proxy.Meter.AddConnections(c.number, -1)
-			c.server.Ended()
+		if !sleeps {
+			c.end()       // must run even after a panic, or a drain would hang
+			if returned { // after a panic, an upload may still be using c
+				c.release()
+			}
 		}
 	}()
-	return c.run()
+	c.run()
+	returned = true
+	return c.asleep && c.server.sleepers.add(c)
 }
 
-func (c *conn) run() (sleeps bool) {
+func (c *conn) run() {
 	for c.waitForRequest() && c.handleRequests() {
 	}
 	if c.x != nil {
 		c.finish()
 	}
-	return c.asleep
 }
 
 // end closes the connection, unless a tunnel owns it.
@@ -121,6 +134,8 @@ func (c *conn) end() {
 		}
 		c.nc.Close() // fails only if already closed
 	}
+	c.server.Proxy.Meter.AddConnections(c.number, -1)
+	c.server.Ended()
 }
 
 // waitForRequest waits for the next request. An idle connection holds no exchange and eventually releases its
@@ -131,9 +146,7 @@ func (c *conn) waitForRequest() bool {
 	}
 	c.polling, c.asleep = c.Requests() > 0 && !c.asleep, false
 	if !c.waitForBytes() {
-		if c.asleep = c.sleepRequested(); c.asleep {
-			c.Timer.Set(deadline.PhaseAsleep, c.idle)
-		}
+		c.asleep = c.sleepRequested()
 		return false
 	}
 	return c.endIdle()
@@ -142,17 +155,18 @@ func (c *conn) waitForRequest() bool {
 // sleepEarly releases the goroutine after the first response, and reports whether it did. Many clients never send a
 // second request, and a burst of them would otherwise need a stack each.
 func (c *conn) sleepEarly() bool {
-	if c.wait == nil || c.Requests() != 1 {
+	if c.wait == nil || c.Requests() != 1 || c.served {
 		return false
 	}
-	c.asleep = c.Timer.Change(deadline.PhaseIdle, deadline.PhaseAsleep, c.idle)
+	c.asleep = c.Timer.Change(deadline.PhaseIdle, deadline.PhaseNone, 0)
 	return c.asleep
 }
 
 // beginIdle starts the idle timeout.
 func (c *conn) beginIdle() bool {
-	c.idle = c.server.After(c.server.idleTimeout())
-	return c.Arm(&c.Timer, deadline.PhaseIdle, c.idle)
+	c.idleSince = c.server.After(deadline.Interval) // when the sweeper would notice
+	c.idleDeadline = c.server.After(c.server.idleTimeout())
+	return c.Arm(&c.Timer, deadline.PhaseIdle, c.idleDeadline)
 }
 
 // endIdle stops the idle timeout. It returns false if the timeout already expired.
@@ -234,6 +248,9 @@ func (c *conn) handleRequests() bool {
 // the connection stays open.
 func (c *conn) handleRequest(n int) bool {
 	c.in.headEnd, c.in.next, c.in.end, c.in.dechunk = n, n, n, false
+	if c.x.Request.Framing != http1.None {
+		c.in.expand()
+	}
 	c.awaitShortBody()
 	c.Begin()
 	c.closing = true // cleared by a response that keeps the connection alive
@@ -269,6 +286,7 @@ func (c *conn) readHead() (int, bool) {
 		if n > 0 {
 			return n, true
 		}
+		c.in.expand()
 		if c.in.filled == len(c.in.buf) {
 			c.in.double()
 		}
@@ -286,7 +304,7 @@ func (c *conn) readHead() (int, bool) {
 func (c *conn) reject(err error) {
 	var reason http1.Reason
 	errors.As(err, &reason)
-	first := c.Requests() == 0 // later, the preface could be part of a request body
+	first := c.Requests() == 0 && !c.served // later, the preface could be part of a request body
 	if first && reason == http1.HTTP2Preface {
 		c.continueHTTP2()
 		return
@@ -302,11 +320,11 @@ func (c *conn) reject(err error) {
 }
 
 // respondRejected responds to a request that could not be parsed.
-func (c *conn) respondRejected(status int, sentence string, err error) {
+func (c *conn) respondRejected(status int, message string, err error) {
 	c.unread = true
 	c.Timer.Clear() // the header timeout may have expired; the response has a separate timeout
 	if c.Arm(&c.Timer, deadline.PhaseBody, c.server.After(writeTimeout)) {
-		c.x.Reject(status, sentence, err, c.in.buf[:c.in.filled])
+		c.x.Reject(status, message, err, c.in.buf[:c.in.filled])
 	}
 }
 
@@ -335,6 +353,7 @@ func (c *conn) linger() {
 	if c.nc.SetReadDeadline(time.Now().Add(lingerTimeout)) != nil || c.server.Cutting() {
 		return
 	}
+	c.in.expand()
 	for {
 		if _, err := c.nc.Read(c.in.buf); err != nil {
 			return
@@ -476,7 +495,7 @@ func (c *conn) SendOwn(status int, fields, body []byte) error {
 	}
 	if _, err := c.nc.Write(out); err != nil {
 		c.closing = true
-		return fmt.Errorf("write the response: %w", err)
+		return fmt.Errorf("write response: %w", err)
 	}
 	return nil
 }

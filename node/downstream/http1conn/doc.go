@@ -3,7 +3,7 @@
 // requests. The wire format is in package http1.
 //
 // A connection uses one goroutine and serves one request at a time. Exchanges and buffers are pooled; an idle
-// connection holds none, and eventually releases its goroutine too.
+// connection holds none, and eventually sleeps: it releases its goroutine and everything but its session.
 //
-// Call [New] per listener and [Server.Serve] per connection.
+// Call [New] and run [Server.SweepSleepers] per listener, and call [Server.Serve] per connection.
 package http1conn

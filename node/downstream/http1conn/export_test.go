@@ -1,3 +1,6 @@
 package http1conn
 
-const WriteTimeout = writeTimeout
+const (
+	WriteTimeout      = writeTimeout
+	InitialBufferSize = initialBufferSize
+)

@@ -20,8 +20,19 @@ type input struct {
 	out     []byte // response head
 }
 
+// initialBufferSize holds a typical request without a body. A burst of such requests would otherwise leave a
+// full-size buffer each in the pool.
+const initialBufferSize = 4 << 10
+
 func newInput(p *proxy.Proxy) *input {
-	return &input{x: p.NewExchange(), buf: make([]byte, proxy.ClientBufferSize), out: make([]byte, 0, proxy.HeadBufferSize)}
+	return &input{x: p.NewExchange(), buf: make([]byte, initialBufferSize), out: make([]byte, 0, proxy.HeadBufferSize)}
+}
+
+// expand replaces the initial buffer with a full-size one, which the input keeps when it returns to the pool.
+func (in *input) expand() {
+	if len(in.buf) == initialBufferSize {
+		in.reserve(proxy.ClientBufferSize)
+	}
 }
 
 // rewind returns to the start of the body.

@@ -2,12 +2,14 @@ package http1conn
 
 import (
 	"io"
+	"math"
 	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/pyserve/pyserve/node/downstream/multiplex"
 	"github.com/pyserve/pyserve/node/proxy"
 	"github.com/pyserve/pyserve/node/proxy/deadline"
 	"github.com/pyserve/pyserve/node/wire/socket"
@@ -31,12 +33,18 @@ type Options struct {
 // Server serves a listener's HTTP/1 connections. It is safe for concurrent use.
 type Server struct {
 	Options
-	inputs  sync.Pool // of *input
-	numbers atomic.Uint32
+	conns     sync.Pool // of *conn
+	inputs    sync.Pool // of *input
+	numbers   atomic.Uint32
+	sleepers  sleepers
+	idleScans atomic.Int32 // number of IdleConns results in use
 }
 
 func New(o Options) *Server {
-	return &Server{Options: o, inputs: sync.Pool{New: func() any { return newInput(o.Proxy) }}}
+	s := &Server{Options: o}
+	s.conns.New = func() any { return newConn() }
+	s.inputs.New = func() any { return newInput(o.Proxy) }
+	return s
 }
 
 // Serve serves HTTP/1 on nc until it is closed or handed to a tunnel. tcp is the underlying TCP connection,
@@ -46,13 +54,43 @@ func New(o Options) *Server {
 // Serve also returns, with a non-nil wake, when an idle connection releases its goroutine. Call wake when
 // data arrives, or earlier. It resumes serving and returns true if it must be called again.
 func (s *Server) Serve(nc net.Conn, tcp *socket.Conn, client netip.Addr, stale func() bool) (wake func() (sleeps bool)) {
-	c := newConn(s, nc, tcp, client, stale)
-	s.Watch(&c.Watch, c.number)
-	s.Proxy.Meter.AddConnections(c.number, 1)
-	if c.serve() {
-		return c.serve
+	owner := &session{server: s, socket: tcp, stale: stale, peer: client, number: s.numbers.Add(1)}
+	s.Proxy.Meter.AddConnections(owner.number, 1)
+	if s.acquireConn(owner, nc).serve() {
+		return owner.resume
 	}
 	return nil
+}
+
+// IdleConns returns the connections, asleep or not, that became idle no later than latest. The result is valid until
+// the caller calls done.
+func (s *Server) IdleConns(latest int64) (idle []multiplex.IdleConn, done func()) {
+	s.idleScans.Add(1)
+	idle = s.sleepers.idleConns(latest)
+	for _, c := range s.Sweeper.IdleConns(latest) {
+		idle = append(idle, multiplex.IdleConn{Since: c.Since, Close: c.Close})
+	}
+	return idle, func() { s.idleScans.Add(-1) }
+}
+
+// SweepSleepers enforces the idle timeout of sleeping connections until done is closed.
+func (s *Server) SweepSleepers(done <-chan struct{}) {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-done:
+			return
+		case <-ticker.C:
+			s.sleepers.sweep(s.Now())
+		}
+	}
+}
+
+// CloseSleepers closes the sleeping connections and any that go to sleep later. It does not wait.
+func (s *Server) CloseSleepers() {
+	s.sleepers.closed.Store(true)
+	s.sleepers.sweep(math.MaxInt64)
 }
 
 func (s *Server) headTimeout() time.Duration {

@@ -26,6 +26,9 @@ func (c *conn) takeReady(fd uintptr) bool {
 		c.acquireExchange()
 	}
 	n, more, errno := c.readOnce(fd)
+	if n == len(c.in.buf) && n == initialBufferSize {
+		n, more = c.readRest(fd), true
+	}
 	if errno == syscall.EAGAIN {
 		c.releaseExchange()
 		return false
@@ -35,6 +38,14 @@ func (c *conn) takeReady(fd uintptr) bool {
 		c.failed = os.NewSyscallError("read", errno)
 	}
 	return errno != 0 || n == 0 || more || !c.serveInWait()
+}
+
+// readRest expands a full initial buffer, reads any further data and returns the total length.
+func (c *conn) readRest(fd uintptr) int {
+	c.in.filled = initialBufferSize
+	c.in.expand()
+	n, _ := socket.Read(fd, c.in.buf[initialBufferSize:]) // after an error, the next read fails too
+	return initialBufferSize + n
 }
 
 // readOnce reads into the buffer. more reports whether the caller must leave the poller callback.
@@ -50,7 +61,7 @@ func (c *conn) readOnce(fd uintptr) (n int, more bool, errno syscall.Errno) {
 // next one. Package net resets the socket's readiness state on each new wait, which forces a nearly always
 // futile read; staying in the callback avoids it. But nothing else can read or close the connection
 // meanwhile, so this applies only if the buffer holds exactly one complete request.
-func (c *conn) serveInWait() (goesOn bool) {
+func (c *conn) serveInWait() (keepWaiting bool) {
 	n, whole := c.parseWhole()
 	if !whole {
 		return false // served after the wait returns

@@ -294,10 +294,10 @@ func TestHTTP3RefusesConnectionsAtTheLimit(t *testing.T) {
 func TestHTTP3AddressValidation(t *testing.T) {
 	server, client := quicPair(t)
 	var nodes [2]atomic.Pointer[HTTP3]
-	var unproven [2]atomic.Int64 // during the last handshake
+	var unvalidated [2]atomic.Int64 // during the last handshake
 	for i := range nodes {
 		config := &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			unproven[i].Store(nodes[i].Load().socket.unproven.Load())
+			unvalidated[i].Store(nodes[i].Load().socket.unvalidated.Load())
 			return server, nil
 		}}
 		h := bindTestHTTP3(t, "n", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}, config, nil, nil)
@@ -313,15 +313,15 @@ func TestHTTP3AddressValidation(t *testing.T) {
 		}
 		servedBy(t, c) // the server has already sent a token
 		c.CloseWithError(0, "")
-		if got := unproven[i].Load(); got != want {
-			t.Errorf("node %d: %d unproven handshakes, want %d", i, got, want)
+		if got := unvalidated[i].Load(); got != want {
+			t.Errorf("node %d: %d unvalidated handshakes, want %d", i, got, want)
 		}
 	}
 	connect(0, 1)
 	connect(1, 0) // with the other node's token
-	nodes[0].Load().socket.unproven.Store(maxUnproven + 1)
+	nodes[0].Load().socket.unvalidated.Store(maxUnvalidated + 1)
 	tokens = quic.NewLRUTokenStore(1, 4)
-	connect(0, maxUnproven+1) // after a Retry
+	connect(0, maxUnvalidated+1) // after a Retry
 }
 
 func TestConnectionIDs(t *testing.T) {

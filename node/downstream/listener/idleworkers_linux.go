@@ -127,7 +127,7 @@ func (w *idleWorkers) pass(a acceptedConn) bool {
 	w.unused = min(w.unused, last)
 	w.left = append(w.left, s)
 	s.conn, s.left = a, true
-	if fd, ok := descriptor(a.tcp); ok && !a.eager && !socket.Readable(uintptr(fd)) &&
+	if fd, ok := a.tcp.Descriptor(); ok && !a.eager && !socket.Readable(uintptr(fd)) &&
 		s.poll.Add(fd, unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP}) == nil {
 		s.fd = fd
 	} else {

@@ -18,17 +18,34 @@ type parkedConns struct {
 	poll   *socket.Poller // nil until the first connection is parked
 	closed bool           // after stop, no connection can be parked
 	done   chan struct{}  // closed when the goroutine exits
-	byFD   []acceptedConn // indexed by file descriptor, which is stable because parked connections are not closed
+	// byFD is indexed by file descriptor, which is stable because parked connections are not closed. It is split
+	// into pages, so that growing it leaves no garbage.
+	byFD []*[pageSize]parkedConn
 
 	// Owned by the polling goroutine.
 	events [64]unix.EpollEvent
 	ready  []acceptedConn
 }
 
+const pageSize = 256
+
+type parkedConn struct {
+	tcp    *socket.Conn
+	resume func() (idle bool)
+}
+
+// slot returns the entry for fd. The caller holds mu.
+func (s *parkedConns) slot(fd int) *parkedConn {
+	for fd/pageSize >= len(s.byFD) {
+		s.byFD = append(s.byFD, new([pageSize]parkedConn))
+	}
+	return &s.byFD[fd/pageSize][fd%pageSize]
+}
+
 // add parks a connection and reports whether it succeeded. It fails if the system is out of memory or file descriptors.
 // After success, the caller must not use the connection.
 func (s *parkedConns) add(a acceptedConn) bool {
-	fd, ok := descriptor(a.tcp)
+	fd, ok := a.tcp.Descriptor()
 	if !ok {
 		return false
 	}
@@ -37,14 +54,10 @@ func (s *parkedConns) add(a acceptedConn) bool {
 	if !s.start() {
 		return false
 	}
-	for fd >= len(s.byFD) {
-		s.byFD = append(s.byFD, acceptedConn{})
-	}
-	s.byFD[fd] = a
 	if s.poll.Add(fd, unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP, Fd: int32(fd)}) != nil {
-		s.byFD[fd] = acceptedConn{}
 		return false
 	}
+	*s.slot(fd) = parkedConn{a.tcp, a.resume}
 	return true
 }
 
@@ -88,8 +101,9 @@ func (s *parkedConns) takeReady() bool {
 	defer s.mu.Unlock()
 	n := s.poll.Poll(s.events[:])
 	for _, e := range s.events[:n] {
-		s.ready = append(s.ready, s.byFD[e.Fd])
-		s.byFD[e.Fd] = acceptedConn{}
+		c := s.slot(int(e.Fd))
+		s.ready = append(s.ready, acceptedConn{tcp: c.tcp, resume: c.resume})
+		*c = parkedConn{}
 		s.poll.Remove(int(e.Fd)) // cannot fail for a registered descriptor
 	}
 	return n == len(s.events)
@@ -105,13 +119,4 @@ func (s *parkedConns) stop() {
 		poll.Close() // fails only if it is already closed
 		<-s.done
 	}
-}
-
-// descriptor returns the file descriptor of a connection, or false if the connection is closed.
-func descriptor(tcp *socket.Conn) (fd int, ok bool) {
-	raw, err := tcp.SyscallConn()
-	if err != nil {
-		return 0, false
-	}
-	return fd, raw.Control(func(of uintptr) { fd = int(of) }) == nil
 }

@@ -51,8 +51,8 @@ func waitForParked(t *testing.T, l *Listener, n int) {
 func parkedCount(l *Listener) (n int) {
 	l.parked.mu.Lock()
 	defer l.parked.mu.Unlock()
-	for _, a := range l.parked.byFD {
-		if a.tcp != nil {
+	for fd := range len(l.parked.byFD) * pageSize {
+		if l.parked.slot(fd).tcp != nil {
 			n++
 		}
 	}
@@ -93,9 +93,9 @@ func TestCloseReadResumesParkedConnection(t *testing.T) {
 	nodetest.Dial(t, l.Address())
 	waitForParked(t, l, 1)
 	l.parked.mu.Lock()
-	for _, a := range l.parked.byFD {
-		if a.tcp != nil {
-			a.tcp.CloseRead()
+	for fd := range len(l.parked.byFD) * pageSize {
+		if c := l.parked.slot(fd); c.tcp != nil {
+			c.tcp.CloseRead()
 		}
 	}
 	l.parked.mu.Unlock()

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// maxUnproven limits concurrent handshakes from unvalidated addresses. Beyond this limit, clients must
+	// maxUnvalidated limits concurrent handshakes from unvalidated addresses. Beyond this limit, clients must
 	// answer a Retry (RFC 9000 section 8.1.2), which costs a round trip but defeats address spoofing.
-	maxUnproven = 200
+	maxUnvalidated = 200
 	// wantedBuffer is the UDP socket buffer size that quic-go requests, in bytes.
 	wantedBuffer = 7 << 20
 	// handshakePoll and maxHandshakeWait are the polling interval and timeout of awaitHandshakes. The timeout
@@ -32,18 +32,18 @@ const (
 )
 
 var (
-	errNoServer = errors.New("HTTP/3 is disabled")
-	errNoRoom   = errors.New("no capacity for more connections")
+	errNoServer   = errors.New("HTTP/3 is disabled")
+	errNoCapacity = errors.New("no capacity for more connections")
 )
 
 // quicSocket is a UDP socket and its QUIC connections. Several HTTP3 values can share it; the latest accepts
 // new connections.
 type quicSocket struct {
-	packets    *packetConn
-	transport  *quic.Transport
-	unproven   atomic.Int64 // handshakes in progress from unvalidated addresses
-	handshakes atomic.Int64 // all handshakes in progress
-	accepting  sync.WaitGroup
+	packets     *packetConn
+	transport   *quic.Transport
+	unvalidated atomic.Int64 // handshakes in progress from unvalidated addresses
+	handshakes  atomic.Int64 // all handshakes in progress
+	accepting   sync.WaitGroup
 
 	// life guards the fields below. Closing the socket holds it while waiting for quic-go's callbacks, so the
 	// callbacks must not acquire it.
@@ -59,7 +59,7 @@ type quicSocket struct {
 // handshake is a connection's state before it is accepted. It is stored in the connection's context.
 type handshake struct {
 	auth    clientAuth // set during the handshake
-	counted bool       // whether the handshake is counted in unproven
+	counted bool       // whether the handshake is counted in unvalidated
 	ended   sync.Once
 }
 
@@ -91,9 +91,9 @@ func bindQUIC(ctx context.Context, at *net.TCPAddr, o *HTTP3Options) (*quicSocke
 	return s, nil
 }
 
-// warnOfSmallBuffers logs a warning if the receive buffer is too small. It must be called after quic-go has
+// warnIfBuffersSmall logs a warning if the receive buffer is too small. It must be called after quic-go has
 // tried to enlarge the buffers.
-func (s *quicSocket) warnOfSmallBuffers(logger *slog.Logger) {
+func (s *quicSocket) warnIfBuffersSmall(logger *slog.Logger) {
 	if size := receiveBuffer(s.packets.UDPConn); size > 0 && size < wantedBuffer {
 		logger.Warn("UDP socket buffers are too small, so HTTP/3 may drop packets under load: "+
 			"set net.core.rmem_max and net.core.wmem_max to 7500000 with sysctl",
@@ -140,7 +140,7 @@ func (s *quicSocket) serve(h *HTTP3) error {
 	keys := h.Keys()
 	s.transport = &quic.Transport{
 		Conn: s.packets, ConnectionIDGenerator: s.packets.ids, StatelessResetKey: &keys.Reset, TokenGeneratorKey: &keys.Token,
-		VerifySourceAddress: func(net.Addr) bool { return s.unproven.Load() > maxUnproven },
+		VerifySourceAddress: func(net.Addr) bool { return s.unvalidated.Load() > maxUnvalidated },
 		ConnContext:         s.begin,
 	}
 	listener, err := s.transport.Listen(&tls.Config{GetConfigForClient: s.selectConfig}, &quic.Config{
@@ -156,7 +156,7 @@ func (s *quicSocket) serve(h *HTTP3) error {
 	}
 	s.listener = listener
 	if s.packets.before == nil { // otherwise the old process has already logged the warning
-		s.warnOfSmallBuffers(h.Logger)
+		s.warnIfBuffersSmall(h.Logger)
 	}
 	s.accepting.Go(func() { s.accept(listener) })
 	return nil
@@ -186,13 +186,13 @@ func (s *quicSocket) begin(ctx context.Context, client *quic.ClientInfo) (contex
 	case h == nil:
 		return nil, errNoServer
 	case !h.Limit.admit():
-		return nil, errNoRoom
+		return nil, errNoCapacity
 	}
 	h.Limit.open.Add(1) // count it now, so that incomplete handshakes cannot exhaust memory
 	context.AfterFunc(ctx, h.Limit.leave)
 	begun := &handshake{counted: !client.AddrVerified}
 	if begun.counted {
-		s.unproven.Add(1)
+		s.unvalidated.Add(1)
 	}
 	s.handshakes.Add(1)
 	context.AfterFunc(ctx, func() { s.end(begun) })
@@ -204,7 +204,7 @@ func (s *quicSocket) end(of *handshake) {
 	of.ended.Do(func() {
 		s.handshakes.Add(-1)
 		if of.counted {
-			s.unproven.Add(-1)
+			s.unvalidated.Add(-1)
 		}
 	})
 }

@@ -72,6 +72,18 @@ func (c *Conn) UseBatcher(b *batch.Batcher) { c.batcher = b }
 // write.
 func (c *Conn) SkipBatch() { c.urgent = true }
 
+// Descriptor returns the file descriptor, or false if c is closed. The descriptor is valid only until Close.
+func (c *Conn) Descriptor() (int, bool) {
+	if c.early != nil {
+		if fd := c.early.unregisteredFD(); fd >= 0 { // unlike Control, this path does not allocate
+			return fd, true
+		}
+	}
+	var fd int
+	err := c.raw.Control(func(of uintptr) { fd = int(of) })
+	return fd, err == nil
+}
+
 // startBatched is like [batch.Batcher.Start]. An unregistered socket is locked during a write, so it must not wait.
 func (c *Conn) startBatched(fd uintptr, b []byte, short func()) *batch.Pending {
 	if c.urgent || c.early != nil && c.early.polled.Load() == nil {
@@ -85,7 +97,7 @@ func (c *Conn) startBatched(fd uintptr, b []byte, short func()) *batch.Pending {
 // not block or use the connection.
 func (c *Conn) ReadFunc(ready func(fd uintptr) (done bool)) error {
 	if c.early != nil {
-		if done, err := c.early.try(ready, &c.early.readBy); done {
+		if done, err := c.early.try(ready, reading); done {
 			return err
 		}
 	}
@@ -106,7 +118,7 @@ func (c *Conn) WaitFunc(ready func(fd uintptr) (done bool)) error {
 
 func (c *Conn) writeFunc(ready func(fd uintptr) (done bool)) error {
 	if c.early != nil {
-		if done, err := c.early.try(ready, &c.early.writeBy); done {
+		if done, err := c.early.try(ready, writing); done {
 			return err
 		}
 	}

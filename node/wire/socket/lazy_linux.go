@@ -24,10 +24,24 @@ type lazySocket struct {
 	polled atomic.Pointer[polledSocket] // nil until registered
 
 	// mu guards the fields below and all use of fd.
-	mu      sync.Mutex
-	fd      int // -1 once closed or registered
-	readBy  time.Time
-	writeBy time.Time // deadlines until registration; zero if unset
+	mu        sync.Mutex
+	fd        int           // -1 once closed or registered
+	deadlines *[2]time.Time // by direction, until registration; nil if none was set, as on most client connections
+}
+
+type direction int
+
+const (
+	reading direction = iota
+	writing
+)
+
+// deadline returns the deadline set before registration, or the zero Time. The caller holds mu.
+func (s *lazySocket) deadline(d direction) time.Time {
+	if s.deadlines == nil {
+		return time.Time{}
+	}
+	return s.deadlines[d]
 }
 
 // polledSocket is a socket that is registered with Go's poller.
@@ -38,19 +52,26 @@ type polledSocket struct {
 
 // try calls ready once, unless the socket is registered. done is false if the caller must wait. ready must
 // not wait for the peer or use the connection.
-func (s *lazySocket) try(ready func(fd uintptr) bool, deadline *time.Time) (done bool, err error) {
+func (s *lazySocket) try(ready func(fd uintptr) bool, d direction) (done bool, err error) {
 	if s.polled.Load() != nil {
 		return false, nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
+	switch deadline := s.deadline(d); {
 	case s.fd < 0:
 		return false, nil // the wait returns the error
-	case !deadline.IsZero() && !time.Now().Before(*deadline):
+	case !deadline.IsZero() && !time.Now().Before(deadline):
 		return true, os.ErrDeadlineExceeded
 	}
 	return ready(uintptr(s.fd)), nil
+}
+
+// unregisteredFD returns the descriptor, or -1 if the socket is closed or registered.
+func (s *lazySocket) unregisteredFD() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.fd
 }
 
 // register registers the socket with Go's poller, if necessary.
@@ -71,7 +92,7 @@ func (s *lazySocket) register() (*polledSocket, error) {
 	s.fd = -1
 	s.polled.Store(p) // published only when complete, since it is read without mu
 	// Setting the deadlines fails if the poller rejected the socket.
-	return p, errors.Join(p.file.SetReadDeadline(s.readBy), p.file.SetWriteDeadline(s.writeBy))
+	return p, errors.Join(p.file.SetReadDeadline(s.deadline(reading)), p.file.SetWriteDeadline(s.deadline(writing)))
 }
 
 // Read implements [syscall.RawConn].
@@ -133,18 +154,18 @@ func (s *lazySocket) Close() error {
 }
 
 func (s *lazySocket) SetReadDeadline(t time.Time) error {
-	return s.setDeadline(&s.readBy, t, (*os.File).SetReadDeadline)
+	return s.setDeadline(reading, t, (*os.File).SetReadDeadline)
 }
 
 func (s *lazySocket) SetWriteDeadline(t time.Time) error {
-	return s.setDeadline(&s.writeBy, t, (*os.File).SetWriteDeadline)
+	return s.setDeadline(writing, t, (*os.File).SetWriteDeadline)
 }
 
 func (s *lazySocket) SetDeadline(t time.Time) error {
 	return errors.Join(s.SetReadDeadline(t), s.SetWriteDeadline(t))
 }
 
-func (s *lazySocket) setDeadline(early *time.Time, t time.Time, registered func(*os.File, time.Time) error) error {
+func (s *lazySocket) setDeadline(d direction, t time.Time, registered func(*os.File, time.Time) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.polled.Load(); p != nil {
@@ -153,7 +174,10 @@ func (s *lazySocket) setDeadline(early *time.Time, t time.Time, registered func(
 	if s.fd < 0 {
 		return net.ErrClosed
 	}
-	*early = t
+	if s.deadlines == nil {
+		s.deadlines = new([2]time.Time)
+	}
+	s.deadlines[d] = t
 	return nil
 }
 
