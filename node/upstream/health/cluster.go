@@ -25,6 +25,8 @@ const (
 	maxFrequentChecks = 64
 	// A lone node with more than maxBurst backends spreads their probes over the whole interval.
 	maxBurst = 100
+	// voteTime is the time that gossip needs per new check in a burst, to deliver its votes to 100 nodes.
+	voteTime = 3 * time.Millisecond
 )
 
 // role is a node's part in probing a backend.
@@ -57,6 +59,7 @@ func (r role) String() string {
 type clusterState struct {
 	members          vote.Members
 	quorumSince      time.Time // when the cluster became large enough for a quorum
+	votesDue         time.Time // when the votes on all checks added so far should have arrived
 	table            *vote.Table
 	tidied           time.Time
 	sequence         uint64
@@ -202,6 +205,15 @@ func (p *Prober) rotate(messages []vote.SignedMessage) []vote.SignedMessage {
 	return slices.Concat(messages[start:], messages[:start])
 }
 
+// expectVotes registers a new check. The caller holds mu.
+func (p *Prober) expectVotes(key vote.Key, now time.Time) {
+	p.table.Expect(key)
+	if earliest := now.Add(-firstVote); p.votesDue.Before(earliest) { // the grace period covers a small burst
+		p.votesDue = earliest
+	}
+	p.votesDue = p.votesDue.Add(voteTime)
+}
+
 // votersOn returns the number of nodes that can vote on w, including this one. The caller holds mu.
 func (p *Prober) votersOn(w *watch) int {
 	if w.local {
@@ -218,6 +230,7 @@ func (p *Prober) inputsFor(w *watch, own upstream.Verdict, now time.Time) (input
 	if s.alone() {
 		return s, w.connectFailure
 	}
+	s.backlog = max(0, p.votesDue.Sub(now))
 	s.rank, _ = p.members.Rank(w.key, p.self)
 	s.count = vote.Decide(p.table.Votes(w.key), p.members, now)
 	for _, v := range s.count.Counted {

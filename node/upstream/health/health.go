@@ -114,7 +114,7 @@ func (p *Prober) Watch(b *upstream.Backend) {
 	}
 	w := p.startWatch(b)
 	p.watches[b], p.byKey[w.key] = w, w
-	p.table.Expect(w.key)
+	p.expectVotes(w.key, time.Now())
 }
 
 // Unwatch stops probing b and waits for a running probe. No verdict is set afterwards. It must not be called from

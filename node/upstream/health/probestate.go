@@ -64,6 +64,8 @@ type inputs struct {
 	rankedBefore int
 	// own is the local verdict, or Unknown if there is none yet.
 	own upstream.Verdict
+	// backlog estimates how long gossip needs to deliver the votes that are already due.
+	backlog time.Duration
 }
 
 // probeState decides whether this node probes a backend and which verdict applies. It has no clock and is not
@@ -73,9 +75,11 @@ type probeState struct {
 	verdict  upstream.Verdict
 	source   Source
 
-	noQuorumSince time.Time // zero while there is a quorum
-	overlapUntil  time.Time // when to stop probing after reassignment
-	standingIn    bool      // this node replaces a silent prober
+	noQuorumSince time.Time     // zero while there is a quorum
+	backlog       time.Duration // the largest backlog seen in the current grace period
+	graceOver     bool          // the grace period has ended, so backlog is final
+	overlapUntil  time.Time     // when to stop probing after reassignment
+	standingIn    bool          // this node replaces a silent prober
 	onDuty        bool
 	eager         bool // clients are waiting: probe regardless of rank until there is a verdict
 }
@@ -100,13 +104,15 @@ func (s *probeState) step(in inputs) (probing bool, until time.Time) {
 	return probing, until
 }
 
-// trackQuorum updates noQuorumSince.
+// trackQuorum updates noQuorumSince and the backlog.
 func (s *probeState) trackQuorum(in inputs) {
 	switch {
 	case in.count.State != vote.Undecided:
 		s.noQuorumSince = time.Time{}
 	case s.noQuorumSince.IsZero():
-		s.noQuorumSince = in.now
+		s.noQuorumSince, s.backlog, s.graceOver = in.now, 0, false
+	case !s.graceOver:
+		s.backlog, s.graceOver = max(s.backlog, in.backlog), !in.now.Before(s.noQuorumSince.Add(s.gracePeriod()))
 	}
 }
 
@@ -140,8 +146,9 @@ func (s *probeState) updateDuty(in inputs) (probing bool, until time.Time) {
 	if s.standingIn || s.noQuorumSince.IsZero() {
 		return s.standingIn, time.Time{}
 	}
-	steps := min(in.rank-vote.Probers, maxStandInSteps)
-	turn := s.noQuorumSince.Add(s.gracePeriod() + time.Duration(steps)*standInStep)
+	// Votes that are merely queued must not call up stand-ins, whose own votes would lengthen the queue.
+	steps := time.Duration(min(in.rank-vote.Probers, maxStandInSteps))
+	turn := s.noQuorumSince.Add(s.gracePeriod() + s.backlog + steps*(standInStep+s.backlog/4))
 	if in.now.Before(turn) {
 		return false, turn
 	}
