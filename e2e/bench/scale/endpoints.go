@@ -25,8 +25,10 @@ type endpointChurn struct {
 	Nodes     int `json:"nodes"`
 	Endpoints int `json:"endpoints"`
 	PerSecond int `json:"changes_per_second"`
-	// Checked is set if the node probes every endpoint.
-	Checked bool `json:"checked"`
+	// Interval is the interval of a TCP health check, or zero for none. Peers is the number of other real nodes, which
+	// share the probes.
+	Interval time.Duration `json:"check_interval"`
+	Peers    int           `json:"peers"`
 	// Delays holds the time from each change in the source until the last node had received it, in ascending order.
 	Delays []time.Duration `json:"delays"`
 	// CPU usage, as a fraction of one core, of a real node, the control node, and the node without changes.
@@ -156,13 +158,20 @@ func (f *fakeConsul) delivered() (bool, error) {
 	return len(f.pending) == 0, nil
 }
 
-// measureEndpoints changes a small and a large service continuously, and then a large one with health checks.
+// measureEndpoints changes a small and a large service continuously.
 func (b *bench) measureEndpoints(ctx context.Context, r *report) error {
 	nodes := min(slices.Max(b.options.nodes), endpointNodes)
 	return b.measureServices(ctx, r,
 		endpointChurn{Nodes: nodes, Endpoints: 100, PerSecond: 5},
-		endpointChurn{Nodes: nodes, Endpoints: model.MaxEndpoints, PerSecond: 100},
-		endpointChurn{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100, Checked: true})
+		endpointChurn{Nodes: nodes, Endpoints: model.MaxEndpoints, PerSecond: 100})
+}
+
+// measureEndpointChecks changes a large service with health checks, for a lone node and in a cluster.
+func (b *bench) measureEndpointChecks(ctx context.Context, r *report) error {
+	row := func(interval time.Duration, peers int) endpointChurn {
+		return endpointChurn{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100, Interval: interval, Peers: peers}
+	}
+	return b.measureServices(ctx, r, row(5*time.Second, 0), row(30*time.Second, 0), row(30*time.Second, 5))
 }
 
 // measureEndpointCost uses a single light node, because light nodes share a process with the load generator and the
@@ -213,7 +222,7 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	if b.idleControl {
 		prefix = append(prefix, "chrt", "--idle", "0")
 	}
-	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints, "-", e.Nodes, "-", e.Checked), prefix...)
+	c, err := b.startCluster(ctx, fmt.Sprint("endpoints-", e.Endpoints, "-", e.Nodes, "-", e.Interval, "-", e.Peers), prefix...)
 	if err != nil {
 		return err
 	}
@@ -221,8 +230,8 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	c.fleet.onEndpoints = source.received
 	const document = "server: {reverse_proxy: [{path: /, health_check: %s, backends: [{consul: api}]}]}"
 	check := "{type: none}"
-	if e.Checked {
-		check = "{type: tcp, interval: 5s}"
+	if e.Interval > 0 {
+		check = fmt.Sprintf("{type: tcp, interval: %s}", e.Interval)
 	}
 	if err := c.grow(ctx, e.Nodes); err != nil {
 		return err
@@ -230,13 +239,15 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	if err := c.settle(ctx, fmt.Appendf(nil, document, check)); err != nil {
 		return err
 	}
-	node, err := c.startRealNode(ctx, "real")
-	if err != nil {
-		return err
-	}
-	defer node.process.Kill()
-	if err := awaitReady(ctx, node.process, node.admin); err != nil {
-		return err
+	var node *realNode // the last one is measured
+	for i := range 1 + e.Peers {
+		if node, err = c.startRealNode(ctx, fmt.Sprint("real-", i)); err != nil {
+			return err
+		}
+		defer node.process.Kill()
+		if err := awaitReady(ctx, node.process, node.admin); err != nil {
+			return err
+		}
 	}
 	first := &load{url: "http://" + node.listen + "/", client: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}}
 	if err := poll(ctx, 10*time.Millisecond, func() (bool, error) { return first.get() == nil, nil }); err != nil {
@@ -248,6 +259,11 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 		return err
 	}
 	defer reference.process.Kill()
+	if e.Interval > 0 { // skip the first probes, and the handover of probes to nodes that joined
+		if err := harness.Sleep(ctx, e.Interval*time.Duration(1+min(e.Peers, 1))); err != nil {
+			return err
+		}
+	}
 	return e.run(ctx, c, node, reference, source, min(b.options.churn, maxEndpointChurn))
 }
 
@@ -308,17 +324,17 @@ func (e *endpointChurn) run(
 
 func endpointTable(b *bytes.Buffer, rows []endpointChurn) {
 	fmt.Fprintf(b, "\nA Consul service changes while light nodes are connected, and a real node serves %d requests per second:\n\n"+
-		"| nodes | endpoints | changes/s | checked | to the last node, p50 / p99 ms | | node CPU, quiet / changing | "+
+		"| nodes | endpoints | changes/s | check interval | real nodes | to the last node, p50 / p99 ms | | node CPU, quiet / changing | "+
 		"node memory, by quarter | request p99 ms, quiet / changing / reference node | control CPU |\n"+
-		"|---:|---:|---:|---|---:|---|---:|---:|---:|---:|\n", loadRate)
+		"|---:|---:|---:|---:|---:|---:|---|---:|---:|---:|---:|\n", loadRate)
 	for _, e := range rows {
 		var memory []string
 		for _, m := range e.Memory {
 			memory = append(memory, size(m))
 		}
 		p99 := harness.Quantile(e.Delays, 0.99)
-		fmt.Fprintf(b, "| %d | %d | %d | %t | %s / %s | %s | %.1f / %.1f %% | %s | %s / %s / %s | %.0f %% |\n",
-			e.Nodes, e.Endpoints, e.PerSecond, e.Checked, ms(harness.Quantile(e.Delays, 0.5)), ms(p99),
+		fmt.Fprintf(b, "| %d | %d | %d | %s | %d | %s / %s | %s | %.1f / %.1f %% | %s | %s / %s / %s | %.0f %% |\n",
+			e.Nodes, e.Endpoints, e.PerSecond, e.Interval, 1+e.Peers, ms(harness.Quantile(e.Delays, 0.5)), ms(p99),
 			harness.Met(p99 <= endpointTarget), 100*e.QuietCPU, 100*e.NodeCPU, strings.Join(memory, " / "),
 			ms(e.Quiet.P99), ms(e.Churning.P99), ms(e.Reference.P99), 100*e.ControlCPU)
 	}

@@ -149,6 +149,7 @@ var scenarios = []struct {
 	{"leave", (*bench).measureLeave},
 	{"endpoints", (*bench).measureEndpoints},
 	{"endpoint-cost", (*bench).measureEndpointCost},
+	{"endpoint-checks", (*bench).measureEndpointChecks},
 	{"churn", (*bench).measureChurn},
 }
 
