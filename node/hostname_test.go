@@ -246,10 +246,12 @@ func TestStickyAndHashedRequestsLeaveABlackholedAddressAndReturn(t *testing.T) {
 			})
 			c := client(t, nil)
 			c.Jar, _ = cookiejar.New(nil)
-			home, err := fetch(c, "http://"+n.ListenAddress())
-			if err != nil {
-				t.Fatal(err)
-			}
+			var home string
+			testenv.Eventually(t, "two responses agree", func() bool { // a stalled machine can move a request
+				previous := home
+				home, _ = fetch(c, "http://"+n.ListenAddress())
+				return home != "" && home == previous
+			})
 			testenv.Eventually(t, "the idle connection is closed", func() bool {
 				idle := pool.Members()[0].Backend.EndpointAt(home).Take(0)
 				return idle != nil && idle.Close() == nil

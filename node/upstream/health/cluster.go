@@ -60,6 +60,7 @@ type clusterState struct {
 	members          vote.Members
 	quorumSince      time.Time // when the cluster became large enough for a quorum
 	votesDue         time.Time // when the votes on all checks added so far should have arrived
+	lastReceived     time.Time // when another node's votes last arrived
 	table            *vote.Table
 	tidied           time.Time
 	sequence         uint64
@@ -157,6 +158,7 @@ func (p *Prober) merge(votes []vote.Vote, now time.Time) (refused int) {
 			p.sequence = max(p.sequence, v.Sequence)
 		}
 	}
+	p.lastReceived = now
 	refused = p.addVotes(votes, now)
 	if now.Sub(p.tidied) >= tidyInterval {
 		p.tidied = now
@@ -211,7 +213,7 @@ func (p *Prober) expectVotes(key vote.Key, now time.Time) {
 	if earliest := now.Add(-firstVote); p.votesDue.Before(earliest) { // the grace period covers a small burst
 		p.votesDue = earliest
 	}
-	p.votesDue = p.votesDue.Add(voteTime)
+	p.votesDue = now.Add(min(p.votesDue.Sub(now)+voteTime, time.Duration(len(p.watches))*voteTime))
 }
 
 // votersOn returns the number of nodes that can vote on w, including this one. The caller holds mu.
@@ -230,7 +232,9 @@ func (p *Prober) inputsFor(w *watch, own upstream.Verdict, now time.Time) (input
 	if s.alone() {
 		return s, w.connectFailure
 	}
-	s.backlog = max(0, p.votesDue.Sub(now))
+	if now.Sub(p.lastReceived) <= vote.Slack { // otherwise gossip is silent, not congested
+		s.backlog = max(0, p.votesDue.Sub(now))
+	}
 	s.rank, _ = p.members.Rank(w.key, p.self)
 	s.count = vote.Decide(p.table.Votes(w.key), p.members, now)
 	for _, v := range s.count.Counted {

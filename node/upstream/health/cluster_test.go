@@ -442,3 +442,35 @@ func TestRestartedNodesListenBeforeTheyReportFailures(t *testing.T) {
 		}
 	})
 }
+
+func TestBurstOfChecksCallsUpStandInsOnlyIfGossipIsSilent(t *testing.T) {
+	const nodes, checks = 8, 2000
+	burst := func(fl *fleet) {
+		for _, name := range fl.names() {
+			for i := range checks {
+				fl.nodes[name].watch(fl.t, fmt.Sprintf("10.1.%d.%d", i>>8, i&0xff))
+			}
+		}
+	}
+	inFleet(t, 1, nodes, nil, func(fl *fleet) {
+		fl.perMessage = 20 * time.Millisecond // the votes take about 5 s
+		burst(fl)
+		wait(9 * time.Second)
+		fl.all("congested", upstream.Healthy)
+		fl.mu.Lock()
+		defer fl.mu.Unlock()
+		probers := make(map[[2]string]bool)
+		for _, d := range fl.dials {
+			probers[[2]string{d.node, d.address}] = true
+		}
+		if got := float64(len(probers)) / checks; got > vote.Probers+0.1 {
+			fl.t.Errorf("a backend has %.2f probers on average, want %d", got, vote.Probers)
+		}
+	})
+	inFleet(t, 1, nodes, nil, func(fl *fleet) {
+		fl.gossip(nowhere)
+		burst(fl)
+		wait(6 * time.Second) // the last rank stands in after 4 s
+		fl.all("silent", upstream.Healthy)
+	})
+}

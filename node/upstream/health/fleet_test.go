@@ -26,8 +26,11 @@ type fleet struct {
 	mu     sync.Mutex // guards the fields below
 	random *rand.Rand
 	// The probability that a transmission is lost. As in gossip, members retransmit each message.
-	loss  float64
-	nodes map[string]*fleetNode
+	loss float64
+	// If perMessage is set, gossip carries one message at a time, and busyUntil is when the last one arrives.
+	perMessage time.Duration
+	busyUntil  time.Time
+	nodes      map[string]*fleetNode
 	// reaches reports whether a node can connect to an address; delivers reports whether messages pass from
 	// one node to another.
 	reaches  func(node, address string) bool
@@ -233,11 +236,13 @@ func (fl *fleet) publish(from string, message []byte) string {
 	}
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
+	queued := max(0, time.Until(fl.busyUntil)) + fl.perMessage
+	fl.busyUntil = time.Now().Add(queued)
 	for _, name := range fl.running() {
 		if name == from {
 			continue
 		}
-		delay := time.Duration(fl.random.Int64N(int64(sendInterval)))
+		delay := queued + time.Duration(fl.random.Int64N(int64(sendInterval)))
 		for fl.random.Float64() < fl.loss {
 			delay += sendInterval
 		}

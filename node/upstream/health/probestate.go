@@ -76,7 +76,7 @@ type probeState struct {
 	source   Source
 
 	noQuorumSince time.Time     // zero while there is a quorum
-	backlog       time.Duration // the largest backlog seen in the current grace period
+	backlog       time.Duration // the backlog at the end of the grace period
 	graceOver     bool          // the grace period has ended, so backlog is final
 	overlapUntil  time.Time     // when to stop probing after reassignment
 	standingIn    bool          // this node replaces a silent prober
@@ -112,7 +112,7 @@ func (s *probeState) trackQuorum(in inputs) {
 	case s.noQuorumSince.IsZero():
 		s.noQuorumSince, s.backlog, s.graceOver = in.now, 0, false
 	case !s.graceOver:
-		s.backlog, s.graceOver = max(s.backlog, in.backlog), !in.now.Before(s.noQuorumSince.Add(s.gracePeriod()))
+		s.backlog, s.graceOver = in.backlog, !in.now.Before(s.noQuorumSince.Add(s.gracePeriod()))
 	}
 }
 

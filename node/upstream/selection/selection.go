@@ -135,7 +135,7 @@ func (s *Selection) Open(ctx context.Context, open upstream.OpenFunc, as upstrea
 	}
 	c, err := s.Pool.OpenWithFallback(ctx, *current, s.tried, s.sticky || s.policy.hash != nil, open, as)
 	if err == nil && c.Backend() != *current {
-		if s.named == *current {
+		if s.named == *current || s.sticky && len(s.tried) == 1 {
 			s.named = c.Backend()
 		}
 		*current, s.pinned = c.Backend(), true
