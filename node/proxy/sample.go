@@ -12,14 +12,15 @@ func (rec *recorder) sampleRequest() {
 		mark = &rec.route.sampled
 	}
 	if choice := rec.sample.Pick(mark, rec.shard, rec.result.begun); choice.Kept() {
-		rec.sample.Keep(choice, rec.result.begun, rec.key().Append(nil))
+		key := rec.key()
+		rec.sample.Keep(choice, rec.result.begun, key.Append(make([]byte, 0, 256)))
 	}
 }
 
 // key returns the parts of the request that routes can match.
-func (rec *recorder) key() *recentrequests.Key {
+func (rec *recorder) key() recentrequests.Key {
 	r := &rec.Request
-	k := &recentrequests.Key{
+	k := recentrequests.Key{
 		Listener: []byte(rec.table.Listener), Method: r.MethodName(), Announced: cors.Announced(r),
 		Host: rec.ctx.Target.Host, Path: rec.ctx.Target.Path, Encrypted: rec.forwardedHTTPS(),
 	}

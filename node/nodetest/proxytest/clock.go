@@ -100,11 +100,8 @@ func (p *Proxy) timeoutIn(w *deadline.Watch, phase deadline.Phase) (due int64, o
 	}
 	for _, timer := range []*deadline.Timer{&w.Timer, &w.UploadTimer} {
 		current, at := timer.State()
-		switch current {
-		case deadline.PhaseAccepted:
+		if current == deadline.PhaseAccepted {
 			current = deadline.PhaseResponse
-		case deadline.PhaseAsleep:
-			current = deadline.PhaseIdle
 		}
 		if current == phase && !timer.Expired() {
 			due, ok = min(due, at), true

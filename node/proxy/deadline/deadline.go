@@ -33,7 +33,6 @@ type Phase int64
 const (
 	PhaseNone     Phase = iota // nothing that can block
 	PhaseIdle                  // the client's next request
-	PhaseAsleep                // like PhaseIdle, but without a goroutine
 	PhaseHead                  // the rest of the request head
 	PhaseResponse              // a backend connection or the response head
 	PhaseBody                  // the response body, from the backend or to the client
@@ -222,10 +221,6 @@ func (w *Watch) expire(t *Timer, seen int64, c Cause) {
 // interrupt unblocks the I/O of phase p. Errors are ignored: they mean that the connection is closed, which
 // has the same effect.
 func (w *Watch) interrupt(p Phase, c Cause) {
-	if p == PhaseAsleep {
-		w.Sleeper.CloseRead() // makes the connection readable
-		return
-	}
 	if p == PhaseIdle || p == PhaseHead {
 		w.ClientConn.SetReadDeadline(Past)
 		if c == CauseDrain {

@@ -15,7 +15,7 @@ func (s *Sweeper) IdleConns(latest int64) (conns []IdleConn) {
 		for _, list := range [][]*Watch{shard.lists[idle], shard.lists[asleep]} {
 			for _, w := range list {
 				due := w.Timer.due.Load()
-				if p := Phase(due & phaseMask); due > 0 && w.idleSince <= latest && (p == PhaseIdle || p == PhaseAsleep) {
+				if p := Phase(due & phaseMask); due > 0 && w.idleSince <= latest && p == PhaseIdle {
 					conns = append(conns, IdleConn{Since: w.idleSince, watch: w, seen: due})
 				}
 			}

@@ -208,7 +208,7 @@ func (s *Sweeper) inspect(w *Watch) {
 	case due < 0:
 	case s.cutAll.Load(), s.cutRequests.Load() && p != PhaseNone && !w.Multiplexed:
 		w.expire(&w.Timer, due, CauseDrain)
-	case (p == PhaseIdle || p == PhaseAsleep) && s.endIdle.Load():
+	case p == PhaseIdle && s.endIdle.Load():
 		w.expire(&w.Timer, due, CauseTimeout)
 	case p == PhaseNone:
 	case now >= due>>phaseBits:
@@ -256,7 +256,7 @@ func (s *Sweeper) noteWait(w *Watch) {
 // place moves w to the list that determines how often it is checked.
 func (s *Sweeper) place(shard *shard, w *Watch) {
 	p, _ := w.Timer.State()
-	waits := p == PhaseIdle || p == PhaseAsleep
+	waits := p == PhaseIdle
 	w.looks++
 	if n := w.requests.Load(); n != w.lastRequest {
 		w.lastRequest, w.looks = n, 0
@@ -280,8 +280,6 @@ func (s *Sweeper) park(shard *shard, w *Watch) {
 	w.idleSince = s.now.Load()
 	w.parked.Store(true)
 	switch p, _ := w.Timer.State(); {
-	case p == PhaseAsleep:
-		shard.move(w, asleep)
 	case p != PhaseIdle:
 		w.parked.Store(false)
 		shard.move(w, hot)
