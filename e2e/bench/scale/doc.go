@@ -7,5 +7,5 @@
 // stops every process it starts and uses only loopback addresses.
 //
 // main parses the flags. Each scenario (apply, reconnect, swap, failover, outage, leave, endpoints, endpoint-cost,
-// churn) starts its own cluster and measures several rounds. report prints the tables.
+// endpoint-checks, churn) starts its own cluster and measures several rounds. report prints the tables.
 package main

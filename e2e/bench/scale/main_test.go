@@ -48,7 +48,10 @@ func TestEveryScenario(t *testing.T) {
 	if _, err := proc.MachineCPU(); err != nil {
 		testenv.Unavailable(t, "needs Linux: %v", err)
 	}
-	o, err := parseFlags([]string{"-nodes", "3", "-routes", "10", "-rounds", "1", "-churn", "2s"})
+	// endpoint-checks shares its code with endpoints, and would saturate the machine for minutes.
+	names := slices.DeleteFunc(scenarioNames(), func(name string) bool { return name == "endpoint-checks" })
+	o, err := parseFlags([]string{"-nodes", "3", "-routes", "10", "-rounds", "1", "-churn", "2s",
+		"-only", "^(" + strings.Join(names, "|") + ")$"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +85,7 @@ func TestEveryScenario(t *testing.T) {
 		len(c.Failed) > 0 || len(c.After) != 3 || c.After[0].Goroutines == 0 {
 		t.Errorf("no node came and went, or status is wrong afterwards: %+v", c)
 	}
-	if len(r.Endpoints) != 4 || len(r.Endpoints[1].Delays) == 0 || r.Endpoints[1].Memory[3] == 0 ||
+	if len(r.Endpoints) != 3 || len(r.Endpoints[1].Delays) == 0 || r.Endpoints[1].Memory[3] == 0 ||
 		r.Endpoints[1].Churning.Count == 0 || r.Endpoints[1].Reference.Count == 0 {
 		t.Errorf("no endpoint changes were measured: %+v", r.Endpoints)
 	}
