@@ -44,10 +44,11 @@ type Cluster struct {
 	// rejoinNow and announceNow wake rejoinLoop and announceLoop.
 	rejoinNow   chan struct{}
 	announceNow chan struct{}
-	// cancel stops the loops, and loops waits for them. Only Start and Stop use these.
+	// cancel stops the background loops, and the loops WaitGroup tracks their goroutines. Only Start and Stop
+	// use these fields.
 	cancel context.CancelFunc
 	loops  sync.WaitGroup
-	// starting waits for startLater.
+	// starting tracks the startLater goroutine.
 	starting sync.WaitGroup
 
 	// lifecycle serializes Start and Stop. Lock order: lifecycle, then mu.
@@ -126,7 +127,8 @@ func (c *Cluster) Stop(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	// memberlist does not distinguish a graceful leave from a failure, so set Leaving in the final facts.
+	// memberlist does not distinguish a graceful leave from a failure, so set Leaving in this member's last
+	// announcement.
 	facts := c.currentFacts()
 	facts.Leaving = true
 	err := errors.Join(c.leave(ctx, facts), c.gossip.Shutdown())
@@ -196,7 +198,8 @@ func (c *Cluster) SetSeeds(seeds []string) {
 	}
 }
 
-// Update replaces this member's facts. It does not block. Only the latest facts are sent, about twice a second.
+// Update replaces the Facts that this member announces. It does not block. Updates are coalesced and sent about
+// twice a second.
 func (c *Cluster) Update(facts Facts) {
 	c.mu.Lock()
 	same := c.facts == facts

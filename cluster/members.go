@@ -95,7 +95,7 @@ func (c *Cluster) currentMembers(g *gossip.Gossip, now time.Time) []Member {
 	return members
 }
 
-// liveness uses a member's final facts to distinguish a graceful leave from a failure.
+// liveness derives a member's Liveness, using Facts.Leaving to distinguish a graceful leave from a failure.
 func liveness(gone bool, facts Facts) Liveness {
 	switch {
 	case !gone:

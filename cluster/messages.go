@@ -23,7 +23,8 @@ const (
 	TopicHealth Topic = 1
 )
 
-// Limits in bytes: MaxPayload for Publish, MaxState for Options.State.
+// Size limits in bytes. MaxPayload limits a payload passed to Publish, and MaxState limits the messages sent
+// from Options.State.
 const (
 	MaxPayload = state.MaxPayload
 	MaxState   = 256 << 10
@@ -38,7 +39,8 @@ type Message struct {
 	Topic Topic
 	// Payload may be retained and modified.
 	Payload []byte
-	// Age is a lower bound on the message's age. It is usually zero, except in a full exchange.
+	// Age is a lower bound on the message's age. It is usually zero, unless the message arrived in a full state
+	// exchange.
 	Age time.Duration
 	// Signed is the encoded message with its origin's signature, for Options.State.
 	Signed string
@@ -85,7 +87,7 @@ func (m *messageLog) isNew(message state.Message) bool {
 	return m.seen.IsNew(message.Origin, message.Sequence)
 }
 
-// add records a message and returns its minimum age. claimed is the age reported by the sender.
+// add records a message and returns a lower bound on its age. claimed is the age reported by the sender.
 func (m *messageLog) add(message state.Message, claimed time.Duration) time.Duration {
 	now := time.Now()
 	m.mu.Lock()
@@ -169,7 +171,7 @@ func (c *Cluster) verifyMessage(m state.Message, unsigned []byte) error {
 	if m.Origin != c.self() {
 		return c.verifier.verifySignature(m.Origin, signed, m.Signature, time.Now())
 	}
-	// This member sent the message before restarting, possibly with a fast clock.
+	// This member sent the message before restarting, possibly while its clock was ahead.
 	if !voucher.VerifySignature(c.options.Key.Public(), signed, m.Signature) {
 		return reject(forged, "message not signed by this member")
 	}
@@ -177,7 +179,7 @@ func (c *Cluster) verifyMessage(m state.Message, unsigned []byte) error {
 	return nil
 }
 
-// encodeState encodes as many messages from Options.State as fit in a full exchange.
+// encodeState encodes as many messages from Options.State as fit in a full state exchange.
 func (c *Cluster) encodeState() []byte {
 	if c.options.State == nil {
 		return nil
@@ -193,8 +195,8 @@ func (c *Cluster) encodeState() []byte {
 	return exchange
 }
 
-// merge handles the messages of a full exchange. Honest members send only verified messages, so merge stops at
-// the first forgery, which limits an attack to one signature check.
+// merge handles the messages of a full state exchange. Honest members send only verified messages, so merge
+// stops at the first forgery, which limits the cost of an attack to one failed signature check.
 func (c *Cluster) merge(raw []byte) {
 	received, err := state.DecodeExchange(raw)
 	if err != nil {

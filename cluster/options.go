@@ -46,18 +46,18 @@ type Options struct {
 	RememberFile string
 	// Seeds are host:port addresses to join, in addition to those passed to SetSeeds.
 	Seeds []string
-	// JoinDelay is the maximum time the first join waits for SetSeeds, because newer keys may arrive with the
-	// seeds.
+	// JoinDelay is the maximum time the first join waits for SetSeeds, because newer gossip keys may arrive with
+	// the seeds.
 	JoinDelay time.Duration
-	// Receive is called once for each published message, from a single goroutine. If it is slow, the oldest
-	// queued messages are dropped. If nil, messages are only relayed.
+	// Receive is called once for each published message, from a single goroutine. If Receive is slow, the oldest
+	// queued messages are dropped. If it is nil, messages are only relayed.
 	Receive func(Message)
 	// State, if non-nil, returns the signed messages that peers should have, with their ages, most important
-	// first. Full exchanges carry up to MaxState bytes of these messages to recover from packet loss. It is
-	// called concurrently and must return quickly.
+	// first. Full state exchanges carry up to MaxState bytes of these messages to recover from packet loss.
+	// State is called concurrently and must return quickly.
 	State func() iter.Seq2[string, time.Duration]
 	// HandleTLS takes ownership of TLS connections to Bind's TCP port; Stop does not close them. It must not
-	// block. If nil, they are closed immediately.
+	// block. If HandleTLS is nil, TLS connections are closed immediately.
 	HandleTLS func(net.Conn)
 	// Logger, if non-nil, receives membership changes.
 	Logger *slog.Logger
@@ -74,7 +74,7 @@ type Options struct {
 
 const (
 	defaultRejoinInterval = 15 * time.Second
-	// goneRetention and maxGone limit how long, and how many, departed members are retained.
+	// goneRetention is how long departed members are retained, and maxGone is the maximum number retained.
 	goneRetention = time.Hour
 	maxGone       = 4096
 	// leaveTimeout is the maximum time Stop spends notifying peers.

@@ -23,7 +23,8 @@ const (
 	peerRetention = 7 * 24 * time.Hour
 	// peerSaveInterval is the minimum time between writes that only refresh a peer's last-seen time.
 	peerSaveInterval = time.Hour
-	// maxPeersFile is the maximum file size in bytes, about ten times the size needed for 256 peers.
+	// maxPeersFile is the maximum size in bytes of the peers file, about ten times the size needed for 256
+	// peers.
 	maxPeersFile = 1 << 20
 )
 
@@ -65,7 +66,7 @@ func (r *peerList) observe(m Member, now time.Time) {
 	}
 }
 
-// trim removes expired peers, and the oldest beyond the limit.
+// trim removes expired peers and evicts the least recently seen peers in excess of maxPeers.
 func (r *peerList) trim(now time.Time) {
 	for i, p := range r.list() {
 		if i >= maxPeers || now.Sub(p.Seen) > peerRetention {
@@ -94,7 +95,8 @@ func (r *peerList) addresses() []string {
 	return addresses
 }
 
-// decodePeers decodes the file. Any invalid entry is an error, because the file is always written atomically.
+// decodePeers decodes the peers file. Any invalid entry is an error, because the file is always written
+// atomically.
 func decodePeers(data []byte, now time.Time) (*peerList, error) {
 	var later struct{ Version int }
 	if json.Unmarshal(data, &later) == nil {
@@ -126,7 +128,8 @@ func decodePeers(data []byte, now time.Time) (*peerList, error) {
 	return r, nil
 }
 
-// earlier returns the earlier of a and b. It clamps timestamps from a fast clock, which would never expire.
+// earlier returns the earlier of a and b. It is used to clamp future timestamps, which would otherwise keep a
+// peer from expiring.
 func earlier(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b
@@ -150,7 +153,8 @@ func encodePeers(peers []peer) ([]byte, error) {
 	return append(data, '\n'), nil
 }
 
-// loadPeers reads the file. It returns an empty list if there is no valid file. Start calls it before the loops run.
+// loadPeers reads the peers file. It returns an empty list if the file is missing or invalid. Start calls it
+// before the background loops run.
 func (c *Cluster) loadPeers() *peerList {
 	path := c.options.RememberFile
 	if path == "" {
@@ -189,11 +193,11 @@ func readPeers(path string, now time.Time) (*peerList, error) {
 	return peers, nil
 }
 
-// saveInterval is the maximum delay between a change and the file write.
+// saveInterval is the maximum delay before a change is written to the peers file.
 const saveInterval = time.Second
 
-// savePeersLoop writes the file after changes. It runs in a dedicated goroutine, so that a slow disk blocks
-// nothing else.
+// savePeersLoop writes the peers file after changes. It runs in a dedicated goroutine, so that a slow disk
+// blocks nothing else.
 func (c *Cluster) savePeersLoop(ctx context.Context) {
 	ticker := time.NewTicker(saveInterval)
 	defer ticker.Stop()
@@ -207,8 +211,8 @@ func (c *Cluster) savePeersLoop(ctx context.Context) {
 	}
 }
 
-// savePeers writes the file if the list has changed. A failure is logged and not retried until the next
-// change.
+// savePeers writes the peers file if the peer list has changed. A failure is logged and not retried until the
+// next change.
 func (c *Cluster) savePeers() {
 	c.mu.Lock()
 	dirty := c.peers.changed

@@ -19,11 +19,11 @@ const (
 	// joinsPerRound is the number of members to join per round. A large cluster takes minutes to converge
 	// through one member, but seconds through three.
 	joinsPerRound = 3
-	// firstRetry is the initial delay after a round that found no member. It doubles up to the rejoin
-	// interval.
+	// firstRetry is the initial retry delay after a join round that reached no member. It doubles up to the
+	// rejoin interval.
 	firstRetry = 250 * time.Millisecond
-	// settleWait is the delay before a second list exchange. Members that join simultaneously are missing
-	// from each other's lists, and the gossip about them can be lost.
+	// settleWait is the delay before member lists are exchanged a second time. Members that join simultaneously
+	// are missing from each other's lists, and the gossip about them can be lost.
 	settleWait = 2 * time.Second
 )
 
@@ -76,7 +76,8 @@ func (c *Cluster) awaitSeeds(ctx context.Context) {
 	}
 }
 
-// clearRejoinNow discards a pending rejoinNow signal, which would start the second exchange too early.
+// clearRejoinNow discards a pending rejoinNow signal, which would start the second member list exchange too
+// early.
 func (c *Cluster) clearRejoinNow() {
 	select {
 	case <-c.rejoinNow:
@@ -98,7 +99,7 @@ func (c *Cluster) joinTargets(ctx context.Context, g *gossip.Gossip, rng *rand.R
 	return pick(rng, joinsPerRound, present, resolve(ctx, c.options.Seeds), resolve(ctx, control), remembered)
 }
 
-// join exchanges lists with all targets concurrently and returns those that responded.
+// join exchanges member lists with all targets concurrently and returns the targets that responded.
 func (c *Cluster) join(g *gossip.Gossip, targets []string, failures *joinFailures) (joined []string) {
 	results := make([]error, len(targets))
 	var joins sync.WaitGroup
@@ -171,13 +172,14 @@ func resolve(ctx context.Context, addresses []string) []string {
 	return resolved
 }
 
-// joinFailures logs each address's failures once per kind. Only rejoinLoop uses it.
+// joinFailures logs failed joins, suppressing repeats of the same kind of failure for an address. Only
+// rejoinLoop uses it.
 type joinFailures struct {
 	logger *slog.Logger
 	last   map[string]joinFailure
 }
 
-// joinFailure classifies a failure. Error strings cannot be compared, because they may contain ephemeral
+// joinFailure classifies a failed join. Error strings cannot be compared, because they may contain ephemeral
 // ports.
 type joinFailure uint8
 
@@ -187,7 +189,7 @@ const (
 	foreignCluster
 )
 
-// maxFailures is the maximum number of tracked addresses.
+// maxFailures is the maximum number of addresses that joinFailures tracks.
 const maxFailures = 1024
 
 func (f *joinFailures) record(address string, err error, alone bool) {

@@ -24,7 +24,7 @@ const (
 	replayed  = "replayed"
 )
 
-// rejection is an error with a reason for Dropped.
+// rejection is a verification error that carries the reason under which Dropped counts it.
 type rejection struct {
 	reason string
 	err    error
@@ -104,7 +104,7 @@ func (v *verifier) setIssuers(issuers [][]byte) {
 }
 
 // verifyMetadata verifies that metadata comes from the named member at address. Verifying new metadata takes
-// about 100 µs; repeated metadata, as in full exchanges, needs only a comparison.
+// about 100 µs; repeated metadata, as in full state exchanges, needs only a comparison.
 func (v *verifier) verifyMetadata(o Origin, address netip.AddrPort, metadata []byte, now time.Time) error {
 	v.mu.Lock()
 	known, issuers := v.members[o], v.issuers

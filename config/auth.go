@@ -283,7 +283,8 @@ func (r authDecoder) identityFields(v value) (names []string) {
 	return names
 }
 
-// rejectSameField rejects a name that collides with another name in CGI and WSGI. Nodes would send only one of the two.
+// rejectSameField rejects a header name that CGI and WSGI applications cannot distinguish from a name in others.
+// Nodes would send only one of the two headers.
 func (r authDecoder) rejectSameField(v value, name string, others []string) {
 	i := slices.IndexFunc(others, func(other string) bool { return foldHeaderName(other) == foldHeaderName(name) })
 	if i >= 0 {

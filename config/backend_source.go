@@ -17,7 +17,7 @@ import (
 // maxTags is the maximum number of Consul tags of a backend.
 const maxTags = 16
 
-// backendSource holds the keys of a backend whose endpoints are discovered.
+// backendSource holds the config keys of a backend that uses service discovery.
 type backendSource struct {
 	srv, consul, kubernetes, service option[string]
 	tags                             option[[]string]
@@ -149,7 +149,8 @@ func (r backendDecoder) backend(v value) (b backend, ok bool) {
 // discoveredName matches the value of a discovery key, but not an address with a port or a URL.
 var discoveredName = regexp.MustCompile(`^[\w./-]{1,253}$`)
 
-// discoveryAdvice returns the backend to suggest for a misplaced discovery key, or "".
+// discoveryAdvice returns the backend entry to suggest for a misplaced service discovery key, or "" if there is
+// no suggestion.
 func discoveryAdvice(key, name string) string {
 	if !slices.Contains([]string{"service", "srv", "consul", "kubernetes"}, key) || !discoveredName.MatchString(name) {
 		return ""
@@ -230,7 +231,8 @@ func (r backendDecoder) checkSource(b *backend) bool {
 	return r.ErrorCount() == before
 }
 
-// store sets the source of a resource. port is the backend's port number, or 0.
+// store copies the service discovery settings to the backend resource. port is the backend's port number, or 0
+// if unset.
 func (s *backendSource) store(to *resourcev1.Backend, port uint32) {
 	to.Srv, to.Service = s.srv.Value, s.service.Value
 	if s.consul.IsSet() {

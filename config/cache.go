@@ -77,7 +77,7 @@ var cacheLimitsSection = section[cacheDecoder, resourcev1.CacheLimits]{
 	},
 }
 
-// decode reads a route's cache option. The caller handles false.
+// decode reads a route's cache option. The caller handles "cache: false".
 func (r cacheDecoder) decode(v value) (*resourcev1.Cache, bool) {
 	before := r.ErrorCount()
 	c := &resourcev1.Cache{MaxObjectBytes: defaultMaxObjectBytes}
@@ -96,7 +96,8 @@ func (r cacheDecoder) decode(v value) (*resourcev1.Cache, bool) {
 	return c, r.ErrorCount() == before
 }
 
-// limits reads server.cache. It returns nil for the defaults, which leaves the bundle unchanged.
+// limits reads server.cache. It returns nil if the limits equal the defaults, so that spelling out a default
+// does not change the bundle.
 func (r cacheDecoder) limits(v value) (*resourcev1.CacheLimits, bool) {
 	l := &resourcev1.CacheLimits{MaxBytes: model.DefaultCacheBytes}
 	if ok := cacheLimitsSection.ReadValid(r, v, l); !ok || l.MaxBytes == model.DefaultCacheBytes {

@@ -47,10 +47,10 @@ func (r sslDecoder) certificateList(v value) (all []certificateFiles) {
 }
 
 // addCertificates loads the certificates and returns those whose content is known. It reads no files unless a
-// listener uses TLS, since they may not exist. usedByOther reports whether an additional listener uses TLS.
+// listener uses TLS, since the files may not exist. usedByOther reports whether an additional listener uses TLS.
 //
-// The default certificate is always named [model.CertificateName]. The others are named after their files, so
-// that the control node can find its stored copy by the name in the config.
+// The default certificate is always named [model.CertificateName]. Additional certificates are named after their
+// files, so that the control node can look up a stored certificate by the file name in the config.
 func (r sslDecoder) addCertificates(at place, s *sslSettings, usedByOther bool, out *model.Resources) []filePair {
 	all := s.certificates
 	hasAny := s.certFile.IsSet() || len(all) > 0 || s.hasACME

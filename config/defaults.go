@@ -37,7 +37,8 @@ func (r *reader) defaults(v value) (*entry, bool) {
 	return e, r.ErrorCount() == before
 }
 
-// defaultsShape references the route options, because copying them would double the schema's size.
+// defaultsShape returns the schema of server.defaults. It references the schemas of the route options, because
+// copying them would double the size of the schema.
 func defaultsShape() shape {
 	options := make(map[string]shape)
 	for _, k := range optionKeys(false) {
@@ -46,7 +47,7 @@ func defaultsShape() shape {
 	return shape{"type": []string{"object", "null"}, "additionalProperties": false, "properties": options}
 }
 
-// optionShape references the schema of a route option.
+// optionShape returns a reference to the schema of a route option.
 func optionShape(name string) shape {
 	return shape{"$ref": "#/properties/server/properties/reverse_proxy/items/properties/" + name}
 }

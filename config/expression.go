@@ -83,8 +83,8 @@ func isAnyCharacter(e *resyntax.Regexp) bool {
 	return e.Op == resyntax.OpAnyChar || e.Op == resyntax.OpAnyCharNotNL
 }
 
-// endsSegment reports whether parts must start with a slash or the end of the path. It returns false once
-// steps is exhausted.
+// endsSegment reports whether every match of parts starts with a slash or at the end of the path. It returns
+// false once the steps budget is exhausted.
 func endsSegment(parts []*resyntax.Regexp, steps *int) bool {
 	if *steps--; *steps < 0 || len(parts) == 0 {
 		return false

@@ -23,7 +23,7 @@ var faultSection = section[faultDecoder, resourcev1.Fault]{
 	},
 }
 
-// decode returns nil if no request is affected.
+// decode reads a fault injection section. It returns nil if percent is 0.
 func (r faultDecoder) decode(v value) (*resourcev1.Fault, bool) {
 	f := &resourcev1.Fault{Percent: 100}
 	switch {

@@ -226,7 +226,8 @@ func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add boo
 	return false
 }
 
-// isSetByDefault reports whether an nginx-style header is one that the proxy already sends to every backend.
+// isSetByDefault reports whether a header name and value, written with nginx variables, duplicate a header that
+// the proxy already sends to every backend.
 func isSetByDefault(name, value string) bool {
 	switch strings.ToLower(name) + ": " + strings.NewReplacer("{", "", "}", "").Replace(value) {
 	case "x-forwarded-for: $proxy_add_x_forwarded_for", "x-forwarded-for: $remote_addr", "x-real-ip: $remote_addr",
@@ -236,7 +237,8 @@ func isSetByDefault(name, value string) bool {
 	return false
 }
 
-// fieldValue reads a header value. Its template is validated later, once the path's groups are known.
+// fieldValue reads a header value. The value's template is validated later, once the capture groups of the
+// route's path regex are known.
 func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, bool) {
 	text, ok := r.Template(v, `a value such as "nosniff"`)
 	switch {

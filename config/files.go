@@ -71,8 +71,8 @@ type fileCache struct {
 	content   map[string]fileContent
 	keyPairs  map[[2]string]keyPair
 	caBundles map[string][]byte
-	// normalized holds the resource name of each list and error page. forNodes holds the content of the
-	// lists.
+	// normalized holds the resource name of each list file and error page. forNodes holds the normalized content
+	// of the list files.
 	normalized map[list]string
 	forNodes   map[string][]byte
 }
@@ -176,7 +176,7 @@ const maxListBytes = 8 << 20
 // listKind describes the expected content of a file.
 type listKind string
 
-// list identifies a file and the kind of list it was parsed as.
+// list identifies a referenced file and the kind of content it was parsed as, such as users, keys or addresses.
 type list struct {
 	file string
 	as   listKind

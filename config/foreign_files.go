@@ -108,8 +108,8 @@ func (r *reader) rejectForeignConfig(top value) bool {
 	return false
 }
 
-// resemblesConfig reports whether an unchecked tree has a top-level config key. A context file also has a
-// cluster key, but must never be quoted.
+// resemblesConfig reports whether an unvalidated YAML tree has a top-level config key. It returns false for a
+// pyservectl context file, which also has a cluster key but must never be quoted in messages.
 func resemblesConfig(top value) bool {
 	hasKey := func(name string) bool {
 		for i := 0; i < len(top.Node.Content); i += 2 {

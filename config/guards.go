@@ -15,7 +15,8 @@ func (r *reader) clusterName(v value) (string, bool) {
 	return name, ok
 }
 
-// guards returns the settings that protect a cluster from the wrong config.
+// guards returns the settings that protect a cluster from having the wrong config applied: the cluster name and
+// max_removed_percent.
 func (d *documentSettings) guards() model.Guards {
 	g := model.Guards{Cluster: d.cluster.Value, ClusterLine: int(d.cluster.At.Line)}
 	if limit := d.server.rollout.Value.maxRemovedPercent; limit.IsSet() {
@@ -24,7 +25,8 @@ func (d *documentSettings) guards() model.Guards {
 	return g
 }
 
-// RemovalLimitOf returns a stored config's server.rollout.max_removed_percent, or nil. Bundles omit it.
+// RemovalLimitOf returns a stored config's server.rollout.max_removed_percent, or nil if unset. Bundles do not
+// include this setting.
 func RemovalLimitOf(document []byte) (limit *uint32) {
 	if bytes.Contains(document, []byte("max_removed_percent")) {
 		parseNames(document, func(names *model.Resources) bool {

@@ -141,8 +141,9 @@ func (s *checkSettings) rejectKeys(r healthCheckDecoder, kind string) {
 	}
 }
 
-// grpcService validates a path that names a gRPC service. Servers can register any name, so it rejects only a
-// method, a query or a percent-encoding, which would not be decoded.
+// grpcService validates a health check path that names a gRPC service. Servers can register any service name, so
+// it rejects only paths that contain a method name, a query or percent-encoding. Percent-encoding would not be
+// decoded.
 func (r healthCheckDecoder) grpcService(at place, path string) {
 	name := path[1:]
 	if service, _, method := strings.Cut(name, "/"); method && service != "" {

@@ -43,8 +43,8 @@ func Inspect(tree *yaml.Node, observe func(syntax.Value, syntax.Reading), route 
 	documentSection.Read(r, top, new(documentSettings))
 }
 
-// loaderKey returns the Read function of a key that package source resolves and removes. It contributes only the
-// key's shape to the schema.
+// loaderKey returns the Read function for a key that package source resolves and removes before parsing. The
+// function records the key's shape in the schema, and reports an error if the key is still present in a config.
 func loaderKey(accepted shape) func(*reader, value, *documentSettings) {
 	return func(r *reader, v value, _ *documentSettings) {
 		if !r.RecordsShape(v, func() shape { return accepted }) {

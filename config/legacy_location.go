@@ -50,7 +50,7 @@ func (l *location) entry(r *reader) *entry {
 	case l.ServesFiles():
 		l.applyRoot(r, e)
 	default:
-		// Without this route, the requests would fall through to another location.
+		// Without a 404 route, this location's requests would fall through to another location.
 		r.Warnf(l.At, "has neither proxy_pass nor return: its requests get 404 unless a route of server.reverse_proxy matches")
 		e.respond = syntax.OptionAt(&resourcev1.Respond{Status: 404}, l.At)
 		e.isUnserved = true
@@ -78,8 +78,8 @@ func (l *location) warnUnused(r *reader, e *entry) {
 	}
 }
 
-// prefix converts a prefix to a regex. The Python server ignores segment boundaries: "/api" also matches
-// "/apix".
+// prefix converts a prefix location to a regex route, because the Python server ignores path segment boundaries:
+// "/api" also matches "/apix".
 func (l *location) prefix(r *reader, e *entry) {
 	text := strings.TrimPrefix(l.Pattern, "^~")
 	if rest := strings.TrimRight(text, "*"); strings.HasPrefix(rest, "/") {

@@ -21,9 +21,9 @@ type locationSet struct {
 	redirects bool
 }
 
-// entries converts the locations to entries, in the Python server's matching order. Exact paths remain exact.
-// Prefixes become regexes, because the Python server tries prefixes after regexes, whereas nodes try them
-// first.
+// entries converts the locations to route entries, in the Python server's matching order. Exact paths remain
+// exact. Prefixes become regexes, because the Python server matches prefixes after regexes, whereas nodes match
+// prefixes first.
 func (s *locationSet) entries(r *reader) []*entry {
 	slices.SortStableFunc(s.all, func(a, b *legacy.Location) int { return cmp.Compare(a.Kind(), b.Kind()) })
 	var out []*entry
@@ -75,7 +75,8 @@ func (s *locationSet) addTo(routes *routeSet) {
 		}
 		entries = append(entries, e)
 	}
-	// Moved routes go between the last specific location and the fallbacks, longest prefix first.
+	// Insert the routes that are converted to regexes between the last specific location and the fallbacks,
+	// longest prefix first.
 	slices.SortStableFunc(moved, func(a, b *routeGroup) int { return len(b.first.path.Or("/")) - len(a.first.path.Or("/")) })
 	last := len(entries)
 	for last > 0 && entries[last-1].isFallback() {
@@ -106,7 +107,7 @@ func (s *locationSet) addTo(routes *routeSet) {
 	routes.groups = append(routes.groups, already...)
 }
 
-// addMoved appends routes after the locations added so far.
+// addMoved converts the given prefix routes to regex routes and appends them after the locations added so far.
 func (s *locationSet) addMoved(routes *routeSet, moved []*routeGroup) {
 	for _, g := range moved {
 		routes.addAsRegex(g)
@@ -204,8 +205,8 @@ func literalStart(expression string) string {
 // maxMoved limits the number of routes converted to regexes, because regexes are matched sequentially.
 const maxMoved = 100
 
-// canMove reports whether a route can be converted to a regex route. Only routes limited to the Python server's
-// keys qualify.
+// canMove reports whether a prefix route can be converted to a regex route. The route must use only config keys
+// that the Python server supports.
 func (s *routeSet) canMove(p routePath) bool {
 	return !p.exact && s.defaults == nil && p.group.first.hasOnlyLegacyKeys() && !p.group.first.split.IsSet() &&
 		reflect.ValueOf(*p.group.policies).IsZero()

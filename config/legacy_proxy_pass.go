@@ -14,7 +14,8 @@ import (
 	"github.com/pyserve/pyserve/config/syntax"
 )
 
-// queryAtEnd matches the variables that make nginx forward the query. Nodes always forward it.
+// queryAtEnd matches trailing query string variables in proxy_pass, such as "$is_args$args". They are redundant,
+// because nodes always forward the query string.
 var queryAtEnd = regexp.MustCompile(`(?:\?|\$is_args|\$\{is_args\})(?:\$(?:args|query_string)|\$\{(?:args|query_string)\}|\{query\})$`)
 
 // applyProxyPass translates proxy_pass.

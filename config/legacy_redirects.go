@@ -15,8 +15,8 @@ import (
 // maxComparedRegexes limits the number of regexes that redirect targets are checked against.
 const maxComparedRegexes = 100
 
-// redirect adds routes for the Python server's redirects. That server tries locations and reverse_proxy
-// first, so a redirect is never used if either matches its path.
+// redirect adds routes for the Python server's redirects. The Python server matches locations and reverse_proxy
+// routes first, so a redirect is unreachable if a location or route matches its path.
 func (s *routeSet) redirect(all []legacy.Redirect, locations *locationSet) {
 	if len(all) == 0 {
 		return
@@ -112,8 +112,8 @@ func (p routePaths) find(path string) (at place, ok bool) {
 	return found.at, ok
 }
 
-// pathMatcher matches the paths of a location with a backend or response, or of a route moved among the
-// locations.
+// pathMatcher matches request paths against a location that has a backend or fixed response, or against a prefix
+// route that was converted to a regex route.
 type pathMatcher struct {
 	at         place
 	expression *regexp.Regexp // nil for an exact path

@@ -22,14 +22,14 @@ func (s *routeSet) covering(path string) *routeGroup {
 	return nil
 }
 
-// tooExpensive reports whether checking the given number of paths against all routes is too expensive. Regex routes
-// are weighted more heavily.
+// tooExpensive reports whether checking the given number of paths against all routes would exceed maxReachSteps.
+// Regex routes are weighted more heavily.
 func (s *routeSet) tooExpensive(paths int) bool {
 	return paths*(len(s.groups)+100*int(s.regexes)) > maxReachSteps
 }
 
-// partialMatch returns a route that matches only some requests for path. A route added for the path alone would
-// miss those requests.
+// partialMatch returns a route that matches path but also has a host, listener, condition or priority, or nil if
+// there is no such route. Requests that it matches would bypass a route added for the path alone.
 func (s *routeSet) partialMatch(path string) *routeGroup {
 	return s.firstGroup(func(g *routeGroup) bool {
 		e := g.first
@@ -86,9 +86,9 @@ func (s *routeSet) narrow(parent *routeGroup, path, match string, at place) *rou
 	return s.byKey[e.key()]
 }
 
-// protect requires a password for each location. As in the Python server, only the exact path is protected.
-// That server protects only its static files; since a backend now serves them, the route must enforce the
-// password.
+// protect requires basic authentication for each location. As in the Python server, only the exact path is
+// protected. The Python server protects only its static files; since a backend now serves those files, the route
+// must enforce the password.
 func (s *routeSet) protect(locations []legacy.PasswordLocation) {
 	if s.tooExpensive(len(locations)) {
 		s.r.Restrictf(locations[0].At, "too many locations and routes to compare: set auth in the routes")
@@ -156,7 +156,8 @@ func (s *securitySettings) applyTo(g *routeGroup) {
 	s.addHeaders(g)
 }
 
-// rateFor returns the rate limit of the longest rule that covers the entire route, or else the global limit.
+// rateFor returns the rate limit of the rule with the longest path prefix that covers the entire route, or else
+// the global limit.
 func (s *securitySettings) rateFor(g *routeGroup) option[*resourcev1.RateLimit] {
 	if len(s.Rules) == 0 {
 		return s.Rate
@@ -209,7 +210,7 @@ func (s *securitySettings) addHeaders(g *routeGroup) {
 	}
 }
 
-// narrow adds a route for each rule that covers only part of an existing route.
+// narrow adds a more specific route for each rate limit rule that covers only part of an existing route.
 func (s *securitySettings) narrow(routes *routeSet) {
 	if routes.tooExpensive(len(s.Rules)) {
 		routes.r.Restrictf(s.Rules[0].At, "too many rules and routes to compare: set rate_limit in the routes")
@@ -229,7 +230,7 @@ func (s *securitySettings) narrow(routes *routeSet) {
 	}
 }
 
-// warnPartial warns about regex routes that a rule covers only in part.
+// warnPartial warns about regex routes that a rate limit rule covers only in part.
 func (s *securitySettings) warnPartial(routes *routeSet, rule legacy.RateRule) {
 	for _, g := range routes.groups {
 		if g.order > 0 && isBelow(rule.Path, regexPrefixOf(g.first.path.Value).literal) && !g.first.isUnserved {

@@ -18,7 +18,8 @@ import (
 // defaultStaticDir is the Python server's default for static_dir.
 const defaultStaticDir = "./static"
 
-// servesStatic reports whether server.serve_static is true. The keys that depend on it may precede it.
+// servesStatic reports whether server.serve_static is true. It looks ahead, because keys that depend on
+// serve_static may appear earlier in the config.
 func servesStatic(top value) bool {
 	for name, server := range top.Entries() {
 		if name.Value != "server" || !server.Has("serve_static") {
@@ -41,7 +42,7 @@ type staticSettings struct {
 	site    string // empty if unset
 }
 
-// readHTTP reads the http section. key is the position of its key.
+// readHTTP reads the http section. key is the position of the "http" key in the config.
 func (s *staticSettings) readHTTP(r *reader, key place, http value) {
 	if !r.legacy.ServeStatic || !http.Has("static_dir") {
 		r.Warnf(key, "%s", unusedHTTP)

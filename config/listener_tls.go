@@ -24,7 +24,7 @@ type sslSettings struct {
 	hasACME           bool // true even if the section is invalid
 }
 
-// maxHSTS is twice the minimum max-age that browser preload lists require.
+// maxHSTS is the upper bound of the HSTS max-age: twice the minimum that browser preload lists require.
 const maxHSTS = 2 * 365 * 24 * time.Hour
 
 type sslDecoder struct{ *fileReader }
@@ -78,8 +78,9 @@ func (s *sslSettings) hasOnlyACME() bool {
 	return s.hasACME && !s.certFile.IsSet() && !s.keyFile.IsSet() && len(s.certificates) == 0
 }
 
-// secure adds the TLS settings to every listener with a certificate. The main listener always carries the
-// name of the subject header, which all listeners strip from client requests.
+// secure adds the TLS settings to every listener with a certificate. The main listener stores the name of the
+// client certificate subject header even without TLS, because all listeners strip that header from client
+// requests.
 func (s *sslSettings) secure(out *model.Resources) {
 	if s.clientAuth.IsSet() {
 		out.Listener.ClientAuth = s.clientAuth.Value.resource(false)
@@ -171,8 +172,8 @@ func (r sslDecoder) subjectHeader(v value) (string, bool) {
 	return "", false
 }
 
-// resource returns the settings for a listener. Without TLS only the header name is needed, to strip it from
-// requests.
+// resource returns the client authentication settings for a listener. A listener without TLS needs only the name
+// of the subject header, so that it can strip the header from requests.
 func (c *clientAuth) resource(secure bool) *resourcev1.ClientAuth {
 	out := &resourcev1.ClientAuth{SubjectHeader: c.subjectHeader.Or(defaultSubjectHeader)}
 	if !secure {

@@ -249,7 +249,7 @@ func (s *routeSet) checkListeners(all map[string]*resourcev1.Listener) {
 	}
 }
 
-// rejectDuplicate rejects g if a route without listeners matches the same requests.
+// rejectDuplicate rejects g if a route with no listeners setting matches the same requests.
 func (s *routeSet) rejectDuplicate(g *routeGroup, listener string) {
 	rule := g.first.rule()
 	for _, host := range g.first.claimedHosts() {

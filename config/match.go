@@ -64,7 +64,8 @@ func (r matchDecoder) queryMatches(v value) ([]*resourcev1.FieldMatch, bool) {
 	return r.fieldMatches(v, `a mapping such as {beta: "1"}`, r.parameterMatch)
 }
 
-// fieldMatches reads a mapping of names to conditions. It calls one to parse and validate each entry.
+// fieldMatches reads a mapping of header or query parameter names to conditions. The callback parses and
+// validates each entry.
 func (r matchDecoder) fieldMatches(
 	v value, form string, one func(at place, name string, v value) (*resourcev1.FieldMatch, bool),
 ) ([]*resourcev1.FieldMatch, bool) {

@@ -69,7 +69,8 @@ func (index priorityIndex) shadowing(g *routeGroup) (by *routeGroup) {
 	return by
 }
 
-// above returns a higher-priority route that has one of the rules and covers the site, or nil.
+// above returns a higher-priority route that uses one of the given path rules and applies to the given listener
+// and host, or nil.
 func (index priorityIndex) above(priority int32, rules []string, of site) *routeGroup {
 	hosts := []string{of.host, ""}
 	for rest, more := strings.TrimPrefix(of.host, "*."), true; more; {
@@ -87,8 +88,8 @@ func (index priorityIndex) above(priority int32, rules []string, of site) *route
 	return nil
 }
 
-// mayBeOutranked reports whether path is also matched by a route that may outrank g by priority. It ignores hosts
-// and conditions, and returns true once steps is exhausted.
+// mayBeOutranked reports whether path is also matched by a route that may outrank g by priority. It ignores
+// hosts and conditions, and returns true once the comparison budget in *steps is exhausted.
 func (s *routeSet) mayBeOutranked(g *routeGroup, path string, steps *int) bool {
 	return s.prioritized && slices.ContainsFunc(s.groups, func(other *routeGroup) bool {
 		if *steps--; other.order > 0 {

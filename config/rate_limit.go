@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// Bounds of the per key.
+	// Bounds of the rate limit period, rate_limit.per.
 	minRatePeriod, maxRatePeriod = 100 * time.Millisecond, 24 * time.Hour
 	// maxRefillTime is the maximum time to refill a full burst.
 	maxRefillTime = 30 * 24 * time.Hour

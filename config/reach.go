@@ -14,17 +14,17 @@ import (
 // maxReachSteps limits the number of route comparisons, because a config may have 100,000 routes.
 const maxReachSteps = 5_000_000
 
-// reach finds unreachable routes, which are always shadowed by another route. Package node/proxy/route
-// defines the precedence.
+// reach finds unreachable routes, that is, routes that another route shadows for every request. Package
+// node/proxy/route defines the precedence.
 type reach struct {
 	*routeSet
 	// conditional holds the conditional routes for each path and host, in order of precedence.
 	conditional map[claim][]*routeGroup
-	// wide marks the places (see place) where one route's conditions may subsume another's.
+	// wide is the set of [routeGroup.place] keys at which one route's conditions may subsume another route's.
 	wide map[claim]bool
 	// expressions maps a literal prefix and host to the regex routes that match every path with that prefix.
 	expressions map[claim][]*routeGroup
-	// lengths holds the distinct lengths of those prefixes.
+	// lengths holds the distinct lengths of the literal prefixes in expressions, sorted.
 	lengths []int
 	begins  map[*entry]regexPrefix
 	// first maps each regex and host to the order of its first route.
@@ -34,8 +34,8 @@ type reach struct {
 	priorities priorityIndex
 }
 
-// place returns the route's path, priority, listener and host. Routes with the same place differ only in
-// their conditions.
+// place returns a key that combines the route's path, priority, listener and host. Routes with the same key
+// differ only in their conditions.
 func (g *routeGroup) place(at site) claim {
 	return g.placeFor(g.first.pathMatch(), g.first.path.Or("/"), at)
 }
@@ -133,8 +133,8 @@ func (f *reach) check(g *routeGroup) {
 		f.r.Warnf(at, "the suggested regex would be unreachable: %s", f.advice(g, by))
 		return
 	}
-	// A shadowed route with auth or ip leaves the backend unprotected. If a prefix route shadows it, this is
-	// only a warning, because 0.2.0 accepted that.
+	// If a route with an auth or ip setting is shadowed, its backend is left unprotected. Shadowing by a prefix
+	// route is only a warning, because 0.2.0 accepted such configs.
 	behindPrefix := by.first.match.Or("prefix") == "prefix" && by.place(site{}) != g.place(site{})
 	report := f.r.Warnf
 	if !behindPrefix && by.priority() == g.priority() && (g.auth.Value != nil || g.ip.Value != nil) {

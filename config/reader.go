@@ -31,13 +31,14 @@ type reader struct {
 	static staticSettings
 	// scheme is the URL scheme that clients use, http or https.
 	scheme string
-	// defaultGuards are the restrictions that routes inherit from server.defaults.
+	// defaultGuards are the access restrictions that routes inherit from server.defaults.
 	defaultGuards guards
 	// advised holds the regex routes suggested as fixes in problem messages.
 	advised []*entry
-	// trustedHeaders are the entries of forward.request_headers that only trusted proxies can supply.
+	// trustedHeaders holds the positions of the forward.request_headers entries that only trusted proxies can
+	// supply.
 	trustedHeaders []place
-	// observeRoute is set by [Inspect].
+	// observeRoute, if non-nil, is called for each valid route. It is set by [Inspect].
 	observeRoute func(v value, key string)
 }
 

@@ -19,7 +19,7 @@ const (
 	maxAttempts = 10
 	// maxBudgetPercent allows maxAttempts retries for every request, and so is effectively unlimited.
 	maxBudgetPercent = 100 * maxAttempts
-	// connectFailure is the only value of `on` that is not a status.
+	// connectFailure is the only value of retries.on that is not a status.
 	connectFailure = "connect_failure"
 	// Only error statuses can be retried.
 	minRetryStatus, maxRetryStatus = 400, 599
@@ -95,7 +95,8 @@ func (r retriesDecoder) retriedOn(v value, t *resourcev1.Retries) {
 	slices.Sort(t.Statuses)
 }
 
-// retryWords translates the failure names of nginx, Envoy and Traefik. "0" stands for connect_failure.
+// retryWords maps the retry condition names of nginx, Envoy and Traefik to status codes or ranges. "0" stands
+// for connect_failure.
 var retryWords = map[string]string{
 	connectFailure: "0", "connect-failure": "0", "error": "0", "reset": "0", "timeout": "504", "invalid_header": "502",
 	"gateway-error": "502-504",

@@ -58,7 +58,8 @@ type entryConditions struct {
 	priority       option[int32]
 }
 
-// noConditions is shared by all entries without conditions, like noPolicies.
+// noConditions is shared by all entries without conditions, to save memory. Call [entry.ownConditions] before
+// modifying an entry's conditions.
 var noConditions entryConditions
 
 // ownConditions returns the entry's conditions for modification, allocating them if needed.
@@ -69,7 +70,8 @@ func (e *entry) ownConditions() *entryConditions {
 	return e.entryConditions
 }
 
-// noExtras is shared by all entries without extras, like noPolicies.
+// noExtras is shared by all entries without rarely used settings, to save memory. Call [entry.ownExtras] before
+// modifying an entry's extras.
 var noExtras entryExtras
 
 // ownExtras returns the entry's extras for modification, allocating them if needed.
@@ -105,7 +107,7 @@ var entrySection = section[*reader, entry]{
 	Advise: routeAdvice,
 }
 
-// routeAdvice returns the message for an unknown key of a route that names a backend, or "".
+// routeAdvice returns the error message for an unknown route key that appears to specify a backend, or "".
 func routeAdvice(key string, v value) string {
 	if advice := discoveryAdvice(key, v.Node.Value); advice != "" {
 		return "unknown key: use backends: [" + advice + "]"
@@ -170,7 +172,7 @@ var destinationKeys = []key[*reader, entry]{
 		Read: func(r *reader, v value, e *entry) { e.ownExtras().split.Take(v, backendDecoder{r.Reader}.split) }},
 }
 
-// unsupportedKeys are unsupported keys, reported with a suggested replacement.
+// unsupportedKeys declares route keys that are ignored or misplaced, each with a suggested fix.
 var unsupportedKeys = []key[*reader, entry]{
 	{Name: "websocket", Use: syntax.Unused,
 		Note: "has no effect, because nodes detect upgrades by their headers: remove it"},
@@ -355,7 +357,8 @@ func (e *entry) pathMatch() resourcev1.PathMatch {
 // guards records which access restrictions a route has.
 type guards struct{ auth, ip bool }
 
-// guardsOf returns the restrictions of a route or of server.defaults. Explicit keys override inherited ones.
+// guardsOf returns the access restrictions of a route or of server.defaults. Explicit auth and ip settings
+// override inherited settings.
 func (r *reader) guardsOf(options value, inherited guards) guards {
 	if options.Node.Kind != yaml.MappingNode {
 		return inherited

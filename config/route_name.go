@@ -17,12 +17,13 @@ func (e *entry) key() string {
 		model.WithListeners(e.conditions().String(), e.listeners.Value))
 }
 
-// rule returns the key without listeners and hosts.
+// rule returns the entry's route key without the listeners and hosts.
 func (e *entry) rule() string {
 	return model.RuleText(nil, e.pathMatch(), e.path.Or("/"), e.conditions().String())
 }
 
-// name returns the configured name, or else the key with condition values hidden.
+// name returns the configured route name, or else a name generated from the route key, with condition values
+// replaced by hashes.
 func (e *entry) name(key string) string {
 	if e.label.IsSet() {
 		return e.label.Value
@@ -43,8 +44,8 @@ func (e *entry) name(key string) string {
 	return name[:end] + " " + model.ShortHash(key)
 }
 
-// routeName reads a route name. If it is empty, a name is generated. A trailing bracket is reserved for
-// generated names.
+// routeName reads a route name. An empty name means that a name is generated. Only generated names may end with
+// a bracket.
 func (r matchDecoder) routeName(v value) (string, bool) {
 	name, ok := r.Text(v, "a name such as shop")
 	switch {

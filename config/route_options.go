@@ -70,7 +70,7 @@ func (g *routeGroup) ownPolicies() {
 type routeOption struct {
 	// name is the option's key and its field name in resourcev1.Route or resourcev1.Pool.
 	name string
-	// form, initial and about correspond to Form, Default and Doc in key.
+	// form, initial and about correspond to the Form, Default and Doc fields of [syntax.Key].
 	form, initial, about string
 	// read parses the option into its field in policies, and value returns that field.
 	read  func(r *reader, v value, e *entry)
@@ -324,7 +324,7 @@ func optionKeys(perRoute bool) (keys []key[*reader, entry]) {
 	return keys
 }
 
-// join merges the options of another entry of the same route and reports conflicts.
+// join merges the options from an additional config entry for the same route into p, and reports conflicts.
 func (p *policies) join(r *reader, other *policies) {
 	for i := range routeOptions {
 		o := &routeOptions[i]
@@ -340,7 +340,8 @@ func (p *policies) join(r *reader, other *policies) {
 	}
 }
 
-// agree adopts an option from a later entry of the same route, or reports a conflict.
+// agree copies an option from a later entry of the same route if the option is still unset, and reports an error
+// if the two values differ.
 func agree(r *reader, have, other syntax.Setting) {
 	switch {
 	case !other.IsSet():

@@ -48,10 +48,10 @@ type routeSet struct {
 	security *securitySettings
 	groups   []*routeGroup
 	byKey    map[string]*routeGroup
-	// byName indexes the routes whose name differs from their key; see named.
+	// byName indexes the routes whose name differs from their route key; see [routeSet.named].
 	byName map[string]*routeGroup
-	// claims maps each rule and site to its route. Routes that match every site are found in byKey instead;
-	// see claimant.
+	// claims maps each combination of match rule, listener and host to its route. Routes without hosts or
+	// listeners are indexed only in byKey; see [routeSet.claimant].
 	claims map[claim]*routeGroup
 	// conditionalCounts counts the conditional routes for each path and host.
 	conditionalCounts   map[claim]int
@@ -128,7 +128,7 @@ func (s *routeSet) named(name string) *routeGroup {
 	return s.byName[name]
 }
 
-// claimant returns the route that holds a claim, or nil.
+// claimant returns the route registered for the given match rule, listener and host, or nil.
 func (s *routeSet) claimant(of claim) *routeGroup {
 	if of.site == (site{}) {
 		return s.byKey[of.rule]
@@ -185,14 +185,15 @@ func (e *entry) sites() []site {
 	return all
 }
 
-// wildcardList is the wildcard list, which matches any listener or host.
+// wildcardList is a listener or host list that matches any listener or host.
 var wildcardList = []string{""}
 
-// everySite is the list that matches any site.
+// everySite is the site list of a route that specifies neither listeners nor hosts.
 var everySite = []site{{}}
 
-// claim rejects an entry if a route with a different host list already has the same rule for one of its hosts.
-// Route order is insignificant, so nothing could break the tie.
+// claim rejects an entry if a route with a different host or listener list already has the same match rule for
+// one of the entry's hosts and listeners. Such routes are ambiguous, because route order does not affect
+// matching.
 func (s *routeSet) claim(e *entry, rule string) bool {
 	for _, at := range e.sites() {
 		if other := s.claimant(claim{rule, at}); other != nil {
@@ -226,8 +227,8 @@ func (s *routeSet) countConditional(e *entry) bool {
 	return true
 }
 
-// withinLimits counts an entry against the limits. The first entry to exceed one is reported; later entries
-// are ignored.
+// withinLimits counts an entry against the limits on routes, backends and total name length. It reports an error
+// for the first entry that exceeds a limit; later entries are ignored.
 func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 	s.backends += backends
 	s.nameBytes += nameBytes
@@ -273,8 +274,8 @@ func (e *entry) hasOnlyLegacyKeys() bool {
 		!e.hosts.IsSet() && !e.listeners.IsSet() && !e.backends.IsSet() && reflect.ValueOf(*e.policies).IsZero()
 }
 
-// warnShared warns about multiple entries for one route. The Python server sends all requests to the first,
-// whereas the cluster balances across them.
+// warnShared warns about multiple entries for one route. The Python server sends all requests to the first
+// entry's backend, whereas nodes balance them across the backends of all entries.
 func (g *routeGroup) warnShared(r *reader) {
 	first := model.BackendAddress(g.backends[0].resource())
 	if slices.ContainsFunc(g.backends, func(b backend) bool { return model.BackendAddress(b.resource()) != first }) {

@@ -147,8 +147,8 @@ func (r *fileReader) keepSecret(text string) string {
 	return text
 }
 
-// fileMarker prefixes the file name that stands in for unavailable content; see [ErrStored]. No other value
-// contains a NUL. It also prefixes the keys of text files in [StoredFiles].
+// fileMarker prefixes a file name that is used as a placeholder for unavailable file content; see [ErrStored].
+// No other config value contains a NUL. fileMarker also prefixes the keys of text files in [StoredFiles].
 const fileMarker = "\x00file:"
 
 func isFileMarker(text string) bool { return strings.HasPrefix(text, fileMarker) }
@@ -156,7 +156,8 @@ func isFileMarker(text string) bool { return strings.HasPrefix(text, fileMarker)
 // mayHaveSecrets matches configs that may read values from files. Keys such as cert_file do not match.
 var mayHaveSecrets = regexp.MustCompile(`\b(?:file|env)\b`)
 
-// SecretsOf returns the secrets in made, which must be the decoded bundle of document.
+// SecretsOf returns the secret values in a set of resources, which must have been decoded from the given
+// config's bundle.
 func SecretsOf(document []byte, made *model.Resources) model.Secrets {
 	if made == nil || !mayHaveSecrets.Match(document) {
 		return nil

@@ -14,8 +14,8 @@ import (
 	website "github.com/pyserve/pyserve/config/site"
 )
 
-// siteSuffix marks a [Files] name as a directory, whose content is its [site.ID]. File names in a config cannot
-// contain NUL.
+// siteSuffix marks a name passed to [Files] as a directory; reading such a name returns the directory's
+// [site.ID]. The suffix is unambiguous because file names in a config cannot contain NUL.
 const siteSuffix = "/\x00site"
 
 // SiteDir returns the directory that a name passed to [Files] refers to, or false if it refers to a file.
@@ -78,7 +78,7 @@ func (s *Sites) Manifest(name string) []byte {
 	return nil
 }
 
-// maxContextBytes is the size of the largest file that is checked for context credentials.
+// maxContextBytes is the maximum size of a file that is scanned for the credentials of a CLI context.
 const maxContextBytes = 32 << 10
 
 // contextKey matches the private key of a context file.
@@ -122,7 +122,8 @@ func (s *Sites) Check(parsed *model.Resources) error {
 	return nil
 }
 
-// Warnings returns a warning for each single-page site that lacks its index file, usually because dir is wrong.
+// Warnings returns a warning for each single-page application that lacks its index file, usually because the dir
+// setting is wrong.
 func (s *Sites) Warnings(parsed *model.Resources) (warnings []string) {
 	indexes := map[website.ID][]string{}
 	for _, route := range parsed.Routes {

@@ -60,7 +60,7 @@ func (r backendDecoder) split(v value) ([]part, bool) {
 	return parts, true
 }
 
-// takeSplit collects the backends of all parts into the entry.
+// takeSplit collects the backends of all parts of a traffic split into the entry.
 func (r *reader) takeSplit(e *entry) {
 	const message = "cannot be combined with split: remove it"
 	for _, at := range append(e.single[0].written(), e.backends.At) {

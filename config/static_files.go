@@ -127,8 +127,8 @@ func (r filesDecoder) cacheControl(v value) (rules []*resourcev1.CacheControlRul
 	return rules, r.ErrorCount() == before
 }
 
-// site returns the ID of the site in a directory. If the site is unavailable, it returns the [Files] name; see
-// [ErrStored].
+// site returns the ID of the site in a directory. If the site is unavailable, it returns the directory's [Files]
+// lookup name as a placeholder; see [ErrStored].
 func (r *fileReader) site(dir option[string]) string {
 	name := dir.Value + siteSuffix
 	id, err := r.files.get(name)

@@ -96,7 +96,8 @@ func (s *routeSet) sharedCookies() {
 	}
 }
 
-// anyHost is the key for the first route that uses a cookie on any host. It is not a valid host name.
+// anyHost is a sentinel host under which the first route that uses a cookie is recorded, regardless of the
+// route's hosts. It is not a valid host name.
 const anyHost = "/"
 
 // sharesCookie returns an earlier route with the same cookie and an overlapping host, or nil. It also records

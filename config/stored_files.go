@@ -39,8 +39,8 @@ func parseNames(document []byte, use func(names *model.Resources) bool) {
 	}
 }
 
-// addAll adds all referenced files. It reports whether made contains every route in names; an earlier version
-// may have parsed the paths differently.
+// addAll adds all files that the config references. It reports whether every route in the names argument also
+// exists in the generated resources; routes can be missing if an earlier version parsed the paths differently.
 func (f storedFiles) addAll(names, made *model.Resources, routes map[string]*resourcev1.Route) bool {
 	for name, c := range names.Certificates {
 		f.add(c.GetChainPem(), made.Certificates[name].GetChainPem())

@@ -120,7 +120,7 @@ var tcpTimeoutsSection = section[timeoutsDecoder, model.TCPTimeouts]{
 	},
 }
 
-// timeouts returns nil if all timeouts have their defaults.
+// timeouts reads a TCP route's timeouts section. It returns nil if all timeouts have their default values.
 func (r tcpDecoder) timeouts(v value) (*resourcev1.TcpTimeouts, bool) {
 	defaults := model.TCPTimeoutsOf(nil)
 	t, out := defaults, &resourcev1.TcpTimeouts{}
@@ -203,7 +203,7 @@ func (r tcpDecoder) routes(v value) (all tcpRoutes) {
 	return all
 }
 
-// check reports missing keys, and options that cannot apply to connections.
+// check reports missing keys, conflicting keys, and options that do not apply to TCP routes.
 func (r tcpDecoder) check(t *tcpRoute) bool {
 	before := r.ErrorCount()
 	if !t.name.IsSet() {

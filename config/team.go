@@ -50,8 +50,8 @@ func RoutePositions(document []byte, files Files) map[string]Problem {
 	return positions
 }
 
-// DefaultAccess returns the access control in server.defaults. It is absent from the resources if no route
-// inherits it.
+// DefaultAccess returns the access control settings in server.defaults. It reads them from the config, because
+// the resources omit settings that no route inherits.
 func DefaultAccess(document []byte, files Files) (*model.DefaultAccess, error) {
 	v, ok := serverValue(document, "defaults")
 	if !ok {

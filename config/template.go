@@ -155,7 +155,7 @@ func (e *entry) groups() []string {
 	return regexGroups(e.path.Value)
 }
 
-// templateUse is a template of an entry. It is parsed after the entry's path is known.
+// templateUse is a template that occurs in a route entry. Parsing is deferred until the entry's path is known.
 type templateUse struct {
 	at    place
 	text  string
@@ -236,8 +236,8 @@ func (r *reader) checkTemplates(e *entry) {
 // foreignGroupRef matches a group reference in other programs' syntax: $1, ${1}, ${name} and \1.
 var foreignGroupRef = regexp.MustCompile(`\$([0-9]+)|\$\{(\w+)\}|\\([0-9])`)
 
-// ownTemplate registers a template that uses the groups of the regex own, or of the route's path if own is
-// nil. It converts text to PyServe's template syntax in place.
+// ownTemplate registers a template that references the capture groups of the given regex, or of the route's path
+// if that regex is nil. It converts text to PyServe's template syntax in place.
 func (r rewriteDecoder) ownTemplate(e *entry, at place, text *string, own *resyntax.Regexp, check func(model.Template) error) {
 	use := templateUse{at: at, check: check, into: text}
 	if own != nil && !r.IsLiteral(at) {

@@ -83,7 +83,8 @@ func wordsInBraces(text string) (words []string) {
 	return words
 }
 
-// checkBody determines whether the respond body contains variables.
+// checkBody records whether a fixed response's body contains variables, and warns if there are too many or if
+// they look accidental.
 func (r *reader) checkBody(e *entry) {
 	respond, at := e.respond.Value, e.respond.At
 	if respond == nil || !strings.Contains(respond.Body, "{") || r.secrets[respond.Body] || isFileMarker(respond.Body) ||

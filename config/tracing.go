@@ -203,8 +203,8 @@ func (r tracingDecoder) tracingHeader(v value, name string) (string, bool) {
 	return text, true
 }
 
-// eachTracingSecret calls yield for each header whose value comes from a file. named holds file names instead
-// of values.
+// eachTracingSecret calls yield for each tracing header whose value is read from a file. The named argument is
+// the tracing config parsed with file names as placeholders for the values.
 func eachTracingSecret(named, made *resourcev1.Tracing, yield func(text, file string)) {
 	for _, header := range named.GetHeaders() {
 		file, ok := strings.CutPrefix(header.Value, fileMarker)

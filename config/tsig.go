@@ -23,8 +23,8 @@ var tsigAlgorithms = []string{"hmac-sha256", "hmac-sha512", "hmac-sha384", "hmac
 const defaultTSIGAlgorithm = "hmac-sha256"
 
 var (
-	// secretOrComment matches a comment or, in group 1, a quoted string or secret. The latter may contain //,
-	// which is valid base64.
+	// secretOrComment matches a comment or, in group 1, a quoted string or secret. Group 1 keeps a "//" in
+	// base64 data from being mistaken for a comment.
 	secretOrComment = regexp.MustCompile(`(?i)("[^"\n]*"|'[^'\n]*'|\bsecret[\s:]+[a-z0-9+/]{20,}=*)|(?s:/\*.*?\*/)|(?:#|//|;;).*`)
 	// bindKey matches the output of BIND's tsig-keygen.
 	bindKey = regexp.MustCompile(`(?is)^key\s+"?([^\s"{]+)"?\s*\{(.*)\}\s*;?$`)

@@ -62,7 +62,8 @@ func (c *Control) assemble(started time.Time) {
 	})
 }
 
-// replicationOptions takes the store as an argument because announcements start before store.Open returns.
+// replicationOptions returns the options for package replication. It takes the store as an argument because this
+// control node starts announcing itself before store.Open returns.
 func (c *Control) replicationOptions(s *store.Store) replication.Options {
 	o, r := c.options, c.options.Replication
 	return replication.Options{

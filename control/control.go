@@ -370,9 +370,8 @@ func (c *Control) CAHash() [32]byte { return c.ca.Hash() }
 // Name returns the control node's name.
 func (c *Control) Name() string { return c.options.Name }
 
-// replaceableAfter is the minimum disconnect time before a process with a copy of a node's identity may
-// replace that node. It exceeds the duration of a reboot, so that the copy cannot take over while the node
-// restarts.
+// replaceableAfter is how long a node must be disconnected before a process with a copy of its identity may
+// replace it. The period is longer than a reboot, so that the copy cannot take over while the node restarts.
 const replaceableAfter = 10 * time.Minute
 
 // replaceable reports whether a node has been disconnected for longer than replaceableAfter.

@@ -157,8 +157,9 @@ func (c *Control) abandonIfLost(ctx context.Context) error {
 	return ErrAbandoned
 }
 
-// settle runs until a new cluster has been used or can survive the loss of a control node. Until then, losing
-// one disk can break the quorum, and this control node must be able to start over with its peers.
+// settle monitors a new cluster until the cluster has been used or can survive the loss of a control node. Until
+// then, losing one disk can break the quorum, and this control node must be able to bootstrap again with its
+// peers.
 func (c *Control) settle(ctx context.Context) {
 	b := c.options.Replication.Bootstrap
 	ticker := time.NewTicker(time.Second)

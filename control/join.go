@@ -46,14 +46,14 @@ type Replication struct {
 	ForceSingle bool
 	// OnDiskHang is called when a disk write hangs. The process must then exit.
 	OnDiskHang func(error)
-	// OnBroken is called when the log can no longer be applied. The process must then exit.
+	// OnBroken is called when the Raft log can no longer be applied. The process must then exit.
 	OnBroken func(error)
 	// Seeds, if non-nil, is called with the peers' gossip addresses at startup and after each change.
 	Seeds func(addresses []string)
 }
 
-// joiningFile marks an incomplete join and holds its request ID. Without it, a start without --join would
-// adopt the received files as a new cluster's identity.
+// joiningFile marks an incomplete join and holds the join's request ID. Without this marker, starting without
+// --join would adopt the received files as a new cluster's identity.
 const joiningFile = "joining"
 
 // joinCluster joins a running cluster if the options request it and there is no store yet. It returns the

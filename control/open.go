@@ -56,7 +56,7 @@ func (c *Control) openStoreAs(ctx context.Context, lock *store.Lock, serverID st
 }
 
 // openIdentity opens the cluster's identity and returns the storage encryption keys. It creates a missing
-// identity unless used reports an existing store.
+// identity unless used is true, which means that a store already exists.
 func (c *Control) openIdentity(used bool) (seal []byte, err error) {
 	o := c.options
 	c.ca, err = identity.Open(identity.Options{Dir: o.DataDir, MustExist: used, Now: o.Now, Logger: o.Logger})
@@ -80,7 +80,8 @@ func (c *Control) prepareDataDir(ctx context.Context) error {
 	if err := c.admin.Init(); err != nil {
 		return err
 	}
-	// Without a leader, the store may not yet contain the tokens in the files, and the outage may be long.
+	// Without a leader, the local store may not yet contain the tokens in the token files. Defer checking the
+	// files rather than wait, because the outage may be long.
 	if len(c.store.Replica.Voters()) > 1 && !c.awaitCaughtUp(ctx) {
 		c.Tokens.DeferFiles()
 		return nil

@@ -15,9 +15,10 @@ import (
 	"github.com/pyserve/pyserve/control/store"
 )
 
-// joinAgain handles --join when a store exists. Usually the control node has already joined. If it was first
-// started without --join, it has a standalone cluster, which is replaced if empty; otherwise the error
-// explains how to keep its data. c.store must be open, and is closed on error.
+// joinAgain handles --join when a store already exists, which usually means that the control node has already
+// joined. A control node first started without --join has a standalone cluster instead. joinAgain replaces that
+// cluster if it is empty, and otherwise returns an error that explains how to keep its config. c.store must be
+// open, and is closed on error.
 func (c *Control) joinAgain(ctx context.Context) error {
 	o := c.options
 	if !c.hasOwnCluster() {

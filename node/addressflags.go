@@ -13,7 +13,7 @@ type addressFlags struct {
 	ownPort func(listener string) string
 }
 
-// address returns the override for a listener, or "".
+// address returns the address override for the named listener, or "" if it has none.
 func (f *addressFlags) address(name string) string {
 	address := f.byName[name]
 	switch {

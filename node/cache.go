@@ -7,7 +7,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// SuspendCache hides the cached responses for at most d, because the node may have missed a purge.
+// SuspendCache stops serving cached responses for at most d. It is used when the node may have missed a purge.
 func (n *Node) SuspendCache(d time.Duration) { n.proxy.Cache().Suspend(d) }
 
 // ResumeCache signals that the node has applied all purges.

@@ -8,7 +8,8 @@ import (
 
 const cleanInterval = 10 * time.Second
 
-// clean periodically frees idle rate limit state and old samples, and retries HTTP/3, until the node stops.
+// clean periodically frees idle rate limit state and old samples, and retries starting HTTP/3, until the node
+// stops.
 func (n *Node) clean() {
 	tick := time.NewTicker(cleanInterval)
 	defer tick.Stop()

@@ -7,7 +7,8 @@ import (
 	peerv1 "github.com/pyserve/pyserve/proto/pyserve/peer/v1"
 )
 
-// newSharer returns a sharer whose reports piggyback on the rate limit quota calls.
+// newSharer returns the Sharer for cluster-wide concurrency limits. Its reports piggyback on the rate limit
+// quota RPCs.
 func newSharer(name string, request RequestQuota) *concurrency.Sharer {
 	if request == nil {
 		return concurrency.NewSharer(name, nil)

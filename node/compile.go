@@ -59,8 +59,8 @@ func (n *Node) compile(release *fleetv1.Release, b *bundle.Bundle) (*Generation,
 	return g, nil
 }
 
-// build compiles the bundle. It converts a panic into a refusal, so that a bug cannot affect the live
-// generation.
+// build compiles the bundle. It recovers from a panic by rejecting the bundle, so that a bug cannot affect the
+// live generation.
 func (c *compiler) build() {
 	defer func() {
 		if p := recover(); p != nil {

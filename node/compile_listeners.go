@@ -177,8 +177,8 @@ func (c *compiler) bind(s *service, address string) {
 	s.port, s.bound = p, true
 }
 
-// replacedSocket returns a socket on address's port that the next generation may drop, or nil. Activated
-// sockets never qualify, since the conflict would return on the next start.
+// replacedSocket returns a socket on address's port that the next generation may drop, or nil. It never returns
+// a systemd-activated socket, since the port conflict would recur on the next start.
 func (c *compiler) replacedSocket(address string) *net.TCPListener {
 	_, wanted, _ := net.SplitHostPort(address)
 	for _, in := range c.inherited.tcp {

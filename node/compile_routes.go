@@ -45,7 +45,7 @@ func (p *pool) release() {
 	}
 }
 
-// backends yields a backend once for each pool entry that uses it.
+// backends yields the backends of all pools. A backend is yielded once for each pool entry that uses it.
 func (g *Generation) backends() iter.Seq[*upstream.Backend] {
 	return func(yield func(*upstream.Backend) bool) {
 		for _, p := range g.pools {
@@ -315,7 +315,7 @@ func (c *compiler) text(name string) errorpage.Text {
 	return c.texts[name]
 }
 
-// poolsOf returns a route's pool, or one pool per part if it has a split.
+// poolsOf returns a route's pool or, if the route has a traffic split, one pool per split target.
 func (c *compiler) poolsOf(route string, r *resourcev1.Route) ([]*upstream.Pool, bool) {
 	names := make([]string, 0, 1)
 	for _, p := range r.GetSplit() {

@@ -57,8 +57,8 @@ func (c *compiler) buildTable(of routeSet, rules []rule, kept []bool) *route.Tab
 	return c.compileTable(of, rules)
 }
 
-// changeTable derives a table from the live one by adding the new rules and removing those not marked in
-// kept. It returns false if compileTable is needed.
+// changeTable derives a routing table from the live table by adding the new rules and removing the rules not
+// marked in kept. It returns false if the table must be rebuilt with compileTable.
 func (c *compiler) changeTable(of routeSet, rules []rule, kept []bool) (_ *route.Table[*proxy.Route], ok bool) {
 	live, old := c.previous.tables[of], c.previous.section(model.KindRoute)
 	changes := make([]change, 0, len(rules))

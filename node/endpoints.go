@@ -69,7 +69,7 @@ func (s EndpointStatus) Message() *fleetv1.EndpointStatus {
 	}
 }
 
-// appendEndpoints appends the statuses of a member's endpoints, sorted by key.
+// appendEndpoints appends the statuses of a pool member's endpoints, sorted by key.
 func appendEndpoints(all []EndpointStatus, p *upstream.Pool, m upstream.Member) []EndpointStatus {
 	add := func(b *upstream.Backend) {
 		own := serverStatus(p, b, m.Weight)

@@ -20,8 +20,8 @@ import (
 // maxEvidence is the maximum number of backends per result, and of routes per backend.
 const maxEvidence = 100
 
-// Evidence explains the health state of the live backends or endpoints with an address. There is an entry for each
-// endpoint, unhealthy ones first, and for each health check and TLS setting.
+// Evidence explains the health state of the live backends or endpoints that have the given address. The result
+// has one entry per combination of endpoint, health check and TLS setting, with unhealthy endpoints first.
 func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	out := &fleetv1.Verdicts{}
 	live := n.live.Load()
@@ -72,8 +72,8 @@ func (n *Node) Evidence(address string) *fleetv1.Verdicts {
 	return out
 }
 
-// backendsAt returns b or its endpoints if b has the given address, and otherwise any endpoint of b with that
-// address.
+// backendsAt returns the backends that match address. If b has that address, the result is b's endpoints, or b
+// itself if it has no endpoints. Otherwise the result is the endpoint of b with that address, if any.
 func backendsAt(b *upstream.Backend, address string) []*upstream.Backend {
 	switch named := strings.EqualFold(b.Address(), address); {
 	case named && len(b.Endpoints()) > 0:

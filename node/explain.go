@@ -69,7 +69,7 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 	return a
 }
 
-// addBackends lists a route's backends in a.
+// addBackends adds the route's backends to the result a.
 func addBackends(a *fleetv1.NodeResult, r *proxy.Route) {
 	add := func(s BackendStatus, _ []EndpointStatus) bool {
 		if a.BackendCount++; a.BackendCount <= maxExplainedBackends {
@@ -80,8 +80,8 @@ func addBackends(a *fleetv1.NodeResult, r *proxy.Route) {
 	eachRowOf(r, func(row statusRow) bool { return row.yieldStatus(add) })
 }
 
-// serviceFor returns the listener for a URL's port, or the main listener for 0. If no listener has the port,
-// a port mapping is assumed.
+// serviceFor returns the listener for a URL's port, or the main listener if port is 0. If no listener has the
+// port, it assumes an external port mapping and falls back to the plain or main listener.
 func (g *Generation) serviceFor(port uint32, secure bool) *service {
 	main := g.main()
 	if port == 0 {
@@ -109,8 +109,8 @@ func (s *service) hasPort(port uint32) bool {
 	return port != 0 && (s.number == port || bound == strconv.Itoa(int(port)))
 }
 
-// policiesOf describes a route's policies. For a split route it describes the given part, or the first
-// if part is 0.
+// policiesOf describes a route's policies. For a split route, part is the 1-based index of the split entry to
+// describe; 0 selects the first entry.
 func (g *Generation) policiesOf(name string, part int) []string {
 	r, p := &resourcev1.Route{}, &resourcev1.Pool{}
 	if !g.decode(model.KindRoute, name, r) {

@@ -20,7 +20,8 @@ func (n *Node) FailedRequest(id string) *fleetv1.FailedRequest {
 	return nil
 }
 
-// latestFailures returns this node's most recent failed requests, up to limit of each kind.
+// latestFailures returns this node's most recent failed requests: up to limit client errors and up to limit
+// other failures.
 func (n *Node) latestFailures(limit int) *fleetv1.FailureRecord {
 	clientErrors, others := n.proxy.LatestFailures(min(limit, maxLatestFailures))
 	m := &fleetv1.FailureRecord{}

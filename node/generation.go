@@ -118,7 +118,8 @@ func (g *Generation) onPort(p *port) *service {
 	return nil
 }
 
-// pin keeps the backends alive until unpin. It returns false if they were already released.
+// pin keeps the generation's backends alive until unpin is called. It returns false if they were already
+// released.
 func (g *Generation) pin() bool {
 	for {
 		refs := g.refs.Load()
@@ -131,8 +132,8 @@ func (g *Generation) pin() bool {
 	}
 }
 
-// unpin releases a pin. The last one releases the backends in a new goroutine, because that waits for health
-// probes and must not delay a request.
+// unpin releases a pin. The last unpin releases the backends in a new goroutine, because releasing them waits
+// for health probes and must not delay a request.
 func (g *Generation) unpin() {
 	if g.refs.Add(-1) > 0 {
 		return

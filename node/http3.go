@@ -46,8 +46,9 @@ func (h *http3Listeners) keys() listener.QUICKeys {
 	return listener.QUICKeys{Reset: reset, Token: token}
 }
 
-// find looks up the open HTTP/3 listeners, including draining ones. same is bound to at, and other to
-// the same port on a different address. Either may be nil.
+// find looks up the open HTTP/3 listeners, including draining ones. The result same is the listener bound to
+// exactly the given address; other is a listener bound to the same port on a different address. Either may be
+// nil.
 func (h *http3Listeners) find(at *net.TCPAddr) (same, other *listener.HTTP3) {
 	h.open = slices.DeleteFunc(h.open, (*listener.HTTP3).IsClosed)
 	for _, l := range h.open {
@@ -60,8 +61,8 @@ func (h *http3Listeners) find(at *net.TCPAddr) (same, other *listener.HTTP3) {
 	return same, other
 }
 
-// start starts g's new HTTP/3 listeners. It must run before g replaces old, which may be nil, and becomes visible
-// to other goroutines. A listener that fails to start has no HTTP/3 until retryHTTP3 succeeds.
+// start starts g's new HTTP/3 listeners. It must run before g becomes visible to other goroutines. old is the
+// generation being replaced, or nil. A listener that fails to start has no HTTP/3 until retryHTTP3 succeeds.
 func (h *http3Listeners) start(g, old *Generation) {
 	var failure *http3Failure
 	for _, s := range g.services {
@@ -87,7 +88,8 @@ func (h *http3Listeners) start(g, old *Generation) {
 	h.failure.Store(failure)
 }
 
-// bindHTTP3 opens a listener's UDP port, or reuses the live one, and advertises it.
+// bindHTTP3 opens a listener's UDP port, or reuses the live generation's socket, and advertises the port in
+// Alt-Svc.
 func (c *compiler) bindHTTP3(s *service, l *resourcev1.Listener) {
 	before := c.previous.onPort(s.port)
 	if !l.GetHttp3() {

@@ -291,7 +291,7 @@ var metrics = []metric{
 		}},
 }
 
-// forUses returns a values function with one series per memory budget use.
+// forUses returns a metric.values function with one series per memory budget category (budget.Use).
 func forUses(value func(used int64, denied uint64) float64) func(*snapshot, addSeries) {
 	return func(s *snapshot, add addSeries) {
 		if b := s.node.proxy.Memory(); b != nil {
@@ -303,7 +303,7 @@ func forUses(value func(used int64, denied uint64) float64) func(*snapshot, addS
 	}
 }
 
-// forBackends returns a values function with one series per backend.
+// forBackends returns a metric.values function with one series per backend.
 func forBackends(value func(upstream.Counters) uint64) func(*snapshot, addSeries) {
 	return func(s *snapshot, add addSeries) {
 		for address, c := range s.backends {
@@ -312,7 +312,7 @@ func forBackends(value func(upstream.Counters) uint64) func(*snapshot, addSeries
 	}
 }
 
-// forLimits returns a values function with one series per rate-limited route.
+// forLimits returns a metric.values function with one series per rate-limited route.
 func forLimits(value func(limitUsage) float64) func(*snapshot, addSeries) {
 	return func(s *snapshot, add addSeries) {
 		for _, l := range s.limits {

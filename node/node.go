@@ -72,9 +72,9 @@ type Options struct {
 	// TunnelRemovalTime is the duration over which tunnels are closed after their route or backend is
 	// removed. Zero means 10 s.
 	TunnelRemovalTime time.Duration
-	// PublishVotes, if non-nil, broadcasts health probe results to the other nodes' ReceiveVotes. It returns
-	// the signed message for Votes, or "" if other nodes must not relay it. It must not block or call the
-	// Node.
+	// PublishVotes, if non-nil, broadcasts health probe results to the other nodes, which pass them to
+	// [Node.ReceiveVotes]. It returns the signed message for [Node.Votes] to yield, or "" if other nodes must
+	// not relay the message. It must not block or call the Node.
 	PublishVotes func(message []byte) (signed string)
 	// PeerCapacity optionally returns the number of additional tunnels that the other nodes can accept, which
 	// paces Drain. It must be fast.
@@ -274,8 +274,8 @@ func (n *Node) Discard(g *Generation) {
 }
 
 // SetSharedSecrets sets the cluster-wide secrets, which make sticky cookies and TLS sessions valid on every
-// node. New cookies and sessions use the first secret, and all are accepted. Until the first call, they are
-// valid only in this process.
+// node. New cookies and sessions use the first secret, and all secrets are accepted. Until the first call,
+// cookies and sessions are valid only in this process.
 func (n *Node) SetSharedSecrets(shared [][]byte) {
 	n.certificates.SetSecrets(shared)
 	if err := n.proxy.SetStickySecrets(shared); err != nil {

@@ -12,8 +12,9 @@ type oldListeners struct {
 	draining sync.WaitGroup
 }
 
-// drain starts draining the sockets of old that next has not taken over. Connections that remain when ctx is done
-// are closed. It must be called before old is unpinned, and with Node.mu held so that Stop does not miss it.
+// drain starts draining the old generation's sockets that the next generation has not taken over. Connections
+// that remain when ctx is done are closed. It must be called before old is unpinned, and with Node.mu held so
+// that Stop does not miss the drain.
 func (o *oldListeners) drain(ctx context.Context, old, next *Generation) {
 	for _, s := range old.services {
 		successor := next.onPort(s.port)

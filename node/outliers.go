@@ -145,7 +145,8 @@ func (o *outliers) ejected(name string, g *detectedPool, b *upstream.Backend) {
 		o.prober.PublishEjection(poolBackend{name, b.Identity()}.key(), e.Reason, time.Until(e.Until))
 	}
 	o.changed()
-	// The request may belong to an earlier generation, and only that generation's pool has been updated.
+	// The request may belong to an earlier generation, in which case only that generation's pool reflects the
+	// ejection. Schedule a refresh of the live pool.
 	o.remoteMu.Lock()
 	o.ejectedFrom[name] = struct{}{}
 	o.remoteMu.Unlock()
@@ -179,7 +180,8 @@ func (o *outliers) run(stop <-chan struct{}) {
 	}
 }
 
-// detectorUpdateDelay is the minimum time per endpoint between updates of a detector.
+// detectorUpdateDelay, multiplied by a pool's endpoint count, is the minimum interval between applying endpoint
+// changes to the pool's outlier detector.
 const detectorUpdateDelay = 100 * time.Microsecond
 
 // update picks up endpoint changes, applies new ejections and expires old ones. It returns when to run again,

@@ -14,11 +14,13 @@ import (
 )
 
 const (
-	// maxRequests is the maximum number of keys per call. Excess keys are deferred to the next sync.
+	// maxRequests is the maximum number of rate limit keys per quota request. Excess keys are deferred to the
+	// next sync.
 	maxRequests = 4096
-	// quotaTimeout is the timeout for a call to an owner. Client requests never wait for the call.
+	// quotaTimeout is the timeout for a quota request to the node that owns the keys. Client requests never wait
+	// for a quota request.
 	quotaTimeout = 3 * ratelimit.SyncInterval
-	// probeInterval is the number of syncs between probes of unreachable owners.
+	// probeInterval is the number of quota syncs between probes of unreachable owner nodes.
 	probeInterval = 10
 )
 
@@ -57,14 +59,14 @@ func (q *quotaSync) setMembers(names []string) {
 	q.updateNodeCount()
 }
 
-// updateNodeCount passes the number of nodes to the limits. The caller holds mu.
+// updateNodeCount passes the number of nodes to the cluster-wide rate limits. The caller holds mu.
 func (q *quotaSync) updateNodeCount() {
 	for _, s := range q.limits {
 		s.SetNodes(q.owners.Count())
 	}
 }
 
-// setGeneration switches to a new generation's limits.
+// setGeneration switches to a new generation's cluster-wide rate limits.
 func (q *quotaSync) setGeneration(g *Generation) {
 	limits := make(map[uint64]*ratelimit.Shared)
 	for _, r := range g.rateLimited {
@@ -137,7 +139,7 @@ func (q *quotaSync) sync(ctx context.Context, limits map[uint64]*ratelimit.Share
 	}
 }
 
-// finish reports a request's outcome to its limit.
+// finish reports a quota request's outcome to its rate limit.
 func finish(s *ratelimit.Shared, a ratelimit.QuotaRequest, g ratelimit.Grant, granted bool, now time.Duration) {
 	if granted {
 		s.Granted(a, g, now)
@@ -149,7 +151,8 @@ func finish(s *ratelimit.Shared, a ratelimit.QuotaRequest, g ratelimit.Grant, gr
 // nodeID returns a node's ID for ratelimit.Allocator.
 func (q *quotaSync) nodeID(name string) uint64 { return maphash.String(q.seed, name) }
 
-// send sends a batch to an owner in the background, or defers it if the previous call is still in flight.
+// send sends a batch of quota requests to an owner node in the background, or defers the batch if the previous
+// call is still in flight.
 func (q *quotaSync) send(ctx context.Context, owner string, b *quotaBatch) {
 	q.mu.Lock()
 	busy := q.pending[owner]
@@ -171,7 +174,7 @@ func (q *quotaSync) send(ctx context.Context, owner string, b *quotaBatch) {
 	})
 }
 
-// quotaBatch holds all requests for one owner.
+// quotaBatch holds all quota requests for one owner node.
 type quotaBatch struct {
 	limits   []*ratelimit.Shared
 	requests [][]ratelimit.QuotaRequest // parallel to limits
@@ -213,7 +216,7 @@ func (b *quotaBatch) message() *peerv1.LendRequest {
 	return m
 }
 
-// finish passes an owner's response to the limits. m is nil if the call failed.
+// finish passes an owner node's quota response to the rate limits. m is nil if the call failed.
 func (b *quotaBatch) finish(m *peerv1.LendResponse, now time.Duration) {
 	b.each(func(s *ratelimit.Shared, a ratelimit.QuotaRequest, i, j int) {
 		g, granted := b.grant(m, i, j)

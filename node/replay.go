@@ -19,8 +19,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// maxMoved is the maximum number of groups of moved requests in a report. The remaining groups are merged
-// into one total.
+// maxMoved is the maximum number of groups of requests with changed routing that a report lists. The remaining
+// groups are merged into one total.
 const maxMoved = 1000
 
 // errNotPrepared is returned if another apply has superseded the generation to be compared.
@@ -174,7 +174,7 @@ func shownMethod(method []byte) string {
 	return "*"
 }
 
-// aggregate groups the moved requests.
+// aggregate groups the requests whose routing changes.
 func (r *replay) aggregate() {
 	type kind struct {
 		movedRequest

@@ -120,7 +120,8 @@ func (n *Node) EachBackendWithEndpoints() iter.Seq2[BackendStatus, []EndpointSta
 	}
 }
 
-// EachBackendName yields the Route and Address of each status of EachBackend, without scanning endpoints.
+// EachBackendName is like EachBackend, but yields only each backend's route name and address, without scanning
+// endpoints.
 func (n *Node) EachBackendName() iter.Seq2[string, string] {
 	return func(yield func(route, address string) bool) {
 		n.live.Load().eachRow(func(row statusRow) bool { return yield(row.route.Name(), row.address) })
@@ -218,8 +219,8 @@ func (row statusRow) yieldStatus(yield func(BackendStatus, []EndpointStatus) boo
 	return yield(s, endpoints)
 }
 
-// serverStatus returns the state of a backend or endpoint, with its reason and start time, given the backend's
-// weight.
+// serverStatus returns the state of a backend or endpoint, the reason for that state, and when the state began.
+// weight is the backend's weight.
 func serverStatus(p *upstream.Pool, b *upstream.Backend, weight uint32) BackendStatus {
 	v := b.Verdict()
 	s := BackendStatus{State: stateOf(v.State), Reason: v.Reason, Since: v.Since}

@@ -11,10 +11,10 @@ import (
 // maxCloseInterval is the maximum interval between tunnel closes in Retire.
 const maxCloseInterval = 100 * time.Millisecond
 
-// Retire is like Stop, for a node that another process has replaced. It closes the ports immediately and
-// gives requests server.timeouts.drain to finish. Tunnels that could not be handed over stay open for at most
-// the keep duration, and are then closed evenly over server.timeouts.drain at most. If ctx is done earlier,
-// they are closed as in Stop.
+// Retire is like Stop, for a node that another process has replaced. It closes the ports immediately and gives
+// requests up to server.timeouts.drain to finish. Tunnels that could not be handed over stay open for at most
+// the duration keep, and are then closed evenly over a period no longer than server.timeouts.drain. If ctx is
+// done earlier, the tunnels are closed as in Stop.
 //
 // Retire returns an error if requests were interrupted.
 func (n *Node) Retire(ctx context.Context, keep time.Duration) error {

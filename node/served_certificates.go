@@ -30,11 +30,12 @@ func (n *Node) Certificates() iter.Seq2[*x509.Certificate, string] {
 	}
 }
 
-// maxExpiries limits the expiry series to the certificates that expire first.
+// maxExpiries is the maximum number of certificate expiry metric series. The certificates that expire first are
+// reported.
 const maxExpiries = 100
 
-// certificateExpiries adds the expiry series, labeled with each certificate's first name. If certificates
-// share a label, the earliest expiry wins.
+// certificateExpiries adds the certificate expiry metric series, labeled with each certificate's first name. If
+// certificates share a label, the earliest expiry wins.
 func certificateExpiries(s *snapshot, add addSeries) {
 	type series struct{ name, source string }
 	ends := make(map[series]int64)

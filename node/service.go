@@ -68,7 +68,7 @@ func (p *port) Pin() (table *proxy.Table, unpin func()) {
 		if s.generation.pin() {
 			return s.table, s.generation.unpinFunc
 		}
-		// The generation was replaced and released after the load, so there is a newer service.
+		// The generation was replaced and released after p.serving was loaded, so retry with the newer service.
 	}
 }
 

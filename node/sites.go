@@ -25,9 +25,9 @@ func (g *Generation) fileSources(match func(*proxy.Route) bool) (sources []*file
 	return sources
 }
 
-// lacksRestrictionsOf returns a predicate for routes whose hosts have an access restriction in other but not in
-// g. other may be nil. Such a route must not serve other's files, because a restriction is often lifted
-// together with the removal of the files it protected.
+// lacksRestrictionsOf returns a predicate for routes whose hosts have an access restriction in the generation
+// other but not in g. other may be nil. Such a route must not serve that generation's files, because a
+// restriction is often lifted together with the removal of the files it protected.
 func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) bool {
 	var lacking []*proxy.Route
 	if other != nil && len(g.withFiles) > 0 {
@@ -46,7 +46,8 @@ func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) b
 	return func(r *proxy.Route) bool { return slices.ContainsFunc(lacking, r.MayShareHost) }
 }
 
-// activateSites runs before g replaces old, which may be nil.
+// activateSites activates g's file sources in the node's file library. It runs before g replaces old, which may
+// be nil.
 func (g *Generation) activateSites(old *Generation) {
 	library, digest := g.node.files, g.bundle.Digest().String()
 	withoutHistory := g.lacksRestrictionsOf(old)
@@ -57,8 +58,9 @@ func (g *Generation) activateSites(old *Generation) {
 	library.SetDigest(digest)
 }
 
-// announceSites starts serving the files that exist only in the prepared generation, or stops if the
-// announcement has no digest. Announcing any other bundle renews the sites during a wave rollout.
+// announceSites starts serving the files that exist only in the prepared generation, or stops serving them if
+// the announcement has no digest. If the announcement is for any other bundle, as during a wave rollout, it
+// restarts the sites' keep_previous period.
 func (n *Node) announceSites(m *fleetv1.SiteAnnouncement) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -74,8 +76,8 @@ func (n *Node) announceSites(m *fleetv1.SiteAnnouncement) {
 	}
 }
 
-// PurgeSites stops serving the previous and upcoming files of the routes affected by the purges. It skips
-// purges applied before a restart, and purges all routes if any were missed.
+// PurgeSites stops the routes affected by the purges from serving files of previous and upcoming site versions.
+// It skips purges that were applied before a restart, and purges all routes if the node missed any purge.
 func (n *Node) PurgeSites(purges []*fleetv1.Purge) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

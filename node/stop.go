@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// quietPeriod replaces the shutdown delay once a node has been draining for longer than that delay. The
-	// ports may close when no connection has opened or closed for quietPeriod.
+	// quietPeriod replaces the shutdown delay for a node that has already been draining for longer than that
+	// delay. Such a node may close its ports once no connection has opened or closed for quietPeriod.
 	quietPeriod = time.Second
 	// pollInterval is the interval at which a stopping node checks for remaining clients and tunnels.
 	pollInterval = 50 * time.Millisecond
@@ -79,9 +79,9 @@ type shutdown struct {
 	drainErr error         // set before drained is closed
 }
 
-// awaitDelay gives load balancers time to notice that the node is not ready. It returns early if the
-// node never had a client. If the node has already been draining for the whole delay, a quietPeriod is
-// enough.
+// awaitDelay gives load balancers time to notice that the node is not ready. It returns early if the node never
+// had a client. If the node has already been draining for the whole shutdown delay, awaitDelay returns once
+// there has been no client activity for quietPeriod.
 func (s *shutdown) awaitDelay(ctx context.Context) {
 	delay := s.live.clientTimeouts().ShutdownDelay
 	end := time.Now().Add(delay)

@@ -20,8 +20,9 @@ import (
 
 const fieldTCP = "server.tcp"
 
-// placeholderRoute returns the proxy.Route of a TCP route, which gives it the same status, metrics and commands as an
-// HTTP route. It names no existing listener, so no routing table contains it.
+// placeholderRoute returns a proxy.Route for a TCP route, so that the TCP route has the same status, metrics and
+// commands as an HTTP route. The placeholder refers to a nonexistent listener, so it appears in no routing
+// table.
 func placeholderRoute(name string, r *resourcev1.Route, pool *upstream.Pool) (*proxy.Route, error) {
 	none := []string{model.TCPKey("")}
 	return proxy.NewRoute(name, &resourcev1.Route{Tcp: r.GetTcp(), Pool: name, Listeners: none}, pool, proxy.Resources{})
@@ -121,8 +122,8 @@ func (f *tcpForwarder) forPort(ctx context.Context, p *port) func() listener.For
 	}
 }
 
-// closeUnhealthy implements on_unhealthy: close until ctx is done. Generation.keepsTunnel covers the
-// connections opened after a verdict.
+// closeUnhealthy implements "on_unhealthy: close" and runs until ctx is done. Generation.keepsTunnel handles
+// connections opened after an endpoint was marked unhealthy.
 func (f *tcpForwarder) closeUnhealthy(ctx context.Context, live func() *Generation) {
 	for {
 		select {

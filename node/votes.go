@@ -7,8 +7,8 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/health"
 )
 
-// SetMembers sets the nodes that share health checks and rate limits with this one. names may omit this node,
-// and is nil if it is alone.
+// SetMembers sets the nodes that share health checks and rate limits with this node. names may omit this node,
+// and is nil if there are no other nodes.
 func (n *Node) SetMembers(names []string) {
 	n.prober.SetMembers(names)
 	n.quotas.setMembers(names)

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// firstByteTimeout is the timeout for reading a connection's first byte. At most maxPending connections
-	// may be waiting.
+	// firstByteTimeout is the timeout for reading a connection's first byte. At most maxPending connections may
+	// be waiting for their first byte.
 	firstByteTimeout = 5 * time.Second
 	maxPending       = 128
 	// tlsHandshake is the first byte of every TLS connection. A memberlist connection starts with its label
@@ -38,8 +38,9 @@ func newConnMux(accepted <-chan net.Conn, handleTLS func(net.Conn)) *connMux {
 	}
 }
 
-// run routes connections until stopped is closed. Once ctx is done, it closes new connections immediately.
-// Close the listener before stopped, because the listener blocks until each accepted connection is received.
+// run routes connections until stopped is closed. Once ctx is done, it closes new connections immediately. The
+// caller must close the listener before closing stopped, because the listener blocks until each accepted
+// connection is received.
 func (m *connMux) run(ctx context.Context, stopped <-chan struct{}) {
 	defer m.detecting.Wait()
 	for {

@@ -94,7 +94,8 @@ func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.update(n, false) }
 // NotifyLeave implements memberlist.EventDelegate. It is called for members that left and for members that died.
 func (d *delegate) NotifyLeave(n *memberlist.Node) { d.update(n, true) }
 
-// NotifyConflict implements memberlist.ConflictDelegate. It is called for every packet that contains the conflict.
+// NotifyConflict implements memberlist.ConflictDelegate. It is called for every packet that reveals a member
+// name conflict.
 func (d *delegate) NotifyConflict(existing, other *memberlist.Node) {
 	select {
 	case d.conflicts <- Conflict{Name: existing.Name, Holder: existing.Address(), Claimant: other.Address()}:

@@ -31,8 +31,8 @@ const MaxMetadata = memberlist.MetaMaxSize
 // ErrForeignKey means that the member at an address uses a different gossip key.
 var ErrForeignKey = errors.New("member uses a different gossip key")
 
-// ErrForeignCluster means that the server closed the connection immediately, as members do for a mismatched
-// label.
+// ErrForeignCluster means that the peer closed the connection immediately, which a member does when the cluster
+// label does not match its own.
 var ErrForeignCluster = errors.New("connection closed; the member may belong to another cluster")
 
 // Options configure a member.
@@ -58,15 +58,15 @@ type Options struct {
 	// Accept, if non-nil, rejects a member by returning an error. It runs under memberlist's lock, so it must
 	// return quickly and must not call this package. It may retain the metadata.
 	Accept func(name string, address netip.AddrPort, metadata []byte) error
-	// Receive and Merge are called with peers' messages and states, from a single goroutine, and may retain
-	// the bytes. If they are slow, the oldest queued entries are dropped. If nil, entries are counted and
-	// dropped.
+	// Receive is called with peers' messages and Merge with their states. Both run on a single goroutine and may
+	// retain the bytes. If a callback is slow, the oldest queued entries are dropped. If a callback is nil, its
+	// entries are counted and dropped.
 	Receive, Merge func([]byte)
-	// HandleTLS takes ownership of TLS connections to the TCP port, and must return quickly. If nil, they are
-	// closed. It is ignored if Transport is set.
+	// HandleTLS takes ownership of TLS connections to the TCP port, and must return quickly. If HandleTLS is
+	// nil, TLS connections are closed. It is ignored if Transport is set.
 	HandleTLS func(net.Conn)
-	// State, if non-nil, returns up to MaxState bytes to send in a full exchange. It is called concurrently
-	// and must return quickly.
+	// State, if non-nil, returns up to MaxState bytes to send in a full state exchange (push/pull). It is called
+	// concurrently and must return quickly.
 	State  func() []byte
 	Logger *slog.Logger
 }
@@ -108,7 +108,7 @@ type Gossip struct {
 	interval   time.Duration
 	// joins tracks the joins started by Leave. Shutdown waits for them.
 	joins sync.WaitGroup
-	// stopDelivery stops the delivery goroutine, and delivering waits for it.
+	// stopDelivery stops the inbox delivery goroutine, which the delivering WaitGroup tracks.
 	stopDelivery context.CancelFunc
 	delivering   sync.WaitGroup
 }
@@ -187,8 +187,8 @@ func keyring(keys [][]byte) (*memberlist.Keyring, error) {
 	return ring, nil
 }
 
-// SetKeys replaces the keys; see Options.Keys. It adds new keys, switches to the first, and then removes old
-// keys.
+// SetKeys replaces the gossip keys; see Options.Keys. It adds the new keys, makes keys[0] the encryption key,
+// and then removes the old keys.
 func (g *Gossip) SetKeys(keys [][]byte) error {
 	if _, err := keyring(keys); err != nil {
 		return err
@@ -223,9 +223,9 @@ func (g *Gossip) config(ring *memberlist.Keyring) *memberlist.Config {
 	c.Keyring = ring
 	c.Logger = log.New(g.log, "", 0)
 	c.Delegate, c.Events, c.Conflict, c.Alive = g.delegate, g.delegate, g.delegate, g.delegate
-	// Respond only to senders that identify themselves.
+	// Respond only to senders that include their node name.
 	c.RequireNodeNames = true
-	// LZW allocates tens of kilobytes for each packet of a few hundred bytes.
+	// LZW compression allocates tens of kilobytes for each packet of a few hundred bytes.
 	c.EnableCompression = false
 	return c
 }
@@ -282,10 +282,10 @@ func (g *Gossip) Relay(message []byte) error {
 }
 
 const (
-	// announceTimeout is long enough to send new metadata in a cluster of any size. The metadata is queued up
-	// to announceTries times, because memberlist's queue can drop one of several messages of equal length, as
-	// when all members apply a revision (hashicorp/memberlist#322). If every try is lost, the next full
-	// exchange delivers it.
+	// announceTimeout is long enough to send new metadata in a cluster of any size. The metadata is queued up to
+	// announceTries times, because memberlist's queue can drop one of several messages of equal length, as when
+	// all members apply a revision (hashicorp/memberlist#322). If every attempt is lost, the next full state
+	// exchange delivers the metadata.
 	announceTimeout = time.Second
 	announceTries   = 2
 )

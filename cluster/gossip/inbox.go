@@ -12,10 +12,11 @@ const (
 	maxStates = 4
 )
 
-// MaxState is the maximum size in bytes of the state in a full exchange, excluding the member list.
+// MaxState is the maximum size in bytes of the application state in a full state exchange (push/pull), excluding
+// the member list.
 const MaxState = 256<<10 + 512
 
-// Drops counts losses since startup.
+// Drops counts the messages, states and connections dropped since startup.
 type Drops struct {
 	// Oversize counts received messages and states that exceeded the size limit.
 	Oversize uint64
@@ -25,9 +26,10 @@ type Drops struct {
 	NoReceiver uint64
 	// Evicted counts outgoing messages dropped before their last transmission.
 	Evicted uint64
-	// Connections counts connections closed because too many were idle, or because there is no TLS handler.
+	// Connections counts connections closed because too many were waiting for their first byte, or because there
+	// is no TLS handler.
 	Connections uint64
-	// Unsent counts local states that exceeded MaxState.
+	// Unsent counts local states that were not sent because they exceeded MaxState.
 	Unsent uint64
 }
 
@@ -45,7 +47,7 @@ type inbox struct {
 
 func newInbox() *inbox { return &inbox{wake: make(chan struct{}, 1)} }
 
-// putMessage queues a copy, because memberlist reuses the buffer.
+// putMessage queues a copy of message, because memberlist reuses the buffer.
 func (b *inbox) putMessage(message []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -8,10 +8,10 @@ import (
 )
 
 const (
-	// spreadRounds is the delay, in gossip intervals, between the final metadata and memberlist's leave
-	// message. The leave message carries no metadata, evicts the metadata from peers' queues, and makes
-	// receivers reject later metadata. In clusters of 10 to 30, one member in 1,000 misses the metadata with
-	// three rounds, versus one in 50 with none.
+	// spreadRounds is the delay, in gossip intervals, between the final metadata and memberlist's leave message.
+	// The leave message carries no metadata, evicts the metadata from peers' queues, and makes receivers reject
+	// later metadata. In clusters of 10 to 30 members, one member in 1,000 misses the metadata with a
+	// three-round delay, versus one in 50 with no delay.
 	spreadRounds = 3
 	// leaveRounds is the time allowed for the leave message, in gossip intervals, before members are notified
 	// directly. It suffices unless memberlist's queue lost the message, there are ten or more members, or a
@@ -22,8 +22,8 @@ const (
 )
 
 // Leave announces the final metadata and a graceful departure, and waits until some members are notified or ctx
-// is done. It takes up to five gossip intervals, or ten during an Announce, and returns immediately if there
-// are no peers. It must not be called after Shutdown.
+// is done. It takes up to five gossip intervals, or ten if an Announce call is in progress, and returns
+// immediately if there are no peers. It must not be called after Shutdown.
 func (g *Gossip) Leave(ctx context.Context, metadata []byte) error {
 	err := g.announceLeaving(ctx, metadata)
 	if err == nil && g.list.Leave(leaveRounds*g.interval) != nil {
@@ -41,7 +41,7 @@ func (g *Gossip) announceLeaving(ctx context.Context, metadata []byte) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	// Only queue the metadata; the wait is below.
+	// Queue the metadata without waiting for it to be sent; the wait follows below.
 	if err := g.announce(ctx, metadata, time.Nanosecond, 1); err != nil {
 		return err
 	}

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// logWriter converts memberlist's log lines, "[WARN] memberlist: text", to slog records. Lines contain
-// untrusted text and can repeat with every packet, so it truncates them, demotes routine lines to debug
-// level, and logs each other kind at most once a minute. memberlist writes while holding its lock.
+// logWriter converts memberlist's log lines, "[WARN] memberlist: text", to slog records. Lines contain untrusted
+// text and can repeat with every packet, so logWriter truncates them, demotes routine lines to debug level, and
+// rate limits the rest to one line of each kind per minute. memberlist writes while holding its lock.
 type logWriter struct {
 	logger *slog.Logger
 	closed atomic.Bool

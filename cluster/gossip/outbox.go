@@ -12,14 +12,14 @@ import (
 const MaxMessage = 1024
 
 const (
-	// maxOutbox limits the queued local and relayed messages to about 4 MiB. When 5,000 backends fail at
-	// once, about 600 are queued.
+	// maxOutbox limits the queued local and relayed messages to about 4 MiB. When 5,000 backends fail at once,
+	// about 600 messages are queued.
 	maxOutbox = 4096
 	// totalSends is the number of times each member transmits a message. In a cluster of any size, a message
 	// misses a given member with probability e^-12.
 	totalSends = 12
-	// repairSends is the number of retransmissions if the origin's first round reaches all members. They only
-	// repair packet loss.
+	// repairSends is the number of retransmissions if the origin's first gossip round reaches all members. These
+	// retransmissions only compensate for packet loss.
 	repairSends = 6
 )
 
@@ -28,8 +28,8 @@ const (
 type outbox struct {
 	// mu guards the fields below. No callbacks run while it is held.
 	mu sync.Mutex
-	// messages is sorted by rank: first rounds in progress, first rounds not yet started, then the rest,
-	// least sent first. Within a rank, the newest is first.
+	// messages is sorted by rank: messages whose first gossip round is in progress, then messages not yet sent,
+	// then the rest by ascending send count. Within a rank, the newest message is first.
 	messages []*outgoing
 	// overflowed counts messages dropped before their last transmission.
 	overflowed uint64
@@ -38,9 +38,9 @@ type outbox struct {
 // outgoing is a queued message. Its bytes are immutable.
 type outgoing struct {
 	bytes []byte
-	// first and later count the sends remaining in and after the first round. memberlist sends to members in
-	// turn, so a first round's consecutive sends reach distinct members. With random targets, some members
-	// would get five copies before the last got one.
+	// first counts the sends remaining in the first gossip round, and later counts those remaining after it.
+	// memberlist sends to members in turn, so the first round's consecutive sends reach distinct members. With
+	// random targets, some members would get five copies before the last member got any.
 	first, later int
 	started      bool
 }
@@ -58,7 +58,7 @@ func (m *outgoing) rank() int {
 
 func newOutbox() *outbox { return &outbox{} }
 
-// broadcast queues a local message, given the cluster size.
+// broadcast queues a message that originates at this member. members is the cluster size.
 func (o *outbox) broadcast(message []byte, members int) error {
 	first := firstRound(members)
 	later := totalSends - first
@@ -68,8 +68,8 @@ func (o *outbox) broadcast(message []byte, members int) error {
 	return o.put(&outgoing{bytes: message, first: first, later: later})
 }
 
-// relay queues another member's message. The origin's first round reached gossipNodes members, which together
-// cover the rest in their own first rounds.
+// relay queues another member's message. The origin's first gossip round reached gossipNodes members, which
+// share the remaining members among their own first rounds.
 func (o *outbox) relay(message []byte, members int) error {
 	if reachesAll(members) {
 		return o.put(&outgoing{bytes: message, later: repairSends})
@@ -79,10 +79,10 @@ func (o *outbox) relay(message []byte, members int) error {
 	return o.put(&outgoing{bytes: message, first: first, later: totalSends - first})
 }
 
-// firstRound returns the number of members that a first round reaches.
+// firstRound returns the number of members that a message reaches in its first gossip round.
 func firstRound(members int) int { return min(max(0, members-1), gossipNodes) }
 
-// reachesAll reports whether a first round reaches all other members.
+// reachesAll reports whether a message reaches all other members in its first gossip round.
 func reachesAll(members int) bool { return firstRound(members) >= members-1 }
 
 // put queues a message. If the queue is full, it drops the most-sent message.

@@ -17,11 +17,11 @@ type Timing struct {
 	// GossipInterval is the interval between gossip rounds. The default of 100 ms is half of memberlist's. A
 	// message takes five rounds to reach 128 members, and the interval does not affect the traffic.
 	GossipInterval time.Duration
-	// PushPullInterval is the interval between full exchanges with a random member; above 32 members it grows
-	// logarithmically. The default of 10 s is a third of memberlist's, because full exchanges recover lost
-	// messages. With 128 members, each exchange transfers 20 KB.
+	// PushPullInterval is the interval between full state exchanges with a random member; above 32 members it
+	// grows logarithmically. The default of 10 s is a third of memberlist's, because these exchanges recover
+	// lost messages. With 128 members, each exchange transfers 20 KB.
 	PushPullInterval time.Duration
-	// StreamTimeout is the timeout for a full exchange, applied separately to the dial and the I/O. The
+	// StreamTimeout is the timeout for a full state exchange, applied separately to the dial and the I/O. The
 	// default is 5 s.
 	StreamTimeout time.Duration
 	// DeadNodeReclaim is how long a member must be dead before another address can claim its name. The
@@ -32,9 +32,10 @@ type Timing struct {
 	GossipToTheDead time.Duration
 }
 
-// Suspicion multipliers. In a small cluster, a suspect is declared dead after 3 to 9 probe intervals, or 3
-// once another member confirms; above ten members the times grow logarithmically. They are much shorter than
-// memberlist's defaults, because a false positive is harmless here and the member refutes it.
+// Suspicion timeout multipliers. In a small cluster, a suspect member is declared dead after 3 to 9 probe
+// intervals, or after 3 once another member confirms the suspicion; above ten members the timeouts grow
+// logarithmically. They are much shorter than memberlist's defaults, because a false positive is harmless here
+// and the member refutes it.
 const (
 	suspicionMult    = 3
 	suspicionMaxMult = 3

@@ -29,7 +29,7 @@ type socketTransport struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	mux    *connMux
-	// stopped is closed to stop mux, and running tracks its goroutine.
+	// stopped is closed to stop mux. running tracks the mux goroutine.
 	stopped chan struct{}
 	running sync.WaitGroup
 	once    sync.Once
@@ -98,7 +98,7 @@ func listenReason(err error) string {
 	return text
 }
 
-// advertise sets and returns the advertised address. A custom Transport supplies its own.
+// advertise sets the advertised address in c and returns it. A custom Transport supplies its own address.
 func advertise(c *memberlist.Config, t Transport, o Options) (netip.AddrPort, error) {
 	sockets, ok := t.(*socketTransport)
 	if !ok {

@@ -126,7 +126,8 @@ func (n *Network) Listen(address string) (*Transport, error) {
 	return t, nil
 }
 
-// path returns the host at an address, whether it is reachable, and the latency. host is nil if nothing listens there.
+// path returns the destination host, whether it is reachable from the source address, and the latency. host is
+// nil if nothing listens at the destination address.
 func (n *Network) path(from, to string) (host *Transport, reachable bool, latency time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

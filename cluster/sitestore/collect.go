@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/config/site"
 )
 
-// Collect deletes the sites that are neither held nor returned by keep, and all unreferenced files. No transfer
-// can start or end while keep runs. keep may call [Store.Manifest].
+// Collect deletes the sites that are neither protected by [Store.Hold] nor returned by keep, and all
+// unreferenced files. No transfer can start or end while keep runs. keep may call [Store.Manifest].
 func (s *Store) Collect(keep func() []site.ID) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

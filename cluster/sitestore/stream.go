@@ -16,7 +16,7 @@ import (
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
-// partBytes is the maximum data size of a message.
+// partBytes is the maximum number of data bytes in one gRPC message.
 const partBytes = 256 << 10
 
 // NewPartWriter returns a writer that passes its data to send in message-sized parts, which send may retain.

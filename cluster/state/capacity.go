@@ -20,8 +20,9 @@ func (c Capacity) AtLeast() (n int, known bool) {
 	return 1 << (c - 2), true
 }
 
-// Next returns the capacity to report after c, given n available connections. To avoid flapping near a power of
-// two, decreases are reported immediately but increases only once the number has doubled.
+// Next returns the capacity to report, given the previously reported capacity c and n available connections. To
+// avoid flapping near a power of two, decreases are reported immediately, but increases only once the number of
+// available connections has doubled.
 func (c Capacity) Next(n int) Capacity {
 	now := min(Capacity(bits.Len(uint(max(n, 0)))+1), maxCapacity)
 	if c == 0 || now < c || now > c+1 || now == maxCapacity {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// AgedMessage is a message in a full exchange, with its age.
+// AgedMessage is a message in a full state exchange, with its age.
 type AgedMessage struct {
 	// Message is the encoded, signed message; see DecodeMessage.
 	Message []byte
@@ -16,15 +16,15 @@ type AgedMessage struct {
 	Age time.Duration
 }
 
-// A full exchange consists of the layout version, 2, followed by the messages, each prefixed with its age in
-// milliseconds and its length as uvarints.
+// A full state exchange consists of the layout version, 2, followed by the messages, each prefixed with its age
+// in milliseconds and its length as uvarints.
 const (
 	exchangeVersion     = 2
 	maxExchangedMessage = 1 << 10             // in bytes
 	maxAge              = 30 * 24 * time.Hour // ages are capped at this value
 )
 
-// AppendExchange appends a message to an exchange. An empty b starts a new one.
+// AppendExchange appends a message to the encoded state exchange b. If b is empty, it starts a new exchange.
 func AppendExchange(b []byte, t AgedMessage) []byte {
 	if len(b) == 0 {
 		b = append(b, exchangeVersion)

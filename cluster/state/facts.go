@@ -20,7 +20,7 @@ type Facts struct {
 	// Epoch and Revision identify the release being served. Both are zero if there is none.
 	Epoch    uint64
 	Revision uint64
-	// DigestPrefix is the first eight bytes of that release's digest.
+	// DigestPrefix is the first eight bytes of the served release's digest.
 	DigestPrefix [8]byte
 	// Draining is set while the member finishes open requests and should get no new clients.
 	Draining bool
@@ -28,10 +28,10 @@ type Facts struct {
 	Leaving bool
 	// Capacity is the number of additional client connections the member can accept.
 	Capacity Capacity
-	// Version is the pyserve version. It requires layout 2, so it is empty while any member supports only
-	// layout 1.
+	// Version is the pyserve version. It requires metadata layout 2, so it is empty while any member supports
+	// only layout 1.
 	Version string
-	// Endpoint is a control node's API host:port. It also requires layout 2.
+	// Endpoint is a control node's API host:port. It requires metadata layout 2.
 	Endpoint string
 }
 
@@ -43,11 +43,11 @@ type Metadata struct {
 	KeyFingerprint uint16
 	// Sequence orders a member's reports. It is a 48-bit Unix time in milliseconds.
 	Sequence uint64
-	// ReadsFields is set if the member supports layout 2.
+	// ReadsFields is set if the member supports metadata layout 2.
 	ReadsFields bool
 	// Fields is set if this metadata uses layout 2, which requires a voucher.
 	Fields bool
-	// Voucher certifies the key that produced Signature. Older versions send neither.
+	// Voucher certifies the key that produced Signature. Older versions send neither a voucher nor a signature.
 	Voucher   []byte
 	Signature []byte
 }
@@ -86,7 +86,8 @@ const (
 	fieldEndpoint = 2
 
 	maxVersion = 64
-	// maxEndpoint is the maximum endpoint length in bytes, chosen to leave room for the other fields.
+	// maxEndpoint is the maximum length in bytes of Facts.Endpoint, chosen to leave room for the other metadata
+	// fields.
 	maxEndpoint = 200
 )
 
@@ -136,7 +137,7 @@ func appendField(b []byte, number byte, value string) []byte {
 	return append(append(b, number, byte(len(value))), value...)
 }
 
-// decodeFields reads the fields of layout 2.
+// decodeFields decodes the variable-length fields of metadata layout 2.
 func (f *Facts) decodeFields(b []byte) error {
 	for len(b) > 0 {
 		if len(b) < 2 || len(b) < 2+int(b[1]) {

@@ -28,11 +28,11 @@ type rejoin struct {
 	failed bool
 }
 
-// refuteTime is the time allowed for a member to supersede facts replayed by an attacker.
+// refuteTime is the time allowed for a member to supersede old Facts that an attacker has replayed.
 const refuteTime = 10 * time.Second
 
-// Change is a difference found by Merge. Before is zero for a new member, and Member.State is zero for a
-// removed one. They are equal if only the facts or the address changed.
+// Change is a roster change detected by Merge. Before is zero for a new member, and Member.State is zero for a
+// removed member. Before equals Member.State if only the member's Facts or address changed.
 type Change struct {
 	Member Member
 	Before Liveness
@@ -108,20 +108,21 @@ func (r *Roster) put(changes []Change, m Member, now time.Time) []Change {
 	return append(changes, Change{Member: m, Before: old.State, Unreachable: m.State == Dead && r.returns[key].failed})
 }
 
-// isSettling reports whether a member has returned but is still listed as dead.
+// isSettling reports whether a member has rejoined but is still listed as dead.
 func (r *Roster) isSettling(key Origin) bool {
 	back := r.returns[key]
 	return back.failed && !back.at.IsZero() && r.members[key].State == Dead
 }
 
-// settle returns the state to list. A flapping member stays dead until it has been alive for settleTime.
+// settle returns the liveness to list for m. A flapping member stays listed as dead until it has been alive for
+// settleTime.
 func (r *Roster) settle(key Origin, old, m Member, now time.Time) Liveness {
 	back, known := r.returns[key]
 	switch {
 	case m.State == Left || known && old.Address != m.Address:
 		delete(r.returns, key)
 	case m.State == Alive && old.State == Dead && back.at.IsZero() && m.Sequence > old.Sequence:
-		// A refutation repeats the old metadata, so new metadata means a restart.
+		// A member that refutes its death repeats its old metadata, so new metadata indicates a restart.
 		delete(r.returns, key)
 	case m.State == Alive && old.State == Dead:
 		if back.at.IsZero() {
@@ -166,8 +167,8 @@ func (r *Roster) forget(changes []Change, now time.Time) []Change {
 	return changes
 }
 
-// OthersReadFields reports whether there are members besides self and all of them support layout 2. Dead
-// members count, because they may return; members that left do not.
+// OthersReadFields reports whether there are members besides self and all of them support metadata layout 2.
+// Dead members count, because they may return; members that left do not.
 func (r *Roster) OthersReadFields(self Origin) bool {
 	some := false
 	for key, m := range r.members {

@@ -35,7 +35,7 @@ func (s *SeenMessages) IsNew(o Origin, sequence uint64) bool {
 	return !known && sequence > m.floor
 }
 
-// Add records a verified message, evicting the origin's oldest if necessary.
+// Add records a verified message, evicting the origin's oldest message if necessary.
 func (s *SeenMessages) Add(o Origin, sequence uint64, now time.Time) {
 	m := s.origins[o]
 	if m == nil {
@@ -56,8 +56,8 @@ func (s *SeenMessages) Add(o Origin, sequence uint64, now time.Time) {
 	}
 }
 
-// Age returns a message's minimum age, derived from later messages of the same origin, or zero if there are
-// none. A relay therefore cannot make a message look newer.
+// Age returns a lower bound on a message's age, derived from the latest message of the same origin, or zero if
+// the message is newer than all recorded messages. A relaying member therefore cannot make a message look newer.
 func (s *SeenMessages) Age(o Origin, sequence uint64, now time.Time) time.Duration {
 	m := s.origins[o]
 	if m == nil {

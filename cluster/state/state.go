@@ -69,8 +69,8 @@ type Member struct {
 	State   Liveness
 	// Facts are the last known facts, even after the member is gone.
 	Facts Facts
-	// KeyFingerprint is a hash prefix of the member's current gossip key, and shows the progress of a
-	// rotation. It is zero for older versions.
+	// KeyFingerprint is a hash prefix of the member's current gossip key, and shows the progress of a key
+	// rotation. It is zero for members that run an older version.
 	KeyFingerprint uint16
 	// ReadsFields is set if the member supports metadata layout 2; see Metadata.
 	ReadsFields bool
@@ -80,7 +80,7 @@ type Member struct {
 	Since time.Time
 }
 
-// maxName is the maximum name length, as in enrollment.
+// maxName is the maximum length of a member name. Enrollment applies the same limit.
 const maxName = 63
 
 // CheckName returns an error if name is invalid.

@@ -75,8 +75,8 @@ func reachableAddress(ip net.IP) (string, error) {
 	return "127.0.0.1", nil
 }
 
-// gossipAdvertise returns the address to advertise for gossip: the flag, "" for the bound address, or host
-// if gossip is bound to the unspecified address.
+// gossipAdvertise returns the address to advertise for gossip. It returns flag if set, otherwise host if gossip
+// is bound to the unspecified address, and otherwise "", which selects the bind address.
 func gossipAdvertise(flag, bind, host string) (string, error) {
 	if a, err := parseAdvertised("advertise-gossip", flag); err != nil || a.host != "" {
 		return a.String(), err

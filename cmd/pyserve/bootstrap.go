@@ -34,8 +34,8 @@ func (o controlOptions) joinAddresses() []string {
 	return out
 }
 
-// joinFunc returns a function that joins one of the --join addresses other than own. It returns nil if
-// --join is unset or --bootstrap-expect discovers the cluster.
+// joinFunc returns a function that joins the cluster through one of the --join addresses, excluding this control
+// node's own address. It returns nil if --join is unset or the cluster is discovered with --bootstrap-expect.
 func (o controlOptions) joinFunc(own string) func(context.Context, *fleetv1.JoinRequest) (*fleetv1.JoinResponse, error) {
 	if o.join == "" || o.bootstrapExpect > 0 {
 		return nil
@@ -138,8 +138,9 @@ func readPreshared(flag, file string, kind preshared.Kind) (*preshared.Token, er
 	return &token, nil
 }
 
-// discovery finds the cluster for a new control node started with --bootstrap-expect. Meanwhile, it responds
-// to other control nodes and health checks on the final addresses. A nil discovery does nothing.
+// discovery finds the cluster for a new control node started with --bootstrap-expect. Meanwhile, it responds to
+// other control nodes and health checks on the addresses that the control node will later serve on. The methods
+// of a nil discovery do nothing.
 type discovery struct {
 	addresses []string
 	token     preshared.Token

@@ -32,7 +32,8 @@ type controlOptions struct {
 	forgetAfter                                                            time.Duration
 	sources                                                                sourceOptions
 
-	// localDashboard lifts the restrictions of the open dashboard, but only for loopback Host headers.
+	// localDashboard makes the open dashboard unrestricted, but limits it to requests with a loopback Host
+	// header.
 	localDashboard bool
 }
 

@@ -92,7 +92,8 @@ func startControl(ctx context.Context, o controlOptions, logger *slog.Logger) (_
 		return nil, err
 	}
 	p.undo.Add(admin.Start(adminListener, pages, logger).Stop)
-	// Added last so that it runs first, while the control node is still serving.
+	// Add the leadership transfer last so that it runs first on shutdown, while the control node is still
+	// serving.
 	p.undo.Add(func(ctx context.Context) error {
 		if err := p.control.HandOver(ctx); err != nil {
 			logger.Warn("leadership transfer failed; the other control nodes will elect a leader after a timeout", "error", err)
@@ -178,8 +179,8 @@ func (p *controlProcess) readiness() (ok bool, note string) {
 	return true, ""
 }
 
-// exitOnDiskHang exits immediately. Otherwise a leader that cannot write to its disk would keep its
-// leadership and block all changes.
+// exitOnDiskHang terminates the process immediately when the disk is unresponsive. Otherwise a leader that
+// cannot write to its disk would keep its leadership and block all changes.
 func exitOnDiskHang(err error, logger *slog.Logger) {
 	logger.Error("disk is unresponsive; exiting", "error", err)
 	logging.Stderr.Flush("")

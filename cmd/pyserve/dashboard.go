@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/control/api"
 )
 
-// startDashboard starts recording traffic, and returns the handler for the root of the admin address.
+// startDashboard starts recording traffic, and returns the handler for the admin server's root path.
 func (p *controlProcess) startDashboard(o controlOptions, peers *api.Peers, logger *slog.Logger) (http.Handler, error) {
 	p.runUntilStop(p.control.Traffic.Run)
 	if o.dashboard != dashboardOpen {

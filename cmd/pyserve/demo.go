@@ -62,7 +62,7 @@ func (u *up) startDemoBackend(name string) (port int, err error) {
 
 // demoHandler echoes WebSocket messages, and responds to other requests with a description of the request.
 func demoHandler(name string) http.Handler {
-	// The Origin header holds the node's address, not the backend's.
+	// Skip the origin check, because the Origin header holds the node's address, not the backend's.
 	upgrader := websocket.Upgrader{CheckOrigin: func(*http.Request) bool { return true }}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if websocket.IsWebSocketUpgrade(r) {
@@ -97,8 +97,8 @@ func demoEcho(upgrader *websocket.Upgrader, w http.ResponseWriter, r *http.Reque
 	}
 }
 
-// startDemoTraffic sends about ten requests per second through the nodes, so that the dashboard has something to show.
-// It stops when another config is applied, whose backends may be real.
+// startDemoTraffic sends about ten requests per second through the nodes, so that the dashboard has something to
+// show. It stops when another config is applied, because that config may have real backends.
 func (u *up) startDemoTraffic() {
 	ctx, cancel := context.WithCancel(context.Background())
 	client := &http.Client{Transport: &http.Transport{}, Timeout: 5 * time.Second}

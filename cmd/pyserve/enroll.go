@@ -41,7 +41,8 @@ func (o nodeOptions) joinToken() (string, error) {
 	return preshared.Clean([]byte(o.token)), nil
 }
 
-// reenrollToken returns the token for re-enrollment, or "". Only ephemeral nodes need one.
+// reenrollToken returns the join token for re-enrollment, or "" if none is available. Only ephemeral nodes need
+// to re-enroll.
 func (o nodeOptions) reenrollToken(logger *slog.Logger) string {
 	token, err := o.joinToken()
 	if o.ephemeral && (err != nil || token == "") {
@@ -81,8 +82,8 @@ func enroll(ctx context.Context, o nodeOptions, logger *slog.Logger) (*agent.Ide
 	}
 	return agent.Enroll(ctx, agent.EnrollOptions{
 		Controls: o.controls, Token: token, Name: o.name, DataDir: o.dataDir, Logger: logger,
-		// The control node may start after systemd's start timeout. A rejected node exits before any retry,
-		// so "systemctl start" still fails.
+		// Report readiness on retry, because the control node may not start within systemd's start timeout. A
+		// rejected node exits before any retry, so "systemctl start" still fails.
 		OnRetry: func() { systemd.NotifyReady(logger) },
 	})
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// listenFlag is the value of a node's --listen. Repeating it adds listeners; for each, the last address wins.
+// listenFlag is the value of a node's --listen flag. Repeating the flag adds listeners; if a listener is given
+// more than once, the last address wins.
 type listenFlag struct {
 	list       *string
 	overridden bool

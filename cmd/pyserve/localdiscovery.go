@@ -64,8 +64,8 @@ func (d *localDiscovery) run(ctx context.Context) {
 	}
 }
 
-// apply fetches the endpoint lists for b and then activates b. If a new source is unreachable, apply fails
-// unless the node has nothing else to serve.
+// apply fetches the endpoint lists for b and then activates b. If a newly added discovery source is unreachable,
+// apply fails unless the node has no other config to serve.
 func (d *localDiscovery) apply(ctx context.Context, release *fleetv1.Release, b *bundle.Bundle) (err error) {
 	next := endpointlist.Backends(b)
 	if err := d.check(b, next); err != nil {
@@ -99,7 +99,8 @@ func (d *localDiscovery) apply(ctx context.Context, release *fleetv1.Release, b 
 	return err
 }
 
-// check returns an error if a source is not configured, or a backend is the Docker socket.
+// check returns an error if b uses a discovery source that is not configured, or if a backend points to the
+// Docker socket.
 func (d *localDiscovery) check(b *bundle.Bundle, backends map[string]*resourcev1.Backend) error {
 	for _, key := range slices.Sorted(maps.Keys(backends)) {
 		if backends[key].GetService() == "" {
@@ -116,7 +117,8 @@ func (d *localDiscovery) check(b *bundle.Bundle, backends map[string]*resourcev1
 	return d.docker.CheckBundle(b)
 }
 
-// unreadable returns an error if a source has never supplied a list. It waits for Docker's first response.
+// unreadable returns an error if the discovery source for key has never supplied an endpoint list. For a
+// service, it first waits for Docker's initial response.
 func (d *localDiscovery) unreadable(key string) error {
 	if strings.HasPrefix(key, endpointlist.ServicePrefix) {
 		<-d.dockerResponded
@@ -137,7 +139,7 @@ func (d *localDiscovery) watch(backends map[string]*resourcev1.Backend) {
 	d.pass()
 }
 
-// pass sends the changed lists to the node.
+// pass sends the changed endpoint lists to the node.
 func (d *localDiscovery) pass() {
 	d.mu.Lock()
 	defer d.mu.Unlock()

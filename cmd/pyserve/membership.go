@@ -29,7 +29,7 @@ type membership struct {
 	logger    *slog.Logger
 	node      *node.Node
 	acceptTLS func(net.Conn) // handles TLS connections to the gossip port
-	// quotas requests shared rate limit quota from other nodes. It is set before start.
+	// quotas requests quota for cluster-wide rate limits from other nodes. It is set before start is called.
 	quotas *peer.QuotaClient
 
 	spareCapacity atomic.Int64 // cached result for peerCapacity
@@ -145,11 +145,12 @@ func (m *membership) publishFacts(ctx context.Context, c *cluster.Cluster) {
 	}
 }
 
-// aloneAfter is how long an isolated node waits for other members before claiming its share of a limit.
+// aloneAfter is how long an isolated node waits for other members before claiming its share of a cluster-wide
+// concurrency limit.
 const aloneAfter = 5 * time.Second
 
 // limitMembers returns the nodes that share concurrency limits. A node that sees no other member may have
-// restarted behind a partition, so its remembered nodes count as failed.
+// restarted during a network partition, so it counts the nodes remembered from before the restart as failed.
 func limitMembers(members []cluster.Member, remembered func() []string, uptime time.Duration) concurrency.Members {
 	if len(members) <= 1 {
 		return concurrency.Members{Failed: remembered(), Complete: uptime >= aloneAfter}
@@ -244,7 +245,7 @@ func (m *membership) controlAlive() bool {
 	return false
 }
 
-// members returns all members, for operator queries to this node.
+// members returns all gossip members, for answering operator queries sent to this node.
 func (m *membership) members() []inspect.Member {
 	var out []inspect.Member
 	for _, member := range m.all() {
@@ -257,7 +258,7 @@ func (m *membership) members() []inspect.Member {
 	return out
 }
 
-// all returns the gossip members, or nil if the node is not in gossip.
+// all returns the gossip members, or nil if the node has not joined the gossip cluster.
 func (m *membership) all() []cluster.Member {
 	if c := m.joined(); c != nil {
 		return c.Members()
@@ -295,7 +296,7 @@ func (m *membership) stop(context.Context) error {
 	return nil
 }
 
-// boundAddress returns the host:port that gossip listens on, or "".
+// boundAddress returns the host:port that gossip listens on, or "" if the node has not joined.
 func (m *membership) boundAddress() string {
 	c := m.joined()
 	if c == nil {
@@ -325,7 +326,8 @@ func (m *membership) suspend() {
 	leaveGossip(c, m.logger)
 }
 
-// abandon closes gossip without notifying other members, because a successor continues as this member.
+// abandon closes gossip without notifying other members, because the successor process takes over this node's
+// membership.
 func (m *membership) abandon() error {
 	m.mu.Lock()
 	c := m.cluster
@@ -339,7 +341,7 @@ func (m *membership) abandon() error {
 	return c.Abandon()
 }
 
-// requestQuota requests quota from the node that owns a shared rate limit.
+// requestQuota requests quota from the node that owns a cluster-wide rate limit.
 func (m *membership) requestQuota(ctx context.Context, owner string, request *peerv1.LendRequest) (*peerv1.LendResponse, error) {
 	return m.quotas.Request(ctx, owner, request)
 }

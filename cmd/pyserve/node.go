@@ -38,13 +38,14 @@ type nodeOptions struct {
 	handoverTimeout                                 time.Duration
 	docker                                          string
 	sources                                         sourceOptions // used only with --config
-	// ownPort returns the address of an additional listener missing from --listen. Only pyserve up sets it.
+	// ownPort returns the address for an additional listener that --listen does not specify. Only pyserve up
+	// sets it.
 	ownPort func(listener string) string
 	// token is the join token from the environment or from pyserve up.
 	token string
 	// predecessor is the process that this one replaces, or nil.
 	predecessor *upgrade.Predecessor
-	// activated are the sockets of a systemd socket unit.
+	// activated holds the listeners passed in by systemd socket activation.
 	activated []*net.TCPListener
 }
 
@@ -172,8 +173,8 @@ func (o *nodeOptions) validate() error {
 	return o.checkPorts()
 }
 
-// checkPorts fails early if a port is in use. The node binds the ports later: listeners with the first
-// config, and gossip once it has keys.
+// checkPorts fails early if a port is in use. The node binds the listener ports later, when it applies its first
+// config, and the gossip port once it has gossip keys.
 func (o *nodeOptions) checkPorts() error {
 	main, further, err := parseListen(o.listen)
 	if err != nil {

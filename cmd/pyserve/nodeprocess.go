@@ -96,7 +96,8 @@ func (p *nodeProcess) release(logger *slog.Logger) {
 		return
 	}
 	p.handover.Agent.Replace()
-	// The new process shares the lock. Keeping it here would block a node restart while tunnels remain.
+	// The new process shares the data directory lock. Holding it here too would block a node restart while this
+	// process still has open tunnels.
 	if err := p.unlockDataDir(); err != nil {
 		logger.Warn("cannot release the data directory", "error", err)
 	}

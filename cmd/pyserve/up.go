@@ -121,7 +121,8 @@ type up struct {
 	demo    bool
 	undo    daemon.Cleanups
 
-	// listeners names the additional listeners in order of first use. The index determines their ports.
+	// listeners holds the names of the additional listeners in order of first use. A listener's index determines
+	// its ports.
 	listeners []string
 	mu        sync.Mutex // guards listeners
 }
@@ -194,9 +195,9 @@ func (u *up) document() (document []byte, files map[string][]byte, err error) {
 // directory.
 const dataDirMarker = "made-by-pyserve-up"
 
-// claimDataDir creates the data directory or reuses one from an earlier run. The default directory is deleted
-// on exit. A preexisting one may belong to a running cluster, so it is deleted only if this run's control node
-// started.
+// claimDataDir creates the data directory or reuses one from an earlier run. The default directory is deleted on
+// exit. If it already existed, it may belong to a running cluster, so it is deleted only if this run's control
+// node started.
 func (u *up) claimDataDir() error {
 	dir := u.options.dataDir
 	entries, err := os.ReadDir(dir)
@@ -296,7 +297,7 @@ func (u *up) listenerAddress(listener string, node int) string {
 	return u.address(u.options.port + (at+1)*u.options.nodes + node)
 }
 
-// waitForNodes waits until every node is connected, so that the apply includes all of them.
+// waitForNodes waits until every node is connected, so that the initial config rollout includes all of them.
 func (u *up) waitForNodes(ctx context.Context) error {
 	changed, stop := u.control.control.Status.Watch()
 	defer stop()

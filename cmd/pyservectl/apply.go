@@ -109,8 +109,8 @@ func (s *settings) applyOptions(flags applyFlags) *operatorv1.ApplyOptions {
 	}
 }
 
-// withRolloutTimeout bounds an apply. The control node waits up to --timeout in each of two phases; the
-// deadline adds a margin to receive the result, which names the nodes that timed out.
+// withRolloutTimeout returns a context with the deadline for an apply. The control node waits up to --timeout in
+// each of two phases; the deadline adds a margin to receive the result, which names the nodes that timed out.
 //
 // Calling unlimited removes the deadline, for a rollout in waves.
 func (s *settings) withRolloutTimeout(ctx context.Context) (_ context.Context, unlimited, cancel func()) {

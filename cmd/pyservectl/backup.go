@@ -225,7 +225,8 @@ func (r *restoreCall) restore(ctx context.Context, c operatorv1.AccessClient, pa
 	return r.printResult(response.GetResult(), restoreWarnings(plan))
 }
 
-// waitForConfirmation pauses the timer during the prompt, because --timeout applies only to the control node.
+// waitForConfirmation prompts the operator with the timer paused, because --timeout applies only to waiting for
+// the control node.
 func (r *restoreCall) waitForConfirmation() (bool, error) {
 	if r.confirm == nil {
 		return true, nil

@@ -50,7 +50,7 @@ func clusterName(ctx context.Context, c *client.Conn) (string, error) {
 	return m.GetName(), nil
 }
 
-// showCluster passes the cluster's name to a view.
+// showCluster fetches the cluster's name and sets it on v.
 func showCluster(ctx context.Context, c *client.Conn, v *report.ApplyView) error {
 	name, err := clusterName(ctx, c)
 	if err == nil {

@@ -15,7 +15,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// certificateNames returns the host names for completion.
+// certificateNames returns the host names of all certificates, for shell completion.
 func certificateNames(ctx context.Context, c *client.Conn) (names []string, err error) {
 	all, err := report.ListCertificates(ctx, c)
 	for _, c := range all {

@@ -94,8 +94,8 @@ func readForeign(name string, stdin io.Reader) (string, error) {
 }
 
 // includePaths returns the candidate paths for an include directive in file. Paths under /etc/nginx are also
-// tried next to the file, which may be a copy from another machine. For nginx.conf, the adjacent files take
-// precedence.
+// tried relative to the file's directory, because the file may be a copy from another machine. If the file is
+// named nginx.conf, its directory is tried first.
 func includePaths(file, pattern string) []string {
 	folder := filepath.Dir(file)
 	rest, isNginx := strings.CutPrefix(pattern, "/etc/nginx/")

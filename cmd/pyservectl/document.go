@@ -167,8 +167,8 @@ func (s *settings) loadChecked(
 	return d, nil
 }
 
-// checkWithCluster returns the config's problems, or nil if it is valid. A referenced file may be missing
-// locally if the cluster has stored it.
+// checkWithCluster returns the config's problems, or nil if it is valid. A referenced file need not exist
+// locally if the cluster already stores it.
 func (s *settings) checkWithCluster(cmd *cobra.Command, d *document, tolerate ...config.Tolerance) []report.Problem {
 	resources, problems := d.check(tolerate...)
 	if missing := d.missing(); resources == nil && len(missing) > 0 {

@@ -118,7 +118,8 @@ func describeRemaining(m *operatorv1.DrainEvent) string {
 	return fmt.Sprintf("%s and %s", output.Count(int(m.GetRequests()), "request"), output.Count(int(m.GetTunnels()), "WebSocket"))
 }
 
-// printDrainResult prints the result. Remaining requests and WebSockets are a failure unless --detach is set.
+// printDrainResult prints the result of a drain. It returns report.ErrNegative if requests or tunnels remain,
+// unless --detach is set.
 func (s *settings) printDrainResult(out io.Writer, request *operatorv1.DrainRequest, m *operatorv1.DrainEvent) error {
 	left := m.GetRequests() > 0 || m.GetTunnels() > 0
 	if s.output.Structured() {

@@ -18,10 +18,11 @@ import (
 type keyTexts struct {
 	// uses precedes the current key ID, as in "gossip is encrypted with".
 	uses string
-	// replaces follows the two key IDs in the second step. It may be empty.
+	// replaces is the text that follows the two key IDs in the status message for the second rotation step. It
+	// may be empty.
 	replaces string
-	// pendingNodes, pendingControls and away precede lists of members. unfinished replaces pendingControls
-	// after the last step.
+	// pendingNodes, pendingControls and away are the labels printed before lists of member names. After the last
+	// rotation step, unfinished is used instead of pendingControls.
 	pendingNodes, pendingControls, away, unfinished string
 }
 
@@ -44,7 +45,7 @@ type keySummary interface {
 	GetPendingControls() []string
 }
 
-// keyOutput is the state of a key, and the JSON output of the commands.
+// keyOutput is the rotation state of a key, and the JSON output of the key rotation commands.
 type keyOutput struct {
 	Key             string   `json:"key"`
 	Old             string   `json:"old_key"`
@@ -110,8 +111,8 @@ func callToRotate[Request any, Summary keySummary, Response interface {
 	}
 }
 
-// keyRotation returns a key's rotation. Canceling does not wait for members to drop the new key, because the
-// key is unused and the member that blocked the rotation would also block the wait.
+// keyRotation returns the rotation for a cluster key. Canceling the rotation does not wait for members to drop
+// the new key, because the key is unused and the member that blocked the rotation would also block the wait.
 func keyRotation(s *settings, texts keyTexts, rotate, get, cancel keyCall) rotation[keyOutput] {
 	return rotation[keyOutput]{
 		start: rotate, get: get, end: cancel, settled: keyOutput.settled,

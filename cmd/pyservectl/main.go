@@ -60,7 +60,7 @@ type settings struct {
 	output output.Format
 }
 
-// readOnlyCommands can be served by a node, from its own state and from gossip.
+// readOnlyCommands is the set of commands that a node can serve from its own state and from gossip.
 var readOnlyCommands = map[string]bool{
 	"pyservectl status": true, "pyservectl get routes": true, "pyservectl get backends": true, "pyservectl get nodes": true,
 	"pyservectl get controls": true, "pyservectl get listeners": true, "pyservectl get certificates": true,

@@ -139,8 +139,8 @@ Exit code 1 means that not every connected node has confirmed the change yet.`,
 	return cmd
 }
 
-// changeRoutes calls change for each route and prints the outcome. Nodes apply changes in order, so the
-// last delivery covers all of them.
+// changeRoutes calls change for each route and prints the outcome. Nodes apply changes in order, so the delivery
+// status of the last change also covers the earlier changes.
 func (s *settings) changeRoutes(cmd *cobra.Command, key, target string, routes []string,
 	change func(route string) (outcome string, _ *operatorv1.Delivery, _ error)) error {
 	var lines []string
@@ -158,8 +158,8 @@ func (s *settings) changeRoutes(cmd *cobra.Command, key, target string, routes [
 	return s.printDelivery(cmd, map[string]any{key: target, "routes": routes}, lines, last, nil)
 }
 
-// printDelivery prints the outcome of a change, as value or as lines, and names the nodes that have not
-// applied it.
+// printDelivery prints the outcome of a change and names the nodes that have not applied it. It prints value for
+// structured output, and lines otherwise.
 func (s *settings) printDelivery(
 	cmd *cobra.Command, value map[string]any, lines []string, d *operatorv1.Delivery, err error,
 ) error {

@@ -58,7 +58,7 @@ With --detailed-exitcode: 0 no changes, 1 rejected, 2 could not run, 3 changes.`
 	return cmd
 }
 
-// plan is a dry run of apply that also compares recent requests.
+// plan performs a dry run of apply and replays recent requests to show how the new config would handle them.
 func (s *settings) plan(cmd *cobra.Command, d *document, v *report.PlanView) error {
 	if err := s.uploadSites(cmd, d); err != nil {
 		return err

@@ -53,8 +53,8 @@ func (s *settings) rolloutAction(name, about string, action operatorv1.RolloutAc
 	}
 }
 
-// changeError adds advice to a connection error. The call is not retried, because another rollout may have
-// started in the meantime.
+// changeError adds advice to a connection error from a call that changes a rollout. The call is not retried,
+// because another rollout may have started in the meantime.
 func changeError(err error) error {
 	if errors.As(err, new(client.ConnectionError)) {
 		return fmt.Errorf("%w; run pyservectl rollout status to check whether the change took effect", err)

@@ -116,7 +116,8 @@ func checkMembers(_ *cobra.Command, args []string) error {
 	return err
 }
 
-// changeMembers makes a call with a deadline extended beyond --timeout, and prints the outcome.
+// changeMembers runs call, which changes a service's members, with a timeout of --timeout plus extra, and prints
+// the outcome.
 func (s *settings) changeMembers(
 	cmd *cobra.Command, args []string, extra time.Duration,
 	call func(context.Context, *client.Conn) (*operatorv1.ChangeMembersResponse, error),

@@ -138,7 +138,7 @@ contexts. A rollback does not restore them; to keep the config, run "get config 
 	}
 }
 
-// changeTeam makes a call and prints the result.
+// changeTeam runs call, which changes the named team, and prints the result.
 func (s *settings) changeTeam(cmd *cobra.Command, name string, call func(context.Context, *client.Conn) (string, error)) error {
 	return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 		done, err := call(ctx, c)
@@ -153,7 +153,8 @@ func (s *settings) changeTeam(cmd *cobra.Command, name string, call func(context
 	})
 }
 
-// isConfined reports whether a certificate names a team. Older control nodes ignore the requested team.
+// isConfined reports whether a certificate is restricted to a team. Older control nodes ignore the requested
+// team when they issue a certificate.
 func isConfined(der []byte) bool {
 	c, err := x509.ParseCertificate(der)
 	return err == nil && len(c.URIs) == 1 && strings.Contains(c.URIs[0].Path, "@")

@@ -1,7 +1,7 @@
 // Package bundle defines the immutable form in which resources are sent and stored. A [Bundle] is a set of
-// resources with a manifest and a digest. A [Delta] transforms one bundle into another. A release is a
-// bundle's signed position in the history. A [Directory] stores bundles and releases on disk and marks the
-// bundle on trial.
+// resources with a manifest and a digest. A [Delta] transforms one bundle into another. A release is a signed
+// record that assigns an epoch and a revision to a bundle. A [Directory] stores bundles and releases on disk and
+// records which bundle is on trial, meaning that it is being served but has not yet proved stable.
 //
 // The usual call order is [Encode], [Sign] and [Between] on the control node, then [Delta.Apply], [Verify],
 // [Bundle.Decode], [Directory.Stage] and [Staged.BeginTrial] on a node, and finally [Staged.Commit] and
@@ -31,7 +31,7 @@ const (
 	MaxResources = 1_000_000
 	// MaxNameBytes is the maximum length of a resource's name.
 	MaxNameBytes = 64 << 10
-	// MaxBytes is the maximum total size of a bundle's bodies.
+	// MaxBytes is the maximum total size of the resource bodies in a bundle.
 	MaxBytes = 256 << 20
 )
 

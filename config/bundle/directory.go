@@ -20,9 +20,9 @@ const (
 	temporaryPattern = "next-*.tmp"
 )
 
-// Directory stores a node's last known good bundle, its predecessor and the trial mark. Even after a power
-// failure, the current bundle is either the old or the new one. Bundle methods must not run concurrently with
-// each other, nor trial methods with each other.
+// Directory stores a node's last known good bundle, the previous bundle and the trial mark. Bundles are replaced
+// atomically, even across a power failure. Methods that access bundles must not be called concurrently with each
+// other; the same applies to methods that access the trial mark.
 type Directory struct {
 	path string
 	fs   fsOps
@@ -47,8 +47,8 @@ func openDirectory(path string, disk fsOps) (*Directory, error) {
 	return &Directory{path, disk}, nil
 }
 
-// Staged is a bundle and its trial mark, written to disk but not yet current. No later step needs disk space.
-// The caller must call Commit or Discard.
+// Staged is a bundle and its trial mark, written to disk but not yet current. Committing it needs no additional
+// disk space. The caller must call Commit or Discard.
 type Staged struct {
 	directory    *Directory
 	bundle, mark string // temporary files; empty once renamed
@@ -148,8 +148,8 @@ func (d *Directory) replace(temporary, name string) error {
 	return d.fs.sync(d.path)
 }
 
-// keepCurrent links or copies the current bundle to the previous one. It goes through a temporary name, so
-// that both files exist at all times.
+// keepCurrent saves the current bundle as the previous bundle, by hard link or by copy. It renames a temporary
+// file into place, so that both bundle files exist at all times.
 func (d *Directory) keepCurrent() error {
 	link := filepath.Join(d.path, "next-link.tmp")
 	d.fs.remove(link) // left over if the last removal failed

@@ -40,7 +40,7 @@ func Marshal(release *fleetv1.Release, b *Bundle) ([]byte, error) {
 	return seal(out), nil
 }
 
-// fileBytes returns the maximum size of the bundle's file, without the release.
+// fileBytes returns an upper bound on the size of the bundle's file, excluding the release.
 func (b *Bundle) fileBytes() int {
 	size := len(fileMagic) + 2*binary.MaxVarintLen64 + sha256.Size
 	for i := range b.resources {
@@ -91,7 +91,8 @@ func unseal(magic string, data []byte) (*reader, error) {
 	return &reader{rest: body[:len(body)-sha256.Size]}, nil
 }
 
-// checkVersion returns a [datafile.VersionError] if data starts with a higher version of magic.
+// checkVersion returns a [datafile.VersionError] if the magic string at the start of data has a newer format
+// version than magic.
 func checkVersion(magic string, data []byte) error {
 	known, version := 0, 0
 	format := magic[:strings.LastIndexByte(magic, ' ')+1] + "%d\n"

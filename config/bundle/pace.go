@@ -3,7 +3,7 @@ package bundle
 import "time"
 
 const (
-	// maxBurst is the maximum time between pauses, and pauseTime the minimum pause.
+	// maxBurst is the maximum time between pauses, and pauseTime is the minimum duration of a pause.
 	maxBurst  = time.Millisecond
 	pauseTime = 50 * time.Microsecond
 	// stepsPerCheck is the number of steps between clock reads.

@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// Restrict makes the named secret files and directories in dir owner-only and logs each change, since a copy
-// or restore may lose their modes. It includes directory contents, ".damaged" copies and temporary files, and
-// ignores missing files.
+// Restrict removes group and other permissions from the named secret files and directories in dir, because a
+// copy or restore may not preserve file modes. It also covers directory contents, ".damaged" copies and
+// temporary files. It logs each change and ignores missing files.
 func Restrict(logger *slog.Logger, dir string, names ...string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -63,8 +63,8 @@ func Convert(format Format, file File, included Included) (*Result, error) {
 	return c.Emit(file.Name, string(format))
 }
 
-// marks match lines that identify a format. Traefik follows HAProxy and nginx because its keywords are less
-// distinctive.
+// marks holds the regexes for lines that identify each format. Traefik is tried after HAProxy and nginx because
+// its keywords are less distinctive.
 var marks = []struct {
 	format Format
 	line   *regexp.Regexp

@@ -25,7 +25,8 @@ const (
 )
 
 // ParseAPIKeys parses lines of the form NAME:KEY or NAME:sha256:HEX. A name can have multiple keys, which allows
-// rotation. Warnings report keys that are probably not meant literally. Warnings and errors include the line number.
+// rotation. Warnings report keys that look like mistakes, such as quoted keys or placeholders. Warnings and
+// errors include the line number.
 func ParseAPIKeys(file []byte) (keys *APIKeys, warnings, errors []error) {
 	keys = &APIKeys{make(map[[sha256.Size]byte]string)}
 	var suspect, wrong problems
@@ -75,7 +76,8 @@ var (
 	placeholder  = regexp.MustCompile(`^(\$\{.*\}|\$[A-Z_][A-Z0-9_]*|\{\{.*\}\}|<.*>)$`)
 )
 
-// keyMistake returns the reason that key is probably not meant literally, or "".
+// keyMistake returns the reason that key looks like a mistake, such as a quoted key or a placeholder, or "" if
+// it does not.
 func keyMistake(key string) string {
 	switch {
 	case strings.ContainsAny(key[:1], "\"'`"):

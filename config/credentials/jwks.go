@@ -57,10 +57,10 @@ var curves = map[string]struct {
 	algorithm string
 }{"P-256": {elliptic.P256(), "ES256"}, "P-384": {elliptic.P384(), "ES384"}, "P-521": {elliptic.P521(), "ES512"}}
 
-// ParseTokenKeys parses a JSON Web Key Set, or one of the variants that splitKeySet accepts. It skips
-// encryption keys and unknown key types (RFC 7517 section 5). If published is set, it also skips invalid keys
-// and HMAC secrets, which would let anyone sign tokens. text is the normalized set without private keys.
-// Error messages are worded to follow the file name.
+// ParseTokenKeys parses a JSON Web Key Set, or one of the variants that splitKeySet accepts. It skips encryption
+// keys and unknown key types (RFC 7517 section 5). If published is set, the key set is public, so ParseTokenKeys
+// also skips invalid keys and HMAC secrets; a public secret would let anyone sign tokens. text is the normalized
+// set without private keys. Error messages are phrased to be appended to the file name.
 func ParseTokenKeys(file []byte, published bool) (keys []TokenKey, text []byte, err error) {
 	entries, ok := splitKeySet(bytes.TrimPrefix(file, []byte("\uFEFF")))
 	if !ok {

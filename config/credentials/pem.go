@@ -123,8 +123,9 @@ func parseDER(data []byte) []PEMBlock {
 	return nil
 }
 
-// DescribeMissing explains why a file has no "certificate" or "private key" block starting with begin. The
-// result follows the file name in a message. It never quotes the file, which may hold a key.
+// DescribeMissing explains why a file lacks the wanted PEM block, "certificate" or "private key", whose opening
+// line is begin. The result is phrased to be appended to the file name in a message. It never quotes the file,
+// which may contain a key.
 func DescribeMissing(data []byte, blocks []PEMBlock, wanted, begin string) string {
 	for _, b := range blocks {
 		switch {

@@ -61,7 +61,8 @@ func dnsDetails(a, b *resourcev1.DnsRecords) []string {
 	return append(details, fileDetail("secret_file:", a.GetRfc2136().GetSecretSha256(), b.GetRfc2136().GetSecretSha256())...)
 }
 
-// diffRollout compares server.rollout, which consists of a resource and a guard.
+// diffRollout compares server.rollout, whose settings are split between the rollout resource and the
+// max_removed_percent guard.
 func diffRollout(old, new *model.Resources) []Change {
 	name := model.RolloutName
 	changes := diffKind(model.KindRollout, one(name, old.Rollout), one(name, new.Rollout), rolloutDetails)

@@ -36,8 +36,9 @@ type Change struct {
 	Details []string
 }
 
-// Resources compares two sets of resources semantically, ignoring order and spelling. Nil is an empty set.
-// Changes are sorted by kind (listeners, certificates, ACME, DNS, rollout, routes), then by name.
+// Resources compares two sets of resources semantically, ignoring order and equivalent notations. A nil argument
+// is treated as an empty set. Changes are sorted by kind (listeners, certificates, ACME, DNS, rollout, routes),
+// then by name.
 func Resources(old, new *model.Resources) []Change {
 	if old == nil {
 		old = &model.Resources{}

@@ -139,7 +139,7 @@ func checkDetails(a, b *resourcev1.HealthCheck) []string {
 	}
 	compare("path", a.Path, b.Path)
 	compare("port", checkPort(a), checkPort(b))
-	// Format only differences, because a cluster may have many identical checks.
+	// Format the durations only if they differ, because a cluster may have many identical health checks.
 	if a.Interval.AsDuration() != b.Interval.AsDuration() || a.Timeout.AsDuration() != b.Timeout.AsDuration() {
 		compare("interval", duration(a.Interval), duration(b.Interval))
 		compare("timeout", duration(a.Timeout), duration(b.Timeout))

@@ -173,8 +173,8 @@ func timeoutDetails[T interface {
 }
 
 // hideSecrets redacts two versions of a route and lists the secrets that changed. It also redacts credentials
-// and values that are secret in only one version, because apply often runs in CI with widely readable logs. a
-// may be nil.
+// and values that are secret in only one version, because apply often runs in CI with widely readable logs. The
+// old route, a, may be nil.
 func hideSecrets(a, b *resourcev1.Route, ofA, ofB model.Secrets) (hiddenA, hiddenB *resourcev1.Route, changed []string) {
 	if len(model.SentTexts(a))+len(model.SentTexts(b)) == 0 {
 		return a, b, nil

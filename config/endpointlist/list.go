@@ -35,7 +35,7 @@ func Sign(private ed25519.PrivateKey, key string, endpoints []model.Endpoint) *L
 	return &List{Key: key, Endpoints: endpoints, Signature: ed25519.Sign(private, signedData(key, endpoints))}
 }
 
-// signaturePrefix separates lists from the other data that the release key signs.
+// signaturePrefix provides domain separation between endpoint lists and other data signed with the release key.
 const signaturePrefix = "pyserve endpoints 1\n"
 
 func signedData(key string, endpoints []model.Endpoint) []byte {
@@ -76,8 +76,8 @@ func (l *List) Message(base *List) *fleetv1.EndpointList {
 	return m
 }
 
-// Apply returns the list that results from m, if one of the public keys signed it. current is the list with the same
-// key, or nil.
+// Apply returns the endpoint list that results from applying m, provided that one of the public keys in keys
+// signed it. current is the existing list with the same discovery key, or nil if there is none.
 func Apply(keys [][]byte, current *List, m *fleetv1.EndpointList) (*List, error) {
 	var old []model.Endpoint
 	if m.GetDelta() && current != nil {

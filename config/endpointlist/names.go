@@ -14,7 +14,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// ServicePrefix, followed by a service's name, is the key of the service's list.
+// ServicePrefix is prepended to a service's name to form the key of the service's endpoint list.
 const ServicePrefix = "service:"
 
 // CheckService validates a service's name, which may have one prefix that ends in a slash.
@@ -53,7 +53,8 @@ func ParseAddress(address string) (string, error) {
 	return net.JoinHostPort(strings.ToLower(host), strconv.FormatUint(port, 10)), nil
 }
 
-// Normalize sorts endpoints by address, in place. Among duplicates, it keeps the most eligible state.
+// Normalize sorts endpoints by address in place and removes duplicates. Among duplicates, it keeps the endpoint
+// whose state is most eligible for traffic.
 func Normalize(endpoints []model.Endpoint) []model.Endpoint {
 	slices.SortFunc(endpoints, func(a, b model.Endpoint) int {
 		if order := strings.Compare(a.Address, b.Address); order != 0 {
@@ -70,7 +71,7 @@ func rank(s model.EndpointState) int {
 	}, s)
 }
 
-// Backends returns the backends of b that need a list, by key. b may be nil.
+// Backends returns the backends in b that need an endpoint list, keyed by discovery key. b may be nil.
 func Backends(b *bundle.Bundle) map[string]*resourcev1.Backend {
 	backends := map[string]*resourcev1.Backend{}
 	if b == nil || !usesDiscovery(b) {

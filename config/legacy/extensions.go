@@ -85,7 +85,8 @@ func (r *Decoder) Extensions(v syntax.Value, into *[]*Location, security *Securi
 	})
 }
 
-// extensionKind returns the type of an extension. It reports a misspelled "routing" and returns "".
+// extensionKind returns the type of an extension. If the type appears to be a misspelling of "routing", it
+// reports a warning and returns "".
 func (r *Decoder) extensionKind(e *extensionSettings) string {
 	kind := e.kind.Value
 	guess := visible.Nearest(kind, []string{"routing", "router", "routes", "security", "caching", "monitoring"})

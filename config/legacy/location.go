@@ -22,7 +22,7 @@ type Location struct {
 	Headers                   []headerLine
 	Timeout                   syntax.Option[time.Duration]
 
-	// These fields are set only with server.serve_static.
+	// These fields are set only if server.serve_static is enabled.
 	Root, IndexFile syntax.Option[string]
 	SPAFallback     syntax.Option[bool]
 	ExcludePatterns []string
@@ -125,7 +125,7 @@ var pythonOnly = []struct {
 	{regexp.MustCompile(`\{,[0-9]+\}`), false, "has a repetition without a minimum: use {0,n}"},
 }
 
-// CheckPython reports Python-only regex syntax and returns false if there is any.
+// CheckPython reports an error and returns false if the regex uses Python-only syntax.
 func (l *Location) CheckPython(r *Decoder, expression string) bool {
 	escapes := strings.Join(escape.FindAllString(expression, -1), "")
 	bare := syntax.CharClass.ReplaceAllString(escape.ReplaceAllString(expression, " "), " ")

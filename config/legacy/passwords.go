@@ -60,7 +60,8 @@ func (r *Decoder) PasswordLocations(v syntax.Value, into *[]PasswordLocation) {
 	}
 }
 
-// passwordOf reads a location's auth section. If it is incomplete, the Python server rejects every request.
+// passwordOf reads a location's auth section. An incomplete section is an error, because the Python server would
+// reject every request.
 func (r *Decoder) passwordOf(at syntax.Place, v syntax.Value) *resourcev1.Auth {
 	if v.Node.Kind != yaml.MappingNode || !v.Has("auth") {
 		r.Restrictf(at, "server.locations supports only passwords: add a route under server.reverse_proxy, "+

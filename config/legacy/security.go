@@ -15,7 +15,7 @@ import (
 
 // Security holds the route options that the security settings map to. A route's own options take precedence.
 type Security struct {
-	// read records where each setting first occurs.
+	// read records the position of each setting's first occurrence.
 	read map[string]syntax.Place
 	Rate syntax.Option[*resourcev1.RateLimit]
 	Cors syntax.Option[*resourcev1.Cors]

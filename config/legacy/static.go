@@ -2,7 +2,7 @@ package legacy
 
 import "github.com/pyserve/pyserve/config/syntax"
 
-// NotServed is the warning for a key that needs server.serve_static.
+// NotServed is the warning for a key that is ignored unless server.serve_static is enabled.
 const NotServed = "has no effect: set server.serve_static: true to publish these files"
 
 // ReadsStatic reports whether the static file setting v should be decoded. It warns if the setting is ignored.

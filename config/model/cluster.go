@@ -16,10 +16,11 @@ func CheckClusterName(name string) error {
 	return nil
 }
 
-// Guards protect a cluster from the wrong config. Only control nodes check them. They are not part of a bundle,
-// so older nodes can serve a config that sets them.
+// Guards are safety checks that prevent the wrong config from being applied to a cluster. Only control nodes
+// enforce them. They are not part of a bundle, so older nodes can serve a config that sets them.
 type Guards struct {
-	// Cluster is the name of the only cluster that accepts the config, or "". ClusterLine is its line in the config.
+	// Cluster is the name of the only cluster that accepts the config, or "" if unset. ClusterLine is the line
+	// number of that setting.
 	Cluster     string
 	ClusterLine int
 	// MaxRemovedPercent is server.rollout.max_removed_percent, or nil.

@@ -45,7 +45,7 @@ func FormatMessage(m protoreflect.Message) string {
 	return strings.Join(parts, ", ")
 }
 
-// unset holds the display text of unset fields whose default is not "none".
+// unset holds the display text for unset fields whose default value is not displayed as "none".
 var unset = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.LoadBalancing.panic_percent": strconv.Itoa(DefaultPanicPercent),
 	"pyserve.resource.v1.Sticky.same_site":            "lax",

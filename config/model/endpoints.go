@@ -16,7 +16,8 @@ const MaxEndpoints = 10_000
 // MaxContainers is the maximum number of labeled Docker containers on one host.
 const MaxContainers = 1000
 
-// EmptySourceGrace is how long a source's endpoints are kept after it suddenly reports none.
+// EmptySourceGrace is the grace period before a discovery source's endpoints are removed after the source
+// suddenly returns an empty list.
 const EmptySourceGrace = 30 * time.Second
 
 // Endpoint is one address of a backend, as reported by a discovery source.
@@ -26,7 +27,7 @@ type Endpoint struct {
 	State   EndpointState
 }
 
-// EndpointState is the source's view of whether an endpoint should receive requests.
+// EndpointState indicates whether an endpoint should receive requests, according to its discovery source.
 type EndpointState uint8
 
 const (
@@ -36,8 +37,8 @@ const (
 	EndpointPending
 	// EndpointTerminating endpoints are shutting down. They receive requests only if no active endpoint is healthy.
 	EndpointTerminating
-	// EndpointMissing endpoints were dropped by a source that suddenly reported none. They receive requests while they
-	// are healthy, until the control plane removes them after a grace period.
+	// EndpointMissing endpoints belong to a discovery source that suddenly returned an empty list. They receive
+	// requests while they are healthy, until the control plane removes them after a grace period.
 	EndpointMissing
 )
 
@@ -67,7 +68,8 @@ func CheckServiceName(name string) error {
 }
 
 // ReportedAddress returns the address under which nodes report a backend in the given part of a route. In a
-// split it includes the DiscoveryKey's tags or port, since these may be all that distinguishes the parts.
+// traffic split, the address includes the tags or port from DiscoveryKey, since the parts may differ in nothing
+// else.
 func ReportedAddress(b *resourcev1.Backend, part int) string {
 	if key := DiscoveryKey(b); key != "" && part > 0 {
 		return key

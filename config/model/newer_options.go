@@ -15,8 +15,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// version1 holds the highest field or value number of each message and enum in 0.1.0. That release uses all
-// lower numbers and ignores higher ones.
+// version1 holds the highest field or value number of each protobuf message and enum in 0.1.0. That release
+// supports all numbers up to this limit and ignores higher numbers.
 var version1 = map[protoreflect.Name]int32{
 	"Listener": 5, "Certificate": 2, "Route": 21, "FieldMatch": 4, "RateLimit": 6, "Field": 2, "FieldEdits": 3,
 	"Redirect": 2, "Respond": 3, "Retries": 5, "Part": 2, "Sticky": 2, "Timeouts": 5, "Pool": 7, "LoadBalancing": 4,
@@ -24,7 +24,7 @@ var version1 = map[protoreflect.Name]int32{
 	"PathMatch": 3, "RateKey": 3, "RateScope": 2, "BalancingPolicy": 6, "HashOn": 4, "HealthCheckType": 5,
 }
 
-// FieldKeys maps newer fields to their config keys where the names differ.
+// FieldKeys maps protobuf fields added since 0.1.0 to their config keys, where the names differ.
 var FieldKeys = map[protoreflect.FullName]string{
 	"pyserve.resource.v1.DnsUpdate.secret_sha256": "secret_file",
 	"pyserve.resource.v1.Listener.additional":     "listeners",
@@ -98,7 +98,8 @@ type knownField struct {
 	message *knownMessage    // nil for other types
 }
 
-// knownResources holds each resource kind's message and the sorted names of all newer options.
+// knownResources holds the knownMessage for each resource kind, and the sorted names of all options added since
+// 0.1.0.
 type knownResources struct {
 	messages map[Kind]*knownMessage
 	options  []string
@@ -121,7 +122,8 @@ var known = sync.OnceValue(func() knownResources {
 	}, slices.Sorted(maps.Keys(found))}
 })
 
-// describeMessage describes a message and adds its newer options to found. keyOf returns the config key of a field.
+// describeMessage builds the knownMessage for m and records the options added since 0.1.0 in found. keyOf
+// returns the config key of a field.
 func describeMessage(m protoreflect.MessageDescriptor, keyOf func(protoreflect.FieldDescriptor) string,
 	found map[string]bool) *knownMessage {
 	known := &knownMessage{m.Name(), make(map[protowire.Number]*knownField)}
@@ -163,7 +165,7 @@ func listenerKey(f protoreflect.FieldDescriptor) string {
 	return keysBelow("server")(f)
 }
 
-// optionKey maps a field to its option's key, falling back to the field name.
+// optionKey returns a function that maps a protobuf field to its config key, falling back to the field name.
 func optionKey(options []Option) func(protoreflect.FieldDescriptor) string {
 	return func(f protoreflect.FieldDescriptor) string {
 		for _, o := range options {
@@ -193,7 +195,7 @@ func keysBelow(section string) func(protoreflect.FieldDescriptor) string {
 // "server.timeouts.keep_alive". Route options have no prefix.
 func NewerOptions() []string { return known().options }
 
-// AddNewerOptions adds the [NewerOptions] that an encoded resource uses to used.
+// AddNewerOptions records in used which [NewerOptions] are set in an encoded resource.
 func AddNewerOptions(used map[string]bool, kind Kind, body []byte) {
 	if m := known().messages[kind]; m != nil {
 		_ = m.check(body, func(option string) { used[option] = true }) // this version encoded it, so all fields are known
@@ -214,8 +216,8 @@ func CheckKnown(kind Kind, body []byte) error {
 	return m.check(body, func(string) {})
 }
 
-// check calls use with every newer option, and fails at the first unknown field or value. It ignores malformed data,
-// which the decoder reports.
+// check calls use for each option in body that was added since 0.1.0, and returns an error at the first unknown
+// field or enum value. It ignores malformed data, which the decoder reports.
 func (m *knownMessage) check(body []byte, use func(option string)) error {
 	for len(body) > 0 {
 		number, wireType, n := protowire.ConsumeTag(body)

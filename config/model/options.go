@@ -17,7 +17,7 @@ type Option struct {
 	// Name is the option's config key.
 	Name  string
 	Field protoreflect.FieldDescriptor
-	// NeedsBackend is set if explain omits the option for routes that redirect or respond.
+	// NeedsBackend marks an option that the explain command omits for redirect and fixed-response routes.
 	NeedsBackend bool
 
 	fieldName protoreflect.Name // field name, if it differs from Name

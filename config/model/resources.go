@@ -20,7 +20,8 @@ const (
 	KindCertificate Kind = "certificate"
 	KindRoute       Kind = "route"
 	KindPool        Kind = "pool"
-	// KindOption marks the use of one of the [NewerOptions]. Its body is empty.
+	// KindOption is a marker resource that records that the config uses one of the [NewerOptions]. Its body is
+	// empty.
 	KindOption Kind = "option"
 	// KindFile is a normalized text file, named by its hex SHA-256. Its body is not a protobuf message.
 	KindFile Kind = "file"
@@ -71,7 +72,8 @@ type Resources struct {
 	Guards  Guards
 	// UsesEnv is set by the parser if the config has an {env: NAME} secret.
 	UsesEnv bool
-	// Secrets holds the values read from files. Bundles do not mark them; see config.SecretsOf.
+	// Secrets holds the secret values read from files. Bundles do not record which values are secret; see
+	// config.SecretsOf.
 	Secrets Secrets
 	// ControlSecrets holds the files that only control nodes use, keyed by SHA-256. Bundles contain only the
 	// hashes.
@@ -130,7 +132,7 @@ var ClientAuthModes = map[resourcev1.ClientAuthMode]string{
 	resourcev1.ClientAuthMode_CLIENT_AUTH_MODE_REQUIRE: "require",
 }
 
-// FilesOf returns the names of a route's file resources. Unused slots are empty.
+// FilesOf returns the names of a route's file resources. The result may contain empty strings for unset files.
 func FilesOf(route *resourcev1.Route) []string {
 	if route.GetAuth() == nil && route.GetIp() == nil {
 		return nil

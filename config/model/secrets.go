@@ -9,8 +9,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Secrets is the set of values that a config reads with {file: NAME}. Only the config identifies them:
-// resources do not mark them, so that nodes of every version can serve them.
+// Secrets is the set of values that a config reads with {file: NAME}. Only the config file shows which values
+// are secret. Resources store them as ordinary values, for compatibility with nodes of every version.
 type Secrets map[string]bool
 
 // Redacted replaces a secret in output.
@@ -69,7 +69,8 @@ func (s Secrets) RedactPolicy(line string) string {
 	return line
 }
 
-// SentText is a route value that may come from a file.
+// SentText is a route's header value, query parameter value or response body, any of which may be read from a
+// file.
 type SentText struct {
 	// Key locates the value in the config, as in "request_headers: Authorization".
 	Key  string

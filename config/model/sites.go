@@ -7,7 +7,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// SitesOf returns the uploaded sites of a route: files.dir and the Python server's static_dir. Unused slots are empty.
+// SitesOf returns the uploaded sites of a route: files.dir and the Python server's static_dir. An element is
+// empty if the corresponding setting is unset.
 func SitesOf(route *resourcev1.Route) [2]site.ID {
 	return [2]site.ID{site.ID(route.GetFiles().GetSite()), site.ID(route.GetFiles().GetStaticSite())}
 }

@@ -43,7 +43,7 @@ func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 	return out
 }
 
-// defaultListeners returns the listeners for routes that do not set listeners.
+// defaultListeners returns the listeners that serve routes with no listeners setting.
 func (r *Resources) defaultListeners() []string {
 	names := []string{MainListener}
 	for _, name := range slices.Sorted(maps.Keys(r.FurtherListeners)) {

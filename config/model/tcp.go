@@ -75,7 +75,7 @@ func HostPatterns(host string) iter.Seq[string] {
 // without sni.
 type TCPClaims map[[2]string]string
 
-// TCPClaims returns the claims of all TCP routes.
+// TCPClaims returns an index of all TCP routes by listener and server name.
 func (r *Resources) TCPClaims() TCPClaims {
 	claims := TCPClaims{}
 	for name, route := range r.Routes {

@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// Variable is a part of the request that a template inserts.
+// Variable identifies a request attribute, such as the path or host, that a template can reference.
 type Variable uint8
 
 const (
@@ -59,8 +59,8 @@ type Template []TemplatePart
 // target.
 const MaxVariables = 16
 
-// ParseTemplate parses a template. "{name}" is a variable or one of groups. "{{" and an unpaired "}" are
-// literal braces.
+// ParseTemplate parses a template. "{name}" references a variable or a capture group listed in groups. "{{" and
+// an unpaired "}" are literal braces.
 func ParseTemplate(text string, groups []string) (Template, error) {
 	var parts Template
 	var literal strings.Builder
@@ -156,8 +156,8 @@ func ParseBody(text string, groups []string) (Template, error) {
 		if m[0] > rest {
 			parts = append(parts, TemplatePart{Literal: text[rest:m[0]]})
 		}
-		// Literals count as parts. The parser enforces the exact limit, because nodes must accept stored
-		// bodies.
+		// This limit is approximate, since literals also count as parts. The config parser enforces the exact
+		// limit; nodes must continue to accept bodies that are already stored.
 		if parts, rest = append(parts, part), m[1]; len(parts) > 2*MaxVariables {
 			return nil, fmt.Errorf("too many variables in the body (limit %d)", MaxVariables)
 		}

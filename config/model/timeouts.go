@@ -11,13 +11,14 @@ import (
 
 // Timeouts holds a route's timeouts; see [TimeoutsOf]. Zero means no limit unless noted.
 type Timeouts struct {
-	// Connect covers DNS, TCP and TLS to the backend. It is positive.
+	// Connect is the timeout for connecting to the backend, including the DNS lookup and TLS handshake. It is
+	// positive.
 	Connect time.Duration
-	// ResponseHeader runs from the end of the request to the response headers.
+	// ResponseHeader limits the time from the end of the request to the receipt of the response headers.
 	ResponseHeader time.Duration
 	// Idle is the inactivity timeout of the request and response bodies.
 	Idle time.Duration
-	// Request runs from the request headers to the end of the response.
+	// Request limits the time from the receipt of the request headers to the end of the response.
 	Request time.Duration
 	// WebSocketIdle is the idle timeout of an upgraded connection.
 	WebSocketIdle time.Duration
@@ -25,7 +26,7 @@ type Timeouts struct {
 	KeepAlive time.Duration
 }
 
-// DefaultTimeouts applies to routes that configure none.
+// DefaultTimeouts holds the timeouts for routes that do not configure their own.
 var DefaultTimeouts = Timeouts{
 	Connect:        5 * time.Second,
 	ResponseHeader: time.Minute,
@@ -34,7 +35,7 @@ var DefaultTimeouts = Timeouts{
 	KeepAlive:      time.Minute,
 }
 
-// Bounds of a route timeout. A shorter one could be rounded to zero, which means no limit.
+// Bounds of a route timeout. A timeout below MinTimeout could be rounded to zero, which means no limit.
 const MinTimeout, MaxTimeout = time.Millisecond, 366 * 24 * time.Hour
 
 // timeoutField pairs a timeout with its field in a resource.
@@ -145,7 +146,7 @@ func ClientTimeoutsOf(listener *resourcev1.Listener) ClientTimeouts {
 	return t
 }
 
-// Resource is like [Timeouts.Resource].
+// Resource returns the non-default timeouts, or nil if there are none. See [Timeouts.Resource].
 func (t ClientTimeouts) Resource() *resourcev1.ClientTimeouts {
 	if t == DefaultClientTimeouts {
 		return nil

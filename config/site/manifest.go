@@ -44,8 +44,8 @@ func (id ID) Valid() bool {
 // Short returns a prefix for display.
 func (id ID) Short() string { return string(id[:min(len(id), 12)]) }
 
-// OwnedBy returns the ID of these files when they are owned by team. The result never collides with another
-// team's IDs.
+// OwnedBy returns the team-scoped form of the site ID, or id itself if team is empty. The result never collides
+// with another team's IDs.
 func (id ID) OwnedBy(team string) ID {
 	if team == "" {
 		return id

@@ -5,7 +5,7 @@ import "iter"
 // Selection is a subset of a manifest's files: file i is bit i%8 of byte i/8.
 type Selection []byte
 
-// Select returns the files for which want is true. It includes identical content only once.
+// Select returns the files for which want returns true. Files with identical content are selected at most once.
 func (m *Manifest) Select(want func(File) bool) Selection {
 	s, seen := make(Selection, (len(m.Files)+7)/8), map[Sum]bool{}
 	for i, f := range m.Files {

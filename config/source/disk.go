@@ -57,7 +57,7 @@ func (d disk) check(path string) error {
 	if err == nil {
 		real, err = filepath.Rel(d.root, real)
 	}
-	// This rejects "..", and also .git/config, where CI systems store their token.
+	// Rejecting hidden path segments blocks both ".." and .git/config, where CI systems store access tokens.
 	if err != nil || real != "." && slices.ContainsFunc(segments(real), isHidden) {
 		return &fs.PathError{Op: "open", Path: path, Err: outsideError{}}
 	}

@@ -24,7 +24,7 @@ type joiner struct {
 	indexes     map[string][]int      // see origins
 }
 
-// join builds the config's document, unless there are errors.
+// join merges the loaded files into a single YAML document, unless there are errors.
 func (l *loader) join() {
 	l.resolveAll()
 	j := &joiner{loader: l, routes: map[string]int{}, keys: map[string]*yaml.Node{}, indexes: map[string][]int{}}
@@ -104,7 +104,9 @@ func setValue(node *yaml.Node, text string) {
 // literalReference matches the start of a ${NAME} that remains after substitution.
 var literalReference = regexp.MustCompile(`\$\{([A-Z])`)
 
-// adapt prepares one file's tree for the joined document, according to how the parser reads each value.
+// adapt prepares one file's YAML tree for merging: it rebases relative paths, escapes literal ${NAME} references
+// in templates, quotes substituted booleans where text is expected, and rejects routes that another file also
+// defines.
 func (j *joiner) adapt(f *file, tree *yaml.Node) {
 	dir := j.relativeDir(f)
 	if len(j.files) == 1 && len(j.substituted) == 0 {
@@ -140,8 +142,8 @@ func (j *joiner) adapt(f *file, tree *yaml.Node) {
 	}
 }
 
-// relativeDir returns a file's directory relative to the config's. A relative name is the same in every checkout,
-// which lets control nodes find their stored copy of a file.
+// relativeDir returns a file's directory relative to the config's base directory. A relative name is the same in
+// every checkout, which lets control nodes find their stored copy of a file.
 func (j *joiner) relativeDir(f *file) string {
 	base, errBase := filepath.Abs(j.config.dir)
 	dir, errDir := filepath.Abs(f.dir)

@@ -129,11 +129,12 @@ func (l *loader) read(path string) (f *file, err error) {
 	return f, err
 }
 
-// mayUseLoader matches every config that has include or variables, so that other configs are not parsed twice.
+// mayUseLoader matches every config that has an include or variables key. It is a pre-check that avoids parsing
+// other configs twice.
 var mayUseLoader = regexp.MustCompile(`(?:include|variables)["']?\s*:`)
 
-// isSelfContained reports whether a file can be passed to the parser unchanged. Invalid YAML qualifies, because
-// the parser reports it.
+// isSelfContained reports whether a file can be passed to the parser unchanged. It returns true for invalid
+// YAML, because the parser reports the syntax error.
 func isSelfContained(data []byte) bool {
 	if !mayUseLoader.Match(data) {
 		return true

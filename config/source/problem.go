@@ -35,7 +35,8 @@ func (files fileList) position(line int) string {
 	return f.name + ":" + strconv.Itoa(line)
 }
 
-// report adds a problem. Beyond [syntax.MaxProblems], it keeps only the first error.
+// report records a problem. Once [syntax.MaxProblems] problems have been recorded, it drops the problem unless
+// it is the first error.
 func (l *loader) report(p Problem) {
 	if !p.Warning {
 		l.errors++
@@ -58,7 +59,7 @@ func (l *loader) warnf(line int, path, format string, args ...any) {
 	l.problemf(true, line, path, format, args...)
 }
 
-// exceeded reports the first exceeded limit, which ends loading.
+// exceeded reports an error for an exceeded limit and stops loading. Only the first call has an effect.
 func (l *loader) exceeded(line int, format string, args ...any) {
 	if !l.full {
 		l.full = true

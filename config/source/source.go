@@ -39,8 +39,8 @@ type Trust uint8
 const (
 	// Trusted configs can read any file, and any environment variable except PYSERVE_*.
 	Trusted Trust = iota
-	// Published is for output that is shared. Variable values are shown, so environment variables that
-	// look like credentials are rejected.
+	// Published is the trust level for output that is shared, such as plans. The output shows variable values,
+	// so environment variables that look like credentials are rejected.
 	Published
 	// Untrusted configs cannot read the environment, hidden files, or files outside the working directory.
 	Untrusted
@@ -50,8 +50,8 @@ const (
 type Config struct {
 	// Name describes the config in messages.
 	Name string
-	// Data is the document for [config.Parse]. A single file without include and variables is unchanged, apart
-	// from conversion to UTF-8. Data is nil if the files cannot be joined.
+	// Data is the YAML document to pass to [config.Parse]. A single file with no include or variables key is
+	// unchanged, apart from conversion to UTF-8. Data is nil if the files cannot be joined.
 	Data []byte
 	// Problems holds the errors and warnings from loading and joining the files.
 	Problems []Problem
@@ -111,7 +111,7 @@ func (c *Config) Parse(files config.Files, tolerate ...config.Tolerance) (*model
 		if err := c.Sites.Check(resources); err != nil {
 			return nil, append(problems, c.Locate(config.Problem{Line: 1, Message: err.Error()}))
 		}
-		// A control node parses Data again, but cannot repeat these warnings.
+		// Keep these warnings in c.Problems, because a control node cannot reproduce them when it parses Data.
 		for _, message := range c.Sites.Warnings(resources) {
 			if p := c.Locate(config.Problem{Line: 1, Warning: true, Message: message}); !slices.Contains(c.Problems, p) {
 				c.Problems, problems = append(c.Problems, p), append(problems, p)

@@ -108,7 +108,8 @@ func (l *loader) declare(mapping *yaml.Node) {
 	}
 }
 
-// warnUndeclared warns about each --var that has no effect. Variable files may be shared with other programs.
+// warnUndeclared warns about each --var flag that sets an undeclared variable. It does not check variable files,
+// which may be shared with other programs.
 func (l *loader) warnUndeclared() {
 	for _, name := range slices.Sorted(maps.Keys(l.variables.flags)) {
 		if l.variables.declared[name] == nil && l.errors == 0 {

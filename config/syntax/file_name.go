@@ -25,7 +25,8 @@ func (r *Reader) FilePath(v Value, what string) (string, bool) {
 	}
 	if len(name) > 4096 || strings.ContainsFunc(name, func(c rune) bool { return c < ' ' || c == 0x7F }) {
 		r.Errorf(v, "invalid file name: expected the path of %s, not its content", what)
-		// Avoid also reporting the key as missing. Names with a NUL are reserved for the parser.
+		// Return a name anyway, so that the key is not also reported as missing. Strip NULs, because names that
+		// contain NUL are reserved for the parser.
 		return strings.ReplaceAll(name, "\x00", ""), r.suspected[spotOf(v)] != nil
 	}
 	return name, name != ""
@@ -70,8 +71,8 @@ func IsFileKey(l Located) bool {
 // fileKeyValue matches a file key and its value in a possibly malformed line.
 var fileKeyValue = regexp.MustCompile(`(?:\bfile|_file|\bsource)\b["']?[\s:=]+["'“‘]?([^,}"'”’\r\n]*)`)
 
-// withoutSecrets returns a syntax error's message, or a generic one if it might quote a PEM block or a
-// secret.
+// withoutSecrets returns a syntax error's message, or a generic message if the original might quote a PEM block
+// or a secret.
 func withoutSecrets(text []byte, p yamltext.Problem) string {
 	var line []byte
 	inPEM, number := false, 0

@@ -6,7 +6,8 @@ import (
 	"github.com/pyserve/pyserve/config/visible"
 )
 
-// foreignKeys maps the folded names of other proxies' keys, and of misplaced keys, to their replacements.
+// foreignKeys maps the names of other proxies' config keys, and of misplaced keys, to their replacements. The
+// names are normalized with [visible.Fold].
 var foreignKeys = []struct{ write, names string }{
 	{"path", "location prefix pathprefix context contextpath route from source urlpath matchpath uri url endpoint"},
 	{"hosts", "domain domains servername servernames virtualhost virtualhosts vhost hostnames"},

@@ -77,13 +77,14 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 	}
 }
 
-// isOnlyPlaceholder reports whether text is just the placeholder or a path containing it. Other text may be a
-// password that happens to contain placeholder syntax.
+// isOnlyPlaceholder reports whether text consists of the placeholder alone or is a file path that contains the
+// placeholder. Any other text may be a password that happens to contain placeholder syntax.
 func isOnlyPlaceholder(text, placeholder string) bool {
 	return text == placeholder || pathShape.MatchString(strings.Replace(text, placeholder, ".", 1)) && strings.Contains(text, "/")
 }
 
-// placeholderIn returns the first placeholder in text, skipping the regex for most values.
+// placeholderIn returns the first placeholder in text, or "". A fast path avoids running the regex on most
+// values.
 func placeholderIn(text string) string {
 	if !strings.ContainsAny(text, "$%@<{") {
 		return ""

@@ -18,7 +18,7 @@ func NginxVariableIn(text string) string {
 	return ""
 }
 
-// NginxTemplates maps nginx variables to templates.
+// NginxTemplates maps nginx variable names to the equivalent template syntax.
 var NginxTemplates = map[string]string{
 	"remote_addr": "{client_ip}", "realip_remote_addr": "{client_ip}", "host": "{host}", "uri": "{path}", "document_uri": "{path}",
 	"args": "{query}", "query_string": "{query}", "is_args": "?", "request_uri": "{path}?{query}",
@@ -54,7 +54,8 @@ var nginxOnly = map[string]string{
 // NginxVariable matches nginx variables and numbered groups.
 var NginxVariable = regexp.MustCompile(`\$(?:\{([A-Za-z0-9_]+)\}|([1-9]\b|[A-Za-z_][A-Za-z0-9_]*))`)
 
-// GroupReference matches a numbered group that could not be translated.
+// GroupReference matches a numbered capture group reference, such as $1. It is used to detect references that
+// could not be translated.
 var GroupReference = regexp.MustCompile(`\$(?:[1-9]\b|\{[1-9]\})`)
 
 // NginxAdvice returns advice for an unsupported nginx variable. ok is false if nginx has no such variable.

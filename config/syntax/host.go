@@ -47,7 +47,7 @@ func (a Address) Backend() string {
 }
 
 // ParseHost returns the canonical form of a host name or IP address: lowercase, and IPv6 without brackets. If
-// text also has a scheme, port or path, the error includes advise's suggestion.
+// text also has a scheme, port or path, the error includes the replacement that the advise function suggests.
 func ParseHost(text string, advise func(Address) string) (string, error) {
 	if text == "" {
 		return "", errors.New("missing value: expected a host name or an IP address")

@@ -44,7 +44,8 @@ func (r *Reader) Set(v Value, form string, most int, one func(Value) (string, bo
 	return slices.Compact(out), r.ErrorCount() == before
 }
 
-// IsWildcard reports whether item is one of the uppercase words, ignoring case.
+// IsWildcard reports whether item is a scalar that equals one of words, ignoring case. The words must be
+// uppercase.
 func IsWildcard(item Value, words ...string) bool {
 	return item.Node.Kind == yaml.ScalarNode && slices.Contains(words, strings.ToUpper(item.Node.Value))
 }

@@ -63,7 +63,7 @@ func (o *Option[V]) Take(v Value, parse func(Value) (V, bool)) {
 // OptionAt returns an option with the given value and position.
 func OptionAt[V any](v V, at Place) Option[V] { return Option[V]{v, at} }
 
-// TakeUnlessOff is like Take, but sets the option to off if v is false, off or no.
+// TakeUnlessOff is like Take, but sets the option to the off argument if v is "false", "off" or "no".
 func (o *Option[V]) TakeUnlessOff(d Decoder, v Value, off V, parse func(Value) (V, bool)) {
 	if d.base().IsOff(v) {
 		*o = Option[V]{off, v.Where()}

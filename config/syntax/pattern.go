@@ -34,7 +34,8 @@ var (
 	parameter = regexp.MustCompile(`\{(\*?)([A-Za-z_][\w-]*)(\.\.\.|[*+?])?(?::([^{}]*(?:\{[0-9,]+\}[^{}]*)?))?\}|` +
 		`<(?:(\w+):)?([A-Za-z_]\w*)>|\[(\.\.\.)?([A-Za-z_]\w*)\]|(^|/):([A-Za-z_]\w*)(?:\(([^()]*)\))?\??|/\*([A-Za-z_]\w*)$`)
 	star = regexp.MustCompile(`(^|/)(\*\*?)(/|$)|/\*\.\w+$|[\w-]\*$`)
-	// startOfSegment matches "/api*", which includes "/apis" in Caddy.
+	// startOfSegment matches a wildcard within a path segment, such as "/api*", which in Caddy also matches
+	// "/apis".
 	startOfSegment = regexp.MustCompile(`[\w-]\*$`)
 	// matcher matches a Traefik rule matcher.
 	matcher = regexp.MustCompile("\\b(Host|HostSNI|HostRegexp|PathPrefix|PathRegexp|PathRegex|Path|Method|Headers?|" +

@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/config/syntax/yamltext"
 )
 
-// PieceBytes is the size of the pieces in which a long route list is parsed, to bound memory.
+// PieceBytes is the chunk size for parsing a long route list. Parsing in chunks bounds memory usage.
 const PieceBytes = 64 << 10
 
 // routeDepth is a route's depth in the tree, under the root, server and reverse_proxy.
@@ -28,7 +28,7 @@ func (r *Reader) ParseWithoutRoutes(document []byte, size int) *yaml.Node {
 	return r.pieces.Root
 }
 
-// EachDeferredRoute calls add for each route omitted from the list v.
+// EachDeferredRoute calls add for each route of the list v whose parsing [Reader.ParseWithoutRoutes] deferred.
 func (r *Reader) EachDeferredRoute(v Value, add func(Value)) {
 	if r.pieces == nil || r.pieces.List != v.Node {
 		return
@@ -59,8 +59,8 @@ type piece struct {
 	err    error
 }
 
-// parseAhead parses the next piece concurrently, which takes about as long as decoding the previous one. The
-// caller must receive the result.
+// parseAhead parses the next chunk of routes in a goroutine, since parsing a chunk takes about as long as
+// decoding the previous chunk. The caller must receive the result.
 func parseAhead(pieces *yamltext.Pieces) <-chan piece {
 	result := make(chan piece, 1)
 	go func() {
@@ -79,7 +79,7 @@ func (r *Reader) checkPiece(nodes []*yaml.Node) bool {
 	return c.r.ErrorCount() == 0 && r.nodes <= maxNodes/2
 }
 
-// InPieces reports whether the routes were omitted from the tree.
+// InPieces reports whether the routes were omitted from the YAML tree, to be parsed in chunks.
 func (r *Reader) InPieces() bool { return r.pieces != nil }
 
 // NeedsWhole reports whether the config must be parsed again as a whole. If so, all results so far are invalid.

@@ -22,7 +22,7 @@ type Problem struct {
 	Message string
 	// Warning is set if the problem does not invalidate the config.
 	Warning bool
-	// Access is set for an access restriction that nodes would not enforce.
+	// Access is set if the problem concerns an access restriction that nodes would not enforce.
 	Access bool
 }
 
@@ -72,8 +72,8 @@ func (r *report) add(warning bool, line, column int, text func() (path, message 
 // ErrorCount returns the number of errors so far.
 func (r *report) ErrorCount() int { return len(r.errors) + r.errorsMore }
 
-// demote turns recent errors into warnings. kept and more are the earlier values of len(r.errors) and
-// r.errorsMore.
+// demote converts the errors added since a checkpoint to warnings. kept and more are the values of len(r.errors)
+// and r.errorsMore at the checkpoint.
 func (r *report) demote(kept, more int) {
 	for _, p := range r.errors[kept:] {
 		if len(r.warnings) == MaxProblems {

@@ -17,17 +17,18 @@ type Tolerance uint8
 const (
 	// AllowEmpty accepts a config without routes.
 	AllowEmpty Tolerance = 1 + iota
-	// AcceptedBefore is the fallback for a rejected config that may already be in use. As in 0.1.0, it
-	// accepts a config without routes or with an unusable source file, and reads wildcards in paths, methods
-	// and hosts literally. This changes the meaning of valid configs, so try without it first.
+	// AcceptedBefore is the fallback tolerance for a config that fails validation but may already be in use. As
+	// in 0.1.0, it accepts a config without routes or with an unusable source file, and reads wildcards in
+	// paths, methods and hosts literally. Because this changes the meaning of valid configs, callers should
+	// first parse without AcceptedBefore.
 	AcceptedBefore
 )
 
 // NamesOnly is for callers that need only file names. It turns unsupported access restrictions into warnings.
 const NamesOnly Tolerance = 1 << 7
 
-// Restrictf reports an unsupported access restriction. It is an error even in an active config, because a
-// warning would leave the backends open. The message must not quote values, which may be passwords.
+// Restrictf reports an unsupported access restriction. This is an error even in an active config, because a
+// warning would leave the backends unprotected. The message must not quote values, which may be passwords.
 func (r *Reader) Restrictf(l Located, format string, args ...any) {
 	before := len(r.errors)
 	r.Problemf(r.Tolerates(NamesOnly), l, format, args...)
@@ -55,7 +56,7 @@ type Reader struct {
 	Tolerate []Tolerance
 	// Advise returns the message for an unknown key that resembles no known key, or "". It may be nil.
 	Advise func(key string) string
-	// Guarded must be set while a route with auth or ip is read; see [Reader.Unmatchedf].
+	// Guarded must be true while reading a route that has an auth or ip setting; see [Reader.Unmatchedf].
 	Guarded bool
 	// Observe, if set, is called before a value is read as text, a template or a path. It may edit the value.
 	Observe func(Value, Reading)
@@ -69,7 +70,8 @@ type Reader struct {
 	schema      *schemaRecorder  // set during [Reader.Schema]
 	literals    map[spot]bool    // values written as {literal: TEXT}
 
-	// suspicions become warnings at the end unless they explain an error. suspected indexes them by position.
+	// suspicions holds the suspected mistakes in values. Each is reported as a warning after parsing, unless it
+	// has already replaced an error. suspected indexes them by position.
 	suspicions []*suspicion
 	suspected  map[spot]*suspicion
 }
@@ -115,7 +117,8 @@ func (r *Reader) Errorf(l Located, format string, args ...any) { r.Problemf(fals
 
 func (r *Reader) Warnf(l Located, format string, args ...any) { r.Problemf(true, l, format, args...) }
 
-// Problemf reports a warning or an error. A suspicion about the same value replaces the message.
+// Problemf reports a warning or an error. If [Reader.Suspectf] has recorded a likely cause for the same value,
+// that message is used instead.
 func (r *Reader) Problemf(warning bool, l Located, format string, args ...any) {
 	at := l.Where()
 	if s := r.suspected[spotOf(at)]; s != nil {

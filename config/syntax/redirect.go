@@ -37,8 +37,8 @@ func CheckRedirect(t model.Template) error {
 	return errors.New("the target is not an absolute URL or path: begin with https://, http://, / or {path}")
 }
 
-// checkAuthority validates the part between "https://" and the path. It rejects groups, which could terminate
-// the host.
+// checkAuthority validates the authority of a redirect target, between "https://" and the path. It rejects regex
+// capture groups, whose content could terminate the host.
 func checkAuthority(t model.Template) error {
 	named := false
 	for _, part := range t {

@@ -34,7 +34,8 @@ func isPlain(node *yaml.Node) bool {
 	return node.Style&(yaml.DoubleQuotedStyle|yaml.SingleQuotedStyle|yaml.LiteralStyle|yaml.FoldedStyle) == 0
 }
 
-// describe returns a node's value as the subject of a message.
+// describe returns a short description of a node for error messages, such as "a list" or the quoted scalar
+// value.
 func describe(node *yaml.Node) string {
 	switch {
 	case node.Kind == yaml.MappingNode:

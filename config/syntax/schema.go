@@ -44,7 +44,8 @@ type acceptedShapes struct {
 	values, items *acceptedShapes
 }
 
-// acceptedShape calls read with probes of each type, and returns a shape for all values that it accepts.
+// acceptedShape calls read with sample values of each YAML type, and returns a schema for all values that read
+// accepts.
 func acceptedShape(r *Reader, read func(v Value)) Shape {
 	outer := r.schema.accepted
 	defer func() { r.schema.accepted = outer }()
@@ -74,7 +75,8 @@ func probes(depth int) []*yaml.Node {
 	return all
 }
 
-// record registers s and its children for a probe's nodes.
+// record associates a sample node with s, and recursively associates the node's children with s.items or
+// s.values.
 func (s *acceptedShapes) record(r *Reader, node *yaml.Node) {
 	r.schema.accepted[node] = s
 	switch node.Kind {
@@ -177,8 +179,8 @@ func (k *Key[D, T]) shape(d D) Shape {
 // Recording reports whether [Reader.Schema] is running.
 func (r *Reader) Recording() bool { return r.schema != nil }
 
-// Schema returns the shape of all values that read accepts. It calls read with probes of each type, and the value
-// readers record the shapes they accept instead of reading.
+// Schema returns the JSON Schema for all values that read accepts. It calls read with sample values of each YAML
+// type, and the Reader methods record the shapes they accept instead of decoding.
 func (r *Reader) Schema(read func(Value)) Shape {
 	r.aliased = true // probes are read more than once
 	r.schema = &schemaRecorder{sections: make(map[any]Shape)}

@@ -25,8 +25,9 @@ type Section[D Decoder, T any] struct {
 type Key[D Decoder, T any] struct {
 	Name string
 	Use  Use
-	// Form (type and unit), Default (in config syntax) and Doc are the columns of the reference.
-	// Form also controls [Reader.CheckForeign]: the word "text" disables it, and "template" allows nginx variables.
+	// Form (type and unit), Default (in config syntax) and Doc are the columns of the config reference. Form
+	// also controls [Reader.CheckForeign]: the word "text" disables that check, and "template" allows nginx
+	// variables.
 	Form, Default, Doc string
 	// Note is the message for an unsupported key.
 	Note string

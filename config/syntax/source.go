@@ -19,7 +19,7 @@ const (
 	// sourceLines exceeds any config's line count. Line n of the ith source file (from 1) is numbered
 	// i*sourceLines + n.
 	sourceLines = 1 << 24
-	// maxSources keeps those line numbers within an int32.
+	// maxSources limits the number of source files, so that line numbers offset by sourceLines fit in an int32.
 	maxSources = 100
 )
 

@@ -14,8 +14,8 @@ func (s *suspicion) report(r *Reader) {
 	r.add(!s.isError, int(s.at.Line), int(s.at.Column), func() (string, string) { return s.at.Step.String(), s.message })
 }
 
-// Suspectf records a suspicion about the value at l. The message points to at, which may lie within the
-// value.
+// Suspectf records a suspected mistake in the value at l. The message is reported at the position given by the
+// at argument, which may lie within the value.
 func (r *Reader) Suspectf(l Located, at Place, format string, args ...any) {
 	if r.suspected[spotOf(l)] != nil {
 		return

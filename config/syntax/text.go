@@ -40,8 +40,8 @@ var sectionKey = regexp.MustCompile(`(?m)^(?:\{?\s*["'])?(?:server|ssl|extension
 // NotAConfig is the problem for an unrelated file. It does not quote the file, which may contain secrets.
 var NotAConfig = Problem{Line: 1, Message: "not a PyServe config: add a server section"}
 
-// WithoutContent replaces syntax errors that quote text with [NotAConfig] if text may be a secret file passed
-// by mistake.
+// WithoutContent returns only [NotAConfig] if a syntax error quotes the input and the input does not look like a
+// config. This avoids printing a secret file that was passed by mistake.
 func WithoutContent(text []byte, problems Problems) Problems {
 	quotes := func(p Problem) bool { return strings.Contains(p.Message, `"`) }
 	if readable, _ := yamltext.DecodeUTF16(text); !slices.ContainsFunc(problems, quotes) ||

@@ -25,7 +25,8 @@ type extent struct {
 // nodes.
 type treeCheck struct {
 	r *Reader
-	// anchored holds the extents of completed anchors. An alias of any other node is recursive.
+	// anchored holds the expanded size of each anchored node that has been fully checked. An alias to any other
+	// node is recursive.
 	anchored map[*yaml.Node]extent
 	// path is the key path of the current node.
 	path []step
@@ -61,7 +62,8 @@ func (c *treeCheck) errorf(node *yaml.Node, format string, args ...any) {
 	})
 }
 
-// stepTo returns the path step to a child of node. Mapping keys have none.
+// stepTo returns the key path element that leads to a child of node. It returns false if the child is a mapping
+// key.
 func stepTo(node *yaml.Node, child int) (step, bool) {
 	switch {
 	case node.Kind == yaml.SequenceNode:
@@ -173,8 +175,8 @@ func (c *treeCheck) keys(mapping *yaml.Node) {
 	}
 }
 
-// newItemHint returns a hint about a missing "- ", which merges two list items into one mapping with duplicate
-// keys.
+// newItemHint returns a hint that a "- " may be missing. Omitting it merges two list items into one mapping with
+// duplicate keys.
 func (c *treeCheck) newItemHint() string {
 	last := len(c.path) - 1
 	if last < 0 || c.path[last].index == noIndex {

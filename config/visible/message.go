@@ -39,8 +39,8 @@ func Duration(d time.Duration) string {
 	return s
 }
 
-// Nearest returns the candidate most similar to word. It returns "" if every candidate differs in more than
-// three letters or more than a third of them.
+// Nearest returns the candidate with the smallest edit distance to word. It returns "" if that distance exceeds
+// a third of word's length, clamped to between 1 and 3.
 func Nearest(word string, candidates []string) string {
 	const longest = 64 // no key is longer, and distance is quadratic
 	if len(word) > longest {

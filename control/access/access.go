@@ -35,7 +35,8 @@ type Options struct {
 	PresharedToken func(identity.TokenKind) (*preshared.Token, error)
 	// FirstStart reports whether the cluster is being created. Pre-shared tokens are registered only then.
 	FirstStart func() bool
-	// GossipKeys and GossipIssuers pass rotated keys to gossip. Both are nil if gossip is disabled.
+	// GossipKeys and GossipIssuers pass rotated keys and issuers to the gossip layer. Both are nil if gossip is
+	// disabled.
 	GossipKeys    func(keys [][]byte) error
 	GossipIssuers func(issuers [][]byte, voucher []byte) error
 

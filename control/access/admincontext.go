@@ -44,8 +44,8 @@ func NewAdminContext(o Options, c *Contexts) *AdminContext {
 	return &AdminContext{options: o, store: o.Store, ca: o.CA, leadership: o.Leadership, contexts: c}
 }
 
-// Init calls Ensure at startup and schedules registration, since the store may have no record of an existing
-// file.
+// Init calls Ensure at startup and schedules the admin context for registration in the store, which may have no
+// record of a context file that already exists.
 func (a *AdminContext) Init() error {
 	if err := a.Ensure(); err != nil {
 		return err
@@ -56,8 +56,8 @@ func (a *AdminContext) Init() error {
 
 func (a *AdminContext) path() string { return filepath.Join(a.options.DataDir, AdminFile) }
 
-// Ensure recreates the file if it is missing, corrupt, revoked, about to expire, or has outdated endpoints or
-// CAs.
+// Ensure recreates the admin context file if it is missing or corrupt, its certificate is revoked or about to
+// expire, or its endpoints or CAs are outdated.
 func (a *AdminContext) Ensure() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()

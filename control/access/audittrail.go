@@ -33,9 +33,9 @@ const recordTimeout = 5 * time.Second
 // UnknownCaller is the rate limit key for all unauthenticated callers.
 const UnknownCaller = "unknown"
 
-// Record stores the entry for a call that was rejected, failed or wrote nothing. reason may be empty if the
-// note has an outcome. Successful calls are always recorded. Others are rate limited per key and the excess
-// is summarized, so that rejected calls cannot push changes out of the trail.
+// Record stores the audit entry for a call that was rejected, failed or wrote nothing. reason may be empty if
+// the note has an outcome. Successful calls are always recorded. Unsuccessful calls are rate limited per key and
+// the excess is summarized, so that they cannot evict the entries for real changes from the trail.
 func (a *AuditTrail) Record(ctx context.Context, n *audit.Note, key, reason string) {
 	now := a.now()
 	entry, wanted := n.PendingEntry(now, reason)
@@ -77,7 +77,8 @@ const (
 	// Each caller's rejected calls are recorded up to a burst of refusalBurst, then once per refusalInterval.
 	refusalBurst    = 10
 	refusalInterval = 10 * time.Minute
-	// maxRefusalKeys is the maximum number of buckets. Additional callers share a single bucket.
+	// maxRefusalKeys is the maximum number of callers with their own rate limit bucket. Additional callers share
+	// a single bucket.
 	maxRefusalKeys = 10_000
 )
 

@@ -60,8 +60,9 @@ type CAStatus struct {
 	// Hash and Old are the hexadecimal SHA-256 hashes of the issuing CA and the outgoing CA, if any.
 	Hash, Old string
 	Expires   time.Time
-	// Pending lists connected nodes that still use another CA's certificate. Disconnected lists registered
-	// nodes that are offline; any that hold an old certificate must enroll again after the rotation.
+	// Pending lists connected nodes whose certificate is not yet from the issuing CA. Disconnected lists
+	// registered nodes that are offline; an offline node with a certificate from the old CA must enroll again
+	// after the rotation.
 	Pending, Disconnected []string
 }
 

@@ -98,7 +98,7 @@ func (c *Contexts) CreateFor(
 type ContextState struct {
 	store.Context
 	Revoked bool
-	// Replaced is set if an earlier CA issued the context. It is then accepted only until the rotation
+	// Replaced is set if an earlier CA issued the context. Such a context is accepted only until the CA rotation
 	// finishes.
 	Replaced bool
 	// Rotating is set during a CA rotation.
@@ -147,7 +147,8 @@ func (c *Contexts) Revoke(ctx context.Context, name string) (revoked []ContextSt
 	}
 	audit.Describe(ctx, "context %q", name)
 	now := c.now()
-	// IssueUser postdates a certificate past the name's last revocation and the CA's creation.
+	// IssueUser may postdate a certificate past the name's last revocation and the CA's creation, so the cutoff
+	// must cover both.
 	until := later(now.Add(revocationSkew), later(c.RevokedUntil(name).Add(time.Second), c.ca.Created()))
 	for _, issued := range c.List() {
 		if issued.Name != name {
@@ -224,8 +225,9 @@ func (c *Contexts) RevokedUntil(name string) time.Time {
 	return r.Until
 }
 
-// revoked reports whether a certificate with the given name and issue time is revoked. Older control nodes
-// forward calls without the time; a zero time counts as revoked if the name was ever revoked.
+// revoked reports whether a certificate with the given name and issue time is revoked. Control nodes running an
+// older version forward calls without the issue time; a zero time counts as revoked if the name was ever
+// revoked.
 func (c *Contexts) revoked(name string, issued time.Time) bool {
 	r, known := c.store.Revocation(name)
 	return known && !issued.After(r.Until)

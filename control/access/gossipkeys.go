@@ -38,8 +38,8 @@ func NewGossipKeys(o Options) *GossipKeys {
 	return g
 }
 
-// Apply installs the stored keys in gossip, then saves them to disk. It sends them to nodes and reports them
-// to the leader last, so that reported keys are always in use.
+// Apply installs the stored gossip keys locally and saves them to disk. Only then does it send them to nodes and
+// report them to the leader, so that reported keys are always in use.
 func (g *GossipKeys) Apply() error {
 	g.applying.Lock()
 	defer g.applying.Unlock()
@@ -65,7 +65,7 @@ func (g *GossipKeys) ApplyOrLog() { g.logOnce("cannot apply the gossip keys; ret
 // Run advances rotations until ctx is done.
 func (g *GossipKeys) Run(ctx context.Context) { g.run(ctx, g.Advance) }
 
-// Advance stores the next step once every member has applied the current one.
+// Advance stores the next step of the key rotation once every member has applied the current step.
 func (g *GossipKeys) Advance(ctx context.Context) {
 	if ring := g.completed(); ring != nil {
 		g.advance(ctx, ring)

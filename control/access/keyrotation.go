@@ -33,7 +33,8 @@ type KeyStatus struct {
 }
 
 // keyRotation is the logic shared by all key rotations. The leader stores the next step once every member has
-// applied the current one, so a new leader can resume a rotation. Each key applies the steps in its own way.
+// applied the current step, so a new leader can resume a rotation. How a step is applied depends on the type of
+// key.
 type keyRotation struct {
 	options    Options
 	store      *store.Store
@@ -47,7 +48,8 @@ type keyRotation struct {
 	method  string // method name in each step's audit entry
 	failure error  // wrapped by Rotate and Cancel if the key cannot be changed now
 
-	// first returns the initial keys, which apply while stored returns nil. replace updates the stored keys.
+	// first returns the initial keys, which are used as long as the stored function returns nil. replace updates
+	// the stored keys.
 	first   func() [][]byte
 	stored  func() *keyring.Ring
 	replace func(ctx context.Context, next keyring.Ring, replaced *keyring.Ring) error
@@ -118,8 +120,8 @@ func (r *keyRotation) pending(ring keyring.Ring) (pending, away []keyring.Member
 // Status returns the state of the rotation.
 func (r *keyRotation) Status() KeyStatus { return r.statusOf(r.ring()) }
 
-// statusOf returns the status for a given step. Commands report the step they stored, because the rotation
-// may advance before the command returns.
+// statusOf returns the rotation status for the given ring. Commands use it to report the step that they stored,
+// because the rotation may advance before the command returns.
 func (r *keyRotation) statusOf(ring keyring.Ring) KeyStatus {
 	s := KeyStatus{Key: r.keyID(ring.Keys[0]), Stage: ring.Stage, Since: ring.Since}
 	switch ring.Stage {
@@ -284,7 +286,8 @@ func (r *keyRotation) Cancel(ctx context.Context) (KeyStatus, error) {
 }
 
 const (
-	// rotationInterval is the interval at which the leader checks for expired grace periods.
+	// rotationInterval is the interval at which the leader checks whether a key rotation can advance because a
+	// grace period has expired.
 	rotationInterval = time.Second
 	// rotationTimeout is the timeout for storing one step.
 	rotationTimeout = 5 * time.Second

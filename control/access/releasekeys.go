@@ -78,8 +78,8 @@ func (k *ReleaseKeys) IssueVoucher(public crypto.PublicKey) (issuers [][]byte, v
 	return k.ca.PublicReleaseKeys(), voucher, err
 }
 
-// Apply saves the stored keys to disk, then installs them in gossip. It sends them to nodes and reports them
-// to the leader last.
+// Apply saves the stored release keys to disk and installs them for verifying gossip vouchers. Only then does it
+// send the public keys to nodes and report them to the leader.
 func (k *ReleaseKeys) Apply() error {
 	k.applying.Lock()
 	defer k.applying.Unlock()
@@ -118,8 +118,8 @@ func (k *ReleaseKeys) ApplyOrLog() {
 // Run advances rotations until ctx is done.
 func (k *ReleaseKeys) Run(ctx context.Context) { k.run(ctx, k.Advance) }
 
-// Advance stores the next step once every member has applied the current one. It does not interrupt a config
-// apply, whose release may be signed with the old key.
+// Advance stores the next step of the key rotation once every member has applied the current step. It does
+// nothing during a config rollout, whose release may be signed with the old key.
 func (k *ReleaseKeys) Advance(ctx context.Context) {
 	ring := k.completed()
 	if ring == nil {

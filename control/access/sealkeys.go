@@ -40,8 +40,8 @@ func NewSealKeys(o Options) *SealKeys {
 	return &SealKeys{keyRotation: common, ca: ca, rolloutLock: o.Lock, logger: common.options.Logger}
 }
 
-// Rotate is like keyRotation.Rotate, but blocks joins during the call and treats the previous rotation as
-// running until re-encryption is complete.
+// Rotate is like keyRotation.Rotate, but prevents control nodes from joining during the call and treats the
+// previous rotation as in progress until re-encryption is complete.
 func (k *SealKeys) Rotate(ctx context.Context) (status KeyStatus, running bool, err error) {
 	if err := k.awaitControls(ctx); err != nil {
 		return status, false, err
@@ -110,7 +110,8 @@ func (k *SealKeys) apply(ctx context.Context) error {
 	if done(k.store.SealKeys()) {
 		return nil
 	}
-	// After a restart, the state may be older than the keys on disk until the log is applied.
+	// After a restart, the replicated state may be older than the keys on disk until the Raft log has been
+	// applied.
 	if !k.store.Replica.HasAppliedLog() {
 		return nil
 	}
@@ -148,11 +149,13 @@ func (k *SealKeys) use(keys [][]byte) error {
 	return k.store.Replica.UseSealKeys(keys)
 }
 
-// padInterval is the interval at which the leader pads the log while control nodes are re-encrypting.
+// padInterval is the interval at which the leader pads the Raft log while control nodes are re-encrypting their
+// data.
 const padInterval = 5 * time.Second
 
-// advanceRotation stores the next step on the leader once every control node has applied the current one.
-// After the final step it pads the log, so that all replicas can drop their old entries.
+// advanceRotation stores the next rotation step on the leader once every control node has applied the current
+// step. After the final step it pads the Raft log, so that all replicas can drop the entries encrypted with the
+// old key.
 func (k *SealKeys) advanceRotation(ctx context.Context) {
 	if ring := k.completed(); ring != nil {
 		if k.advance(ctx, ring) {

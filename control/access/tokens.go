@@ -125,8 +125,8 @@ func (t *Tokens) Exists(id string) bool {
 	return known
 }
 
-// Revoke revokes a token, or returns [store.ErrTokenNotFound]. file is the local token file that holds it, if
-// any; the next start writes a new token there.
+// Revoke revokes a token, or returns [store.ErrTokenNotFound]. file is the path of the local token file that
+// holds the revoked token, if any; the control node writes a new token to that file at its next start.
 func (t *Tokens) Revoke(ctx context.Context, id string) (revoked store.Token, file string, err error) {
 	if len(id) > identity.MaxTokenID { // possibly a secret; keep it out of the error and the audit trail
 		return store.Token{}, "", fmt.Errorf("expected a token ID from pyservectl token list: %w",
@@ -161,9 +161,10 @@ func (t *Tokens) Record(id string) (identity.TokenRecord, bool) {
 	return identity.TokenRecord{ID: stored.ID, Kind: kind, Hash: stored.Hash, Created: stored.Created}, err == nil
 }
 
-// skewedTime returns the time at which to validate a token. With several control nodes, another clock may
-// have set the expiry, so the token stays valid for an extra [skew.Tolerance]. The time is adjusted rather
-// than the check, because every replica repeats the check, including older versions.
+// skewedTime returns the time at which to validate a token. With several control nodes, the expiry may be based
+// on another control node's clock, so the token stays valid for an extra [skew.Tolerance]. The tolerance is
+// applied to the time rather than to the expiry check, because every replica repeats that check, including
+// replicas running older versions.
 func (t *Tokens) skewedTime(token store.Token, now time.Time) time.Time {
 	expired := !token.Expires.IsZero() && !now.Before(token.Expires)
 	if expired && len(t.store.Replica.OtherServers()) > 0 && now.Before(token.Expires.Add(skew.Tolerance)) {
@@ -202,8 +203,8 @@ func (t *Tokens) RedeemForControl(ctx context.Context, token string, n store.Nod
 	n.Enrolled = t.skewedTime(stored, n.Enrolled)
 	var request store.RequestID
 	if join != (store.RequestID{}) {
-		// Mix in the token's secret hash to prevent collisions with the request IDs that operators choose for
-		// applies.
+		// Mix in the token's secret hash to prevent collisions with the request IDs that operators choose when
+		// applying a config.
 		sum := sha256.Sum256(slices.Concat([]byte("join"), []byte(id), stored.Hash[:], join[:]))
 		copy(request[:], sum[:])
 		if _, retry := t.store.Result(request); retry {

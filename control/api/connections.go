@@ -10,9 +10,9 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// connections tracks accepted connections and closes them when their certificate becomes invalid. gRPC
-// clients reuse their connection, so their calls would otherwise be rejected until either side restarts.
-// Closing it makes the client reconnect with its current certificate.
+// connections tracks accepted connections and closes any whose client certificate becomes invalid. gRPC clients
+// reuse their connection, so their calls would otherwise be rejected until either side restarts. Closing the
+// connection makes the client reconnect with its current certificate.
 type connections struct {
 	credentials.TransportCredentials
 	valid func(tls.ConnectionState) bool

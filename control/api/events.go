@@ -41,8 +41,8 @@ func (o *operator) WatchEvents(
 	}
 }
 
-// sendEvents blocks until the caller has read the events. A slow caller misses any that the journal evicts in
-// the meantime.
+// sendEvents blocks until the caller has read the events. A slow caller misses any events that the journal
+// evicts in the meantime.
 func sendEvents(stream grpc.ServerStreamingServer[operatorv1.WatchEventsResponse], events []journal.Event, missed uint64) error {
 	rows := make([]*operatorv1.Event, 0, len(events))
 	for _, e := range events {

@@ -16,8 +16,8 @@ const (
 	// maxQueuedBytes limits the size of the queue for a slow caller. When the queue is full, all events
 	// except the result are dropped. Changing every route of a maximum-size config fills half the queue.
 	maxQueuedBytes = 64 << 20
-	// Once the work is done, the caller must read each remaining event within readTimeout, and all of them
-	// within finishTimeout.
+	// Once the rollout has finished, the caller must read each remaining event within readTimeout, and all of
+	// them within finishTimeout.
 	readTimeout   = 10 * time.Second
 	finishTimeout = 5 * time.Minute
 )
@@ -25,7 +25,8 @@ const (
 // errSlowCaller aborts a call whose caller has stopped reading.
 var errSlowCaller = errors.New("client stopped reading the response; see pyservectl status and history for the outcome")
 
-// eventSender queues events so that a slow caller cannot stall its apply, and with it all later applies.
+// eventSender queues rollout events so that a slow caller cannot stall its own rollout and thereby block all
+// later rollouts.
 type eventSender struct {
 	ctx  context.Context
 	send func(*operatorv1.ApplyEvent) error

@@ -121,8 +121,9 @@ func (i interceptor) forwardTo(
 	return i.awaitLeader(ctx, by)
 }
 
-// awaitLeader waits for a reachable leader and returns a connection to it. It returns nil if the call must be
-// served locally, because this control node became the leader or the call can proceed without one.
+// awaitLeader waits for a reachable leader and returns a connection to it. It returns a nil connection if the
+// call must be served locally, because this control node became the leader or the call can proceed without a
+// leader.
 func (i interceptor) awaitLeader(ctx context.Context, by server) (conn *grpc.ClientConn, release func(), err error) {
 	timeout := electionTimeout
 	var diskError error

@@ -83,9 +83,9 @@ func (i interceptor) authorize(ctx context.Context, method string) (context.Cont
 	return context.WithValue(ctx, callerKey{}, from), nil
 }
 
-// checkExpiry rejects an expired certificate unless a node is renewing it. That is safe because the node
-// still holds the registered key and the registration is checked again. Without this exception, a machine
-// that was off for a weekend would need manual re-enrollment.
+// checkExpiry rejects an expired certificate unless a node is renewing it. The exception is safe because the
+// node still holds the registered key and its registration is checked again. Without the exception, a machine
+// that was powered off for a weekend would need manual re-enrollment.
 func (i interceptor) checkExpiry(from identity.Peer, method string) error {
 	now := i.control.Now()
 	if !from.Expired(now) {
@@ -136,9 +136,9 @@ func (i interceptor) identify(ctx context.Context) (identity.Peer, error) {
 	return i.control.Peer(info.State)
 }
 
-// keepsConnection reports whether a connection may stay open after a CA is removed. Nodes stay connected so
-// that they remain in status; their registration authorizes them, and they renew certificates over new
-// connections.
+// keepsConnection reports whether a connection may stay open after a CA is removed. Nodes stay connected so that
+// they still appear in the cluster status; their registration authorizes them, and they renew certificates over
+// new connections.
 func (i interceptor) keepsConnection(state tls.ConnectionState) bool {
 	if len(state.PeerCertificates) == 0 || identity.IsNode(state) {
 		return true

@@ -32,8 +32,8 @@ import (
 // response or a maximum-size resource.
 const maxPeerMessage = 256 << 20
 
-// maxForwarded keeps a command forwarded to the leader within gRPC's 4 MiB limit. Only small records are
-// forwarded; the leader stores revisions itself.
+// maxForwarded is the maximum size of a command forwarded to the leader, chosen to stay within gRPC's 4 MiB
+// message limit. Only small records are forwarded; the leader stores revisions itself.
 const maxForwarded = 3 << 20
 
 // Peers manages lazily opened connections to the other control nodes: one per peer for internal calls, plus a
@@ -131,7 +131,8 @@ func (p *Peers) dial(endpoint string) (*grpc.ClientConn, error) {
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
 			Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true,
 		}),
-		// Back off only briefly, to reach a restarted control node quickly. There are few of them.
+		// Use a short backoff to reach a restarted control node quickly. Frequent retries are cheap because
+		// there are few control nodes.
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{
 				BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 500 * time.Millisecond,

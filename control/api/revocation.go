@@ -10,7 +10,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// revokes is the set of methods that revoke access. They are idempotent and must not fail because of a hung leader.
+// revokes is the set of methods that revoke access. These methods are idempotent and must not fail because the
+// leader is unresponsive.
 var revokes = map[string]bool{
 	operatorv1.Access_RevokeNode_FullMethodName:    true,
 	operatorv1.Access_RevokeContext_FullMethodName: true,
@@ -54,8 +55,8 @@ func (i interceptor) forwardRevocation(ctx context.Context, method string, reque
 	}
 }
 
-// revocable reports whether the request's node or token exists. It ignores contexts, which remain in the
-// store after revocation.
+// revocable reports whether the node or token named in a revocation request exists. It returns false for user
+// contexts, because they remain in the store after revocation.
 func (i interceptor) revocable(request any) bool {
 	switch m := request.(type) {
 	case *operatorv1.RevokeNodeRequest:

@@ -20,8 +20,8 @@ import (
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
-// Per-stream and per-connection receive windows, in bytes. A 10 MiB config takes one second at a 100 ms
-// round-trip time.
+// Per-stream and per-connection receive windows, in bytes. With these sizes, transferring a 10 MiB config takes
+// one second at a 100 ms round-trip time.
 const (
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
@@ -47,15 +47,15 @@ func NewServer(c *control.Control, tlsConfig *tls.Config, peers *Peers, logger *
 		grpc.Creds(accepted),
 		grpc.ChainUnaryInterceptor(i.unary),
 		grpc.ChainStreamInterceptor(i.stream),
-		// Detect a broken connection or frozen node within 8 s, because applies wait for it. Healthy nodes
-		// send a status every second and are never pinged.
+		// Detect a broken connection or unresponsive node within 8 s, because such a node delays rollouts.
+		// Healthy nodes send a status report every second and are never pinged.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 3 * time.Second, Timeout: 5 * time.Second}),
 		// Nodes ping every 10 s. The default policy would close their connections.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.ConnectionTimeout(10*time.Second),
 		grpc.MaxConcurrentStreams(64),
-		// With dynamic windows, gRPC sends a ping for nearly every message on a quiet stream; see
-		// control/nodes/DESIGN.md.
+		// With dynamic flow control windows, gRPC sends a ping for nearly every message on a low-traffic stream;
+		// see control/nodes/DESIGN.md.
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 	)

@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/control/nodes/fleet"
 )
 
-// maxSharedCalls limits the forwarded calls per connection. A control node accepts 64 streams per connection
-// and queues the rest, which would wait forever behind watch calls.
+// maxSharedCalls is the maximum number of concurrent forwarded calls per connection. A control node accepts 64
+// streams per connection; further calls are queued and could wait indefinitely behind long-running watch calls.
 const maxSharedCalls = 32
 
 // sharedConn is a connection for forwarded calls.
@@ -40,7 +40,8 @@ func (p *Peers) lease(endpoint string) (conn *grpc.ClientConn, release func(), e
 	return used.ClientConn, func() { p.release(endpoint, used) }, nil
 }
 
-// release returns a leased connection to the pool, and closes it if it is idle and not the last one.
+// release returns a leased connection to the pool. It closes the connection if it is idle and the pool has other
+// connections to the endpoint.
 func (p *Peers) release(endpoint string, used *sharedConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -27,9 +27,9 @@ type teamRule struct {
 
 var (
 	denied = teamRule{}
-	// shared methods return no owner-specific data.
+	// shared is the rule for methods that return no owner-specific data.
 	shared = teamRule{allowed: true}
-	// confined methods restrict themselves to teamOf(ctx).
+	// confined is the rule for methods whose handlers restrict the call to the team returned by teamOf.
 	confined = teamRule{allowed: true}
 )
 
@@ -136,7 +136,8 @@ func (s confinedStream) SendMsg(response any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// checkTeamOptions rejects options that would let a team block other owners.
+// checkTeamOptions rejects --skip for team members, because a skipped node would also miss other owners'
+// revisions.
 func checkTeamOptions(ctx context.Context, o *operatorv1.ApplyOptions) error {
 	if caller(ctx).Team != "" && len(o.GetSkip()) > 0 {
 		return fmt.Errorf("--skip is %w: node %s would also miss other owners' revisions",

@@ -27,7 +27,8 @@ func ownTeam(t teams.Team, m *operatorv1.ListTeamsResponse) error {
 	return nil
 }
 
-// ownStatus removes free-form text, which may mention other owners' routes, services and certificates.
+// ownStatus removes the free-form text from a status response, because it may mention other owners' routes,
+// services and certificates.
 func ownStatus(_ teams.Team, m *operatorv1.GetStatusResponse) error {
 	m.Notes, m.StaleSources, m.StaleNames = nil, nil, nil
 	for _, n := range m.GetNodes() {

@@ -11,7 +11,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Per-team service limits. All owners share the store's limit on entries.
+// Per-team service limits. They are needed because the store's entry limit is shared by all owners.
 const (
 	maxTeamServices = 200
 	maxTeamMembers  = model.MaxEndpoints

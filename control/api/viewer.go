@@ -42,7 +42,8 @@ func NewViewer(c *control.Control, peers *Peers, logger *slog.Logger) (_ *grpc.C
 	}, nil
 }
 
-// viewerIdentity returns the caller identity for NewViewer's connection. Its name is not a valid context name.
+// viewerIdentity returns the caller identity for NewViewer's connection. The identity's name is not a valid
+// context name, so it cannot collide with a user's name.
 func viewerIdentity(now time.Time) identity.Peer {
 	return identity.Peer{Role: identity.RoleViewer, Name: "(dashboard)", Issued: now, Expires: now.Add(24 * time.Hour)}
 }

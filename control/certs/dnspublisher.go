@@ -22,7 +22,7 @@ import (
 // DNSPublisher points the server.dns address records at the serving nodes while this control node is the leader.
 //
 // It stores each new address set alongside the current set before updating the records, so the next leader
-// recognizes the result of an interrupted update and never replaces foreign records.
+// recognizes the result of an interrupted update and never replaces records that the cluster did not create.
 type DNSPublisher struct {
 	o       Options
 	records map[recordKey]*recordState // accessed only by Update
@@ -57,8 +57,8 @@ const (
 	recordCheckInterval = 10 * time.Minute
 	// Bounds of the exponential backoff after a failed update.
 	minRecordRetry, maxRecordRetry = 5 * time.Second, 5 * time.Minute
-	// recordPoll is the polling interval for node addresses. A large fleet changes too often to react to each
-	// change.
+	// recordPoll is the polling interval for node addresses. The addresses are polled because a large fleet
+	// changes too often to update DNS on every change.
 	recordPoll = time.Second
 	// storeTimeout bounds a write to the store.
 	storeTimeout = 5 * time.Second
@@ -208,8 +208,8 @@ func (p *DNSPublisher) sync(
 	return state.err
 }
 
-// publish adds next to the stored sets, updates the records, and then stores only next. It reports whether the
-// addresses changed.
+// publish adds next to the stored address sets, updates the DNS records, and then replaces the stored sets with
+// next alone. It reports whether the addresses changed.
 func (p *DNSPublisher) publish(
 	ctx context.Context, provider dnsrecords.Provider, key recordKey,
 	stored []byte, published [][]netip.Addr, next dnsrecords.Set,

@@ -104,7 +104,7 @@ func expiryText(row *operatorv1.CertificateSummary) string {
 	return fmt.Sprintf("the certificate %s on %s: %s", verb, row.GetExpires().AsTime().Format(time.DateOnly), row.GetReason())
 }
 
-// Note summarizes the overdue certificates for the status, or returns "" if there are none.
+// Note returns a status note that summarizes the certificates overdue for renewal, or "" if there are none.
 func (c *Inventory) Note() string {
 	rows := c.expiring()
 	if len(rows) == 0 {

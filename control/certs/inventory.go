@@ -27,7 +27,8 @@ type Inventory struct {
 	issuer *Issuer
 
 	mu sync.Mutex // guards leaves
-	// leaves caches the certificates of the bundles in use. Parsing thousands for each status would be too slow.
+	// leaves caches the parsed leaf certificates of the bundles in use. Parsing thousands of certificates for
+	// each status request would be too slow.
 	leaves map[bundle.Digest][]*x509.Certificate
 
 	reported map[string]string // last reported state, by issuer and serial; accessed only by Run
@@ -37,7 +38,7 @@ type Inventory struct {
 func NewInventory(o Options, issuer *Issuer) *Inventory { return &Inventory{o: o, issuer: issuer} }
 
 // List returns the ACME certificates and the certificates of every revision that is active or still served,
-// sorted by name. Only the leader sees all nodes.
+// sorted by name. The list of nodes serving each certificate is complete only on the leader.
 func (c *Inventory) List() []*operatorv1.CertificateSummary {
 	nodes := c.o.Presence.Nodes()
 	rows := append(c.fromFiles(nodes), c.fromACME(nodes)...)
@@ -112,8 +113,8 @@ func (c *Inventory) forgetExcept(used map[bundle.Digest][]string) {
 	})
 }
 
-// fromACME returns the ACME certificates, and the names that have none yet. A node serves a certificate if it has
-// confirmed the entry's last change or a later one.
+// fromACME returns a row for each ACME certificate and for each name that has no certificate yet. A node counts
+// as serving a certificate once it has acknowledged all store changes up to the certificate's last update.
 func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.CertificateSummary) {
 	set, states := c.o.Store.EntrySet(), map[string]acme.State{}
 	for _, s := range c.issuer.engine.States() {

@@ -37,7 +37,8 @@ type revisionSettings struct {
 	settings acme.Settings
 }
 
-// NewIssuer returns an idle issuer. Validation waits until delivery and publisher have made a name reachable.
+// NewIssuer returns an idle issuer. Before requesting validation of a name, the issuer waits for delivery to
+// send the challenge to the nodes and for publisher to update the name's DNS records.
 func NewIssuer(o Options, delivery *nodes.Delivery, publisher *DNSPublisher) *Issuer {
 	i := &Issuer{o: o}
 	i.engine = acme.New(acme.Options{
@@ -127,8 +128,8 @@ func settingsOf(r *model.Resources, provider func(*resourcev1.DnsProvider) (dnsr
 	newCA := func(directory string, roots []byte, eab *resourcev1.ExternalAccount) acme.CA {
 		ca := acme.CA{Directory: directory, Roots: string(roots), KeyID: eab.GetKeyId()}
 		if sum := eab.GetHmacSha256(); len(sum) == sha256.Size {
-			// The file was validated during apply. If it is now missing, the CA rejects the account with a
-			// descriptive error.
+			// The MAC key file was validated when the config was applied. If it is now missing, the CA rejects
+			// the account with a descriptive error.
 			ca.MACKey, _ = config.ParseMACKey(r.ControlSecrets[[sha256.Size]byte(sum)])
 		}
 		return ca
@@ -159,8 +160,8 @@ func settingsOf(r *model.Resources, provider func(*resourcev1.DnsProvider) (dnsr
 	return s
 }
 
-// nodeAddresses returns the nodes' public addresses, or nil if any is unknown. A node with a private address is behind
-// NAT or a load balancer.
+// nodeAddresses returns the nodes' public addresses, or nil if any node's public address is unknown. A private
+// address counts as unknown, because such a node is behind NAT or a load balancer.
 func (i *Issuer) nodeAddresses() (all []netip.Addr) {
 	for _, n := range i.o.Presence.Nodes() {
 		own := publicAddresses(n)

@@ -12,8 +12,9 @@ import (
 // maxPublicAddresses is the maximum number of addresses published per node.
 const maxPublicAddresses = 16
 
-// lossConfirmation is the delay before records are removed when most nodes disappear at once. The leader
-// itself may be partitioned, and the few remaining nodes would receive all traffic.
+// lossConfirmation is the delay before DNS records are removed when most nodes disappear at once. The cause may
+// be that the leader itself is partitioned, and removing the records would send all traffic to the few remaining
+// nodes.
 const lossConfirmation = 15 * time.Second
 
 // servingAddresses returns the sorted public addresses of the serving nodes. gossip maps node names to gossip

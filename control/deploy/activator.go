@@ -39,8 +39,8 @@ func NewActivator(o Options, name string, r *Revisions, e *Epochs, out *OutOfSer
 // does not leave the outcome unknown.
 func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, next nextRevision) (conflict bool, err error) {
 	ctx = context.WithoutCancel(ctx)
-	// A crash between the two writes leaves the active revision in the new epoch, so nodes revert to it until
-	// the next apply.
+	// Starting the epoch and committing the revision are separate writes. A crash between them leaves the
+	// previous revision active in the new epoch, so nodes revert to that revision until the next apply.
 	epoch, revision := target.Release.GetEpoch(), target.Release.GetRevision()
 	if current, _ := a.store.Next(); epoch != current {
 		if err := a.epochs.Begin(ctx, epoch); err != nil {

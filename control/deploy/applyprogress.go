@@ -21,8 +21,8 @@ type applyProgress struct {
 	nodes   map[string]*operatorv1.NodeProgress
 }
 
-// begin starts recording a new apply. The returned emit also records node progress, and finish records the
-// result.
+// begin starts recording a new apply. It returns a wrapper around emit that also records node progress, and a
+// finish function that records the result.
 func (p *applyProgress) begin(
 	apply *operatorv1.ApplyProgress, emit func(*operatorv1.ApplyEvent),
 ) (_ func(*operatorv1.ApplyEvent), finish func(*operatorv1.ApplyResult, error)) {

@@ -20,7 +20,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// emptyConfig is the cluster's config if a team applies before any admin does.
+// emptyConfig stands in for the cluster's config if a team applies its config before an admin has applied one
+// for the cluster.
 const emptyConfig = "server: {}\n"
 
 // join validates an owner's new config and merges it with the other owners' active configs. The resources are
@@ -86,7 +87,8 @@ func (r *Revisions) reservedNames(cluster *model.Resources) (problems []teams.Pr
 	return problems
 }
 
-// locate annotates problems with the positions of their routes in own, and truncates the list.
+// locate annotates each problem with the position of its route in the config file of own. It returns at most
+// syntax.MaxProblems problems, sorted by line.
 func locate(problems []teams.Problem, own *teams.Config, files config.Files) (out config.Problems) {
 	if len(problems) == 0 {
 		return nil
@@ -106,8 +108,8 @@ func locate(problems []teams.Problem, own *teams.Config, files config.Files) (ou
 	return out[:min(len(out), syntax.MaxProblems)]
 }
 
-// compose returns the next revision, with own replacing its owner's config, or a refusal. The caller must
-// hold the rollout lock.
+// compose builds the next revision by replacing one owner's config with own. If the config is rejected, it
+// returns a non-nil ApplyResult with the reason. The caller must hold the rollout lock.
 func (r *Rollouts) compose(
 	own *teams.Config, files config.Files, emit func(*operatorv1.ApplyEvent),
 ) (nextRevision, *operatorv1.ApplyResult, error) {
@@ -215,7 +217,8 @@ func (r *Rollouts) rollBackOwner(
 	return r.rollOut(ctx, next, o, emit)
 }
 
-// firstReserved returns the first route name in r that a new team would reserve, or "".
+// firstReserved returns the first route name in r that creating the named team would reserve for that team, or
+// "" if there is none.
 func firstReserved(team string, r *model.Resources) string {
 	for _, name := range slices.Sorted(maps.Keys(r.Routes)) {
 		if teams.Owns(team, name) {

@@ -133,9 +133,9 @@ func (e *Epochs) supersedeServed(ctx context.Context) error {
 	return nil
 }
 
-// servedTooNew reports whether a node serves an epoch that supersedes this process's epoch only because a
-// clock was wrong. It returns false for an epoch that started between this process's epoch and now: that
-// epoch belongs to another control node, and an operator must choose between the two.
+// servedTooNew reports whether a node serves an epoch that supersedes this process's epoch only because a clock
+// was wrong. It returns false if the served epoch started after this process's epoch and before now: such an
+// epoch belongs to another control node, and an operator must choose between the two epochs.
 func (e *Epochs) servedTooNew() bool {
 	active := e.store.Active()
 	if active == nil || e.begun.Load() != active.Release.GetEpoch() {

@@ -9,7 +9,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// mismatch returns an error if a config targets a different cluster.
+// mismatch returns a config problem if the config targets a different cluster, or nil otherwise.
 func (c *ClusterName) mismatch(g model.Guards) *operatorv1.Problem {
 	name := c.Get()
 	if g.Cluster == "" || g.Cluster == name {
@@ -29,14 +29,16 @@ func (r *Rollouts) guardRefusal(next *model.Resources, emit func(*operatorv1.App
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_Problem{Problem: p}})
 		return "the config is for another cluster"
 	}
-	// An older leader could not parse the stored config, so it would not know which values are secret.
+	// A leader running an older version could not parse the stored config, so it would not know which values are
+	// secret.
 	if key := newKeyIn(next); key != "" && r.store.Replica.ClusterVersion() < newOptionsVersion {
 		return upgradeReason([]string{key}, r.store.Replica.Servers())
 	}
 	return ""
 }
 
-// newKeyIn returns a config key that 0.2.0 does not support and that does not appear in the bundle, or "".
+// newKeyIn returns a config key used by r that version 0.2.0 does not support and that is not encoded in the
+// bundle, or "" if there is none.
 func newKeyIn(r *model.Resources) string {
 	switch {
 	case r.Guards.Cluster != "":
@@ -86,8 +88,9 @@ func (r *Rollouts) removalRefusal(
 	return ""
 }
 
-// checkRemovals returns an error or warning message if too many routes are removed. The lower of the two
-// configs' limits applies, because a file applied by mistake is unlikely to set a limit.
+// checkRemovals returns an error or warning message if too many routes are removed. It uses the lower
+// max_removed_percent of the active and next configs, because a file applied by mistake is unlikely to set a
+// limit.
 func checkRemovals(removed, routes int, active, next model.Guards) (message string, exceeded bool) {
 	limit := active.MaxRemovedPercent
 	if limit == nil || next.MaxRemovedPercent != nil && *next.MaxRemovedPercent < *limit {

@@ -19,8 +19,8 @@ const newOptionsVersion = 9
 //go:embed options-0.2.0.txt
 var releasedOptions string
 
-// newOptionRefusal returns a rejection reason if next requires a control node upgrade, or "" otherwise. An
-// older leader cannot decode such a bundle, so it could neither replace the bundle nor renew its
+// newOptionRefusal returns a rejection reason if next requires a control node upgrade, or "" otherwise. A leader
+// running an older version cannot decode such a bundle, so it could neither replace the bundle nor renew its
 // certificates.
 func (r *Rollouts) newOptionRefusal(next *bundle.Bundle) string {
 	used := usedNewOptions(next)

@@ -47,11 +47,12 @@ func (o Owner) resources(revision *store.Snapshot) (*model.Resources, error) {
 	return c.Resources, nil
 }
 
-// Resources returns the owner's active resources, as written.
+// Resources returns the resources of the owner's active config, before they are merged with other owners'
+// configs.
 func (o Owner) Resources() (*model.Resources, error) { return o.resources(o.revisions.store.Active()) }
 
-// List returns up to limit revisions, newest first. Zero means no limit. A team sees only its own revisions, the
-// newest of which is active.
+// List returns up to limit revisions, newest first. Zero means no limit. A team sees only its own revisions, and
+// its newest revision is reported as active.
 func (o Owner) List(limit int) ([]*operatorv1.RevisionSummary, error) {
 	if o.team == "" {
 		return o.revisions.List(limit), nil

@@ -13,7 +13,8 @@ import (
 // ErrUnknownRoute is returned for a route that is not in the active config.
 var ErrUnknownRoute = errors.New("is not in the active config")
 
-// Policies describes the options of an active route, with secrets redacted. For a split, it describes the first part.
+// Policies describes the options of an active route, with secrets redacted. If the route splits traffic across
+// several pools, only the first pool is described.
 func (r *Revisions) Policies(name string) (lines []string, err error) {
 	decoded, err := r.decode(r.store.Active())
 	if err != nil {
@@ -28,7 +29,8 @@ func (r *Revisions) Policies(name string) (lines []string, err error) {
 		lines = model.PoliciesOf(route, pool)
 		break
 	}
-	// PoliciesOf omits the options that explain shows by their effect.
+	// Add the request_headers, health_check and tls options. PoliciesOf omits them because pyservectl explain
+	// shows their effect instead.
 	alone := *resources
 	alone.Secrets = decoded.state.Resources(decoded.state.Owner(name)).Secrets
 	alone.Routes = map[string]*resourcev1.Route{name: route}

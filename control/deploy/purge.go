@@ -35,7 +35,7 @@ type Purges struct {
 	mu      sync.Mutex    // held from choosing a sequence number until the purge is stored
 }
 
-// NewPurges returns a Purges that stores its entries in o.
+// NewPurges returns a Purges that uses o to store its entries and deliver them to the nodes.
 func NewPurges(o *OutOfService) *Purges { return &Purges{entries: o} }
 
 // Purge stores a purge and waits for the connected nodes to apply it. It affects only routes whose names

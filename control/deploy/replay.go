@@ -102,7 +102,7 @@ func (s *replaySum) addRest(m *fleetv1.MovedRequests) {
 	s.total.Rest.Weight += m.GetWeight()
 }
 
-// result returns the sum, with the largest entries first.
+// result returns the combined replay result, with the largest groups of rerouted requests first.
 func (s *replaySum) result() *fleetv1.Replay {
 	for _, one := range s.moved {
 		s.total.Moved = append(s.total.Moved, one)

@@ -14,8 +14,8 @@ type revisionLog struct {
 	journal *journal.Journal
 	// onlyResigns reports whether a new epoch merely re-signs the revision after a release key rotation.
 	onlyResigns func() bool
-	// inWaves reports whether the change from epoch before to epoch was caused by a wave rollout, which logs
-	// its own events.
+	// inWaves reports whether an epoch change was caused by a wave rollout, which logs its own events. before is
+	// the previous epoch.
 	inWaves func(before, epoch uint64) bool
 
 	mu       sync.Mutex // guards the fields below

@@ -20,7 +20,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ErrNoRevision is returned for a revision that does not exist or has been pruned to its history entry.
+// ErrNoRevision is returned for a revision that does not exist, or that has been pruned so that only its history
+// entry remains.
 var ErrNoRevision = errors.New("see pyservectl history")
 
 // Revisions provides read-only access to the stored revisions.
@@ -156,7 +157,7 @@ func (r *Revisions) RestrictionNote() string {
 	return ""
 }
 
-// cacheActive caches the target's source resources if it is still the active revision.
+// cacheActive caches the decoded resources in next if t is still the active revision.
 func (r *Revisions) cacheActive(next nextRevision, t *fleet.Target) {
 	if active := r.store.Active(); active != nil && active.Number == t.Release.GetRevision() &&
 		active.Bundle.Digest() == t.Bundle.Digest() {
@@ -288,8 +289,8 @@ func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
 	}
 }
 
-// secretsOf returns the secrets of a route's owner. Redacting other owners' secrets would let a caller
-// confirm a guessed value.
+// secretsOf returns the secrets of a route's owner. Other owners' secrets are excluded, because seeing a value
+// redacted would let a caller confirm a guessed secret.
 func (r *Revisions) secretsOf(number uint64, route string) (model.Secrets, error) {
 	revision := r.store.Active()
 	if number == 0 {

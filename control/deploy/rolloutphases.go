@@ -197,7 +197,7 @@ func (r *Rollouts) prepareOnce(
 		emit(nodeProgress(name, rollout.Offered, ""))
 	}
 	r.emitDisconnected(plan, emit)
-	// No node commits before SetTarget, so observe returns at the end of this phase.
+	// No node commits before SetTarget is called, so observe returns at the end of the prepare phase.
 	if err := r.observe(ctx, plan, target, changed, phaseTimeout(o), emit); err != nil {
 		r.fleet.Withdraw(target)
 		return nil, fmt.Errorf("nothing was changed: %w", err)

@@ -120,7 +120,8 @@ func (r *Rollouts) apply(
 	}
 	resources, encoded := next.resources, next.bundle
 	if active := r.store.Active(); active != nil {
-		// Always replace a revision that lacks its access restrictions, even if the digest is unchanged.
+		// Always replace a revision that lacks the access restrictions specified in its config, even if the
+		// digest is unchanged.
 		if active.Bundle.Digest() == encoded.Digest() && !r.revisions.addsSecrets(resources) &&
 			!r.revisions.changesRemovalLimit(resources) && r.revisions.RestrictionNote() == "" &&
 			!r.revisions.changesUnserved(next) {
@@ -153,8 +154,8 @@ func (r *Rollouts) apply(
 	return r.rollOut(ctx, next, o, emit)
 }
 
-// releasedControls returns the names of the connected 0.1.0 control nodes, which support neither newer
-// options nor secrets.
+// releasedControls returns the names of the connected control nodes that run version 0.1.0, which supports
+// neither secrets nor the options added in later versions.
 func (r *Rollouts) releasedControls() (names []string) {
 	for _, f := range r.fleet.Followers() {
 		if server, ok := r.store.Replica.Server(f.ID); ok && f.CommandVersion == 0 {

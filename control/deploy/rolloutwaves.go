@@ -114,7 +114,7 @@ func (r *Rollouts) followWaves(
 		case !waves.IsOpen(now):
 			return r.refused(now.GetReason()), nil
 		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED:
-			// An older client would time out.
+			// Older clients send no strategy and would time out waiting for a wave rollout, so detach them too.
 			return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
 		case !r.leadership.DirectsNodes():
 			return nil, r.leadership.NotLeaderError()

@@ -75,8 +75,9 @@ func routeNamesByKey(r *model.Resources) map[string]string {
 	return names
 }
 
-// overlaps reports whether route b can be a's successor, which requires the same path and a common host. A
-// catch-all route is never the successor of a single site's route, because that would close every site.
+// overlaps reports whether route b can be the renamed successor of route a, which requires the same path and a
+// common host. A catch-all route is never the successor of a host-specific route, because that would put every
+// host into maintenance.
 func overlaps(a, b *resourcev1.Route) bool {
 	if a.GetTcp() != nil {
 		return false // identified by its name
@@ -88,8 +89,9 @@ func overlaps(a, b *resourcev1.Route) bool {
 	return len(a.GetHosts()) == 0 || len(b.GetHosts()) == 0 && b.GetPath() != "/" || slices.ContainsFunc(a.GetHosts(), shared)
 }
 
-// closeSuccessors closes the routes in next that replace closed routes, and waits for the nodes to
-// acknowledge. It returns the names to pass to ReleaseNames once next is active.
+// closeSuccessors copies the maintenance entries of renamed routes to their names in next, and waits for the
+// nodes to acknowledge the copies. It returns the former names, to be passed to ReleaseNames once next is
+// active.
 func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resources) (obsolete []string, err error) {
 	closed, err := o.closedRoutes(next)
 	if err != nil {
@@ -128,8 +130,8 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resource
 	return slices.DeleteFunc(obsolete, func(name string) bool { return needed[name] }), nil
 }
 
-// checkWaves rejects a wave rollout of next if a closed route's name would refer to a different route on some
-// nodes.
+// checkWaves rejects a wave rollout of next if the name of a route in maintenance would refer to a different
+// route on some nodes.
 func (o *OutOfService) checkWaves(next *model.Resources) error {
 	closed, err := o.closedRoutes(next)
 	for _, c := range closed {
@@ -170,9 +172,9 @@ func (o *OutOfService) CloseSuccessorsIn(ctx context.Context, b *bundle.Bundle) 
 	return o.closeSuccessors(ctx, next)
 }
 
-// ReleaseNames reopens the routes that reuse a closed route's former name. Other former names keep their
-// entries for nodes that still serve the previous revision; those entries are not listed and are removed when
-// the maintenance ends.
+// ReleaseNames removes the maintenance entry for each former route name that a different active route now uses.
+// Other former names keep their entries for nodes that still serve the previous revision; those entries are not
+// listed and are removed when the maintenance ends.
 func (o *OutOfService) ReleaseNames(ctx context.Context, names []string) error {
 	for _, name := range names {
 		if !hasRoute(o.store.Active(), name) {
@@ -185,7 +187,8 @@ func (o *OutOfService) ReleaseNames(ctx context.Context, names []string) error {
 	return nil
 }
 
-// removeCopies removes the copies of a route's entry whose names are not in the active config.
+// removeCopies removes the copies of a route's maintenance entry that are stored under route names not in the
+// active config.
 func (o *OutOfService) removeCopies(ctx context.Context, route string) error {
 	all, active := o.storedMaintenance(), o.store.Active()
 	at := slices.IndexFunc(all, func(m *fleetv1.Maintenance) bool { return m.GetRoute() == route })
@@ -199,7 +202,7 @@ func (o *OutOfService) removeCopies(ctx context.Context, route string) error {
 	return nil
 }
 
-// warnOfRemovedRoutes emits a warning for each closed route that next removes.
+// warnOfRemovedRoutes emits a warning for each route in maintenance that next removes.
 func (o *OutOfService) warnOfRemovedRoutes(next *model.Resources, emit func(*operatorv1.ApplyEvent)) error {
 	closed, err := o.closedRoutes(next)
 	for _, c := range closed {

@@ -18,7 +18,8 @@ import (
 const (
 	announceTimeout = 10 * time.Second
 	renewInterval   = 10 * time.Second
-	// maxAnnouncements limits concurrent announcements to half of a follower's command limit.
+	// maxAnnouncements is the maximum number of concurrent site announcements. It is half of a follower's limit
+	// on concurrent node commands.
 	maxAnnouncements = 32
 )
 
@@ -67,8 +68,8 @@ func (s siteRollout) announce(ctx context.Context, nodes []string) (withdraw fun
 	return func() { s.send(context.WithoutCancel(ctx), nodes, nil) }
 }
 
-// RenewSites periodically re-announces a wave rollout's sites until ctx is done, so that old and new nodes
-// keep serving each other's files for the whole rollout.
+// RenewSites periodically re-announces a wave rollout's sites until ctx is done, so that nodes serve the files
+// of both the old and the new revision for the whole rollout.
 func (r *Rollouts) RenewSites(ctx context.Context) {
 	ticker := time.NewTicker(renewInterval)
 	defer ticker.Stop()
@@ -102,7 +103,7 @@ func (s siteRollout) send(ctx context.Context, nodes []string, digest []byte) {
 		slots <- struct{}{}
 		sending.Go(func() {
 			defer func() { <-slots }()
-			// The commit phase reports unresponsive nodes.
+			// Ignore errors; the commit phase reports unresponsive nodes.
 			_, _ = s.fleet.SendCommand(ctx, name, &fleetv1.NodeCommand{AnnounceSites: &fleetv1.SiteAnnouncement{Digest: digest}})
 		})
 	}

@@ -17,11 +17,11 @@ import (
 // firstResponseTimeout is the timeout for a source's first response, after which it is considered unreachable.
 const firstResponseTimeout = 5 * time.Second
 
-// List is the state of a watched backend.
+// List is a watched backend's endpoint list and its status.
 type List struct {
 	// Endpoints is the last valid list, sorted by address, or nil if there has been none. It must not be modified.
 	Endpoints []model.Endpoint
-	// Err is the reason the list is stale. Since is when the current run of errors began.
+	// Err is the reason the list is stale. Since is the time of the first of the consecutive errors.
 	Err   error
 	Since time.Time
 	// Version increases with each change. It is zero until the source has responded or timed out.
@@ -52,8 +52,8 @@ func NewWatcher(sources Sources, logger *slog.Logger) *Watcher {
 	return &Watcher{sources: sources, logger: logger, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
 }
 
-// Set replaces the watched backends, which are keyed by [model.DiscoveryKey]. It ignores `service` backends. If previous
-// is not nil, it returns the state that a new watch starts from.
+// Set replaces the watched backends, which are keyed by [model.DiscoveryKey]. It ignores `service` backends. If
+// previous is not nil, Set calls it to get the initial state of each new watch.
 func (w *Watcher) Set(backends map[string]*resourcev1.Backend, previous func(key string) List) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -204,8 +204,8 @@ func (w *Watcher) accept(key string, watch *watch, endpoints []model.Endpoint) b
 	return before.Err != nil || before.Endpoints == nil || !slices.Equal(before.Endpoints, endpoints)
 }
 
-// missing returns the endpoints to keep after an empty response. It drops terminating endpoints, whose
-// removal is expected.
+// missing returns the endpoints to keep after the source reports an empty list. It drops terminating endpoints,
+// whose removal is expected.
 func missing(endpoints []model.Endpoint) []model.Endpoint {
 	kept := []model.Endpoint{}
 	for _, e := range endpoints {

@@ -88,7 +88,7 @@ type Journal struct {
 	changed chan struct{} // closed by the next Add; nil if no reader is waiting
 }
 
-// New returns a journal that keeps the last size events, or at least one.
+// New returns a journal that keeps the last size events. A size below 1 is treated as 1.
 func New(size int, now func() time.Time) *Journal {
 	return &Journal{now: now, ring: make([]Event, max(size, 1))}
 }
@@ -126,7 +126,8 @@ func (j *Journal) Recent(limit int) (events []Event, last uint64) {
 	return j.since(j.last - n), j.last
 }
 
-// After returns the events after a sequence number, oldest first, and the number already dropped.
+// After returns the events after the given sequence number, oldest first, and the number of such events that the
+// journal has already dropped.
 func (j *Journal) After(sequence uint64) (events []Event, missed uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -13,9 +13,9 @@ import (
 const (
 	// absenceInterval is the interval at which the leader checks for absent nodes.
 	absenceInterval = time.Second
-	// storedAbsence is the minimum absence after which a node's disconnect time is persisted. Persisting it
-	// keeps each new leader from restarting the Options.ForgetAfter period. Shorter absences are skipped
-	// because a network failure drops all streams at once.
+	// storedAbsence is the minimum absence after which a node's disconnect time is persisted, so that a new
+	// leader does not restart the Options.ForgetAfter period. Shorter absences are not persisted because a
+	// network failure drops all streams at once.
 	storedAbsence = time.Minute
 	// ephemeralAbsence is the grace period before an ephemeral node that disconnected without leaving is
 	// unregistered. Gossip takes up to 11 s to detect a dead node.

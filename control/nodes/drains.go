@@ -22,8 +22,8 @@ import (
 var ErrDrainRefused = errors.New("use --force to drain it anyway")
 
 const (
-	// drainShare limits concurrent drains to 1/drainShare of the connected nodes, but at least one, because
-	// the other nodes must absorb the clients immediately.
+	// drainShare limits concurrent drains to 1/drainShare of the connected nodes, because the other nodes must
+	// absorb the clients immediately. At least one drain is always within the limit.
 	drainShare = 4
 	// drainReportDelay is the time allowed for a node's Status to reflect a new drain.
 	drainReportDelay = 5 * time.Second

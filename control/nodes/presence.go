@@ -90,7 +90,7 @@ func (p *Presence) lists(name string) bool {
 	return slices.ContainsFunc(p.Nodes(), func(n fleet.Node) bool { return n.Name == name })
 }
 
-// DisconnectedNodes returns the names of the nodes that have no stream and did not leave.
+// DisconnectedNodes returns the names of the nodes that are disconnected and did not announce a shutdown.
 func (p *Presence) DisconnectedNodes() (names []string) {
 	for _, node := range p.Nodes() {
 		if !node.Connected && !node.Left {
@@ -120,8 +120,8 @@ const (
 	// ReconnectTime is the time a starting control node waits for registered nodes before proceeding without
 	// them. Nodes retry within 5 s.
 	ReconnectTime = 6 * time.Second
-	// electionReconnectTime is the corresponding wait after an election. It is shorter because followers and
-	// the previous leader's nodes fail over with little backoff.
+	// electionReconnectTime is the time a new leader waits for nodes after an election. It is shorter than
+	// ReconnectTime because followers and the previous leader's nodes fail over with little backoff.
 	electionReconnectTime = 1500 * time.Millisecond
 )
 
@@ -170,8 +170,8 @@ func (p *Presence) awaitReports(ctx context.Context) error {
 	})
 }
 
-// AwaitMoved waits up to ReconnectTime for the previously connected nodes to reconnect. It reports whether
-// any is still the same process, meaning that it switched control nodes rather than crashed.
+// AwaitMoved waits up to ReconnectTime for the previously connected nodes to reconnect. It reports whether any
+// node reconnected with the same BootID, meaning that it switched control nodes rather than crashed.
 func (p *Presence) AwaitMoved(ctx context.Context, before []fleet.Node) (moved bool, err error) {
 	err = p.Await(ctx, ReconnectTime, func() bool {
 		now := map[string]fleet.Node{}

@@ -109,8 +109,8 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	replaced, held := n.store.Node(name)
 	held = held && replaced.KeyHash != hash
-	// A container that restarts with an empty disk reuses its ephemeral node's name. A node stopped before it
-	// saved its identity has lost its key.
+	// The name can be reused if its node was ephemeral (a container may restart with an empty disk), never
+	// connected (it may have stopped before saving its key), or is no longer listed in status.
 	free := replaced.Ephemeral || n.presence.neverConnected(replaced) || !n.presence.lists(name)
 	if held && !free && !replaces {
 		return nil, fmt.Errorf("%q: %w; if this machine replaces that node or lost its data directory, "+

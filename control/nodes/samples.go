@@ -14,8 +14,8 @@ import (
 const (
 	// sampleTimeout bounds the wait for a node's counters. Slower nodes are omitted.
 	sampleTimeout = 3 * time.Second
-	// maxSampleRoutes limits the routes per sample, and maxAllSampleRoutes the total, so that samples from
-	// 1,000 nodes fit in one message. Nodes report their busiest routes.
+	// maxSampleRoutes limits the routes per sample, and maxAllSampleRoutes limits the routes across all samples,
+	// so that samples from 1,000 nodes fit in one message. Nodes report their busiest routes.
 	maxSampleRoutes    = 1000
 	maxAllSampleRoutes = 10000
 )

@@ -29,8 +29,8 @@ func (n *Registry) Serve(peer identity.Peer, stream fleet.Stream) error {
 	if n.leadership.Stalled() {
 		return ErrCannotFollow
 	}
-	// The departure is stored after the stream ends, so ignore cancellation. The store applies its own
-	// deadline.
+	// The node's departure is stored after the stream ends, so ignore the stream's cancellation. The store
+	// applies its own deadline.
 	writing := context.WithoutCancel(stream.Context())
 	n.setLeft(writing, peer, false)
 	left, err := n.fleet.Serve(peer.Name, &nodeStream{stream, ctx, func() []byte { return n.voucher(peer) }})
@@ -111,8 +111,9 @@ func (n *Registry) setLeft(ctx context.Context, peer identity.Peer, left bool) b
 	return true
 }
 
-// RunDepartures persists the departures of followers' nodes on the leader; Serve handles local nodes. It
-// needs a dedicated goroutine because writes block without a quorum.
+// RunDepartures runs on the leader and persists the graceful shutdowns of nodes connected to followers; Serve
+// does the same for local nodes. RunDepartures needs a dedicated goroutine because writes block without a
+// quorum.
 func (n *Registry) RunDepartures(ctx context.Context) {
 	changed, stop := n.fleet.Watch()
 	defer stop()

@@ -58,7 +58,8 @@ const (
 	announceInterval = 2 * time.Second
 	// searchInterval replaces announceInterval while there is no leader.
 	searchInterval = 500 * time.Millisecond
-	// announceTimeout is the timeout for one announcement. Some addresses may no longer exist.
+	// announceTimeout is the timeout for one announcement. It is needed because some peer addresses may no
+	// longer exist.
 	announceTimeout = time.Second
 )
 
@@ -89,9 +90,9 @@ func (a *Announcer) Run(ctx context.Context) {
 	}
 }
 
-// SendToOthers announces this control node's addresses to all peers until one stores them. Peers use the
-// addresses even before a leader has stored them. It returns the number of peers that responded, or the total
-// if one stored the record, since that implies a quorum. It may return [ErrRemoved] or
+// SendToOthers announces this control node's addresses to all peers until one peer stores them. Peers use the
+// addresses even before a leader has stored them. SendToOthers returns the number of peers that responded, or
+// the total number of peers if the record was stored, since that implies a quorum. It may return [ErrRemoved] or
 // [ErrDuplicateIdentity].
 func (a *Announcer) SendToOthers(ctx context.Context) (reached int, err error) {
 	if err := a.checkDuplicate(ctx); err != nil {
@@ -192,8 +193,8 @@ func (a *Announcer) endpointsOf(others []store.Server) map[string]string {
 	return endpoints
 }
 
-// memberEndpoint returns a control node's endpoint as announced in gossip. Endpoints are not announced while
-// the cluster has a 0.1.0 member; the gossip host is then the best guess.
+// memberEndpoint returns a control node's endpoint as announced in gossip. Endpoints are not announced while any
+// cluster member runs 0.1.0; in that case it combines the member's gossip host with the last known port.
 func memberEndpoint(member Member, last store.Server) string {
 	host, _, err := net.SplitHostPort(member.Address)
 	_, port, errLast := net.SplitHostPort(last.Endpoint)

@@ -59,8 +59,8 @@ func (l *Leadership) DirectsNodes() bool { return l.store.IsLeader() || l.IsStan
 // IsFollower reports whether this control node is a follower, and so knows only its own nodes' state.
 func (l *Leadership) IsFollower() bool { return l.Replicated() && !l.store.IsLeader() }
 
-// DiskError returns the current disk write error, or nil. The control node keeps serving nodes and recovers
-// automatically.
+// DiskError returns the current disk write error, or nil. During a disk error, the control node keeps serving
+// its nodes, and it recovers automatically.
 func (l *Leadership) DiskError() error { return l.store.Replica.DiskError() }
 
 // Stalled reports whether this is a follower that cannot store the leader's writes.

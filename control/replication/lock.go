@@ -10,9 +10,9 @@ import (
 // ErrInterrupted is the cancellation cause when an apply preempts a dry run.
 var ErrInterrupted = errors.New("interrupted by an apply; try again when it has finished")
 
-// Lock serializes applies, restores and control node joins, so that the active revision is stable for the
-// holder. Dry runs also hold it, because nodes prepare one bundle at a time, but are preempted by any other
-// caller.
+// Lock serializes applies, restores and control node joins, so that the active revision does not change while
+// the lock is held. Dry runs also hold the lock, because nodes prepare one bundle at a time, but any other
+// caller preempts a dry run.
 type Lock struct {
 	held       chan struct{} // capacity 1
 	leadership *Leadership
@@ -35,7 +35,8 @@ func (l *Lock) Acquire(ctx context.Context) (release func(), err error) {
 	return l.take(ctx)
 }
 
-// wait adjusts the waiter count and, if it is positive, cancels any dry run that holds the lock.
+// wait adds more to the waiter count. If the resulting count is positive, it cancels any dry run that holds the
+// lock.
 func (l *Lock) wait(more int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -172,13 +172,14 @@ func (m *Membership) Remove(ctx context.Context, name string) (tokens []string, 
 	return tokens, err
 }
 
-// ControlRevocation returns the revocation name for a removed control node. It cannot collide with a context
-// name, and 0.1.0 stores and ignores it.
+// ControlRevocation returns the name under which a removed control node's certificate is revoked. The name
+// cannot collide with a context name. Version 0.1.0 stores such a revocation but ignores it.
 func ControlRevocation(name string) string { return "control:" + name }
 
 func (m *Membership) revokeCertificate(ctx context.Context, name string) error {
 	now := m.options.Now()
-	// The removed control node's copy of the CA key can issue certificates until the CA expires.
+	// The removed control node's copy of the CA key can issue certificates until the CA expires, so keep the
+	// revocation until then.
 	r := store.Revocation{Name: ControlRevocation(name), Until: now, Ends: m.ca.Expires()}
 	return m.store.RevokeContext(ctx, r, now)
 }
@@ -196,7 +197,8 @@ func (m *Membership) Check(peer identity.Peer) error {
 	case m.store.IsLeader():
 		return fmt.Errorf("%q: %w", peer.Name, ErrRemoved)
 	}
-	// A follower may not have applied a rejoin yet, and ErrRemoved would make the peer exit.
+	// A follower may not yet have applied the log entry in which the peer rejoined, and ErrRemoved would make
+	// the peer exit.
 	return fmt.Errorf("%q: %w and lists the peer as removed", peer.Name, ErrNotLeader)
 }
 

@@ -76,8 +76,8 @@ func (r *Replicas) promoteFollowers(ctx context.Context) {
 	}
 }
 
-// recordVersion updates the record of an upgraded or downgraded follower. 0.1.0 neither reports its version
-// nor preserves its peers' versions in snapshots.
+// recordVersion updates the stored version of an upgraded or downgraded follower. A control node running 0.1.0
+// neither reports its version nor preserves its peers' versions in snapshots.
 func (r *Replicas) recordVersion(ctx context.Context, f fleet.Follower) {
 	server, ok := r.store.Replica.Server(f.ID)
 	reads := store.ReportedVersion(f.CommandVersion)

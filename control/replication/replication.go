@@ -16,7 +16,8 @@ type Options struct {
 	Fleet *fleet.Fleet
 
 	Name, Version string
-	// Instance identifies this process, so that a copy of its data directory is detected.
+	// Instance identifies this process, so that a second process running on a copy of the data directory can be
+	// detected.
 	Instance string
 	// Endpoint is the API address, and RaftAddress is the raft listener's address.
 	Endpoint, RaftAddress string

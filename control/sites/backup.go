@@ -18,7 +18,7 @@ const backupHistoryBytes = 1 << 30
 // An archive is a series of sites. Each consists of the manifest's 4-byte length, the manifest, and the
 // contents of any files not included with an earlier site. The enclosing backup carries the format version.
 
-// InBackup reports whether backups need an archive.
+// InBackup reports whether a backup must include a site archive.
 func (m *Manager) InBackup() bool {
 	ids, _ := m.files.Sites()
 	return len(m.required()) > 0 || len(ids) > 0 && len(m.history.sites()) > 0

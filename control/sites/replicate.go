@@ -25,7 +25,8 @@ func (m *Manager) others() []store.Server {
 		func(s store.Server) bool { return s.Name == m.options.Name })
 }
 
-// Obtain ensures that this control node has all of a site's files, and leases the site.
+// Obtain ensures that this control node has all of a site's files, and leases the site to protect it from
+// garbage collection.
 func (m *Manager) Obtain(ctx context.Context, id site.ID) error {
 	if !id.Valid() {
 		return sitestore.ErrNotFound
@@ -64,7 +65,8 @@ func (m *Manager) copy(ctx context.Context, id site.ID) error {
 }
 
 // Replicate returns once a majority of the control nodes have a site, so that its files are as durable as the
-// revision. The rest copy it when they see the revision. This control node must already have the site.
+// revision. The remaining control nodes copy the site when they see the revision. This control node must already
+// have the site.
 func (m *Manager) Replicate(ctx context.Context, id site.ID) error {
 	others := m.others()
 	needed := (len(others) + 1) / 2
@@ -99,7 +101,7 @@ func (m *Manager) Replicate(ctx context.Context, id site.ID) error {
 	return nil
 }
 
-// Delays between maintenance rounds.
+// Delays between rounds of site replication and garbage collection.
 const (
 	roundInterval = 5 * time.Minute
 	retryInterval = 5 * time.Second

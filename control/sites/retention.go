@@ -122,7 +122,7 @@ func (m *Manager) extend(ids []site.ID, usage sitestore.Usage, limit int64) (all
 	return ids, rest
 }
 
-// collect deletes the sites that are unused or do not fit.
+// collect deletes the sites that are unused or do not fit within the storage limit.
 func (m *Manager) collect() error {
 	// A lagging store may be missing revisions.
 	if !m.options.Store.Replica.CaughtUp() {

@@ -97,8 +97,8 @@ func (m *Manager) endLease(id site.ID) {
 	delete(m.leases, id)
 }
 
-// Upload stores a client's site for a team, or for the cluster if team is empty. It passes the missing files
-// to ask, then reads their contents.
+// Upload stores a client's site for a team, or for the cluster if team is empty. It calls ask with the files
+// that the client must send, then reads their contents from content.
 func (m *Manager) Upload(team string, manifest []byte, ask func(site.Selection) error, content io.Reader) error {
 	list, err := decodeFor(team, manifest)
 	if err != nil {
@@ -175,8 +175,9 @@ func (m *Manager) receive(list *site.Manifest, content io.Reader, sent func() (s
 	return err
 }
 
-// Claim scopes the site IDs in a config's files to a team, so that the team can reference only its own
-// uploads. If files holds a manifest instead of an ID, [Manager.Manifest] returns it until release is called.
+// Claim scopes the site IDs in a config's files to a team, so that the team can reference only its own uploads.
+// If an entry in files holds a manifest instead of an ID, [Manager.Manifest] returns that manifest until release
+// is called.
 func (m *Manager) Claim(team string, files map[string][]byte) (release func(), err error) {
 	sent := map[*site.Manifest]site.ID{}
 	for name, data := range files {
@@ -233,7 +234,7 @@ func (m *Manager) ServeNode(ctx context.Context, request *sitev1.FetchRequest, s
 	return m.ServeControl(request, stream)
 }
 
-// ServeControl sends files from the local disk only.
+// ServeControl sends files to another control node. It serves only files that are on the local disk.
 func (m *Manager) ServeControl(request *sitev1.FetchRequest, stream sitev1.Sites_FetchServer) error {
 	err := m.files.Serve(request, stream)
 	if err != nil && !errors.Is(err, sitestore.ErrNotFound) && stream.Context().Err() == nil {

@@ -12,7 +12,8 @@ import (
 
 // These limits ensure that a backend and its endpoints fit in one gRPC message.
 const (
-	// maxListedEndpoints allows for removed endpoints, and for nodes with different DNS answers.
+	// maxListedEndpoints exceeds model.MaxEndpoints to allow for removed endpoints and for nodes that get
+	// different DNS answers.
 	maxListedEndpoints = model.MaxEndpoints * 5 / 4
 	// maxNodeStates limits the total EndpointSummary.nodes entries per backend.
 	maxNodeStates = 2000

@@ -61,8 +61,8 @@ func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*o
 	return response, nil
 }
 
-// ExplainBackend returns the evidence behind a node's verdict on a backend. It queries the node, since the
-// control node does not store the evidence.
+// ExplainBackend returns the evidence on which a node bases a backend's health state. It queries the node, since
+// the control node does not store the evidence.
 func (q *Queries) ExplainBackend(
 	ctx context.Context, m *operatorv1.ExplainBackendRequest,
 ) (*operatorv1.ExplainBackendResponse, error) {

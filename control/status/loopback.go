@@ -10,8 +10,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// noteLoopbackGossip warns about nodes and control nodes that gossip on loopback, the default, in a
-// multi-machine cluster. A single node does not need gossip.
+// noteLoopbackGossip warns if nodes or control nodes in a multi-machine cluster gossip on a loopback address,
+// which is the default. A single node does not need gossip.
 func noteLoopbackGossip(m *operatorv1.GetStatusResponse, nodes []fleet.Node, controls []store.Server) {
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n fleet.Node) bool { return !n.Connected || n.Host == "" })
 	if len(nodes) < 2 && len(controls) < 2 {

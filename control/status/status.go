@@ -56,9 +56,9 @@ func New(o Options) *Status { return &Status{o} }
 func (s *Status) Watch() (changed <-chan struct{}, stop func()) { return s.options.Fleet.Watch() }
 
 // Nodes returns the active revision and each node's state. The cluster has converged when there is an active
-// revision, at least one node has not left, and every such node is connected and serving that revision, even
-// if draining. A stopping node counts only while it serves the revision. Nodes absent for longer than
-// [nodes.Options.ForgetAfter] are ignored.
+// revision, at least one node is present (has not left), and every present node is connected and serving that
+// revision, even if draining. A stopping node counts as present only while it serves the revision. Nodes absent
+// for longer than [nodes.Options.ForgetAfter] are ignored.
 func (s *Status) Nodes() *operatorv1.GetStatusResponse {
 	m := &operatorv1.GetStatusResponse{Cluster: s.options.ClusterName()}
 	if err := s.options.Leadership.DiskError(); err != nil {
@@ -148,7 +148,8 @@ func (s *Status) versionNote() string {
 		strings.Join(old, ", "), s.options.Store.Replica.ClusterVersion(), highest)
 }
 
-// addMainListener fills in the listener for older nodes, which report only its address.
+// addMainListener fills in the main listener's status for nodes running older versions, which report only the
+// listen address.
 func addMainListener(row *operatorv1.NodeStatus, active *store.Snapshot) {
 	if len(row.GetListeners()) > 0 || row.GetListen() == "" || active == nil {
 		return

@@ -141,8 +141,8 @@ func (v *version) heapBytes() int {
 	return v.bytes + perResource*(len(v.reverse.Removed)+len(v.reverse.Upserted))
 }
 
-// loadArchivedBodies adds to supplied any referenced bodies found only in past versions. Commands written by
-// 0.1.0 omit such bodies.
+// loadArchivedBodies finds the referenced resource bodies that exist only in past versions and adds them to the
+// supplied map. Commands written by 0.1.0 omit such bodies.
 func (s *state) loadArchivedBodies(references []*storev1.ResourceReference, supplied map[sum][]byte) error {
 	missing := map[sum]bool{}
 	for _, r := range references {

@@ -182,7 +182,8 @@ type Restoration struct {
 	Info BackupInfo
 	// Merge previews the effect of a restore, as of the time the backup was read.
 	Merge
-	// CAs and GossipKeys are the backup's CAs and gossip keys. Each is nil if it was never rotated.
+	// CAs and GossipKeys are the backup's CAs and gossip keys. CAs is nil if the CA was never rotated, and
+	// GossipKeys is nil if the gossip key was never rotated.
 	CAs        []CA
 	GossipKeys *keyring.Ring
 	// HasEntries reports whether the backed-up store ever held an [Entry].
@@ -201,8 +202,8 @@ func (r *Restoration) Bundle() *bundle.Bundle {
 	return r.state.active.bundle
 }
 
-// ReadBackup reads a backup of the cluster without modifying the store. keys holds the backup's encryption
-// keys, concatenated; if nil, the current keys are used. It returns [ErrBackupKey] if none matches.
+// ReadBackup reads a backup of the cluster without modifying the store. keys holds the backup's encryption keys,
+// concatenated; if nil, the current keys are used. It returns [ErrBackupKey] if no key decrypts the backup.
 func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys []byte) (*Restoration, error) {
 	info, err := CheckBackup(from, size)
 	if err != nil {
@@ -266,7 +267,7 @@ func (s *Store) Restore(
 	if err != nil {
 		return err
 	}
-	// Concurrent writes would be lost with the replaced state.
+	// Pause writes, which would otherwise be lost when the state is replaced.
 	resume, err := s.Replica.pauseWrites(e)
 	if err != nil {
 		return fmt.Errorf("restore backup: %w", err)

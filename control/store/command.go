@@ -64,8 +64,8 @@ func parseCommand(plain []byte, highest uint32) (*storev1.Command, error) {
 	return c, nil
 }
 
-// newCommit returns the command that applies delta to the active bundle. It omits bodies that the state
-// already holds, which keeps small changes small.
+// newCommit returns the command that applies delta to the active bundle. It omits resource bodies that the state
+// already holds, so that a small change yields a small command.
 func newCommit(revision *storev1.Revision, document []byte, delta bundle.Delta, held func(sum) bool) (*storev1.CommitRevision, error) {
 	packed, err := compress(document)
 	if err != nil {

@@ -110,7 +110,7 @@ func (s *state) dropExpiredContexts(at time.Time) {
 	maps.DeleteFunc(s.revocations, func(_ string, r Revocation) bool { return r.Ends.Before(at) })
 }
 
-// PutContext stores an operator's certificate.
+// PutContext records a certificate issued to an operator.
 func (s *Store) PutContext(ctx context.Context, c Context) error {
 	m := &storev1.Command{Action: &storev1.Command_PutContext{PutContext: &storev1.PutContext{Context: c.toProto()}}}
 	if err := s.Replica.write(ctx, m); err != nil {

@@ -21,7 +21,8 @@ const (
 // prepareDirectory creates the directory and removes temporary files left by a crash.
 func prepareDirectory(dir string) error {
 	snapshots := filepath.Join(dir, snapshotsDir)
-	// raft would make it world-readable, and snapshots contain private keys.
+	// Create the snapshot directory here, because raft would make it world-readable and snapshots contain
+	// private keys.
 	if err := os.MkdirAll(snapshots, 0o700); err != nil {
 		return fmt.Errorf("data directory %s is not writable: %w", dir, err)
 	}

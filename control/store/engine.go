@@ -18,7 +18,7 @@ const (
 	// electionTimeout is used for all raft timeouts with a single voter. It can be short because the election
 	// is uncontested.
 	electionTimeout = 50 * time.Millisecond
-	// With several voters, an unreachable leader is replaced after one to two heartbeatTimeouts. It steps
+	// With several voters, an unreachable leader is replaced after one to two heartbeatTimeouts. A leader steps
 	// down after leaseTimeout without responses from a majority.
 	heartbeatTimeout = 400 * time.Millisecond
 	leaseTimeout     = 400 * time.Millisecond
@@ -91,7 +91,7 @@ func (r *Replica) raftConfig(network bool) *raft.Config {
 	return conf
 }
 
-// startEngine starts raft, with the network if l is not nil.
+// startEngine starts raft. It uses a network transport on l, or an in-memory transport if l is nil.
 func (r *Replica) startEngine(l net.Listener) (*engine, error) {
 	e := &engine{network: l != nil, stop: make(chan struct{})}
 	conf := r.raftConfig(e.network)
@@ -148,8 +148,8 @@ func (r *Replica) saveCommittedLoop(e *engine) {
 	}
 }
 
-// applyCommitted applies the entries after the snapshot that are known to be committed. raft would wait for a
-// leader first.
+// applyCommitted applies the log entries that follow the snapshot and are known to be committed. raft itself
+// would not apply them until a leader is elected.
 func (r *Replica) applyCommitted(snapshot uint64) error {
 	committed, err := r.storage.loadCommitted()
 	if err != nil {

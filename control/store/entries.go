@@ -41,11 +41,11 @@ type Removals struct {
 	Count uint64
 }
 
-// Removals returns the removals for a kind, the first element of a key.
+// Removals returns the removal summary for an entry kind, which is the first element of a key.
 func (s EntrySet) Removals(kind string) Removals { return s.removals[kind] }
 
 // LastChange returns the sequence number of an entry's latest change. For a missing entry, it returns the
-// latest removal of the same kind.
+// sequence number of the latest removal of an entry of the same kind.
 func (s EntrySet) LastChange(key string) uint64 {
 	if i, ok := entries(s.All).find(key); ok {
 		return s.All[i].Changed
@@ -62,12 +62,13 @@ const (
 )
 
 // omittedPrefixes lists the key prefixes excluded from backups. By the time of a restore, the ACME server has
-// forgotten orders and challenges and would count requests for them as failures. A backup must not revive a
-// rotated key, and lacks a rollout's staged content. Discovered endpoints would be out of date.
+// discarded orders and challenges and would count requests for them as failures. A restore must not reinstate a
+// rotated key. A rollout cannot resume because backups lack its staged content. Discovered endpoints would be
+// out of date.
 var omittedPrefixes = []string{"challenge/", "acme/order/", "key/", rolloutPrefix, DiscoveredPrefix}
 
-// outOfServicePrefixes lists the key prefixes for backend drains, maintenance mode and services. They are
-// restored only if the store was lost; otherwise their absence means that an operator has ended them.
+// outOfServicePrefixes lists the key prefixes for backend drains, maintenance mode and services. These entries
+// are restored only if the store was lost; otherwise, a missing entry means that an operator has removed it.
 var outOfServicePrefixes = []string{"drained/", "maintenance/", ServicePrefix}
 
 // Key prefixes for endpoint lists: service members, and lists discovered through Consul and Kubernetes.
@@ -128,8 +129,8 @@ func (s *state) setRemovals(kind string, now Removals) {
 	s.entryRemovals = next
 }
 
-// addEntries copies the entries of s into next, overwriting duplicate keys. next keeps its own teams, because
-// its routes were validated against their grants.
+// addEntries copies the entries of s into next, overwriting duplicate keys. Team entries are not copied, because
+// the routes in next were validated against the grants of the teams in next.
 func (s *state) addEntries(next *state) {
 	if s.entryChanges == 0 && next.entryChanges == 0 {
 		return // a nonzero counter would make the snapshot unreadable by 0.1.0

@@ -20,8 +20,9 @@ type raftLogger struct {
 
 var _ hclog.Logger = (*raftLogger)(nil)
 
-// routine lists messages demoted to Debug: those logged at every start or for every unreachable peer, and
-// disk errors, which raft repeats several times a second and storage reports once.
+// routine lists the raft log messages that are demoted to Debug: messages logged at every start or for every
+// unreachable peer, and disk errors, which raft repeats several times a second and the storage layer reports
+// once.
 var routine = []string{
 	"failed to commit logs",    // logged by the leader
 	"failed to append to logs", // logged by a follower

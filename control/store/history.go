@@ -25,7 +25,7 @@ type version struct {
 	seal *sealer
 }
 
-// body is the content of one or more resources.
+// body is a resource body, shared by all resources with identical content.
 type body struct {
 	data []byte
 	refs int // references from the active bundle

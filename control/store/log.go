@@ -26,8 +26,9 @@ const boltTimeout = time.Second
 // never change.
 var serverKey = []byte("PyServeServerID")
 
-// openLog opens the log and returns its server ID. A missing log is bootstrapped with name as the only voter,
-// or created empty if admitted is set to the ID assigned by an existing cluster.
+// openLog opens the log and returns its server ID. If the log does not exist, openLog bootstraps it with name as
+// the only voter. If admitted is set to a server ID assigned by an existing cluster, the log is created empty
+// instead.
 func openLog(dir, name, admitted string, snapshots raft.SnapshotStore) (log *raftboltdb.BoltStore, id string, err error) {
 	path := filepath.Join(dir, logFile)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
@@ -102,7 +103,8 @@ func openBolt(path string) (log *raftboltdb.BoltStore, err error) {
 		Path: path,
 		BoltOptions: &bbolt.Options{
 			Timeout: boltTimeout,
-			// A synced freelist is written on every commit, and is large after old entries are deleted.
+			// Do not persist the freelist: bolt would write it on every commit, and it is large after old
+			// entries are deleted.
 			NoFreelistSync: true,
 			FreelistType:   bbolt.FreelistMapType,
 		},

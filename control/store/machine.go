@@ -26,7 +26,8 @@ type machine struct {
 	// loggedServers are the server records in log entries after the snapshot. At startup, replicas need these
 	// addresses to find each other before they can agree on what is committed.
 	loggedServers []loggedServer
-	// moved holds address overrides by server ID. Records cannot be updated without a leader.
+	// moved holds address overrides by server ID. They are needed because server records cannot be updated
+	// without a leader.
 	moved   map[string]movedServer
 	broken  error         // the error that stopped the log from being applied
 	changed chan struct{} // closed at the next change
@@ -83,8 +84,8 @@ func (m *machine) fail(err error) error {
 	return err
 }
 
-// archivePast moves past revisions off the heap. Only raft's goroutine replaces them, so it can write the
-// files without blocking readers.
+// archivePast moves past revisions from the heap to archive files. Only raft's goroutine replaces past
+// revisions, so the files can be written without holding mu and blocking readers.
 func (m *machine) archivePast() {
 	m.mu.RLock()
 	s := m.state
@@ -167,7 +168,7 @@ type loggedServer struct {
 	server Server
 }
 
-// movedServer overrides a record until the record changes.
+// movedServer overrides the addresses in a server record until that record changes.
 type movedServer struct{ record, current Server }
 
 // updateServers recomputes m.servers. It must be called after any change to the records, m.applied or
@@ -228,7 +229,8 @@ func (m *machine) server(id string) (Server, bool) {
 	return server, ok
 }
 
-// resetDelivered must be called before raft restarts on the current state.
+// resetDelivered resets the index of the last entry delivered by raft. It must be called before raft restarts on
+// the current state.
 func (m *machine) resetDelivered() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -243,7 +245,8 @@ func (m *machine) notify() {
 	m.changed = make(chan struct{})
 }
 
-// hasBody reports whether the state holds a body. The result is valid until another revision becomes active.
+// hasBody reports whether the state holds the resource body with hash h. The result is valid until another
+// revision becomes active.
 func (m *machine) hasBody(h sum) bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -115,8 +115,8 @@ func (m Membership) OverrideAddresses(server Server) error {
 	return nil
 }
 
-// CheckJoin returns [ErrTooOld] if a joining control node could not read this cluster's log; it would count
-// toward the quorum without replicating. announced is the command version in its request, or zero.
+// CheckJoin returns [ErrTooOld] if a joining control node could not read this cluster's log; such a node would
+// count toward the quorum without replicating. announced is the command version in the join request, or zero.
 func (m Membership) CheckJoin(name string, announced uint32) error {
 	if ReportedVersion(announced) < m.replica.machine.usedVersion() {
 		return fmt.Errorf("%w: control node %q runs an older version of pyserve than this cluster; "+

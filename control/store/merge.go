@@ -89,8 +89,8 @@ type revoked struct {
 	tokens map[string]bool      // set of revoked token IDs
 }
 
-// revokedIn parses the audit entries that every release writes for a revocation: `node "NAME"` and "KIND
-// token ID". They are the only trace, because the node or token itself is deleted.
+// revokedIn parses the audit entries that all pyserve versions write for a revocation: `node "NAME"` and "KIND
+// token ID". These entries are the only record of a revocation, because the node or token itself is deleted.
 func revokedIn(entries []audit.Entry) revoked {
 	r := revoked{nodes: map[string]time.Time{}, tokens: map[string]bool{}}
 	for _, e := range entries {

@@ -18,8 +18,8 @@ const (
 	// MaxFullRevisions is the number of revisions retained with their bundles and config files, including the
 	// active revision.
 	MaxFullRevisions = 200
-	// maxHistoryBytes limits the total size of past revisions. Beyond it, the oldest are reduced to summaries
-	// early.
+	// maxHistoryBytes limits the total size of past revisions. If it is exceeded, the oldest revisions are
+	// reduced to summaries even before MaxFullRevisions is reached.
 	maxHistoryBytes = 512 << 20
 	// maxSummaries is the number of older revisions retained as summaries.
 	maxSummaries = 100_000

@@ -6,12 +6,12 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// gapsVersion is the first version that allows gaps in revision numbers. An older control node would reject
-// such a commit and diverge.
+// gapsVersion is the first command version that allows gaps in revision numbers. An older control node would
+// reject a commit that skips a number, and diverge.
 const gapsVersion = 9
 
-// SkipRolledBack returns the lowest number that is at least next and above all rolled-back revisions. It
-// returns next while any control node requires consecutive numbers.
+// SkipRolledBack returns the lowest revision number that is at least next and greater than all rolled-back
+// revisions. It returns next as long as any control node requires consecutive revision numbers.
 func (s *Store) SkipRolledBack(next uint64) (uint64, error) {
 	if s.Replica.ClusterVersion() < gapsVersion {
 		return next, nil

@@ -11,8 +11,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// rolledBackPrefix is the key prefix for rollouts whose revision never became active. Unlike rolloutPrefix,
-// it is included in backups.
+// rolledBackPrefix is the key prefix for rollouts whose revision never became active. Unlike entries under
+// rolloutPrefix, these entries are included in backups.
 const rolledBackPrefix = "rolledback/"
 
 // maxRolledBack is the number of rolled-back rollouts retained.
@@ -23,7 +23,8 @@ func IsRolledBack(r *storev1.Rollout) bool {
 	return r.GetState() == storev1.RolloutState_ROLLOUT_STATE_ROLLED_BACK || r.GetState() == storev1.RolloutState_ROLLOUT_STATE_ABORTED
 }
 
-// rolledBackKey returns a key that sorts by age, because each rollout has a distinct epoch.
+// rolledBackKey returns the entry key for a rolled-back rollout. Keys sort chronologically because they contain
+// the rollout's unique epoch.
 func rolledBackKey(r *storev1.Rollout) string {
 	return fmt.Sprintf("%s%020d", rolledBackPrefix, r.GetRevision().GetRelease().GetEpoch())
 }

@@ -79,7 +79,7 @@ func (k *sealer) isCurrent(data []byte) bool {
 // errOtherKey is distinct from errCorrupt because restoring data without its key is an easy mistake to make.
 var errOtherKey = errors.New("corrupt, or encrypted with a key other than identity/seal.key; restore both from the same backup")
 
-// keyOf validates the header of encrypted data and returns its key.
+// keyOf validates the header of encrypted data and returns the key that the data was encrypted with.
 func (k *sealer) keyOf(head []byte) (*sealKey, error) {
 	switch {
 	case head[0] > sealVersion:
@@ -142,7 +142,7 @@ func (k *sealKey) head(capacity int) []byte {
 	return append(append(make([]byte, 0, capacity), sealVersion), k.id...)
 }
 
-// errCorrupt is deliberately vague, so that it reveals nothing to a forger.
+// errCorrupt is deliberately vague, so that it reveals nothing to an attacker.
 var errCorrupt = errors.New("corrupt data: authentication failed")
 
 // seal encrypts buf[commandHead:] in place and fills in the header.

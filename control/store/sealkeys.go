@@ -140,8 +140,8 @@ func (r *Replica) PadLog(ctx context.Context) error {
 	return r.asNotLeader(err)
 }
 
-// replaceOldEntries takes a snapshot and removes all others. It is a no-op while raft would retain old
-// entries for lagging followers.
+// replaceOldEntries takes a snapshot and removes all older snapshots. It is a no-op as long as raft would retain
+// log entries encrypted with an old key for lagging followers.
 func (r *Replica) replaceOldEntries(ctx context.Context) error {
 	old, err := r.lastOldEntry()
 	if err != nil {

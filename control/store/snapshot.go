@@ -56,7 +56,7 @@ func (c *capture) version() uint32 {
 // replaced an entire bundle.
 const maxRecordBytes = 2 * bundle.MaxBytes
 
-// maxSnapshotBodies limits the total size of the bodies in the active and past revisions.
+// maxSnapshotBodies limits the total size of the resource bodies in the active and past revisions.
 const maxSnapshotBodies = bundle.MaxBytes + maxHistoryBytes
 
 // capture is a point-in-time copy of the state, which can be written while the state changes.
@@ -220,7 +220,8 @@ func (w *snapshotWriter) upload(c *capture) {
 	}
 }
 
-// history writes the active and past versions, newest first. Each body precedes its first use.
+// history writes the active and past versions, newest first. Each resource body is written before the first
+// reference to it.
 func (w *snapshotWriter) history(c *capture) {
 	if c.active == nil {
 		return

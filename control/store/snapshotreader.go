@@ -216,7 +216,7 @@ func (r *snapshotReader) active(m *storev1.ActiveRevision) error {
 	return nil
 }
 
-// past adds the next older version. finish reverses the order.
+// past appends a past revision to the state. Snapshots list revisions newest first; finish reverses the order.
 func (r *snapshotReader) past(m *storev1.PastRevision) error {
 	revision, err := revisionFrom(m.GetRevision())
 	if err != nil {

@@ -51,7 +51,7 @@ type state struct {
 	gossip      *keyring.Ring // nil until the first rotation
 	seal        *keyring.Ring // storage encryption keys; nil until the first rotation
 	kept        entries
-	// entryChanges counts the changes to kept.
+	// entryChanges counts the changes to the key-value entries.
 	entryChanges uint64
 	// entryRemovals is keyed by entry kind. The map is copy-on-write.
 	entryRemovals map[string]Removals
@@ -172,7 +172,7 @@ func put[V any](to map[string]V, key string, value V) error {
 	return nil
 }
 
-// commit activates the command's bundle. All checks precede the first change.
+// commit activates the command's bundle. It validates the command fully before modifying the state.
 func (s *state) commit(c *storev1.CommitRevision) error {
 	revision, err := s.checkNext(c.GetRevision())
 	if err != nil {
@@ -242,7 +242,7 @@ func (s *state) checkNext(m *storev1.Revision) (Revision, error) {
 	return revision, nil
 }
 
-// resolve finds the bodies that the command references, in the command itself or in the state.
+// resolve looks up the resource bodies that the command references, in the command itself or in the state.
 func (s *state) resolve(c *storev1.CommitRevision) ([]bundle.Resource, error) {
 	supplied := make(map[sum][]byte, len(c.GetBodies()))
 	for _, data := range c.GetBodies() {

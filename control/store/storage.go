@@ -17,8 +17,8 @@ import (
 // retryPause is the delay after a failed write, for example while the disk is full.
 const retryPause = 200 * time.Millisecond
 
-// minDiskRate is the minimum write rate in bytes per second; large writes get proportionally more time before
-// they count as hung. On a busy machine, 17 MB took 8 s.
+// minDiskRate is the minimum expected disk throughput in bytes per second. It extends the hung-write timeout in
+// proportion to the size of the write. On a busy machine, writing 17 MB took 8 s.
 const minDiskRate = 1_000_000
 
 // largeEntry is the minimum size of an entry cached in storage.large.
@@ -47,9 +47,9 @@ type storage struct {
 	// them, and raft calls it from one goroutine.
 	recent [5]int
 	stores int
-	// large caches the newest large entry. While it is last in the log, raft rereads it every 20 to 40 ms per
-	// follower just for its term. Reading 17 MB from bolt each time, plus the resulting garbage collection,
-	// delays heartbeats.
+	// large caches the newest large log entry. While that entry is last in the log, raft rereads it every 20 to
+	// 40 ms per follower just to get its term. Reading a 17 MB entry from bolt each time, plus the resulting
+	// garbage collection, would delay heartbeats.
 	large atomic.Pointer[raft.Log]
 }
 
@@ -91,18 +91,19 @@ func (s *storage) hangs(now, limit time.Duration) bool {
 	return false
 }
 
-// delayed reports whether a check ran so late that the process must have been starved or suspended. The write
-// may then have completed without its goroutine being scheduled yet.
+// delayed reports whether a watchdog check ran so late that the process must have been starved of CPU or
+// suspended. A write that appears hung may then have completed without its goroutine being scheduled yet.
 func delayed(since, interval time.Duration) bool { return since > 2*interval }
 
-// Classes of disk operations. raft serializes each class: appends and terms in one goroutine, truncation in
-// another.
+// Classes of disk operations. raft serializes the operations in each class: it appends entries and writes terms
+// in one goroutine, and truncates the log in another.
 const (
 	writeOp = iota
 	truncateOp
 )
 
-// age returns the time since opened. It is monotonic, so that a clock jump does not look like a hung write.
+// age returns the time since the storage was opened. It is monotonic, so that a clock jump does not look like a
+// hung write.
 func (s *storage) age() time.Duration { return s.clock().Sub(s.opened) }
 
 // timed runs a write of size bytes under the hang watchdog. The start time is shifted to allow more time for
@@ -138,7 +139,7 @@ func (s *storage) GetLog(index uint64, entry *raft.Log) error {
 	return s.disk.GetLog(index, entry)
 }
 
-// cacheLarge updates large after entries were stored.
+// cacheLarge updates the large-entry cache after entries have been stored.
 func (s *storage) cacheLarge(entries []*raft.Log) {
 	for _, entry := range entries {
 		if len(entry.Data) >= largeEntry {

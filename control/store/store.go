@@ -11,8 +11,8 @@ import (
 
 const (
 	// Every snapshotInterval, raft takes a snapshot if snapshotEntries entries have accumulated, and retains
-	// that many trailing entries. Entries since the last snapshot are replayed after a crash; a revision with
-	// 100,000 resources takes 90 ms.
+	// that many trailing entries. Entries since the last snapshot are replayed after a crash; replaying a
+	// revision with 100,000 resources takes 90 ms.
 	snapshotEntries  = 64
 	snapshotInterval = 30 * time.Second
 	keptSnapshots    = 2
@@ -51,8 +51,8 @@ type Options struct {
 	Logger *slog.Logger
 	// Now is the clock for timestamps. If nil, time.Now is used.
 	Now func() time.Time
-	// Lock is the directory lock, if the caller already holds it. If nil, Open acquires it. The store closes
-	// it.
+	// Lock is the directory lock, if the caller already holds it. If nil, Open acquires the lock. In either
+	// case, the store releases the lock when it is closed.
 	Lock *Lock
 	// Network connects to other control nodes. If nil, the store cannot be replicated.
 	Network *Network

@@ -17,8 +17,8 @@ const (
 	// minUploadBytes is the size above which a revision is uploaded in parts. Smaller revisions remain
 	// readable by versions without upload support.
 	minUploadBytes = 1 << 20
-	// partBytes is the size of a part. Other writes wait for at most one part, a quarter of a second at
-	// 1 MB/s.
+	// partBytes is the size of an upload part. Other writes wait for at most one part to replicate, which takes
+	// a quarter of a second at 1 MB/s.
 	partBytes = 256 << 10
 	// uploadVersion is the first command and snapshot version that supports uploads.
 	uploadVersion = 7

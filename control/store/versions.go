@@ -13,25 +13,25 @@ import (
 // CommandVersion is the highest command version that this binary supports.
 const CommandVersion = 9
 
-// releasedVersion is the command version of 0.1.0, which does not report one.
+// releasedVersion is the command version of pyserve 0.1.0, which does not report its command version.
 const releasedVersion = 4
 
-// rolloutVersion is the first version that supports wave rollouts. An older leader would ignore the rollout
-// entry and apply another revision mid-rollout.
+// rolloutVersion is the first command version that supports wave rollouts. An older leader would ignore the
+// rollout entry and apply another revision mid-rollout.
 const rolloutVersion = 8
 
 // TeamPrefix is the key prefix for teams.
 const TeamPrefix = "team/"
 
-// teamsVersion is the first version that supports teams. An older leader would drop their routes, and would
-// treat a team's forwarded call as unrestricted.
+// teamsVersion is the first command version that supports teams. An older leader would drop the teams' routes,
+// and would treat a team's forwarded call as unrestricted.
 const teamsVersion = 9
 
-// endpointsVersion is the first version whose control nodes deliver endpoint lists.
+// endpointsVersion is the first command version in which control nodes distribute endpoint lists.
 const endpointsVersion = 9
 
-// versions maps each action to the command version it requires. Raise highest for a new action, or for a new
-// field that older control nodes must not ignore.
+// versions maps each action to the command version it requires. Increment the highest supported version when
+// adding an action, or a field that older control nodes must not ignore.
 type versions struct {
 	highest uint32
 	actions map[protoreflect.Name]uint32 // required version, keyed by Command field name

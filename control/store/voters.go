@@ -75,8 +75,8 @@ func (r *Replica) HasAppliedLog() bool {
 	return e.raft.AppliedIndex() >= last && r.hasApplied(last)
 }
 
-// hasApplied reports whether the log is applied up to index. raft's applied index also includes entries still
-// in progress.
+// hasApplied reports whether the log is applied up to index. It does not use raft's applied index, which
+// includes entries that are still being applied.
 func (r *Replica) hasApplied(index uint64) bool {
 	for ; index > 0; index-- {
 		var entry raft.Log
@@ -122,7 +122,8 @@ func (r *Replica) TransferLeadership(ctx context.Context) error {
 		return nil
 	}
 	err := r.transferTo(ctx, func(node *raft.Raft) raft.Future { return node.LeadershipTransfer() })
-	// raft picks the server with the longest log, which may have just stopped. Try each of the others.
+	// raft picks the server with the longest log, but that server may have just stopped. If the transfer failed,
+	// try each of the other voters.
 	for _, id := range r.Voters() {
 		if _, leads := r.leaderEngine(); err == nil || leads != nil || ctx.Err() != nil {
 			break

@@ -181,8 +181,8 @@ func retryable(err error) bool {
 	return false
 }
 
-// await starts a raft operation and waits for its result, which for a command includes a rejection by the
-// state machine. If ctx is done first, the outcome is unknown.
+// await starts a raft operation and waits for its result. If the state machine rejects a command, await returns
+// that error. If ctx is done first, the outcome is unknown.
 func (r *Replica) await(ctx context.Context, begin func(*raft.Raft) raft.Future) error {
 	done := make(chan error, 1)
 	for {

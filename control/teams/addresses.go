@@ -96,12 +96,14 @@ func (g Grant) CheckEndpoint(c *Cluster, address string) error {
 	return g.CheckAddress(c, host, uint32(number))
 }
 
-// listsName reports whether the grant trusts a host name, regardless of its addresses.
+// listsName reports whether the grant's Backends match a host name, which is then trusted regardless of the
+// addresses it resolves to.
 func (g Grant) listsName(host string) bool {
 	return slices.ContainsFunc(g.Backends, func(item string) bool { return hostContains(item, host) })
 }
 
-// checkURL is like CheckAddress, but takes an HTTP URL. Set refers if the response contains further URLs to fetch.
+// checkURL is like CheckAddress, but takes an HTTP URL. refers indicates that the URL's response contains
+// further URLs that nodes will fetch.
 func (g Grant) checkURL(c *Cluster, text string, refers bool) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.Scheme != "http" && u.Scheme != "https" {

@@ -111,7 +111,8 @@ func (g Grant) checkMatch(route *resourcev1.Route) error {
 	switch {
 	case len(g.Paths) == 0:
 	case route.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX:
-		// Even an anchored regex is evaluated for the host's other paths, and consumes their lookup budget.
+		// Even an anchored regex is evaluated for requests to the host's other paths, and consumes the route
+		// lookup budget of those requests.
 		return fmt.Errorf("a regex requires a grant for the whole host, but the team has only %s: use a prefix or an exact path",
 			strings.Join(g.Paths, ", "))
 	case !g.coversPath(route.GetPath()):

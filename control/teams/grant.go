@@ -143,10 +143,11 @@ func normalizeAllowed(item string) (string, error) {
 	return "", errors.New(`must start with "unix:", "dir:", "srv:", "consul:" or "kubernetes:"`)
 }
 
-// Covers reports whether g contains a canonical host or wildcard and a normalized path.
+// Covers reports whether the grant includes both host, a canonical host name or wildcard, and the normalized
+// path.
 func (g Grant) Covers(host, path string) bool { return g.CoversHost(host) && g.coversPath(path) }
 
-// CoversHost reports whether g overlaps a canonical host or wildcard.
+// CoversHost reports whether the grant includes host, a canonical host name or wildcard.
 func (g Grant) CoversHost(host string) bool {
 	return slices.ContainsFunc(g.Hosts, func(granted string) bool { return hostContains(granted, host) })
 }

@@ -129,7 +129,7 @@ func (c *clusterRules) cover(t *rule) (best *rule) {
 	return best
 }
 
-// guardedNear yields the guarded rules that share a host with a name or wildcard.
+// guardedNear yields the guarded rules whose host pattern overlaps host, which may be a name or a wildcard.
 func (c *clusterRules) guardedNear(host string) iter.Seq[*rule] {
 	hosts := slices.Collect(hostsAround(host))
 	if strings.HasPrefix(host, "*.") {

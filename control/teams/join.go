@@ -13,12 +13,12 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Join merges the configs into the resources of one revision. s must contain the cluster's config, each
-// team's config must have passed [Check], and the grants must not overlap. changed is the owner whose config
-// is new; the problems are worded for that owner. The resources are nil if any problem is an error.
+// Join merges the configs into the resources of one revision. s must contain the cluster's config, each team's
+// config must have passed [Check], and the grants must not overlap. changed is the owner whose config is new;
+// problem messages are addressed to that owner. The resources are nil if any problem is an error.
 //
-// A team's route inherits the auth and ip options that would apply to its requests without teams. It replaces
-// any cluster route that matches the same requests.
+// A team's route inherits the auth and ip options that would apply to its requests if there were no teams. The
+// route replaces any cluster route that matches the same requests.
 func (s State) Join(changed string) (*model.Resources, []Problem) {
 	cluster := s[""]
 	if !s.HasTeams() {
@@ -202,8 +202,8 @@ func PartsOf(joined *model.Resources, route string) (names []string) {
 }
 
 // guarded returns a copy of t's route with t's guard applied. A route has only one auth and one ip option, so
-// the cluster's options may conflict with the team's. A conflict rejects a change by the team, but a change
-// by the cluster overrides the team's option.
+// the cluster's options may conflict with the team's. On conflict, a change to the team's config is rejected,
+// whereas a change to the cluster's config overrides the team's option.
 func (j *joiner) guarded(team string, t *rule) *resourcev1.Route {
 	route := proto.CloneOf(t.route)
 	conflict := func(key string) {

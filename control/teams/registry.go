@@ -31,8 +31,8 @@ type Team struct {
 	Name string
 	Grant
 	Created time.Time
-	// CreatedAfter is the revision that was active when the team was created. In that and earlier revisions,
-	// the name refers to a deleted team.
+	// CreatedAfter is the revision that was active when the team was created. Any use of the name in that
+	// revision or earlier refers to a previous, deleted team.
 	CreatedAfter uint64
 }
 

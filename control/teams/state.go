@@ -19,7 +19,8 @@ type Config struct {
 	// Parent is the last revision before this config became active, or zero.
 	Parent uint64
 	// DefaultAccess holds the auth and ip options of the cluster's server.defaults, which also protect the
-	// teams' routes. It is nil for a team, or if not yet read. Join requires it.
+	// teams' routes. It is nil in a team's config, and until the defaults have been read. Join requires it in
+	// the cluster's config.
 	DefaultAccess *model.DefaultAccess
 }
 
@@ -69,8 +70,8 @@ func poolNames(route *resourcev1.Route) []*string {
 	return names
 }
 
-// takeReferenced replaces r's files and texts with the referenced subset of from. Both are keyed by hash, so
-// owners share an item only if each supplied its content.
+// takeReferenced replaces r's files and texts with those in from that r's routes and listener reference. Files
+// and texts are keyed by hash, so two owners share an item only if both supplied its content.
 func takeReferenced(r, from *model.Resources) {
 	files, texts := map[string][]byte{}, map[string]*resourcev1.Text{}
 	addPages := func(pages []*resourcev1.ErrorPage) {

@@ -54,7 +54,8 @@ func (s State) Document(joined *model.Resources) ([]byte, error) {
 	return proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte(header), m)
 }
 
-// addChanged copies the entries of written that Join replaced or removed.
+// addChanged copies into to the entries of written, an owner's original resources, that Join replaced or
+// removed.
 func addChanged[M comparable](to, written, joined map[string]M) {
 	for name, m := range written {
 		if joined[name] != m {
@@ -63,8 +64,8 @@ func addChanged[M comparable](to, written, joined map[string]M) {
 	}
 }
 
-// Split recovers the configs of a revision from its document and its decoded bundle, and sets the bundle's secrets
-// and guards. parent is the revision's parent.
+// Split recovers the configs of a revision from its stored document and its decoded bundle. It also sets the
+// Secrets and Guards fields of decoded. parent is the revision's parent.
 func Split(document []byte, decoded *model.Resources, parent uint64) (State, error) {
 	if !IsJoined(document) {
 		decoded.Secrets = config.SecretsOf(document, decoded)

@@ -9,14 +9,15 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// maxSeries limits the number of series per kind. A point takes 36 bytes, so a subject's hour and day series
-// take 23 kB, for a total of 35 MB.
+// maxSeries limits the number of time series per kind of subject. A point takes 36 bytes, so one subject's hour
+// and day series take 23 kB together, and all series take at most 35 MB.
 const maxSeries = 500
 
 // evictAfter is the number of idle steps after which a series can be replaced.
 const evictAfter = 30
 
-// minOpenSeconds is the minimum duration at which the open step is shown. Shorter periods are mostly noise.
+// minOpenSeconds is the minimum duration that the current, unfinished step must cover before it is reported.
+// Rates over shorter periods are mostly noise.
 const minOpenSeconds = 4
 
 type point struct {
@@ -24,7 +25,8 @@ type point struct {
 	rates
 }
 
-// history keeps rates at one resolution. Only the open step keeps histograms; closed steps keep percentiles.
+// history stores traffic rates at one resolution, in fixed-length steps. Only the current (open) step keeps
+// histograms; closed steps keep percentiles.
 type history struct {
 	step, span uint32 // seconds
 	start      uint32 // start of the open step
@@ -33,7 +35,7 @@ type history struct {
 	// series holds the points of closed steps, oldest first. Idle routes and backends have a point only in
 	// partial steps.
 	series [kinds]map[string][]point
-	// partial maps each closed step's start time to the kinds that it covers only partially.
+	// partial records, by step start time, the kinds of subject for which a closed step has incomplete data.
 	partial map[uint32][kinds]bool
 }
 
@@ -57,7 +59,8 @@ func (h *history) add(r *round, bounds []float64) {
 	h.open.merge(&r.period)
 }
 
-// close converts the open step to points. Free series go to the busiest subjects.
+// close converts the open step to points. If the series limit is reached, the subjects with the most requests
+// get the remaining slots.
 func (h *history) close(bounds []float64) {
 	if len(h.open.tallies) == 0 {
 		return
@@ -102,7 +105,7 @@ func (h *history) longIdle(points []point) bool {
 	return true
 }
 
-// append is like the built-in, but never allocates more than a full series.
+// append is like the built-in append, but does not grow the capacity beyond the length of a full series.
 func (h *history) append(points []point, p point) []point {
 	if n := len(points); n == cap(points) {
 		points = append(make([]point, 0, max(min(2*n, int(h.span/h.step)), n+1)), points...)

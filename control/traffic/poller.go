@@ -10,12 +10,13 @@ import (
 )
 
 const (
-	// Nodes are sampled every watchedInterval for watchedFor after a query, and otherwise every idleInterval.
+	// After a traffic query, nodes are sampled every watchedInterval until watchedFor has elapsed. Otherwise
+	// they are sampled every idleInterval.
 	watchedInterval = time.Second
 	watchedFor      = 15 * time.Second
 	idleInterval    = 5 * time.Second
-	// perNode lengthens the interval in a large cluster, up to largestInterval, which still yields a sample
-	// in every history step.
+	// In a large cluster, the sampling interval is at least perNode times the number of nodes. It is capped at
+	// largestInterval, which still yields a sample in every history step.
 	perNode         = 10 * time.Millisecond
 	largestInterval = 8 * time.Second
 )

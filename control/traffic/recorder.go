@@ -28,7 +28,8 @@ const (
 	kinds
 )
 
-// subject identifies a series. The cluster is the zero value.
+// subject identifies the cluster, node, route, backend or endpoint that a time series describes. The zero value
+// is the cluster.
 type subject struct {
 	kind kind
 	name string
@@ -37,7 +38,8 @@ type subject struct {
 // period holds the traffic for a time span.
 type period struct {
 	tallies map[subject]*tally
-	// partial marks the kinds whose unlisted subjects may have had requests.
+	// partial marks the kinds with incomplete data: a subject that is missing from tallies may still have had
+	// requests.
 	partial [kinds]bool
 }
 
@@ -61,7 +63,7 @@ func (p *period) merge(other *period) {
 	}
 }
 
-// rates returns the averages of a listed subject.
+// rates returns the average rates of s, which must be in p.tallies.
 func (p *period) rates(s subject, bounds []float64) rates {
 	t := p.tallies[s]
 	if s.kind == nodeKind || p.partial[s.kind] {
@@ -174,7 +176,8 @@ func (r *round) addEndpoints(before, after *fleetv1.Sample, scale float32) {
 	}
 }
 
-// listing holds a sample's routes or backends. It is complete if it omits none that had requests.
+// listing holds the counters of a sample's routes or backends. It is complete if it includes every route or
+// backend that had requests.
 type listing struct {
 	counts   map[string]*fleetv1.Counts
 	complete bool

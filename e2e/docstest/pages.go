@@ -73,7 +73,8 @@ func (p Page) Blocks() (blocks []Block) {
 	return blocks
 }
 
-// Configs returns the manual's config examples: all yaml blocks. Other YAML is marked as yml.
+// Configs returns the manual's config examples, which are the code blocks tagged "yaml". Blocks with other YAML
+// content are tagged "yml".
 func Configs(t testing.TB) (configs []string) {
 	t.Helper()
 	for _, page := range Pages(t) {

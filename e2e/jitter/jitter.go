@@ -20,7 +20,7 @@ func Point(site uint16) {
 	if rand.Uint32N(max(hits[site].Add(1), 4)) != 0 {
 		return
 	}
-	// A system call takes real time even in a synctest bubble.
+	// Sleep with a system call, which takes real time even in a synctest bubble.
 	delay := time.Duration(float64(500*time.Microsecond) * math.Exp2(5*rand.Float64()))
 	remaining := syscall.NsecToTimespec(delay.Nanoseconds())
 	for syscall.Nanosleep(&remaining, &remaining) == syscall.EINTR {

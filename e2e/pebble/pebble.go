@@ -44,7 +44,7 @@ type Options struct {
 	Environment []string
 }
 
-// Authority is a running pebble.
+// Authority is a running pebble ACME server.
 type Authority struct {
 	// Directory is the ACME directory URL. CAFile is a PEM file with the CA of the server's certificate.
 	Directory, CAFile string
@@ -181,7 +181,8 @@ func (a *Authority) post(url string, command any) []byte {
 	return text
 }
 
-// Respond makes the challenge server respond to http-01. An empty key authorization removes the response.
+// Respond sets the challenge server's response to the http-01 challenge for token. An empty key authorization
+// removes the response.
 func (a *Authority) Respond(token, keyAuthorization string) {
 	a.t.Helper()
 	if keyAuthorization == "" {
@@ -237,7 +238,7 @@ func (a *Authority) SetRecord(name, value string) {
 	a.post("http://"+a.Challenges+"/set-txt", map[string]string{"host": name, "value": value})
 }
 
-// SetAddress changes the address of a name.
+// SetAddress replaces the A record of a host name in the test DNS server.
 func (a *Authority) SetAddress(name, address string) {
 	a.t.Helper()
 	a.post("http://"+a.Challenges+"/clear-a", map[string]string{"host": name})

@@ -4,5 +4,6 @@ package proc
 
 import "syscall"
 
-// OwnGroup starts a child in its own process group. It exists only for compilation; measurements require Linux.
+// OwnGroup returns attributes that start a child in a new process group. This variant only lets the package
+// compile on other systems; measurements require Linux.
 func OwnGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

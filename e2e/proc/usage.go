@@ -50,7 +50,7 @@ func parseStat(line string) (stat, error) {
 	return s, nil
 }
 
-// tree returns root and all of its descendants, or nothing if root is not in all.
+// tree returns the process with PID root and its descendants, or nil if all does not contain that process.
 func tree(all []stat, root int) []stat {
 	children := map[int][]stat{}
 	var found []stat

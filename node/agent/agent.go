@@ -63,8 +63,8 @@ type Options struct {
 	BootID string
 	// Gossip optionally returns the node's gossip address for status reports.
 	Gossip func() string
-	// OnIdentity, if non-nil, is called when a stream opens and when a new voucher or new keys arrive. An
-	// error means that the keys are not in use.
+	// OnIdentity, if non-nil, is called when a stream opens and when a new voucher or new gossip or release keys
+	// arrive. It returns an error if it could not apply the keys.
 	OnIdentity func(*Identity) error
 	// OnCopied, if non-nil, is called with true when another process is found to use the node's identity, and
 	// with false when a control node accepts this process again.
@@ -79,14 +79,15 @@ type Options struct {
 	PublicAddresses []string
 	// AdminPort is the port of the node's admin address, which teams must not use as a backend.
 	AdminPort uint32
-	// Docker optionally supplies the containers to report. The agent then rejects a bundle that uses its socket.
+	// Docker optionally supplies the containers to report. If it is set, the agent rejects bundles that use the
+	// Docker socket.
 	Docker *docker.Watcher
 	// Token is an optional join token, used to enroll again after an ephemeral node was unregistered, or
 	// after a control node lost its data and created a new cluster.
 	Token string
 	// Logger is required.
 	Logger *slog.Logger
-	// Now is the clock for certificate renewal and trials. If nil, time.Now is used.
+	// Now is the clock for certificate renewal and release trial periods. If nil, time.Now is used.
 	Now func() time.Time
 }
 
@@ -219,7 +220,8 @@ func (a *Agent) gossipControls() []string {
 // release. Call it before the node drains. Canceling Run's context has the same effect, but later.
 func (a *Agent) Stopping() { a.disk.trial.pause() }
 
-// reportRefusals stores refusals for status reports and logs new ones.
+// reportRefusals stores the reasons for rejecting a release, for use in status reports, and logs any new
+// reasons.
 func (a *Agent) reportRefusals(release *fleetv1.Release, what string, refusals []*fleetv1.Refusal) {
 	for i, r := range refusals {
 		if i >= len(a.refusals) || a.refusals[i].GetReason() != r.GetReason() {
@@ -352,7 +354,7 @@ func (a *Agent) runSession(ctx context.Context, to *established) error {
 	c := newSession(a, to, conn, stream, cancel)
 	defer c.close()
 	err = c.run(ctx)
-	// Defer to the control node on expiry, since its clock may be ahead of ours.
+	// Trust the control node's verdict on certificate expiry, since its clock may be ahead of ours.
 	a.certificateRejected = status.Code(err) == codes.Unauthenticated
 	a.unregistered = status.Code(err) == codes.PermissionDenied
 	a.revoked = a.revoked || a.unregistered && !c.welcomed.IsZero() && a.options.Now().Sub(c.welcomed) > unregisterDelay
@@ -362,7 +364,7 @@ func (a *Agent) runSession(ctx context.Context, to *established) error {
 	return plainError(err)
 }
 
-// dial connects with the current identity.
+// dial connects to a control node using the node's current identity.
 func (a *Agent) dial(to *established) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient("passthrough:///"+to.Address,
 		grpc.WithContextDialer(to.Dial),
@@ -401,7 +403,7 @@ func plainError(err error) error {
 	return errors.New(strings.TrimPrefix(strings.TrimPrefix(text, "transport: "), "Error while dialing: "))
 }
 
-// compile prepares a bundle for the node. The refusals are nil on success.
+// compile prepares a generation from a bundle. On failure, it returns the reasons for rejecting the bundle.
 func (a *Agent) compile(release *fleetv1.Release, b *bundle.Bundle) (*node.Generation, []*fleetv1.Refusal) {
 	if d := a.options.Docker; d != nil {
 		if err := d.CheckBundle(b); err != nil {

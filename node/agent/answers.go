@@ -19,8 +19,8 @@ import (
 const (
 	answersName   = "dns.json"
 	answersFormat = 1
-	// Changed answers are saved at most every answersInterval. Unchanged ones are saved every answersRefresh, so
-	// that their age is approximately right after a restart.
+	// Changed DNS answers are saved at most once per answersInterval. Unchanged answers are saved every
+	// answersRefresh, so that their age is approximately right after a restart.
 	answersInterval, answersRefresh = time.Second, 10 * time.Minute
 )
 
@@ -40,7 +40,8 @@ type answerStore struct {
 	foreign bool // the file has a newer format and must not be overwritten
 }
 
-// restoreAnswers passes the saved answers to the node. It must precede the first generation.
+// restoreAnswers passes the saved DNS answers to the node. It must be called before the first generation is
+// prepared.
 func (a *Agent) restoreAnswers() {
 	a.answers.path = filepath.Join(a.options.DataDir, answersName)
 	var file answersFile

@@ -11,7 +11,7 @@ import (
 // value is ready to use.
 type backoff struct {
 	limit time.Duration
-	// shortest is the initial upper bound. Zero means shortestPause.
+	// shortest is the initial upper bound on the delay. If zero, shortestPause is used.
 	shortest time.Duration
 	// override, if non-nil, is the upper bound for the next delay only.
 	override *time.Duration
@@ -20,8 +20,8 @@ type backoff struct {
 const (
 	shortestPause = 250 * time.Millisecond
 	longestPause  = 5 * time.Second
-	// alternativePause is the initial upper bound if another control node is available. It is short because
-	// an apply waits for nodes that have just lost their stream.
+	// alternativePause is the initial upper bound on the reconnect delay if another control node is available.
+	// It is short because a config rollout waits for nodes that have just lost their stream.
 	alternativePause = 100 * time.Millisecond
 )
 

@@ -25,8 +25,8 @@ func isOlder(offered, served *fleetv1.Release) bool {
 	return served != nil && offered.GetEpoch() == served.GetEpoch() && offered.GetRevision() < served.GetRevision()
 }
 
-// prepare compiles and stages a verified bundle. The refusals are nil on success. rollback is set if the
-// control node marked the offer as a rollback.
+// prepare compiles and stages a verified bundle. On failure, it returns the reasons for rejecting the bundle.
+// rollback is set if the control node marked the offer as a rollback.
 func (a *Agent) prepare(release *fleetv1.Release, b *bundle.Bundle, rollback bool) (*candidate, []*fleetv1.Refusal) {
 	switch served := a.applied(); {
 	case release.GetEpoch() < a.disk.epoch:

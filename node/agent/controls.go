@@ -20,8 +20,8 @@ const maxControls = 32
 type controlRound struct {
 	tried map[string]bool // addresses tried in this round
 	last  string
-	// silent holds the addresses that failed their last attempt. They are tried last, since each may time
-	// out.
+	// silent holds the addresses that did not respond to the last connection attempt. They are tried last, since
+	// each may time out.
 	silent map[string]bool
 	// several is set if more than one control node is known.
 	several bool
@@ -50,7 +50,7 @@ func (c *controlRound) next(known ...[]string) []string {
 	return remaining
 }
 
-// record stores the outcome of an attempt.
+// record stores the outcome of an attempt to connect to address.
 func (c *controlRound) record(address string, responded bool) {
 	if c.tried == nil {
 		c.tried = map[string]bool{}

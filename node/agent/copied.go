@@ -4,11 +4,12 @@ import "time"
 
 const (
 	// copyMinUptime is the uptime after which a rejection proves that the identity was copied. A control node
-	// rejects a process only if another process with the same identity sent a message in the last 5 s. By
-	// then the sender cannot be our predecessor, which released the data directory lock before this process
-	// started.
+	// rejects a process only if another process with the same identity sent a message in the last 5 s. After
+	// this much uptime, the sender cannot be our predecessor, which released the data directory lock before this
+	// process started.
 	copyMinUptime = 10 * time.Second
-	// inUsePause bounds the delay after such a rejection. It is short, so that a copy is detected quickly.
+	// inUsePause bounds the reconnect delay after an "identity in use" rejection. It is short, so that a copied
+	// identity is detected quickly.
 	inUsePause = 2 * time.Second
 )
 

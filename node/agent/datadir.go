@@ -57,8 +57,8 @@ func InheritDataDir(path string, lock *os.File) *DataDir {
 // Lock returns the open lock file. The lock is held until every process closes it.
 func (d *DataDir) Lock() *os.File { return d.lock }
 
-// openLock opens the lock file. On a read-only disk it falls back to opening the file, or else the directory,
-// for reading, which suffices for flock.
+// openLock opens the lock file. On a read-only disk it opens the file read-only or, failing that, opens the
+// directory. Either descriptor suffices for flock.
 func openLock(path string) (*os.File, error) {
 	file := filepath.Join(path, "lock")
 	lock, err := os.OpenFile(file, os.O_CREATE|os.O_RDWR, 0o600)
@@ -71,7 +71,8 @@ func openLock(path string) (*os.File, error) {
 	return lock, err
 }
 
-// testWrite writes a block, since a full disk still accepts empty files.
+// testWrite checks that the directory is writable. It writes a 4 KiB block, since an empty file can be created
+// even on a full disk.
 func testWrite(path string) error {
 	f, err := os.CreateTemp(path, "writable-*.tmp")
 	if err != nil {

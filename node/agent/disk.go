@@ -116,7 +116,8 @@ func (a *Agent) boot() {
 	}
 }
 
-// passedTrial reports whether the active release is current on disk and has passed its trial.
+// passedTrial reports whether the active release is the current release on disk and has completed its trial
+// period.
 func (a *Agent) passedTrial() bool {
 	m := &a.disk
 	return m.current && m.unsaved == nil && sameRelease(m.stored, a.options.Node.Applied()) && !m.trial.covers(m.stored)

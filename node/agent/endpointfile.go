@@ -25,7 +25,8 @@ const (
 	// one is written at most once per endpointSaveInterval.
 	smallEndpointFile    = 64 << 10
 	endpointSaveInterval = 5 * time.Second
-	// touchInterval is the resolution of the lists' age after a restart.
+	// touchInterval is the minimum interval between updates of the file's modification time, from which the age
+	// of the endpoint lists is derived after a restart.
 	touchInterval = 10 * time.Second
 )
 
@@ -77,7 +78,7 @@ func (f *endpointFile) due(now time.Time) bool {
 	return f.err == nil && f.size < smallEndpointFile || now.Sub(f.written).Abs() >= endpointSaveInterval
 }
 
-// write replaces the file, unless a newer version wrote it, and records the result in f.
+// write replaces the endpoint file, unless a newer PyServe version wrote it, and records the result in f.
 func (f *endpointFile) write(m *fleetv1.EndpointUpdate, now time.Time) {
 	if f.written = now; newerVersionError(f.err) != nil {
 		return

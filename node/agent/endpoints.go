@@ -22,7 +22,7 @@ type endpointState struct {
 	current atomic.Int64
 }
 
-// loadEndpoints activates the lists on disk, before a control node is reached.
+// loadEndpoints activates the endpoint lists saved on disk, for use until a control node is reached.
 func (a *Agent) loadEndpoints() {
 	state := &a.endpoints
 	m, modified, err := state.file.read()
@@ -51,7 +51,7 @@ func (a *Agent) loadEndpoints() {
 	}
 }
 
-// known describes the lists for Hello.
+// known returns the version and signatures of the node's endpoint lists, for the Hello message.
 func (e *endpointState) known() *fleetv1.KnownEndpoints {
 	m := &fleetv1.KnownEndpoints{Version: e.version, Signatures: make(map[string][]byte, len(e.lists))}
 	for key, list := range e.lists {
@@ -60,11 +60,12 @@ func (e *endpointState) known() *fleetv1.KnownEndpoints {
 	return m
 }
 
-// updateEndpoints handles one part of an update. An invalid list ends the stream, so that the next stream
-// resyncs from the node's actual lists.
+// updateEndpoints handles one part of an endpoint update. An invalid endpoint list closes the stream, so that
+// the next stream resynchronizes from the lists that the node actually holds.
 func (s *session) updateEndpoints(m *fleetv1.EndpointUpdate) error {
 	a, state := s.agent, &s.agent.endpoints
-	// An apply or a service command may be waiting. Routine changes are confirmed by the next periodic Status.
+	// Confirm immediately if a config rollout or a service command may be waiting. Routine changes are confirmed
+	// by the next periodic Status.
 	awaited := len(m.GetLists()) == 0
 	for _, change := range m.GetLists() {
 		old := state.lists[change.GetKey()]
@@ -99,7 +100,7 @@ func (s *session) updateEndpoints(m *fleetv1.EndpointUpdate) error {
 	return s.sendStatus(false)
 }
 
-// saveEndpoints writes the file if it is out of date. Unless now is set, it limits the rate of writes.
+// saveEndpoints writes the endpoint file if it is out of date. Writes are rate-limited unless now is true.
 func (a *Agent) saveEndpoints(now bool) {
 	state := &a.endpoints
 	if !state.file.unsaved || !now && !state.file.due(a.options.Now()) {
@@ -115,7 +116,8 @@ func (a *Agent) saveEndpoints(now bool) {
 	}
 }
 
-// confirmEndpoints records that the lists are current. It is called periodically while the node is connected.
+// confirmEndpoints records that the endpoint lists are current. It is called periodically while the node is
+// connected.
 func (a *Agent) confirmEndpoints() {
 	now := a.options.Now()
 	a.endpoints.current.Store(now.UnixNano())
@@ -124,8 +126,8 @@ func (a *Agent) confirmEndpoints() {
 	}
 }
 
-// StaleEndpoints returns the keys of the lists in use while no control node is connected, and the time when they were
-// last current. It is safe for concurrent use.
+// StaleEndpoints returns the keys of the endpoint lists in use and the time at which the lists were last known
+// to be current. It returns no keys while a control node is connected. It is safe for concurrent use.
 func (a *Agent) StaleEndpoints() (keys []string, since time.Time) {
 	if a.connected.Load() {
 		return nil, since
@@ -138,8 +140,8 @@ func (a *Agent) StaleEndpoints() (keys []string, since time.Time) {
 	return slices.Sorted(maps.Keys(endpointlist.Backends(b))), since
 }
 
-// checkLists returns a refusal if a peer's bundle needs a list that the node lacks. Only control nodes supply lists, so
-// its routes would respond 503 where the active bundle works.
+// checkLists rejects a peer's bundle that needs an endpoint list that the node lacks. Only control nodes supply
+// endpoint lists, so the new bundle's routes would respond 503 where the active bundle works.
 func (a *Agent) checkLists(b *bundle.Bundle) []*fleetv1.Refusal {
 	if a.appliedBundle == nil {
 		return nil

@@ -12,7 +12,8 @@ const (
 	gossipKeyBytes = 32
 )
 
-// checkGossipKeys validates keys. Saving invalid ones would keep the node out of gossip after a restart.
+// checkGossipKeys validates received gossip keys. Saving invalid keys would prevent the node from joining gossip
+// after a restart.
 func checkGossipKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(keys) > maxGossipKeys {
 		return fmt.Errorf("want 1 to %d keys, got %d", maxGossipKeys, len(keys))
@@ -25,7 +26,7 @@ func checkGossipKeys(keys [][]byte) error {
 	return nil
 }
 
-// updateKeys stores valid gossip keys in id, and reports whether they changed.
+// updateKeys stores the gossip keys in id if they are valid, and reports whether id changed.
 func (s *session) updateKeys(id *Identity, keys [][]byte) bool {
 	if err := checkGossipKeys(keys); err != nil {
 		s.agent.options.Logger.Error("the control node sent invalid gossip keys; keeping the current ones", "error", err)

@@ -31,8 +31,8 @@ const controlServerName = "control.pyserve.internal"
 
 const identityFile = "identity.json"
 
-// identityVersion is the format version of the identity file. Release 0.1.0 rejects unknown keys, including
-// the version, so new fields need a separate file as long as downgrading to it is supported.
+// identityVersion is the format version of the identity file. Release 0.1.0 rejects unknown JSON keys, including
+// the version key, so new fields need a separate file as long as downgrading to 0.1.0 is supported.
 const identityVersion = 1
 
 // maxIdentityBytes limits the size of the identity file.
@@ -59,7 +59,7 @@ type Identity struct {
 	// Controls are the control node addresses learned over the stream.
 	Controls []string `json:"controls,omitempty"`
 
-	// unknown preserves keys written by a later version.
+	// unknown preserves JSON keys written by a later PyServe version.
 	unknown datafile.Unknown
 	// releaseKeys is empty until the cluster's first release key is rotated.
 	releaseKeys releaseKeys
@@ -196,14 +196,14 @@ func (id *Identity) authority() []byte {
 	return sum[:]
 }
 
-// request creates a certificate request with the identity's key.
+// request creates a certificate signing request with the identity's key.
 func (id *Identity) request() ([]byte, error) {
 	return x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
 		Subject: pkix.Name{CommonName: id.Name},
 	}, id.pair.PrivateKey)
 }
 
-// newKey creates a key and the request for its first certificate.
+// newKey creates a private key and a certificate signing request for it.
 func newKey(name string) (keyPEM string, request []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -49,7 +49,8 @@ type issuedState struct {
 	saved      time.Time
 }
 
-// loadIssued activates the entries on disk, before a control node is reached.
+// loadIssued activates the issued certificates and related state saved on disk, for use until a control node is
+// reached.
 func (a *Agent) loadIssued() {
 	m, err := readIssued(a.options.DataDir)
 	if err != nil {
@@ -227,7 +228,8 @@ func decodeIssued[M any, P interface {
 	return errors.Join(problems...)
 }
 
-// saveIssued writes the file if it is stale. Unless now is set, it respects [issuedSaveInterval].
+// saveIssued writes the issued certificates file if it is stale. Writes are rate-limited by [issuedSaveInterval]
+// unless now is true.
 func (a *Agent) saveIssued(now bool) {
 	state := &a.issued
 	if !state.unsaved || newerVersionError(state.saveFailed) != nil {

@@ -72,8 +72,8 @@ func writeIssued(dataDir string, entries map[string][]byte, version *fleetv1.Iss
 	return datafile.WriteFile(filepath.Join(dataDir, issuedFile), append(data, sum[:]...))
 }
 
-// newerVersionError returns err if it indicates that a newer version wrote the file, and nil otherwise. Such a file
-// must not be overwritten.
+// newerVersionError returns err if it indicates that a newer PyServe version wrote the file, and nil otherwise.
+// Such a file must not be overwritten.
 func newerVersionError(err error) error {
 	if errors.As(err, new(*datafile.VersionError)) {
 		return err

@@ -78,8 +78,8 @@ func (a *Agent) applied() *fleetv1.Release {
 	return a.options.Node.Applied()
 }
 
-// verifyStored verifies a bundle on disk. foreign is set if it was signed by the node's previous cluster,
-// which is the case until the node has served a config from the current one.
+// verifyStored verifies a bundle on disk. foreign is true if the bundle was signed by the node's previous
+// cluster, which is the case until the node has served a config from its current cluster.
 func (a *Agent) verifyStored(release *fleetv1.Release, b *bundle.Bundle) (foreign bool, err error) {
 	err = bundle.Verify(a.identity.Load().diskKeys(), release, b)
 	if !errors.Is(err, bundle.ErrSignature) {

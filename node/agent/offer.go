@@ -18,7 +18,7 @@ type offer struct {
 	size             int // total bytes of names and bodies
 }
 
-// delta joins the parts and releases them.
+// delta merges the offer's parts into a bundle delta and frees the parts.
 func (o *offer) delta() bundle.Delta {
 	d := bundle.Delta{Removed: make([]bundle.Key, 0, o.removed), Upserted: make([]bundle.Resource, 0, o.changed)}
 	var pace bundle.Pace
@@ -66,8 +66,8 @@ func (s *session) addPart(m *fleetv1.OfferPart) error {
 	if o == nil || o.head.GetNonce() != m.GetNonce() {
 		return nil // the offer was replaced by a newer one
 	}
-	// Parts are joined only after the last arrives: two busy goroutines could starve requests on a two-core
-	// machine.
+	// Parts are merged only after the last one arrives, because receiving and merging concurrently could starve
+	// requests on a two-core machine.
 	o.parts = append(o.parts, m)
 	o.removed, o.changed = o.removed+len(m.GetRemoved()), o.changed+len(m.GetUpserted())
 	for _, r := range m.GetRemoved() {
@@ -113,13 +113,13 @@ func (s *session) prepare(o *offer) error {
 	return nil
 }
 
-// prepareBundle prepares an offer's bundle, whose sites are in the store.
+// prepareBundle prepares an offer's bundle. The bundle's sites must already be in the site store.
 func (s *session) prepareBundle(o *offer, b *bundle.Bundle) error {
 	nonce, release := o.head.GetNonce(), o.head.GetRelease()
 	ready, refusals := s.agent.prepare(release, b, o.head.GetRollback())
 	if refusals != nil && s.agent.options.Node.Stopping() {
-		// The refusal is caused only by the shutdown, so report the shutdown first. Older control nodes infer
-		// it from the refusal.
+		// The bundle was rejected only because the node is shutting down, so report the shutdown first. Older
+		// control nodes infer the shutdown from the rejection.
 		if err := s.sendStatus(false); err != nil {
 			return err
 		}
@@ -183,7 +183,8 @@ func (s *session) commit(nonce uint64) error {
 		return s.committed(nonce, a.applied())
 	}
 	a.sourcePeer = ""
-	// Send Status first: an apply returns on Committed, and a subsequent query must see the new state.
+	// Send Status first: the apply command returns as soon as Committed arrives, and a subsequent status query
+	// must see the new state.
 	if err := s.sendStatus(true); err != nil {
 		return err
 	}

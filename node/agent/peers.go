@@ -25,7 +25,7 @@ type Peer struct {
 
 const (
 	// peerFallbackDelay is the time the control nodes must be unreachable before the node fetches from peers. It
-	// exceeds most restarts. A node without a bundle waits only emptyFallbackDelay.
+	// is longer than a typical control node restart. A node without a bundle waits only emptyFallbackDelay.
 	peerFallbackDelay  = 5 * time.Second
 	emptyFallbackDelay = time.Second
 	// followInterval is the peer polling interval. followJitter spreads out nodes that see a new revision at
@@ -34,8 +34,8 @@ const (
 	followJitter   = 300 * time.Millisecond
 	// maxPeersContacted limits the peers contacted per attempt.
 	maxPeersContacted = 3
-	// distrustTime is the initial penalty for a peer that sent invalid data. It doubles with each offense up
-	// to maxDistrustTime, regardless of the peer's gossip claims.
+	// distrustTime is the initial period for which a peer that sent invalid data is ignored, regardless of the
+	// release it advertises. The period doubles with each invalid response, up to maxDistrustTime.
 	distrustTime    = time.Minute
 	maxDistrustTime = time.Hour
 	// rejectedTime is the delay before refetching a release that the node could not serve.

@@ -9,10 +9,11 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// purgePrefix is the key prefix of the latest purges among the issued entries.
+// purgePrefix is the key prefix of recent cache purges in the issued state that the control node sends.
 const purgePrefix = "purge/"
 
-// usePurges applies the purges that are not in before. If the node has missed any, it purges everything.
+// usePurges applies the cache purges that are not in before. If the node has missed a purge, it purges the
+// entire cache.
 func (a *Agent) usePurges(before map[string][]byte) error {
 	added := maps.Clone(a.issued.entries)
 	maps.DeleteFunc(added, func(key string, value []byte) bool { return bytes.Equal(before[key], value) })
@@ -45,11 +46,13 @@ func onlyPurgesDiffer(before, next map[string][]byte) bool {
 const (
 	// catchUpTimeout limits the suspension of the cache while the node waits for missed purges.
 	catchUpTimeout = 30 * time.Second
-	// isolationDelay exceeds the time gossip takes to detect a failed control node.
+	// isolationDelay is how long the node must be disconnected before suspendIfIsolated suspends the cache. It
+	// exceeds the time gossip takes to detect a failed control node.
 	isolationDelay = 15 * time.Second
 )
 
-// awaitPurges suspends the cache until the node has the issued entries of the given version, which may be nil.
+// awaitPurges suspends the cache until the node's issued state, which includes cache purges, reaches version.
+// version may be nil.
 func (a *Agent) awaitPurges(version *fleetv1.IssuedVersion) {
 	if a.issued.awaited = version; !a.resumeIfCaughtUp() {
 		a.options.Node.SuspendCache(catchUpTimeout)

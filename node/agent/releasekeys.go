@@ -29,7 +29,7 @@ const (
 	maxFormerKeys  = 4
 )
 
-// releaseKeys is the content of the file.
+// releaseKeys is the content of releaseKeysFile.
 type releaseKeys struct {
 	// Cluster is the cluster ID. The keys are ignored after the node joins another cluster.
 	Cluster string `json:"cluster_id"`
@@ -110,8 +110,8 @@ func checkReleaseKeys(keys [][]byte) error {
 // ReleaseKeys returns the public keys that verify releases and vouchers, starting with the current signing
 // key.
 func (id *Identity) ReleaseKeys() [][]byte {
-	// The file may be older than the identity after a crash between the two writes, or if an older version
-	// renewed the certificate.
+	// The release keys file may be out of sync with the identity file after a crash between the two writes, or
+	// if an older PyServe version renewed the certificate.
 	if trusted := id.releaseKeys.Trusted; len(trusted) > 0 && bytes.Equal(trusted[0], id.ReleaseKey) {
 		return trusted
 	}
@@ -177,8 +177,8 @@ func (s *session) changeReleaseKeys(m *fleetv1.ReleaseKeys) error {
 	return s.sendStatus(false)
 }
 
-// checkKeysFile logs a warning if the file is unreadable. The node then trusts only the identity's key
-// until it receives the others.
+// checkKeysFile logs a warning if the release keys file is unreadable. The node then trusts only the release key
+// in the identity file until it receives the other keys.
 func (a *Agent) checkKeysFile() {
 	if _, err := loadReleaseKeys(a.options.DataDir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		a.options.Logger.Warn("cannot read the replaced release keys; "+

@@ -60,8 +60,8 @@ func (a *Agent) expired() bool {
 	return a.certificateRejected || a.options.Now().After(until)
 }
 
-// renewExpired renews an expired certificate, for example after a long shutdown. An expired certificate is
-// accepted only for this call, so the caller must reconnect afterwards.
+// renewExpired renews an expired certificate, for example after a long shutdown. The control node accepts an
+// expired certificate only for the renewal RPC, so the caller must reconnect afterwards.
 func (a *Agent) renewExpired(ctx context.Context, conn *grpc.ClientConn) error {
 	fresh, err := a.renew(ctx, conn, a.identity.Load())
 	if err != nil {

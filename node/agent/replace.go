@@ -77,8 +77,8 @@ func (a *Agent) isReplaced() bool {
 	return errors.Is(a.locked(func() error { return nil }), errReplaced)
 }
 
-// awaitReplacement keeps the stream open until the successor's stream supersedes it or limitShutdown cancels
-// it.
+// awaitReplacement keeps the stream open until the successor's stream supersedes it, limitShutdown cancels it,
+// or replaceTimeout expires.
 func (s *session) awaitReplacement() error {
 	timer := time.NewTimer(replaceTimeout)
 	defer timer.Stop()

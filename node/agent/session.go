@@ -49,7 +49,8 @@ type backendKey struct{ route, address string }
 const (
 	// statusInterval is the interval of periodic status reports.
 	statusInterval = time.Second
-	// changePause is the minimum delay between full backend scans.
+	// changePause is the minimum delay between status reports triggered by backend changes, each of which scans
+	// all backends.
 	changePause = 100 * time.Millisecond
 	// leaveTimeout is the timeout for delivering the Leaving message.
 	leaveTimeout = 2 * time.Second
@@ -221,7 +222,8 @@ func (s *session) leave() error {
 	}
 }
 
-// redirected terminates a stream to a stopping control node, so that the node connects to another one.
+// redirected is the error that terminates a stream to a stopping control node, so that the node connects to
+// another control node.
 type redirected struct {
 	spread *durationpb.Duration // period over which nodes should reconnect, or nil
 }

@@ -16,7 +16,8 @@ import (
 	sitev1 "github.com/pyserve/pyserve/proto/pyserve/site/v1"
 )
 
-// collectInterval is the interval between garbage collections, which also run after each new revision.
+// collectInterval is the interval between garbage collections of the site store. A collection also runs after
+// each new revision.
 const collectInterval = 5 * time.Minute
 
 // siteKeeper populates and garbage-collects the node's site store.
@@ -72,8 +73,8 @@ func (a *Agent) collectSites(ctx context.Context) {
 	}
 }
 
-// sitesInUse returns the sites that the node serves, fetched most recently, or would serve after a restart or a
-// crash loop.
+// sitesInUse returns the active sites, the most recently fetched sites, and the sites that the node would serve
+// after a restart or a crash loop.
 func (a *Agent) sitesInUse() []site.ID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -105,7 +106,8 @@ func (d *download) finished() <-chan struct{} {
 	return d.done
 }
 
-// startDownload fetches sites in the background. Afterwards, the session's goroutine calls then.
+// startDownload fetches sites in the background. When the download ends, the session's goroutine passes the
+// result to the then callback.
 func (s *session) startDownload(nonce uint64, ids []site.ID, then func(error) error) {
 	s.stopDownload()
 	ctx, cancel := context.WithCancel(s.stream.Context())

@@ -47,7 +47,7 @@ func (s *session) sendStatus(scan bool) error {
 // maxNamedRoutes limits the number of routes listed in a note.
 const maxNamedRoutes = 3
 
-// failOpenNote lists the routes that are failing open, or returns nil.
+// failOpenNote returns a status note that lists the routes that are failing open, or nil if there are none.
 func failOpenNote(backends iter.Seq[node.BackendStatus]) []string {
 	var routes []string
 	for s := range backends {

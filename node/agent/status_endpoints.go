@@ -9,9 +9,11 @@ import (
 )
 
 const (
-	// endpointsPerRow keeps a backend's row well under maxStatusBytes.
+	// endpointsPerRow limits the endpoints in one backend status entry, to keep the entry well under
+	// maxStatusBytes.
 	endpointsPerRow = 500
-	// pausePerEndpoint lengthens changePause, up to maxChangePause, because each report scans all endpoints.
+	// The minimum delay between change reports grows by pausePerEndpoint for each endpoint, from changePause up
+	// to maxChangePause, because each report scans all endpoints.
 	pausePerEndpoint, maxChangePause = 100 * time.Microsecond, 2 * time.Second
 )
 

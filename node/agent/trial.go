@@ -19,9 +19,9 @@ const (
 	maxCrashes = 2
 )
 
-// trial tracks the release on trial and keeps a mark for it on disk. A trial starts when a release is
-// activated or loaded from disk, and lasts trialTime. An unexpected exit during the trial counts as a crash
-// caused by the release.
+// trial tracks the release that is in its trial period and records it in a marker on disk. A trial starts when a
+// release is activated or loaded from disk, and lasts trialTime. An unexpected exit during the trial counts as a
+// crash caused by the release.
 type trial struct {
 	directory *bundle.Directory
 	now       func() time.Time
@@ -32,7 +32,8 @@ type trial struct {
 	since time.Time     // when this process activated the release, or zero
 }
 
-// openTrial reads the mark. A corrupt mark is ignored, since it must not keep the node from serving.
+// openTrial reads the trial marker from disk. A corrupt marker is ignored, since it must not keep the node from
+// serving.
 func openTrial(directory *bundle.Directory, now func() time.Time, logger *slog.Logger) *trial {
 	t := &trial{directory: directory, now: now, logger: logger}
 	mark, err := directory.Trial()
@@ -105,7 +106,7 @@ func (t *trial) resume(release *fleetv1.Release) {
 	t.save(t.mark.Tries + 1)
 }
 
-// save updates the mark on disk. The caller holds mu.
+// save updates the trial marker on disk. The caller holds mu.
 func (t *trial) save(tries uint64) {
 	mark := &bundle.Trial{Release: t.mark.Release, Tries: tries}
 	if err := t.directory.SaveTrial(*mark); err != nil {
@@ -163,7 +164,7 @@ func (t *trial) pause() {
 	}
 }
 
-// withdraw removes the mark of a release that was not activated.
+// withdraw removes the trial marker of a release that was not activated.
 func (t *trial) withdraw(release *fleetv1.Release) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 	"sync/atomic"
 )
 
-// Use is the purpose of a claim. As the budget fills, uses are denied in the order of the constants.
+// Use is the purpose of a memory budget claim. As the budget fills, claims are denied in the order in which the
+// Use constants are declared.
 type Use uint8
 
 const (
@@ -28,7 +29,7 @@ func (u Use) String() string {
 	return [NumUses]string{"windows", "encoders", "copies", "bodies", "requests"}[u]
 }
 
-// ceilings are the percentages of the budget above which each use is denied.
+// ceilings holds, for each Use, the budget utilization in percent above which its claims are denied.
 var ceilings = [NumUses]int64{Windows: 50, Encoders: 60, Copies: 70, Bodies: 85, Requests: 100 - reservePercent}
 
 const (
@@ -38,9 +39,9 @@ const (
 	// quarter of the reserve. The reserve remains available when forced claims have pushed other routes
 	// beyond their shares.
 	reservePercent = 4
-	// A route may hold routeFactor times the remaining free memory, and each of its clients clientFactor
-	// times. Without contention, this amounts to 7/8 and 3/4 of a use's limit. Unlike a fixed share, it
-	// always leaves memory for a newcomer.
+	// A route may hold routeFactor times the remaining free memory, and each of its clients may hold
+	// clientFactor times that memory. Without contention, this amounts to 7/8 and 3/4 of a Use's limit,
+	// respectively. Unlike a fixed share, this rule always leaves memory for a new route or client.
 	routeFactor, clientFactor = 7, 3
 )
 
@@ -69,15 +70,15 @@ func (a Amounts) Total() (sum int64) {
 	return sum
 }
 
-// client identifies a client per route, because users behind NAT or an untrusted load balancer share one
-// address.
+// client identifies a client by route and address. The route is included because users behind NAT or an
+// untrusted load balancer share one address.
 type client struct {
 	route   string
 	address netip.Addr
 }
 
-// New returns a budget of limit bytes. Each use except Requests is capped at useCap; Bodies gets a quarter
-// more.
+// New returns a budget of limit bytes. Each Use except Requests is capped at useCap bytes; Bodies may exceed
+// that cap by 25%.
 func New(limit, useCap int64) *Budget {
 	return &Budget{
 		limit: limit, useCap: useCap, routes: map[string]Amounts{}, clients: map[client]Amounts{},
@@ -98,7 +99,8 @@ func (b *Budget) Usage() (used Amounts, denied [NumUses]uint64) {
 	return b.used, b.denied
 }
 
-// Owner is a client of a route. The zero Owner has no budget, and all its claims succeed.
+// Owner identifies the route and client to which memory budget claims are charged. The zero Owner has no budget,
+// and all its claims succeed.
 type Owner struct {
 	budget *Budget
 	client
@@ -109,7 +111,8 @@ func (b *Budget) Owner(route string, address netip.Addr) Owner {
 	return Owner{b, client{route, address}}
 }
 
-// network returns the client's key. An IPv6 client usually controls a whole /64.
+// network returns the key under which the client's claims are tracked. IPv6 addresses are grouped by /64, since
+// a client usually controls the whole prefix.
 func (c client) network() client {
 	if c.address.Is6() {
 		c.address = netip.PrefixFrom(c.address, 64).Masked().Addr()
@@ -130,12 +133,13 @@ func (b *Budget) allows(c client, use Use, n int64) bool {
 		if b.used[use] == own[use] && own[use]+n <= min(int64(b.MaxBody()), b.useCap) && total <= b.limit {
 			return true // sole buffering client; a body that is large relative to the budget would otherwise wait forever
 		}
-		// Releases up to 0.2.0 let one client buffer up to the full cap, so the other clients' share is added
-		// on top.
+		// PyServe 0.2.0 and earlier let one client buffer up to the full cap. To preserve that, the other
+		// clients' share is added on top of the cap.
 		left := b.useCap - b.used[use] - n
 		return fair(free, route[use], own[use]) && (left >= 0 || fair(left+b.useCap/4, route[use], own[use]))
 	}
-	// These uses are optional but cannot be revoked, so they leave most of a small budget to requests.
+	// Windows, Encoders and Copies are optional but cannot be revoked once granted, so each is limited to a
+	// quarter of the budget to leave room for requests.
 	return fair(min(free, min(b.useCap, b.limit/4)-b.used[use]-n), route[use], own[use])
 }
 

@@ -25,7 +25,7 @@ type Context struct {
 
 	// User is the authenticated user, for the access log.
 	User string
-	// OriginAllowed reports whether the route allows the cross-origin page that sent the request.
+	// OriginAllowed reports whether the route's CORS policy allows the request's origin.
 	OriginAllowed bool
 
 	response Response

@@ -58,7 +58,7 @@ func (h *Header) HasToken(name, token string) bool {
 	return false
 }
 
-// Add appends a line.
+// Add appends a header line.
 func (h *Header) Add(name, value string) {
 	h.Buf = append(append(append(append(h.Buf, name...), ": "...), value...), "\r\n"...)
 }

@@ -33,7 +33,7 @@ func (j *Journal) String() string {
 // Has reports whether the log contains text.
 func (j *Journal) Has(text string) bool { return strings.Contains(j.String(), text) }
 
-// Lines returns the lines that contain words.
+// Lines returns the log lines that contain the given substring.
 func (j *Journal) Lines(words string) []string {
 	var found []string
 	for line := range strings.Lines(j.String()) {

@@ -191,8 +191,8 @@ func NewBuild() *Build {
 	}}
 }
 
-// Route adds a prefix route that strips its path. Its pool has the same name, and backends on loopback ports
-// without health checks.
+// Route adds a prefix route that strips its path prefix. The route's pool has the same name as the route, one
+// backend per loopback port, and no health checks.
 func (b *Build) Route(path string, ports ...uint32) *Build {
 	pool := &resourcev1.Pool{HealthCheck: &resourcev1.HealthCheck{Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE}}
 	for _, port := range ports {

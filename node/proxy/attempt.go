@@ -98,7 +98,8 @@ func (fw *forwarder) tryBackend(b *upstream.Backend) *Failure {
 	return f
 }
 
-// reportLatency reports the time to the response head to the pool, unless it includes the client's upload.
+// reportLatency reports the backend's response header latency to the pool, unless the measurement includes the
+// client's upload.
 func (fw *forwarder) reportLatency(b *upstream.Backend, took time.Duration, f *Failure) {
 	switch {
 	case f == nil && !fw.upload.started:
@@ -267,8 +268,8 @@ func (fw *forwarder) endBackend(fine bool) {
 	if fw.attempt.conn == nil {
 		return
 	}
-	// Clear this before disarming the timer: the sweeper must not interrupt a connection that is back in the
-	// pool.
+	// Clear BackendConn before disarming the timer: the sweeper must not interrupt a connection that is back in
+	// the pool.
 	fw.BackendConn.Store(nil)
 	clear := fw.Arm(&fw.Timer, deadline.PhaseNone, 0)
 	if !fine || !clear || !fw.response.KeepAlive || !fw.in.Body.Done() || !fw.in.Empty() || !fw.upload.outcome.complete {
@@ -305,7 +306,8 @@ func (fw *forwarder) sendRequest() *Failure {
 	}
 	complete, f := fw.appendBufferedBody()
 	if !idempotent(fw.Request.Method) {
-		// The backend may close an idle connection between the check and the write, and this request could not be resent.
+		// Write immediately: the backend may close an idle connection between the liveness check and a batched
+		// write, and a non-idempotent request cannot be resent.
 		fw.attempt.conn.SkipBatch()
 	}
 	switch {

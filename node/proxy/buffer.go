@@ -15,7 +15,8 @@ import (
 const (
 	// maxBuffered caps a route's buffering limit, in bytes.
 	maxBuffered = 256 << 20
-	// A buffered body waits up to memoryTimeout for memory, and retries its claim every memoryInterval.
+	// A buffered body waits up to memoryTimeout for memory, and retries its memory budget claim every
+	// memoryInterval.
 	memoryTimeout, memoryInterval = 10 * time.Second, 50 * time.Millisecond
 	// heldPiece is the write size for a buffered body.
 	heldPiece = 64 << 10
@@ -85,8 +86,8 @@ func (u *upload) hold(data []byte, limit int64) *Failure {
 	}
 	if size > max(cap(wire), shortBody) {
 		next := max(size, min(2*max(cap(wire), shortBody), int(limit)))
-		// Claim the full length early, so that partial bodies do not block each other, but only after the
-		// client has sent an eighth of it.
+		// Claim memory for the full Content-Length early, so that partially buffered bodies do not block each
+		// other. Do so only after the client has sent an eighth of the body.
 		if n := u.req.Request.ContentLength; n > 0 && n <= limit && 8*int64(size) >= n {
 			next = int(n)
 		}

@@ -10,7 +10,7 @@ const (
 	backendBufferSize = 36 << 10
 	// HeadBufferSize is the initial size of a buffer for outgoing heads.
 	HeadBufferSize = 4 << 10
-	// These buffers hold paths and hosts that need normalization.
+	// Sizes of the buffers for paths and hosts that need normalization.
 	pathBufferSize, hostBufferSize = 4 << 10, 256
 	// MaxPooledSize is the maximum size of a pooled buffer.
 	MaxPooledSize = http1.MaxHead + ClientBufferSize

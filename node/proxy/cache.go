@@ -96,7 +96,8 @@ func (x *Exchange) sendCached(r *filter.Response) *Failure {
 	if r.Length >= 0 && !r.Header.Has("content-length") {
 		r.Header.Buf = http1.AppendContentLength(r.Header.Buf, r.Length)
 	}
-	// The head and the start of the body share a write, unless the front end can use TakeStored instead.
+	// Send the response head and the start of the body in a single write, unless the front end can use
+	// TakeStored instead.
 	direct := r.Length > maxCopiedBody && !x.client.Secure && x.downstream.Version() < "2.0"
 	if x.streamed.Framing = b.in.Expect(r.Length); complete && r.Length > 0 && !direct {
 		if f := b.Fill(); f != nil {
@@ -142,7 +143,7 @@ func (b *cachedBody) Fill() *Failure {
 	return nil
 }
 
-// HasStored reports whether the next part of a body is in the cache rather than in its buffer.
+// HasStored reports whether the next part of a body is in the cache rather than in the body's read buffer.
 func HasStored(body Body) bool {
 	b, ok := body.(*cachedBody)
 	if ok {

@@ -10,7 +10,7 @@ import (
 type Effect uint8
 
 const (
-	// Unchanged means that the request goes to the same backends, or to some of them.
+	// Unchanged means that the request goes to the same backends as before the change, or to a subset of them.
 	Unchanged Effect = iota
 	// Rerouted means that a different route serves the request.
 	Rerouted
@@ -30,7 +30,7 @@ const (
 	Undecided
 )
 
-// Destination is a table's decision for a sampled request.
+// Destination is the result of looking up a sampled request in a route table.
 type Destination struct {
 	Route *Route // nil if none matches or the listener redirects
 	// redirected reports whether the request is redirected to HTTPS.

@@ -20,8 +20,8 @@ const (
 	detachedTimeout = 2 * time.Minute
 )
 
-// detachedSet tracks the requests that run without a client. Each has its own sweeper, because it may outlive
-// its listener.
+// detachedSet tracks the requests that run without a client. Each request has its own deadline sweeper, because
+// the request may outlive its listener.
 type detachedSet struct {
 	running sync.WaitGroup
 	mu      sync.Mutex // guards the fields below
@@ -66,7 +66,8 @@ func (p *Proxy) StopDetached() {
 	d.running.Wait()
 }
 
-// Detach implements [source.Origin]. The copy has passed the request filters, and is neither logged nor counted.
+// Detach implements [source.Origin]. The detached copy of the request has already passed the request filters,
+// and is neither logged nor counted.
 func (o *origin) Detach(run func(*filter.Context, source.Origin)) bool {
 	from := o.x
 	table, unpin := from.tables.Pin()

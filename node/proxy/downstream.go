@@ -52,8 +52,9 @@ type Downstream interface {
 	// ContinueUpload is called after SendResponse if the client is still sending its body. It returns the
 	// per-read timeout, and whether to forward the rest to the backend.
 	ContinueUpload() (timeout time.Duration, ok bool)
-	// FlushHeld is called every RestInterval after ContinueUpload, and with last set when the backend stops
-	// reading. Some clients send nothing until they have received the whole response.
+	// FlushHeld sends the withheld end of the response if the upload has stalled or last is set, because some
+	// clients send nothing until they have received the whole response. It is called every RestInterval after
+	// ContinueUpload, and with last set when the backend stops reading.
 	FlushHeld(last bool)
 }
 
@@ -136,7 +137,7 @@ func (x *Exchange) WriteFailure(err error) *Failure {
 }
 
 // ResponseFailure classifies a timeout that occurs while sending a response. It returns nil if the failure is
-// reported to the client in the rest of the body.
+// instead reported to the client inside the response body, as in gRPC-Web.
 func (x *Exchange) ResponseFailure(err error) *Failure { return x.backend.bodyFailure(err) }
 
 // HandOver starts a tunnel between client and the backend. read holds the bytes already read from client.

@@ -76,7 +76,7 @@ func (x *Exchange) formatCallError(r *filter.Response) (status int, mediaType st
 		r.Header.Add("Grpc-Message", message)
 		return http.StatusOK, grpcType
 	}
-	// The backend may have ended an expired call before the node did.
+	// The backend may have detected the call's expired deadline before the node did.
 	if r.Status == http.StatusGatewayTimeout && x.grpcTimeout() > 0 || r.Status > 500 && x.callExpired() {
 		r.Status, x.result.grpcStatus = http.StatusGatewayTimeout, statusDeadlineExceeded
 	}

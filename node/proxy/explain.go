@@ -40,7 +40,7 @@ type Explanation struct {
 	Method, Target, Authority string
 	// StrangeHost is set to Authority if it differs from the Origin of a same-site WebSocket.
 	StrangeHost string
-	// Part is the number of the split part that would receive the request, or 0.
+	// Part is the number of the traffic split part that would receive the request, or 0 if there is none.
 	Part int
 	// Fields are the forwarded headers in order, as "Name: value".
 	Fields []string
@@ -149,7 +149,7 @@ func parseExplained(r *http1.Request, head []byte) *Failure {
 	return nil
 }
 
-// refused records f in the explanation. f may be nil.
+// refused copies the failure's status, message and error into the explanation. f may be nil.
 func (e *Explanation) refused(f *Failure) {
 	if f != nil {
 		e.Status, e.Message, e.Err = f.Status, f.Message, f.Err
@@ -177,7 +177,7 @@ func (e *Explanation) decided(x *Exchange) {
 	}
 }
 
-// served runs the route's sources, and describes the first response.
+// served runs the route's sources until one responds, and records that response in the explanation.
 func (e *Explanation) served(x *Exchange) *Failure {
 	for _, s := range x.route.filters.sources {
 		if e.skips(x, "a source", s) {
@@ -242,8 +242,8 @@ func (e *Explanation) selectBackend(x *Exchange) *Failure {
 	return nil
 }
 
-// filtered lists the route's request filters and runs the ones that are safe to explain, until one ends the
-// request.
+// filtered records the route's request filters and runs those that Explain need not skip, until a filter ends
+// the request.
 func (e *Explanation) filtered(x *Exchange) (refusal *Failure) {
 	for _, f := range x.route.filters.request {
 		if e.Admission = append(e.Admission, f.key); e.EndedBy != "" || e.skips(x, f.key, f.filter) {

@@ -92,7 +92,7 @@ func panicked(cause any) error { return fmt.Errorf("%w: %v\n%s", errPanic, cause
 
 var errClientGone = errors.New("client closed the connection")
 
-// interruption returns the failure for a request that the sweeper interrupted, or nil.
+// interruption returns the failure for a request that the deadline sweeper interrupted, or nil.
 func (u *upload) interruption(err error) *Failure {
 	switch u.req.Interrupted() {
 	case deadline.CauseClientGone:

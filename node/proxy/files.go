@@ -20,8 +20,8 @@ type FileSection struct {
 	Hot    bool // see [filter.FileReader]
 }
 
-// prepareFile reads a short body into the buffer, so that it is sent with the head. It offers a long one to the front end
-// as a file.
+// prepareFile reads a small file body into the buffer, so that it is sent with the head. A large file is passed
+// to the front end in out.File, for use with sendfile.
 func (x *Exchange) prepareFile(r *filter.Response, out *Response) *Failure {
 	reader, ok := r.Reader.(filter.FileReader)
 	if !ok || out.Framing == http1.None || r.Length == 0 || x.Watch == nil { // Explain has no Watch

@@ -62,7 +62,7 @@ type routeSpec struct {
 	route    *Route
 }
 
-// option compiles a filter from a field of the route's resource, if the field is set.
+// option returns a compileFunc that builds a filter from a field of the route's resource, if the field is set.
 func option[S comparable, F any](get func(*resourcev1.Route) S, compile func(S) F) compileFunc {
 	return func(spec *routeSpec) (filter.Filter, error) {
 		var unset S
@@ -73,7 +73,7 @@ func option[S comparable, F any](get func(*resourcev1.Route) S, compile func(S) 
 	}
 }
 
-// prebuilt selects an already built filter, if any.
+// prebuilt returns a compileFunc that yields the filter already stored in the routeSpec, if any.
 func prebuilt[F any](get func(*routeSpec) *F) compileFunc {
 	return func(spec *routeSpec) (filter.Filter, error) {
 		if f := get(spec); f != nil {
@@ -144,7 +144,8 @@ func compileChain(spec *routeSpec) (c chain, err error) {
 	return c, nil
 }
 
-// inherit passes the filters of a route's previous revision to their successors.
+// inherit lets each filter take over state from the filter with the same config key in the route's previous
+// revision.
 func (c *chain) inherit(previous *chain) {
 	for _, next := range c.all {
 		for _, old := range previous.all {

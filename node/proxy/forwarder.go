@@ -149,8 +149,8 @@ func (fw *forwarder) Failure(err error) *Failure {
 	return fw.bodyFailure(err)
 }
 
-// bodyFailure classifies an error that occurs after the response head was read. It returns nil if the error
-// is reported to the client in the rest of the body.
+// bodyFailure classifies an error that occurs after the response head was read. It returns nil if the error is
+// instead reported to the client inside the response body, as in gRPC-Web.
 func (fw *forwarder) bodyFailure(err error) *Failure {
 	f := fw.upload.interruption(err)
 	if f == nil {

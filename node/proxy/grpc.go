@@ -28,8 +28,8 @@ func isGRPC(r *http1.Request) bool {
 	return len(rest) == 0 || bytes.IndexByte([]byte("+; "), rest[0]) >= 0
 }
 
-// isBareMethod reports whether stripping a prefix would leave at most the method of a gRPC path, /SERVICE/METHOD. The
-// service name must not be stripped.
+// isBareMethod reports whether rest, the remainder of a gRPC path after prefix stripping, lacks the service name
+// in /SERVICE/METHOD. The prefix must not be stripped in that case.
 func isBareMethod(rest []byte) bool { return bytes.Count(rest, []byte("/")) < 2 }
 
 // isCall reports whether the request is forwarded as a gRPC call.
@@ -52,7 +52,7 @@ func (fw *forwarder) protocol(b *upstream.Backend) upstream.Protocol {
 	return upstream.Negotiated
 }
 
-// grpcTimeout returns the timeout that the client has set for a call, or 0 if there is none.
+// grpcTimeout returns the timeout that the client set for a gRPC call, or 0 if there is none.
 func (req *request) grpcTimeout() time.Duration {
 	if !req.isCall() {
 		return 0
@@ -80,8 +80,8 @@ func (req *request) responseHeaderTimeout() time.Duration {
 	return max(t.ResponseHeader, t.Idle)
 }
 
-// appendTimeLeft appends a call's timeout header, reduced by the elapsed time. It reports false for other headers,
-// and if the header can be forwarded unchanged.
+// appendTimeLeft appends a gRPC call's timeout header, reduced by the elapsed time. It reports false if name is
+// not the timeout header or the header can be forwarded unchanged.
 func (tr *translator) appendTimeLeft(out, name []byte) ([]byte, bool) {
 	p := cmp.Or(tr.webCall, grpcweb.Web) // gRPC and gRPC-Web use the same header
 	if !http1.EqualFold(name, grpcweb.TimeoutField(p)) || !tr.isCall() {
@@ -106,13 +106,13 @@ func (req *request) callExpired() bool {
 	if d == 0 || req.route == nil {
 		return false
 	}
-	// On a busy node the sweeper's clock lags, so it may enforce the deadline slightly early.
+	// On a busy node the sweeper's clock lags, so the sweeper may enforce the deadline slightly early.
 	limit := req.route.timeouts.Request
 	enforced := req.Interrupted() == deadline.CauseRequest && (limit == 0 || d <= limit)
 	return enforced || time.Since(req.result.begun) >= d
 }
 
-// lateStatus returns the status of a call that fails after its response has started. f may be nil.
+// lateStatus returns the gRPC status of a call that fails after its response has started. f may be nil.
 func (req *request) lateStatus(f *Failure) int {
 	switch {
 	case f != nil && errors.Is(f.Err, http1.BodyTooLong):

@@ -84,8 +84,8 @@ func (u *upload) sendContinue() *Failure {
 	return nil
 }
 
-// checkVersion records a response's HTTP version. An HTTP/1.0 server has probably ignored a chunked body, so its
-// response must not look like a success.
+// checkVersion records a response's HTTP version. If an HTTP/1.0 server accepted a chunked request, it probably
+// ignored the body, so checkVersion fails the request with 411.
 func (fw *forwarder) checkVersion() *Failure {
 	b := fw.attempt.conn.Backend()
 	b.RecordVersion(fw.response.Minor)

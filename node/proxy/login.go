@@ -13,10 +13,11 @@ import (
 )
 
 const (
-	// loginTimeout is the maximum time an HTTP/2 request waits for its client's authenticated connection.
-	// After that it uses another connection, so that an event stream does not block the rest of a page.
+	// loginTimeout is the maximum time an HTTP/2 request waits for its client's authenticated backend
+	// connection. The request then uses another connection, so that an event stream does not block a web page's
+	// other requests.
 	loginTimeout = 5 * time.Second
-	// maxLogins is the maximum number of idle backend connections per client connection.
+	// maxLogins is the maximum number of idle authenticated backend connections per client connection.
 	maxLogins = 8
 )
 
@@ -31,7 +32,7 @@ type Logins struct {
 	freed chan struct{} // closed when a request releases a login; nil if no request waits
 }
 
-// requestLogin tracks the login used by a request.
+// requestLogin tracks the authenticated backend connection that a request uses.
 type requestLogin struct {
 	tr   *translator
 	used *login         // nil if none
@@ -57,7 +58,8 @@ func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *up
 			return one, conn
 		}
 		if timeout == nil {
-			// Count from the start of the other request, so that an event stream delays a page only once.
+			// Measure the timeout from when the current request acquired the connection, so that an event stream
+			// delays a web page only once.
 			timer := time.NewTimer(loginTimeout - time.Since(one.since))
 			defer timer.Stop()
 			timeout = timer.C
@@ -72,8 +74,8 @@ func (l *Logins) take(fits func(*login) bool, gone <-chan struct{}) (*login, *up
 	}
 }
 
-// idle is the non-blocking part of take. If all matching logins are busy, freed is non-nil and one is a copy
-// of the most recently acquired login.
+// idle is the non-blocking part of take. If all matching logins are busy, freed is non-nil and the returned
+// login is a copy of the most recently acquired login.
 func (l *Logins) idle(fits func(*login) bool) (one *login, conn *upstream.Conn, freed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -119,7 +121,7 @@ func (l *Logins) keep(used *login, one login) {
 	}
 }
 
-// leave releases a login whose connection is not kept.
+// leave removes a login whose backend connection will not be reused.
 func (l *Logins) leave(one *login) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -249,8 +251,8 @@ func isLogin(r *http1.Request, a *http1.Response) bool {
 		bindsConnection(&a.Fields, http1.ProxyAuthenticate)
 }
 
-// bindsConnection reports whether a header names NTLM or Negotiate, which Microsoft servers also call Nego2. It does
-// not parse quoted strings; at worst, a connection is needlessly private.
+// bindsConnection reports whether a header names NTLM or Negotiate, which Microsoft servers also call Nego2. It
+// does not parse quoted strings; at worst, a backend connection is needlessly pinned to one client.
 func bindsConnection(f *http1.Fields, id http1.ID) bool {
 	for i := f.Find(id, 0); i >= 0; i = f.Find(id, i+1) {
 		for element, rest := http1.NextElement(f.Value(i)); element != nil; element, rest = http1.NextElement(rest) {

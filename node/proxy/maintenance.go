@@ -34,7 +34,7 @@ func (x *Exchange) checkMaintenance() *Failure {
 		return nil
 	}
 	m, closed := (*routes)[x.route.name]
-	// Without a response to the preflight, a page would see a network error instead of the 503.
+	// The CORS preflight must succeed, or the browser would report a network error instead of the 503.
 	if !closed || x.route.cors != nil && cors.Announced(&x.Request) != nil {
 		return nil
 	}
@@ -52,7 +52,7 @@ func (x *Exchange) checkMaintenance() *Failure {
 	return f
 }
 
-// InMaintenance reports whether the named route is closed to a client.
+// InMaintenance reports whether the named route is in maintenance and client is not in its allowlist.
 func (p *Proxy) InMaintenance(route string, client netip.Addr) bool {
 	routes := p.maintenance.Load()
 	if routes == nil {

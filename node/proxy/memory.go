@@ -20,9 +20,10 @@ const (
 	// otherwise be underestimated. gRPC calls are exempt: most are small, and a thousand may be waiting at
 	// once.
 	clientStreamMemory, backendStreamMemory = 128 << 10, 256 << 10
-	// shortBody is the maximum size of a request body that needs no claim.
+	// shortBody is the maximum size of a request body that needs no memory budget claim.
 	shortBody = 16 << 10
-	// freeStreams is the number of requests that share an HTTP/2 backend connection without a claim.
+	// freeStreams is the number of requests that can share an HTTP/2 backend connection without a memory budget
+	// claim.
 	freeStreams = 16
 )
 
@@ -37,8 +38,8 @@ func (p *Proxy) Memory() *budget.Budget { return p.memory }
 // Owner implements [filter.Engine].
 func (req *request) Owner() budget.Owner { return req.memory.Owner(req.route.name, req.client.RealIP) }
 
-// claimRequest claims the request's buffers, or rejects the request. toStream reports whether the backend may use
-// HTTP/2.
+// claimRequest claims memory for the request's buffers from the node's budget, or rejects the request. toStream
+// reports whether the backend may use HTTP/2.
 func (req *request) claimRequest(toStream bool) *Failure {
 	size := requestMemory
 	if toStream && !req.isCall() {
@@ -53,7 +54,7 @@ func (req *request) claimRequest(toStream bool) *Failure {
 	return nil
 }
 
-// claimUpload prepares for a request body that does not arrive with the head, or for a tunnel.
+// claimUpload claims memory from the node's budget for a large or chunked request body, or for a tunnel.
 func (req *request) claimUpload() *Failure {
 	if req.Request.ContentLength <= shortBody && req.Request.Framing != http1.Chunked && !req.ctx.Target.Upgrade {
 		return nil
@@ -64,8 +65,8 @@ func (req *request) claimUpload() *Failure {
 	return req.claimRequest(false)
 }
 
-// claimResponse adjusts the claim when the response starts. It never rejects the request, which the backend
-// has already processed.
+// claimResponse adjusts the request's memory budget claim when the response starts. It never rejects the
+// request, which the backend has already processed.
 func (fw *forwarder) claimResponse() {
 	if fw.claims.request.Size() > 0 || fw.isLongResponse() {
 		fw.claims.request.Set(fw.Owner(), budget.Requests, requestMemory)

@@ -29,7 +29,7 @@ func (fw *forwarder) sendCopy() {
 	fw.mirrors.Send(m, c)
 }
 
-// appendCopy writes the copy to fw.out. It reports false if the body is incomplete or too long.
+// appendCopy writes the mirrored request to fw.out. It reports false if the body is incomplete or too long.
 func (fw *forwarder) appendCopy(b *upstream.Backend) bool {
 	if fw.buildHead(b) != nil {
 		return false

@@ -90,7 +90,8 @@ func (fw *forwarder) moveUpload() *Failure {
 	return nil
 }
 
-// continueAt sends the kept bytes to conn, and makes it the destination. It reports false if the upload has ended.
+// continueAt resends the buffered part of the body on conn and directs the rest of the upload to conn. It
+// reports false if the upload has ended.
 func (u *upload) continueAt(conn *upstream.Conn) bool {
 	u.to.mu.Lock()
 	defer u.to.mu.Unlock()

@@ -7,10 +7,10 @@ import (
 	"github.com/pyserve/pyserve/node/proxy/route"
 )
 
-// find looks up a request's route. method is the method that a preflight announces, or nil.
+// find looks up a request's route. method is the Access-Control-Request-Method of a CORS preflight, or nil.
 //
-// A preflight is routed like the request that it announces. Since it lacks that request's header values, it
-// is handled by the first candidate route that permits the request.
+// A preflight is routed like the actual request. Since the preflight lacks the actual request's header values,
+// it is handled by the first candidate route whose CORS policy permits that request.
 func (t *Table) find(host, path []byte, r route.Request, method []byte) (*Route, bool, error) {
 	if method == nil {
 		return t.Routes.Lookup(host, path, r)

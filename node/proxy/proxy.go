@@ -38,7 +38,7 @@ type Table struct {
 	Forwarded func(host []byte) bool
 	// SubjectHeader, if set, names the header for the client certificate's subject. Clients cannot spoof it.
 	SubjectHeader string
-	// HSTS, if set, is the Strict-Transport-Security line for HTTPS responses that lack it.
+	// HSTS, if set, is the Strict-Transport-Security header line added to HTTPS responses that lack that header.
 	HSTS string
 	// AltSvc, if set, is the Alt-Svc line that advertises HTTP/3.
 	AltSvc string
@@ -50,7 +50,7 @@ type Table struct {
 	ErrorPages *errorpage.Set
 	// Sampled lists the headers and parameters whose values are sampled. If it is nil, requests are not sampled.
 	Sampled *recentrequests.SampledFields
-	// Restrictions cover the routes of all listeners.
+	// Restrictions summarizes the access control of the routes on all listeners.
 	Restrictions Restrictions
 }
 
@@ -114,7 +114,7 @@ type Proxy struct {
 	idleTimeout atomic.Int64
 	unrouted    *meter.Route
 	sample      *recentrequests.Sample
-	// sampledUnrouted is the sampling mark for unrouted requests.
+	// sampledUnrouted records the last minute in which an unrouted request was sampled.
 	sampledUnrouted recentrequests.Mark
 	failures        failurelog.Log
 	recent          failurelog.Recent
@@ -178,6 +178,6 @@ func (p *Proxy) SummarizeFailures(done <-chan struct{}) { p.failures.Run(done) }
 // SetStickySecrets derives the keys of sticky cookies; see [selection.Cookies.SetSecrets].
 func (p *Proxy) SetStickySecrets(shared [][]byte) error { return p.cookies.SetSecrets(shared) }
 
-// StickyCookies returns the number of sticky route responses that kept the client's cookie, and the number
-// that set a new one.
+// StickyCookies returns the number of responses on sticky routes that kept the client's cookie, and the number
+// that set a new cookie.
 func (p *Proxy) StickyCookies() (kept, sent uint64) { return p.cookies.Counts() }

@@ -64,7 +64,8 @@ type result struct {
 	attempts     []failurelog.Attempt // failed or discarded attempts
 }
 
-// pause waits for d. It reports false if the request was interrupted, for example because the due time passed.
+// pause waits for d. It reports false if the request was interrupted, for example because the deadline given by
+// due passed.
 func (req *request) pause(d time.Duration, due int64) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	defer cancel()

@@ -73,7 +73,7 @@ func (tr *translator) forwardedPath() []byte {
 	return path
 }
 
-// appendHost appends the Host for b.
+// appendHost appends the Host header value to send to b.
 func (tr *translator) appendHost(out []byte, b *upstream.Backend) []byte {
 	switch {
 	case tr.route.rules.Host != nil:
@@ -84,8 +84,8 @@ func (tr *translator) appendHost(out []byte, b *upstream.Backend) []byte {
 	return append(out, b.Authority()...)
 }
 
-// tlsIdentity returns the TLS server name for b. It follows Host, because servers reject a mismatch with 421 (RFC
-// 9110 section 15.5.20).
+// tlsIdentity returns the TLS server name for b. The name matches the forwarded Host header, because servers
+// reject a mismatch with 421 (RFC 9110 section 15.5.20).
 func (tr *translator) tlsIdentity(b *upstream.Backend) upstream.Identity {
 	if !tr.route.preserveHost && tr.route.rules.Host == nil {
 		return upstream.Identity{}
@@ -146,7 +146,8 @@ func (tr *translator) appendFields(out []byte, b *upstream.Backend) []byte {
 				continue
 			}
 		case http1.Lookalike:
-			// CGI applications cannot tell X_Forwarded_For from the proxy's header.
+			// Drop the header, because CGI applications cannot distinguish X_Forwarded_For from the proxy's
+			// X-Forwarded-For.
 			continue
 		case http1.MaxForwards:
 			if r.Method == http1.TRACE || r.Method == http1.OPTIONS {

@@ -87,8 +87,8 @@ func (x *Exchange) filterResponse(r *filter.Response) *Failure {
 	return nil
 }
 
-// respond sends a response from a filter, a source or the proxy itself. For an error response, it returns the
-// failure without sending anything.
+// respond sends a response from a filter, a source or the proxy itself. If r.Kind is filter.Error, respond sends
+// nothing and returns the corresponding failure.
 func (x *Exchange) respond(r *filter.Response) *Failure {
 	if r.Kind == filter.Error {
 		return failureOf(r)
@@ -152,7 +152,8 @@ type Response struct {
 	// Framing describes the bytes in the body's buffer. With http1.Length, Header includes Content-Length.
 	Framing http1.Framing
 	Body    Body
-	// File, if set, is an alternative source for all of Body, whose buffer is then empty.
+	// File, if set, is the file section that contains the whole body and may be sent instead of reading Body.
+	// Body's buffer is then empty.
 	File FileSection
 	// Upstream is the backend's parsed head, or nil if the response comes from a source.
 	Upstream *http1.Response
@@ -179,7 +180,7 @@ func (x *Exchange) relayResponse(r *filter.Response) *Failure {
 	if x.ctx.Target.Upgrade && r.Status == http.StatusForbidden {
 		x.record.logForeignOrigin(r.Status)
 	}
-	// The sticky cookie comes last, so that response_headers cannot edit it.
+	// The sticky cookie is appended last, so that the response_headers setting cannot edit it.
 	r.Header.Buf = x.backend.selection.AppendCookie(r.Header.Buf, r.Header.Buf, x.backend.attempt.backend,
 		x.client.HTTPS(), x.cookies)
 	if !r.Streamed { // a filter has replaced the body

@@ -37,8 +37,8 @@ func (r *Route) refuses() bool {
 		r.fixedStatus == http.StatusNotFound
 }
 
-// loggable redacts API keys from a request target or URL. It covers the keys of all routes: browsers send them in
-// Referer, a path may be misspelled, and a redirected or rejected request has no route.
+// loggable redacts API keys from a request target or URL. It redacts the key parameters of all routes, because
+// browsers send them in Referer, a path may be misspelled, and a redirected or rejected request has no route.
 func (rec *recorder) loggable(target []byte) []byte {
 	table := rec.table
 	if table == nil { // the request was rejected before routing
@@ -72,7 +72,7 @@ func (x *Exchange) checkAmbiguity(host, path []byte) *Failure {
 }
 
 // conflictingRoute returns a route with different restrictions that matches another interpretation of the path,
-// or nil. method is the method that a preflight announces.
+// or nil. method is the Access-Control-Request-Method of a CORS preflight.
 func (t *Table) conflictingRoute(found *Route, host, path []byte, r route.Request, method []byte) (*Route, error) {
 	var readings [4][]byte
 	if isAmbiguous(path) {

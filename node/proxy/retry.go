@@ -59,11 +59,12 @@ func (fw *forwarder) nextBackend(f *Failure) *upstream.Backend {
 	return next
 }
 
-// maxRedials limits the failed connects per request that fall through to another endpoint without using a retry.
+// maxRedials is the maximum number of failed connection attempts per request that fail over to another endpoint
+// without counting as a retry.
 const maxRedials = 8
 
-// mayRedial reports whether f is a failed connect to one of several endpoints. Trying the other addresses of a name
-// is part of connecting, so the retry policy does not apply.
+// mayRedial reports whether f is a dial failure after which another endpoint of the same backend may be tried.
+// Trying the other addresses of a host name is part of connecting, so the retry policy does not apply.
 func (fw *forwarder) mayRedial(f *Failure) bool {
 	if f == nil || !f.unsent || !mayFailOver(f) {
 		return false
@@ -161,9 +162,9 @@ func (k *replayBody) reset() {
 	k.whole.Store(false)
 }
 
-// keepForRetry starts buffering the body if the request may be retried or is mirrored. wire is the start of
-// the body. With toStream, any method may be retried, because an HTTP/2 backend can reject a request without
-// processing it.
+// keepForRetry starts buffering the body if the request may be retried or is mirrored. wire is the start of the
+// body. If toStream is set, a request with any method may be retried, because an HTTP/2 backend can reject a
+// request without processing it.
 func (u *upload) keepForRetry(wire []byte, toStream bool) {
 	if u.kept.whole.Load() {
 		return
@@ -179,10 +180,11 @@ func (u *upload) keepForRetry(wire []byte, toStream bool) {
 	}
 }
 
-// prepareRetry ends the attempt and waits until the whole body is buffered. It reports whether it succeeded.
+// prepareRetry ends the attempt, waits until the whole body is buffered, and reports whether the request can be
+// resent.
 //
-// It does not interrupt the upload, because the client sends its body only once. The upload and request
-// timeouts still apply.
+// It does not interrupt the upload, because the client sends its body only once. The upload and request timeouts
+// still apply.
 func (fw *forwarder) prepareRetry(f *Failure) bool {
 	if fw.Interrupted() == deadline.CauseTimeout { // the attempt's timeout no longer matters
 		fw.ClearCause()

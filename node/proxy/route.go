@@ -141,5 +141,5 @@ func (r *Route) Listeners() []string { return r.listeners }
 // Rule returns the route's path and match type.
 func (r *Route) Rule() (path string, match resourcev1.PathMatch) { return r.path, r.match }
 
-// Conditions returns the route's other conditions as they appear in its name, or "".
+// Conditions returns the route's method, header and query conditions as they appear in the route name, or "".
 func (r *Route) Conditions() string { return r.conditions }

@@ -11,7 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/selection"
 )
 
-// selectFirst selects the backend for the first attempt. The request may have to wait for a permit.
+// selectFirst selects the backend for the first attempt. The request may have to wait for a circuit breaker
+// permit.
 func (fw *forwarder) selectFirst() (*upstream.Backend, *Failure) {
 	b, err := fw.selection.First(fw.cookies)
 	if err == selection.ErrBusy {
@@ -60,7 +61,7 @@ func unavailable(err error) *Failure {
 	return f
 }
 
-// releasing wraps a tunnel's end callback so that it releases the request's permit.
+// releasing wraps a tunnel's end callback so that it also releases the request's circuit breaker permit.
 func releasing(permit upstream.Permit, ended func(tunnel.Summary)) func(tunnel.Summary) {
 	if permit.Backend() == nil {
 		return ended

@@ -19,7 +19,7 @@ const (
 // tracing policy.
 func (rec *recorder) beginTrace() {
 	var parent []byte
-	// Ignore duplicate traceparent headers, which could conflict.
+	// Ignore traceparent if the header is repeated, since the values could conflict.
 	if at := rec.Request.Lookup(parentField, 0); at >= 0 && rec.Request.Lookup(parentField, at+1) < 0 {
 		parent = rec.Request.Value(at)
 	}

@@ -55,7 +55,7 @@ func (fw *forwarder) startTunnel(client net.Conn, read []byte, ended func(error)
 	return nil
 }
 
-// reporting combines two end callbacks, either of which may be nil.
+// reporting combines two callbacks for the end of a tunnel. Either may be nil.
 func reporting(log func(tunnel.Summary), ended func(error)) func(tunnel.Summary) {
 	if ended == nil {
 		return log

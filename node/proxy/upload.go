@@ -46,8 +46,8 @@ type upload struct {
 
 	rejected atomic.Bool // see request.rejected
 
-	// responded is set both when the goroutine exits and when deliverRest starts reading from the backend.
-	// Whichever happens second finds it already set.
+	// responded is set both when the upload goroutine exits and when deliverRest starts reading from the
+	// backend. Whichever happens second finds the flag already set.
 	responded   atomic.Bool
 	restTimeout time.Duration // per-read body timeout after the response; written before responded is set
 }
@@ -69,7 +69,7 @@ func (u *upload) reset() {
 	*u = upload{req: u.req, done: u.done, arrival: u.arrival, kept: replayBody{wire: u.kept.wire}}
 }
 
-// wait waits for the goroutine's outcome.
+// wait waits for the upload goroutine to finish and stores its outcome.
 func (u *upload) wait() { u.outcome, u.running = <-u.done, false }
 
 // poll is like wait, but does not block. It reports whether the outcome was available.
@@ -202,8 +202,8 @@ func (fw *forwarder) deliverRest() {
 	fw.upload.wait()
 }
 
-// endsSoon reports whether the last write completes within RestInterval. It has usually completed by the time
-// the backend responds.
+// endsSoon waits up to RestInterval for the upload's final write and reports whether it completed. The write has
+// usually completed by the time the backend responds.
 func (u *upload) endsSoon() bool {
 	if u.poll() {
 		return true
@@ -280,8 +280,8 @@ func (u *upload) noteProgress(n int64, done bool) {
 	}
 }
 
-// end waits for the goroutine, interrupting it if it is still sending. to is the backend connection, or nil
-// if it is already closed. The connection can be reused only if the whole body was sent.
+// end waits for the upload goroutine, interrupting it if it is still sending. to is the backend connection, or
+// nil if that connection is already closed. The connection can be reused only if the whole body was sent.
 func (u *upload) end(to *upstream.Conn) {
 	if !u.running || u.poll() {
 		return

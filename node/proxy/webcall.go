@@ -35,7 +35,8 @@ func (req *request) checkWebCall() *Failure {
 
 // holdWebMessage reports whether a unary response message of size bytes may be buffered until its trailers arrive.
 func (req *request) holdWebMessage(size int) bool {
-	// The message is copied once. The same claim covers the request body that is kept for a retry.
+	// The message is copied once. The same memory budget claim covers the request body that is buffered for a
+	// retry.
 	return size <= maxUnsizedCall && req.claims.kept.Grow(req.Owner(), budget.Copies, maxKept+2*size)
 }
 

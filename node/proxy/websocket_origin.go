@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// foreignHost returns the Host for b if it differs from the Origin of a same-site WebSocket, or "" otherwise.
-// Servers that compare the two (RFC 6455 section 10.2) respond with 403.
+// foreignHost returns the Host header sent to b if it differs from the Origin of a same-site WebSocket request,
+// or "" otherwise. Servers that compare the two headers (RFC 6455 section 10.2) respond with 403.
 func (tr *translator) foreignHost(b *upstream.Backend) string {
 	if !tr.ctx.Target.Upgrade || !tr.Request.Has(http1.Origin) {
 		return ""

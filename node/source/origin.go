@@ -13,12 +13,14 @@ var ErrCanceled = errors.New("request canceled")
 // An Origin provides access to a route's backends for a source in front of them, such as the cache. It belongs
 // to one request.
 type Origin interface {
-	// Part selects the request's split part ahead of Fetch and returns its number, or 0 without a split.
+	// Part selects the request's traffic split part before Fetch is called and returns its number, or 0 if the
+	// route has no split.
 	Part() int
 	// AppendHeader appends the header lines that a backend would receive.
 	AppendHeader(dst []byte) ([]byte, error)
-	// Fetch forwards the request, at most once. If the source returns the response unchanged, the engine relays
-	// it. After an error, the source may return nil to have the engine report it.
+	// Fetch forwards the request to a backend, at most once. If the source returns the response unchanged, the
+	// engine relays that response. After an error, the source may return nil to have the engine report the
+	// error.
 	Fetch() (*filter.Response, error)
 	// Body returns the body of the fetched response, and whether it has arrived completely. Another goroutine
 	// may read it until the engine closes the Reader of the source's response.

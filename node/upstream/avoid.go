@@ -26,8 +26,8 @@ func (b *Backend) Identity() (id [16]byte) {
 	return id
 }
 
-// Avoid sets whether pools prefer other backends. It handles failures seen only by this node and is
-// independent of the verdict. A pool with no alternative still uses the backend.
+// Avoid sets whether pools prefer other backends over b. It is meant for failures seen only by this node and is
+// independent of the health verdict. A pool with no alternative still uses b.
 func (b *Backend) Avoid(avoid bool) {
 	b.mu.Lock()
 	changed := b.avoided.Swap(avoid) != avoid

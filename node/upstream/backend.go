@@ -20,7 +20,8 @@ import (
 // Backend is an upstream server with its health verdict, counters and connections, or a name that resolves to
 // several servers. It is safe for concurrent use. Backends are compared by pointer.
 type Backend struct {
-	// Scans of many endpoints read only the fields up to id.tcp, which should span few cache lines.
+	// Loops over many endpoints read only the fields up to id.tcp, so keep those fields within a few cache
+	// lines.
 	endpoint  *endpoint    // nil unless the backend is itself an endpoint
 	set       *endpointSet // nil unless the backend has endpoints
 	verdict   atomic.Pointer[Verdict]
@@ -52,9 +53,9 @@ type Backend struct {
 	latency    balance.Latency
 	began      atomic.Pointer[time.Time] // when slow start began, or nil
 
-	// mu guards pools. It also ensures that verdict and avoided change atomically with the snapshot of pools
-	// to rebuild. No pool lock is acquired while it is held. An endpoint uses its parent's pools, and its mu
-	// precedes the parent's.
+	// mu guards pools. It also makes a change to verdict or avoided atomic with taking the snapshot of the pools
+	// to rebuild. No pool lock is acquired while mu is held. An endpoint uses its parent's pools; the endpoint's
+	// mu must be locked before the parent's mu.
 	mu    sync.Mutex
 	pools map[*Pool]struct{}
 }
@@ -82,7 +83,8 @@ func (b *Backend) init(r *Registry, id identity, s Spec) *Backend {
 // and closes its idle connections. In-flight requests continue.
 func (b *Backend) Release() { b.registry.release(b) }
 
-// Address returns the configured name, as [model.BackendAddress] formats it. Endpoints share their backend's.
+// Address returns the configured address, as formatted by [model.BackendAddress]. For an endpoint, it returns
+// the parent backend's address.
 func (b *Backend) Address() string { return b.address }
 
 // Authority returns the Host header value: host:port, omitting the scheme's default port (RFC 9110 section
@@ -103,7 +105,8 @@ func (b *Backend) Counters() Counters {
 	return b.ownCounters()
 }
 
-// AddAttempts adds Attempts to sum, including all current and former endpoints.
+// AddAttempts adds the backend's attempt counts to sum, including the counts of all current and former
+// endpoints.
 func (b *Backend) AddAttempts(sum *meter.Counts) {
 	if b.set == nil {
 		b.Attempts.AddTo(sum)
@@ -136,14 +139,15 @@ func (b *Backend) CountRequest() { b.requests.Add(1) }
 // requests canceled by the client.
 func (b *Backend) CountFailure() { b.failures.Add(1) }
 
-// Verdict returns the current verdict, initially Unknown.
+// Verdict returns the current health verdict, initially Unknown.
 func (b *Backend) Verdict() Verdict { return *b.verdict.Load() }
 
-// acceptsTraffic reports whether the verdict allows requests.
+// acceptsTraffic reports whether the current health verdict allows the backend to receive requests.
 func (b *Backend) acceptsTraffic() bool { return b.accepts(b.verdict.Load().State) }
 
-// accepts reports whether a state allows requests. A TCP backend must pass its check first, because it could
-// be a database replica. A TCP backend's host name never qualifies, only its endpoints.
+// accepts reports whether the backend may receive traffic in health state s. A TCP backend must pass its health
+// check first, because it could be a database replica. If a TCP backend is a host name, only its resolved
+// endpoints receive traffic.
 func (b *Backend) accepts(s State) bool {
 	if b.id.tcp {
 		return s == Healthy && b.set == nil
@@ -151,13 +155,13 @@ func (b *Backend) accepts(s State) bool {
 	return s != Unhealthy
 }
 
-// SetVerdict replaces the verdict, updates the backend's pools, and calls Options.Changed if the state or
-// reason changed. The caller preserves Since if only the reason changes.
+// SetVerdict replaces the health verdict, updates the backend's pools, and calls Options.Changed if the state or
+// reason changed. If only the reason changes, the caller must preserve v.Since.
 func (b *Backend) SetVerdict(v Verdict) {
 	b.mu.Lock()
 	old := b.verdict.Swap(&v)
 	var concerned []*Pool
-	// An endpoint that is still being added is covered by the rebuild that adds it.
+	// An endpoint that is still being added needs no rebuild here, because adding it rebuilds the pools.
 	proven := b.endpoint != nil && b.endpoint.unproven && old.State == Unknown &&
 		b.endpoint.parent.EndpointByKey(b.endpoint.key) == b
 	if b.accepts(old.State) != b.accepts(v.State) || proven {
@@ -176,7 +180,7 @@ func (b *Backend) SetVerdict(v Verdict) {
 	}
 }
 
-// beginSlowStart starts the ramp-up of a new backend, unless the node is starting too.
+// beginSlowStart starts the traffic ramp-up of a new backend, unless the node itself is still starting.
 func (b *Backend) beginSlowStart() {
 	if b.registry.serving.Load() {
 		now := time.Now()
@@ -218,8 +222,8 @@ func (b *Backend) DialHTTP2(ctx context.Context) (net.Conn, error) {
 	})
 }
 
-// dialAs dials with a different TLS server name. If the handshake fails, it retries with the configured name:
-// clients choose the name and must not be able to make a backend look broken.
+// dialAs dials with the TLS server name in as. If the handshake fails, it retries with the configured server
+// name, because clients control as.Name and must not be able to make a backend appear unhealthy.
 func (b *Backend) dialAs(ctx context.Context, as Identity) (net.Conn, error) {
 	own := as.offer.in(b.tls)
 	if b.tls == nil || len(as.Name) == 0 {
@@ -232,8 +236,8 @@ func (b *Backend) dialAs(ctx context.Context, as Identity) (net.Conn, error) {
 	return conn, err
 }
 
-// dial opens a connection, with TLS unless config is nil. A non-zero port replaces the backend's. header is
-// an Identity.ProxyHeader, which is not sent to another port.
+// dial opens a connection, with TLS unless config is nil. A non-zero port overrides the backend's port. header
+// is an Identity.ProxyHeader; it is sent only on connections to the backend's own port.
 func (b *Backend) dial(ctx context.Context, config *tls.Config, port uint32, header string) (net.Conn, error) {
 	if _, given := ctx.Deadline(); !given {
 		var cancel context.CancelFunc

@@ -29,7 +29,8 @@ type limits struct {
 	cluster               bool // use load.shares instead of these limits
 }
 
-// load counts in-flight and queued requests. It is inherited by the next pool of the same name.
+// load counts a pool's in-flight and queued requests. When a pool is replaced, the new pool with the same name
+// inherits the load.
 type load struct {
 	// mu guards the fields below. Nothing blocks while it is held.
 	mu           sync.Mutex
@@ -79,8 +80,8 @@ func newBreaker(c *resourcev1.CircuitBreaker, before *Pool) *breaker {
 	return b
 }
 
-// lock acquires mu on behalf of a request. A new pool's first request activates its limits, even for requests
-// queued on an older pool, so that those benefit from raised limits instead of timing out.
+// lock acquires mu on behalf of a request. The first request on a new pool activates that pool's limits. They
+// also apply to requests queued on an older pool, which then benefit from raised limits instead of timing out.
 func (b *breaker) lock() {
 	b.mu.Lock()
 	if b.number > b.newest {
@@ -151,9 +152,9 @@ func (p *Pool) tryAcquire(hash uint64, tried []*Backend, beside Permit) (permit 
 	return Permit{}, slices.ContainsFunc(p.eligible.Load().backends, untried)
 }
 
-// selectWithRoom selects a backend below its limit. If all are full, it caches that result until a permit is
-// released, and then checks only that permit's backend. Otherwise every request would scan all backends at
-// peak load.
+// selectWithRoom selects a backend that is below its concurrency limit. If all backends are at the limit, it
+// caches that result until a permit is released, and then checks only that permit's backend. Otherwise every
+// request would scan all backends at peak load.
 func (p *Pool) selectWithRoom(hash uint64, tried []*Backend) *Backend {
 	b, t := p.breaker, p.eligible.Load()
 	if b.saturated.eligible == t {
@@ -190,7 +191,7 @@ func (b *breaker) newPermit(at *Backend, beside Permit) Permit {
 // atMaxRequests reports whether the pool has reached its request limit.
 func (l *load) atMaxRequests() bool { return l.reached(l.limits.requests, allBackends, l.requests) }
 
-// atMaxConnections reports whether the backend has reached its limit.
+// atMaxConnections reports whether the backend has reached its max_connections limit.
 func (l *load) atMaxConnections(at *Backend) bool {
 	return l.limits.connections > 0 && l.reached(l.limits.connections, at.address, l.connections[at.address])
 }

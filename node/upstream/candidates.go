@@ -9,7 +9,7 @@ import (
 	"github.com/pyserve/pyserve/config/model"
 )
 
-// candidate is a static member or an endpoint of a member, as of one rebuild.
+// candidate is a snapshot of a static member or of a member's endpoint, taken during a pool rebuild.
 type candidate struct {
 	*Backend
 	member, index int32  // positions in Pool.members and in the member's endpoints; index is -1 for a member
@@ -31,7 +31,8 @@ const (
 	tiers                = 4 // number of combinations of the two flags
 )
 
-// rankUnproven sorts after all SRV priorities.
+// rankUnproven is added to the rank of a new endpoint that has no health verdict yet, so that it sorts after all
+// SRV priorities.
 const rankUnproven = 1 << 16
 
 // appendCandidates appends the pool's candidates in member order. lists holds the members' endpoints, or is nil.
@@ -41,8 +42,8 @@ func (p *Pool) appendCandidates(all []candidate, lists []*endpointList, pace *bu
 		if m.Backup {
 			c.tier = tierBackup
 		}
-		// A host name without addresses is its own candidate: requests wait for its first lookup, or fail with
-		// its error.
+		// A host name with no resolved addresses is itself the candidate: requests wait for its first DNS
+		// lookup, or fail with the lookup error.
 		if set := m.Backend.set; set == nil || len(lists[i].backends) == 0 && set.feed.isHost() {
 			c.Backend, c.inRotation, c.healthy = m.Backend, m.Weight > 0 && m.Backend.Drained() == nil, m.Backend.acceptsTraffic()
 			c.isAvoided, c.unresponsive = c.Avoided(), c.responses.ejection.Load() != nil
@@ -127,7 +128,8 @@ func (p *Pool) preferred(t *eligible, usable, scratch []candidate, lists []*endp
 	return chosen
 }
 
-// healthyFirst orders candidates by verdict. They differ only in a pool that fails open.
+// healthyFirst sorts healthy candidates before unhealthy ones. Both kinds are usable only in a pool that fails
+// open.
 func healthyFirst(a, b candidate) int {
 	switch {
 	case a.healthy == b.healthy:
@@ -147,7 +149,8 @@ func memberRun(all []candidate) int {
 	return n
 }
 
-// weightScale is divisible by 1 to 16, so that small sets divide a weight exactly.
+// weightScale is divisible by every integer from 1 to 16, so that a member's weight divides evenly among a small
+// number of endpoints.
 const weightScale = 720720
 
 // weightsOf divides each member's weight among its chosen endpoints.
@@ -217,8 +220,8 @@ func (p *Pool) OldestEndpoint(member *Backend) (oldest *Backend) {
 	return oldest
 }
 
-// KeepsTunnel reports whether a tunnel to the member's endpoint at address may stay open. Tunnels to a host name
-// always may, since a DNS answer often lists only some of the servers.
+// KeepsTunnel reports whether a tunnel to the member's endpoint at address may stay open. It always returns true
+// if the member is a host name, since a DNS answer often lists only some of the servers.
 func (p *Pool) KeepsTunnel(member *Backend, address string) bool {
 	if member.set == nil || member.set.feed.isHost() {
 		return true

@@ -31,7 +31,8 @@ func (p *Pool) ClusterLimits(name string, backends []string) (all []concurrency.
 	return all
 }
 
-// clusterLimit returns one of n limits, among which the pool's queued and rejected requests are divided equally.
+// clusterLimit returns the cluster-wide limit for key. The pool has n such limits, and each reports 1/n of the
+// pool's queued, admitted and rejected requests.
 func (l *load) clusterLimit(name, key string, limit, n int) concurrency.Limit {
 	usage := func() concurrency.Usage {
 		l.mu.Lock()

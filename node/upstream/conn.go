@@ -61,7 +61,7 @@ func (b *Backend) OpenAs(ctx context.Context, as Identity) (*Conn, error) {
 	return b.own(conn, as), nil
 }
 
-// own registers conn as an exclusive connection.
+// own wraps conn in a Conn and registers it as a non-multiplexed connection to b.
 func (b *Backend) own(conn net.Conn, as Identity) *Conn {
 	c := newConn(b, conn)
 	c.name, c.accepted, c.proxyHeader = string(as.Name), as.Accepted, as.ProxyHeader
@@ -202,14 +202,14 @@ func (c *Conn) Alive() bool {
 	return !ended && !readable
 }
 
-// Keep returns the connection to the idle list. The response must be fully read and no deadline may be set.
-// Keep closes the connection instead if the backend was released, and closes the
-// oldest idle connection at Options.MaxIdleConns. It does nothing if c is already closed or idle.
+// Keep returns the connection to the idle list. The response must be fully read and no deadline may be set. If
+// the backend was released, Keep closes the connection instead. If Options.MaxIdleConns is reached, Keep closes
+// the oldest idle connection. It does nothing if c is already closed or idle.
 //
 // idle is the idle timeout; zero means Options.IdleTimeout.
 //
-// For an HTTP/2 stream, the shared connection is kept and c must not be used again. A negative idle closes
-// the shared connection unless it has other requests.
+// For an HTTP/2 stream, the shared connection is kept and c must not be used again. A negative idle timeout
+// closes the shared connection unless it has other requests.
 func (c *Conn) Keep(idle time.Duration) {
 	if c.stream != nil {
 		c.keepStream(idle)
@@ -224,9 +224,9 @@ func (c *Conn) Keep(idle time.Duration) {
 	}
 }
 
-// Hold reserves the connection for the caller until Resume, without counting it as in use. If Keep would
-// close it, Hold does so and returns false. A held connection is closed when its backend is released,
-// and at Options.MaxConns if the backend has no idle connection to close.
+// Hold reserves the connection for the caller until Resume, without counting it as in use. If the connection is
+// not reusable, Hold closes it and returns false. A held connection is closed when its backend is released, or
+// when Options.MaxConns is reached and the backend has no idle connection to close.
 func (c *Conn) Hold() bool {
 	if c.stream != nil || c.secured && c.hasUnreadData() || !c.backend.conns.hold(c) {
 		c.Close()
@@ -238,8 +238,9 @@ func (c *Conn) Hold() bool {
 // Resume undoes Hold. It returns false if the connection has been closed.
 func (c *Conn) Resume() bool { return c.backend.conns.resume(c) }
 
-// LimitRequests records the backend's Keep-Alive max parameter and reports whether another request is
-// allowed. It handles both backends that count down and those that repeat the total.
+// LimitRequests records the max parameter of the backend's Keep-Alive header and reports whether another request
+// is allowed on the connection. It works whether the backend decrements max in each response or always sends the
+// same value.
 func (c *Conn) LimitRequests(limit int) (more bool) {
 	if c.requestsLeft == 0 || c.requestsLeft > limit {
 		c.requestsLeft = limit

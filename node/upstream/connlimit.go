@@ -13,9 +13,9 @@ import (
 const (
 	// retryOpen is the polling interval while Open waits for a connection slot.
 	retryOpen = 10 * time.Millisecond
-	// maxShare limits a backend's connections to this multiple of the free slots. A busy backend can use 8/9
-	// of all connections, leaving the rest for the others if it hangs. The limit does not apply to a sole
-	// backend.
+	// maxShare limits a backend's connections to this multiple of the free connection slots. A busy backend can
+	// use at most 8/9 of all connections, so that other backends can still connect if it hangs. The limit does
+	// not apply if there is only one backend.
 	maxShare = 8
 )
 
@@ -96,15 +96,15 @@ func (r *Registry) await(ctx context.Context, awaiting chan struct{}, retry func
 	}
 }
 
-// makeRoom closes idle connections. If it finds none, it skips further scans for retryOpen, because each scan
-// locks every backend.
+// makeRoom closes idle connections to free connection slots. If it finds none, it skips further scans for the
+// retryOpen interval, because each scan locks every backend.
 func (r *Registry) makeRoom() {
 	now, next := r.sweeper.current(), r.nextScan.Load()
 	if now < next || !r.nextScan.CompareAndSwap(next, now+int64(retryOpen)) {
 		return
 	}
-	// Scan at most once a second; otherwise a hung backend would force a healthy service to reconnect for every
-	// request.
+	// Close idle service connections at most once a second; otherwise a hung backend would force a healthy
+	// service to reconnect for every request.
 	if next := r.nextServiceScan.Load(); now >= next && r.nextServiceScan.CompareAndSwap(next, now+int64(time.Second)) {
 		r.options.CloseIdleServices()
 	}

@@ -140,8 +140,9 @@ func (s *conns) detachedClosed() {
 // belong to other server names.
 const maxTries = 256
 
-// take returns the newest connection idle for at most maxIdle nanoseconds. Zero means the registry's timeout,
-// which the sweeper enforces, so its coarse clock suffices.
+// take returns the newest connection that has been idle for at most maxIdle nanoseconds. A zero maxIdle means
+// the registry's idle timeout. The sweeper enforces that timeout, so the sweeper's coarse clock is accurate
+// enough.
 func (s *conns) take(maxIdle int64, as Identity) *Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -216,8 +217,8 @@ func (s *conns) unlink(c *Conn) {
 	s.busy.Add(1)
 }
 
-// expire closes idle connections whose individual timeout has expired at now, and others idle since limit or
-// earlier. It returns the number closed.
+// expire closes the idle connections that have expired and returns their number. A connection with its own idle
+// timeout is checked against now; any other connection expires if it became idle at or before limit.
 func (s *conns) expire(limit, now int64) int {
 	s.mu.Lock()
 	old := s.detach(limit, now)
@@ -226,8 +227,8 @@ func (s *conns) expire(limit, now int64) int {
 	return len(old)
 }
 
-// closeOldest closes the oldest idle connection or, failing that, a held one. It reports whether it closed
-// any.
+// closeOldest closes the oldest idle connection or, if there is none, a connection reserved by Hold. It reports
+// whether it closed a connection.
 func (s *conns) closeOldest() bool {
 	s.mu.Lock()
 	c := s.oldest

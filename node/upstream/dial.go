@@ -9,7 +9,7 @@ import (
 
 var errNoEndpoints = errors.New("no endpoints")
 
-// connect opens the underlying TCP or Unix connection. A non-zero port replaces the backend's.
+// connect opens the underlying TCP or Unix connection. A non-zero port overrides the backend's port.
 func (b *Backend) connect(ctx context.Context, port uint32) (conn net.Conn, err error) {
 	if b.spec.Socket != "" {
 		return b.registry.options.DialContext(ctx, "unix", b.spec.Socket)
@@ -25,7 +25,8 @@ func (b *Backend) connect(ctx context.Context, port uint32) (conn net.Conn, err 
 	return conn, err
 }
 
-// connectByName serves requests that selected a host name before it had endpoints. It waits for the first lookup.
+// connectByName dials for a request that selected a host name backend before the name had any endpoints. It
+// waits for the first DNS lookup.
 func (b *Backend) connectByName(ctx context.Context, port uint32) (conn net.Conn, err error) {
 	if !b.set.feed.isHost() {
 		return nil, errNoEndpoints

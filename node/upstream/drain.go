@@ -8,8 +8,9 @@ type Drain struct {
 	Since  time.Time
 }
 
-// SetDrained replaces the set of drained backend and endpoint addresses. They get no new requests, except from
-// clients with a sticky cookie, even if the pool has no alternative. The set also applies to backends acquired later.
+// SetDrained replaces the set of drained backend and endpoint addresses. Even if the pool has no alternative, a
+// drained address gets no new requests, except from clients with a sticky cookie. The set also applies to
+// backends acquired later.
 func (r *Registry) SetDrained(drained map[string]Drain) {
 	var changed []*Backend
 	r.mu.Lock()

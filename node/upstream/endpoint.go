@@ -15,14 +15,14 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/balance"
 )
 
-// endpoint holds the additional state of a Backend that is one address of another.
+// endpoint holds the additional state of a Backend that represents one address of a parent Backend.
 type endpoint struct {
 	parent  *Backend
 	address string
 	key     uint64 // hash of address
 	joined  uint64 // the endpointSet.version that added it
-	// unproven is set if the endpoint joined a running set. It gets no requests before its first check as long
-	// as another endpoint is healthy.
+	// unproven is set if the endpoint was added to a set that was already serving. Such an endpoint gets no
+	// requests before its first health check, as long as another endpoint is healthy.
 	unproven bool
 
 	weight, priority, state atomic.Uint32
@@ -98,7 +98,8 @@ func (s *endpointSet) apply(l listing) {
 	s.version++
 	kept := len(old.backends) - len(c.removed)
 	for _, b := range c.added {
-		// If most endpoints are replaced at once, the first new one to pass its check would get all requests.
+		// Mark new endpoints as unproven only if at least half of the old endpoints remain. Otherwise the first
+		// new endpoint to pass its health check would get all requests.
 		b.endpoint.unproven = kept > 0 && 2*kept >= len(old.backends)
 		b.endpoint.joined = s.version
 		if len(old.backends) == 0 {
@@ -123,8 +124,8 @@ type endpointChanges struct {
 	edited         bool       // some endpoint has a new weight, priority or state
 }
 
-// compare creates the endpoints that l adds, and updates those that it edits. It accesses no other endpoint, since
-// cache misses dominate the cost of a large set.
+// compare creates the endpoints that are new in l and updates the endpoints whose weight, priority or state
+// changed. It does not access unchanged endpoints, since CPU cache misses dominate the cost for a large set.
 func (s *endpointSet) compare(old *endpointList, l listing, pace *bundle.Pace) (c endpointChanges) {
 	for before, i, j := &s.applied, 0, 0; i < len(before.endpoints) || j < len(l.endpoints); {
 		if (i+j)%128 < 2 {
@@ -175,7 +176,7 @@ func (c *endpointChanges) edit(b *Backend, listed model.Endpoint, priority uint1
 	c.edited = true
 }
 
-// with returns the successor of l, and marks the removed endpoints.
+// with returns a copy of l with the changes in c applied, and marks the removed endpoints.
 func (l *endpointList) with(c endpointChanges, version uint64) *endpointList {
 	size := len(l.backends) + len(c.added) - len(c.removed)
 	next := &endpointList{backends: make([]*Backend, 0, size), keys: make([]uint64, 0, size), version: version}
@@ -211,7 +212,8 @@ func (l *endpointList) with(c endpointChanges, version uint64) *endpointList {
 	return next
 }
 
-// setEmpty reports a set without endpoints. A host name is left to its health check, which fails with the DNS error.
+// setEmpty updates the parent's health verdict when the set has no endpoints. For a host name, it starts the
+// parent's health check instead, which fails with the DNS error.
 func (s *endpointSet) setEmpty(reason string) {
 	if s.feed.isHost() {
 		s.watch(true)
@@ -238,8 +240,9 @@ func (s *endpointSet) watch(on bool) {
 	}
 }
 
-// forgetIdle forgets removed endpoints without requests, and reports whether there were any. It waits for minPause,
-// since a request that has just selected an endpoint is not yet in flight.
+// forgetIdle discards removed endpoints that have no in-flight requests, and reports whether it discarded any.
+// It keeps an endpoint for at least minPause after removal, since a request that has just selected the endpoint
+// is not yet counted as in flight.
 func (s *endpointSet) forgetIdle() bool {
 	old, now := s.list.Load(), time.Now()
 	draining := slices.DeleteFunc(slices.Clone(old.draining), func(b *Backend) bool {
@@ -267,7 +270,8 @@ func (t *totals) add(b *Backend) {
 	b.Attempts.AddTo(&t.attempts)
 }
 
-// totals sums all current and former endpoints, so that counters never decrease. It acquires feed.mu.
+// totals sums the counters of all current and former endpoints, so that the totals never decrease. It acquires
+// feed.mu.
 func (s *endpointSet) totals() (sum totals) {
 	s.feed.mu.Lock()
 	defer s.feed.mu.Unlock()
@@ -334,7 +338,8 @@ func (r *Registry) removeEndpoints(removed []*Backend) {
 	group.Wait()
 }
 
-// listedAs returns an endpoint's state at its source. Other backends are always active.
+// listedAs returns an endpoint's state as reported by its discovery source. A backend that is not an endpoint is
+// always active.
 func (b *Backend) listedAs() model.EndpointState {
 	if b.endpoint == nil {
 		return model.EndpointActive
@@ -342,7 +347,8 @@ func (b *Backend) listedAs() model.EndpointState {
 	return model.EndpointState(b.endpoint.state.Load())
 }
 
-// Listed returns an endpoint's state at its source. ok is false if the source has removed it.
+// Listed returns an endpoint's state as reported by its discovery source. ok is false if the source has removed
+// the endpoint.
 func (b *Backend) Listed() (state model.EndpointState, ok bool) {
 	state = b.listedAs()
 	return state, state != endpointRemoved

@@ -3,8 +3,8 @@ package upstream
 import "slices"
 
 // mustFailOpen reports whether the percentage of healthy candidates is below PoolOptions.PanicPercent in the
-// first tier that has any. A request that might succeed is better than a certain 503: the check may be wrong,
-// or the backend may have recovered.
+// first tier that has a healthy candidate. A request that might succeed is better than a certain 503: the health
+// check may be wrong, or the backend may have recovered.
 func (p *Pool) mustFailOpen(all []candidate) bool {
 	var total, healthy [tiers]uint64
 	for _, c := range all {
@@ -30,7 +30,7 @@ func (b *Backend) reportServed() {
 	}
 }
 
-// FailsOpen reports whether the pool ignores the verdicts because too few members are healthy.
+// FailsOpen reports whether the pool ignores health verdicts because too few members are healthy.
 func (p *Pool) FailsOpen() bool {
 	t := p.eligible.Load()
 	return t != nil && t.failOpen // t is nil during NewPool

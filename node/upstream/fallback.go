@@ -16,23 +16,27 @@ import (
 )
 
 const (
-	// fallbackDelay is how long a connect may be pending before another address is tried (RFC 8305 section 5).
+	// fallbackDelay is the time to wait for a connection attempt before also trying another address (RFC 8305
+	// section 5).
 	fallbackDelay = 250 * time.Millisecond
 	// affinityDelay replaces fallbackDelay for sticky and hashed requests. It outlasts one lost SYN, which is
 	// retransmitted after a second (RFC 6298 section 2.1).
 	affinityDelay = time.Second + fallbackDelay
-	// maxFallbacks limits the other addresses that one stalled connect races.
+	// maxFallbacks is the maximum number of other addresses that are dialed in parallel with a stalled
+	// connection attempt.
 	maxFallbacks = 3
 )
 
 // OpenFunc is [Backend.OpenAs], [Backend.OpenStream] or [Backend.OpenNegotiated].
 type OpenFunc func(*Backend, context.Context, Identity) (*Conn, error)
 
-// OpenWithFallback opens a connection to b. If b is an address of a host name and stalls, it races the name's other
-// addresses, except those in tried, so the connection may belong to another endpoint. That endpoint shares b's Permit.
-// An error is always b's. affinity delays the race, for a request that should stay on b.
+// OpenWithFallback opens a connection to b. If b is an endpoint of a host name and its dial stalls, the name's
+// other endpoints, except those in tried, are dialed in parallel. The returned connection may therefore belong
+// to another endpoint, which shares b's Permit. A returned error always comes from b's dial. Set affinity to
+// delay the fallback for a request that should stay on b.
 //
-// A stall is not a failure: if b loses, its dial finishes in the background, and only a real error counts against it.
+// A stall is not a failure: if another endpoint connects first, b's dial finishes in the background, and counts
+// against b only if it fails.
 func (p *Pool) OpenWithFallback(
 	ctx context.Context, b *Backend, tried []*Backend, affinity bool, open OpenFunc, as Identity,
 ) (*Conn, error) {
@@ -65,7 +69,8 @@ func (p *Pool) OpenWithFallback(
 	if affinity {
 		delay = affinityDelay
 	}
-	// An endpoint that is always slow keeps its share of the requests.
+	// Wait at least twice the last dial time, so that an endpoint that is always slow keeps its share of the
+	// requests.
 	stall := time.NewTimer(max(delay, 2*time.Duration(b.dialTime.Load())))
 	defer stall.Stop()
 	select {
@@ -112,7 +117,8 @@ func (r *Registry) finishInBackground(cancel, wait func()) {
 	}
 }
 
-// fallbacksFor returns the endpoints that may replace b, starting with the other address family.
+// fallbacksFor returns the endpoints to try if a dial to b stalls. Endpoints of the other address family come
+// first.
 func (p *Pool) fallbacksFor(b *Backend, tried []*Backend) []*Backend {
 	var others [2][]*Backend // other family, same family
 	for _, e := range b.endpoint.parent.Endpoints() {
@@ -135,8 +141,8 @@ func (p *Pool) fallbacksFor(b *Backend, tried []*Backend) []*Backend {
 	return all[:min(len(all), maxFallbacks)]
 }
 
-// dialStaggered returns the first connection of n dials, and its index. Each dial starts when an earlier one has
-// failed, or fallbackDelay after the previous one.
+// dialStaggered runs up to n dials and returns the first connection established and the index of its dial. Each
+// dial starts when an earlier dial has failed, or fallbackDelay after the previous dial started.
 func dialStaggered[C io.Closer](ctx context.Context, n int, dial func(context.Context, int) (C, error)) (C, int, error) {
 	type result struct {
 		conn  C

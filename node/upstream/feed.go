@@ -39,7 +39,7 @@ type feed struct {
 	drained  time.Time     // when Options.Draining was last called
 }
 
-// listing is what a source has reported.
+// listing is the endpoint list reported by a discovery source.
 type listing struct {
 	endpoints  []model.Endpoint
 	priorities []uint16 // parallel to endpoints; nil if all are zero
@@ -113,9 +113,10 @@ func (f *feed) release() {
 	f.later.stop()
 }
 
-// SetEndpoints replaces the endpoints of the backends whose Source.Key is key, including future ones. Remaining
-// endpoints keep their state. A nil list forgets the key. The list is retained and must not be modified. A list
-// of up to 256 endpoints takes effect before SetEndpoints returns, and a larger one within about half a second.
+// SetEndpoints replaces the endpoints of the backends whose Source.Key is key, including backends acquired
+// later. Endpoints that remain in the list keep their state. A nil list removes the key. The list is retained
+// and must not be modified. A list of up to 256 endpoints takes effect before SetEndpoints returns, and a larger
+// list within about half a second.
 func (r *Registry) SetEndpoints(key string, endpoints []model.Endpoint) {
 	r.mu.Lock()
 	if r.closed {
@@ -134,7 +135,8 @@ func (r *Registry) SetEndpoints(key string, endpoints []model.Endpoint) {
 	f.set(listing{endpoints: endpoints[:min(len(endpoints), model.MaxEndpoints)]})
 }
 
-// SetDrainTime sets the duration passed to Options.Draining for the endpoints next removed from key's list.
+// SetDrainTime sets the duration that is passed to Options.Draining when endpoints are later removed from key's
+// endpoint list.
 func (r *Registry) SetDrainTime(key string, d time.Duration) {
 	r.mu.Lock()
 	f := r.feeds[key]
@@ -200,7 +202,7 @@ func (f *feed) set(l listing) {
 	}
 }
 
-// update applies a new list, and tracks draining endpoints until they are idle.
+// update applies the pending endpoint list, if any, and tracks draining endpoints until they are idle.
 func (f *feed) update() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -246,8 +248,8 @@ func (f *feed) attach(b *Backend) {
 	}
 }
 
-// detach shuts down a released backend's endpoints and drops its reference. In-flight requests of an old generation
-// may still select them.
+// detach shuts down a released backend's endpoints and drops the backend's reference to the feed. In-flight
+// requests of an old generation may still select those endpoints.
 func (f *feed) detach(b *Backend) {
 	f.mu.Lock()
 	f.backends = slices.DeleteFunc(f.backends, func(other *Backend) bool { return other == b })
@@ -273,8 +275,8 @@ func (r *Registry) Answers() map[string]*dns.Answer {
 // AnswersVersion returns a number that changes whenever the records or errors in Answers do.
 func (r *Registry) AnswersVersion() uint64 { return r.answers.Load() }
 
-// RestoreAnswers supplies the result of Answers from before a restart. Backends acquired later use it if their first
-// lookup fails or is slow.
+// RestoreAnswers supplies the DNS answers that Answers returned before a restart. Backends acquired later use
+// these answers if their first lookup fails or is slow.
 func (r *Registry) RestoreAnswers(answers map[string]*dns.Answer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -14,10 +14,10 @@ type outliers struct {
 	onEjection   func(*Backend)
 }
 
-// DetectOutliers makes the pool skip backends ejected by d, unless fewer than panicPercent of its members
-// would remain. d must already contain Endpoints, keyed by Identity; call DetectOutliers again when they
-// change. onEjection is called on the goroutine
-// of the request that caused an ejection, and must not block.
+// DetectOutliers makes the pool skip backends ejected by d, unless fewer than panicPercent of the pool's members
+// would remain. d must already contain the backends that p.Endpoints yields, keyed by Identity; call
+// DetectOutliers again when those backends change. onEjection is called on the goroutine of the request that
+// caused an ejection, and must not block.
 func (p *Pool) DetectOutliers(d *outlier.Detector, panicPercent uint32, onEjection func(*Backend)) {
 	g := &outliers{
 		detector: d, records: make(map[*Backend]*outlier.Record, len(p.members)),

@@ -34,8 +34,8 @@ type PoolOptions struct {
 	// SlowStart is the ramp-up time for a new or recovered backend. Zero disables it. Hash policies ignore
 	// it.
 	SlowStart time.Duration
-	// PanicPercent is the healthy percentage below which the pool fails open and ignores verdicts. Zero means
-	// never.
+	// PanicPercent is the percentage of healthy backends below which the pool fails open and ignores health
+	// verdicts. If zero, the pool never fails open.
 	PanicPercent uint32
 	// Random returns 64 random bits. It is called concurrently. If nil, math/rand/v2 is used.
 	Random func() uint64
@@ -78,7 +78,7 @@ func NewPool(members []Member, o PoolOptions) *Pool {
 	if slices.ContainsFunc(members, func(m Member) bool { return m.Backend.set != nil }) {
 		p.later = &throttle{run: p.rebuildNow}
 	}
-	// Join first, so that no verdict change is missed.
+	// Subscribe to the members before the first rebuild, so that no health verdict change is missed.
 	for _, m := range p.members {
 		m.Backend.join(p)
 	}
@@ -148,8 +148,9 @@ func (p *Pool) HasEligible() bool { return len(p.eligible.Load().backends) > 0 }
 // open.
 func (p *Pool) HasHealthy() bool { return p.eligible.Load().healthy }
 
-// AcceptsReturning reports whether b, a member or endpoint, accepts its sticky clients. This includes members of
-// weight 0, and avoided or ejected members that the pool uses for lack of alternatives.
+// AcceptsReturning reports whether b, a member or endpoint, accepts requests from clients that are pinned to it
+// by a sticky session. Members of weight 0 accept such requests, as do avoided or ejected members that the pool
+// uses for lack of alternatives.
 func (p *Pool) AcceptsReturning(b *Backend) bool {
 	t := p.eligible.Load()
 	unresponsive := t.unresponsiveEjection(b)
@@ -174,7 +175,8 @@ func (p *Pool) rebuild() {
 	p.rebuildNow()
 }
 
-// scratch holds the temporary slices of a rebuild, which would otherwise be most of its garbage.
+// scratch holds the reusable temporary slices of a rebuild, which would otherwise account for most of a
+// rebuild's allocations.
 type scratch struct{ all, usable []candidate }
 
 var scratchPool = sync.Pool{New: func() any { return new(scratch) }}
@@ -189,7 +191,7 @@ func (s *scratch) release(all, usable []candidate) {
 // rebuildNow determines the eligible backends from the current endpoints and verdicts.
 func (p *Pool) rebuildNow() { p.rebuildPaced(new(bundle.Pace)) }
 
-// rebuildPaced is like rebuildNow, but continues the caller's pace if there are many endpoints.
+// rebuildPaced is like rebuildNow, but uses the caller's Pace to throttle the work if there are many endpoints.
 func (p *Pool) rebuildPaced(pace *bundle.Pace) {
 	p.rebuilding.Lock()
 	defer p.rebuilding.Unlock()
@@ -207,7 +209,7 @@ func (p *Pool) rebuildPaced(pace *bundle.Pace) {
 	next := &eligible{failOpen: p.mustFailOpen(all), large: p.later != nil && len(all) > maxImmediate}
 	usable := p.appendUsable(slices.Grow(scratch.usable[:0], len(all)), next, all)
 	defer scratch.release(all, usable[:len(all)])
-	// If no healthy member is reachable, an unhealthy one may have recovered.
+	// If no healthy member is reachable, fail open, since an unhealthy member may have recovered.
 	if len(usable) == 0 && !next.failOpen && p.options.PanicPercent > 0 {
 		next.failOpen = true
 		usable = p.appendUsable(usable, next, all)
@@ -232,7 +234,8 @@ func (p *Pool) rebuildPaced(pace *bundle.Pace) {
 	}
 }
 
-// appendUsable appends the candidates that could get requests to an empty slice, and records the ejections in t.
+// appendUsable appends the candidates that can receive requests to usable, which must be empty, and records the
+// ejections in t.
 func (p *Pool) appendUsable(usable []candidate, t *eligible, all []candidate) []candidate {
 	t.excluded = p.ejectedMembers(all, t.failOpen)
 	for _, c := range all {

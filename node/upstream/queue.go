@@ -15,7 +15,7 @@ var (
 	ErrPendingTimeout = errors.New("circuit breaker: timeout waiting for a permit")
 )
 
-// Waiter is a request queued for a permit. Wait must be called.
+// Waiter is a request queued for a permit. The caller of Pool.Queue must call Wait.
 type Waiter struct {
 	pool    *Pool
 	hash    uint64

@@ -31,17 +31,18 @@ var ErrClosed = errors.New("backend registry is closed")
 type Options struct {
 	// Logger is optional.
 	Logger *slog.Logger
-	// Added is called on a backend's first Acquire, and Removed on its last Release, when no pool contains
-	// it. Health checks use these hooks. For a backend with endpoints, they are called with each endpoint instead,
-	// and with a host name itself while it has none.
+	// Added is called on a backend's first Acquire, and Removed on its last Release, when no pool contains the
+	// backend. Health checks use these hooks. If a backend has endpoints, the hooks are called with each
+	// endpoint instead; a host name backend is passed itself while it has no endpoints.
 	Added, Removed func(*Backend)
-	// Changed is called synchronously after a backend's verdict, drain or ejection state has changed and its
-	// pools are updated.
+	// Changed is called synchronously after a backend's health, drain or ejection state has changed and its
+	// pools have been updated.
 	Changed func(*Backend)
-	// EndpointsChanged is called after a change to endpoints, DNS answers or the requests of draining endpoints.
+	// EndpointsChanged is called when endpoints, DNS answers or the number of in-flight requests on draining
+	// endpoints change.
 	EndpointsChanged func()
-	// Draining is called about once a second while removed or terminating endpoints have requests or tunnels; see
-	// Pool.KeepsTunnel. over is from SetDrainTime, or zero.
+	// Draining is called about once a second while removed or terminating endpoints have requests or tunnels;
+	// see Pool.KeepsTunnel. over is the duration passed to SetDrainTime, or zero if unset.
 	Draining func(over time.Duration)
 	// Failed is called synchronously with a *DialError when Open fails for a non-local reason.
 	Failed func(*Backend, error)
@@ -56,13 +57,13 @@ type Options struct {
 	IdleTimeout time.Duration
 	// MaxIdleConns limits idle connections per backend. The default is 4096. They also count toward MaxConns.
 	MaxIdleConns int
-	// MaxConns limits the total connections from Open, including idle ones. With several backends, each gets
-	// at most 8/9 of them. At the limit, Open closes idle connections or waits up to the connect timeout.
-	// Connections from DialService and Backend.Dial count once their reserve is exhausted. Zero means no
-	// limit.
+	// MaxConns limits the total connections from Open, including idle connections. If there are several
+	// backends, each may use at most 8/9 of the limit. At the limit, Open closes idle connections or waits up to
+	// the connect timeout. Connections from DialService and Backend.Dial count toward the limit once their
+	// reserved slots are exhausted. Zero means no limit.
 	MaxConns int
-	// CloseIdleServices is called at the limit, at most once a second, to close idle connections from
-	// DialService.
+	// CloseIdleServices is called when MaxConns is reached, at most once a second, to close idle connections
+	// opened by DialService.
 	CloseIdleServices func()
 	// Batcher, if non-nil, batches the writes to TCP connections.
 	Batcher *batch.Batcher
@@ -279,8 +280,8 @@ func queryOf(s Spec) dns.Query {
 	return dns.Query{}
 }
 
-// serviceDomain strips the service and protocol labels from an SRV name. The rest identifies the server (RFC 9525),
-// unlike the targets, which come from unauthenticated DNS.
+// serviceDomain strips the service and protocol labels from an SRV name. The remaining domain identifies the
+// server (RFC 9525); the SRV targets cannot, because they come from unauthenticated DNS.
 func serviceDomain(name string) string {
 	for range 2 {
 		if _, rest, _ := strings.Cut(name, "."); strings.HasPrefix(name, "_") && rest != "" {
@@ -290,7 +291,8 @@ func serviceDomain(name string) string {
 	return strings.TrimSuffix(name, ".")
 }
 
-// countServers updates several. The caller holds mu.
+// countServers records in r.several whether the registry has more than one backend or endpoint. The caller holds
+// mu.
 func (r *Registry) countServers() { r.several.Store(len(r.backends)-r.named+len(r.endpoints) > 1) }
 
 // acquireTLS returns the parsed TLS settings. The caller holds mu. Parsing under the lock is acceptable: it

@@ -40,7 +40,8 @@ func (t *eligible) exclude(b *Backend) {
 	t.excluded[b] = true
 }
 
-// excludeEndpoints excludes a member's endpoints by their sorted keys. A map of thousands would be too slow to build.
+// excludeEndpoints excludes the member's endpoints that have the given keys, which must be sorted. It uses a
+// sorted slice because a map with thousands of entries would be too slow to build.
 func (t *eligible) excludeEndpoints(member *Backend, keys []uint64) {
 	if t.excludedKeys == nil {
 		t.excludedKeys = make(map[*Backend][]uint64)
@@ -97,7 +98,8 @@ func (p *Pool) prepare(t *eligible, chosen []candidate, lists []*endpointList) {
 const (
 	// rehashes is the number of rehash attempts for an ineligible backend before fallback is used.
 	rehashes = 32
-	// slowStartDraws and fullDraws are the extra draws allowed for backends that are ramping up or full.
+	// slowStartDraws and fullDraws are the numbers of extra selection attempts allowed when the selected backend
+	// is in slow start or at its connection limit, respectively.
 	slowStartDraws = 4
 	fullDraws      = 4
 )
@@ -142,9 +144,9 @@ func (p *Pool) selectBackend(hash uint64, tried []*Backend, bounds *breaker) *Ba
 	return p.fallback(t, hash, tried, bounds, starting, roll)
 }
 
-// fallback scans for a usable backend when the policy keeps picking failed, full or ramping ones. The scan
-// starts at a rotating position, or one derived from the hash, to spread the load. If all usable backends are
-// ramping up, it picks by weight.
+// fallback scans for a usable backend when the policy keeps picking backends that were already tried, are at
+// their connection limit or are in slow start. To spread the load, the scan starts at a rotating or hash-derived
+// position. If all usable backends are in slow start, fallback picks by weight.
 func (p *Pool) fallback(t *eligible, hash uint64, tried []*Backend, bounds *breaker, starting *slowStart, roll float64) *Backend {
 	start, n := hash, uint64(len(t.backends))
 	if t.byMember == nil {

@@ -9,14 +9,14 @@ import (
 	"syscall"
 )
 
-// Service and probe connections count toward Options.MaxConns. They also have a reserve, so that they keep
-// working while a hung backend holds all other connections.
+// Service and probe connections count toward Options.MaxConns. They also have reserved connection slots, so that
+// they keep working while a hung backend holds all other connections.
 const (
-	// The reserve is a third of Options.MaxConns, up to maxReserve, which is half of the node's spare file
-	// descriptors.
+	// The number of reserved connection slots is a third of Options.MaxConns, capped at maxReserve. maxReserve
+	// is half of the node's spare file descriptors.
 	maxReserve = 512
-	// reserveShare is the reserve's equivalent of maxShare: a service gets at most half of the slots not used
-	// by others.
+	// reserveShare is the equivalent of maxShare for the reserved connection slots: a service gets at most half
+	// of the slots that other services are not using.
 	reserveShare = 1
 )
 
@@ -43,8 +43,8 @@ func (r *Registry) DialService(ctx context.Context, network, address string) (ne
 	})
 }
 
-// dialProbe calls dial within the probes' share. It does not wait for a slot, which would count against the
-// probe timeout and make a healthy backend look slow.
+// dialProbe reserves a connection slot for a health probe and calls dial. It does not wait for a slot, because
+// the wait would count against the probe timeout and make a healthy backend look slow.
 func (b *Backend) dialProbe(dial func() (net.Conn, error)) (net.Conn, error) {
 	r := b.registry
 	free := r.reserveFor(&r.probes)

@@ -132,7 +132,8 @@ func (s *sharedConns) join(b *Backend, as Identity) (c *Conn, dial *sharedDial, 
 	return nil, dial, first
 }
 
-// isFull reports whether the dial's connection is expected to be at capacity. The caller holds mu.
+// isFull reports whether enough requests are waiting for dial to reach the new connection's expected stream
+// limit. The caller holds mu.
 func (s *sharedConns) isFull(dial *sharedDial) bool {
 	limit := s.limit.Load()
 	return s.maxStreams > 0 && dial.requests >= s.maxStreams || limit > 0 && dial.requests >= limit
@@ -253,8 +254,8 @@ func (c *countedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// expireShared retires connections that have been idle since limit on the registry's clock or have exceeded
-// their route's idle timeout. It reports whether any were idle.
+// expireShared retires connections that became idle before limit, a time on the registry's clock, or that have
+// exceeded their route's idle timeout. It reports whether it retired any.
 func (b *Backend) expireShared(limit int64) (idle bool) {
 	s := &b.shared
 	if !s.used.Load() {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// slowStart tracks the backends that are still ramping up to their full share.
+// slowStart tracks the backends that are still ramping up to their full share of traffic.
 type slowStart struct {
 	began    map[*Backend]time.Time
 	end      time.Time     // when the last ramp-up ends
@@ -13,7 +13,8 @@ type slowStart struct {
 	done     atomic.Bool   // all ramp-ups have finished
 }
 
-// active returns s, or nil once all backends have their full share, so that later requests need not read the clock.
+// active returns s, or nil once all backends have finished slow start, so that later requests need not read the
+// clock.
 func (s *slowStart) active() *slowStart {
 	if s == nil || s.done.Load() {
 		return nil
@@ -41,9 +42,9 @@ func newSlowStart(backends []*Backend, duration time.Duration) *slowStart {
 	return s
 }
 
-// admits reports whether b accepts a request, given roll, a random number in [0, 1). The accepted fraction
-// grows with time, which works with every policy and needs no rebuild. A request uses the same roll for all
-// backends, so a backend drawn twice does not get two chances.
+// admits reports whether b accepts a request, given roll, a random number in [0, 1). The accepted fraction grows
+// over time, which works with every load balancing policy and needs no pool rebuild. A request uses the same
+// roll for all backends, so a backend selected twice does not get two chances.
 func (s *slowStart) admits(b *Backend, roll float64) bool {
 	now := time.Now()
 	if !now.Before(s.end) {

@@ -25,8 +25,8 @@ func (s *socketState) attach(c syscall.Conn) {
 	s.raw, s.peek = raw, s.peekNow
 }
 
-// check reports whether data is pending and whether the peer has closed the connection. Pending data hides a
-// close. Both are false if the kernel cannot tell.
+// check reports whether data is pending and whether the peer has closed the connection. A close cannot be
+// detected while data is pending. Both results are false if the state is unknown.
 func (s *socketState) check() (readable, ended bool) {
 	if s.raw == nil {
 		return false, false

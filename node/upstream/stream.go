@@ -30,7 +30,7 @@ func (c *Conn) closeStream() error {
 	return c.stream.Close()
 }
 
-// keepStream finishes the stream and recycles c. idle applies to the shared connection, as in Keep.
+// keepStream finishes the stream and recycles c. idle is the idle timeout of the shared connection, as in Keep.
 func (c *Conn) keepStream(idle time.Duration) {
 	if c.streamClosed.Swap(true) {
 		return

@@ -31,7 +31,8 @@ type sweeper struct {
 }
 
 func newSweeper(timeout time.Duration) *sweeper {
-	// Make the timeout a multiple of the interval, so that connections never outlive it.
+	// Make the timeout a multiple of the sweep interval, so that no connection stays idle longer than the
+	// timeout.
 	parts := max(sweepParts, (timeout+maxSweep-1)/maxSweep)
 	return &sweeper{
 		begin: time.Now(), timeout: timeout, interval: max(timeout/parts, minSweep),

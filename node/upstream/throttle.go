@@ -9,7 +9,8 @@ const (
 	// maxImmediate is the maximum number of endpoints for which a change is applied synchronously. Changes to
 	// larger sets are coalesced, since each takes linear time.
 	maxImmediate = 256
-	// After a run, a throttle pauses for pauseFactor times its duration, within these bounds.
+	// After each run, a throttle pauses for pauseFactor times the run's duration, clamped to [minPause,
+	// maxPause].
 	minPause, maxPause = 100 * time.Millisecond, 400 * time.Millisecond
 	pauseFactor        = 50
 )
@@ -27,8 +28,8 @@ type throttle struct {
 	next      time.Time // the earliest start of the next run
 }
 
-// schedule ensures that a run starts after the call. Unless a run is already pending, it starts no sooner than
-// delay.
+// schedule ensures that a run starts after schedule is called. Unless a run is already pending, the run is
+// delayed by at least delay.
 func (t *throttle) schedule(delay time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

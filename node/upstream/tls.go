@@ -39,7 +39,7 @@ func parseTLS(t *resourcev1.BackendTls) (*tls.Config, error) {
 	config := &tls.Config{
 		MinVersion: tls.VersionTLS12,
 		ServerName: t.GetServerName(),
-		// Without ALPN, a server that prefers HTTP/2 may still assume it.
+		// Offer HTTP/1.1 explicitly: without ALPN, a server that prefers HTTP/2 may assume HTTP/2.
 		NextProtos:         []string{protocolHTTP1},
 		InsecureSkipVerify: t.GetInsecureSkipVerify(),
 	}
@@ -94,8 +94,8 @@ func (m *tlsTemplate) configFor(host string) *tls.Config {
 	return config
 }
 
-// tlsConfigAs returns the TLS config for a different server name. The certificate may still match the
-// configured name.
+// tlsConfigAs returns a TLS config that sends as.Name in SNI. A certificate for the configured server name is
+// still accepted.
 func tlsConfigAs(own *tls.Config, as Identity) *tls.Config {
 	config := own.Clone()
 	config.ServerName = string(as.Name)
@@ -126,7 +126,7 @@ const (
 	offerBoth
 )
 
-// in returns config with the offer applied, or nil if config is nil.
+// in returns config with o's ALPN protocols applied, or nil if config is nil.
 func (o offer) in(config *tls.Config) *tls.Config {
 	if config == nil || o == offerHTTP1 {
 		return config

@@ -20,16 +20,18 @@ const (
 	firstTrial, lastTrial = 5 * time.Second, time.Minute
 )
 
-// responses is the default passive health check. Three consecutive unanswered requests eject a backend. Only
-// requests sent after its last response count, so one slow URL does not eject it. Any response lifts the
-// ejection.
+// responses implements the default passive health check. Three consecutive unanswered requests eject a backend.
+// Only requests sent after the backend's last response count, so a single slow URL does not cause an ejection.
+// Any response lifts the ejection.
 //
-// A request counts when it fails or has waited for LongWait, because most clients give up before the timeout.
-// Pending requests may be long polls, so they count only if another backend in the pool has responded
-// meanwhile, and they do not move sticky or hashed clients until maxLongPoll.
+// A request counts as unanswered when it fails or has waited for LongWait, because most clients give up before
+// the timeout. Pending requests may be long polls, so they count only if another backend in the pool has
+// responded in the meantime, and they do not cause sticky or hashed clients to be reassigned until maxLongPoll
+// has elapsed.
 type responses struct {
 	responded atomic.Int64 // time of the last response, on the registry's clock
-	// missing counts requests unanswered since the last response, and failed counts those that have failed.
+	// missing counts the unanswered requests since the last response, and failed counts how many of them have
+	// failed.
 	missing, failed atomic.Int32
 	firstMissing    atomic.Int64 // when the first unanswered request was sent
 	ejection        atomic.Pointer[ejection]
@@ -76,9 +78,9 @@ func (b *Backend) respondedSince(at time.Duration) bool {
 	return responded > 0 && responded+b.registry.sweeper.interval >= at
 }
 
-// NoResponse records that a request has gone unanswered for the given duration. failed means that it ended
-// through no fault of the client. Otherwise the request is still pending, and is reported once, after
-// LongWait.
+// NoResponse records that a request has gone unanswered for the given duration. If failed is set, the request
+// failed for a reason not caused by the client. Otherwise the request is still pending; callers report a pending
+// request once, after LongWait.
 func (b *Backend) NoResponse(waited time.Duration, failed bool) {
 	s := &b.responses
 	sent := time.Since(b.registry.sweeper.begin) - waited
@@ -109,9 +111,9 @@ func (b *Backend) NoResponse(waited time.Duration, failed bool) {
 	}
 }
 
-// replaceable reports whether some pool would apply this ejection and has another backend. Unless requests
-// are failing, that backend must have responded since the given time; otherwise the resource is slow or all
-// backends are hung.
+// replaceable reports whether some pool would apply b's ejection and has another backend. Unless requests are
+// failing, the other backend must have responded since the given time; if it has not, the requested resource is
+// slow or all backends are hung.
 func (b *Backend) replaceable(failing bool, since time.Duration) bool {
 	for _, p := range b.lockedPools() {
 		if p.outliers.Load() != nil || !failing && p.table != nil {
@@ -153,9 +155,9 @@ func (b *Backend) ejectionChanged() {
 	b.registry.options.Changed(b)
 }
 
-// unresponsive returns the ejections that the pool applies, oldest first. They cover at most half of the
-// candidates, and never all. The limit is rounded up; otherwise, with two of three backends hung, half the
-// requests would still hang. Pools with outlier detection apply none.
+// unresponsive returns the passive health check ejections that the pool applies, oldest first. At most half of
+// the candidates are ejected, and never all of them. The limit is rounded up; otherwise, with two of three
+// backends hung, half the requests would still hang. The result is nil if the pool uses outlier detection.
 func (p *Pool) unresponsive(candidates []candidate) (silent []*ejection) {
 	isEjected := func(c candidate) bool { return c.unresponsive }
 	if p.outliers.Load() != nil || !slices.ContainsFunc(candidates, isEjected) {

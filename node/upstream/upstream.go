@@ -21,8 +21,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Spec describes a backend. All fields are part of its identity: one address with two health checks is two
-// backends, because a verdict is specific to its check.
+// Spec describes a backend. All fields are part of the backend's identity: the same address with two different
+// health checks yields two backends, because a verdict applies to a single health check.
 type Spec struct {
 	// Host is an IP address (IPv6 without brackets) or a host name. TLS certificates are verified against it.
 	Host string
@@ -42,8 +42,8 @@ type Spec struct {
 	HTTP2 resourcev1.Http2
 	// ProxyProtocol, if set, starts every connection with a PROXY protocol header; see Identity.ProxyHeader.
 	ProxyProtocol resourcev1.ProxyProtocol
-	// TCP marks a backend of a TCP route. It gets no connection before its first passing check, and is offered no
-	// protocol in ALPN.
+	// TCP marks a backend of a TCP route. Such a backend receives no client connections until it first passes
+	// its health check, and no ALPN protocols are offered to it.
 	TCP bool
 }
 
@@ -53,7 +53,7 @@ type Source struct {
 	Address string
 	// SRV is the name of the SRV records. It determines Spec.Host.
 	SRV string
-	// Key is the argument of Registry.SetEndpoints.
+	// Key identifies the endpoint list in calls to Registry.SetEndpoints.
 	Key string
 }
 
@@ -64,8 +64,9 @@ type Identity struct {
 	Name []byte
 	// Accepted is a comma-separated list of additional names that the certificate may match.
 	Accepted string
-	// ProxyHeader describes the client to a backend with Spec.ProxyProtocol. The connection is reused only for the
-	// same header. If it is empty, the header marks the connection as the proxy's own.
+	// ProxyHeader is the PROXY protocol header sent to a backend with Spec.ProxyProtocol. A connection is reused
+	// only for the same header. If ProxyHeader is empty, the header sent marks the connection as initiated by
+	// the proxy.
 	ProxyHeader string
 
 	offer offer
@@ -112,12 +113,12 @@ func (e *DialError) Unwrap() error { return e.Err }
 type State uint8
 
 const (
-	// Unknown backends receive requests, so that a new config works before its first probes finish, except
-	// with Spec.TCP.
+	// Unknown backends receive requests, so that a new config works before its first probes finish. Backends
+	// with Spec.TCP are the exception.
 	Unknown State = iota
 	// Healthy backends receive requests.
 	Healthy
-	// Unhealthy backends receive none, unless their pool fails open.
+	// Unhealthy backends receive no requests, unless their pool fails open.
 	Unhealthy
 )
 
@@ -135,7 +136,7 @@ func (s State) String() string {
 	}
 }
 
-// Verdict is a state with its reason.
+// Verdict is a backend's health state and the reason for that state.
 type Verdict struct {
 	State State
 	// Reason is an optional short explanation, such as "connection refused".
@@ -153,7 +154,8 @@ type Counters struct {
 	Failures uint64
 	// Opened counts new connections.
 	Opened uint64
-	// Reused counts idle connections taken, even stale ones, and additional streams on HTTP/2 connections.
+	// Reused counts reuses of idle connections, including those that turn out to be stale, and additional
+	// streams on HTTP/2 connections.
 	Reused uint64
 	// ConnectFailures counts failed dials, excluding those canceled by the client.
 	ConnectFailures uint64

@@ -35,14 +35,15 @@ const (
 	Control Kind = "control" // control nodes
 )
 
-// prefixes holds the first field of an issued token, by kind.
+// prefixes maps each token kind to the prefix of its issued tokens.
 var prefixes = map[Kind]string{Join: "psj1", Control: "psc1"}
 
 // Token is a pre-shared token. Each kind derives a different secret.
 type Token struct {
 	// ID identifies the token in lists and logs. It is not secret.
 	ID string
-	// Secret is the secret of the equivalent ordinary token. Control nodes store only its SHA-256 hash.
+	// Secret is the secret part of the equivalent issued token; see Pinned. Control nodes store only its SHA-256
+	// hash.
 	Secret [32]byte
 	// Issued is set if an existing cluster issued the token.
 	Issued bool
@@ -132,7 +133,7 @@ func derive(secret []byte, purpose string, size int) []byte {
 // SameSource reports whether two tokens, of any kind, derive from the same secret.
 func (t Token) SameSource(other Token) bool { return t.source == other.source }
 
-// Pinned returns the ordinary token for a cluster, given the SHA-256 hash of its CA certificate.
+// Pinned returns t in the format of an issued token, given the SHA-256 hash of the cluster's CA certificate.
 func (t Token) Pinned(authority []byte) string {
 	return strings.Join([]string{
 		prefixes[t.kind], t.ID, base64.RawURLEncoding.EncodeToString(t.Secret[:]), hex.EncodeToString(authority),

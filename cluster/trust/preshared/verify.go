@@ -16,8 +16,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// ServerName is the TLS server name for token proofs. A control node without a cluster rejects all other
-// names, because enrolled nodes would mistake its certificate for another cluster's.
+// ServerName is the TLS server name for token proofs. A control node that does not belong to a cluster yet
+// rejects all other server names, because enrolled nodes would mistake its certificate for another cluster's.
 const ServerName = "token.pyserve.internal"
 
 // RefusedError means that a control node responded but rejected the token. Retrying will not help.
@@ -25,8 +25,8 @@ type RefusedError struct{ Reason string }
 
 func (e *RefusedError) Error() string { return e.Reason }
 
-// Verify checks that the control node at address knows the token, and returns the node's description of itself.
-// dial opens the TCP connection. If the token is rejected, the error is a [*RefusedError].
+// Verify checks that the control node at address knows the token, and returns the control node's description of
+// itself. dial opens the TCP connection. If the token is rejected, the error is a [*RefusedError].
 func (t Token) Verify(
 	ctx context.Context, address string, dial func(ctx context.Context, address string) (net.Conn, error),
 ) (*fleetv1.ProveTokenResponse, error) {

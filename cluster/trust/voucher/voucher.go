@@ -54,7 +54,8 @@ func KeyOf(public crypto.PublicKey) (Key, error) {
 		if err != nil {
 			return Key{}, fmt.Errorf("encode key: %w", err)
 		}
-		// Uncompressed: 4, x, y. The last bit of y selects one of the two points with this x.
+		// Compress the point, which is encoded as 4, x, y. The low bit of y selects one of the two points with
+		// this x.
 		return Key(append([]byte{2 + point[64]&1}, point[1:33]...)), nil
 	case ed25519.PublicKey:
 		if len(key) == ed25519.PublicKeySize {
@@ -104,8 +105,8 @@ func signedMessage(cluster, holder string, head []byte) []byte {
 // maxName limits the cluster and holder names, whose lengths are encoded in one byte.
 const maxName = 255
 
-// Issue creates a voucher for holder in cluster. Both names must be 1 to 255 bytes. The voucher expires at
-// ends, truncated to the second.
+// Issue creates a voucher for holder in cluster. Both names must be 1 to 255 bytes long. ends is the expiry
+// time, which is truncated to the second.
 func Issue(issuer ed25519.PrivateKey, cluster, holder string, key Key, ends time.Time) ([]byte, error) {
 	if n := len(cluster); n == 0 || n > maxName {
 		return nil, fmt.Errorf("cluster name must be 1 to %d bytes, got %d", maxName, n)

@@ -58,7 +58,8 @@ func (p Paths) Guard(root *cobra.Command) {
 	}
 }
 
-// CheckInput returns an error if the value of the named variable or flag may be a secret instead of an Input.
+// CheckInput returns an error if the value of the named environment variable or flag may be a secret rather than
+// the path of an input file.
 func CheckInput(name, value string) error {
 	if mayBeSecret(value) {
 		return notAPath(name)
@@ -76,7 +77,7 @@ func (g *guard) flag(f *pflag.Flag, access Access) {
 	if access == 0 {
 		return
 	}
-	// Setting a string cannot fail.
+	// Errors are ignored, because setting a string flag cannot fail.
 	if list, ok := f.Value.(pflag.SliceValue); ok {
 		values := list.GetSlice()
 		g.values("--"+f.Name, values, access)
@@ -88,7 +89,8 @@ func (g *guard) flag(f *pflag.Flag, access Access) {
 	_ = unwrap(f.Value).Set(values[0])
 }
 
-// values replaces suspicious inputs in place.
+// values replaces each input path that may be a secret with a placeholder, and records an error for an output
+// path that looks like file content.
 func (g *guard) values(name string, values []string, access Access) {
 	for i, value := range values {
 		switch {
@@ -109,7 +111,8 @@ func notAPath(name string) error {
 }
 
 const (
-	// minSecret is well below the length of the shortest token, 43 characters.
+	// minSecret is the minimum length of a value that is suspected of being a secret. It is well below the
+	// length of the shortest token, 43 characters.
 	minSecret = 20
 	// maxName is NAME_MAX on common file systems.
 	maxName = 255
@@ -135,7 +138,8 @@ func isContent(value string) bool {
 	return content.MatchString(value)
 }
 
-// mayBeSecret reports whether a value neither exists nor looks like a mistyped path.
+// mayBeSecret reports whether value may be a secret: it neither names an existing file nor looks like a mistyped
+// path.
 func mayBeSecret(value string) bool {
 	first, _, hasSlash := strings.Cut(strings.TrimPrefix(value, "/"), "/")
 	if strings.HasPrefix(value, "/") {
@@ -154,7 +158,7 @@ func mayBeSecret(value string) bool {
 	return !strings.Contains(value, "/") || !pathText.MatchString(value) || base64Text.MatchString(value)
 }
 
-// exists reports whether path exists. It also searches $PATH, for hooks.
+// exists reports whether path exists. It also searches $PATH, because a hook may be given as a command name.
 func exists(path string) bool {
 	if _, err := os.Lstat(path); err == nil {
 		return true

@@ -27,7 +27,8 @@ func (v *countedValue) Set(text string) error {
 	return v.Value.Set(text)
 }
 
-// overridden reports whether a value was discarded. For flags that merge values, it defers to Overridden.
+// overridden reports whether repeating the flag discarded an earlier value. For flags that merge values, it
+// defers to the value's Overridden method.
 func (v *countedValue) overridden() bool {
 	if merging, ok := v.Value.(interface{ Overridden() bool }); ok {
 		return merging.Overridden()

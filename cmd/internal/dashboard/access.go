@@ -82,8 +82,8 @@ func OpenBrowser(url string) {
 	}
 }
 
-// requireKey admits browsers that have presented key. once is a single-use key for launching a browser, because
-// all local users can read the browser's command line.
+// requireKey wraps next to admit only browsers that have presented the access key. once is a single-use key for
+// the URL that launches the browser, because all local users can read the browser's command line.
 func requireKey(next http.Handler, key, once string) http.Handler {
 	var used atomic.Bool
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

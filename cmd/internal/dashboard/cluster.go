@@ -7,7 +7,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// cluster holds the state that a verdict is based on. Feeds replace its fields and never modify them in place.
+// cluster holds the cluster state from which the health verdict is computed. Feeds replace its fields and never
+// modify them in place.
 type cluster struct {
 	status   report.Status
 	checked  report.Status // only Problems and Notes are set
@@ -32,7 +33,8 @@ func (c *cluster) record(feed string, err error) {
 	c.results[feed] = err
 }
 
-// complete reports whether there is enough data for a verdict. A premature verdict could be falsely healthy.
+// complete reports whether there is enough data for a health verdict. With partial data, an unhealthy cluster
+// could be reported as healthy.
 func (c *cluster) complete() bool {
 	for _, feed := range []string{"status", "problems", "traffic", "backends", "routes", "controls"} {
 		if _, polled := c.results[feed]; !polled {
@@ -51,7 +53,8 @@ type summary struct {
 	Omitted  int // number of routes and backends not shown
 }
 
-// summary waits for a current verdict. It returns nil if ctx is done first.
+// summary returns the cluster overview once a current health verdict is available. It returns nil if ctx is done
+// first.
 func (h *hub) summary(ctx context.Context) (s *summary) {
 	h.await(ctx, func() bool {
 		if c := &h.cluster; c.verdict != nil && h.session != nil {

@@ -39,7 +39,7 @@ var contentTypes = map[string]string{
 type Options struct {
 	// Connect opens a connection to the operator API. It is called again after the connection is lost.
 	Connect func(context.Context) (c *client.Conn, release func(), err error)
-	// Restricted omits failed requests, revision diffs, explain and the values of route policies.
+	// Restricted hides failed requests, revision diffs, the results of explain queries, and route policy values.
 	Restricted bool
 }
 
@@ -131,7 +131,7 @@ func serveRestricted(w http.ResponseWriter, _ *http.Request) {
 	http.Error(w, "not available without authentication: use pyservectl dashboard", http.StatusForbidden)
 }
 
-// allowMethod reports whether the request is a read. If not, it writes an error response.
+// allowMethod reports whether the request method is GET or HEAD. If not, it writes a 405 response.
 func allowMethod(w http.ResponseWriter, r *http.Request) bool {
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {
 		return true

@@ -11,7 +11,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// fallback records traffic in this process for control nodes before 0.3.0, which keep no history.
+// fallback records traffic history in this process for control nodes older than 0.3.0, which keep no history.
 type fallback struct {
 	*traffic.Recorder
 	sampled time.Time

@@ -45,7 +45,7 @@ var feeds = []feed{
 	{name: "failures", interval: 2 * time.Second, load: loadFailures, sensitive: true},
 }
 
-// Maximum list lengths. The corresponding commands show everything.
+// Maximum list lengths in the dashboard. The corresponding pyservectl commands show the complete lists.
 const (
 	maxRevisions  = 200
 	maxEvents     = 500
@@ -92,7 +92,7 @@ func loadBackends(ctx context.Context, s *session) (any, func(*cluster), error) 
 	return message{&operatorv1.ListBackendsResponse{Backends: backends}}, func(c *cluster) { c.backends = backends }, err
 }
 
-// keepDissenters removes the nodes that agree with the majority's state.
+// keepDissenters removes the nodes that report the majority state.
 func keepDissenters(nodes map[string]string, state string) {
 	maps.DeleteFunc(nodes, func(_, text string) bool { return strings.HasPrefix(text, state) })
 }
@@ -157,7 +157,7 @@ type failures struct {
 func loadFailures(ctx context.Context, s *session) (any, func(*cluster), error) {
 	var nodes int
 	s.view(func(c *cluster) { nodes = len(c.status.Nodes) })
-	// The limit applies per node.
+	// The limit applies per node, so lower it in large clusters.
 	f, err := listFailures(ctx, s.Conn, uint32(min(maxFailures, 10+10_000/max(nodes, 1))))
 	return f, func(c *cluster) { c.failed = f.Failed }, err
 }
@@ -185,7 +185,7 @@ type apply struct {
 	Ended   string `json:"ended"`
 	Outcome string `json:"outcome"`
 	Reason  string `json:"reason"`
-	// Phases counts the nodes in each phase. Nodes lists problem nodes first.
+	// Phases counts the nodes in each phase. Nodes lists each node's progress, with problem nodes first.
 	Phases map[string]int        `json:"phases"`
 	Nodes  []report.NodeProgress `json:"nodes"`
 }

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// linger is how long polling continues after the last request, so that a reload finds current data.
+	// linger is how long polling continues after the last HTTP request, so that a page reload finds current
+	// data.
 	linger = 10 * time.Second
 	// pingInterval is the keepalive interval. Pings let the page distinguish an idle stream from a broken one.
 	pingInterval   = 2 * time.Second
@@ -100,7 +101,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// update publishes value and applies change, each if non-nil, and recomputes the verdict.
+// update publishes value if it is non-nil. If change is non-nil, update applies it to the cluster state and
+// recomputes the health verdict.
 func (h *hub) update(feed string, value any, change func(*cluster)) {
 	var data []byte
 	if value != nil {
@@ -156,7 +158,8 @@ func (h *hub) await(ctx context.Context, ready func() bool) bool {
 	}
 }
 
-// serveStream sends each feed as a server-sent event, initially and on every change. Slow clients skip values.
+// serveStream sends each feed as a server-sent event, initially and on every change. A slow client receives only
+// the latest value of each feed.
 func (h *hub) serveStream(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	if r.Method == http.MethodHead {

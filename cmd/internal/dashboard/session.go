@@ -16,7 +16,8 @@ const (
 	// statusTimeout is how long a control node may be unresponsive before the connection is considered lost.
 	statusTimeout = 5 * time.Second
 	callTimeout   = 30 * time.Second
-	// slowCall exceeds the one-second delay that every call incurs when there is no leader.
+	// slowCall is the call duration above which a feed is polled less often. It exceeds the one-second delay
+	// that every call incurs when there is no leader.
 	slowCall = 1500 * time.Millisecond
 )
 

@@ -8,15 +8,15 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// maxSuspects limits the backends queried per poll.
+// maxSuspects limits the number of failing backends that loadUnreachable queries per poll.
 const maxSuspects = 10
 
 // unreachable is an endpoint that a node avoids after a connection failure.
 type unreachable struct{ backend, endpoint, reason string }
 
-// loadUnreachable queries the busiest node for backends with failed attempts. A node avoids a dead endpoint
-// after one failed connection, so the error counters barely change, and the default health check takes 15 s to
-// notice.
+// loadUnreachable asks the busiest node which endpoints it avoids, for each backend with failed attempts. A node
+// avoids a dead endpoint after one failed connection, so the error counters barely change, and the default
+// health check takes 15 s to detect the failure.
 func loadUnreachable(ctx context.Context, s *session) (any, func(*cluster), error) {
 	var suspects []string
 	var node string

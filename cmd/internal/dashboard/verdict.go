@@ -26,7 +26,7 @@ const (
 
 func (l level) rank() int { return slices.Index([]level{levelBad, levelWarn, levelInfo, levelOK}, l) }
 
-// Thresholds for failed requests in the current sampling period.
+// Error count and error ratio thresholds for the current sampling period.
 const (
 	minErrors = 3
 	warnRatio = 0.01
@@ -59,7 +59,8 @@ type health struct {
 	Label string `json:"label"`
 }
 
-// judge extends the problems from pyservectl status with failing requests, unhealthy backends and missing nodes.
+// judge computes the health verdict from the problems that pyservectl status reports, plus failing requests,
+// unhealthy backends and missing nodes.
 func judge(c *cluster) *verdict {
 	v := &verdict{Problems: []problem{}, Routes: map[string]health{}, Backends: map[string]health{}}
 	v.addChecked(c)
@@ -262,7 +263,7 @@ func (v *verdict) addEndpoints(c *cluster) {
 	}
 }
 
-// addBackendErrors reports failing attempts. Retries can hide them from clients.
+// addBackendErrors reports backends with failed attempts, which retries can hide from clients.
 func (v *verdict) addBackendErrors(c *cluster) {
 	seconds := c.traffic.GetSeconds()
 	for _, address := range mostErrorsFirst(c.traffic.GetBackends()) {

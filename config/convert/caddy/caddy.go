@@ -26,12 +26,12 @@ type reader struct {
 	autoHTTPS           []string
 	email               string
 	localCerts, noHTTP3 bool
-	// hiddenPeer and hiddenClient are set if the address that remote_ip or client_ip compares is unavailable
-	// to nodes.
+	// hiddenPeer is set if nodes cannot see the address that Caddy's remote_ip matcher tests. hiddenClient is
+	// the equivalent for the client_ip matcher.
 	hiddenPeer, hiddenClient bool
 	// guards is set if any directive can deny a request.
 	guards bool
-	// budget is the remaining number of steps to build or translate.
+	// budget is the number of steps that may still be built or translated. It bounds the work of a conversion.
 	budget int
 }
 

@@ -28,7 +28,8 @@ func singlePageIndex(s *step) (index string, ok bool) {
 	return "", true
 }
 
-// mayFollowTryFiles reports whether a step may follow try_files, which makes the path depend on the files present.
+// mayFollowTryFiles reports whether s can be converted when it follows try_files. After try_files, the request
+// path depends on which files exist.
 func mayFollowTryFiles(s *step) bool {
 	return s.matcher == nil && model.OneOf(s.Name, "file_server encode route root")
 }

@@ -108,7 +108,8 @@ func parseSize(text string) (int64, bool) {
 	return int64(n), err == nil && n <= 1<<40
 }
 
-// header records the edits of a header directive. Deleting a header defers the whole directive.
+// header records the response header edits of a header directive. If the directive deletes a header, all of its
+// edits are deferred, as in Caddy.
 func (r *reader) header(s *step, rule model.Rule, req *request) {
 	lines, deferred := inline(&s.Directive), false
 	for _, d := range lines {

@@ -92,7 +92,8 @@ var (
 		`X-Forwarded-Proto \{scheme\}|X-Forwarded-Host \{host(port)?\}|(Connection|Upgrade) .*)$`)
 )
 
-// proxyOption converts a subdirective of reverse_proxy. It returns false if the route must be closed.
+// proxyOption converts a subdirective of reverse_proxy. It returns false if the converted route must fail
+// closed.
 func (r *reader) proxyOption(d *model.Directive, a *model.Action, req request) bool {
 	header, value := http.CanonicalHeaderKey(d.Arg(0)), shorthands.Replace(d.Arg(1))
 	switch {

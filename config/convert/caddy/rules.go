@@ -17,7 +17,8 @@ import (
 type request struct {
 	tls  *model.Cond // holds if the request arrived over TLS
 	path pathedit.Path
-	// lost closes the route after an unconverted rewrite.
+	// lost, if non-nil, is the rule that makes the route fail closed after a rewrite that could not be
+	// converted.
 	lost   *model.Rule
 	root   string   // the directory of file_server
 	tried  *step    // pending try_files, for file_server to convert
@@ -56,7 +57,7 @@ func (r *reader) siteRules(b *binding) (rules []model.Rule) {
 	return append(rules, r.rules(cursor{rest: r.steps(b.site.Block, map[string]*model.Directive{}, true, 0)}, req)...)
 }
 
-// rules translates all steps from the cursor to the end of the site. Every request gets an outcome.
+// rules translates all steps from the cursor to the end of the site. The returned rules handle every request.
 func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 	for {
 		if len(at.rest) == 0 && at.parent == nil {
@@ -128,8 +129,8 @@ func (r *reader) rules(at cursor, req request) (rules []model.Rule) {
 
 func isNever(c *model.Cond) bool { return c != nil && model.Not(c) == nil }
 
-// finish prepends the response edits to an outcome's rules. Caddy applies deferred edits last, from the
-// inside out.
+// finish prepends the response header edits to outcome, the rules that produce the response. Caddy applies
+// deferred edits last, innermost first.
 func (req request) finish(outcome ...model.Rule) []model.Rule {
 	return slices.Concat(req.deferred, req.immediate, outcome)
 }

@@ -142,8 +142,8 @@ func (r *reader) bind(site *model.Directive) (all []*binding, _ error) {
 	return merged, nil
 }
 
-// bindHosts returns the addresses that a site listens on. Anything other than an IP address is replaced with
-// loopback.
+// bindHosts returns the addresses that a site listens on. A bind argument that is not an IP address is replaced
+// with 127.0.0.1.
 func (r *reader) bindHosts(site *model.Directive) (hosts []string) {
 	binds := slices.DeleteFunc(slices.Clone(site.Block), func(d *model.Directive) bool { return d.Name != "bind" })
 	if len(binds) == 0 && r.defaultBind != nil {
@@ -214,7 +214,8 @@ func (r *reader) addSites(sites, missing []*model.Directive) error {
 	}
 	for i, b := range bindings {
 		if wildcards := b.wildcards(); len(wildcards) > 0 && b.redirect == "" {
-			// Deeper subdomains belong to later sites, whose access rules must still apply.
+			// A Caddy wildcard matches only one label, so deeper subdomains are handled by later sites, whose
+			// access rules must still apply.
 			deeper := r.UnknownURL(b.site.Source,
 				"%s matches any number of labels in PyServe, but only one in Caddy", wildcards[0])
 			when := model.And(r.On(b.site.Source, b.sockets...), model.Hosts(wildcards...), deeper)
@@ -223,7 +224,7 @@ func (r *reader) addSites(sites, missing []*model.Directive) error {
 		r.Rules = append(r.Rules, rules[i])
 	}
 	r.Rules = append(r.Rules, model.Rule{Do: model.Status(http.StatusOK)})
-	// The missing sites could match any host that no other site lists exactly.
+	// A missing import could define sites for any host that no other site lists exactly.
 	exact := slices.IndexFunc(append(bindings, &binding{}), func(b *binding) bool { return b.rank()[0] > 0 })
 	for _, d := range missing {
 		r.Rules = slices.Insert(r.Rules, exact, r.Close(d.Source, "import %s: no such snippet or file", d.Arg(0)))

@@ -203,7 +203,8 @@ func (p *proxy) socketsWhere(match func(model.Socket) bool) *model.Cond {
 	return p.On(p.front.Source, sockets...)
 }
 
-// hostTest converts a test of the Host header. Nodes match names and subdomains, ignoring case and port.
+// hostTest converts an ACL test of the Host header. PyServe matches only exact host names and wildcard
+// subdomains, ignoring case and port.
 func (p *proxy) hostTest(d *directive, t test) *model.Cond {
 	exact := model.OneOf(t.method, "str end found") && hostConverters.MatchString(t.converters)
 	if t.method == "found" && exact {

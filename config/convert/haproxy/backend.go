@@ -45,7 +45,7 @@ func (p *proxy) forward(frontend *proxy) []model.Rule {
 }
 
 // servers adds the section's servers to the action and returns their combined options. If a server cannot be
-// converted, it returns the line and the reason.
+// converted, servers returns the offending directive and the reason.
 func (p *proxy) servers(a *model.Action) (all []string, _ *directive, problem string) {
 	var defaults []string
 	for _, d := range p.section.lines {
@@ -199,7 +199,8 @@ func duration(text string) string {
 	return text + "ms"
 }
 
-// healthCheck converts option httpchk and the servers' check port. Without the option, both proxies use TCP checks.
+// healthCheck converts "option httpchk" and the servers' health check port. Without that option, both HAProxy
+// and PyServe use TCP health checks.
 func (p *proxy) healthCheck(a *model.Action, options []string) {
 	check := model.Map{}
 	var ports []string

@@ -1,8 +1,9 @@
 // Package haproxy translates an HAProxy config into the rules of package model.
 //
 // The rules follow HAProxy's evaluation order, not file order: a frontend runs tcp-request, monitor-uri,
-// http-request, redirect and use_backend, and the backend then runs its own tcp-request, http-request and redirect.
-// A keyword that is not known to be harmless closes its section.
+// http-request, redirect and use_backend, and the backend then runs its own tcp-request, http-request and
+// redirect. If a section contains an unsupported keyword that is not known to be harmless, the converted section
+// fails closed.
 package haproxy
 
 import (

@@ -56,7 +56,8 @@ func (p *proxy) close(d *directive, message string) []model.Rule {
 	return []model.Rule{p.Close(d.Source, "%s: %s", strings.TrimSpace(d.Name+" "+d.Arg(0)), message)}
 }
 
-// unsupported lists the lines that are not converted, and closes the section if one may affect access or routing.
+// unsupported reports the lines that are not converted. If such a line may affect access control or routing, it
+// returns rules that make the section fail closed.
 func (p *proxy) unsupported() (rules []model.Rule) {
 	for _, d := range p.section.lines {
 		switch {
@@ -111,7 +112,7 @@ func (p *proxy) ruleSet(lines []*directive, skip int) (rules []model.Rule) {
 			rules = append(rules, p.action(d, &directive{Args: args[min(skip, len(args)):]}, when))
 			continue
 		}
-		// An allowed request skips the rest of this set.
+		// An allowed request skips the remaining rules of this rule set.
 		var allowed []*model.Cond
 		for ; i < len(lines) && isAllow(lines[i]); i++ {
 			_, when := p.guarded(lines[i])
@@ -242,8 +243,8 @@ func (p *proxy) redirect(d *directive, args []string, when *model.Cond) model.Ru
 	return model.Rule{At: d.Source, When: when, Do: &model.Action{Redirect: &model.Redirect{To: to, Status: status}}}
 }
 
-// headerEdit converts set-header, add-header and del-header. It returns no edits if nodes behave that way by
-// default.
+// headerEdit converts set-header, add-header and del-header. It returns no edits if the directive only repeats
+// PyServe's default handling of forwarding headers.
 func (p *proxy) headerEdit(d, a *directive) (_ []model.HeaderEdit, ok bool) {
 	edit := model.HeaderEdit{Op: model.Remove, Name: a.Arg(1)}
 	name, isRequest := strings.ToLower(edit.Name), d.Name == "http-request"

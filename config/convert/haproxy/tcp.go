@@ -156,8 +156,8 @@ func (p *proxy) tcpForward() (rules []model.TCPRule) {
 	return append(rules, model.TCPRule{At: s.Source, Name: s.Arg(0), Do: a})
 }
 
-// tcpHealthCheck converts the servers' checks. It closes the route if an unconverted check may select the
-// primary, since writes would otherwise go to replicas.
+// tcpHealthCheck converts the servers' health checks. It makes the route fail closed if an unconverted health
+// check might be what selects the primary server, since writes would otherwise go to replicas.
 func (p *proxy) tcpHealthCheck(a *model.Action, options []string) (rules []model.TCPRule) {
 	p.healthCheck(a, options)
 	check, _ := a.Other["health_check"].(model.Map)

@@ -82,8 +82,8 @@ func (s ipSection) plus(o ipSection) ipSection {
 	return ipSection{slices.Concat(s.Allow, o.Allow), slices.Concat(s.Deny, o.Deny)}
 }
 
-// denying returns the shortest section that denies exactly the clients in s, which must be neither empty nor
-// full.
+// denying returns the shortest ip section that denies exactly the clients in s. s must not be empty or contain
+// all addresses.
 func (s *addressSet) denying() *ipSection {
 	allow4, deny4 := s[0].lists(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
 	allow6, deny6 := s[1].lists(netip.PrefixFrom(netip.IPv6Unspecified(), 0))
@@ -94,8 +94,8 @@ func (s *addressSet) denying() *ipSection {
 	return &allow
 }
 
-// lists returns two sections that deny s within network n: one with an allow list, and one with only a deny
-// list.
+// lists returns two alternative ip sections that deny the addresses of s within network n: one with an allow
+// list, and one with only a deny list.
 func (s *addressSet) lists(n netip.Prefix) (allow, deny ipSection) {
 	whole := []string{n.String()}
 	if n.IsSingleIP() {

@@ -15,8 +15,8 @@ const (
 	maxStates = 2000
 	// maxRegexBytes is the maximum length of a regex in a config.
 	maxRegexBytes = 1 << 10
-	// nonASCII represents all non-ASCII characters in a charSet. Paths and headers cannot contain a line
-	// feed.
+	// nonASCII represents all non-ASCII characters in a charSet. The line feed is free for this purpose because
+	// paths and headers cannot contain it.
 	nonASCII = '\n'
 )
 
@@ -73,8 +73,9 @@ func (s charSet) String() string {
 	return "[" + s.members() + "]"
 }
 
-// automaton is an NFA without empty transitions that starts in state 0. It lets a route match two regexes at once.
-// It is nil for a regex that is too large or uses word boundaries or non-ASCII characters.
+// automaton is an NFA without epsilon transitions that starts in state 0. It is used to intersect two regexes so
+// that a single route can match both. It is nil for a regex that is too large or uses word boundaries or
+// non-ASCII characters.
 type automaton []state
 
 type state struct {
@@ -137,7 +138,7 @@ func compile(regex string) automaton {
 	return a
 }
 
-// closure follows the empty transitions from pc.
+// closure computes the epsilon closure of pc.
 func closure(prog *syntax.Prog, pc uint32, atStart bool) (next []uint32, accepts bool) {
 	type position struct {
 		pc    uint32

@@ -189,7 +189,7 @@ func combine(o op, args []*Cond) *Cond {
 	return &Cond{op: o, args: args}
 }
 
-// unknowns returns the unknown parts of c.
+// unknowns returns the subconditions of c that could not be converted; see [Config.Unknown].
 func (c *Cond) unknowns() (all []*Cond) {
 	if c == nil {
 		return nil

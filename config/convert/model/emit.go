@@ -18,7 +18,7 @@ type Result struct {
 	Findings []Finding
 	// Routes is the number of routes in the file.
 	Routes int
-	// Settings is the number of directives read, and Listed the number of lines with findings.
+	// Settings is the number of directives read, and Listed is the number of source lines with findings.
 	Settings, Listed int
 }
 
@@ -61,7 +61,7 @@ func (c *Config) Emit(file, format string) (*Result, error) {
 			s.Listeners = append(s.Listeners, names[socket])
 		}
 		slices.Sort(s.Listeners)
-		// With http_port set, a route without listeners would also redirect plain HTTP.
+		// With http_port set, a route without a listeners setting would also redirect plain HTTP.
 		if doc.Server.HTTPPort == 0 && slices.Equal(s.Listeners, []string{"main"}) {
 			s.Listeners = nil
 		}

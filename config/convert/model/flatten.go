@@ -21,7 +21,8 @@ type outcome struct {
 	at     Source
 	action *Action
 	denied *addressSet // clients that get 403
-	// why explains an inexact outcome. It is listed only if the entry becomes a route.
+	// why explains why the outcome is an inexact conversion. The finding is reported only if the entry becomes a
+	// route.
 	why *Finding
 	// closed marks a 403 response that replaces an unconverted directive.
 	closed bool
@@ -40,7 +41,8 @@ func (o *outcome) restricts() bool {
 // or options only prepends entries.
 type flattener struct {
 	config *Config
-	// maxEntries keeps the output linear: each negation or conditional option can double the list.
+	// maxEntries keeps the output size linear in the input size. Each negation or conditional option can double
+	// the decision list.
 	maxEntries int
 	// work is the current rule's remaining budget of new entries.
 	work int
@@ -150,9 +152,9 @@ func (f *flattener) body(r *Rule, rest *entry) *entry {
 	return f.prepend(all, nil)
 }
 
-// failClosed responds 403 to requests that match maybe and that the rule could deny, and passes the others to
-// rest. If guards is set, redirects and other fixed responses count as denials, because they may prompt for a
-// login.
+// failClosed returns a decision list that responds with 403 to requests that match maybe and that r could deny,
+// and passes all other requests to rest. If guards is set, redirects and other fixed responses count as denials,
+// because they may prompt for a login.
 func (f *flattener) failClosed(r *Rule, maybe *Cond, why *Finding, guards bool, rest *entry) *entry {
 	var refused []*Cond
 	for e := f.body(r, always(outcome{action: &Action{}})); e != nil; e = e.next {
@@ -222,7 +224,7 @@ func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all 
 			o = closedBy(findingf(o.at, "cannot combine two regexes that match the same requests: use a single regex"))
 		}
 		all = append(all, entry{region: both, outcome: o})
-		// Entries hidden by a closed entry are kept so that its comment can list them.
+		// Keep entries shadowed by a fail-closed entry, so that the comment on its route can list them.
 		if !e.closed && e.covers(r) {
 			break
 		}
@@ -230,9 +232,8 @@ func restrict(r *region, list, end *entry, outcomeOf func(*entry) outcome) (all 
 	return all
 }
 
-// byClient returns an outcome that applies in to the given clients and out to all others. Routes cannot be
-// selected by address, so the result is exact only if one outcome is a plain 403 or both have the same
-// action.
+// byClient combines two outcomes: in for the given clients, and out for all others. Routes cannot be selected by
+// client address, so the result is exact only if one outcome is a plain 403 or both have the same action.
 func byClient(clients *addressSet, in, out outcome) outcome {
 	keep := func(o, other outcome, denied *addressSet) outcome {
 		o.why = cmp.Or(o.why, other.why)

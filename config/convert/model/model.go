@@ -50,7 +50,8 @@ type Config struct {
 
 // Rule is one step of the evaluation. At most one of Do, With and Block is set.
 type Rule struct {
-	// At is the rule's source position. Findings within its lines become comments above the route for Do.
+	// At is the rule's source position. Findings within its line range become comments above the route generated
+	// for Do.
 	At    Source
 	When  *Cond // nil always holds
 	Do    *Action
@@ -76,8 +77,8 @@ type Backend struct {
 	Backup bool   `yaml:"backup,omitempty"`
 }
 
-// Redirect is a route's redirect. As in a config, the request's query is appended unless To contains "?" or
-// "{query}".
+// Redirect is a route's redirect section. As in a PyServe config, the request's query is appended unless To
+// contains "?" or "{query}".
 type Redirect struct {
 	To     Template
 	Status int
@@ -92,8 +93,8 @@ type Respond struct {
 	ContentType string
 }
 
-// Status returns an action that responds with a status and no body. Use 501 for features that need a web
-// server behind the route, such as PHP: it is the only error status that does not count as a denial.
+// Status returns an action that responds with a status and no body. Use 501, the only error status that does not
+// count as a denial, for features such as PHP that need a web server behind the route.
 func Status(status int) *Action { return &Action{Respond: &Respond{Status: status}} }
 
 func (a *Action) status() int {

@@ -15,8 +15,8 @@ type Map = map[string]any
 type Options struct {
 	Rewrite *Rewrite
 	Auth    Map // the auth section
-	// Request and Response are applied in order. Across rules, an earlier rule edits the request first and the
-	// response last.
+	// Request and Response are header edits, applied in order. Across rules, an earlier rule edits the request
+	// first and the response last.
 	Request, Response []HeaderEdit
 	// Other holds the remaining options by key, such as "preserve_host" and "timeouts". Later rules override
 	// earlier ones.
@@ -87,8 +87,8 @@ func (t Template) body() any {
 	return text
 }
 
-// before returns a copy of a combined with o, the options of an earlier rule. conflict names an option that
-// cannot be combined.
+// before merges o, the options of an earlier rule, into a copy of the action a. If an option cannot be merged,
+// conflict is its name.
 func (o *Options) before(a *Action) (_ *Action, conflict string) {
 	out := *a
 	out.Request, out.Response = slices.Concat(o.Request, a.Request), slices.Concat(a.Response, o.Response)

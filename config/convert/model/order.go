@@ -11,7 +11,7 @@ const (
 	// maxCompared is the maximum number of routes to compare pairwise. Longer lists are not simplified, and
 	// each route gets a distinct priority.
 	maxCompared = 3000
-	// priorityStep leaves room for routes that users add.
+	// priorityStep is the gap between generated priorities. It leaves room for routes that users add.
 	priorityStep = 10
 )
 
@@ -83,8 +83,9 @@ func simplify(routes []*route) []*route {
 // nodes check against restricted routes. In PCRE, $ also matches before a final line feed.
 const ambiguousPath = `%0[0A]|(//|%2F).*(;|%3B|%5C)|(;|%3B|%5C).*(//|%2F)`
 
-// protectRefusals keeps alternative spellings of a denied path from reaching a backend. Nodes do so
-// automatically only for routes with 401, 403, ip or auth, and partially for 404.
+// protectRefusals prevents alternative encodings of a denied path from reaching a backend. Nodes do so
+// automatically only for routes that respond with 401 or 403 or have an ip or auth option, and partially for
+// routes that respond with 404.
 func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 	var forwards []*route
 	for _, r := range routes {
@@ -128,7 +129,7 @@ func protectRefusals(routes []*route, decodes bool, sockets []Socket) []*route {
 
 // prioritize gives each route the lowest priority at which it takes precedence over all later routes.
 func prioritize(routes []*route) {
-	// Nodes try routes with the same regex and host together, at the position of the first.
+	// Nodes evaluate routes with the same regex and host as a group, at the position of the group's first route.
 	first, start := map[string]int{}, make([]int, len(routes))
 	for i, r := range routes {
 		start[i] = i
@@ -184,7 +185,8 @@ func (r *region) precedes(o *region, inOrder bool) bool {
 	return len(r.fields)+min(len(r.methods), 1) > len(o.fields)+min(len(o.methods), 1)
 }
 
-// pathRank is highest for exact paths, then for long prefixes, and negative for regexes.
+// pathRank returns the precedence of r's path. Exact paths rank highest, followed by prefixes in order of
+// decreasing length. Regexes have a negative rank.
 func (r *region) pathRank() int {
 	switch {
 	case r.path == nil:

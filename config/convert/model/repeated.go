@@ -7,8 +7,9 @@ import (
 
 var innerAnchor = regexp.MustCompile(`[^\[\\]\^|[^\\]\$.`)
 
-// AnyHeader is like [Header] but for a proxy that compares each line of a repeated header. If guards is set, the
-// condition can affect access, and repeating the header must not evade it.
+// AnyHeader is like [Header] but for a proxy that matches each line of a repeated header separately. Set guards
+// if the condition can affect access control, so that a client cannot evade the condition by repeating the
+// header.
 func (c *Config) AnyHeader(at Source, name string, value *Pattern, guards bool) *Cond {
 	if !guards || value == nil {
 		return Header(name, value)

@@ -17,7 +17,8 @@ import (
 type route struct {
 	region
 	outcome
-	// key is equal for routes with the same behavior, ignoring ip.
+	// key identifies the route's behavior: routes that behave the same, apart from the ip option, have equal
+	// keys.
 	key      string
 	priority int
 	// widened is set if the path was extended to cover requests that an earlier route already handles.
@@ -162,8 +163,8 @@ var optional = []string{
 
 var problemKey = regexp.MustCompile(`^server\.reverse_proxy\[0\]\.(\w+)`)
 
-// validate adjusts the route until package config accepts it. It drops an invalid option if it is optional,
-// and otherwise closes the route.
+// validate adjusts the route until package config accepts it. It drops invalid options that are listed in
+// optional. Any other error makes the route fail closed.
 func (r *route) validate(c *Config) {
 	if redirect := r.action.Redirect; redirect != nil && redirect.Groups != nil {
 		path := cmp.Or(r.path, Prefix("/"))

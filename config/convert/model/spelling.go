@@ -64,7 +64,7 @@ func (s Spelling) literal(path string, plain func(string) *Pattern, end string) 
 	return newPattern(kindRegex, "", "^"+s.quote(path)+end)
 }
 
-// quote returns a regex for all spellings of a literal.
+// quote returns a regex that matches text in all of its equivalent percent-encodings.
 func (s Spelling) quote(text string) string {
 	var out strings.Builder
 	for _, c := range s.Encode(text) {
@@ -165,7 +165,7 @@ func (p *regexEncoder) literal(e *syntax.Regexp) string {
 	return quoted
 }
 
-// class prints a character class, whose encoded members are three characters long.
+// class prints a character class. Members that are percent-encoded in a path take three characters.
 func (p *regexEncoder) class(text string, ranges []rune, repeated bool) string {
 	has := func(c rune) bool {
 		for i := 0; i < len(ranges); i += 2 {

@@ -53,8 +53,8 @@ func (c *Config) AddTCP(s Socket, o SocketOptions, rules ...TCPRule) {
 	p.rules = append(p.rules, rules...)
 }
 
-// holdsFor returns the clients for which c may hold and for which it must hold, given a socket and a server
-// name or wildcard. An empty name stands for all other connections.
+// holdsFor returns the client addresses for which c may hold and those for which it must hold, given a socket
+// and a server name or wildcard. An empty name stands for connections that match no listed server name.
 func (c *Cond) holdsFor(s Socket, name string) (may, must *addressSet) {
 	if c == nil {
 		return allAddresses, allAddresses
@@ -94,7 +94,7 @@ func (c *Cond) testsTLS() bool {
 	return c != nil && (c.op == opTLS || slices.ContainsFunc(c.args, (*Cond).testsTLS))
 }
 
-// addServerNames adds the names that c tests.
+// addServerNames adds the TLS server names that c tests to the set.
 func (c *Cond) addServerNames(to map[string]bool) {
 	if c == nil {
 		return
@@ -122,7 +122,8 @@ type tcpSection struct {
 	at Source
 }
 
-// close makes the route deny every client. It still hides its server names from the port's other routes.
+// close makes the route deny every client. The route still claims its server names, so they do not fall through
+// to the port's other routes.
 func (s *tcpSection) close() {
 	s.IP, s.SSL = &ipSection{Deny: []string{"0.0.0.0/0", "::/0"}}, false
 	s.Backends, s.Options = []Backend{{Host: "127.0.0.1", Port: 9}}, Map{"health_check": false}
@@ -132,7 +133,8 @@ func (s *tcpSection) isClosed() bool {
 	return s.IP != nil && slices.Equal(s.IP.Deny, []string{"0.0.0.0/0", "::/0"})
 }
 
-// decide returns the route for a server name, without its name and address, or nil if no rule forwards it.
+// decide returns the TCP route for a server name, or nil if no rule forwards connections with that server name.
+// The route's name and listen address are left unset.
 func (c *Config) decide(p *tcpPort, name string) *tcpSection {
 	var denied *addressSet
 	for _, r := range p.rules {
@@ -239,7 +241,7 @@ func (c *Config) tcpRoutes(s *server, listeners map[Socket]string) (all []*tcpSe
 			all = append(all, r)
 		}
 	}
-	// Nodes always have a main listener, whose default port may be taken.
+	// Nodes always have a main HTTP listener, whose default port may be taken by a TCP route.
 	for port := 8000; len(listeners) == 0 && slices.ContainsFunc(c.tcp, func(p *tcpPort) bool { return p.Port == port }); port++ {
 		s.Port = port + 1
 	}
@@ -263,8 +265,8 @@ func (p *tcpPort) listen(serverHost string) any {
 
 var tcpProblemKey = regexp.MustCompile(`^server\.tcp\[(\d+)\](?:\.(\w+))?`)
 
-// validateTCP adjusts the TCP routes until package config accepts them. It drops an invalid option if it is optional,
-// closes a route with invalid backends, and otherwise omits the route.
+// validateTCP adjusts the TCP routes until package config accepts them. It drops invalid options that are
+// optional, makes routes with invalid backends deny all clients, and omits routes with any other error.
 func (c *Config) validateTCP(doc *document) {
 	for changed := len(doc.Server.TCP) > 0; changed; {
 		text, err := yaml.Marshal(doc)

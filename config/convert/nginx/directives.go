@@ -68,8 +68,8 @@ func isIgnored(name string) bool {
 	return false
 }
 
-// unsupported lists the directives of a block that are not converted, and returns rules that close the block if one
-// may affect access or routing.
+// unsupported reports the directives of a block that are not converted. If such a directive may affect access
+// control or routing, it returns rules that make the block fail closed.
 func (c *converter) unsupported(block []*directive) (rules []model.Rule) {
 	for _, d := range block {
 		switch {

@@ -19,7 +19,7 @@ func (r request) files(try *directive) *model.Action {
 	mount := "/" // the public path of the directory
 	switch l := locationOf(r.block); {
 	case d.Name == "alias" && l.modifier == "=" && !strings.HasSuffix(dir, "/"):
-		// Other files in the directory are not public, so it must not be uploaded.
+		// The other files in the directory are not public, so the directory must not be uploaded.
 		a.Files, a.Rewrite = &model.Files{NodeDir: path.Dir(dir)}, &model.Rewrite{To: model.Literal("/" + path.Base(dir))}
 	case d.Name == "alias" && (l.isRegex() || l.modifier == "@"):
 		return nil
@@ -54,7 +54,8 @@ func fallsBackOutside(try *directive, prefix string) bool {
 	})
 }
 
-// tryFiles converts "try_files $uri [$uri/] =404" and the single-page form, whose fallback is an index in mount.
+// tryFiles converts "try_files $uri [$uri/] =404" and the form for single-page applications, whose fallback is
+// an index file under the path prefix mount.
 func (r request) tryFiles(try *directive, mount string, a *model.Action) bool {
 	names := try.Args
 	if len(names) > 1 && names[len(names)-1] == "=404" {

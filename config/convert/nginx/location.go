@@ -16,7 +16,8 @@ type request struct {
 	scope  *scope
 	// block is the server or location that supplies the content.
 	block *directive
-	// variables holds the values assigned by set directives. A missing value is unknown.
+	// variables holds the values assigned by set directives. A variable whose entry is missing or nil has an
+	// unknown value.
 	variables map[string]*string
 	// groups is the regex that $1 refers to, or nil.
 	groups *pathRegex
@@ -72,9 +73,10 @@ func (r request) enter(l location) request {
 // locations selects a location within the current block. The block itself handles unmatched requests.
 func (r request) locations() []model.Rule { return append(r.finalMatches(nil), r.prefixMatches()...) }
 
-// finalMatches returns the rules that take precedence over the longest prefix: exact locations, then the regexes within
-// the longest prefix, then the regexes of this block unless that prefix has ^~. outer are the regex locations of the
-// enclosing blocks, which a nested ^~ does not disable.
+// finalMatches returns the rules that take precedence over the longest prefix location: exact locations, then
+// the regex locations nested in that prefix location, then the regex locations of this block unless the prefix
+// has the ^~ modifier. outer holds the regex locations of the enclosing blocks, which a nested ^~ does not
+// disable.
 func (r request) finalMatches(outer []model.Rule) (rules []model.Rule) {
 	exact, prefixes, regexLocations := r.nested()
 	var regexes []model.Rule
@@ -133,7 +135,8 @@ func (r request) slashRedirects(all []location) (rules []model.Rule) {
 		if !ok || bare == "" || taken[bare] {
 			continue
 		}
-		// An exact location and a prefix can share a path. Either enables the redirect, and the exact one handles it.
+		// An exact location and a prefix location can have the same path. Either can enable the redirect, and
+		// the exact location handles it.
 		if !slices.ContainsFunc(l.Block, func(d *directive) bool { return strings.HasSuffix(d.Name, "_pass") }) {
 			continue
 		}
@@ -200,7 +203,7 @@ func (c *converter) pathRegex(d *directive, text string, fold bool) (*model.Cond
 		flags = "(?i)"
 	}
 	if m := finalLookahead.FindStringSubmatch(text); m != nil {
-		// Match paths that end or diverge within the literal.
+		// Emulate the negative lookahead by matching paths that end or differ before the end of its literal.
 		literal, differs := strings.ReplaceAll(m[2], `\`, ""), ""
 		for i := len(literal) - 1; i >= 0; i-- {
 			char := regexp.QuoteMeta(literal[i : i+1])

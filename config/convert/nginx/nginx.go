@@ -1,8 +1,8 @@
 // Package nginx translates an nginx config into the rules of package model.
 //
-// The rules follow nginx's request processing: select the server, run its rewrite directives, select the location,
-// run its rewrite directives, check access, and produce the content. A directive that is not known to be harmless
-// closes its block.
+// The rules follow nginx's request processing: select the server, run its rewrite directives, select the
+// location, run its rewrite directives, check access, and produce the content. If a block contains an
+// unsupported directive that is not known to be harmless, the converted block fails closed.
 package nginx
 
 import (
@@ -142,7 +142,7 @@ func (c *converter) listen(s *server) {
 	}
 }
 
-// listenAddress parses a listen directive, or lists it.
+// listenAddress parses a listen directive. It records a finding and returns false if the address is unsupported.
 func (c *converter) listenAddress(d *directive) (at endpoint, ok bool) {
 	address := d.Arg(0)
 	if strings.Trim(address, "0123456789") == "" {
@@ -195,13 +195,13 @@ func (s *server) hosts() (hosts, patterns []string) {
 	return hosts, patterns
 }
 
-// selectServer returns the servers in nginx's order: exact names, the longest leading wildcard, trailing wildcards and
-// regexes, and the default server.
+// selectServer returns the rules that select a server block, in nginx's order of precedence: exact names, the
+// longest leading wildcard, trailing wildcards and regexes, and the default server.
 func (c *converter) selectServer() []model.Rule {
 	var exact, unknown, fallback []model.Rule
 	wildcards := map[int][]model.Rule{} // keyed by length
-	// nginx prefers a socket with a specific address to a wildcard socket, so its access rules must come
-	// first.
+	// nginx prefers a socket with a specific address to a wildcard socket, so the access rules of servers bound
+	// to a specific address must come first.
 	var bound, others []*server
 	for _, s := range c.servers {
 		if slices.ContainsFunc(s.sockets, func(at model.Socket) bool { return !c.IsShadowed(at) }) {

@@ -24,7 +24,8 @@ func (r request) script(block []*directive, next func(request) []model.Rule) []m
 	return append(rules, next(r)...)
 }
 
-// steps converts rewrite directives, and reports whether they end the script for all requests.
+// steps converts the rewrite module's directives in block, and reports whether they stop the processing of later
+// rewrite directives for every request.
 func (r *request) steps(block []*directive, next func(request) []model.Rule, outermost bool) (rules []model.Rule, ended bool) {
 	block = slices.DeleteFunc(slices.Clone(block), func(d *directive) bool { return !model.OneOf(d.Name, scriptDirectives) })
 	for i, d := range block {

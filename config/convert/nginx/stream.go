@@ -22,7 +22,7 @@ func isStreamServer(d *directive) bool {
 // stream converts a stream block.
 func (c *converter) stream(d *directive) {
 	outer := &scope{block: d.Block}
-	// Servers with names precede the socket's default server.
+	// Rules for servers with a server_name precede the rules for the socket's default server.
 	type fallback struct {
 		model.Socket
 		rules []model.TCPRule
@@ -67,7 +67,7 @@ func (c *converter) stream(d *directive) {
 	}
 }
 
-// streamRules returns the rules of a stream server. The last one always holds.
+// streamRules returns the rules of a stream server. The last rule matches every connection.
 func (r request) streamRules() (rules []model.TCPRule) {
 	for _, d := range slices.Concat(r.scope.outer.block, r.scope.block) {
 		switch {

@@ -107,8 +107,8 @@ const (
 // literalAtom matches one literal character of a regex, and the quantifier after it.
 var literalAtom = regexp.MustCompile(`^(?:\\([[:punct:]])|([^\\.+*?()|\[\]{}^$]))([*+?{]?)`)
 
-// skipAdded matches the start of an anchored regex against the added prefix. It returns the remainders of
-// both, at least one of which is empty.
+// skipAdded matches the start of an anchored regex against the added prefix. It returns the unconsumed parts of
+// the regex (rest) and of the prefix (unmatched), at least one of which is empty.
 func (p Path) skipAdded(regex string, fold bool) (rest, unmatched string, _ result) {
 	if count, leading := startAnchors(regex); count != 1 || !leading {
 		return "", "", unknown
@@ -249,8 +249,8 @@ func (p Path) Redirect(at model.Source, to model.Template, status int) (_ []mode
 	case p.removed == "":
 		return []model.Rule{rule(added+"{path}", nil)}, true
 	}
-	// A route can use capture groups only if it covers all paths that their regex matches, and most routes end
-	// at a slash.
+	// A route can use capture groups only if it covers all paths that the regex matches. Most routes match a
+	// prefix only up to a slash, so emit a rule for that case first.
 	var rules []model.Rule
 	for _, rest := range []string{"(/.*)", "(.*)"} {
 		if groups, err := p.Spelling.Regex(p.join(rest, p.Fold)); err == nil && (p.added == "" || rest == "(.*)") {

@@ -54,7 +54,8 @@ func (r *reader) compose(services *node) (*node, error) {
 			implicit = append(implicit, &node{name: service.name, line: service.line, children: routers})
 		}
 	}
-	// The label suggests exposedByDefault=false in a static configuration that is not in this file.
+	// A traefik.enable=true label suggests that exposedByDefault=false is set in a static configuration outside
+	// this file.
 	if someEnabled && root.get("providers", "docker") == nil && root.get("providers", "swarm") == nil {
 		for _, service := range implicit {
 			for _, router := range service.children {

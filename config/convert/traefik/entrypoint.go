@@ -53,7 +53,7 @@ func (r *reader) addEntryPoints(routers, tcpRouters []*node) (all []*entryPoint)
 		if e.socket, ok = parseAddress(e.options.value("address")); !ok {
 			e.socket = model.Socket{Port: conventionalPorts[strings.ToLower(name)]}
 		}
-		// An entry point may be private, so an unknown one must not share a public port.
+		// An entry point may be private, so an entry point with an unknown address must not share a public port.
 		if e.socket.Port == 0 || slices.ContainsFunc(r.entryPoints, func(o *entryPoint) bool { return o.socket == e.socket }) {
 			e.socket = model.Socket{Host: "127.0.0.1", Port: 18000 + len(r.entryPoints)}
 			r.listf(at, "unknown address for entry point %s; assuming 127.0.0.1:%d", name, e.socket.Port)

@@ -61,7 +61,7 @@ func (r *reader) rules(chain []*node, req request) (rules []model.Rule) {
 		if r.budget--; r.budget < 0 {
 			return append(rules, r.closef(m, "too many combinations of middlewares"))
 		}
-		// fork continues with another path for the requests that meet a condition.
+		// fork translates the rest of the chain with a rewritten path, for the requests that match when.
 		fork := func(when *model.Cond, path pathedit.Path, ok bool) {
 			changed := req
 			changed.path = path
@@ -269,7 +269,8 @@ func (r *reader) redirect(m *node, path pathedit.Path, to model.Template, perman
 	return append([]model.Rule{{At: r.at(m), When: model.Methods(http.MethodGet), Block: first}}, rest...), ok
 }
 
-// redirectScheme redirects unless the URL would stay the same.
+// redirectScheme converts a redirectScheme middleware. It returns no rules if the entry point already uses the
+// target scheme.
 func (r *reader) redirectScheme(m *node, req request) []model.Rule {
 	scheme, port := m.value("scheme"), m.value("port")
 	to := schemeTarget(scheme, port)
@@ -287,12 +288,13 @@ func (r *reader) redirectScheme(m *node, req request) []model.Rule {
 }
 
 var (
-	// hostRedirect matches a regex for all URLs of one host, and hostReplacement a URL that ends with its group.
+	// hostRedirect matches a redirect regex that covers all URLs of one host. hostReplacement matches a
+	// replacement URL that ends with that regex's capture group.
 	hostRedirect    = regexp.MustCompile(`^\^?(https\?|https|http)://([a-z0-9-]+(?:\\?\.[a-z0-9-]+)+)/\(\.\*\)\$?$`)
 	hostReplacement = regexp.MustCompile(`^(https?://([a-z0-9.-]+)(?::\d+)?(?:/[\w./-]*)?)/\$(?:1|\{1\})$`)
 )
 
-// redirectRegex converts a redirect of one host to another.
+// redirectRegex converts a redirectRegex middleware that redirects one host to another.
 func (r *reader) redirectRegex(m *node, req request) []model.Rule {
 	from := hostRedirect.FindStringSubmatch(strings.ReplaceAll(m.value("regex"), `\/`, "/"))
 	to := hostReplacement.FindStringSubmatch(m.value("replacement"))

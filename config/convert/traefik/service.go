@@ -9,7 +9,8 @@ import (
 	"github.com/pyserve/pyserve/config/convert/model"
 )
 
-// service converts a router's load balancer. Any other service responds 501.
+// service converts a router's service to an action. If the service is not a load balancer, the action responds
+// with 501.
 func (r *reader) service(router *node) *model.Action {
 	name := router.value("service")
 	service := r.root.get("http", "services").named(withoutProvider(name))

@@ -31,10 +31,11 @@ type reader struct {
 	// guards is set if any router can deny a request.
 	guards             bool
 	usesContainerNames bool
-	// exposed holds an unknown condition for each router whose container Traefik may ignore.
+	// exposed maps the name of each router whose container Traefik might not expose to a condition that may or
+	// may not hold.
 	exposed map[string]*model.Cond
-	// budget is the remaining number of middlewares to translate. Chains and stripPrefix multiply their
-	// number.
+	// budget is the number of middlewares that may still be translated. Chains and stripPrefix multiply the
+	// number of middlewares to translate.
 	budget int
 }
 
@@ -136,7 +137,7 @@ func (r *reader) addRouters(routers []*node) {
 			cmp.Or(priority, len(rule.text)), r.routerGuards(router),
 		})
 	}
-	// Traefik leaves the order of equal priorities undefined. Routers with access rules go first.
+	// Traefik leaves the order of routers with equal priority undefined. Put routers with access rules first.
 	rank := func(a ranked) []int { return []int{a.priority, map[bool]int{true: 1}[a.guards]} }
 	slices.SortStableFunc(all, func(a, b ranked) int { return slices.Compare(rank(b), rank(a)) })
 	for _, one := range all {
@@ -182,8 +183,8 @@ func (r *reader) routerRules(router *node) (rules []model.Rule) {
 	return rules
 }
 
-// routerTLS enables ACME for a certificate resolver, and closes the router if its TLS options may require
-// client certificates.
+// routerTLS enables ACME if the router has a certificate resolver, and makes the router fail closed if its TLS
+// options may require client certificates.
 func (r *reader) routerTLS(router *node, e *entryPoint) []model.Rule {
 	tls := router.get("tls")
 	if tls == nil {

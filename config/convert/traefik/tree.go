@@ -137,7 +137,7 @@ func (n *node) ensure(line int, path ...string) *node {
 	return n
 }
 
-// leaves returns the number of settings.
+// leaves returns the number of leaf nodes in n, each of which counts as one setting.
 func (n *node) leaves() (count int) {
 	for _, child := range n.all() {
 		count += child.leaves()

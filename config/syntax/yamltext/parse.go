@@ -68,8 +68,8 @@ func hasMappingAsKey(node *yaml.Node) bool {
 	return false
 }
 
-// parse parses the repaired text after the original failed with err. If parsing gets further, it returns the
-// repairs as the cause. Otherwise it returns err.
+// parse parses the repaired text after the original text failed with err. If the repairs let the parser advance
+// further, parse returns the repaired problems as the cause of the failure. Otherwise it returns err.
 func (r *repairer) parse(text []byte, err error) (*yaml.Node, *Problem, []Problem, error) {
 	if r.out.Len() == len(text) && bytes.Equal(r.out.Bytes(), text) {
 		return nil, nil, nil, err

@@ -17,8 +17,8 @@ type Pieces struct {
 	// List is the list's node in Root.
 	List *yaml.Node
 
-	// head is the text before the second item, or nil if that text defines no anchors. It is parsed again
-	// with each piece.
+	// head is the text before the second list item, or nil if that text defines no anchors. It is prepended to
+	// each chunk so that aliases resolve.
 	head         []byte
 	outer, inner string
 
@@ -31,7 +31,7 @@ type Pieces struct {
 // maxHead limits the length of Pieces.head.
 const maxHead = 16 << 10
 
-// ErrWhole means that the caller must fall back to [Parse].
+// ErrWhole means that the document cannot be parsed incrementally, so the caller must fall back to [Parse].
 var ErrWhole = errors.New("document must be parsed as a whole")
 
 // ParseInPieces is like [Parse] for a document with a long block list at outer.inner. [Pieces.Next] returns
@@ -49,7 +49,8 @@ func ParseInPieces(document []byte, size int, outer, inner string) *Pieces {
 	if !found || l.end-l.second <= size || mayDefineAnchor(text[l.second:l.end]) {
 		return nil
 	}
-	// If the head parses by itself, no quote, bracket or block scalar continues past it.
+	// If the text before the second item parses on its own, no quoted string, flow collection or block scalar
+	// extends beyond it.
 	head, tail := text[:l.second:l.second], text[l.end:]
 	root := parsePart(head)
 	anchored := hasAnchor(root)
@@ -204,7 +205,7 @@ func valueOf(node *yaml.Node, key string) *yaml.Node {
 
 func lines(text []byte) int { return bytes.Count(text, []byte("\n")) }
 
-// shift adds the offset by to every line number greater than after.
+// shift adds an offset to the line number of every node in the subtree that starts after the given line.
 func shift(node *yaml.Node, after, by int) {
 	if node.Line > after {
 		node.Line += by

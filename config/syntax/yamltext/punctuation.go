@@ -27,8 +27,8 @@ var (
 	noColon           = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_-]*)( +[^ ]+)?$`)
 )
 
-// missingPunctuation reports a line that lacks ": " or "- ". yaml.v3 parses it as a multi-line scalar and
-// blames the next line with a colon.
+// missingPunctuation reports a line that lacks ": " or "- ". yaml.v3 parses such a line as a multi-line scalar
+// and reports the error at the next line that has a colon.
 func missingPunctuation(document []byte, line int, reason string) *Problem {
 	afterComment := strings.Contains(reason, "did not find expected key") // a comment ends the scalar
 	isNext := afterComment || strings.Contains(reason, "mapping values are not allowed")

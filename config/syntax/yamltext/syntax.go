@@ -86,8 +86,9 @@ func syntaxProblem(document []byte, err error) *Problem {
 	return &Problem{Line: min(line, last), Message: message}
 }
 
-// firstFailingLine locates an atBlockStart error by finding the shortest prefix of the document that fails
-// the same way. yaml.v3 stops soon after the offending line, so the search works backward from there.
+// firstFailingLine finds the offending line of an error that yaml.v3 reports at the start of the enclosing
+// block. It searches for the shortest prefix of the document that fails with the same error. yaml.v3 stops
+// reading soon after the offending line, so the search works backward from there.
 func firstFailingLine(document []byte, reason string) int {
 	complains := func(lines int) bool {
 		_, err := decodeYAML(yaml.NewDecoder(bytes.NewReader(document[:prefixLength(document, lines)])))
@@ -111,8 +112,8 @@ func firstFailingLine(document []byte, reason string) int {
 // valueInQuotes matches a quoted value that does not end on its line.
 var valueInQuotes = regexp.MustCompile(`(?:[:\-,][ \t]+|[\[{])("[^"\n]*|'[^'\n]*)\r?$`)
 
-// unclosedQuote returns the line on which a quoted string starts if it is not closed until the offending
-// line, or 0.
+// unclosedQuote returns the starting line of a quoted string that spans multiple lines and ends on errorLine, or
+// 0 if there is no such string.
 func unclosedQuote(document []byte, errorLine int) int {
 	open, quote, number := 0, byte(0), 0
 	for line := range bytes.Lines(document) {

@@ -18,7 +18,8 @@ import (
 	"time"
 )
 
-// MaxEntries is the maximum length of a trail. Older entries are dropped; the last dropped one becomes the anchor.
+// MaxEntries is the maximum number of entries in an audit trail. Older entries are dropped, and the most
+// recently dropped entry becomes the [Anchor].
 const MaxEntries = 100_000
 
 // Entry is an audit trail entry.
@@ -156,8 +157,8 @@ func Summary(calls int, outcome string) string {
 	return clip(fmt.Sprintf("%d refused calls, the last one: %s", calls, outcome))
 }
 
-// certificateMark precedes the serial number in What. A separate field would be dropped by 0.1.0, which would
-// then compute a different hash.
+// certificateMark precedes the certificate serial number in Entry.What. The serial number has no field of its
+// own because version 0.1.0 would drop that field and compute a different hash.
 const certificateMark = "[certificate "
 
 func withCertificate(what, serial string) string {
@@ -171,8 +172,8 @@ func withCertificate(what, serial string) string {
 	return clipTo(what, maxText-len(mark)-1) + " " + mark
 }
 
-// Certificate splits What into the description and the hexadecimal serial number of the caller's certificate.
-// serial is empty for callers without a certificate and in entries from older versions.
+// Certificate splits e.What into the call's description and the hexadecimal serial number of the caller's
+// certificate. serial is empty for callers without a certificate and in entries from older versions.
 func (e *Entry) Certificate() (what, serial string) {
 	at := strings.LastIndex(e.What, certificateMark)
 	if at < 0 || !strings.HasSuffix(e.What, "]") {

@@ -6,8 +6,8 @@ import (
 )
 
 // Without returns the entries of t that other never contained, oldest first. It compares entries by content,
-// because [Trail.With] renumbers them. If other is truncated, earlier entries are assumed to have been
-// dropped from it.
+// because [Trail.With] renumbers them. If other is truncated, entries older than its first entry are assumed to
+// have been dropped and are not returned.
 func (t *Trail) Without(other *Trail) []Entry {
 	known := make(map[[sha256.Size]byte]int, len(other.entries))
 	for _, e := range other.entries {

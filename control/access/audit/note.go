@@ -65,8 +65,8 @@ func (n *Note) set(change func(*Note)) {
 	change(n)
 }
 
-// Entry returns the entry for a successful call, to be stored by the write that completes it. It returns
-// false if n is nil or the entry is already stored, so a call with several writes records only the first.
+// Entry returns the audit entry for a successful call, to be stored with the call's store write. It returns
+// false if n is nil or the entry is already stored, so a call with several writes is recorded only once.
 func (n *Note) Entry(now time.Time) (Entry, bool) {
 	if n == nil {
 		return Entry{}, false

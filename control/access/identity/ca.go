@@ -46,7 +46,8 @@ const MaxContextLifetime = 2 * 365 * 24 * time.Hour
 type Options struct {
 	// Dir is the control node's data directory. The identity is in the "identity" subdirectory. Required.
 	Dir string
-	// MustExist makes Open fail instead of creating an identity. Set it if the store shows that one existed.
+	// MustExist makes Open fail instead of creating an identity. Set it if the store shows that the control node
+	// already had an identity.
 	MustExist bool
 	// Now is the clock. If nil, time.Now is used.
 	Now func() time.Time

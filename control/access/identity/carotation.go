@@ -252,8 +252,8 @@ func crossSign(subject, by issuer) ([]byte, error) {
 	return x509.CreateCertificate(rand.Reader, template, by.certificate, subject.key.Public(), by.key)
 }
 
-// Repin updates a token to pin the issuing CA and reports whether the token changed. The secret is unchanged,
-// so both forms are accepted.
+// Repin updates a token to pin the issuing CA and reports whether the token changed. The secret is unchanged, so
+// both the original and the updated token are accepted.
 func (a *CA) Repin(token string) (string, bool) {
 	if _, _, _, err := parseToken(token); err != nil {
 		return token, false

@@ -52,7 +52,7 @@ type Peer struct {
 	Name string `json:"Name"`
 	// KeyHash is the SHA-256 hash of the public key (SPKI, DER). It is stable across renewals.
 	KeyHash [32]byte `json:"KeyHash"`
-	// Key is the public key, or zero if vouchers do not support its type.
+	// Key is the certificate's public key, or zero if package voucher does not support the key type.
 	Key voucher.Key `json:"-"`
 	// Expires is the certificate's expiry time. It may be in the past; see [Peer.Expired].
 	Expires time.Time `json:"Until"`
@@ -60,7 +60,8 @@ type Peer struct {
 	Issued time.Time `json:"Issued"`
 	// CAHash is the issuing CA's hash; see [CA.Hash].
 	CAHash [32]byte `json:"Authority"`
-	// Serial is the certificate's hexadecimal serial number. Older control nodes do not forward it.
+	// Serial is the certificate's hexadecimal serial number. Control nodes running an older version omit it from
+	// forwarded calls.
 	Serial string `json:"Serial,omitempty"`
 	// Team is the team to which the certificate is restricted, if any.
 	Team string `json:"Team,omitempty"`
@@ -68,8 +69,8 @@ type Peer struct {
 	ActsFor string `json:"ActsFor,omitempty"`
 }
 
-// Expired reports whether the peer's certificate has expired. The peer is still authenticated; the caller
-// decides what it may do.
+// Expired reports whether the peer's certificate has expired. A peer with an expired certificate is still
+// authenticated; authorization is up to the caller.
 func (p Peer) Expired(now time.Time) bool { return now.After(p.Expires) }
 
 // ErrAnonymous means that the peer sent no certificate.
@@ -127,8 +128,9 @@ func (a *CA) verifyClient(state tls.ConnectionState) error {
 	return err
 }
 
-// issuerOf returns the CA that issued a client certificate. It accepts expired certificates, because a
-// rejected call gives a clearer error than a failed handshake, and because nodes may still renew.
+// issuerOf returns the CA that issued a client certificate. It accepts expired certificates, because a rejected
+// call gives a clearer error than a failed handshake, and because nodes may still renew a recently expired
+// certificate.
 func (a *CA) issuerOf(leaf *x509.Certificate) (*x509.Certificate, error) {
 	for _, i := range a.issuers() {
 		if a.now().After(leaf.NotAfter) {
@@ -211,8 +213,9 @@ func (a *CA) IssueNode(name string, csrDER []byte) (*fleetv1.Identity, error) {
 	return id, nil
 }
 
-// IssueUser issues a user certificate. As in [CA.IssueNode], only the request's public key is used. after is
-// the name's revocation cutoff, or zero; the issue time is moved past it regardless of the clock.
+// IssueUser issues a user certificate. As in [CA.IssueNode], only the request's public key is used. after is the
+// revocation cutoff for name, or the zero time; the certificate's issue time is always later than the cutoff,
+// even if that is in the future.
 func (a *CA) IssueUser(name string, role Role, csrDER []byte, lifetime time.Duration, after time.Time) ([]byte, error) {
 	return a.IssueMember(name, role, "", csrDER, lifetime, after)
 }

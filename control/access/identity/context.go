@@ -29,8 +29,8 @@ import (
 
 const maxContext = 1 << 20
 
-// contextVersion is the context file format. 0.1.0 rejects unknown keys, so only later formats may include a
-// "version" key.
+// contextVersion is the version of the context file format. PyServe 0.1.0 rejects unknown keys, so only later
+// formats may include a "version" key.
 const contextVersion = 1
 
 const contextHeading = "# Access to a PyServe cluster: anyone with this file has the role of its certificate. Keep it secret.\n"

@@ -25,8 +25,8 @@ import (
 const (
 	caFile      = "ca.crt"
 	clusterFile = "cluster-id"
-	// versionFile holds the format version of the other files. 0.1.0 did not write it, so a missing file
-	// means version 1.
+	// versionFile holds the format version of the other identity files. PyServe 0.1.0 did not write this file,
+	// so its absence means format version 1.
 	versionFile = "version"
 
 	directoryVersion = 1
@@ -231,7 +231,7 @@ func (a *CA) loadCluster(data []byte) error {
 	return nil
 }
 
-// loadCA reads the certificates. loadCAKeys adds their keys.
+// loadCA parses the CA certificates. loadCAKeys adds their private keys.
 func (a *CA) loadCA(data []byte) error {
 	blocks, err := decodePEMs(certificatePEM, data, maxIssuers)
 	if err != nil {

@@ -89,14 +89,15 @@ func (a *CA) PeerTLS(controlName string) (server, client *tls.Config, err error)
 	client = &tls.Config{
 		MinVersion: tls.VersionTLS13, Time: a.now, ServerName: ServerName,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate(nil) },
-		// verifyControl checks the cluster, CA and role instead.
+		// Skip the default verification; verifyControl checks the cluster, CA and role instead.
 		InsecureSkipVerify: true,
 		VerifyConnection:   a.verifyControl,
 	}
 	return server, client, nil
 }
 
-// verifyControl runs during the handshake, which fails later if the peer does not hold the certificate's key.
+// verifyControl checks that the peer's certificate belongs to a control node of this cluster. It runs during the
+// TLS handshake, which verifies possession of the private key in a later step.
 func (a *CA) verifyControl(state tls.ConnectionState) error {
 	state.HandshakeComplete = true
 	peer, err := a.PeerOf(state)

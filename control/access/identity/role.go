@@ -16,11 +16,11 @@ const (
 	RoleControl
 	// RoleViewer has read-only access.
 	RoleViewer
-	// RoleEditor can also change the configuration.
+	// RoleEditor has the permissions of RolePlanner and can change the configuration.
 	RoleEditor
-	// RoleOperator can also manage nodes.
+	// RoleOperator has the permissions of RoleEditor and can manage nodes.
 	RoleOperator
-	// RoleAdmin can also manage access.
+	// RoleAdmin has the permissions of RoleOperator and can manage access.
 	RoleAdmin
 	// RolePlanner is a viewer that can also plan a change. Versions before 0.3.0 reject it.
 	RolePlanner
@@ -53,8 +53,8 @@ func (r Role) IsUser() bool { return slices.Contains(userRoles, r) }
 // AllowsTeam reports whether the role can be restricted to a team.
 func (r Role) AllowsTeam() bool { return RoleEditor.Includes(r) }
 
-// In returns the role as written in the certificate of a team member, such as "editor@shop". Nodes, and
-// versions before 0.3.0, reject it as an unknown role. If team is empty, In returns the plain role.
+// In returns the role as written in the certificate of a team member, such as "editor@shop". Nodes reject this
+// form as an unknown role, as do versions before 0.3.0. If team is empty, In returns the plain role.
 func (r Role) In(team string) string {
 	if team == "" {
 		return r.String()

@@ -68,7 +68,8 @@ const (
 	maxToken    = 256
 )
 
-// MaxTokenID is the maximum length of a token ID. Every secret is longer, so length distinguishes the two.
+// MaxTokenID is the maximum length of a token ID. Every token secret is longer, so an ID can be distinguished
+// from a secret by its length.
 const MaxTokenID = 31
 
 // NewToken creates a token of the form "PREFIX.ID.SECRET.PIN". PREFIX is psj1 for nodes and psc1 for control

@@ -12,8 +12,8 @@ import (
 	"github.com/pyserve/pyserve/cluster/trust/voucher"
 )
 
-// IssueVoucher issues a voucher that binds a name to a key in gossip. It outlives the certificate by
-// RenewGrace, so that members can verify each other during a long control plane outage.
+// IssueVoucher issues a voucher that binds a gossip member's name to its key. The voucher expires RenewGrace
+// after the member's certificate, so that members can verify each other during a long control plane outage.
 func (a *CA) IssueVoucher(role Role, name string, key voucher.Key, certificateEnds time.Time) ([]byte, error) {
 	raw, err := voucher.Issue(a.ReleaseKey(), a.clusterID, role.String()+":"+name, key, certificateEnds.Add(RenewGrace))
 	if err != nil {
@@ -43,8 +43,9 @@ func NewGossipKey() (crypto.Signer, error) {
 	return private, nil
 }
 
-// GossipVoucher issues the voucher for a control node's gossip signing key. It is valid until the CA expires,
-// because anyone who can steal that key also has the voucher signing key.
+// GossipVoucher issues the voucher for a control node's gossip signing key. The voucher is valid until the CA
+// expires; a shorter lifetime would not help, because anyone who can steal the gossip signing key also has the
+// voucher signing key.
 func (a *CA) GossipVoucher(controlName string, public crypto.PublicKey) ([]byte, error) {
 	key, err := voucher.KeyOf(public)
 	if err != nil {

@@ -29,10 +29,10 @@ type Stage uint8
 const (
 	// Settled means that no rotation is in progress.
 	Settled Stage = iota
-	// Install means that the last key is new. Every member must accept it for decryption.
+	// Install means that the new key is last in Ring.Keys. Every member must accept the new key for decryption.
 	Install
-	// Use means that the new key is first. Every member must encrypt with it; the old keys are still accepted
-	// for decryption.
+	// Use means that the new key is first in Ring.Keys. Every member must encrypt with the new key; the old keys
+	// are still accepted for decryption.
 	Use
 )
 
@@ -136,8 +136,8 @@ type Member struct {
 	Control bool
 	// Connected is set if there is a stream to the member.
 	Connected bool
-	// RecentlyConnected is set for a disconnected member that may still be gossiping. The next step waits for
-	// it.
+	// RecentlyConnected is set for a disconnected member that may still be gossiping. Such a member blocks the
+	// next rotation step.
 	RecentlyConnected bool
 	// Digest is the key digest that the member reported, or nil.
 	Digest []byte

@@ -16,8 +16,8 @@ import (
 // deactivates a newer account, an operator must resolve the cause.
 const minAccountAge = 24 * time.Hour
 
-// account returns the cluster's account at a CA, creating it if needed. The key is stored first, because a CA returns
-// the existing account for a known key (RFC 8555 section 7.3).
+// account returns the cluster's account at a CA, creating it if needed. The account key is stored before
+// registration, so a retry is safe: a CA returns the existing account for a known key (RFC 8555 section 7.3).
 func (e *Engine) account(ctx context.Context, ca *caClient, email string) (rfc8555.Account, error) {
 	ca.accountMu.Lock()
 	defer ca.accountMu.Unlock()

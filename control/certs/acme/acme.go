@@ -29,7 +29,7 @@ const (
 
 // Settings are the ACME settings of the active config. The zero value requests no certificates.
 type Settings struct {
-	// Names lists the names that need a certificate. Each name gets a separate certificate.
+	// Names lists the domain names that need a certificate. Each name gets a separate certificate.
 	Names []string
 	// Email is the optional contact address for ACME accounts.
 	Email string
@@ -49,7 +49,7 @@ type DNSSettings struct {
 	ProviderID string
 	// Primary (host:port) and Zone are set if the provider sends RFC 2136 updates.
 	Primary, Zone string
-	// Resolver (host:port), if set, handles all lookups. Otherwise Primary is tried first, then the system
+	// Resolver (host:port), if set, handles all DNS lookups. Otherwise Primary is tried first, then the system
 	// resolvers.
 	Resolver string
 }

@@ -12,8 +12,8 @@ const (
 	// per hour, and pauses a name that keeps failing more than once a day.
 	minRetry = 2 * time.Minute
 	maxRetry = 24 * time.Hour
-	// During an outage, minPause and maxPause bound the CA-wide pause, and maxOutageRetry caps the per-name
-	// backoff.
+	// During a CA outage, minPause and maxPause bound the pause of all requests to that CA, and maxOutageRetry
+	// caps the per-name backoff.
 	minPause       = 10 * time.Second
 	maxPause       = 15 * time.Minute
 	maxOutageRetry = time.Hour

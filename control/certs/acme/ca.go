@@ -73,7 +73,8 @@ func (c *caClient) readyAt(now time.Time, newOrder bool) (at time.Time, reason s
 	return at, reason
 }
 
-// isUnavailable reports whether all names should try the fallback CA, even those without failures.
+// isUnavailable reports whether this CA is down or rate limited, in which case all names should try the fallback
+// CA, including names with no failed orders.
 func (c *caClient) isUnavailable(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

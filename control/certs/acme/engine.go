@@ -199,8 +199,8 @@ func setOf(names []string) map[string]bool {
 	return set
 }
 
-// knownNames returns the needed names and the names with stored entries, and drops the state of all others.
-// The caller must hold mu.
+// knownNames returns the names that need a certificate or have stored entries, and drops the in-memory state of
+// all other names. The caller must hold mu.
 func (e *Engine) knownNames(needed map[string]bool) map[string]bool {
 	known := maps.Clone(needed)
 	for _, prefix := range []string{CertificatePrefix, orderPrefix, ChallengePrefix} {
@@ -274,7 +274,8 @@ func (e *Engine) reset() {
 	clear(e.clients)
 }
 
-// reportStore records a store write error, or clears it if problem is empty. It logs each error once.
+// reportStore records a store write error, or clears the recorded error if problem is empty. It logs an error
+// only if it differs from the previous error.
 func (e *Engine) reportStore(problem string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

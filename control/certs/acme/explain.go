@@ -52,8 +52,8 @@ func shorten(text string) string {
 	return strings.Join(words, " ")
 }
 
-// joinClauses joins two parts of a reason with a semicolon. It adds a space after a trailing link to keep the
-// link clickable.
+// joinClauses joins two parts of a reason with a semicolon. If a ends with a URL, a space is inserted before the
+// semicolon to keep the URL clickable.
 func joinClauses(a, b string) string {
 	switch {
 	case a == "":
@@ -64,7 +64,8 @@ func joinClauses(a, b string) string {
 	return a + "; " + b
 }
 
-// explain describes a name's failure and how to fix it. key is the CA's config section.
+// explain describes why issuance failed for a name and how to fix the problem. key names the config section that
+// holds the CA's settings.
 func explain(err error, key string, nodes []netip.Addr) string {
 	if e, ok := errors.AsType[nameError](err); ok {
 		return shorten(string(e))
@@ -153,7 +154,8 @@ func firstAddress(text string) netip.Addr {
 	return netip.Addr{}
 }
 
-// explainOutage describes why a CA is unusable and how to fix it. key is the CA's config section.
+// explainOutage describes why a CA is unusable and how to fix the problem. key names the config section that
+// holds the CA's settings.
 func explainOutage(host, key string, err error) string {
 	if problem, ok := errors.AsType[rfc8555.Problem](err); ok {
 		return fmt.Sprintf("the CA %s is unavailable: %s", host, detailOf(problem))

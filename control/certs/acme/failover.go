@@ -15,8 +15,9 @@ import (
 // fallbackAfter is the number of consecutive primary CA failures that triggers the fallback CA.
 const fallbackAfter = 3
 
-// selectCA returns the CA for the next attempt, when it can be used, and the reason for the wait, if any. The
-// primary CA is used whenever it is ready; the fallback CA is tried only between the primary's retries.
+// selectCA returns the CA for the next attempt, the earliest time at which it can be used, and the reason for
+// the wait, if any. The primary CA is used whenever it is ready; the fallback CA is tried only between retries
+// at the primary CA.
 func (j *job) selectCA(now time.Time) (ca *caClient, at time.Time, reason string) {
 	cas := j.settings.CAs
 	ca = j.client(cas[0])
@@ -127,7 +128,8 @@ func (j *job) reportRefusal(b *storev1.AcmeBackoff, err error) time.Duration {
 	b.Failures++
 	wait := retryDelay(j.name, b.GetFailures())
 	if j.cert != nil {
-		// A daily retry could miss the last days of a short-lived certificate.
+		// Cap the backoff by the remaining lifetime, or a short-lived certificate could expire between daily
+		// retries.
 		if left := j.cert.leaf.NotAfter.Sub(j.clock.now()); left > 0 {
 			wait = min(wait, max(left/4, time.Hour))
 		}

@@ -75,7 +75,7 @@ func (j *job) openOrder(ctx context.Context, account rfc8555.Account) (rfc8555.O
 	if err := j.withdrawChallenge(ctx); err != nil { // left over from an abandoned order
 		return request, err
 	}
-	// Storing the key first detects a full disk before the CA counts an order.
+	// Store the key first, so that a full disk is detected before the order counts against the CA's rate limit.
 	key, err := newKey()
 	if err != nil {
 		return request, err
@@ -90,7 +90,7 @@ func (j *job) openOrder(ctx context.Context, account rfc8555.Account) (rfc8555.O
 	if ctx.Err() != nil {
 		return request, ctx.Err()
 	}
-	// If leadership is lost now, the next leader must still find the order.
+	// Finish creating and storing the order even if leadership is lost, so that the next leader can resume it.
 	ctx, cancel := withGrace(ctx, newOrderGrace)
 	defer cancel()
 	order, err := j.newOrder(ctx, account, request)

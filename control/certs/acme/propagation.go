@@ -14,7 +14,8 @@ const (
 	// propagationTimeout bounds the wait for a TXT record. Some providers publish changes only every few minutes.
 	propagationTimeout = 10 * time.Minute
 	propagationPoll    = 2 * time.Second
-	// Fixed delays that replace the propagation check if all or some of the name servers cannot be queried.
+	// Fixed delays that replace the propagation check: uncheckedDelay if no name server can be queried, and
+	// partlyCheckedDelay if only some can.
 	uncheckedDelay     = 2 * time.Minute
 	partlyCheckedDelay = 30 * time.Second
 )

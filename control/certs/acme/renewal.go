@@ -14,7 +14,7 @@ const (
 	defaultARIInterval = 6 * time.Hour
 	minARIInterval     = time.Minute
 	maxARIInterval     = 24 * time.Hour
-	// ariSpread is the period over which a new leader spreads its first requests.
+	// ariSpread is the period over which a new leader spreads its initial ARI requests.
 	ariSpread = 10 * time.Minute
 )
 
@@ -78,7 +78,8 @@ func (j *job) isDue(ctx context.Context) bool {
 	return !r.at.After(now)
 }
 
-// fetchRenewalInfo returns nil if the CA does not support ARI, and an empty window if the request failed.
+// fetchRenewalInfo requests the certificate's ACME Renewal Information (ARI). It returns nil if the CA does not
+// support ARI, and an empty renewal window if the request failed.
 func (j *job) fetchRenewalInfo(ctx context.Context, issuer *caClient) *rfc8555.RenewalInfo {
 	info, err := issuer.api.GetRenewalInfo(ctx, j.cert.leaf)
 	if errors.Is(err, rfc8555.ErrUnsupported) {

@@ -103,8 +103,8 @@ func (r resolver) query(ctx context.Context, server, name string, kind uint16, r
 	return response, nil
 }
 
-// inZone reports whether the provider can update a name. A hook has no known zone, so it is assumed to handle
-// all names.
+// inZone reports whether a name is in the zone that the DNS provider can update. A hook provider has no known
+// zone, so it is assumed to handle all names.
 func (r resolver) inZone(name string) bool {
 	return r.Zone == "" || dns.IsSubDomain(dns.Fqdn(r.Zone), dns.Fqdn(name))
 }

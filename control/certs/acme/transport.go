@@ -68,7 +68,8 @@ type lastResponse struct {
 	retryAfter time.Duration
 }
 
-// asProblem turns a 429 or 5xx without a problem document, such as a CDN's error page, into a server problem.
+// asProblem converts a 429 or 5xx response without a problem document, such as a CDN's error page, into an ACME
+// serverInternal problem. Other errors are returned unchanged.
 func (r *lastResponse) asProblem(err error) error {
 	if (r.status == http.StatusTooManyRequests || r.status >= 500) && isOutage(err) && !errors.As(err, new(rfc8555.Problem)) {
 		detail := fmt.Sprintf("HTTP %d %s", r.status, http.StatusText(r.status))

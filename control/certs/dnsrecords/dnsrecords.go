@@ -16,8 +16,9 @@ type Provider interface {
 	Present(ctx context.Context, name, value string) error
 	// Cleanup removes a TXT record added by Present. A missing record is not an error.
 	Cleanup(ctx context.Context, name, value string) error
-	// Replace sets a name's addresses for one family, or removes them if next is empty. It changes nothing
-	// and returns a [TakenError] if the current addresses match neither next nor an earlier set.
+	// Replace sets a name's addresses for one family, or removes them if next is empty. It changes nothing and
+	// returns a [TakenError] if the current addresses match neither next nor any of the previously published
+	// sets in earlier.
 	Replace(ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr) error
 }
 

@@ -24,8 +24,8 @@ func GetsNewRevision(r *storev1.Rollout, node string) bool {
 }
 
 // withWave returns a copy of r with a new wave started. all lists the registered nodes, and chosen lists the
-// nodes that receive the new revision. Only the smaller group is stored, so that a joining node receives the
-// majority's revision.
+// nodes that receive the new revision. Only the smaller of the chosen and unchosen groups is stored, so that a
+// joining node receives the same revision as the majority.
 func withWave(r *storev1.Rollout, wave int, all, chosen []string) *storev1.Rollout {
 	next := proto.CloneOf(r)
 	next.Wave, next.NewByDefault = uint32(wave), 2*len(chosen) > len(all)

@@ -149,7 +149,7 @@ func (w *Runner) change(ctx context.Context, team string, action operatorv1.Roll
 	return fmt.Errorf("%w: unknown action %d", store.ErrInvalid, action)
 }
 
-// Note describes the running rollout for the status, or returns "".
+// Note returns a status note that describes the running wave rollout, or "" if there is none.
 func (w *Runner) Note() string {
 	r := w.Running()
 	if r == nil {

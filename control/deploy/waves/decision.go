@@ -75,11 +75,11 @@ type Member struct {
 	Note string
 }
 
-// Verdict is the result of comparing the updated nodes with the others.
+// Verdict is the result of comparing the updated nodes with the nodes on the old revision.
 type Verdict uint8
 
 const (
-	// Inconclusive means that there was too little traffic.
+	// Inconclusive means that there was too little traffic to compare the nodes.
 	Inconclusive Verdict = iota
 	NotWorse
 	Worse
@@ -94,8 +94,8 @@ type Snapshot struct {
 	// Elapsed is the time since the wave began.
 	Elapsed time.Duration
 	Paused  bool
-	// Verdict applies to the current wave. Finding describes the regression or, if there is none, the
-	// comparison's coverage.
+	// Verdict applies to the current wave. Finding describes the regression or, if none was found, which routes
+	// had enough traffic to be compared.
 	Verdict Verdict
 	Finding string
 }
@@ -128,7 +128,8 @@ type Decision struct {
 const (
 	// minWaveDuration is the minimum wave duration. It lets crashes surface before more nodes receive the revision.
 	minWaveDuration = 3 * time.Second
-	// typicalWaveDuration is the duration of a comparison under heavy traffic.
+	// typicalWaveDuration is the time that a wave's comparison typically needs to reach a verdict under heavy
+	// traffic.
 	typicalWaveDuration = 30 * time.Second
 	// activationTimeout is the timeout for a node to activate its wave's revision.
 	activationTimeout = time.Minute
@@ -210,7 +211,7 @@ func (w Policy) expand(m Snapshot) Decision {
 	return Decision{Action: Complete}
 }
 
-// Available returns the node count on which wave sizes are based.
+// Available returns the number of nodes in the Serving state. Wave sizes are based on this count.
 func (m Snapshot) Available() int { return m.count(true) + m.count(false) }
 
 // count returns the number of nodes serving the new revision if new is true, or the old revision otherwise.

@@ -81,7 +81,7 @@ func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 	return nil
 }
 
-// unrecordedEnd is a rollback that was carried out but could not be stored.
+// unrecordedEnd is a rollback that was applied to the nodes but could not be written to the store.
 type unrecordedEnd struct {
 	rollout *storev1.Rollout
 	release *fleetv1.Release // the active revision, in an epoch unknown to the store
@@ -94,8 +94,9 @@ func (w *Runner) AbortsWithoutLeader() bool {
 	return !w.store.IsLeader() && w.options.Leadership.IsStandalone() && w.Running() != nil
 }
 
-// rollBackUnrecorded reverts the nodes to the active revision after a write has failed with cause. It returns
-// false if that is unsafe because another control node could complete the rollout in the meantime.
+// rollBackUnrecorded reverts the nodes to the active revision without recording the rollback, after a store
+// write has failed with the error cause. It returns false if that is unsafe because another control node could
+// complete the rollout in the meantime.
 func (w *Runner) rollBackUnrecorded(ctx context.Context, ended *storev1.Rollout, cause error) bool {
 	if !w.options.Leadership.IsStandalone() || ctx.Err() != nil || errors.Is(cause, store.ErrConflict) {
 		return false
@@ -151,7 +152,8 @@ func (w *Runner) endedBeforeRestart(r *storev1.Rollout) bool {
 // maxStuckNodes is the maximum number of nodes that stuckNodes lists.
 const maxStuckNodes = 3
 
-// stuckNodes describes the nodes that still serve a rolled-back release and are not about to replace it.
+// stuckNodes describes the nodes that still serve a rolled-back release because they are disconnected or
+// rejected the rollback.
 func stuckNodes(nodes []fleet.Node, release *fleetv1.Release) (notes []string) {
 	for _, n := range nodes {
 		switch {

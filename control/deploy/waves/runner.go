@@ -26,7 +26,7 @@ type Runner struct {
 	options Options
 
 	changing sync.Mutex // held while a step is decided and stored; guards the fields below
-	// rolloutID identifies the rollout described by processes, compare, compared and served.
+	// rolloutID identifies the rollout to which the processes, compare, compared and served fields apply.
 	rolloutID []byte
 	processes processes
 	compare   func([]evidence.Sample) evidence.Result
@@ -34,8 +34,8 @@ type Runner struct {
 	served    time.Time // time when the whole wave first served the revision, or zero
 	sampleNow bool      // the wave has just started serving the revision
 
-	// waiting holds a string describing why the rollout is not advancing. It is atomic so that Status need
-	// not lock changing, which may be held during a write.
+	// waiting holds a string describing why the rollout is not advancing. It is atomic so that Status need not
+	// acquire the changing mutex, which may be held during a store write.
 	waiting atomic.Value
 }
 

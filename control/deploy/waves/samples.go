@@ -43,8 +43,8 @@ func (w *Runner) takeSamples(ctx context.Context, r *storev1.Rollout) []evidence
 	return out
 }
 
-// comparedNodes returns the names of the nodes to sample. The selection is stable as long as their revisions
-// do not change.
+// comparedNodes returns the names of the nodes to sample. The selection is stable as long as no node changes its
+// revision.
 func comparedNodes(serving map[string]bool) (names []string) {
 	chosen := map[bool]int{}
 	for _, name := range slices.Sorted(maps.Keys(serving)) {

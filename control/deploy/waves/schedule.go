@@ -11,11 +11,11 @@ type sampleSchedule struct {
 	running  bool
 }
 
-// expedite schedules the next sample immediately. A sample in progress predates the update, so the next
-// starts as soon as it finishes.
+// expedite makes the next sample due immediately. A sample in progress predates the update, so the next sample
+// starts as soon as the current one finishes.
 func (s *sampleSchedule) expedite() { s.next = time.Time{} }
 
-// due returns the channel that signals the next sample, or nil while one is running.
+// due returns the channel that signals the next sample, or nil while a sample is in progress.
 func (s *sampleSchedule) due() <-chan time.Time {
 	if s.running {
 		return nil

@@ -17,8 +17,8 @@ import (
 	storev1 "github.com/pyserve/pyserve/proto/pyserve/store/v1"
 )
 
-// Tracker reads the latest wave rollout and offers its revision to the current wave's nodes. Every control
-// node has one; only the leader's [Runner] advances the rollout.
+// Tracker reads the latest wave rollout and offers its revision to the current wave's nodes. Every control node
+// has a Tracker, but only the leader's [Runner] advances the rollout.
 type Tracker struct {
 	store  *store.Store
 	fleet  *fleet.Fleet
@@ -30,7 +30,7 @@ type Tracker struct {
 	// held.
 	unrecorded atomic.Pointer[unrecordedEnd]
 	// rollbackEpoch is the epoch of the last rollback attempt. An attempt that appeared to fail may have been
-	// stored, so it does not always immediately follow the rollout's epoch.
+	// stored, so rollbackEpoch does not always immediately follow the rollout's epoch.
 	rollbackEpoch atomic.Uint64
 }
 
@@ -177,7 +177,7 @@ func (t *Tracker) StartedBy(id store.RequestID) bool {
 	return id != store.RequestID{} && string(t.Latest().GetRequestId()) == string(id[:])
 }
 
-// RolledBack returns the rolled-back and aborted revisions since oldest, newest first.
+// RolledBack returns the rolled-back and aborted revisions numbered oldest or higher, newest first.
 func (t *Tracker) RolledBack(oldest uint64) ([]*operatorv1.RolledBackRevision, error) {
 	rollouts, err := t.store.RolledBack()
 	var rows []*operatorv1.RolledBackRevision

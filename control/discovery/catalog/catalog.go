@@ -50,17 +50,17 @@ type Catalog struct {
 	used   usedBackends
 
 	mu sync.Mutex // guards the fields below; never held during I/O
-	// lastUsed is when each list was last needed, by key.
+	// lastUsed holds the time when each endpoint list was last needed, by key.
 	lastUsed map[string]time.Time
-	// failures holds the lists that the leader cannot read or store, by key.
+	// failures holds the endpoint lists that the leader cannot read or store, by key.
 	failures map[string]failure
-	// replacing holds the services with a replacement in progress.
+	// replacing holds the services whose endpoint lists are being replaced.
 	replacing map[string]bool
 	// leaderSeen is when the cluster last had a leader.
 	leaderSeen time.Time
 }
 
-// failure records why and since when a list is stale.
+// failure records why and since when an endpoint list is stale.
 type failure struct {
 	reason string
 	since  time.Time
@@ -74,8 +74,8 @@ func New(o Options) *Catalog {
 	}
 }
 
-// FollowStore passes the stored lists to the fleet. Also call it after a release key change, and before
-// passing a new revision to the fleet. It must not be called concurrently.
+// FollowStore passes the stored endpoint lists to the fleet. Call it after each store change, after a release
+// key change, and before passing a new revision to the fleet. It must not be called concurrently.
 func (c *Catalog) FollowStore() {
 	s := c.records.current()
 	if s == c.published {

@@ -17,7 +17,7 @@ import (
 )
 
 // serviceWrites returns the writes that remove expired members and apply container changes. A service in use
-// always gets a list, because nodes would otherwise keep a stale one.
+// always gets an endpoint list, even if empty, because nodes would otherwise keep a stale list.
 func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
 	reported, silent := containers(dockerHosts(l.Presence.RegisteredNodes(), l.Presence.Forgotten), l.hosts.lookup)
 	keys := map[string]bool{}
@@ -62,8 +62,8 @@ func (l *leader) serviceWrites(s *snapshot, used backends) (writes []*write) {
 	return writes
 }
 
-// dockerHosts returns the nodes whose containers are eligible, which excludes only nodes that shut down long
-// ago. A node partitioned from the control nodes may have healthy containers indefinitely.
+// dockerHosts returns the nodes whose containers may be service members. It excludes only nodes that shut down
+// long ago, because a node partitioned from the control nodes may have healthy containers indefinitely.
 func dockerHosts(registered []fleet.Node, forgotten func(fleet.Node) bool) []fleet.Node {
 	return slices.DeleteFunc(registered, func(n fleet.Node) bool { return n.Left && forgotten(n) })
 }

@@ -23,12 +23,13 @@ import (
 const (
 	// tickInterval is the resolution of TTLs, and the polling interval for leadership changes.
 	tickInterval = 500 * time.Millisecond
-	// passInterval is the minimum time between passes over the lists. Changes in between are coalesced.
+	// passInterval is the minimum time between passes over the endpoint lists. Changes in between are coalesced.
 	passInterval = 50 * time.Millisecond
 	// listWriteRate limits each list's Raft log writes, in bytes per second. 10,000 IPv4 endpoints take about
 	// 30 KB.
 	listWriteRate = 128 << 10
-	// concurrentWrites lets Raft batch the writes of one pass.
+	// concurrentWrites is the maximum number of endpoint lists written at once. Concurrent writes let Raft batch
+	// them.
 	concurrentWrites = 16
 	// retention is how long an unused list is kept, for nodes that are slow to switch to the next revision.
 	retention = 5 * time.Minute
@@ -64,7 +65,7 @@ func (c *Catalog) sawLeader() {
 type leader struct {
 	*Catalog
 	watcher *discovery.Watcher
-	// stored is the watcher's version of each list in the store, by key.
+	// stored holds the watcher's version number for each endpoint list as last written to the store, by key.
 	stored map[string]uint64
 	// notBefore is the earliest time for the next write of each list, by key.
 	notBefore map[string]time.Time
@@ -195,8 +196,8 @@ func (r *record) watchState() (list discovery.List) {
 	return list
 }
 
-// replaceWith returns the edit that stores a watched list. Only the first in a run of errors is stored, so
-// that the next leader knows the list's age.
+// replaceWith returns the edit that stores a watched endpoint list. Of consecutive source errors, only the first
+// is stored, so that the next leader knows how long the list has been stale.
 func replaceWith(list discovery.List) func(*storev1.MemberList) (*storev1.MemberList, error) {
 	return func(old *storev1.MemberList) (*storev1.MemberList, error) {
 		if old != nil && (old.GetError() != "") == (list.Err != nil) &&

@@ -13,9 +13,9 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Prepare delivers the next revision's endpoint lists ahead of its first request. A dry run stores nothing.
-// Prepare returns warnings, plus a refusal if a source is not configured, or is unreachable and would leave
-// an active route without endpoints.
+// Prepare delivers the next revision's endpoint lists to the nodes before the revision serves any request. A dry
+// run stores nothing. Prepare returns warnings, plus a reason to reject the revision if a discovery source is
+// not configured, or is unreachable and would leave an active route without endpoints.
 func (c *Catalog) Prepare(
 	ctx context.Context, next *model.Resources, dryRun bool,
 ) (warnings []string, refusal string, err error) {
@@ -85,7 +85,8 @@ func (c *Catalog) readOnce(ctx context.Context, added backends, s *snapshot) (ma
 	return lists, nil
 }
 
-// checkRoutes returns a refusal if next would leave an active route with only unreachable sources.
+// checkRoutes returns a reason to reject next if it would leave an active route with only unreachable discovery
+// sources, or "" otherwise.
 func (c *Catalog) checkRoutes(next *model.Resources, lists map[string]discovery.List) string {
 	active, err := c.Active()
 	if err != nil {

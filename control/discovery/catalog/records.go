@@ -25,7 +25,8 @@ import (
 )
 
 const (
-	// maxLists reserves most of the store's entries for certificates.
+	// maxLists limits the number of stored endpoint lists, so that most of the store's entries remain available
+	// for certificates.
 	maxLists = 5000
 	// maxListBytes is the maximum decompressed size of a list.
 	maxListBytes = 16 << 20

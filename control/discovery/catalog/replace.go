@@ -27,13 +27,14 @@ var ErrNotReplaced = errors.New("nothing was changed")
 
 const (
 	maxWait = 24 * time.Hour
-	// pendingMargin is added to the wait to get the TTL of pending members, so that they expire if the leader
-	// fails.
+	// pendingMargin is added to the health check wait time to get the TTL of pending members, so that they
+	// expire if the leader fails.
 	pendingMargin = time.Minute
 	// pollInterval is the delay between rounds of node queries.
 	pollInterval = 50 * time.Millisecond
 	queryTimeout = 5 * time.Second
-	// concurrentQueries must be below the limit on pending commands per follower.
+	// concurrentQueries is the maximum number of nodes queried at once. It must be below the limit on pending
+	// commands per follower.
 	concurrentQueries = 16
 )
 
@@ -99,8 +100,8 @@ func (c *Catalog) switchMembers(
 		return addresses
 	}
 	if old := oldAddresses(c.records.current().byKey[ch.key].members()); len(old) > 0 {
-		// The last tunnel must close before the drain times out. A node that misses this query uses its
-		// default period.
+		// Shorten the tunnel grace period so that the last tunnel closes before the drain times out. A node that
+		// misses this query uses its default grace period.
 		c.queryNodes(ctx, &fleetv1.EndpointQuery{Key: ch.key, Addresses: old, Drain: durationpb.New(drain * 4 / 5)})
 	}
 	err = c.editMembers(context.WithoutCancel(ctx), ch.key, author, func(members []*storev1.Member) ([]*storev1.Member, error) {
@@ -123,7 +124,7 @@ func (c *Catalog) setReplacing(key string, replacing bool) bool {
 	return was != replacing
 }
 
-// stage returns members with any missing addresses added as pending.
+// stage returns members after adding, as pending members, any of the change's addresses that are missing.
 func (ch change) stage(members []*storev1.Member, expires time.Time) []*storev1.Member {
 	kept, _ := withoutPending(members) // left behind by a previous leader
 	staged := slices.Clone(kept)

@@ -165,7 +165,7 @@ func (c *Catalog) editMembers(
 	return nil
 }
 
-// confirm waits until the nodes have a stored change.
+// confirm waits until the nodes have applied the stored change.
 func (c *Catalog) confirm(ctx context.Context, key string) *operatorv1.ChangeMembersResponse {
 	_ = c.Presence.AwaitNodes(ctx) // wait for reconnects after an election; the change is already stored
 	response := &operatorv1.ChangeMembersResponse{Delivery: c.awaitNodes(ctx)}

@@ -23,9 +23,11 @@ import (
 )
 
 const (
-	// wait is the blocking query timeout. It is short because a hung server is detected only after it expires.
+	// wait is the blocking query timeout. It is short because a hung server is detected only after the timeout
+	// expires.
 	wait = 30 * time.Second
-	// responseTimeout allows for the response itself and for Consul's jitter of up to wait/16.
+	// responseTimeout is the extra time allowed beyond wait, for the response itself and for Consul's jitter of
+	// up to wait/16.
 	responseTimeout = 10 * time.Second
 	// queryInterval is the minimum interval between queries. It coalesces rapid changes.
 	queryInterval = 100 * time.Millisecond

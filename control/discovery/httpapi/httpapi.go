@@ -142,7 +142,7 @@ func ReadToken(path string) (string, error) {
 	return token, nil
 }
 
-// CertPool returns the CAs in a PEM file.
+// CertPool returns a pool of the CA certificates in the PEM data.
 func CertPool(pem []byte) (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(bytes.TrimPrefix(pem, []byte("\ufeff"))) {

@@ -1,4 +1,4 @@
-// Package httpapitest scripts the server side of a discovery source, in virtual time.
+// Package httpapitest lets tests script a discovery source's HTTP server, using a fake clock.
 package httpapitest
 
 import (

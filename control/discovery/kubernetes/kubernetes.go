@@ -186,7 +186,8 @@ func (w *watcher) follow(ctx context.Context, succeeded func()) error {
 
 // publish reports the current endpoints.
 func (w *watcher) publish(ctx context.Context) error {
-	// Slices contain only target ports. A number may be the Service's port instead, as in an Ingress.
+	// EndpointSlices contain only target ports. A numeric port in the config may instead refer to the Service
+	// port, as in an Ingress.
 	if number, err := strconv.Atoi(w.service.GetPort()); err == nil && w.someSliceLacksPort() {
 		if err := w.lookUpPortName(ctx, number); err != nil {
 			return fmt.Errorf("pods have no port %d, and the Service lookup failed: %v", number, withStatusMessage(err))

@@ -64,8 +64,8 @@ func (s *slice) selectPort(want string) uint16 {
 	return 0
 }
 
-// endpointsOf merges a Service's slices. portName, if set, is the fallback for slices with no port matching
-// want. It fails if there are endpoints but none has the port.
+// endpointsOf merges a Service's EndpointSlices. portName, if set, is the fallback for slices with no port
+// matching want. endpointsOf returns an error if there are endpoints but no slice has the port.
 func endpointsOf(all map[string]*slice, want string, portName *string) ([]model.Endpoint, error) {
 	// A dual-stack Service lists every pod once per family.
 	family := "IPv6"
@@ -97,8 +97,8 @@ func endpointsOf(all map[string]*slice, want string, portName *string) ([]model.
 			if !usable || len(e.Addresses) == 0 {
 				continue
 			}
-			// An endpoint moving between slices briefly appears in both. Only its first address has a defined
-			// meaning.
+			// An endpoint moving between slices briefly appears in both. Kubernetes defines the meaning of only
+			// an endpoint's first address.
 			address := net.JoinHostPort(e.Addresses[0], strconv.Itoa(int(number)))
 			if _, seen := states[address]; !seen || state == model.EndpointActive {
 				states[address] = state

@@ -11,7 +11,7 @@ import (
 	replicav1 "github.com/pyserve/pyserve/proto/pyserve/replica/v1"
 )
 
-// Command errors. Their messages are phrased to follow the node's name.
+// Command errors. Each message is worded to be prefixed with the node's name.
 var (
 	// ErrNotConnected means that the node has no stream.
 	ErrNotConnected = errors.New("is not connected")
@@ -22,8 +22,8 @@ var (
 )
 
 const (
-	// maxCommands limits the pending commands per node. Operators send one at a time; the limit keeps a
-	// looping client from exhausting memory or delaying offers.
+	// maxCommands limits the pending commands per node. Operators send one command at a time; the limit keeps a
+	// looping client from exhausting memory or delaying bundle offers.
 	maxCommands = 16
 	// maxFollowerCommands limits the pending commands across all of a follower's nodes.
 	maxFollowerCommands = 64
@@ -40,8 +40,8 @@ type command struct {
 	result chan *fleetv1.NodeResult // capacity 1
 }
 
-// SendCommand assigns m an ID, sends it to a node and waits for the result. It returns [ErrNotConnected],
-// [ErrBusy], [ErrDisconnected] or ctx's cause. Old nodes never respond.
+// SendCommand assigns m an ID, sends it to a node and waits for the result. It may return [ErrNotConnected],
+// [ErrBusy], [ErrDisconnected] or ctx's cause. Nodes too old to support commands never respond.
 func (f *Fleet) SendCommand(ctx context.Context, name string, m *fleetv1.NodeCommand) (*fleetv1.NodeResult, error) {
 	if fl := f.followerOf(name); fl != nil {
 		return fl.sendCommand(ctx, name, m)
@@ -99,7 +99,8 @@ func (s *session) dropCommand(c *command) {
 	delete(s.commands, c.m.GetId())
 }
 
-// nextCommand returns a function that sends the node's next command, or nil. Offers take priority.
+// nextCommand returns a function that sends the node's next command, or nil. Bundle offers take priority over
+// commands.
 func (s *session) nextCommand() func() error {
 	s.fleet.mu.Lock()
 	defer s.fleet.mu.Unlock()

@@ -25,10 +25,10 @@ type copiedIdentity struct {
 	last    time.Time
 }
 
-// copies maps node names to their duplicates.
+// copies maps each node name to the second process that uses the node's identity.
 type copies map[string]copiedIdentity
 
-// add records a duplicate and reports whether it is new.
+// add records a duplicate node identity and reports whether it is new.
 func (c copies) add(name, address string, now time.Time) (fresh bool) {
 	for known, copied := range c {
 		if now.Sub(copied.last) > duplicateRetention {
@@ -86,7 +86,7 @@ func (f *Fleet) DuplicateIdentities() map[string]string {
 	return out
 }
 
-// copyReports returns the duplicates to report to the leader.
+// copyReports returns the duplicate node identities to report to the leader.
 func (f *Fleet) copyReports() []*replicav1.CopiedIdentity {
 	f.mu.Lock()
 	defer f.mu.Unlock()

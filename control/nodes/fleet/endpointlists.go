@@ -18,12 +18,13 @@ type endpointLists struct {
 	lists map[string]*endpointlist.List
 
 	mu sync.Mutex // guards messages
-	// messages caches the encoded lists for all nodes. Its keys hold no list pointers, so old snapshots can
-	// be freed.
+	// messages caches the encoded lists, which all nodes share. The map keys hold no pointers to lists, so old
+	// snapshots can be freed.
 	messages map[listChange]*fleetv1.EndpointList
 }
 
-// listChange identifies a message by signatures. from is empty for a full list.
+// listChange identifies an update message by the signatures of the old and new endpoint lists. from is empty for
+// a full list.
 type listChange struct{ from, to string }
 
 // SetEndpointLists sets the endpoint lists that every node receives, now or on connect. The caller must not
@@ -73,7 +74,7 @@ func (s *session) endpointListsUpdate() func() error {
 // endpointsPerPart is the target number of endpoints in an EndpointUpdate. A list is never split.
 const endpointsPerPart = 5000
 
-// update returns the messages that update a node's lists, given in has, to l.
+// update returns the messages that bring a node from its current endpoint lists, has, to the lists in l.
 func (l *endpointLists) update(has *endpointLists) (parts []*fleetv1.ToNode) {
 	part, size := &fleetv1.EndpointUpdate{}, 0
 	flush := func() {

@@ -13,7 +13,7 @@ import (
 
 // These limits ensure that a backend and its endpoints fit in one gRPC message.
 const (
-	// maxEndpoints allows for removed endpoints that are still draining.
+	// maxEndpoints exceeds model.MaxEndpoints to allow for removed endpoints that are still draining.
 	maxEndpoints       = model.MaxEndpoints * 5 / 4
 	maxEndpointReason  = 200
 	maxEndpointAddress = 260
@@ -46,7 +46,7 @@ func (s *session) setEndpoints(key BackendKey, changes []*fleetv1.EndpointStatus
 	}
 }
 
-// withEndpoints returns a stored backend with its endpoints, in any order.
+// withEndpoints returns a stored backend status with its endpoints filled in, in unspecified order.
 func (s *session) withEndpoints(key BackendKey, b *fleetv1.BackendStatus) *fleetv1.BackendStatus {
 	if len(s.endpoints[key]) == 0 {
 		return b
@@ -56,8 +56,8 @@ func (s *session) withEndpoints(key BackendKey, b *fleetv1.BackendStatus) *fleet
 	return b
 }
 
-// addEndpoints adds the transitions of a backend's endpoints. It ignores new endpoints of a backend that is
-// already down, because a name with rotating addresses would otherwise fill the journal.
+// addEndpoints adds the health transitions of a backend's endpoints. It ignores new endpoints of a backend that
+// is already down, because a host name with rotating addresses would otherwise fill the journal.
 func (t *transitions) addEndpoints(before map[string]*fleetv1.EndpointStatus, wasDown bool, now *fleetv1.BackendStatus) {
 	for _, e := range now.GetEndpoints() {
 		old := before[e.GetAddress()]

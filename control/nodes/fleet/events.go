@@ -17,8 +17,8 @@ func connectMessage(s *session) string {
 	return fmt.Sprintf("version %s, %s", s.node.Version, serving)
 }
 
-// journalRefusal journals a refusal unless it repeats the previous one, since the bundle is re-offered every
-// few seconds. The caller must hold mu.
+// journalRefusal journals a node's rejection of a bundle. It skips a repeat of the previous rejection, since the
+// bundle is re-offered every few seconds. The caller must hold mu.
 func (s *session) journalRefusal(target *Target, refusals []*fleetv1.Refusal) {
 	text := fmt.Sprintf("revision %d: %s", target.Release.GetRevision(), describeRefusals(refusals))
 	if s.journaledRefusal == text {

@@ -166,9 +166,9 @@ func (f *Fleet) Redirect(ctx context.Context) {
 	}
 }
 
-// Redirected nodes spread their reconnects over redirectSpreadPerNode per node, up to maxRedirectSpread. The
-// next leader delays applies until they are back, but could not accept a thousand simultaneous connections
-// any faster.
+// Redirected nodes spread their reconnects over a window of redirectSpreadPerNode times the node count, capped
+// at maxRedirectSpread. The next leader delays config changes until the nodes have reconnected, but it could not
+// accept a thousand simultaneous connections any faster.
 const (
 	redirectSpreadPerNode = 200 * time.Microsecond
 	maxRedirectSpread     = 500 * time.Millisecond
@@ -180,7 +180,7 @@ func (f *Fleet) connected() int {
 	return len(f.sessions)
 }
 
-// Closed returns a channel that is closed by Close. Later disconnects are not node failures.
+// Closed returns a channel that is closed by Close. Disconnects after that point do not indicate node failures.
 func (f *Fleet) Closed() <-chan struct{} { return f.closed }
 
 func (f *Fleet) isClosed() bool {

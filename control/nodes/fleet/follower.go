@@ -228,7 +228,8 @@ func (c *leaderClient) addPart(m *fleetv1.OfferPart) error {
 	return nil
 }
 
-// proposeIncoming offers a complete proposal to the nodes, once its base has arrived through the log.
+// proposeIncoming offers a fully received proposal to the nodes, once its delta base has arrived through the
+// Raft log.
 func (c *leaderClient) proposeIncoming() {
 	in := c.incoming
 	if in == nil || !in.complete {
@@ -343,7 +344,7 @@ func reportOf(n Node) *replicav1.NodeReport {
 		Name: n.Name, Connected: n.Connected, Left: n.Left, Since: timestamppb.New(n.Since), Version: n.Version,
 		Applied: n.Applied, Refused: n.Refused, Rejected: n.Rejected, Refusals: n.Refusals, Status: n.Status,
 		Ephemeral: n.Ephemeral, Host: n.Host,
-		// For 0.1.0 leaders.
+		// Leaders running 0.1.0 read these fields instead of Status.
 		Listen: n.Status.GetListen(), Gossip: n.Status.GetGossipAddress(), Draining: n.Status.GetDraining(),
 		Authority: n.Status.GetAuthority(), Notes: n.Status.GetNotes(), GossipKeys: n.Status.GetGossipKeys(),
 	}

@@ -37,15 +37,17 @@ func (i *Issued) lastChange() uint64 {
 	return last
 }
 
-// issuedEntries is the desired state of the local nodes. It is immutable except for updates, which Fleet.mu
-// guards.
+// issuedEntries holds the certificates and challenges that the local nodes should have. It is immutable except
+// for the updates field, which Fleet.mu guards.
 type issuedEntries struct {
 	Issued
 	number uint64 // sequence number of the last change
-	// removals holds the recent removals, oldest first. It includes every removal after change removalsAfter.
+	// removals holds the recent removals, oldest first. It includes every removal with a sequence number greater
+	// than removalsAfter.
 	removals      []removedEntry
 	removalsAfter uint64
-	// updates caches encoded updates, keyed by the last change that the node has received.
+	// updates caches encoded updates, keyed by the sequence number of the last change that the receiving node
+	// already has.
 	updates map[uint64]*sharedIssued
 }
 
@@ -88,8 +90,9 @@ func (f *Fleet) issuedVersion() *fleetv1.IssuedVersion {
 	return &fleetv1.IssuedVersion{Epoch: f.issued.Epoch, Number: f.issued.number}
 }
 
-// addRemovals extends old's removal history. If an entry was added and removed between the two snapshots, its
-// key is unknown here although other control nodes may have sent it, so the history restarts.
+// addRemovals extends old's removal history. If an entry was added and removed between the two snapshots, this
+// control node never saw its key, although other control nodes may have sent the entry to nodes. In that case
+// the history is reset.
 func (i *issuedEntries) addRemovals(old *issuedEntries) {
 	removed := missingKeys(old.Entries, i.Entries)
 	if uint64(len(removed)) != i.Removals-old.Removals {
@@ -210,7 +213,8 @@ func boundIssued(m *fleetv1.IssuedVersion) *fleetv1.IssuedVersion {
 // issuedPartBytes is the target size of an Issued message.
 const issuedPartBytes = 512 << 10
 
-// encode returns the messages for a node that has all changes up to since, which is zero for a new node.
+// encode returns the update messages for a node that has all changes up to sequence number since. since is zero
+// for a new node.
 func (i *issuedEntries) encode(since uint64) []*fleetv1.ToNode {
 	var all []*fleetv1.Issued
 	part, size := &fleetv1.Issued{}, 0

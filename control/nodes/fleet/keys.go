@@ -70,7 +70,7 @@ func (s *session) gossipKeysUpdate() func() error {
 
 func sameKeys(a, b [][]byte) bool { return slices.EqualFunc(a, b, slices.Equal) }
 
-// keysDigest returns the reported digest, or nil if it is malformed.
+// keysDigest returns the key digest that a node or follower reported, or nil if the digest is malformed.
 func keysDigest(reported []byte) []byte {
 	if len(reported) != len(keyring.Ring{}.Digest()) {
 		return nil
@@ -122,7 +122,8 @@ func (f *Fleet) ReleaseKeys() [][]byte {
 	return f.releaseKeys
 }
 
-// ReleaseKeysDigest returns the digest that nodes report when they trust these keys, or nil if there are none.
+// ReleaseKeysDigest returns the digest that nodes report when they trust the current release keys, or nil if
+// there are no release keys.
 func (f *Fleet) ReleaseKeysDigest() []byte {
 	if keys := f.ReleaseKeys(); len(keys) > 0 {
 		return keyring.Ring{Keys: keys}.Digest()
@@ -146,8 +147,8 @@ func (s *session) releaseKeysUpdate() func() error {
 // the node rejects every bundle.
 const renewalTime = 3 * time.Second
 
-// missedReleaseKey reports whether an older node was offline during a release key rotation. Such a node
-// learns the new key only by renewing its certificate. The caller must hold mu.
+// missedReleaseKey reports whether a node running an older version was offline during a release key rotation.
+// Such a node learns the new key only by renewing its certificate. The caller must hold mu.
 func (s *session) missedReleaseKey() bool {
 	if s.learnsReleaseKeys || s.applied == nil || len(s.fleet.releaseKeys) == 0 {
 		return false

@@ -38,17 +38,18 @@ type Follower struct {
 	Applied uint64
 	// Complete is set once the follower has reported all its nodes.
 	Complete bool
-	// GossipKeys is the digest of the gossip keys that it sends to its nodes, or nil if not yet reported.
+	// GossipKeys is the digest of the gossip keys that the follower sends to its nodes, or nil if not yet
+	// reported.
 	GossipKeys []byte
-	// ReleaseKeys is the digest of its release keys, or nil if not yet reported.
+	// ReleaseKeys is the digest of the follower's release keys, or nil if not yet reported.
 	ReleaseKeys []byte
-	// SealKeys is the digest of its storage encryption keys, or nil if not yet reported.
+	// SealKeys is the digest of the follower's storage encryption keys, or nil if not yet reported.
 	SealKeys []byte
-	// CommandVersion is the highest store command version that it supports.
+	// CommandVersion is the highest store command version that the follower supports.
 	CommandVersion uint32
 }
 
-// follower is the leader's side of a stream. The fleet's mu guards all fields after the first group.
+// follower is the leader's side of a follower's stream. Fleet.mu guards applied and all fields below it.
 type follower struct {
 	fleet  *Fleet
 	id     string
@@ -208,7 +209,7 @@ func (fl *follower) queueEndNode(m *replicav1.EndNode) {
 	fl.wakeUp()
 }
 
-// send is the only writer to the follower's stream.
+// send runs the send loop. It is the only writer to the follower's stream.
 func (fl *follower) send() error {
 	for {
 		select {

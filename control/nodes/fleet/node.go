@@ -16,15 +16,16 @@ type Node struct {
 	Connected bool
 	// Left is set if the node announced its shutdown.
 	Left bool
-	// LostControl names the node's control node if that control node disconnected. Otherwise it is empty.
+	// LostControl is the name of the control node that the node was connected to, if that control node has
+	// disconnected. Otherwise it is empty.
 	LostControl string
 	// Since is the time of the last connect or disconnect.
 	Since   time.Time
 	Version string
 	// BootID identifies the node's process: a node that reconnects with the same BootID has not restarted.
 	BootID string
-	// Ephemeral reports whether the node is unregistered as soon as it exits. It is nil if the node is
-	// connected to an older control node, which does not report it.
+	// Ephemeral reports whether the node is unregistered as soon as it exits. It is nil if the node is connected
+	// to a control node whose version is too old to report this setting.
 	Ephemeral *bool
 	// Applied is the release that the node last reported serving, or nil.
 	Applied *fleetv1.Release
@@ -41,7 +42,8 @@ type Node struct {
 	Refused uint64
 	// Rejected is set if the refused revision is the current target, not a withdrawn proposal.
 	Rejected bool
-	// Refusals are the reasons for Refused. A node can also report a problem without a refused revision.
+	// Refusals are the reasons the node rejected the revision in Refused. A node can also report a problem
+	// without having rejected a revision.
 	Refusals []*fleetv1.Refusal
 }
 

@@ -14,8 +14,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// partBytes is the target size of an OfferPart. A node decodes one in under a millisecond, so it need not
-// yield to requests.
+// partBytes is the target size of an OfferPart. A node decodes a part of this size in under a millisecond, so
+// decoding need not yield to request handling.
 const partBytes = 64 << 10
 
 // sendOffer sends a bundle, as a delta if base is not nil. It stops between parts if the offer is superseded.
@@ -99,8 +99,8 @@ func (f *Fleet) releaseDelta(p *sharedDelta) {
 	f.dropUnusedDeltas()
 }
 
-// dropUnusedDeltas discards deltas that no sender is using. Deltas to a current target stay cached for later
-// nodes, except full bundles, which are too large. The caller must hold mu.
+// dropUnusedDeltas discards deltas that no sender is using. Deltas to a current target stay cached for nodes
+// that need them later, but full bundles are too large to cache. The caller must hold mu.
 func (f *Fleet) dropUnusedDeltas() {
 	f.sharedDeltas = slices.DeleteFunc(f.sharedDeltas, func(p *sharedDelta) bool {
 		return p.users == 0 && (p.base == nil || p.target != f.target && p.target != f.proposed && !f.isCandidate(p.target))
@@ -161,7 +161,8 @@ func (r *refusal) blocks(t *Target, now time.Time) bool {
 	return r != nil && r.target == t && now.Before(r.retry)
 }
 
-// startOffer starts an offer. The caller must hold mu.
+// startOffer makes want the node's outstanding offer and returns a function that sends it. The caller must hold
+// mu.
 func (s *session) startOffer(want *Target) func() error {
 	f := s.fleet
 	f.nonce++
@@ -175,8 +176,8 @@ func (s *session) startOffer(want *Target) func() error {
 	return func() error { return s.sendOffer(o, base) }
 }
 
-// refuseUnsupported records a refusal if the target uses options that the node does not support, and returns
-// nil otherwise. The caller must hold mu.
+// refuseUnsupported records a refusal and returns a function that logs it if the target uses config options that
+// the node does not support. Otherwise it returns nil. The caller must hold mu.
 func (s *session) refuseUnsupported(target *Target) (log func()) {
 	missing := target.Bundle.MissingOptions(s.options)
 	if missing == nil {
@@ -226,8 +227,8 @@ func (s *session) recordCommit(applied *fleetv1.Release) (log func()) {
 	return nil
 }
 
-// handleNeedFull schedules a full bundle. If the failed offer was already full, resending would not help, so
-// it records a refusal instead.
+// handleNeedFull schedules a full bundle transfer. If the failed offer already contained the full bundle,
+// resending would not help, so handleNeedFull records a refusal instead.
 func (s *session) handleNeedFull(reason string) (log func()) {
 	if s.offer.full {
 		return s.recordRefusal([]*fleetv1.Refusal{{Reason: "cannot read the full bundle: " + reason}})

@@ -86,8 +86,8 @@ func (fl *follower) journalReport(old *remoteNode, r *replicav1.NodeReport, conn
 }
 
 // resolveDuplicate closes one stream if a follower's node is also connected elsewhere. It closes the older
-// stream if both belong to the same process or the older one is silent. Otherwise it closes the newer stream
-// as a duplicate identity. The caller must hold mu.
+// stream if both belong to the same process or the older stream has gone silent. Otherwise it rejects the newer
+// stream as coming from a duplicate node identity. The caller must hold mu.
 func (fl *follower) resolveDuplicate(r *replicav1.NodeReport) {
 	name, boot := r.GetName(), r.GetBootId()
 	if s := fl.fleet.sessions[name]; s != nil {
@@ -125,8 +125,9 @@ func (s *session) resolveLocalDuplicate() {
 	}
 }
 
-// silent reports whether a follower's node has stopped sending. All nodes of a silent follower count as
-// silent: they may have run on the follower's machine, which has restarted. The caller must hold mu.
+// silent reports whether a follower's node has stopped sending messages. If the follower itself is silent, so
+// are all its nodes, because they may have been running on the follower's machine when it restarted. The caller
+// must hold mu.
 func (fl *follower) silent(n *remoteNode) bool {
 	return n.report.GetSilent() || fl.fleet.options.Now().Sub(fl.lastReceived) >= silenceTimeout
 }

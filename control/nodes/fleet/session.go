@@ -15,7 +15,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// session is a node's stream and its state. Fleet.mu guards all fields after the first group.
+// session is a node's stream and its state. Fleet.mu guards the node field and all fields below it.
 type session struct {
 	fleet  *Fleet
 	name   string
@@ -39,10 +39,11 @@ type session struct {
 	endpoints    map[BackendKey]map[string]*fleetv1.EndpointStatus // by address; counted in backendBytes
 	sentCAHash   []byte                                            // CA hash last sent
 	sentKeys     [][]byte                                          // gossip keys last sent
-	// issued is the version the node will have once it receives all messages sent so far. It is nil if the
-	// node does not support issued certificates.
+	// issued is the version of the issued certificates that the node will have once it receives all messages
+	// sent so far. It is nil if the node does not support issued certificates.
 	issued *issuedState
-	// endpointLists is like issued, but for endpoint lists.
+	// endpointLists holds the endpoint lists that the node will have once it receives all messages sent so far.
+	// It is nil if the node does not support endpoint lists.
 	endpointLists *endpointLists
 
 	sentReleaseKeys   [][]byte // release keys last sent
@@ -169,7 +170,7 @@ func (f *Fleet) addSession(name string, hello *fleetv1.Hello, stream Stream) (*s
 	before := f.disconnected[name]
 	if old := f.sessions[name]; old != nil {
 		before = old.node
-		// Allow the same process to reconnect, or a new process to replace a silent one.
+		// Allow the same process to reconnect, or a new process to replace a process that has gone silent.
 		if old.bootID != s.bootID && !old.silent() {
 			end(ErrDuplicateIdentity)
 			return nil, ErrDuplicateIdentity
@@ -228,7 +229,7 @@ func (s *session) transmit(m *fleetv1.ToNode) error {
 	return s.stream.Send(m)
 }
 
-// send is the only writer to the stream.
+// send runs the send loop. It is the only writer to the node's stream.
 func (s *session) send() error {
 	welcome := &fleetv1.ToNode{Message: &fleetv1.ToNode_Welcome{Welcome: s.fleet.options.Welcome()}}
 	welcome.GetWelcome().Issued = s.fleet.issuedVersion()
@@ -261,8 +262,8 @@ func (s *session) send() error {
 	}
 }
 
-// next returns a function that sends the node's next message, or nil. A node ahead of the target is not
-// rolled back: it received its release from another control node, and this one has yet to catch up.
+// next returns a function that sends the node's next message, or nil. A node ahead of the target is not rolled
+// back: it received its release from another control node, and this control node has yet to catch up.
 func (s *session) next() func() error {
 	f := s.fleet
 	f.mu.Lock()
@@ -415,6 +416,6 @@ func (s *session) handle(m *fleetv1.FromNode) (changed bool, log func()) {
 	return false, nil
 }
 
-// untilReconnect is a retry delay longer than any stream's lifetime. A node's supported options change only
-// with its binary.
+// untilReconnect is a retry delay longer than any stream's lifetime. Retrying on the same stream is pointless,
+// because a node's supported config options change only when its binary is replaced.
 const untilReconnect = 100 * 365 * 24 * time.Hour

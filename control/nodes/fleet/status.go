@@ -94,8 +94,8 @@ func (s *session) setBackend(b *fleetv1.BackendStatus) {
 	s.setEndpoints(key, endpoints)
 }
 
-// boundRelease returns r, or nil if it is too large to be valid. Followers forward it to the leader, where an
-// oversized message would end the stream that carries all their nodes.
+// boundRelease returns r, or nil if it is too large to be valid. A follower forwards the release to the leader,
+// and an oversized message would end the stream that carries the reports of all the follower's nodes.
 func boundRelease(r *fleetv1.Release) *fleetv1.Release {
 	if proto.Size(r) > maxText {
 		return nil

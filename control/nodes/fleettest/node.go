@@ -22,7 +22,8 @@ type Node struct {
 	Refuse func(*fleetv1.Release) []*fleetv1.Refusal
 	// BootID identifies the process. If empty, the default from [Hello] is used.
 	BootID string
-	// Options lists the supported options added since 0.1.0. If nil, all current options are supported.
+	// Options lists the config options added since 0.1.0 that the node supports. If nil, all current options are
+	// supported.
 	Options []string
 	// Ephemeral is reported in Hello.
 	Ephemeral bool
@@ -36,8 +37,8 @@ type Node struct {
 	// HandleKeys, if non-nil, receives the gossip keys. If it returns true, the node reports that it uses
 	// them.
 	HandleKeys func(keys [][]byte) bool
-	// WithoutIssued simulates a version without support for issued certificates. IgnoreIssued suppresses
-	// their confirmation.
+	// WithoutIssued simulates a node version without support for issued certificates. IgnoreIssued suppresses
+	// the acknowledgment of issued certificates.
 	WithoutIssued, IgnoreIssued bool
 	// HandleReleaseKeys is like HandleKeys for the release keys. If nil, the node simulates a version that
 	// ignores them.
@@ -52,7 +53,7 @@ type Node struct {
 	bundle   *bundle.Bundle
 	log      []string
 	issued   map[string]string // values by key
-	// incomingIssued replaces issued when the last part arrives.
+	// incomingIssued accumulates a multi-part certificate update. It replaces issued when the last part arrives.
 	incomingIssued map[string]string
 	version        *fleetv1.IssuedVersion
 

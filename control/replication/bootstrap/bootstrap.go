@@ -32,8 +32,8 @@ const (
 // Peer is the response from one address in a polling round.
 type Peer struct {
 	Address string
-	// Name is the control node's name. Instance is random per process, so it changes after a restart or disk
-	// loss.
+	// Name is the control node's name. Instance is a random per-process ID, so it changes after a restart or
+	// disk loss.
 	Name, Instance string
 	State          State
 	// CAHash identifies the peer's cluster. It is empty until the peer serves the cluster.
@@ -54,7 +54,7 @@ type Options struct {
 	// Peers polls all addresses in parallel and returns within a few seconds. The result may include this
 	// control node.
 	Peers func(ctx context.Context) []Peer
-	// Logger receives each new reason for waiting.
+	// Logger logs why the bootstrap is waiting, each time the reason changes.
 	Logger *slog.Logger
 }
 
@@ -121,8 +121,8 @@ func (b *Bootstrap) Run(ctx context.Context, join func(ctx context.Context, memb
 	}
 }
 
-// join tries the members in turn. The state is Joining meanwhile, because the cluster may admit this control
-// node even if the response is lost.
+// join tries to join through each cluster member in turn. The state is Joining during the attempts, because the
+// cluster may admit this control node even if the response is lost.
 func (b *Bootstrap) join(ctx context.Context, members []Peer, join func(context.Context, Peer) error) error {
 	b.SetState(Joining)
 	var problems []error
@@ -156,9 +156,9 @@ type decision struct {
 	members []Peer // set if action is joinCluster
 }
 
-// next returns the next action. Creating or abandoning a cluster takes two rounds: if every peer has the same
-// instance and state in both, those states held simultaneously in between. A single round could mix states
-// from different moments.
+// next returns the next action. Creating or abandoning a cluster takes two polling rounds: if every peer reports
+// the same instance and state in both, all peers were in those states at the same time between the rounds. A
+// single round could mix states from different moments.
 func (b *Bootstrap) next(ctx context.Context) decision {
 	first := b.options.Peers(ctx)
 	d := b.decide(first)
@@ -184,7 +184,7 @@ func processes(peers []Peer) []string {
 	return slices.Compact(out) // a peer may have several addresses
 }
 
-// decide evaluates a single round.
+// decide returns the action indicated by the responses from a single polling round.
 func (b *Bootstrap) decide(peers []Peer) decision {
 	o := b.options
 	var members []Peer

@@ -21,12 +21,12 @@ import (
 const (
 	// handshakeTimeout is the TLS handshake timeout.
 	handshakeTimeout = 5 * time.Second
-	// maxHandshakes limits concurrent handshakes. At the limit, the busiest client's oldest handshake is
-	// aborted.
+	// maxHandshakes limits concurrent TLS handshakes. At the limit, the listener aborts the oldest handshake of
+	// the client with the most handshakes in progress.
 	maxHandshakes = 64
-	// writeBuffer limits how much of a large entry is queued in the network. On a slow link, heartbeats wait
-	// behind it: 160 ms at 1 MB/s, versus 320 ms with the kernel default, out of a 400 ms heartbeat timeout.
-	// The cost is a limit of 5 MB/s per connection at a 20 ms round-trip time.
+	// writeBuffer limits how much of a large log entry is queued in the network. On a 1 MB/s link, the queued
+	// data delays heartbeats by 160 ms, versus 320 ms with the kernel default; the heartbeat timeout is 400 ms.
+	// The cost is a throughput limit of 5 MB/s per connection at a 20 ms round-trip time.
 	writeBuffer = 64 << 10
 )
 

@@ -29,8 +29,7 @@ var bodySizes = []int{1 << 10, 16 << 10, 128 << 10, 1 << 20}
 // bodyPath returns the path for a body of the given size, which must be in bodySizes.
 func bodyPath(size int) string { return "/bytes/" + strconv.Itoa(size) }
 
-// pattern returns n bytes with a long period, so that a comparison detects lost, duplicated and reordered
-// bytes.
+// pattern returns n pseudorandom bytes, so that a comparison detects lost, duplicated and reordered bytes.
 func pattern(n int) []byte {
 	b := make([]byte, n)
 	state := uint32(1)
@@ -41,7 +40,7 @@ func pattern(n int) []byte {
 	return b
 }
 
-// receipt returns the response body to an upload.
+// receipt returns the body of the response to an upload request.
 func receipt(length int64, sum uint32) []byte {
 	return fmt.Appendf(nil, "%d bytes, checksum %08x", length, sum)
 }

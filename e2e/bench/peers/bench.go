@@ -58,7 +58,8 @@ func newBench(ctx context.Context, dir string) (*bench, error) {
 
 func (b *bench) close() { b.backend.Kill() }
 
-// measure starts a proxy, measures it in one scenario and kills it. On error, Failure holds the reason.
+// measure starts a proxy, measures it in one scenario and kills it. On error, the returned measurement's Failure
+// field holds the reason.
 func (b *bench) measure(ctx context.Context, p peer, s scenario, length time.Duration) measurement {
 	m := measurement{Scenario: s.name, Peer: p.name}
 	var err error

@@ -2,7 +2,7 @@ package main
 
 import "path/filepath"
 
-// cacheScenarios measure cache hits. The check that precedes each measurement warms the cache.
+// cacheScenarios measure cache hits. The response check that precedes each measurement warms the cache.
 func cacheScenarios() (all []scenario) {
 	for _, size := range []int{1 << 10, 16 << 10, 128 << 10, 1 << 20} {
 		all = append(all, scenario{

@@ -45,7 +45,7 @@ func check(ctx context.Context, s scenario, address string, roots *x509.CertPool
 	return nil
 }
 
-// checkResponse performs the scenario's exchange.
+// checkResponse sends the scenario's request and verifies the response.
 func (s scenario) checkResponse(ctx context.Context, transport *http.Transport, address string) error {
 	if s.path == echoPath {
 		conn, err := openWebSocket(target{address: address, deadline: time.Now().Add(stalled)}, s.exchange)

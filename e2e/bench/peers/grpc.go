@@ -27,8 +27,8 @@ func startsHTTP2(r *bufio.Reader) bool {
 	return err == nil && string(start) == "PRI"
 }
 
-// http2Server is the backend's side of an HTTP/2 connection. It echoes each request's body, or its headers
-// for seenPath.
+// http2Server is the backend's side of an HTTP/2 connection. It echoes each request's body. For a request to
+// seenPath, it echoes the request headers instead.
 type http2Server struct {
 	framer *http2.Framer
 	header []byte            // encoded headers of every response

@@ -26,8 +26,8 @@ func jsonBody(n int) []byte {
 	return b
 }
 
-// compressed is like keepAlive but for responses that the proxy compresses. The compressed bytes can vary
-// with timing, so it decodes a response whenever it differs from the previous one.
+// compressed is like keepAlive but for responses that the proxy compresses. The compressed bytes can vary with
+// timing, so a body is decompressed and verified whenever it differs from the previous body.
 func compressed(t target, e exchange, r *recorder) error {
 	conn, err := t.dial()
 	if err != nil {

@@ -54,7 +54,7 @@ const (
 	warmUp = 300 * time.Millisecond
 	// stalled is used as both job.Grace and the connect timeout.
 	stalled = 5 * time.Second
-	// settle is the pause between opening the idle connections and reading the memory.
+	// settle is the pause between opening the idle connections and measuring the proxy's memory usage.
 	settle = 500 * time.Millisecond
 )
 
@@ -113,8 +113,9 @@ func (t target) dial() (net.Conn, error) {
 	return secure, nil
 }
 
-// loadTLS makes the handshake equally expensive for every proxy: it offers a single curve, since TLS libraries
-// support different ones, and never resumes sessions. check has already verified the certificate.
+// loadTLS returns the load generator's TLS config, which makes the handshake equally expensive for every proxy.
+// It offers a single curve, since TLS libraries support different curves, and never resumes sessions. The check
+// function has already verified the certificate.
 func loadTLS(http2 bool) *tls.Config {
 	c := &tls.Config{
 		ServerName: hostName, InsecureSkipVerify: true, MinVersion: tls.VersionTLS13,

@@ -46,7 +46,7 @@ func run(ctx context.Context, args []string) error {
 type options struct {
 	rounds  int
 	seconds time.Duration
-	// Name filters.
+	// Regexes that select scenarios and proxies by name.
 	scenario, proxy *regexp.Regexp
 	// Optional path of another PyServe version to measure.
 	before string
@@ -137,7 +137,8 @@ func compare(ctx context.Context, o options) error {
 		r.failure())
 }
 
-// checkDescriptors returns an error if a proxy could not hold the idle connections of the selected scenarios.
+// checkDescriptors returns an error if the file descriptor limit is too low for the idle connections of the
+// selected scenarios.
 func checkDescriptors(o options) error {
 	if !slices.ContainsFunc(o.selected(), func(s scenario) bool { return s.open != nil }) {
 		return nil

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// saveProfile records a CPU profile at a node's admin address.
+// saveProfile fetches a CPU profile from a node's admin address and writes it to file.
 func saveProfile(ctx context.Context, admin string, length time.Duration, file string) error {
 	url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", admin, max(length/time.Second, 1))
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)

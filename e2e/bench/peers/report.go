@@ -28,7 +28,7 @@ type peerNote struct {
 type scenarioNote struct {
 	Name  string `json:"name"`
 	About string `json:"about"`
-	// The row in the first table, shared by all parameter variants of a workload.
+	// The row name in the summary table, shared by all parameter variants of a workload.
 	Row string `json:"row"`
 	// Exchanges per second. Zero means as many as possible.
 	Rate int `json:"rate,omitempty"`

@@ -27,7 +27,7 @@ func smallBody() []byte { return []byte("hello, world\n") }
 type scenario struct {
 	// name is the workload's name, followed by the parameters if there are several variants.
 	name string
-	// workload is the row of the first table, and about describes it.
+	// workload is the scenario's row name in the summary table, and about is its description.
 	workload, about string
 	// Client protocols.
 	tls, http2, http3 bool
@@ -63,7 +63,7 @@ type scenario struct {
 	workers int
 	// work generates the load of one worker; nil if open is set.
 	work worker
-	// side is optional.
+	// side is optional background load, which is not measured.
 	side sideLoad
 	// open opens a connection that stays idle; nil if work is set.
 	open opener
@@ -193,7 +193,7 @@ func sizeName(bytes int) string {
 	return fmt.Sprintf("%dm", bytes>>20)
 }
 
-// row returns the row of the first table.
+// row returns the scenario's row name in the summary table.
 func (s scenario) row() string { return cmp.Or(s.workload, s.name) }
 
 // measures reports whether the scenario applies to a proxy.

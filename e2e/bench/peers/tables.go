@@ -64,8 +64,8 @@ func (r *report) selected(idle bool, match func(scenarioNote) bool) []scenarioNo
 	return slices.DeleteFunc(slices.Clone(r.Scenarios), func(s scenarioNote) bool { return s.Idle != idle || !match(s) })
 }
 
-// summaryTable writes a row per workload and a column per proxy. A workload with several variants shows the
-// median and PyServe's worst ratio.
+// summaryTable writes a row per workload and a column per proxy. For a workload with several variants, it shows
+// each proxy's median cost ratio and PyServe's worst ratio.
 func (r *report) summaryTable(b *bytes.Buffer) {
 	rows := r.selected(false, func(s scenarioNote) bool { return len(s.Only) != 1 })
 	if len(rows) == 0 {
@@ -112,7 +112,7 @@ func (r *report) summaryRow(b *bytes.Buffer, scenarios []scenarioNote) {
 	fmt.Fprintf(b, " %s (%s) |\n", times(highest), with)
 }
 
-// beforeTable compares the two versions if -before is set.
+// beforeTable compares the current PyServe with the version given by the -before flag, if any.
 func (r *report) beforeTable(b *bytes.Buffer) {
 	head := "\nCPU time per request, relative to the -before version in the same round:\n\n" +
 		"| scenario | median | lowest–highest |\n|---|---:|---:|\n"
@@ -171,7 +171,7 @@ func (s summary) errorCell() string {
 	return fmt.Sprint(s.errors)
 }
 
-// idleTable writes a row per proxy.
+// idleTable writes the table of memory usage for idle connections, with a row per proxy.
 func (r *report) idleTable(b *bytes.Buffer) {
 	scenarios := r.selected(true, func(scenarioNote) bool { return true })
 	if len(scenarios) == 0 {

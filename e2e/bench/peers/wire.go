@@ -8,7 +8,7 @@ import (
 	"strconv"
 )
 
-// head holds the parts of a request or response head that the backend and the load generator need. It is
+// head holds the parts of a start line and header section that the backend and the load generator need. It is
 // valid until the next readHead on the same reader. The parser supports only the benchmark's own messages.
 type head struct {
 	first  []byte // the first line, without CRLF
@@ -22,7 +22,7 @@ type head struct {
 // errFraming is returned for a body without Content-Length, which the benchmark never sends.
 var errFraming = errors.New("unsupported body framing: Transfer-Encoding or missing Content-Length")
 
-// readHead reads a head, which must fit into r's buffer.
+// readHead reads the start line and headers of a message, which must fit in r's buffer.
 func readHead(r *bufio.Reader) (head, error) {
 	h := head{length: -1}
 	size, err := peekHead(r)
@@ -68,8 +68,8 @@ func (h *head) field(name, value []byte) (err error) {
 	return err
 }
 
-// peekHead buffers a whole head and returns its size. It returns io.EOF if the peer closed the connection between two
-// messages.
+// peekHead buffers a message's start line and headers and returns their size. It returns io.EOF if the peer
+// closed the connection between two messages.
 func peekHead(r *bufio.Reader) (int, error) {
 	for searched := 0; ; {
 		have, err := r.Peek(max(searched+1, r.Buffered()))

@@ -18,14 +18,15 @@ import (
 // error it is called again and opens a new connection.
 type worker func(t target, e exchange, r *recorder) error
 
-// The phases of a load.
+// The phases of a load test.
 const (
 	warming = iota
 	measuring
 	over
 )
 
-// window is shared by the workers of one load. Only exchanges that complete in the measuring phase count.
+// window is the measurement window, shared by the workers of a load test. Only exchanges that complete in the
+// measuring phase count.
 type window struct {
 	phase  atomic.Int32
 	errors errorCount

@@ -16,10 +16,10 @@ import (
 	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
-// harmedHeader marks responses from the wrong backend.
+// harmedHeader marks responses from the deliberately broken backends.
 const harmedHeader = "X-Harmed"
 
-// backends are the servers behind the routes, by port.
+// backends holds the test backends and their ports.
 type backends struct {
 	good, missing, slow, closed int
 	servers                     []*httptest.Server

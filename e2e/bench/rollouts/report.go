@@ -11,7 +11,7 @@ import (
 	"github.com/pyserve/pyserve/e2e/bench/harness"
 )
 
-// The targets for a revision that breaks a route.
+// The benchmark's targets for affected requests and time to rollback when a revision breaks a route.
 const (
 	harmTarget = 0.01
 	timeTarget = 15 * time.Second

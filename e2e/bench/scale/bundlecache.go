@@ -55,7 +55,8 @@ func (c *bundleCache) setReleaseKey(key ed25519.PublicKey) {
 	c.releaseKey = key
 }
 
-// entry returns the entry for key, and the release key. A new key evicts the oldest entry.
+// entry returns the cache entry for key, creating it if necessary, and the release signing key. If the cache is
+// full, the oldest entry is evicted.
 func (c *bundleCache) entry(key bundleKey) (*cacheEntry, ed25519.PublicKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

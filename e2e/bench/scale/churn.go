@@ -27,7 +27,7 @@ type churns struct {
 	// Settled is the time from the last stop until status listed only the running nodes, all on the active
 	// revision.
 	Settled time.Duration `json:"settled"`
-	// Rows is the number of nodes in status after churnRest.
+	// Rows is the number of nodes listed in the cluster status after churnRest.
 	Rows int `json:"rows"`
 	// Before, Halfway and After hold the resource usage of the control node and the steady nodes.
 	Before  []usage `json:"before"`
@@ -38,7 +38,7 @@ type churns struct {
 const (
 	// churnNodes is the maximum number of concurrently running nodes.
 	churnNodes = 50
-	// steadyNodes never stop.
+	// steadyNodes is the number of nodes that are never stopped.
 	steadyNodes = 2
 	// stopEvery is the interval between stops.
 	stopEvery = time.Second
@@ -46,7 +46,7 @@ const (
 	applyEvery = 3 * time.Second
 	// vanishedFor is how long an unreachable node keeps running. It exceeds the failure detection time.
 	vanishedFor = 20 * time.Second
-	// churnRest is the time allowed after the last stop for status to become correct.
+	// churnRest is the time allowed for the cluster status to converge after the last node is stopped.
 	churnRest = time.Minute
 	// churnForgetAfter is the control node's --forget-after, after which non-ephemeral nodes disappear from
 	// status.
@@ -74,7 +74,7 @@ func (b *bench) measureChurn(ctx context.Context, r *report) error {
 		if err := fleet.add(); err != nil {
 			return err
 		}
-		// one at a time, since they share this machine
+		// Start the nodes one at a time, since they share this machine.
 		if err := c.awaitNode(ctx, fleet.running[len(fleet.running)-1].realNode); err != nil {
 			return err
 		}
@@ -175,11 +175,11 @@ type changingFleet struct {
 // changingNode is a node that will be stopped.
 type changingNode struct {
 	*realNode
-	// returns is set for a node that restarts with the same name and disk. Others are replaced under new
-	// names.
+	// returns is set if the node restarts with the same name and disk. Other nodes are replaced by nodes with
+	// new names.
 	returns bool
-	// killAt is the time at which a vanished node's process is killed. It is zero if the process exits on its
-	// own.
+	// killAt is the time at which a suspended node's process is killed. It is zero if the node was stopped in
+	// another way.
 	killAt time.Time
 }
 
@@ -233,7 +233,7 @@ func (f *changingFleet) replaceOne(r *churns, i int) error {
 	return f.restartStopped()
 }
 
-// restartStopped restarts the returning nodes once their processes have exited.
+// restartStopped restarts the stopped nodes that have returns set, once their processes have exited.
 func (f *changingFleet) restartStopped() error {
 	var errs []error
 	f.leaving = slices.DeleteFunc(f.leaving, func(n *changingNode) bool {
@@ -255,7 +255,8 @@ func (f *changingFleet) restartStopped() error {
 	return errors.Join(errs...)
 }
 
-// settle waits until status lists exactly the running nodes and has converged. It returns their number.
+// settle waits until the cluster status has converged and lists exactly the running nodes. It returns the number
+// of nodes listed.
 func (f *changingFleet) settle(ctx context.Context) (rows int, err error) {
 	var m *operatorv1.GetStatusResponse
 	err = poll(ctx, 500*time.Millisecond, func() (bool, error) {

@@ -31,17 +31,18 @@ type endpointChurn struct {
 	Peers    int           `json:"peers"`
 	// Delays holds the time from each change in the source until the last node had received it, in ascending order.
 	Delays []time.Duration `json:"delays"`
-	// CPU usage, as a fraction of one core, of a real node, the control node, and the node without changes.
+	// CPU usage, as a fraction of one core: of a real node during endpoint changes, of the same node without
+	// changes, and of the control node.
 	NodeCPU    float64 `json:"node_cpu"`
 	QuietCPU   float64 `json:"quiet_cpu"`
 	ControlCPU float64 `json:"control_cpu"`
 	// Memory is the node's memory after each quarter of the changes.
 	Memory [4]int64 `json:"memory"`
-	// Requests through the node without and with changes.
+	// Latencies of requests through the node, without and with endpoint changes.
 	Quiet    latencies `json:"quiet"`
 	Churning latencies `json:"churning"`
-	// Reference holds requests through a standalone node without the service, during the changes. They show the latency
-	// caused by CPU contention.
+	// Reference holds the latencies of requests, during the endpoint changes, through a standalone node that
+	// does not use the service. They show the latency caused by CPU contention alone.
 	Reference latencies `json:"reference"`
 }
 
@@ -54,7 +55,8 @@ const (
 	lingering = 300
 )
 
-// fakeConsul serves one service. Its instances are the numbers first to first+size-1, so a change replaces the oldest.
+// fakeConsul is a fake Consul server with one service. The instances are numbered first to first+size-1, and
+// each change replaces the oldest instance.
 type fakeConsul struct {
 	size, port int
 	// listeners holds the listeners of the instances, oldest first. Only the goroutine that makes changes uses it.
@@ -64,7 +66,8 @@ type fakeConsul struct {
 
 	mu    sync.Mutex // guards the fields below
 	first int
-	// instances holds the JSON of the current instances, each followed by a comma. Sent bytes are never modified.
+	// instances holds the JSON of the current instances, each followed by a comma. Bytes that have been sent in
+	// a response are never modified.
 	instances []byte
 	changed   chan struct{}
 	// pending holds the changes not yet delivered to every node, keyed by the new address.
@@ -174,8 +177,8 @@ func (b *bench) measureEndpointChecks(ctx context.Context, r *report) error {
 	return b.measureServices(ctx, r, row(5*time.Second, 0), row(30*time.Second, 0), row(30*time.Second, 5))
 }
 
-// measureEndpointCost uses a single light node, because light nodes share a process with the load generator and the
-// instances and would delay them.
+// measureEndpointCost measures the cost of endpoint changes to a real node. It uses only one light node, because
+// light nodes share a process with the load generator and the service instances and would delay both.
 func (b *bench) measureEndpointCost(ctx context.Context, r *report) error {
 	return b.measureServices(ctx, r, endpointChurn{Nodes: 1, Endpoints: model.MaxEndpoints, PerSecond: 100})
 }
@@ -267,7 +270,7 @@ func (b *bench) measureEndpointChurn(ctx context.Context, e *endpointChurn) erro
 	return e.run(ctx, c, node, reference, source, min(b.options.churn, maxEndpointChurn))
 }
 
-// run measures a quiet period and then one with changes, both under load.
+// run measures a period without endpoint changes and then a period with changes, both under load.
 func (e *endpointChurn) run(
 	ctx context.Context, c *cluster, node, reference *realNode, source *fakeConsul, lasts time.Duration,
 ) error {

@@ -247,7 +247,7 @@ func (o *operator) leader(ctx context.Context) (string, error) {
 // errRefused means that the control node rejected a write. Retrying does not help.
 var errRefused = errors.New("write rejected")
 
-// store applies a write and returns once it is stored, without waiting until the nodes serve it.
+// store sends a write and returns once the revision is stored, without waiting until the nodes serve it.
 func (o *operator) store(ctx context.Context, w write) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -69,7 +69,7 @@ func (f *lightFleet) committed() {
 	}
 }
 
-// resetCommitTimes is called before an apply.
+// resetCommitTimes clears the first and last commit times. Call it before an apply.
 func (f *lightFleet) resetCommitTimes() {
 	f.first.Store(0)
 	f.last.Store(0)

@@ -22,7 +22,7 @@ type leaves struct {
 	Sockets int `json:"sockets"`
 	// OverHTTP2 is the number of WebSockets that are HTTP/2 streams.
 	OverHTTP2 int `json:"over_http2"`
-	// ByApply is the number closed by an apply that did not change their route.
+	// ByApply is the number of WebSockets closed by an apply that did not change their route.
 	ByApply int           `json:"by_apply"`
 	Drain   time.Duration `json:"drain"` // drain timeout
 	// InOrder counts WebSockets that were closed with 1001 and reopened on another node, Refused those that
@@ -48,7 +48,8 @@ const (
 	dialAtOnce = 64
 )
 
-// measureLeave drains one of three nodes, which has many WebSockets. Their clients reconnect to the other nodes.
+// measureLeave opens many WebSockets on one of three nodes and drains that node. The clients reconnect to the
+// other nodes.
 func (b *bench) measureLeave(ctx context.Context, r *report) error {
 	c, err := b.startCluster(ctx, "leave")
 	if err != nil {

@@ -58,7 +58,7 @@ const (
 	loadWorkers = 4   // connections
 )
 
-// sample is the start and end of a request.
+// sample holds the start and end times of a request.
 type sample struct{ from, until time.Time }
 
 // load sends requests for one URL.
@@ -150,7 +150,7 @@ type latencies struct {
 	all []time.Duration
 }
 
-// slowRequest is the target for the maximum latency during a swap.
+// slowRequest is the target for the maximum request latency while a node switches revisions.
 const slowRequest = 10 * time.Millisecond
 
 // add adds the requests that were in flight between from and until.

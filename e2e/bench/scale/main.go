@@ -131,8 +131,9 @@ type bench struct {
 	options options
 	dir     string
 	pyserve string // path of the binary
-	// idleControl runs the control node of the endpoint scenarios at idle priority, since in production it does not
-	// compete with nodes for CPU. It starves on a busy machine, so tests leave this unset.
+	// idleControl runs the control node of the endpoint scenarios at idle priority, since in production it does
+	// not compete with nodes for CPU. Tests leave it unset, because the control node would be starved of CPU on
+	// a busy machine.
 	idleControl bool
 }
 

@@ -21,7 +21,7 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// The real agent's intervals, so that a light node puts the same load on the control node.
+// These intervals match the real agent's, so that a light node puts the same load on the control node.
 const (
 	statusInterval = time.Second
 	shortestPause  = 250 * time.Millisecond
@@ -148,7 +148,7 @@ func (n *lightNode) runStream(ctx context.Context, address string) (welcomed boo
 	return c.welcomed, err
 }
 
-// session is a light node's side of a stream. Only the run goroutine sends.
+// session is a light node's side of a stream. Only the node's run goroutine sends on the stream.
 type session struct {
 	node     *lightNode
 	stream   grpc.BidiStreamingClient[fleetv1.FromNode, fleetv1.ToNode]
@@ -304,7 +304,8 @@ func (c *session) addPart(m *fleetv1.OfferPart) error {
 	return c.stream.Send(fleettest.Prepared(nonce))
 }
 
-// commit serves the prepared bundle. Like the agent, it sends its status first and then the confirmation.
+// commit starts serving the prepared bundle. Like the agent, it sends a Status message first and then the
+// Committed message.
 func (c *session) commit() error {
 	p := c.ready
 	c.ready = nil

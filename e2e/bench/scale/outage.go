@@ -19,7 +19,8 @@ type outages struct {
 }
 
 type outageRound struct {
-	// Newer is the time that restarted nodes take to serve a revision they missed. Only one other node has it.
+	// Newer is the time that restarted nodes take to serve a revision they missed, when only one peer has that
+	// revision.
 	Newer time.Duration `json:"newer"`
 	// Fresh is the time that enrolled nodes without a stored bundle take to become ready.
 	Fresh time.Duration `json:"fresh"`
@@ -32,9 +33,10 @@ const (
 	// controlWait is how long a node with a bundle waits for a control node before asking its peers for a
 	// newer bundle.
 	controlWait = 5 * time.Second
-	// outageTarget is the target for Fresh and for Newer minus controlWait.
+	// outageTarget is the target time for a node to get a bundle from its peers. It applies to
+	// outageRound.Fresh, and to outageRound.Newer minus controlWait.
 	outageTarget = 5 * time.Second
-	// outageTimeout bounds Newer and Fresh.
+	// outageTimeout is the maximum time to wait for restarted nodes to serve the latest revision.
 	outageTimeout = time.Minute
 )
 

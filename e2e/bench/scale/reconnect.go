@@ -36,7 +36,7 @@ const settledTime = 5 * time.Second
 // downtime is how long the control node stays down: long enough for the nodes' reconnect backoff to grow.
 const downtime = 2 * time.Second
 
-// restarts is the maximum number of rounds.
+// restarts is the maximum number of control node restarts to measure.
 const restarts = 5
 
 // measureReconnects kills and restarts a control node with connected nodes.

@@ -27,7 +27,7 @@ type report struct {
 	Churns     *churns         `json:"churns,omitempty"`
 }
 
-// The targets that the tables check.
+// The performance targets that the tables compare the results against.
 const (
 	applyTarget     = 250 * time.Millisecond // p99 of changing one of applyRoutes routes on applyNodes nodes
 	applyNodes      = 1000

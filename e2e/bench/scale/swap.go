@@ -21,7 +21,7 @@ type swaps struct {
 
 // swapRound is one apply.
 type swapRound struct {
-	// Whole is set if all of the bundle's routes are new; otherwise only one route changes.
+	// Whole is true if all of the bundle's routes are new, and false if only one route changes.
 	Whole bool      `json:"whole"`
 	Began time.Time `json:"began"`
 	phases
@@ -38,8 +38,8 @@ type duringSwap struct {
 const (
 	// quietTime is the period before each apply in which baseline latencies are measured.
 	quietTime = 2 * time.Second
-	// swapTail is the period after the swap that still counts as Swapping, while the node releases the old
-	// generation.
+	// swapTail is the period after the swap that still counts toward the Swapping phase, while the node releases
+	// the old generation.
 	swapTail = time.Second
 	// swapRounds is the maximum number of rounds.
 	swapRounds = 8
@@ -87,8 +87,8 @@ func (b *bench) measureSwaps(ctx context.Context, r *report) error {
 	return nil
 }
 
-// round replaces a single-route config with the full one, then changes one route. Finally it restores the
-// single route, which is not measured.
+// round replaces a single-route config with the full config, then changes one route. Finally it restores the
+// single-route config; that last apply is not measured.
 func (s *swaps) round(ctx context.Context, c *cluster, n *realNode, small []byte, port, i int) error {
 	for change, what := range []string{"the whole bundle", "one route of it"} {
 		if err := harness.Sleep(ctx, quietTime); err != nil {

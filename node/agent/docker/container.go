@@ -51,8 +51,9 @@ func (c *container) isMember() bool {
 	return labeled && c.State.Running && !c.State.Paused && !c.State.Restarting && health != "starting" && health != "unhealthy"
 }
 
-// address returns host:port, with an empty host for all of the machine's addresses. It prefers a published port, the only
-// kind that other hosts can reach, unless the node is standalone and a label selects a network.
+// address returns the container's host:port. An empty host means all of the machine's addresses. A published
+// port is preferred, since other hosts can reach only published ports, unless the node is standalone and a label
+// selects a network.
 func (c *container) address(standalone bool) (string, error) {
 	port, err := c.port()
 	if err != nil {
@@ -96,7 +97,8 @@ func (b binding) rank() int {
 	return 1
 }
 
-// port returns the container's port: the labeled one, else the only published one, else the only exposed one.
+// port returns the container port given by the port label. Without the label, it returns the only published TCP
+// port or, if no port is published, the only exposed TCP port.
 func (c *container) port() (string, error) {
 	if label, ok := c.Config.Labels[portLabel]; ok {
 		port, err := strconv.ParseUint(strings.TrimSuffix(strings.TrimSpace(label), "/tcp"), 10, 16)
@@ -138,7 +140,8 @@ func signalNumber(signal string) string {
 	return cmp.Or(linuxSignals[strings.TrimPrefix(strings.ToUpper(signal), "SIG")], signal)
 }
 
-// stopsAt reports whether the signal of a kill event stops the container. Docker emits the same event for a reload.
+// stopsAt reports whether the signal of a kill event stops the container. Docker also emits kill events for
+// reload signals.
 func (c *container) stopsAt(signal string) bool {
 	number := signalNumber(signal)
 	return number == linuxSignals["KILL"] || number == linuxSignals["TERM"] ||

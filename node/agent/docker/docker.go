@@ -58,7 +58,8 @@ type member struct {
 	missingSince time.Time // zero unless all containers vanished at once
 }
 
-// New returns a Watcher for a unix:// address. A standalone node does not share its containers with other hosts.
+// New returns a Watcher for the Docker daemon at a unix:// address. Set standalone if the node does not share
+// its containers with other hosts.
 func New(address string, standalone bool, logger *slog.Logger) (*Watcher, error) {
 	socket, err := socketPath(address)
 	if err != nil {

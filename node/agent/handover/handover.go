@@ -129,7 +129,7 @@ func (c *Conn) receiveBody(header []byte, have int, m *Message) error {
 	return nil
 }
 
-// files returns the received descriptors as files, and closes them on an error.
+// files converts the descriptors in SCM_RIGHTS control messages to files.
 func files(rights []byte) ([]*os.File, error) {
 	if len(rights) == 0 {
 		return nil, nil

@@ -6,8 +6,8 @@ import (
 	"strconv"
 )
 
-// StandardError returns the descriptor of the final standard error, or -1 if it is closed. Until
-// ReleaseOutput, descriptor 2 is a pipe to the old process. It must be called before Predecessor.
+// StandardError returns the descriptor of the real standard error, or -1 if it is closed. Until ReleaseOutput is
+// called, descriptor 2 is a pipe to the old process. StandardError must be called before Predecessor.
 func StandardError() int {
 	if _, ok := os.LookupEnv(environment); ok {
 		return standardError
@@ -20,7 +20,7 @@ func StandardError() int {
 }
 
 // Predecessor returns the connection to the process being replaced, or nil if there is none or it has exited.
-// program is this binary's version. It must be called once, before starting any child process.
+// program is this binary's version. Predecessor must be called once, before starting any child process.
 func Predecessor(program string) (*Conn, error) {
 	value, ok := os.LookupEnv(environment)
 	if !ok {

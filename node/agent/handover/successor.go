@@ -26,8 +26,8 @@ const (
 	// config.
 	helloTimeout = 10 * time.Second
 	maxLine      = 64 << 10
-	// sendBuffer is the socket's send buffer size. It is small because queued connections are not being
-	// served.
+	// sendBuffer is the handover socket's send buffer size. It is small because neither process serves a client
+	// connection while it is queued in the buffer.
 	sendBuffer = 16 << 10
 )
 
@@ -56,8 +56,8 @@ type Parent int
 const (
 	// ThisProcess starts a child, whose exit status is available.
 	ThisProcess Parent = iota
-	// ParentOfThis starts the successor as a sibling process, for use under systemd. If the main process is not its
-	// child, systemd kills it without a drain and may miss a crash.
+	// ParentOfThis starts the successor as a sibling process, for use under systemd. If a service's main process
+	// is not a child of systemd, systemd kills it without a drain and may fail to detect a crash.
 	ParentOfThis
 )
 

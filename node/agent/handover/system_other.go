@@ -12,7 +12,7 @@ func socketPair() (ours, theirs *os.File, err error) {
 	return nil, nil, errors.New("handover requires Linux")
 }
 
-// ReleaseOutput is never needed on this system.
+// ReleaseOutput does nothing, because handover is not supported on this system.
 func ReleaseOutput() error { return nil }
 
 // sibling and awaitPeerClose are never called, since there is no socketPair.

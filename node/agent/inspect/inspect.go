@@ -40,7 +40,7 @@ type Member struct {
 	// Epoch, Revision and DigestPrefix identify the member's active release, if any.
 	Epoch, Revision uint64
 	DigestPrefix    []byte
-	// Since is the time at which this node observed the last change of Gossip.
+	// Since is when this node observed the last change in the member's gossip state.
 	Since time.Time
 	// Version is the member's PyServe version, or "" if unknown.
 	Version string
@@ -62,7 +62,8 @@ type Options struct {
 	// control node, or "".
 	Controls  func() []string
 	Connected func() string
-	// StaleEndpoints optionally returns the endpoint lists that are not current, and since when.
+	// StaleEndpoints optionally returns the keys of the stale endpoint lists and the time at which they were
+	// last known to be current.
 	StaleEndpoints func() (keys []string, since time.Time)
 	// Sample fetches another node's counters. Required.
 	Sample func(ctx context.Context, m Member, routes uint32) (*fleetv1.Sample, error)
@@ -291,8 +292,8 @@ func stateName(s fleetv1.BackendState) string {
 	return strings.ToLower(strings.TrimPrefix(s.String(), "BACKEND_STATE_"))
 }
 
-// ExplainBackend explains this node's view of a backend. If the request names another node, the error
-// includes that node's address.
+// ExplainBackend explains this node's view of a backend. If the request names another node, it returns an error
+// that includes that node's address.
 func (s *Service) ExplainBackend(
 	_ context.Context, request *operatorv1.ExplainBackendRequest,
 ) (*operatorv1.ExplainBackendResponse, error) {
@@ -330,7 +331,7 @@ func (s *Service) otherNodeError(name string) error {
 	return status.Errorf(codes.NotFound, "node %s has no peer named %s", s.options.Name, name)
 }
 
-// ListControls returns the known control nodes by address. Clients also use it to test the connection.
+// ListControls returns the addresses of the known control nodes. Clients also use it to test the connection.
 func (s *Service) ListControls(context.Context, *operatorv1.ListControlsRequest) (*operatorv1.ListControlsResponse, error) {
 	m := &operatorv1.ListControlsResponse{}
 	for _, address := range s.options.Controls() {

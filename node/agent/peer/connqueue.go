@@ -69,7 +69,7 @@ func (d *connQueue) Close() error {
 // Addr implements net.Listener. The address is unused.
 func (d *connQueue) Addr() net.Addr { return &net.TCPAddr{} }
 
-// queuedConn frees its slot when it is closed.
+// queuedConn is a connection that counts toward maxConnections until it is closed.
 type queuedConn struct {
 	net.Conn
 	once    sync.Once

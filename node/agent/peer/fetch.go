@@ -55,7 +55,7 @@ type FetchOptions struct {
 	Accept func(*fleetv1.Release) error
 	// Failed is called for each node that failed or sent invalid data. Required.
 	Failed func(Node, error)
-	// Now is the clock for certificates. Required.
+	// Now is the clock for certificate validation. Required.
 	Now func() time.Time
 }
 
@@ -65,7 +65,7 @@ type Fetched struct {
 	Bundle  *bundle.Bundle
 	// From is the node that completed the transfer.
 	From string
-	// Bytes and Bodies are the total size and number of fetched resources.
+	// Bytes is the total size of the fetched resources, and Bodies is their number.
 	Bytes, Bodies int
 }
 

@@ -33,7 +33,8 @@ func (s *Server) Lend(ctx context.Context, m *peerv1.LendRequest) (*peerv1.LendR
 // point to a dead machine or use an expired certificate.
 const redialAfter = 10
 
-// QuotaClient requests quota from other nodes, over one connection each. It is safe for concurrent use.
+// QuotaClient requests rate limit quota from other nodes, using one connection per node. It is safe for
+// concurrent use.
 type QuotaClient struct {
 	identity func() Identity
 
@@ -108,7 +109,7 @@ func (c *QuotaClient) conn(name string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-// countFailure counts consecutive failures and closes the connection after redialAfter.
+// countFailure counts consecutive failures and closes the connection when the count reaches redialAfter.
 func (c *QuotaClient) countFailure(name string, conn *grpc.ClientConn, succeeded bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

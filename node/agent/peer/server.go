@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// maxConnections limits open connections, including handshakes. With shared rate limits, every other node
-	// keeps one open.
+	// maxConnections limits open connections, including those in the TLS handshake. With cluster-wide rate
+	// limits, every other node keeps a connection open.
 	maxConnections   = 256
 	handshakeTimeout = 5 * time.Second
 	// maxTransfers limits concurrent manifest and resource transfers. Each holds a few parts in memory.
@@ -53,9 +53,9 @@ type ServerOptions struct {
 	Identity func() Identity
 	// Bundle returns the bundle that peers may fetch, or nil. Required.
 	Bundle func() (*fleetv1.Release, *bundle.Bundle)
-	// Sites holds the bundle's sites. If nil, they cannot be fetched.
+	// Sites holds the bundle's sites. If nil, peers cannot fetch sites.
 	Sites *sitestore.Store
-	// Operators handles operator calls. If nil, they are rejected.
+	// Operators handles operator RPCs. If nil, operator RPCs are rejected.
 	Operators operatorv1.OperatorServer
 	// AllocateQuota handles a quota request, and returns an error if it is invalid. If nil, Lend is
 	// unimplemented.
@@ -159,7 +159,7 @@ func callerOf(ctx context.Context, cluster string) (role, name string, err error
 	return role, name, nil
 }
 
-// Serve takes over a connection, or closes it if there are too many. It does not block.
+// Serve takes ownership of conn, or closes it if the connection limit is reached. It does not block.
 func (s *Server) Serve(conn net.Conn) { s.queue.add(conn) }
 
 // Rejected returns the number of connections and transfers rejected by the limits.

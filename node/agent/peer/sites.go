@@ -32,7 +32,7 @@ func (s siteServer) Fetch(m *sitev1.FetchRequest, stream sitev1.Sites_FetchServe
 	return s.server.options.Sites.Serve(m, stream)
 }
 
-// WithSites calls fetch with a connection to a node's sites.
+// WithSites connects to a peer and calls fetch with a Sender that downloads site files from that peer.
 func WithSites(ctx context.Context, id Identity, node Node, now func() time.Time, fetch func(sitestore.Sender) error) error {
 	conn, err := dial(id, node, now)
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Covers reports whether any certificate matches host, a lowercase name or an IP address. Only the default
-// certificate can match an address, since SNI carries no addresses.
+// Covers reports whether any certificate matches host, which is a lowercase host name or an IP address. Only the
+// default certificate can match an IP address, since SNI cannot carry IP addresses.
 func (s *Selector) Covers(host string) bool {
 	for range s.files.find(host) {
 		return true

@@ -33,8 +33,8 @@ func (s Settings) isEqual(other Settings) bool {
 type Selector struct {
 	store *Store
 	files *Index
-	// fallbacks holds the default certificate, followed by alternatives for clients that do not support its
-	// key type.
+	// fallbacks holds the default certificate, followed by alternatives for clients that do not support the
+	// default certificate's key type.
 	fallbacks []*Certificate
 	settings  Settings
 	config    *tls.Config
@@ -126,8 +126,8 @@ type choice struct {
 	isSupported bool
 }
 
-// from selects the first supported, valid candidate and returns true. Otherwise it keeps the closest match so
-// far, so that the client can report a specific certificate error.
+// from selects the first currently valid candidate that the client supports, and reports whether it found one.
+// If not, it keeps the closest match so far, so that the client can report a specific certificate error.
 func (b *choice) from(candidates iter.Seq[*Certificate]) bool {
 	for c := range candidates {
 		isSupported := b.hello.SupportsCertificate(&c.pair) == nil

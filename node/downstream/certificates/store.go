@@ -54,8 +54,8 @@ func NewStore() *Store {
 	return s
 }
 
-// SetSecrets sets the cluster-wide ticket secrets. New tickets use the first, and all are accepted. An empty
-// list is ignored.
+// SetSecrets sets the cluster-wide session ticket secrets. New tickets use the first secret; tickets issued
+// under any of the secrets are accepted. An empty list is ignored.
 func (s *Store) SetSecrets(shared [][]byte) {
 	if len(shared) > 0 {
 		s.tickets.set(shared)

@@ -27,7 +27,7 @@ func newTickets() *tickets {
 	return t
 }
 
-// set replaces the secrets if they differ. New tickets use the first.
+// set replaces the session ticket secrets if they have changed. New tickets use the first secret.
 func (t *tickets) set(shared [][]byte) {
 	roots := make([][]byte, 0, len(shared))
 	for _, secret := range shared {

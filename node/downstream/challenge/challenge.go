@@ -126,7 +126,8 @@ func (s *Set) Config(hello *tls.ClientHelloInfo) *tls.Config {
 // identifier is the OID of the acmeIdentifier extension (RFC 8737 section 6.1).
 var identifier = asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 31}
 
-// The validity period is irrelevant. It is fixed because the node's clock may be wrong.
+// The validity period of a tls-alpn-01 certificate is irrelevant to validation. It is fixed because the node's
+// clock may be wrong.
 var (
 	notBefore = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 	notAfter  = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)

@@ -8,9 +8,9 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/multiplex"
 )
 
-// minIdle is the minimum idle time before a connection is closed to make room, since a busy client's next
-// request may be in flight. At the limit, a new client waits this long for each full set of silent clients
-// ahead of it.
+// minIdle is the minimum time a connection must be idle before it is closed to make room for a new client, since
+// a busy client's next request may be in flight. At the connection limit, idle connections are thus replaced at
+// most once per minIdle, which delays clients in the accept queue.
 const minIdle = 100 * time.Millisecond
 
 // CloseIdle closes up to n connections that have been idle for at least minIdle, longest idle first. HTTP/2

@@ -181,7 +181,8 @@ func (f *Server) connections() int {
 	return f.open
 }
 
-// clientOf returns announced if it is valid, or else nc's remote address.
+// clientOf returns the client address from the PROXY protocol header (announced) if it is valid, or else nc's
+// remote address.
 func clientOf(announced netip.Addr, nc net.Conn) netip.Addr {
 	if announced.IsValid() {
 		return announced

@@ -152,8 +152,8 @@ func (c *conn) waitForRequest() bool {
 	return c.endIdle()
 }
 
-// sleepEarly releases the goroutine after the first response, and reports whether it did. Many clients never send a
-// second request, and a burst of them would otherwise need a stack each.
+// sleepEarly releases the goroutine after the first response, and reports whether it did. Many clients never
+// send a second request, and in a burst each such connection would otherwise hold a goroutine stack.
 func (c *conn) sleepEarly() bool {
 	if c.wait == nil || c.Requests() != 1 || c.served {
 		return false
@@ -384,7 +384,8 @@ func (c *conn) Unbuffered() (*socket.Conn, *http1.Body) {
 	return c.tcp, &c.in.body
 }
 
-// EndsWithin reports whether a short body ends within d. It leaves the body in the buffer.
+// EndsWithin reports whether the whole request body arrives within d, has no trailers, and does not exceed
+// roughly most bytes. It leaves the body in the buffer.
 func (c *conn) EndsWithin(d time.Duration, most int) bool {
 	c.Rewind(false)
 	if c.nc.SetReadDeadline(time.Now().Add(d)) != nil {

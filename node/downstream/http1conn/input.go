@@ -20,8 +20,8 @@ type input struct {
 	out     []byte // response head
 }
 
-// initialBufferSize holds a typical request without a body. A burst of such requests would otherwise leave a
-// full-size buffer each in the pool.
+// initialBufferSize is large enough for a typical request without a body. If buffers started at full size, a
+// burst of such requests would leave one full-size buffer per request in the pool.
 const initialBufferSize = 4 << 10
 
 func newInput(p *proxy.Proxy) *input {

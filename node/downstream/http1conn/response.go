@@ -19,7 +19,8 @@ const (
 	deliverChunks           // chunks added by the proxy
 )
 
-// deliveryOf selects the framing. endless reports whether the body is delimited by EOF.
+// deliveryOf selects the framing of the response body. endless reports whether the body is delimited by closing
+// the connection.
 func deliveryOf(r *http1.Request, a *proxy.Response) (how delivery, endless bool) {
 	switch a.Framing {
 	case http1.Length:
@@ -43,7 +44,8 @@ func (c *conn) SendResponse(a *proxy.Response) *proxy.Failure {
 	x := c.x
 	how, endless := deliveryOf(&x.Request, a)
 	c.delivers = x.ContinuesUpload()
-	// A client that reads "Connection: close" may stop sending, and consider its body delivered.
+	// A client that reads "Connection: close" may stop sending and assume that its request body was delivered,
+	// so avoid closing while the upload continues.
 	c.closing = endless || !x.Request.KeepAlive || !(c.delivers && !c.bodyConsumed() && a.Upstream.KeepAlive) && c.mustClose()
 	if f := c.appendHead(a, how == deliverRaw || how == deliverChunks); f != nil {
 		return f
@@ -193,8 +195,8 @@ func (c *conn) sendStored(a *proxy.Response) *proxy.Failure {
 	return c.write(data)
 }
 
-// sendMore sends part of the body or reads more. Data is sent immediately, so event streams and long polls
-// need no special handling.
+// sendMore sends the next buffered part of the response body, or reads more if the buffer is empty. Data is sent
+// immediately, so event streams and long polls need no special handling.
 func (c *conn) sendMore(a *proxy.Response, how delivery) *proxy.Failure {
 	x, in := c.x, a.Body.Buffer()
 	wire, n, err := in.Take(how == deliverRaw)

@@ -8,8 +8,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// sendFile sends the head and then the body from its file, without copying through user space. If the system cannot do so,
-// the whole body remains unsent.
+// sendFile sends the response head and then the body from its file, without copying through user space. If
+// sendfile is unsupported, it returns nil and leaves the whole body for the caller to send.
 func (c *conn) sendFile(a *proxy.Response) *proxy.Failure {
 	x, body, head := c.x, &a.Body.Buffer().Body, c.in.out
 	x.BeginResponse(a.Status)

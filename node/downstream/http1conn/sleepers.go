@@ -8,12 +8,14 @@ import (
 	"github.com/pyserve/pyserve/node/downstream/multiplex"
 )
 
-// retainConn is the idle time after which a connection that the sweeper put to sleep releases its conn. Until then,
-// the sweeper can still recognize a frequent client and let it keep its goroutine.
+// retainConn is the idle time after which a connection that the sweeper put to sleep returns its conn struct to
+// the pool. Until then, the sweeper can still recognize a client that sends frequent requests, and let the
+// connection keep its goroutine.
 const retainConn = 2 * time.Second
 
-// sleepers tracks the idle connections that have no goroutine, in place of the sweeper. To close one, it removes the
-// session from the list and calls CloseRead, which makes the socket readable and so resumes the session.
+// sleepers tracks the idle connections that have no goroutine, and enforces their idle timeout in place of the
+// sweeper. To close such a connection, it removes the session from the list and calls CloseRead, which makes the
+// socket readable and so resumes the session.
 type sleepers struct {
 	closed atomic.Bool // no connection can go to sleep
 
@@ -39,7 +41,8 @@ func (l *sleepers) add(c *conn) bool {
 	return true
 }
 
-// wake ends the sleep of s and returns its conn, or nil if it has none. If expired is true, the connection must close.
+// wake removes s from the list of sleeping sessions and returns its conn, or nil if the conn has been released.
+// If expired is true, the connection must close.
 func (l *sleepers) wake(s *session) (c *conn, expired bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -58,9 +58,9 @@ func (c *conn) readOnce(fd uintptr) (n int, more bool, errno syscall.Errno) {
 }
 
 // serveInWait serves a request inside the poller callback, and reports whether to keep waiting there for the
-// next one. Package net resets the socket's readiness state on each new wait, which forces a nearly always
-// futile read; staying in the callback avoids it. But nothing else can read or close the connection
-// meanwhile, so this applies only if the buffer holds exactly one complete request.
+// next request. Package net resets the socket's readiness state on each new wait, which forces a read that
+// nearly always fails with EAGAIN; staying in the callback avoids that read. Nothing else can read or close the
+// connection meanwhile, so this fast path applies only if the buffer holds exactly one complete request.
 func (c *conn) serveInWait() (keepWaiting bool) {
 	n, whole := c.parseWhole()
 	if !whole {

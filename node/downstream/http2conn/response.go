@@ -17,11 +17,11 @@ import (
 // until the request ends, and a short response is held back entirely.
 
 const (
-	// maxHeld is the maximum size of a held response, in bytes.
+	// maxHeld is the maximum size, in bytes, of a response that is held back until the request ends.
 	maxHeld = 4 << 10
-	// endTimeout is the maximum delay of the end of a response, and maxRest is the maximum number of request
-	// bytes discarded meanwhile. maxRest exceeds the 4 MiB window that a client may fill before it reads the
-	// response.
+	// endTimeout is the maximum time for which the end of a response is delayed, and maxRest is the maximum
+	// number of request bytes discarded meanwhile. maxRest exceeds the 4 MiB flow control window that a client
+	// may fill before it reads the response.
 	endTimeout = time.Second
 	maxRest    = 16 << 20
 )
@@ -123,7 +123,7 @@ func (s *stream) sendNow(data []byte, end bool, trailer []byte) error {
 	return nil
 }
 
-// sendHeld sends a held response without ending the stream.
+// sendHeld sends a response that was held back for an unfinished request, without ending the stream.
 func (s *stream) sendHeld() error {
 	if !s.open || s.begun {
 		return nil
@@ -131,8 +131,8 @@ func (s *stream) sendHeld() error {
 	return s.sendNow(s.held, false, nil)
 }
 
-// ContinueUpload returns a short per-read timeout, because some clients stop sending until the response ends.
-// ok is false for clients that may keep streaming until then, such as gRPC clients.
+// ContinueUpload returns a short per-read timeout, because some clients stop sending until the response ends. ok
+// is false for clients that may keep streaming until the response ends, such as gRPC clients.
 func (s *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 	r := &s.x.Request
 	if s.length < 0 && (r.Has(http1.Trailer) || r.Has(http1.TE)) || r.ExpectContinue && s.read == 0 {
@@ -141,7 +141,8 @@ func (s *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 	return endTimeout + 2*proxy.RestInterval, true
 }
 
-// FlushHeld sends a held response if the client has sent nothing for an interval.
+// FlushHeld sends the held-back response if the client has sent nothing since the previous call, or if over
+// reports that the backend has stopped reading.
 func (s *stream) FlushHeld(over bool) {
 	reads := s.reads.Load()
 	if over || reads == s.nudged && reads%2 == 1 {
@@ -174,8 +175,8 @@ func (s *stream) finish(idle bool) {
 	s.sendNow(s.held, true, nil) // fails only if the client is gone
 }
 
-// endCall ends a gRPC call that failed mid-response with a status trailer, because clients report a reset as
-// an internal error.
+// endCall sends a grpc-status trailer to end a gRPC call that failed mid-response, because clients report a
+// stream reset as an internal error.
 func (s *stream) endCall() {
 	if trailer := s.x.LateStatus(); len(trailer) > 0 {
 		s.client.SetSendDeadline(time.Time{}) // the request may have timed out

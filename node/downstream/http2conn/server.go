@@ -40,7 +40,8 @@ func (h *Server) ServeTLS(nc *tls.Conn, client netip.Addr, stale func() bool) {
 	h.Serve(nc, nc, client, stale)
 }
 
-// Serve is like ServeTLS, for a connection that is already counted and whose bytes are read from r.
+// Serve is like ServeTLS, but reads the client's bytes from r. It is for a connection that the listener has
+// already counted as open.
 func (h *Server) Serve(nc net.Conn, r io.Reader, client netip.Addr, stale func() bool) {
 	c := newConn(h, nc, r, client, stale)
 	h.Track(c, c.serve)

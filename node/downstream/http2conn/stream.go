@@ -111,8 +111,9 @@ func (s *stream) handle() *proxy.Failure {
 	return f
 }
 
-// measure sets s.length. It returns the body length if the whole body has arrived, as is usual for short
-// bodies. This avoids chunked requests, which many backends reject.
+// measure sets s.length. If the request has no Content-Length but its whole body has arrived, as is usual for
+// short bodies, measure returns the body length. This avoids sending chunked requests, which many backends
+// reject.
 func (s *stream) measure(bodiless bool) int64 {
 	if bodiless {
 		s.length = 0

@@ -13,8 +13,8 @@ import (
 const (
 	// goAwayGrace is the grace period after the first GOAWAY, for requests already in transit.
 	goAwayGrace = time.Second
-	// lingerTime is the linger time after a connection's last response. It is needed because quic-go does
-	// not report delivery.
+	// lingerTime is how long a connection stays open after its last response, so that the response can reach the
+	// client. It is needed because quic-go does not report delivery.
 	lingerTime = 3 * time.Second
 	// goAwayTime is the time allowed for the final GOAWAY to arrive before the connection is closed.
 	goAwayTime = 250 * time.Millisecond

@@ -103,7 +103,8 @@ func (c *conn) readUni(stream *quic.ReceiveStream) error {
 	return err
 }
 
-// hasStream records a stream of this kind and reports whether it is a duplicate.
+// hasStream records a unidirectional stream of the given type and reports whether the client had already opened
+// a stream of that type.
 func (c *conn) hasStream(kind uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -10,9 +10,9 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// slowRate is the minimum assumed rate, in bytes per second, at which a client reads buffered data. QUIC
-// clients report progress only after consuming half their buffer (3 MiB for Chrome) and appear stalled in
-// between.
+// slowRate is the minimum assumed rate, in bytes per second, at which a client reads buffered data. QUIC clients
+// send a flow control update only after consuming half their buffer (3 MiB for Chrome) and appear stalled
+// between updates.
 const slowRate = 16 << 10
 
 // maxBuffered is the assumed maximum size of a client's buffers, in bytes.
@@ -106,8 +106,8 @@ func (t *stream) send(head, data []byte, body proxy.Body) *proxy.Failure {
 	return nil
 }
 
-// endCall ends a gRPC call that failed mid-response with a status trailer, and reports whether it did.
-// Clients would report a reset as an internal error.
+// endCall sends a grpc-status trailer to end a gRPC call that failed mid-response, and reports whether it did.
+// Clients would report a stream reset as an internal error.
 func (t *stream) endCall() bool {
 	if !t.whole {
 		return false
@@ -137,7 +137,8 @@ func (t *stream) SendOwn(status int, fields, body []byte) error {
 	return err
 }
 
-// ContinueUpload completes the response first, because some clients wait for it.
+// ContinueUpload ends the response before the upload continues, because some clients send no more of the request
+// body until the response has ended.
 func (t *stream) ContinueUpload() (timeout time.Duration, ok bool) {
 	t.complete()
 	if t.length < 0 && t.mayStream || !t.x.ContinuesUpload() {

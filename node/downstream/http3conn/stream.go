@@ -34,7 +34,7 @@ type stream struct {
 	received int64 // body bytes received
 	trailed  bool  // trailers were received
 	ended    bool  // the whole request was received
-	// mayStream is set if the client may stream until the response ends, as in gRPC.
+	// mayStream is set if the client may keep sending the request body until the response ends, as in gRPC.
 	mayStream bool
 
 	tunneled bool  // a tunnel owns the stream

@@ -5,11 +5,12 @@ import "time"
 // maxPause bounds each pause of limitWindow, which timeouts cannot interrupt.
 const maxPause = 2 * time.Second
 
-// limitWindow keeps the stream's receive window within the memory budget, after n body bytes were read.
+// limitWindow keeps the stream's receive window within the memory budget. It is called after n body bytes have
+// been read.
 //
-// quic-go has no hook for stream windows. It doubles a window once half of it is consumed at more than a
-// quarter of its size per round trip. So the request claims the size that the window may have reached, and
-// throttles its reads while the claim is denied.
+// quic-go has no hook for stream windows. It doubles a window if half of the window is consumed at a rate above
+// a quarter of the window per round trip. The request therefore claims memory for the size that the window may
+// have reached, and throttles its reads while the claim is denied.
 func (t *stream) limitWindow(n int) {
 	if t.bodyComplete() || t.declared > 0 && t.declared <= maxEarly {
 		return

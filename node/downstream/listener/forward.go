@@ -7,8 +7,9 @@ import (
 	"github.com/pyserve/pyserve/node/wire/socket"
 )
 
-// A Forwarder takes over a connection, or returns false and leaves it unread and without deadlines. header is the
-// PROXY protocol header, or zero. handshakeTimeout limits each wait for the client.
+// A Forwarder takes over a connection, or returns false and leaves the connection unread and without deadlines.
+// header is the PROXY protocol header, or the zero value if none was sent. handshakeTimeout limits each wait for
+// data from the client.
 type Forwarder func(tcp *socket.Conn, header proxyproto.Header, handshakeTimeout time.Duration) (taken bool)
 
 // forward offers a connection to the Forwarder, if any. Drain interrupts the Forwarder by closing the connection.

@@ -29,7 +29,8 @@ func (l *Listener) serveTLS(tcp *socket.Conn, client netip.Addr, config *tls.Con
 		}
 	default:
 		for resume := l.server.Serve(conn, tcp, client, mustClose); resume != nil && resume(); {
-			// Not parked: TLS may have buffered data, which does not make the socket readable.
+			// TLS connections are not parked, because data buffered in the TLS layer does not make the socket
+			// readable.
 		}
 	}
 	return nil
@@ -44,8 +45,8 @@ type clientAuth struct {
 
 func authOf(config *tls.Config) clientAuth { return clientAuth{config.ClientAuth, config.ClientCAs} }
 
-// mustClose returns the mustClose function for ConnServer. It reports true if TLS was disabled, client
-// authentication changed, or other returns true.
+// mustClose returns the mustClose callback for ConnServer. The callback reports whether TLS has been disabled,
+// the client authentication settings have changed, or the other callback returns true.
 func (a clientAuth) mustClose(latest func() *tls.Config, other func() bool) func() bool {
 	return func() bool {
 		config := latest()

@@ -41,7 +41,8 @@ func processAt(port uint16) (name string, pid int) {
 	return "", 0
 }
 
-// addListening adds the sockets listening on port, named as in /proc/PID/fd.
+// addListening reads a /proc/net socket table and adds the sockets listening on port to sockets, keyed by their
+// link targets in /proc/PID/fd.
 func addListening(sockets map[string]bool, table string, port uint16) {
 	f, err := os.Open(table)
 	if err != nil {

@@ -32,7 +32,8 @@ type HTTP3Options struct {
 	Config func() *quic.Config
 	// CloseAfterResponse is like Options.CloseAfterResponse.
 	CloseAfterResponse func() bool
-	// Keys returns the cluster-wide keys. It is called by Start.
+	// Keys returns the cluster-wide keys for stateless resets and address validation tokens. It is called by
+	// Start.
 	Keys func() QUICKeys
 	// ServerID is embedded in every connection ID.
 	ServerID ServerID
@@ -42,11 +43,11 @@ type HTTP3Options struct {
 	Limit *Limit
 	// Inherited, if non-nil, is the socket inherited from the previous process.
 	Inherited *InheritedUDP
-	// Replaces, if non-nil, is an earlier HTTP3 on the same address. Its socket is reused if it is still
-	// draining.
+	// Replaces, if non-nil, is an earlier HTTP3 listener on the same address. If that listener is still
+	// draining, its socket is reused.
 	Replaces *HTTP3
-	// SharePortWith, if non-nil, is an HTTP3 in this process that may hold the same port on another address;
-	// see Options.SharePortWith.
+	// SharePortWith, if non-nil, is an HTTP3 listener in this process that may be bound to the same port on
+	// another address; see Options.SharePortWith.
 	SharePortWith *HTTP3
 }
 
@@ -59,7 +60,7 @@ type InheritedUDP struct {
 	Hold <-chan struct{}
 }
 
-// Close closes an unused socket.
+// Close closes the socket and the relay. Call it only if the inherited socket goes unused.
 func (u *InheritedUDP) Close() {
 	u.Socket.Close()
 	u.Relay.Close()
@@ -127,11 +128,11 @@ func (h *HTTP3) Start() error {
 // Close closes a listener that was not started.
 func (h *HTTP3) Close() error { return h.socket.release() }
 
-// StopAccepting rejects new connections, whose clients fall back to TCP.
+// StopAccepting rejects new QUIC connections, so that clients fall back to TCP.
 func (h *HTTP3) StopAccepting() { h.socket.stop(h) }
 
-// Drain is like [Listener.Drain], and also closes the socket. After ReadFrom, it first waits for handshakes
-// in progress.
+// Drain is like [Listener.Drain], but also closes the UDP socket. If ReadFrom has been called, Drain first waits
+// for handshakes in progress.
 func (h *HTTP3) Drain(ctx context.Context) error {
 	h.socket.awaitHandshakes(ctx)
 	h.StopAccepting()

@@ -18,12 +18,12 @@ const (
 	maxSilence = 100 * time.Millisecond
 )
 
-// idleWorkers is a LIFO pool of workers waiting for a connection. The most recently idle worker is reused
-// first because its stack is still in the CPU cache. It wakes once the connection has data.
+// idleWorkers is a LIFO pool of workers waiting for a connection. The most recently idle worker is reused first
+// because its stack is still in the CPU cache. A worker wakes once its assigned connection has data.
 type idleWorkers struct {
 	timeout time.Duration // idle time after which a worker exits
 
-	// mu guards the fields below. Each seat is in one of the lists.
+	// mu guards the fields below. Each seat is in exactly one of waiting, left and free.
 	mu      sync.Mutex
 	waiting []*seat     // waiting for a connection
 	left    []*seat     // assigned a connection or told to exit, but not yet running
@@ -139,7 +139,7 @@ func (w *idleWorkers) pass(a acceptedConn) bool {
 	return true
 }
 
-// endSilence wakes workers whose connections have been silent since the last call.
+// endSilence wakes workers whose connections have received no data since the last call.
 func (w *idleWorkers) endSilence() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -189,7 +189,8 @@ func (w *idleWorkers) closeFree() {
 	w.free = nil
 }
 
-// close stops all idle workers and wakes those with a silent connection. Busy workers exit when they finish.
+// close stops all idle workers and wakes workers that are waiting for a connection's first bytes. Busy workers
+// exit when they finish.
 func (w *idleWorkers) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

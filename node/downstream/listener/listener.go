@@ -75,8 +75,8 @@ type Options struct {
 	// TrustedProxies, if non-nil, identifies the peers that must send a PROXY protocol header before any
 	// other data, including TLS. Other clients are served without a header.
 	TrustedProxies *TrustedProxies
-	// Forwarder, if non-nil, is called concurrently for each connection. A non-nil result is offered the connection
-	// before TLS and HTTP.
+	// Forwarder, if non-nil, is called concurrently for each connection. If it returns a non-nil Forwarder, that
+	// Forwarder may take over the connection before any TLS or HTTP processing.
 	Forwarder func() Forwarder
 	// Batcher, if non-nil, batches the writes to clients.
 	Batcher *batch.Batcher
@@ -214,7 +214,8 @@ func newListener(socket *socket.Listener, o Options) *Listener {
 	return l
 }
 
-// bind listens on address, sharing the port with other if they conflict.
+// bind listens on address. If the bind conflicts with the socket other on the same port, it retries with
+// SO_REUSEPORT.
 func bind(ctx context.Context, address string, other *net.TCPListener) (*net.TCPListener, error) {
 	socket, err := listen(ctx, net.ListenConfig{}, address)
 	if other == nil || !errors.Is(err, syscall.EADDRINUSE) || !samePort(address, other.Addr().String()) {

@@ -12,8 +12,8 @@ const (
 	// capacityCheckInterval is the polling interval for a connection waiting at the limit. There is no signal
 	// when an upgraded connection closes or a connection becomes idle.
 	capacityCheckInterval = 50 * time.Millisecond
-	// maxQueuedSilence is the maximum time a silent client may delay others at the limit. The first request
-	// normally arrives right after the TCP handshake.
+	// maxQueuedSilence is how long a client that has sent no data may block the accept queue at the connection
+	// limit. The first request normally arrives right after the TCP handshake.
 	maxQueuedSilence = 100 * time.Millisecond
 	// atLimitDuration is the period during which Reached returns true after a connection had to wait.
 	atLimitDuration = 10 * time.Second
@@ -107,9 +107,9 @@ func (l *Limit) Reached() bool {
 	return last != 0 && time.Since(time.Unix(0, last)) < atLimitDuration
 }
 
-// admit reports whether there is capacity for another connection. If not, it closes idle connections for the
-// next client, at most once per interval: the scan visits every connection, and the client's address may be
-// spoofed.
+// admit reports whether there is capacity for another connection. If not, it closes idle connections to make
+// room for the next client. It does so at most once per capacityCheckInterval, because the scan visits every
+// connection and the client's address may be spoofed.
 func (l *Limit) admit() bool {
 	if l.Free() > 0 {
 		return true
@@ -123,12 +123,12 @@ func (l *Limit) admit() bool {
 	return false
 }
 
-// waitForCapacity waits until an accepted connection fits within the limit, or until Drain, after which it is
-// served anyway. Meanwhile, the longest-idle connections are closed and every response closes its connection,
-// so that clients take turns. Later connections wait in the kernel's accept queue.
+// waitForCapacity waits until an accepted connection fits within the limit, or until Drain, after which the
+// connection is served anyway. Meanwhile, the longest-idle connections are closed and every response closes its
+// connection, so that clients take turns. Later connections wait in the kernel's accept queue.
 //
-// It returns false for a silent client that delays others. Such a client would be the next idle connection to
-// be closed anyway, and waiting for hundreds of them would stall the queue.
+// It returns false for a client that has sent no data while others wait in the accept queue. Such a client would
+// be the next idle connection to be closed anyway, and waiting for hundreds of them would stall the queue.
 func (l *Listener) waitForCapacity(tcp *socket.Conn) bool {
 	if l.limit.Free() > 0 {
 		return true

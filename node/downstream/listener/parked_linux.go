@@ -61,7 +61,7 @@ func (s *parkedConns) add(a acceptedConn) bool {
 	return true
 }
 
-// start starts the goroutine if necessary and reports whether it is running. The caller holds mu.
+// start starts the polling goroutine if necessary and reports whether it is running. The caller holds mu.
 func (s *parkedConns) start() bool {
 	if s.closed || s.poll != nil {
 		return !s.closed
@@ -109,7 +109,7 @@ func (s *parkedConns) takeReady() bool {
 	return n == len(s.events)
 }
 
-// stop stops the goroutine and waits for it. All connections must be closed.
+// stop stops the polling goroutine and waits for it to exit. All connections must already be closed.
 func (s *parkedConns) stop() {
 	s.mu.Lock()
 	s.closed = true

@@ -67,7 +67,7 @@ func (l *Listener) proxyHeader(tcp *socket.Conn) (_ proxyproto.Header, ok bool) 
 	return proxyproto.Header{}, false
 }
 
-// readHeader reads the header within the handshake timeout.
+// readHeader reads the PROXY protocol header within the handshake timeout.
 func (l *Listener) readHeader(tcp *socket.Conn) (proxyproto.Header, error) {
 	if !l.pendingHandshakes.add(tcp) {
 		return proxyproto.Header{}, net.ErrClosed

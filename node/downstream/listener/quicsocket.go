@@ -25,7 +25,7 @@ const (
 	handshakePoll, maxHandshakeWait = 250 * time.Millisecond, 10 * time.Second
 )
 
-// Error codes (RFC 9114 section 8.1).
+// HTTP/3 error codes (RFC 9114 section 8.1).
 const (
 	codeNoError       = 0x100
 	codeInternalError = 0x102
@@ -101,7 +101,7 @@ func (s *quicSocket) warnIfBuffersSmall(logger *slog.Logger) {
 	}
 }
 
-// acquire adds a user. It returns false if the socket is closed.
+// acquire increments the socket's reference count. It returns false if the socket is closed.
 func (s *quicSocket) acquire() bool {
 	s.life.Lock()
 	defer s.life.Unlock()
@@ -112,7 +112,7 @@ func (s *quicSocket) acquire() bool {
 	return true
 }
 
-// release removes a user. The last one closes the socket.
+// release decrements the socket's reference count and closes the socket when the count reaches zero.
 func (s *quicSocket) release() error {
 	s.life.Lock()
 	defer s.life.Unlock()
@@ -171,7 +171,7 @@ func (s *quicSocket) stop(h *HTTP3) {
 	}
 }
 
-// server returns the current acceptor, or nil.
+// server returns the HTTP3 that currently accepts new connections, or nil.
 func (s *quicSocket) server() *HTTP3 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -231,7 +231,8 @@ func (s *quicSocket) awaitHandshakes(ctx context.Context) {
 	}
 }
 
-// selectConfig selects the certificate.
+// selectConfig returns the TLS config for a ClientHello and records the handshake's client authentication
+// settings.
 func (s *quicSocket) selectConfig(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	h := s.server()
 	if h == nil {

@@ -8,7 +8,7 @@ import (
 	"net"
 )
 
-// bindReusePort always fails, and the caller reports the original conflict.
+// bindReusePort always fails on this platform, so the caller reports the original bind error.
 func bindReusePort(context.Context, string, *net.TCPListener) (*net.TCPListener, error) {
 	return nil, errors.New("share port: not supported on this system")
 }

@@ -28,7 +28,7 @@ func (l *Listener) dispatch(a acceptedConn) {
 	}
 }
 
-// runWorker serves a and subsequent connections until the worker must exit.
+// runWorker serves the connection a, then further dispatched connections until the worker must exit.
 func (l *Listener) runWorker(a acceptedConn) {
 	for serving := true; serving; a, serving = l.idleWorkers.wait() {
 		l.serve(a)
@@ -51,15 +51,16 @@ func (l *Listener) serve(a acceptedConn) {
 	l.conns.Done()
 }
 
-// serveHTTP2 continues on a new goroutine, because the handshake grew the worker's stack to 8 KB and an idle
-// connection would keep it.
+// serveHTTP2 serves the connection on a new goroutine, because the TLS handshake grew the worker's stack to 8 KB
+// and an idle connection would retain that stack.
 func (l *Listener) serveHTTP2(a acceptedConn) {
 	a.http2 = false
 	l.workers.Go(func() { l.serve(a) })
 }
 
-// serveUntilIdle reports whether the connection can be parked or is switching to HTTP/2. Its stack frame
-// stays live while an unparked connection is idle, so it avoids handshake-only variables.
+// serveUntilIdle serves a connection and reports whether it can be parked or is switching to HTTP/2. The
+// function's stack frame stays live while an unparked connection is idle, so it must not hold variables that
+// only the handshake needs.
 func (l *Listener) serveUntilIdle(a *acceptedConn) (idle bool) {
 	defer l.recoverPanic(a.tcp)
 	if a.resume != nil {

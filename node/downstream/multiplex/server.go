@@ -30,7 +30,7 @@ type Server struct {
 	*deadline.Sweeper
 	Proxy  *proxy.Proxy
 	Source proxy.Source
-	// Leaving, while set, makes each response close its connection.
+	// Leaving, while true, causes each connection to be shut down gracefully when it sends a response.
 	Leaving *atomic.Bool
 	// Numbers is a counter that distributes connections and streams across sweeper and metrics shards.
 	Numbers atomic.Uint32

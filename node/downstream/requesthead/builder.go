@@ -79,7 +79,7 @@ func (b *Builder) reject(why error) {
 // TooLong rejects a request whose headers were too large to read.
 func (b *Builder) TooLong() { b.overflow(http1.HeadTooLong) }
 
-// overflow rejects the request and discards its lines.
+// overflow rejects an oversized request and discards the header lines collected so far.
 func (b *Builder) overflow(why http1.Reason) {
 	b.reject(why)
 	b.full, b.lines, b.cookie, b.announce = true, b.lines[:0], b.cookie[:0], b.announce[:0]
@@ -181,7 +181,7 @@ func addField[T http1.Text](b *Builder, name, value T) {
 	addLine(b, name, value)
 }
 
-// gather appends value to a list that becomes a single line.
+// gather validates value and appends it to list, which combines repeated headers into a single header line.
 func gather[T http1.Text](b *Builder, list []byte, value T, separator string) []byte {
 	if http1.CheckValue(value) != nil {
 		invalid(b, value)

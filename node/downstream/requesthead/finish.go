@@ -39,9 +39,9 @@ func (b *Builder) Protocol() []byte {
 // ExpectsContinue reports whether the client waits for a 100 response before sending its body.
 func (b *Builder) ExpectsContinue() bool { return b.expects }
 
-// Finish appends the head, without the final empty line. body is the length of the fully received body, or
-// Unknown. The error is ErrMalformed or an [http1.Reason]; with a Reason, the head is usable only for the
-// error response.
+// Finish appends the HTTP/1.1 request head to dst, without the final empty line. body is the length of the fully
+// received body, or Unknown. The error is ErrMalformed or an [http1.Reason]; with a Reason, the head is usable
+// only for the error response.
 func (b *Builder) Finish(dst []byte, body int64) ([]byte, error) {
 	if b.malformed || !b.isWellFormed() {
 		return dst, ErrMalformed
@@ -99,7 +99,7 @@ func withoutDefaultPort(authority, scheme []byte) []byte {
 	return bytes.TrimSuffix(bytes.TrimSuffix(authority, []byte(port)), []byte(":"))
 }
 
-// checkLength checks the declared length (RFC 9113 section 8.1.1, RFC 9114 section 4.1.2).
+// checkLength validates the declared Content-Length (RFC 9113 section 8.1.1, RFC 9114 section 4.1.2).
 func (b *Builder) checkLength(body int64) {
 	if b.lengths == 0 {
 		return

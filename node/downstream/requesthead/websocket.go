@@ -33,7 +33,8 @@ func (h *Handshake) Append(out, protocol []byte) ([]byte, error) {
 	return append(append(out, h.key...), "\r\n"...), nil
 }
 
-// Accepted reports whether the backend's 101 matches the key (RFC 6455 section 4.2.2).
+// Accepted reports whether the backend's 101 response is valid for the handshake's Sec-WebSocket-Key (RFC 6455
+// section 4.2.2).
 func (h *Handshake) Accepted(r *http1.Response) bool {
 	sum := sha1.Sum([]byte(h.key + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
 	return h.Begun() && r.WebSocket && string(r.Get(http1.SecWebSocketAccept)) == base64.StdEncoding.EncodeToString(sum[:])

@@ -9,7 +9,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// apiKey checks a key in a header or a query parameter.
+// apiKey authenticates requests by an API key in a header or a query parameter.
 type apiKey struct {
 	keys          *credentials.APIKeys
 	header, query string // at least one is set

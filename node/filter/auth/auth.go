@@ -106,10 +106,10 @@ func (p *Policy) UsesService() bool {
 	return ok
 }
 
-// Set creates policies, which share its files, key sets, connections and password hashing limit. It is safe for
-// concurrent use.
+// Set creates policies. Policies from the same Set share files, key sets, connections and the password hashing
+// limit. It is safe for concurrent use.
 type Set struct {
-	// File resources are named by their content hash, so the name is a sufficient key.
+	// File resources are named by their content hash, so the name is a sufficient cache key.
 	users   shared[string, userFile]
 	apiKeys shared[string, credentials.APIKeys]
 	keySets shared[keySource, keySet]

@@ -56,7 +56,8 @@ func (refusal *Refusal) respond(c *filter.Context) *filter.Response {
 	return r
 }
 
-// FilterResponse adds the authentication service's cookies, which shared caches must not store.
+// FilterResponse adds the authentication service's cookies and, if there are any, marks the response private so
+// that shared caches do not store it.
 func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 	for _, cookie := range filter.State[requestState](c).cookies {
 		if http1.CheckValue(cookie) == nil {
@@ -80,8 +81,8 @@ func (p *Policy) SkipReason(c *filter.Context) string {
 	return ""
 }
 
-// explainLimiter limits the credential checks made by explain. These bypass rate limits, so a read-only
-// operator could otherwise guess passwords.
+// explainLimiter limits the credential checks made by `pyservectl explain`. These checks bypass rate limits, so
+// a read-only operator could otherwise guess passwords.
 type explainLimiter struct {
 	mu     sync.Mutex
 	minute time.Time // start of the current window

@@ -18,7 +18,7 @@ type hashLimit struct {
 	clients []*waitingClient
 }
 
-// waitingClient is the FIFO queue of one address.
+// waitingClient is the FIFO queue of requests from one client address.
 type waitingClient struct {
 	address  netip.Addr
 	requests []chan bool // each receives true when admitted, or false when evicted
@@ -121,7 +121,7 @@ func (l *hashLimit) client(address netip.Addr) *waitingClient {
 	return l.clients[i]
 }
 
-// remove removes request i, and also c if its queue becomes empty.
+// remove removes request i from c's queue, and removes c from the waiting clients if its queue becomes empty.
 func (l *hashLimit) remove(c *waitingClient, i int) {
 	l.waiting--
 	if c.requests = slices.Delete(c.requests, i, i+1); len(c.requests) == 0 {

@@ -163,8 +163,9 @@ func forbidden(challenge string, err error) *Refusal {
 	return &Refusal{Status: http.StatusForbidden, Message: "The token does not permit this request.", Challenge: challenge, Err: err}
 }
 
-// scopeChallenge returns the challenge for a token that fails c (RFC 6750 section 3.1). Clients request every scope
-// in the scope attribute, so it is omitted if c lists alternatives.
+// scopeChallenge returns the WWW-Authenticate challenge for a token that does not satisfy the required claim c
+// (RFC 6750 section 3.1). The scope attribute is omitted if c lists alternatives, because clients would request
+// every listed scope.
 func scopeChallenge(c *resourcev1.ClaimMatch) string {
 	const challenge = bearerChallenge + `, error="insufficient_scope"`
 	invalid := func(r rune) bool { return r <= ' ' || r > '~' || r == '"' || r == '\\' }

@@ -78,7 +78,8 @@ func (s *keySet) refresh(now time.Time) *fetchedKeys {
 	return s.current.Load()
 }
 
-// startFetch starts a fetch unless one is running or started too recently. It returns s.pending.
+// startFetch starts a fetch unless one is running or started too recently. It returns a channel that is closed
+// when the running fetch completes, or nil if no fetch is running.
 func (s *keySet) startFetch(now time.Time) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

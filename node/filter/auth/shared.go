@@ -6,7 +6,8 @@ import (
 	"weak"
 )
 
-// shared lets policies share values without keeping the values alive. The zero value is ready to use.
+// shared is a map of weak references, which lets policies share values without keeping them alive. The zero
+// value is ready to use.
 type shared[K comparable, V any] struct {
 	mu     sync.Mutex // guards values
 	values map[K]weak.Pointer[V]

@@ -72,7 +72,8 @@ func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 		r.Length >= 0 && !p.IsLong(r.Length) || mayLeakSecret(c) {
 		return nil
 	}
-	// A HEAD response only describes the GET response (RFC 9110 section 9.3.2).
+	// A HEAD response has the headers of the GET response but no body, so it needs no encoder (RFC 9110 section
+	// 9.3.2).
 	if c.Request.Method != http1.HEAD && !selectStored(c, r, coding) {
 		s := filter.State[requestState](c)
 		if !s.memory.Grow(c.Owner(), budget.Encoders, Memory(coding)+outputMemory) {

@@ -41,7 +41,7 @@ func New(c *resourcev1.Compression) *Policy {
 func (p *Policy) IsLong(length int64) bool { return length > 0 && length >= p.least }
 
 // Varies reports whether the response is compressed for some clients, in which case caches must key on
-// Accept-Encoding. This includes 206, 304 and HEAD responses, which only describe such a body.
+// Accept-Encoding. This includes 206, 304 and HEAD responses whose full body would be compressed.
 func (p *Policy) Varies(r *filter.Response) bool {
 	var mediaType []byte
 	for name, value := range r.Header.All {
@@ -63,8 +63,8 @@ func (p *Policy) Varies(r *filter.Response) bool {
 	return p.covers(mediaType)
 }
 
-// isDigest reports whether a header is a checksum of the body (RFC 9530, RFC 1864). Removing it could invalidate a
-// signature of the headers.
+// isDigest reports whether a header is a checksum of the body (RFC 9530, RFC 1864). Removing such a header could
+// invalidate a message signature that covers it.
 func isDigest(name []byte) bool {
 	return http1.EqualFold(name, "content-digest") || http1.EqualFold(name, "repr-digest") ||
 		http1.EqualFold(name, "digest") || http1.EqualFold(name, "content-md5")
@@ -87,7 +87,7 @@ func (p *Policy) covers(kind []byte) bool {
 	if kind = bytes.TrimSpace(kind); bytes.ContainsFunc(kind, unicode.IsUpper) {
 		kind = bytes.ToLower(kind)
 	}
-	// These protocols compress each message.
+	// gRPC and Connect compress each message themselves.
 	if bytes.HasPrefix(kind, []byte("application/grpc")) || bytes.HasPrefix(kind, []byte("application/connect+")) {
 		return false
 	}
@@ -100,8 +100,8 @@ func (p *Policy) covers(kind []byte) bool {
 	})
 }
 
-// isText reports whether a media type is compressed by default. Event streams are excluded, because each
-// would hold an encoder for as long as the page is open.
+// isText reports whether a media type is compressed by default. Event streams are excluded, because each stream
+// would hold an encoder for as long as the client stays connected.
 func isText(kind string) bool {
 	switch kind {
 	case "text/event-stream":

@@ -22,7 +22,8 @@ type Policy struct {
 	everyone bool
 	origins  []string
 	sites    []site
-	// These are header values, or empty if unset. "*" allows whatever the browser requests.
+	// methods, headers and exposed are the values of Access-Control-Allow-Methods, Access-Control-Allow-Headers
+	// and Access-Control-Expose-Headers, or empty if unset. "*" allows whatever the browser requests.
 	methods, headers, exposed string
 	exposedToRPC              string // exposed headers, including rpcFields
 	credentials               bool
@@ -85,7 +86,7 @@ const (
 	requestHeaders = "access-control-request-headers"
 )
 
-// Announced returns the method that a preflight announces, or nil if r is not a preflight.
+// Announced returns the Access-Control-Request-Method of a preflight request, or nil if r is not a preflight.
 func Announced(r *http1.Request) []byte {
 	if r.Method != http1.OPTIONS || !r.Has(http1.Origin) {
 		return nil
@@ -149,7 +150,7 @@ func isField(name []byte) bool {
 // Clients must be able to read them.
 const rpcFields = "Grpc-Status, Grpc-Message, Grpc-Status-Details-Bin"
 
-// AppendFields appends the headers of a non-preflight response, if the origin is allowed.
+// AppendFields appends the CORS headers for a non-preflight response, if the origin is allowed.
 func (p *Policy) AppendFields(out []byte, r *http1.Request) []byte {
 	if !p.everyone && !p.Allows(r.Get(http1.Origin)) {
 		return out

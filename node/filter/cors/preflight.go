@@ -8,14 +8,16 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Actual is the request that a preflight announces, for route lookup. It has the announced method, and an empty value
-// for each announced header.
+// Actual represents the actual request that follows a CORS preflight, for route lookup. Its method is the
+// preflight's Access-Control-Request-Method, and it has an empty value for each header in
+// Access-Control-Request-Headers.
 type Actual struct {
 	route.Request // the preflight
 	Method        []byte
 }
 
-// announcedIndex is the line index of all announced headers. No request has that many lines.
+// announcedIndex is the sentinel line index that Lookup returns for any header named in
+// Access-Control-Request-Headers. No request has that many lines.
 const announcedIndex = 1 << 30
 
 func (a Actual) MethodName() []byte { return a.Method }
@@ -34,7 +36,7 @@ func (a Actual) Value(i int) []byte {
 	return a.Request.Value(i)
 }
 
-// announces reports whether an announced header name satisfies match.
+// announces reports whether any header name in Access-Control-Request-Headers satisfies match.
 func (a Actual) announces(match func(header string) bool) bool {
 	for i := a.Request.Lookup(requestHeaders, 0); i >= 0; i = a.Request.Lookup(requestHeaders, i+1) {
 		for name, rest := http1.NextElement(a.Request.Value(i)); name != nil; name, rest = http1.NextElement(rest) {
@@ -59,7 +61,8 @@ func (a Actual) Unknown(header string) bool {
 	return slices.Contains(unannounced, header) || strings.HasPrefix(header, "sec-") || a.Lookup(header, 0) == announcedIndex
 }
 
-// Permits reports whether a browser would send the request after this policy's response to the preflight.
+// Permits reports whether a browser would send the actual request after receiving this policy's preflight
+// response.
 func (p *Policy) Permits(a Actual) bool {
 	method := string(a.Method)
 	origin := a.Request.Lookup("origin", 0)

@@ -36,9 +36,9 @@ func AcceptIn(head []byte) string {
 	return strings.Join(list, ",")
 }
 
-// preferred returns the type with the highest quality in accept (RFC 9110 section 12.5.1), or first if the client has
-// no preference. Ties go to a named type over a wildcard, and then to the earlier one: many JSON clients send
-// "application/json, text/plain, */*".
+// preferred returns the media type with the highest quality in accept (RFC 9110 section 12.5.1), or the argument
+// first if the client has no preference. Ties go to an explicit type over a wildcard, and then to the type
+// listed earlier, because many JSON clients send "application/json, text/plain, */*".
 func preferred(accept, first string) string {
 	ranges := parseAccept(accept)
 	best, chosen := acceptRange{}, first
@@ -58,7 +58,7 @@ type acceptRange struct {
 	place    int // position in the list, from 1
 }
 
-// before orders ranges by preference; the zero value comes last.
+// before reports whether the client prefers media range a to b. The zero value is least preferred.
 func (a acceptRange) before(b acceptRange) bool {
 	if a.quality != b.quality {
 		return a.quality > b.quality

@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Filter is a route's ip option.
+// Filter implements a route's ip option, which allows or denies clients by address.
 type Filter struct {
 	allow, deny []*ipset.Set // allow is nil if all addresses are allowed
 }

@@ -11,12 +11,12 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Copy is a copy of a request.
+// Copy is a mirrored request.
 type Copy struct {
 	// Request is the whole request in HTTP/1.1 format. It must not be modified.
 	Request []byte
 	Method  http1.Method
-	// Memory is released when the copy completes or is dropped.
+	// Memory is the memory budget claim, released when the mirrored request completes or is dropped.
 	Memory budget.Claim
 	// HTTP2 selects HTTP/2 for the connection.
 	HTTP2 bool
@@ -31,7 +31,7 @@ const (
 	maxDropped = 1 << 20
 )
 
-// exchange sends a copy and reads the response.
+// exchange sends a mirrored request and reads the response.
 func (t *Target) exchange(lifetime context.Context, c Copy) error {
 	ctx, cancel := context.WithTimeout(lifetime, timeout)
 	defer cancel()
@@ -78,8 +78,8 @@ func connect(ctx context.Context, b *upstream.Backend, c Copy) (*upstream.Conn, 
 	return b.Open(ctx)
 }
 
-// drop sends a copy and discards the response. It reports whether the connection can be reused. An error means that
-// no complete response head arrived.
+// drop sends a mirrored request and discards the response. It reports whether the connection can be reused. An
+// error means that no complete response head arrived.
 func drop(conn io.ReadWriter, c Copy) (reusable bool, err error) {
 	if _, err := conn.Write(c.Request); err != nil {
 		return false, fmt.Errorf("send mirrored request: %w", err)

@@ -27,10 +27,10 @@ const (
 	// Overhead is the memory cost of a copy beyond the request itself: its goroutine, connection and response
 	// buffer.
 	Overhead = 16 << 10
-	// maxActive is the maximum number of concurrent copies per target. Including their heads, they use at
-	// most 8 MiB.
+	// maxActive is the maximum number of in-flight mirrored requests per target. Including their headers, they
+	// use at most 8 MiB.
 	maxActive = 64
-	// timeout covers sending a copy and reading its whole response.
+	// timeout is the time limit for sending a mirrored request and reading the whole response.
 	timeout = 10 * time.Second
 )
 
@@ -94,10 +94,10 @@ func (t *Target) Counts() Counts {
 // Selects reports whether to mirror the next request.
 func (t *Target) Selects() bool { return rand.Uint32N(100) < t.percent }
 
-// Drop counts a request that cannot be copied.
+// Drop counts a request that cannot be mirrored.
 func (t *Target) Drop() { t.counts.dropped.Add(1) }
 
-// Sender sends the copies for all routes on a node.
+// Sender sends the mirrored requests for all routes on a node.
 type Sender struct {
 	lifetime context.Context
 	end      context.CancelFunc
@@ -112,7 +112,7 @@ func NewSender() *Sender {
 	return s
 }
 
-// Close cancels all copies and waits for them. Later copies are dropped.
+// Close cancels all in-flight mirrored requests and waits for them to finish. Later requests are dropped.
 func (s *Sender) Close() {
 	s.mu.Lock()
 	s.end()
@@ -120,7 +120,7 @@ func (s *Sender) Close() {
 	s.running.Wait()
 }
 
-// Send sends a copy in a new goroutine, or drops it if the target has too many copies in flight.
+// Send sends a mirrored request in a new goroutine, or drops it if the target has too many requests in flight.
 func (s *Sender) Send(t *Target, c Copy) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -39,8 +39,8 @@ type Mapping struct {
 	OtherRoute func(path []byte) bool
 }
 
-// AppendPublic appends a Location or Content-Location (RFC 9110 sections 10.2.2 and 8.7) for the client. Relative
-// references and URLs of other hosts pass unchanged.
+// AppendPublic translates a Location or Content-Location value (RFC 9110 sections 10.2.2 and 8.7) to its public
+// form and appends it to out. Relative-path references and URLs of other hosts are unchanged.
 func (m *Mapping) AppendPublic(out, ref []byte) []byte {
 	if len(ref) > 0 && ref[0] == '/' && !(len(ref) > 1 && ref[1] == '/') {
 		return m.appendPath(out, ref)
@@ -62,8 +62,8 @@ func (m *Mapping) AppendPublic(out, ref []byte) []byte {
 	return m.appendPath(out, rest)
 }
 
-// appendPath appends rest, which starts with a possibly empty path. It prepends Prefix unless the backend
-// already included it.
+// appendPath appends rest, the part of a URL after the authority. It prepends Prefix unless the backend already
+// included it.
 func (m *Mapping) appendPath(out, rest []byte) []byte {
 	if m.Forward != nil {
 		return m.appendRewritten(out, rest)
@@ -99,8 +99,9 @@ func (m *Mapping) appendRewritten(out, rest []byte) []byte {
 	return append(out, rest...)
 }
 
-// AppendPublicCookie appends a Set-Cookie value with a public Path (RFC 6265 section 4.1.2.4). "/" is kept, since
-// such a cookie is meant for the whole host. So is another route's path, for which a login service may set cookies.
+// AppendPublicCookie appends a Set-Cookie value with its Path attribute translated to the public form (RFC 6265
+// section 4.1.2.4). The path "/" is unchanged, since such a cookie is meant for the whole host. A path that
+// belongs to another route is also unchanged, since a login service may set cookies for other routes.
 func (m *Mapping) AppendPublicCookie(out, cookie []byte) []byte {
 	pair, cookie, more := bytes.Cut(cookie, []byte(";"))
 	if out = append(out, pair...); more {
@@ -138,8 +139,8 @@ func (m *Mapping) isOtherRoute(cookiePath []byte) bool {
 	return m.OtherRoute(path)
 }
 
-// AppendBackend appends a Destination (RFC 4918 section 10.3) for the backend. A URL outside the route passes
-// unchanged.
+// AppendBackend translates a Destination value (RFC 4918 section 10.3) to its backend form and appends it to
+// out. A URL outside the route is unchanged.
 func (m *Mapping) AppendBackend(out, ref []byte) []byte {
 	rest := ref
 	if scheme, behind, absolute := bytes.Cut(ref, []byte("://")); absolute {
@@ -213,7 +214,8 @@ func (m *Mapping) isBackend(scheme, authority []byte) bool {
 	if m.hasBackendPort(scheme, authority) || m.isPreservedHost(scheme, authority) {
 		return true
 	}
-	// Servers that combine their Host with X-Forwarded-Proto write https with the plain HTTP port.
+	// Backends that build URLs from Host and X-Forwarded-Proto combine the https scheme with their plain HTTP
+	// port.
 	joined := hasPort(authority) && isScheme(scheme, "https") && http1.EqualFold(m.PublicScheme, "https")
 	if len(scheme) > 0 && !isScheme(scheme, m.BackendScheme) && !joined {
 		return false

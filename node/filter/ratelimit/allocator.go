@@ -16,8 +16,8 @@ const (
 	// minBurstIntervals is the minimum number of sync intervals that a full burst lasts, so that a node has quota
 	// until its next grant.
 	minBurstIntervals = 4
-	// A node uses a grant for grantIntervals. The owner reserves it for claimIntervals, which allows for the call's
-	// latency.
+	// A node uses a grant for grantIntervals sync intervals. The key's owner reserves the grant for
+	// claimIntervals sync intervals, to allow for RPC latency.
 	grantIntervals, claimIntervals = 4, 5
 	// maxClaims is the maximum number of nodes that an owner tracks per key. The least recently seen node is
 	// evicted.
@@ -30,8 +30,8 @@ func (r Rate) shareable() Rate {
 	return r
 }
 
-// maxDebt returns the maximum lead of a key's theoretical arrival time: the burst plus the headroom of all
-// other nodes.
+// maxDebt returns how far a key's theoretical arrival time may be ahead of the current time: the burst plus the
+// headroom of all other nodes.
 func maxDebt(fill int64, nodes int) int64 {
 	return fill / 2 * int64(min(max(nodes, 3), 1000)+1) // the upper bound prevents an overflow
 }
@@ -59,7 +59,7 @@ type Grant struct {
 	ResetAfter time.Duration
 }
 
-// claim is one node's share of a quota.
+// claim is one node's share of a key's quota.
 type claim struct {
 	node    uint64
 	at      int64 // time of the last request
@@ -68,7 +68,7 @@ type claim struct {
 	credit  float64 // portion of the node's fair share not yet granted
 }
 
-// quota is the state of one key at its owner.
+// quota is the state of one rate limit key on the node that owns the key.
 type quota struct {
 	tat    int64 // theoretical arrival time of the next request if all grants are used up
 	claims []claim
@@ -128,7 +128,7 @@ func (k *quota) use(a *Allocator, node uint64, r QuotaRequest, now int64) {
 	_, reserved := k.totals()
 	// Another node may have owned the key in the meantime.
 	k.tat = max(k.tat, now, now+min(max(int64(r.ResetAfter), 0), a.fill)+reserved*a.emission)
-	// Capped, so that a faulty report cannot block a key for long.
+	// Cap the TAT, so that an incorrect usage report cannot block a key for long.
 	k.tat = min(k.tat+used*a.emission, max(k.tat, now+maxDebt(a.fill, int(a.nodes.Load()))))
 }
 
@@ -144,8 +144,8 @@ func (k *quota) allow(a *Allocator, node uint64, r QuotaRequest, now int64) int6
 		// The surplus is granted too, in equal parts: a burst can arrive at any node.
 		c.allowed = min(free, int64(c.demand+(available-demand)/float64(len(k.claims))))
 		if len(k.claims) < int(a.nodes.Load()) {
-			// Leave quota for the next node that the client visits: 0.2.0 nodes allow nothing beyond their
-			// grant.
+			// Leave quota for the next node that the client visits, because nodes running version 0.2.0 allow no
+			// requests beyond their grant.
 			c.allowed = min(c.allowed, max(int64(c.demand), free-free/4))
 		}
 		c.credit = 0

@@ -27,7 +27,7 @@ func Clock(now time.Time) time.Duration { return now.Sub(clockStart) }
 
 // Filter is a route's rate_limit option.
 type Filter struct {
-	// Exactly one is set, depending on the limit's scope.
+	// Exactly one of local and shared is set, depending on the limit's scope.
 	local  *Limiter
 	shared *Shared
 

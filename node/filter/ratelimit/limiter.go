@@ -46,7 +46,7 @@ type Result struct {
 const (
 	// shards reduce lock contention between requests on different processors.
 	shards = 32
-	// bucketSlots entries fill two cache lines.
+	// bucketSlots is the number of entries per bucket, chosen to fill two cache lines.
 	bucketSlots = 8
 	// minBuckets is the initial size of a shard.
 	minBuckets = 2
@@ -122,7 +122,8 @@ func (l *Limiter) allow(key uint64, now, emission, fill int64) (Result, bool) {
 	return result(ahead, emission, fill), passes
 }
 
-// result describes a key whose TAT is ahead nanoseconds in the future.
+// result returns the Result for a key. ahead is the time in nanoseconds until the key's theoretical arrival time
+// (TAT).
 func result(ahead, emission, fill int64) Result {
 	out := Result{Remaining: uint32(max(0, (fill-ahead)/emission)), ResetAfter: time.Duration(ahead)}
 	if out.Remaining == 0 {
@@ -131,7 +132,7 @@ func result(ahead, emission, fill int64) Result {
 	return out
 }
 
-// find returns the key's entry, or a zeroed one for it. The caller holds mu.
+// find returns the key's entry, or a zeroed entry to use if the key is absent. The caller holds mu.
 func (s *shard) find(l *Limiter, key uint64, now int64) *entry {
 	if len(s.buckets) == 0 {
 		s.buckets = make([]bucket, minBuckets)

@@ -25,7 +25,7 @@ type candidate struct {
 	suspect     bool // another node may have failed to reach it
 }
 
-// NewOwners returns owners with self as the only member. Self always counts as reachable.
+// NewOwners returns an Owners with self as the only member. The local node always counts as reachable.
 func NewOwners(self string) *Owners {
 	return &Owners{self: self, members: []candidate{newCandidate(self)}}
 }

@@ -37,8 +37,8 @@ type Quotas struct {
 type quotaShard struct {
 	mu   sync.Mutex
 	keys map[uint64]localQuota
-	// Request counters: rejected, allowed by a grant, allowed by share or headroom, and for keys beyond
-	// maxKeys.
+	// These fields count requests that were rejected, allowed by a grant, allowed by the local share or
+	// headroom, and made for keys beyond maxKeys, respectively.
 	limited, byQuota, byShare, overflow uint64
 	_                                   [16]byte // keeps the next shard off this cache line
 }
@@ -46,8 +46,9 @@ type quotaShard struct {
 // localQuota is a node's state for one key. It holds no pointers, so the garbage collector skips the map's
 // contents.
 type localQuota struct {
-	// ownerTAT is the theoretical arrival time of the next request, as the owner last reported it. tat adds the
-	// requests allowed by share since then, and assumes that the other nodes allowed as many.
+	// ownerTAT is the theoretical arrival time of the next request, as last reported by the key's owner. tat
+	// adds the requests allowed by the local share since then, assuming that each other node allowed the same
+	// number.
 	ownerTAT, tat int64
 	knownTAT      int64  // ownerTAT plus the requests that this node has allowed since
 	busyUntil     int64  // end of the busyPeriod
@@ -232,7 +233,8 @@ type Passed struct {
 	ByQuota, ByShare uint64
 }
 
-// Usage describes the quotas for metrics. Evicted counts each request for a key beyond the capacity.
+// Usage returns the quota metrics. The Evicted field counts requests for keys that exceed the maximum number of
+// tracked keys.
 func (q *Quotas) Usage(now time.Duration) (Usage, Passed) {
 	u, passed := q.local.Usage(now), Passed{}
 	for i := range q.shards {
@@ -248,5 +250,5 @@ func (q *Quotas) Usage(now time.Duration) (Usage, Passed) {
 	return u, passed
 }
 
-// Tidy frees the memory of idle overflow keys. Requests frees the others.
+// Tidy frees the memory of idle overflow keys. Other idle keys are freed by the Requests method.
 func (q *Quotas) Tidy(now time.Duration) { q.local.Tidy(now) }

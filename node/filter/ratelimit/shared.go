@@ -4,8 +4,8 @@ import (
 	"time"
 )
 
-// sharedKeys is a node's key capacity per shared limit. It applies separately to the Allocator and the
-// Quotas.
+// sharedKeys is the maximum number of keys that a node tracks per cluster-wide rate limit. It applies separately
+// to the Allocator and the Quotas.
 const sharedKeys = 1 << 16
 
 // Shared is one node's side of a cluster-wide rate limit. It spends quota (Quotas), and allocates the quota of the
@@ -16,7 +16,8 @@ type Shared struct {
 	id uint64
 }
 
-// NewShared returns the state of a single node. id identifies the limit and is the same on every node.
+// NewShared returns this node's state for a cluster-wide rate limit, with an initial node count of 1. id
+// identifies the limit and is the same on every node.
 func NewShared(id uint64, r Rate) *Shared {
 	s := &Shared{Quotas: NewQuotas(r, sharedKeys), Allocator: NewAllocator(r, sharedKeys), id: id}
 	s.nodes.Store(1)

@@ -76,7 +76,8 @@ func (e *Edits) removes(name []byte) bool {
 	return false
 }
 
-// Apply edits the header lines in out[start:]. It fails with filter.ErrTooLong, or if a value is invalid.
+// Apply edits the header lines in out[start:]. It returns filter.ErrTooLong if the result is too large, and
+// another error if a header value is invalid.
 func (e *Edits) Apply(out []byte, start int, v *Variables) ([]byte, error) {
 	if len(e.replaced) > 0 {
 		var err error
@@ -135,8 +136,8 @@ func (e *ResponseEdits) Changes(name []byte) bool {
 	return (*Edits)(e).removes(name) || (*Edits)(e).replacementOf(name) != nil
 }
 
-// FilterResponse edits the responses of backends and sources. The proxy's other responses are exempt: a Cache-Control
-// that is meant for pages must not make caches store an error.
+// FilterResponse edits the responses of backends and sources. Other proxy-generated responses are exempt,
+// because a Cache-Control header meant for content must not make caches store an error.
 func (e *ResponseEdits) FilterResponse(c *filter.Context, r *filter.Response) error {
 	if r.Kind != filter.Proxied && r.Kind != filter.Content {
 		return nil

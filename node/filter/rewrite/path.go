@@ -80,8 +80,8 @@ func isNormal(path []byte) bool {
 	return err == nil && bytes.Equal(normal, path)
 }
 
-// findPrefixes compares the client's path with the rewritten one. If they differ only in a prefix, the backend's URLs
-// have a public form.
+// findPrefixes derives the public and backend path prefixes by comparing the client's path with the rewritten
+// path. If the paths differ only in a prefix, the backend's URLs can be translated to public URLs.
 func (p *Path) findPrefixes(c *filter.Context) {
 	t := &c.Target
 	same := commonSegments(t.Routed, t.Rewritten)

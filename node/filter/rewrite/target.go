@@ -66,7 +66,7 @@ func (t *Target) ChangesPath() bool { return t.expression != nil || len(t.to)+le
 // ChangesQuery reports whether AppendQuery may change a query.
 func (t *Target) ChangesQuery() bool { return len(t.removed)+len(t.set) > 0 }
 
-// match runs the regex on a path, and stores the groups for the section's templates.
+// match runs the regex on a path and stores the capture groups in v for the rewrite section's templates.
 func (t *Target) match(path []byte, v *Variables) {
 	if len(path) == 0 {
 		path = rootPath
@@ -125,7 +125,8 @@ func (t *Target) AppendQuery(out, query []byte, v *Variables) []byte {
 	return out
 }
 
-// applies reports whether the parameter is set, which may depend on the match.
+// applies reports whether the query parameter should be set for this request, which may depend on whether the
+// rewrite regex matched.
 func (p *parameter) applies(v *Variables) bool { return !p.needsMatch || v.matches != nil }
 
 // drops reports whether a parameter is removed or replaced. name is still percent-encoded.

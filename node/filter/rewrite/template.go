@@ -46,7 +46,8 @@ func (v *Variables) group(e *regexp.Regexp, i int) []byte {
 	return v.Compared[v.groups[2*i]:v.groups[2*i+1]]
 }
 
-// adjacent returns a submatch of the regex in the template's own section.
+// adjacent returns capture group i of the rewrite or replacement regex that is defined in the same config
+// section as the template.
 func (v *Variables) adjacent(i int) []byte {
 	if 2*i+1 >= len(v.matches) || v.matches[2*i] < 0 {
 		return nil
@@ -150,7 +151,8 @@ func (c *compiler) compileWith(parser parser, text string) (Template, error) {
 	return out, err
 }
 
-// compileNextTo compiles a template that may refer to the groups of its section's regex.
+// compileNextTo compiles a template that may refer to the capture groups of expression, the regex defined in the
+// same config section.
 func compileNextTo(expression *regexp.Regexp, text string) (Template, error) {
 	out, groups, err := parse(model.ParseTemplate, text, model.GroupsOf(expression.SubexpNames()))
 	for i, name := range groups {

@@ -26,7 +26,7 @@ func (Filter) FilterResponse(_ *filter.Context, r *filter.Response) error {
 		case http1.EqualFold(name, "x-content-type-options"):
 			sniffing = true
 		case http1.EqualFold(name, "x-frame-options"),
-			// frame-ancestors supersedes X-Frame-Options, and may allow more.
+			// The CSP frame-ancestors directive supersedes X-Frame-Options and may be more permissive.
 			http1.EqualFold(name, "content-security-policy") && bytes.Contains(value, []byte("frame-ancestors")):
 			framing = true
 		case http1.EqualFold(name, "referrer-policy"):

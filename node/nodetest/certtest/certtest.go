@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// lifetime is long enough to avoid expiry warnings.
+// lifetime is the certificate validity period, long enough to avoid expiry warnings.
 const lifetime = 90 * 24 * time.Hour
 
 // Authority is a certificate authority.

@@ -19,8 +19,8 @@ const (
 	maxBlocks           = 40 // per process; ports are reused after that
 )
 
-// reserved holds this process's port blocks. Listening on each block's first port keeps other test processes
-// out of it.
+// reserved holds this process's port blocks. The process listens on the first port of each block so that other
+// test processes do not use the block.
 var reserved struct {
 	mu     sync.Mutex // guards the fields below
 	blocks []net.Listener

@@ -49,7 +49,7 @@ type Witness struct {
 
 func (w *Witness) Port() uint32 { return w.port }
 
-// Site returns a site for "/" that forwards to w over its HTTP version.
+// Site returns a site for "/" that forwards to w using w's HTTP version.
 func (w *Witness) Site() Site {
 	s := RootSite(w.port)
 	s.Backends[0].HTTP2 = w.http2
@@ -99,7 +99,8 @@ func NewWitness(t testing.TB) *Witness {
 	return &Witness{port: b.Port(), Complete: whole}
 }
 
-// Reached sends a harmless request and returns the complete requests that the backend received before it.
+// Reached sends a sentinel request through p and returns the complete requests that the backend received before
+// the sentinel.
 func (w *Witness) Reached(t testing.TB, p *Proxy) (requests []*http.Request) {
 	t.Helper()
 	Served(t, p)

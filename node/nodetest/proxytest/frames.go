@@ -87,7 +87,7 @@ const (
 	FirstWindow    = 64 << 10
 )
 
-// Ordinary returns a request's pseudo-headers, followed by more.
+// Ordinary returns a request's pseudo-headers, followed by the name-value pairs in more.
 func Ordinary(method, path string, more ...string) []string {
 	return append([]string{":method", method, ":scheme", "http", ":authority", "x", ":path", path}, more...)
 }

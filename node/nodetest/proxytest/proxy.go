@@ -40,7 +40,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Site is a route with its backends, in pool order.
+// Site is a route with its backends, in the order in which they appear in the pool.
 type Site struct {
 	Route    *resourcev1.Route
 	Backends []upstream.Spec
@@ -175,7 +175,7 @@ func StartWith(t testing.TB, s Settings, sites ...Site) *Proxy {
 	return p
 }
 
-// accept stands in for package listener.
+// accept accepts and serves connections on l, as package listener does in production.
 func (p *Proxy) accept(l net.Listener, s Settings, serving *sync.WaitGroup) {
 	for {
 		nc, err := l.Accept()

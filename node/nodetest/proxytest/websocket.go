@@ -84,7 +84,8 @@ func Talk(t testing.TB, c *websocket.Conn) {
 	}
 }
 
-// WebSocketConnect returns the headers that open a WebSocket (RFC 8441 section 5.1), followed by more.
+// WebSocketConnect returns the extended CONNECT headers that open a WebSocket (RFC 8441 section 5.1), followed
+// by the name-value pairs in more.
 func WebSocketConnect(path string, more ...string) []string {
 	return append([]string{":method", "CONNECT", ":protocol", "websocket", ":scheme", "https", ":authority", "x", ":path", path,
 		"sec-websocket-version", "13"}, more...)

@@ -190,7 +190,7 @@ func Serve(answer string) Step {
 	}
 }
 
-// SendPieces writes text in one write, or in many writes of random sizes.
+// SendPieces writes text in many writes of random sizes if atRandom is set, and in a single write otherwise.
 func SendPieces(w *Wire, text string, atRandom bool) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for len(text) > 0 {

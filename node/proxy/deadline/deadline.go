@@ -208,7 +208,8 @@ func (w *Watch) unpark() {
 	}
 }
 
-// expire is the sweeper's counterpart to Arm. seen is the value it loaded from t.
+// expire marks t as expired and interrupts the blocked I/O, unless t was re-armed concurrently. seen is the
+// value that the sweeper loaded from t.
 func (w *Watch) expire(t *Timer, seen int64, c Cause) {
 	if !t.due.CompareAndSwap(seen, expiring) {
 		return

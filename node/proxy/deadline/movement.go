@@ -34,7 +34,7 @@ type Traffic struct {
 	Queued   uint64 // unsent or unacknowledged; set only on request
 }
 
-// Carrier is a connection that carries the bodies of several streams.
+// Carrier tracks the I/O of a multiplexed connection, which carries the bodies of several streams.
 type Carrier struct {
 	Reads   atomic.Uint32 // number of completed reads
 	Writing atomic.Int64  // start of the current Write in Unix nanoseconds, or 0
@@ -68,7 +68,7 @@ func (p *progress) extend(t *Timer, now int64) {
 	}
 }
 
-// followBodies extends the deadlines of both bodies while bytes move in either direction.
+// followBodies extends the request and response body deadlines while data is transferred in either direction.
 func (s *Sweeper) followBodies(w *Watch) {
 	m, now := &w.movement, s.now.Load()
 	main, response := m.main.renewed(&w.Timer, m.lastCheck)
@@ -95,11 +95,11 @@ func (s *Sweeper) followBodies(w *Watch) {
 	}
 }
 
-// samples is the number of times the counters are sampled per timeout.
+// samples is the number of times the kernel's TCP byte counters are sampled per timeout period.
 const samples = 8
 
-// socketsMoved reports whether bytes have moved since the last call. The first call has no baseline and
-// returns true.
+// socketsMoved reports whether the client or backend socket has transferred data since the previous sample. The
+// first sample has no baseline and counts as progress.
 func (s *Sweeper) socketsMoved(w *Watch, response, request bool) bool {
 	m, now := &w.movement, s.now.Load()
 	wait, due := Never, Never

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReadTraffic returns the kernel's counters, or zero if raw is nil or closed. Setting queued costs an
-// additional system call.
+// ReadTraffic returns the kernel's TCP byte counters, or zero if raw is nil or closed. If queued is true, it
+// also reads the send queue size, which costs an additional system call.
 func ReadTraffic(raw syscall.RawConn, queued bool) (t Traffic) {
 	if raw == nil {
 		return t

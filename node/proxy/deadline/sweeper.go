@@ -108,7 +108,7 @@ func (s *Sweeper) After(d time.Duration) int64 {
 	return s.now.Load() + int64(d+Interval)
 }
 
-// EndIdle closes idle connections from now on.
+// EndIdle makes every later sweep close idle connections.
 func (s *Sweeper) EndIdle() { s.endIdle.Store(true) }
 
 // CutRequests interrupts all requests from now on. HTTP/2 connections stay open for their tunnels.
@@ -185,7 +185,8 @@ func (s *Sweeper) sweep() {
 	s.waiting = s.waiting[:0]
 }
 
-// sweepList iterates backwards because a removed watch is replaced by the last element.
+// sweepList checks the watches in one of the shard's lists. It iterates backwards because a removed watch is
+// replaced by the last element.
 func (s *Sweeper) sweepList(shard *shard, list int) {
 	for i := len(shard.lists[list]) - 1; i >= 0; i-- {
 		w := shard.lists[list][i]
@@ -273,8 +274,8 @@ func (s *Sweeper) place(shard *shard, w *Watch) {
 	}
 }
 
-// park moves w to the idle list. If a request arrives concurrently, either its goroutine sees parked or park
-// sees the new phase.
+// park moves w to the idle list. If a request arrives concurrently, either the connection's goroutine sees that
+// w.parked is set, or park sees the new phase.
 func (s *Sweeper) park(shard *shard, w *Watch) {
 	shard.move(w, idle)
 	w.idleSince = s.now.Load()

@@ -79,7 +79,7 @@ func (b *budget) acquire(percent uint32, at time.Time) bool {
 	return true
 }
 
-// requests returns the number of requests in halves n and n-1.
+// requests returns the number of requests in half-windows n and n-1.
 func (b *budget) requests(n uint32) (sum uint64) {
 	for i := range b.cells {
 		for j := range b.cells[i].halves {

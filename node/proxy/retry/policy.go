@@ -73,7 +73,7 @@ type Result struct {
 	GRPCStatus int  // status of a trailers-only gRPC response; 0 if absent or OK
 	Idempotent bool // the request is safe to repeat even if its outcome is unknown
 
-	// The fields below are false for a response.
+	// The fields below are false if the attempt produced a response.
 	Failed    bool
 	Unsent    bool // the backend connection could not be established
 	Responded bool // the backend sent part of a response
@@ -88,7 +88,8 @@ func (p *Policy) Allows(r Result) bool {
 	case !r.Idempotent && !r.Unsent && !named:
 		return false
 	case p == nil:
-		// Don't retry timeouts: the backend probably received the request, and a retry would slow it further.
+		// Don't retry timeouts: the backend probably received the request, and a retry would add to the
+		// backend's load.
 		return r.Failed && r.Attempt == 1 && !r.Responded && (r.Unsent || !r.TimedOut)
 	case r.Attempt > p.attempts:
 		return false

@@ -15,12 +15,12 @@ type Change[T any] struct {
 	New *Rule[T]
 }
 
-// Change returns a copy of t with the changes applied; their order does not matter. It copies only flat
-// arrays, so it is cheap even for large tables.
+// Change returns a copy of t with the changes applied; their order does not matter. It copies only flat arrays,
+// so it is cheap even for large tables.
 //
 // ok is false if the caller must use Compile instead: when regexes are added, removed or reordered, a changed
-// rule has a priority, removed rules make up most of the table, or an Old is not in the table. A non-nil
-// error is a *RuleError whose Index refers to changes.
+// rule has a priority, removed rules make up most of the table, or a change's Old rule is not in the table. A
+// non-nil error is a *RuleError whose Index is an index into changes.
 func (t *Table[T]) Change(changes []Change[T]) (next *Table[T], ok bool, err error) {
 	c := updater[T]{Table: *t}
 	c.values = slices.Clone(t.values)
@@ -50,7 +50,8 @@ type updater[T any] struct {
 	ruleSet
 }
 
-// copyShared clones the data shared with the old table. Call it before modifying anything but values.
+// copyShared clones the data shared with the old table. Call it before modifying anything other than rule
+// values.
 func (c *updater[T]) copyShared() {
 	if c.copied {
 		return

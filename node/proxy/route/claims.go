@@ -5,9 +5,9 @@ import "slices"
 // arbitraryPath is a path that only catch-all rules match.
 var arbitraryPath = []byte("/%00/%00")
 
-// Claims reports whether a rule approved by accept matches path, with or without a trailing slash.
-// Conditional rules count even if r does not satisfy them. Catch-all rules, such as the prefix "/", claim no
-// path. The other arguments are as for [Table.Lookup]. Claims allocates.
+// Claims reports whether path, with or without a trailing slash, matches a rule whose value satisfies accept.
+// Conditional rules count even if r does not satisfy them. Catch-all rules, such as the prefix "/", are ignored.
+// The other arguments are as for [Table.Lookup]. Claims allocates.
 func (t *Table[T]) Claims(host, path []byte, r Request, accept func(T) bool) bool {
 	rules := t.rulesFor(host, path, r)
 	if path[len(path)-1] != '/' {

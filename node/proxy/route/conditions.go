@@ -115,7 +115,8 @@ func (c *conditions) String() string {
 	return c.text
 }
 
-// Special miss values. Non-negative values index the headers, followed by the query parameters.
+// Special results of firstMiss. A non-negative result is an index into the header conditions followed by the
+// query parameter conditions.
 const (
 	noMiss     = -2
 	missMethod = -1

@@ -6,9 +6,9 @@ import (
 	"regexp"
 )
 
-// baseBudget limits the total bytes that one lookup may compare against regexes and conditions. It allows for
-// an 8 KiB header, a common server limit, and a thousand conditions. Without it, a long request could tie up
-// a CPU on a large config.
+// baseBudget limits the total bytes that one lookup may compare against regexes and conditions. It is enough to
+// compare an 8 KiB header, a common server limit, against a thousand conditions. Without this limit, a long
+// request could tie up a CPU on a large config.
 const baseBudget = 8 << 20
 
 // regexBudget is added per regex rule, so that the first KiB of a path can always be matched against every
@@ -24,7 +24,7 @@ type lookup struct {
 	onMiss  missFunc // may be nil
 	budget  int      // in bytes; once negative, nothing matches and the result is invalid
 
-	// The most recently joined header.
+	// name and value cache the most recently combined value of a repeated header.
 	name  string
 	value []byte
 }

@@ -62,7 +62,8 @@ func (c *hostRules) eachLevel(yield func(int32, *hostRules) bool) {
 // later host wins only with a higher priority.
 func (t *Table[T]) findPrioritized(host, path []byte, l *lookup) int32 {
 	best, bestPriority := int32(-1), int64(math.MinInt64)
-	// try reports whether lower priorities of the same host can still win.
+	// try searches one priority level and reports whether the host's lower-priority rules could still provide
+	// the best match.
 	try := func(priority int32, rules hostRules) bool {
 		if int64(priority) <= bestPriority {
 			return false
@@ -91,13 +92,13 @@ func (t *Table[T]) findPrioritized(host, path []byte, l *lookup) int32 {
 	return best
 }
 
-// hostLevel is a level and its host: a name, a wildcard, or "" for all hosts.
+// hostLevel is a priority level and its host: a name, a wildcard, or "" for all hosts.
 type hostLevel struct {
 	host string
 	level
 }
 
-// searchOrder returns the levels that apply to a request, in order of precedence. It allocates.
+// searchOrder returns the priority levels that apply to a request, in order of precedence. It allocates.
 func (t *Table[T]) searchOrder(host, path []byte) (all []hostLevel) {
 	if len(path) == 0 || path[0] != '/' {
 		return nil

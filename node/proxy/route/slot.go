@@ -82,7 +82,7 @@ func (t *Table[T]) ruleWith(at slot, text string) int32 {
 	return -1
 }
 
-// matchSlot returns the number of the slot's first matching rule plus 1, or 0 if none matches.
+// matchSlot returns 1 + the number of the slot's first matching rule, or 0 if no rule matches.
 func (t *Table[T]) matchSlot(at slot, l *lookup) int32 {
 	if at >= 0 {
 		return at
@@ -99,9 +99,9 @@ func (t *Table[T]) matchSlot(at slot, l *lookup) int32 {
 	return 0
 }
 
-// matchUp returns the number of the best rule at or above a node plus 1, or 0 if none matches. found is the
-// conditional slot that the tree returned for the node. If none of its rules match, matchUp tries the node's
-// prefix rules and then shorter prefixes.
+// matchUp returns 1 + the number of the best rule at or above a tree node, or 0 if no rule matches. found is the
+// conditional slot that the tree returned for the node. If none of that slot's rules match, matchUp tries the
+// node's prefix rules and then shorter prefixes.
 func (t *Table[T]) matchUp(found slot, number int32, l *lookup) int32 {
 	if found == t.paths.nodes[number].exact {
 		if rule := t.matchSlot(found, l); rule != 0 {
@@ -124,8 +124,8 @@ type regex struct {
 	conditions *conditions
 }
 
-// sortRegexes sorts in place, so copies of c see the result. Rules with the same regex are grouped at their
-// lowest order.
+// sortRegexes sorts the regex rules in place, so copies of c see the result. Rules that share a regex are placed
+// together, at the position of the rule with the lowest order value.
 func (c hostRules) sortRegexes() {
 	for _, l := range c.levels {
 		l.sortRegexes()

@@ -19,8 +19,8 @@ type Rule[T any] struct {
 	// Hosts lists host names; an empty list matches every host. "*.example.com" matches subdomains at any
 	// depth, but not example.com itself.
 	Hosts []string
-	// Order ranks a host's regex rules, lowest first. Rules with the same regex share their lowest order.
-	// Other rules ignore it.
+	// Order ranks a host's regex rules, lowest first. Rules with the same regex are all ranked by the lowest
+	// Order among them. Order is ignored for non-regex rules.
 	Order uint32
 	// Conditions holds additional request conditions and the priority.
 	Conditions model.Conditions
@@ -116,7 +116,8 @@ func (t *Table[T]) measureWildcards() {
 	}
 }
 
-// ruleKey identifies a regex rule. The tree detects duplicates of other rules.
+// ruleKey identifies a regex rule, for duplicate detection. Duplicates of non-regex rules are detected by the
+// path tree.
 type ruleKey struct{ host, path, conditions string }
 
 // ruleSet holds the regexes and regex rules added so far.

@@ -91,7 +91,7 @@ func (t *tree) grow() {
 	}
 }
 
-// put stores s by linear probing.
+// put inserts s into the hash table using linear probing.
 func (t *tree) put(s bucket) {
 	i := t.home(s.hash)
 	for t.buckets[i].node != 0 {

@@ -74,7 +74,7 @@ func (r *Route) TerminatesTLS() bool { return r.tls != nil }
 // HasEndpoint reports whether any endpoint can accept a connection.
 func (r *Route) HasEndpoint() bool { return r.pool.HasEligible() }
 
-// ClosesUnhealthy reports whether the route has on_unhealthy: close.
+// ClosesUnhealthy reports whether the route's on_unhealthy setting is "close".
 func (r *Route) ClosesUnhealthy() bool { return r.closeUnhealthy }
 
 // member returns the route's backend with the given configured address, or nil.
@@ -96,8 +96,9 @@ func (r *Route) Keeps(owner proxy.TunnelOwner) bool {
 	return member != nil && r.pool.KeepsTunnel(member, b.Endpoint()) && !r.MustClose(owner)
 }
 
-// MustClose reports whether on_unhealthy: close applies to a connection. It uses this revision's health check, and
-// includes endpoints that are no longer listed, since their demotion would go undetected.
+// MustClose reports whether a connection must be closed because on_unhealthy is "close" and its endpoint is
+// unhealthy according to this revision's health check. An endpoint that is no longer listed counts as unhealthy,
+// since its failure would go undetected.
 func (r *Route) MustClose(owner proxy.TunnelOwner) bool {
 	if !r.closeUnhealthy || owner.Backend == nil {
 		return false
@@ -109,11 +110,12 @@ func (r *Route) MustClose(owner proxy.TunnelOwner) bool {
 	return b == nil || b.Verdict().State == upstream.Unhealthy
 }
 
-// firstVerdictTime is the time after an endpoint's creation during which clients wait for its first check. Without
-// it, a restart or a change to the health check would reject the next clients.
+// firstVerdictTime is how long after an endpoint's creation clients wait for its first health check. Without
+// this wait, clients would be rejected just after a restart or a change to the health check.
 const firstVerdictTime = time.Second
 
-// awaitsVerdict reports whether the first lookup or check of a new backend or endpoint is still running.
+// awaitsVerdict reports whether the first DNS lookup or health check of a new backend or endpoint is still
+// running.
 func (r *Route) awaitsVerdict() bool {
 	pending := func(b *upstream.Backend) bool {
 		v := b.Verdict() // a healthy backend may not be eligible in the pool yet

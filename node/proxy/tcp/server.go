@@ -27,7 +27,8 @@ import (
 const (
 	// maxAttempts limits the number of endpoints tried per connection.
 	maxAttempts = 10
-	// verdictPoll is the interval at which a client checks whether an endpoint has passed its first check.
+	// verdictPoll is the interval at which a waiting connection polls for the result of an endpoint's first
+	// health check.
 	verdictPoll = 5 * time.Millisecond
 )
 
@@ -42,7 +43,7 @@ type Server struct {
 	AccessLog *accesslog.Log
 }
 
-// conn is a client connection until its tunnel starts.
+// conn holds the state of a client connection until its tunnel starts.
 type conn struct {
 	*Server
 	tcp        *socket.Conn
@@ -55,9 +56,10 @@ type conn struct {
 	attempts   []failurelog.Attempt
 }
 
-// Serve forwards or closes a connection, or returns false and leaves it unread if it is for HTTP. table returns the
-// listener's current table, or nil. header is the PROXY protocol header, or zero. timeout limits the wait for the
-// ClientHello, and the TLS handshake. Canceling ctx aborts the connection attempts.
+// Serve forwards or closes a connection. If the connection should be served as HTTP, Serve leaves it unread and
+// returns false. table returns the listener's current table, or nil. header is the PROXY protocol header, or the
+// zero value. timeout applies to the wait for the ClientHello and to the TLS handshake. Canceling ctx aborts the
+// connection attempts.
 func (s *Server) Serve(
 	ctx context.Context, table func() *Table, tcp *socket.Conn, header proxyproto.Header, timeout time.Duration,
 ) (taken bool) {
@@ -89,8 +91,8 @@ func (s *Server) Serve(
 
 func (c *conn) client() netip.Addr { return c.header.Source.Addr() }
 
-// readServerName waits for the ClientHello. A silent client is treated as having no server name if the listener
-// can serve such clients.
+// readServerName waits for the ClientHello. A client that sends nothing is treated as having no server name if
+// the listener can serve such clients.
 func (c *conn) readServerName(timeout time.Duration, t *Table) error {
 	if err := c.tcp.SetReadDeadline(c.begun.Add(timeout)); err != nil {
 		return err
@@ -149,8 +151,8 @@ func (c *conn) forward(ctx context.Context, table func() *Table, timeout time.Du
 	return nil
 }
 
-// refreshRoute looks up the route again after the handshake. An apply in the meantime may have replaced its pool,
-// whose verdicts would then be stale. t may be nil.
+// refreshRoute looks up the route again after the TLS handshake. A config change during the handshake may have
+// replaced the route's pool, leaving the old pool's health status stale. t may be nil.
 func (c *conn) refreshRoute(t *Table) *failure {
 	var r *Route
 	if t != nil {
@@ -163,7 +165,7 @@ func (c *conn) refreshRoute(t *Table) *failure {
 	return c.admit(r, c.client())
 }
 
-// admit applies the route's ip option and maintenance.
+// admit rejects the client if the route's ip setting denies its address or the route is in maintenance.
 func (s *Server) admit(r *Route, client netip.Addr) *failure {
 	if r.addresses != nil {
 		if err := r.addresses.Check(client); err != nil {
@@ -228,7 +230,8 @@ func (c *conn) connect(ctx context.Context) (*upstream.Conn, *failure) {
 	}
 }
 
-// selectFirst selects the first endpoint. It waits only for the first verdicts, or in the circuit breaker's queue.
+// selectFirst selects the endpoint for the first attempt. It blocks only for initial health checks or in the
+// circuit breaker's queue.
 func (c *conn) selectFirst(ctx context.Context) (*upstream.Backend, error) {
 	for !c.route.HasEndpoint() && time.Since(c.begun) < firstVerdictTime && c.route.awaitsVerdict() {
 		time.Sleep(verdictPoll)

@@ -30,7 +30,7 @@ type session struct {
 	retries     int
 }
 
-// start starts the tunnel, which takes over the permit.
+// start starts the tunnel, which takes over the session's circuit breaker permit.
 func (s *session) start(t tunnel.Tunnel) error {
 	s.stats.open.Add(1)
 	s.server.Proxy.Meter.AddConnections(0, 1)
@@ -70,8 +70,8 @@ func entryOf(o proxy.TunnelOwner) accesslog.Entry {
 	return e
 }
 
-// Adopt takes over a connection from another process. route is the live route with its name, or nil. If the route no
-// longer uses the backend, the connection is closed as it would be after an apply.
+// Adopt takes over a connection from another process. route is the live route named by r.Route, or nil. If the
+// route no longer uses the backend, the connection is closed as it would be after a config change.
 func (s *Server) Adopt(r proxy.TunnelRecord, route *Route, client, backend *net.TCPConn) error {
 	t := tunnel.Tunnel{
 		Client: client, Backend: backend, FromClient: r.State.ToBackend.Pending, FromBackend: r.State.ToClient.Pending,

@@ -14,19 +14,20 @@ func (s *Set) closeTunnel(l liveTunnel) {
 }
 
 // Close closes all tunnels gradually until ctx's deadline, so that clients do not all reconnect at once. It
-// waits for them to finish and returns the number it closed.
+// waits for the tunnels to finish and returns the number it closed.
 //
-// WebSockets are closed gracefully, evenly over the first tenth of the time. If more than 20 s remain, Close
-// first waits half of the excess, then closes them over the other half plus two seconds.
+// WebSockets are closed gracefully, spread evenly over the first tenth of the time until the deadline. If the
+// deadline is more than 20 s away, Close first waits for half of the time beyond 20 s, then closes the
+// WebSockets over the other half plus two seconds.
 //
-// Other tunnels cannot be closed gracefully. They have the first half of the time to finish, and are aborted
-// evenly over the second half.
+// Other tunnels cannot be closed gracefully. They have the first half of the time until the deadline to finish,
+// and are aborted at an even rate during the second half.
 //
 // Remaining tunnels are aborted when ctx is done. Without a deadline, Close waits until ctx is canceled.
 func (s *Set) Close(ctx context.Context) int { return s.CloseAfter(ctx, nil) }
 
-// CloseAfter is like Close, but for a proxy that is still completing upgrades. Until last is closed, new
-// tunnels are accepted and closed gracefully instead of being rejected. CloseAfter does not return before
+// CloseAfter is like Close, but for a proxy that is still completing upgrades. Until the channel last is closed,
+// new tunnels are accepted and closed gracefully instead of being rejected. CloseAfter does not return before
 // last is closed.
 func (s *Set) CloseAfter(ctx context.Context, last <-chan struct{}) int {
 	if !s.startClose() {
@@ -123,7 +124,8 @@ func (s *Set) closeEvenly(ctx context.Context, delay, window time.Duration, webS
 	return ended
 }
 
-// wait blocks until at fires, no tunnels remain, or ctx is done. It reports whether at fired.
+// wait blocks until the timer channel at fires, no tunnels remain, or ctx is done. It reports whether the timer
+// fired.
 func (s *Set) wait(ctx context.Context, at <-chan time.Time) bool {
 	select {
 	case <-s.empty:

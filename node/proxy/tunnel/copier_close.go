@@ -26,10 +26,11 @@ type closeDeadlines struct {
 }
 
 // closeGracefully forwards the rest of the current frame and sends a Close frame to dst. Since no data may
-// follow a Close frame, it then discards input until src replies with its own (RFC 6455 section 7.1.2).
+// follow a Close frame, it then discards input until src replies with its own Close frame (RFC 6455 section
+// 7.1.2).
 //
 // If a peer has already sent a Close frame, the peers complete the handshake themselves. An error stops only
-// this direction, because the other must still send its Close frame, under the same deadlines.
+// this direction, because the opposite direction must still send its Close frame, under the same deadlines.
 func (c *copier) closeGracefully() {
 	if !c.tunnel.webSocket {
 		return

@@ -17,7 +17,7 @@ func tcpConn(c net.Conn) syscall.Conn {
 	case *socket.Conn:
 		return c
 	case interface{ Plain() *socket.Conn }:
-		// A backend connection tracked by package upstream.
+		// Unwrap a backend connection tracked by package upstream.
 		if plain := c.Plain(); plain != nil {
 			return plain
 		}

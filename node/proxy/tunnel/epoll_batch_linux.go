@@ -6,8 +6,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/batch"
 )
 
-// writeBatch holds the short messages read during a round, to forward them with one system call. A tunnel must not
-// change between add and flush.
+// writeBatch holds the short messages read during one reactor round, to forward them with one system call. A
+// tunnel's state must not change between add and flush.
 type writeBatch struct {
 	batcher *batch.Batcher // nil if writes are not batched
 	n       int
@@ -22,8 +22,8 @@ type batchedWrite struct {
 	direction direction
 }
 
-// add takes over b, which was read into the reactor's buffer at offset used. It returns false if b must be forwarded
-// directly.
+// add queues b for the next flush. b must have been read into the reactor's buffer at offset w.used. add returns
+// false if b must be forwarded directly.
 func (w *writeBatch) add(e *epollTunnel, d direction, b []byte) bool {
 	if w.batcher == nil || len(b) > batch.MaxSize || e.halves[d].step != stepCopy {
 		return false
@@ -36,7 +36,8 @@ func (w *writeBatch) add(e *epollTunnel, d direction, b []byte) bool {
 	return true
 }
 
-// full reports whether to flush before the next read, which gets at least half of the buffer.
+// full reports whether the batch must be flushed before the next read. Flushing ensures that each read has at
+// least half of the buffer available.
 func (w *writeBatch) full() bool { return w.n == batch.MaxWrites || w.used > largeBufferSize/2 }
 
 func (w *writeBatch) flush() {

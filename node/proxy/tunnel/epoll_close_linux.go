@@ -77,7 +77,8 @@ func (e *epollTunnel) sendClose(d direction, b []byte) (rest []byte) {
 	return nil
 }
 
-// checkTimeouts is called on each tick. now is on the reactor's clock.
+// checkTimeouts enforces the tunnel's idle and close timeouts. It is called on each reactor tick. now is the
+// current time on the reactor's clock.
 func (e *epollTunnel) checkTimeouts(now time.Duration) {
 	switch {
 	case e.closing:

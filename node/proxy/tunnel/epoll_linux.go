@@ -52,7 +52,7 @@ type epollTunnel struct {
 	deferred        func() // close requested while suspended, or nil
 }
 
-// half is one direction. It reads from fd and writes to the opposite half's fd.
+// half is the state of one direction of a tunnel. It reads from fd and writes to the opposite half's fd.
 type half struct {
 	bytes, messages          atomic.Uint64 // may be read without the lock
 	frames                   frameTracker
@@ -68,7 +68,7 @@ type half struct {
 	endedWithoutClose        bool // this direction finished, so the proxy will send no Close frame
 }
 
-// step is the state of a half.
+// step is the current phase of one direction of a tunnel.
 type step uint8
 
 const (
@@ -104,7 +104,7 @@ func (e *epollTunnel) closeGracefully() {
 	e.unlessSuspended(e.startClosing)
 }
 
-// unlessSuspended runs end now, or after resume.
+// unlessSuspended calls end immediately or, if the tunnel is suspended, when the tunnel resumes.
 func (e *epollTunnel) unlessSuspended(end func()) {
 	if e.suspended {
 		e.deferred = end

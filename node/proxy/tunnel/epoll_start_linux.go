@@ -60,7 +60,7 @@ func (s *Set) startOnReactor(t Tunnel) (started bool, err error) {
 }
 
 // kernelSocket returns c's TCP connection, or nil if c cannot be used in an epollTunnel because it transforms
-// the data or is a counted backend connection without a Detach method.
+// the data or is a backend connection that package upstream tracks and that has no Detach method.
 func kernelSocket(c net.Conn) syscall.Conn {
 	if _, isCounted := c.(interface{ Plain() *socket.Conn }); isCounted {
 		if _, canDetach := c.(interface{ Detach() io.Closer }); !canDetach {
@@ -104,8 +104,8 @@ func duplicateSocket(tcp syscall.Conn) (int32, error) {
 	return int32(dup), err
 }
 
-// detach closes c. The connection remains open through the duplicate. If c is a counted backend connection,
-// it remains counted until the returned slot is closed.
+// detach closes c. The connection remains open through the duplicated descriptor. If c is a backend connection
+// tracked by package upstream, it counts as open until backendSlot is closed.
 func detach(c net.Conn) (backendSlot io.Closer) {
 	if c, ok := c.(interface{ Detach() io.Closer }); ok {
 		return c.Detach()
@@ -114,7 +114,7 @@ func detach(c net.Conn) (backendSlot io.Closer) {
 	return nil
 }
 
-// start forwards any data already read, and closes the tunnel unless it is retained.
+// start forwards any data already read. If retained is false, it then closes the tunnel.
 func (e *epollTunnel) start(t Tunnel, retained bool) {
 	for d, early := range [...][]byte{t.FromClient, t.FromBackend} {
 		if !e.ended && len(early) > 0 {

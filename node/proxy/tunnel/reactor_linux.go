@@ -23,7 +23,8 @@ const (
 	// tickInterval is the interval between timeout checks. Activity is recorded per tick, so a timeout can be
 	// up to two ticks late.
 	tickInterval = 500 * time.Millisecond
-	// checkBatch is the number of tunnels checked for timeouts between rounds.
+	// checkBatch is the number of tunnels that the reactor checks for timeouts between two rounds of event
+	// processing.
 	checkBatch = 4096
 
 	// watchedEvents are registered once, edge-triggered, for the life of the tunnel.
@@ -162,7 +163,8 @@ func (r *reactor) run() {
 	}
 }
 
-// onWakeup returns true to be called again immediately, and false to wait for the next event.
+// onWakeup processes up to maxRounds rounds of events. It returns true to be called again immediately, and false
+// to wait for the next event.
 func (r *reactor) onWakeup(uintptr) bool {
 	for range maxRounds {
 		if !r.round() {
@@ -219,7 +221,7 @@ func (r *reactor) unlock() {
 	}
 }
 
-// checkTimeouts checks all tunnels. now is the time since the reactor started.
+// checkTimeouts enforces the timeouts of all the reactor's tunnels. now is the time since the reactor started.
 func (r *reactor) checkTimeouts(now time.Duration) {
 	for from, more := 0, true; more; from += checkBatch {
 		r.mu.Lock()
@@ -276,8 +278,9 @@ func (r *reactor) unregister(t *epollTunnel, end direction) {
 	r.remove(t)
 }
 
-// remove closes the descriptors, which also unregisters them, and frees the slot. A child process being
-// forked may briefly hold copies of them, so events can still arrive, but with a stale generation.
+// remove closes the tunnel's descriptors, which also removes them from epoll, and frees its slot. A child
+// process being forked may briefly hold copies of the descriptors, so events can still arrive, but with a stale
+// generation.
 func (r *reactor) remove(t *epollTunnel) {
 	t.closeSockets()
 	r.freeSlot(t)

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Retain closes the tunnels for whose owner keep returns false, gradually over Options.Spread. New tunnels
-// with such an owner are closed immediately. A later call replaces keep and spares any remaining tunnels that
-// the new keep accepts. keep is called with a lock held, so it must be fast and must not call the Set. Retain
-// does not wait and does not affect a Drain.
+// Retain closes each tunnel for which keep(owner) returns false, gradually over Options.Spread. New tunnels with
+// such an owner are closed immediately. A later call replaces keep and spares any remaining tunnels that the new
+// function accepts. keep is called with a lock held, so it must be fast and must not call the Set's methods.
+// Retain does not wait and does not affect a Drain.
 func (s *Set) Retain(keep func(owner any) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -16,15 +16,17 @@ func (s *Set) Retain(keep func(owner any) bool) {
 	s.closeUnowned(s.spread)
 }
 
-// Recheck is like Retain with the same function, for when its results have changed. It closes the tunnels over the
-// given duration, or over Options.Spread if that is zero.
+// Recheck re-evaluates the keep function last passed to Retain. Call it when that function's results have
+// changed. It closes the rejected tunnels over the given duration, or over Options.Spread if the duration is
+// zero.
 func (s *Set) Recheck(over time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closeUnowned(cmp.Or(over, s.spread))
 }
 
-// CloseIf immediately closes the tunnels for whose owner match returns true. match is called like Retain's keep.
+// CloseIf immediately closes each tunnel for which match(owner) returns true. match is subject to the same
+// restrictions as Retain's keep function.
 func (s *Set) CloseIf(match func(owner any) bool) (closed int) {
 	var matched []liveTunnel
 	s.mu.Lock()
@@ -37,7 +39,8 @@ func (s *Set) CloseIf(match func(owner any) bool) (closed int) {
 	return s.closeSome(matched)
 }
 
-// closeUnowned must be called with mu held.
+// closeUnowned starts closing, over the given duration, the tunnels whose owner s.keep rejects. The caller holds
+// mu.
 func (s *Set) closeUnowned(over time.Duration) {
 	if s.closed || s.keep == nil {
 		return
@@ -54,16 +57,16 @@ func (s *Set) closeUnowned(over time.Duration) {
 	}
 }
 
-// Drain closes all tunnels evenly over the given duration, without waiting. It is for a node that keeps
-// running; a stopping node uses Close. A second call reschedules the remaining tunnels.
+// Drain closes all tunnels evenly over the given duration, without waiting. It is for a node that keeps running;
+// a stopping node uses Close. A second call reschedules the remaining tunnels.
 //
-// Because load balancers notice a drain late, tunnels opened during it are closed in the last tenth of the
-// duration, and then once a second for settleSeconds. Tunnels opened after that remain open: their clients
-// probably have no other node, and many reconnect without backoff.
+// Because load balancers are slow to detect a drain, tunnels opened during the drain are closed in the last
+// tenth of the duration, and then once a second for settleSeconds. Tunnels opened after that remain open: their
+// clients probably have no other node, and many reconnect without backoff.
 //
 // If capacity is non-nil, it returns the number of tunnels that the other nodes can currently accept. Drain
-// closes at most that many per five seconds, except in the last tenth of the duration, when it ignores
-// capacity. capacity is called repeatedly from another goroutine and must be fast.
+// closes at most that many per five seconds, except in the last tenth of the duration, when it ignores capacity.
+// capacity is called repeatedly from another goroutine and must be fast.
 func (s *Set) Drain(over time.Duration, capacity func() int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -197,8 +200,8 @@ func (p *capacityLimiter) take(n int, now time.Time) int {
 	return n
 }
 
-// claim reports whether closeGradually should still close l. Its owner may have been restored, or the Drain
-// canceled.
+// claim reports whether closeGradually should still close l. Since l was queued, its owner may have been
+// restored or the Drain canceled.
 func (s *Set) claim(l liveTunnel, drain chan struct{}) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -40,7 +40,7 @@ var ErrPassedOn = errors.New("tunnel: handed over to another process")
 var ErrEnded = errors.New("tunnel: closed by the proxy")
 
 const (
-	// defaultIdle is the default of timeouts.websocket_idle.
+	// defaultIdle is the default value of the timeouts.websocket_idle setting.
 	defaultIdle = time.Hour
 	// defaultSpread keeps the clients of a removed route from reconnecting all at once, yet is short enough
 	// for an operator waiting for a backend's tunnels to close.

@@ -56,7 +56,8 @@ func (b *body) refer(entries, requests int32) {
 	}
 }
 
-// reserve charges n bytes to the body if the store has room. The caller holds a request's reference.
+// reserve charges n bytes of the store's capacity to the body, and reports whether the store had room. The
+// caller must hold a request reference to b.
 func (b *body) reserve(n int) bool {
 	ok := b.store.reserve(int64(n))
 	if ok {
@@ -78,7 +79,7 @@ func (b *body) account(n int64) {
 	b.store.held.Add(n)
 }
 
-// allocate makes data n bytes long if the store has room.
+// allocate allocates n bytes for b.data, and reports whether the store had room.
 func (b *body) allocate(n int) bool {
 	if !b.reserve(n) {
 		return false

@@ -7,7 +7,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxDelta replaces delta-seconds values that are too large (RFC 9111 section 1.2.2).
+// maxDelta is the upper bound to which delta-seconds values are clamped (RFC 9111 section 1.2.2).
 const maxDelta = 1 << 31 * time.Second
 
 // delta is the argument of a directive such as max-age.

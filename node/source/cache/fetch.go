@@ -62,7 +62,8 @@ func (t *transaction) fetch() *filter.Response {
 		if t.entry != nil && t.entry.removed.Load() { // a purge after the lookup missed the pending entry
 			t.setEntry(nil)
 		}
-		// Otherwise the response is probably private, so forward the client's validators to allow a 304.
+		// Replace the client's validators only if the response is likely to be stored. A response that is
+		// probably private is requested with the client's validators, to allow a 304.
 		t.ownValidators = t.entry != nil || t.detached || t.flight != nil && t.audience != authenticated
 	}
 	requested := time.Now()
@@ -106,8 +107,8 @@ func (t *transaction) fetch() *filter.Response {
 // isServerError reports whether stale-if-error applies to a status (RFC 5861 section 4).
 func isServerError(status int) bool { return status == 500 || status >= 502 && status <= 504 }
 
-// newEntry returns an entry without a body, and its marker if it has Vary. The entry is nil if the response
-// must not be stored.
+// newEntry returns a cache entry without a body and, if the response has a Vary header, a marker entry that
+// lists the Vary names. The entry is nil if the response must not be stored.
 func (t *transaction) newEntry(status int, h *filter.Header, requested time.Time) (e, marker *entry) {
 	f, vary, ok := t.route.assess(status, h, requested, t.now)
 	if !ok || f.audience < t.audience || t.origin.Personal() || !t.selectVariant(vary) {
@@ -181,7 +182,8 @@ func (t *transaction) skipStore(status int) {
 		status != http.StatusTooManyRequests {
 		t.store.discard(t.entry)
 	}
-	// Most uncacheable URLs are never requested concurrently, and their markers would evict responses.
+	// Store an uncacheable marker only when needed: most uncacheable URLs are never requested concurrently, and
+	// their markers would evict cached responses.
 	if status != http.StatusNotModified &&
 		(t.flight.hasWaiters() || t.ownValidators && t.conditional || t.detached || t.flight == nil && t.knownUncacheable()) {
 		t.store.put(t.uncacheableMarker())
@@ -237,7 +239,8 @@ func (t *transaction) refresh() bool {
 	return t.detach()
 }
 
-// detach hands the request's flight to a background fetch of the whole response.
+// detach starts a background fetch of the whole response, which takes over the request's flight and its waiting
+// requests.
 func (t *transaction) detach() bool {
 	rt, store, f := t.route, t.store, t.flight
 	started := t.origin.Detach(func(c *filter.Context, o source.Origin) {

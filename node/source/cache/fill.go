@@ -29,7 +29,8 @@ type fill struct {
 	length  int64 // -1 if unknown
 	limit   int64
 	waiting *flight // may be nil
-	// end is called before the last bytes become readable, so that the client's next request finds the response.
+	// end is called before the last bytes of the body become readable, so that the client's next request finds
+	// the response in the cache.
 	end func(error)
 
 	running sync.WaitGroup
@@ -128,7 +129,7 @@ func (f *fill) join(size int) {
 	f.body.charge(cap(data))
 }
 
-// freeSegments must be called with mu held.
+// freeSegments releases the fill's segments. The caller holds mu.
 func (f *fill) freeSegments() {
 	for _, s := range f.segments {
 		f.body.store.segments.Put(s)

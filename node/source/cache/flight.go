@@ -2,7 +2,7 @@ package cache
 
 import "sync"
 
-// outcome tells the requests that waited for a flight what to do next.
+// outcome tells the requests that waited for a shared in-flight fetch what to do next.
 type outcome uint8
 
 const (
@@ -21,7 +21,8 @@ type flight struct {
 	joined  bool    // guarded by Store.mu
 }
 
-// join returns the key's flight, and whether it is new. The caller must finish a new flight.
+// join returns the in-flight fetch for key, and whether this call created it. If so, the caller must finish the
+// flight.
 func (s *Store) join(route *Route, key []byte) (f *flight, leads bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

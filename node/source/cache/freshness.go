@@ -70,7 +70,8 @@ func (rt *Route) assess(status int, h *filter.Header, requested, received time.T
 		return freshness{}, nil, false
 	}
 	age, validAge := ageOf(h)
-	// Section 4.2.3. Date has a resolution of one second, so the fraction does not count toward the age.
+	// Calculate the initial age as in RFC 9111 section 4.2.3. Date has a resolution of one second, so fractions
+	// of a second do not count toward the apparent age.
 	f.initialAge = max(min(received.Sub(date).Truncate(time.Second), maxDelta), age+received.Sub(requested))
 	if d.noCache || !validAge {
 		f.lifetime, f.neverStale = 0, true
@@ -127,7 +128,7 @@ func varyOf(h *filter.Header) (names []string, ok bool) {
 	return names, len(names) <= maxVary && !slices.Contains(names, "*")
 }
 
-// maxVary limits the names in Vary, each of which costs a pass over the request headers.
+// maxVary is the maximum number of header names in Vary. Each name costs a pass over the request headers.
 const maxVary = 32
 
 func isSeparator(c rune) bool { return c == ',' || c == ' ' || c == '\t' }

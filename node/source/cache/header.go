@@ -26,7 +26,7 @@ func hasPrefix(name []byte, lower string) bool {
 	return len(name) >= len(lower) && http1.EqualFold(name[:len(lower)], lower)
 }
 
-// echoes reports whether a header that is normally stored has the given value.
+// echoes reports whether any response header that would normally be stored has requestID as its value.
 func echoes(h *filter.Header, requestID []byte) bool {
 	for name, value := range h.All {
 		if bytes.Equal(bytes.TrimSpace(value), requestID) && !isPerRequest(name) {

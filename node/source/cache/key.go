@@ -40,8 +40,9 @@ func (rt *Route) appendQuery(out, query []byte, present bool) []byte {
 	return out
 }
 
-// mayMatch reports whether a backend could read a name=value pair as one of names. Backends differ in decoding,
-// case and array syntax, and any spelling outside the key would let a client poison the cache.
+// mayMatch reports whether a backend could interpret the name in a name=value pair as one of names. Backends
+// differ in decoding, case and array syntax, and any spelling omitted from the cache key would let a client
+// poison the cache.
 func mayMatch(pair []byte, names []string) bool {
 	name, _, _ := bytes.Cut(pair, []byte("="))
 	if bytes.ContainsAny(name, "%+") {
@@ -82,7 +83,8 @@ func similar(name []byte, want string) bool {
 	return true
 }
 
-// appendOrigin appends the non-URL information about the requested resource that the proxy sends to the backend.
+// appendOrigin appends to the cache key the other request properties that can affect the backend's response,
+// such as the scheme, the authority, the rewritten path and the traffic split part.
 func (rt *Route) appendOrigin(out []byte, c *filter.Context, part int) []byte {
 	out = append(append(append(out, 0), c.Target.Host...), 0)
 	out = append(append(out, c.Request.Authority()...), 0)
@@ -146,7 +148,8 @@ func appendNormalized(out []byte, name string, value []byte) []byte {
 	}
 }
 
-// appendCookies appends the cookies that belong to the key, and reports whether the backend receives others.
+// appendCookies appends the cookies that are part of the cache key, and reports whether the backend receives any
+// other cookies.
 func (rt *Route) appendCookies(out []byte, h *filter.Header) (_ []byte, others bool) {
 	for name, value := range h.All {
 		if !http1.EqualFold(name, "cookie") {

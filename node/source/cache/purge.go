@@ -9,7 +9,8 @@ import (
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
-// maxPendingPurges is the maximum number of tag purges during a fetch whose response can still be stored.
+// maxPendingPurges is the maximum number of tag purges that can occur during a fetch. Beyond that, the fetched
+// response is not stored.
 const maxPendingPurges = 64
 
 // purge is a compiled fleetv1.Purge.
@@ -74,8 +75,8 @@ func parseTarget(text string) (target, bool) {
 	return target{string(host), string(path), u.RawQuery, u.RawQuery != "" || u.ForceQuery}, err == nil
 }
 
-// selects reports whether e must be removed. The tags of a pending entry are not known yet, so it remembers
-// the purge instead. The caller holds Store.mu.
+// selects reports whether e must be removed. The tags of a pending entry are not known yet, so a tag purge is
+// recorded in the entry instead. The caller holds Store.mu.
 func (p *purge) selects(e *entry) bool {
 	switch {
 	case !model.PurgeCovers(p.scope, e.route.name):

@@ -12,7 +12,7 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxPosition replaces byte positions that are too large.
+// maxPosition is the upper bound to which byte positions in a range are clamped.
 const maxPosition = 1 << 58
 
 // respond serves a stored response.

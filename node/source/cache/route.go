@@ -17,8 +17,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Route is the cache option of one revision of a route. A changed route gets a new Route, which shares no
-// responses with its predecessor.
+// Route is the compiled cache option of one revision of a route. A changed route gets a new Route, which shares
+// no cached responses with its predecessor.
 type Route struct {
 	name          string
 	authenticates bool
@@ -45,8 +45,8 @@ func New(name string, r *resourcev1.Route) *Route {
 	}
 }
 
-// Serve responds from s or from the origin. The result is the origin's own response if its Reader is nil.
-// Serve returns nil if the origin has failed the request.
+// Serve responds from s or from the origin. If the returned response has a nil Reader, it is the origin's
+// response, passed through. Serve returns nil if the origin has failed the request.
 func (rt *Route) Serve(c *filter.Context, s *Store, o source.Origin) (*filter.Response, meter.CacheResult) {
 	t := rt.begin(c, s, o)
 	r := t.serve()

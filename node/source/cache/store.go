@@ -27,8 +27,8 @@ type slot struct {
 	key   string
 }
 
-// An entry is a stored response, or a marker if it has no body. The fields above visited are immutable while
-// the entry is in the store.
+// An entry is a stored response, or a marker if it has no body. The fields declared before the visited field are
+// immutable while the entry is in the store.
 type entry struct {
 	slot
 	url string // a prefix of key
@@ -54,7 +54,8 @@ type entry struct {
 type Store struct {
 	memory   *budget.Budget // may be nil
 	maxBytes atomic.Int64
-	// used includes bodies that are still being filled, or are evicted but still being sent.
+	// used is the store's size in bytes, including bodies that are still being filled and evicted bodies that
+	// are still being sent.
 	used      atomic.Int64
 	held      atomic.Int64 // the part of used referenced by requests, which eviction cannot free
 	evictions atomic.Uint64
@@ -131,8 +132,9 @@ func (s *Store) reserve(n int64) bool {
 	return s.makeRoom(n)
 }
 
-// makeRoom is like reserve, but the caller holds mu. It evicts by SIEVE: the hand moves from old entries to new
-// ones and spares those that were used since its last pass, so a scan of unique URLs mostly evicts itself.
+// makeRoom is like reserve, but the caller holds mu. It uses the SIEVE eviction algorithm: the hand moves from
+// old entries to new ones and spares entries used since its last pass, so a scan of unique URLs mostly evicts
+// its own entries.
 func (s *Store) makeRoom(n int64) bool {
 	limit := s.limit()
 	if n > 0 && s.held.Load()+n > limit { // eviction would not help
@@ -170,8 +172,8 @@ func (s *Store) get(route *Route, key []byte) *entry {
 	return e
 }
 
-// announce returns a pending entry for a response that is about to be fetched. It represents that response in
-// purges and invalidations until it is passed to commit or discard.
+// announce returns a pending entry for a response that is about to be fetched. The entry represents that
+// response in purges and invalidations until it is passed to commit or discard.
 func (s *Store) announce(route *Route, key []byte, urlLength int) *entry {
 	e := &entry{slot: slot{route, string(key)}, pending: true}
 	e.url = e.key[:urlLength]
@@ -199,7 +201,7 @@ func (s *Store) commit(pending, marker, e *entry) bool {
 	return s.insert(e)
 }
 
-// put stores a marker.
+// put stores a marker entry.
 func (s *Store) put(e *entry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,7 +10,8 @@ const (
 	// maxPause is the longest gap between heartbeats that does not suspend the cache. It is shorter than the
 	// time a purge waits for a node.
 	maxPause = 5 * time.Second
-	// pauseSuspension is the time allowed for reaching a control node after a pause.
+	// pauseSuspension is how long the cache stays suspended after a process pause, to give the node time to
+	// reach a control node.
 	pauseSuspension = 5 * time.Second
 )
 
@@ -48,7 +49,8 @@ func (s *suspension) beat(now time.Time) {
 	}
 }
 
-// hides reports whether a response must not be used. After a pause, requests may run before the next beat.
+// hides reports whether a response received at the given time must not be served. It also checks for a process
+// pause, because requests may run before the next heartbeat detects the pause.
 func (s *suspension) hides(received, now time.Time) bool {
 	if s.paused(now) {
 		return true

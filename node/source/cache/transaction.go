@@ -11,8 +11,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// maxWaits limits the flights a request may wait for: one to learn Vary, one for its variant, and one in case
-// that flight's client disconnects.
+// maxWaits is the maximum number of in-flight fetches that a request may wait for: one to learn the Vary header,
+// one for the request's variant, and one in case that fetch's client disconnects.
 const maxWaits = 3
 
 // transaction is the cache's state for one request.
@@ -169,7 +169,8 @@ func (t *transaction) publicHost() []byte {
 	return route.CanonicalHost(nil, t.c.Client.Host)
 }
 
-// parseHeaders parses the request headers. It reports false if any requires a response from the backend.
+// parseHeaders parses the request headers. It reports false if any header requires the request to bypass the
+// cache.
 func (t *transaction) parseHeaders() bool {
 	r := t.c.Request
 	if t.route.authenticates || t.c.Client.Subject != nil || r.Has(http1.Authorization) {
@@ -198,8 +199,9 @@ func (t *transaction) parseHeaders() bool {
 	return true
 }
 
-// forwardedHeader returns the headers as the backend receives them, which is what Vary refers to. It includes
-// identities from auth and the edits of request_headers. The result is nil if the request cannot be forwarded.
+// forwardedHeader returns the headers as the backend receives them, which is what Vary refers to. The result
+// includes identity headers from the auth option and edits from the request_headers option. It is nil if the
+// request cannot be forwarded.
 func (t *transaction) forwardedHeader() *filter.Header {
 	if !t.hasForwarded {
 		own := t.ownValidators
@@ -276,8 +278,8 @@ func (t *transaction) acceptsOnError(e *entry) bool {
 	return window > 0 && e.staleness(t.now) < window
 }
 
-// flightKey returns the key of the request's flight, and of the marker for an uncacheable response. Audiences
-// are separate, because a page is often cacheable only for anonymous clients.
+// flightKey returns the key of the request's in-flight fetch, and of the marker for an uncacheable response.
+// Each audience has its own key, because a page is often cacheable only for anonymous clients.
 func (t *transaction) flightKey() []byte {
 	t.scratch = append(append(t.scratch[:0], t.key...), '\n', byte(t.audience))
 	return t.scratch

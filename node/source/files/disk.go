@@ -15,14 +15,15 @@ import (
 	"github.com/pyserve/pyserve/config/site"
 )
 
-// directory is a node_dir. It is opened for each request, so that it can be replaced or mounted while the node runs.
+// directory is a directory configured by the node_dir setting. It is opened for each request, so that it can be
+// replaced or mounted while the node runs.
 type directory struct {
 	allowed  string // the --allow-files entry that contains the directory
 	relative string
 }
 
-// newDirectory checks a node_dir against --allow-files. A missing directory is accepted, so that it cannot keep a node
-// from starting.
+// newDirectory validates a node_dir path against --allow-files. A missing directory is accepted, so that it
+// cannot prevent a node from starting.
 func newDirectory(path string, allowed []string) (*directory, error) {
 	for _, parent := range allowed {
 		relative, ok := below(parent, path)
@@ -75,7 +76,8 @@ func (d *directory) openRoot() (*os.Root, error) {
 	return allowed.OpenRoot(relative)
 }
 
-// escapes reports whether os.Root rejected a path. That error is not exported, but all others come from the system.
+// escapes reports whether os.Root rejected a path for escaping the root. That error is not exported, but every
+// other error is a syscall.Errno.
 func escapes(err error) bool { return err != nil && !errors.As(err, new(syscall.Errno)) }
 
 func (d *directory) open(q *request) (found bool, err error) {
@@ -107,7 +109,8 @@ func (d *directory) open(q *request) (found bool, err error) {
 	return true, nil
 }
 
-// isCompressed reports whether files of a media type are already compressed, and thus have no siblings.
+// isCompressed reports whether files of a media type are already compressed, and thus have no precompressed
+// variants.
 func isCompressed(kind string) bool {
 	switch kind {
 	case "image/png", "image/jpeg", "image/gif", "image/webp", "image/avif", "application/gzip", "application/zstd":
@@ -154,7 +157,8 @@ type digest struct {
 	err  error
 }
 
-// fill sets f.sum.
+// fill sets f.sum to the file's cached or newly computed hash. For a file larger than maxHashedBytes, it hashes
+// only the size and modification time.
 func (c *digests) fill(f *file) error {
 	if f.size > maxHashedBytes {
 		f.sum = sha256.Sum256(fmt.Appendf(nil, "%d %d", f.size, f.modified.Unix()))

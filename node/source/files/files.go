@@ -29,7 +29,7 @@ type Source struct {
 	mounts   []mount       // in search order
 }
 
-// mount is a set of files below the route.
+// mount is a site or directory served under the route's path.
 type mount struct {
 	volume
 	// key identifies the mount across revisions, and id is its site. Both are empty for node_dir.
@@ -191,7 +191,7 @@ func (s *Source) findIn(v volume, alias string, q *request) (found, isDir bool, 
 	return found, true, err
 }
 
-// findFallback opens the file that replaces a missing one, if any.
+// findFallback opens the fallback file, if any, to serve when the requested file does not exist.
 func (s *Source) findFallback(c *filter.Context, q *request) (volume, error) {
 	name := s.settings.GetFallback()
 	switch {

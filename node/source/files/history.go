@@ -15,8 +15,8 @@ import (
 	"github.com/pyserve/pyserve/config/site"
 )
 
-// history tracks the previous and the upcoming site of each mount, so that a browser with another revision's HTML still
-// gets its assets.
+// history tracks the previous and the upcoming site of each mount, so that a browser that loaded another
+// revision's HTML can still fetch that revision's assets.
 type history struct {
 	file   string // empty if the history is not saved
 	logger *slog.Logger
@@ -38,7 +38,7 @@ type record struct {
 	tree *tree // of Current; nil until the first activation
 }
 
-// neighbor is a site whose files are served for a while after Since.
+// neighbor is a previous or upcoming site. Its files are served for keep_previous, starting at Since.
 type neighbor struct {
 	Site  site.ID   `json:"site"`
 	Since time.Time `json:"since"`
@@ -91,7 +91,7 @@ func (h *history) open(file string, trees *trees, logger *slog.Logger) {
 	h.records.Store(&all)
 }
 
-// neighbors returns the previous and the upcoming site. Each is nil unless it is served.
+// neighbors returns the upcoming and the previous site of a mount. Each is nil if it is absent or has expired.
 func (h *history) neighbors(key string, keep time.Duration) [2]*tree {
 	r := (*h.records.Load())[key]
 	return [2]*tree{r.Upcoming.served(keep), r.Previous.served(keep)}
@@ -114,7 +114,8 @@ func (h *history) activate(sources, withoutHistory []*Source) (changed bool) {
 		for s, m := range uploaded(sources) {
 			r := before[m.key]
 			if r.Current != m.id {
-				// Requests on the replaced generation must still find the new site, if they could before.
+				// Requests still running on the old generation must keep access to the new site if it was
+				// already served as the previous or upcoming site.
 				if r.Previous.Site == m.id && r.Upcoming.Site != m.id {
 					r.Upcoming = r.Previous
 				} else if r.Upcoming.Site != m.id {
@@ -122,7 +123,7 @@ func (h *history) activate(sources, withoutHistory []*Source) (changed bool) {
 				}
 				r.Previous = neighbor{r.Current, time.Now(), r.tree}
 			}
-			// An expired site must not return when keep_previous is raised.
+			// Clear expired sites, so that raising keep_previous does not make them available again.
 			if r.Previous.served(s.keep) == nil {
 				r.Previous = neighbor{}
 			}

@@ -105,7 +105,7 @@ func (l *Library) Digest() string {
 	return l.history.digest
 }
 
-// SetDigest records the bundle whose sources were activated.
+// SetDigest records the digest of the bundle whose sources were activated.
 func (l *Library) SetDigest(digest string) {
 	h := &l.history
 	h.mu.Lock()
@@ -119,8 +119,8 @@ func (l *Library) SetDigest(digest string) {
 // Announce makes the sites of sources the upcoming sites of the same routes, replacing any others.
 func (l *Library) Announce(sources []*Source) { l.history.announce(sources) }
 
-// Renew restarts keep_previous for the other side of an announced change: the upcoming site, or the previous site once the
-// upcoming one is served. Sites that have expired or were forgotten do not return.
+// Renew restarts the keep_previous period of each source's upcoming site and, if that site has become the
+// current site, of the previous site too. It does not restore expired or forgotten sites.
 func (l *Library) Renew(sources []*Source) { l.history.renew(sources) }
 
 // Forget stops serving the previous and upcoming sites of sources.

@@ -111,7 +111,7 @@ func (c *objects) addLarge(sum site.Sum, f *os.File) *object {
 	return o
 }
 
-// reset empties the cache. Open files would keep deleted content on disk.
+// reset empties the cache, so that its open descriptors do not keep deleted files on disk.
 func (c *objects) reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// publicPrefix returns the path at which a route serves its root, or "" if that is unknown.
+// publicPrefix returns the URL path at which a route serves its root directory, or "" if the path is unknown.
 func publicPrefix(route *resourcev1.Route) string {
 	switch {
 	case route.GetRewrite() != nil, route.GetFiles().GetStaticSite() != "":
@@ -22,8 +22,8 @@ func publicPrefix(route *resourcev1.Route) string {
 	return strings.TrimSuffix(cmp.Or(route.GetStripPrefix(), route.GetPath()), "/") + "/"
 }
 
-// ConcernedBy reports whether a purge applies to the previous and upcoming files. A purge of URLs must name one
-// of those files, so that purging an API's responses does not break pages.
+// ConcernedBy reports whether a purge applies to the files of the previous and upcoming sites. A purge by URL or
+// prefix must match one of those files, so that purging an API's responses does not break pages.
 func (s *Source) ConcernedBy(p *fleetv1.Purge) bool {
 	if len(p.GetUrls())+len(p.GetPrefixes()) == 0 {
 		return len(p.GetTags()) == 0
@@ -50,7 +50,8 @@ func (s *Source) servesHost(u *url.URL) bool {
 	})
 }
 
-// hasLeftover reports whether match accepts the public path of any file that is absent from the current site.
+// hasLeftover reports whether match accepts the URL path of any file that is in the previous or upcoming site
+// but not in the current site.
 func (s *Source) hasLeftover(match func(public string) bool) bool {
 	for _, m := range uploaded([]*Source{s}) {
 		for _, t := range s.library.history.neighbors(m.key, s.keep) {

@@ -13,7 +13,7 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// precompressed lists the suffixes of sibling files, in order of preference.
+// precompressed lists the suffixes and content codings of precompressed files, in order of preference.
 var precompressed = [...]struct {
 	suffix string
 	coding compression.Coding
@@ -24,7 +24,7 @@ var precompressed = [...]struct {
 // codings is a set of indexes into precompressed, one bit each.
 type codings uint8
 
-// negotiators selects a content coding for each set of siblings.
+// negotiators holds a content negotiation policy for each combination of available precompressed files.
 type negotiators [1 << len(precompressed)]*compression.Policy
 
 func newNegotiators() (all negotiators) {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// filePermissions hides client addresses from other local users.
+// filePermissions denies access to other local users, because the log contains client addresses.
 const filePermissions = 0o640
 
 // readerPoll is the interval at which a FIFO is polled for a reader.
@@ -30,7 +30,7 @@ type File struct {
 	keep   int
 	target string
 
-	// mu guards the fields below. It is not held during a write, so Close does not wait for a blocked one.
+	// mu guards the fields below. It is not held during writes, so Close does not wait for a blocked write.
 	mu     sync.Mutex
 	file   *os.File // nil after Close, and until a FIFO has a reader
 	closed bool
@@ -145,7 +145,7 @@ func (f *File) reopenIfMoved() (reopened bool, err error) {
 	return true, nil
 }
 
-// rotateIfFull renames the file if it is full, and reports whether it did.
+// rotateIfFull renames the file if it has reached the rotation size, and reports whether it did.
 func (f *File) rotateIfFull(open *os.File) (bool, error) {
 	if f.fullAt == 0 {
 		return false, nil
@@ -169,8 +169,8 @@ func (f *File) rotateIfFull(open *os.File) (bool, error) {
 	return true, nil
 }
 
-// numbered returns the name of the n-th rotated file. It avoids logrotate's PATH.n scheme, so that neither
-// deletes the other's files.
+// numbered returns the name of the n-th rotated file. The name differs from logrotate's PATH.n, so that built-in
+// rotation and logrotate do not delete each other's files.
 func (f *File) numbered(n int) string { return f.target + ".full." + strconv.Itoa(n) }
 
 // swap replaces old with next, unless the File has been closed.

@@ -19,8 +19,8 @@ const (
 	maxMaxValue           = 16 << 10
 	defaultFlushInterval  = 100 * time.Millisecond
 	defaultReportInterval = time.Minute
-	// minEntries is the number of maximum-size entries that the queue must hold. One entry's worth may be
-	// skipped at the end of the ring.
+	// minEntries is the number of maximum-size entries that the queue must hold. It allows for up to one entry's
+	// worth of unused space where the ring wraps around.
 	minEntries = 4
 	// Close gives up after closeStall without progress, or after closeTimeout.
 	closeStall, closeTimeout = 2 * time.Second, 10 * time.Second
@@ -34,8 +34,9 @@ type Options struct {
 	Format Format
 	// Fields lists the fields to log; see [ParseFields]. If nil, the format's defaults are used.
 	Fields []string
-	// Queue is the queue size in bytes, rounded up to a power of two. It must absorb slow writes, at 300 to
-	// 500 bytes per typical entry. The default is 4 MiB and the maximum 1 GiB.
+	// Queue is the queue size in bytes, rounded up to a power of two. The queue must be large enough to buffer
+	// entries during slow writes; a typical entry takes 300 to 500 bytes. The default is 4 MiB and the maximum
+	// is 1 GiB.
 	Queue int
 	// MaxValue is the length in bytes at which values are truncated. The default is 2048 and the maximum 16
 	// KiB.
@@ -45,7 +46,7 @@ type Options struct {
 	// ReportInterval is the minimum interval between warnings about dropped entries or reopen failures. The
 	// default is one minute.
 	ReportInterval time.Duration
-	// Logger, if non-nil, receives these warnings.
+	// Logger, if non-nil, receives warnings about dropped entries and reopen failures.
 	Logger *slog.Logger
 }
 
@@ -141,8 +142,9 @@ func (l *Log) Log(e *Entry) {
 	}
 }
 
-// Reopen triggers an immediate check for a renamed File, instead of the periodic one, and does not wait for
-// it. Entries logged before the call go to the old file. Reopen has no effect on other writers.
+// Reopen triggers an immediate check of whether the File was renamed, ahead of the periodic check, and returns
+// without waiting for the result. Entries logged before the call go to the old file. Reopen has no effect if the
+// writer is not a File.
 func (l *Log) Reopen() {
 	select {
 	case l.reopen <- struct{}{}:

@@ -14,7 +14,8 @@ import (
 const (
 	// logInterval is the minimum interval between log lines for the same kind of failure.
 	logInterval = 10 * time.Second
-	// logGrace delays a summary in case another failure arrives, whose log line is more informative.
+	// logGrace is an additional delay before a summary is logged. If another failure occurs in that time, its
+	// more informative log line replaces the summary.
 	logGrace = time.Second
 )
 
@@ -41,8 +42,8 @@ type Log struct {
 	kinds map[Kind]*state
 }
 
-// Admit reports whether to log a failure and returns the number suppressed since the last line. All calls
-// must use the same clock.
+// Admit reports whether to log a failure and, if so, returns the number of failures of that kind suppressed
+// since the last log line. All calls must use the same clock.
 func (n *Log) Admit(s Kind, level slog.Level, now time.Time) (withheld uint64, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -63,7 +64,7 @@ func (n *Log) Admit(s Kind, level slog.Level, now time.Time) (withheld uint64, o
 	return withheld, true
 }
 
-// summary reports suppressed failures that no later line has covered.
+// summary holds the count of suppressed failures that no log line has reported yet.
 type summary struct {
 	Kind
 	state
@@ -95,7 +96,7 @@ func (n *Log) report(now time.Time) {
 	}
 }
 
-// Run logs summaries until done is closed, then flushes the rest.
+// Run logs summaries of suppressed failures until done is closed, then flushes the pending summaries.
 func (n *Log) Run(done <-chan struct{}) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()

@@ -11,7 +11,7 @@ type Attempts struct {
 	shards atomic.Pointer[[]attemptCounters]
 }
 
-// Attempt results. Both a 5xx response and no response count as failed.
+// Attempt results. An attempt counts as failed if it gets a 5xx response or no response.
 const (
 	succeeded = iota
 	refused   // 4xx, or canceled by the client
@@ -39,7 +39,7 @@ func (a *Attempts) Ended(shard uint32, status int, took time.Duration) {
 	(*shards)[shard&uint32(len(*shards)-1)][result][bucket(took)].Add(1)
 }
 
-// create allocates the counters. Concurrent callers get the same ones.
+// create allocates the counters. Concurrent callers all get the same counters.
 func (a *Attempts) create() *[]attemptCounters {
 	shards := make([]attemptCounters, shardsFor(0))
 	a.shards.CompareAndSwap(nil, &shards)

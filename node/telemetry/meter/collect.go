@@ -65,7 +65,8 @@ func (s *Set) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// used returns a snapshot of the routes with counters, so that a slow scrape need not hold the lock.
+// used returns a snapshot of the routes whose counters have been allocated, so that a slow scrape need not hold
+// the lock.
 func (s *Set) used() []*Route {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -7,7 +7,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// exemplarAge is the minimum lifetime of an exemplar, so that not every traced request allocates one.
+// exemplarAge is the minimum age at which an exemplar is replaced, which avoids an allocation for every traced
+// request.
 const exemplarAge = time.Second
 
 // exemplars holds a recent traced request for each bucket, or nil.

@@ -70,7 +70,7 @@ func (o Options) validate() error {
 	return nil
 }
 
-// checkLabels rejects label values that would break scraping.
+// checkLabels rejects label values that would cause a Prometheus scrape to fail.
 func checkLabels(labels []string) error {
 	seen := map[string]bool{unknown: true}
 	for _, label := range labels {
@@ -129,7 +129,8 @@ func NewSet(o Options) (*Set, error) {
 	return s, nil
 }
 
-// shardsFor rounds up to a power of two, so that a mask maps any number to a shard.
+// shardsFor returns the shard count for n cores, or for GOMAXPROCS if n is 0. The count is a power of two, so
+// that a bit mask maps any number to a shard.
 func shardsFor(n int) int {
 	if n == 0 {
 		n = runtime.GOMAXPROCS(0)
@@ -204,7 +205,7 @@ func (s *Set) AddInFlight(shard uint32, delta int) {
 // RequestsInFlight returns the number of in-flight requests.
 func (s *Set) RequestsInFlight() uint64 {
 	var started, ended uint64
-	// Read finished before started, so that the difference cannot be negative.
+	// Read the finished counters before the started counters, so that the difference cannot be negative.
 	for i := range s.gauges {
 		ended += s.gauges[i].finished.Load()
 	}

@@ -72,7 +72,8 @@ func (r *Route) Ended(shard uint32, status int, took time.Duration, received, se
 	c.addBytes(received, sent)
 }
 
-// Transferred counts the bytes of a TCP connection, which Ended already counted when it was established.
+// Transferred counts the bytes transferred over a TCP connection. The connection itself is counted by Ended when
+// it is established.
 func (r *Route) Transferred(shard uint32, received, sent int64) {
 	r.shardCounters(shard).addBytes(received, sent)
 }

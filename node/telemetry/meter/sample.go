@@ -18,8 +18,8 @@ type Counts struct {
 	// Failures counts failed requests by class (see Options.Classes), and GRPC counts gRPC calls by status.
 	Failures [maxClasses + 1]uint64
 	GRPC     [len(model.GRPCStatuses)]uint64
-	// CacheHits counts responses served from the cache without waiting for a backend's response, and
-	// CacheMisses the other cacheable requests.
+	// CacheHits counts responses served from the cache without waiting for a backend's response. CacheMisses
+	// counts all other cacheable requests.
 	CacheHits, CacheMisses uint64
 	// Received and Sent are body bytes from and to clients.
 	Received, Sent uint64
@@ -42,8 +42,8 @@ type Selection uint8
 const (
 	// Busiest selects the routes with the most requests since startup.
 	Busiest Selection = iota
-	// Recent selects the routes with the most requests since the previous Sample with Recent. An error counts
-	// as ten requests.
+	// Recent selects the routes with the most requests since the previous Sample call that used Recent. Each
+	// error counts as ten requests.
 	Recent
 )
 
@@ -53,8 +53,8 @@ type candidate struct {
 	requests uint64 // sort key
 }
 
-// Sample returns the totals over all routes, the counters of the top limit routes in order, and the number of
-// routes with counts. Forgotten routes are excluded.
+// Sample returns the totals over all routes, the counters of at most limit top-ranked routes in descending
+// order, and the number of routes that have counted anything. Routes removed by Forget are excluded.
 func (s *Set) Sample(limit int, by Selection) (all Counts, selected []RouteCounts, used int) {
 	var candidates []candidate
 	for _, r := range s.used() {

@@ -10,12 +10,13 @@ import (
 const (
 	// maxSegments is the number of path segments examined. The rest collapse to "*".
 	maxSegments = 8
-	// maxWords is the limit on distinct words at one position. More than that suggests names of users or
-	// products.
+	// maxWords is the maximum number of distinct repeated words at one path position. A position with more words
+	// probably holds user or product names, and is masked.
 	maxWords = 30
 	// maxLetters is the maximum word length.
 	maxLetters = 16
-	// maxConsonants is the limit on consecutive consonants, which random strings soon exceed.
+	// maxConsonants is the maximum number of consecutive consonants in a word. Random strings usually exceed
+	// this limit.
 	maxConsonants = 4
 )
 
@@ -29,7 +30,7 @@ type Path struct {
 // hidden is the placeholder for a masked segment.
 const hidden = "*"
 
-// place is a segment under a parent shape.
+// place identifies a path segment by its text and the shape of the path that precedes it.
 type place struct {
 	parent  int32
 	segment string

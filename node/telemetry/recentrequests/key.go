@@ -29,7 +29,8 @@ type Key struct {
 
 	query  []byte
 	fields []field
-	// otherFields and otherParameters hold hashes of the names whose values were not stored.
+	// otherFields and otherParameters hold the name hashes of the headers and query parameters whose values were
+	// not stored.
 	otherFields, otherParameters hashes
 
 	compared []string // see Compare
@@ -43,8 +44,8 @@ func (k *Key) Reset() {
 	*k = Key{query: k.query[:0], fields: k.fields[:0], otherFields: k.otherFields[:0], otherParameters: k.otherParameters[:0]}
 }
 
-// AddField adds a header. If no route matches on it, only a hash of its name is stored, which can later prove
-// that a request lacked a given header.
+// AddField adds a header. If no route matches on the header, only a hash of its name is stored, so that Lacks
+// can still determine which headers were absent.
 func (k *Key) AddField(a *SampledFields, name, value []byte) {
 	matches := func(header string) bool { return strings.EqualFold(header, string(name)) }
 	if len(value) > maxValue || !slices.ContainsFunc(a.Headers, matches) {
@@ -104,7 +105,7 @@ func (k *Key) Read(encoded []byte) {
 	}
 }
 
-// Compare starts matching against routes that use the given query parameters.
+// Compare prepares k for matching against routes that use the given query parameters, and resets Unsure.
 func (k *Key) Compare(parameters []string) { k.compared, k.unsure = parameters, false }
 
 // Unsure reports whether matching needed a value that was not stored, which invalidates the result.

@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// MaxAge is the retention period for keys. Tidy frees older ones.
+	// MaxAge is the retention period for sampled keys. Tidy frees expired keys.
 	MaxAge = time.Hour
 
 	minutes = int(MaxAge / time.Minute)
-	// firstBytes and otherBytes are the per-minute budgets for each route's first key and for the rest. An
-	// hour takes 7.5 MiB.
+	// firstBytes and otherBytes are the per-minute memory budgets for the routes' first keys and for all other
+	// keys, respectively. A full hour takes 7.5 MiB.
 	firstBytes, otherBytes = 32 << 10, 96 << 10
 	// maxKey is the maximum key length. Longer keys are dropped.
 	maxKey = 4 << 10
@@ -41,7 +41,8 @@ type Sample struct {
 	mu sync.Mutex // acquired only for sampled requests, and once a minute per shard
 	// ring is indexed by minute number modulo its length.
 	ring [minutes]slot
-	// interval is the sampling rate: one in interval requests is sampled, in addition to each route's first.
+	// interval is the sampling interval: one of every interval requests is sampled, in addition to each route's
+	// first request per minute.
 	interval uint32
 	current  uint32 // the latest minute
 }
@@ -116,7 +117,8 @@ func (s *Sample) pick(m *Mark, c *shard, minute uint32) Choice {
 	return choice
 }
 
-// restart draws the number of requests to skip, so that each is sampled with equal probability.
+// restart resets a shard's countdown to a random number of requests to skip, chosen so that every request is
+// sampled with equal probability.
 func (s *Sample) restart(c *shard, minute uint32) (countdown uint64) {
 	c.weight = s.interval
 	skip := rand.ExpFloat64() / -math.Log1p(-1/float64(s.interval)) // 0 for an interval of 1
@@ -143,7 +145,7 @@ func (s *Sample) slot(minute uint32) *slot {
 	return at
 }
 
-// nextInterval returns the interval at which last minute's traffic would fill half of a slot.
+// nextInterval returns the sampling interval at which the previous minute's traffic would fill half of a slot.
 func (s *Sample) nextInterval(minute uint32) uint32 {
 	last := &s.ring[s.current%uint32(minutes)]
 	if minute != s.current+1 {
@@ -174,7 +176,7 @@ func (s *Sample) Keep(c Choice, at time.Time, key []byte) {
 	now.others = appendKey(now.others, c.weight, key)
 }
 
-// All returns a snapshot of the last hour's keys with their weights, and the age of the oldest.
+// All returns a snapshot of the last hour's keys with their weights, and the age of the oldest key.
 func (s *Sample) All(now time.Time) (keys iter.Seq2[uint32, []byte], span time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

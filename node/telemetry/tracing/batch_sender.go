@@ -50,7 +50,8 @@ type logState struct {
 	logged, seen time.Time
 }
 
-// sendNext sends the held batch, or else the next batch. It reports whether the collector accepted a batch.
+// sendNext sends the batch that is awaiting a retry, if any, or else the next queued batch. It reports whether
+// the collector accepted a batch.
 func (s *batchSender) sendNext(lifetime context.Context) bool {
 	s.setDestination(s.exporter.destination())
 	if time.Now().Before(s.retryAt) {
@@ -81,7 +82,7 @@ func (s *batchSender) sendNext(lifetime context.Context) bool {
 	return true
 }
 
-// handleFailure delays the next export, and drops the held batch unless it can be retried.
+// handleFailure delays the next export, and drops the failed batch unless it can be retried.
 func (s *batchSender) handleFailure(err error) {
 	now := time.Now()
 	retryable, ok := errors.AsType[*retryableError](err)
@@ -100,7 +101,8 @@ func (s *batchSender) handleFailure(err error) {
 	s.log(logDropped, err.Error())
 }
 
-// log writes a warning at most once per logInterval. Consecutive repeats of a reason are suppressed.
+// log writes a given warning at most once per logInterval. It also suppresses the warning while the same reason
+// keeps recurring.
 func (s *batchSender) log(message, reason string) {
 	now, state := time.Now(), s.logged[message]
 	recurring := reason == state.reason && now.Sub(state.seen) < logInterval
@@ -123,14 +125,14 @@ func (s *batchSender) redact(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxReason)], "")
 }
 
-// drop discards the held batch.
+// drop discards the current batch and counts its spans as dropped.
 func (s *batchSender) drop() {
 	s.exporter.addCounts(0, s.held.count)
 	s.held = batch{}
 }
 
-// setDestination switches to another collector, which inherits the held batch. If to is nil, it only closes
-// the client.
+// setDestination switches to another collector, which also receives any batch awaiting a retry. If to is nil,
+// setDestination only closes the client.
 func (s *batchSender) setDestination(to *destination) {
 	if to == s.to {
 		return

@@ -30,7 +30,7 @@ type Collector struct {
 	URL *url.URL // http or https, with a port
 	// HTTP selects OTLP/HTTP. Otherwise OTLP/gRPC is used, and URL has no path.
 	HTTP bool
-	// TLS configures https. If nil, the system CAs are used.
+	// TLS is the client TLS config for an https URL. If nil, the system CAs are used.
 	TLS *tls.Config
 	// Headers are sent with each request. Names are lowercase.
 	Headers map[string]string
@@ -48,7 +48,8 @@ type client interface {
 	close()
 }
 
-// partialSuccess is an ExportTracePartialSuccess. A message without rejected spans is a warning.
+// partialSuccess is an OTLP ExportTracePartialSuccess. If no spans were rejected, a non-empty message is a
+// warning from the collector.
 type partialSuccess struct {
 	rejected int64
 	message  string

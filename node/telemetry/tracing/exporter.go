@@ -175,8 +175,8 @@ func (e *Exporter) take(resource []byte) batch {
 	return batch{appendExport(make([]byte, 0, len(spans)+len(resource)+64), resource, spans), count, time.Now()}
 }
 
-// splitSpans returns the size and number of the leading spans that fit in maxBatch. maxText keeps each span
-// far smaller.
+// splitSpans returns the size and number of the leading spans that fit in maxBatch. A single span always fits,
+// because attribute values are limited to maxText.
 func splitSpans(spans []byte) (size, count int) {
 	for {
 		_, _, n := protowire.ConsumeField(spans[size:])

@@ -49,8 +49,9 @@ type attempt struct {
 	begun time.Time
 }
 
-// Begin starts the server span. parent is the request's traceparent, or nil. An untrusted client gets a new trace that
-// links to its span, so it can neither force sampling nor add spans to other traces.
+// Begin starts the server span. parent is the request's traceparent, or nil. A request from an untrusted client
+// starts a new trace with a link to the client's span, so the client can neither force sampling nor add spans to
+// other traces.
 func (p *Policy) Begin(begun time.Time, parent []byte, trusted bool) *Request {
 	r := p.requests.Get().(*Request)
 	*r = Request{policy: p, begun: begun, spans: r.spans[:0], body: r.body[:0]}
@@ -117,7 +118,8 @@ func (r *Request) End(s *RequestSpan) {
 	}
 }
 
-// maxPooled keeps the large buffers of requests with many attempts out of the pool.
+// maxPooled is the maximum size of a pooled buffer. Requests with many attempts can grow larger buffers, which
+// are not reused.
 const maxPooled = 16 << 10
 
 // add appends the encoded span in r.body to r.spans.

@@ -28,7 +28,7 @@ func (l *Latency) Observe(now, took time.Duration) {
 		old := l.state.Load()
 		mean := float64(took) / float64(time.Second)
 		if known := decayed(old, now); known > mean {
-			// The new value replaces the part of the old one that has decayed.
+			// Give the new measurement the weight that the old mean has lost through decay.
 			keep := kept(old, now)
 			mean = known + mean*(1-keep)
 		}

@@ -61,9 +61,10 @@ func (s *leastLatency) Next() int {
 	return i
 }
 
-// preferSecond compares candidates of different weights. The second wins if its weighted waiting time,
-// including this request, is lower, or if it is twice as fast and no busier for its weight. Simply dividing
-// latency by weight would send all sequential requests to the heaviest backend.
+// preferSecond reports whether candidate j is preferable to candidate i when their weights differ. Candidate j
+// wins if its weighted waiting time, including this request, is lower, or if it is more than twice as fast and
+// its weighted load is no higher. Simply dividing latency by weight would send all sequential requests to the
+// backend with the highest weight.
 func (s *leastLatency) preferSecond(i, j int) bool {
 	loadI, loadJ := float64(s.Load.InFlight(i)), float64(s.Load.InFlight(j)+1)
 	latencyI, latencyJ := s.Load.Cost(i)/(loadI+1), s.Load.Cost(j)/loadJ

@@ -3,8 +3,8 @@ package balance
 import "math"
 
 const (
-	// maxFlat is the maximum number of members that a Rendezvous compares directly. Larger sets are divided
-	// into buckets, so crossing this size moves nearly every hash.
+	// maxFlat is the maximum number of members that a Rendezvous compares directly. Larger sets are divided into
+	// buckets, so crossing this threshold remaps nearly every hash.
 	maxFlat = 128
 	buckets = 64
 )

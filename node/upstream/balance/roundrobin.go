@@ -23,9 +23,9 @@ type RoundRobin struct {
 }
 
 // NewRoundRobin returns a round robin over weights, which it does not retain. Indices of weight 0 are never
-// returned. Weights are reduced by their GCD. A schedule longer than 65,536 slots, or 1,024 per weight, is
-// scaled down; shares are then accurate to one slot, and each index keeps at least one. It runs in O(slots ·
-// log len(weights)).
+// returned. Weights are reduced by their GCD. A schedule longer than 65,536 slots, or 1,024 slots per index, is
+// scaled down; shares are then accurate to one slot, and each index keeps at least one slot. NewRoundRobin takes
+// O(slots · log len(weights)) time.
 func NewRoundRobin(weights []uint32) *RoundRobin {
 	if only, ok := single(weights); ok { // fast path: most pools have one backend, and there may be many pools
 		return &RoundRobin{schedule: []uint32{only}}
@@ -156,7 +156,7 @@ func spread(slots []uint64) []uint32 {
 		schedule = append(schedule, i)
 		turn[i]++
 		if turn[i] < slots[i] {
-			// A window that is already open has to wait for the next slot.
+			// If the next window is already open, the index becomes eligible again at the next slot.
 			at := max(t+1, turn[i]*n/slots[i])
 			link[i], opens[at] = opens[at], i+1
 		}
@@ -172,8 +172,8 @@ type window struct {
 	index          uint32
 }
 
-// before orders windows by deadline, then narrowest first. A narrow window belongs to a heavy index, which
-// would otherwise get two turns in a row. The index breaks ties.
+// before orders windows by deadline, then narrowest first. A narrow window belongs to an index with a high
+// weight, which would otherwise get two turns in a row. Remaining ties are broken by index.
 func (w window) before(other window) bool {
 	if w.closes != other.closes {
 		return w.closes < other.closes

@@ -38,16 +38,17 @@ func (t *Table) At(h uint64) int {
 }
 
 const (
-	// slotsPerMember keeps Maglev shares within about 1% of each other and limits disruption when members
-	// change, without using too much memory per pool.
+	// slotsPerMember is the target number of Maglev table slots per member. It keeps the members' shares within
+	// about 1% of each other and limits remapping when members change, without using too much memory per pool.
 	slotsPerMember = 100
-	// pointsPerMember is the equivalent for a ring. Shares are typically 6% off (1/√points), and up to about
-	// 20% in the worst case.
+	// pointsPerMember is the average number of points per member on a hash ring. A member's share typically
+	// deviates from its target by 6% (1/√points), and by about 20% in the worst case.
 	pointsPerMember = 256
 )
 
-// sizes are prime, so that every step size visits all slots. Changing size, at 163 and 2,621 members, moves
-// nearly every hash. A single size would either cost small pools 1 MiB or give large pools uneven shares.
+// sizes lists the Maglev table sizes. They are prime, so that every step size visits all slots. Switching to the
+// next size, at 163 and 2,621 members, remaps nearly every hash. A single size would either cost small pools 1
+// MiB or give large pools uneven shares.
 var sizes = [...]int{16381, 262139, 1048573}
 
 // NewMaglev returns a Maglev table (Eisenbud et al., NSDI 2016, section 3.4): members take turns claiming the

@@ -68,8 +68,8 @@ type share struct {
 	granted chan struct{} // closed when slots first becomes positive
 }
 
-// NewSharer returns a Sharer for the named node. If call is nil, the node is standalone and gets every limit in
-// full.
+// NewSharer returns a Sharer for the named node. If call is nil, the node is standalone and its share is always
+// the whole limit.
 func NewSharer(self string, call Call) *Sharer {
 	s := &Sharer{
 		self: self, process: rand.Uint64(), call: call, wake: make(chan struct{}, 1),
@@ -87,8 +87,8 @@ func (s *Sharer) SetMembers(m Members) {
 	maps.DeleteFunc(s.unreachable, func(name string, _ time.Time) bool { return !s.view.isLive(name) })
 }
 
-// Prepare requests shares of the limits that are not live yet, and waits briefly for them, so that the first requests
-// of a revision are not rejected. It replaces the limits of an earlier call.
+// Prepare requests shares of the limits that are not in use yet, and waits briefly for the shares, so that the
+// first requests of a revision are not rejected. It replaces the limits passed to an earlier Prepare call.
 func (s *Sharer) Prepare(limits []Limit) {
 	s.mu.Lock()
 	added := s.setLimits(append(slices.Clone(s.live), limits...))
@@ -108,7 +108,7 @@ func (s *Sharer) Prepare(limits []Limit) {
 	}
 }
 
-// Use replaces the live and the prepared limits.
+// Use sets the limits in use and discards any other limits passed to Prepare.
 func (s *Sharer) Use(limits []Limit) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -211,8 +211,8 @@ func (s *Sharer) coordinator() string {
 	return s.self
 }
 
-// coordinate updates the ledger and this node's own shares, and pings the nodes that do not report, which may have no
-// limits. The caller holds mu.
+// coordinate updates the ledger and this node's own shares, and pings the nodes that send no reports, since
+// those nodes may simply have no limits. The caller holds mu.
 func (s *Sharer) coordinate(ctx context.Context, now time.Time) {
 	if s.reporting {
 		return // the previous coordinator may still raise this node's shares

@@ -3,9 +3,9 @@ package concurrency
 import "math"
 
 const (
-	// smoothing is the weight of the latest sample in the averages.
+	// smoothing is the weight of the latest sample in the moving averages of demand.
 	smoothing = 0.25
-	// peakDecay is the factor by which the peak falls with each sample.
+	// peakDecay is the factor by which the peak demand decays with each sample.
 	peakDecay = 0.95
 	// negligible is the demand below which a node needs no slot.
 	negligible = 0.05

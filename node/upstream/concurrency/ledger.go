@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// silenceTimeout is the time without a message, in addition to one interval, after which a node counts as
-	// silent.
+	// silenceTimeout is added to the report interval to give the time without a message after which a node is
+	// considered silent.
 	silenceTimeout = time.Second
 	// gracePeriod is how long a silent node is assumed to use all slots it may hold. An isolated node uses this
 	// time to shrink to an equal share.
@@ -48,7 +48,7 @@ type holding struct {
 	target             int
 }
 
-// targets records when a limit's holdings were last given a target.
+// targets records when the target shares of a limit were last computed, and for how many holders.
 type targets struct {
 	at      time.Time
 	holders int
@@ -170,7 +170,8 @@ func (l *ledger) grant(node string, m *peerv1.SlotReport, v *view, now time.Time
 	return shares
 }
 
-// allowed returns the part of own's target that no other process holds.
+// allowed returns the number of slots to grant to own: its target share, capped at the slots that no other
+// process holds.
 func (l *ledger) allowed(limit uint64, own *holding, v *view, now time.Time) int {
 	type holder struct {
 		process
@@ -203,8 +204,9 @@ func (l *ledger) allowed(limit uint64, own *holding, v *view, now time.Time) int
 	return max(0, min(own.target, capacity-(heldByHeard-own.held)))
 }
 
-// divide sets the targets by max-min fairness: first up to each average demand, then up to each peak, and the rest
-// equally, so that an idle node can admit its next request.
+// divide sets the holders' target shares by max-min fairness: first up to each holder's average demand, then up
+// to its peak demand. The remaining capacity is divided equally, so that an idle node can admit its next
+// request.
 func divide(capacity int, holdings []*holding) {
 	for _, h := range holdings {
 		h.target = 0
@@ -215,7 +217,7 @@ func divide(capacity int, holdings []*holding) {
 	fill(capacity, holdings, func(*holding) int { return total })
 }
 
-// fill raises the targets evenly towards their demands, and returns the remaining capacity.
+// fill raises each holder's target share evenly towards its demand, and returns the remaining capacity.
 func fill(capacity int, holdings []*holding, demand func(*holding) int) int {
 	for capacity > 0 {
 		short := 0

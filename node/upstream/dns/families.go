@@ -11,7 +11,8 @@ import (
 const (
 	// familySamples is the number of addresses tried when testing an address family.
 	familySamples = 3
-	// familyDelay is how long a test waits for one family after the other has connected (RFC 8305 section 5).
+	// familyDelay is how long a connectivity test waits for one address family after the other has connected
+	// (RFC 8305 section 5).
 	familyDelay   = 250 * time.Millisecond
 	familyTimeout = time.Second
 )
@@ -28,8 +29,9 @@ func familyOf(r Record) int {
 	return 1
 }
 
-// filter omits the records of a family that has never accepted a connection while the other has. If retest is
-// set and neither family accepts connections now, both are reset, since the server may come back on either.
+// filter omits the records of an address family that has never accepted a connection, provided that the other
+// family has. If retest is set and neither family accepts connections now, filter resets the state of both,
+// since the server may come back on either family.
 func (f *families) filter(ctx context.Context, o *Options, records []Record, retest bool) []Record {
 	var byFamily [2][]Record
 	for _, r := range records {

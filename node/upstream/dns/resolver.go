@@ -25,7 +25,8 @@ type Record struct {
 // Resolver looks up names. If a name has no records, it returns an empty result or a *net.DNSError with IsNotFound.
 // The TTL is zero if unknown. It must respect ctx and be safe for concurrent use.
 type Resolver interface {
-	// LookupHost returns a host's addresses. If one address family fails, it returns both addresses and an error.
+	// LookupHost returns a host's addresses. If the lookup fails for one address family, it returns the other
+	// family's addresses along with the error.
 	LookupHost(ctx context.Context, host string) (found []netip.Addr, ttl time.Duration, err error)
 	// LookupSRV returns a record for each address of each target. A target whose lookup failed has a record with an
 	// invalid IP address.
@@ -35,7 +36,8 @@ type Resolver interface {
 // System is the pure Go resolver, including /etc/hosts and search domains. The cgo resolver exposes no TTLs,
 // and holds a thread per lookup even after cancellation.
 type System struct {
-	// Strict aborts a lookup if a search domain fails, because the name may denote a different host in the next one.
+	// Strict aborts a lookup if the query for one search domain fails, because the name may refer to a different
+	// host in the next search domain.
 	Strict bool
 
 	server string // replaces the configured name servers in tests
@@ -149,7 +151,7 @@ func notFound(err error) bool {
 	return errors.Is(err, errNoAddress) || errors.As(err, &dns) && dns.IsNotFound || errors.As(err, &address)
 }
 
-// Error means that a name could not be resolved.
+// Error reports a failure to resolve a name.
 type Error struct {
 	Host string
 	Err  error

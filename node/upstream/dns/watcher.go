@@ -29,13 +29,15 @@ const (
 	// sometimes deleted by mistake, but a released address may be reassigned. After other lookup failures, addresses
 	// are kept indefinitely.
 	keepGone = 10 * time.Minute
-	// lenientAfter is the number of consecutive failures before a name with known addresses falls back to the lenient
-	// resolver. Some systems have a search domain that never responds.
+	// lenientAfter is the number of consecutive lookup failures after which a name with known addresses falls
+	// back to Options.Lenient. Some systems have a search domain whose name server never responds.
 	lenientAfter = 6
-	// rotatingAfter is the number of consecutive answers with replaced addresses after which a name counts as rotating,
-	// as a CDN's does. It is then looked up every MaxInterval, since each new address costs probes and connections.
+	// rotatingAfter is the number of consecutive answers with replaced addresses after which a name is
+	// considered to rotate its addresses, as CDN names do. Such a name is looked up only every MaxInterval,
+	// since each new address costs health probes and connections.
 	rotatingAfter = 5
-	// restoreAfter is how long the first lookup may take before the answer from before a restart is used.
+	// restoreAfter is the time to wait for the first lookup before falling back to the answer saved before a
+	// restart.
 	restoreAfter = 500 * time.Millisecond
 )
 
@@ -48,7 +50,7 @@ type Options struct {
 	Slots chan struct{}
 	// Random returns a number in [0, n). It is called concurrently.
 	Random func(n int64) int64
-	// Dial tests address families.
+	// Dial opens the connections that test whether an address family is reachable.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
@@ -64,7 +66,7 @@ type Answer struct {
 	Records []Record `json:"records"`
 	// Resolved is the time of the last successful lookup.
 	Resolved time.Time `json:"resolved"`
-	// Err is set if the last lookup failed. Any records are from an earlier one.
+	// Err is set if the last lookup failed. In that case Records, if any, come from an earlier lookup.
 	Err *Error `json:"-"`
 }
 
@@ -124,7 +126,7 @@ func (w *Watcher) Stop() {
 	<-w.done
 }
 
-// Current returns the current answer, or nil before the first.
+// Current returns the current answer, or nil if there is no answer yet.
 func (w *Watcher) Current() *Answer { return w.current.Load() }
 
 // Refresh requests an early lookup, because a dial has failed. It does not block.
@@ -198,7 +200,8 @@ func (w *Watcher) step(ctx context.Context, dialFailed bool) {
 	w.publish(&Answer{Records: w.families.filter(ctx, w.options, w.found, dialFailed), Resolved: w.foundAt})
 }
 
-// restoreIfSlow publishes the answer from before a restart after restoreAfter, unless stop is called first.
+// restoreIfSlow publishes the answer saved before a restart once restoreAfter has elapsed, unless stop is called
+// first.
 func (w *Watcher) restoreIfSlow() (stop func()) {
 	if w.current.Load() != nil || len(w.found) == 0 {
 		return func() {}
@@ -348,7 +351,8 @@ func (w *Watcher) pause() time.Duration {
 
 func compareAddresses(a, b Record) int { return a.Address.Compare(b.Address) }
 
-// sorted sorts records, which name servers shuffle, and keeps the best record of each address.
+// sorted sorts records by address, since name servers shuffle them. Among records with the same address, it
+// keeps the one with the lowest priority value, then the highest weight.
 func sorted(records []Record) []Record {
 	slices.SortFunc(records, func(a, b Record) int {
 		return cmp.Or(compareAddresses(a, b), cmp.Compare(a.Priority, b.Priority), cmp.Compare(b.Weight, a.Weight),

@@ -16,16 +16,18 @@ const (
 	MaxMessage = 560
 	// tidyInterval is the interval between calls to Table.Tidy.
 	tidyInterval = time.Minute
-	// maxAhead is the maximum forward clock skew of another node. A vote from further in the future would
-	// block its successors for too long.
+	// maxAhead is the maximum forward clock skew accepted from another node. A vote dated further in the future
+	// would block that node's later votes for too long.
 	maxAhead = 24 * time.Hour
-	// With more than maxFrequentChecks failing backends, distrust is reevaluated only once per
-	// distrustInterval.
+	// With more than maxFrequentChecks failing backends, the node reevaluates whether to distrust its own probes
+	// at most once per distrustInterval.
 	distrustInterval  = 250 * time.Millisecond
 	maxFrequentChecks = 64
-	// A lone node with more than maxBurst backends spreads their probes over the whole interval.
+	// A standalone node with more than maxBurst backends spreads their probes over the whole health check
+	// interval.
 	maxBurst = 100
-	// voteTime is the time that gossip needs per new check in a burst, to deliver its votes to 100 nodes.
+	// voteTime is the estimated time for gossip to deliver the votes on one health check to 100 nodes. It is
+	// added once per check when many checks are created at once.
 	voteTime = 3 * time.Millisecond
 )
 
@@ -207,7 +209,8 @@ func (p *Prober) rotate(messages []vote.SignedMessage) []vote.SignedMessage {
 	return slices.Concat(messages[start:], messages[:start])
 }
 
-// expectVotes registers a new check. The caller holds mu.
+// expectVotes registers a new health check in the vote table and extends the deadline for receiving its votes.
+// The caller holds mu.
 func (p *Prober) expectVotes(key vote.Key, now time.Time) {
 	p.table.Expect(key)
 	if earliest := now.Add(-firstVote); p.votesDue.Before(earliest) { // the grace period covers a small burst
@@ -329,8 +332,8 @@ func (p *Prober) setLatest(w *watch, r result) {
 	}
 }
 
-// updateDistrust reevaluates whether this node distrusts its probes, and republishes the affected votes on a
-// change. The caller holds mu.
+// updateDistrust reevaluates whether this node distrusts its own probe results, and republishes the affected
+// votes if the outcome changes. The caller holds mu.
 func (p *Prober) updateDistrust(now time.Time) {
 	if p.passing == 0 && len(p.failing) > maxFrequentChecks && now.Sub(p.distrustChecked) < distrustInterval {
 		return

@@ -6,9 +6,9 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/vote"
 )
 
-// PublishEjection notifies other nodes of an outlier ejection. It is sent as a vote on key, which must not be
-// a check's key, and remains valid for about the given duration. A node that distrusts itself publishes
-// nothing.
+// PublishEjection notifies other nodes of an outlier ejection. The ejection is sent as a vote on key, which must
+// not be a health check's key, and remains valid for about the given duration. A node that suspects a local
+// network failure publishes nothing.
 func (p *Prober) PublishEjection(key vote.Key, reason string, lasts time.Duration) {
 	now := time.Now()
 	p.mu.Lock()
@@ -52,8 +52,8 @@ func (p *Prober) UnwatchEjections(key vote.Key) {
 	p.table.Forget(key)
 }
 
-// RemoteEjections returns the number of other members that currently eject key's backend, and the latest
-// expiry.
+// RemoteEjections returns the number of other nodes that have currently ejected the backend identified by key,
+// and the time at which the last of those ejections expires.
 func (p *Prober) RemoteEjections(key vote.Key) (nodes int, until time.Time) {
 	now := time.Now()
 	p.mu.Lock()

@@ -8,7 +8,7 @@ import (
 	"github.com/pyserve/pyserve/node/upstream/vote"
 )
 
-// Evidence explains a verdict.
+// Evidence holds the votes and probe results behind a health verdict.
 type Evidence struct {
 	Verdict upstream.Verdict
 	Source  Source
@@ -19,7 +19,7 @@ type Evidence struct {
 	// not probe.
 	Role string
 	Own  upstream.Verdict
-	// Votes lists all votes on the check, counted ones first.
+	// Votes lists all votes on the health check. Votes that count toward the verdict come first.
 	Votes []ProberVote
 	// AvoidReason is non-empty if this node avoids the backend even though it is otherwise eligible.
 	AvoidReason  string
@@ -75,7 +75,8 @@ type Counters struct {
 	Probes, ConnectProbes uint64
 	// Received and Refused count votes from other nodes. A malformed message counts as one rejected vote.
 	Received, Refused uint64
-	// Majority and OwnProbes count health transitions by source.
+	// Majority counts health transitions decided by majority vote, and OwnProbes counts transitions decided by
+	// local probes.
 	Majority, OwnProbes uint64
 	// ConnectFailures counts the times a backend was avoided after a failed connect.
 	ConnectFailures uint64

@@ -114,7 +114,8 @@ func (g *grpcProbe) close() {
 	g.client, g.recording = nil, nil
 }
 
-// check returns a gRPC error, or a failure if the status is not SERVING.
+// check calls the health service. It returns the gRPC error if the call fails, or a failure if the status is not
+// SERVING.
 func (g *grpcProbe) check(ctx context.Context) error {
 	response, err := healthv1.NewHealthClient(g.client).Check(ctx, &healthv1.HealthCheckRequest{Service: g.service})
 	if err != nil {
@@ -187,8 +188,8 @@ type recordingConn struct {
 	readErr error      // first Read error
 }
 
-// frameType is the offset of the type in a frame header. The first frame must be SETTINGS (RFC 9113 section
-// 3.4).
+// frameType is the offset of the type in an HTTP/2 frame header. The server's first frame must be SETTINGS (RFC
+// 9113 section 3.4).
 const (
 	frameType = 3
 	settings  = 4

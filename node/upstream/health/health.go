@@ -146,9 +146,9 @@ func (p *Prober) Close() {
 	}
 }
 
-// Failed records that a request could not connect to b. The node then avoids b, where there is an
-// alternative, until a local probe connects. Failed ignores backends without a check, which would be avoided
-// forever, and unhealthy backends unless a fail-open pool uses them.
+// Failed records that a request could not connect to b. The node then prefers other backends until a local probe
+// connects to b. Failed ignores backends without a health check, which would be avoided forever. It also ignores
+// unhealthy backends, unless a fail-open pool uses them.
 func (p *Prober) Failed(b *upstream.Backend, err error) {
 	p.mu.Lock()
 	w := p.watches[b]
@@ -192,8 +192,8 @@ const (
 	defaultTimeout  = 2 * time.Second
 )
 
-// jitter varies interval by up to 10%, to spread out a standalone node's probes. In a cluster, probes use
-// slots instead.
+// jitter varies interval by up to 10%, to spread out a standalone node's probes. In a cluster, probes are
+// scheduled in fixed time slots instead.
 func (p *Prober) jitter(interval time.Duration) time.Duration {
 	return interval - interval/10 + p.random(interval/5+1)
 }

@@ -21,7 +21,7 @@ const (
 	// OwnProbes means that the verdict is based on local probes, because the cluster is too small or has
 	// lacked a quorum beyond the grace period.
 	OwnProbes
-	// Kept means that the last verdict stands while there is no quorum.
+	// Kept means that the previous verdict is retained because there is no quorum.
 	Kept
 )
 
@@ -41,11 +41,11 @@ func (s Source) String() string {
 }
 
 const (
-	// overlapIntervals is the number of intervals for which a node keeps probing after the check is
-	// reassigned.
+	// overlapIntervals is the number of health check intervals for which a node keeps probing after the check is
+	// reassigned to another node.
 	overlapIntervals = 2
-	// standInStep staggers stand-ins by rank, so that the first one's vote arrives before the next starts.
-	// maxStandInSteps bounds the delay.
+	// standInStep is the delay per rank before a node takes over for a silent prober, so that one stand-in's
+	// vote arrives before the next stand-in starts probing. maxStandInSteps bounds the total delay.
 	standInStep     = 500 * time.Millisecond
 	maxStandInSteps = 10
 	// firstProbe is the maximum delay of the first probe. firstVote is the time allowed for its result to
@@ -116,8 +116,8 @@ func (s *probeState) trackQuorum(in inputs) {
 	}
 }
 
-// gracePeriod is the time without a quorum before falling back to local probes. It is short for a backend
-// without a verdict, because such a backend receives traffic.
+// gracePeriod returns how long to wait for a quorum before falling back to local probes. The period is short for
+// a backend without a verdict, because such a backend receives traffic.
 func (s *probeState) gracePeriod() time.Duration {
 	if s.verdict.State == upstream.Unknown {
 		return min(s.interval, firstProbe) + firstVote
@@ -125,7 +125,7 @@ func (s *probeState) gracePeriod() time.Duration {
 	return s.interval + vote.Slack
 }
 
-// updateDuty reports whether to probe and, if until is non-zero, when to reevaluate.
+// updateDuty reports whether this node should probe the backend. until, if non-zero, is when to reevaluate.
 func (s *probeState) updateDuty(in inputs) (probing bool, until time.Time) {
 	if in.alone() || in.rank < vote.Probers {
 		s.overlapUntil, s.standingIn, s.onDuty = time.Time{}, false, true
@@ -146,7 +146,8 @@ func (s *probeState) updateDuty(in inputs) (probing bool, until time.Time) {
 	if s.standingIn || s.noQuorumSince.IsZero() {
 		return s.standingIn, time.Time{}
 	}
-	// Votes that are merely queued must not call up stand-ins, whose own votes would lengthen the queue.
+	// Votes that are merely delayed in the gossip queue must not trigger stand-in probers, whose own votes would
+	// lengthen the queue.
 	steps := time.Duration(min(in.rank-vote.Probers, maxStandInSteps))
 	turn := s.noQuorumSince.Add(s.gracePeriod() + s.backlog + steps*(standInStep+s.backlog/4))
 	if in.now.Before(turn) {

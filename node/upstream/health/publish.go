@@ -10,16 +10,18 @@ import (
 )
 
 const (
-	// After a publication, changes are batched for publishPause, growing to maxPublishPause during a burst.
-	// Repeated votes always wait for maxPublishPause.
+	// After votes are published, further changes are batched for publishPause. During a burst, the delay grows
+	// to maxPublishPause. Unchanged votes that are being republished wait for up to maxPublishPause.
 	publishPause    = 100 * time.Millisecond
 	maxPublishPause = time.Second
 	// votesInMessage is the approximate number of identical votes per message.
 	votesInMessage = 27
-	// maxScanned limits the number of votes examined when filling a message with repeats.
+	// maxScanned limits the number of votes examined when filling a message with votes that are due to be
+	// republished.
 	maxScanned = 64
-	// Votes are repeated every repeatIntervals, or less often if all probers together would exceed
-	// gossipBudget bytes per second. Gossip carries about 3 KB of new data per second in total.
+	// Unchanged votes are republished every repeatIntervals health check intervals, or less often if all probers
+	// together would exceed gossipBudget bytes per second. Gossip carries about 3 KB of new data per second in
+	// total.
 	repeatIntervals = 2
 	voteSize        = 25 // bytes, including amortized header and signature
 	gossipBudget    = 2 << 10
@@ -71,9 +73,9 @@ func (p *Prober) record(w *watch, s *probeState, own upstream.Verdict, now time.
 	return nil, later
 }
 
-// mayReportUnhealthyAt returns when a newly joined node may publish unhealthy votes. It must hear from the
-// others first, or two nodes starting with a broken network would form a majority before distrusting
-// themselves. The caller holds mu.
+// mayReportUnhealthyAt returns when a newly joined node may publish unhealthy votes. The node must hear from its
+// peers first; otherwise two nodes starting with a broken network would form a majority before detecting that
+// the failure is local. The caller holds mu.
 func (p *Prober) mayReportUnhealthyAt() time.Time { return p.quorumSince.Add(vote.Slack) }
 
 // urgentBy returns when to publish an urgent change: immediately, except during a burst, when the delay grows
@@ -156,8 +158,8 @@ func (p *Prober) appendRepeats(votes []vote.Vote, limit int, now time.Time) []vo
 	return votes
 }
 
-// voteState returns the vote for a local verdict. A node that distrusts itself votes Unsure instead of
-// Unhealthy. The caller holds mu.
+// voteState returns the vote for a local verdict. A node that suspects a local network failure votes Unsure
+// instead of Unhealthy. The caller holds mu.
 func (p *Prober) voteState(v upstream.Verdict) (vote.State, string) {
 	switch {
 	case v.State == upstream.Healthy:

@@ -76,8 +76,8 @@ func (t *target) probeOnce(ctx context.Context) (reason string, local bool) {
 	return t.run(ctx, t.probe)
 }
 
-// connectOnce is like probeOnce but only connects. It is for a backend in use despite a failing check, or whose check
-// uses another port.
+// connectOnce is like probeOnce but only connects. It is used for a backend that receives requests despite a
+// failing health check, or whose health check uses another port.
 func (t *target) connectOnce(ctx context.Context) (reason string, local bool) {
 	return t.run(ctx, func(ctx context.Context) error {
 		conn, err := t.backend.Dial(ctx)

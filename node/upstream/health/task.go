@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// task calls a function at the times it asks for, and after wakeUp. Calls never overlap. It holds no goroutine between
-// them, because the stacks of 10,000 watches would take over 100 MB and slow down every garbage collection.
+// task runs a step function at the time returned by the previous call, and after wakeUp. Calls never overlap. A
+// task holds no goroutine between calls, because the stacks of 10,000 watches would take over 100 MB and slow
+// down every garbage collection.
 type task struct {
 	step func() (next time.Time) // zero waits for wakeUp
 

@@ -94,7 +94,8 @@ type watchLoop struct {
 	hasResult  bool        // a probe has finished since thresholds was created
 	nextProbe  time.Time
 	wasHealthy bool // the backend has ever been healthy
-	// lastProbe and recheckPause implement backoff, up to the interval, while the backend is unhealthy.
+	// lastProbe and recheckPause implement the probe backoff while the backend is unhealthy. The backoff is
+	// capped at the health check interval.
 	lastProbe    time.Time
 	recheckPause time.Duration
 	// nextConnect, lastConnect and connectPause schedule connect probes after a connect failure.
@@ -102,13 +103,14 @@ type watchLoop struct {
 	connectPause             time.Duration
 }
 
-// firstConnectPause is the initial and minimum delay between connect probes. It doubles up to the interval.
-// Without it, probes would spin if requests fail while probes succeed because of different timeouts.
+// firstConnectPause is the initial and minimum delay between connect probes. The delay doubles up to the health
+// check interval. Without a delay, probes would run in a tight loop when requests fail but probes succeed
+// because their timeouts differ.
 const firstConnectPause = 100 * time.Millisecond
 
 const (
-	// firstRecheck is the delay before reprobing a backend that has just become unhealthy or passed a probe.
-	// It doubles up to the interval.
+	// firstRecheck is the delay before reprobing a backend that has just become unhealthy, or that is unhealthy
+	// but has just passed a probe. The delay doubles up to the health check interval.
 	firstRecheck = 500 * time.Millisecond
 	// recheckSpacing limits rechecks to 100 per second per node: the delay grows with the number of failing
 	// backends.
@@ -148,8 +150,8 @@ func (t *watchLoop) probeAfterSuccess(p *Prober, now time.Time) {
 	}
 }
 
-// step probes if it is time, and returns when to run again. If a probe overruns the interval, the next starts
-// immediately.
+// step runs a probe if one is due, and returns when to run again. If a probe takes longer than the health check
+// interval, the next probe starts immediately.
 func (t *watchLoop) step(ctx context.Context, p *Prober) (next time.Time) {
 	now := time.Now()
 	t.probeAfterSuccess(p, now)

@@ -18,14 +18,14 @@ type ID [16]byte
 
 // Policy defines when a backend is ejected. The zero value never ejects.
 type Policy struct {
-	// Consecutive is the number of consecutive failures that causes an ejection. Zero disables it.
+	// Consecutive is the number of consecutive failures that causes an ejection. Zero disables this criterion.
 	Consecutive uint32
-	// FailurePercent is the failure rate that causes an ejection, given MinimumRequests within Interval. Zero
-	// disables it.
+	// FailurePercent is the failure rate that causes an ejection, provided that the backend had at least
+	// MinimumRequests requests within Interval. Zero disables this criterion.
 	FailurePercent  uint32
 	MinimumRequests uint32
 	// Interval is the window for FailurePercent. Each Interval without an ejection also shortens the next
-	// ejection by one step.
+	// ejection by one BaseEjection.
 	Interval time.Duration
 	// The n-th ejection lasts n times BaseEjection, at most MaxEjection.
 	BaseEjection, MaxEjection time.Duration
@@ -37,7 +37,7 @@ type Policy struct {
 type Outcome uint8
 
 const (
-	// Success is any response that is not a failure.
+	// Success is any response that does not count as an ErrorResponse.
 	Success Outcome = iota
 	// ErrorResponse is a response that counts as a failure, such as status 503.
 	ErrorResponse
@@ -46,8 +46,8 @@ const (
 	NoResponse
 )
 
-// Quorum is the number of remote ejections that eject a backend without a local failure. After one remote
-// ejection, a single local ErrorResponse suffices.
+// Quorum is the number of other nodes that must eject a backend for this node to eject it without a local
+// failure. If only one other node has ejected the backend, a single local ErrorResponse suffices.
 const Quorum = 2
 
 // Ejection describes an ejected backend.
@@ -93,8 +93,8 @@ type Totals struct {
 // New returns an empty Detector.
 func New() *Detector { return &Detector{records: make(map[ID]*Record)} }
 
-// Update replaces the policy and the set of backends. Remaining backends keep their state. Ejections beyond
-// the new cap are lifted.
+// Update replaces the policy and the set of backends. Backends that remain in the set keep their state.
+// Ejections in excess of the new MaxEjectionPercent are lifted.
 func (d *Detector) Update(p Policy, backends []ID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -136,8 +136,8 @@ func (d *Detector) Record(id ID) *Record {
 	return d.records[id]
 }
 
-// Observe records a request's outcome and reports whether it ejected the backend. Only failures take a lock
-// and call now.
+// Observe records a request's outcome and reports whether it caused the backend's ejection. Observe takes a lock
+// and calls the now function only for failures.
 func (d *Detector) Observe(r *Record, o Outcome, now func() time.Time) (ejected bool) {
 	r.total.Add(1)
 	if o == Success {
@@ -178,7 +178,7 @@ func (d *Detector) observeFailure(r *Record, o Outcome, now time.Time) bool {
 	return d.eject(r, Ejection{Reason: reason, Since: now, Publishable: o == ErrorResponse}, now)
 }
 
-// eject ejects r unless the cap is reached, and reports whether it did. The caller holds mu.
+// eject ejects r unless MaxEjectionPercent is reached, and reports whether it did. The caller holds mu.
 func (d *Detector) eject(r *Record, e Ejection, now time.Time) bool {
 	r.consecutive.Store(0)
 	if d.ejected >= d.limit() {

@@ -28,19 +28,19 @@ type Selection struct {
 	full         bool                // the last selection found eligible backends but no permit
 	tried        []*upstream.Backend // one per attempt
 
-	// named is the backend for which no new cookie is needed.
+	// named is the backend that can serve the request without a new sticky cookie being set.
 	named *upstream.Backend
-	// returns is set if the client's sticky backend is full. The client keeps its cookie, whichever backend
-	// responds.
+	// returns is set if the client's sticky backend is at its circuit breaker limit. The client then keeps its
+	// cookie, regardless of which backend responds.
 	returns bool
-	// sticky is set if the client's cookie chose the backend, and pinned if the request must not leave an endpoint
-	// whose connect stalls.
+	// sticky is set if the client's cookie selected the backend. pinned is set if the request must not fall back
+	// to another endpoint when connecting stalls.
 	sticky, pinned bool
 	// block is scratch space for the cookie cipher, whose arguments escape.
 	block token
 }
 
-// Target is the pool and split part that a backend was selected from.
+// Target identifies the pool and the traffic split part from which a backend was selected.
 type Target struct {
 	Pool *upstream.Pool
 	part *part // nil without a split or before selection
@@ -52,8 +52,9 @@ func (s *Selection) Begin(p *Policy, r *http1.Request, path []byte, client netip
 }
 
 // First selects the backend for the first attempt: the sticky backend, if any, or the pool's choice. If the
-// sticky backend is full, another serves this request only. First returns ErrNoBackend, ErrBusy, or
-// upstream.ErrFull if the sticky backend is full and has no alternative.
+// sticky backend is at its circuit breaker limit, another backend serves this request only. The error is
+// ErrNoBackend or ErrBusy, or upstream.ErrFull if the sticky backend is at its limit and there is no
+// alternative.
 func (s *Selection) First(c *Cookies) (*upstream.Backend, error) {
 	own, sticky := s.home(c)
 	if sticky {
@@ -87,10 +88,11 @@ func (s *Selection) settle(b *upstream.Backend) {
 	}
 }
 
-// Queue joins the full pool's queue. It returns upstream.ErrFull if the queue is full too.
+// Queue adds the request to the wait queue of a pool that is at its circuit breaker limit. It returns
+// upstream.ErrFull if the queue is full.
 func (s *Selection) Queue() (*upstream.Waiter, error) { return s.Pool.Queue(s.hash()) }
 
-// Wait waits for a permit. It fails with ErrNoBackend, upstream.ErrPendingTimeout or ctx.Err().
+// Wait waits for a circuit breaker permit. It fails with ErrNoBackend, upstream.ErrPendingTimeout or ctx.Err().
 func (s *Selection) Wait(ctx context.Context, w *upstream.Waiter) (b *upstream.Backend, err error) {
 	if s.next, err = w.Wait(ctx); err != nil {
 		return nil, err
@@ -143,8 +145,8 @@ func (s *Selection) Open(ctx context.Context, open upstream.OpenFunc, as upstrea
 	return c, err
 }
 
-// Retry selects an untried backend. If there is none and repeat is set, it selects one that was already
-// tried, preferably not the most recent.
+// Retry selects an untried backend. If all backends have been tried and repeat is set, it selects a previously
+// tried backend, preferably not the most recent.
 func (s *Selection) Retry(repeat bool) *upstream.Backend {
 	if b := s.choose(s.tried); b != nil || !repeat {
 		return b
@@ -209,7 +211,8 @@ func (s *Selection) preview() (b *upstream.Backend, eligible bool) {
 	return s.part.pool.Preview(hash)
 }
 
-// SelectPart selects the request's split part ahead of First, and returns it as Part does.
+// SelectPart selects the request's traffic split part before First is called. It returns the same part number as
+// Part.
 func (s *Selection) SelectPart(c *Cookies) int {
 	if split := s.policy.split; split != nil && s.part == nil {
 		if own, sticky := s.home(c); sticky {

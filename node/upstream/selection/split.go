@@ -85,11 +85,12 @@ const (
 	// golden is 2^64 divided by the golden ratio. Its multiples are evenly spread modulo 2^64, so a part with
 	// 5% of the weight gets about every twentieth request.
 	golden = 0x9E3779B97F4A7C15
-	// partRehash decorrelates the part from the backend within it, since pools rehash with small numbers.
+	// partRehash is the Rehash argument used to select a split part. Pools rehash with small numbers, so a large
+	// value keeps the choice of part independent of the choice of backend.
 	partRehash = 1 << 20
 )
 
-// point maps a request to [0, 2^64), by its hash or else its sequence number.
+// point maps a request to [0, 2^64) using its hash or, if the route has no hash policy, its sequence number.
 func (p *Policy) point(hash, number uint64) uint64 {
 	if p.hash != nil {
 		return balance.Rehash(hash, partRehash)

@@ -174,7 +174,8 @@ func (t *tokens) addNamed(pool *upstream.Pool, b *upstream.Backend) {
 	t.named[b.Key()] = append(t.named[b.Key()], home{pool: pool, backend: b})
 }
 
-// usesNameToken reports whether b gets the token of its configured address.
+// usesNameToken reports whether b's sticky token is derived from its configured address rather than from its
+// endpoint.
 func usesNameToken(b *upstream.Backend) bool {
 	return b.Spec().Port != 0 && len(b.Configured().Endpoints()) <= 1
 }

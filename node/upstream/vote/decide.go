@@ -6,21 +6,22 @@ import (
 	"time"
 )
 
-// Count is the vote tally for a check.
+// Count is the vote tally for a health check.
 type Count struct {
 	// State is Healthy or Unhealthy if a quorum agrees, and Undecided otherwise.
 	State State
-	// Reason comes from the highest-ranked voter for State.
+	// Reason is the reason given by the highest-ranked node that voted for State.
 	Reason string
-	// Counted holds up to Probers counted votes, by rank.
+	// Counted holds the votes that were counted, at most Probers, ordered by rank.
 	Counted []Vote
 	// Until is when the first counted vote expires, or zero if there is none.
 	Until time.Time
 }
 
-// Decide counts the votes on one check. A vote is valid if it is fresh, Healthy or Unhealthy, and from a
-// member. The Probers highest-ranked valid votes count. These normally come from the assigned probers; a
-// stand-in replaces a silent one, and a former prober counts until its successor votes.
+// Decide counts the votes on one health check. A vote is valid if it is unexpired, is Healthy or Unhealthy, and
+// comes from a member. Only the Probers highest-ranked valid votes count. These normally come from the assigned
+// probers, but a substitute's vote replaces that of a prober that has stopped voting, and a former prober's vote
+// counts until its successor votes.
 func Decide(votes []Vote, members Members, now time.Time) Count {
 	type ranked struct {
 		vote Vote

@@ -7,9 +7,9 @@ import (
 	"slices"
 )
 
-// Members is the set of nodes from which probers are chosen by rendezvous hashing. When a member leaves, the
-// next in rank takes over its checks and no others move. The hash must be stable across versions. The zero
-// value is empty.
+// Members is the set of nodes from which probers are chosen by rendezvous hashing. When a member leaves, each of
+// its health checks passes to the next-ranked member, and no other checks are reassigned. The hash must be
+// stable across versions. The zero value is empty.
 type Members struct {
 	names []string // sorted
 	seeds []uint64 // name hashes, parallel to names

@@ -8,18 +8,20 @@ import (
 )
 
 const (
-	// maxOrigins limits the votes kept per check. Three count; the rest allow for membership changes.
+	// maxOrigins limits the votes stored per health check. Only three votes are counted; the extra capacity
+	// allows for membership changes.
 	maxOrigins = 16
-	// maxUnexpected and keepUnexpected bound the votes on unknown checks. Other nodes may already serve the
-	// next revision, and their votes give this node a verdict as soon as it catches up.
+	// maxUnexpected and keepUnexpected limit the number and retention time of votes on unknown health checks.
+	// Other nodes may already serve the next revision, and their votes give this node a verdict as soon as it
+	// catches up.
 	maxUnexpected  = 4096
 	keepUnexpected = time.Minute
-	// keepStale is the minimum retention of a vote, so that operators can see expired ones.
+	// keepStale is the minimum time for which a vote is retained, so that operators can see expired votes.
 	keepStale = 10 * time.Minute
 )
 
-// Table holds each origin's latest vote per check. Merging is commutative, associative and idempotent, within
-// the table's size limits.
+// Table holds each voting node's latest vote per health check. Merging is commutative, associative and
+// idempotent, within the table's size limits.
 type Table struct {
 	votes      map[Key][]Vote // sorted by origin
 	expected   map[Key]bool
@@ -31,7 +33,7 @@ func NewTable() *Table {
 	return &Table{votes: make(map[Key][]Vote), expected: make(map[Key]bool)}
 }
 
-// Expect registers a check, keeping any votes that have already arrived.
+// Expect registers a health check, keeping any votes that have already arrived.
 func (t *Table) Expect(key Key) {
 	if !t.expected[key] {
 		t.expected[key] = true
@@ -60,8 +62,8 @@ func (t *Table) Len() int {
 	return n
 }
 
-// Merge adds votes. It returns the sorted expected keys whose votes changed or became fresh again, and the
-// number of votes rejected because the table is full.
+// Merge adds votes. It returns the sorted keys of the registered health checks whose votes changed or became
+// fresh again, and the number of votes rejected because the table is full.
 func (t *Table) Merge(votes []Vote, now time.Time) (changed []Key, refused int) {
 	for _, v := range votes {
 		switch accepted, differs := t.put(v, now); {
@@ -129,7 +131,8 @@ func (t *Table) Sign(votes []Vote, signed string) {
 	}
 }
 
-// Tidy drops old votes, and the signed messages of expired ones. It should be called about once a minute.
+// Tidy drops old votes and discards the signed messages of expired votes. It should be called about once a
+// minute.
 func (t *Table) Tidy(now time.Time) {
 	for key, votes := range t.votes {
 		expected, before := t.expected[key], len(votes)

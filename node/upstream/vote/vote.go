@@ -17,7 +17,8 @@ const (
 	Quorum  = Probers/2 + 1
 )
 
-// Slack is the propagation time allowed for a vote, in addition to half of its Repeat.
+// Slack is the allowance for propagation delay. A vote expires 1.5 times its Repeat interval plus Slack after it
+// is cast.
 const Slack = 2 * time.Second
 
 // Key identifies a backend's health check. It is a digest of the address, TLS settings and check.
@@ -29,10 +30,10 @@ type State uint8
 const (
 	// Undecided means that there is no vote, or no quorum.
 	Undecided State = iota
-	// Healthy and Unhealthy are the results of the prober's thresholds.
+	// Healthy and Unhealthy are the states that the prober derives from the health check's thresholds.
 	Healthy
 	Unhealthy
-	// Unsure means that the prober suspects its own network. The vote does not count.
+	// Unsure means that the prober suspects a problem with its own network. The vote does not count.
 	Unsure
 )
 
@@ -49,12 +50,13 @@ func (s State) String() string {
 	return "undecided"
 }
 
-// Vote is one prober's result for one check. It may be copied.
+// Vote is one prober's result for one health check. It may be copied.
 type Vote struct {
 	Key Key
 	// Origin is the name of the voting node.
 	Origin string
-	// Sequence orders an origin's votes on a check and increases even across restarts. The highest wins.
+	// Sequence orders a node's votes on a health check and increases even across restarts. The vote with the
+	// highest Sequence wins.
 	Sequence uint64
 	State    State
 	// Reason is an optional explanation of at most MaxReason bytes.
@@ -72,9 +74,9 @@ type Vote struct {
 // FreshUntil returns when the vote expires.
 func (v Vote) FreshUntil() time.Time { return v.CastAt.Add(v.Repeat + v.Repeat/2 + Slack) }
 
-// newer reports whether a supersedes b, a vote from the same origin on the same check. Sequence normally
-// decides. The other fields make the order total, so that arrival order does not matter. The earlier of two
-// CastAt values is the more accurate.
+// newer reports whether a supersedes b, a vote from the same origin on the same health check. Votes are ordered
+// by Sequence, with the other fields as tiebreakers, so that arrival order does not matter. The earlier of two
+// CastAt values is more accurate.
 func newer(a, b Vote) bool {
 	order := cmp.Or(
 		cmp.Compare(a.Sequence, b.Sequence),

@@ -27,8 +27,9 @@ const (
 
 var errShort = errors.New("truncated vote")
 
-// Encode encodes votes in order until it reaches limit bytes or a different sequence. It returns the number
-// encoded; message is nil if none fits. Consecutive votes with equal content encode most compactly.
+// Encode encodes votes in order until the message reaches limit bytes or a vote has a different Sequence. It
+// returns the number of votes encoded; message is nil if no vote fits. Consecutive votes with equal content
+// encode most compactly.
 func Encode(votes []Vote, limit int) (message []byte, n int) {
 	if len(votes) == 0 {
 		return nil, 0

@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// MaxSize is the size in bytes of the largest write that is batched. Larger writes are more likely to be short, and
-	// would leave the CPU's cache while they wait.
+	// MaxSize is the size in bytes of the largest write that is batched. Larger writes are more likely to be
+	// partial, and their data would be evicted from the CPU cache while queued.
 	MaxSize = 20 << 10
-	// A batch is submitted as soon as it has MaxWrites writes, which bounds the delay of the first.
+	// A batch is submitted as soon as it has MaxWrites writes, which bounds the delay of its first write.
 	MaxWrites = 64
 
 	// A batch pays off if it has at least minWrites writes that arrived at most maxGap apart on average.
@@ -38,7 +38,7 @@ type Batcher struct {
 	batches, writes atomic.Uint64
 }
 
-// Write is a write to a socket and its result, as from write(2).
+// Write holds the arguments and the result of a write(2) call on a socket.
 type Write struct {
 	FD    int
 	Data  []byte // not empty

@@ -23,8 +23,8 @@ type kernel struct {
 	open int
 }
 
-// aioContext is a kernel AIO context and the memory for one batch. They are created on demand, because destroying
-// one takes tens of milliseconds.
+// aioContext is a kernel AIO context and the memory for one batch. Contexts are created on demand, because
+// destroying a context takes tens of milliseconds.
 type aioContext struct {
 	id       uintptr
 	requests [MaxWrites]iocb
@@ -68,7 +68,8 @@ func (k *kernel) init(logger *slog.Logger) bool {
 
 func (k *kernel) usable() bool { return !k.stopped.Load() }
 
-// submit performs the first n writes. It skips the rest if the kernel rejects a request or no context is available.
+// submit submits writes in order and returns the number performed. It stops early if the kernel rejects a
+// request, and returns 0 if no AIO context is available.
 func (k *kernel) submit(writes []*Write) (n int) {
 	c := k.acquire()
 	if c == nil {
@@ -168,7 +169,8 @@ func (k *kernel) close() {
 	destroying.Wait()
 }
 
-// writeOne writes without notifying the scheduler, like package socket.
+// writeOne performs a single write with a raw system call, which does not notify the Go scheduler. Package
+// socket does the same.
 func writeOne(fd int, data []byte) (int, syscall.Errno) {
 	announceWrites()
 	for {

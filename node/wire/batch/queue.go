@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// At maxMisses, one write in 256 tests whether batching pays off again.
+// A miss is a batch that did not pay off. After freeMisses consecutive misses, writes begin to bypass the queue.
+// At maxMisses, only one write in 256 is queued, to test whether batching pays off again.
 const freeMisses, maxMisses = 2, 10
 
 // queue collects a processor's next batch.
@@ -20,7 +21,7 @@ type queue struct {
 	misses int // recent batches that did not pay off
 }
 
-// group is the writes of one batch. The first is the leader's.
+// group holds the writes of one batch. The first write belongs to the leader.
 type group struct {
 	n       int
 	began   time.Time
@@ -59,8 +60,8 @@ func (q *queue) takeIfLedBy(leader *Pending) *group {
 	return g
 }
 
-// recycle keeps a submitted group for reuse. If more than freeMisses batches in a row did not pay off, each further one
-// doubles the number of writes that bypass the queue.
+// recycle keeps a submitted group for reuse. After freeMisses consecutive batches that did not pay off, each
+// further such batch doubles the number of writes that bypass the queue.
 func (q *queue) recycle(g *group, paidOff bool) {
 	g.n = 0
 	q.mu.Lock()

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// MaxSize is the maximum size of a ClientHello in bytes, including record headers. With a post-quantum key
-// share, it takes about 2 KiB. The limit must fit in a new connection's receive window.
+// MaxSize is the maximum size of a ClientHello in bytes, including record headers. A ClientHello with a
+// post-quantum key share is about 2 KiB. The limit must fit in a new connection's receive window.
 const MaxSize = 32 << 10
 
 // ErrTooLarge means that a ClientHello exceeds MaxSize.
@@ -26,7 +26,7 @@ const (
 
 // A Peeker returns the start of a stream without consuming it.
 type Peeker interface {
-	// Peek waits until at least least bytes are available, then copies up to len(b) bytes.
+	// Peek waits until the number of available bytes reaches least, then copies up to len(b) bytes.
 	Peek(b []byte, least int) (int, error)
 }
 

@@ -23,9 +23,9 @@ func (c *Client) readForwardedFor(r *http1.Request, trusted []netip.Prefix) {
 }
 
 // nearestUntrusted scans an X-Forwarded-For line right to left and returns the first address that is not a
-// trusted proxy. Each entry is trusted because a trusted proxy wrote it. If all entries are trusted proxies,
-// it returns the leftmost and sets more: the chain may continue on the previous line. An invalid entry ends
-// the chain.
+// trusted proxy. Each entry it reads is reliable because a trusted proxy wrote it. If all entries are trusted
+// proxies, it returns the leftmost address and sets more, since the chain may continue on the previous line. An
+// invalid entry ends the chain.
 func nearestUntrusted(line []byte, nearest netip.Addr, trusted []netip.Prefix) (_ netip.Addr, more bool) {
 	for unread := true; unread; {
 		entry := line

@@ -74,8 +74,8 @@ func (c *Client) setScheme(sent []byte) {
 // HTTPS reports whether the client used TLS, to this proxy or to a trusted proxy in front of it.
 func (c *Client) HTTPS() bool { return string(c.Scheme) == "https" }
 
-// SentForwarded reports whether a trusted proxy described the client in Forwarded. The header must be
-// stripped otherwise, because applications often prefer it to the X-Forwarded headers.
+// SentForwarded reports whether a trusted proxy sent a Forwarded header that describes the client. Otherwise the
+// header must be stripped, because applications often prefer it to the X-Forwarded headers.
 func (c *Client) SentForwarded() bool { return len(c.elements) > 0 }
 
 // Hostname returns the requested host without a port. It falls back to r's authority if X-Forwarded-Host is

@@ -19,8 +19,8 @@ type Conn struct {
 	// arrive. If it is nil or returns false, the message is streamed without the trailers. It is called from
 	// Read.
 	MayHold func(size int) bool
-	// Edited reports whether the caller edits a response header. In a trailers-only response, such a header stays in
-	// the head instead of moving to the body. It may be nil.
+	// Edited, if non-nil, reports whether the caller modifies the named response header. In a trailers-only
+	// response, such a header stays in the head instead of moving to the body.
 	Edited func(name []byte) bool
 
 	request  request
@@ -88,9 +88,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Abort ends a streamed response with an error status: Read returns the remainder without waiting for the
-// backend. It reports false if no stream is in progress or the client has received a partial message. Only
-// the reading goroutine may call it.
+// Abort ends a streamed response with an error status. Read then returns the rest of the response without
+// waiting for the backend. Abort reports false if no stream is in progress or the client has received a partial
+// message. Only the reading goroutine may call it.
 func (c *Conn) Abort(code int, message string) bool {
 	a := &c.response
 	if a.state != inBody || c.request.protocol == Unary || a.stream.left > 0 {
@@ -126,7 +126,8 @@ func (q *request) appendRejection(out []byte, s status) []byte {
 }
 
 // ErrorResponse formats an error in the client's protocol and returns the HTTP status, Content-Type and body.
-// proposed is the HTTP status for protocols that use it; code is the gRPC status.
+// proposed is the HTTP status for a unary Connect call; the other protocols always use 200. code is the gRPC
+// status.
 func ErrorResponse(r *http1.Request, p Protocol, proposed, code int, message string) (httpStatus int, kind string, body []byte) {
 	q := request{protocol: p}
 	q.readTypes(r)

@@ -67,7 +67,7 @@ func (q *request) translate(out, in []byte) ([]byte, error) {
 	return append(out, in...), nil
 }
 
-// appendHead appends the head of the gRPC call, and the prefix of a unary message.
+// appendHead appends the head of the gRPC request and, for a unary call, the message prefix.
 func (q *request) appendHead(out []byte) ([]byte, error) {
 	r := &q.head
 	q.readTypes(r)

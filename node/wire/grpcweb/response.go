@@ -110,7 +110,7 @@ func (a *response) translateBody(out, in []byte) (_, rest []byte, err error) {
 	return out, in, err
 }
 
-// appendHead appends the head, unless it depends on the status of a unary call.
+// appendHead appends the response head, unless the head depends on the gRPC status of a unary call.
 func (a *response) appendHead(out []byte) []byte {
 	r, lines := &a.head, []byte(nil)
 	trailersOnly := a.isTrailersOnly() && a.call.protocol != Unary // a unary error carries its metadata in the head anyway
@@ -147,7 +147,7 @@ func (a *response) appendHead(out []byte) []byte {
 	return append(out, "Transfer-Encoding: chunked\r\n\r\n"...)
 }
 
-// addTrailer adds trailing metadata. Scripts can read it, so HttpOnly cookies are omitted.
+// addTrailer adds trailing metadata. HttpOnly cookies are omitted because browser scripts can read the metadata.
 func (a *response) addTrailer(name, value string) {
 	if name != "set-cookie" || !strings.Contains(strings.ToLower(value), "httponly") {
 		a.trailers = append(a.trailers, metadata{name, value})

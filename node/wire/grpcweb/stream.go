@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// maxPartial is the size in bytes up to which a streamed message is buffered until complete. The status is
-// itself a message, so it cannot follow a partial one.
+// maxPartial is the size in bytes up to which a streamed message is buffered until complete. The gRPC status is
+// itself sent as a message, so it cannot follow a partially forwarded message.
 const maxPartial = 32 << 10
 
 var errPartialMessage = errors.New("backend ended the call mid-message")

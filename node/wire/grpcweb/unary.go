@@ -17,7 +17,8 @@ var errLateStatus = errors.New("backend reported an error after a large unary re
 
 // unary is the response message of a unary Connect call.
 type unary struct {
-	// lines holds the header lines except the encoding, which is sent only if the message is compressed.
+	// lines holds the response header lines except Content-Encoding, which is sent only if the message is
+	// compressed.
 	lines    []byte
 	encoding string
 	prefix   []byte // message prefix, up to prefixSize bytes

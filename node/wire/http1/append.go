@@ -2,7 +2,7 @@ package http1
 
 import "math/bits"
 
-// Text is a name or value for the Append functions.
+// Text is the type constraint for names and values passed to the Append functions.
 type Text interface{ ~string | ~[]byte }
 
 // CheckName returns BadName or EmptyName if name is not a valid header name.

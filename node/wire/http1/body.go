@@ -194,9 +194,9 @@ func (b *Body) beginChunk(size int64, lineSize int) Reason {
 // maxExcess is the maximum accumulated framing overhead in bytes.
 const maxExcess = 16 << 10
 
-// tooMuchOverhead reports whether the framing is much larger than the data. One-byte chunks are legitimate, but
-// one-byte chunks with a kilobyte of extensions each are an attack (CVE-2023-39326). Like net/http, it allows 16 bytes
-// for each chunk and twice the data, plus maxExcess.
+// tooMuchOverhead reports whether the chunked framing is much larger than the data. One-byte chunks are
+// legitimate, but one-byte chunks with a kilobyte of extensions each are an attack (CVE-2023-39326). As in
+// net/http, the permitted overhead is 16 bytes per chunk, plus twice the data size, plus maxExcess.
 func (b *Body) tooMuchOverhead(size int64, lineSize int) bool {
 	b.excess = max(b.excess+int64(lineSize)-16-2*min(size, maxExcess), 0)
 	return b.excess > maxExcess
@@ -242,9 +242,9 @@ func (b *Body) NextRaw(buf []byte) (raw []byte, n int, err error) {
 	return buf[:n], n, nil
 }
 
-// rawSize consumes a chunk header, and the end of the body if it follows. own is a replacement header, or nil
-// if the original can be forwarded. A header that needs replacing is left for the next call unless it comes
-// first.
+// rawSize consumes a chunk header and, for the last chunk, the end of the body. own is a replacement chunk
+// header, or nil if the original can be forwarded. Unless first is set, a chunk header that needs replacing is
+// left for the next call.
 func (b *Body) rawSize(buf []byte, first bool) (n int, own []byte, r Reason) {
 	size, n, plain, r := chunkLine(buf, b.trailer.tolerant)
 	switch {

@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	// Headroom is reserved before the data of a ResponseBuffer, so that a longer head and the first body bytes can be
-	// sent in one write.
+	// Headroom is the space reserved before the data of a ResponseBuffer, so that a rewritten head can be longer
+	// than the original and still be sent in one write with the first body bytes.
 	Headroom = 1 << 10
 	// chunkRoom is reserved after the data for a chunk's trailing CRLF.
 	chunkRoom = len("\r\n")
@@ -60,7 +60,8 @@ func (b *ResponseBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// grow enlarges a buffer that is filled by a head or trailers. Their size limits bound the growth.
+// grow enlarges the buffer when a head or trailer section fills it. The head and trailer size limits bound the
+// growth.
 func (b *ResponseBuffer) grow() {
 	larger := make([]byte, Headroom+MaxHead+(b.end-b.start)/2)
 	b.end = Headroom + copy(larger[Headroom:], b.Unread())
@@ -94,7 +95,7 @@ func (b *ResponseBuffer) ReadHead(r io.Reader, head *Response, method Method) er
 	}
 }
 
-// Expect prepares Body for unchunked data and returns its framing. length is -1 if unknown.
+// Expect prepares Body for a non-chunked body of the given length, or -1 if unknown, and returns its framing.
 func (b *ResponseBuffer) Expect(length int64) Framing {
 	head := Head{Framing: Length, ContentLength: length}
 	if length < 0 {
@@ -120,7 +121,8 @@ func (b *ResponseBuffer) Fill(r io.Reader) error {
 	return err
 }
 
-// Take consumes n bytes and returns the body data they contain, including chunk framing if raw is set.
+// Take consumes buffered input and returns the body data and the number of bytes consumed. If raw is set, the
+// data includes the chunk framing.
 func (b *ResponseBuffer) Take(raw bool) (wire []byte, n int, err error) {
 	b.taken = b.start
 	if raw {

@@ -11,11 +11,11 @@ func chunkEnd(buf []byte) Reason {
 // maxSizeDigits is the number of hex digits in a 64-bit size.
 const maxSizeDigits = 16
 
-// chunkLine parses a chunk header and returns its length n, including CRLF (RFC 9112 section 7.1). plain
-// reports whether it matches the output of AppendChunkHeader, ignoring case.
+// chunkLine parses a chunk header and returns its length n, including CRLF (RFC 9112 section 7.1). plain reports
+// whether the header matches the output of AppendChunkHeader, ignoring case.
 //
-// Clients may not send whitespace after the size or around ";" and "=", although the RFC asks recipients to
-// accept the latter.
+// In requests, whitespace is rejected after the size and around ";" and "=", although the RFC asks recipients to
+// accept it around ";" and "=".
 func chunkLine(buf []byte, tolerant bool) (size int64, n int, plain bool, r Reason) {
 	window := buf[:min(len(buf), MaxChunkLine)]
 	i := 0
@@ -198,7 +198,8 @@ func (b *Body) isReserved(name []byte) bool {
 	return false
 }
 
-// isOption reports whether Connection lists name. It covers only names without an ID.
+// isOption reports whether the Connection header lists name. It applies only to header names without a
+// well-known ID.
 func (b *Body) isOption(name []byte) bool {
 	for option, rest := NextElement(b.options); option != nil; option, rest = NextElement(rest) {
 		if equalFoldBytes(option, name) {

@@ -139,7 +139,7 @@ func (f *Fields) AppendLine(dst []byte, i int) []byte {
 }
 
 // isIncomplete reports, without parsing, whether the next line in buf is still unterminated. It returns false
-// at the limit, so that syntax errors take precedence over the length error.
+// once buf reaches limit bytes, so that syntax errors take precedence over the length error.
 func (f *Fields) isIncomplete(buf []byte, limit int) bool {
 	if f.searched <= f.next || len(buf) >= limit || bytes.IndexByte(buf[f.searched:], '\n') >= 0 {
 		return false
@@ -148,7 +148,8 @@ func (f *Fields) isIncomplete(buf []byte, limit int) bool {
 	return true
 }
 
-// orIncomplete returns r, replacing needMore with none below the limit and with tooLong at it.
+// orIncomplete returns r unless it is needMore. In that case it returns tooLong if window has reached limit
+// bytes, and the Reason none otherwise.
 func (f *Fields) orIncomplete(r Reason, window []byte, limit int, tooLong Reason) Reason {
 	switch {
 	case r != needMore:
@@ -273,8 +274,8 @@ func lineEnding(buf []byte, i int, bareLF bool, other Reason) (n int, r Reason) 
 	return len("\r\n"), endOfLine(buf, i, other)
 }
 
-// endOfLine returns none if there is a CRLF at i, and otherwise a Reason. For a byte that is neither CR nor
-// LF, that Reason is other.
+// endOfLine checks for a CRLF at buf[i] and returns the Reason none if it is present. If the byte at i is
+// neither CR nor LF, the Reason returned is the argument other.
 func endOfLine(buf []byte, i int, other Reason) Reason {
 	switch {
 	case buf[i] == '\n':

@@ -19,10 +19,10 @@ const (
 // Field.Hop is set for hop-by-hop headers (RFC 9110 section 7.6.1): Connection, Keep-Alive, Proxy-Connection,
 // TE, Transfer-Encoding, Upgrade, HTTP2-Settings and any header listed in Connection. It is also set for
 // Proxy-Authenticate, Proxy-Authorization and Proxy-Authentication-Info (section 11.7), and for underscore
-// variants of all these, Host and Content-Length, which only attackers send.
+// variants of any of these headers or of Host or Content-Length. Only attackers send such variants.
 //
-// It is not set for Trailer, nor for Host and Content-Length even if Connection lists them, because callers
-// regenerate both.
+// Field.Hop is not set for Trailer. It is not set for Host or Content-Length even if Connection lists them,
+// because callers regenerate both.
 type Head struct {
 	Fields
 
@@ -30,8 +30,8 @@ type Head struct {
 	Minor uint8
 	// Framing is the framing of the body. It is None if Content-Length is 0.
 	Framing Framing
-	// ContentLength is the declared length, or -1 if absent. In a 304 or a response to HEAD it is not the
-	// length of the body.
+	// ContentLength is the declared length, or -1 if absent. A 304 response or a response to HEAD may declare a
+	// length but has no body.
 	ContentLength int64
 	// KeepAlive reports whether the connection can be reused after this message.
 	KeepAlive bool
@@ -312,7 +312,8 @@ func (h *Head) markNamed() {
 	}
 }
 
-// isOption reports whether Connection lists name. It covers only names without an ID.
+// isOption reports whether the Connection header lists name. It applies only to header names without a
+// well-known ID.
 func (h *Head) isOption(name []byte) bool {
 	for _, o := range h.options {
 		if int(o.end-o.start) == len(name) && equalFoldBytes(h.bytes(o), name) {

@@ -58,8 +58,8 @@ const (
 
 	// XForwardedOther is any other name that begins with "X-Forwarded-".
 	XForwardedOther
-	// Lookalike is one of the names above with underscores in place of hyphens. CGI maps both forms to the
-	// same variable (RFC 3875 section 4.1.18), so a backend would trust "X_Forwarded_For" like
+	// Lookalike is a well-known header name spelled with underscores in place of hyphens. CGI maps both forms to
+	// the same variable (RFC 3875 section 4.1.18), so a backend would treat "X_Forwarded_For" as
 	// X-Forwarded-For.
 	Lookalike
 
@@ -89,7 +89,7 @@ type set uint64
 
 func (s set) has(id ID) bool { return s>>id&1 != 0 }
 
-// slot is a well-known name, preprocessed for identify.
+// slot is a hash table entry for a well-known header name, preprocessed for identify.
 type slot struct {
 	id    ID
 	size  uint8
@@ -97,7 +97,7 @@ type slot struct {
 	last  uint64    // last eight bytes, or the whole name if shorter
 }
 
-// slots is a perfect hash table. TestIdentify fails if two names collide.
+// slots is a perfect hash table of the well-known header names. TestIdentify fails if two names collide.
 var slots = func() (table [256]slot) {
 	for id, name := range names {
 		if name == "" {

@@ -7,7 +7,7 @@ type Reason uint8
 const (
 	none Reason = iota
 
-	// Head syntax.
+	// Syntax errors in the head.
 
 	BareCR           // a CR that is not followed by LF (RFC 9112 section 2.2)
 	BareLF           // a line that ends in LF alone
@@ -21,7 +21,7 @@ const (
 	BadName          // a header name that is not a token
 	ControlInValue   // a control character in a header value (RFC 9110 section 5.5)
 
-	// The request line.
+	// Request line errors.
 
 	TLSHandshake       // the client speaks TLS
 	ProxyHeader        // an unexpected PROXY protocol header
@@ -38,13 +38,13 @@ const (
 	BadVersion         // not an HTTP version; includes "http/1.1" and "HTTP/1.10"
 	UnsupportedVersion // a major version other than 1
 
-	// Host.
+	// Host header errors.
 
 	MissingHost   // no Host header in an HTTP/1.1 request
 	DuplicateHost // more than one Host header
 	BadHost       // an invalid host or port
 
-	// Framing.
+	// Body framing errors.
 
 	CodingInHTTP10          // Transfer-Encoding in HTTP/1.0 (RFC 9112 section 6.1)
 	CodingWithLength        // Transfer-Encoding with Content-Length
@@ -57,21 +57,21 @@ const (
 	ContentLengthOverflow   // a Content-Length above 2^63-1
 	DifferingContentLengths // Content-Length values that differ
 
-	// Connection and expectations.
+	// Errors in the Connection, Upgrade and Expect headers.
 
 	BadConnection      // an option that is not a token
 	TooManyOptions     // more connection options than MaxOptions
 	BadUpgrade         // a protocol that is not a token with an optional version
 	UnknownExpectation // an expectation other than 100-continue
 
-	// The status line.
+	// Status line errors.
 
 	BadStatusLine   // not "HTTP-version SP status-code [SP reason-phrase]"
 	BadStatus       // a status that is not three digits from 100 to 999
 	BodyOnInterim   // a 1xx response that announces a body
 	UpgradeNotNamed // a 101 response without Upgrade
 
-	// Bodies.
+	// Body errors.
 
 	BadChunkSize      // a non-hexadecimal chunk size, or whitespace after it
 	ChunkSizeOverflow // a chunk size above 2^63-1

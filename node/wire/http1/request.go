@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Method is a request method. The zero value represents all other methods; see [Request.MethodName].
+// Method is a request method. The zero value represents any method without a constant; see [Request.MethodName].
 type Method uint8
 
 const (
@@ -211,7 +211,7 @@ func targetError(buf []byte, start, end int) Reason {
 }
 
 // versionError classifies an invalid version in the request line. It returns ProxyHeader for a PROXY protocol
-// line, and UnknownProtocol if the word ends the line and does not resemble a version.
+// line, and UnknownProtocol if the text at i ends the line and does not resemble an HTTP version.
 func versionError(buf []byte, i int) Reason {
 	const name = "http"
 	end := skipVisible(buf[:min(len(buf), i+MaxMethod+1)], i)

@@ -169,7 +169,8 @@ func validIPv6(b []byte) bool {
 	return isComplete(groups, gap)
 }
 
-// isComplete reports whether the groups add up to 128 bits. A gap stands for at least one group.
+// isComplete reports whether the groups of an IPv6 address add up to 128 bits. gap reports whether the address
+// contains "::", which stands for at least one group.
 func isComplete(groups int, gap bool) bool { return !gap && groups == 8 || gap && groups < 8 }
 
 func validIPv4(b []byte) bool {

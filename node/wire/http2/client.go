@@ -62,18 +62,20 @@ const (
 	// initialStreams is the concurrency limit if the server announces none. It is the minimum recommended by
 	// RFC 9113 section 6.5.2.
 	initialStreams = 100
-	// silenceTimeout is the period of server inactivity after which a request timeout retires the connection.
+	// silenceTimeout is how long the server must have sent no frames for a timed-out request to retire the
+	// connection.
 	silenceTimeout = time.Second
-	// stallGrace is the grace period for an exhausted connection send window, after which new requests use
-	// other connections. A few unread uploads may be blocking the window.
+	// stallGrace is how long the connection's send window may stay exhausted before new requests use other
+	// connections. A few uploads that the server is not reading can exhaust the window.
 	stallGrace = 100 * time.Millisecond
 	// refusalGrace is the grace period before replacing a connection on which the server refuses every stream.
 	refusalGrace = time.Second
 )
 
-// RequestLimit estimates a server's limit on requests per connection, such as nginx's keepalive_requests. It
-// is shared by all connections to the server. A GOAWAY that leaves requests unprocessed sets it. Reaching it
-// without a GOAWAY clears it, since the server was only restarting. The zero value means no limit.
+// RequestLimit estimates a server's limit on requests per connection, such as nginx's keepalive_requests. It is
+// shared by all connections to the server. The estimate is set when a GOAWAY leaves requests unprocessed. It is
+// cleared when a connection reaches the limit without a GOAWAY, since the earlier GOAWAY then only indicated a
+// restart. The zero value means no limit.
 type RequestLimit struct{ n atomic.Uint32 }
 
 // Load returns the limit, or 0 if there is none.
@@ -125,7 +127,7 @@ func NewClient(conn net.Conn, secure bool) *Client {
 	return c
 }
 
-// ShareLimit makes the connection observe and update l. Call it before Open.
+// ShareLimit makes the connection enforce and update the shared request limit l. Call it before Open.
 func (c *Client) ShareLimit(l *RequestLimit) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -247,7 +249,8 @@ func (c *Client) receiveSettings(payload []byte) {
 	}
 }
 
-// receiveResponse updates the refusal and request limit state after a response header.
+// receiveResponse is called when response headers arrive. It clears the REFUSED_STREAM state, and clears the
+// estimated request limit if the stream reached that limit without a GOAWAY.
 func (c *Client) receiveResponse(id uint32) {
 	c.refusedSince = time.Time{}
 	if limit := c.limit.n.Load(); limit > 0 && ordinal(id) >= limit && c.unusable == nil {

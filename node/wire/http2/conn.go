@@ -271,8 +271,9 @@ func (c *Conn) readHead(wait bool) error {
 	return nil
 }
 
-// mayHaveTrailer reports whether the response announces trailers or is gRPC, which never announces them. TE
-// alone is not enough: Firefox always sends it, but needs Content-Length to show download progress.
+// mayHaveTrailer reports whether the response announces trailers or is a gRPC response, which never announces
+// them. "TE: trailers" in the request is not sufficient: Firefox always sends that header, but needs
+// Content-Length to show download progress.
 func (c *Conn) mayHaveTrailer(response *Fields) bool {
 	_, announced := response.find("trailer")
 	kind, _ := response.find("content-type")

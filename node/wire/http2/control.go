@@ -213,7 +213,8 @@ type flood struct {
 const (
 	// maxFlood is the per-minute limit on unproductive frames. Some frames count more than once.
 	maxFlood = 10_000
-	// resetCost and settingsCost allow 1,000 resets or SETTINGS frames per minute.
+	// resetCost and settingsCost are the amounts that a reset and a SETTINGS frame count toward maxFlood. They
+	// allow 1,000 such frames per minute.
 	resetCost, settingsCost = 10, 10
 )
 
@@ -229,6 +230,6 @@ func (f *flood) add(cost int) error {
 	return &connectionError{EnhanceYourCalm, "too many unproductive frames"}
 }
 
-// earn credits useful work: each DATA frame, in either direction, offsets a PING, and each response offsets a
-// reset.
+// earn lowers the flood count by cost after useful work: each DATA frame, in either direction, offsets one PING,
+// and each response offsets one stream reset.
 func (f *flood) earn(cost int) { f.count = max(0, f.count-cost) }

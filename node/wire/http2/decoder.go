@@ -11,13 +11,13 @@ const tableSize = 4096
 // decoder decodes header sections (RFC 7541). It must see every section on a connection, in order.
 type decoder struct {
 	table dynamicTable
-	// limit is the maximum section size. Excess headers are decoded and dropped, except for the header named
-	// by kept, if it is short.
+	// limit is the maximum header section size. Headers beyond the limit are decoded and dropped, except that
+	// the header named by the kept field is retained if its value is at most maxKept bytes.
 	limit int
 	kept  string
 }
 
-// maxKept is the maximum value length of the kept header.
+// maxKept is the maximum length of the header value retained from an oversized header section.
 const maxKept = 1 << 10
 
 // keeps reports whether to retain a header from an oversized section.

@@ -3,7 +3,7 @@ package http2
 // Headers are encoded without a dynamic table, so streams can encode concurrently and in any order. Within a
 // data center, a few hundred extra bytes cost less than a lock and a table lookup.
 
-// noTable is a dynamic table size update to 0. It must precede the next header after the peer lowers the
+// noTable is a dynamic table size update to 0. It must start the next header section after the peer lowers the
 // table size (RFC 7541 section 4.2).
 const noTable = 0x20
 

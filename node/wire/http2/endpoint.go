@@ -30,8 +30,8 @@ type endpoint struct {
 	sendWindow, initialWindow int64
 	stalledSince              time.Time // when sendWindow became 0
 	smallTable                bool      // the peer lowered the dynamic table size
-	// firstWindow is the receive window of a new stream. spareWindow is the total growth still available to
-	// all streams.
+	// firstWindow is the receive window of a new stream. spareWindow is the number of bytes by which all stream
+	// receive windows together may still grow.
 	firstWindow, spareWindow int
 	received                 int64 // data bytes received since the last WINDOW_UPDATE
 	opened                   time.Time
@@ -41,8 +41,8 @@ type endpoint struct {
 }
 
 const (
-	// connectionWindow is the connection's receive window. Stream windows already bound memory, so it is
-	// effectively unlimited and one slow reader cannot block the others.
+	// connectionWindow is the connection's receive window. It is effectively unlimited, so that one slow reader
+	// cannot block the other streams. The stream windows already bound memory use.
 	connectionWindow = 1<<31 - 1
 	// maxHeaderList is the maximum size of a received header or trailer section.
 	maxHeaderList = 64 << 10

@@ -99,16 +99,16 @@ type input struct {
 }
 
 const (
-	// idleBuffer is the buffer size for a connection without streams. It fits a typical request head, and TLS
-	// buffers any excess.
+	// idleBuffer is the read buffer size for a connection without streams. It fits a typical request head, and
+	// the TLS layer buffers any excess.
 	idleBuffer = 512
-	// defaultBuffer is the buffer size under moderate load.
+	// defaultBuffer is the read buffer size under moderate load.
 	defaultBuffer = 4 << 10
-	// readBuffer holds a frame of maxFrameSize, and most of the next.
+	// readBuffer is the maximum read buffer size. It fits a frame of maxFrameSize and most of the next frame.
 	readBuffer = 2 * maxFrameSize
 )
 
-// Buffers are pooled because lightly used connections resize often.
+// Read buffers are pooled because low-traffic connections resize them often.
 var (
 	usualBuffers = sync.Pool{New: func() any { return new([defaultBuffer]byte) }}
 	readBuffers  = sync.Pool{New: func() any { return new([readBuffer]byte) }}

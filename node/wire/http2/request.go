@@ -8,8 +8,8 @@ import (
 
 const usualUrgency, leastUrgent = 3, 7
 
-// urgency returns the urgency requested by the client (RFC 9218 section 4.1). It is ignored for requests
-// relayed by a proxy.
+// urgency returns the urgency requested by the client (RFC 9218 section 4.1). The Priority header is ignored in
+// requests relayed by another proxy.
 func urgency(request *Fields) uint8 {
 	priority, _ := request.find("priority")
 	if len(priority) == 0 {

@@ -13,9 +13,10 @@ import (
 const (
 	// MaxStreams is the limit on concurrent requests per connection.
 	MaxStreams = 250
-	// firstWindow is the receive window of a new stream. It is at least the default that clients assume
-	// before SETTINGS. Windows grow up to maxStreamWindow each and by spareWindow in total, so a connection
-	// buffers at most MaxStreams*firstWindow + spareWindow = 32 MiB of request bodies.
+	// firstWindow is the receive window of a new stream. It is at least the default window that clients assume
+	// before receiving SETTINGS. Each window can grow to maxStreamWindow, and their combined growth is limited
+	// to spareWindow, so a connection buffers at most MaxStreams*firstWindow + spareWindow = 32 MiB of request
+	// bodies.
 	firstWindow = 64 << 10
 	spareWindow = 16 << 20
 	// goAwayTimeout is the time to wait after GOAWAY for requests still in transit, once no request is
@@ -25,8 +26,8 @@ const (
 	// requests are refused and must be retried on another connection.
 	goAwayGrace = 10 * time.Second
 	maxStreamID = 1<<31 - 1
-	// rememberedResets is the number of recently reset streams whose in-flight frames are ignored. All
-	// streams may be reset at once.
+	// rememberedResets is the number of recently reset streams whose in-flight frames are ignored. It equals
+	// MaxStreams because all streams may be reset at once.
 	rememberedResets = MaxStreams
 	// maxUnread is the amount of queued output above which new requests wait. Flow control does not limit
 	// bodiless responses, such as those to HEAD.
@@ -177,7 +178,7 @@ func (c *Server) goAway() {
 	c.leave()
 }
 
-// leave arms the goAwayTimeout deadline while no request is active, and clears it otherwise.
+// leave sets a read deadline of goAwayTimeout if no request is active, and clears the deadline otherwise.
 func (c *Server) leave() {
 	until := time.Time{}
 	if c.active == 0 {
@@ -254,8 +255,8 @@ func (c *Server) open(id uint32, in *section) error {
 	return nil
 }
 
-// startRequests starts new requests after a batch of frames. By then a short body is complete, and requests
-// that were already reset can be skipped.
+// startRequests starts new requests after a batch of frames has been processed. By then a short request body has
+// arrived in full, and requests that were already reset can be skipped.
 func (c *Server) startRequests() {
 	for i, s := range c.starting {
 		c.starting[i] = nil
@@ -268,8 +269,8 @@ func (c *Server) startRequests() {
 	c.starting = c.starting[:0]
 }
 
-// isBusy reports whether new requests must wait, because too many handlers are running, as after client
-// resets, or the client is not reading its responses.
+// isBusy reports whether new requests must wait, either because too many handlers are running, which can happen
+// after the client resets streams, or because the client is not reading its responses.
 func (c *Server) isBusy() bool { return c.active >= MaxStreams || len(c.writer.out) > maxUnread }
 
 // runWaiting starts queued requests while there is capacity.

@@ -89,8 +89,9 @@ func wake(c chan struct{}) {
 }
 
 // SendHead sends the request headers, encoded with [AppendField]. size is the header list size, and end
-// indicates that there is no body. Otherwise the headers are queued until Flush or the first body data. It
-// must be called first, exactly once. If it fails, the receive methods return the same error.
+// indicates that there is no body. Unless end is set, the headers are queued until Flush or the first body data.
+// SendHead must be called exactly once, before any other send. If it fails, the receive methods return the same
+// error.
 func (s *Stream) SendHead(section []byte, size int, end bool) error {
 	c := s.conn.client
 	c.mu.Lock()
@@ -231,9 +232,9 @@ func (s *Stream) sendError() error {
 	return nil
 }
 
-// ReceiveHead returns the next response header section, interim or final. last reports that no body or
-// trailers follow. The fields are valid until the next call. If none has arrived, it blocks if wait is set
-// and returns nil otherwise.
+// ReceiveHead returns the next response header section, interim or final. last reports that no body or trailers
+// follow. The headers are valid until the next call. If no section has arrived, ReceiveHead blocks if wait is
+// set and returns nil otherwise.
 func (s *Stream) ReceiveHead(wait bool) (fields *Fields, last bool, err error) {
 	c := s.conn
 	c.mu.Lock()
@@ -354,7 +355,7 @@ func (s *Stream) SetSendDeadline(t time.Time) {
 	wake(s.writable)
 }
 
-// maxLateEnds limits the closed streams that still await the server's END_STREAM.
+// maxLateEnds limits the number of closed streams that still await the server's END_STREAM.
 const maxLateEnds = 100
 
 // Close closes the stream, resetting it if the request or response is incomplete. A body counts as complete

@@ -27,14 +27,14 @@ type receiveWindow struct {
 	memory budget.Claim // empty until the window grows or data backs up
 }
 
-// begin starts the window's clock when the first data arrives.
+// begin records the arrival time of the first data. Later calls do nothing.
 func (w *receiveWindow) begin() {
 	if w.updated.IsZero() {
 		w.updated = time.Now()
 	}
 }
 
-// smallBacklog is the number of bytes a stream may buffer without claiming memory.
+// smallBacklog is the number of bytes a stream may buffer without being charged to the memory budget.
 const smallBacklog = 2 * maxFrameSize
 
 // store appends received data. The buffer never grows beyond the window. The caller holds mu.
@@ -58,9 +58,9 @@ func (s *Stream) claimBacklog() {
 	}
 }
 
-// consume records that n bytes were read and returns the WINDOW_UPDATE increment, or 0 if none is due. Growth
-// is deducted from spare. The window grows faster than TCP slow start, so that it does not throttle a distant
-// peer.
+// consume records that n bytes were read and returns the WINDOW_UPDATE increment, or 0 if no update is due. Any
+// window growth is deducted from *spare. The window grows faster than TCP slow start, so that it does not
+// throttle a high-latency peer.
 func (w *receiveWindow) consume(n int, roundTrip time.Duration, spare *int) uint32 {
 	if w.consumed += n; w.consumed < w.size/2 {
 		return 0

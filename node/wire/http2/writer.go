@@ -20,7 +20,7 @@ type writer struct {
 const (
 	// maxQueued is the queue size in bytes at which streams stop adding data.
 	maxQueued = 128 << 10
-	// queueMemory is the combined size of both buffers once the queue has filled.
+	// queueMemory is the combined size of the writer's two buffers once the frame queue is full.
 	queueMemory = 3 * maxQueued
 	// maxSpare is the largest buffer that an idle connection retains.
 	maxSpare = 64 << 10
@@ -49,11 +49,11 @@ func (w *writer) await(s *Stream) {
 func (w *writer) wakeAll() { w.wake(leastUrgent) }
 
 // Every fairTurn-th write goes to a less urgent stream. Otherwise a long download, which browsers mark as
-// urgent, would starve the others.
+// urgent, would starve the other streams.
 const fairTurn = 4
 
-// wakeUrgent wakes the most urgent blocked streams or, on a fair turn, the longest waiting one. The others
-// are woken after a later write.
+// wakeUrgent wakes the most urgent blocked streams or, on every fairTurn-th call, the longest-waiting stream.
+// The remaining streams are woken after a later write.
 func (w *writer) wakeUrgent() {
 	most := uint8(leastUrgent)
 	for _, s := range w.waiting {
@@ -91,9 +91,9 @@ const (
 	writeTimeout = 30 * time.Second
 )
 
-// flush starts a goroutine to write the queued frames. Request goroutines never write, since they would be
-// stuck writing other streams' data. Nor does the reader, which could deadlock with the peer. The caller
-// holds mu.
+// flush starts a goroutine to write the queued frames. Request goroutines never write to the connection, since
+// they would be stuck writing other streams' data. The reader goroutine does not write either, since it could
+// deadlock with the peer. The caller holds mu.
 func (c *endpoint) flush() {
 	if c.writer.flushing || len(c.writer.out) == 0 || c.err != nil {
 		return

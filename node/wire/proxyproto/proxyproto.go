@@ -20,16 +20,16 @@ import (
 const (
 	// maxLineSize is the maximum size of a version 1 header in bytes, CRLF included.
 	maxLineSize = 107
-	// MaxSize is the maximum size of a version 2 header in bytes. The protocol allows 64 KiB, but proxies add
-	// only tens of bytes to the addresses, or a client certificate.
+	// MaxSize is the maximum size of a version 2 header in bytes. The protocol allows 64 KiB, but in practice
+	// the addresses are followed by only tens of bytes of TLVs, or by a client certificate.
 	MaxSize = 8 << 10
 )
 
 // Header is a parsed PROXY protocol header.
 type Header struct {
 	// Source and Destination are the addresses of the client's connection to the proxy, with IPv4-mapped
-	// addresses unmapped. They are invalid for LOCAL connections such as health checks, for UNKNOWN, and for
-	// transports other than TCP over IP. The caller then uses the connection's addresses.
+	// addresses unmapped. They are the zero value for the LOCAL command (used by health checks), for the UNKNOWN
+	// protocol, and for transports other than TCP over IP. The caller then uses the connection's own addresses.
 	Source, Destination netip.AddrPort
 }
 

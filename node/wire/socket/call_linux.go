@@ -23,8 +23,8 @@ func writeMore(fd uintptr, b []byte) (int, syscall.Errno) {
 	return call(unix.SYS_SENDTO, fd, b, unix.MSG_NOSIGNAL|unix.MSG_MORE)
 }
 
-// call invokes recvfrom or sendto. read and write are equivalent for sockets, but cost 0.1 µs more in file
-// bookkeeping.
+// call invokes recvfrom or sendto. The read and write system calls are equivalent for sockets, but take 0.1 µs
+// longer because of file bookkeeping in the kernel.
 func call(trap, fd uintptr, b []byte, flags uintptr) (int, syscall.Errno) {
 	for {
 		n, _, errno := syscall.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)), flags, 0, 0)

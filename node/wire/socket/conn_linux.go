@@ -12,9 +12,10 @@ import (
 	"github.com/pyserve/pyserve/node/wire/batch"
 )
 
-// Conn is a TCP connection. Read and Write behave like those of [net.TCPConn], except that deadline and Close
-// errors name the operation "raw-read" or "raw-write", or omit it. Read, Write, Close and the deadline
-// methods may be called concurrently, with at most one reader and one writer. RoundTrip counts as a read.
+// Conn is a TCP connection. Read and Write behave as in [net.TCPConn], except that errors caused by a deadline
+// or by Close report the operation as "raw-read" or "raw-write", or omit the operation. Read, Write, Close and
+// the deadline methods may be called concurrently, with at most one reader and one writer. RoundTrip counts as a
+// read.
 type Conn struct {
 	tcp
 	raw           syscall.RawConn // raw access to tcp
@@ -64,8 +65,8 @@ func New(tcp *net.TCPConn) *Conn {
 	return c
 }
 
-// UseBatcher batches short writes with other connections' writes. It must not be called
-// during a write. b may be nil.
+// UseBatcher makes c batch its small writes with other connections' writes. It must not be called during a
+// write. b may be nil.
 func (c *Conn) UseBatcher(b *batch.Batcher) { c.batcher = b }
 
 // SkipBatch makes the next Write or RoundTrip send its data without waiting for a batch. It must not be called during a
@@ -84,7 +85,8 @@ func (c *Conn) Descriptor() (int, bool) {
 	return fd, err == nil
 }
 
-// startBatched is like [batch.Batcher.Start]. An unregistered socket is locked during a write, so it must not wait.
+// startBatched is like [batch.Batcher.Start]. It returns nil for a socket that is not registered with Go's
+// poller, because such a socket is locked during a write and must not wait for a batch.
 func (c *Conn) startBatched(fd uintptr, b []byte, short func()) *batch.Pending {
 	if c.urgent || c.early != nil && c.early.polled.Load() == nil {
 		c.urgent = false
@@ -110,7 +112,7 @@ func (c *Conn) ReadFunc(ready func(fd uintptr) (done bool)) error {
 func (c *Conn) WaitFunc(ready func(fd uintptr) (done bool)) error {
 	if !c.inqEnabled {
 		c.inqEnabled = true
-		// If this fails, ReadMore always reports more.
+		// If setting TCP_INQ fails, ReadMore always reports that more data is pending.
 		c.raw.Control(func(fd uintptr) { setOption(fd, unix.IPPROTO_TCP, unix.TCP_INQ, 1) })
 	}
 	return c.raw.Read(ready)
@@ -158,7 +160,8 @@ func (c *Conn) opError(op string, errno syscall.Errno) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: os.NewSyscallError(op, errno)}
 }
 
-// waitError adds the peer's address to a deadline or Close error of a dialed connection, as package net does.
+// waitError adds the peer's address to an error caused by a deadline or by Close on a dialed connection, as
+// package net does.
 func (c *Conn) waitError(op string, err error) error {
 	if !c.dialed {
 		return err

@@ -55,7 +55,7 @@ func dial(ctx context.Context, to netip.AddrPort) (*Conn, error) {
 	c := newLazy(int(fd), &peer)
 	c.dialed = true
 	var err error
-	// A peer on this host has usually accepted by the second call.
+	// A connection to a local peer is usually established by the second connect call.
 	if done := connected(fd); !done && !connected(fd) {
 		err = c.awaitWritable(ctx, connected)
 	}

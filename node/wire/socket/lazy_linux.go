@@ -50,8 +50,8 @@ type polledSocket struct {
 	raw  syscall.RawConn
 }
 
-// try calls ready once, unless the socket is registered. done is false if the caller must wait. ready must
-// not wait for the peer or use the connection.
+// try calls ready once, unless the socket is registered with Go's poller. done is false if the caller must wait.
+// ready must not wait for the peer or use the connection.
 func (s *lazySocket) try(ready func(fd uintptr) bool, d direction) (done bool, err error) {
 	if s.polled.Load() != nil {
 		return false, nil

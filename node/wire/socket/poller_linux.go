@@ -85,8 +85,8 @@ func (c *change) apply(poll uintptr) {
 }
 
 // Wait calls turn immediately and after each new event, until turn returns true. Before returning false, turn
-// must call Poll until it returns a partial batch, or events may be missed. Wait fails on a deadline or after
-// Close.
+// must call Poll until Poll no longer fills its slice, or events may be missed. Wait fails when the deadline
+// expires or after Close.
 func (p *Poller) Wait(turn func(uintptr) (done bool)) error { return p.raw.Read(turn) }
 
 // SetDeadline sets the deadline for current and future Wait calls.

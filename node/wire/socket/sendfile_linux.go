@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxSendFile is the maximum number of bytes per call. It bounds the stall if only the ends of a range are cached.
+// maxSendFile is the maximum number of bytes per sendfile call. Only the first and last bytes of a range are
+// checked against the page cache, so this limit bounds the stall if the bytes in between are not cached.
 const maxSendFile = 1 << 20
 
 // fileTransfer holds the arguments and results of a SendFile callback.
@@ -32,12 +33,13 @@ var fileTransfers = sync.Pool{New: func() any {
 	return t
 }}
 
-// SendFile writes all of head, followed by 1 to limit bytes of f from offset, and returns the number of file bytes. It
-// does not change f's position. The error is io.EOF at the end of the file. It is [errors.ErrUnsupported] if only head
-// was written because the file must be copied instead.
+// SendFile writes all of head, followed by 1 to limit bytes of f from offset, and returns the number of file
+// bytes written. It does not change f's position. The error is io.EOF at the end of the file, or
+// [errors.ErrUnsupported] if only head was written and the file must be copied instead.
 //
-// If the data is in the page cache, the call bypasses the scheduler, like the other socket calls. If *cache is
-// CacheUnknown, SendFile checks. After a miss it stores CacheCold, because the check itself may have loaded its pages.
+// If the data is in the page cache, the call bypasses the Go scheduler, like the other socket calls. If *cache
+// is CacheUnknown, SendFile probes the page cache. After a miss it sets *cache to CacheCold, because the probe
+// itself may have loaded the probed pages.
 func (c *Conn) SendFile(head []byte, f *os.File, offset, limit int64, cache *CacheState) (int64, error) {
 	t := fileTransfers.Get().(*fileTransfer)
 	defer fileTransfers.Put(t)

@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// pipeSize is the capacity of a pipe in bytes. Each packet fragment occupies a whole page, so network
-	// data fills only about a third of it. 64 KiB costs a quarter more CPU time; 1 MiB saves 7%, but the
-	// kernel allows a user only a few such pipes.
+	// pipeSize is the capacity of a pipe in bytes. Each packet fragment occupies a whole page, so network data
+	// fills only about a third of the capacity. A 64 KiB pipe costs 25% more CPU time; a 1 MiB pipe saves 7%,
+	// but the kernel allows each user only a few pipes of that size.
 	pipeSize = 256 << 10
 	// minPipeSize is the kernel's default capacity. A user who exceeds fs.pipe-user-pages-soft gets pipes of
 	// two pages; copying is faster than splicing through those.
 	minPipeSize = 64 << 10
-	// maxPipes limits the open pipes to half of a user's default pipe memory. A slow destination holds its
-	// pipe until it is drained.
+	// maxPipes limits the number of open pipes, so that they use at most half of the default per-user pipe
+	// memory limit. A slow destination holds its pipe until the pipe is drained.
 	maxPipes = 128
 	// maxIdle limits the number of idle pipes.
 	maxIdle = 32

@@ -1,4 +1,4 @@
-// Package argumentstest checks that every command of a program guards its path arguments.
+// Package argumentstest checks that no command of a program prints a secret passed in place of a path.
 package argumentstest
 
 import (

@@ -27,7 +27,7 @@ import (
 )
 
 // Dialer finds and connects to the cluster's control nodes. It caches their addresses, so it is not safe for
-// concurrent use; copy it instead.
+// concurrent use; give each goroutine its own copy.
 type Dialer struct {
 	ContextFile string        // path of the context file; empty selects the default
 	Controls    []string      // overrides the context's endpoints
@@ -84,8 +84,8 @@ func (d *Dialer) contextFile(warnings io.Writer) (string, error) {
 		"FILE or PYSERVE_CONTEXT, or copy it to %s", places[0])
 }
 
-// loadContext rereads a regular file for each connection, so that long-running commands pick up a renewed
-// context.
+// loadContext loads the context from file. A regular file is reread for each connection, so that long-running
+// commands pick up a renewed context.
 func (d *Dialer) loadContext(file string) (*identity.Context, error) {
 	if d.pipedContext == nil {
 		if info, err := os.Stat(file); err != nil || info.Mode().IsRegular() {
@@ -188,8 +188,9 @@ func (d *Dialer) rememberControls(controls []*operatorv1.ControlSummary) {
 // maxEndpoints limits a context's endpoints: up to five control nodes, plus addresses added by the user.
 const maxEndpoints = 16
 
-// updatedEndpoints returns the context's new endpoint list after a successful connection, or nil if it is
-// up to date. Unknown endpoints are kept at the end, because a tunnel or VPN may be down only temporarily.
+// updatedEndpoints returns the context's new endpoint list after a successful connection, or nil if the list is
+// up to date. Endpoints that the cluster did not report are kept at the end, because they may belong to a tunnel
+// or VPN that is only temporarily down.
 func (d *Dialer) updatedEndpoints(endpoints []string, responded string) []string {
 	if d.usingNode {
 		return nil
@@ -272,7 +273,7 @@ func connectError(address, file string, err error) error {
 		return fmt.Errorf("the server at %s does not belong to the cluster of %s, or the cluster CA has been "+
 			"rotated; after a rotation, use a new context (pyservectl context create) or a fresh copy of a control "+
 			"node's admin.yaml", address, file)
-	// x509 says "current time … is before …"
+	// Match the crypto/x509 error "current time … is before …".
 	case strings.Contains(message, "not yet valid") && strings.Contains(message, " is before "):
 		return fmt.Errorf("the certificate of the control node at %s is not valid yet: check the clocks of both "+
 			"machines: %s", address, message)

@@ -80,7 +80,8 @@ func (s *search) run(ctx context.Context) (*Conn, error) {
 	return nil, errors.Join(s.problems...)
 }
 
-// addressHint suggests another address if none responded. It returns "" if a control node rejected the call.
+// addressHint suggests another address to try if no control node responded. It returns "" if a control node
+// rejected the call.
 func addressHint(err error, readOnly bool) string {
 	switch {
 	case !errors.As(err, new(unreachableError)):
@@ -139,7 +140,8 @@ func (s *search) probe(
 	return c, known.GetControls(), err
 }
 
-// controlKeepalive detects a broken connection within 15 s: a load balancer or NAT may drop one without notice.
+// controlKeepalive detects a broken connection within 15 s, since a load balancer or NAT may silently drop a
+// connection.
 var controlKeepalive = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}
 
 // maxResponseSize limits a response message, in bytes. A diff of 100,000 routes is a single message.

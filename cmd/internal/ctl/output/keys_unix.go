@@ -31,7 +31,7 @@ func UntilQuitKey(ctx context.Context, in io.Reader) (_ context.Context, stop fu
 	if err != nil {
 		return ctx, cancel
 	}
-	// Unlike raw mode, this preserves Ctrl-C and newline translation.
+	// Disable line buffering and echo. Unlike raw mode, this preserves Ctrl-C and newline translation.
 	unbuffered := *saved
 	unbuffered.Lflag &^= unix.ICANON | unix.ECHO
 	unbuffered.Cc[unix.VMIN], unbuffered.Cc[unix.VTIME] = 1, 0

@@ -48,7 +48,7 @@ func (f Format) Show(out io.Writer, v View) error {
 	return v.Table(out)
 }
 
-// List returns the view of a listing, whose JSON form is an object with the given key. head holds the
+// List returns the view of a listing, whose JSON form is an object that holds items under key. head holds the
 // space-separated column names. Extra cells returned by row are dropped.
 func List[T any](key string, items []T, name func(T) string, head string, row func(T) []string) View {
 	return View{Value: map[string]any{key: items}, Names: NamesOf(items, name), Table: func(w io.Writer) error {
@@ -89,7 +89,7 @@ func (f Format) Print(to io.Writer, value any) error {
 	}
 	if f == "yaml" {
 		var node yaml.Node
-		// The parser rejects some unescaped characters.
+		// Escape the characters that the YAML parser would reject.
 		if err := yaml.Unmarshal([]byte(visible.YAML(string(data))), &node); err != nil {
 			return fmt.Errorf("encode output: %w", err)
 		}

@@ -91,8 +91,8 @@ type Context struct {
 	Expires string `json:"expires"`
 	Author  string `json:"author"`
 	Revoked bool   `json:"revoked"`
-	// EndsWithRotation is set if "ca rotate --finish" will invalidate the context, and Refused if it
-	// already has.
+	// EndsWithRotation is set if "ca rotate --finish" will invalidate the context. Refused is set if a finished
+	// CA rotation has already invalidated it.
 	EndsWithRotation bool `json:"ends_with_rotation"`
 	Refused          bool `json:"refused"`
 	// Team is the team that the context is confined to, if any.

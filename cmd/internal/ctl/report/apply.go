@@ -59,7 +59,7 @@ func FollowApply(ctx context.Context, f output.Format, stream ApplyStream, v *Ap
 	}
 }
 
-// Outcomes maps outcomes to their JSON values.
+// Outcomes maps apply outcomes to their JSON values.
 var Outcomes = map[operatorv1.ApplyOutcome]string{
 	operatorv1.ApplyOutcome_APPLY_OUTCOME_APPLIED:    "applied",
 	operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED:  "unchanged",

@@ -43,7 +43,7 @@ func newApplyView(out, errors io.Writer, file string, quiet bool) *ApplyView {
 }
 
 // NewApplyView returns a view that prints in the format f. file names the config in problem messages. onWaves,
-// which may be nil, is called if the apply turns out to be a rollout in waves.
+// if non-nil, is called if the cluster rolls the revision out in waves.
 func NewApplyView(f output.Format, out, errors io.Writer, file string, onWaves func()) *ApplyView {
 	v := newApplyView(out, errors, file, f.Structured() || f == Markdown)
 	v.changes.all, v.onWaves = f.Wide(), onWaves
@@ -82,7 +82,8 @@ var Phases = map[operatorv1.NodePhase]string{
 	operatorv1.NodePhase_NODE_PHASE_SKIPPED:   "skipped",
 }
 
-// Restart prepares the view for a call or its retry. A retry does not repeat problems and changes.
+// Restart prepares the view for an RPC attempt. On a retry, the view omits the problems and changes that it has
+// already shown.
 func (v *ApplyView) Restart() {
 	if v.started && v.seen == nil {
 		v.seen = map[string]bool{}
@@ -269,7 +270,7 @@ func (v *ApplyView) hintSkip() {
 	}
 }
 
-// servedBy describes how many nodes serve the revision, and which do not.
+// servedBy describes how many nodes serve the revision, and names the skipped and disconnected nodes.
 func (v *ApplyView) servedBy() string {
 	away, skipped, serving := v.nodesIn("away"), v.nodesIn("skipped"), len(v.nodesIn("serving"))
 	switch {

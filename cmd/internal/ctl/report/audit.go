@@ -72,7 +72,8 @@ type auditEntryOutput struct {
 	Hash     string `json:"hash"`
 	// Certificate is the serial number of the caller's certificate, in hexadecimal.
 	Certificate string `json:"certificate"`
-	// Team is the team that the caller acted for. If set, Role ends in "@TEAM", which Hash covers.
+	// Team is the team on whose behalf the caller acted. If it is set, Role ends in "@TEAM", so Hash also covers
+	// the team.
 	Team string `json:"team"`
 }
 

@@ -47,10 +47,10 @@ func (c Change) print(to io.Writer, p output.Painter) {
 }
 
 const (
-	// MaxListedChanges is the longest list that is printed in full.
+	// MaxListedChanges is the maximum number of changes that are printed without summarizing.
 	MaxListedChanges = 1000
-	// maxChangesPerAction limits the changes printed per action in longer lists; the rest are only counted.
-	// Separate limits keep a few removals visible among thousands of created routes.
+	// maxChangesPerAction limits the changes printed per action if there are more than MaxListedChanges; the
+	// rest are only counted. A per-action limit keeps a few removals visible among thousands of created routes.
 	maxChangesPerAction = 100
 )
 
@@ -59,7 +59,8 @@ type changeList struct {
 	out   io.Writer
 	paint output.Painter
 	all   bool // never summarize
-	// complete and perAction default to MaxListedChanges and maxChangesPerAction.
+	// complete is the maximum number of changes printed without summarizing, and perAction is the per-action
+	// limit for longer lists. They default to MaxListedChanges and maxChangesPerAction.
 	complete, perAction int
 	pending             []Change          // buffered until the list is known to be long
 	shown               map[string]int    // number printed per action; nil while the list is short

@@ -13,7 +13,7 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// Event is the JSON form of an event. The kind "missed" reports lost events.
+// Event is the JSON form of an event. An event of kind "missed" indicates that events were lost.
 type Event struct {
 	Sequence uint64 `json:"sequence"`
 	Time     string `json:"time"`
@@ -56,7 +56,8 @@ func NewEventPrinter(f output.Format, out io.Writer) *EventPrinter {
 	return &EventPrinter{output: f, out: out}
 }
 
-// Resume prepares p and request for a new connection. It does nothing before the first event.
+// Resume prepares p and request to continue the event stream on a new connection. It does nothing if no event
+// has been printed yet.
 func (p *EventPrinter) Resume(ctx context.Context, c *client.Conn, request *operatorv1.WatchEventsRequest) (err error) {
 	if p.last != nil {
 		p.reconnected, request.Limit = true, 0 // Print skips duplicates

@@ -73,7 +73,8 @@ type routeOutput struct {
 	StripPath    bool     `json:"strip_path"`
 	PreserveHost bool     `json:"preserve_host"`
 	Backends     []string `json:"backends"`
-	// Response describes the proxy's response. It is empty if the route has backends.
+	// Response describes the response that the proxy generates for the route. It is empty if the route has
+	// backends.
 	Response string `json:"answer"`
 	// Conditions are the route's match conditions other than host and path.
 	Conditions []string `json:"conditions"`
@@ -185,7 +186,7 @@ func GetBackends(ctx context.Context, f output.Format, c *client.Conn, names []s
 }
 
 func GetNodes(ctx context.Context, f output.Format, c *client.Conn, names []string, all bool) (output.View, error) {
-	// A named node is shown even if it disconnected long ago.
+	// A node requested by name is shown even if it disconnected long ago.
 	m, err := c.GetStatus(ctx, &operatorv1.GetStatusRequest{All: all || len(names) > 0})
 	if err != nil {
 		return output.View{}, client.RPCError(err)
@@ -204,7 +205,8 @@ type controlOutput struct {
 	Address string `json:"address"`
 	Role    string `json:"role"`
 	Version string `json:"version"`
-	// Reachable and Lag are reported by the leader. Lag is the number of log entries behind the leader.
+	// Reachable and Lag are reported by the leader. Lag is the number of log entries by which the control node
+	// trails the leader.
 	Reachable bool   `json:"reachable"`
 	Lag       uint64 `json:"lag"`
 	Voter     bool   `json:"voter"`

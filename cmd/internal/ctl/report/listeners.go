@@ -40,7 +40,7 @@ func ListenersOf(nodes []nodeStatus) []listenerOutput {
 	return all
 }
 
-// rows returns one row per address, since most nodes share the same address.
+// rows returns one table row per listen address rather than per node, since most nodes use the same address.
 func (l listenerOutput) rows(wide bool) (rows [][]string) {
 	var addresses []string
 	nodes := make(map[string][]string)

@@ -61,12 +61,13 @@ func (v *PlanView) verdict(r *operatorv1.ApplyResult) string {
 	return "**Refused:** this config cannot be applied."
 }
 
-// writeCodeBlock writes lines as a fenced code block, unless there are none.
+// writeCodeBlock writes text as a fenced code block. It writes nothing if text is empty.
 func writeCodeBlock(w io.Writer, language, text string) {
 	if text == "" {
 		return
 	}
-	// A closing fence must start a line and be indented less than four spaces (CommonMark 0.31, section 4.5).
+	// Indent lines that could close the code block: a closing fence must start a line and be indented less than
+	// four spaces (CommonMark 0.31, section 4.5).
 	var body strings.Builder
 	omitted := 0
 	for line := range strings.Lines(text) {

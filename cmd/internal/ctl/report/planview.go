@@ -105,13 +105,15 @@ type planOutput struct {
 	Problems []Problem     `json:"problems"`
 	Changes  []Change      `json:"changes"`
 	Nodes    []plannedNode `json:"nodes"`
-	// Sampled is the number of sampled requests, and Requests the total that they represent.
+	// Sampled is the number of sampled requests, and Requests is the total number of requests that the sample
+	// represents.
 	Sampled   uint64          `json:"sampled"`
 	Requests  uint64          `json:"requests"`
 	Seconds   float64         `json:"seconds"` // time span of the sample
 	Undecided uint64          `json:"undecided"`
 	Moved     []movedRequests `json:"moved"`
-	// Unlisted counts the moved requests omitted from Moved to bound its length.
+	// Unlisted counts the requests that would be served differently but are omitted from Moved to limit its
+	// length.
 	Unlisted uint64 `json:"unlisted"`
 	// Shares lists the routes whose traffic split would change. UnlistedShares counts the omitted routes.
 	Shares         []shareChange `json:"shares"`
@@ -184,7 +186,7 @@ func skipReason(n *operatorv1.NodeReplay) string {
 	return n.GetFailure()
 }
 
-// finish prints the part of the plan that follows the changes.
+// finish prints the remainder of the plan, after the list of changes.
 func (v *PlanView) finish(r *operatorv1.ApplyResult, all bool) {
 	switch r.GetOutcome() {
 	case operatorv1.ApplyOutcome_APPLY_OUTCOME_UNCHANGED:
@@ -304,8 +306,8 @@ func movedLines(sum *fleetv1.Replay, describe func(*fleetv1.MovedRequests) strin
 	return lines
 }
 
-// manyUnlisted reports whether the printed lines would omit more than a tenth of the requests, as when
-// hundreds of routes change.
+// manyUnlisted reports whether printing only the first maxMovedLines lines would omit more than a tenth of the
+// affected requests, as when hundreds of routes change.
 func manyUnlisted(lines []*movedLine) bool {
 	var all, unlisted uint64
 	for i, l := range lines {
@@ -352,7 +354,7 @@ func describeMove(m *fleetv1.MovedRequests) string {
 	return "would be served differently"
 }
 
-// describeEffect is like describeMove but omits route names, so that moves can be aggregated.
+// describeEffect is like describeMove but omits route names, so that similar routing changes can be aggregated.
 func describeEffect(m *fleetv1.MovedRequests) string {
 	switch m.GetEffect() {
 	case fleetv1.ReplayEffect_REPLAY_EFFECT_REROUTED:

@@ -16,7 +16,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// ErrNegative reports a negative result, for exit code 1. The reason has already been printed.
+// ErrNegative indicates that a command ran but its result is negative, which yields exit code 1. The reason has
+// already been printed.
 var ErrNegative = errors.New("negative result")
 
 // Problem is an error or warning about a line of a config file.

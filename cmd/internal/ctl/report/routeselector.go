@@ -89,7 +89,8 @@ func selectServingRoute(
 	return []string{m.GetRoute()}, nil
 }
 
-// splitTarget returns the host and path of target, normalized as in routes. At most one is empty.
+// splitTarget returns the host and path of target, normalized as in the route config. If ok is true, at least
+// one of host and path is non-empty.
 func splitTarget(target string) (host, path string, ok bool) {
 	if !strings.HasPrefix(target, "/") && !strings.Contains(target, "://") {
 		target = "//" + target

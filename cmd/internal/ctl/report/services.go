@@ -81,7 +81,7 @@ func serviceTable(f output.Format, out io.Writer, services []serviceOutput) erro
 	return output.Table(out, strings.Fields("SERVICE ADDRESS STATE SOURCE EXPIRES ROUTES"), rows)
 }
 
-// staleProblems returns a problem for each source of endpoints that cannot be read.
+// staleProblems returns a problem for each service discovery source whose endpoints are stale.
 func staleProblems(sources []*operatorv1.StaleSource) []statusProblem {
 	const kind = "discovery_stale"
 	problems := []statusProblem{}

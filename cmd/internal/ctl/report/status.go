@@ -23,7 +23,8 @@ type Status struct {
 	Nodes     []nodeStatus `json:"nodes"`
 	// Notes are warnings from the responding control node.
 	Notes []string `json:"notes,omitempty"`
-	// ClusterVersion is the store command version supported by all control nodes, or 0 if a node responded.
+	// ClusterVersion is the store command version supported by all control nodes, or 0 if the status came from a
+	// node rather than a control node.
 	ClusterVersion uint32 `json:"cluster_version,omitempty"`
 	// Cluster is the cluster's name, or empty if it has none.
 	Cluster  string          `json:"cluster"`
@@ -40,7 +41,7 @@ type nodeStatus struct {
 	Note     string `json:"note"`
 	Since    string `json:"since"`
 	Version  string `json:"version"`
-	// Listeners holds all listen addresses; Listen is the first.
+	// Listeners holds all of the node's listen addresses. The Listen field holds only the first.
 	Listeners []listenerAddress `json:"listeners"`
 
 	since time.Time
@@ -98,7 +99,7 @@ func FollowStatus(ctx context.Context, c operatorv1.OperatorClient, timeout time
 	if err != nil {
 		return client.FollowError(err)
 	}
-	// updates holds only the newest status, so that slow checks do not build up a backlog.
+	// updates holds only the newest status, so that slow problem checks do not cause a backlog.
 	updates, failed := make(chan *operatorv1.GetStatusResponse, 1), make(chan error, 1)
 	receiver.Go(func() {
 		for {

@@ -27,7 +27,8 @@ type statusProblem struct {
 // maxProblemsPerKind is the maximum number of problems listed per kind. A final entry counts the rest.
 const maxProblemsPerKind = 20
 
-// problemChecks use the list calls rather than GetStatus, so that they also work with nodes and older control nodes.
+// problemChecks use the list RPCs rather than GetStatus, so that they also work when connected to a node or an
+// older control node.
 var problemChecks = []struct {
 	kind    string
 	listing string // the command that shows the details
@@ -41,8 +42,8 @@ var problemChecks = []struct {
 
 var errLeaderUnknown = errors.New("leader state is not available from a node")
 
-// AddProblems runs all checks. An unsupported check becomes a note, and a failed check becomes a problem.
-// Checks run concurrently because each call blocks for a second when there is no leader.
+// AddProblems runs all problem checks. An unsupported check is reported as a note, and a failed check as a
+// problem. The checks run concurrently because each RPC blocks for a second when there is no leader.
 func (o *Status) AddProblems(ctx context.Context, c operatorv1.OperatorClient) {
 	found, errs := make([][]statusProblem, len(problemChecks)), make([]error, len(problemChecks))
 	var group sync.WaitGroup
@@ -147,7 +148,8 @@ func checkRoutes(ctx context.Context, c operatorv1.OperatorClient) (problems []s
 // describeOutage describes where or why a pool has no usable backend. It returns "" if every node has a
 // usable backend.
 func describeOutage(pool []*operatorv1.BackendSummary) string {
-	// usableOn falls back to the majority state if the node reports none.
+	// usableOn reports whether node has a usable backend. If the node reports no state for a backend, the
+	// majority state applies.
 	usableOn := func(node string) bool {
 		return slices.ContainsFunc(pool, func(b *operatorv1.BackendSummary) bool {
 			state, _, _ := strings.Cut(b.GetNodes()[node], ":")

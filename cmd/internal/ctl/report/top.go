@@ -73,8 +73,8 @@ type BackendRates struct {
 	P99      float64 `json:"p99_ms"`
 }
 
-// SampledRoutes is the number of routes and backends that each node reports. It is large enough that active
-// ones are rarely missed.
+// SampledRoutes is the maximum number of routes, and of backends, in each node's traffic sample. It is large
+// enough that routes and backends with traffic are rarely omitted.
 const SampledRoutes = 500
 
 func PrintTop(f output.Format, out io.Writer, t Top) error {

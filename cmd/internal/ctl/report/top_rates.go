@@ -9,7 +9,8 @@ import (
 	operatorv1 "github.com/pyserve/pyserve/proto/pyserve/operator/v1"
 )
 
-// RatedBackend is a backend of one route. Its rates are summed over all routes.
+// RatedBackend is a route's backend with its traffic rates. The rates are summed over all routes that use the
+// backend.
 type RatedBackend struct {
 	Backend
 	Rates *BackendRates `json:"rates"` // nil if unknown
@@ -145,7 +146,8 @@ func addEndpointRates(sums map[string]map[string]*rateSum, was, now *fleetv1.Sam
 	}
 }
 
-// addRates adds one node's rates to sums. It skips entries that were truncated from the first sample.
+// addRates adds one node's rates to sums. It skips entries that are missing from the earlier sample if that
+// sample was truncated.
 func addRates(sums map[string]*rateSum, was, now sampled, bounds []float64, seconds float64) {
 	for name, counts := range now.counts {
 		before := was.counts[name]

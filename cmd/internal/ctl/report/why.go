@@ -33,11 +33,13 @@ type whyBackend struct {
 	Reason    string   `json:"reason"`
 	Since     string   `json:"since"`
 	DecidedBy string   `json:"decided_by"`
-	// Members is the number of nodes known to the queried node. Probers are the nodes assigned to the backend.
+	// Members is the number of nodes known to the queried node. Probers are the nodes assigned to health check
+	// the backend.
 	Members uint32    `json:"members"`
 	Probers []string  `json:"probers"`
 	Votes   []whyVote `json:"votes"`
-	// Role is the queried node's role in probing. Own is its probe result, or null if it does not probe.
+	// Role is the queried node's role in health checking the backend. Own is that node's own health check
+	// result, or null if it does not probe the backend.
 	Role string  `json:"role"`
 	Own  *whyOwn `json:"own"`
 	// Refused, if set, is the error that made the node avoid the backend after failed requests.
@@ -164,7 +166,7 @@ func printWhyBackend(out io.Writer, w whyOutput, b whyBackend) error {
 	return output.Table(out, []string{"PROBER", "SAYS", "SINCE", "AGE", "COUNTED", "REASON"}, rows)
 }
 
-// decision describes how the node reached its verdict.
+// decision describes how the node determined the backend's health.
 func decision(b whyBackend) string {
 	counted, agree := 0, 0
 	for _, v := range b.Votes {

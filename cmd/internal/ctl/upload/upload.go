@@ -50,7 +50,7 @@ func send(ctx context.Context, c sitev1.SitesClient, d *site.Dir, p *progress, a
 	if err != nil {
 		return err
 	}
-	// After io.EOF from Send, Recv returns the reason.
+	// If Send returns io.EOF, the stream's actual error must be retrieved with Recv.
 	failure := func(err error) error {
 		if errors.Is(err, io.EOF) {
 			_, err = stream.Recv()

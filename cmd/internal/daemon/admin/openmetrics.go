@@ -36,7 +36,7 @@ func MetricsHandler(registry *prometheus.Registry, openMetrics func() bool) http
 			defer compressed.Close()
 			out = compressed
 		}
-		// After an error the EOF marker is missing, so Prometheus reports a failed scrape.
+		// Ignore the error: the output then lacks the EOF marker, so Prometheus reports a failed scrape.
 		_ = writeOpenMetrics(out, families, format)
 	})
 }

@@ -16,14 +16,14 @@ import (
 const (
 	// maxQueuedLog is the queue's capacity in bytes. Lines are dropped while it is full.
 	maxQueuedLog = 2 << 20
-	// logWait is the maximum time that Write blocks. Waiting ensures that a healthy log loses no lines in a
-	// crash.
+	// logWait is the maximum time that Write blocks. Waiting ensures that no lines are lost in a crash, as long
+	// as the log's reader keeps up.
 	logWait = 10 * time.Millisecond
 	// A flush gives up after flushStall without progress, or after flushTimeout in total.
 	flushStall, flushTimeout = 2 * time.Second, 10 * time.Second
 )
 
-// Stderr replaces os.Stderr, which blocks if its reader stalls.
+// Stderr is a non-blocking replacement for os.Stderr, which blocks if its reader stalls.
 var Stderr = &Queue{to: os.Stderr}
 
 // Queue is a non-blocking log writer. It is safe for concurrent use. Call Flush before exiting.
@@ -124,7 +124,7 @@ func (q *Queue) write(lines []byte) bool {
 	return true
 }
 
-// Flush queues last, even if the queue is full, and waits until the queue drains or stalls.
+// Flush appends the final message, last, even if the queue is full, and waits until the queue drains or stalls.
 func (q *Queue) Flush(last string) {
 	q.mu.Lock()
 	drained := q.enqueue([]byte(last))

@@ -36,7 +36,8 @@ func NewBudget(flag string, system fs.FS, logger *slog.Logger) (*budget.Budget, 
 		if os.Getenv("GOMEMLIMIT") != "" {
 			available = min(available, debug.SetMemoryLimit(-1))
 		}
-		// Reserve the rest for the config, idle connections, garbage and kernel socket buffers.
+		// Budget 5/8 of the available memory. The rest is for the config, idle connections, garbage and kernel
+		// socket buffers.
 		return budget.New(max(available/8*5, minBudget), budget.DefaultCap), nil
 	}
 	limit, ok := ParseSize(flag)
@@ -78,8 +79,8 @@ func machineMemory(system fs.FS) int64 {
 	return kib << 10
 }
 
-// TuneGC keeps the process's memory use close to the budgeted amount until ctx is done. By default,
-// Go lets garbage grow to the size of the live heap, and an idle process retains it for minutes.
+// TuneGC keeps the process's memory use close to the budgeted amount until ctx is done. By default, Go lets
+// garbage grow to the size of the live heap, and an idle process retains that garbage for minutes.
 func TuneGC(ctx context.Context, b *budget.Budget) {
 	const interval, trimAbove = 250 * time.Millisecond, 32 << 20
 	ticker := time.NewTicker(interval)
@@ -119,8 +120,8 @@ func TuneGC(ctx context.Context, b *budget.Budget) {
 	}
 }
 
-// gcPercent lowers GOGC from 100 to 25 as large buffers come to dominate the heap. They contain no pointers,
-// so the additional collections are cheap.
+// gcPercent returns a GOGC value that falls from 100 to 25 as large buffers come to dominate the heap. The
+// buffers contain no pointers, so the additional collections are cheap.
 func gcPercent(used budget.Amounts, live int64) int {
 	buffers := used.Total() - used[budget.Requests]
 	if buffers < 32<<20 {

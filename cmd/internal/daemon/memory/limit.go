@@ -23,7 +23,8 @@ func SetRuntimeLimit(system fs.FS) {
 	}
 }
 
-// cgroupLimit returns the lowest limit in bytes of this process's cgroup and its ancestors, or [math.MaxInt64].
+// cgroupLimit returns the lowest memory limit, in bytes, of this process's cgroup and its ancestors, or
+// [math.MaxInt64] if there is no limit.
 func cgroupLimit(system fs.FS) int64 {
 	limit := int64(math.MaxInt64)
 	groups, _ := fs.ReadFile(system, "proc/self/cgroup") // Linux only
@@ -44,7 +45,7 @@ func cgroupLimit(system fs.FS) int64 {
 		for group := path.Clean("/" + fields[2]); ; group = path.Dir(group) {
 			for _, file := range files {
 				text, _ := fs.ReadFile(system, path.Join(root, group, file))
-				// "max" means unlimited
+				// The value "max" means unlimited; it fails to parse and is skipped.
 				if n, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && n > 0 {
 					limit = min(limit, n)
 				}

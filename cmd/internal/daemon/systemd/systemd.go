@@ -37,8 +37,8 @@ func Notify(state string) error {
 	return nil
 }
 
-// NotifyReady reports readiness, so that "systemctl start" returns. It also claims MAINPID, in case a
-// predecessor failed to pass it on.
+// NotifyReady reports readiness, so that "systemctl start" returns. It also sets MAINPID to this process, in
+// case the old process failed to update it during a handover.
 func NotifyReady(logger *slog.Logger) {
 	if err := Notify(fmt.Sprintf("MAINPID=%d\nREADY=1", os.Getpid())); err != nil {
 		logger.Warn("cannot notify systemd of readiness", "error", err)
@@ -54,8 +54,8 @@ func ExtendStopTimeout(limit time.Duration, logger *slog.Logger) {
 	}
 }
 
-// NotifyStopping reports that the service is stopping. A replaced process must not call it, because the
-// service keeps running.
+// NotifyStopping reports that the service is stopping. A process that has been replaced in a handover must not
+// call it, because the service keeps running.
 func NotifyStopping(logger *slog.Logger) {
 	if err := Notify("STOPPING=1"); err != nil {
 		logger.Warn("cannot notify systemd of shutdown", "error", err)

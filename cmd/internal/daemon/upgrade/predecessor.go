@@ -21,7 +21,7 @@ import (
 	"github.com/pyserve/pyserve/node/proxy"
 )
 
-// Handover messages, in protocol order. Tunnels may also follow "released".
+// Handover messages, in protocol order. "tunnel" messages may also be sent after "released".
 const (
 	messageSocket     = "socket"      // to the new process: a socketInfo with its descriptor
 	messageHTTP3      = "http3"       // to the new process: a UDP socketInfo and the relay for the old process's packets
@@ -33,7 +33,7 @@ const (
 	messageReleased   = "released"    // to the new process: the gossip address and control stream are free
 )
 
-// socketInfo describes a passed descriptor.
+// socketInfo describes a socket descriptor passed to the new process.
 type socketInfo struct {
 	Name    string `json:"name"`
 	Address string `json:"address,omitempty"` // configured address
@@ -65,8 +65,9 @@ type nodeState struct {
 // offerTimeout bounds each wait for the old process before the new process starts serving.
 const offerTimeout = 30 * time.Second
 
-// verdictTimeout covers the first probe of each backend, which starts within a second and by default takes up
-// to two. It must be less than five seconds, after which a control node considers a node unresponsive.
+// verdictTimeout bounds the wait for the first health check of each backend, which starts within a second and by
+// default takes up to two seconds. The timeout must be less than five seconds, after which a control node
+// considers a node unresponsive.
 const verdictTimeout = 3 * time.Second
 
 // Predecessor is the process being replaced. On a nil Predecessor, the methods perform a normal start.
@@ -247,7 +248,8 @@ func (p *Predecessor) ListenAdmin(address string) (net.Listener, error) {
 	return &heldListener{Listener: l, hold: p.serving, closed: make(chan struct{})}, nil
 }
 
-// ClientSockets returns the inherited client sockets, which are held until this process starts serving.
+// ClientSockets returns the inherited listening sockets for client traffic. This process does not accept
+// connections on them until it starts serving.
 func (p *Predecessor) ClientSockets() (inherited []node.ListenSocket, err error) {
 	if p == nil {
 		return nil, nil
@@ -264,7 +266,8 @@ func (p *Predecessor) ClientSockets() (inherited []node.ListenSocket, err error)
 	return inherited, nil
 }
 
-// ActivatedSockets returns the sockets of a systemd socket unit. Only the first process gets them from systemd.
+// ActivatedSockets returns the sockets of a systemd socket unit. The first process gets them from systemd; each
+// successor inherits them from its predecessor.
 func (p *Predecessor) ActivatedSockets() (sockets []*net.TCPListener, err error) {
 	if p == nil {
 		return systemd.ActivatedSockets()

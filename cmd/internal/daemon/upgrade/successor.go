@@ -99,7 +99,7 @@ func programPath() string {
 	return path
 }
 
-// Start handles SIGUSR2 without blocking.
+// Start begins a handover in response to SIGUSR2. It does not block.
 func (u *Upgrader) Start() {
 	refuse := func(reason string) { u.logger.Warn("not replacing this process", "reason", reason) }
 	select {
@@ -193,8 +193,8 @@ func (u *Upgrader) Wait() {
 	}
 }
 
-// retire serves the remaining connections of a replaced process. Stopping either this process or the node's
-// current process closes the tunnels.
+// retire serves this process's remaining connections after it has been replaced. The tunnels are closed if
+// either this process or the node's current process is stopped.
 func (u *Upgrader) retire() {
 	p := u.process
 	ctx, cancel := context.WithCancel(u.ctx)
@@ -322,7 +322,8 @@ func (u *Upgrader) offerStopSignal(next *handover.Successor) (err error) {
 	return u.stopSignal.Send(next.Conn, messageStopSignal)
 }
 
-// offerHTTP3 sends the UDP sockets. Each has a relay, since both processes have connections on it.
+// offerHTTP3 sends the UDP sockets to the new process. Each socket comes with a packet relay, because both
+// processes have HTTP/3 connections on the same socket.
 func (u *Upgrader) offerHTTP3(next *handover.Successor) error {
 	for _, s := range u.process.Node.HTTP3Sockets() {
 		socket, err := handover.Descriptor(s.Socket())

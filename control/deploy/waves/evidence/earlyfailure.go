@@ -4,15 +4,15 @@ package evidence
 // detects a completely broken route within two seconds; the sequential test would need several more.
 type earlyCounts struct {
 	samples int
-	// failing is the number of samples with bad requests on updated nodes.
+	// failing is the number of samples in which updated nodes had failed requests, per metric.
 	failing [measures]int
 	// These tallies have the same meaning as the corresponding fields of route.
 	updated, others, usual, expected tally
 }
 
 const (
-	// missingRequests is the minimum shortfall of good requests for an outright failure. In a small cluster,
-	// a few idle clients can cause a smaller shortfall.
+	// missingRequests is the minimum shortfall in successful requests for a route to count as failing outright.
+	// In a small cluster, a few idle clients can cause a smaller shortfall.
 	missingRequests = 8
 	// minFailingSamples is the minimum number of samples that must show failures, so that a blip while a node
 	// switches revisions cannot decide the verdict.
@@ -37,19 +37,19 @@ func (s *earlyCounts) add(l *observation, others *history) {
 	}
 }
 
-// additional returns the number of bad requests on updated nodes in excess of the number predicted from the
-// other nodes.
+// additional returns the number of failed requests on updated nodes in excess of the number predicted from the
+// nodes on the old revision.
 func (s *earlyCounts) additional(m Metric) float64 { return s.updated.bad[m] - s.expected.bad[m] }
 
-// persists reports whether the updated nodes had bad requests in at least half of the samples, as they would
-// with a broken revision. This rules out a scanner that is briefly a quiet route's only client.
+// persists reports whether the updated nodes had failed requests in at least half of the samples, as they would
+// with a broken revision. This rules out a scanner that is briefly the only client of a low-traffic route.
 func (s *earlyCounts) persists(m Metric) bool {
 	return s.failing[m] >= minFailingSamples && 2*s.failing[m] >= s.samples
 }
 
-// failsOutright reports whether nearly all requests have failed since the update, although they succeeded
-// before and still succeed on the other nodes. Bad requests must have replaced good ones: a misbehaving
-// client removes no good requests, and a pause in traffic adds no bad ones.
+// failsOutright reports whether nearly all requests have failed since the update, although they succeeded before
+// and still succeed on the other nodes. The failures must have replaced successful requests: a misbehaving
+// client does not reduce the number of successes, and a pause in traffic adds no failures.
 func (s *earlyCounts) failsOutright(m Metric) bool {
 	expected := s.expected.served()
 	return s.persists(m) && expected >= missingRequests && s.updated.served() <= inFlightShare*expected &&

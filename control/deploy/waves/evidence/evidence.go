@@ -82,14 +82,15 @@ const (
 // Result is a verdict with its reason.
 type Result struct {
 	Verdict Verdict
-	// Reason describes the regression or, if there is none, the comparison's coverage.
+	// Reason describes the regression or, if none was found, which routes had enough traffic to be compared.
 	Reason string
 	// Route is the route that determined the verdict, or "" for the aggregate of all requests.
 	Route string
-	// Metric, Updated and Others hold the figures behind a Worse verdict. Both shares cover the same period.
+	// Metric, Updated and Others hold the measurements that support a Worse verdict. Updated and Others cover
+	// the same period.
 	Metric          Metric
 	Updated, Others Share
 }
 
-// Share is a fraction of bad requests.
+// Share is the fraction of requests that failed or were slow, expressed as a count and a total.
 type Share struct{ Bad, Requests uint64 }

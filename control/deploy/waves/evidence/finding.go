@@ -5,8 +5,8 @@ import "fmt"
 // unrouted is the route name under which nodes count unmatched requests.
 const unrouted = "none"
 
-// finding converts a suspicion to a Result. If only the aggregate is suspect, it names the route that
-// contributes most.
+// finding converts a suspected regression to a Result. If only the aggregate of all routes is suspect, the
+// Result names the route that contributes most to the regression.
 func (c *Comparison) finding(s *suspicion) Result {
 	if s.name == allRequests {
 		s = c.contributor(s)
@@ -21,8 +21,8 @@ func (c *Comparison) finding(s *suspicion) Result {
 	return r
 }
 
-// contributor returns the route with the most excess bad requests. If no route has any, it returns its
-// argument.
+// contributor returns the route with the most failed or slow requests in excess of its baseline. If no route
+// exceeds its baseline, contributor returns its argument unchanged.
 func (c *Comparison) contributor(all *suspicion) *suspicion {
 	found, most := all, 0.0
 	for name, r := range c.routes {
@@ -44,8 +44,8 @@ func (c *Comparison) missingRoute() (found string) {
 	return found
 }
 
-// lostRoute returns a route whose requests the updated nodes reject because they no longer match. A removed
-// or renamed route does not count if its requests succeed elsewhere.
+// lostRoute returns a Worse result for a route that no longer matches on the updated nodes, which now reject its
+// requests. A removed or renamed route is ignored if another route serves its requests successfully.
 func (c *Comparison) lostRoute() (worst Result, ok bool) {
 	route, missing, elsewhere, most := "", 0.0, 0.0, 0.0
 	for name, r := range c.routes {

@@ -7,26 +7,30 @@ import (
 const (
 	// falseAlarm is the probability that a harmless revision is judged worse, across all routes and samples.
 	falseAlarm = 0.001
-	// relevantShare is the share of traffic above which a wave waits for a route's evidence. Quieter routes
-	// can still trigger a rollback.
+	// relevantShare is the minimum share of total traffic at which a wave waits until a route has been compared.
+	// Routes with less traffic can still trigger a rollback.
 	relevantShare = 0.005
-	// To pass, a relevant route needs longest observations in total, including settled in the current wave.
-	// The total is higher because a slowdown takes longer to detect than a failure.
+	// To pass, a route with at least relevantShare of the traffic needs a minimum number of observations in
+	// total (longest) and in the current wave (settled). The total is higher because a slowdown takes longer to
+	// detect than a failure.
 	longest = 12
 	settled = 5
-	// missingGood is the share of expected good requests that must be missing for 4xx responses to count
-	// against a route.
+	// missingGood is the fraction by which successful requests must fall short of the expected number before 4xx
+	// responses count against a route.
 	missingGood = 0.5
-	// explained is the share of the excess bad requests that missing good requests must account for.
+	// explained is the fraction of the excess failed requests that the drop in successful requests must account
+	// for.
 	explained = 0.5
-	// persistent is the number of observations after which steady errors are blamed on the revision even if
-	// no good requests seem to be missing, since growing traffic can hide the shortfall.
+	// persistent is the number of observations after which a steady error rate is attributed to the revision
+	// even without a drop in successful requests, since growing traffic can hide the drop.
 	persistent = 30
-	// smallCluster is the maximum number of nodes in a small cluster.
+	// smallCluster is the node count up to which a cluster needs stronger evidence for a regression that has not
+	// persisted since the update.
 	smallCluster = 4
 )
 
-// relevantDifference is the minimum excess share of bad requests that justifies a rollback.
+// relevantDifference is the minimum increase in the fraction of failed or slow requests that justifies a
+// rollback, per metric.
 var relevantDifference = [measures]float64{Errors: 0.01, ClientErrors: 0.2, Slow: 0.1}
 
 // judge returns the verdict on all evidence so far.
@@ -70,8 +74,9 @@ type suspicion struct {
 	measure Metric
 }
 
-// suspect returns the route with the most excess bad requests among routes whose test has reached the given
-// capital, or nil. The aggregate is suspect only if no single route is.
+// suspect returns the route with the most excess failed or slow requests among the routes whose sequential test
+// has reached the threshold capital, or nil. It returns the aggregate of all routes only if no individual route
+// qualifies.
 func (c *Comparison) suspect(capital float64) *suspicion {
 	var found *suspicion
 	most := 0.0
@@ -89,10 +94,10 @@ func (c *Comparison) suspect(capital float64) *suspicion {
 	return found
 }
 
-// required returns the capital that a route needs for a verdict. The threshold is higher for symptoms of a
-// transient single-node disturbance, such as errors from one client or a busy machine slowing most routes. In
-// a small cluster, such a disturbance is likely to hit an updated node, so the threshold is also higher for
-// symptoms that have not persisted since the update.
+// required returns the capital that a route's sequential test must reach for a Worse verdict. The threshold is
+// higher for symptoms of a transient single-node disturbance, such as errors from one client or a busy machine
+// slowing most routes. In a small cluster, such a disturbance is likely to hit an updated node, so the threshold
+// is also higher for symptoms that have not persisted since the update.
 func (c *Comparison) required(capital float64, r *route, m Metric) float64 {
 	updated := 0
 	for _, n := range c.nodes {
@@ -112,10 +117,12 @@ func (c *Comparison) required(capital float64, r *route, m Metric) float64 {
 	return capital
 }
 
-// steady reports whether the share of bad requests has been near its current level since the first update.
+// steady reports whether the fraction of failed or slow requests has stayed near its current level since the
+// first node was updated.
 func (r *route) steady(m Metric) bool { return r.timeline.steady(m, r.reference(m)) }
 
-// reference returns the expected share of bad requests, from the baseline or the other nodes.
+// reference returns the expected fraction of failed or slow requests: the higher of the updated nodes' baseline
+// and the other nodes' current fraction.
 func (r *route) reference(m Metric) float64 { return max(r.others.rate(m), r.usual.rate(m)) }
 
 // mostAreSlow reports whether most routes are slower on the updated nodes.
@@ -133,9 +140,10 @@ func (c *Comparison) mostAreSlow() bool {
 	return all > 2 && 2*slow > all
 }
 
-// harmed reports whether the difference is large enough to matter, and whether bad requests have replaced
-// good ones. A single misbehaving client also shifts the shares, but removes no good requests. A small share
-// of errors counts regardless, because a dip in traffic would hide the shortfall.
+// harmed reports whether metric m is substantially worse on the updated nodes and whether failures have replaced
+// successful requests. A single misbehaving client also raises the failure rate, but does not reduce the number
+// of successes. A low error rate counts without the second condition, because the drop in successes would be
+// indistinguishable from a dip in traffic.
 func (r *route) harmed(m Metric) bool {
 	share, reference := r.updated.rate(m), r.reference(m)
 	switch {
@@ -151,18 +159,18 @@ func (r *route) harmed(m Metric) bool {
 	return true
 }
 
-// replaced reports whether at least this share of the expected good requests is missing, and whether that
-// accounts for the excess bad ones. Without the second condition, a misbehaving client during a quiet minute
-// would look like a broken route. That condition is waived if almost no good requests remain, because
-// retrying clients turn one good request into several bad ones.
+// replaced reports whether successful requests fell short of the expected number by more than share, and whether
+// that shortfall accounts for the excess failures. Without the second condition, a misbehaving client during a
+// low-traffic period would look like a broken route. That condition is waived if almost no requests succeed,
+// because retrying clients turn one successful request into several failures.
 func (r *route) replaced(m Metric, share float64) bool {
 	expected := r.expected.good(m)
 	missing := expected - r.updated.good(m)
 	return missing > share*expected && (missing > explained*(r.updated.bad[m]-r.usual.bad[m]) || missing > 0.9*expected)
 }
 
-// oneClient reports whether most excess bad requests belong to a route that has lost no good requests. If so,
-// they are attributed to a single client and ignored.
+// oneClient reports whether most excess failures belong to a route whose successful requests have not dropped.
+// If so, the failures are attributed to a single client and ignored.
 func (c *Comparison) oneClient(all *suspicion) bool {
 	found := c.contributor(all)
 	if found.name == allRequests || found.name == unrouted || found.usual.requests == 0 {
@@ -194,7 +202,8 @@ func (c *Comparison) sufficient(limit float64) Result {
 
 // compared reports whether there is enough evidence to have detected a failure of the route.
 func (r *route) compared(limit float64) bool {
-	// A route with a high baseline error rate never reaches the limit.
+	// For a route with a high baseline error rate, r.power never reaches the threshold, so fall back to the
+	// observation count.
 	return r.observations >= longest && (r.power >= math.Log(limit) || r.observations >= 3*longest)
 }
 

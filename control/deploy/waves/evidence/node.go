@@ -16,7 +16,7 @@ type node struct {
 
 	firstUptime time.Duration
 	firstGood   uint64
-	// rate is the number of good requests per second before the rollout.
+	// rate is the number of successful requests per second before the rollout.
 	rate float64
 }
 
@@ -55,11 +55,11 @@ type history struct {
 	volume float64 // good requests per second before the rollout
 }
 
-// pastWeight is the number of other nodes' requests blended into a node's baseline, so that a node with
-// little history is treated as average.
+// pastWeight is the weight, in requests, with which the other nodes' average is blended into a node's baseline,
+// so that a node with little history is treated as average.
 const pastWeight = 50
 
-// usual returns the bad request counts predicted by the node's baseline.
+// usual returns the numbers of failed and slow requests that the node's baseline predicts for the named route.
 func (n *node) usual(name string, requests float64, others *history, slow int) tally {
 	t := tally{requests: requests}
 	all, own := others.tally(slow), n.past[name].tally(slow)
@@ -70,8 +70,8 @@ func (n *node) usual(name string, requests float64, others *history, slow int) t
 	return t
 }
 
-// volume returns the node's expected good requests per second for a route, assuming the pre-rollout traffic
-// distribution.
+// volume returns the node's expected successful requests per second for a route, assuming the pre-rollout
+// traffic distribution.
 func (n *node) volume(name string, others map[string]*history) float64 {
 	average := float64(others[name].good()) / max(float64(others[allRequests].good()), 1)
 	own, all := float64(n.past[name].good()), float64(n.past[allRequests].good())

@@ -3,21 +3,24 @@ package evidence
 import "math"
 
 const (
-	// margin is the factor by which the share of bad requests may exceed the expected share.
+	// margin is the factor by which the fraction of failed or slow requests may exceed the expected fraction.
 	margin = 1.5
 	// unknownShare is the accepted share of errors when there is no baseline.
 	unknownShare = 0.25
-	// If the other nodes served fewer than fewRequests requests, their share of bad requests cannot be
-	// estimated, so up to maxMergedSamples samples are merged into one observation.
+	// If the other nodes served fewer than fewRequests requests, their failure rate cannot be estimated, so up
+	// to maxMergedSamples samples are merged into one observation.
 	fewRequests      = 20
 	maxMergedSamples = 10
-	// minHistory is the number of requests needed to choose a slow threshold.
+	// minHistory is the number of requests needed to choose the latency threshold above which a request counts
+	// as slow.
 	minHistory = 100
-	// maxHandicap limits the allowance for a node that has always been worse than the others.
+	// maxHandicap caps the factor by which the acceptable failure rate is raised for a node whose baseline is
+	// worse than the other nodes' baseline.
 	maxHandicap = 20
 )
 
-// tolerated is the share of a node's requests that may be bad regardless of its baseline and the other nodes.
+// tolerated is the fraction of a node's requests that may fail or be slow regardless of its baseline and of the
+// other nodes' results.
 var tolerated = [measures]float64{Errors: 0.01, ClientErrors: 0.05, Slow: 0.05}
 
 // slack is the factor applied to the expected share before the test bets against it. It is lower for slow
@@ -39,19 +42,20 @@ type route struct {
 	start    earlyCounts
 	timeline timeline
 
-	// power is the log gain that the test would have made if half of the updated nodes' requests had failed.
+	// power is the logarithm of the gain that the sequential test would have made if half of the updated nodes'
+	// requests had failed.
 	power float64
 	// observations is the number of observations with requests on updated nodes. recent counts only those in
 	// the current wave.
 	observations, recent int
 }
 
-// observation holds both groups' counts for a route over the same period.
+// observation holds a route's counts on the updated nodes and on the other nodes over the same period.
 type observation struct {
 	samples         int
 	updated, others tally
 	usual           tally
-	// volume is the updated nodes' expected good requests per second, assuming the pre-rollout traffic
+	// volume is the updated nodes' expected successful requests per second, assuming the pre-rollout traffic
 	// distribution.
 	volume float64
 }
@@ -64,7 +68,7 @@ func newRoute() *route {
 	return r
 }
 
-// chooseSlow sets the slow threshold once the route has enough history.
+// chooseSlow sets the latency threshold for slow requests once the route has served minHistory requests.
 func (r *route) chooseSlow(others *history) {
 	if r.slow == math.MaxInt && others != nil && others.Requests >= minHistory {
 		r.slow = others.slowBucket()
@@ -103,7 +107,7 @@ func (r *route) add(l *observation, others *history) {
 	r.pending = observation{}
 }
 
-// observe feeds a complete observation to the tests.
+// observe feeds a complete observation to each metric's sequential test.
 func (r *route) observe(p *observation, others *history, known bool) {
 	r.observations++
 	r.recent++
@@ -133,8 +137,8 @@ func (r *route) trend(m Metric, average *tally) float64 {
 	return min((r.others.bad[m]+pastWeight*before)/(r.others.requests+pastWeight)/before, 1)
 }
 
-// acceptable returns the largest share of bad requests that is not evidence against the new revision. average
-// is the other nodes' baseline, and trend is the factor by which it has changed.
+// acceptable returns the largest fraction of failed or slow requests that is not evidence against the new
+// revision. average is the other nodes' baseline, and trend is the factor by which that baseline has changed.
 func (p *observation) acceptable(m Metric, average *tally, trend float64) float64 {
 	usual := p.usual.rate(m)
 	if average.requests == 0 || p.others.requests == 0 {
@@ -143,8 +147,8 @@ func (p *observation) acceptable(m Metric, average *tally, trend float64) float6
 		}
 		return min(max(unknownShare, margin*usual), 1)
 	}
-	// Bad requests that also occur on the other nodes are not caused by the revision. Add one to the count,
-	// since a small sample may miss them.
+	// Failures that also occur on the other nodes are not caused by the revision. Add one to the count, since a
+	// small sample may miss them.
 	now := (p.others.bad[m] + 1) / (p.others.requests + 1)
 	now *= min(max((usual+tolerated[m])/(average.rate(m)+tolerated[m]), 1), maxHandicap)
 	return min(slack[m]*max(tolerated[m], usual*trend, now), 1)

@@ -17,7 +17,7 @@ type sequentialTest struct {
 var stakes = [...]float64{0.1, 0.4, 0.9}
 
 const (
-	// maxGain caps the gain from one observation, so that a few seconds cannot decide a verdict.
+	// maxGain caps the gain from one observation, so that a few seconds of traffic cannot decide a verdict.
 	maxGain = 16
 	// maxCapital prevents an overflow.
 	maxCapital = 1e100

@@ -24,7 +24,7 @@ func (t *tally) addScaled(more *tally, by float64) {
 	}
 }
 
-// rate returns the share of bad requests, or 0 if there are no requests.
+// rate returns the fraction of requests that count against metric m, or 0 if there are no requests.
 func (t *tally) rate(m Metric) float64 {
 	if t.requests == 0 {
 		return 0
@@ -41,8 +41,8 @@ func (t *tally) share(m Metric) Share {
 	return Share{Bad: uint64(min(t.bad[m], t.requests) + 0.5), Requests: uint64(t.requests + 0.5)}
 }
 
-// since returns the increase since an earlier value. Counters reset when a route is removed and re-added, in
-// which case it returns c.
+// since returns the increase from was to c. If the counters were reset because the route was removed and
+// re-added, since returns c.
 func (c Counts) since(was Counts) Counts {
 	if c.Requests < was.Requests {
 		return c
@@ -99,9 +99,10 @@ func (c Counts) tally(slow int) tally {
 
 const rareShare = 0.1
 
-// slowBucket returns the index of the first slow bucket: the threshold at which a threefold slowdown, which
-// shifts requests by about one bucket, would change the slow share most. Shares below rareShare are rounded
-// up to it, since a node may receive too few requests to measure them.
+// slowBucket returns the index of the first latency bucket that counts as slow. It chooses the threshold at
+// which a threefold slowdown, which shifts requests by about one bucket, would increase the fraction of slow
+// requests most. Fractions below rareShare are treated as rareShare, since a node may receive too few requests
+// to measure them.
 func (c Counts) slowBucket() int {
 	var all uint64
 	for _, n := range c.Durations {

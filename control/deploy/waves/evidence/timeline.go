@@ -37,8 +37,8 @@ func (t *timeline) merge() {
 	t.width *= 2
 }
 
-// steady reports whether the first and last quarters each show at least half of the overall excess share of
-// bad requests.
+// steady reports whether the first and last quarters of the timeline each exceed the reference rate for metric m
+// by at least half as much as the whole timeline does.
 func (t *timeline) steady(m Metric, reference float64) bool {
 	if t.used < 4 {
 		return false

@@ -60,7 +60,7 @@ func Start(t testing.TB, version string) *Daemon {
 // URL returns the value for --docker.
 func (d *Daemon) URL() string { return "unix://" + d.Socket }
 
-// Restart starts a stopped daemon with an API version.
+// Restart starts a stopped daemon, which then accepts only the given API version.
 func (d *Daemon) Restart(version string) {
 	l, err := net.Listen("unix", d.Socket)
 	if err != nil {

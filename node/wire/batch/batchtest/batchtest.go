@@ -10,8 +10,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/batch"
 )
 
-// Batcher returns the process's Batcher, which may be nil. Its mode is PYSERVE_WRITE_BATCHING if that is set. Otherwise
-// short runs batch every write and full runs batch none, so that CI covers both.
+// Batcher returns the process's Batcher, which may be nil. PYSERVE_WRITE_BATCHING selects its mode, if set.
+// Otherwise every write is batched with -short and batching is off without it, so that CI covers both modes.
 var Batcher = sync.OnceValue(func() *batch.Batcher {
 	mode := batch.Off
 	if name := os.Getenv("PYSERVE_WRITE_BATCHING"); name != "" {
