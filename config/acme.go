@@ -91,7 +91,7 @@ func (r acmeDecoder) acmeFallback(v value) (s fallbackCA, ok bool) {
 		return s, false
 	}
 	if s.directory.Value == "" && (s.caFile.IsSet() || s.eab.IsSet()) && r.ErrorCount() == before {
-		r.Errorf(v, "missing directory: set it to the fallback CA's ACME directory URL")
+		r.Errorf(v, "missing directory setting: set it to the fallback CA's ACME directory URL")
 	}
 	if s.caFile.IsSet() {
 		s.roots = r.caBundle(s.caFile)

@@ -68,7 +68,7 @@ func TestACMEFallback(t *testing.T) {
 		t.Errorf("the stored files give %v, want %v", again, full.ACME)
 	}
 	wantProblems(t, document("{ca_file: b.pem}"), files,
-		"4: ssl.acme.fallback: missing directory: set it to the fallback CA's ACME directory URL")
+		"4: ssl.acme.fallback: missing directory setting: set it to the fallback CA's ACME directory URL")
 }
 
 func TestACMEProblems(t *testing.T) {

@@ -158,7 +158,7 @@ func (r authDecoder) apiKeyAuth(v value) (*resourcev1.ApiKeyAuth, bool) {
 	case !s.keysFile.IsSet():
 		r.Errorf(v, "missing keys_file: set it to a file with one NAME:KEY line per key")
 	case out.Header == "" && out.Query == "":
-		r.Errorf(v, "header and query are both empty: set at least one")
+		r.Errorf(v, "the header and query settings are both empty: set at least one")
 	}
 	return out, r.ErrorCount() == before
 }
@@ -219,12 +219,12 @@ func (r authDecoder) checkServiceHeader(v value, name string) {
 	folded := foldHeaderName(name)
 	switch {
 	case folded == "host":
-		r.Warnf(v, "%s is never sent to the service, which receives X-Forwarded-Host instead: remove it", name)
+		r.Warnf(v, "%s is never sent to the auth service, which receives X-Forwarded-Host instead: remove it", name)
 	case slices.Contains(unsentServiceHeaders, folded):
-		r.Warnf(v, "%s is a connection or body header and is never sent to the service: remove it", name)
+		r.Warnf(v, "%s is a connection or body header and is never sent to the auth service: remove it", name)
 	case slices.Contains(proxyServiceHeaders, folded), folded == "proxy-authorization":
 		if strings.Contains(name, "_") {
-			r.Warnf(v, "%s is never sent to the service: use hyphens in the name", name)
+			r.Warnf(v, "%s is never sent to the auth service: use hyphens in the name", name)
 		}
 	case folded == "forwarded", strings.HasPrefix(folded, "x-forwarded-"):
 		r.trustedHeaders = append(r.trustedHeaders, v.Where())
@@ -238,7 +238,7 @@ func (r *reader) warnUntrustedHeaders(trustedProxies int) {
 		return
 	}
 	for _, at := range r.trustedHeaders {
-		r.Warnf(at, "this header is sent to the service only if it comes from a trusted proxy: set server.trusted_proxies")
+		r.Warnf(at, "is sent to the auth service only if it comes from a trusted proxy: set server.trusted_proxies")
 	}
 }
 
@@ -252,7 +252,7 @@ func (r authDecoder) forwardAuth(v value) (*resourcev1.ForwardAuth, bool) {
 		return nil, false
 	}
 	if out.Url == "" && r.ErrorCount() == before {
-		r.Errorf(v, "missing url: set it to the service's verification URL, such as http://127.0.0.1:4180/")
+		r.Errorf(v, "missing url: set it to the auth service's verification URL, such as http://127.0.0.1:4180/")
 	}
 	return out, r.ErrorCount() == before
 }

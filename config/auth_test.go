@@ -65,11 +65,11 @@ func TestUnusableAuth(t *testing.T) {
 			`.basic.realm: "a\"" is not a valid realm: use at most 128 letters, digits and spaces`,
 		"{basic: {users_file: ./htpasswd}, api_key: {keys_file: ./keys}}": at +
 			": has 2 authentication methods: use one of basic, forward, jwt and api_key, or auth: off",
-		"{api_key: {header: '', keys_file: ./keys}}": at + ".api_key: header and query are both empty: set at least one",
+		"{api_key: {header: '', keys_file: ./keys}}": at + ".api_key: the header and query settings are both empty: set at least one",
 		"{api_key: {keys_file: ./blocked.txt}}": at +
 			`.api_key.keys_file: "./blocked.txt" contains no keys: add one NAME:KEY line per key`,
 		"{forward: {}}": at +
-			".forward: missing url: set it to the service's verification URL, such as http://127.0.0.1:4180/",
+			".forward: missing url: set it to the auth service's verification URL, such as http://127.0.0.1:4180/",
 		"{forward: {url: 127.0.0.1:4180}}": at +
 			`.forward.url: "127.0.0.1:4180" is not an absolute HTTP URL: expected a URL such as http://127.0.0.1:4180/`,
 		"{forward: {url: 'http://a/', response_headers: [X-User, X-User, x_user]}}": at +
@@ -80,7 +80,7 @@ func TestUnusableAuth(t *testing.T) {
 			".forward.response_headers[0]: Host is set by the proxy: use a different name",
 		"{jwt: {audience: a}}": at + ".jwt: requires exactly one key source: set discovery_url, jwks_url or jwks_file",
 		"{jwt: {jwks_url: 'https://id/'}}": at +
-			".jwt: warning: accepts tokens for every application of the issuer: set audience, or require client_id in claims",
+			".jwt: warning: accepts the issuer's tokens for any application: set audience, or require client_id in claims",
 		"{jwt: {audience: a, jwks_file: ./keys}}": at +
 			`.jwt.jwks_file: "./keys" is not a key set: expected JSON such as {"keys": [{"kty": "RSA", "kid": "1", "n": "…", "e": "AQAB"}]}`,
 		"{jwt: {audience: a, jwks_file: ./jwks.json, claims: {a: []}}}": at +

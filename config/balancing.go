@@ -113,15 +113,15 @@ func (r balancingDecoder) hash(v value, l *resourcev1.LoadBalancing) {
 	case resourcev1.HashOn_HASH_ON_HEADER:
 		l.HashName = strings.ToLower(l.HashName)
 		if l.HashName == "" {
-			r.Errorf(v, "on: header requires a header name: use {on: header, name: X-User}")
+			r.Errorf(v, "hashing on a header requires a header name: use {on: header, name: X-User}")
 		}
 	case resourcev1.HashOn_HASH_ON_COOKIE:
 		if l.HashName == "" {
-			r.Errorf(v, "on: cookie requires a cookie name: use {on: cookie, name: session}")
+			r.Errorf(v, "hashing on a cookie requires a cookie name: use {on: cookie, name: session}")
 		}
 	default:
 		if l.HashName != "" {
-			r.Errorf(v, "name applies only to on: header and on: cookie: use one of them, or remove name")
+			r.Errorf(v, "name applies only when hashing on a header or cookie: change the on setting, or remove name")
 		}
 		if l.HashOn == resourcev1.HashOn_HASH_ON_UNSPECIFIED {
 			l.HashOn = resourcev1.HashOn_HASH_ON_CLIENT_IP

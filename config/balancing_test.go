@@ -72,7 +72,7 @@ func TestBalancingProblems(t *testing.T) {
 		"load_balancing: {hash: {on: path}}":                                   "hash applies only to the policies ring_hash and maglev",
 		"load_balancing: {policy: maglev, hash: {on: header}}":                 "requires a header name",
 		"load_balancing: {policy: maglev, hash: {on: cookie}}":                 "requires a cookie name",
-		"load_balancing: {policy: maglev, hash: {on: path, name: x}}":          "name applies only to on: header and on: cookie",
+		"load_balancing: {policy: maglev, hash: {on: path, name: x}}":          "name applies only when hashing on a header or cookie",
 		"load_balancing: {policy: maglev, hash: {on: header, name: 'X User'}}": "is not a valid header or cookie name",
 		"load_balancing: {policy: maglev, hash: {on: query}}":                  `"query" is not valid here`,
 		"load_balancing: {policy: maglev, hash: {nam: x}}":                     "did you mean name?",

@@ -175,5 +175,5 @@ func (r sslDecoder) warnHostsWithoutCertificate(at located, certificates []fileP
 	if more := len(uncovered) - 1; more > 0 {
 		also = " and " + visible.Count(more, "more host")
 	}
-	r.Warnf(at, "no certificate covers %s%s: clients will reject the connection; add a certificate under certificates", uncovered[0], also)
+	r.Warnf(at, "no certificate covers %s%s: clients will reject the connection; add one to ssl.certificates", uncovered[0], also)
 }

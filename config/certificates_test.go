@@ -138,7 +138,7 @@ func TestHostWithoutCertificate(t *testing.T) {
 	wantProblems(t, document("a.example, c.b.example, '*.b.example'", ""), files)
 	wantProblems(t, document("c.example", ", listeners: [http]"), files)
 	const at = "2: ssl: warning: no certificate covers "
-	const advice = ": clients will reject the connection; add a certificate under certificates"
+	const advice = ": clients will reject the connection; add one to ssl.certificates"
 	wantProblems(t, document("A.example, c.example", ""), files, at+"c.example"+advice)
 	wantProblems(t, document("b.example, c.d.b.example, 10.0.0.1", ""), files, at+"10.0.0.1 and 2 more hosts"+advice)
 }

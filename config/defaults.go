@@ -75,7 +75,7 @@ func (g *routeGroup) inherit(r *reader, defaults *entry) {
 		g.preserveHost = option[bool]{}
 	}
 	if toBackend && g.preserveHost.Value && setsHost(g.requestHeaders.Value) {
-		r.Errorf(g.preserveHost.At, "cannot be combined with Host in request_headers of server.defaults: "+
+		r.Errorf(g.preserveHost.At, "cannot be combined with Host in server.defaults.request_headers: "+
 			"set request_headers here too, or remove this key")
 	}
 	if isRegex && (fromDefaults(g.requestHeaders.At) || fromDefaults(g.responseHeaders.At) || fromDefaults(g.rewrite.At)) {

@@ -85,7 +85,7 @@ func TestProblemsInDefaultsAreReportedOnce(t *testing.T) {
 		{document("preserve_host: true, request_headers: {set: {Host: a}}", "{path: /a}", "{path: /b}"),
 			"2: server.defaults.preserve_host: cannot be combined with Host in request_headers: remove one of them"},
 		{document("request_headers: {set: {Host: a}}", "{path: /a}", "{path: /b, preserve_host: true}"),
-			"5: server.reverse_proxy[1].preserve_host: cannot be combined with Host in request_headers of server.defaults: " +
+			"5: server.reverse_proxy[1].preserve_host: cannot be combined with Host in server.defaults.request_headers: " +
 				"set request_headers here too, or remove this key"},
 		{document("request_headers: {set: {A: '{host}'}}", "{path: /a}", "{path: '^/(?P<host>.)', match: regex}"),
 			`5: server.reverse_proxy[1].path: "{host}", which server.defaults uses on line 2: ` +

@@ -50,11 +50,11 @@ func (r responseDecoder) redirect(v value, e *entry) (*resourcev1.Redirect, bool
 	switch to := s.to.Value; {
 	case r.ErrorCount() > before:
 	case !s.to.IsSet():
-		r.Errorf(v, `missing to: set the redirect target, such as to: "https://example.com{path}"`)
+		r.Errorf(v, `missing redirect target: add a setting such as to: "https://example.com{path}"`)
 	case len(to) > syntax.MaxRedirectBytes:
 		r.Errorf(s.to.At, "redirect target too long: %d bytes (limit %d)", len(to), syntax.MaxRedirectBytes)
 	case backReference.MatchString(to):
-		r.Errorf(s.to.At, `%s is not a group here: use $%s`,
+		r.Errorf(s.to.At, `%s is not a capture group here: use $%s`,
 			backReference.FindString(to), backReference.FindString(to)[1:])
 	case strings.ContainsFunc(to, syntax.NotInURL):
 		r.Errorf(s.to.At, "%s contains an invalid URL character: percent-encode it", quote(to))
@@ -125,7 +125,7 @@ func (r responseDecoder) respond(v value) (*resourcev1.Respond, bool) {
 		r.Errorf(s.body.At, "body too large: %d bytes (limit %d); serve it from a backend",
 			len(out.Body), maxResponseBodyBytes)
 	case bare && out.Body != "":
-		r.Errorf(s.body.At, "a response with status %d cannot have a body: remove it", out.Status)
+		r.Errorf(s.body.At, "a response with status %d cannot have a body: remove the body", out.Status)
 	case out.Body != "":
 		out.ContentType = s.media.Or("text/plain; charset=utf-8")
 	case s.media.IsSet():

@@ -183,7 +183,7 @@ func (r dnsDecoder) dnsUpdate(v value) (*resourcev1.DnsUpdate, bool) {
 	r.compareWithKey(&s.key, key.Name, s.secretFile.Value)
 	r.compareWithKey(&s.algorithm, key.Algorithm, s.secretFile.Value)
 	if out.Key = cmp.Or(out.Key, key.Name); out.Key == "" {
-		r.Errorf(v, "missing key: set it to the key name as configured on the server")
+		r.Errorf(v, "missing TSIG key name: set key to the name as configured on the server")
 	}
 	out.Algorithm = cmp.Or(key.Algorithm, out.Algorithm)
 	out.SecretSha256 = r.keepControlSecret(data)

@@ -174,14 +174,14 @@ func TestLocationProblems(t *testing.T) {
 		`'~^/a++': ` + back: `"~^/a++": ` +
 			`"^/a++" has a possessive or atomic group, which RE2 does not support: remove the last + or the ?>`,
 		`'~^/a\Z': ` + back: `"~^/a\\Z": "^/a\\Z" has \Z, which RE2 does not support: use \z`,
-		`'~^/(a': ` + back:  `"~^/(a": "^/(a" is not a regular expression (RE2): missing closing ) in "^/(a"`,
+		`'~^/(a': ` + back:  `"~^/(a": "^/(a" is not a valid RE2 regex: missing closing ) in "^/(a"`,
 		`"api": ` + back: `api: is not a location pattern: ` +
 			`expected "=/path", "~regex", "~*regex", "^~/prefix", "/prefix" or "__default__"`,
 		`"/{x}": {proxy_pass: "http://b/y"}`: `"/{x}": "{x}" is literal text in a path: use "~^/(?P<x>[^/]+)$"`,
 		`"/a/*/b": ` + back:                  `"/a/*/b": warning: "*" is literal text in a path: use "~^/a/[^/]*/b$"`,
 		`"^/a": ` + back:                     `"^/a": "^/a" is a regular expression: use "~^/a"`,
 		`"~^/a/(.*)": {proxy_pass: "http://b/$2"}`: `"~^/a/(.*)".proxy_pass: warning: ` +
-			`$2 is not a group of the pattern: use a pattern with groups, such as "~^/old/(.*)"`,
+			`$2 is not a capture group of the pattern: use a pattern with groups, such as "~^/old/(.*)"`,
 		`"=/a": {return: 301 /a}`: `"=/a".return: warning: redirects to itself (/a): use a different target`,
 		`"=api": ` + back:         `"=api": "api" does not begin with "/": use "/api"`,
 		`"/a/../b": ` + back:      `"/a/../b": "/a/../b" is not a normalized path: use "/b"`,

@@ -92,7 +92,7 @@ func (r headerDecoder) decode(v value, e *entry, request bool) (*resourcev1.Fiel
 	}
 	for _, f := range edits.Set {
 		if slices.Contains(edits.Remove, strings.ToLower(f.Name)) {
-			r.Warnf(v, "%s is listed under both set and remove: remove one of them", f.Name)
+			r.Warnf(v, "%s is in both the set and remove sections: keep only one entry", f.Name)
 		}
 	}
 	if len(edits.Set)+len(edits.Add)+len(edits.Remove)+len(edits.Replace) == 0 {
@@ -219,7 +219,7 @@ func (r headerDecoder) fieldName(at located, name string, e *fieldEdits, add boo
 	case fixed:
 		r.Errorf(at, "%s %s: remove it", name, reason)
 	case add && e.request && slices.Contains(replacedFields, folded):
-		r.Errorf(at, "%s is set by the proxy and cannot be repeated: move it under set", name)
+		r.Errorf(at, "%s is set by the proxy and cannot be repeated: move it to the set section", name)
 	default:
 		return true
 	}

@@ -45,7 +45,7 @@ func (r headerDecoder) replacements(v value, e *fieldEdits) []*resourcev1.FieldR
 			continue
 		}
 		if e.request && strings.EqualFold(name.Value, "host") {
-			r.Errorf(at, "Host cannot be partially replaced: move it under set, or use preserve_host: true")
+			r.Errorf(at, "Host cannot be partially replaced: move it to the set section, or use preserve_host: true")
 			continue
 		}
 		same := func(f *resourcev1.FieldReplacement) bool { return strings.EqualFold(f.Name, name.Value) }

@@ -14,7 +14,7 @@ func TestVariablesAndPatternsOfOtherPrograms(t *testing.T) {
 		`request_headers: {set: {X-A: $client_ip}}`: `request_headers.set.X-A: warning: $client_ip is literal text here: use {client_ip}`,
 		`{path: /a, redirect: {to: "/new/:splat"}}`: `redirect.to: warning: ":splat" is literal text here: ` +
 			`use {path}, or set match: regex with a group, such as "^/old/(?P<rest>.*)", and use {rest}`,
-		`{path: /a, redirect: {to: '/new/\1'}}`: `redirect.to: \1 is not a group here: use $1`,
+		`{path: /a, redirect: {to: '/new/\1'}}`: `redirect.to: \1 is not a capture group here: use $1`,
 		`headers: {":authority": a.com}`:        `headers.":authority": :authority is not a header: use hosts`,
 		`headers: {X-A: "*"}`: `headers.X-A: warning: "*" is compared literally: ` +
 			`use {present: true} to match every value`,

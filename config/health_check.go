@@ -164,7 +164,7 @@ func (r healthCheckDecoder) escapes(at place, path string) {
 func (s *checkSettings) warnUnused(r healthCheckDecoder) {
 	for _, at := range []place{s.interval.At, s.timeout.At, s.healthy.At, s.unhealthy.At, s.port.At} {
 		if at.IsSet() {
-			r.Warnf(at, "has no effect: type none sends no probes")
+			r.Warnf(at, "has no effect: no probes are sent with type: none")
 		}
 	}
 }

@@ -114,7 +114,7 @@ func TestHealthCheckProblems(t *testing.T) {
 		`{type: http, expected_body: ""}`: `expected_body: an empty string matches every body: ` +
 			`use a string such as "ready", or remove the key`,
 		"{type: http, expected_body: " + strings.Repeat("a", 1025) + "}": "expected_body: text too long: 1025 bytes (limit 1024)",
-		"{type: none, interval: 5s}":                                     "interval: warning: has no effect: type none sends no probes",
+		"{type: none, interval: 5s}":                                     "interval: warning: has no effect: no probes are sent with type: none",
 	} {
 		wantProblems(t, routeEntry("health_check: "+written), nil, check+want)
 	}

@@ -71,7 +71,7 @@ func (l *location) warnUnused(r *reader, e *entry) {
 		r.Warnf(l.Root.At, "has no effect: the location has proxy_pass or return")
 	}
 	if l.Body.IsSet() && !e.respond.IsSet() {
-		r.Warnf(l.Body.At, "has no effect: it applies only to a non-redirect return")
+		r.Warnf(l.Body.At, "has no effect: a body requires return with a non-redirect status")
 	}
 	if l.ContentType.IsSet() && e.respond.Value.GetBody() == "" {
 		r.Warnf(l.ContentType.At, "has no effect: a content type applies only to return with a body")
@@ -137,7 +137,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 		e.redirect = syntax.OptionAt(&resourcev1.Redirect{To: to, Status: uint32(status)}, l.Return.At)
 	default:
 		if name := syntax.NginxVariableIn(text); name != "" {
-			r.Warnf(l.Return.At, "%s is sent literally, because return has no variables: remove it, or use proxy_pass",
+			r.Warnf(l.Return.At, "%s is sent literally: return does not expand variables; remove it or use proxy_pass",
 				name)
 		}
 		l.warnGroupsInBody(r, text, e)
@@ -156,7 +156,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 func (l *location) warnGroupsInBody(r *reader, text string, e *entry) {
 	for _, word := range wordsInBraces(text) {
 		if visible.Nearest(word, e.groups()) != "" {
-			r.Warnf(l.Return.At, "{%s} is sent literally, because return has no variables: define a route with respond",
+			r.Warnf(l.Return.At, "{%s} is sent literally, as return does not expand variables: use a respond route",
 				word)
 			return
 		}
@@ -186,7 +186,7 @@ var nginxNames = map[string]string{"path": "$uri", "host": "$host", "query": "$a
 func (l *location) warnUnknownGroups(r *reader, at place, text string, e *entry) {
 	groups := e.groups()
 	if group := syntax.GroupReference.FindString(text); group != "" {
-		r.Warnf(at, `%s is not a group of the pattern: use a pattern with groups, such as "~^/old/(.*)"`, group)
+		r.Warnf(at, `%s is not a capture group of the pattern: use a pattern with groups, such as "~^/old/(.*)"`, group)
 		return
 	}
 	for _, word := range wordsInBraces(text) {
@@ -201,7 +201,7 @@ func (l *location) warnUnknownGroups(r *reader, at place, text string, e *entry)
 		case len(word) == 1 && word >= "1" && word <= "9":
 			advice = "use $" + word
 		}
-		r.Warnf(at, "{%s} is not a group of the pattern, so it is literal text: %s", visible.ShortWord(word), advice)
+		r.Warnf(at, "{%s} is not a capture group of the pattern, so it is literal text: %s", visible.ShortWord(word), advice)
 	}
 }
 
@@ -262,14 +262,14 @@ func (l *location) setField(r *reader, into *fieldEdits, at value, name, text st
 		into.Add = append(into.Add, &resourcev1.Field{Name: name, Value: text})
 		slices.SortStableFunc(into.Add, byFieldName)
 		if len(into.Add) == maxEdits+1 {
-			r.Errorf(at, "too many added headers (limit %d per location)", maxEdits)
+			r.Errorf(at, "too many headers to add (limit %d per location)", maxEdits)
 		}
 		return
 	}
 	into.Set = slices.DeleteFunc(into.Set, func(f *resourcev1.Field) bool { return strings.EqualFold(f.Name, name) })
 	into.Set = append(into.Set, &resourcev1.Field{Name: name, Value: text})
 	if len(into.Set) == maxEdits+1 {
-		r.Errorf(at, "too many set headers (limit %d per location)", maxEdits)
+		r.Errorf(at, "too many headers to set (limit %d per location)", maxEdits)
 	}
 	slices.SortFunc(into.Set, byFieldName)
 }

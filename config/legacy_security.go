@@ -234,7 +234,7 @@ func (s *securitySettings) narrow(routes *routeSet) {
 func (s *securitySettings) warnPartial(routes *routeSet, rule legacy.RateRule) {
 	for _, g := range routes.groups {
 		if g.order > 0 && isBelow(rule.Path, regexPrefixOf(g.first.path.Value).literal) && !g.first.isUnserved {
-			routes.r.Warnf(rule.At, "the location on %s also matches other paths, so its own limit applies: "+
+			routes.r.Warnf(rule.At, "the location on %s also matches other paths and keeps its own rate limit: "+
 				"add a location for %s", routes.r.LineOf(g.first.at), rule.Path)
 			return
 		}

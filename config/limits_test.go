@@ -66,7 +66,7 @@ func TestNamesLimit(t *testing.T) {
 	for i := range 3000 {
 		fmt.Fprintf(&b, "    - {path: /a%d, port: 80, hosts: *all}\n", i)
 	}
-	wantOneProblem(t, []byte(b.String()), nil, ": paths and hosts exceed 32 MiB in total: use fewer aliases")
+	wantOneProblem(t, []byte(b.String()), nil, ": paths and hosts exceed 32 MiB in total: use fewer YAML aliases")
 }
 
 func TestRegexLimit(t *testing.T) {
@@ -89,7 +89,7 @@ func TestResourceSizeLimit(t *testing.T) {
 	for i := range 300 {
 		fmt.Fprintf(&b, "    - {path: /a%d, port: 443, ssl: true, tls: {ca_file: ./ca.pem}}\n", i)
 	}
-	const want = ": resources exceed 128 MiB in total: use fewer aliases, or smaller files"
+	const want = ": resources exceed 128 MiB in total: use fewer YAML aliases, or smaller files"
 	wantOneProblem(t, []byte(b.String()), files, want)
 }
 

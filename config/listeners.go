@@ -138,7 +138,7 @@ func (r matchDecoder) routeListeners(v value) ([]string, bool) {
 		}
 	})
 	if len(names) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "empty list: add a listener, or remove listeners")
+		r.Errorf(v, "empty list: add a listener, or remove the key")
 	}
 	slices.Sort(names)
 	return names, r.ErrorCount() == before
@@ -255,7 +255,7 @@ func (s *routeSet) rejectDuplicate(g *routeGroup, listener string) {
 	for _, host := range g.first.claimedHosts() {
 		if other := s.claimant(claim{rule, site{host: host}}); other != nil {
 			s.r.Errorf(g.first.listeners.At, "the listener %s already serves the route on %s by default, "+
-				"and both match the same requests: set listeners there too",
+				"and both match the same requests: set listeners on that route too",
 				model.ShownListener(listener), s.r.LineOf(other.first.at))
 			return
 		}

@@ -119,13 +119,13 @@ func TestInvalidListeners(t *testing.T) {
 			`2: server.reverse_proxy[0].listeners: unknown listener "http": set server.http_port, or use another name`},
 		{"  reverse_proxy: [{listeners: [intrnal]}]\n  listeners: [{name: internal, port: 1}]\n",
 			`2: server.reverse_proxy[0].listeners: unknown listener "intrnal": did you mean internal?`},
-		{"  reverse_proxy: [{listeners: []}]\n", "2: server.reverse_proxy[0].listeners: empty list: add a listener, or remove listeners"},
+		{"  reverse_proxy: [{listeners: []}]\n", "2: server.reverse_proxy[0].listeners: empty list: add a listener, or remove the key"},
 		{"  reverse_proxy: [{}, {listeners: [main]}]\n",
 			"2: server.reverse_proxy[1].listeners: the listener main already serves the route on line 2 by default, " +
-				"and both match the same requests: set listeners there too"},
+				"and both match the same requests: set listeners on that route too"},
 		{"  reverse_proxy: [{listeners: [x]}, {listeners: [x, main]}]\n  listeners: [{name: x, port: 1}]\n",
 			"2: server.reverse_proxy[1].listeners: the listener x already has a route for / on line 2: " +
-				"use the same listeners in both, or remove it from one"},
+				"use the same listeners in both routes, or remove the overlap"},
 	} {
 		var want []string
 		if c.want != "" {

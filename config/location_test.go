@@ -88,7 +88,7 @@ func TestCommonNginxHeaders(t *testing.T) {
 func TestReturnHasNoVariables(t *testing.T) {
 	document := routing(`"/a": {return: "200 hello ${host}"}`)
 	wantProblems(t, document, nil, `5: extensions[0].config.regex_locations."/a".return: warning: `+
-		`${host} is sent literally, because return has no variables: remove it, or use proxy_pass`)
+		`${host} is sent literally: return does not expand variables; remove it or use proxy_pass`)
 	if got, want := only(t, document).GetRespond().GetBody(), "hello ${host}"; got != want {
 		t.Errorf("got the body %q, want %q", got, want)
 	}
@@ -103,5 +103,5 @@ func TestLocationBody(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 	wantProblems(t, routing(`"/a": {proxy_pass: "http://b", body: a}`), nil,
-		`5: extensions[0].config.regex_locations."/a".body: warning: has no effect: it applies only to a non-redirect return`)
+		`5: extensions[0].config.regex_locations."/a".body: warning: has no effect: a body requires return with a non-redirect status`)
 }

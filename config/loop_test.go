@@ -81,7 +81,7 @@ func TestHeadersInWrongDirection(t *testing.T) {
 		"response_headers: {set: {Authorization: a}}": "response_headers.set.Authorization: warning: " +
 			"Authorization is a request header: move it under request_headers",
 		"response_headers: {set: {X-A: a}, remove: [x-a]}": "response_headers: warning: " +
-			"X-A is listed under both set and remove: remove one of them",
+			"X-A is in both the set and remove sections: keep only one entry",
 	} {
 		wantProblems(t, routeEntry(written), nil, at+want)
 	}

@@ -37,7 +37,7 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 		switch {
 		case !ok:
 		case len(methods) == maxMethods:
-			r.Errorf(item, "too many methods (limit %d): remove methods to match every method", maxMethods)
+			r.Errorf(item, "too many methods (limit %d): remove the key to match every method", maxMethods)
 		case slices.Contains(methods, method):
 			r.Warnf(item, "%s is listed twice", quote(method))
 		default:
@@ -48,7 +48,7 @@ func (r matchDecoder) methods(v value) ([]string, bool) {
 		return nil, r.ErrorCount() == before
 	}
 	if len(methods) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "empty list: add a method, or remove methods to match every method")
+		r.Errorf(v, "empty list: add a method, or remove the key to match every method")
 	}
 	slices.Sort(methods)
 	return methods, r.ErrorCount() == before
@@ -104,7 +104,7 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 		r.Errorf(at, "%s is not a header name: expected a name such as X-Version", quote(name))
 		return nil, false
 	case m.Name == "host":
-		r.Errorf(at, "Host cannot be matched as a header: use hosts")
+		r.Errorf(at, "Host cannot be matched as a header: use the hosts setting")
 		return nil, false
 	}
 	if !r.condition(v, m) {
@@ -173,7 +173,7 @@ func (r matchDecoder) condition(v value, m *resourcev1.FieldMatch) bool {
 	case r.ErrorCount() > before:
 		return false
 	case c.regex.IsSet() == c.present.IsSet():
-		r.Errorf(v, "a condition requires either regex or present: set exactly one")
+		r.Errorf(v, "a condition requires exactly one of the keys regex and present")
 		return false
 	case c.regex.IsSet():
 		m.Condition = &resourcev1.FieldMatch_Regex{Regex: c.regex.Value}

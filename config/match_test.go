@@ -132,13 +132,13 @@ func TestSameConditionsOnOneHost(t *testing.T) {
 	mustParse(t, fmt.Sprintf(document, "POST"), nil)
 	wantProblems(t, fmt.Sprintf(document, "GET"), nil,
 		`4: server.reverse_proxy[1].hosts: "b.com" already has a route for /a [GET] on line 3: `+
-			`use the same hosts in both, or remove it from one`)
+			`use the same hosts in both routes, or remove the overlap`)
 }
 
 func TestConditionProblems(t *testing.T) {
 	long := strings.Repeat("a", 2000)
 	for entry, want := range map[string]string{
-		"methods: []":      "methods: empty list: add a method, or remove methods to match every method",
+		"methods: []":      "methods: empty list: add a method, or remove the key to match every method",
 		"methods: [get]":   `methods[0]: "get" must be uppercase, because methods are case-sensitive: use GET`,
 		"methods: ['G/T']": `methods[0]: "G/T" is not a method: expected a token such as GET`,
 		"methods: [GÉT]":   `methods[0]: "GÉT" is not a method: expected a token such as GET`,
@@ -150,19 +150,19 @@ func TestConditionProblems(t *testing.T) {
 		"headers: [X]": `headers: a list is not valid here: ` +
 			`expected a mapping such as {X-Version: "2"}; set it or remove the key`,
 		"query:":                    `query: missing value: expected a mapping such as {beta: "1"}; set it or remove the key`,
-		"headers: {Host: a.com}":    "headers.Host: Host cannot be matched as a header: use hosts",
+		"headers: {Host: a.com}":    "headers.Host: Host cannot be matched as a header: use the hosts setting",
 		"headers: {'X A': a}":       `headers."X A": "X A" is not a header name: expected a name such as X-Version`,
 		"headers: {X-A: 1, x-a: 1}": "headers.x-a: duplicate key (names are case-insensitive): remove one of them",
 		"headers: {X-A: ' a'}":      `headers.X-A: " a" has leading or trailing whitespace, which HTTP ignores: remove it`,
 		`headers: {X-A: "a\nb"}`: `headers.X-A: ` +
 			`"a\nb" contains a control character, which is not allowed in headers: remove it`,
 		"headers: {X-A: true}":                      `headers.X-A: true is not a string: quote it as "true"`,
-		"headers: {X-A: {}}":                        "headers.X-A: a condition requires either regex or present: set exactly one",
-		"headers: {X-A: {regex: a, present: true}}": "headers.X-A: a condition requires either regex or present: set exactly one",
+		"headers: {X-A: {}}":                        "headers.X-A: a condition requires exactly one of the keys regex and present",
+		"headers: {X-A: {regex: a, present: true}}": "headers.X-A: a condition requires exactly one of the keys regex and present",
 		"headers: {X-A: {regexp: a}}":               "headers.X-A.regexp: unknown key: did you mean regex?",
-		"headers: {X-A: {regex: '('}}":              `headers.X-A.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
+		"headers: {X-A: {regex: '('}}":              `headers.X-A.regex: "(" is not a valid RE2 regex: missing closing ) in "("`,
 		"headers: {X-A: {regex: '((a{100}){100}){5}'}}": `headers.X-A.regex: ` +
-			`"((a{100}){100}){5}" is not a regular expression (RE2): invalid repeat count in "{100}"`,
+			`"((a{100}){100}){5}" is not a valid RE2 regex: invalid repeat count in "{100}"`,
 		"query: {'': a}":           `query."": a parameter name must be 1 to 128 bytes long, without percent-encoding`,
 		"query: {a: " + long + "}": "query.a: value too long: 2000 bytes (limit 1024)",
 	} {

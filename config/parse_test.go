@@ -216,7 +216,7 @@ func TestWrongTypes(t *testing.T) {
 		{routeEntry("backends: [80]"), `3: server.reverse_proxy[0].backends[0]: "80" is not valid here: ` +
 			`expected HOST:PORT, or a mapping such as {host: 10.0.0.1, port: 8000}`},
 		{routeEntry("backends: []"), `3: server.reverse_proxy[0].backends: empty list: add a backend such as {host: 10.0.0.1, port: 8000}`},
-		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or remove hosts to match every host`},
+		{routeEntry("hosts: []"), `3: server.reverse_proxy[0].hosts: empty list: add a host, or remove the key to match every host`},
 		{routeEntry("timeouts: 5s"),
 			`3: server.reverse_proxy[0].timeouts: "5s" is not valid here: expected a mapping such as {connect: 5s, response_header: 60s}`},
 		{routeEntry("hosts: {a: b}"),

@@ -84,12 +84,12 @@ func (r rateLimitDecoder) decode(v value) (*resourcev1.RateLimit, bool) {
 		return nil, false
 	}
 	if !s.requests.IsSet() {
-		r.Errorf(v, "missing requests: expected a mapping such as {requests: 100, per: 1s}")
+		r.Errorf(v, "missing requests key: expected a mapping such as {requests: 100, per: 1s}")
 		return nil, false
 	}
 	per, burst := s.per.Or(time.Second), s.burst.Or(s.requests.Value)
 	if per/time.Duration(s.requests.Value) > maxRefillTime/time.Duration(burst) {
-		r.Errorf(v, "a burst of %d would take more than %s to refill: reduce burst or per",
+		r.Errorf(v, "a burst of %d would take more than %s to refill: reduce the burst or per setting",
 			burst, visible.Duration(maxRefillTime))
 		return nil, false
 	}

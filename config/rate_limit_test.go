@@ -33,14 +33,14 @@ func TestRateLimit(t *testing.T) {
 func TestRateLimitProblems(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].rate_limit"
 	for written, want := range map[string]string{
-		"{}":                                      ": missing requests: expected a mapping such as {requests: 100, per: 1s}",
+		"{}":                                      ": missing requests key: expected a mapping such as {requests: 100, per: 1s}",
 		"{requests: 0}":                           ".requests: 0 is out of range: expected an integer from 1 to 1000000",
 		"{requests: 1, per: 1ms}":                 `.per: "1ms" is out of range: expected a duration from 100ms to 24h`,
 		"{requests: 1, key: user}":                `.key: "user" is not valid here: expected client_ip, route or header:NAME`,
 		"{requests: 1, scope: fleet}":             `.scope: "fleet" is not valid here: expected node or cluster`,
 		"{requests: 1, key: 'header:'}":           `.key: "" is not a header name: expected a name such as header:X-Api-Key`,
 		"{requests: 1, key: 'header:a b'}":        `.key: "a b" is not a header name: expected a name such as header:X-Api-Key`,
-		"{requests: 1, per: 24h, burst: 1000000}": ": a burst of 1000000 would take more than 720h to refill: reduce burst or per",
+		"{requests: 1, per: 24h, burst: 1000000}": ": a burst of 1000000 would take more than 720h to refill: reduce the burst or per setting",
 	} {
 		wantProblems(t, routeEntry("rate_limit: "+written), nil, at+want)
 	}

@@ -162,7 +162,7 @@ func checkReplacement(t model.Template, own *resyntax.Regexp) error {
 		case model.VariablePath:
 			sample.WriteString("/x")
 		case model.VariableQuery:
-			return errors.New("{query} is not allowed in a path, and the query is always forwarded: remove it")
+			return errors.New("{query} is not allowed in a path: remove it, as the query is always forwarded")
 		default:
 			sample.WriteByte('x')
 		}
@@ -230,7 +230,7 @@ func (r *reader) warnStripped(e *entry) {
 		return
 	}
 	if literal := regexPrefixOf(e.rewrite.Value.Regex).literal; literal == path || strings.HasPrefix(literal, path+"/") {
-		r.Warnf(e.rewrite.At, "strip_path has already removed %s: set strip_path: false, or use a regex without it",
+		r.Warnf(e.rewrite.At, "strip_path has already removed %s: set strip_path: false, or omit it from the regex",
 			path)
 	}
 }

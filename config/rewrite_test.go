@@ -41,27 +41,27 @@ func TestRewrite(t *testing.T) {
 func TestInvalidRewrite(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].rewrite."
 	for written, want := range map[string]string{
-		`{regex: "^/v1/(.*"}`:   at + `regex: "^/v1/(.*" is not a regular expression (RE2): missing closing ) in "^/v1/(.*"`,
+		`{regex: "^/v1/(.*"}`:   at + `regex: "^/v1/(.*" is not a valid RE2 regex: missing closing ) in "^/v1/(.*"`,
 		`{regex: "^/v1/(.*)"}`:  at + `regex: missing replacement: add one, such as to: "/{1}"`,
 		`{regex: "^v1", to: /}`: at + `regex: warning: no path matches "^v1": every path begins with /: use "^/v1"`,
 		`{regex: "^/v1/", to: ""}`: at +
 			`to: "": yields "x" for the path "/v1/x", and the result does not begin with "/": add a leading "/"`,
 		`{regex: "^/v1/(.*)", to: "/{2}"}`: at +
 			`to: "/{2}": {2} is not a known variable: name the group, such as (?P<id>.*), and use {id}`,
-		`{to: "/$1"}`: at + `to: warning: $1 is not a group: set regex with a group, such as "^/old/(.*)", and use {1}`,
+		`{to: "/$1"}`: at + `to: warning: $1 is not a capture group: set regex with a group, such as "^/old/(.*)", and use {1}`,
 		`{regex: "^/s/(.*)", to: "/s?q={1}"}`: at +
 			`to: "/s?q={1}": a path cannot contain "?": set parameters under query, such as query: {set: {id: "{1}"}}`,
 		`{to: "/a b"}`: at + `to: "/a b": contains an invalid path character: percent-encode it, as in "/a%20b"`,
 		`{to: "/a/../b"}`: at +
 			`to: "/a/../b": is not a normalized path: remove . and .. segments and use uppercase percent-encodings`,
-		`{to: "{query}"}`:         at + `to: "{query}": {query} is not allowed in a path, and the query is always forwarded: remove it`,
+		`{to: "{query}"}`:         at + `to: "{query}": {query} is not allowed in a path: remove it, as the query is always forwarded`,
 		`{add_prefix: app}`:       at + `add_prefix: "app": does not begin with "/": add a leading "/"`,
 		`{query: {set: {a: {}}}}`: at + `query.set.a: missing file name: expected {file: NAME}, or a string`,
 	} {
 		wantProblems(t, routeEntry("rewrite: "+written), nil, want)
 	}
 	wantProblems(t, routeEntry(`{path: /v1, rewrite: {regex: "^/v1/(.*)", to: "/{1}"}}`), nil,
-		"3: server.reverse_proxy[0].rewrite: warning: strip_path has already removed /v1: set strip_path: false, or use a regex without it")
+		"3: server.reverse_proxy[0].rewrite: warning: strip_path has already removed /v1: set strip_path: false, or omit it from the regex")
 }
 
 func TestReplacedHeaders(t *testing.T) {
@@ -78,7 +78,7 @@ func TestReplacedHeaders(t *testing.T) {
 	const at = "3: server.reverse_proxy[0].response_headers.replace"
 	for written, want := range map[string]string{
 		"{Location: {regex: a}}":              at + `.Location: missing regex or to: set both, such as {regex: "^https:", to: "http:"}`,
-		"{Location: {regex: (, to: a}}":       at + `.Location.regex: "(" is not a regular expression (RE2): missing closing ) in "("`,
+		"{Location: {regex: (, to: a}}":       at + `.Location.regex: "(" is not a valid RE2 regex: missing closing ) in "("`,
 		`{Location: {regex: a, to: "b\r\n"}}`: at + `.Location.to: in double quotes \r and \n are control characters: use single quotes`,
 		"{Location: {regex: a, to: '{1}'}}": at +
 			`.Location.to: "{1}": {1} is not a known variable: name the group, such as (?P<id>.*), and use {id}`,

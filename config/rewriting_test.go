@@ -119,7 +119,7 @@ func TestInvalidHeaderEdits(t *testing.T) {
 			"request_headers.remove[0]: content_length controls message framing, which the proxy manages: remove it",
 		"request_headers: {remove: [Host]}": at + "request_headers.remove[0]: Host is required in every request and cannot be removed",
 		"request_headers: {add: {X-Forwarded-For: x}}": at +
-			"request_headers.add.X-Forwarded-For: X-Forwarded-For is set by the proxy and cannot be repeated: move it under set",
+			"request_headers.add.X-Forwarded-For: X-Forwarded-For is set by the proxy and cannot be repeated: move it to the set section",
 		"request_headers: {set: {Host: 'a b'}}": at +
 			`request_headers.set.Host: "a b": " " is not valid in a host: expected a host, optionally with a port`,
 		"request_headers: {set: {Host: '{path}'}}": at +
@@ -155,7 +155,7 @@ func TestRedirectTargets(t *testing.T) {
 
 func TestResponseProblems(t *testing.T) {
 	const at = "3: server.reverse_proxy[0]."
-	const first = "the target is not an absolute URL or path: begin with https://, http://, / or {path}"
+	const first = "the target is not an absolute URL or path: it must begin with https://, http://, / or {path}"
 	const host = "{host} is the only variable allowed in the host: add a / before other variables"
 	for to, why := range map[string]string{
 		"//example.com":              "the target begins with // and has no scheme: use https:// or http://",
@@ -177,7 +177,7 @@ func TestResponseProblems(t *testing.T) {
 	}
 	for entry, want := range map[string]string{
 		"redirect: {}": at +
-			`redirect: missing to: set the redirect target, such as to: "https://example.com{path}"`,
+			`redirect: missing redirect target: add a setting such as to: "https://example.com{path}"`,
 		"redirect: {to: '/a b'}":             at + `redirect.to: "/a b" contains an invalid URL character: percent-encode it`,
 		`redirect: {to: '/\a'}`:              at + `redirect.to: "/\\a" contains an invalid URL character: percent-encode it`,
 		"redirect: {to: /a, status: 304}":    at + "redirect.status: 304 is not a redirect status: must be 301, 302, 303, 307 or 308",
@@ -186,7 +186,7 @@ func TestResponseProblems(t *testing.T) {
 		"{respond: {}, backends: [{}]}":      at + "backends: cannot be combined with respond, which does not use a backend: remove one of them",
 		"{respond: {}, strip_path: true}":    at + "strip_path: warning: has no effect: respond does not use a backend",
 		"respond: {status: 101}":             at + "respond.status: 101 is out of range: expected an integer from 200 to 599",
-		"respond: {status: 204, body: x}":    at + "respond.body: a response with status 204 cannot have a body: remove it",
+		"respond: {status: 204, body: x}":    at + "respond.body: a response with status 204 cannot have a body: remove the body",
 		"respond: {content_type: text/html}": at + "respond.content_type: the response has no body: set body, or remove content_type",
 		`respond: {body: x, content_type: "a\r\nb"}`: at +
 			`respond.content_type: in double quotes \r and \n are control characters: use single quotes`,
@@ -359,7 +359,7 @@ func TestNumberedGroups(t *testing.T) {
 			t.Errorf("%s to %s: %s to %s", c.path, c.to, r.Path, r.Redirect.To)
 		}
 	}
-	const refused = ` is not a group of the path: use match: regex and a path with groups, such as "^/old/(.*)"`
+	const refused = ` is not a capture group of the path: use match: regex with a group, such as "^/old/(.*)"`
 	wantProblems(t, routeEntry("{path: /old, redirect: {to: /new/$1}}"), nil, "3: server.reverse_proxy[0].redirect.to: warning: $1"+refused)
 	wantProblems(t, routeEntry("{path: '^/old/(.)', match: regex, redirect: {to: /new/$2}}"), nil,
 		"3: server.reverse_proxy[0].redirect.to: warning: $2"+refused)

@@ -213,7 +213,7 @@ func (r matchDecoder) hostPatterns(v value) ([]string, bool) {
 		return nil, r.ErrorCount() == before
 	}
 	if len(hosts) == 0 && r.ErrorCount() == before {
-		r.Errorf(v, "empty list: add a host, or remove hosts to match every host")
+		r.Errorf(v, "empty list: add a host, or remove the key to match every host")
 	}
 	slices.Sort(hosts)
 	return hosts, r.ErrorCount() == before
@@ -252,7 +252,7 @@ func (r *reader) entry(v value) (*entry, bool) {
 		e.single[0].at = e.at
 		e.backends.Value = e.single[:]
 		if b := &e.single[0]; e.hosts.IsSet() && !b.host.IsSet() && !b.port.IsSet() && r.ErrorCount() == before {
-			r.Warnf(e.hosts.At, "the route has no backend and defaults to localhost:80; hosts only matches requests: "+
+			r.Warnf(e.hosts.At, "the route has no backend and defaults to localhost:80; hosts does not set a backend: "+
 				"set host and port, or backends")
 		}
 	}

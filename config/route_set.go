@@ -199,12 +199,12 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 		if other := s.claimant(claim{rule, at}); other != nil {
 			if !slices.Equal(other.first.listeners.Value, e.listeners.Value) {
 				s.r.Errorf(e.listeners.At, "the listener %s already has a route for %s on line %d: "+
-					"use the same listeners in both, or remove it from one",
+					"use the same listeners in both routes, or remove the overlap",
 					model.ShownListener(at.listener), rule, other.first.at.Line)
 				return false
 			}
 			s.r.Errorf(e.hosts.At, "%s already has a route for %s on line %d: "+
-				"use the same hosts in both, or remove it from one",
+				"use the same hosts in both routes, or remove the overlap",
 				quote(at.host), rule, other.first.at.Line)
 			return false
 		}
@@ -238,7 +238,7 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 	case s.backends > MaxBackends:
 		s.r.Errorf(e.at, "too many backends (limit %d)", MaxBackends)
 	case s.nameBytes > maxNameBytes:
-		s.r.Errorf(e.at, "paths and hosts exceed %d MiB in total: use fewer aliases", maxNameBytes>>20)
+		s.r.Errorf(e.at, "paths and hosts exceed %d MiB in total: use fewer YAML aliases", maxNameBytes>>20)
 	default:
 		return true
 	}
@@ -250,7 +250,7 @@ func (s *routeSet) withinLimits(e *entry, backends, nameBytes int) bool {
 func (g *routeGroup) join(r *reader, e *entry) {
 	if g.first.split.IsSet() || e.split.IsSet() {
 		r.Errorf(e.at, "belongs to the same route as the entry on line %d, and only one entry can have a split: "+
-			"move all parts there", g.first.at.Line)
+			"merge the two entries", g.first.at.Line)
 		return
 	}
 	if len(g.backends) == 1 && g.first.hasOnlyLegacyKeys() && e.hasOnlyLegacyKeys() {
@@ -332,7 +332,7 @@ func (s *routeSet) resources(out *model.Resources) {
 			g.warnShared(s.r)
 		}
 		if size > maxResourceBytes {
-			s.r.Errorf(g.first.at, "resources exceed %d MiB in total: use fewer aliases, or smaller files",
+			s.r.Errorf(g.first.at, "resources exceed %d MiB in total: use fewer YAML aliases, or smaller files",
 				maxResourceBytes>>20)
 			return
 		}
@@ -386,7 +386,7 @@ func (g *routeGroup) pool(r *reader, defaultCheck *resourcev1.HealthCheck) *reso
 	switch {
 	case weights > 0:
 	case g.first.split.IsSet():
-		r.Warnf(g.backends[0].at, "every backend of this part has weight 0: its requests go to the other parts")
+		r.Warnf(g.backends[0].at, "every backend of this split part has weight 0: its requests go to the other parts")
 	default:
 		r.Warnf(g.first.at, "every backend has weight 0: all requests will get 503")
 	}
@@ -440,7 +440,7 @@ func (b *backend) addWeight(r *reader, have, more *resourcev1.Backend, first int
 		r.Errorf(b.at, "%s is already listed on line %d of this route, with a different ssl setting: keep only one",
 			model.BackendAddress(have), first)
 	case have.Backup != more.Backup || model.DiscoveryKey(have) != model.DiscoveryKey(more):
-		r.Errorf(b.at, "%s is already listed on line %d of this route, with a different backup, tags or port: "+
+		r.Errorf(b.at, "%s is already listed on line %d of this route, with a different backup, tags or port setting: "+
 			"keep only one, or use split",
 			model.BackendAddress(have), first)
 	case sum > maxWeight:

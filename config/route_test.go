@@ -83,14 +83,14 @@ func TestNormalizedPathIsStable(t *testing.T) {
 func TestRegularExpressions(t *testing.T) {
 	const path = "3: server.reverse_proxy[0].path: "
 	for _, test := range []struct{ entry, want string }{
-		{"{match: regex, path: '('}", path + `"(" is not a regular expression (RE2): missing closing ) in "("`},
+		{"{match: regex, path: '('}", path + `"(" is not a valid RE2 regex: missing closing ) in "("`},
 		{"{match: regex, path: '(?=a)'}",
 			path + `"(?=a)" has a lookaround, which RE2 does not support: match the excluded paths in an earlier route`},
 		{"{match: regex, path: ''}", path + `missing value: expected a regex such as "^/v[0-9]+/"`},
 		{"{match: regex}", `3: server.reverse_proxy[0].match: match: regex requires a pattern: set path, such as path: "^/v[0-9]+/"`},
 		{"{match: regex, path: '" + strings.Repeat("x{999}", 11) + "'}",
 			path + `"x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}x{999}" compiles to more than 10000 ` +
-				`instructions: use smaller repetitions`},
+				`instructions: use smaller repeat counts`},
 		{`{match: regex, path: "a\nb"}`, path + `in double quotes \n is a control character: use single quotes`},
 		{"{match: regex, path: '" + strings.Repeat("a", 1025) + "'}", path + "regex too long: 1025 bytes (limit 1024)"},
 		{"{match: regex, path: ^/x, strip_path: true}",
@@ -140,7 +140,7 @@ func TestHosts(t *testing.T) {
 		"-a":                    `"-a" is not a host name: labels must not start or end with "-"`,
 		"a b":                   `"a b" is not a host name: use only letters, digits, hyphens and dots`,
 		"example.com.":          `"example.com." is not a host name: remove the trailing dot: "example.com"`,
-		"bücher.de":             `"bücher.de" is not a host name: use the ASCII form of international names, which begins with xn--`,
+		"bücher.de":             `"bücher.de" is not a host name: internationalized names must use Punycode (xn--)`,
 		"''":                    `missing value: expected a host name or an IP address`,
 		strings.Repeat("a", 64): fmt.Sprintf("%q is not a host name: labels must be at most 63 characters long", strings.Repeat("a", 64)),
 	} {
@@ -174,8 +174,8 @@ func TestHostPatterns(t *testing.T) {
 		"Host(`a.com`)":  "\"Host(`a.com`)\" is a Traefik rule: use \"a.com\"",
 		"~^www": `"~^www" is a regular expression, not a host name: ` +
 			`list each host, or "*.example.com" for any subdomain of example.com`,
-		"'a.*.com'":      `"a.*.com" has a misplaced wildcard: use "*.example.com" or the whole name`,
-		"'*example.com'": `"*example.com" has a misplaced wildcard: use "*.example.com" or the whole name`,
+		"'a.*.com'":      `"a.*.com" has a misplaced wildcard: use "*.example.com" or an exact host name`,
+		"'*example.com'": `"*example.com" has a misplaced wildcard: use "*.example.com" or an exact host name`,
 		"'*.*.com'":      `"*.*.com" is not a host pattern: use only letters, digits, hyphens and dots`,
 		"'*.'":           `"*." is not a host pattern: labels must not be empty`,
 		"a.com:80":       `"a.com:80" must contain only a host: use a.com`,
@@ -267,7 +267,7 @@ func TestOverlappingHosts(t *testing.T) {
     - {path: /a, port: 80, hosts: [z.com, y.com]}
     - {path: /a, port: 80, hosts: ["*.com"]}
     - {path: /a}
-`, nil, `4: server.reverse_proxy[1].hosts: "y.com" already has a route for /a on line 3: use the same hosts in both, or remove it from one`)
+`, nil, `4: server.reverse_proxy[1].hosts: "y.com" already has a route for /a on line 3: use the same hosts in both routes, or remove the overlap`)
 }
 
 func TestDuplicateBackends(t *testing.T) {

@@ -50,7 +50,7 @@ func (r *fileReader) secretValue(v value, name string) (string, bool) {
 	case !ok:
 		return "", false
 	case strings.EqualFold(name, "Host"):
-		r.Errorf(v, "Host cannot be a secret: set it inline")
+		r.Errorf(v, "the Host header cannot be a secret: set its value inline")
 	case isFileMarker(text):
 		return text, true
 	case text == "":

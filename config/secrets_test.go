@@ -67,7 +67,7 @@ func TestUnusableTextFromAFile(t *testing.T) {
 	wantProblems(t, routeEntry("request_headers: {set: {Authorization: {}}}"), nil,
 		at+": missing file name: expected {file: NAME}, or a string")
 	wantProblems(t, routeEntry("request_headers: {set: {Host: {file: f}}}"), map[string][]byte{"f": []byte("a")},
-		"3: server.reverse_proxy[0].request_headers.set.Host: Host cannot be a secret: set it inline")
+		"3: server.reverse_proxy[0].request_headers.set.Host: the Host header cannot be a secret: set its value inline")
 }
 
 func TestLiteralCredentialCausesAWarning(t *testing.T) {

@@ -101,7 +101,7 @@ func TestPyServeSecurityHeaders(t *testing.T) {
 		t.Error("the route's own changes are gone")
 	}
 	wantProblems(t, secured("{path: /a}", `{security_headers: {headers: {Date: x}}}`), nil,
-		"2: extensions[0].config.security_headers: warning: is ignored until the problem is fixed",
+		"2: extensions[0].config.security_headers: warning: this setting is ignored until it is valid",
 		"2: extensions[0].config.security_headers.headers.Date: warning: Date is required in every response: remove it")
 }
 
@@ -138,7 +138,7 @@ func TestInvalidSecuritySettingsAreIgnored(t *testing.T) {
 		document := []byte(secured("{path: /a}", config))
 		r, problems := parse(document, nil, today)
 		if r == nil || r.Routes["/a"].Cors != nil || r.Routes["/a"].ResponseHeaders != nil ||
-			!strings.Contains(joined(problems), "is ignored until the problem is fixed") {
+			!strings.Contains(joined(problems), "this setting is ignored until it is valid") {
 			t.Errorf("%s: %s", config, joined(problems))
 		}
 	}
@@ -146,7 +146,7 @@ func TestInvalidSecuritySettingsAreIgnored(t *testing.T) {
 
 func TestSecuritySettingsInTwoPlaces(t *testing.T) {
 	document := secured("{path: /a}", "{ip_filtering: {whitelist: [10.0.0.1]}}") + "security: {ip_filtering: {blacklist: [10.0.0.2]}}\n"
-	wantProblems(t, document, nil, "3: security.ip_filtering: is also set on line 2: merge both sections")
+	wantProblems(t, document, nil, "3: security.ip_filtering: is also set on line 2: merge the two sections")
 	if len(MissingRestrictions([]byte(document),
 		mustParse(t, "server: {reverse_proxy: [{path: /a, ip: {allow: [10.0.0.1]}}]}", nil))) == 0 {
 		t.Error("the mistake is not about access")

@@ -42,8 +42,8 @@ func TestSourceFileProblems(t *testing.T) {
 		"type: routing\nextensions: []\n":        "./routes.yaml:2: extensions: misplaced key: " + wholeDocument,
 		"config: {}":                             "warning: ./routes.yaml:1: missing type: set type: routing",
 		"type: routing\nconfig: {a: [}\n":        `./routes.yaml:2: a value is missing or begins with a character that needs quotes`,
-		"-----BEGIN PRIVATE KEY-----\nhunter2\n": `"./routes.yaml" does not contain an extension: add type and config`,
-		"":                                       `"./routes.yaml" is empty: add type and config`,
+		"-----BEGIN PRIVATE KEY-----\nhunter2\n": `"./routes.yaml" does not contain an extension: add the type and config keys`,
+		"":                                       `"./routes.yaml" is empty: add the type and config keys`,
 		"type: routing\nconfig: &a {x: *a}":      "./routes.yaml:2: config.x: the alias *a is recursive: replace it with a value",
 	} {
 		wantProblems(t, sourced, withRoutes(text), at+want)

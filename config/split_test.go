@@ -67,7 +67,7 @@ func TestSplitProblems(t *testing.T) {
 			"with respond, which does not use a backend: remove one of them",
 		"split: [{weight: 0, backends: [{port: 2}]}]": "split: warning: every part has weight 0: all requests will get 503",
 		"split: [{backends: [{port: 2, weight: 0}]}]": "split[0].backends[0]: " +
-			"warning: every backend of this part has weight 0: its requests go to the other parts",
+			"warning: every backend of this split part has weight 0: its requests go to the other parts",
 		"split: [{backends: [{port: 2}]}, {backends: [{port: 3}, {port: 2}]}]": "split[1].backends[1]: " +
 			"localhost:2 is also in part 1, on line 3: keep it in only one part",
 		"split: [" + strings.Repeat("{backends: [{port: 2}]}, ", model.MaxParts) + "{}]": "split[32]: too many parts (limit 32)",
@@ -76,7 +76,7 @@ func TestSplitProblems(t *testing.T) {
 	}
 	wantProblems(t, "server:\n  reverse_proxy:\n    - {path: /a, port: 1}\n    - {path: /a, split: [{backends: [{port: 2}]}]}\n", nil,
 		"4: server.reverse_proxy[1]: "+
-			"belongs to the same route as the entry on line 3, and only one entry can have a split: move all parts there")
+			"belongs to the same route as the entry on line 3, and only one entry can have a split: merge the two entries")
 }
 
 func TestDiffOfSplits(t *testing.T) {

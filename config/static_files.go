@@ -77,7 +77,7 @@ func (r filesDecoder) decode(v value) (*resourcev1.Files, bool) {
 	case !s.nodeDir.IsSet():
 		r.Errorf(v, "missing directory: set dir or node_dir")
 	case s.keepPrevious.IsSet():
-		r.Warnf(s.keepPrevious.At, "has no effect: node_dir has no revisions")
+		r.Warnf(s.keepPrevious.At, "has no effect with node_dir, whose files are not versioned")
 	}
 	return out, r.ErrorCount() == before
 }

@@ -90,7 +90,7 @@ func TestHostsWithoutBackend(t *testing.T) {
 }
 
 func TestUnknownGroupsInLocations(t *testing.T) {
-	const proxy, misspelled = "proxy_pass: 'http://b', ", "{versoin} is not a group of the pattern, so it is literal text: " +
+	const proxy, misspelled = "proxy_pass: 'http://b', ", "{versoin} is not a capture group of the pattern, so it is literal text: " +
 		"did you mean {version}?"
 	for location, want := range map[string]string{
 		proxy + "headers: ['X-V: {versoin}']":                 misspelled,
@@ -101,8 +101,8 @@ func TestUnknownGroupsInLocations(t *testing.T) {
 		proxy + "headers: ['X-V: {tenant}']":                  "use (?P<tenant>…) in the pattern",
 		proxy + "headers: ['X-V: {host}']":                    "use $host",
 		proxy + "headers: ['X-V: {1}']":                       "use $1",
-		proxy + "headers: ['X-V: $2']":                        "$2 is not a group",
-		"return: '200 v{version}'":                            "return has no variables",
+		proxy + "headers: ['X-V: $2']":                        "$2 is not a capture group",
+		"return: '200 v{version}'":                            "return does not expand variables",
 		proxy + "headers: ['X-V: {version} $1 ${version}']":   "",
 		proxy + `headers: ['NEL: {"max_age": 60}']`:           "",
 		proxy + "headers: [{literal: 'X-V: {versoin} $uri'}]": "",

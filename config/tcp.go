@@ -164,7 +164,7 @@ func (r tcpDecoder) listen(v value) (at listenAddress, ok bool) {
 		return at, false
 	}
 	if at.port = uint32(number); host == "*" {
-		r.Errorf(v, `"*" is not an address: use %d for server.host, or 0.0.0.0:%[1]d for all IPv4 addresses`, number)
+		r.Errorf(v, `"*" is not an address: use %d to listen on server.host, or 0.0.0.0:%[1]d for all IPv4 addresses`, number)
 		return at, false
 	}
 	if host != "" {
@@ -211,11 +211,11 @@ func (r tcpDecoder) check(t *tcpRoute) bool {
 	}
 	switch {
 	case !t.listen.IsSet() && !t.listener.IsSet():
-		r.Errorf(t.at, "missing port: set listen, such as listen: 5432, or listener and sni")
+		r.Errorf(t.at, "missing port: set either listen (such as listen: 5432) or both listener and sni")
 	case t.listen.IsSet() && t.listener.IsSet():
 		r.Errorf(t.listener.At, "cannot be combined with listen: remove one of them")
 	case t.listener.IsSet() && t.acceptsProxy.IsSet():
-		r.Errorf(t.acceptsProxy.At, "cannot be combined with listener: set it for the listener")
+		r.Errorf(t.acceptsProxy.At, "cannot be combined with listener: set proxy_protocol on the listener instead")
 	}
 	if !t.backends.IsSet() {
 		r.Errorf(t.at, "missing backends: add a list such as backends: [10.0.0.1:5432]")
@@ -236,7 +236,7 @@ func (r tcpDecoder) check(t *tcpRoute) bool {
 		r.Errorf(t.balancing.At, "TCP routes never use unhealthy backends: remove panic_percent")
 	}
 	if t.onUnhealthy.Value == "close" && t.check.Value.GetType() == resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_NONE {
-		r.Warnf(t.onUnhealthy.At, "without a health check, this applies only to removed endpoints")
+		r.Warnf(t.onUnhealthy.At, "without a health check, connections are closed only when their endpoint is removed")
 	}
 	if t.tls.IsSet() && !slices.ContainsFunc(t.backends.Value, func(b backend) bool { return b.ssl.Value }) {
 		r.Warnf(t.tls.At, "has no effect: no backend of this route has ssl: true")
@@ -263,11 +263,11 @@ func (r tcpDecoder) addRoutes(s *serverSettings, certificates []filePair, out *m
 		group := routeGroup{name: name, first: &t.entry, policies: t.policies, backends: t.backends.Value}
 		out.Pools[name] = group.pool(r.reader, check)
 		if size += proto.Size(out.Routes[name]) + proto.Size(out.Pools[name]); size > maxResourceBytes {
-			r.Errorf(t.at, "resources exceed %d MiB in total: use fewer aliases, or smaller files", maxResourceBytes>>20)
+			r.Errorf(t.at, "resources exceed %d MiB in total: use fewer YAML aliases, or smaller files", maxResourceBytes>>20)
 			return
 		}
 		if d := s.defaults.Value; d != nil && d.ip.Value != nil && !t.ip.IsSet() {
-			r.Warnf(t.at, "ip in server.defaults does not apply to TCP routes: set ip here, or ip: off to allow all clients")
+			r.Warnf(t.at, "server.defaults.ip does not apply to TCP routes: set ip here, or ip: off to allow all clients")
 		}
 	}
 	if len(s.tcp) > 0 && r.ErrorCount() == 0 {

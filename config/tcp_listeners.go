@@ -86,7 +86,7 @@ func (r tcpDecoder) checkSharedPorts(routes tcpRoutes, certificates []filePair, 
 		case len(t.sni.Value) == 0 && (hosts[listener] != nil || l.GetHttpsRedirect()):
 			r.Errorf(t.listener.At, "the listener %s also serves HTTP: set sni, or use listen with a different port", shown)
 		case t.ssl.Value && !model.HasTLS(l):
-			r.Errorf(t.ssl.At, "the listener %s has no TLS: enable it there, or use listen with a different port", shown)
+			r.Errorf(t.ssl.At, "the listener %s has no TLS: enable TLS on it, or use listen with a different port", shown)
 		case model.HasTLS(l) && hosts[listener] != nil:
 			r.warnCoalescing(t, certificates, out)
 		}

@@ -38,7 +38,7 @@ func TestTCPProblems(t *testing.T) {
 		"{name: a, listen: 1, sni: [x], @}, {name: b, listen: 1, sni: [x], @}":          "also matches x",
 		"{name: a, listen: 1, @}], listeners: [{name: a, port: 2}":                      "a listener already has the name",
 		"{name: a, listen: 1, @}], reverse_proxy: [{listeners: [a], port: 1}":           `unknown listener "a"`,
-		"{name: a, listen: 1, @}], defaults: {ip: {allow: [10.0.0.0/8]}}, listeners: [": "warning: ip in server.defaults",
+		"{name: a, listen: 1, @}], defaults: {ip: {allow: [10.0.0.0/8]}}, listeners: [": "warning: server.defaults.ip",
 
 		"{name: a, listener: main, @}" + https:                           "also serves HTTP",
 		"{name: a, listener: main, sni: [vault.example.org], @}" + https: "",

@@ -83,7 +83,7 @@ func (r *reader) nginxTemplate(at located, name string, e *entry) (string, bool)
 	if advice, ok := syntax.NginxAdvice(name); ok {
 		r.Warnf(at, "nginx's $%s is not supported, so it is literal text: %s", name, advice)
 	} else if guess := visible.Nearest(name, e.groups()); guess != "" {
-		r.Warnf(at, "$%s is not a group, so it is literal text: did you mean {%s}?", name, guess)
+		r.Warnf(at, "$%s is not a capture group, so it is literal text: did you mean {%s}?", name, guess)
 	}
 	return "", false
 }
@@ -196,10 +196,10 @@ func (r *reader) translate(use *templateUse, e *entry) {
 	switch group := syntax.GroupReference.FindString(text); {
 	case group == "" || syntax.InCredential(use.at):
 	case isRedirect || use.isHeader && e.match.Value == "regex":
-		r.Warnf(use.at, `%s is not a group of the path: use match: regex and a path with groups, such as "^/old/(.*)"`,
+		r.Warnf(use.at, `%s is not a capture group of the path: use match: regex with a group, such as "^/old/(.*)"`,
 			group)
 	case !use.isHeader:
-		r.Warnf(use.at, `%s is not a group: set regex with a group, such as "^/old/(.*)", and use {1}`, group)
+		r.Warnf(use.at, `%s is not a capture group: set regex with a group, such as "^/old/(.*)", and use {1}`, group)
 	}
 	*use.into, use.text = text, text
 }

@@ -88,7 +88,7 @@ func (r tracingDecoder) decode(v value) (*resourcev1.Tracing, bool) {
 	protocol := s.protocol.Or(protocolGRPC)
 	endpoint := r.endpoint(s.endpoint, protocol)
 	if s.caFile.IsSet() && endpoint.Scheme != "https" {
-		r.Errorf(s.caFile.At, "requires TLS: use https in endpoint, or remove ca_file")
+		r.Errorf(s.caFile.At, "requires TLS: use an https:// endpoint, or remove ca_file")
 	}
 	return &resourcev1.Tracing{
 		Endpoint: endpoint.String(), Protocol: protocol, Headers: s.headers.Value, CaPem: authorities,

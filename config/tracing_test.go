@@ -56,7 +56,7 @@ func TestTracingProblems(t *testing.T) {
 			"duplicate key (names are case-insensitive): remove one of them",
 		`{endpoint: "http://c", headers: {Authorization: s3}}`: "2: server.tracing.headers.Authorization: warning: " +
 			"this value is visible to anyone who can read the config: move it to a file and use {file: NAME}",
-		`{endpoint: "http://c", ca_file: ca.pem}`: "2: server.tracing.ca_file: requires TLS: use https in endpoint, or remove ca_file",
+		`{endpoint: "http://c", ca_file: ca.pem}`: "2: server.tracing.ca_file: requires TLS: use an https:// endpoint, or remove ca_file",
 	} {
 		if _, problems := parse([]byte(tracingDocument(section)),
 			func(string) ([]byte, error) { return storedSample(t)["ca.pem"], nil }, today); joined(problems) != want {

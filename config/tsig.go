@@ -52,7 +52,7 @@ func ParseTSIGKey(file []byte) (TSIGKey, error) {
 			key.Algorithm = strings.ToLower(m[2])
 		case "secret":
 			if isBIND && key.Secret != "" && key.Secret != m[2] {
-				return TSIGKey{}, errors.New("contains multiple keys: keep only the update key")
+				return TSIGKey{}, errors.New("contains multiple keys: keep only the key for DNS updates")
 			}
 			key.Secret = m[2]
 		}

@@ -85,7 +85,7 @@ func (b *Backups) Read(
 	if len(sealKey) > 0 {
 		parsed, err := identity.ParseKeys(sealKey)
 		if err != nil {
-			return nil, nil, fmt.Errorf("%w: the backup's seal.key: %w", store.ErrInvalid, err)
+			return nil, nil, fmt.Errorf("%w: parse the backup's seal.key: %w", store.ErrInvalid, err)
 		}
 		keys = slices.Concat(parsed...)
 	}

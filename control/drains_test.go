@@ -250,7 +250,7 @@ func TestDrainOfANodeThatDisconnectsReportsItsLastLoad(t *testing.T) {
 			return nil
 		})
 	errorIs(t, err, fleet.ErrNotConnected)
-	if !strings.Contains(err.Error(), "n1 had 0 requests and 5 WebSockets left") {
+	if !strings.Contains(err.Error(), "n1 last reported 0 requests and 5 WebSockets") {
 		t.Errorf("the error is %q", err)
 	}
 	later.Store(true)

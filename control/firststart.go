@@ -32,7 +32,7 @@ const (
 
 // ErrAbandoned means that this control node has left a cluster that lost its quorum before it was ever used.
 // The caller should restart to join or create another cluster.
-var ErrAbandoned = errors.New("cluster was lost before its first use")
+var ErrAbandoned = errors.New("cluster lost quorum before its first use")
 
 // HasCluster reports whether the data directory permanently belongs to a cluster.
 func HasCluster(dataDir string) bool {

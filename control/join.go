@@ -111,7 +111,7 @@ func requestJoin(ctx context.Context, o Options, admitted func() error) (serverI
 func joinRequestID(marker string) (store.RequestID, error) {
 	data, err := os.ReadFile(marker)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return store.RequestID{}, fmt.Errorf("check for earlier join attempt: %w", err)
+		return store.RequestID{}, fmt.Errorf("read join marker file: %w", err)
 	}
 	if raw, err := hex.DecodeString(strings.TrimSpace(string(data))); err == nil {
 		if id, err := store.ParseRequestID(raw); err == nil && len(raw) > 0 {

@@ -125,7 +125,7 @@ func finishMove(o Options) error {
 		for _, name := range []string{JoinTokenFile, ControlTokenFile, AdminFile, "peers.json", identity.DirectoryName} {
 			err := os.Rename(filepath.Join(o.DataDir, name), filepath.Join(aside, name))
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return fmt.Errorf("move previous cluster aside: %w", err)
+				return fmt.Errorf("cannot move the previous cluster's files aside: %w", err)
 			}
 		}
 	}

@@ -109,7 +109,7 @@ func TestClientDisconnectWhileWaitingForAnotherApply(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	_, err := c.Rollouts.Apply(ctx, "admin", document(2), nil, func(*operatorv1.ApplyEvent) {})
-	if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "wait for another apply") {
+	if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "stopped waiting for another apply") {
 		t.Errorf("the error is %v", err)
 	}
 	slow.Close()

@@ -26,8 +26,8 @@ func TestNodeJoinsAControlThatLostItsData(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.restartControl()
-	n.logs(t, "control node belongs to another cluster or was reinitialized after data loss; to join its cluster, "+
-		"start the node with its join token")
+	n.logs(t, "control node belongs to another cluster or was reinitialized after data loss; to join that cluster, "+
+		"start the node with that cluster's join token")
 	serves()
 
 	n.stop(t)

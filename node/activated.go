@@ -23,12 +23,12 @@ func (a activatedSockets) dup(address string) (*net.TCPListener, error) {
 	}
 	file, err := socket.File()
 	if err != nil {
-		return nil, fmt.Errorf("duplicate socket for %s: %w", address, err)
+		return nil, fmt.Errorf("cannot duplicate activated socket for %s: %w", address, err)
 	}
 	defer file.Close()
 	duplicate, err := net.FileListener(file)
 	if err != nil {
-		return nil, fmt.Errorf("duplicate socket for %s: %w", address, err)
+		return nil, fmt.Errorf("cannot duplicate activated socket for %s: %w", address, err)
 	}
 	return duplicate.(*net.TCPListener), nil
 }

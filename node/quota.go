@@ -284,7 +284,7 @@ func checkQuotaRequest(m *peerv1.LendRequest) error {
 	for _, a := range m.GetLimits() {
 		n := len(a.GetKeys())
 		if n == 0 || len(a.GetWants()) != n || len(a.GetUsed()) != n || len(a.GetLevels()) != n {
-			return fmt.Errorf("%w: limit %x has %d keys, but %d, %d and %d values",
+			return fmt.Errorf("%w: limit %x has %d keys, but wants, used and levels have %d, %d and %d values",
 				ErrQuotaRequest, a.GetLimit(), n, len(a.GetWants()), len(a.GetUsed()), len(a.GetLevels()))
 		}
 		if total += n; total > maxRequests {

@@ -136,7 +136,7 @@ func TestOwnerAllocatesOnlyItsOwnKeys(t *testing.T) {
 	short := ask(id, own, other)
 	short.Used = short.Used[:1]
 	for want, m := range map[string]*peerv1.LendRequest{
-		"has 2 keys, but 2, 1 and 2 values": {Limits: []*peerv1.LimitAsks{short}},
+		"and levels have 2, 1 and 2 values": {Limits: []*peerv1.LimitAsks{short}},
 		"has 0 keys":                        {Limits: []*peerv1.LimitAsks{{Limit: id}}},
 		"more than 4096 keys":               {Limits: []*peerv1.LimitAsks{ask(id, make([]uint64, maxRequests)...), ask(id, own)}},
 	} {

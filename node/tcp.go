@@ -53,11 +53,11 @@ func (c *compiler) buildTCPRoutes() {
 func (c *compiler) buildTCPRoute(name string) error {
 	r, p := &resourcev1.Route{}, c.g.pool(name)
 	if !c.g.decode(model.KindRoute, name, r) || len(r.GetListeners()) != 1 || r.GetPool() != name || p == nil {
-		return errors.New("malformed resource")
+		return errors.New("malformed TCP route resource")
 	}
 	s := c.g.service(r.GetListeners()[0])
 	if s == nil || r.GetTcp().GetSsl() && s.tls == nil {
-		return fmt.Errorf("bundle has no suitable listener %q", r.GetListeners()[0])
+		return fmt.Errorf("listener %q is missing from the bundle or has no TLS config", r.GetListeners()[0])
 	}
 	access, err := proxy.NewAccess(r, c.policy, c.addressList)
 	if err != nil {

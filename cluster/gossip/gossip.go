@@ -182,7 +182,7 @@ func keyring(keys [][]byte) (*memberlist.Keyring, error) {
 	}
 	ring, err := memberlist.NewKeyring(copies, copies[0])
 	if err != nil {
-		return nil, fmt.Errorf("gossip keys: %w", err)
+		return nil, fmt.Errorf("cannot create gossip keyring: %w", err)
 	}
 	return ring, nil
 }

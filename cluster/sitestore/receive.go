@@ -58,7 +58,7 @@ func (s *Store) receive(m *site.Manifest, files site.Selection, content io.Reade
 		}
 	}
 	if count, size := m.Count(files); count > 0 && !hasSpace(s.incoming, size+int64(count)*blockBytes/2) {
-		return fmt.Errorf("store site files (%d MiB): %w", size>>20+1, syscall.ENOSPC)
+		return fmt.Errorf("cannot store site files (%d MiB): %w", size>>20+1, syscall.ENOSPC)
 	}
 	dir, err := os.MkdirTemp(s.incoming, "")
 	if err != nil {
@@ -133,7 +133,7 @@ func syncEach(names []string) error {
 // diskError strips the temporary file name from a file system error.
 func diskError(err error) error {
 	if e, ok := errors.AsType[*fs.PathError](err); ok {
-		return fmt.Errorf("store site files: %w", e.Err)
+		return fmt.Errorf("cannot store site files: %w", e.Err)
 	}
 	return err
 }

@@ -68,7 +68,7 @@ func cutUvarint(b []byte, max uint64) (number uint64, rest []byte, err error) {
 	case size == 0:
 		return 0, nil, errTruncated
 	case size < 0 || number > max:
-		return 0, nil, fmt.Errorf("greater than %d", max)
+		return 0, nil, fmt.Errorf("value exceeds %d", max)
 	}
 	return number, b[size:], nil
 }

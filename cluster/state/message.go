@@ -106,7 +106,7 @@ func decodeUnsigned(b []byte) (Message, error) {
 		return Message{}, err
 	}
 	if m.Origin.Role, m.Origin.Name, err = ParseWireName(string(origin)); err != nil {
-		return Message{}, fmt.Errorf("message origin: %w", err)
+		return Message{}, fmt.Errorf("invalid message origin: %w", err)
 	}
 	if len(rest) < 2 || len(rest[2:]) != int(binary.BigEndian.Uint16(rest)) {
 		return Message{}, errors.New("invalid message payload length")

@@ -115,7 +115,7 @@ func WireName(role Role, name string) string { return role.String() + ":" + name
 func ParseWireName(wire string) (Role, string, error) {
 	prefix, name, found := strings.Cut(wire, ":")
 	if !found {
-		return 0, "", errors.New("missing role in name")
+		return 0, "", errors.New("missing role prefix in gossip name")
 	}
 	if err := CheckName(name); err != nil {
 		return 0, "", err

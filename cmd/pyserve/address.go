@@ -65,7 +65,7 @@ func reachableAddress(ip net.IP) (string, error) {
 	}
 	addresses, err := net.InterfaceAddrs()
 	if err != nil {
-		return "", fmt.Errorf("list interface addresses: %w", err)
+		return "", fmt.Errorf("cannot list interface addresses: %w", err)
 	}
 	for _, a := range addresses {
 		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() && (n.IP.To4() != nil || ip.To4() == nil) {

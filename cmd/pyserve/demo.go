@@ -42,7 +42,7 @@ func demoDocument(ports [2]int) []byte {
 func (u *up) startDemoBackend(name string) (port int, err error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return 0, fmt.Errorf("start demo backend: %w", err)
+		return 0, fmt.Errorf("cannot start demo backend: %w", err)
 	}
 	server := &http.Server{Handler: demoHandler(name), ReadHeaderTimeout: 10 * time.Second}
 	done := make(chan struct{})

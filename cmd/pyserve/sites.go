@@ -40,7 +40,7 @@ func (p *nodeProcess) filesOptions(o nodeOptions) (files.Options, error) {
 func importSites(store *sitestore.Store, sites *config.Sites) error {
 	for name, dir := range sites.All {
 		if err := store.Import(dir); err != nil {
-			return fmt.Errorf("copy %s into --data-dir or the temporary directory: %w", name, err)
+			return fmt.Errorf("cannot copy site %s into --data-dir or the temporary directory: %w", name, err)
 		}
 	}
 	return nil

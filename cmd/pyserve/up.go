@@ -101,7 +101,7 @@ func runUp(ctx context.Context, o upOptions, out io.Writer, logger *slog.Logger)
 	case stoppedDuringStart(ctx, err):
 		err = nil
 	case errors.Is(err, syscall.EADDRINUSE):
-		err = fmt.Errorf("%w; is another cluster running? Use --port 0 for free ports", err)
+		err = fmt.Errorf("%w; is another cluster running? Use --port 0 to select free ports", err)
 	}
 	// A test cluster does not need a long drain.
 	stopping, stopped := context.WithTimeout(context.Background(), 4*time.Second)

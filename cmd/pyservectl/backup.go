@@ -54,10 +54,10 @@ without it. After "pyservectl seal rotate", make a new copy and keep the old cop
 // fetchBackup writes a backup to path. It replaces the file only when the backup is complete.
 func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (size int64, err error) {
 	if path == "" || path == "-" {
-		return 0, errors.New("write backup: a file name is required; standard output is not supported")
+		return 0, errors.New("cannot write backup: a file name is required; standard output is not supported")
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // a device such as /dev/stdout would be replaced
-		return 0, fmt.Errorf("write backup: %s is not a regular file", path)
+		return 0, fmt.Errorf("cannot write backup: %s is not a regular file", path)
 	}
 	stream, err := c.Backup(ctx, &operatorv1.BackupRequest{})
 	if err != nil {
@@ -84,7 +84,7 @@ func fetchBackup(ctx context.Context, c operatorv1.AccessClient, path string) (s
 		}
 	})
 	if err != nil {
-		return 0, cmp.Or(receiveErr, fmt.Errorf("write backup: %w", err))
+		return 0, cmp.Or(receiveErr, fmt.Errorf("cannot write backup: %w", err))
 	}
 	return size, nil
 }
@@ -262,7 +262,7 @@ var errNotConfirmed = errors.New("restore canceled: nothing was changed")
 func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []byte) error {
 	f, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("read backup: %w", err)
+		return fmt.Errorf("cannot read backup: %w", err)
 	}
 	defer f.Close()
 	r := bufio.NewReaderSize(f, backupPartSize)
@@ -270,7 +270,7 @@ func sendBackup(stream operatorv1.Access_RestoreClient, path string, sealKey []b
 	for last := false; !last; {
 		n, err := io.ReadFull(r, buffer)
 		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-			return fmt.Errorf("read backup: %w", err)
+			return fmt.Errorf("cannot read backup: %w", err)
 		}
 		_, end := r.Peek(1)
 		last = errors.Is(end, io.EOF)

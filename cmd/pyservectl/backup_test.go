@@ -31,7 +31,7 @@ func (fakeBackup) Backup(
 func TestBackupNamesAMissingDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "none")
 	_, err := fetchBackup(t.Context(), fakeBackup{}, filepath.Join(dir, "a.backup"))
-	if want := "write backup: cannot create a file in " + dir +
+	if want := "cannot write backup: cannot create a file in " + dir +
 		": no such file or directory"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}

@@ -35,11 +35,11 @@ func openDirectory(path string, disk fsOps) (*Directory, error) {
 	// If the directory cannot be created, there is nothing to load, and Stage reports the error.
 	err := os.MkdirAll(path, 0o700)
 	if err != nil && !errors.Is(err, syscall.EROFS) && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, fs.ErrPermission) {
-		return nil, fmt.Errorf("create bundle directory: %w", err)
+		return nil, fmt.Errorf("cannot create bundle directory: %w", err)
 	}
 	left, err := filepath.Glob(filepath.Join(path, temporaryPattern))
 	if err != nil {
-		return nil, fmt.Errorf("list temporary files: %w", err)
+		return nil, fmt.Errorf("cannot list temporary files: %w", err)
 	}
 	for _, file := range left {
 		disk.remove(file) // best effort: a node must start even from a read-only disk
@@ -72,7 +72,7 @@ func (d *Directory) Stage(release *fleetv1.Release, b *Bundle, tries uint64) (*S
 	}
 	if err != nil {
 		s.Discard()
-		return nil, fmt.Errorf("write revision %d to disk: %w", release.GetRevision(), err)
+		return nil, fmt.Errorf("cannot write revision %d to disk: %w", release.GetRevision(), err)
 	}
 	return s, nil
 }
@@ -80,7 +80,7 @@ func (d *Directory) Stage(release *fleetv1.Release, b *Bundle, tries uint64) (*S
 // BeginTrial durably installs the trial mark, so that the next start can detect a crash caused by the bundle.
 func (s *Staged) BeginTrial() error {
 	if err := s.directory.replace(s.mark, trialFile); err != nil {
-		return fmt.Errorf("mark new bundle as on trial: %w", err)
+		return fmt.Errorf("cannot write trial marker for new bundle: %w", err)
 	}
 	s.mark = ""
 	return nil
@@ -93,11 +93,11 @@ func (s *Staged) Commit(currentProven bool) error {
 	defer s.Discard()
 	if currentProven || !s.directory.has(previousFile) {
 		if err := s.directory.keepCurrent(); err != nil {
-			return fmt.Errorf("back up current bundle: %w", err)
+			return fmt.Errorf("cannot back up current bundle: %w", err)
 		}
 	}
 	if err := s.directory.replace(s.bundle, currentFile); err != nil {
-		return fmt.Errorf("commit new bundle: %w", err)
+		return fmt.Errorf("cannot commit new bundle: %w", err)
 	}
 	s.bundle = ""
 	return nil
@@ -119,7 +119,7 @@ func (s *Staged) Discard() {
 // Revert discards the current bundle and makes the previous one current. It needs no disk space.
 func (d *Directory) Revert() error {
 	if err := d.replace(filepath.Join(d.path, previousFile), currentFile); err != nil {
-		return fmt.Errorf("restore previous bundle: %w", err)
+		return fmt.Errorf("cannot restore previous bundle: %w", err)
 	}
 	return nil
 }

@@ -73,11 +73,11 @@ func (d *Directory) SaveTrial(t Trial) error {
 	}
 	file, err := d.writeTemporary(data)
 	if err != nil {
-		return fmt.Errorf("write trial marker: %w", err)
+		return fmt.Errorf("cannot write trial marker: %w", err)
 	}
 	if err := d.replace(file, trialFile); err != nil {
 		d.fs.remove(file)
-		return fmt.Errorf("write trial marker: %w", err)
+		return fmt.Errorf("cannot write trial marker: %w", err)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (d *Directory) ClearTrial() error {
 		err = d.fs.sync(d.path)
 	}
 	if err != nil {
-		return fmt.Errorf("remove trial marker: %w", err)
+		return fmt.Errorf("cannot remove trial marker: %w", err)
 	}
 	return nil
 }

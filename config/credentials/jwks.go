@@ -105,7 +105,7 @@ func (k *jwk) parse() (TokenKey, error) {
 	case k.Kind == "RSA":
 		n, e := number(k.Modulus), number(k.Exponent)
 		if n == nil || e == nil || e.BitLen() > 31 || e.Int64() < 3 || e.Bit(0) == 0 {
-			return key, errors.New("has an invalid n or e")
+			return key, errors.New("has an invalid modulus (n) or exponent (e)")
 		}
 		if bits := n.BitLen(); bits < minRSABits || bits > maxRSABits {
 			return key, fmt.Errorf("has %d bits: expected %d to %d", bits, minRSABits, maxRSABits)
@@ -116,7 +116,7 @@ func (k *jwk) parse() (TokenKey, error) {
 		x, errX := decode(k.X)
 		y, errY := decode(k.Y)
 		if size := coordinateSize(curve); errX != nil || errY != nil || len(x) != size || len(y) != size {
-			return key, errors.New("has an invalid x or y")
+			return key, errors.New("has an invalid x or y coordinate")
 		}
 		const uncompressed = 4 // SEC 1 section 2.3.4
 		public, err := ecdsa.ParseUncompressedPublicKey(curve.Curve, slices.Concat([]byte{uncompressed}, x, y))
@@ -127,7 +127,7 @@ func (k *jwk) parse() (TokenKey, error) {
 	case k.Kind == "OKP" && k.Curve == "Ed25519":
 		x, err := decode(k.X)
 		if err != nil || len(x) != ed25519.PublicKeySize {
-			return key, errors.New("has an invalid x")
+			return key, errors.New("has an invalid x parameter")
 		}
 		key.Public, key.Algorithms = ed25519.PublicKey(x), []string{"EdDSA", "Ed25519"}
 		if slices.Contains(key.Algorithms, k.Algorithm) {
@@ -136,7 +136,7 @@ func (k *jwk) parse() (TokenKey, error) {
 	case k.Kind == "oct":
 		secret, err := decode(k.Secret)
 		if err != nil || len(secret) < 32 { // RFC 7518 section 3.2
-			return key, errors.New("has an invalid or short k: an HMAC secret requires at least 32 bytes")
+			return key, errors.New("has an invalid or short k parameter: an HMAC secret requires at least 32 bytes")
 		}
 		key.Secret, key.Algorithms = secret, []string{"HS256", "HS384", "HS512"}
 	}

@@ -71,12 +71,12 @@ func TestUnusableTokenKeys(t *testing.T) {
 	for set, want := range map[string]string{
 		"":                           "is not a key set",
 		"-----BEGIN PUBLIC KEY-----": "is not a key set",
-		`{"kty": "RSA"}`:             "key 1 has an invalid n or e",
+		`{"kty": "RSA"}`:             "key 1 has an invalid modulus",
 		`{"error": "not found"}`:     "is not a key set",
 		`{"keys": [{"n": 1}]}`:       "key 1 is malformed",
 		`{"keys": []}`:               "has no usable signing key",
 		`{"keys": [{"kty": "RSA", "use": "enc"}]}`:                        "has no usable signing key",
-		`{"keys": [{"kty": "RSA", "n": "", "e": "AQAB"}]}`:                "key 1 has an invalid n or e",
+		`{"keys": [{"kty": "RSA", "n": "", "e": "AQAB"}]}`:                "key 1 has an invalid modulus",
 		`{"keys": [{"kty": "RSA", "e": "AQAB", "n": "` + short + `"}]}`:   "key 1 has 1017 bits: expected 2048",
 		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "AA", "y": "AA"}]}`: "key 1 has an invalid x or y",
 		`{"keys": [{"kty": "EC", "crv": "P-256", "x": "` + base64url(make([]byte, 32)) + `", "y": "` +

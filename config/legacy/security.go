@@ -65,7 +65,7 @@ func (r *Decoder) securityPolicy(name string, v syntax.Value, into *Security) bo
 // once calls read for the first occurrence of a setting and rejects duplicates.
 func (r *Decoder) once(name string, v syntax.Value, into *Security, read func(syntax.Value, *Security)) {
 	if first, again := into.read[name]; again {
-		r.Errorf(v, "is also set on %s: merge both sections", r.LineOf(first))
+		r.Errorf(v, "is also set on %s: merge the two sections", r.LineOf(first))
 		return
 	}
 	if into.read == nil {

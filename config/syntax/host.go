@@ -132,7 +132,7 @@ func CheckHostName(name string) error {
 		}
 		for _, c := range label {
 			if c > 0x7F {
-				return errors.New("use the ASCII form of international names, which begins with xn--")
+				return errors.New("internationalized names must use Punycode (xn--)")
 			}
 			if c != '-' && c != '_' && (c < '0' || c > '9') && (c < 'a' || c > 'z') {
 				return errors.New("use only letters, digits, hyphens and dots")
@@ -228,7 +228,7 @@ func (r *Reader) HostPattern(v Value) (string, bool) {
 		host, err := ParseHost(text, Address.HostOnly)
 		if err != nil {
 			if strings.Contains(text, "*") {
-				err = fmt.Errorf(`%s has a misplaced wildcard: use "*.example.com" or the whole name`,
+				err = fmt.Errorf(`%s has a misplaced wildcard: use "*.example.com" or an exact host name`,
 					visible.Quote(text))
 			}
 			r.Errorf(v, "%s", err)

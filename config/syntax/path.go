@@ -168,11 +168,11 @@ func checkExpression(text string) (int, error) {
 		if e, ok := errors.AsType[*resyntax.Error](err); ok {
 			reason = fmt.Sprintf("%s in %s", e.Code, visible.Quote(e.Expr))
 		}
-		return 0, fmt.Errorf("%s is not a regular expression (RE2): %s", visible.Quote(text), reason)
+		return 0, fmt.Errorf("%s is not a valid RE2 regex: %s", visible.Quote(text), reason)
 	}
 	size := expressionSize(parsed)
 	if size > maxRegexInsts {
-		return 0, fmt.Errorf("%s compiles to more than %d instructions: use smaller repetitions",
+		return 0, fmt.Errorf("%s compiles to more than %d instructions: use smaller repeat counts",
 			visible.Quote(text), maxRegexInsts)
 	}
 	return size, nil

@@ -139,6 +139,6 @@ func (r *Reader) IgnoreIfInvalid(v Value, read func()) {
 	kept, more := len(r.errors), r.errorsMore
 	if read(); r.ErrorCount() > kept+more {
 		r.demote(kept, more)
-		r.Warnf(v, "is ignored until the problem is fixed")
+		r.Warnf(v, "this setting is ignored until it is valid")
 	}
 }

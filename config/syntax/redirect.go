@@ -34,7 +34,7 @@ func CheckRedirect(t model.Template) error {
 	case absolute && (strings.HasPrefix(first, "https://") || strings.HasPrefix(first, "http://")):
 		return checkAuthority(append(model.Template{{Literal: authority}}, t[1:]...))
 	}
-	return errors.New("the target is not an absolute URL or path: begin with https://, http://, / or {path}")
+	return errors.New("the target is not an absolute URL or path: it must begin with https://, http://, / or {path}")
 }
 
 // checkAuthority validates the authority of a redirect target, between "https://" and the path. It rejects regex

@@ -27,7 +27,7 @@ const (
 // isExtension reports whether a tree looks like an extension. Include returns nil after reporting a problem.
 func (r *Reader) Include(file Option[string], data []byte, isExtension func(*yaml.Node) bool) *yaml.Node {
 	if len(r.sources) == maxSources {
-		r.Refusef(file.At, "too many source files (limit %d): inline this one", maxSources)
+		r.Refusef(file.At, "too many source files (limit %d): inline this extension in the config", maxSources)
 		return nil
 	}
 	r.sources = append(r.sources, sourceFile{file.Value, file.At})
@@ -36,10 +36,10 @@ func (r *Reader) Include(file Option[string], data []byte, isExtension func(*yam
 	foreign := problems != nil && WithoutContent(data, problems)[0] == NotAConfig || problems == nil && !isExtension(Resolve(root))
 	switch {
 	case len(bytes.TrimSpace(data)) == 0:
-		r.Refusef(file.At, "%s is empty: add type and config", visible.Quote(file.Value))
+		r.Refusef(file.At, "%s is empty: add the type and config keys", visible.Quote(file.Value))
 		return nil
 	case foreign: // may be a key file, so do not quote it
-		r.Refusef(file.At, "%s does not contain an extension: add type and config", visible.Quote(file.Value))
+		r.Refusef(file.At, "%s does not contain an extension: add the type and config keys", visible.Quote(file.Value))
 		return nil
 	case problems != nil:
 		for _, p := range problems {

@@ -21,7 +21,7 @@ import (
 )
 
 // ErrRotation is returned when a CA rotation cannot be finished yet.
-var ErrRotation = errors.New("cannot finish the rotation")
+var ErrRotation = errors.New("cannot finish the CA rotation")
 
 // CARotation rotates the cluster CA. During a rotation both CAs are trusted, and the new CA issues node and
 // user certificates.
@@ -152,7 +152,7 @@ func (a *CARotation) Finish(ctx context.Context, caller identity.Peer) (CAStatus
 			"start them, or remove them with pyservectl control remove", ErrRotation, strings.Join(controls, ", "))
 	case caller.CAHash != a.ca.Hash():
 		return status, fmt.Errorf("%w: your context was issued by the old CA and would become invalid; "+
-			"finish with %s from a control node's data directory, or with a new context (pyservectl context create)",
+			"retry with %s from a control node's data directory, or with a new context (pyservectl context create)",
 			ErrRotation, AdminFile)
 	}
 	if err := a.store.SetCAs(ctx, current[:1], current); err != nil {

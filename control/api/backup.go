@@ -65,7 +65,7 @@ func (a *accessServer) Restore(stream grpc.BidiStreamingServer[operatorv1.Restor
 	case err != nil:
 		return err
 	case m.GetConfirmation() == nil:
-		return fmt.Errorf("expected a confirmation after the plan: %w", errMalformed)
+		return fmt.Errorf("expected a confirmation after the restore plan: %w", errMalformed)
 	}
 	result, err := a.control.Backups.Restore(ctx, restoration)
 	if err != nil {
@@ -84,7 +84,7 @@ func receiveBackup(
 		}
 		part := m.GetPart()
 		if part == nil {
-			return 0, nil, fmt.Errorf("expected the backup first: %w", errMalformed)
+			return 0, nil, fmt.Errorf("expected backup data before any other message: %w", errMalformed)
 		}
 		if size += int64(len(part.GetData())); size > limit {
 			return 0, nil, fmt.Errorf("backup exceeds %d MiB: %w", limit>>20, errTooLarge)

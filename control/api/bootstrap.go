@@ -161,7 +161,7 @@ func controlsAt(ctx context.Context, token preshared.Token, address string) []bo
 	}
 	resolved, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if err != nil {
-		return []bootstrap.Peer{{Address: address, Err: errors.New("name does not resolve")}}
+		return []bootstrap.Peer{{Address: address, Err: errors.New("cannot resolve host name")}}
 	}
 	out := make([]bootstrap.Peer, len(resolved))
 	var requests sync.WaitGroup

@@ -88,7 +88,7 @@ func outgoing(ctx context.Context) (context.Context, error) {
 	}
 	raw, err := json.Marshal(from)
 	if err != nil {
-		return nil, fmt.Errorf("encode caller: %w", err)
+		return nil, fmt.Errorf("encode caller metadata: %w", err)
 	}
 	return metadata.AppendToOutgoingContext(ctx, callerHeader, base64.StdEncoding.EncodeToString(raw)), nil
 }

@@ -23,7 +23,7 @@ func (o *operator) ChangeRollout(
 	ctx context.Context, m *operatorv1.ChangeRolloutRequest,
 ) (*operatorv1.ChangeRolloutResponse, error) {
 	if caller(ctx).Team != "" && m.GetAction() == operatorv1.RolloutAction_ROLLOUT_ACTION_PAUSE {
-		return nil, fmt.Errorf("pausing a rollout is %w, because it blocks all other owners", teams.ErrOutsideGrant)
+		return nil, fmt.Errorf("pausing a rollout is %w, because it blocks all other config owners", teams.ErrOutsideGrant)
 	}
 	status, err := o.control.Waves.ChangeFor(ctx, teamOf(ctx), m.GetAction(), nil)
 	if err != nil {

@@ -43,14 +43,14 @@ type Options struct {
 func (o Options) dnsProvider(m *resourcev1.DnsProvider) (dnsrecords.Provider, error) {
 	if m.GetHook() {
 		if o.DNSHook == nil {
-			return nil, errors.New("hook: true requires --dns-hook on every control node")
+			return nil, errors.New("the DNS provider setting hook: true requires --dns-hook on every control node")
 		}
 		return o.DNSHook, nil
 	}
 	u := m.GetRfc2136()
 	key, err := config.ParseTSIGKey(o.Revisions.Secret(u.GetSecretSha256()))
 	if err != nil {
-		return nil, fmt.Errorf("stored key for %s %w", u.GetServer(), err)
+		return nil, fmt.Errorf("stored TSIG key for %s %w", u.GetServer(), err)
 	}
 	return &dnsrecords.Update{
 		Server: u.GetServer(), Zone: u.GetZone(), Key: u.GetKey(), Secret: key.Secret, Algorithm: u.GetAlgorithm(),

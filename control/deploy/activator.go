@@ -62,7 +62,7 @@ func (a *Activator) commitToStore(ctx context.Context, target *fleet.Target, nex
 		return true, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("store revision %d (pyservectl status shows whether it was stored): %w", revision, err)
+		return false, fmt.Errorf("commit revision %d (run pyservectl status to see whether it was stored): %w", revision, err)
 	}
 	if err := a.outOfService.ReleaseNames(ctx, renamed); err != nil {
 		a.logger.Warn("route inherits maintenance mode from a renamed route", "error", err)

@@ -191,7 +191,7 @@ func (r *Rollouts) acquire(
 			case <-r.fleet.Closed():
 				return ctx, nil, fmt.Errorf("nothing was changed: %w", store.ErrClosed)
 			case <-ctx.Done():
-				return ctx, nil, fmt.Errorf("wait for the rollout of revision %d: %w", number, context.Cause(ctx))
+				return ctx, nil, fmt.Errorf("stopped waiting for the rollout of revision %d: %w", number, context.Cause(ctx))
 			}
 		}
 	}

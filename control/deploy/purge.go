@@ -76,7 +76,7 @@ func checkPurge(m *operatorv1.PurgeRequest) error {
 	selectors := len(m.GetUrls()) + len(m.GetPrefixes()) + len(m.GetTags()) + len(m.GetRoutes())
 	switch {
 	case m.GetAll() == (selectors > 0):
-		return errors.New("purge requires either all or at least one URL, prefix, tag or route")
+		return errors.New("purge requires either --all or at least one URL, prefix, tag or route")
 	case proto.Size(m) > maxPurgeBytes:
 		return fmt.Errorf("purge too large (limit %d KiB): split it, or use a prefix or tag", maxPurgeBytes>>10)
 	case len(m.GetPrefixes()) > maxPurgePrefixes:

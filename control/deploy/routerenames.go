@@ -110,7 +110,7 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resource
 			m := proto.CloneOf(c.maintenance)
 			m.Route, lastKey = name, MaintenancePrefix+name
 			if err := o.put(audit.WithoutNote(ctx), lastKey, m); err != nil {
-				return nil, fmt.Errorf("keep route %q in maintenance: %w", name, err)
+				return nil, fmt.Errorf("cannot keep renamed route %q in maintenance: %w", name, err)
 			}
 		}
 	}
@@ -120,7 +120,7 @@ func (o *OutOfService) closeSuccessors(ctx context.Context, next *model.Resource
 		if next.Routes[name] != nil && !needed[name] && !hasRoute(o.store.Active(), name) && slices.ContainsFunc(closed, isCopy) {
 			lastKey = MaintenancePrefix + name
 			if err := o.put(audit.WithoutNote(ctx), lastKey, nil); err != nil {
-				return nil, fmt.Errorf("end maintenance of route %q: %w", name, err)
+				return nil, fmt.Errorf("cannot end maintenance of route %q: %w", name, err)
 			}
 		}
 	}

@@ -208,7 +208,7 @@ func (d *Drains) watch(
 		}
 		now, err := d.command(ctx, name, &fleetv1.Drain{What: fleetv1.Drain_WHAT_ASK})
 		if err != nil {
-			return fmt.Errorf("%s had %d requests and %d WebSockets left in its last report: %w", name,
+			return fmt.Errorf("node %s last reported %d requests and %d WebSockets in flight: %w", name,
 				load.GetRequests(), load.GetTunnels(), err)
 		}
 		load = now

@@ -28,7 +28,7 @@ var (
 		"use a different --name, or first revoke the existing node with pyservectl node revoke NAME")
 	// ErrRevoked is returned to a node that has a valid certificate but is no longer registered.
 	ErrRevoked = errors.New("node registration was revoked; " +
-		"to re-enroll it, remove identity.json from its data directory and start it with a join token")
+		"to re-enroll the node, remove identity.json from its data directory and start it with a join token")
 	// ErrNotRegistered is returned to a node whose name was enrolled again with another key.
 	ErrNotRegistered = errors.New("another machine has enrolled under this node name; " +
 		"remove this node's data directory and enroll it under a unique --name")
@@ -92,7 +92,7 @@ func (n *Registry) Enroll(ctx context.Context, token, name string, request []byt
 	}
 	if known, ok := n.store.Node(name); ok && known.KeyHash != hash {
 		if err := n.presence.Await(ctx, n.presence.NodeWait(), func() bool { return n.presence.mayReconnect(name) }); err != nil {
-			return nil, fmt.Errorf("check whether node name is in use: %w", err)
+			return nil, fmt.Errorf("cannot determine whether the node name is in use: %w", err)
 		}
 		if n.leadership.IsFollower() { // the new leader knows whether the node is connected
 			return nil, replication.ErrNotLeader

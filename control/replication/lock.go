@@ -8,7 +8,7 @@ import (
 )
 
 // ErrInterrupted is the cancellation cause when an apply preempts a dry run.
-var ErrInterrupted = errors.New("interrupted by an apply; try again when it has finished")
+var ErrInterrupted = errors.New("interrupted by a config apply; try again when the apply has finished")
 
 // Lock serializes applies, restores and control node joins, so that the active revision does not change while
 // the lock is held. Dry runs also hold the lock, because nodes prepare one bundle at a time, but any other
@@ -76,7 +76,7 @@ func (l *Lock) take(ctx context.Context) (release func(), err error) {
 	case l.held <- struct{}{}:
 		release = func() { <-l.held }
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for another apply to finish: %w", context.Cause(ctx))
+		return nil, fmt.Errorf("stopped waiting for another apply to finish: %w", context.Cause(ctx))
 	}
 	if ctx.Err() != nil { // select chooses at random when both are ready
 		release()

@@ -123,7 +123,7 @@ func (m *Membership) checkNameFree(ctx context.Context, name string) error {
 	}
 	disconnected := func() bool { return slices.Contains(m.presence.DisconnectedControls(), name) }
 	if err := m.presence.Await(ctx, m.presence.ControlWait(), disconnected); err != nil {
-		return fmt.Errorf("check whether control node name is in use: %w", err)
+		return fmt.Errorf("cannot determine whether the control node name is in use: %w", err)
 	}
 	for _, f := range m.fleet.Followers() {
 		if server, ok := m.store.Replica.Server(f.ID); ok && server.Name == name {

@@ -29,10 +29,10 @@ func auditFrom(m *storev1.AuditEntry) (e audit.Entry, err error) {
 		return audit.Entry{}, err
 	}
 	if e.Previous, err = hashFrom(m.GetPrevious()); err != nil {
-		return audit.Entry{}, fmt.Errorf("audit entry: %w", err)
+		return audit.Entry{}, fmt.Errorf("invalid hash in audit entry: %w", err)
 	}
 	if e.Hash, err = hashFrom(m.GetHash()); err != nil {
-		return audit.Entry{}, fmt.Errorf("audit entry: %w", err)
+		return audit.Entry{}, fmt.Errorf("invalid hash in audit entry: %w", err)
 	}
 	return e, e.Check()
 }

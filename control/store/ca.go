@@ -39,7 +39,7 @@ func casFrom(all []*storev1.Authority) ([]CA, error) {
 
 func (a *CA) check() error {
 	if len(a.Certificate) == 0 || len(a.Key) == 0 || len(a.Certificate)+len(a.Key) > maxCABytes {
-		return errors.New("CA requires a certificate and a key of at most 16 KiB in total")
+		return errors.New("CA certificate and key must be non-empty and total at most 16 KiB")
 	}
 	return nil
 }

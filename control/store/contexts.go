@@ -41,7 +41,7 @@ func contextFrom(m *storev1.Context) (c Context, err error) {
 	c = Context{Name: m.GetName(), Role: m.GetRole(), Author: m.GetAuthor()}
 	var errIssued, errExpires error
 	if c.KeyHash, err = hashFrom(m.GetKeyHash()); err != nil {
-		return Context{}, fmt.Errorf("context key hash: %w", err)
+		return Context{}, fmt.Errorf("invalid context key hash: %w", err)
 	}
 	c.Issued, errIssued = timeFrom(m.GetIssued())
 	c.Expires, errExpires = timeFrom(m.GetExpires())

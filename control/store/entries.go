@@ -193,7 +193,7 @@ func (s *state) putEntry(c *storev1.PutEntry) error {
 		return fmt.Errorf("too many entries (limit %d)", maxEntries)
 	}
 	if len(e.Value) > len(current) && next.size() > maxEntriesBytes {
-		return fmt.Errorf("entries exceed the total limit of %d MiB", maxEntriesBytes>>20)
+		return fmt.Errorf("total size of stored entries exceeds %d MiB", maxEntriesBytes>>20)
 	}
 	if s.kept, s.entryChanges = next, e.Changed; len(e.Value) == 0 {
 		kind := kindOf(e.Key)

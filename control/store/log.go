@@ -248,7 +248,7 @@ func restoreNewest(into *machine, snapshots raft.SnapshotStore) (uint64, []raft.
 	case errors.Is(err, errTooNew):
 		return 0, nil, fmt.Errorf("read snapshot %s: %w", newest.ID, err)
 	case err != nil:
-		return 0, nil, fmt.Errorf("read snapshot %s: %w; move it away to use the previous snapshot",
+		return 0, nil, fmt.Errorf("read snapshot %s: %w; move it out of --data-dir to use the previous snapshot",
 			newest.ID, err)
 	}
 	into.mu.Lock()

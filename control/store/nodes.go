@@ -42,7 +42,7 @@ func (n *Node) toProto() *storev1.Node {
 func nodeFrom(m *storev1.Node) (Node, error) {
 	hash, err := hashFrom(m.GetKeyHash())
 	if err != nil {
-		return Node{}, fmt.Errorf("node key hash: %w", err)
+		return Node{}, fmt.Errorf("invalid node key hash: %w", err)
 	}
 	enrolled, err := timeFrom(m.GetEnrolled())
 	if err != nil {

@@ -268,8 +268,8 @@ func TestCorruptFilesAreAnErrorAndNotAPanic(t *testing.T) {
 	}{
 		"snapshot damaged": {func(dir string) error {
 			return overwrite(snapshotState(t, dir), 20, bytes.Repeat([]byte{0xff}, 8))
-		}, "move it away"},
-		"snapshot cut": {func(dir string) error { return os.Truncate(snapshotState(t, dir), 30) }, "move it away"},
+		}, "move it out of"},
+		"snapshot cut": {func(dir string) error { return os.Truncate(snapshotState(t, dir), 30) }, "move it out of"},
 		"log missing":  {func(dir string) error { return os.Remove(filepath.Join(dir, logFile)) }, "raft.db is missing"},
 		"log empty":    {func(dir string) error { return os.Truncate(filepath.Join(dir, logFile), 0) }, "raft.db"},
 		"log cut":      {func(dir string) error { return os.Truncate(filepath.Join(dir, logFile), 10_000) }, "raft.db"},

@@ -112,9 +112,9 @@ func (r *Revision) check() error {
 	case len(r.Author) > maxNameBytes:
 		return fmt.Errorf("author name exceeds %d bytes", maxNameBytes)
 	case len(r.Message) > MaxMessageBytes:
-		return fmt.Errorf("message exceeds %d bytes", MaxMessageBytes)
+		return fmt.Errorf("revision message exceeds %d bytes", MaxMessageBytes)
 	case proto.Size(r.Release) > 1<<10:
-		return errors.New("release exceeds 1 KiB")
+		return errors.New("signed release record exceeds 1 KiB")
 	}
 	return nil
 }

@@ -77,7 +77,7 @@ func (k *sealer) isCurrent(data []byte) bool {
 }
 
 // errOtherKey is distinct from errCorrupt because restoring data without its key is an easy mistake to make.
-var errOtherKey = errors.New("corrupt, or encrypted with a key other than identity/seal.key; restore both from the same backup")
+var errOtherKey = errors.New("data is corrupt or does not match identity/seal.key; restore both from the same backup")
 
 // keyOf validates the header of encrypted data and returns the key that the data was encrypted with.
 func (k *sealer) keyOf(head []byte) (*sealKey, error) {

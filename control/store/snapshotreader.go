@@ -169,7 +169,7 @@ func (r *snapshotReader) header(m *storev1.SnapshotHeader) error {
 
 func (r *snapshotReader) body(data []byte) error {
 	if r.bodyBytes += len(data); r.bodyBytes > maxSnapshotBodies {
-		return fmt.Errorf("snapshot contains more than %d MiB of bodies", maxSnapshotBodies>>20)
+		return fmt.Errorf("resource bodies in snapshot exceed %d MiB", maxSnapshotBodies>>20)
 	}
 	r.bodies[sha256.Sum256(data)] = data
 	return nil

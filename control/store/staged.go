@@ -21,7 +21,7 @@ func (s *Store) Stage(ctx context.Context, p Proposal) ([]byte, error) {
 	parent, active := s.machine.state.activeNumber(), s.machine.state.activeBundle()
 	s.machine.mu.RUnlock()
 	if parent != p.Parent {
-		return nil, fmt.Errorf("%w: revision %d, not %d", ErrConflict, parent, p.Parent)
+		return nil, fmt.Errorf("%w: revision %d (expected %d)", ErrConflict, parent, p.Parent)
 	}
 	c, err := newCommit(&storev1.Revision{Parent: parent}, p.Document, bundle.Between(active, p.Bundle), s.machine.hasBody)
 	if err != nil {

@@ -209,7 +209,7 @@ func (s *state) successor(c *storev1.CommitRevision) (*bundle.Bundle, error) {
 // raiseEpoch starts a new epoch and replaces the active release with the re-signed one.
 func (s *state) raiseEpoch(c *storev1.RaiseEpoch) error {
 	if c.GetEpoch() <= s.epoch {
-		return fmt.Errorf("epoch %d does not follow epoch %d", c.GetEpoch(), s.epoch)
+		return fmt.Errorf("new epoch %d is not greater than current epoch %d", c.GetEpoch(), s.epoch)
 	}
 	if s.active != nil {
 		again := *s.active
@@ -233,7 +233,7 @@ func (s *state) checkNext(m *storev1.Revision) (Revision, error) {
 	case err != nil:
 		return Revision{}, err
 	case revision.Parent != s.activeNumber():
-		return Revision{}, fmt.Errorf("%w: revision %d, not %d", ErrConflict, s.activeNumber(), revision.Parent)
+		return Revision{}, fmt.Errorf("%w: revision %d (expected %d)", ErrConflict, s.activeNumber(), revision.Parent)
 	case revision.Number < s.next():
 		return Revision{}, fmt.Errorf("release is for revision %d, but the next revision is %d", revision.Number, s.next())
 	case m.GetRelease().GetEpoch() != s.epoch:
@@ -269,7 +269,7 @@ func resolve(references []*storev1.ResourceReference, lookup func(sum) ([]byte, 
 		}
 		data, ok := lookup(h)
 		if !ok {
-			return nil, fmt.Errorf("missing body of %s %.200q", r.GetKind(), r.GetName())
+			return nil, fmt.Errorf("missing body for resource %s %.200q", r.GetKind(), r.GetName())
 		}
 		out = append(out, bundle.Resource{Key: bundle.Key{Kind: model.Kind(r.GetKind()), Name: r.GetName()}, Body: data})
 	}
@@ -335,7 +335,7 @@ func rebuild(from *bundle.Bundle, steps []*version) (*bundle.Bundle, []byte, err
 		return nil, nil, err
 	}
 	if want := steps[len(steps)-1].Digest; b.Digest() != want {
-		return nil, nil, fmt.Errorf("digest is %s, want %s", b.Digest().Short(), want.Short())
+		return nil, nil, fmt.Errorf("rebuilt bundle has digest %s, want %s", b.Digest().Short(), want.Short())
 	}
 	document, err = decompress(document)
 	return b, document, err

@@ -195,7 +195,7 @@ func (s *Store) UseToken(ctx context.Context, id, kind string, n Node, request R
 		c.RequestId = request[:]
 	}
 	if err := s.Replica.write(ctx, c); err != nil {
-		return fmt.Errorf("admit %.80q with token %.80q: %w", n.Name, id, err)
+		return fmt.Errorf("enroll %.80q with token %.80q: %w", n.Name, id, err)
 	}
 	return nil
 }

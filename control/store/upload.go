@@ -40,7 +40,7 @@ func (s *state) addPart(c *storev1.UploadPart) error {
 		return err
 	}
 	if c.GetParent() != s.activeNumber() {
-		return fmt.Errorf("%w: revision %d, not %d", ErrConflict, s.activeNumber(), c.GetParent())
+		return fmt.Errorf("%w: revision %d (expected %d)", ErrConflict, s.activeNumber(), c.GetParent())
 	}
 	next, data := s.upload, c.GetData()
 	if next.sum != h {

@@ -76,7 +76,7 @@ func (g Grant) CheckAddress(c *Cluster, host string, port uint32) error {
 		return nil
 	case !ip.IsValid():
 		return fmt.Errorf("%s could resolve to an address outside the team's backends (%s): "+
-			"use an IP address, or ask an admin to add the name", address, strings.Join(g.Backends, ", "))
+			"use an IP address, or ask an admin to allow the host name", address, strings.Join(g.Backends, ", "))
 	}
 	for _, item := range g.Backends {
 		if network, err := netip.ParsePrefix(item); err == nil && network.Contains(ip) {
@@ -110,8 +110,8 @@ func (g Grant) checkURL(c *Cluster, text string, refers bool) error {
 		return errors.New("teams can use only http:// and https:// URLs")
 	}
 	if refers && len(g.Backends) > 0 && !g.listsName(canonicalName(u.Hostname())) {
-		return fmt.Errorf("%s could refer to an address outside the team's backends: "+
-			"set jwks_url, or ask an admin to add the server's host name", u.Host)
+		return fmt.Errorf("discovery document at %s could refer to an address outside the team's backends: "+
+			"set jwks_url, or ask an admin to allow the server's host name", u.Host)
 	}
 	port := u.Port()
 	if port == "" {

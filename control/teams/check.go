@@ -113,7 +113,7 @@ func (g Grant) checkMatch(route *resourcev1.Route) error {
 	case route.GetMatch() == resourcev1.PathMatch_PATH_MATCH_REGEX:
 		// Even an anchored regex is evaluated for requests to the host's other paths, and consumes the route
 		// lookup budget of those requests.
-		return fmt.Errorf("a regex requires a grant for the whole host, but the team has only %s: use a prefix or an exact path",
+		return fmt.Errorf("a path regex requires a whole-host grant (team is limited to %s): use a prefix or exact path",
 			strings.Join(g.Paths, ", "))
 	case !g.coversPath(route.GetPath()):
 		return fmt.Errorf("path %s is outside the team's grant (%s)", route.GetPath(), strings.Join(g.Paths, ", "))

@@ -126,7 +126,7 @@ func Memory(root int) (int64, error) {
 		}
 		pss, err := parseKilobytes(string(text), "Pss")
 		if err != nil {
-			return 0, fmt.Errorf("smaps_rollup of process %d: %w", s.pid, err)
+			return 0, fmt.Errorf("parse smaps_rollup of process %d: %w", s.pid, err)
 		}
 		sum += pss
 	}
@@ -182,7 +182,7 @@ func parseSwitches(text string) (sum int64, err error) {
 		}
 	}
 	if lines != 2 {
-		return 0, errors.New("expected two context switch lines")
+		return 0, errors.New("malformed process status: expected two ctxt_switches lines")
 	}
 	return sum, nil
 }

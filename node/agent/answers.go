@@ -50,7 +50,7 @@ func (a *Agent) restoreAnswers() {
 		err = json.Unmarshal(data, &file)
 	}
 	if a.answers.foreign = file.Format > answersFormat; a.answers.foreign {
-		err = fmt.Errorf("format %d is from a newer version", file.Format)
+		err = fmt.Errorf("file format %d requires a newer version of pyserve", file.Format)
 	}
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {

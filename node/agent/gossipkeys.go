@@ -16,11 +16,11 @@ const (
 // after a restart.
 func checkGossipKeys(keys [][]byte) error {
 	if len(keys) == 0 || len(keys) > maxGossipKeys {
-		return fmt.Errorf("want 1 to %d keys, got %d", maxGossipKeys, len(keys))
+		return fmt.Errorf("want 1 to %d gossip keys, got %d", maxGossipKeys, len(keys))
 	}
 	for i, key := range keys {
 		if len(key) != gossipKeyBytes {
-			return fmt.Errorf("key %d has %d bytes, want %d", i+1, len(key), gossipKeyBytes)
+			return fmt.Errorf("gossip key %d has %d bytes, want %d", i+1, len(key), gossipKeyBytes)
 		}
 	}
 	return nil

@@ -118,14 +118,14 @@ func parseIdentity(data []byte) (*Identity, error) {
 // check validates the identity and parses its certificates.
 func (id *Identity) check() (err error) {
 	if id.pair, err = tls.X509KeyPair([]byte(id.CertificatePEM), []byte(id.KeyPEM)); err != nil {
-		return fmt.Errorf("certificate and key: %w", err)
+		return fmt.Errorf("invalid certificate or key: %w", err)
 	}
 	id.pool = x509.NewCertPool()
 	if !id.pool.AppendCertsFromPEM([]byte(id.CAPEM)) {
 		return errors.New("invalid CA certificate")
 	}
 	if len(id.ReleaseKey) != 32 || id.Name == "" || id.ClusterID == "" {
-		return errors.New("missing required field")
+		return errors.New("missing node name, cluster ID or valid release key")
 	}
 	return nil
 }

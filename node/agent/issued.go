@@ -87,7 +87,7 @@ func (s *session) addIssued(m *fleetv1.Issued) error {
 		value, ok := a.issued.entries[key]
 		if !ok {
 			a.issued.version = &fleetv1.IssuedVersion{} // request a full update on the next stream
-			return fmt.Errorf("control node refers to unknown issued entry %q", key)
+			return fmt.Errorf("control node marked entry %q as unchanged, but this node does not have it", key)
 		}
 		s.issued[key] = value
 	}
@@ -197,7 +197,7 @@ func (a *Agent) useMaintenance() error {
 		for _, allowed := range m.GetAllow() {
 			network, err := netip.ParsePrefix(allowed)
 			if err != nil {
-				problems = append(problems, fmt.Errorf("maintenance of %s: %w", m.GetRoute(), err))
+				problems = append(problems, fmt.Errorf("maintenance allow list for route %s: %w", m.GetRoute(), err))
 				continue
 			}
 			closed.Allow = append(closed.Allow, network)

@@ -16,7 +16,7 @@ import (
 
 // errForeignControl is returned if a control node's certificate was issued by an untrusted CA.
 var errForeignControl = errors.New("control node belongs to another cluster or was reinitialized after data loss; " +
-	"to join its cluster, start the node with its join token")
+	"to join that cluster, start the node with that cluster's join token")
 
 // controlCredentials returns the node's TLS credentials. Each handshake sets to.foreign if the peer's CA is
 // untrusted.

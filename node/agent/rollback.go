@@ -34,7 +34,7 @@ func (a *Agent) hasContent(release *fleetv1.Release) bool {
 func (a *Agent) findStored(match func(*fleetv1.Release) bool) (stored *fleetv1.Release, previous bool) {
 	stored, _, skipped, err := a.disk.directory.Load(func(release *fleetv1.Release, b *bundle.Bundle) error {
 		if !match(release) {
-			return errors.New("release does not match")
+			return errors.New("stored release is not the requested release")
 		}
 		if err := bundle.Verify(a.identity.Load().diskKeys(), release, b); err != nil {
 			return err

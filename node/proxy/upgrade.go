@@ -87,7 +87,7 @@ func (fw *forwarder) finishUpload() *Failure {
 	case fw.upload.outcome.client != nil:
 		return fw.upload.failure()
 	}
-	return fw.attemptFailure(errors.Join(errors.New("send request body before upgrade"),
+	return fw.attemptFailure(errors.Join(errors.New("request body was not fully sent before the upgrade"),
 		fw.upload.outcome.backend), true)
 }
 

@@ -170,7 +170,7 @@ const (
 func mac(key [32]byte, connection tls.ConnectionState, side string) ([]byte, error) {
 	binding, err := connection.ExportKeyingMaterial("EXPORTER-Channel-Binding", nil, 32) // RFC 9266, section 2
 	if err != nil {
-		return nil, fmt.Errorf("bind token to connection: %w", err)
+		return nil, fmt.Errorf("cannot bind token to TLS connection: %w", err)
 	}
 	m := hmac.New(sha256.New, key[:])
 	m.Write([]byte(side))

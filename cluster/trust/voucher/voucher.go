@@ -136,7 +136,7 @@ func Open(issuer ed25519.PublicKey, cluster, holder string, raw []byte) (Voucher
 	}
 	head, signature := raw[:endSize+KeySize], raw[endSize+KeySize:]
 	if len(cluster) > maxName || len(holder) > maxName || !ed25519.Verify(issuer, signedMessage(cluster, holder, head), signature) {
-		return Voucher{}, errors.New("voucher not issued for this name")
+		return Voucher{}, errors.New("voucher signature is not valid for this cluster and holder")
 	}
 	v := Voucher{Key: Key(head[endSize:]), Expires: time.Unix(int64(binary.BigEndian.Uint32(head)), 0)}
 	var err error
@@ -176,11 +176,11 @@ func Sign(key crypto.Signer, message []byte) ([]byte, error) {
 	digest := sha256.Sum256(message)
 	der, err := key.Sign(rand.Reader, digest[:], crypto.SHA256)
 	if err != nil {
-		return nil, fmt.Errorf("sign with member key: %w", err)
+		return nil, fmt.Errorf("cannot sign with member key: %w", err)
 	}
 	var parts struct{ R, S *big.Int }
 	if rest, err := asn1.Unmarshal(der, &parts); err != nil || len(rest) > 0 || parts.R.BitLen() > 256 || parts.S.BitLen() > 256 {
-		return nil, errors.New("sign with member key: not a P-256 key")
+		return nil, errors.New("cannot sign with member key: not a P-256 key")
 	}
 	out := make([]byte, SignatureSize)
 	parts.R.FillBytes(out[:32])

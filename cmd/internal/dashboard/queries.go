@@ -80,7 +80,7 @@ func queryChanges(ctx context.Context, s *session, v url.Values) (any, error) {
 	from, errFrom := strconv.ParseUint(v.Get("from"), 10, 64)
 	to, errTo := strconv.ParseUint(v.Get("to"), 10, 64)
 	if errFrom != nil || errTo != nil {
-		return nil, status.Error(codes.InvalidArgument, "from and to must be revision numbers")
+		return nil, status.Error(codes.InvalidArgument, `parameters "from" and "to" must be revision numbers`)
 	}
 	m, err := s.DiffRevisions(ctx, &operatorv1.DiffRevisionsRequest{From: from, To: to})
 	changes := []report.Change{}

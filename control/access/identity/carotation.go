@@ -147,7 +147,7 @@ func (a *CA) Install(all []Issuer) error {
 		next = append(next, i)
 	}
 	if len(next) == 0 || len(next) > maxIssuers {
-		return fmt.Errorf("install CAs: want 1 to %d, got %d", maxIssuers, len(next))
+		return fmt.Errorf("install CAs: want 1 to %d CAs, got %d", maxIssuers, len(next))
 	}
 	if err := a.saveIssuers(next); err != nil {
 		return fmt.Errorf("install CAs: %w", err)
@@ -225,7 +225,7 @@ func parseCA(der []byte, clusterID string) (*x509.Certificate, error) {
 		return nil, err
 	}
 	if want := caName(clusterID); certificate.Subject.CommonName != want {
-		return nil, fmt.Errorf("certificate is for %q, not %q", certificate.Subject.CommonName, want)
+		return nil, fmt.Errorf("CA certificate has common name %q, want %q", certificate.Subject.CommonName, want)
 	}
 	if !certificate.IsCA {
 		return nil, errors.New("not a CA certificate")

@@ -92,7 +92,7 @@ func (a *CA) PeerOf(state tls.ConnectionState) (Peer, error) {
 		return Peer{}, err
 	}
 	if len(leaf.URIs) != 1 {
-		return Peer{}, fmt.Errorf("client certificate has %d identities, want 1", len(leaf.URIs))
+		return Peer{}, fmt.Errorf("client certificate has %d URI SANs, want 1", len(leaf.URIs))
 	}
 	u := leaf.URIs[0]
 	roleName, name, _ := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/")

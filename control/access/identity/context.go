@@ -257,7 +257,7 @@ func parseContext(data []byte) (*Context, error) {
 		return nil, errors.New("not a context file") // the parser's error may quote a secret
 	}
 	if err := decoder.Decode(new(any)); !errors.Is(err, io.EOF) {
-		return nil, errors.New("file contains more than one document")
+		return nil, errors.New("file contains more than one YAML document")
 	}
 	return c, c.check()
 }

@@ -68,7 +68,7 @@ func (d keyDirectory) exists() (bool, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
 	case err != nil:
-		return false, fmt.Errorf("check for cluster identity: %w", err)
+		return false, fmt.Errorf("cannot access cluster identity directory: %w", err)
 	case !info.IsDir():
 		return false, fmt.Errorf("%s is not a directory", d.path())
 	}
@@ -116,7 +116,7 @@ func (d keyDirectory) makeTemporary() (string, error) {
 func (d keyDirectory) removeUnfinished() error {
 	left, err := filepath.Glob(filepath.Join(escapeGlob(d.parent), unfinishedPattern))
 	if err != nil {
-		return fmt.Errorf("check for incomplete identity: %w", err)
+		return fmt.Errorf("cannot list incomplete identity directories: %w", err)
 	}
 	for _, path := range left {
 		if err := os.RemoveAll(path); err != nil {
@@ -191,7 +191,7 @@ func (d keyDirectory) checkVersion() error {
 	}
 	version, err := strconv.Atoi(strings.TrimSpace(string(data)))
 	if err != nil {
-		return fmt.Errorf("file %s does not contain a number", versionFile)
+		return fmt.Errorf("file %s does not contain a version number", versionFile)
 	}
 	return datafile.Check(version, directoryVersion)
 }
@@ -269,7 +269,7 @@ func (a *CA) loadCAKeys(data []byte) error {
 	}
 	for _, i := range all {
 		if i.key == nil {
-			return fmt.Errorf("no key matches %s", caFile)
+			return fmt.Errorf("missing private key for a CA certificate in %s", caFile)
 		}
 	}
 	a.setIssuers(all)

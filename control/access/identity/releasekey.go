@@ -40,7 +40,7 @@ func (a *CA) ReleaseSeeds() (seeds [][]byte) {
 // SetReleaseKeys persists and installs the release keys with the given seeds. On error, nothing changes.
 func (a *CA) SetReleaseKeys(seeds [][]byte) error {
 	if len(seeds) == 0 || len(seeds) > maxKeys {
-		return fmt.Errorf("set release keys: got %d, want 1 to %d", len(seeds), maxKeys)
+		return fmt.Errorf("set release keys: got %d keys, want 1 to %d", len(seeds), maxKeys)
 	}
 	if slices.EqualFunc(seeds, a.ReleaseSeeds(), slices.Equal) {
 		return nil

@@ -60,7 +60,7 @@ type TokenRecord struct {
 var (
 	ErrTokenMalformed = errors.New("malformed token: expected the whole line from the join-token or control-token file")
 	ErrTokenUnknown   = errors.New("token does not belong to this cluster or was revoked")
-	ErrTokenKind      = errors.New("wrong token kind: nodes require a join token, control nodes a control token")
+	ErrTokenKind      = errors.New("wrong token kind: nodes require a join token; control nodes require a control token")
 )
 
 const (

@@ -90,7 +90,7 @@ type Store interface {
 }
 
 // ErrConflict is returned when an entry has changed since it was read.
-var ErrConflict = errors.New("entry was modified concurrently")
+var ErrConflict = errors.New("ACME store entry was modified concurrently")
 
 // Delivery reports which nodes have received an entry.
 type Delivery struct {

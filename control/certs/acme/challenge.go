@@ -73,7 +73,7 @@ func (j *job) solve(ctx context.Context, account rfc8555.Account, authz rfc8555.
 		if problem, ok := errors.AsType[rfc8555.Problem](err); ok {
 			err = &challengeError{kind, problem, late}
 		} else {
-			err = nameErrorf("the CA reports the authorization as %q", authz.Status)
+			err = nameErrorf("unexpected authorization status %q from the CA", authz.Status)
 		}
 	}
 	return errors.Join(err, j.withdrawChallenge(ctx))

@@ -139,7 +139,7 @@ func (r resolver) recordName(ctx context.Context, challengeName string) (string,
 		return name, nil
 	case first == "":
 		return "", nameErrorf("%s is outside the zone %s, and no CNAME record into that zone was found: "+
-			"create one, or set ssl.acme.dns.resolver to a DNS server that resolves it", name, r.Zone)
+			"create the record, or set ssl.acme.dns.resolver to a DNS server that resolves it", name, r.Zone)
 	case r.inZone(challengeName) && r.alias(ctx, strings.ToLower(rand.Text())+"."+parent) == first:
 		return challengeName, nil // the CNAME was synthesized from a wildcard, which the TXT record overrides
 	}

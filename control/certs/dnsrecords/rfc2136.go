@@ -109,7 +109,7 @@ func (u *Update) addresses(ctx context.Context, name string, family Family) ([]n
 	var out []netip.Addr
 	for _, rr := range response.Answer {
 		if dname, ok := rr.(*dns.DNAME); ok && dns.IsSubDomain(dname.Hdr.Name, dns.Fqdn(name)) {
-			return nil, fmt.Errorf("%s is hidden by the DNAME record of %s", name, dname.Hdr.Name)
+			return nil, fmt.Errorf("%s is occluded by the DNAME record at %s", name, dname.Hdr.Name)
 		}
 		if !strings.EqualFold(rr.Header().Name, dns.Fqdn(name)) {
 			continue

@@ -19,7 +19,7 @@ import (
 
 // ErrNoRollout is returned by Change if no wave rollout is running.
 var ErrNoRollout = errors.New("no wave rollout in progress; " +
-	"see pyservectl rollout status for the last result, or start one with pyservectl apply --strategy waves")
+	"see pyservectl rollout status for the last result, or start a rollout with pyservectl apply --strategy waves")
 
 var StateNames = map[storev1.RolloutState]string{
 	storev1.RolloutState_ROLLOUT_STATE_RUNNING: "running", storev1.RolloutState_ROLLOUT_STATE_PAUSED: "paused",
@@ -185,7 +185,7 @@ func (w *Runner) Start(ctx context.Context, p store.Proposal, settings *resource
 		Skip: skip,
 	}
 	if err := w.store.PutRollout(ctx, r, w.Latest()); err != nil {
-		return fmt.Errorf("start the wave rollout (pyservectl rollout status shows whether it started): %w", err)
+		return fmt.Errorf("failed to record the wave rollout (run pyservectl rollout status to see if it started): %w", err)
 	}
 	w.waiting.Store("measuring the baseline")
 	w.logger.Info("started a wave rollout", "revision", p.Release.GetRevision(), "digest", p.Bundle.Digest().Short(),

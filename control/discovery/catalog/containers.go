@@ -99,7 +99,7 @@ func containerAddress(nodeHost string, c *fleetv1.Container, lookup lookupFunc) 
 		return "", err
 	}
 	if c.GetState() > uint32(model.EndpointMissing) {
-		return "", fmt.Errorf("unknown state %d", c.GetState())
+		return "", fmt.Errorf("unknown container state %d", c.GetState())
 	}
 	host, port, err := net.SplitHostPort(c.GetAddress())
 	if err != nil {

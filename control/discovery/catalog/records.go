@@ -165,7 +165,7 @@ func encode(list *storev1.MemberList) ([]byte, error) {
 		return nil, err
 	}
 	if out.Len() > store.MaxEntryBytes {
-		return nil, fmt.Errorf("%w: compressed list is %d KiB (limit %d KiB)",
+		return nil, fmt.Errorf("%w: compressed endpoint list is %d KiB (limit %d KiB)",
 			ErrLimit, out.Len()>>10, store.MaxEntryBytes>>10)
 	}
 	return out.Bytes(), nil

@@ -50,7 +50,7 @@ func (c *Catalog) Replace(
 	}
 	wait, drain := m.GetWait().AsDuration(), m.GetDrain().AsDuration()
 	if wait < 0 || wait > maxWait || drain < 0 || drain > maxWait {
-		return nil, fmt.Errorf("%w: wait and drain times must be between 0 and %s", store.ErrInvalid, maxWait)
+		return nil, fmt.Errorf("%w: wait and drain timeouts must be between 0 and %s", store.ErrInvalid, maxWait)
 	}
 	removed, err := c.switchMembers(ctx, ch, wait, drain, author)
 	if err != nil {
@@ -236,7 +236,7 @@ func (c *Catalog) queryNodes(ctx context.Context, query *fleetv1.EndpointQuery) 
 		defer cancel()
 		result, err := c.Fleet.SendCommand(ctx, n.Name, &fleetv1.NodeCommand{EndpointQuery: query})
 		if err == nil && result.GetEndpointProgress() == nil {
-			err = fmt.Errorf("node %s did not report on the endpoints: %s", n.Name, result.GetReason())
+			err = fmt.Errorf("node %s did not report endpoint status: %s", n.Name, result.GetReason())
 		}
 		mu.Lock()
 		defer mu.Unlock()

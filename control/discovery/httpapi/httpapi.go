@@ -131,7 +131,7 @@ func ReadToken(path string) (string, error) {
 	token := string(bytes.TrimSpace(bytes.TrimPrefix(data, []byte("\ufeff"))))
 	switch {
 	case len(data) > maxTokenBytes:
-		return "", fmt.Errorf("%s: larger than 64 KiB", path)
+		return "", fmt.Errorf("%s: file exceeds 64 KiB", path)
 	case token == "":
 		return "", fmt.Errorf("%s is empty", path)
 	case strings.Contains(token, "\x00"):

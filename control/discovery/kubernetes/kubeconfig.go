@@ -120,7 +120,7 @@ func find(entries []entry, kind, name string) (entry, error) {
 func connect(dir string, c cluster, u user) (*httpapi.Client, error) {
 	switch {
 	case u.Exec != nil, u.AuthProvider != nil, u.Username != "", u.As != "":
-		return nil, errors.New("exec, auth-provider, username and as are not supported: " +
+		return nil, errors.New(`the user settings "exec", "auth-provider", "username" and "as" are not supported: ` +
 			"use a service account token or a client certificate")
 	case c.ProxyURL != "":
 		return nil, errors.New("proxy-url is not supported")

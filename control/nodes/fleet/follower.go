@@ -251,7 +251,7 @@ func (c *leaderClient) proposeIncoming() {
 	b, err := in.delta.Apply(base)
 	if err == nil {
 		if want, parseErr := bundle.ParseDigest(in.head.GetRelease().GetDigest()); parseErr != nil || b.Digest() != want {
-			err = errors.New("digest mismatch")
+			err = errors.New("bundle digest mismatch")
 		}
 	}
 	if err != nil {

@@ -66,7 +66,7 @@ var (
 	ErrDuplicateIdentity = errors.New("another process with this node's identity is connected; " +
 		"enroll each node separately instead of copying its data directory")
 	// ErrHello means that the stream did not begin with Hello.
-	ErrHello = errors.New("stream did not begin with Hello")
+	ErrHello = errors.New("stream did not begin with a Hello message")
 	// ErrStalled means that the node did not receive a message within SendTimeout.
 	ErrStalled = errors.New("timed out sending a message to the node")
 )

@@ -117,7 +117,7 @@ func (b *bench) try(ctx context.Context, p peer, s scenario, length time.Duratio
 			return result{}, fmt.Errorf("%w: %w", waited, err)
 		}
 	} else if !correct(ctx) {
-		return result{}, fmt.Errorf("wrong responses: %w", err)
+		return result{}, fmt.Errorf("response check failed: %w", err)
 	}
 	var profiling sync.WaitGroup
 	var errProfile error
@@ -147,10 +147,10 @@ func (b *bench) load(ctx context.Context, j job) (r result, err error) {
 	cmd.Stdin = bytes.NewReader(in)
 	out, err := cmd.Output()
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
-		return r, fmt.Errorf("load: %w\n%s", err, exit.Stderr)
+		return r, fmt.Errorf("load generator failed: %w\n%s", err, exit.Stderr)
 	}
 	if err != nil {
-		return r, fmt.Errorf("load: %w", err)
+		return r, fmt.Errorf("load generator failed: %w", err)
 	}
 	if err := json.Unmarshal(out, &r); err != nil {
 		return r, fmt.Errorf("read load generator result: %w", err)

@@ -85,7 +85,7 @@ func checkHTTP3(response *bytes.Buffer, want []byte) error {
 			return io.ErrUnexpectedEOF
 		case kind == http3Headers:
 			if status, err := qpack.NewDecoder().Decode(payload)(); err != nil || status.Name != ":status" || status.Value != "200" {
-				return fmt.Errorf("unexpected first header %q: %v", status, err)
+				return fmt.Errorf("first response header is %q, want :status 200: %v", status, err)
 			}
 		case kind == http3Data:
 			if len(payload) > len(want)-got || !bytes.Equal(payload, want[got:got+len(payload)]) {

@@ -50,7 +50,7 @@ func TestTables(t *testing.T) {
 			measured(1, nginxPeer, 30), measured(2, nginxPeer, 90), measured(3, nginxPeer, 32),
 			measured(1, haproxyPeer, 25), broken, measured(3, haproxyPeer, 26),
 			measured(1, pyservePeer, 39), measured(2, pyservePeer, 39),
-			{Round: 3, Scenario: "small", Peer: pyservePeer, Failure: "wrong responses: 502"},
+			{Round: 3, Scenario: "small", Peer: pyservePeer, Failure: "response check failed: 502"},
 			manyRouted, {Scenario: "idle", Peer: pyservePeer, result: result{PerIdle: 5500, Memory: 1}},
 		},
 	}
@@ -70,7 +70,7 @@ func TestTables(t *testing.T) {
 		"| small | pyserve ⚠ | 39.0 | 39.0–39.0 | 0.87 | 1.50 | 2000 | 0.50 | 2.00 | 3.00 | 10.0 | 0, failed in 1 rounds |\n",
 		"measured with 2000:",
 		"| pyserve | 5.5 | 0 |\n",
-		"- ⚠ small, haproxy: read echo: EOF\n- ⚠ small, pyserve: wrong responses: 502\n",
+		"- ⚠ small, haproxy: read echo: EOF\n- ⚠ small, pyserve: response check failed: 502\n",
 	} {
 		checkContains(t, out.String(), want)
 	}

@@ -319,7 +319,7 @@ func (e *endpointChurn) run(
 	e.Churning.add(samples, middle, time.Now())
 	e.Reference.add(otherSamples, middle, time.Now())
 	if err := poll(ctx, 10*time.Millisecond, source.delivered); err != nil {
-		return fmt.Errorf("wait for the last change: %w", err)
+		return fmt.Errorf("wait for delivery of the last endpoint change: %w", err)
 	}
 	e.Delays = slices.Sorted(slices.Values(source.delays))
 	return nil

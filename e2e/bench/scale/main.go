@@ -199,7 +199,7 @@ func othersSince(before time.Duration, began time.Time) (float64, error) {
 	for _, who := range []int{syscall.RUSAGE_SELF, syscall.RUSAGE_CHILDREN} {
 		var u syscall.Rusage
 		if err := syscall.Getrusage(who, &u); err != nil {
-			return 0, fmt.Errorf("read own CPU time: %w", err)
+			return 0, fmt.Errorf("read the benchmark's CPU time: %w", err)
 		}
 		own += time.Duration(u.Utime.Nano() + u.Stime.Nano())
 	}

@@ -83,7 +83,7 @@ func (c *container) address(standalone bool) (string, error) {
 	case network == "":
 		return "", fmt.Errorf("multiple networks (%s): set the label %s", strings.Join(networks, ", "), networkLabel)
 	}
-	return "", fmt.Errorf("no address in network %q", network)
+	return "", fmt.Errorf("container has no address in network %q", network)
 }
 
 // rank orders bindings by reachability: all addresses, one address, loopback.

@@ -74,7 +74,7 @@ func (c *Conn) Send(kind string, body any, descriptors ...int) error {
 	c.sending.Lock()
 	defer c.sending.Unlock()
 	if c.broken != nil {
-		return fmt.Errorf("send %s after an earlier error: %w", kind, c.broken)
+		return fmt.Errorf("cannot send %s message after an earlier error: %w", kind, c.broken)
 	}
 	// Send the descriptors with the fixed-size header, so that the receiver never reads past them.
 	header := binary.BigEndian.AppendUint32(nil, uint32(len(data)))
@@ -136,7 +136,7 @@ func files(rights []byte) ([]*os.File, error) {
 	}
 	messages, err := syscall.ParseSocketControlMessage(rights)
 	if err != nil {
-		return nil, fmt.Errorf("received descriptors: %w", err)
+		return nil, fmt.Errorf("parse received file descriptors: %w", err)
 	}
 	var out []*os.File
 	for i := range messages {

@@ -299,7 +299,7 @@ func (f *fetch) readBody(stream grpc.ServerStreamingClient[peerv1.ResourcesRespo
 			return nil, err
 		}
 		if len(part.GetData()) == 0 && !part.GetLast() {
-			return nil, errors.New("empty part in response")
+			return nil, errors.New("empty non-final chunk in peer response")
 		}
 		if f.size+len(body)+len(part.GetData()) > bundle.MaxBytes {
 			return nil, fmt.Errorf("resources exceed %d MiB", bundle.MaxBytes>>20)

@@ -253,7 +253,7 @@ func TestQuotaRequestsAreBounded(t *testing.T) {
 		Levels: make([]uint64, 5000),
 	}
 	for want, m := range map[string]*peerv1.LimitAsks{
-		"larger than max": huge, "more than 4096 keys": many, "has 1 keys, but 0, 0 and 0 values": {Keys: []uint64{1}},
+		"larger than max": huge, "more than 4096 keys": many, "and levels have 0, 0 and 0 values": {Keys: []uint64{1}},
 	} {
 		if _, err := b.Request(ctx, "n2", &peerv1.LendRequest{Limits: []*peerv1.LimitAsks{m}}); err == nil ||
 			!strings.Contains(err.Error(), want) {

@@ -53,7 +53,7 @@ func bindReusePortUDP(ctx context.Context, network, address string, old *net.UDP
 func reusePort(s syscall.Conn, on bool) error {
 	raw, err := s.SyscallConn()
 	if err != nil {
-		return fmt.Errorf("share port: %w", err)
+		return fmt.Errorf("set SO_REUSEPORT: %w", err)
 	}
 	return setReusePort(raw, on)
 }
@@ -69,7 +69,7 @@ func setReusePort(c syscall.RawConn, on bool) error {
 		err = set
 	}
 	if err != nil {
-		return fmt.Errorf("share port: %w", err)
+		return fmt.Errorf("set SO_REUSEPORT: %w", err)
 	}
 	return nil
 }

@@ -48,7 +48,7 @@ func checkRedirect(next *http.Request, via []*http.Request) error {
 	case len(via) > maxRedirects:
 		return errors.New("too many redirects")
 	case via[0].URL.Scheme == "https" && next.URL.Scheme != "https":
-		return errors.New("redirect from https to http")
+		return errors.New("refusing to follow a redirect from https to http")
 	}
 	return nil
 }

@@ -102,7 +102,7 @@ func New(m *resourcev1.ErrorPages, text func(name string) Text) (*Set, error) {
 	for _, p := range m.GetPages() {
 		page := &Page{Type: p.GetType(), text: text(p.GetText())}
 		if page.text == nil {
-			return nil, fmt.Errorf("error_pages: the page for %d is missing", p.GetFirst())
+			return nil, fmt.Errorf("error_pages: the page for status %d is missing", p.GetFirst())
 		}
 		if p.GetFirst() == p.GetLast() {
 			s.pages[int(p.GetFirst())] = page

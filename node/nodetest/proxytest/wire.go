@@ -233,7 +233,7 @@ func (w *Wire) Echoed(body string) error {
 	}()
 	res, got, err := w.ReadResponse("PUT")
 	if err == nil && (got != body || res.Close) {
-		err = fmt.Errorf("received %d bytes, want %d; close %t", len(got), len(body), res.Close)
+		err = fmt.Errorf("received %d bytes, want %d; Connection: close is %t", len(got), len(body), res.Close)
 	}
 	return errors.Join(err, <-sent)
 }

@@ -24,7 +24,7 @@ const (
 )
 
 // errCloseGracefully stops copyAll so that run proceeds to closeGracefully.
-var errCloseGracefully = errors.New("tunnel: close gracefully")
+var errCloseGracefully = errors.New("tunnel: graceful close requested")
 
 // copier forwards one direction. Only its goroutine reads src and writes dst, including Close frames, so the
 // frame state needs no lock.

@@ -151,7 +151,7 @@ func (g *goroutineTunnel) closeGracefully() {
 			err = c.SetReadDeadline(pastDeadline)
 		}
 		if err != nil {
-			g.closeLocked(fmt.Errorf("close gracefully: %w", err))
+			g.closeLocked(fmt.Errorf("set deadline for graceful close: %w", err))
 			return
 		}
 	}

@@ -85,7 +85,7 @@ func (l *Library) Compile(route *resourcev1.Route) (*Source, error) {
 		s.mounts = append(s.mounts, m)
 	}
 	if s.mounts == nil {
-		return nil, errors.New("files: no directory")
+		return nil, errors.New("files: no directory is configured")
 	}
 	return s, nil
 }

@@ -195,7 +195,7 @@ func isFileAt(file *os.File, path string) (bool, error) {
 	}
 	ours, err := file.Stat()
 	if err != nil {
-		return false, fmt.Errorf("stat open access log: %w", err)
+		return false, fmt.Errorf("stat access log file descriptor: %w", err)
 	}
 	return os.SameFile(there, ours), nil
 }

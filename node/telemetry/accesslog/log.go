@@ -81,7 +81,7 @@ func (o Options) validate() error {
 	case o.MaxValue < 0 || o.MaxValue > maxMaxValue:
 		return fmt.Errorf("accesslog: Options.MaxValue is %d, want 0 to %d", o.MaxValue, maxMaxValue)
 	case o.Queue < least || o.Queue > maxQueue:
-		return fmt.Errorf("accesslog: Options.Queue is %d bytes, want %d to %d with values of up to %d", o.Queue, least, maxQueue,
+		return fmt.Errorf("accesslog: Options.Queue is %d bytes, want %d to %d for MaxValue %d", o.Queue, least, maxQueue,
 			o.MaxValue)
 	case o.FlushInterval < 0:
 		return fmt.Errorf("accesslog: Options.FlushInterval is %v, want 0 or more", o.FlushInterval)

@@ -78,7 +78,7 @@ func checkLabels(labels []string) error {
 		case !utf8.ValidString(label):
 			return fmt.Errorf("%q is not UTF-8", label)
 		case label == unknown:
-			return fmt.Errorf("%q is reserved for indexes without a label", label)
+			return fmt.Errorf("label %q is reserved for unlabeled indexes", label)
 		case seen[label]:
 			return fmt.Errorf("duplicate label %q", label)
 		}

@@ -140,8 +140,8 @@ func (s System) addressesOf(ctx context.Context, target string, seen *responses)
 var (
 	errNoAddress = errors.New("no address in DNS response")
 	// errUnavailable is the result of an SRV record with the target "." (RFC 2782).
-	errUnavailable = errors.New("service marked unavailable")
-	errTargets     = errors.New("target lookup failed")
+	errUnavailable = errors.New("SRV record marks the service as unavailable")
+	errTargets     = errors.New("SRV target lookup failed")
 )
 
 // notFound reports whether err means that there is no address, as opposed to a failed lookup.

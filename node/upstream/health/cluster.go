@@ -148,7 +148,7 @@ func (p *Prober) Receive(m Received) error {
 
 var (
 	errClockAhead     = errors.New("sender's clock is more than a day ahead")
-	errTooManyUnknown = errors.New("too many votes on unknown checks")
+	errTooManyUnknown = errors.New("too many votes on unknown health checks")
 )
 
 // merge adds votes and returns the number rejected because the table is full.

@@ -136,7 +136,7 @@ func (t *target) exchange(conn net.Conn) error {
 	status, body, err := readHead(bufio.NewReader(limited))
 	if err != nil {
 		if limited.N == 0 {
-			return fmt.Errorf("response head exceeds %d KiB", maxHead>>10)
+			return fmt.Errorf("response headers exceed %d KiB", maxHead>>10)
 		}
 		return err
 	}

@@ -204,7 +204,7 @@ func TestHTTPProbeOfUnusualResponses(t *testing.T) {
 		"half a head":             {"HTTP/1.1 200 OK\r\nA: b", "connection closed without a response"},
 		"another protocol":        {"SSH-2.0-OpenSSH_9.6\r\n", "the response is not HTTP"},
 		"bad status":              {"HTTP/1.1 abc\r\n\r\n", "the response is not HTTP"},
-		"endless head":            {"HTTP/1.1 200 OK\r\nA: " + strings.Repeat("a", 100<<10), "response head exceeds 64 KiB"},
+		"endless head":            {"HTTP/1.1 200 OK\r\nA: " + strings.Repeat("a", 100<<10), "response headers exceed 64 KiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := try(t, listen(t, responds(c.response)), httpCheck("/"), nil); got != c.want {

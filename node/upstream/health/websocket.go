@@ -116,7 +116,7 @@ func (b *bounded) Read(p []byte) (int, error) {
 		return b.Conn.Read(p)
 	}
 	if b.left == 0 {
-		return 0, failure(fmt.Sprintf("response head exceeds %d KiB", maxHead>>10))
+		return 0, failure(fmt.Sprintf("response headers exceed %d KiB", maxHead>>10))
 	}
 	n, err := b.Conn.Read(p[:min(len(p), b.left)])
 	b.left -= n

@@ -135,7 +135,7 @@ func TestWebSocketProbeOfUnusualBackends(t *testing.T) {
 		"nothing":          {listen(t, responds("")), "connection closed without a response"},
 		"endless head": {
 			listen(t, responds("HTTP/1.1 101 Switching Protocols\r\nA: "+strings.Repeat("a", 100<<10))),
-			"response head exceeds 64 KiB",
+			"response headers exceed 64 KiB",
 		},
 		"hangs up": {
 			listen(t, upgrades(func(c net.Conn, in *bufio.Reader) { c.(*net.TCPConn).CloseWrite(); io.Copy(io.Discard, in) })),

@@ -90,7 +90,7 @@ func Decode(origin string, b []byte, castAt time.Time) ([]Vote, error) {
 		votes = r.group(votes, common)
 	}
 	if r.err != nil {
-		return nil, fmt.Errorf("cannot decode votes: after %d votes: %w", len(votes), r.err)
+		return nil, fmt.Errorf("cannot decode votes: error after %d votes: %w", len(votes), r.err)
 	}
 	return votes, nil
 }

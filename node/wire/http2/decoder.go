@@ -3,7 +3,7 @@ package http2
 import "errors"
 
 // errCompression is a connection error: the HPACK state is out of sync (RFC 9113 section 4.3).
-var errCompression = errors.New("invalid header compression")
+var errCompression = errors.New("invalid HPACK header block")
 
 // tableSize is the dynamic table size allowed to peers. It is the default, so it need not be announced.
 const tableSize = 4096

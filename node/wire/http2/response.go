@@ -73,7 +73,7 @@ func (s *Stream) receiveData(data []byte, length int, end bool) {
 		s.abort(ProtocolError, errors.New("DATA before HEADERS"))
 		return
 	case s.ended:
-		s.abort(StreamClosed, errors.New("data after the end of the body"))
+		s.abort(StreamClosed, errors.New("DATA frame after end of stream"))
 		return
 	case s.window.open < 0:
 		s.abort(FlowControlError, errors.New("flow control window exceeded"))

@@ -40,7 +40,7 @@ var problemChecks = []struct {
 	{"maintenance", "maintenance", checkMaintenance},
 }
 
-var errLeaderUnknown = errors.New("leader state is not available from a node")
+var errLeaderUnknown = errors.New("proxy nodes do not report which control node is the leader")
 
 // AddProblems runs all problem checks. An unsupported check is reported as a note, and a failed check as a
 // problem. The checks run concurrently because each RPC blocks for a second when there is no leader.

@@ -40,9 +40,9 @@ func Site(ctx context.Context, c sitev1.SitesClient, name string, d *site.Dir, t
 	case code == codes.Unimplemented:
 		return fmt.Errorf("`files` requires version 0.3.0 on every control node; %w", ErrRefused)
 	case code == codes.ResourceExhausted:
-		return fmt.Errorf("upload %s: %w; %w", p.name, client.RPCError(err), ErrRefused)
+		return fmt.Errorf("cannot upload %s: %w; %w", p.name, client.RPCError(err), ErrRefused)
 	}
-	return fmt.Errorf("upload %s: %w", p.name, client.RPCError(err))
+	return fmt.Errorf("cannot upload %s: %w", p.name, client.RPCError(err))
 }
 
 func send(ctx context.Context, c sitev1.SitesClient, d *site.Dir, p *progress, alive func()) error {

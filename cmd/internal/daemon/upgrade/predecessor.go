@@ -96,7 +96,7 @@ func NewPredecessor(version string, logger *slog.Logger) (*Predecessor, error) {
 	p := &Predecessor{conn: conn, logger: logger, sockets: map[string]*os.File{}, serving: make(chan struct{})}
 	conn.SetDeadline(time.Now().Add(offerTimeout))
 	if err := p.receive(messageStart); err != nil {
-		return nil, fmt.Errorf("receive sockets from the old process: %w", err)
+		return nil, fmt.Errorf("cannot receive sockets from the old process: %w", err)
 	}
 	return p, nil
 }
@@ -183,12 +183,12 @@ func (p *Predecessor) inheritHTTP3(m handover.Message) error {
 	}
 	socket, err := net.FilePacketConn(m.Files[0])
 	if err != nil {
-		return fmt.Errorf("inherit UDP socket: %w", err)
+		return fmt.Errorf("cannot inherit UDP socket: %w", err)
 	}
 	relay, err := net.FileConn(m.Files[1])
 	if err != nil {
 		socket.Close()
-		return fmt.Errorf("inherit UDP socket: %w", err)
+		return fmt.Errorf("cannot inherit UDP socket: %w", err)
 	}
 	p.http3 = append(p.http3, node.InheritedHTTP3{
 		Listener: s.Listener, Address: s.Address,
@@ -231,7 +231,7 @@ func listenerOf(f *os.File) (*net.TCPListener, error) {
 	defer f.Close()
 	l, err := net.FileListener(f)
 	if err != nil {
-		return nil, fmt.Errorf("inherit socket: %w", err)
+		return nil, fmt.Errorf("cannot inherit listening socket: %w", err)
 	}
 	return l.(*net.TCPListener), nil
 }
@@ -328,13 +328,13 @@ func (p *Predecessor) TakeOver(n *node.Node) error {
 	p.conn.SetDeadline(time.Now().Add(offerTimeout))
 	if err := p.conn.Send(messageReady, nil); err == nil { // otherwise the old process has exited
 		if err := p.receive(messageTake); err != nil {
-			return fmt.Errorf("take over from the old process: %w", err)
+			return fmt.Errorf("cannot take over from the old process: %w", err)
 		}
 	}
 	close(p.serving)
 	p.conn.SetDeadline(time.Time{})
 	if err := p.receive(messageReleased); err != nil {
-		return fmt.Errorf("take over from the old process: %w", err)
+		return fmt.Errorf("cannot take over from the old process: %w", err)
 	}
 	p.releaseOutput()
 	p.logger.Info("replaced the old process", "listen", n.ListenAddress())
