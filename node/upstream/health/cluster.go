@@ -23,9 +23,10 @@ const (
 	// at most once per distrustInterval.
 	distrustInterval  = 250 * time.Millisecond
 	maxFrequentChecks = 64
-	// A standalone node with more than maxBurst backends spreads their probes over the whole health check
-	// interval.
-	maxBurst = 100
+	// With more than manyChecks health checks, probes start together at multiples of probeTick, because waking the
+	// process costs more than a probe.
+	manyChecks = 100
+	probeTick  = 40 * time.Millisecond
 	// voteTime is the estimated time for gossip to deliver the votes on one health check to 100 nodes. It is
 	// added once per check when many checks are created at once.
 	voteTime = 3 * time.Millisecond
@@ -249,17 +250,23 @@ func (p *Prober) inputsFor(w *watch, own upstream.Verdict, now time.Time) (input
 }
 
 // nextProbe returns the next probe time, given the start of the previous probe.
-func (p *Prober) nextProbe(w *watch, begin time.Time, first bool) time.Time {
+func (p *Prober) nextProbe(w *watch, begin time.Time, first bool) (next time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.votersOn(w) < 2 {
-		if first && len(p.watches) > maxBurst { // jitter alone would repeat the initial burst for minutes
-			return begin.Add(w.interval - p.random(w.interval))
-		}
-		return begin.Add(p.jitter(w.interval))
+	many := len(p.watches) > manyChecks
+	switch {
+	case p.votersOn(w) >= 2:
+		rank, _ := p.members.Rank(w.key, p.self)
+		next = slot(begin, w.interval, w.key, rank).Add(p.random(min(w.interval/20, maxJitter) + 1))
+	case first && many: // jitter alone would repeat the initial burst for minutes
+		next = begin.Add(w.interval - p.random(w.interval))
+	default:
+		next = begin.Add(p.jitter(w.interval))
 	}
-	rank, _ := p.members.Rank(w.key, p.self)
-	return slot(begin, w.interval, w.key, rank).Add(p.random(min(w.interval/20, maxJitter) + 1))
+	if many && w.interval >= 20*probeTick {
+		next = next.Add(probeTick - time.Duration(next.UnixNano())%probeTick)
+	}
+	return next
 }
 
 // recordResult records the result of a regular probe.
