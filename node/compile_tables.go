@@ -91,7 +91,7 @@ func (c *compiler) changeTable(of routeSet, rules []rule, kept []bool) (_ *route
 	if len(changes) == 0 {
 		return live, true
 	}
-	table, ok, err := live.Change(changes)
+	table, ok, err := live.Change(changes, c.pace.Step)
 	c.refuseRule(err, func(i int) *rule { return changes[i].New })
 	return table, ok
 }

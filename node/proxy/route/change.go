@@ -20,12 +20,13 @@ type Change[T any] struct {
 //
 // ok is false if the caller must use Compile instead: when regexes are added, removed or reordered, a changed
 // rule has a priority, removed rules make up most of the table, or a change's Old rule is not in the table. A
-// non-nil error is a *RuleError whose Index is an index into changes.
-func (t *Table[T]) Change(changes []Change[T]) (next *Table[T], ok bool, err error) {
+// non-nil error is a *RuleError whose Index is an index into changes. step is called for each change.
+func (t *Table[T]) Change(changes []Change[T], step func()) (next *Table[T], ok bool, err error) {
 	c := updater[T]{Table: *t}
 	c.values = slices.Clone(t.values)
 	// Remove first, because a new rule may take an old rule's place.
 	for i := range changes {
+		step()
 		if !c.removeOld(&changes[i]) {
 			return nil, false, nil
 		}
@@ -34,6 +35,7 @@ func (t *Table[T]) Change(changes []Change[T]) (next *Table[T], ok bool, err err
 		return nil, false, nil
 	}
 	for i := range changes {
+		step()
 		if err := c.insertNew(&changes[i]); err != nil {
 			err.Index = i
 			return nil, true, err

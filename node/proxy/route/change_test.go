@@ -82,7 +82,7 @@ func TestChangedTableEqualsACompiledOne(t *testing.T) {
 			for i := range next {
 				next[i].Value += rapid.SampledFrom([]string{"", "'"}).Draw(t, "value")
 			}
-			got, ok, err := table.Change(changesFrom(rules, next))
+			got, ok, err := table.Change(changesFrom(rules, next), func() {})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -118,7 +118,7 @@ func TestChangeRejectsWhatCompileRejects(t *testing.T) {
 		rule(exact, "/a", "y", "x"), rule(prefix, "/c", "*"), rule(9, "/c"),
 	} {
 		other := rule(prefix, "/other")
-		_, ok, err := table.Change([]Change[string]{{New: &other}, {New: &wrong}})
+		_, ok, err := table.Change([]Change[string]{{New: &other}, {New: &wrong}}, func() {})
 		_, want := Compile([]Rule[string]{rule(prefix, "/a"), rule(exact, "/a", "x"), wrong}, nil)
 		var got, compiled *RuleError
 		if !ok || !errors.As(err, &got) || !errors.As(want, &compiled) || got.Index != 1 ||
@@ -145,13 +145,13 @@ func TestUnsupportedChangesReturnNotOK(t *testing.T) {
 		"a rule that is not":        {Old: &lost},
 		"a rule of another host":    {Old: &another},
 	} {
-		if _, ok, err := table.Change([]Change[string]{change}); ok || err != nil {
+		if _, ok, err := table.Change([]Change[string]{change}, func() {}); ok || err != nil {
 			t.Errorf("%s: %v %v", name, ok, err)
 		}
 	}
 	replaced := rule(expr, "y", "h")
 	replaced.Value = "replaced"
-	next, ok, err := table.Change([]Change[string]{{Old: &y, New: &replaced}})
+	next, ok, err := table.Change([]Change[string]{{Old: &y, New: &replaced}}, func() {})
 	if err != nil || !ok {
 		t.Fatal(ok, err)
 	}
@@ -169,7 +169,7 @@ func TestTableIsRecompiledAfterManyRemovals(t *testing.T) {
 		next := rule(prefix, rules[0].Path+"1")
 		var changed *Table[string]
 		var err error
-		if changed, ok, err = table.Change([]Change[string]{{Old: &rules[0], New: &next}}); err != nil || changes > 100 {
+		if changed, ok, err = table.Change([]Change[string]{{Old: &rules[0], New: &next}}, func() {}); err != nil || changes > 100 {
 			t.Fatal(changes, err)
 		}
 		if ok {
@@ -190,7 +190,7 @@ func BenchmarkChangeOneOf100000(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, ok, err := table.Change([]Change[string]{{Old: &rules[50_000], New: to}}); !ok || err != nil {
+				if _, ok, err := table.Change([]Change[string]{{Old: &rules[50_000], New: to}}, func() {}); !ok || err != nil {
 					b.Fatal(ok, err)
 				}
 			}
