@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
 	"io/fs"
 	"math/big"
 	"slices"
@@ -160,4 +161,17 @@ func names[V any](m map[string]V) []string {
 // routeEntry returns a config with one route, which starts at line 3.
 func routeEntry(lines string) string {
 	return "server:\n  reverse_proxy:\n    - " + strings.ReplaceAll(strings.TrimSpace(lines), "\n", "\n      ") + "\n"
+}
+
+// namedFiles returns the names of the files that [Parse] would read, in order and without duplicates. The
+// config may have problems but must be valid YAML.
+func namedFiles(document []byte) []string {
+	var names []string
+	parse(document, func(name string) ([]byte, error) {
+		if !isFileMarker(name) {
+			names = append(names, name)
+		}
+		return nil, errors.New("file content not requested")
+	}, time.Now())
+	return names
 }

@@ -41,19 +41,6 @@ func Parse(document []byte, files Files, tolerate ...Tolerance) (*model.Resource
 	return parse(document, files, time.Now(), tolerate...)
 }
 
-// NamedFiles returns the names of the files that [Parse] would read, in order and without duplicates. The
-// config may have problems but must be valid YAML.
-func NamedFiles(document []byte) []string {
-	var names []string
-	parse(document, func(name string) ([]byte, error) {
-		if !isFileMarker(name) {
-			names = append(names, name)
-		}
-		return nil, errors.New("file content not requested")
-	}, time.Now())
-	return names
-}
-
 func parse(document []byte, files Files, now time.Time, tolerate ...Tolerance) (*model.Resources, Problems) {
 	return parseInPieces(syntax.PieceBytes, document, files, now, tolerate...)
 }

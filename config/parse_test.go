@@ -339,7 +339,7 @@ func TestParseIsDeterministic(t *testing.T) {
 }
 
 func TestNamedFiles(t *testing.T) {
-	got := NamedFiles([]byte(`
+	got := namedFiles([]byte(`
 server:
   port: nonsense
   reverse_proxy:
@@ -352,10 +352,10 @@ ssl: {enabled: true, cert_file: ./ssl/cert.pem, key_file: ./ssl/key.pem}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := NamedFiles([]byte("ssl: {enabled: false, cert_file: a, key_file: b}")); got != nil {
+	if got := namedFiles([]byte("ssl: {enabled: false, cert_file: a, key_file: b}")); got != nil {
 		t.Errorf("files of an ssl section that is off: %q", got)
 	}
-	if got := NamedFiles([]byte("a: [")); got != nil {
+	if got := namedFiles([]byte("a: [")); got != nil {
 		t.Errorf("files of no YAML: %q", got)
 	}
 }

@@ -50,7 +50,7 @@ func TestSecretFileIsNotQuoted(t *testing.T) {
 				_, problems = Parse([]byte("extensions: [{type: routing, source: secret}]\n"),
 					func(string) ([]byte, error) { return []byte(content), nil })
 				wantHidden(t, text, joined(problems))
-				NamedFiles([]byte(content))
+				namedFiles([]byte(content))
 				_, problems = Parse([]byte("ssl: {enabled: true, cert_file: a, key_file: a}\n"),
 					func(string) ([]byte, error) { return []byte(content), errors.New("x") })
 				wantHidden(t, text, joined(problems))

@@ -46,7 +46,7 @@ func TestTextFromAFile(t *testing.T) {
 			t.Errorf("%s: the body is %q", how, got)
 		}
 	}
-	if got := strings.Join(NamedFiles([]byte(secretDocument)), " "); got != "zone token key page" {
+	if got := strings.Join(namedFiles([]byte(secretDocument)), " "); got != "zone token key page" {
 		t.Errorf("the files are %s", got)
 	}
 }

@@ -21,7 +21,7 @@ func TestExtensionInASourceFile(t *testing.T) {
 	if got := names(r.Routes); !slices.Equal(got, []string{"/web", "= /health"}) {
 		t.Errorf("routes are %q", got)
 	}
-	if got := NamedFiles([]byte(sourced)); !slices.Equal(got, []string{"./routes.yaml"}) {
+	if got := namedFiles([]byte(sourced)); !slices.Equal(got, []string{"./routes.yaml"}) {
 		t.Errorf("named are %q", got)
 	}
 }

@@ -122,38 +122,33 @@ func (s *settings) changeMembers(
 	cmd *cobra.Command, args []string, extra time.Duration,
 	call func(context.Context, *client.Conn) (*operatorv1.ChangeMembersResponse, error),
 ) error {
-	connecting, cancel := s.dialer.WithTimeout(cmd.Context())
-	defer cancel()
-	c, err := s.dialer.Connect(connecting, cmd.ErrOrStderr())
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	ctx, cancel := context.WithTimeout(cmd.Context(), s.dialer.Timeout+extra)
-	defer cancel()
-	m, err := call(ctx, c)
-	if status.Code(err) == codes.Unimplemented {
-		return report.ErrNoServices
-	}
-	for _, warning := range m.GetWarnings() {
-		fmt.Fprintln(cmd.ErrOrStderr(), "warning:", output.Printable(warning))
-	}
-	if m.GetOpen() > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the old members still have %s after --drain\n",
-			output.Count(int(m.GetOpen()), "open request"))
-	}
-	var added, changes []string
-	if cmd.Name() != "remove" {
-		added = args[1:]
-		changes = append(changes, "added "+output.JoinList(added, s.output.Wide()))
-	}
-	if len(m.GetRemoved()) > 0 {
-		changes = append(changes, "removed "+output.JoinList(m.GetRemoved(), s.output.Wide()))
-	}
-	value := map[string]any{
-		"service": args[0], "added": output.OrEmpty(added), "removed": output.OrEmpty(m.GetRemoved()), "open": m.GetOpen(),
-	}
-	return s.printDelivery(cmd, value, []string{args[0] + ": " + strings.Join(changes, "; ")}, m.GetDelivery(), err)
+	return s.withClient(cmd, func(_ context.Context, c *client.Conn) error {
+		ctx, cancel := context.WithTimeout(cmd.Context(), s.dialer.Timeout+extra)
+		defer cancel()
+		m, err := call(ctx, c)
+		if status.Code(err) == codes.Unimplemented {
+			return report.ErrNoServices
+		}
+		for _, warning := range m.GetWarnings() {
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning:", output.Printable(warning))
+		}
+		if m.GetOpen() > 0 {
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: the old members still have %s after --drain\n",
+				output.Count(int(m.GetOpen()), "open request"))
+		}
+		var added, changes []string
+		if cmd.Name() != "remove" {
+			added = args[1:]
+			changes = append(changes, "added "+output.JoinList(added, s.output.Wide()))
+		}
+		if len(m.GetRemoved()) > 0 {
+			changes = append(changes, "removed "+output.JoinList(m.GetRemoved(), s.output.Wide()))
+		}
+		value := map[string]any{
+			"service": args[0], "added": output.OrEmpty(added), "removed": output.OrEmpty(m.GetRemoved()), "open": m.GetOpen(),
+		}
+		return s.printDelivery(cmd, value, []string{args[0] + ": " + strings.Join(changes, "; ")}, m.GetDelivery(), err)
+	})
 }
 
 func serviceNames(ctx context.Context, c *client.Conn) ([]string, error) {

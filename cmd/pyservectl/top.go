@@ -66,14 +66,9 @@ func (s *settings) top(cmd *cobra.Command, o topFlags) error {
 			return s.compareSamples(cmd, c, o, &first)
 		})
 	}
-	connecting, cancel := s.dialer.WithTimeout(cmd.Context())
-	defer cancel()
-	c, err := s.dialer.Connect(connecting, cmd.ErrOrStderr())
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	return s.compareSamples(cmd, c, o, &first)
+	return s.withClient(cmd, func(_ context.Context, c *client.Conn) error {
+		return s.compareSamples(cmd, c, o, &first)
+	})
 }
 
 // compareSamples prints the rates between two samples, once or until interrupted.

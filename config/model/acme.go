@@ -1,8 +1,6 @@
 package model
 
 import (
-	"crypto/x509"
-	"encoding/pem"
 	"net/netip"
 	"slices"
 	"strings"
@@ -107,12 +105,8 @@ func (r *Resources) canHaveCertificate(host string) bool {
 
 // namesOf returns the host names in a certificate file.
 func namesOf(c *resourcev1.Certificate) []string {
-	block, _ := pem.Decode(c.GetChainPem())
-	if block == nil {
-		return nil
-	}
-	leaf, err := x509.ParseCertificate(block.Bytes)
-	if err != nil {
+	leaf := ParseLeaf(c.GetChainPem())
+	if leaf == nil {
 		return nil
 	}
 	return CertificateNames(leaf)

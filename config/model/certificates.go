@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"crypto/x509"
 	"encoding/hex"
+	"encoding/pem"
 	"strings"
 	"time"
 
@@ -18,6 +19,19 @@ const warnBeforeExpiry = 21 * 24 * time.Hour
 
 // ExpiresSoon reports whether a certificate that expires at end is due for renewal.
 func ExpiresSoon(end, now time.Time) bool { return end.Sub(now) < warnBeforeExpiry }
+
+// ParseLeaf returns the first certificate of a PEM chain, or nil if it is malformed.
+func ParseLeaf(chain []byte) *x509.Certificate {
+	block, _ := pem.Decode(chain)
+	if block == nil {
+		return nil
+	}
+	leaf, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		return nil
+	}
+	return leaf
+}
 
 // CertificateNames returns a certificate's lowercase DNS names. Without any SAN it falls back to the common
 // name, which some clients still accept.

@@ -230,7 +230,12 @@ func TestPathsAreRelativeToTheirFile(t *testing.T) {
 	files["b/ext.yaml"] = "type: routing\nconfig: {regex_locations: {/legacy: {return: 200 OK}}}"
 	files.enter(t)
 	c, r := mustParse(t, Options{}, "top/m")
-	got := slices.Sorted(slices.Values(config.NamedFiles(c.Data)))
+	var got []string
+	config.Parse(c.Data, func(name string) ([]byte, error) {
+		got = append(got, name)
+		return nil, os.ErrNotExist
+	})
+	slices.Sort(got)
 	want := strings.Fields("../b/allow.txt ../b/down.html ../b/ext.yaml ../b/token a/allow.txt a/down.html a/token")
 	if !slices.Equal(got, want) {
 		t.Errorf("got the files %q, want %q", got, want)

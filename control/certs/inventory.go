@@ -3,7 +3,6 @@ package certs
 import (
 	"cmp"
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"maps"
 	"slices"
@@ -125,7 +124,7 @@ func (c *Inventory) fromACME(nodes []fleet.Node) (rows []*operatorv1.Certificate
 		if proto.Unmarshal(e.Value, m) != nil {
 			continue
 		}
-		leaf := leafOf(m.GetChainPem())
+		leaf := model.ParseLeaf(m.GetChainPem())
 		if leaf == nil {
 			continue
 		}
@@ -167,22 +166,9 @@ func leavesOf(section bundle.Section) []*x509.Certificate {
 		if section.At(i).Decode(m) != nil {
 			continue // written by a newer version
 		}
-		if leaf := leafOf(m.GetChainPem()); leaf != nil {
+		if leaf := model.ParseLeaf(m.GetChainPem()); leaf != nil {
 			leaves = append(leaves, leaf)
 		}
 	}
 	return leaves
-}
-
-// leafOf returns the first certificate of a PEM chain, or nil if it is malformed.
-func leafOf(chain []byte) *x509.Certificate {
-	block, _ := pem.Decode(chain)
-	if block == nil {
-		return nil
-	}
-	leaf, err := x509.ParseCertificate(block.Bytes)
-	if err != nil {
-		return nil
-	}
-	return leaf
 }

@@ -38,16 +38,8 @@ func (s *conns) dialStarted() { s.busy.Add(1) }
 // dialFailed undoes dialStarted.
 func (s *conns) dialFailed() { s.busy.Add(-1) }
 
-// add counts an opened connection, after dialStarted.
+// add counts an opened connection. It does not change busy: for HTTP/2, only streams count as busy.
 func (s *conns) add() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.opened++
-	s.open++
-}
-
-// addShared counts an HTTP/2 connection. Only its streams count as busy.
-func (s *conns) addShared() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.opened++

@@ -207,7 +207,7 @@ func (b *Backend) dialShared(ctx context.Context, as Identity) (*Conn, error) {
 			return b.own(conn, as), nil
 		}
 	}
-	b.conns.addShared()
+	b.conns.add()
 	c := &sharedConn{
 		Client: http2.NewClient(&countedConn{Conn: conn, backend: b}, b.tls != nil),
 		key:    sharedKey{string(as.Name), as.Accepted, as.ProxyHeader},

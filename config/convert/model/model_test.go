@@ -61,7 +61,7 @@ func (g *generator) cond(depth int) (*Cond, func(request) bool) {
 		return Or(a, b), func(r request) bool { return holdsA(r) || holdsB(r) }
 	case n < 26:
 		regex, _ := Raw.Regex(pick(g, someRegexes...))
-		p := pick(g, Raw.Exact(pick(g, somePaths...)), Raw.Prefix(pick(g, somePaths...)), Raw.Subtree("/a"), regex)
+		p := pick(g, Raw.Exact(pick(g, somePaths...)), Raw.Prefix(pick(g, somePaths...)), subtree("/a"), regex)
 		e := regexp.MustCompile(p.String())
 		return Path(p), func(r request) bool { return e.MatchString(r.path) }
 	case n < 31:

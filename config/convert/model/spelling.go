@@ -52,10 +52,6 @@ func (s Spelling) Exact(path string) *Pattern { return s.literal(path, Exact, "$
 // Prefix matches all paths that start with path, so /api also matches /apix.
 func (s Spelling) Prefix(path string) *Pattern { return s.literal(path, Prefix, "") }
 
-// Subtree matches a path and everything under it, so /api matches /api and /api/x. path must not end in a
-// slash.
-func (s Spelling) Subtree(path string) *Pattern { return s.literal(path, subtree, "(?:/|$)") }
-
 func (s Spelling) literal(path string, plain func(string) *Pattern, end string) *Pattern {
 	if strings.HasPrefix(path, "/") && !strings.ContainsAny(path, delimiters) && !strings.Contains(path+"/", "/./") &&
 		!strings.Contains(path+"/", "/../") {

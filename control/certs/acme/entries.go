@@ -8,13 +8,13 @@ import (
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pyserve/pyserve/config/model"
 	fleetv1 "github.com/pyserve/pyserve/proto/pyserve/fleet/v1"
 )
 
@@ -109,12 +109,8 @@ func parseCertificate(stored []byte) *certificate {
 	if proto.Unmarshal(stored, m) != nil {
 		return nil
 	}
-	block, _ := pem.Decode(m.GetChainPem())
-	if block == nil {
-		return nil
-	}
-	leaf, err := x509.ParseCertificate(block.Bytes)
-	if err != nil {
+	leaf := model.ParseLeaf(m.GetChainPem())
+	if leaf == nil {
 		return nil
 	}
 	return &certificate{origin{m.GetDirectory(), m.GetConfiguredDirectory(), m.GetConfiguredProfile()}, leaf, m}

@@ -1,5 +1,7 @@
 package http3conn
 
+import "github.com/pyserve/pyserve/node/wire/http2"
+
 // Headers are encoded without a dynamic table or Huffman coding (RFC 9204), so streams can encode
 // concurrently and without allocating. Request headers are decoded by package qpack.
 
@@ -25,10 +27,10 @@ var staticNames = map[string]uint64{
 // appendStatus appends the :status pseudo-header.
 func appendStatus(dst []byte, status int) []byte {
 	if i, ok := staticStatuses[status]; ok {
-		return appendInteger(dst, 0xC0, 6, i)
+		return http2.AppendInteger(dst, 0xC0, 6, i)
 	}
 	digits := [3]byte{'0' + byte(status/100), '0' + byte(status/10%10), '0' + byte(status%10)}
-	return appendText(appendInteger(dst, 0x50, 4, indexStatus), digits[:])
+	return http2.AppendString(http2.AppendInteger(dst, 0x50, 4, indexStatus), digits[:])
 }
 
 // appendField appends a header, lowercasing its name.
@@ -37,14 +39,14 @@ func appendField(dst, name, value []byte) []byte {
 	if len(name) <= len(lower) {
 		n := copy(lower[:], name)
 		if i, ok := staticNames[string(toLower(lower[:n]))]; ok {
-			return appendText(appendInteger(dst, 0x50, 4, i), value)
+			return http2.AppendString(http2.AppendInteger(dst, 0x50, 4, i), value)
 		}
 	}
-	dst = appendInteger(dst, 0x20, 3, uint64(len(name)))
+	dst = http2.AppendInteger(dst, 0x20, 3, uint64(len(name)))
 	begin := len(dst)
 	dst = append(dst, name...)
 	toLower(dst[begin:])
-	return appendText(dst, value)
+	return http2.AppendString(dst, value)
 }
 
 func toLower(name []byte) []byte {
@@ -54,22 +56,4 @@ func toLower(name []byte) []byte {
 		}
 	}
 	return name
-}
-
-func appendText(dst, text []byte) []byte {
-	return append(appendInteger(dst, 0, 7, uint64(len(text))), text...)
-}
-
-// appendInteger appends n as a prefixed integer (RFC 7541 section 5.1). bits is the prefix size, and high
-// holds the remaining bits of the first byte.
-func appendInteger(dst []byte, high byte, bits int, n uint64) []byte {
-	most := uint64(1)<<bits - 1
-	if n < most {
-		return append(dst, high|byte(n))
-	}
-	dst = append(dst, high|byte(most))
-	for n -= most; n >= 0x80; n >>= 7 {
-		dst = append(dst, byte(n)|0x80)
-	}
-	return append(dst, byte(n))
 }

@@ -47,11 +47,6 @@ func (l *Latency) Cost(now time.Duration, inFlight int) float64 {
 	return decayed(state, now) * float64(max(inFlight, 0)+1)
 }
 
-// Mean returns the current mean, or 0 without measurements.
-func (l *Latency) Mean(now time.Duration) time.Duration {
-	return time.Duration(decayed(l.state.Load(), now) * float64(time.Second))
-}
-
 func pack(mean float64, now time.Duration) uint64 {
 	return uint64(math.Float32bits(float32(max(mean, 1e-9))))<<32 | uint64(uint32(now.Milliseconds()))
 }

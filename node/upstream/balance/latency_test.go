@@ -9,7 +9,8 @@ import (
 
 func wantMean(t *testing.T, l *Latency, now, want time.Duration) {
 	t.Helper()
-	if got := l.Mean(now); math.Abs(float64(got-want)) > float64(want)/1000+float64(time.Microsecond) {
+	got := time.Duration(decayed(l.state.Load(), now) * float64(time.Second))
+	if math.Abs(float64(got-want)) > float64(want)/1000+float64(time.Microsecond) {
 		t.Errorf("at %v: %v, want %v", now, got, want)
 	}
 }

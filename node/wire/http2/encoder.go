@@ -26,21 +26,22 @@ func AppendField(to, name, value []byte) []byte {
 				}
 			}
 		}
-		return appendText(appendInteger(to, 0, 4, uint64(i)), value)
+		return AppendString(AppendInteger(to, 0, 4, uint64(i)), value)
 	}
-	return appendText(appendText(append(to, 0), name), value)
+	return AppendString(AppendString(append(to, 0), name), value)
 }
 
 // lastPseudo is the index of the last pseudo-header in the static table.
 const lastPseudo = 14
 
-func appendText(to, text []byte) []byte {
-	return append(appendInteger(to, 0, 7, uint64(len(text))), text...)
+// AppendString appends a string literal without Huffman coding (RFC 7541 section 5.2).
+func AppendString(to, text []byte) []byte {
+	return append(AppendInteger(to, 0, 7, uint64(len(text))), text...)
 }
 
-// appendInteger encodes n with a prefix of the given number of bits. high supplies the remaining bits of the
+// AppendInteger encodes n with a prefix of the given number of bits. high supplies the remaining bits of the
 // first byte.
-func appendInteger(to []byte, high byte, prefix int, n uint64) []byte {
+func AppendInteger(to []byte, high byte, prefix int, n uint64) []byte {
 	most := uint64(1)<<prefix - 1
 	if n < most {
 		return append(to, high|byte(n))

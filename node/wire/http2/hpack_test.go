@@ -102,7 +102,7 @@ func FuzzDecoder(f *testing.F) {
 
 func TestLargeSections(t *testing.T) {
 	// Each byte references a 4,000-byte header.
-	block := append([]byte("\x40\x01a"), appendText(nil, bytes.Repeat([]byte("v"), 4000))...)
+	block := append([]byte("\x40\x01a"), AppendString(nil, bytes.Repeat([]byte("v"), 4000))...)
 	block = append(block, bytes.Repeat([]byte{0x80 | 62}, 1<<20)...)
 	d, got := decoder{limit: 64 << 10}, Fields{}
 	if err := d.decode(block, &got); err != nil || !got.TooLarge || got.Len() != 16 || cap(got.text) > 256<<10 {
