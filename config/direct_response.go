@@ -56,7 +56,7 @@ func (r responseDecoder) redirect(v value, e *entry) (*resourcev1.Redirect, bool
 	case backReference.MatchString(to):
 		r.Errorf(s.to.At, `%s is not a capture group here: use $%s`,
 			backReference.FindString(to), backReference.FindString(to)[1:])
-	case strings.ContainsFunc(to, syntax.NotInURL):
+	case strings.ContainsFunc(to, syntax.NeedsURLEscape):
 		r.Errorf(s.to.At, "%s contains an invalid URL character: percent-encode it", quote(to))
 	default:
 		e.addTemplate(templateUse{at: s.to.At, text: to, check: syntax.CheckRedirect, into: &out.To})

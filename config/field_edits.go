@@ -256,7 +256,7 @@ func (r headerDecoder) fieldValue(v value, name string, e *fieldEdits) (string, 
 			syntax.QuoteUnlessSecret(v, text))
 		return "", false
 	}
-	r.WarnOfInvisible(v, text)
+	r.WarnIfInvisible(v, text)
 	var check func(model.Template) error
 	if e.request && strings.EqualFold(name, "Host") {
 		check = checkHostTemplate
@@ -274,7 +274,7 @@ func checkHostTemplate(t model.Template) error {
 	for _, part := range t {
 		switch part.Variable {
 		case model.NoVariable:
-			if c := strings.IndexFunc(part.Literal, syntax.NotInHost); c >= 0 {
+			if c := strings.IndexFunc(part.Literal, syntax.InvalidInHost); c >= 0 {
 				return fmt.Errorf("%s is not valid in a host: expected a host, optionally with a port",
 					quote(part.Literal[c:c+1]))
 			}

@@ -90,7 +90,7 @@ func (r headerDecoder) replacement(v value, e *fieldEdits) *resourcev1.FieldRepl
 	if err != nil {
 		return nil // already reported by CheckRegex
 	}
-	r.WarnOfInvisible(value{Node: v.Node, Step: s.to.At.Step}, one.To)
+	r.WarnIfInvisible(value{Node: v.Node, Step: s.to.At.Step}, one.To)
 	rewriteDecoder(r).ownTemplate(e.entry, s.to.At, &one.To, own, nil)
 	return one
 }

@@ -30,7 +30,7 @@ func (r *fileReader) keepControlSecret(data []byte) []byte {
 func (r *fileReader) source(file option[string]) ([]byte, bool) {
 	data, err := r.files.get(file.Value)
 	if err != nil && !errors.Is(err, ErrStored) {
-		r.Refusef(file.At, "%s", syntax.Unreadable(file.Value, err))
+		r.Refusef(file.At, "%s", syntax.UnreadableMessage(file.Value, err))
 		return nil, false
 	}
 	return data, !r.isNameOnly(file)
@@ -122,7 +122,7 @@ func (r *fileReader) contentUpTo(name option[string], limit int) ([]byte, bool) 
 		return data, true
 	}
 	if err != nil {
-		r.Errorf(name.At, "%s", syntax.Unreadable(name.Value, err))
+		r.Errorf(name.At, "%s", syntax.UnreadableMessage(name.Value, err))
 		return nil, false
 	}
 	return data, true

@@ -91,7 +91,7 @@ func foreignText(document []byte) Problems {
 // rejectForeignConfig rejects another program's config with a single error rather than one per key.
 func (r *reader) rejectForeignConfig(top value) bool {
 	for name := range syntax.Pairs(top.Node) {
-		if documentSection.Knows(name.Value) {
+		if documentSection.HasKey(name.Value) {
 			continue
 		}
 		if is := foreignFileType(top); is != "" {

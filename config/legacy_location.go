@@ -124,7 +124,7 @@ func (l *location) applyReturn(r *reader, e *entry) {
 			quote(l.Return.Value))
 	case redirects:
 		to := keepQuery(l.template(r, l.Return.At, text, e))
-		if strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes {
+		if strings.ContainsFunc(to, syntax.NeedsURLEscape) || len(to) > syntax.MaxRedirectBytes {
 			r.Errorf(l.Return.At, `%s has no valid redirect target: `+
 				`expected a value such as "301 https://example.com/"`,
 				quote(l.Return.Value))

@@ -256,7 +256,7 @@ func (s *routeSet) rejectDuplicate(g *routeGroup, listener string) {
 		if other := s.claimant(claim{rule, site{host: host}}); other != nil {
 			s.r.Errorf(g.first.listeners.At, "the listener %s already serves the route on %s by default, "+
 				"and both match the same requests: set listeners on that route too",
-				model.ShownListener(listener), s.r.LineOf(other.first.at))
+				model.ListenerDisplayName(listener), s.r.LineOf(other.first.at))
 			return
 		}
 	}
@@ -268,7 +268,7 @@ func listenerAdvice(name string, all map[string]*resourcev1.Listener) string {
 	}
 	var names []string
 	for _, one := range slices.Sorted(maps.Keys(all)) {
-		names = append(names, model.ShownListener(one))
+		names = append(names, model.ListenerDisplayName(one))
 	}
 	if near := visible.Nearest(name, names); near != "" {
 		return fmt.Sprintf(": did you mean %s?", near)

@@ -117,7 +117,7 @@ func (r matchDecoder) headerMatch(at place, name string, v value) (*resourcev1.F
 	case strings.Trim(exact, " \t") != exact:
 		r.Errorf(v, "%s has leading or trailing whitespace, which HTTP ignores: remove it", quote(exact))
 	default:
-		r.WarnOfInvisible(v, exact)
+		r.WarnIfInvisible(v, exact)
 		return m, true
 	}
 	return nil, false

@@ -81,7 +81,7 @@ func parseInPieces(size int, document []byte, files Files, now time.Time, tolera
 	}
 	r.scheme, r.legacy.ServeStatic = schemeOf(top), servesStatic(top)
 	resources := r.document(top)
-	if r.NeedsWhole() {
+	if r.NeedsFullParse() {
 		return parseInPieces(0, document, r.files.get, now, tolerate...)
 	}
 	if r.ErrorCount() > 0 && r.HasSources() && r.Tolerates(AcceptedBefore) && !r.Tolerates(legacy.WithoutSources) {

@@ -29,7 +29,7 @@ func (e *entry) name(key string) string {
 		return e.label.Value
 	}
 	name := key
-	if shown := e.conditions().Shown(); shown != nil {
+	if shown := e.conditions().Redacted(); shown != nil {
 		name = model.RuleText(e.hosts.Value, e.pathMatch(), e.path.Or("/"),
 			model.WithListeners(strings.Join(shown, " "), e.listeners.Value))
 	}

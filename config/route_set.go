@@ -200,7 +200,7 @@ func (s *routeSet) claim(e *entry, rule string) bool {
 			if !slices.Equal(other.first.listeners.Value, e.listeners.Value) {
 				s.r.Errorf(e.listeners.At, "the listener %s already has a route for %s on line %d: "+
 					"use the same listeners in both routes, or remove the overlap",
-					model.ShownListener(at.listener), rule, other.first.at.Line)
+					model.ListenerDisplayName(at.listener), rule, other.first.at.Line)
 				return false
 			}
 			s.r.Errorf(e.hosts.At, "%s already has a route for %s on line %d: "+

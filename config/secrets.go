@@ -158,11 +158,11 @@ var mayHaveSecrets = regexp.MustCompile(`\b(?:file|env)\b`)
 
 // SecretsOf returns the secret values in a set of resources, which must have been decoded from the given
 // config's bundle.
-func SecretsOf(document []byte, made *model.Resources) model.Secrets {
-	if made == nil || !mayHaveSecrets.Match(document) {
+func SecretsOf(document []byte, resources *model.Resources) model.Secrets {
+	if resources == nil || !mayHaveSecrets.Match(document) {
 		return nil
 	}
-	secrets, routes := make(model.Secrets), model.RoutesByKey(made.Routes)
+	secrets, routes := make(model.Secrets), model.RoutesByKey(resources.Routes)
 	parseNames(document, func(names *model.Resources) bool {
 		all := true
 		for _, route := range names.Routes {
@@ -170,16 +170,16 @@ func SecretsOf(document []byte, made *model.Resources) model.Secrets {
 			all = all && ok
 			eachSecret(route, same, func(text, _, _ string) { secrets[text] = true })
 		}
-		eachTracingSecret(names.Listener.GetTracing(), made.Listener.GetTracing(), func(text, _ string) { secrets[text] = true })
+		eachTracingSecret(names.Listener.GetTracing(), resources.Listener.GetTracing(), func(text, _ string) { secrets[text] = true })
 		return all
 	})
 	return secrets
 }
 
 // eachSecret calls yield with each secret of a route, its file name and the file's content. named is the
-// route parsed with file names as placeholders, and made is the real route or nil.
-func eachSecret(named, made *resourcev1.Route, yield func(text, file, content string)) {
-	texts := model.SentTexts(made)
+// route parsed with file names as placeholders, and actual is the real route or nil.
+func eachSecret(named, actual *resourcev1.Route, yield func(text, file, content string)) {
+	texts := model.SentTexts(actual)
 	for i, t := range model.SentTexts(named) {
 		file, ok := strings.CutPrefix(*t.Text, fileMarker)
 		if !ok || i >= len(texts) || texts[i].Key != t.Key {

@@ -70,7 +70,7 @@ func (r tcpDecoder) checkSharedPorts(routes tcpRoutes, certificates []filePair, 
 	owners, byName := make(map[[2]string]string), make(map[string]*tcpRoute)
 	for _, t := range routes {
 		byName[t.name.Value] = t
-		listener, shown := t.listener.Value, model.ShownListener(t.listener.Value)
+		listener, shown := t.listener.Value, model.ListenerDisplayName(t.listener.Value)
 		for _, host := range hostsOrAll(t.sni.Value) {
 			if other := owners[[2]string{listener, host}]; other != "" && host == "" {
 				r.Errorf(t.listener.At, "the route %s also uses this port: use a different port, or set sni", other)

@@ -178,7 +178,7 @@ func (b *Backups) Restore(ctx context.Context, r *store.Restoration) (*operatorv
 	defer b.nodes.Freeze()()
 	if restored := r.Bundle(); restored != nil {
 		for _, id := range restored.Sites() {
-			if err := cmp.Or(b.sites.Obtain(ctx, id), b.sites.Replicate(ctx, id)); err != nil {
+			if err := cmp.Or(b.sites.EnsureLocal(ctx, id), b.sites.Replicate(ctx, id)); err != nil {
 				return nil, fmt.Errorf("nothing was changed: %w", err)
 			}
 		}

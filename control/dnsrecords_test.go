@@ -42,7 +42,7 @@ func (z *zone) Replace(_ context.Context, name string, family dnsrecords.Family,
 	current := z.records[key]
 	isCurrent := func(set []netip.Addr) bool { return joinAddresses(set) == current }
 	if current != "" && !isCurrent(next.Addresses) && !slices.ContainsFunc(earlier, isCurrent) {
-		return &dnsrecords.TakenError{Name: name, Records: []string{current}}
+		return &dnsrecords.ForeignRecordError{Name: name, Records: []string{current}}
 	}
 	z.records[key] = joinAddresses(next.Addresses)
 	z.changes++

@@ -138,7 +138,7 @@ func TestTeamUsesOnlyItsOwnStoredFiles(t *testing.T) {
 	mustApply(t, c, teamDocument("shop", "v2", secret))
 	for route, want := range map[string]string{"shop/v2": "/?a=(secret)", "blog/v1": "/?a=s3cret"} { // a guess is not confirmed
 		m := &operatorv1.ExplainResponse{Revision: 2, Route: route, Forward: &operatorv1.ExplainedForward{Path: "/?a=s3cret"}}
-		if c.Revisions.HideSecrets(m); m.GetForward().GetPath() != want {
+		if c.Revisions.RedactSecrets(m); m.GetForward().GetPath() != want {
 			t.Errorf("explain for %s: got %q, want %q", route, m.GetForward().GetPath(), want)
 		}
 	}

@@ -31,11 +31,11 @@ func (n *Node) Explain(q *fleetv1.NodeCommand) *fleetv1.NodeResult {
 		s := live.serviceFor(q.GetPort(), q.GetTls())
 		if s.tls != nil && !q.GetTls() && s.hasPort(q.GetPort()) {
 			return &fleetv1.NodeResult{
-				Id: q.GetId(), Listener: model.ShownListener(s.name), Status: http.StatusBadRequest, Revision: n.Applied().GetRevision(),
+				Id: q.GetId(), Listener: model.ListenerDisplayName(s.name), Status: http.StatusBadRequest, Revision: n.Applied().GetRevision(),
 				Reason: "the proxy responds directly with 400: the listener on this port expects TLS, so the URL must begin with https://",
 			}
 		}
-		client, listener = s.port, model.ShownListener(s.name)
+		client, listener = s.port, model.ListenerDisplayName(s.name)
 	}
 	e := n.proxy.Explain(client, q.GetHead(), q.GetTls())
 	a := &fleetv1.NodeResult{

@@ -32,7 +32,7 @@ func (n *Node) explainTCP(g *Generation, q *fleetv1.NodeCommand) *fleetv1.NodeRe
 		serverName = text(string(route.CanonicalHost(make([]byte, 0, 256), []byte(headerOf(q.GetHead(), "Host")))))
 	}
 	r, pattern := s.tcp.Find(serverName)
-	a.Listener = model.ShownListener(s.name)
+	a.Listener = model.ListenerDisplayName(s.name)
 	switch {
 	case r == nil && s.tcp.ServesHTTP && !q.GetTcp():
 		return nil

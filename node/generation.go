@@ -251,7 +251,7 @@ func (g *Generation) keepsTunnel(owner any) bool {
 	}
 	if model.IsTCPKey(t.Key) {
 		r := g.tcp[t.Route]
-		return r != nil && r.Keeps(t)
+		return r != nil && r.MayStayOpen(t)
 	}
 	r := g.routeFor(t)
 	if r == nil {

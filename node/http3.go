@@ -82,7 +82,7 @@ func (h *http3Listeners) start(g, old *Generation) {
 			continue
 		}
 		h.open = append(h.open, s.http3)
-		h.logger.Info("listening for HTTP/3", "address", s.http3.Address(), "listener", model.ShownListener(s.name),
+		h.logger.Info("listening for HTTP/3", "address", s.http3.Address(), "listener", model.ListenerDisplayName(s.name),
 			"quic_server_id", fmt.Sprintf("%x", h.serverID))
 	}
 	h.failure.Store(failure)

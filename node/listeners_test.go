@@ -23,7 +23,7 @@ import (
 // addressOf returns the bound address of a listener, or "" if there is none.
 func addressOf(n *Node, listener string) string {
 	for _, l := range n.Listeners() {
-		if l.Name == model.ShownListener(listener) {
+		if l.Name == model.ListenerDisplayName(listener) {
 			return l.Listen
 		}
 	}

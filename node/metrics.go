@@ -126,7 +126,7 @@ var metrics = []metric{
 		func(s *snapshot, add addSeries) {
 			if live := s.node.live.Load(); live != nil {
 				for _, l := range live.services {
-					add(float64(l.connections()), model.ShownListener(l.name))
+					add(float64(l.connections()), model.ListenerDisplayName(l.name))
 				}
 			}
 		}},

@@ -340,7 +340,7 @@ func (n *Node) serve(g *Generation) {
 		s.port.serving.Store(s)
 		if s.bound {
 			s.port.Start()
-			n.logger.Info("listening", "address", s.port.Address(), "listener", model.ShownListener(s.name))
+			n.logger.Info("listening", "address", s.port.Address(), "listener", model.ListenerDisplayName(s.name))
 		}
 	}
 	if old != nil {

@@ -130,11 +130,11 @@ func anyUnknown(backends iter.Seq[BackendStatus]) bool {
 func (n *Node) SuspendTunnels() iter.Seq[tunnel.Suspended] { return n.tunnels.Suspend() }
 
 // Replace is called once a successor process is also accepting on the node's sockets. New tunnels are offered
-// to it; see [tunnel.Set.PassOn]. Stop then skips the shutdown delay, since clients need not move. A nil
+// to it; see [tunnel.Set.HandOver]. Stop then skips the shutdown delay, since clients need not move. A nil
 // successor undoes Replace.
 func (n *Node) Replace(successor func(tunnel.Suspended) bool) {
 	n.replaced.Store(successor != nil)
-	n.tunnels.PassOn(successor)
+	n.tunnels.HandOver(successor)
 	n.traces.Flush()
 }
 

@@ -41,7 +41,7 @@ func (n *Node) Listeners() []*fleetv1.ListenerStatus {
 	}
 	all := make([]*fleetv1.ListenerStatus, 0, len(live.services))
 	for _, s := range live.services {
-		all = append(all, &fleetv1.ListenerStatus{Name: model.ShownListener(s.name), Listen: s.port.Address(), Tls: s.tls != nil})
+		all = append(all, &fleetv1.ListenerStatus{Name: model.ListenerDisplayName(s.name), Listen: s.port.Address(), Tls: s.tls != nil})
 	}
 	return all
 }

@@ -38,7 +38,7 @@ func (g *Generation) lacksRestrictionsOf(other *Generation) func(*proxy.Route) b
 			}
 		}
 		for _, r := range other.routes {
-			if r.Restricts() && !slices.ContainsFunc(restricted[r.Key()], r.RestrictedAlike) {
+			if r.Restricts() && !slices.ContainsFunc(restricted[r.Key()], r.RestrictionsCoveredBy) {
 				lacking = append(lacking, r)
 			}
 		}
@@ -94,7 +94,7 @@ func (n *Node) PurgeSites(purges []*fleetv1.Purge) {
 	missed := purges[0].GetSequence() > done+1
 	n.files.Forget(n.live.Load().fileSources(func(r *proxy.Route) bool {
 		return missed || slices.ContainsFunc(purges, func(p *fleetv1.Purge) bool {
-			return p.GetSequence() > done && model.PurgeCovers(p, r.Name()) && r.Files().ConcernedBy(p)
+			return p.GetSequence() > done && model.PurgeCovers(p, r.Name()) && r.Files().AffectedBy(p)
 		})
 	}))
 	n.files.SetLastPurge(latest)

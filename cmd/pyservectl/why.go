@@ -36,9 +36,9 @@ Exit code 1 means that no node has a record of the request, or that no route has
 			request.Address = args[0]
 			return s.withClient(cmd, func(ctx context.Context, c *client.Conn) error {
 				if !isBackend(args[0]) {
-					return report.WhyRequest(ctx, s.output, c, args[0], cmd.OutOrStdout(), cmd.ErrOrStderr())
+					return report.PrintFailureExplanation(ctx, s.output, c, args[0], cmd.OutOrStdout(), cmd.ErrOrStderr())
 				}
-				return report.WhyBackend(ctx, s.output, c, request, cmd.OutOrStdout(), cmd.ErrOrStderr())
+				return report.PrintBackendExplanation(ctx, s.output, c, request, cmd.OutOrStdout(), cmd.ErrOrStderr())
 			})
 		},
 	}

@@ -58,7 +58,7 @@ func (r *Decoder) redirectionPairs(v syntax.Value, into *[]Redirect) {
 		case child.Node.Kind != yaml.ScalarNode || to == "":
 			r.Warnf(at, "has no effect: %s", syntax.WrongValueMessage(child.Node, "expected the redirect target, "+
 				"such as "+path+": /new"))
-		case strings.ContainsFunc(to, syntax.NotInURL) || len(to) > syntax.MaxRedirectBytes:
+		case strings.ContainsFunc(to, syntax.NeedsURLEscape) || len(to) > syntax.MaxRedirectBytes:
 			r.Warnf(at, "has no effect: %s is not a valid redirect target: expected a URL or a path without spaces",
 				visible.Quote(child.Node.Value))
 		case len(*into) == maxRedirections:

@@ -33,11 +33,11 @@ func (c Conditions) Count() int {
 }
 
 // String formats the conditions unambiguously, as in `GET,POST x-version="2" ?beta="1"`. Values may be
-// secret, so use [Conditions.Shown] for display.
+// secret, so use [Conditions.Redacted] for display.
 func (c Conditions) String() string { return strings.Join(c.texts(strconv.Quote), " ") }
 
-// Shown returns each condition with a short hash in place of its value, such as `x-version=#d4735e3a`.
-func (c Conditions) Shown() []string { return c.texts(ShortHash) }
+// Redacted returns each condition with a short hash in place of its value, such as `x-version=#d4735e3a`.
+func (c Conditions) Redacted() []string { return c.texts(ShortHash) }
 
 func ShortHash(value string) string {
 	sum := sha256.Sum256([]byte(value))

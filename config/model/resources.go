@@ -93,8 +93,8 @@ func (r *Resources) Listeners() map[string]*resourcev1.Listener {
 // HasTLS reports whether a listener terminates TLS.
 func HasTLS(l *resourcev1.Listener) bool { return l.GetCertificate() != "" || l.GetAcme() }
 
-// ShownListener returns a listener's user-facing name.
-func ShownListener(resource string) string {
+// ListenerDisplayName returns a listener's user-facing name.
+func ListenerDisplayName(resource string) string {
 	if resource == ListenerName {
 		return MainListener
 	}

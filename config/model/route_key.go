@@ -47,7 +47,7 @@ func WithListeners(conditions string, listeners []string) string {
 	}
 	shown := make([]string, len(listeners))
 	for i, name := range listeners {
-		shown[i] = ShownListener(name)
+		shown[i] = ListenerDisplayName(name)
 	}
 	return strings.TrimPrefix(conditions+" on "+strings.Join(shown, ","), " ")
 }

@@ -24,7 +24,7 @@ func (r *Resources) RouteSummaries() []*operatorv1.RouteSummary {
 		row := &operatorv1.RouteSummary{
 			Name: name, Path: route.GetPath(), Match: pathMatches[route.GetMatch()], Hosts: route.GetHosts(),
 			StripPath: route.GetStripPath(), PreserveHost: route.GetPreserveHost(), Answer: responseText(route),
-			Conditions: ConditionsOf(route).Shown(),
+			Conditions: ConditionsOf(route).Redacted(),
 		}
 		if row.Listeners = route.GetListeners(); len(row.Listeners) == 0 {
 			row.Listeners = defaults

@@ -49,8 +49,8 @@ func QuoteFile(name string) string {
 	return "the file"
 }
 
-// Unreadable returns the message for an unreadable file.
-func Unreadable(name string, err error) string {
+// UnreadableMessage returns the message for an unreadable file.
+func UnreadableMessage(name string, err error) string {
 	if e, ok := errors.AsType[*fs.PathError](err); ok {
 		err = e.Err // strip the name
 	}

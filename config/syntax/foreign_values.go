@@ -47,7 +47,7 @@ func (r *Reader) CheckForeign(v Value, template bool) {
 			r.Suspectf(v, at, "the value looks like an unfilled placeholder: "+
 				"replace it with the value, or {env: NAME} for a secret")
 		} else {
-			r.Suspectf(v, at, "%s", yamltext.Unfilled(found))
+			r.Suspectf(v, at, "%s", yamltext.PlaceholderMessage(found))
 		}
 	case v.Node.Style&yaml.DoubleQuotedStyle != 0 && strings.ContainsFunc(text, IsControl) && !strings.Contains(text, "-----BEGIN"):
 		r.Suspectf(v, at, "%s", explainControls(text))

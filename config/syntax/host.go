@@ -272,8 +272,8 @@ func (r *Reader) network(v Value) (netip.Prefix, bool) {
 	return network, true
 }
 
-// NotInHost reports whether c is invalid in a host:port.
-func NotInHost(c rune) bool {
+// InvalidInHost reports whether c is invalid in a host:port.
+func InvalidInHost(c rune) bool {
 	return c > 0x7F || !model.IsUnreserved(byte(c)) && !strings.ContainsRune(":[]", c)
 }
 

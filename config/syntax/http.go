@@ -40,8 +40,8 @@ func (r *Reader) MediaType(v Value) (string, bool) {
 	return text, true
 }
 
-// WarnOfInvisible warns about invisible or control characters in a header value.
-func (r *Reader) WarnOfInvisible(v Value, text string) {
+// WarnIfInvisible warns about invisible or control characters in a header value.
+func (r *Reader) WarnIfInvisible(v Value, text string) {
 	if !visible.Is(text) {
 		r.Warnf(v, "%s contains an invisible or control character: remove it", QuoteUnlessSecret(v, text))
 	}

@@ -60,7 +60,7 @@ func PatternAdvice(text string, regex func(string) string) string {
 	})
 	switch {
 	case unfilled.MatchString(text):
-		return yamltext.Unfilled(unfilled.FindString(text))
+		return yamltext.PlaceholderMessage(unfilled.FindString(text))
 	case trimmed != text && strings.HasPrefix(trimmed, "/"):
 		return fmt.Sprintf("%s has spaces or quotes around the path: use %s",
 			visible.Quote(text), visible.Quote(trimmed))

@@ -82,5 +82,5 @@ func (r *Reader) checkPiece(nodes []*yaml.Node) bool {
 // InPieces reports whether the routes were omitted from the YAML tree, to be parsed in chunks.
 func (r *Reader) InPieces() bool { return r.pieces != nil }
 
-// NeedsWhole reports whether the config must be parsed again as a whole. If so, all results so far are invalid.
-func (r *Reader) NeedsWhole() bool { return r.needsWhole }
+// NeedsFullParse reports whether the config must be parsed again as a whole. If so, all results so far are invalid.
+func (r *Reader) NeedsFullParse() bool { return r.needsWhole }

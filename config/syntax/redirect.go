@@ -49,7 +49,7 @@ func checkAuthority(t model.Template) error {
 			if end >= 0 {
 				host = host[:end]
 			}
-			if c := strings.IndexFunc(host, NotInHost); c >= 0 {
+			if c := strings.IndexFunc(host, InvalidInHost); c >= 0 {
 				return fmt.Errorf("%s is not valid in a host: expected https://, a host and a path",
 					visible.Quote(host[c:c+1]))
 			}
@@ -74,5 +74,5 @@ func authorityEnds(named bool) error {
 	return nil
 }
 
-// NotInURL reports whether c must be percent-encoded in a redirect target.
-func NotInURL(c rune) bool { return c <= ' ' || c >= 0x7F || c == '\\' }
+// NeedsURLEscape reports whether c must be percent-encoded in a redirect target.
+func NeedsURLEscape(c rune) bool { return c <= ' ' || c >= 0x7F || c == '\\' }

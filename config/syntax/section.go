@@ -148,7 +148,7 @@ func (s *Section[D, T]) unknown(r *Reader, name string, v Value) string {
 	return fmt.Sprintf("unknown key: use %s", visible.OneOf(here))
 }
 
-func (s *Section[D, T]) Knows(name string) bool {
+func (s *Section[D, T]) HasKey(name string) bool {
 	for i := range s.Keys {
 		if s.Keys[i].Name == name {
 			return true

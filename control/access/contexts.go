@@ -252,4 +252,4 @@ func (c *Contexts) BeginCall(ctx context.Context, peer identity.Peer) (_ context
 }
 
 // EndRevokedCalls cancels the calls of users whose certificates are revoked.
-func (c *Contexts) EndRevokedCalls() { c.calls.EndIf(c.Check) }
+func (c *Contexts) EndRevokedCalls() { c.calls.CancelIfRejected(c.Check) }

@@ -67,7 +67,7 @@ func (g *GossipKeys) Run(ctx context.Context) { g.run(ctx, g.Advance) }
 
 // Advance stores the next step of the key rotation once every member has applied the current step.
 func (g *GossipKeys) Advance(ctx context.Context) {
-	if ring := g.completed(); ring != nil {
+	if ring := g.ringIfStepApplied(); ring != nil {
 		g.advance(ctx, ring)
 	}
 }

@@ -313,9 +313,9 @@ func (r *keyRotation) run(ctx context.Context, advance func(context.Context)) {
 	}
 }
 
-// completed returns the stored ring if this is the leader and every member has applied the current step of a
+// ringIfStepApplied returns the stored ring if this is the leader and every member has applied the current step of a
 // rotation. Otherwise it returns nil.
-func (r *keyRotation) completed() *keyring.Ring {
+func (r *keyRotation) ringIfStepApplied() *keyring.Ring {
 	stored := r.stored()
 	if stored == nil || stored.Stage == keyring.Settled || !r.store.IsLeader() {
 		return nil

@@ -121,7 +121,7 @@ func (k *ReleaseKeys) Run(ctx context.Context) { k.run(ctx, k.Advance) }
 // Advance stores the next step of the key rotation once every member has applied the current step. It does
 // nothing during a config rollout, whose release may be signed with the old key.
 func (k *ReleaseKeys) Advance(ctx context.Context) {
-	ring := k.completed()
+	ring := k.ringIfStepApplied()
 	if ring == nil {
 		k.allAppliedAt = time.Time{}
 		return

@@ -157,7 +157,7 @@ const padInterval = 5 * time.Second
 // step. After the final step it pads the Raft log, so that all replicas can drop the entries encrypted with the
 // old key.
 func (k *SealKeys) advanceRotation(ctx context.Context) {
-	if ring := k.completed(); ring != nil {
+	if ring := k.ringIfStepApplied(); ring != nil {
 		if k.advance(ctx, ring) {
 			k.padded = time.Time{}
 		}

@@ -214,7 +214,7 @@ func (i interceptor) stream(
 		}
 	}
 	if longRunning[info.FullMethod] {
-		watching, stop := i.untilOtherLeads(ctx)
+		watching, stop := i.withCancelOnLeaderChange(ctx)
 		defer stop()
 		ctx = watching
 	}

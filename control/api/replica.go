@@ -52,7 +52,7 @@ func (r *replica) Announce(ctx context.Context, m *replicav1.AnnounceRequest) (*
 func (r *replica) ListVerdicts(
 	_ *replicav1.ListVerdictsRequest, stream grpc.ServerStreamingServer[replicav1.ListVerdictsResponse],
 ) error {
-	return sendRows(r.control.Backends.OwnVerdicts(), func(part []*replicav1.NodeVerdict) error {
+	return sendRows(r.control.Backends.LocalVerdicts(), func(part []*replicav1.NodeVerdict) error {
 		return stream.Send(&replicav1.ListVerdictsResponse{Verdicts: part})
 	})
 }

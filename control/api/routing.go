@@ -124,10 +124,10 @@ var longRunning = map[string]bool{
 	operatorv1.Operator_WatchEvents_FullMethodName: true,
 }
 
-// untilOtherLeads returns a context for a long-running call served locally. The context is canceled once another
+// withCancelOnLeaderChange returns a context for a long-running call served locally. The context is canceled once another
 // control node is the leader and is reachable, so that the client retries on the leader, which sees all nodes.
 // The caller must call stop.
-func (i interceptor) untilOtherLeads(ctx context.Context) (_ context.Context, stop func()) {
+func (i interceptor) withCancelOnLeaderChange(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, end := context.WithCancelCause(ctx)
 	go func() {
 		ticker := time.NewTicker(time.Second) // the store does not signal every leader change

@@ -65,7 +65,7 @@ func (s *siteService) Copy(m *sitev1.FetchRequest, stream sitev1.Sites_CopyServe
 }
 
 func (s *siteService) Replicate(ctx context.Context, m *sitev1.ReplicateRequest) (*sitev1.ReplicateResponse, error) {
-	return &sitev1.ReplicateResponse{}, s.control.Sites.Obtain(ctx, website.ID(m.GetSite()))
+	return &sitev1.ReplicateResponse{}, s.control.Sites.EnsureLocal(ctx, website.ID(m.GetSite()))
 }
 
 // Sites implements [sites.Peers].

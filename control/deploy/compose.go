@@ -184,7 +184,7 @@ func (r *Rollouts) acquire(
 		release()
 		number := r.waves.Latest().GetRevision().GetRelease().GetRevision()
 		emit(&operatorv1.ApplyEvent{Event: &operatorv1.ApplyEvent_WaitingFor{WaitingFor: number}})
-		for changed := r.store.Changed(); mustWait() && r.leadership.DirectsNodes(); changed = r.store.Changed() {
+		for changed := r.store.Changed(); mustWait() && r.leadership.IsLeaderOrStandalone(); changed = r.store.Changed() {
 			select {
 			case <-changed:
 			case <-time.After(followInterval):

@@ -38,7 +38,7 @@ func (e *Epochs) NewestServed() *fleetv1.Release {
 	var newest *fleetv1.Release
 	keys := e.ca.PublicReleaseKeys()
 	for _, n := range e.fleet.Nodes() {
-		if newest != nil && !n.Ahead(newest) || n.Applied == nil {
+		if newest != nil && !n.IsNewerThan(newest) || n.Applied == nil {
 			continue
 		}
 		if _, err := bundle.VerifyRelease(keys, n.Applied); err == nil {
@@ -151,7 +151,7 @@ func (e *Epochs) servedTooNew() bool {
 	if target := e.fleet.Target(); target != nil && !fleet.Newer(served, target.Release) {
 		return false // our own unrecorded rollback, whose epoch is about to be stored
 	}
-	later := store.BeganLater(served.GetEpoch(), active.Release.GetEpoch())
+	later := store.EpochBeganLater(served.GetEpoch(), active.Release.GetEpoch())
 	return !later || served.GetEpoch() >= store.EpochAt(e.options.Now())
 }
 

@@ -172,10 +172,10 @@ func (o *OutOfService) UndrainBackend(ctx context.Context, address, author strin
 func (o *OutOfService) BeginMaintenance(
 	ctx context.Context, m *operatorv1.BeginMaintenanceRequest, author string,
 ) (*operatorv1.BeginMaintenanceResponse, error) {
-	lasts := m.GetLasts().AsDuration()
-	if lasts <= 0 || lasts > maxMaintenance {
+	duration := m.GetLasts().AsDuration()
+	if duration <= 0 || duration > maxMaintenance {
 		return nil, fmt.Errorf("%w: maintenance duration must be at most %s, got %s",
-			store.ErrInvalid, maxMaintenance, lasts)
+			store.ErrInvalid, maxMaintenance, duration)
 	}
 	allow, err := networks(m.GetAllow())
 	if err != nil {
@@ -194,7 +194,7 @@ func (o *OutOfService) BeginMaintenance(
 		return nil, err
 	}
 	now := o.now()
-	until := timestamppb.New(now.Add(lasts))
+	until := timestamppb.New(now.Add(duration))
 	for _, part := range o.revisions.partsOf(m.GetRoute()) {
 		closed := &fleetv1.Maintenance{Route: part, Author: author, Since: timestamppb.New(now), Until: until, Allow: allow}
 		if err := o.put(audit.WithoutNote(ctx), MaintenancePrefix+part, closed); err != nil {

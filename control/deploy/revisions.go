@@ -267,8 +267,8 @@ func (r *Revisions) addsSecrets(next *model.Resources) bool {
 	return err == nil && !active.Secrets.Cover(next.Secrets)
 }
 
-// HideSecrets redacts secrets from a node's explain response. Nodes do not know which values are secret.
-func (r *Revisions) HideSecrets(m *operatorv1.ExplainResponse) {
+// RedactSecrets redacts secrets from a node's explain response. Nodes do not know which values are secret.
+func (r *Revisions) RedactSecrets(m *operatorv1.ExplainResponse) {
 	secrets, err := r.secretsOf(m.GetRevision(), m.GetRoute())
 	if err != nil { // the revision is lost or pruned, so any value may be secret
 		m.Policies = nil

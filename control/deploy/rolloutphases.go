@@ -299,7 +299,7 @@ func (r *Rollouts) observe(
 			return fleet.ErrClosed
 		default:
 		}
-		if !r.leadership.DirectsNodes() {
+		if !r.leadership.IsLeaderOrStandalone() {
 			return r.leadership.NotLeaderError()
 		}
 		if plan.Next() != rollout.Wait {

@@ -273,7 +273,7 @@ func (r *Rollouts) abortWaves(
 	if _, err := r.waves.ChangeFor(ctx, team, operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT, o.GetRequestId()); err != nil {
 		return nil, err
 	}
-	if !r.leadership.DirectsNodes() {
+	if !r.leadership.IsLeaderOrStandalone() {
 		return nil, replication.ErrNotLeader // the client retries against the next leader
 	}
 	result, err := r.confirmActive(ctx, o, emit)

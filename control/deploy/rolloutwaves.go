@@ -116,7 +116,7 @@ func (r *Rollouts) followWaves(
 		case o.GetDetach(), o.GetStrategy() == operatorv1.RolloutStrategy_ROLLOUT_STRATEGY_UNSPECIFIED:
 			// Older clients send no strategy and would time out waiting for a wave rollout, so detach them too.
 			return r.result(operatorv1.ApplyOutcome_APPLY_OUTCOME_DETACHED, ""), nil
-		case !r.leadership.DirectsNodes():
+		case !r.leadership.IsLeaderOrStandalone():
 			return nil, r.leadership.NotLeaderError()
 		}
 		select {

@@ -44,7 +44,7 @@ func newSiteRollout(m *sites.Manager, f *fleet.Fleet, active *store.Snapshot, ta
 // secure makes the new sites available to nodes and, except in a dry run, replicates them.
 func (s siteRollout) secure(ctx context.Context, dryRun bool) error {
 	for _, id := range s.added {
-		if err := s.manager.Obtain(ctx, id); err != nil {
+		if err := s.manager.EnsureLocal(ctx, id); err != nil {
 			return fmt.Errorf("site files are no longer stored; reapply the config to upload them (%w)", err)
 		}
 		if dryRun {
@@ -80,7 +80,7 @@ func (r *Rollouts) RenewSites(ctx context.Context) {
 			return
 		}
 		staged := r.waves.StagedBundle()
-		if staged == nil || !r.leadership.DirectsNodes() || len(staged.Sites()) == 0 {
+		if staged == nil || !r.leadership.IsLeaderOrStandalone() || len(staged.Sites()) == 0 {
 			continue
 		}
 		var nodes []string

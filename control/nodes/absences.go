@@ -13,10 +13,10 @@ import (
 const (
 	// absenceInterval is the interval at which the leader checks for absent nodes.
 	absenceInterval = time.Second
-	// storedAbsence is the minimum absence after which a node's disconnect time is persisted, so that a new
+	// persistDisconnectAfter is the minimum absence after which a node's disconnect time is persisted, so that a new
 	// leader does not restart the Options.ForgetAfter period. Shorter absences are not persisted because a
 	// network failure drops all streams at once.
-	storedAbsence = time.Minute
+	persistDisconnectAfter = time.Minute
 	// ephemeralAbsence is the grace period before an ephemeral node that disconnected without leaving is
 	// unregistered. Gossip takes up to 11 s to detect a dead node.
 	ephemeralAbsence = 10 * time.Second
@@ -61,7 +61,7 @@ func (n *Registry) RecordAbsences(ctx context.Context) {
 			}
 			continue
 		case known.DisconnectedSince.IsZero() &&
-			n.options.Now().Sub(n.presence.DisconnectedSince(node)) > min(storedAbsence, n.options.ForgetAfter/4):
+			n.options.Now().Sub(n.presence.DisconnectedSince(node)) > min(persistDisconnectAfter, n.options.ForgetAfter/4):
 			next.DisconnectedSince = n.presence.DisconnectedSince(node)
 		}
 		if next == known {

@@ -77,13 +77,13 @@ func (n *Registry) voucher(peer identity.Peer) []byte {
 }
 
 // EndRevokedStreams ends the streams of nodes that are no longer registered, or registered with another key.
-func (n *Registry) EndRevokedStreams() { n.streams.EndIf(n.CheckRegistered) }
+func (n *Registry) EndRevokedStreams() { n.streams.CancelIfRejected(n.CheckRegistered) }
 
 // EndStreamsIfStalled makes the local nodes fail over while this control node cannot store the leader's
 // writes.
 func (n *Registry) EndStreamsIfStalled() {
 	if n.leadership.Stalled() {
-		n.streams.EndIf(func(identity.Peer) error { return ErrCannotFollow })
+		n.streams.CancelIfRejected(func(identity.Peer) error { return ErrCannotFollow })
 	}
 }
 

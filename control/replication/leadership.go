@@ -52,9 +52,9 @@ func (l *Leadership) IsStandalone() bool {
 	return !l.Replicated() && slices.Equal(l.store.Replica.Voters(), []string{l.store.Replica.ID()})
 }
 
-// DirectsNodes reports whether this control node decides which config the nodes serve. It may still be unable
+// IsLeaderOrStandalone reports whether this control node decides which config the nodes serve. It may still be unable
 // to write.
-func (l *Leadership) DirectsNodes() bool { return l.store.IsLeader() || l.IsStandalone() }
+func (l *Leadership) IsLeaderOrStandalone() bool { return l.store.IsLeader() || l.IsStandalone() }
 
 // IsFollower reports whether this control node is a follower, and so knows only its own nodes' state.
 func (l *Leadership) IsFollower() bool { return l.Replicated() && !l.store.IsLeader() }

@@ -29,7 +29,7 @@ func (m *Manager) WriteArchive(ctx context.Context, to io.Writer) error {
 	ids := m.required()
 	var usage sitestore.Usage
 	for _, id := range ids {
-		if err := m.Obtain(ctx, id); err != nil {
+		if err := m.EnsureLocal(ctx, id); err != nil {
 			return fmt.Errorf("back up active sites: %w", err)
 		}
 		if list := m.Manifest(id); list != nil {

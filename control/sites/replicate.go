@@ -25,9 +25,9 @@ func (m *Manager) others() []store.Server {
 		func(s store.Server) bool { return s.Name == m.options.Name })
 }
 
-// Obtain ensures that this control node has all of a site's files, and leases the site to protect it from
+// EnsureLocal ensures that this control node has all of a site's files, and leases the site to protect it from
 // garbage collection.
-func (m *Manager) Obtain(ctx context.Context, id site.ID) error {
+func (m *Manager) EnsureLocal(ctx context.Context, id site.ID) error {
 	if !id.Valid() {
 		return sitestore.ErrNotFound
 	}

@@ -227,7 +227,7 @@ func (m *Manager) Manifest(id site.ID) *site.Manifest {
 // ServeNode sends files to a node. If necessary, it first copies the site from another control node.
 func (m *Manager) ServeNode(ctx context.Context, request *sitev1.FetchRequest, stream sitev1.Sites_FetchServer) error {
 	if id := site.ID(request.GetSite()); !m.files.Contains(id) {
-		if err := m.Obtain(ctx, id); err != nil {
+		if err := m.EnsureLocal(ctx, id); err != nil {
 			return err
 		}
 	}

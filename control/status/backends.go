@@ -89,8 +89,8 @@ func (s *Backends) appendUnconfigured(rows []*operatorv1.BackendSummary) []*oper
 	return rows
 }
 
-// OwnVerdicts returns the backend states reported by the local nodes.
-func (s *Backends) OwnVerdicts() []*replicav1.NodeVerdict {
+// LocalVerdicts returns the backend states reported by the local nodes.
+func (s *Backends) LocalVerdicts() []*replicav1.NodeVerdict {
 	var out []*replicav1.NodeVerdict
 	for _, verdicts := range s.fleet.Verdicts() {
 		for _, v := range verdicts {

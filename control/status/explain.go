@@ -57,7 +57,7 @@ func (q *Queries) Explain(ctx context.Context, m *operatorv1.ExplainRequest) (*o
 			fmt.Sprintf("revision %d is being rolled out in waves, so other nodes may respond differently",
 				r.GetRevision().GetRelease().GetRevision()))
 	}
-	q.revisions.HideSecrets(response)
+	q.revisions.RedactSecrets(response)
 	return response, nil
 }
 

@@ -236,7 +236,7 @@ func nodeState(n fleet.Node, active *store.Snapshot) (state, note string) {
 			n.Applied.GetRevision(), n.Applied.GetEpoch())
 	case n.Refused != 0:
 		return "ready", fmt.Sprintf("refused revision %d, which no node serves: %s", n.Refused, n.Reason())
-	case behind && n.Ahead(active.Release):
+	case behind && n.IsNewerThan(active.Release):
 		return "ready", fmt.Sprintf("still serving revision %d of epoch %d: "+
 			"the control node has lost the revisions after %d; restore a newer backup or apply a config",
 			n.Applied.GetRevision(), n.Applied.GetEpoch(), active.Number)

@@ -227,7 +227,7 @@ func (s *Store) ReadBackup(cluster string, from io.ReadSeeker, size int64, keys 
 		}
 	}
 	sealed, err := seal.newReader(r)
-	if errors.Is(err, errOtherKey) {
+	if errors.Is(err, errKeyMismatch) {
 		return nil, ErrBackupKey
 	}
 	if err != nil {

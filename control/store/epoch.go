@@ -34,8 +34,8 @@ func EpochAfter(known uint64, now time.Time) uint64 {
 	return max(EpochAt(now), known+1) + rand.Uint64N(epochsPerSecond)
 }
 
-// BeganLater reports whether epoch a began in a later second than b.
-func BeganLater(a, b uint64) bool { return a/epochsPerSecond > b/epochsPerSecond }
+// EpochBeganLater reports whether epoch a began in a later second than b.
+func EpochBeganLater(a, b uint64) bool { return a/epochsPerSecond > b/epochsPerSecond }
 
 // RaiseEpoch starts a new epoch, calling sign to re-sign the active release. Nodes accept a higher epoch
 // regardless of the revision they serve. Use [EpochAfter] to choose the epoch.

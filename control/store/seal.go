@@ -76,8 +76,8 @@ func (k *sealer) isCurrent(data []byte) bool {
 	return len(data) >= sealedHead && bytes.Equal(data[1:sealedHead], k.current().id)
 }
 
-// errOtherKey is distinct from errCorrupt because restoring data without its key is an easy mistake to make.
-var errOtherKey = errors.New("data is corrupt or does not match identity/seal.key; restore both from the same backup")
+// errKeyMismatch is distinct from errCorrupt because restoring data without its key is an easy mistake to make.
+var errKeyMismatch = errors.New("data is corrupt or does not match identity/seal.key; restore both from the same backup")
 
 // keyOf validates the header of encrypted data and returns the key that the data was encrypted with.
 func (k *sealer) keyOf(head []byte) (*sealKey, error) {
@@ -92,7 +92,7 @@ func (k *sealer) keyOf(head []byte) (*sealKey, error) {
 			return key, nil
 		}
 	}
-	return nil, errOtherKey
+	return nil, errKeyMismatch
 }
 
 // sealKey encrypts and authenticates with AES-256-GCM.

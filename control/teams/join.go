@@ -112,7 +112,7 @@ func (j *joiner) warnOfTCPRoutes(r *model.Resources) {
 			for _, l := range shared {
 				if tcp := j.tcp.Route(l, host); tcp != "" && (model.HasTLS(all[l]) || j.tcp.Route(l, "") != "") {
 					j.warnf(name, "the cluster's TCP route %q intercepts connections for %s on listener %s",
-						tcp, host, model.ShownListener(l))
+						tcp, host, model.ListenerDisplayName(l))
 				}
 			}
 		}

@@ -16,7 +16,7 @@ import (
 
 var (
 	// ErrNotFound is returned for an unknown team.
-	ErrNotFound = errors.New("see pyservectl get teams")
+	ErrNotFound = errors.New("not found")
 	// ErrRefused is returned when a change to a team conflicts with the cluster's state.
 	ErrRefused = errors.New("nothing was changed")
 	// ErrOutsideGrant is returned when a call refers to an object that the team does not own.
@@ -43,7 +43,7 @@ type Registry struct{ Store *store.Store }
 func (r Registry) Get(name string) (Team, error) {
 	value := r.Store.Entry(store.TeamPrefix + name)
 	if value == nil {
-		return Team{}, fmt.Errorf("team %.80q not found; %w", name, ErrNotFound)
+		return Team{}, fmt.Errorf("team %.80q %w; see pyservectl get teams", name, ErrNotFound)
 	}
 	return decodeTeam(name, value)
 }

@@ -83,7 +83,7 @@ func TestWebSocketNeedsPassword(t *testing.T) {
 	}
 	name, value, _ := strings.Cut(annsLogin, ": ")
 	c, _ := Dial(t, new(websocket.Dialer), "ws://"+p.Address+"/ws", http.Header{name: {value}})
-	Talk(t, c)
+	CheckWebSocketEcho(t, c)
 }
 
 func TestGRPCCallIsRejectedWithGRPCStatus(t *testing.T) {

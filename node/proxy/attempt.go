@@ -159,7 +159,7 @@ func (fw *forwarder) sendOnce(b *upstream.Backend) *Failure {
 		if f.Class == ClassUpstreamBefore && !late {
 			b.CountFailure()
 		}
-		if !late || !kept || !idempotent(fw.Request.Method) && !f.refused || fw.route.retries.Forbids() {
+		if !late || !kept || !idempotent(fw.Request.Method) && !f.refused || fw.route.retries.ForbidsRetries() {
 			return f
 		}
 		fw.closeBackend()

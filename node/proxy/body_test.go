@@ -178,7 +178,7 @@ func TestInvalidTrailersAreRejected(t *testing.T) {
 			continue // accepted in a response
 		}
 		// The same trailer in a response.
-		p = Start(t, RootSite(Answering(t,
+		p = Start(t, RootSite(CannedBackend(t,
 			"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n"+trailer+"\r\n\r\n").Port()))
 		w = Connect(t, p)
 		w.Send(RawGet("/"))
@@ -214,7 +214,7 @@ func TestHTTP10KeepAlive(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, RootSite(Answering(t, c.response).Port()))
+			p := Start(t, RootSite(CannedBackend(t, c.response).Port()))
 			w := Connect(t, p)
 			request := "GET / HTTP/1.0\r\n" + c.request + "\r\n"
 			w.Send(request)
@@ -244,7 +244,7 @@ func TestHTTP10KeepAlive(t *testing.T) {
 
 func TestBodyUntilCloseIsForwardedInChunks(t *testing.T) {
 	for _, body := range []string{"", "a", strings.Repeat("b", 100<<10)} {
-		p := Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\n\r\n"+body).Port()))
+		p := Start(t, RootSite(CannedBackend(t, "HTTP/1.1 200 OK\r\n\r\n"+body).Port()))
 		w := Connect(t, p)
 		for range 2 {
 			w.Send(RawGet("/"))

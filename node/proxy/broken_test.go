@@ -55,7 +55,7 @@ func TestTruncatedResponseNeverLooksComplete(t *testing.T) {
 					io.WriteString(w, a.head)
 					<-received // the client has the head, so the proxy cannot send a 502
 					io.WriteString(w, a.part)
-					BreakOff(w, a.reset)
+					AbortConn(w, a.reset)
 				})
 				s := Settings{}
 				if c.tls {
@@ -331,7 +331,7 @@ func TestHeadSizeLimit(t *testing.T) {
 	}
 	for _, c := range []struct{ size, status int }{{http1.MaxHead, 200}, {http1.MaxHead + 1, 502}} {
 		head := filled("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n", c.size)
-		p := Start(t, RootSite(Answering(t, head+"abc").Port()))
+		p := Start(t, RootSite(CannedBackend(t, head+"abc").Port()))
 		w := Connect(t, p)
 		for range 2 {
 			w.Send(RawGet("/"))

@@ -71,7 +71,7 @@ func (x *Exchange) sendCached(r *filter.Response) *Failure {
 		r.Header.Buf = fw.selection.AppendCookie(r.Header.Buf, r.Header.Buf, fw.attempt.backend, x.client.HTTPS(), x.cookies)
 	}
 	if !r.Streamed { // a filter has replaced the body
-		if err := x.downstream.SendOwn(r.Status, r.Header.Buf, r.Body); err != nil {
+		if err := x.downstream.SendLocalResponse(r.Status, r.Header.Buf, r.Body); err != nil {
 			return x.WriteFailure(err)
 		}
 		return nil
@@ -85,7 +85,7 @@ func (x *Exchange) sendCached(r *filter.Response) *Failure {
 	b.fw, b.response = fw, r
 	b.in.Reset()
 	b.reason = append(b.reason[:0], http.StatusText(r.Status)...)
-	x.streamed = Response{Reason: b.reason, Dated: r.Header.Has("date"), Body: b}
+	x.streamed = Response{Reason: b.reason, HasDate: r.Header.Has("date"), Body: b}
 	if x.Request.Method == http1.HEAD || r.Status == http.StatusNoContent || r.Status == http.StatusNotModified {
 		b.in.Expect(0)
 		return x.stream(r, &x.streamed)

@@ -108,7 +108,7 @@ func TestExpectationWithoutABodyIsRemoved(t *testing.T) {
 func TestInterimResponsesAreLimited(t *testing.T) {
 	hints := "HTTP/1.1 103 Early Hints\r\nLink: <" + strings.Repeat("x", 1000) + ">\r\n\r\n"
 	for _, c := range []struct{ count, status int }{{proxy.MaxInterims, 200}, {proxy.MaxInterims + 1, 502}} {
-		b := Answering(t, strings.Repeat(hints, c.count)+Sized("final"))
+		b := CannedBackend(t, strings.Repeat(hints, c.count)+Sized("final"))
 		p := Start(t, RootSite(b.Port()))
 		w := Connect(t, p)
 		w.Send(RawGet("/"))
@@ -122,7 +122,7 @@ func TestInterimResponsesAreLimited(t *testing.T) {
 }
 
 func TestHTTP10ClientGetsNoInterimResponse(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\n"+Sized("final"))
+	b := CannedBackend(t, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\n\r\n"+Sized("final"))
 	p := Start(t, RootSite(b.Port()))
 	response := p.RoundTrip(t, "POST / HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\nabc")
 	if !strings.HasPrefix(response, "HTTP/1.1 200 ") || !strings.HasSuffix(response, "\r\n\r\nfinal") {

@@ -32,7 +32,7 @@ type declines struct {
 // repeatDeclined handles a sendOnce failure. It returns nil if the request should be resent to the same
 // backend, and the attempt's failure otherwise.
 func (fw *forwarder) repeatDeclined(f *Failure) *Failure {
-	if !f.unsent || !errors.Is(f.Err, http2.ErrDeclined) || fw.route.retries.Forbids() || !fw.canRepeat(f) ||
+	if !f.unsent || !errors.Is(f.Err, http2.ErrDeclined) || fw.route.retries.ForbidsRetries() || !fw.canRepeat(f) ||
 		!fw.prepareRetry(f) {
 		return f
 	}

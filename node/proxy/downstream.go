@@ -45,8 +45,8 @@ type Downstream interface {
 	SendInterim(status int, reason, header []byte) error
 	// SendResponse sends a streamed final response.
 	SendResponse(*Response) *Failure
-	// SendOwn sends a final response whose body is in memory.
-	SendOwn(status int, header, body []byte) error
+	// SendLocalResponse sends a final response whose body is in memory.
+	SendLocalResponse(status int, header, body []byte) error
 	// StartTunnel sends the backend's 101 and hands both connections to a tunnel.
 	StartTunnel(*Response) *Failure
 	// ContinueUpload is called after SendResponse if the client is still sending its body. It returns the

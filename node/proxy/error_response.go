@@ -59,7 +59,7 @@ func (x *Exchange) sendError(f *Failure) error {
 	if f := x.filterResponse(r); f != nil {
 		return f.Err
 	}
-	err := x.downstream.SendOwn(sent, h.Buf, r.Body)
+	err := x.downstream.SendLocalResponse(sent, h.Buf, r.Body)
 	x.result.status = r.Status // for logs and metrics
 	return err
 }

@@ -124,7 +124,7 @@ type explained struct {
 
 func (q *explained) Version() string { return "1.1" }
 
-func (q *explained) SendOwn(status int, fields, _ []byte) error {
+func (q *explained) SendLocalResponse(status int, fields, _ []byte) error {
 	q.fields = string(fields)
 	q.x.BeginResponse(status)
 	return nil
@@ -222,7 +222,7 @@ func (e *Explanation) selectBackend(x *Exchange) *Failure {
 	if first == nil {
 		return unavailable(selection.ErrNoBackend)
 	}
-	e.Backend, e.Part, e.Stuck = first.Address(), x.backend.selection.Part(), stuck
+	e.Backend, e.Part, e.Stuck = first.Address(), x.backend.selection.PartIndex(), stuck
 	e.StrangeHost = x.backend.translate.foreignHost(first)
 	if err := x.backend.buildHead(first); err != nil {
 		return HeadFailure(err)

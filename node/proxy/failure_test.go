@@ -218,8 +218,8 @@ func TestInvalidRequestBodyIsAClientFailure(t *testing.T) {
 
 func TestErrorResponsesDoNotRevealTheBackend(t *testing.T) {
 	ports := []uint32{
-		ClosedPort(t), Answering(t, "").Port(), Answering(t, "junk\r\n\r\n").Port(),
-		Answering(t, "HTTP/1.1 999999 x\r\n\r\n").Port(),
+		ClosedPort(t), CannedBackend(t, "").Port(), CannedBackend(t, "junk\r\n\r\n").Port(),
+		CannedBackend(t, "HTTP/1.1 999999 x\r\n\r\n").Port(),
 	}
 	for _, port := range ports {
 		for _, accept := range []string{"*/*", "application/json", "text/html"} {

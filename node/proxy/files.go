@@ -48,8 +48,8 @@ func (r *Route) Files() *files.Source { return r.files }
 // Restricts reports whether the route rejects some clients.
 func (r *Route) Restricts() bool { return r.restricts() }
 
-// RestrictedAlike reports whether other has every kind of restriction that r has, on the same listeners.
-func (r *Route) RestrictedAlike(other *Route) bool {
+// RestrictionsCoveredBy reports whether other has every kind of restriction that r has, on the same listeners.
+func (r *Route) RestrictionsCoveredBy(other *Route) bool {
 	return slices.Equal(r.listeners, other.listeners) && (other.refuses() || !r.refuses() &&
 		(r.access.Auth == nil || other.access.Auth != nil) && (r.access.Addresses == nil || other.access.Addresses != nil))
 }

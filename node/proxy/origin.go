@@ -32,8 +32,8 @@ func (o *origin) Part() int {
 	return o.part
 }
 
-func (o *origin) Personal() bool {
-	return o.x.backend.attempt.private || o.x.backend.selection.Part() != o.part
+func (o *origin) IsClientSpecific() bool {
+	return o.x.backend.attempt.private || o.x.backend.selection.PartIndex() != o.part
 }
 
 func (o *origin) AppendHeader(dst []byte) ([]byte, error) {

@@ -15,7 +15,7 @@ func (t *Table) find(host, path []byte, r route.Request, method []byte) (*Route,
 	if method == nil {
 		return t.Routes.Lookup(host, path, r)
 	}
-	actual := cors.Actual{Request: r, Method: method}
+	actual := cors.ActualRequest{Request: r, Method: method}
 	found, ok, err := t.Routes.Lookup(host, path, actual)
 	if err != nil {
 		return nil, false, err
@@ -39,7 +39,7 @@ func (t *Table) find(host, path []byte, r route.Request, method []byte) (*Route,
 // compared returns the request against which the route's conditions were evaluated.
 func (x *Exchange) compared() route.Request {
 	if method := cors.Announced(&x.Request); method != nil && x.route != nil && x.route.cors != nil {
-		return cors.Actual{Request: &x.Request, Method: method}
+		return cors.ActualRequest{Request: &x.Request, Method: method}
 	}
 	return &x.Request
 }

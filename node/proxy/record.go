@@ -34,7 +34,7 @@ func (rec *recorder) logAccess(took time.Duration, grpcStatus int) {
 		Sent:  rec.result.sent,
 		Took:  took, UpstreamTook: rec.result.upstreamTook, Route: rec.routeName(), RequestID: rec.client.RequestID,
 		UserAgent: r.Get(http1.UserAgent), Referer: rec.loggable(r.Get(http1.Referer)), User: rec.ctx.User,
-		Class: string(rec.result.class), Retries: max(rec.backend.attempt.number-1, 0), Part: rec.backend.selection.Part(),
+		Class: string(rec.result.class), Retries: max(rec.backend.attempt.number-1, 0), Part: rec.backend.selection.PartIndex(),
 	}
 	if rec.backend.attempt.backend != nil {
 		rec.entry.Backend, rec.entry.Endpoint = rec.backend.attempt.backend.Address(), rec.backend.attempt.backend.Endpoint()
@@ -43,7 +43,7 @@ func (rec *recorder) logAccess(took time.Duration, grpcStatus int) {
 		rec.entry.GRPCStatus = model.GRPCStatuses[grpcStatus]
 	}
 	if rec.table != nil {
-		rec.entry.Listener = model.ShownListener(rec.table.Listener)
+		rec.entry.Listener = model.ListenerDisplayName(rec.table.Listener)
 	}
 	if rec.ctx.Trace != nil {
 		rec.entry.TraceID = rec.ctx.Trace.TraceID()

@@ -116,7 +116,7 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 		*body = readerBody{reader: r.Reader, in: &x.backend.in}
 		body.in.Reset()
 		x.streamed = Response{
-			Reason: append(body.reason[:0], http.StatusText(r.Status)...), Dated: r.Header.Has("date"), Body: body,
+			Reason: append(body.reason[:0], http.StatusText(r.Status)...), HasDate: r.Header.Has("date"), Body: body,
 		}
 		if x.Request.Method == http1.HEAD {
 			body.in.Expect(0)
@@ -128,7 +128,7 @@ func (x *Exchange) respond(r *filter.Response) *Failure {
 		}
 		return x.stream(r, &x.streamed)
 	}
-	if err := x.downstream.SendOwn(r.Status, r.Header.Buf, r.Body); err != nil {
+	if err := x.downstream.SendLocalResponse(r.Status, r.Header.Buf, r.Body); err != nil {
 		return &Failure{Class: ClassClient, Err: err}
 	}
 	return nil
@@ -145,10 +145,10 @@ func failureOf(r *filter.Response) *Failure {
 
 // Response is a streamed response, ready for a front end to send.
 type Response struct {
-	Status int
-	Reason []byte
-	Header []byte // lines in wire format, without hop-by-hop headers
-	Dated  bool   // Header includes Date
+	Status  int
+	Reason  []byte
+	Header  []byte // lines in wire format, without hop-by-hop headers
+	HasDate bool   // Header includes Date
 	// Framing describes the bytes in the body's buffer. With http1.Length, Header includes Content-Length.
 	Framing http1.Framing
 	Body    Body
@@ -185,13 +185,13 @@ func (x *Exchange) relayResponse(r *filter.Response) *Failure {
 		x.client.HTTPS(), x.cookies)
 	if !r.Streamed { // a filter has replaced the body
 		x.backend.in.Discard()
-		if err := x.downstream.SendOwn(r.Status, r.Header.Buf, r.Body); err != nil {
+		if err := x.downstream.SendLocalResponse(r.Status, r.Header.Buf, r.Body); err != nil {
 			return x.WriteFailure(err)
 		}
 		return nil
 	}
 	x.streamed = Response{
-		Status: r.Status, Reason: a.ReasonPhrase(), Header: r.Header.Buf, Dated: forwardsDate(a), Framing: a.Framing,
+		Status: r.Status, Reason: a.ReasonPhrase(), Header: r.Header.Buf, HasDate: forwardsDate(a), Framing: a.Framing,
 		Body: &x.backend, Upstream: a,
 	}
 	if r.Status == http.StatusSwitchingProtocols {

@@ -24,7 +24,7 @@ import (
 
 func TestResponseIsForwardedUnchanged(t *testing.T) {
 	body := "\x1f\x8b not really gzip"
-	b := Answering(t,
+	b := CannedBackend(t,
 		"HTTP/1.1 203 Whatever\r\nDate: Mon, 01 Jan 2001 00:00:00 GMT\r\nServer: theirs\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n"+
 			"Content-Encoding: gzip\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=1\r\n"+
 			fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body))
@@ -45,7 +45,7 @@ func TestResponseIsForwardedUnchanged(t *testing.T) {
 }
 
 func TestProxyAddsNoContentType(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 200 OK\r\nContent-Length: 13\r\n\r\n<html></html>")
+	b := CannedBackend(t, "HTTP/1.1 200 OK\r\nContent-Length: 13\r\n\r\n<html></html>")
 	p := Start(t, RootSite(b.Port()))
 	answer := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if strings.Contains(answer, "Content-Type") || strings.Contains(answer, "X-Request-Id") {
@@ -61,7 +61,7 @@ func TestResponsesWithoutBody(t *testing.T) {
 		{"GET", "HTTP/1.1 304 Not Modified\r\nEtag: \"x\"\r\n\r\n", "Etag: \"x\""},
 		{"GET", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "Content-Length: 0"},
 	} {
-		b := Answering(t, c.answer)
+		b := CannedBackend(t, c.answer)
 		p := Start(t, RootSite(b.Port()))
 		answer := p.RoundTrip(t, c.method+" / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		head, body, ok := strings.Cut(answer, "\r\n\r\n")
@@ -75,7 +75,7 @@ func TestResponsesWithoutBody(t *testing.T) {
 }
 
 func TestChunkedResponse(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n")
+	b := CannedBackend(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n")
 	p := Start(t, RootSite(b.Port()))
 	answer := p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if !strings.Contains(answer, "Transfer-Encoding: chunked") || !strings.HasSuffix(answer, "3\r\nabc\r\n0\r\n\r\n") {
@@ -117,7 +117,7 @@ func TestTrailersAreForwardedInBothDirections(t *testing.T) {
 }
 
 func TestInterimResponsesAreForwarded(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\nConnection: X-Hop\r\nX-Hop: 1\r\n\r\n"+
+	b := CannedBackend(t, "HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\nConnection: X-Hop\r\nX-Hop: 1\r\n\r\n"+
 		"HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\nX-Final: 1\r\n\r\nok")
 	p := Start(t, RootSite(b.Port()))
 	var codes []int
@@ -336,7 +336,7 @@ func TestTruncatedResponseDoesNotLookComplete(t *testing.T) {
 		"invalid chunk": "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nabcde\r\nzz\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, RootSite(Answering(t, answer).Port()))
+			p := Start(t, RootSite(CannedBackend(t, answer).Port()))
 			res, err := client(t, nil).Get(p.URL("/"))
 			if err != nil {
 				t.Fatal(err)

@@ -169,7 +169,7 @@ func (u *upload) keepForRetry(wire []byte, toStream bool) {
 	if u.kept.whole.Load() {
 		return
 	}
-	if p := u.req.route.retries; !p.Forbids() && (p != nil && idempotent(u.req.Request.Method) || toStream) || u.req.mirrored {
+	if p := u.req.route.retries; !p.ForbidsRetries() && (p != nil && idempotent(u.req.Request.Method) || toStream) || u.req.mirrored {
 		if n := u.req.Request.ContentLength; (n < 0 || n > shortBody) &&
 			!u.req.claims.kept.Grow(u.req.Owner(), budget.Copies, maxKept) {
 			u.kept.denied = true

@@ -91,7 +91,7 @@ func NewRoute(name string, r *resourcev1.Route, pool *upstream.Pool, shared Reso
 	}
 	compiled := &Route{
 		name: name, key: model.MatchKey(r), Policy: selection.New(r.GetSticky(), pool),
-		path: r.GetPath(), match: r.GetMatch(), conditions: strings.Join(model.ConditionsOf(r).Shown(), " "),
+		path: r.GetPath(), match: r.GetMatch(), conditions: strings.Join(model.ConditionsOf(r).Redacted(), " "),
 		hosts: strings.Join(r.GetHosts(), ","), listeners: r.GetListeners(),
 		prefix: prefix, stripPath: r.GetStripPath(), preserveHost: r.GetPreserveHost(), keepURLs: r.GetKeepBackendUrls(),
 		timeouts: model.TimeoutsOf(r), keepAlive: newKeepAlive(r.GetTimeouts()), retries: retry.New(r.GetRetries(), 0),

@@ -44,7 +44,7 @@ func (s files) Serve(c *filter.Context) *filter.Response {
 
 func TestSourceStreamsOrFallsThrough(t *testing.T) {
 	source := files{lines(10_000), make(chan struct{}, 1)}
-	site := compressing(RootSite(Answering(t, Sized("backend")).Port()))
+	site := compressing(RootSite(CannedBackend(t, Sized("backend")).Port()))
 	site.Route.SecurityHeaders = true
 	one := Start(t, site)
 	two, client2, url2 := StartHTTP2(t, site)

@@ -197,7 +197,7 @@ func TestRoutesToSameBackendsShareStickyCookie(t *testing.T) {
 }
 
 func TestInterimResponseSetsNoStickyCookie(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+	b := CannedBackend(t, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
 	s := RootSite(b.Port())
 	s.Route.Sticky = hourly
 	w := Connect(t, Start(t, s))

@@ -13,11 +13,11 @@ func SubjectOf(nc net.Conn) []byte {
 	if !ok {
 		return nil
 	}
-	return SubjectIn(secured.ConnectionState())
+	return SubjectFromState(secured.ConnectionState())
 }
 
-// SubjectIn is like SubjectOf, but takes a TLS connection state.
-func SubjectIn(state tls.ConnectionState) []byte {
+// SubjectFromState is like SubjectOf, but takes a TLS connection state.
+func SubjectFromState(state tls.ConnectionState) []byte {
 	if len(state.VerifiedChains) == 0 {
 		return nil
 	}

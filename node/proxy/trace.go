@@ -62,7 +62,7 @@ func (rec *recorder) endTrace(f *Failure, grpcStatus int) {
 		Method: r.MethodName(), Scheme: rec.client.Scheme, Host: http1.WithoutPort(rec.client.Host),
 		Path: rec.ctx.Target.Path, UserAgent: r.Get(http1.UserAgent),
 		RequestID: rec.client.RequestID, Version: rec.downstream.Version(), Client: rec.client.RealIP.String(),
-		Listener: model.ShownListener(rec.table.Listener),
+		Listener: model.ListenerDisplayName(rec.table.Listener),
 		Status:   rec.result.status,
 	}
 	if s.Path == nil {

@@ -38,7 +38,7 @@ func TestWebSocket(t *testing.T) {
 	if !strings.Contains(res.Header.Get("Sec-Websocket-Extensions"), "permessage-deflate") {
 		t.Errorf("extensions: %v", res.Header)
 	}
-	Talk(t, c)
+	CheckWebSocketEcho(t, c)
 	c.Close()
 	testenv.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
 	testenv.Eventually(t, "the request ends", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
@@ -60,7 +60,7 @@ func TestWebSocketOverTLSOnBothSides(t *testing.T) {
 	p := StartWith(t, Settings{TLS: front}, s)
 	d := &websocket.Dialer{TLSClientConfig: &tls.Config{RootCAs: authority.Pool()}}
 	c, _ := Dial(t, d, "wss://"+p.Address+"/", nil)
-	Talk(t, c)
+	CheckWebSocketEcho(t, c)
 }
 
 func TestBackendCertificateIsVerified(t *testing.T) {
@@ -105,7 +105,7 @@ func TestRefusedUpgradeIsForwardedUnchanged(t *testing.T) {
 }
 
 func TestUpgradeRequiredResponseKeepsConnectionOptions(t *testing.T) {
-	p := Start(t, RootSite(Answering(t,
+	p := Start(t, RootSite(CannedBackend(t,
 		"HTTP/1.1 426 Upgrade Required\r\nConnection: Upgrade\r\nUpgrade: x/1\r\nContent-Length: 0\r\n\r\n").Port()))
 	for request, want := range map[string]string{
 		RawGet("/"): "Upgrade",
@@ -299,7 +299,7 @@ func TestHTTP2ClientWithHTTP1Backend(t *testing.T) {
 		t.Errorf("%s %q %v", res.Proto, body, res.Trailer)
 	}
 	// A truncated response must reset the stream, not end it.
-	cut := Answering(t, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
+	cut := CannedBackend(t, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
 	p = StartWith(t, Settings{TLS: front}, RootSite(cut.Port()))
 	res, err := c.Get("https://" + p.Address + "/")
 	if err != nil {

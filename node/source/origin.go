@@ -25,9 +25,9 @@ type Origin interface {
 	// Body returns the body of the fetched response, and whether it has arrived completely. Another goroutine
 	// may read it until the engine closes the Reader of the source's response.
 	Body() (body io.Reader, buffered bool)
-	// Personal reports whether the fetched response is specific to the client in a way that headers do not
+	// IsClientSpecific reports whether the fetched response is specific to the client in a way that headers do not
 	// show: it came over a connection authenticated by NTLM, or from a split part other than the selected one.
-	Personal() bool
+	IsClientSpecific() bool
 	// Wait blocks until done is closed. It reports false if the request cannot continue, in which case the
 	// source must return nil.
 	Wait(done <-chan struct{}) bool

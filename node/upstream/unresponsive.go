@@ -16,8 +16,8 @@ const (
 	// maxLongPoll is the time without a response after which pending requests are no longer presumed to be
 	// long polls. It matches the default timeouts.response_header.
 	maxLongPoll = time.Minute
-	// firstTrial is the delay between an ejection and the first trial request. It doubles up to lastTrial.
-	firstTrial, lastTrial = 5 * time.Second, time.Minute
+	// initialTrialDelay is the delay between an ejection and the first trial request. It doubles up to maxTrialDelay.
+	initialTrialDelay, maxTrialDelay = 5 * time.Second, time.Minute
 )
 
 // responses implements the default passive health check. Three consecutive unanswered requests eject a backend.
@@ -136,9 +136,9 @@ func (b *Backend) allowTrial(now time.Duration) {
 		s.trialPause = 0
 	case s.trialPause == 0:
 		s.trial.Store(false)
-		s.trialPause, s.nextTrial = firstTrial, now+firstTrial
+		s.trialPause, s.nextTrial = initialTrialDelay, now+initialTrialDelay
 	case now >= s.nextTrial:
-		s.trialPause = min(2*s.trialPause, lastTrial)
+		s.trialPause = min(2*s.trialPause, maxTrialDelay)
 		s.nextTrial = now + s.trialPause
 		s.trial.Store(true)
 	}

@@ -50,7 +50,7 @@ func (r *reader) siteRules(b *binding) (rules []model.Rule) {
 		}
 	}
 	secure := slices.DeleteFunc(slices.Clone(b.sockets), func(s model.Socket) bool { return !r.IsTLS(s) })
-	req := request{path: pathedit.Path{Spelling: model.Decoded, Fold: true}}
+	req := request{path: pathedit.Path{PathEncoding: model.Decoded, Fold: true}}
 	if len(secure) < len(b.sockets) {
 		req.tls = r.On(b.site.Source, secure...)
 	}

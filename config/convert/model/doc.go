@@ -42,7 +42,7 @@
 //
 // # Paths
 //
-// Nodes compare the normalized, percent-encoded path. A [Spelling] translates the original's patterns to that form.
+// Nodes compare the normalized, percent-encoded path. A [PathEncoding] translates the original's patterns to that form.
 // Set [Config.Decodes] if the original decodes %2F or merges slashes before matching. docs/guides/convert.md has the
 // differences that remain for paths that are not in normal form.
 package model

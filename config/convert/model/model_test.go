@@ -245,7 +245,7 @@ func TestInvalidValuesFailClosed(t *testing.T) {
 
 func TestSpelling(t *testing.T) {
 	for _, tc := range []struct {
-		spelling    Spelling
+		encoding    PathEncoding
 		regex       string
 		match, miss string
 	}{
@@ -260,7 +260,7 @@ func TestSpelling(t *testing.T) {
 		{Raw, `^/a%2fb\|`, "/a%2Fb%7C", "/a/b%7C"},
 		{Raw, `^/a@.$`, "/a@b", "/a%40b"},
 	} {
-		p, err := tc.spelling.Regex(tc.regex)
+		p, err := tc.encoding.Regex(tc.regex)
 		if err != nil {
 			t.Fatalf("%s: %v", tc.regex, err)
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // Pattern is a set of paths or values, in the form that nodes compare. A nil *Pattern matches everything.
-// Use the methods of [Spelling] for paths, and [Exact], [Prefix] and [Regex] for header and query values.
+// Use the methods of [PathEncoding] for paths, and [Exact], [Prefix] and [Regex] for header and query values.
 type Pattern struct {
 	kind patternKind
 	// lead is the literal of an exact or prefix pattern. For other kinds, it is a prefix of every match.

@@ -15,8 +15,8 @@ import (
 // Path is the current path as a function of the client's path: one prefix removed and another added. Methods
 // return ok=false if the result cannot be expressed in this form.
 type Path struct {
-	// Spelling is the form in which the proxy compares paths.
-	Spelling model.Spelling
+	// PathEncoding is the form in which the proxy compares paths.
+	PathEncoding model.PathEncoding
 	// Fold is set if StripPrefix ignores case.
 	Fold bool
 
@@ -60,7 +60,7 @@ func (p Path) Match(regex string) (_ *model.Cond, ok bool) {
 }
 
 func (p Path) cond(regex string) (*model.Cond, bool) {
-	pattern, err := p.Spelling.Regex(regex)
+	pattern, err := p.PathEncoding.Regex(regex)
 	if err != nil {
 		return nil, false
 	}
@@ -177,7 +177,7 @@ func (p Path) AddPrefix(prefix string) Path {
 
 // Set returns a constant path.
 func (p Path) Set(path string) Path {
-	return Path{Spelling: p.Spelling, Fold: p.Fold, added: path, fixed: true}
+	return Path{PathEncoding: p.PathEncoding, Fold: p.Fold, added: path, fixed: true}
 }
 
 var groupReference = regexp.MustCompile(`\$(?:\{\w+\}|\w*)`)
@@ -192,7 +192,7 @@ func (p Path) Replace(regex, replacement string) (when *model.Cond, _ Path, ok b
 	if p.replaced != nil || r != matches || unmatched != "" {
 		return model.Never(), p, p.replaced == nil && r == differs
 	}
-	pattern, err := p.Spelling.Regex(p.join(rest, fold))
+	pattern, err := p.PathEncoding.Regex(p.join(rest, fold))
 	if err != nil {
 		return nil, p, false
 	}
@@ -206,10 +206,10 @@ func (p Path) Replace(regex, replacement string) (when *model.Cond, _ Path, ok b
 		to += model.Template("{"+group+"}") + p.template(literals[i+1])
 	}
 	replaced := &model.Rewrite{Regex: pattern.String(), To: to}
-	return model.Path(pattern), Path{Spelling: p.Spelling, Fold: p.Fold, replaced: replaced}, true
+	return model.Path(pattern), Path{PathEncoding: p.PathEncoding, Fold: p.Fold, replaced: replaced}, true
 }
 
-func (p Path) template(path string) model.Template { return model.Literal(p.Spelling.Encode(path)) }
+func (p Path) template(path string) model.Template { return model.Literal(p.PathEncoding.Encode(path)) }
 
 // Rewrite returns the rewrite that yields the current path, or nil if it is unchanged.
 func (p Path) Rewrite() *model.Rewrite {
@@ -226,7 +226,7 @@ func (p Path) Rewrite() *model.Rewrite {
 	case p.removed == "":
 		return &model.Rewrite{AddPrefix: added}
 	}
-	pattern, _ := p.Spelling.Regex(p.join("", p.Fold)) // cannot fail: StripPrefix has compiled it
+	pattern, _ := p.PathEncoding.Regex(p.join("", p.Fold)) // cannot fail: StripPrefix has compiled it
 	return &model.Rewrite{Regex: pattern.String(), To: p.template(p.added)}
 }
 
@@ -253,7 +253,7 @@ func (p Path) Redirect(at model.Source, to model.Template, status int) (_ []mode
 	// prefix only up to a slash, so emit a rule for that case first.
 	var rules []model.Rule
 	for _, rest := range []string{"(/.*)", "(.*)"} {
-		if groups, err := p.Spelling.Regex(p.join(rest, p.Fold)); err == nil && (p.added == "" || rest == "(.*)") {
+		if groups, err := p.PathEncoding.Regex(p.join(rest, p.Fold)); err == nil && (p.added == "" || rest == "(.*)") {
 			rules = append(rules, rule(added+"{1}", groups))
 		}
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // clientPath is the path before any middleware. Traefik leaves reserved characters encoded when it matches.
-var clientPath = pathedit.Path{Spelling: model.Raw}
+var clientPath = pathedit.Path{PathEncoding: model.Raw}
 
 // request holds the accumulated effect of the preceding middlewares.
 type request struct {

@@ -121,15 +121,15 @@ func (p *ruleParser) matcher(name, arg string) *model.Cond {
 	case "path", "pathprefix":
 		if before, _, hasVariable := strings.Cut(arg, "{"); hasVariable || !strings.HasPrefix(arg, "/") {
 			unknown := p.UnknownURL(p.at, "path %s is not a literal: use PathRegexp", arg)
-			return model.And(model.Path(clientPath.Spelling.Prefix("/"+strings.TrimPrefix(before, "/"))), unknown)
+			return model.And(model.Path(clientPath.PathEncoding.Prefix("/"+strings.TrimPrefix(before, "/"))), unknown)
 		}
 		if strings.Contains(reservedEncoding.ReplaceAllString(arg, ""), "%") {
 			return p.UnknownURL(p.at, "path %s encodes a character that Traefik decodes before matching", arg)
 		}
 		if name == "path" {
-			return model.Path(clientPath.Spelling.Exact(arg))
+			return model.Path(clientPath.PathEncoding.Exact(arg))
 		}
-		return model.Path(clientPath.Spelling.Prefix(arg))
+		return model.Path(clientPath.PathEncoding.Prefix(arg))
 	case "pathregexp":
 		if c, ok := clientPath.Match(arg); ok && !strings.Contains(arg, "{{") {
 			return c

@@ -80,8 +80,8 @@ func LineSeparators(document []byte) []Problem {
 	return problems
 }
 
-// Unfilled returns the message for an unexpanded placeholder.
-func Unfilled(placeholder string) string {
+// PlaceholderMessage returns the message for an unexpanded placeholder.
+func PlaceholderMessage(placeholder string) string {
 	return visible.Quote(placeholder) +
 		` is an unfilled placeholder: ` +
 		`replace it with the value, or declare it under variables and use "${NAME}" in quotes`

@@ -267,7 +267,7 @@ func (r *repairer) placeholder() bool {
 	if r.flow == 0 && with != "#" && !r.template && variable.Match(found) {
 		r.keep(len(found)) // valid YAML, and probably a declared variable
 	} else {
-		r.replace(len(found), with, Unfilled(string(found)))
+		r.replace(len(found), with, PlaceholderMessage(string(found)))
 	}
 	r.start = false
 	return true

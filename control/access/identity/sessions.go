@@ -17,7 +17,7 @@ type session struct {
 	end  context.CancelCauseFunc
 }
 
-// Add returns a context that EndIf can cancel. The caller must call done when the stream or call completes.
+// Add returns a context that CancelIfRejected can cancel. The caller must call done when the stream or call completes.
 func (s *Sessions) Add(ctx context.Context, peer Peer) (_ context.Context, done func()) {
 	added := &session{peer: peer}
 	ctx, added.end = context.WithCancelCause(ctx)
@@ -35,8 +35,8 @@ func (s *Sessions) Add(ctx context.Context, peer Peer) (_ context.Context, done 
 	}
 }
 
-// EndIf cancels each session whose peer fails check, with the error as the cause.
-func (s *Sessions) EndIf(check func(Peer) error) {
+// CancelIfRejected cancels each session whose peer fails check, with the error as the cause.
+func (s *Sessions) CancelIfRejected(check func(Peer) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for open := range s.open {

@@ -66,7 +66,7 @@ func TestUpdateWithBIND(t *testing.T) {
 	}
 	expect(name, IPv6)
 
-	var taken *TakenError
+	var taken *ForeignRecordError
 	for name, records := range map[string]string{"taken.example.org": "A 192.0.2.99", "alias.example.org": "CNAME ns.example.org"} {
 		if err := replace(name, IPv4, two, one); !errors.As(err, &taken) || !slices.Equal(taken.Records, []string{records}) {
 			t.Errorf("%s: %v, want records %s", name, err, records)

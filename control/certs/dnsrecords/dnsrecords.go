@@ -17,7 +17,7 @@ type Provider interface {
 	// Cleanup removes a TXT record added by Present. A missing record is not an error.
 	Cleanup(ctx context.Context, name, value string) error
 	// Replace sets a name's addresses for one family, or removes them if next is empty. It changes nothing and
-	// returns a [TakenError] if the current addresses match neither next nor any of the previously published
+	// returns a [ForeignRecordError] if the current addresses match neither next nor any of the previously published
 	// sets in earlier.
 	Replace(ctx context.Context, name string, family Family, next Set, earlier ...[]netip.Addr) error
 }
@@ -45,14 +45,14 @@ type Set struct {
 	TTL time.Duration
 }
 
-// TakenError is returned for a name whose records were created by someone else.
-type TakenError struct {
+// ForeignRecordError is returned for a name whose records were created by someone else.
+type ForeignRecordError struct {
 	Name string
 	// Records lists the existing records, such as "A 192.0.2.1" or "CNAME www.example.net".
 	Records []string
 }
 
-func (e *TakenError) Error() string {
+func (e *ForeignRecordError) Error() string {
 	return fmt.Sprintf("%s has records that PyServe did not create (%s): remove them to let the cluster manage the name",
 		e.Name, strings.Join(e.Records, ", "))
 }

@@ -53,13 +53,13 @@ func (u *Update) Replace(ctx context.Context, name string, family Family, next S
 	for range replaceAttempts {
 		current, err := u.addresses(ctx, name, family)
 		isCurrent := func(set []netip.Addr) bool { return sameAddresses(set, current) }
-		taken, isTaken := errors.AsType[*TakenError](err)
+		taken, isTaken := errors.AsType[*ForeignRecordError](err)
 		switch {
 		case err != nil && !isTaken:
 			return err
 		case isTaken || len(current) == 0:
 		case !isCurrent(next.Addresses) && !slices.ContainsFunc(earlier, isCurrent):
-			taken = &TakenError{name, texts(family, current)}
+			taken = &ForeignRecordError{name, texts(family, current)}
 		default:
 			if err := u.swap(ctx, name, family, current, next); !errors.Is(err, errPrerequisite) {
 				return err
@@ -94,7 +94,7 @@ func (u *Update) swap(ctx context.Context, name string, family Family, current [
 // errPrerequisite is returned when an update's prerequisites are not met.
 var errPrerequisite = errors.New("too many concurrent record updates")
 
-// addresses queries a name's addresses. It returns a [TakenError] if the response is a CNAME record.
+// addresses queries a name's addresses. It returns a [ForeignRecordError] if the response is a CNAME record.
 func (u *Update) addresses(ctx context.Context, name string, family Family) ([]netip.Addr, error) {
 	m := new(dns.Msg)
 	m.SetQuestion(dns.Fqdn(name), dns.StringToType[string(family)])
@@ -116,7 +116,7 @@ func (u *Update) addresses(ctx context.Context, name string, family Family) ([]n
 		}
 		switch rr := rr.(type) {
 		case *dns.CNAME:
-			return nil, &TakenError{name, []string{"CNAME " + strings.TrimSuffix(rr.Target, ".")}}
+			return nil, &ForeignRecordError{name, []string{"CNAME " + strings.TrimSuffix(rr.Target, ".")}}
 		case *dns.A:
 			out = appendAddress(out, rr.A)
 		case *dns.AAAA:

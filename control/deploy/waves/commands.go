@@ -61,7 +61,7 @@ func (w *Runner) Status() *operatorv1.RolloutStatus {
 func (w *Runner) waitingFor() string {
 	reason, _ := w.waiting.Load().(string)
 	diskErr := w.store.Replica.DiskError()
-	if !w.options.Leadership.DirectsNodes() {
+	if !w.options.Leadership.IsLeaderOrStandalone() {
 		reason = "no leader; node comparison and automatic rollback are suspended"
 	} else if diskErr != nil {
 		reason = strings.TrimPrefix(reason+"; "+"the next wave cannot start", "; ")
@@ -101,7 +101,7 @@ func (w *Runner) ChangeFor(
 	// Confirming leadership requires a write, which fails on a full disk. An abort can skip the check, since
 	// its write fails anyway if the rollout has changed.
 	abort := action == operatorv1.RolloutAction_ROLLOUT_ACTION_ABORT
-	if !abort || !w.options.Leadership.DirectsNodes() {
+	if !abort || !w.options.Leadership.IsLeaderOrStandalone() {
 		if err := w.options.Leadership.Confirm(ctx); err != nil {
 			return nil, err
 		}

@@ -52,7 +52,7 @@ func (w *Runner) endAs(ctx context.Context, r, next *storev1.Rollout) error {
 	w.options.Journal.AddFor(r.GetRevision().GetTeam(), journal.RolloutEnded, journal.Revision(number),
 		fmt.Sprintf("rolling back to revision %d: %s", active, reason))
 	w.logger.Warn("wave rollout aborted; rolling back to the active revision", "revision", number, "reason", reason)
-	if err != nil || !w.options.Leadership.DirectsNodes() { // recordEnd or the next leader does the rest
+	if err != nil || !w.options.Leadership.IsLeaderOrStandalone() { // recordEnd or the next leader does the rest
 		return nil
 	}
 	return w.rollBackNodes(ctx, next)
@@ -65,7 +65,7 @@ func (w *Runner) rollBackNodes(ctx context.Context, r *storev1.Rollout) error {
 		epoch := w.options.Epochs.Next()
 		w.rollbackEpoch.Store(epoch)
 		if err := w.options.Epochs.Begin(context.WithoutCancel(ctx), epoch); err != nil {
-			if w.rollBackUnrecorded(ctx, r, err) || !w.options.Leadership.DirectsNodes() {
+			if w.rollBackUnrecorded(ctx, r, err) || !w.options.Leadership.IsLeaderOrStandalone() {
 				return nil
 			}
 			return fmt.Errorf("roll back nodes to the active revision: %w", err)

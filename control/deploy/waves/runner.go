@@ -60,7 +60,7 @@ func (w *Runner) Run(ctx context.Context) {
 		stored := w.store.Changed()
 		var tick <-chan time.Time
 		changed := (<-chan struct{})(nil)
-		if r := w.Latest(); r != nil && w.options.Leadership.DirectsNodes() && !w.settled(r) {
+		if r := w.Latest(); r != nil && w.options.Leadership.IsLeaderOrStandalone() && !w.settled(r) {
 			if w.step(ctx) {
 				schedule.expedite()
 			}

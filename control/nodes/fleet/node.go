@@ -53,8 +53,8 @@ func (n Node) Reason() string { return describeRefusals(n.Refusals) }
 // Serves reports whether the node serves exactly this release.
 func (n Node) Serves(r *fleetv1.Release) bool { return sameRelease(n.Applied, r) }
 
-// Ahead reports whether the node serves a newer release than r. Such a node is not rolled back.
-func (n Node) Ahead(r *fleetv1.Release) bool { return n.Applied != nil && Newer(n.Applied, r) }
+// IsNewerThan reports whether the node serves a newer release than r. Such a node is not rolled back.
+func (n Node) IsNewerThan(r *fleetv1.Release) bool { return n.Applied != nil && Newer(n.Applied, r) }
 
 // view returns the state of a session's node. The caller must hold mu.
 func (s *session) view() Node {

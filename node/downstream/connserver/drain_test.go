@@ -265,7 +265,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 }
 
 func TestRejectReasonsHaveSeparateSeries(t *testing.T) {
-	p := Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\nContent-Length : 0\r\n\r\n").Port()))
+	p := Start(t, RootSite(CannedBackend(t, "HTTP/1.1 200 OK\r\nContent-Length : 0\r\n\r\n").Port()))
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\n folded\r\n\r\n")
 	p.RoundTrip(t, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	for _, labels := range [][]string{{"side", "client", "reason", "obs-fold"}, {"side", "backend", "reason", "space before colon"}} {

@@ -158,7 +158,7 @@ func (f *Server) Drain(ctx context.Context) error {
 		select {
 		case <-f.last:
 		case <-timer.C:
-			f.EndIdle()
+			f.StartClosingIdle()
 			f.http1.CloseSleepers()
 			f.GoAway() // catch connections that missed the first GoAway
 		case <-over:

@@ -63,7 +63,7 @@ func (s *storm) backend(c net.Conn, r *rand.Rand) {
 	w := NewWire(s, c)
 	for {
 		if r.IntN(20) == 0 {
-			BreakOff(w, r.IntN(2) == 0) // possibly an idle connection
+			AbortConn(w, r.IntN(2) == 0) // possibly an idle connection
 			return
 		}
 		req, err := http.ReadRequest(w.In)
@@ -101,12 +101,12 @@ func (s *storm) answer(w *Wire, r *rand.Rand, id string, size int) bool {
 	head, framed := s.framed(r, body)
 	switch r.IntN(24) {
 	case 0:
-		BreakOff(w, r.IntN(2) == 0)
+		AbortConn(w, r.IntN(2) == 0)
 		return false
 	case 1:
 		whole := head + framed
 		io.WriteString(w, whole[:r.IntN(len(whole))])
-		BreakOff(w, r.IntN(2) == 0)
+		AbortConn(w, r.IntN(2) == 0)
 		return false
 	case 2:
 		io.WriteString(w, "HTTP/1.1 200 OK\r\nContent-Length : 4\r\n\r\nevil")

@@ -469,7 +469,7 @@ func (c *conn) SendInterim(status int, reason, header []byte) error {
 	return c.nc.SetWriteDeadline(time.Time{})
 }
 
-func (c *conn) SendOwn(status int, fields, body []byte) error {
+func (c *conn) SendLocalResponse(status int, fields, body []byte) error {
 	x := c.x
 	c.closing = c.mustClose() || status == http.StatusBadRequest ||
 		status == http.StatusRequestTimeout || status == http.StatusNotImplemented

@@ -88,7 +88,7 @@ func (c *conn) appendHead(a *proxy.Response, chunked bool) *proxy.Failure {
 		out = append(out, "Transfer-Encoding: chunked\r\n"...)
 	}
 	out = appendResponseOptions(&x.Request, a, out, c.closing)
-	if !a.Dated { // RFC 9110 section 6.6.1
+	if !a.HasDate { // RFC 9110 section 6.6.1
 		out = append(out, c.server.Date()...)
 	}
 	c.in.out = http1.AppendHeadEnd(out)

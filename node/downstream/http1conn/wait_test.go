@@ -131,7 +131,7 @@ func TestClientEOFAfterRequestIsDetected(t *testing.T) {
 // The connection and the wait survive each of these failures.
 func TestFailuresAfterTheFirstRequest(t *testing.T) {
 	silent := nodetest.NewRawBackend(t, func(c net.Conn) { io.Copy(io.Discard, c) })
-	switching := Answering(t, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+	switching := CannedBackend(t, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 	p := Start(t, RootSite(Mirror(t).Port()), To("/refused", ClosedPort(t)), To("/switching", switching.Port()),
 		Within(&resourcev1.Timeouts{Request: Seconds(Timeout)}, To("/silent", silent.Port())))
 	w := Connect(t, p)

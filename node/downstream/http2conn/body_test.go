@@ -44,7 +44,7 @@ func TestHTTP2TrailersBothWays(t *testing.T) {
 
 // Headers are not repeated as trailers, even if Trailer lists them.
 func TestHTTP2HeadersAreNotTrailers(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 200 OK\r\nTrailer: X-Both, X-Real-IP, X-Head\r\n"+
+	b := CannedBackend(t, "HTTP/1.1 200 OK\r\nTrailer: X-Both, X-Real-IP, X-Head\r\n"+
 		"X-Both: 1\r\nX-Real-IP: 1\r\nX-Head: 1\r\nTransfer-Encoding: chunked\r\n\r\n"+
 		"3\r\nabc\r\n0\r\nX-Both: 2\r\nX-Real-IP: 2\r\n\r\n")
 	p := Start(t, RootSite(b.Port()))
@@ -59,7 +59,7 @@ func TestHTTP2HeadersAreNotTrailers(t *testing.T) {
 
 // A response without a body may have trailers. gRPC uses this.
 func TestHTTP2TrailersWithoutABody(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nGrpc-Status: 5\r\nX-T: a\r\nX-T: b\r\n\r\n")
+	b := CannedBackend(t, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nGrpc-Status: 5\r\nX-T: a\r\nX-T: b\r\n\r\n")
 	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
@@ -99,7 +99,7 @@ func TestHTTP2ExpectContinueIsForwarded(t *testing.T) {
 }
 
 func TestHTTP2RejectedExpectation(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 417 Expectation Failed\r\nContent-Length: 2\r\n\r\nno")
+	b := CannedBackend(t, "HTTP/1.1 417 Expectation Failed\r\nContent-Length: 2\r\n\r\nno")
 	p := Start(t, RootSite(b.Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, false, Ordinary("POST", "/", "expect", "100-continue", "content-length", "4")...)
@@ -215,7 +215,7 @@ func TestHTTP2ResponsesWithoutBody(t *testing.T) {
 		{"GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 77\r\nETag: x\r\n\r\n", "304", "77"},
 		{"GET", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "200", "0"},
 	} {
-		p := Start(t, RootSite(Answering(t, c.response).Port()))
+		p := Start(t, RootSite(CannedBackend(t, c.response).Port()))
 		f := ConnectFrames(t, p)
 		f.Open(1, true, Ordinary(c.method, "/")...)
 		o := f.Await(1)
@@ -227,7 +227,7 @@ func TestHTTP2ResponsesWithoutBody(t *testing.T) {
 
 // A body without a length ends with the backend's connection.
 func TestHTTP2BodyUntilConnectionCloses(t *testing.T) {
-	p := Start(t, RootSite(Answering(t, "HTTP/1.1 200 OK\r\n\r\nall of it").Port()))
+	p := Start(t, RootSite(CannedBackend(t, "HTTP/1.1 200 OK\r\n\r\nall of it").Port()))
 	c := ConnectFrames(t, p)
 	c.Open(1, true, Ordinary("GET", "/")...)
 	if o := c.Await(1); !o.Ended || o.Body != "all of it" {

@@ -215,7 +215,7 @@ func rejected(t testing.TB, p *Proxy, reason http1.Reason) float64 {
 
 // If a setting is repeated, the last value applies (RFC 9113 section 6.5.3).
 func TestHTTP2RepeatedSettings(t *testing.T) {
-	b := Answering(t, Sized("0123456789"))
+	b := CannedBackend(t, Sized("0123456789"))
 	p := Start(t, RootSite(b.Port()))
 	c := NewFramed(t, nodetest.Dial(t, p.Address), http2.Setting{ID: http2.SettingInitialWindowSize, Val: 100},
 		http2.Setting{ID: http2.SettingEnablePush, Val: 0}, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 3})

@@ -77,7 +77,7 @@ func TestHTTP2TruncatedResponseIsReset(t *testing.T) {
 		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\nzz\r\n",
 		"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-T: cut",
 	} {
-		p := Start(t, RootSite(Answering(t, response).Port()))
+		p := Start(t, RootSite(CannedBackend(t, response).Port()))
 		c := ConnectFrames(t, p)
 		c.Open(1, true, Ordinary("GET", "/")...)
 		if o := c.Await(1); o.Ended || o.Reset == nil {

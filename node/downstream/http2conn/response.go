@@ -189,7 +189,7 @@ func (s *stream) endCall() {
 func (s *stream) discardRest(timeout time.Duration) {
 	s.client.SetReceiveDeadline(time.Now().Add(timeout))
 	for n := 0; n < maxRest; {
-		more, err := s.client.Receive(s.x.Room(), true)
+		more, err := s.client.Receive(s.x.BodyBuffer(), true)
 		if n += more; err != nil {
 			return
 		}
@@ -216,8 +216,8 @@ func (s *stream) armWrite() {
 	}
 }
 
-func (s *stream) SendOwn(status int, fields, body []byte) error {
-	s.encode(status, s.x.Dated(fields, s.conn.server.Sweeper))
+func (s *stream) SendLocalResponse(status int, fields, body []byte) error {
+	s.encode(status, s.x.WithDate(fields, s.conn.server.Sweeper))
 	s.leave()
 	s.armWrite()
 	s.x.BeginResponse(status)

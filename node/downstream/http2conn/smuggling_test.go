@@ -288,7 +288,7 @@ func TestHTTP2SuspiciousButValidRequests(t *testing.T) {
 func TestHTTP2InvalidBackendResponses(t *testing.T) {
 	for name, response := range InvalidResponses {
 		t.Run(name, func(t *testing.T) {
-			p := Start(t, RootSite(Answering(t, response).Port()))
+			p := Start(t, RootSite(CannedBackend(t, response).Port()))
 			c := ConnectFrames(t, p)
 			c.Open(1, true, Ordinary("GET", "/")...)
 			o := c.Await(1)

@@ -178,7 +178,7 @@ func (s *stream) ReadMore() (wire []byte, done bool, err error) {
 
 // receive reads a piece of the body into the exchange's buffer.
 func (s *stream) receive(wait bool) (int, error) {
-	n, err := s.client.Receive(s.x.Room(), wait)
+	n, err := s.client.Receive(s.x.BodyBuffer(), wait)
 	s.read += int64(n)
 	if err := s.x.CheckSize(s.read); err != nil {
 		return 0, err
@@ -189,7 +189,7 @@ func (s *stream) receive(wait bool) (int, error) {
 // piece returns the n received bytes, framed for the backend.
 func (s *stream) piece(n int, ended bool) (wire []byte, done bool, err error) {
 	if s.length >= 0 || s.unframed {
-		return s.x.Room()[:n], ended || s.read == s.length, nil
+		return s.x.BodyBuffer()[:n], ended || s.read == s.length, nil
 	}
 	var trailers *requesthead.Trailers
 	if ended {

@@ -64,7 +64,7 @@ func (c *streamConn) Close() error {
 
 // end closes the stream after the tunnel finished with err. Written data is flushed unless a write failed.
 func (c *streamConn) end(err error) {
-	if (err == nil || errors.Is(err, tunnel.ErrEnded)) && !c.broken.Load() {
+	if (err == nil || errors.Is(err, tunnel.ErrClosed)) && !c.broken.Load() {
 		c.SetSendDeadline(time.Time{})
 		c.Send(nil, true) // fails only if the client is gone
 	}

@@ -90,7 +90,7 @@ func TestHTTP2WebSocket(t *testing.T) {
 	if !strings.Contains(res.Header.Get("Sec-Websocket-Extensions"), "permessage-deflate") {
 		t.Errorf("extensions: %v", res.Header)
 	}
-	Talk(t, c)
+	CheckWebSocketEcho(t, c)
 	c.Close()
 	testenv.Eventually(t, "the tunnel ends", func() bool { return p.Tunnels.Len() == 0 })
 	testenv.Eventually(t, "the request ends", func() bool { return Metric(t, p, "pyserve_requests_in_flight") == 0 })
@@ -162,7 +162,7 @@ func TestHTTP2WebSocketRejectedByBackend(t *testing.T) {
 		{"101 to another protocol", "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: chat\r\n\r\n", "502", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := Start(t, RootSite(Answering(t, c.response).Port()))
+			p := Start(t, RootSite(CannedBackend(t, c.response).Port()))
 			f := ConnectFrames(t, p)
 			f.Open(1, false, WebSocketConnect("/")...)
 			o := f.Await(1)

@@ -241,7 +241,7 @@ func (t *stream) ReadMore() (wire []byte, done bool, err error) {
 			return wire, done, err
 		}
 	}
-	room := t.x.Room()
+	room := t.x.BodyBuffer()
 	n, err := t.readData(room)
 	if err != nil && err != io.EOF {
 		return nil, false, err

@@ -147,7 +147,7 @@ func TestHTTP3Panic(t *testing.T) {
 
 // A truncated response must not look complete.
 func TestHTTP3BrokenResponse(t *testing.T) {
-	b := Answering(t, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
+	b := CannedBackend(t, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
 	if o := start(t, RootSite(b.Port())).connect(t).send(ordinary("GET", "/")); o.err != "stream 0x102" {
 		t.Error(o)
 	}

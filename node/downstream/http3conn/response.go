@@ -121,9 +121,9 @@ func (t *stream) endCall() bool {
 	return err == nil
 }
 
-func (t *stream) SendOwn(status int, fields, body []byte) error {
+func (t *stream) SendLocalResponse(status int, fields, body []byte) error {
 	t.leave()
-	out := appendHeaders(t.in.wire[:0], status, t.x.Dated(fields, t.server.Sweeper))
+	out := appendHeaders(t.in.wire[:0], status, t.x.WithDate(fields, t.server.Sweeper))
 	if !t.Arm(&t.Timer, deadline.PhaseBody, t.server.After(multiplex.WriteTimeout)) { // the backend timed out, not the client
 		t.Timer.Set(deadline.PhaseBody, t.server.After(multiplex.WriteTimeout))
 	}

@@ -60,7 +60,7 @@ func TestHTTP3WebSocket(t *testing.T) {
 
 // A backend that does not upgrade must not appear to open a WebSocket.
 func TestHTTP3WebSocketIsDeclined(t *testing.T) {
-	b := Answering(t, Sized("hello"))
+	b := CannedBackend(t, Sized("hello"))
 	s := openWebSocket(t, start(t, RootSite(b.Port())).connect(t))
 	if o := await(s); o.fields[":status"] != "502" {
 		t.Error(o)

@@ -80,8 +80,8 @@ func (x *Exchange) Serve(parseErr error) (_ *proxy.Failure, ok bool) {
 	return nil, false
 }
 
-// Room returns the buffer for reading the request body, excluding the space reserved for chunk framing.
-func (x *Exchange) Room() []byte {
+// BodyBuffer returns the buffer for reading the request body, excluding the space reserved for chunk framing.
+func (x *Exchange) BodyBuffer() []byte {
 	if len(x.buf)-x.headEnd < proxy.ClientBufferSize/2 {
 		larger := make([]byte, x.headEnd+proxy.ClientBufferSize)
 		copy(larger, x.buf[:x.headEnd])
@@ -90,7 +90,7 @@ func (x *Exchange) Room() []byte {
 	return x.buf[x.headEnd+http1.MaxChunkHeader : len(x.buf)-len("\r\n")]
 }
 
-// Chunk frames the first n bytes of Room as a chunk. If trailers is non-nil, it also appends the final chunk
+// Chunk frames the first n bytes of BodyBuffer as a chunk. If trailers is non-nil, it also appends the final chunk
 // and the trailers.
 func (x *Exchange) Chunk(n int, trailers *requesthead.Trailers) (wire []byte, err error) {
 	start := x.headEnd + http1.MaxChunkHeader

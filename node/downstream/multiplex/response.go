@@ -31,18 +31,18 @@ func Fields(lines []byte) iter.Seq2[[]byte, []byte] {
 // receives an HTTP/1.1 upgrade instead, and its 101 is translated to a 200.
 func (x *Exchange) IsWebSocket() bool { return x.handshake.Begun() }
 
-// Dated returns header with a Date line appended (RFC 9110 section 6.6.1).
-func (x *Exchange) Dated(header []byte, clock *deadline.Sweeper) []byte {
+// WithDate returns header with a Date line appended (RFC 9110 section 6.6.1).
+func (x *Exchange) WithDate(header []byte, clock *deadline.Sweeper) []byte {
 	x.lines = append(append(x.lines[:0], header...), clock.Date()...)
 	return x.lines
 }
 
 // Header returns the header lines of a streamed response.
 func (x *Exchange) Header(r *proxy.Response, clock *deadline.Sweeper) []byte {
-	if r.Dated {
+	if r.HasDate {
 		return r.Header
 	}
-	return x.Dated(r.Header, clock)
+	return x.WithDate(r.Header, clock)
 }
 
 // Trailer returns the forwardable trailers as header lines.

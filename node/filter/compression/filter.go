@@ -69,7 +69,7 @@ func (p *Policy) FilterResponse(c *filter.Context, r *filter.Response) error {
 	}
 	coding := p.Select(c.Request)
 	if coding == 0 || r.Status == http.StatusNoContent || r.Status == http.StatusPartialContent ||
-		r.Length >= 0 && !p.IsLong(r.Length) || mayLeakSecret(c) {
+		r.Length >= 0 && !p.MeetsMinLength(r.Length) || mayLeakSecret(c) {
 		return nil
 	}
 	// A HEAD response has the headers of the GET response but no body, so it needs no encoder (RFC 9110 section

@@ -37,8 +37,8 @@ func New(c *resourcev1.Compression) *Policy {
 	return &Policy{codings: slices.Clone(c.GetAlgorithms()), types: slices.Clone(c.GetTypes()), least: int64(c.GetMinBytes())}
 }
 
-// IsLong reports whether a body of this length is worth compressing.
-func (p *Policy) IsLong(length int64) bool { return length > 0 && length >= p.least }
+// MeetsMinLength reports whether a body of this length is worth compressing.
+func (p *Policy) MeetsMinLength(length int64) bool { return length > 0 && length >= p.least }
 
 // Varies reports whether the response is compressed for some clients, in which case caches must key on
 // Accept-Encoding. This includes 206, 304 and HEAD responses whose full body would be compressed.
@@ -48,7 +48,7 @@ func (p *Policy) Varies(r *filter.Response) bool {
 		switch {
 		case http1.EqualFold(name, "content-type") && mediaType == nil:
 			mediaType = value
-		case http1.EqualFold(name, "content-length") && r.Status != 304 && r.Status != 206 && !p.IsLong(r.Length),
+		case http1.EqualFold(name, "content-length") && r.Status != 304 && r.Status != 206 && !p.MeetsMinLength(r.Length),
 			http1.EqualFold(name, "content-encoding") && len(value) > 0 && !http1.EqualFold(value, "identity"),
 			isDigest(name):
 			return false

@@ -8,10 +8,10 @@ import (
 	"github.com/pyserve/pyserve/node/wire/http1"
 )
 
-// Actual represents the actual request that follows a CORS preflight, for route lookup. Its method is the
+// ActualRequest represents the actual request that follows a CORS preflight, for route lookup. Its method is the
 // preflight's Access-Control-Request-Method, and it has an empty value for each header in
 // Access-Control-Request-Headers.
-type Actual struct {
+type ActualRequest struct {
 	route.Request // the preflight
 	Method        []byte
 }
@@ -20,16 +20,16 @@ type Actual struct {
 // Access-Control-Request-Headers. No request has that many lines.
 const announcedIndex = 1 << 30
 
-func (a Actual) MethodName() []byte { return a.Method }
+func (a ActualRequest) MethodName() []byte { return a.Method }
 
-func (a Actual) Lookup(name string, i int) int {
+func (a ActualRequest) Lookup(name string, i int) int {
 	if i == 0 && a.announces(func(header string) bool { return strings.EqualFold(header, name) }) {
 		return announcedIndex
 	}
 	return a.Request.Lookup(name, i)
 }
 
-func (a Actual) Value(i int) []byte {
+func (a ActualRequest) Value(i int) []byte {
 	if i == announcedIndex {
 		return nil
 	}
@@ -37,7 +37,7 @@ func (a Actual) Value(i int) []byte {
 }
 
 // announces reports whether any header name in Access-Control-Request-Headers satisfies match.
-func (a Actual) announces(match func(header string) bool) bool {
+func (a ActualRequest) announces(match func(header string) bool) bool {
 	for i := a.Request.Lookup(requestHeaders, 0); i >= 0; i = a.Request.Lookup(requestHeaders, i+1) {
 		for name, rest := http1.NextElement(a.Request.Value(i)); name != nil; name, rest = http1.NextElement(rest) {
 			if match(string(name)) {
@@ -56,14 +56,14 @@ var unannounced = []string{
 }
 
 // Unknown reports whether the header's value in the actual request cannot be determined from the preflight.
-func (a Actual) Unknown(header string) bool {
+func (a ActualRequest) Unknown(header string) bool {
 	header = strings.ToLower(header)
 	return slices.Contains(unannounced, header) || strings.HasPrefix(header, "sec-") || a.Lookup(header, 0) == announcedIndex
 }
 
 // Permits reports whether a browser would send the actual request after receiving this policy's preflight
 // response.
-func (p *Policy) Permits(a Actual) bool {
+func (p *Policy) Permits(a ActualRequest) bool {
 	method := string(a.Method)
 	origin := a.Request.Lookup("origin", 0)
 	return origin >= 0 && p.Allows(a.Request.Value(origin)) &&

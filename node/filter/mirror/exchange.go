@@ -48,7 +48,7 @@ func (t *Target) exchange(lifetime context.Context, c Copy) error {
 	}
 	b.CountRequest()
 	interrupted := context.AfterFunc(ctx, func() { conn.Close() })
-	reusable, err := drop(conn, c)
+	reusable, err := sendAndDiscard(conn, c)
 	if !interrupted() || !reusable {
 		conn.Close()
 	} else {
@@ -78,9 +78,9 @@ func connect(ctx context.Context, b *upstream.Backend, c Copy) (*upstream.Conn, 
 	return b.Open(ctx)
 }
 
-// drop sends a mirrored request and discards the response. It reports whether the connection can be reused. An
+// sendAndDiscard sends a mirrored request and discards the response. It reports whether the connection can be reused. An
 // error means that no complete response head arrived.
-func drop(conn io.ReadWriter, c Copy) (reusable bool, err error) {
+func sendAndDiscard(conn io.ReadWriter, c Copy) (reusable bool, err error) {
 	if _, err := conn.Write(c.Request); err != nil {
 		return false, fmt.Errorf("send mirrored request: %w", err)
 	}

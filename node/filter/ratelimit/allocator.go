@@ -26,7 +26,7 @@ const (
 
 // shareable returns r with a burst large enough to last until the next quota request.
 func (r Rate) shareable() Rate {
-	r.Burst = max(r.Burst, uint32((minBurstIntervals*SyncInterval+r.Emission()-1)/r.Emission()))
+	r.Burst = max(r.Burst, uint32((minBurstIntervals*SyncInterval+r.EmissionInterval()-1)/r.EmissionInterval()))
 	return r
 }
 
@@ -92,7 +92,7 @@ type Allocator struct {
 // NewAllocator returns an allocator that tracks at most the given number of keys.
 func NewAllocator(r Rate, keys int) *Allocator {
 	r = r.shareable()
-	return &Allocator{emission: int64(r.Emission()), fill: int64(r.Fill()), maxKeys: keys, quotas: make(map[uint64]*quota)}
+	return &Allocator{emission: int64(r.EmissionInterval()), fill: int64(r.Fill()), maxKeys: keys, quotas: make(map[uint64]*quota)}
 }
 
 // Allocate grants quota to node, which must be nonzero. It returns false if there is no room for another key;

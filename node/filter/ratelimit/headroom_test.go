@@ -108,7 +108,7 @@ func TestClientCannotGainByChangingNodes(t *testing.T) {
 						for i := range nodes {
 							c.send(i, burst, step)
 						}
-						limit := int(c.now/rate.Emission()) + burst + nodes*burst/2
+						limit := int(c.now/rate.EmissionInterval()) + burst + nodes*burst/2
 						if got := c.sent - c.rejected; got > limit {
 							t.Fatalf("%d requests allowed after %s, want at most %d", got, c.now, limit)
 						}

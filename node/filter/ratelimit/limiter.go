@@ -27,11 +27,11 @@ type Rate struct {
 	Burst uint32
 }
 
-// Emission returns the interval between evenly spaced requests.
-func (r Rate) Emission() time.Duration { return max(1, r.Per/time.Duration(r.Requests)) }
+// EmissionInterval returns the interval between evenly spaced requests.
+func (r Rate) EmissionInterval() time.Duration { return max(1, r.Per/time.Duration(r.Requests)) }
 
 // Fill returns the time an exhausted key takes to regain its full burst.
-func (r Rate) Fill() time.Duration { return r.Emission() * time.Duration(r.Burst) }
+func (r Rate) Fill() time.Duration { return r.EmissionInterval() * time.Duration(r.Burst) }
 
 // Result is the state of a key after a request.
 type Result struct {
@@ -83,7 +83,7 @@ type Limiter struct {
 
 // New returns an empty limiter, which occupies 3 KiB.
 func New(r Rate) *Limiter {
-	return &Limiter{rate: r, emission: int64(r.Emission()), fill: int64(r.Fill()), maxBuckets: maxBuckets}
+	return &Limiter{rate: r, emission: int64(r.EmissionInterval()), fill: int64(r.Fill()), maxBuckets: maxBuckets}
 }
 
 // Allow reports whether a request is allowed, and counts it if so; rejected requests consume no quota. now

@@ -77,7 +77,7 @@ func TestExactlyTheRateIsAllowed(t *testing.T) {
 		l, now := New(rate), time.Duration(0)
 		var passed []time.Duration
 		for range rapid.IntRange(1, 300).Draw(t, "requests") {
-			now += time.Duration(rapid.Int64Range(0, int64(3*rate.Emission())).Draw(t, "pause"))
+			now += time.Duration(rapid.Int64Range(0, int64(3*rate.EmissionInterval())).Draw(t, "pause"))
 			state, ok := l.Allow(5, now)
 			if ok {
 				passed = append(passed, now)
@@ -90,7 +90,7 @@ func TestExactlyTheRateIsAllowed(t *testing.T) {
 		}
 		for i := range passed {
 			for j := i; j < len(passed); j++ {
-				if most := int64(rate.Burst) + int64((passed[j]-passed[i])/rate.Emission()); int64(j-i+1) > most {
+				if most := int64(rate.Burst) + int64((passed[j]-passed[i])/rate.EmissionInterval()); int64(j-i+1) > most {
 					t.Fatalf("%d allowed in %v, want at most %d", j-i+1, passed[j]-passed[i], most)
 				}
 			}

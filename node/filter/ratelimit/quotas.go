@@ -65,8 +65,8 @@ type localQuota struct {
 func NewQuotas(r Rate, keys int) *Quotas {
 	r = r.shareable()
 	return &Quotas{
-		local: New(r), emission: int64(r.Emission()), fill: int64(r.Fill()),
-		headroom: int64(r.Emission()) * int64((r.Burst+1)/2),
+		local: New(r), emission: int64(r.EmissionInterval()), fill: int64(r.Fill()),
+		headroom: int64(r.EmissionInterval()) * int64((r.Burst+1)/2),
 		maxKeys:  max(1, keys/shards), seed: maphash.MakeSeed(),
 	}
 }

@@ -19,8 +19,8 @@ import (
 	resourcev1 "github.com/pyserve/pyserve/proto/pyserve/resource/v1"
 )
 
-// Answering starts a backend that sends answer unchanged on each connection, then closes the connection.
-func Answering(t testing.TB, answer string) *nodetest.RawBackend {
+// CannedBackend starts a backend that sends answer unchanged on each connection, then closes the connection.
+func CannedBackend(t testing.TB, answer string) *nodetest.RawBackend {
 	t.Helper()
 	return nodetest.NewRawBackend(t, Once(answer))
 }

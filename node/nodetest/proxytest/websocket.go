@@ -47,8 +47,8 @@ func Dial(t testing.TB, d *websocket.Dialer, url string, header http.Header) (*w
 	return c, res
 }
 
-// Talk sends text and binary messages, a ping and a close frame, and checks that the server echoes each one.
-func Talk(t testing.TB, c *websocket.Conn) {
+// CheckWebSocketEcho sends text and binary messages, a ping and a close frame, and checks that the server echoes each one.
+func CheckWebSocketEcho(t testing.TB, c *websocket.Conn) {
 	t.Helper()
 	for _, m := range []struct {
 		kind int

@@ -238,8 +238,8 @@ func (w *Wire) Echoed(body string) error {
 	return errors.Join(err, <-sent)
 }
 
-// BreakOff closes the connection, with a RST if reset is set.
-func BreakOff(w *Wire, reset bool) {
+// AbortConn closes the connection, with a RST if reset is set.
+func AbortConn(w *Wire, reset bool) {
 	if reset {
 		w.Conn.(*net.TCPConn).SetLinger(0)
 	}

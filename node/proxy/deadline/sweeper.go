@@ -108,8 +108,8 @@ func (s *Sweeper) After(d time.Duration) int64 {
 	return s.now.Load() + int64(d+Interval)
 }
 
-// EndIdle makes every later sweep close idle connections.
-func (s *Sweeper) EndIdle() { s.endIdle.Store(true) }
+// StartClosingIdle makes every later sweep close idle connections.
+func (s *Sweeper) StartClosingIdle() { s.endIdle.Store(true) }
 
 // CutRequests interrupts all requests from now on. HTTP/2 connections stay open for their tunnels.
 func (s *Sweeper) CutRequests() { s.cutRequests.Store(true) }

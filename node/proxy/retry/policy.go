@@ -49,8 +49,8 @@ func (p *Policy) Inherit(before *Policy) {
 	}
 }
 
-// Forbids reports whether the policy forbids resending a request for any reason.
-func (p *Policy) Forbids() bool { return p != nil && p.attempts == 0 }
+// ForbidsRetries reports whether the policy forbids resending a request for any reason.
+func (p *Policy) ForbidsRetries() bool { return p != nil && p.attempts == 0 }
 
 // Timeout returns the per-attempt timeout, or zero if there is none.
 func (p *Policy) Timeout() time.Duration {

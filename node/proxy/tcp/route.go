@@ -86,8 +86,8 @@ func (r *Route) member(address string) *upstream.Backend {
 	return nil
 }
 
-// Keeps reports whether a connection opened by any revision of the route may stay open.
-func (r *Route) Keeps(owner proxy.TunnelOwner) bool {
+// MayStayOpen reports whether a connection opened by any revision of the route may stay open.
+func (r *Route) MayStayOpen(owner proxy.TunnelOwner) bool {
 	b := owner.Backend
 	if b == nil {
 		return false

@@ -62,7 +62,7 @@ func (s *session) ended(sum tunnel.Summary) {
 func entryOf(o proxy.TunnelOwner) accesslog.Entry {
 	e := accesslog.Entry{
 		Time: o.Origin.Began, Took: time.Since(o.Origin.Began), Client: o.Origin.Client, RequestID: []byte(o.Origin.RequestID),
-		Host: []byte(o.Origin.ServerName), Proto: protocol, Route: o.Route, Listener: model.ShownListener(o.Listener),
+		Host: []byte(o.Origin.ServerName), Proto: protocol, Route: o.Route, Listener: model.ListenerDisplayName(o.Listener),
 	}
 	if o.Backend != nil {
 		e.Backend, e.Endpoint = o.Backend.Address(), o.Backend.Endpoint()

@@ -10,7 +10,7 @@ func (s *Set) closeTunnel(l liveTunnel) {
 		l.closeGracefully()
 		return
 	}
-	l.abort(ErrEnded)
+	l.abort(ErrClosed)
 }
 
 // Close closes all tunnels gradually until ctx's deadline, so that clients do not all reconnect at once. It
@@ -171,7 +171,7 @@ func (s *Set) closeSome(all []liveTunnel) int {
 func (s *Set) abortAll() int {
 	all, fresh := s.markAll()
 	for _, l := range all {
-		l.abort(ErrEnded)
+		l.abort(ErrClosed)
 	}
 	return fresh
 }

@@ -134,7 +134,7 @@ func TestCloseOverTCPAbortsEvenly(t *testing.T) {
 			t.Errorf("%d ended, want 9", count)
 		}
 		for i := range 9 {
-			if err := <-ends; !errors.Is(err, ErrEnded) {
+			if err := <-ends; !errors.Is(err, ErrClosed) {
 				t.Errorf("ended with %v", err)
 			}
 			if at, earliest := (<-times).Sub(start), time.Second+time.Duration(i+1)*100*time.Millisecond; at < earliest-time.Millisecond {
@@ -178,7 +178,7 @@ func TestCloseOverTCPWithoutDeadline(t *testing.T) {
 		if count := <-closed; count != 1 {
 			t.Errorf("%d ended, want 1", count)
 		}
-		if err := <-j.done; !errors.Is(err, ErrEnded) {
+		if err := <-j.done; !errors.Is(err, ErrClosed) {
 			t.Error(err)
 		}
 		expectEOF(t, client)

@@ -55,7 +55,7 @@ func TestNoIdleTimerAfterClose(t *testing.T) {
 	_, near := tcpPair(t)
 	_, far := tcpPair(t)
 	l := newGoroutineTunnel(NewSet(Options{}), Tunnel{Client: near, Backend: far})
-	l.close(ErrEnded)
+	l.close(ErrClosed)
 	l.closeWhenIdle(time.Hour)
 	if l.timer != nil {
 		l.timer.Stop()

@@ -109,7 +109,7 @@ func (e *epollTunnel) closeIfReset() bool {
 
 func (e *epollTunnel) checkCloseTimeouts(since time.Duration) {
 	if since >= frameTimeout+closeTimeout {
-		e.close(ErrEnded)
+		e.close(ErrClosed)
 		return
 	}
 	for d := range e.halves {

@@ -350,7 +350,7 @@ func (e *epollTunnel) endDirection(d direction) {
 	switch {
 	case e.halves[d.opposite()].step != stepDone:
 	case e.closing:
-		e.close(ErrEnded)
+		e.close(ErrClosed)
 	default:
 		e.close(nil)
 	}

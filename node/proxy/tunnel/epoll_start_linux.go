@@ -126,6 +126,6 @@ func (e *epollTunnel) start(t Tunnel, retained bool) {
 	case e.webSocket:
 		e.startClosing()
 	default:
-		e.close(ErrEnded)
+		e.close(ErrClosed)
 	}
 }

@@ -121,7 +121,7 @@ func (g *goroutineTunnel) copierEnded() {
 	}
 	var cause error
 	if g.closing.Load() != nil {
-		cause = ErrEnded
+		cause = ErrClosed
 	}
 	g.close(cause)
 	if g.onEnded != nil {

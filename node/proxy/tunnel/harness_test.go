@@ -91,7 +91,7 @@ func expectEOF(t *testing.T, c net.Conn) {
 
 func expectEndedByProxy(t *testing.T, j *testTunnel) {
 	t.Helper()
-	if err := <-j.done; !errors.Is(err, ErrEnded) {
+	if err := <-j.done; !errors.Is(err, ErrClosed) {
 		t.Errorf("ended with %v", err)
 	}
 }

@@ -140,7 +140,7 @@ func TestNoDescriptorLeaks(t *testing.T) {
 	backend, far := tcpPair(t)
 	client.Close()
 	backend.Close()
-	if err := s.Start(Tunnel{Client: near, Backend: far}); !errors.Is(err, ErrClosed) {
+	if err := s.Start(Tunnel{Client: near, Backend: far}); !errors.Is(err, ErrSetClosed) {
 		t.Errorf("start after close: %v", err)
 	}
 	if after := descriptors(t); after != before {

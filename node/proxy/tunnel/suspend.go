@@ -57,10 +57,10 @@ func (s Suspended) Resume() { s.live.resume() }
 // open.
 func (s Suspended) Release() { s.live.release() }
 
-// PassOn offers each new tunnel to another process before the tunnel starts. successor must send the descriptors
+// HandOver offers each new tunnel to another process before the tunnel starts. successor must send the descriptors
 // before returning, or return false to start the tunnel in this process. TLS tunnels always start in this
 // process. A nil successor stops the handover.
-func (s *Set) PassOn(successor func(Suspended) bool) {
+func (s *Set) HandOver(successor func(Suspended) bool) {
 	s.starts.Lock()
 	defer s.starts.Unlock()
 	s.successor = successor

@@ -175,7 +175,7 @@ func TestNewTunnelIsPassedOn(t *testing.T) {
 	defer closeNow(s)
 	accept := false
 	var got Suspended
-	s.PassOn(func(p Suspended) bool {
+	s.HandOver(func(p Suspended) bool {
 		got = p
 		return accept
 	})
@@ -214,7 +214,7 @@ func TestStartingTunnelIsPassedOn(t *testing.T) {
 	})
 	time.Sleep(pause)
 	both.Go(func() {
-		s.PassOn(func(Suspended) bool { return true })
+		s.HandOver(func(Suspended) bool { return true })
 		for suspended := range s.Suspend() {
 			suspended.Release()
 		}

@@ -27,8 +27,8 @@ import (
 	"github.com/pyserve/pyserve/node/wire/batch"
 )
 
-// ErrClosed is returned by Start after the set was closed.
-var ErrClosed = errors.New("tunnel: set is closed")
+// ErrSetClosed is returned by Start after the set was closed.
+var ErrSetClosed = errors.New("tunnel: set is closed")
 
 // ErrIdle is the result of a tunnel that reached its idle timeout.
 var ErrIdle = errors.New("tunnel: idle timeout")
@@ -36,8 +36,8 @@ var ErrIdle = errors.New("tunnel: idle timeout")
 // ErrPassedOn is the result of a tunnel handed over to another process.
 var ErrPassedOn = errors.New("tunnel: handed over to another process")
 
-// ErrEnded is the result of a tunnel closed by Close, Retain or Drain.
-var ErrEnded = errors.New("tunnel: closed by the proxy")
+// ErrClosed is the result of a tunnel closed by Close, Retain or Drain.
+var ErrClosed = errors.New("tunnel: closed by the proxy")
 
 const (
 	// defaultIdle is the default value of the timeouts.websocket_idle setting.
@@ -102,7 +102,7 @@ func (t *Totals) Add(other Totals) {
 // Summary describes a finished tunnel.
 type Summary struct {
 	Totals
-	// Err is nil if both sides closed normally. Otherwise it is the first cause: ErrIdle, ErrEnded or a
+	// Err is nil if both sides closed normally. Otherwise it is the first cause: ErrIdle, ErrClosed or a
 	// connection error.
 	Err error
 }
@@ -141,9 +141,9 @@ type Set struct {
 	reactors                   reactors
 
 	// starts guards successor. It is read-locked while a tunnel starts, so that Suspend finds every tunnel
-	// started before PassOn. Lock order: starts, reactor.mu.
+	// started before HandOver. Lock order: starts, reactor.mu.
 	starts    sync.RWMutex
-	successor func(Suspended) bool // set by PassOn, or nil
+	successor func(Suspended) bool // set by HandOver, or nil
 
 	// mu guards the fields below. Lock order: reactor.mu, Set.mu, goroutineTunnel.mu.
 	mu          sync.Mutex
@@ -197,7 +197,7 @@ func (s *Set) Totals() Totals {
 // support half-close, or on any error, the whole tunnel is closed.
 //
 // The connections must have no deadlines, and the caller must not use them afterwards. Plain TCP connections
-// are closed and replaced by duplicates of their sockets. The only possible error is ErrClosed, in which case
+// are closed and replaced by duplicates of their sockets. The only possible error is ErrSetClosed, in which case
 // the connections are closed and Ended is not called.
 func (s *Set) Start(t Tunnel) error {
 	if started, err := s.startOnReactor(t); started {
@@ -226,7 +226,7 @@ func (s *Set) add(l liveTunnel) (retained bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.sealed {
-		return false, ErrClosed
+		return false, ErrSetClosed
 	}
 	s.live[l] = struct{}{}
 	info := l.info()

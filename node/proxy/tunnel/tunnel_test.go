@@ -201,7 +201,7 @@ func TestCloseAbortsEvenly(t *testing.T) {
 			backend, far := net.Pipe()
 			j := startTunnel(t, s, client, backend, near, far, nil)
 			all.Go(func() {
-				if err := <-j.done; !errors.Is(err, ErrEnded) {
+				if err := <-j.done; !errors.Is(err, ErrClosed) {
 					t.Errorf("ended with %v", err)
 				}
 				mu.Lock()
@@ -256,10 +256,10 @@ func TestCloseWithoutDeadline(t *testing.T) {
 		if count := s.Close(ctx); count != 1 {
 			t.Errorf("%d ended, want 1", count)
 		}
-		if err := <-j.done; !errors.Is(err, ErrEnded) {
+		if err := <-j.done; !errors.Is(err, ErrClosed) {
 			t.Error(err)
 		}
-		if err := s.Start(Tunnel{Client: client, Backend: backend}); !errors.Is(err, ErrClosed) {
+		if err := s.Start(Tunnel{Client: client, Backend: backend}); !errors.Is(err, ErrSetClosed) {
 			t.Errorf("Start after Close: %v", err)
 		}
 		if s.Len() != 0 {

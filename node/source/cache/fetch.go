@@ -111,7 +111,7 @@ func isServerError(status int) bool { return status == 500 || status >= 502 && s
 // lists the Vary names. The entry is nil if the response must not be stored.
 func (t *transaction) newEntry(status int, h *filter.Header, requested time.Time) (e, marker *entry) {
 	f, vary, ok := t.route.assess(status, h, requested, t.now)
-	if !ok || f.audience < t.audience || t.origin.Personal() || !t.selectVariant(vary) {
+	if !ok || f.audience < t.audience || t.origin.IsClientSpecific() || !t.selectVariant(vary) {
 		return nil, nil
 	}
 	// The client may have chosen the request ID, so a header with that value could be an echo or a real header,

@@ -47,8 +47,8 @@ func TestNeighborsExpire(t *testing.T) {
 			{&fleetv1.Purge{Urls: []string{"/app/index.html"}, Prefixes: []string{"/api/"}}, false},
 			{&fleetv1.Purge{Tags: []string{"a"}}, false},
 		} {
-			if got := current[0].ConcernedBy(c.purge); got != c.want {
-				t.Errorf("ConcernedBy(%v) = %v, want %v", c.purge, got, c.want)
+			if got := current[0].AffectedBy(c.purge); got != c.want {
+				t.Errorf("AffectedBy(%v) = %v, want %v", c.purge, got, c.want)
 			}
 		}
 		l.Announce(version("/app", "3.js"))
@@ -99,7 +99,7 @@ func TestRenewDuringRollout(t *testing.T) {
 				time.Sleep(30 * time.Minute)
 				l.Renew(live)
 			}
-			if got := live[0].ConcernedBy(&fleetv1.Purge{Urls: []string{other}}); got != want {
+			if got := live[0].AffectedBy(&fleetv1.Purge{Urls: []string{other}}); got != want {
 				t.Errorf("%s is served after two hours: got %v, want %v", other, got, want)
 			}
 		}

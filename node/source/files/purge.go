@@ -22,9 +22,9 @@ func publicPrefix(route *resourcev1.Route) string {
 	return strings.TrimSuffix(cmp.Or(route.GetStripPrefix(), route.GetPath()), "/") + "/"
 }
 
-// ConcernedBy reports whether a purge applies to the files of the previous and upcoming sites. A purge by URL or
+// AffectedBy reports whether a purge applies to the files of the previous and upcoming sites. A purge by URL or
 // prefix must match one of those files, so that purging an API's responses does not break pages.
-func (s *Source) ConcernedBy(p *fleetv1.Purge) bool {
+func (s *Source) AffectedBy(p *fleetv1.Purge) bool {
 	if len(p.GetUrls())+len(p.GetPrefixes()) == 0 {
 		return len(p.GetTags()) == 0
 	}

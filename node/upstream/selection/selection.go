@@ -221,7 +221,7 @@ func (s *Selection) SelectPart(c *Cookies) int {
 			s.part = split.partAt(s.policy.point(s.hash(), split.selections.Add(1)))
 		}
 	}
-	return s.Part()
+	return s.PartIndex()
 }
 
 // UsePart selects the split part that Part returned for another request to the same route.
@@ -231,8 +231,8 @@ func (s *Selection) UsePart(number int) {
 	}
 }
 
-// Part returns the request's 1-based split part, or 0 if there is none.
-func (s *Selection) Part() int {
+// PartIndex returns the request's 1-based split part, or 0 if there is none.
+func (s *Selection) PartIndex() int {
 	if s.part == nil {
 		return 0
 	}

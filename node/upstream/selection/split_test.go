@@ -239,10 +239,10 @@ func TestExplainDoesNotAdvanceTheSplit(t *testing.T) {
 			t.Fatal(first, takes, r.split.selections.Load())
 		}
 	}
-	told := x.Part()
+	told := x.PartIndex()
 	x.part = nil
-	if x.choose(nil); x.Part() != told {
-		t.Errorf("part %d was told, and the request went to %d", told, x.Part())
+	if x.choose(nil); x.PartIndex() != told {
+		t.Errorf("part %d was told, and the request went to %d", told, x.PartIndex())
 	}
 }
 
@@ -259,8 +259,8 @@ func TestStickyClientStaysWithItsPart(t *testing.T) {
 		if _, err := x.request.Parse([]byte(head)); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := x.First(c); err != nil || got != b || x.Pool != pools[i] || x.Part() != i+1 {
-			t.Errorf("the client of a backend in part %d went to part %d", i+1, x.Part())
+		if got, err := x.First(c); err != nil || got != b || x.Pool != pools[i] || x.PartIndex() != i+1 {
+			t.Errorf("the client of a backend in part %d went to part %d", i+1, x.PartIndex())
 		}
 	}
 }

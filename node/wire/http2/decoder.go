@@ -20,8 +20,8 @@ type decoder struct {
 // maxKept is the maximum length of the header value retained from an oversized header section.
 const maxKept = 1 << 10
 
-// keeps reports whether to retain a header from an oversized section.
-func (d *decoder) keeps(into *Fields, name, value []byte) bool {
+// shouldRetain reports whether to retain a header from an oversized section.
+func (d *decoder) shouldRetain(into *Fields, name, value []byte) bool {
 	if len(d.kept) == 0 || len(value) > maxKept || string(name) != d.kept {
 		return false
 	}
@@ -69,7 +69,7 @@ func (d *decoder) decodeField(block []byte, into *Fields) (rest []byte, ok bool)
 	}
 	if prefix == 7 {
 		name, value, ok := d.table.field(i)
-		if ok && (!into.TooLarge || d.keeps(into, name, value)) { // one byte can expand to 4 KiB
+		if ok && (!into.TooLarge || d.shouldRetain(into, name, value)) { // one byte can expand to 4 KiB
 			into.text = append(append(into.text, name...), value...)
 			d.finish(into, begin, begin+len(name))
 		}
@@ -99,7 +99,7 @@ func (d *decoder) decodeField(block []byte, into *Fields) (rest []byte, ok bool)
 // finish commits the header just appended, or discards it if the section is too large.
 func (d *decoder) finish(into *Fields, name, value int) {
 	into.TooLarge = into.TooLarge || into.size()+fieldOverhead > d.limit
-	if into.TooLarge && !d.keeps(into, into.text[name:value], into.text[value:]) {
+	if into.TooLarge && !d.shouldRetain(into, into.text[name:value], into.text[value:]) {
 		into.text = into.text[:name]
 		return
 	}

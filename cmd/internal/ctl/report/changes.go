@@ -38,7 +38,7 @@ func (c Change) print(to io.Writer, p output.Painter) {
 		map[string]string{"created": output.Green, "changed": output.Yellow, "removed": output.Red}[c.Action]
 	name := c.Name
 	if c.Kind == string(model.KindListener) {
-		name = model.ShownListener(name) // JSON keeps the released name
+		name = model.ListenerDisplayName(name) // JSON keeps the released name
 	}
 	fmt.Fprintf(to, "%s %s %s %s\n", p.Paint(color, sign), c.Kind, output.Printable(name), c.Action)
 	for _, detail := range c.Details {

@@ -60,8 +60,8 @@ type whyOwn struct {
 	Reason string `json:"reason"`
 }
 
-// WhyBackend prints a node's view of a backend's health.
-func WhyBackend(
+// PrintBackendExplanation prints a node's view of a backend's health.
+func PrintBackendExplanation(
 	ctx context.Context, f output.Format, c *client.Conn, request *operatorv1.ExplainBackendRequest, out, notes io.Writer,
 ) error {
 	m, err := c.ExplainBackend(ctx, request)
@@ -219,8 +219,8 @@ type failedAttempt struct {
 	Error    string `json:"error"`
 }
 
-// WhyRequest prints why the request with the given ID failed.
-func WhyRequest(ctx context.Context, f output.Format, c *client.Conn, id string, out, notes io.Writer) error {
+// PrintFailureExplanation prints why the request with the given ID failed.
+func PrintFailureExplanation(ctx context.Context, f output.Format, c *client.Conn, id string, out, notes io.Writer) error {
 	m, err := c.ExplainFailure(ctx, &operatorv1.ExplainFailureRequest{RequestId: id})
 	if status.Code(err) == codes.NotFound {
 		fmt.Fprintf(notes, "pyservectl: %v; to query a backend, pass HOST:PORT\n", client.RPCError(err))

@@ -109,11 +109,11 @@ func (k knowsRequest) ExplainFailure(
 func TestWhyFindsRequestsWithIDsLikeBackends(t *testing.T) {
 	c := &client.Conn{OperatorClient: knowsRequest{id: "abc:42"}}
 	var out, notes bytes.Buffer
-	if err := WhyBackend(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:42"}, &out,
+	if err := PrintBackendExplanation(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:42"}, &out,
 		&notes); err != nil || !strings.Contains(out.String(), "502") {
 		t.Errorf("%v: %s%s", err, out.String(), notes.String())
 	}
-	if err := WhyBackend(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:43"}, &out,
+	if err := PrintBackendExplanation(t.Context(), "", c, &operatorv1.ExplainBackendRequest{Address: "abc:43"}, &out,
 		&notes); err != ErrNegative || !strings.Contains(notes.String(), "no route with the backend abc:43") {
 		t.Errorf("an unknown one: %v: %s", err, notes.String())
 	}

@@ -10,12 +10,12 @@ import (
 	"unicode/utf8"
 )
 
-// Spelling is the form in which the source proxy matches paths. Its methods translate that proxy's patterns.
-type Spelling int
+// PathEncoding is the form in which the source proxy matches paths. Its methods translate that proxy's patterns.
+type PathEncoding int
 
 const (
 	// Decoded is for a proxy that percent-decodes the path before matching.
-	Decoded Spelling = iota
+	Decoded PathEncoding = iota
 	// Raw is for a proxy that matches the path as sent.
 	Raw
 )
@@ -31,7 +31,7 @@ func isPlain(c rune) bool {
 var percentEncoding = regexp.MustCompile(`%[0-9a-fA-F]{2}`)
 
 // Encode returns path in the percent-encoded form used in configs.
-func (s Spelling) Encode(path string) string {
+func (s PathEncoding) Encode(path string) string {
 	if s == Raw {
 		path = percentEncoding.ReplaceAllStringFunc(path, strings.ToUpper)
 	}
@@ -47,12 +47,12 @@ func (s Spelling) Encode(path string) string {
 }
 
 // Exact matches one path.
-func (s Spelling) Exact(path string) *Pattern { return s.literal(path, Exact, "$") }
+func (s PathEncoding) Exact(path string) *Pattern { return s.literal(path, Exact, "$") }
 
 // Prefix matches all paths that start with path, so /api also matches /apix.
-func (s Spelling) Prefix(path string) *Pattern { return s.literal(path, Prefix, "") }
+func (s PathEncoding) Prefix(path string) *Pattern { return s.literal(path, Prefix, "") }
 
-func (s Spelling) literal(path string, plain func(string) *Pattern, end string) *Pattern {
+func (s PathEncoding) literal(path string, plain func(string) *Pattern, end string) *Pattern {
 	if strings.HasPrefix(path, "/") && !strings.ContainsAny(path, delimiters) && !strings.Contains(path+"/", "/./") &&
 		!strings.Contains(path+"/", "/../") {
 		return plain(s.Encode(path))
@@ -61,7 +61,7 @@ func (s Spelling) literal(path string, plain func(string) *Pattern, end string) 
 }
 
 // quote returns a regex that matches text in all of its equivalent percent-encodings.
-func (s Spelling) quote(text string) string {
+func (s PathEncoding) quote(text string) string {
 	var out strings.Builder
 	for _, c := range s.Encode(text) {
 		if s == Decoded && strings.ContainsRune(delimiters, c) {
@@ -74,7 +74,7 @@ func (s Spelling) quote(text string) string {
 }
 
 // Regex matches all paths containing a match of an RE2 regex. Prefix the regex with (?i) to ignore case.
-func (s Spelling) Regex(text string) (*Pattern, error) {
+func (s PathEncoding) Regex(text string) (*Pattern, error) {
 	if s == Raw {
 		text = percentEncoding.ReplaceAllStringFunc(text, strings.ToUpper)
 	}
@@ -86,7 +86,7 @@ func (s Spelling) Regex(text string) (*Pattern, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := regexEncoder{Spelling: s, fold: fold}
+	p := regexEncoder{PathEncoding: s, fold: fold}
 	encoded := p.encode(e, false)
 	switch {
 	case p.err != nil:
@@ -101,7 +101,7 @@ func (s Spelling) Regex(text string) (*Pattern, error) {
 
 // regexEncoder prints a regex so that it matches encoded paths.
 type regexEncoder struct {
-	Spelling
+	PathEncoding
 	fold, changed bool
 	err           error
 }
@@ -176,7 +176,7 @@ func (p *regexEncoder) class(text string, ranges []rune, repeated bool) string {
 	var digits [16]string
 	everyEncoding := true
 	for c := range rune(256) {
-		inPath := isPlain(c) || strings.ContainsRune(delimiters, c) || p.Spelling == Raw && c == '%'
+		inPath := isPlain(c) || strings.ContainsRune(delimiters, c) || p.PathEncoding == Raw && c == '%'
 		if inPath && has(c) != negated {
 			listed.add(c)
 		}
@@ -184,7 +184,7 @@ func (p *regexEncoder) class(text string, ranges []rune, repeated bool) string {
 			p.err = errors.New("character classes with non-ASCII members are not supported")
 		}
 		switch {
-		case isPlain(c) || inPath && p.Spelling == Raw:
+		case isPlain(c) || inPath && p.PathEncoding == Raw:
 		case has(c):
 			digits[c>>4] += fmt.Sprintf("%X", c&15)
 		case c != '\n':
@@ -200,7 +200,7 @@ func (p *regexEncoder) class(text string, ranges []rune, repeated bool) string {
 		}
 	}
 	hasDigits := !strings.ContainsFunc("0123456789ABCDEF", func(c rune) bool { return !has(c) })
-	if encodings == nil || everyEncoding && hasDigits && has('%') && (repeated || p.Spelling == Raw) {
+	if encodings == nil || everyEncoding && hasDigits && has('%') && (repeated || p.PathEncoding == Raw) {
 		return text
 	}
 	p.changed = true
@@ -209,7 +209,7 @@ func (p *regexEncoder) class(text string, ranges []rune, repeated bool) string {
 	}
 	encoded := "%" + strings.Join(encodings, "|%")
 	switch {
-	case negated && p.Spelling == Decoded:
+	case negated && p.PathEncoding == Decoded:
 		listed.add('%')
 		fallthrough
 	case negated && listed != charSet{}:
