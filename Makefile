@@ -192,6 +192,7 @@ bench-cluster: ## benchmark gossip, health checks and drains into bin/cluster.md
 	@mkdir -p bin
 	@go test -count=1 -v -run '$(VIRTUAL)' ./cluster ./node/upstream/health >bin/virtual.out || { cat bin/virtual.out; exit 1; }
 	@BURST=10x100/0,10x1000/0,10x5000/0,10x5000/5 go test -count=1 -v -timeout 30m -run BackendFailuresReach ./cmd/pyserve >>bin/virtual.out || { cat bin/virtual.out; exit 1; }
+	@SERVICE=30x10000 go test -count=1 -v -timeout 30m -run ChangingService ./cmd/pyserve >>bin/virtual.out || { cat bin/virtual.out; exit 1; }
 	@CLUSTER_SIZE=128 go test -count=1 -v -timeout 30m -run LossCauses ./cluster >>bin/virtual.out || { cat bin/virtual.out; exit 1; }
 	@sed -n 's/^ *[a-z_]*_test\.go:[0-9]*: //p' bin/virtual.out
 	go run ./e2e/bench/scale -only 'outage|leave' -markdown bin/cluster.md $(CLUSTER)

@@ -43,6 +43,8 @@ type testNode struct {
 	cluster  *cluster.Cluster
 	prober   *health.Prober
 	registry *upstream.Registry
+	backends []*upstream.Backend // oldest first
+	added    int
 
 	mu   sync.Mutex                 // guards the fields below
 	down map[*upstream.Backend]bool // the backends that are unhealthy on this node
@@ -142,11 +144,13 @@ func (n *testNode) watch(t *testing.T, backends int) {
 		Type: resourcev1.HealthCheckType_HEALTH_CHECK_TYPE_TCP, Interval: durationpb.New(5 * time.Second),
 		Timeout: durationpb.New(2 * time.Second), UnhealthyThreshold: 3, HealthyThreshold: 2,
 	}
-	for i := range backends {
-		spec := upstream.Spec{Host: fmt.Sprintf("10.1.%d.%d", i/250, i%250), Port: 80, Check: check}
-		if _, err := n.registry.Acquire(spec); err != nil {
+	for range backends {
+		spec := upstream.Spec{Host: fmt.Sprintf("10.1.%d.%d", n.added/250, n.added%250), Port: 80, Check: check}
+		b, err := n.registry.Acquire(spec)
+		if err != nil {
 			t.Fatal(err)
 		}
+		n.backends, n.added = append(n.backends, b), n.added+1
 	}
 }
 
@@ -239,4 +243,56 @@ func burst(t *testing.T, nodes, backends, loss int) {
 		nodes, slowest.Round(100*time.Millisecond), loss,
 		float64(within.PacketBytes)/seconds/each, float64(rest.PacketBytes)/60/each, float64(rest.StreamBytes)/60/each,
 		f.dropped())
+}
+
+// TestNodesShareTheProbesOfAChangingService adds a service, and then replaces 1% of its endpoints per second.
+// SERVICE=30x10000 overrides the numbers of nodes and endpoints, as in `make bench-cluster`.
+func TestNodesShareTheProbesOfAChangingService(t *testing.T) {
+	var nodes, endpoints int
+	if _, err := fmt.Sscanf(cmp.Or(os.Getenv("SERVICE"), "8x100"), "%dx%d", &nodes, &endpoints); err != nil {
+		t.Fatalf("SERVICE is not NODESxENDPOINTS: %v", err)
+	}
+	gossiptest.Run(t, func(t *testing.T) {
+		f := newFleet(t, nodes, 0)
+		time.Sleep(20 * time.Second)
+		for _, n := range f.nodes {
+			n.watch(t, endpoints)
+		}
+		added := time.Now()
+		for _, n := range f.nodes {
+			for _, b := range n.backends {
+				for b.Verdict().State != upstream.Healthy {
+					if time.Since(added) > 3*time.Minute {
+						t.Fatalf("%s has no verdict on %s after three minutes", n.name, b.Address())
+					}
+					time.Sleep(100 * time.Millisecond)
+				}
+			}
+		}
+		decided := time.Since(added)
+		probes := func() (sum uint64) {
+			for _, n := range f.nodes {
+				sum += n.prober.Counters().Probes
+			}
+			return sum
+		}
+		const seconds = 15
+		before, changes := probes(), endpoints/100
+		for range seconds {
+			for _, n := range f.nodes {
+				for _, b := range n.backends[:changes] {
+					b.Release()
+				}
+				n.backends = n.backends[changes:]
+				n.watch(t, changes)
+			}
+			time.Sleep(time.Second)
+		}
+		got, ideal := int(probes()-before)/seconds/nodes, 3*(endpoints/5+changes)/nodes
+		if got > 2*ideal {
+			t.Errorf("a node sends %d probes per second, want about %d", got, ideal)
+		}
+		t.Logf("all %d nodes have verdicts on %d new endpoints within %s; with %d changes per second, each sends %d "+
+			"probes per second", nodes, endpoints, decided, changes, got)
+	})
 }
